@@ -1,7 +1,7 @@
 //! The errors of an import.
 
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use bolt::BoltError;
 use etcdfile::ImportError;
@@ -75,4 +75,11 @@ pub enum DirImportError {
     /// An entry cannot be applied.
     #[error("cannot apply its log")]
     Apply(#[from] apply::ApplyError),
+}
+
+impl DirImportError {
+    /// The file is intact, but the operator must act. Callers tell this from damage by [`io::ErrorKind::Other`].
+    pub(crate) fn refused(path: &Path, reason: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Self {
+        Self::Io { path: path.to_owned(), source: io::Error::other(reason) }
+    }
 }

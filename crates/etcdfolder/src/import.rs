@@ -1,13 +1,9 @@
 //! The import itself: first the database, then the v2 tree of the snapshot, then the WAL.
 
-use std::fs::File;
-use std::io;
-use std::os::unix::fs::FileExt;
 use std::path::PathBuf;
 use std::sync::Arc;
 
 use apply::{Entry as OurEntry, Position, StateMachine};
-use bolt::{ReadAt, Reader};
 use bytes::Bytes;
 use command::Command;
 use store::Store;
@@ -17,34 +13,16 @@ use v2auth::V2Auth;
 
 use crate::applier::{Applier, EtcdOutcome, command_changes_keys};
 use crate::data_dir::EtcdDataDir;
+use crate::database::DatabaseFile;
 use crate::digest::StateDigest;
 use crate::log::{EtcdWal, WalError};
+use crate::membership::{Change, Membership, Rules};
 use crate::messages::{Entry, InternalRequest};
 use crate::request::{self, EntryRequest, V2RequestEffect};
-use crate::summary::Membership;
+use crate::scan::Scan;
 use crate::v2_users::V2AuthTree;
 use crate::version::EtcdVersion;
-use crate::{DirImportError, snapshot, v2_tree};
-
-/// The open database file and its size.
-struct DatabaseFile<'a>(&'a File, u64);
-
-impl<'a> DatabaseFile<'a> {
-    fn open(path: &std::path::Path, file: &'a File) -> Result<Reader<Self>, DirImportError> {
-        let about = file.metadata().map_err(|source| DirImportError::Io { path: path.to_owned(), source })?;
-        Ok(Reader::open(Self(file, about.len()))?)
-    }
-}
-
-impl ReadAt for DatabaseFile<'_> {
-    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
-        self.0.read_exact_at(into, offset)
-    }
-
-    fn bytes(&self) -> u64 {
-        self.1
-    }
-}
+use crate::{DirImportError, v2_tree};
 
 /// Imports `folder` into an empty store, durably. Returns the last applied position.
 pub fn import_dir(folder: &EtcdDataDir, store: &Arc<Store>) -> Result<Position, DirImportError> {
@@ -57,6 +35,7 @@ pub struct DataDirImport {
     applier: Applier,
     users: V2AuthTree,
     membership: Membership,
+    rules: Rules,
     wal: EtcdWal,
     /// The index of the entry before the first one of `wal`.
     snapshot: u64,
@@ -69,17 +48,10 @@ pub struct DataDirImport {
 impl DataDirImport {
     /// Imports the database, the v2 tree, and the entries that the database already has, into an empty store.
     pub fn begin(folder: &EtcdDataDir, store: &Arc<Store>) -> Result<Self, DirImportError> {
-        let (found, wal) = snapshot::load_with_wal(folder)?;
-        let (path, file) = open_database(folder, found.index)?;
-        let database = DatabaseFile::open(&path, &file)?;
-        let applied = etcdfile::consistent_index(&database)?.0.max(found.index);
-        let last = found.index + wal.len() as u64;
-        if last < applied {
-            return Err(DirImportError::Short { log: last, database: applied });
-        }
-        let taken = etcdfile::import_etcd(&database, store)?;
-        // The database has a term since 3.5, also while the cluster still has an older version.
-        let by_term = if taken.term == Term::default() { EtcdVersion::default() } else { EtcdVersion::V3_5 };
+        let Scan { snapshot: found, wal, database: (path, file), applied, records, .. } = Scan::read(folder)?;
+        // The members are not imported, so they need not be certain: a restore replaces them, and a swap has its summary.
+        let (replay, _) = records.replay();
+        etcdfile::import_etcd(&DatabaseFile::open(&path, &file)?, store)?;
         let mut users = V2AuthTree::default();
         let mut batch = store.batch();
         v2_tree::stage_tree(&found.json, &mut users, &mut batch)?;
@@ -89,21 +61,23 @@ impl DataDirImport {
             applier: Applier::open(&machine)?,
             machine,
             users,
-            membership: Membership::from_snapshot(&found.json)?,
+            membership: records.snapshot,
+            rules: replay.rules,
             wal,
             snapshot: found.index,
-            database_version: EtcdVersion::parse(&etcdfile::cluster_version(&database)?).max(by_term),
+            database_version: records.database_version,
             wal_path: folder.segments.last().cloned().unwrap_or_default(),
         };
 
         // The v2 tree is as old as the snapshot, so it needs the entries that the database already contains.
         let mut position = Position { index: Index(found.index), term: Term(found.term) };
-        while position.index.0 < applied
+        while position.index < applied.index
             && let Some(entry) = import.entry_after(position.index)?
         {
             import.apply_v2(&entry)?;
             position = Position { index: Index(entry.index), term: Term(entry.term) };
         }
+        import.membership = replay.applied;
         import.machine.bootstrap(position, &[])?;
         if import.etcd_version() < EtcdVersion::V3_5 {
             import.replay_until(import.last_index_in_database()?)?;
@@ -154,7 +128,7 @@ impl DataDirImport {
     }
 
     fn etcd_version(&self) -> EtcdVersion {
-        self.database_version.max(self.membership.cluster_version())
+        self.database_version.max(self.membership.cluster_version)
     }
 
     /// Applies an entry to the v2 tree, which includes the members. Returns a v3 request, which does not concern it.
@@ -173,7 +147,8 @@ impl DataDirImport {
                 v2.skip_indexes(u64::from(self.users.apply(&path, &request)));
             }
             V2RequestEffect::Cluster => {
-                v2.skip_indexes(self.membership.apply(entry).ok_or(DirImportError::Entry(entry.index))?);
+                let change = Change::from_entry(entry).ok_or(DirImportError::Entry(entry.index))?;
+                v2.skip_indexes(self.membership.apply(&change, self.rules));
             }
             V2RequestEffect::Nothing => return Ok(None),
         }
@@ -194,7 +169,7 @@ impl DataDirImport {
             cluster: self.wal.identity.cluster,
             index,
             version: self.etcd_version(),
-            has_peers: self.membership.len() > 1,
+            has_peers: self.membership.roles.len() > 1,
         };
         let author = request::request_author(&request);
         let born = |id| self.machine.leases().get(id).map(|terms| terms.born);
@@ -216,7 +191,7 @@ impl DataDirImport {
                      and others deny, and the files do not name the release: start that etcd once, write any key, \
                      stop it with SIGTERM, and import again"
                 );
-                Err(DirImportError::Io { path: self.wal_path.clone(), source: io::Error::other(text) })
+                Err(DirImportError::refused(&self.wal_path, text))
             }
             EtcdOutcome::Refused | EtcdOutcome::DependsOnRelease => Ok(Bytes::new()),
         }
@@ -256,30 +231,5 @@ impl DataDirImport {
             }
         }
         Ok(last)
-    }
-}
-
-/// The index that the database has saved, or `snapshot` if that is later.
-pub(crate) fn applied_index(folder: &EtcdDataDir, snapshot: u64) -> Result<Index, DirImportError> {
-    let (path, file) = open_database(folder, snapshot)?;
-    Ok(etcdfile::consistent_index(&DatabaseFile::open(&path, &file)?)?.max(Index(snapshot)))
-}
-
-/// Opens the database that includes the entry `snapshot`.
-fn open_database(folder: &EtcdDataDir, snapshot: u64) -> Result<(PathBuf, File), DirImportError> {
-    let (path, file) = &folder.database;
-    let database = etcdfile::consistent_index(&DatabaseFile::open(path, file)?)?.0;
-    // In the second case, etcd received the database from another member, but stopped before putting it in place.
-    let path = if database >= snapshot {
-        path.clone()
-    } else {
-        folder.snap.join(format!("{snapshot:016x}.snap.db"))
-    };
-    match File::open(&path) {
-        Ok(file) => Ok((path, file)),
-        Err(error) if error.kind() == io::ErrorKind::NotFound && database < snapshot => {
-            Err(DirImportError::Older { database, snapshot, missing: path })
-        }
-        Err(source) => Err(DirImportError::Io { path, source }),
     }
 }

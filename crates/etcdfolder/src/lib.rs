@@ -8,6 +8,7 @@
 
 mod applier;
 mod data_dir;
+mod database;
 #[doc(hidden)]
 mod deprecated;
 mod digest;
@@ -15,9 +16,11 @@ mod error;
 mod go_time;
 mod import;
 mod log;
+mod membership;
 mod messages;
 mod permission;
 mod request;
+mod scan;
 mod snapshot;
 mod summary;
 mod v2_tree;
@@ -31,3 +34,4 @@ pub use digest::StateDigest;
 pub use error::DirImportError;
 pub use import::{DataDirImport, import_dir};
 pub use summary::{Summary, read_wal_owner_and_last_index, summarize};
+pub use version::{VersionError, check_version};

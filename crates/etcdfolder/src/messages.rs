@@ -104,10 +104,22 @@ pub(crate) struct Snapshot {
 
 #[derive(Clone, PartialEq, prost::Message)]
 pub(crate) struct SnapshotMetadata {
+    #[prost(message, optional, tag = "1")]
+    pub(crate) conf_state: Option<ConfState>,
     #[prost(uint64, tag = "2")]
     pub(crate) index: u64,
     #[prost(uint64, tag = "3")]
     pub(crate) term: u64,
+}
+
+/// Raft's members, as protobuf in a snapshot and as JSON in the database. etcd never enters a joint configuration.
+#[derive(Clone, PartialEq, prost::Message, serde::Deserialize)]
+#[serde(default)]
+pub(crate) struct ConfState {
+    #[prost(uint64, repeated, tag = "1")]
+    pub(crate) voters: Vec<u64>,
+    #[prost(uint64, repeated, tag = "2")]
+    pub(crate) learners: Vec<u64>,
 }
 
 /// A v2 request.

@@ -6,7 +6,7 @@ use bytes::Bytes;
 use prost::Message;
 
 use crate::log::EtcdWal;
-use crate::messages::{Snapshot, SnapshotFile, SnapshotMetadata, WalSnapshotRecord};
+use crate::messages::{ConfState, Snapshot, SnapshotFile, SnapshotMetadata, WalSnapshotRecord};
 use crate::{DirImportError, EtcdDataDir};
 
 /// A snapshot, or all fields empty if there is none.
@@ -15,6 +15,7 @@ pub(crate) struct V2Snapshot {
     pub(crate) index: u64,
     pub(crate) term: u64,
     pub(crate) json: Bytes,
+    pub(crate) conf_state: ConfState,
 }
 
 /// Returns the newest valid snapshot, and the WAL after it. Like etcd, skips snapshots that are damaged, and those that
@@ -38,6 +39,6 @@ fn decode(bytes: Bytes) -> Option<V2Snapshot> {
         return None;
     }
     let Snapshot { data, metadata } = Snapshot::decode(data).ok()?;
-    let SnapshotMetadata { index, term } = metadata?;
-    (index > 0).then_some(V2Snapshot { index, term, json: data })
+    let SnapshotMetadata { conf_state, index, term } = metadata?;
+    (index > 0).then_some(V2Snapshot { index, term, json: data, conf_state: conf_state.unwrap_or_default() })
 }

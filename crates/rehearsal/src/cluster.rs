@@ -13,13 +13,11 @@ use crate::connect::{
     Connection, connect, dedup_keeping_order, local_member_endpoints, parse_endpoint_lists,
 };
 use crate::error::Error;
-use crate::report::{CheckOutcome, CheckReport, format_size, print_progress};
 use crate::plan::Plan;
+use crate::report::{CheckOutcome, CheckReport, format_size, print_progress};
 
 /// The timeout of a call that takes no work.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(15);
-/// The oldest version whose files can be converted.
-const VERSION_MIN: (u32, u32) = (3, 4);
 
 pub(crate) struct EtcdCluster {
     /// To the member that gives the snapshot.
@@ -48,10 +46,6 @@ impl EtcdCluster {
         let source = connect(&local_member_endpoints(plan), plan).await;
         let source = source.map_err(Error::Connect)?;
         let status = call_with_timeout(&source.client, "Status", StatusRequest {}).await?;
-        let mut numbers = status.version.split('.').map(|number| number.parse::<u32>().ok());
-        if numbers.next().flatten().zip(numbers.next().flatten()).is_some_and(|found| found < VERSION_MIN) {
-            return Err(Error::TooOld(status.version));
-        }
         let mut members = Vec::new();
         for record in
             call_with_timeout(&source.client, "MemberList", MemberListRequest::default()).await?.members
@@ -66,6 +60,7 @@ impl EtcdCluster {
             members.push(EtcdMember { record, connection });
         }
         members.sort_by_key(EtcdMember::name);
+        check_versions(&members)?;
         let user = plan.credentials.as_ref().map(|credentials| credentials.name.clone());
         Ok(Self { source, user, status, members })
     }
@@ -185,13 +180,13 @@ impl EtcdCluster {
     /// Asks the running members for their version, on the peer port and with Kvorum's TLS. A certificate for
     /// `--peer-auto-tls` is generated in `scratch`.
     pub(crate) async fn check_peers(&self, plan: &Plan, scratch: &Path, report: &mut CheckReport) {
-let Some(peer_tls) = &plan.peer_tls else { return };
+        let Some(peer_tls) = &plan.peer_tls else { return };
         let running: Vec<&EtcdMember> =
             self.members.iter().filter(|member| member.connection.is_ok()).collect();
         if running.len() < 2 {
             return;
         }
-let tls = match peer_tls(scratch) {
+        let tls = match peer_tls(scratch) {
             Ok(tls) => tls,
             Err(error) => return report.add(CheckOutcome::Failed, "peers", &error),
         };
@@ -232,6 +227,17 @@ let tls = match peer_tls(scratch) {
             report.add(CheckOutcome::Passed, "peers", &format!("Kvorum reaches {}", reached.join(", ")));
         }
     }
+}
+
+/// During an upgrade, the members have different versions. The swap must be able to read the files of each.
+fn check_versions(members: &[EtcdMember]) -> Result<(), Error> {
+    for member in members {
+        if let Ok((_, status)) = &member.connection {
+            etcdfolder::check_version(&status.version)
+                .map_err(|error| Error::Version(member.name(), error))?;
+        }
+    }
+    Ok(())
 }
 
 /// Connects to another member. A URL such as `localhost` may lead to the wrong one.

@@ -15,8 +15,8 @@ pub(crate) enum Error {
     Denied(String),
     #[error("the member is a learner, which gives no hash: add --endpoint with the client URL of a voter")]
     Learner,
-    #[error("etcd {0} is too old: upgrade it to 3.4 or later first")]
-    TooOld(String),
+    #[error("{0}: {1}")]
+    Version(String, etcdfolder::VersionError),
     #[error("cannot use {path} for the copy: {reason}; choose another --scratch-dir")]
     Scratch { path: PathBuf, reason: String },
     #[error("cannot find a free port for the copy")]

@@ -2,6 +2,7 @@
 
 mod conversion;
 mod conversion_matrix;
+mod conversion_members;
 mod corrupt_check;
 mod damage;
 mod directories;
@@ -46,6 +47,18 @@ fn try_start_member(cluster: &mut Cluster, flags: &[&str]) -> anyhow::Result<Opt
 fn copy_dir(source: &Path, target: &Path) -> anyhow::Result<()> {
     ensure!(Command::new("cp").arg("-a").args([source, target]).status()?.success(), "cp failed");
     Ok(())
+}
+
+/// Replaces a text in a binary file, wherever it occurs, by one of the same length.
+fn replace_bytes(path: &Path, old: &str, new: &str) -> anyhow::Result<()> {
+    let mut bytes = fs::read(path)?;
+    let offsets: Vec<usize> =
+        (0..bytes.len()).filter(|at| bytes[*at..].starts_with(old.as_bytes())).collect();
+    ensure!(!offsets.is_empty(), "{old:?} is not in {}", path.display());
+    for at in offsets {
+        bytes[at..][..old.len()].copy_from_slice(new.as_bytes());
+    }
+    Ok(fs::write(path, bytes)?)
 }
 
 /// The checksums of all files below `dir`, by their relative paths.

@@ -16,7 +16,7 @@ use ::tests::{Cluster, EtcdRelease, ServerBinary, etcdctl, free_port, operator_a
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
-use super::{TIMEOUT, copy_dir, file_checksums};
+use super::{TIMEOUT, copy_dir, file_checksums, replace_bytes};
 
 const NEWEST: EtcdRelease = EtcdRelease::V3_5;
 const READY: &str = "Verdict: READY";
@@ -119,6 +119,27 @@ fn rehearsal_reports_wrong_directory_or_peer_url() -> anyhow::Result<()> {
             command.arg("--data-dir").arg(data_dir),
             1,
             &["the running etcd does not use it", reason],
+        )?;
+    }
+    cluster.mark_passed()
+}
+
+#[test]
+fn one_member_with_a_later_version_fails_the_rehearsal_on_every_machine() -> anyhow::Result<()> {
+    let mut cluster = start_etcd(&ClusterConfig::new(&ServerBinary::etcd_release(NEWEST)?, 3))?;
+    // The cluster's directory may be mounted with `noexec`.
+    let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
+    let later = ServerBinary { path: dir.path().join("etcd"), ..ServerBinary::etcd_release(NEWEST)? };
+    fs::copy(NEWEST.program("etcd")?, &later.path)?;
+    replace_bytes(&later.path, NEWEST.version(), "3.8.16")?;
+    cluster.member_mut(2).terminate()?;
+    cluster.member_mut(2).set_program(&later);
+    cluster.restart(2)?;
+    for number in [0, 2] {
+        run_and_check_report(
+            &mut rehearse_command(&cluster, number)?,
+            1,
+            &["FAILED version m3: Kvorum reads", "this is etcd 3.8", "NOT READY"],
         )?;
     }
     cluster.mark_passed()
