@@ -9,6 +9,7 @@ use ::tests::etcdctl::kvorumctl;
 use ::tests::node::ServerKind;
 use ::tests::{Cluster, ServerBinary, repository_root, until};
 use anyhow::{Context, ensure};
+use types::LEVEL;
 
 use crate::torture::storage::load::BackgroundLoad;
 
@@ -30,6 +31,11 @@ fn rolling_upgrade_from_0_1_with_a_rollback_loses_nothing() -> anyhow::Result<()
 #[test]
 fn rolling_upgrade_from_0_2_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
     check_rolling_upgrade("ac9e4cb", "kvorum 2\n")
+}
+
+#[test]
+fn rolling_upgrade_from_0_3_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
+    check_rolling_upgrade("d0a6047", "kvorum 3\n")
 }
 
 fn check_rolling_upgrade(commit: &str, old_format: &str) -> anyhow::Result<()> {
@@ -69,13 +75,13 @@ fn check_rolling_upgrade(commit: &str, old_format: &str) -> anyhow::Result<()> {
         cluster.member_mut(number).set_program(program);
         cluster.restart(number)?;
     }
-    wait_for_format(&cluster, "kvorum 3\n")?;
+    wait_for_format(&cluster, &format!("kvorum {LEVEL}\n"))?;
     load.wait_more_operations(OPERATIONS)?;
     ensure_restorable(&cluster)?;
     let doctor =
         kvorumctl(&["--endpoints", &cluster.member(0).setup.client_url(), "--user=root:secret", "doctor"]);
     let doctor = doctor.unwrap_or_else(|warnings| warnings.to_string());
-    ensure!(doctor.contains("supports level 3; the cluster is at level 3"), "{doctor}");
+    ensure!(doctor.contains(&format!("supports level {LEVEL}; the cluster is at level {LEVEL}")), "{doctor}");
 
     // From now on the old version refuses the data.
     cluster.member_mut(2).terminate()?;

@@ -15,8 +15,10 @@ use super::{TIMEOUT, file_checksums, prepare_single_member, try_start_member};
 
 /// The fixtures that have only the first kinds of data and directories.
 const SMALL_FIXTURES: [&str; 2] = ["format-1", "format-2"];
-/// Those with all that `write` creates today.
-const FULL_FIXTURES: [&str; 2] = ["format-2-ac9e4cb", "format-3"];
+/// Those with all kinds of data, and with directories of every origin.
+const FULL_FIXTURES: [&str; 3] = ["format-2-ac9e4cb", "format-3", "format-3-d0a6047"];
+/// Those that also have encrypted backups and a cluster of three.
+const CLUSTER_FIXTURES: [&str; 1] = ["format-3-d0a6047"];
 /// Where the conversions have ended.
 const CONVERSION_STEPS: [&str; 4] = ["converted", "amid-conversion", "before-exchange", "after-exchange"];
 
@@ -35,6 +37,40 @@ fn prepare_fixture(fixture: &str) -> anyhow::Result<Cluster> {
     let cluster = prepare_single_member()?;
     unpack_fixture(fixture, cluster.member(0).dir(), &[])?;
     Ok(cluster)
+}
+
+/// A cluster that is not started yet, with the data directories in a folder of a fixture.
+fn prepare_three_members(fixture: &str, folder: &str) -> anyhow::Result<Cluster> {
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
+    for number in 0..3 {
+        let dir = cluster.member(number).dir();
+        unpack_fixture(fixture, dir, &["--strip-components=1", &format!("{folder}/m{number}")])?;
+        for other in cluster.other_members(number) {
+            let socket = format!("m{other}:2380");
+            symlink(cluster.member(other).dir().join(&socket), dir.join(&socket))?;
+        }
+        cluster.member_mut(number).setup.flags = vec![
+            format!("--name=m{number}"),
+            format!("--data-dir=m{number}"),
+            format!("--listen-peer-urls=unix://m{number}:2380"),
+            format!("--initial-advertise-peer-urls=unix://m{number}:2380"),
+            "--initial-cluster=m0=unix://m0:2380,m1=unix://m1:2380,m2=unix://m2:2380".to_owned(),
+        ];
+    }
+    Ok(cluster)
+}
+
+fn check_three_members(mut cluster: Cluster) -> anyhow::Result<()> {
+    // The second start reads what this version has made of it.
+    for _ in 0..2 {
+        cluster.start_all()?;
+        for number in 0..3 {
+            check_fixture_data(&cluster, number, Some("write"))?;
+            check_full_fixture_data(&cluster, number)?;
+        }
+        (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
+    }
+    cluster.mark_passed()
 }
 
 fn start_and_check_fixture_data(
@@ -183,6 +219,34 @@ fn automatic_snapshots_of_every_format_restore_with_their_wal_archive() -> anyho
 }
 
 #[test]
+fn encrypted_backups_of_every_format_restore_only_with_their_key() -> anyhow::Result<()> {
+    for fixture in CLUSTER_FIXTURES {
+        let mut cluster = prepare_fixture(fixture)?;
+        let dir = cluster.member(0).dir().display();
+        let (archive, key) =
+            (format!("--archive-dir={dir}/encrypted-archive"), format!("--identity={dir}/encrypted.key"));
+        let refused =
+            restore_fixture_backup(&cluster, &[&archive], "without-key").err().context("no key is needed")?;
+        ensure!(refused.to_string().contains("--identity"), "{refused}");
+        restore_fixture_backup(&cluster, &[&archive, &key], "decrypted")?;
+        for flag in ["--data-dir=decrypted", "--data-dir=encrypted"] {
+            start_and_check_fixture_data(&mut cluster, &[flag], Some("write"))?;
+            check_full_fixture_data(&cluster, 0)?;
+            cluster.member_mut(0).terminate()?;
+        }
+        cluster.mark_passed()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn killed_clusters_of_every_format_start_again() -> anyhow::Result<()> {
+    CLUSTER_FIXTURES.into_iter().try_for_each(|fixture| {
+        check_three_members(prepare_three_members(fixture, "three")?).context(fixture)
+    })
+}
+
+#[test]
 fn upgrade_keeps_backups_that_have_no_history_id() -> anyhow::Result<()> {
     for fixture in ["format-1", "format-2-ac9e4cb"] {
         let mut cluster = prepare_fixture(fixture)?;
@@ -238,35 +302,8 @@ fn single_member_resumes_conversion_begun_by_last_release() -> anyhow::Result<()
 #[test]
 fn three_members_resume_conversion_begun_by_last_release() -> anyhow::Result<()> {
     for step in CONVERSION_STEPS {
-        let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
-        for number in 0..3 {
-            let dir = cluster.member(number).dir();
-            unpack_fixture(
-                "conversions-ac9e4cb",
-                dir,
-                &["--strip-components=1", &format!("three-{step}/m{number}")],
-            )?;
-            for other in cluster.other_members(number) {
-                let socket = format!("m{other}:2380");
-                symlink(cluster.member(other).dir().join(&socket), dir.join(&socket))?;
-            }
-            cluster.member_mut(number).setup.flags = vec![
-                format!("--name=m{number}"),
-                format!("--data-dir=m{number}"),
-                format!("--listen-peer-urls=unix://m{number}:2380"),
-                format!("--initial-advertise-peer-urls=unix://m{number}:2380"),
-                "--initial-cluster=m0=unix://m0:2380,m1=unix://m1:2380,m2=unix://m2:2380".to_owned(),
-            ];
-        }
-        for _ in 0..2 {
-            cluster.start_all().context(step)?;
-            for number in 0..3 {
-                check_fixture_data(&cluster, number, Some("write")).context(step)?;
-                check_full_fixture_data(&cluster, number)?;
-            }
-            (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
-        }
-        cluster.mark_passed()?;
+        check_three_members(prepare_three_members("conversions-ac9e4cb", &format!("three-{step}"))?)
+            .context(step)?;
     }
     Ok(())
 }
