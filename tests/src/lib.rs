@@ -18,6 +18,7 @@ pub mod cluster;
 pub mod comparable_response;
 pub mod disk;
 pub mod etcdctl;
+pub mod files;
 pub mod grpc;
 pub mod http1;
 pub mod http2;

@@ -1,7 +1,7 @@
 //! What an operator does with etcdctl and a unit file, as described in docs/operations.
 
 use std::net::SocketAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
@@ -47,6 +47,13 @@ pub fn replace_member(cluster: &mut Cluster, number: usize) -> anyhow::Result<()
     let setup = &mut cluster.member_mut(number).setup;
     (setup.initial_cluster, setup.state) = (initial_cluster, "existing");
     cluster.spawn_member(number)
+}
+
+/// Runs `snapshot save` at this member, and returns the file.
+pub fn save_snapshot(cluster: &Cluster, number: usize) -> anyhow::Result<PathBuf> {
+    let file = cluster.dir().join("snapshot.db");
+    cluster.etcdctl(&[number], &["snapshot", "save", &file.to_string_lossy()])?;
+    Ok(file)
 }
 
 /// Runs `snapshot restore` for this member.

@@ -25,12 +25,14 @@ pub struct Process {
     pub program: ServerBinary,
     dir: PathBuf,
     child: Option<Child>,
+    /// The length of the log before the last start.
+    log_offset: usize,
 }
 
 impl Process {
     /// Creates a process without starting it. All its files are in `dir`.
     pub(crate) fn new(name: &str, program: ServerBinary, dir: PathBuf) -> Self {
-        Self { name: name.to_owned(), program, dir, child: None }
+        Self { name: name.to_owned(), program, dir, child: None, log_offset: 0 }
     }
 
     /// Uses another program from the next start on.
@@ -53,6 +55,27 @@ impl Process {
         self.child.as_ref().map(Child::id)
     }
 
+    /// The program with `subcommand`, the flags that all test servers have, and `flags`.
+    pub(crate) fn command(
+        &self,
+        subcommand: &[&str],
+        flags: &[String],
+        environment: &[(String, String)],
+    ) -> Command {
+        let mut command = Command::new(&self.program.path);
+        command.args(subcommand).args(["--name", &self.name, "--data-dir", "data", "--enable-v2=true"]);
+        if self.program.flavor == ServerKind::Etcd {
+            command.args(["--logger=zap", "--log-outputs=stderr"]);
+        }
+        command
+            .args(flags)
+            .env_remove("ETCD_BINARY")
+            .envs(environment.iter().map(|(name, value)| (name, value)))
+            .current_dir(&self.dir)
+            .stdin(Stdio::null());
+        command
+    }
+
     /// Starts it with the flags that all test servers have, followed by `flags`. Does not wait.
     pub(crate) fn launch(
         &mut self,
@@ -61,17 +84,9 @@ impl Process {
     ) -> anyhow::Result<()> {
         ensure!(self.child.is_none(), "{} is already running", self.name);
         let log = File::options().create(true).append(true).open(self.log_path()).context("open the log")?;
-        let mut command = Command::new(&self.program.path);
-        command.args(["--name", &self.name, "--data-dir", "data", "--enable-v2=true"]);
-        if self.program.flavor == ServerKind::Etcd {
-            command.args(["--logger=zap", "--log-outputs=stderr"]);
-        }
-        let child = command
-            .args(flags)
-            .env_remove("ETCD_BINARY")
-            .envs(environment.iter().map(|(name, value)| (name, value)))
-            .current_dir(&self.dir)
-            .stdin(Stdio::null())
+        self.log_offset = log.metadata()?.len() as usize;
+        let child = self
+            .command(&[], flags, environment)
             .stdout(log.try_clone().context("share the log")?)
             .stderr(log)
             .spawn()
@@ -130,6 +145,12 @@ impl Process {
     /// The complete log.
     pub fn log(&self) -> String {
         String::from_utf8_lossy(&fs::read(self.log_path()).unwrap_or_default()).into_owned()
+    }
+
+    /// What it has logged since its last start.
+    pub fn log_since_start(&self) -> String {
+        let bytes = fs::read(self.log_path()).unwrap_or_default();
+        String::from_utf8_lossy(bytes.get(self.log_offset..).unwrap_or_default()).into_owned()
     }
 
     /// The last lines of the log.

@@ -4,15 +4,18 @@ use std::fs;
 use std::io;
 use std::net::SocketAddr;
 use std::ops::{Deref, DerefMut};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
+use std::process::Output;
 
 use anyhow::Context;
 use time::OffsetDateTime;
 use time::format_description::well_known::Iso8601;
 
 use crate::client::Client;
+use crate::http1;
 use crate::node::ServerBinary;
 use crate::process::{Process, is_healthy, url_flags};
+use crate::wait::TIMEOUT;
 
 /// The settings for the next start of a member. Tests change them as an operator would change a unit file.
 #[derive(Clone, Debug)]
@@ -49,6 +52,17 @@ impl MemberConfig {
     pub fn client_url(&self) -> String {
         format!("http://127.0.0.1:{}", self.client_port)
     }
+
+    fn all_flags(&self) -> Vec<String> {
+        let mut flags = url_flags(self.client_port, self.peer_port, &self.peer_url());
+        flags.push(format!("--initial-cluster-state={}", self.state));
+        flags.push(format!("--initial-cluster-token={}", self.token));
+        if !self.initial_cluster.is_empty() {
+            flags.push(format!("--initial-cluster={}", self.initial_cluster));
+        }
+        flags.extend_from_slice(&self.flags);
+        flags
+    }
 }
 
 /// A member of a cluster under test.
@@ -79,16 +93,13 @@ impl Member {
 
     /// Starts the process without waiting.
     pub fn spawn(&mut self) -> anyhow::Result<()> {
-        let setup = &self.setup;
-        let mut flags = url_flags(setup.client_port, setup.peer_port, &setup.peer_url());
-        flags.push(format!("--initial-cluster-state={}", setup.state));
-        flags.push(format!("--initial-cluster-token={}", setup.token));
-        if !setup.initial_cluster.is_empty() {
-            flags.push(format!("--initial-cluster={}", setup.initial_cluster));
-        }
-        flags.extend_from_slice(&setup.flags);
-        self.process.name.clone_from(&setup.name);
-        self.process.launch(&flags, &setup.environment)
+        self.process.name.clone_from(&self.setup.name);
+        self.process.launch(&self.setup.all_flags(), &self.setup.environment)
+    }
+
+    /// Runs `config check` with the settings of its next start.
+    pub fn check_config(&self) -> anyhow::Result<Output> {
+        Ok(self.command(&["config", "check"], &self.setup.all_flags(), &self.setup.environment).output()?)
     }
 
     /// Starts the process and waits until it is ready.
@@ -126,6 +137,34 @@ impl Member {
             }
             _ => Ok(()),
         }
+    }
+
+    /// Moves `source` to the place of its data directory.
+    pub fn replace_data(&self, source: &Path) -> anyhow::Result<()> {
+        self.wipe()?;
+        Ok(fs::rename(source, self.data_dir())?)
+    }
+
+    /// Flips a bit in the middle of what its first WAL segment contains.
+    pub fn damage_wal(&self) -> anyhow::Result<()> {
+        let path = self.data_dir().join("member/wal/00000001.seg");
+        let mut bytes = fs::read(&path)?;
+        let used: Vec<usize> = (0..bytes.len()).filter(|at| bytes[*at] != 0).collect();
+        bytes[*used.get(used.len() / 2).context("the segment is empty")?] ^= 1;
+        Ok(fs::write(path, bytes)?)
+    }
+
+    /// Whether its data directory has a verdict.
+    pub fn is_fenced(&self) -> bool {
+        self.data_dir().join("member/fenced").exists()
+    }
+
+    /// Whether it tells its peers that it takes part in Raft, which needs no quorum.
+    pub fn has_started_raft(&self) -> bool {
+        let address = ([127, 0, 0, 1], self.setup.peer_port).into();
+        let request = http1::encode_request("GET", "/kvorum/status", &[], None);
+        http1::send_on_new_connection(address, &request, TIMEOUT)
+            .is_ok_and(|reply| reply.body_text().contains(r#""phase":"running""#))
     }
 
     /// The time of the first log line that contains `text`.

@@ -245,6 +245,17 @@ impl Cluster {
         self.member_mut(number).wait_ready()
     }
 
+    /// Starts these processes at once, and waits until they are ready.
+    pub fn start_members(&mut self, numbers: &[usize]) -> anyhow::Result<()> {
+        numbers.iter().try_for_each(|number| self.spawn_member(*number))?;
+        numbers.iter().try_for_each(|number| self.member_mut(*number).wait_ready())
+    }
+
+    /// Kills these processes.
+    pub fn kill_members(&mut self, numbers: &[usize]) -> anyhow::Result<()> {
+        numbers.iter().try_for_each(|number| self.member_mut(*number).kill())
+    }
+
     /// Starts all stopped processes at once, and waits until they are ready.
     pub fn start_all(&mut self) -> anyhow::Result<()> {
         for number in 0..self.members.len() {
