@@ -20,3 +20,4 @@ mod slow_disk;
 mod slow_dns_and_logging;
 mod snapshot_install;
 mod snapshot_transfer;
+mod startup;

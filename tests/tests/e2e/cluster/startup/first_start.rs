@@ -1,0 +1,81 @@
+//! When members without data bootstrap a cluster.
+
+use ::tests::Cluster;
+use anyhow::{Context as _, ensure};
+
+use super::{
+    ALL, AUTO_REJOIN, FORCE, config, crash_at, expect_value, expect_waiting, lose_volumes, spawn_once_with,
+    start, write,
+};
+
+#[test]
+fn one_member_waits_and_a_majority_bootstraps() -> anyhow::Result<()> {
+    let mut cluster = Cluster::new_unstarted(&config()?)?;
+    cluster.spawn_member(0)?;
+    expect_waiting(cluster.member_mut(0), "cannot be asked")?;
+    cluster.restart(1)?;
+    write(&cluster, &[0, 1], "first")?;
+    cluster.restart(2)?;
+    expect_value(&cluster, &[2], "first")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn crash_during_the_first_start_is_not_lost_data() -> anyhow::Result<()> {
+    for failpoint in ["before-sync", "after-sync", "after-apply", "before-migration"] {
+        let mut cluster = Cluster::new_unstarted(&config()?)?;
+        (0..2).try_for_each(|number| cluster.spawn_member(number))?;
+        crash_at(&mut cluster, 2, failpoint)?;
+        cluster.start_all().context(failpoint)?;
+        write(&cluster, &ALL, "first")?;
+        cluster.mark_passed()?;
+    }
+    Ok(())
+}
+
+/// Starts member 1 so that the peer URL of member 0 leads to it too, as with a stale DNS record.
+fn spawn_at_two_addresses(cluster: &mut Cluster) -> anyhow::Result<()> {
+    let urls = [0, 1].map(|number| cluster.member(number).setup.peer_url());
+    spawn_once_with(cluster, 1, &[&format!("--listen-peer-urls={}", urls.join(","))])
+}
+
+#[test]
+fn one_process_at_two_addresses_is_no_majority() -> anyhow::Result<()> {
+    let mut cluster = Cluster::new_unstarted(&config()?)?;
+    spawn_at_two_addresses(&mut cluster)?;
+    expect_waiting(cluster.member_mut(1), "does not answer as")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn answer_at_a_stale_address_does_not_count_for_the_member_with_data() -> anyhow::Result<()> {
+    let mut cluster = start(&config()?.with_flags(&AUTO_REJOIN))?;
+    cluster.member_mut(0).terminate()?;
+    lose_volumes(&mut cluster, &[1, 2])?;
+    spawn_at_two_addresses(&mut cluster)?;
+    cluster.spawn_member(2)?;
+    (1..3).try_for_each(|number| expect_waiting(cluster.member_mut(number), "does not answer as"))?;
+
+    cluster.kill_members(&[1])?;
+    cluster.spawn_member(1)?;
+    spawn_once_with(&mut cluster, 0, &[FORCE])?;
+    expect_value(&cluster, &ALL, "first")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn cluster_is_bootstrapped_again_one_machine_at_a_time() -> anyhow::Result<()> {
+    let mut cluster = start(&config()?)?;
+    for number in ALL {
+        lose_volumes(&mut cluster, &[number])?;
+        "second".clone_into(&mut cluster.member_mut(number).setup.token);
+        cluster.spawn_member(number)?;
+        if number < 2 {
+            expect_waiting(cluster.member_mut(number), "already running")?;
+        }
+    }
+    cluster.wait_ready()?;
+    ensure!(cluster.member(0).client()?.get("key")?.is_none(), "the new cluster has old data");
+    write(&cluster, &ALL, "second")?;
+    cluster.mark_passed()
+}

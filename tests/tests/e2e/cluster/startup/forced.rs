@@ -1,0 +1,98 @@
+//! `--force-new-cluster` replaces a cluster that has lost its quorum, and never stops one that has kept it.
+
+use ::tests::cluster::{LinkState, Member};
+use ::tests::files::{copy_dir, ensure_unchanged};
+use ::tests::json::metric_sum;
+use ::tests::{Cluster, until};
+use anyhow::{Context as _, ensure};
+
+use super::{
+    ALL, FORCE, REPLACED, TIMEOUT, config, expect_exit, expect_fenced, expect_log, expect_restorable,
+    expect_value, spawn_once_with, start, write,
+};
+
+fn has_split_brain(member: &Member) -> anyhow::Result<bool> {
+    Ok(metric_sum(member.address(), "kvorum_split_brain", "")? as u64 == 1)
+}
+
+fn expect_split_brain(cluster: &Cluster) -> anyhow::Result<()> {
+    for member in ALL.map(|number| cluster.member(number)) {
+        expect_log(member, &["split brain"])?;
+        until(TIMEOUT, || has_split_brain(member).ok()?.then_some(()))
+            .with_context(|| format!("the gauge of {} is not 1", member.name))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn forced_start_beside_a_quorum_is_refused_with_nothing_changed() -> anyhow::Result<()> {
+    let mut cluster = start(&config()?)?;
+    cluster.kill_members(&[2])?;
+    write(&cluster, &[0, 1], "second")?;
+    ensure_unchanged(&cluster.member(2).data_dir(), || {
+        spawn_once_with(&mut cluster, 2, &[FORCE])?;
+        expect_exit(cluster.member_mut(2), &["still has a quorum"])
+    })?;
+    cluster.restart(2)?;
+    expect_value(&cluster, &ALL, "second")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn forced_copy_at_another_address_starts_and_does_not_disturb_the_original() -> anyhow::Result<()> {
+    let mut cluster = start(&config()?)?;
+    let copy = cluster.add_process("new")?;
+    cluster.member_mut(2).terminate()?;
+    copy_dir(&cluster.member(2).data_dir(), &cluster.member(copy).data_dir())?;
+    cluster.restart(2)?;
+    spawn_once_with(&mut cluster, copy, &[FORCE])?;
+    expect_value(&cluster, &[copy], "first")?;
+    write(&cluster, &[copy], "forced")?;
+
+    // The original's quorum is now younger than the fork.
+    cluster.kill_members(&ALL)?;
+    cluster.start_members(&ALL)?;
+    expect_value(&cluster, &ALL, "first")?;
+    for number in ALL {
+        ensure!(!has_split_brain(cluster.member(number))?, "the original reports a split brain");
+    }
+    cluster.mark_passed()
+}
+
+#[test]
+fn cluster_that_kept_its_quorum_goes_on_and_both_sides_report_a_split_brain() -> anyhow::Result<()> {
+    let mut cluster = start(&config()?.with_links())?;
+    cluster.kill_members(&[2])?;
+    write(&cluster, &[0, 1], "second")?;
+    cluster.links().partition(&[0, 1], &[2], LinkState::Cut);
+    spawn_once_with(&mut cluster, 2, &[FORCE])?;
+    write(&cluster, &[2], "forced")?;
+    cluster.links().heal();
+    expect_split_brain(&cluster)?;
+    write(&cluster, &[0, 1], "third")?;
+
+    cluster.kill_members(&ALL)?;
+    cluster.restart(2)?;
+    cluster.start_members(&[0, 1])?;
+    expect_split_brain(&cluster)?;
+    expect_value(&cluster, &[0, 1], "third")?;
+    expect_value(&cluster, &[2], "forced")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn members_that_had_lost_their_quorum_are_fenced_although_they_have_a_leader_again() -> anyhow::Result<()> {
+    let mut cluster = start(&config()?.with_links())?;
+    cluster.kill_members(&ALL)?;
+    cluster.links().partition(&[0, 1], &[2], LinkState::Cut);
+    spawn_once_with(&mut cluster, 2, &[FORCE])?;
+    write(&cluster, &[2], "forced")?;
+    cluster.start_members(&[0, 1])?;
+    write(&cluster, &[0, 1], "second")?;
+
+    cluster.links().heal();
+    (0..2).try_for_each(|number| expect_fenced(cluster.member_mut(number), REPLACED))?;
+    expect_value(&cluster, &[2], "forced")?;
+    expect_restorable(&cluster.member(0).data_dir(), "second")?;
+    cluster.mark_passed()
+}
