@@ -156,6 +156,8 @@ torture:
 	  .ci/test --profile endless --test stress --no-capture noisy_clients_cause_no_harm_at_length
 	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-40}" \
 	  .ci/test --profile endless --test stress --no-capture members_that_lose_their_volumes_rejoin_at_length
+	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-120}" \
+	  .ci/test --profile endless --test stress --no-capture supervised_starts_lose_no_write_at_length
 	TORTURE_OPERATIONS="$${TORTURE_OPERATIONS:-100000}" \
 	  .ci/test --profile endless --test stress --no-capture torture::cluster::proxies::
 	TORTURE_STORAGE_OPERATIONS="$${TORTURE_STORAGE_OPERATIONS:-1000000}" \

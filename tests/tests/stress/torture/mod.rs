@@ -8,6 +8,7 @@
 
 mod cluster;
 mod load;
+mod startup;
 pub(crate) mod storage;
 mod write_tracker;
 
