@@ -9,6 +9,7 @@
 //! compiles.
 
 mod engine;
+mod lost_volume;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
@@ -29,17 +30,8 @@ const GAP_MAX: Duration = Duration::from_secs(15);
 
 #[test]
 fn compose_cluster_survives_leader_kill_and_restart_needs_root() -> anyhow::Result<()> {
-    let engine = Engine::find_or_start()?;
-    for (_, port) in MEMBERS {
-        let free = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port));
-        free.with_context(|| format!("port {port}, which compose.yaml publishes, is taken"))?;
-    }
     let began = Instant::now();
-    engine.build_base_images(&ServerBinary::kvorum()?.path)?;
-    engine.run_compose(&["up", "-d", "--build"])?;
-    for (name, _) in MEMBERS {
-        wait_healthy(&engine, name)?;
-    }
+    let engine = start_compose_cluster()?;
     let up = began.elapsed();
     check_has_no_shell(&engine)?;
     check_etcd_aliases(&engine)?;
@@ -83,6 +75,21 @@ fn compose_cluster_survives_leader_kill_and_restart_needs_root() -> anyhow::Resu
         "docker: up in {up:.1?}, first write {gap:.1?} after the leader was killed"
     ));
     Ok(())
+}
+
+/// Builds the image, and starts the cluster as the README says.
+fn start_compose_cluster() -> anyhow::Result<Engine> {
+    let engine = Engine::find_or_start()?;
+    for (_, port) in MEMBERS {
+        let free = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port));
+        free.with_context(|| format!("port {port}, which compose.yaml publishes, is taken"))?;
+    }
+    engine.build_base_images(&ServerBinary::kvorum()?.path)?;
+    engine.run_compose(&["up", "-d", "--build"])?;
+    for (name, _) in MEMBERS {
+        wait_healthy(&engine, name)?;
+    }
+    Ok(engine)
 }
 
 /// Turns on backups, rejoining and the audit log in the running cluster, and takes a member's volume away.
