@@ -11,7 +11,8 @@ use stdx::error_chain;
 use telemetry::Registry;
 use tls::{AllowedNames, CertPair, Client, ClientSettings, PortKind, Protocol, Trust};
 
-use crate::commands::process::write_ignoring_errors;
+use crate::commands::process::{print_stdout, write_ignoring_errors};
+use crate::flags::arguments::{Argument, split_arguments};
 
 /// The default endpoint.
 const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:2379";
@@ -28,21 +29,28 @@ struct HealthArgs {
     key: Option<PathBuf>,
 }
 
+/// Why the usage is printed.
+enum Usage {
+    Requested,
+    InvalidArguments,
+}
+
 /// Runs the subcommand with the arguments after `health`.
 pub fn run(words: &[String]) -> ExitCode {
-    let question = match HealthArgs::parse(words) {
-        Ok(question) => question,
-        Err(text) => {
-            write_ignoring_errors(&mut std::io::stderr(), &format!("{text}\n"));
+    let usage = format!(
+        "usage: kvorum health [--endpoint {DEFAULT_ENDPOINT}] [--cacert FILE] [--cert FILE --key FILE]\n"
+    );
+    let args = match HealthArgs::parse(words) {
+        Ok(args) => args,
+        Err(Usage::Requested) => return print_stdout(&usage),
+        Err(Usage::InvalidArguments) => {
+            write_ignoring_errors(&mut std::io::stderr(), &usage);
             return ExitCode::from(2);
         }
     };
-    let endpoint = question.endpoint.as_deref().unwrap_or(DEFAULT_ENDPOINT);
-    match question.check_endpoint(endpoint) {
-        Ok(()) => {
-            write_ignoring_errors(&mut std::io::stdout(), &format!("{endpoint} is healthy\n"));
-            ExitCode::SUCCESS
-        }
+    let endpoint = args.endpoint.as_deref().unwrap_or(DEFAULT_ENDPOINT);
+    match args.check_endpoint(endpoint) {
+        Ok(()) => print_stdout(&format!("{endpoint} is healthy\n")),
         Err(reason) => {
             write_ignoring_errors(&mut std::io::stderr(), &format!("{endpoint} is unhealthy: {reason}\n"));
             ExitCode::FAILURE
@@ -51,31 +59,19 @@ pub fn run(words: &[String]) -> ExitCode {
 }
 
 impl HealthArgs {
-    fn parse(words: &[String]) -> Result<Self, String> {
-        let usage = || {
-            format!(
-                "usage: kvorum health [--endpoint {DEFAULT_ENDPOINT}] [--cacert FILE] [--cert FILE --key FILE]"
-            )
-        };
-        let mut question = Self::default();
-        let mut words = words.iter();
-        while let Some(word) = words.next() {
-            let (flag, value) = match word.split_once('=') {
-                Some((flag, value)) => (flag, value.to_owned()),
-                None => (word.as_str(), words.next().ok_or_else(usage)?.clone()),
-            };
-            match flag {
-                "--endpoint" => question.endpoint = Some(value),
-                "--cacert" => question.cacert = Some(value.into()),
-                "--cert" => question.cert = Some(value.into()),
-                "--key" => question.key = Some(value.into()),
-                _ => return Err(usage()),
+    fn parse(words: &[String]) -> Result<Self, Usage> {
+        let mut args = Self::default();
+        for Argument { name, value, .. } in split_arguments(words, |_| true) {
+            match (name, value) {
+                (Some("endpoint"), Some(value)) => args.endpoint = Some(value.into()),
+                (Some("cacert"), Some(value)) => args.cacert = Some(value.into()),
+                (Some("cert"), Some(value)) => args.cert = Some(value.into()),
+                (Some("key"), Some(value)) => args.key = Some(value.into()),
+                (Some("h" | "help"), _) => return Err(Usage::Requested),
+                _ => return Err(Usage::InvalidArguments),
             }
         }
-        if question.cert.is_some() != question.key.is_some() {
-            return Err(usage());
-        }
-        Ok(question)
+        if args.cert.is_some() == args.key.is_some() { Ok(args) } else { Err(Usage::InvalidArguments) }
     }
 
     fn check_endpoint(&self, endpoint: &str) -> Result<(), String> {
@@ -121,7 +117,7 @@ mod tests {
         check(&["--endpoint=http://a:1"], Some(at("http://a:1")));
         let (cacert, cert, key) = (Some("ca".into()), Some("c".into()), Some("k".into()));
         let all = HealthArgs { cacert, cert, key, ..at("https://a:1") };
-        check(&["--endpoint=https://a:1", "--cacert", "ca", "--cert=c", "--key", "k"], Some(all));
+        check(&["--endpoint=https://a:1", "--cacert", "ca", "-cert=c", "--key", "k"], Some(all));
         check(&["--cert", "c"], None);
         check(&["http://a:1"], None);
         check(&["--endpoint"], None);

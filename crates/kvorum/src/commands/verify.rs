@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use survey::{CancelFlag, Damage, Remedy, VerifyReport, verify_with_wal};
 
 use crate::commands::config::CommandOutput;
+use crate::flags::arguments::{Argument, split_arguments};
 use crate::runtime::data_check::describe_damage;
 
 /// The usage.
@@ -23,37 +24,26 @@ const NOT_CHECKED: u8 = 2;
 pub fn run(words: &[String], environment: &[(String, String)]) -> CommandOutput {
     let variable = |name: &str| environment.iter().find(|(known, _)| known == name);
     let folder = variable("ETCD_DATA_DIR").or_else(|| variable("KVORUM_DEFAULT_DATA_DIR"));
-    let mut folder = folder.map(|(_, value)| value.clone());
+    let mut folder = folder.map(|(_, value)| value.as_str());
     let mut log = variable("ETCD_WAL_DIR").map(|(_, value)| value.as_str());
     let mut is_json = false;
-    let mut words = words.iter();
-    while let Some(word) = words.next() {
-        let (name, attached) =
-            word.split_once('=').map_or((word.as_str(), None), |(name, value)| (name, Some(value)));
-        let mut value = || attached.or_else(|| words.next().map(String::as_str));
-        match name {
-            "--data-dir" | "-data-dir" => match value() {
-                Some(value) => folder = Some(value.to_owned()),
-                None => return usage_error(&format!("{name} needs a value")),
-            },
-            "--wal-dir" | "-wal-dir" => match value() {
-                Some(value) => log = Some(value),
-                None => return usage_error(&format!("{name} needs a value")),
-            },
-            "--write-out" | "-w" => match value() {
-                Some("json") => is_json = true,
-                Some("text" | "simple") => is_json = false,
-                _ => return usage_error(&format!("{name} must be text or json")),
-            },
-            "--help" | "-h" => {
+    for Argument { words, name, value } in split_arguments(words, |_| true) {
+        let word = words[0].as_str();
+        match (name, value) {
+            (Some("data-dir" | "wal-dir"), None) => return usage_error(&format!("{word} needs a value")),
+            (Some("data-dir"), _) => folder = value,
+            (Some("wal-dir"), _) => log = value,
+            (Some("write-out" | "w"), Some("json" | "text" | "simple")) => is_json = value == Some("json"),
+            (Some("write-out" | "w"), _) => return usage_error("--write-out must be text or json"),
+            (Some("h" | "help"), _) => {
                 return CommandOutput { text: USAGE.to_owned(), complaint: String::new(), status: 0 };
             }
-            _ if !name.starts_with('-') && folder.is_none() => folder = Some(word.clone()),
+            _ if !word.starts_with('-') && folder.is_none() => folder = Some(word),
             _ => return usage_error(&format!("{word:?} is not a flag of verify")),
         }
     }
-    let folder = folder.filter(|folder| !folder.is_empty()).unwrap_or_else(|| "default.etcd".to_owned());
-    match verify_with_wal(Path::new(&folder), log.map(Path::new), &CancelFlag::default()) {
+    let folder = folder.filter(|folder| !folder.is_empty()).unwrap_or("default.etcd");
+    match verify_with_wal(Path::new(folder), log.map(Path::new), &CancelFlag::default()) {
         Ok(found) => report_output(&found, is_json),
         Err(error) => CommandOutput {
             text: String::new(),

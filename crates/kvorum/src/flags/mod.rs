@@ -5,6 +5,7 @@
 //!
 //! INVARIANT: the default of a flag passes the check of its kind.
 
+pub(crate) mod arguments;
 pub(crate) mod clustering;
 pub mod config_file;
 pub mod feature_gates;
@@ -125,6 +126,11 @@ impl Flag {
     /// The environment variable, such as `ETCD_DATA_DIR` for `data-dir`.
     pub fn env_var_name(&self) -> String {
         format!("ETCD_{}", self.name.to_ascii_uppercase().replace('-', "_"))
+    }
+
+    /// Whether the next word of a command line is its value.
+    pub(crate) fn takes_value(&self) -> bool {
+        self.kind != Kind::Bool
     }
 
     /// Whether etcd takes this value for the default.

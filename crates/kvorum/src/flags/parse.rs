@@ -1,10 +1,11 @@
 //! Parses arguments and environment variables into validated strings, by the rules of Go's `flag` package and of etcd.
 //!
-//! This module handles syntax and precedence; `config` interprets the settings. Arguments and environment are passed
+//! This module handles names and precedence; `config` interprets the settings. Arguments and environment are passed
 //! in, not read from the process.
 
 use std::collections::BTreeMap;
 
+use crate::flags::arguments::{Argument, split_arguments};
 use crate::flags::settings::{Notice, Origin, Settings};
 use crate::flags::values::{check_flag_value, describe_kind, most_similar_name, parse_bool};
 use crate::flags::{Flag, Kind, OBSOLETE_FLAGS};
@@ -43,25 +44,23 @@ pub fn parse(
 ) -> Result<ParsedArgs, CommandLineError> {
     let mut settings = Settings::default();
     let mut version = false;
-    let mut words = arguments.into_iter();
-    while let Some(word) = words.next() {
-        let (name, attached) = match parse_argument(&word)? {
-            Argument::Flag { name, attached } => (name, attached),
-            Argument::End => match words.next() {
-                Some(word) => return Err(not_a_flag_error(&word)),
-                None => break,
-            },
-            Argument::Other => return Err(not_a_flag_error(&word)),
+    let words: Vec<String> = arguments.into_iter().collect();
+    let mut arguments = split_arguments(&words, |name| Flag::named(name).is_some_and(Flag::takes_value));
+    while let Some(Argument { words, name, value }) = arguments.next() {
+        let Some(name) = name else {
+            let extra = if words[0] == "--" { arguments.next().map(|next| next.words) } else { Some(words) };
+            let Some([word, ..]) = extra else { break };
+            return Err(CommandLineError::Verify(format!("{word:?} is not a valid flag")));
         };
+        if name.is_empty() || name.starts_with('-') {
+            return Err(usage_error(format!("bad flag syntax: {}", words[0])));
+        }
         match (name, Flag::named(name)) {
             ("version", _) => {
-                version = parse_bool(attached.unwrap_or("true"))
-                    .ok_or_else(|| bad_bool_error("version", attached))?;
+                version =
+                    parse_bool(value.unwrap_or("true")).ok_or_else(|| bad_bool_error("version", value))?;
             }
-            (_, Some(flag)) => {
-                let value = read_flag_value(flag, attached, &mut words)?;
-                settings.set(flag, value, Origin::Flag);
-            }
+            (_, Some(flag)) => settings.set(flag, read_flag_value(flag, value)?, Origin::Flag),
             ("h" | "help", None) => return Ok(ParsedArgs::Help),
             (name, None) => match find_obsolete_flag(name) {
                 Some(name) => settings.notices.push(Notice::FlagForgotten { name }),
@@ -76,43 +75,12 @@ pub fn parse(
     Ok(ParsedArgs::Run(settings))
 }
 
-enum Argument<'a> {
-    Flag { name: &'a str, attached: Option<&'a str> },
-    End,
-    Other,
-}
-
-fn parse_argument(word: &str) -> Result<Argument<'_>, CommandLineError> {
-    let body = match word {
-        "--" => return Ok(Argument::End),
-        "-" => return Ok(Argument::Other),
-        _ => match word.strip_prefix("--").or_else(|| word.strip_prefix('-')) {
-            Some(body) => body,
-            None => return Ok(Argument::Other),
-        },
-    };
-    if body.starts_with(['-', '=']) {
-        return Err(usage_error(format!("bad flag syntax: {word}")));
-    }
-    let (name, attached) = body.split_once('=').map_or((body, None), |(name, value)| (name, Some(value)));
-    Ok(Argument::Flag { name, attached })
-}
-
-fn read_flag_value(
-    flag: &Flag,
-    attached: Option<&str>,
-    words: &mut impl Iterator<Item = String>,
-) -> Result<String, CommandLineError> {
-    let value = match (flag.kind, attached) {
-        (_, Some(value)) => value.to_owned(),
-        (Kind::Bool, None) => "true".to_owned(),
-        (_, None) => {
-            words.next().ok_or_else(|| usage_error(format!("flag needs an argument: -{}", flag.name)))?
-        }
-    };
-    match check_flag_value(flag, &value) {
-        Ok(()) => Ok(value),
-        Err(_) if flag.kind == Kind::Bool => Err(bad_bool_error(flag.name, Some(&value))),
+fn read_flag_value(flag: &Flag, value: Option<&str>) -> Result<String, CommandLineError> {
+    let value = value.or((flag.kind == Kind::Bool).then_some("true"));
+    let value = value.ok_or_else(|| usage_error(format!("flag needs an argument: -{}", flag.name)))?;
+    match check_flag_value(flag, value) {
+        Ok(()) => Ok(value.to_owned()),
+        Err(_) if flag.kind == Kind::Bool => Err(bad_bool_error(flag.name, Some(value))),
         Err(reason) => Err(CommandLineError::Usage {
             text: format!("invalid value {value:?} for flag -{}: {reason}", flag.name),
             advice: Some(format!("--{} takes {}.", flag.name, describe_kind(flag.kind))),
@@ -178,10 +146,6 @@ fn unknown_flag_error(name: &str) -> CommandLineError {
         text: format!("flag provided but not defined: -{name}"),
         advice: near.map(|near| format!("Did you mean --{near}?")),
     }
-}
-
-fn not_a_flag_error(word: &str) -> CommandLineError {
-    CommandLineError::Verify(format!("{word:?} is not a valid flag"))
 }
 
 fn bad_bool_error(name: &str, value: Option<&str>) -> CommandLineError {

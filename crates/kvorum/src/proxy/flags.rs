@@ -1,5 +1,5 @@
-//! The flags of `gateway start` and `grpc-proxy start`. As in etcd, they have two dashes, lists add up when they are
-//! repeated, and there are no environment variables for them.
+//! The flags of `gateway start` and `grpc-proxy start`. As in etcd, lists add up when they are repeated, and there are
+//! no environment variables for them.
 //!
 //! INVARIANT: each value has passed the check of its flag's kind.
 
@@ -12,6 +12,7 @@ use tracing::warn;
 
 use crate::config::CHECKED;
 use crate::flags::Kind::{self, Bool, SignedBytes, Text, Unsigned};
+use crate::flags::arguments::{Argument, split_arguments};
 use crate::flags::values::{
     check_flag_value, describe_kind, most_similar_name, parse_bool, parse_duration, parse_signed_bytes,
     parse_unsigned,
@@ -179,28 +180,25 @@ impl ProxyCommand {
     /// Parses the arguments after the subcommand. `None` if they ask for help.
     pub(crate) fn parse(self, arguments: &[String]) -> Result<Option<Options>, ArgumentError> {
         let (mut given, mut starts) = (BTreeMap::<_, String>::new(), false);
-        let mut words = arguments.iter();
-        while let Some(word) = words.next() {
-            let (name, attached) = match word.as_str() {
-                "-h" | "--help" | "help" => return Ok(None),
-                "start" if !starts => {
+        let named = |name: &str| self.flags().find(|flag| flag.name == name);
+        let takes_value = |name: &str| named(name).is_some_and(Flag::takes_value);
+        for Argument { words, name, value } in split_arguments(arguments, takes_value) {
+            let name = match (name, words[0].as_str()) {
+                (Some("h" | "help"), _) | (None, "help") => return Ok(None),
+                (Some(name), _) => name,
+                (None, "start") if !starts => {
                     starts = true;
                     continue;
                 }
-                word if !word.starts_with('-') => return Err(ArgumentError::Unexpected(word.to_owned())),
-                word => word.split_once('=').map_or((word, None), |(name, value)| (name, Some(value))),
+                (None, word) => return Err(ArgumentError::Unexpected(word.to_owned())),
             };
-            let Some(flag) = self.flags().find(|flag| Some(flag.name) == name.strip_prefix("--")) else {
-                let near =
-                    most_similar_name(name.trim_start_matches('-'), self.flags().map(|flag| flag.name));
+            let Some(flag) = named(name) else {
+                let near = most_similar_name(name, self.flags().map(|flag| flag.name));
                 let advice = near.map(|near| format!("; did you mean --{near}?")).unwrap_or_default();
-                return Err(ArgumentError::Unknown(name.to_owned(), advice));
+                return Err(ArgumentError::Unknown(format!("--{name}"), advice));
             };
-            let value = match attached {
-                Some(value) => value,
-                None if flag.kind == Bool => "true",
-                None => words.next().ok_or(ArgumentError::NoValue(flag.name))?,
-            };
+            let value = value.or((flag.kind == Bool).then_some("true"));
+            let value = value.ok_or(ArgumentError::NoValue(flag.name))?;
             if check_flag_value(flag, value).is_err() {
                 let (value, wanted) = (value.to_owned(), describe_kind(flag.kind));
                 return Err(ArgumentError::Value { flag: flag.name, value, wanted });
@@ -303,7 +301,7 @@ mod tests {
 
     #[test]
     fn repeated_list_flags_append_and_others_take_the_last_value() {
-        let words = "--namespace a start --endpoints=a:1,b:1 --debug --endpoints c:1 --namespace=b --dial-keepalive-time 0";
+        let words = "--namespace a start --endpoints=a:1,b:1 --debug -endpoints c:1 --namespace=b --dial-keepalive-time 0";
         let options = parse(words).expect("valid").expect("it starts");
         assert_eq!(options.list_value("endpoints").collect::<Vec<_>>(), ["a:1", "b:1", "c:1"]);
         assert_eq!((options.text_value("namespace"), options.is_true("debug")), ("b", true));

@@ -102,6 +102,18 @@ fn help_and_version_print_to_stdout() {
 }
 
 #[test]
+fn help_of_subcommands_exits_with_0() {
+    for line in ["health", "verify", "rehearse --user=root", "gateway start", "grpc-proxy", "demo"] {
+        for help in ["--help", "-h"] {
+            let words: Vec<&str> = line.split(' ').chain([help]).collect();
+            let (code, stdout, stderr) = run_to_exit(&words);
+            assert_eq!((code, stderr.as_str()), (Some(0), ""), "{words:?}");
+            assert!(stdout.contains(&format!("kvorum {} ", words[0])), "{stdout}");
+        }
+    }
+}
+
+#[test]
 fn unknown_flag_exits_with_2_and_prints_usage() {
     let (code, stdout, stderr) = run_to_exit(&["--nosuch"]);
     assert_eq!((code, stdout.as_str()), (Some(2), ""));

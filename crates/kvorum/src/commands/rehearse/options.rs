@@ -6,8 +6,9 @@ use std::path::PathBuf;
 
 use client::{Credentials, Endpoint, EndpointError};
 
+use crate::flags::Flag;
+use crate::flags::arguments::{Argument, split_arguments};
 use crate::flags::help::REHEARSE_OPTIONS;
-use crate::flags::{Flag, Kind};
 
 /// The options that etcdctl's variables can set. Not the endpoint: a shell may have that of another cluster.
 const FROM_VARIABLES: [&str; 5] = ["cacert", "cert", "key", "user", "password"];
@@ -52,18 +53,18 @@ impl Options {
         environment: &[(String, String)],
     ) -> Result<Self, OptionsError> {
         let mut given = BTreeMap::new();
-        let mut words = std::mem::take(arguments).into_iter();
-        while let Some(word) = words.next() {
-            let body = word.strip_prefix("--").or_else(|| word.strip_prefix('-')).unwrap_or_default();
-            let (name, attached) =
-                body.split_once('=').map_or((body, None), |(name, value)| (name, Some(value.to_owned())));
-            if let Some((name, ..)) = REHEARSE_OPTIONS.into_iter().find(|(known, ..)| *known == name) {
-                given.insert(name, attached.or_else(|| words.next()).ok_or(OptionsError::NoValue(name))?);
-            } else if word != "--" {
-                let has_value =
-                    attached.is_none() && Flag::named(name).is_some_and(|flag| flag.kind != Kind::Bool);
-                arguments.push(word);
-                arguments.extend(has_value.then(|| words.next()).flatten());
+        let own = |name: &str| REHEARSE_OPTIONS.iter().map(|(known, ..)| *known).find(|known| *known == name);
+        let takes_value =
+            |name: &str| own(name).is_some() || Flag::named(name).is_some_and(Flag::takes_value);
+        for Argument { words, name, value } in split_arguments(&std::mem::take(arguments), takes_value) {
+            if let Some(name) = name.and_then(own) {
+                given.insert(name, value.ok_or(OptionsError::NoValue(name))?.to_owned());
+            } else if words != ["--"] {
+                arguments.extend_from_slice(words);
+            }
+            if matches!(name, Some("h" | "help")) {
+                // The help needs no options, so incomplete ones must not prevent it.
+                return Self::extract_from_arguments(&mut Vec::new(), &[]);
             }
         }
         let variable = |name: &str| {
