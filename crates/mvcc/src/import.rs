@@ -104,7 +104,7 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
     pub fn finish(mut self, revision: Revision, compacted: Option<Revision>) -> Result<BTreeSet<LeaseId>, E> {
         self.write_sorted_run()?;
         let mut batch = self.store.batch();
-        crate::export_import::stage_revisions(revision, compacted, &mut batch);
+        crate::version::stage_revisions(revision, compacted, &mut batch);
         self.store.write(batch)?;
         Ok(if self.runs > 1 { attached_leases(self.store)? } else { self.leases })
     }

@@ -1,11 +1,13 @@
-//! The inventory: a periodically saved list of all live keys with their metadata, so that a member with a large
+//! The key index cache, which the log and the manual call the inventory of keys.
+//!
+//! It is a periodically saved list of all live keys with their metadata, so that a member with a large
 //! database can start without reading the whole history.
 //!
 //! It is written in chunks while the writer continues, so it is not a snapshot: each key is listed as of some revision
 //! between `after`, the revision before the first chunk, and `until`, the revision after the last one. When the
-//! inventory is loaded, all keys that were changed after `after` are looked up in the rows.
+//! cache is loaded, all keys that were changed after `after` are looked up in the rows.
 //!
-//! INVARIANT: an inventory is used only if the rows of all changes after `after` still exist, and `until` is not
+//! INVARIANT: a cache is used only if the rows of all changes after `after` still exist, and `until` is not
 //! greater than the current revision.
 
 use std::collections::BTreeMap;
@@ -14,10 +16,10 @@ use std::ops::ControlFlow;
 use store::{Cursor, Family, ReadSnapshot, Span, Store};
 use types::{LeaseId, Revision};
 
-use crate::export_import::snapshot_revision;
 use crate::history::versions;
 use crate::index::{self, Index};
 use crate::row::{ChangeKind, ChangePosition, EventRecord};
+use crate::version::snapshot_revision;
 use crate::{Damage, Mvcc, OpenError, physical_compaction};
 
 /// Up to this number of changes, they are always looked up.
@@ -28,7 +30,7 @@ const SCANNED_BYTES_PER_CHANGE: u64 = 4 << 10;
 const WINDOW_BYTES_MAX: usize = if cfg!(test) { 1 << 10 } else { 16 << 20 };
 const ENTRY_BYTES: usize = 96;
 
-/// An inventory that is being loaded.
+/// A cache that is being loaded.
 pub struct KeyIndexLoader {
     index: Index,
     after: Revision,
@@ -53,7 +55,7 @@ impl Mvcc {
 }
 
 impl KeyIndexLoader {
-    /// Starts to load an inventory that was taken from revision `after` to `until`. Returns `None` if it cannot be
+    /// Starts to load a cache that was taken from revision `after` to `until`. Returns `None` if it cannot be
     /// used.
     pub fn begin(store: &Store, after: Revision, until: Revision) -> Result<Option<Self>, OpenError> {
         let snapshot = store.snapshot();

@@ -10,9 +10,9 @@ use types::{KeyRange, KeyValue, LeaseId, RangeQuery, RangeReply, Revision, Txn, 
 use crate::budget::ResponseBudget;
 use crate::cache::ValueCache;
 use crate::count_cache::RangeCountCache;
-use crate::export_import::snapshot_revision;
 use crate::index::Index;
 use crate::row::{self, ChangeKind, VersionRecord};
+use crate::version::snapshot_revision;
 use crate::view::{KeyspaceView, PublishedState, resolve_revision};
 use crate::{
     Damage, KeyIndexLoader, OpenError, ReadError, Writer, history, key_index_cache, range_query, txn,
@@ -70,17 +70,17 @@ impl Mvcc {
         )
     }
 
-    /// Like [`Mvcc::open`], but from an inventory of this store, or in up to `parts_max` parts, which `read` can read
+    /// Like [`Mvcc::open`], but from its key index cache, or in up to `parts_max` parts, which `read` can read
     /// on several threads and must return in order. Then calls `leased` for every key that is attached to a lease, in
     /// key order.
     pub fn open_with_index_loader(
         store: Arc<Store>,
-        inventory: Option<KeyIndexLoader>,
+        index_cache: Option<KeyIndexLoader>,
         parts_max: usize,
         read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, OpenError>>,
         leased: &mut dyn FnMut(LeaseId, &[u8]),
     ) -> Result<Self, OpenError> {
-        let state = load_state(&store, inventory, parts_max, read, leased)?;
+        let state = load_state(&store, index_cache, parts_max, read, leased)?;
         let mvcc = Self {
             cache: ValueCache::new(store.value_cache_bytes()),
             page_counts: RangeCountCache::default(),
@@ -238,7 +238,7 @@ impl Mvcc {
 
 fn load_state(
     store: &Store,
-    inventory: Option<KeyIndexLoader>,
+    index_cache: Option<KeyIndexLoader>,
     parts_max: usize,
     read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, OpenError>>,
     leased: &mut dyn FnMut(LeaseId, &[u8]),
@@ -255,8 +255,8 @@ fn load_state(
     if compacted.unwrap_or_default() > revision {
         return Err(Damage::new("compacted beyond the revision", Family::Meta, row::META_COMPACTED).into());
     }
-    if let Some(inventory) = inventory {
-        let index = inventory.into_index(&snapshot)?;
+    if let Some(index_cache) = index_cache {
+        let index = index_cache.into_index(&snapshot)?;
         key_index_cache::for_each_leased_key(&index, leased);
         return Ok(PublishedState { index, revision, compacted });
     }

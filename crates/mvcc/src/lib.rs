@@ -28,7 +28,6 @@ mod error;
 mod estimate;
 mod events;
 mod export;
-mod export_import;
 mod hash;
 mod history;
 mod import;
@@ -43,6 +42,8 @@ mod prefix_stats;
 mod range_query;
 mod row;
 mod txn;
+mod unordered_import;
+mod version;
 mod view;
 mod writer;
 
@@ -53,9 +54,6 @@ pub use error::{Damage, OpenError, PhysicalCompactionError, ReadError, RequestEr
 pub use estimate::RangeCostEstimate;
 pub use events::{Change, Changes, HistoryChunk};
 pub use export::{for_each_version, for_each_version_by_key};
-pub use export_import::{
-    Importer, RevisionState, Version, VersionData, read_revision_state, stored_revision,
-};
 pub use hash::{HashKv, hash_stored_keyspace, hash_visible_versions};
 pub use import::BulkImporter;
 pub use key_index_cache::KeyIndexLoader;
@@ -64,4 +62,6 @@ pub use page::{Page, PageLimits};
 pub use physical_compaction::CompactionStepResult;
 pub use prefix_sample::{PrefixSample, SpaceUsage};
 pub use row::ChangeTag;
+pub use unordered_import::Importer;
+pub use version::{RevisionState, Version, VersionData, read_revision_state, stored_revision};
 pub use writer::{KeyEdit, LeaseMove, Writer};
