@@ -8,10 +8,7 @@ use std::collections::BTreeMap;
 use std::net::{IpAddr, SocketAddr};
 
 use hickory_resolver::TokioResolver;
-use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig};
 use hickory_resolver::net::NetError;
-use hickory_resolver::net::runtime::TokioRuntimeProvider;
-use hickory_resolver::proto::rr::RData;
 use members::{InitialCluster, InitialClusterError, MemberUrl, Scheme};
 
 use crate::{BootstrapError, BootstrapParams};
@@ -91,7 +88,7 @@ struct SrvLookup<'a> {
 
 impl<'a> SrvLookup<'a> {
     async fn new(params: &'a BootstrapParams, domain: &'a str, suffix: &str) -> Result<Self, SrvError> {
-        let resolver = build_resolver(params.name_server).map_err(SrvError::Configuration)?;
+        let resolver = dial::srv_resolver(params.name_server).map_err(SrvError::Configuration)?;
         let mut own = BTreeMap::new();
         for url in &params.peer_urls {
             let port =
@@ -137,23 +134,13 @@ impl<'a> SrvLookup<'a> {
             reason,
             is_partial,
         };
-        let query = format!("_{service}._tcp.{}.", self.domain.trim_end_matches('.'));
-        let answer =
-            self.resolver.srv_lookup(query).await.map_err(|error| refused(error_text(&error), false))?;
-        let mut records: Vec<(String, u16)> = answer
-            .answers()
-            .iter()
-            .filter_map(|record| match &record.data {
-                RData::SRV(srv) => Some((srv.target.to_ascii(), srv.port)),
-                _ => None,
-            })
-            .collect();
+        let records = dial::lookup_srv(&self.resolver, &service, self.domain).await;
+        let mut records = records.map_err(|error| refused(error_text(&error), false))?;
         // DNS servers may rotate the records, but the names 0, 1, 2 should be stable.
-        records.sort();
+        records.sort_by_key(|(_, record)| (record.target.to_ascii(), record.port));
         let mut pairs = Vec::new();
         let mut unresolved = Vec::new();
-        for (target, port) in records {
-            let host = target.trim_end_matches('.');
+        for (host, port) in records.iter().map(|(host, record)| (host.as_str(), record.port)) {
             match resolve_host(&self.resolver, host, port).await {
                 Ok(addresses) => pairs.push(self.member_url(&service, scheme, host, port, &addresses)?),
                 Err(reason) => {
@@ -188,15 +175,6 @@ impl<'a> SrvLookup<'a> {
         }
         Ok(format!("{}={url}", self.params.name))
     }
-}
-
-fn build_resolver(name_server: Option<SocketAddr>) -> Result<TokioResolver, NetError> {
-    let Some(address) = name_server else { return TokioResolver::builder_tokio()?.build() };
-    let mut connection = ConnectionConfig::udp();
-    connection.port = address.port();
-    let server = NameServerConfig::new(address.ip(), true, vec![connection]);
-    let config = ResolverConfig::from_parts(None, Vec::new(), vec![server]);
-    TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()).build()
 }
 
 async fn resolve_host(resolver: &TokioResolver, host: &str, port: u16) -> Result<Vec<SocketAddr>, String> {

@@ -1,8 +1,7 @@
 //! Discovers endpoints from the DNS SRV records `_etcd-client-ssl._tcp` and `_etcd-client._tcp` of a domain. An
 //! optional suffix is appended to the service names.
 
-use hickory_resolver::TokioResolver;
-use hickory_resolver::proto::rr::RData;
+use std::net::SocketAddr;
 
 /// Why no endpoints were found.
 #[derive(Debug, thiserror::Error)]
@@ -45,32 +44,27 @@ pub async fn srv_records(
     domain: &str,
     suffix: &str,
 ) -> Result<Vec<SrvRecord>, DiscoveryError> {
-    let configuration =
-        |error: hickory_resolver::net::NetError| DiscoveryError::Configuration(error.to_string());
-    let resolver = TokioResolver::builder_tokio().map_err(configuration)?.build().map_err(configuration)?;
-    query_srv(&resolver, service, domain, suffix).await
+    query_srv(None, service, domain, suffix).await
 }
 
 async fn query_srv(
-    resolver: &TokioResolver,
+    name_server: Option<SocketAddr>,
     service: &str,
     domain: &str,
     suffix: &str,
 ) -> Result<Vec<SrvRecord>, DiscoveryError> {
+    let resolver =
+        dial::srv_resolver(name_server).map_err(|error| DiscoveryError::Configuration(error.to_string()))?;
     let dash = if suffix.is_empty() { "" } else { "-" };
     let mut endpoints = Vec::new();
     let mut last = None;
     for (variant, scheme) in [("-ssl", "https"), ("", "http")] {
         let service = format!("{service}{variant}{dash}{suffix}");
-        match resolver.srv_lookup(format!("_{service}._tcp.{}.", domain.trim_end_matches('.'))).await {
-            Ok(found) => {
-                for record in found.answers() {
-                    let RData::SRV(record) = &record.data else { continue };
-                    let host = record.target.to_ascii();
-                    let url = format!("{scheme}://{}:{}", host.trim_end_matches('.'), record.port);
-                    endpoints.push(SrvRecord { url, priority: record.priority, weight: record.weight });
-                }
-            }
+        match dial::lookup_srv(&resolver, &service, domain).await {
+            Ok(found) => endpoints.extend(found.into_iter().map(|(host, record)| {
+                let url = format!("{scheme}://{host}:{}", record.port);
+                SrvRecord { url, priority: record.priority, weight: record.weight }
+            })),
             Err(error) => {
                 let (domain, reason) = (domain.to_owned(), error.to_string());
                 last = Some(DiscoveryError::Lookup { service, domain, reason });
@@ -87,9 +81,6 @@ async fn query_srv(
 mod tests {
     use std::net::Ipv4Addr;
 
-    use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig};
-    use hickory_resolver::net::runtime::TokioRuntimeProvider;
-
     use super::*;
     use crate::fake_dns;
 
@@ -98,12 +89,8 @@ mod tests {
         _etcd-client-old._tcp.example.test SRV 0 4001 c.example.test";
 
     async fn assert_discovery_result(suffix: &str, expect: Result<&[&str], &str>) {
-        let mut udp = ConnectionConfig::udp();
-        udp.port = fake_dns::start((Ipv4Addr::LOCALHOST, 0), ZONE).expect("a port").port();
-        let server = NameServerConfig::new(Ipv4Addr::LOCALHOST.into(), true, vec![udp]);
-        let config = ResolverConfig::from_parts(None, Vec::new(), vec![server]);
-        let resolver = TokioResolver::builder_with_config(config, TokioRuntimeProvider::default()).build();
-        let found = query_srv(&resolver.expect("well-formed"), "etcd-client", "example.test", suffix).await;
+        let server = fake_dns::start((Ipv4Addr::LOCALHOST, 0), ZONE).expect("a port");
+        let found = query_srv(Some(server), "etcd-client", "example.test", suffix).await;
         match (found, expect) {
             (Ok(found), Ok(expect)) => {
                 let mut found: Vec<String> = found.into_iter().map(|record| record.url).collect();

@@ -8,8 +8,10 @@ mod connect;
 #[doc(hidden)]
 mod deprecated;
 mod lookup;
+mod srv;
 
 pub use connect::{connect, connect_from};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use lookup::{prefetch, resolve_host, reverse_lookup};
+pub use srv::{lookup_srv, srv_resolver};
