@@ -5,6 +5,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::{fmt, fs, io};
 
+use crate::error::BucketError;
+
 const PROXY_VARIABLES: [&str; 3] = ["ALL_PROXY", "HTTPS_PROXY", "HTTP_PROXY"];
 
 /// Credentials and keys. By default there are none.
@@ -39,15 +41,12 @@ impl Access {
             } else if let Ok(recipient) = word.parse::<age::pq::Recipient>() {
                 self.recipients.push(Arc::new(recipient));
             } else {
-                // It may be the secret key, so it is not shown.
-                return Err(io::Error::other(format!(
-                    "recipient {number} is not a public key of age, which begins with age1; `age-keygen -y FILE` prints it"
-                )));
+                return Err(BucketError::InvalidRecipient(number).into());
             }
         }
         // As from "$ONE,$OTHER" without these variables.
         if !list.is_empty() && !self.encrypts() {
-            return Err(io::Error::other("it has only separators, and no key"));
+            return Err(BucketError::NoRecipient.into());
         }
         // Some kinds of recipients cannot be combined.
         crate::encryption::write(&self, &mut io::sink(), |_| Ok(()))?;
@@ -57,19 +56,15 @@ impl Access {
     /// Decrypts files with the secret keys in a file of `age-keygen`.
     pub fn with_identity_file(mut self, path: &Path) -> io::Result<Self> {
         if path.to_string_lossy().to_ascii_uppercase().contains("AGE-SECRET-KEY-") {
-            return Err(io::Error::other("--identity takes the name of a file, not the key itself"));
+            return Err(BucketError::KeyAsPath.into());
         }
-        let failed = |reason: String| {
-            io::Error::other(format!("cannot use the identity {}: {reason}", path.display()))
-        };
         let text = fs::read(path)
             .and_then(|bytes| stdx::decode_text(&bytes))
-            .map_err(|error| failed(error.to_string()))?;
+            .map_err(|error| BucketError::UnreadableIdentity(path.into(), error))?;
         let lines: Vec<&str> = text.lines().map(str::trim).collect();
         let file = age::IdentityFile::from_buffer(lines.join("\n").as_bytes());
         let found = file.ok().and_then(|file| file.into_identities().ok()).filter(|found| !found.is_empty());
-        let found =
-            found.ok_or_else(|| failed("it must have lines that begin with AGE-SECRET-KEY-".to_owned()))?;
+        let found = found.ok_or_else(|| BucketError::InvalidIdentity(path.into()))?;
         self.identities.extend(found.into_iter().map(Arc::from));
         Ok(self)
     }

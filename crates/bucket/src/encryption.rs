@@ -5,6 +5,7 @@ use std::io::{self, Cursor, Read, Write};
 use age::{DecryptError, Decryptor, Encryptor};
 
 use crate::Access;
+use crate::error::BucketError;
 
 const MAGIC: &[u8] = b"age-encryption.org/";
 
@@ -50,11 +51,9 @@ pub(crate) fn read(
         Ok(reader) => Ok(Box::new(reader)),
         Err(DecryptError::Io(error)) => Err(error),
         Err(DecryptError::NoMatchingKeys) if access.identities.is_empty() => {
-            Err(io::Error::other("it is encrypted: pass the secret key with --identity FILE"))
+            Err(BucketError::NoIdentity.into())
         }
-        Err(DecryptError::NoMatchingKeys) => Err(io::Error::other(
-            "it is encrypted to another key than those of --identity, or its header is damaged",
-        )),
-        Err(_) => Err(io::Error::other("its age header is damaged")),
+        Err(DecryptError::NoMatchingKeys) => Err(BucketError::WrongIdentity.into()),
+        Err(_) => Err(BucketError::DamagedHeader.into()),
     }
 }

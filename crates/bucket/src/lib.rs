@@ -7,6 +7,7 @@
 mod access;
 mod directory;
 mod encryption;
+mod error;
 mod s3;
 mod s3_config;
 mod s3_http;

@@ -14,6 +14,7 @@ use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt as _;
 
+use crate::error::BucketError;
 use crate::{Access, StoredFile, s3_config};
 
 /// S3 wants at least 5 MiB in each part but the last, and some stores want them all equal.
@@ -41,23 +42,18 @@ impl std::fmt::Debug for Client {
 }
 
 /// The bucket and the key of an `s3://` URL.
-fn parse_url(path: &Path) -> io::Result<(&str, Key)> {
-    let invalid = || {
-        io::Error::other(
-            "an S3 location must be like s3://bucket/prefix, without empty or dotted parts, or spaces around them",
-        )
-    };
-    let (start, rest) =
-        path.to_str().and_then(|url| url.split_at_checked(URL_START.len())).ok_or_else(invalid)?;
+fn parse_url(path: &Path) -> Result<(&str, Key), BucketError> {
+    let parts = path.to_str().and_then(|url| url.split_at_checked(URL_START.len()));
+    let (start, rest) = parts.ok_or(BucketError::InvalidUrl)?;
     if !start.eq_ignore_ascii_case(URL_START) || rest.split('/').any(|part| part.trim() != part) {
-        return Err(invalid());
+        return Err(BucketError::InvalidUrl);
     }
     let (bucket, key) = rest.split_once('/').unwrap_or((rest, ""));
     if bucket.is_empty() || !bucket.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"-._".contains(&byte))
     {
-        return Err(invalid());
+        return Err(BucketError::InvalidUrl);
     }
-    Ok((bucket, Key::parse(key).map_err(|_| invalid())?))
+    Ok((bucket, Key::parse(key).map_err(|_| BucketError::InvalidUrl)?))
 }
 
 fn key_of(path: &Path) -> io::Result<Key> {
@@ -96,10 +92,7 @@ impl Bucket {
         let named = dir.components().as_path();
         match named.ancestors().take_while(|_| files.is_empty()).find(is_object) {
             None => Ok(files),
-            Some(object) => Err(io::Error::other(format!(
-                "{} is an object, and some stores hide what is below its name: move it to another name",
-                object.display()
-            ))),
+            Some(object) => Err(BucketError::PrefixIsObject(object.into()).into()),
         }
     }
 
@@ -122,7 +115,7 @@ impl Bucket {
 
     fn check_absent(&self, path: &Path) -> io::Result<()> {
         match self.object_size(path)? {
-            Some(_) => Err(already_exists()),
+            Some(_) => Err(BucketError::ObjectExists.into()),
             None => Ok(()),
         }
     }
@@ -165,10 +158,6 @@ impl Drop for Bucket {
         // Unlike a drop, this may happen within another runtime.
         self.runtime.take().map(Runtime::shutdown_background).unwrap_or_default();
     }
-}
-
-fn already_exists() -> io::Error {
-    io::Error::new(io::ErrorKind::AlreadyExists, "an object with this name exists, and is not replaced")
 }
 
 /// An object that is being written. It holds two parts at most.
@@ -218,7 +207,7 @@ impl Upload<'_> {
         match put(PutMode::Create) {
             // S3 also reports a conflict with a request that is still running, and may fail.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
-                bucket.check_absent(self.path).and(Err(io::Error::other(error.to_string())))
+                bucket.check_absent(self.path).and(Err(io::Error::other(error)))
             }
             // Some stores have no conditional writes.
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {

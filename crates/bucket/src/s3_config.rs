@@ -10,6 +10,7 @@ use object_store::aws::{AmazonS3, AmazonS3Builder};
 use object_store::{Certificate, ClientOptions, RetryConfig};
 
 use crate::Access;
+use crate::error::BucketError;
 use crate::s3_http::{Connector, REQUEST_TIMEOUT};
 
 /// Failed requests are repeated within this time. After that, the caller reports the failure, and begins again.
@@ -37,37 +38,30 @@ pub(crate) fn build_client(bucket: &str, access: &Access) -> io::Result<AmazonS3
     if !has_source
         && !variable("AWS_EC2_METADATA_DISABLED").is_some_and(|is| is.eq_ignore_ascii_case("false"))
     {
-        return Err(io::Error::other(
-            "there are no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or \
-             AWS_EC2_METADATA_DISABLED=false for the role of this instance; profiles are not read",
-        ));
+        return Err(BucketError::NoCredentials.into());
     }
     // They become headers, for which the library assumes this.
     for name in ["AWS_ACCESS_KEY_ID", "AWS_SESSION_TOKEN", "AWS_TOKEN", "AWS_REGION", "AWS_DEFAULT_REGION"] {
         if variable(name).is_some_and(|value| !value.bytes().all(|byte| byte.is_ascii_graphic())) {
-            return Err(io::Error::other(format!("{name} has a space or a special character")));
+            return Err(BucketError::InvalidVariable(name).into());
         }
     }
     let mut options = ClientOptions::new().with_timeout(REQUEST_TIMEOUT);
     let endpoint = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"].into_iter().find_map(variable);
     if let Some(endpoint) = endpoint {
-        let is_plain = is_plain_http(endpoint).ok_or_else(|| {
-            io::Error::other(
-                "AWS_ENDPOINT_URL must be like https://s3.example.com:9000, without a user or a password",
-            )
-        })?;
+        let is_plain = is_plain_http(endpoint).ok_or(BucketError::InvalidEndpoint)?;
         // A machine without CA certificates can still use plain http.
         options = options.with_allow_http(is_plain).with_no_system_certificates(is_plain);
     }
     let mut connector = Connector::default();
     if let Some(path) = variable("AWS_CA_BUNDLE") {
-        let failed = |reason: String| io::Error::other(format!("cannot use AWS_CA_BUNDLE {path}: {reason}"));
+        let failed = |cause| BucketError::UnusableCaBundle(path.into(), cause);
         let pem = fs::read(path)
             .and_then(|bytes| stdx::decode_text(&bytes))
-            .map_err(|error| failed(error.to_string()))?;
+            .map_err(|error| failed(error.into()))?;
         let all = Certificate::from_pem_bundle(pem.as_bytes()).ok().filter(|all| !all.is_empty());
-        let all = all.ok_or_else(|| failed("it has no certificate in PEM".to_owned()))?;
-        connector = Connector::trusting(path.as_ref()).map_err(|error| failed(stdx::error_chain(&error)))?;
+        let all = all.ok_or_else(|| BucketError::EmptyCaBundle(path.into()))?;
+        connector = Connector::trusting(path.as_ref()).map_err(|error| failed(error.into()))?;
         options = all
             .into_iter()
             .fold(options.with_no_system_certificates(true), ClientOptions::with_root_certificate);

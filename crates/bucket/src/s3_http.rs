@@ -1,6 +1,5 @@
 //! The HTTP client below `object_store`, where the library's own does not do what operators expect.
 
-use std::io;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,6 +12,8 @@ use object_store::client::{
 };
 use object_store::{ClientConfigKey, ClientOptions};
 use tls::{AllowedNames, ClientSettings, PortKind, Protocol, Trust};
+
+use crate::error::BucketError;
 
 /// The time for one request, which carries one part at most.
 pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
@@ -78,9 +79,6 @@ impl HttpService for ListingCheck {
             return Ok(HttpResponse::from_parts(head, body.into()));
         }
         let kind = head.headers.get(CONTENT_TYPE).and_then(|kind| kind.to_str().ok()).unwrap_or("no type");
-        let error = format!(
-            "the answer ({kind}) is no listing of S3; check the host and the port in AWS_ENDPOINT_URL"
-        );
-        Err(HttpError::new(HttpErrorKind::Decode, io::Error::other(error)))
+        Err(HttpError::new(HttpErrorKind::Decode, BucketError::NotAListing(kind.to_owned())))
     }
 }

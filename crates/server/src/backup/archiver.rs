@@ -7,7 +7,6 @@
 //! INVARIANT: only applied entries are archived, so nothing in the archive is ever rolled back.
 //! INVARIANT: after a gap in the archive, a snapshot is requested that was taken after the gap.
 
-use std::io;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -21,6 +20,7 @@ use telemetry::{Counter, Gauge, Registry};
 use types::{ClusterId, HistoryId, Index, MemberId, Term};
 use wal::{ReadError, WalReader};
 
+use crate::backup::error::BackupError;
 use crate::backup::failing_gauge;
 use crate::backup::owner::BackupIdentity;
 use crate::backup::schedule::SnapshotArchiveSignals;
@@ -121,8 +121,11 @@ impl Archiver {
     }
 
     /// Returns the last archived entry of this member, and its term if the entry itself is readable.
-    fn last_archived_entry(&self, owner: BackupIdentity) -> Result<Option<(Index, Option<Term>)>, String> {
-        let failed = |error: io::Error| format!("{}: {error}", self.location.path().display());
+    fn last_archived_entry(
+        &self,
+        owner: BackupIdentity,
+    ) -> Result<Option<(Index, Option<Term>)>, BackupError> {
+        let failed = |error| BackupError::Listing(self.location.path().to_owned(), error);
         self.location.prepare().map_err(failed)?;
         let files = LogFile::list(&self.location, Some(self.member)).map_err(failed)?;
         // Entries after damage are written again.
@@ -143,9 +146,9 @@ impl ArchiveState<'_> {
         signals.archive_positioned.store(true, Ordering::Release);
         match result {
             Ok(()) => POLL_INTERVAL,
-            Err(reason) => {
+            Err(error) => {
                 metrics.failed.increment(1);
-                let behind = node.shared.unarchived_bytes();
+                let (reason, behind) = (error_chain(&error), node.shared.unarchived_bytes());
                 tracing::error!(
                     folder = %location.path().display(), reason, { "behind-bytes" } = behind, again_in = ?RETRY_INTERVAL,
                     "cannot write the archive; the log is kept for it until it is 1 GiB behind"
@@ -155,14 +158,13 @@ impl ArchiveState<'_> {
         }
     }
 
-    fn archive_applied_entries(&mut self, segment_age_max: Duration) -> Result<(), String> {
+    fn archive_applied_entries(&mut self, segment_age_max: Duration) -> Result<(), BackupError> {
         let Archiver { node, wal, clock, metrics, member, .. } = self.archiver;
         let applied_bytes = node.shared.applied_wal_bytes();
         let store = Arc::clone(&node.state.load().store);
-        let position = Position::load(&store).map_err(|error| error_chain(&error))?;
+        let position = Position::load(&store)?;
         // Read afterwards, so that it knows the id of all these entries.
-        let owner = BackupIdentity::load(&store, *member, node.provisional_history)
-            .map_err(|error| error_chain(&error))?;
+        let owner = BackupIdentity::load(&store, *member, node.provisional_history)?;
         drop(store);
         // Read afterwards, so that nothing is archived with a time before it was applied.
         let wall_ns = clock.wall_ns();
@@ -186,7 +188,7 @@ impl ArchiveState<'_> {
                     self.restart_with_snapshot("the next entry is no longer in the log");
                     return Ok(());
                 }
-                Err(error) => return Err(error_chain(&error)),
+                Err(error) => return Err(error.into()),
             };
             let entry = |read: wal::Entry| Entry {
                 index: Index(read.index),
@@ -218,10 +220,10 @@ impl ArchiveState<'_> {
         self.archiver.metrics.index.set(last.0 as f64);
     }
 
-    fn store_segment(&mut self) -> Result<(), String> {
+    fn store_segment(&mut self) -> Result<(), BackupError> {
         let Some((segment, _, last)) = &self.segment else { return Ok(()) };
         let (location, began) = (&self.archiver.location, Instant::now());
-        segment.store(location).map_err(|error| error.to_string())?;
+        segment.store(location)?;
         if began.elapsed() > SEGMENT_AGE_MAX {
             tracing::warn!(
                 folder = %location.path().display(), bytes = segment.bytes(), took = ?began.elapsed(),
@@ -235,17 +237,14 @@ impl ArchiveState<'_> {
     }
 
     /// Continues after the last archived entry, if that belongs to this WAL.
-    fn resume_after_last_archived(&mut self, owner: BackupIdentity) -> Result<Index, String> {
+    fn resume_after_last_archived(&mut self, owner: BackupIdentity) -> Result<Index, BackupError> {
         let wal = &self.archiver.wal;
         let Some((last, term)) = self.archiver.last_archived_entry(owner)? else {
             return Ok(self.next.unwrap_or_else(|| self.restart_with_snapshot("there was no archive")));
         };
         let is_other = term.zip(wal.term(last.0)).is_some_and(|(archived, known)| archived.0 != known);
         if last.0 > wal.last_index() || is_other {
-            return Err(format!(
-                "the entries up to {last} are not from this data directory, which was restored or emptied since: \
-                 use an empty directory for --archive-dir"
-            ));
+            return Err(BackupError::ArchiveAhead(last));
         }
         let next = Index(last.0 + 1);
         (self.next, self.writer) = (Some(next), None);
@@ -274,11 +273,11 @@ impl ArchiveState<'_> {
         history: HistoryId,
         first: Index,
         entries: &[Entry],
-    ) -> Result<(), String> {
+    ) -> Result<(), BackupError> {
         let Archiver { location, cluster, member, signals, .. } = self.archiver;
         let (dir, head) = (location.path(), FileHeader { cluster: *cluster, member: *member, first });
         if !location.is_bucket() && backup_free_bytes(dir).is_ok_and(|spare| spare == 0) {
-            return Err("no space left on device".to_owned());
+            return Err(BackupError::NoSpaceForArchive);
         }
         let last = Index(first.0 + entries.len() as u64 - 1);
         if !location.is_plain_directory() {
@@ -299,12 +298,11 @@ impl ArchiveState<'_> {
             .writer
             .take()
             .filter(|(id, writer)| *id == history && writer.bytes() < FILE_BYTES_MAX && saved == self.saved);
-        let failed = |error: io::Error| error.to_string();
         let mut writer = match writer {
             Some((_, writer)) => writer,
-            None => Writer::create_in_history(dir, history, head).map_err(failed)?,
+            None => Writer::create_in_history(dir, history, head)?,
         };
-        writer.append(wall_ns, entries).map_err(failed)?;
+        writer.append(wall_ns, entries)?;
         (self.writer, self.saved) = (Some((history, writer)), saved);
         self.mark_archived(last);
         Ok(())

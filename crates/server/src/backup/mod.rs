@@ -1,6 +1,7 @@
 //! Snapshots for operators, and the archive.
 
 pub(crate) mod archiver;
+mod error;
 pub(crate) mod owner;
 mod retention;
 pub(crate) mod schedule;

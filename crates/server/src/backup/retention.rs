@@ -2,16 +2,17 @@
 //!
 //! INVARIANT: files of other histories are never deleted, not even to free space: see [`BackupIdentity`].
 
+use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
-use std::{fs, io};
 
 use bucket::Location;
 use chronicle::{LogFile, SnapshotFile};
 use stdx::error_chain;
 use types::Index;
 
+use crate::backup::error::BackupError;
 use crate::backup::owner::BackupIdentity;
 use crate::backup::schedule::SnapshotWriter;
 use crate::tasks::disk_monitor::backup_free_bytes;
@@ -22,12 +23,12 @@ const KEPT_MIN: usize = 2;
 impl SnapshotWriter {
     /// The number of old snapshots that have to go, so that the next one fits. Fails instead of filling the disk, which may
     /// also contain the WAL.
-    pub(super) fn snapshots_to_prune_count(&self, bytes: u64) -> Result<usize, String> {
-        let own = self.own_snapshots().map_err(|error| error.to_string())?;
+    pub(super) fn snapshots_to_prune_count(&self, bytes: u64) -> Result<usize, BackupError> {
+        let own = self.own_snapshots()?;
         if self.location.is_bucket() {
             return Ok(0);
         }
-        let spare = backup_free_bytes(&self.backups.snapshots).map_err(|error| error.to_string())?;
+        let spare = backup_free_bytes(&self.backups.snapshots)?;
         let old = own.iter().take(own.len().saturating_sub(KEPT_MIN));
         let sizes = old.map(|file| fs::metadata(&file.path).map_or(0, |about| about.len()));
         let mut free = spare;
@@ -38,27 +39,24 @@ impl SnapshotWriter {
             }
             (free, count) = (free.saturating_add(size), count + 1);
         }
-        if free >= bytes {
-            return Ok(count);
-        }
-        Err(format!("no space left on device: the snapshot needs {bytes} bytes, and {spare} can be used"))
+        if free >= bytes { Ok(count) } else { Err(BackupError::NoSpaceForSnapshot { bytes, spare }) }
     }
 
     /// Deletes old snapshots, if the next one does not fit otherwise. Only once: some file systems give the space back later,
     /// or not at all.
-    pub(super) fn prune_for_space(&self, bytes: u64) -> Result<(), String> {
+    pub(super) fn prune_for_space(&self, bytes: u64) -> Result<(), BackupError> {
         let excess = self.snapshots_to_prune_count(bytes)?;
         if excess == 0 {
             return Ok(());
         }
         self.has_pruned_for_space.store(true, Ordering::Relaxed);
-        let own = self.own_snapshots().map_err(|error| error.to_string())?;
-        self.prune(own.len() - excess).map_err(|error| format!("cannot remove old snapshots: {error}"))?;
+        let own = self.own_snapshots()?;
+        self.prune(own.len() - excess).map_err(|error| BackupError::Prune(error.into()))?;
         self.snapshots_to_prune_count(bytes).map(drop)
     }
 
     /// Deletes this member's snapshots except the newest ones, and archive files that end before the oldest of these.
-    pub(super) fn prune(&self, count: usize) -> io::Result<()> {
+    pub(super) fn prune(&self, count: usize) -> Result<(), BackupError> {
         let mut own = self.own_snapshots()?;
         let kept = own.split_off(own.len().saturating_sub(count.max(1)));
         remove_old_files(&self.location, &own.into_iter().map(|file| file.path).collect::<Vec<_>>())?;
@@ -80,7 +78,7 @@ impl SnapshotWriter {
     }
 
     /// Deletes the files of this history that removed members have written, and that end before the entry `kept`.
-    fn prune_removed_members(&self, kept: Index) -> io::Result<()> {
+    fn prune_removed_members(&self, kept: Index) -> Result<(), BackupError> {
         let (history, members) =
             (self.load_backup_identity()?.history.id, Arc::clone(&self.node.state.load().members));
         let is_orphan = |member, id| id == Some(history) && members.is_removed(member);
@@ -114,7 +112,7 @@ impl SnapshotWriter {
     }
 }
 
-fn remove_old_files(location: &Location, paths: &[PathBuf]) -> io::Result<()> {
+fn remove_old_files(location: &Location, paths: &[PathBuf]) -> Result<(), BackupError> {
     let Some(last) = paths.last() else { return Ok(()) };
     location.remove(paths)?;
     tracing::info!(count = paths.len(), last = %last.display(), "removed files that are older than the snapshots to keep");

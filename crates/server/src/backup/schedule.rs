@@ -15,10 +15,12 @@ use std::time::{Duration, Instant};
 use bucket::Location;
 use chronicle::{SnapshotFile, SnapshotSummary};
 use consensus::Mailbox;
-use stdx::Clock;
+use stdx::{Clock, error_chain};
+use store::StoreError;
 use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
 use types::{ClusterId, HistoryId, Index, MemberId};
 
+use crate::backup::error::BackupError;
 use crate::backup::owner::BackupIdentity;
 use crate::backup::{failing_gauge, snapshot};
 use crate::config::BackupConfig;
@@ -142,9 +144,9 @@ impl SnapshotWriter {
             if has_failed && !stop.is_closed() {
                 self.metrics.failed.increment(1);
                 let folder = self.backups.snapshots.display();
-                if let Err(reason) = saved {
+                if let Err(reason) = saved.map_err(|error| error_chain(&error)) {
                     tracing::error!(%folder, reason, again_in = ?pause, "cannot write an automatic snapshot; existing ones are kept");
-                } else if let Err(reason) = pruned {
+                } else if let Err(reason) = pruned.map_err(|error| error_chain(&error)) {
                     tracing::error!(%folder, %reason, again_in = ?pause, "cannot delete old backups; new ones are still written");
                 }
             }
@@ -152,7 +154,7 @@ impl SnapshotWriter {
         }
     }
 
-    fn save_if_due(&self, last: &mut LastSnapshot, stop: &Mailbox<()>) -> Result<(), String> {
+    fn save_if_due(&self, last: &mut LastSnapshot, stop: &Mailbox<()>) -> Result<(), BackupError> {
         let shared = &self.node.shared;
         // A joining member has no data yet, and the data of a corrupt one is not worth keeping.
         if shared.applied_index() == Index(0) || shared.is_corrupt() {
@@ -162,7 +164,7 @@ impl SnapshotWriter {
         if self.backups.archive.is_some() && !self.signals.archive_positioned.load(Ordering::Acquire) {
             return Ok(());
         }
-        let owner = self.load_backup_identity().map_err(|error| error.to_string())?;
+        let owner = self.load_backup_identity()?;
         let is_alone = self.node.state.load().members.list().len() == 1;
         if owner.history.is_provisional() && is_alone && shared.uptime() < HISTORY_WAIT_MAX {
             return Ok(());
@@ -177,17 +179,16 @@ impl SnapshotWriter {
             self.warn_about_foreign_snapshots(owner);
         }
         let now = self.clock.now();
-        self.update_due_time(last, now).map_err(|error| error.to_string())?;
+        self.update_due_time(last, now)?;
         let is_due = last.due_at.is_some_and(|at| now >= at);
         // If another snapshot is requested while this one is written, it is written next.
         let base_wanted = self.signals.base_wanted.swap(false, Ordering::AcqRel);
         if !is_due && !base_wanted {
             return Ok(());
         }
-        if let Err(reason) = self.save_snapshot(stop) {
+        self.save_snapshot(stop).inspect_err(|_| {
             self.signals.base_wanted.fetch_or(base_wanted, Ordering::AcqRel);
-            return Err(reason);
-        }
+        })?;
         (last.due_at, last.seen_at) = (now.checked_add(self.backups.every), Some(now));
         last.needs_pruning = true;
         self.signals.saved.fetch_add(1, Ordering::Relaxed);
@@ -195,7 +196,7 @@ impl SnapshotWriter {
     }
 
     /// Finds out when the first snapshot is due. Later, makes one due at once if a bucket has lost them all.
-    fn update_due_time(&self, last: &mut LastSnapshot, now: Instant) -> io::Result<()> {
+    fn update_due_time(&self, last: &mut LastSnapshot, now: Instant) -> Result<(), BackupError> {
         let interval = (self.backups.every / 10).min(LISTING_INTERVAL_MAX);
         if last.seen_at.is_some_and(|at| !self.location.is_bucket() || now < at + interval) {
             return Ok(());
@@ -222,9 +223,8 @@ impl SnapshotWriter {
         Ok(())
     }
 
-    pub(super) fn load_backup_identity(&self) -> io::Result<BackupIdentity> {
+    pub(super) fn load_backup_identity(&self) -> Result<BackupIdentity, StoreError> {
         BackupIdentity::load(&self.node.state.load().store, self.member, self.node.provisional_history)
-            .map_err(io::Error::other)
     }
 
     /// Warns about snapshots with this member's id that only the operator can delete.
@@ -243,7 +243,7 @@ impl SnapshotWriter {
 
     /// The snapshots of this member and history, in the order in which they were created. Those from the future are from
     /// before the clock was corrected.
-    pub(super) fn own_snapshots(&self) -> io::Result<Vec<SnapshotFile>> {
+    pub(super) fn own_snapshots(&self) -> Result<Vec<SnapshotFile>, BackupError> {
         self.location.prepare()?;
         let mut own = SnapshotFile::list(&self.location, Some(self.member))?;
         let owner = self.load_backup_identity()?;
@@ -254,7 +254,7 @@ impl SnapshotWriter {
     }
 
     /// Gives up when `stop` is closed: a large snapshot takes longer than a service manager waits.
-    fn save_snapshot(&self, stop: &Mailbox<()>) -> Result<(), String> {
+    fn save_snapshot(&self, stop: &Mailbox<()>) -> Result<(), BackupError> {
         let began = Instant::now();
         let copy = self.snap_dir.join(CHECKPOINT_DIR);
         // Left over from a failed attempt.
@@ -279,13 +279,13 @@ impl SnapshotWriter {
             &summary,
         );
         let written = self.location.write(&path, copy.snapshot_size_bytes(), |file| {
-            copy.write_to(StoppableWriter { file, stop }).map(drop).map_err(io::Error::other)
+            copy.write_to(StoppableWriter { file, stop }).map_err(io::Error::other)
         });
         // It has written the same state within this second.
         if written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
             return Ok(());
         }
-        let bytes = written.map_err(|error| error.to_string())?;
+        let bytes = written?;
         self.has_pruned_for_space.store(false, Ordering::Relaxed);
         self.metrics.saved.increment(1);
         self.metrics.last.set(seconds as f64);
@@ -318,7 +318,7 @@ struct StoppableWriter<'a> {
 impl Write for StoppableWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         if self.stop.is_closed() {
-            return Err(io::Error::other("the snapshot was cancelled"));
+            return Err(io::Error::other(BackupError::Cancelled));
         }
         self.file.write(bytes)
     }

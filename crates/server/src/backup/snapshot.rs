@@ -29,6 +29,7 @@ use telemetry::Histogram;
 use tokio::sync::mpsc::{self, Receiver, Sender};
 use types::{ClusterHistory, ClusterId, HistoryId, MemberId};
 
+use crate::backup::error::BackupError;
 use crate::backup::owner::load_history;
 use crate::node::Node;
 use crate::state::replicated::ReplicatedState;
@@ -68,7 +69,7 @@ impl SnapshotExporter {
             ),
             None => None,
         };
-        let dir = dir.ok_or_else(|| snapshot_error("the database is in memory"))?;
+        let dir = dir.ok_or_else(|| snapshot_error(&BackupError::InMemory))?;
         let dir = dir.join(format!("{}.operator", self.next.fetch_add(1, Ordering::Relaxed)));
         let began = Instant::now();
         let replicated = node.state.load_full();
@@ -88,7 +89,7 @@ impl SnapshotExporter {
             (copy, permit)
         });
         let (copy, mut permit) = copying.await.map_err(|_| ApiError::Stopped)?;
-        let copy = copy.map_err(|reason| snapshot_error(&reason))?;
+        let copy = copy.map_err(|error| snapshot_error(&error))?;
         if let (Some(permit), Some(request)) = (&mut permit, request) {
             // Nothing else reaches a stream that is not polled.
             let connection = request.new_memory_charge();
@@ -120,7 +121,7 @@ impl SnapshotExporter {
 struct ExportStream {
     node: Arc<Node>,
     header: Header,
-    chunks: Receiver<Result<Bytes, String>>,
+    chunks: Receiver<Result<Bytes, BackupError>>,
     /// Bytes that are still to be sent, without the checksum.
     remaining: u64,
     began: Instant,
@@ -156,7 +157,7 @@ pub(crate) fn copy_database(
     dir: PathBuf,
     (cluster, member, provisional): (ClusterId, MemberId, HistoryId),
     is_wanted: &dyn Fn() -> bool,
-) -> Result<DbCopy, String> {
+) -> Result<DbCopy, BackupError> {
     // The last check of the disk can be too old: a flush that fails stops the member.
     let spare = dir.parent().and_then(|parent| backup_free_bytes(parent).ok()).unwrap_or(0);
     let (store, files) = if write_space.is_disk_low() || spare < replicated.store.unflushed_bytes() {
@@ -166,25 +167,22 @@ pub(crate) fn copy_database(
         (store, Some(files))
     };
     fail::fail_point!("before-snapshot-measured");
-    let position = Position::load(&store).map_err(|error| error_chain(&error))?.unwrap_or_default();
-    let revision = mvcc::stored_revision(&store).map_err(|error| error_chain(&error))?;
+    let position = Position::load(&store)?.unwrap_or_default();
+    let revision = mvcc::stored_revision(&store)?;
     let id = SnapshotId { index: position.index, term: position.term };
     let head = SnapshotHeader { cluster, member, id, revision };
-    let history = load_history(&store, provisional).map_err(|error| error_chain(&error))?;
-    let mut export = PreparedExport::measure(&store, &head, Some(history), is_wanted)
-        .map_err(|error| error_chain(&error))?;
+    let history = load_history(&store, provisional)?;
+    let mut export = PreparedExport::measure(&store, &head, Some(history), is_wanted)?;
     if let Some(CheckpointDir(dir)) = files.as_ref().filter(|_| export.is_sort_cheaper()) {
         // Space for a whole file always stays free, also if several are sorted at once.
         let bytes = export.file_bytes();
         let is_free = |bytes| backup_free_bytes(dir).is_ok_and(|free| free >= bytes);
         let is_sorted = match is_free(2 * bytes).then(|| tempfile::tempfile_in(dir)) {
-            Some(Ok(temporary)) => export
-                .sort(&store, temporary, &|| is_wanted() && is_free(bytes))
-                .map_err(|error| error_chain(&error))?,
+            Some(Ok(temporary)) => export.sort(&store, temporary, &|| is_wanted() && is_free(bytes))?,
             _ => false,
         };
         if !is_wanted() {
-            return Err("the snapshot was cancelled".to_owned());
+            return Err(BackupError::Cancelled);
         }
         if !is_sorted {
             tracing::info!(bytes, "the snapshot is slower, because the disk has no space to sort it");
@@ -194,26 +192,20 @@ pub(crate) fn copy_database(
 }
 
 /// Flushes the database, links its files into `dir`, and opens them.
-fn open_checkpoint(store: &Store, dir: PathBuf) -> Result<(Store, CheckpointDir), String> {
+fn open_checkpoint(store: &Store, dir: PathBuf) -> Result<(Store, CheckpointDir), BackupError> {
     let files = CheckpointDir(dir);
-    store.checkpoint(&files.0).map_err(|error| error_chain(&error))?;
+    store.checkpoint(&files.0)?;
     let options = Options { memory_bytes: EXPORT_CACHE_BYTES, ..Options::default() };
-    let store = Store::open_read_only(&files.0, &options).map_err(|error| error_chain(&error))?;
+    let store = Store::open_read_only(&files.0, &options)?;
     Ok((store, files))
 }
 
 impl DbCopy {
-    fn stream_to_client(self, sender: &Sender<Result<Bytes, String>>) {
-        if let Err(reason) = self.write_chunks(sender) {
+    fn stream_to_client(self, sender: &Sender<Result<Bytes, BackupError>>) {
+        if let Err(error) = self.write_to(ChunkWriter { sender, chunk: BytesMut::new() }) {
             // If the client is gone, nobody needs the reason.
-            let _ = sender.blocking_send(Err(reason));
+            let _ = sender.blocking_send(Err(error));
         }
-    }
-
-    fn write_chunks(&self, sender: &Sender<Result<Bytes, String>>) -> Result<(), String> {
-        let chunks = self.write_to(ChunkWriter { sender, chunk: BytesMut::new() })?;
-        debug_assert!(chunks.chunk.is_empty(), "the last piece was sent");
-        Ok(())
     }
 
     /// The length of the file, without its checksum.
@@ -222,13 +214,11 @@ impl DbCopy {
     }
 
     /// Writes the whole file, followed by its checksum.
-    pub(crate) fn write_to<W: Write>(&self, sink: W) -> Result<W, String> {
+    pub(crate) fn write_to(&self, sink: impl Write) -> Result<(), BackupError> {
         let hashing = HashingWriter { sink, sum: Sha256::new() };
-        let HashingWriter { mut sink, sum } =
-            self.export.write(&self.store, hashing).map_err(|error| error_chain(&error))?;
-        let wrote = sink.write_all(&sum.finalize()).and_then(|()| sink.flush());
-        wrote.map_err(|error| error.to_string())?;
-        Ok(sink)
+        let HashingWriter { mut sink, sum } = self.export.write(&self.store, hashing)?;
+        sink.write_all(&sum.finalize())?;
+        Ok(sink.flush()?)
     }
 }
 
@@ -252,13 +242,13 @@ impl<W: Write> Write for HashingWriter<W> {
 
 /// Collects what is written into chunks, and sends them to the client.
 struct ChunkWriter<'a> {
-    sender: &'a Sender<Result<Bytes, String>>,
+    sender: &'a Sender<Result<Bytes, BackupError>>,
     chunk: BytesMut,
 }
 
 impl ChunkWriter<'_> {
     fn send(&self, chunk: Bytes) -> io::Result<()> {
-        self.sender.blocking_send(Ok(chunk)).map_err(|_| io::Error::other("the client is gone"))
+        self.sender.blocking_send(Ok(chunk)).map_err(|_| io::Error::other(BackupError::Cancelled))
     }
 }
 
@@ -294,12 +284,12 @@ impl SnapshotStream for ExportStream {
             self.seconds.record(self.began.elapsed());
             return Ok(None);
         };
-        let bytes = chunk.map_err(|reason| snapshot_error(&reason))?;
+        let bytes = chunk.map_err(|error| snapshot_error(&error))?;
         self.remaining = self.remaining.saturating_sub(bytes.len() as u64);
         Ok(Some(Reply { header: self.header, body: SnapshotChunk { remaining: self.remaining, bytes } }))
     }
 }
 
-fn snapshot_error(reason: &str) -> ApiError {
-    ApiError::Broken(format!("kvorum: the snapshot failed: {reason}"))
+fn snapshot_error(error: &BackupError) -> ApiError {
+    ApiError::Broken(format!("kvorum: the snapshot failed: {}", error_chain(error)))
 }
