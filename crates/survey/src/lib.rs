@@ -119,7 +119,7 @@ fn verify_data_dir(
     let control = match data_dir.control_data() {
         Ok(control) => control,
         Err(DataDirError::Damaged { path }) => {
-            let what = "the control file cannot be read; delete it to start without knowing whether the log is complete";
+            let what = "the control file cannot be read; move it aside to start without knowing whether the log is complete";
             found.add_damage(Component::Folder, relative_path(&found.folder, &path), None, what);
             None
         }

@@ -37,7 +37,7 @@ impl VerifyReport {
             remedies.push(Remedy {
                 when: "a majority of the cluster works without this member".to_owned(),
                 command: format!("kvorumctl member replace {member} --endpoints={others}"),
-                then: "move this directory away, and start the member with the printed settings: it gets all data from \
+                then: "move this directory aside, and start the member with the printed settings: it gets all data from \
                     the others"
                     .to_owned(),
             });

@@ -67,13 +67,13 @@
 {{- end }}
 {{- with $claim.metadata }}
 {{- if not .deletionTimestamp }}
-{{- fail (printf "%s still has a volume, and may count for the majority: raise replicas, or remove it with `kvorumctl member remove` and run `kubectl delete pvc %s --wait=false`" $member .name) }}
+{{- fail (printf "%s still has a volume, and may count for the majority: raise replicas, or remove it with `kvorumctl member remove` and set the volume of %s aside (docs/operations/helm.md, Set a volume aside)" $member .name) }}
 {{- end }}
 {{- end }}
 {{- else if and $forced $ready (not $.Values.forceNewClusterOn) (not $pod) }}
 {{- with $claim.metadata }}
 {{- if not .deletionTimestamp }}
-{{- fail (printf "%s may have data of the old cluster, and could continue that one: check the data of the member that runs, and then run `kubectl delete pvc %s`" $member .name) }}
+{{- fail (printf "%s may have data of the old cluster, and could continue that one: check the data of the member that runs, and then set the volume of %s aside (docs/operations/helm.md, Set a volume aside)" $member .name) }}
 {{- end }}
 {{- end }}
 {{- else if and $pod $.Values.tls.enabled }}

@@ -63,7 +63,7 @@ pub(crate) struct MemberArg {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Then delete what is left of its data folder and start the new member with the settings that this prints. If \
+    after_help = "Then move its data directory aside, and start the new member with the settings that this prints. If \
                   more than half of the members are lost, see docs/operations/failures.md.\n\nExamples:\n  kvorumctl member replace node3\n  kvorumctl \
                   member replace 8211f1d0f64f3269 --peer-urls=http://10.0.0.9:2380"
 )]
