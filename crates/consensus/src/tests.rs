@@ -17,6 +17,7 @@ use crate::driver::QueueError;
 mod cluster;
 mod interleavings;
 mod lagging_follower;
+mod peer_logs;
 mod random_faults;
 mod sim_cluster;
 mod threads;

@@ -152,6 +152,11 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaHandle<W, R> {
         self.submit_input(ReplicaInput::PeerDown(member));
     }
 
+    /// A member has connected, and its log ends with this entry. Elections prefer the best log among those that have.
+    pub fn report_peer_log(&self, member: MemberId, last: (types::Term, Index)) {
+        self.submit_input(ReplicaInput::PeerLog(member, last));
+    }
+
     /// A member is waiting for a heartbeat, because it can be reached again, or because its snapshot is ready.
     pub fn broadcast_heartbeat(&self) {
         self.submit_input(ReplicaInput::BroadcastHeartbeat);

@@ -26,14 +26,16 @@ impl<W, R> Replica<W, R> {
 
     /// Starts an election if the leader has been silent for too long.
     pub(crate) fn campaign_if_due(&mut self) {
+        let is_early = self.take_early_election();
         let raft = &self.node.raft;
         if raft.state == StateRole::Leader {
             return;
         }
         let situation = (raft.term, raft.leader_id, raft.state as u8);
-        if !self.election.has_expired(raft.election_elapsed, situation)
+        if !(self.election.has_expired(raft.election_elapsed, situation) || is_early)
             || !raft.promotable()
             || !self.can_campaign()
+            || self.knows_better_log(self.last_entry())
         {
             return;
         }

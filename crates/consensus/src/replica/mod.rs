@@ -8,6 +8,7 @@
 pub(crate) mod backpressure;
 pub(crate) mod campaign;
 pub(crate) mod election;
+pub(crate) mod peer_logs;
 pub(crate) mod proposal_queue;
 pub(crate) mod propose;
 pub(crate) mod read_index;
@@ -28,6 +29,7 @@ use crate::message::{Envelope, MessageBody};
 use crate::proposal::{CommittedEntry, ConfirmedReads, MemberChange, ProposeError};
 use crate::replica::backpressure::Backpressure;
 use crate::replica::election::{ElectionTimer, NEVER_TICKS};
+use crate::replica::peer_logs::PeerLogs;
 use crate::replica::proposal_queue::ProposalQueue;
 use crate::replica::read_index::ReadQueue;
 use crate::snapshot::{SnapshotMeta, SnapshotOffer, SnapshotSource, conf_state};
@@ -126,6 +128,7 @@ pub struct Replica<W, R> {
     learners: Vec<MemberId>,
     election: ElectionTimer,
     election_ticks: u64,
+    peer_logs: PeerLogs,
     // The number of ticks since the start.
     now: u64,
     queue: ProposalQueue<W>,
@@ -217,6 +220,7 @@ impl<W, R> Replica<W, R> {
             learners: Vec::new(),
             election: ElectionTimer::new(config.seed, config.election_ticks, config.heartbeat_ticks),
             election_ticks: config.election_ticks as u64,
+            peer_logs: PeerLogs::default(),
             now: 0,
             queue: ProposalQueue::default(),
             change_term: 0,
@@ -281,7 +285,13 @@ impl<W, R> Replica<W, R> {
             MessageType::MsgTimeoutNow if !self.can_campaign() => return,
             // raft would forward it in the name of the sender. The sender repeats it when it knows the new leader.
             MessageType::MsgReadIndex if !self.is_leader() => return,
+            MessageType::MsgRequestPreVote
+                if self.knows_better_log((Term(message.log_term), Index(message.index))) =>
+            {
+                return;
+            }
             MessageType::MsgHeartbeat if message.term >= self.node.raft.term => {
+                self.peer_logs = PeerLogs::default();
                 let (commit, last) = (message.commit, self.node.raft.raft_log.last_index());
                 if commit > last {
                     // This member had acknowledged these entries, and others may have relied on that.
@@ -302,6 +312,7 @@ impl<W, R> Replica<W, R> {
 
     /// A message to this member could not be delivered.
     pub fn report_unreachable(&mut self, member: MemberId) {
+        self.peer_logs.forget(member);
         self.node.report_unreachable(member.0);
     }
 

@@ -48,7 +48,7 @@ pub enum LogError {
     /// The cluster has committed entries because this member had acknowledged them, but it no longer has them.
     #[error(
         "the cluster has committed index {commit}, but the log of this member ends at {last}: it has lost \
-         acknowledged entries and must not vote; remove it, empty its data directory and add it again"
+         acknowledged entries and must not vote; remove it, move its data directory aside and add it again"
     )]
     Forgotten {
         /// The committed index.
