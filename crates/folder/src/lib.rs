@@ -7,6 +7,8 @@
 //!     format          one line: "kvorum 1", or the cluster's level once that is higher
 //!     has-log         empty; exists once the WAL was created
 //!     control         which WAL belongs here, and how far it had got; see `control`
+//!     peers           the data directories of the other members; see `peers`
+//!     fenced          exists if this member must not start; see `fence`
 //!     wal/ db/ snap/  `wal` may be a link to another disk; for more databases, see `generation`
 //! ```
 //!
@@ -19,8 +21,10 @@
 mod control;
 #[doc(hidden)]
 mod deprecated;
+mod fence;
 mod generation;
 mod nested_data_dir;
+mod peers;
 mod read_only;
 mod wal_dir;
 
@@ -32,8 +36,10 @@ use std::path::{Path, PathBuf};
 pub use control::{ControlData, ControlFile};
 #[doc(hidden)]
 pub use deprecated::*;
+pub use fence::{move_fenced_aside, read_fence, write_fence};
 pub use generation::{Generation, Generations};
 pub use nested_data_dir::{NESTED, is_link_or_mount, link_inner_data_dir, member_dir};
+pub use peers::{read_peers, write_peers};
 pub use read_only::{ReadOnlyDataDir, open_read_only};
 pub use wal_dir::is_same_file;
 
@@ -236,11 +242,14 @@ pub fn has_etcd_data(path: &Path, log: Option<&Path>) -> bool {
             || log.is_some_and(has_etcd_wal))
 }
 
-/// Whether a directory is empty, apart from `lost+found`, the file that keeps etcd out, and etcd's files from a conversion.
+/// Whether a directory is empty, apart from `lost+found`, the file that keeps etcd out, and data that was moved aside.
 pub fn is_empty_dir(path: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name();
-        if name != LOST_AND_FOUND && name != ETCD_GUARD && !name.to_string_lossy().starts_with(ETCD_BACKUP) {
+        let is_aside = [ETCD_BACKUP, fence::ASIDE_PREFIX]
+            .iter()
+            .any(|prefix| name.to_string_lossy().starts_with(prefix));
+        if name != LOST_AND_FOUND && name != ETCD_GUARD && !is_aside {
             return Ok(false);
         }
     }
