@@ -5,6 +5,7 @@
 //! |---|---|
 //! | `/kvorum/fingerprint?index=N` | the fingerprint at index N, as a decimal number |
 //! | `/kvorum/conversion` | for anybody: whether the data was converted from etcd's, and who is awaited |
+//! | `/kvorum/status` | for anybody: what the decision about a start needs to know |
 //! | `/kvorum/join` | for anybody: whether this member has data. A `POST` adds a member that has none |
 //! | `POST /kvorum/leases` | the leader's response to the inquiry in the body |
 //! | `/kvorum/snapshot/ID` | the manifest of a snapshot |
@@ -42,6 +43,8 @@ pub(crate) const INQUIRY_PATH: &str = "/kvorum/leases";
 
 /// The path at which members that start on etcd's data find out whether it was converted.
 pub const CONVERSION_PATH: &str = "/kvorum/conversion";
+/// The path at which every process says who it is, and what data it has.
+pub const STATUS_PATH: &str = "/kvorum/status";
 const JSON: &str = "application/json";
 const PLAIN: &str = "text/plain; charset=utf-8";
 
@@ -60,6 +63,10 @@ pub(crate) async fn handle_get(
             shared,
             text_response(StatusCode::OK, JSON, members_json(shared.peer_api.members())),
         ),
+        STATUS_PATH => match shared.peer_api.status() {
+            Some(json) => text_response(StatusCode::OK, JSON, json),
+            None => not_found("404 page not found"),
+        },
         CONVERSION_PATH => {
             let (id, awaited) = shared.peer_api.etcd_conversion_status().unzip();
             let awaited: Vec<u64> = awaited.into_iter().flatten().map(|member| member.0).collect();

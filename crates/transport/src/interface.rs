@@ -110,6 +110,29 @@ pub trait PeerApi: Send + Sync + 'static {
         None
     }
 
+    /// The JSON at [`crate::STATUS_PATH`].
+    fn status(&self) -> Option<String> {
+        None
+    }
+
+    /// What this member tells the other end of each stream. It must fit into a header.
+    fn handshake(&self) -> Option<String> {
+        None
+    }
+
+    /// Has the last word on a stream from or to `peer`, whose history and [`Self::handshake`] these are. Must not block.
+    fn admit_stream(
+        &self,
+        _peer: MemberId,
+        _history: Option<types::HistoryState>,
+        _handshake: Option<&str>,
+    ) -> Result<(), Box<dyn std::error::Error>> {
+        Ok(())
+    }
+
+    /// A stream with this handshake was refused, because `peer` is a removed member.
+    fn removed_peer_connected(&self, _peer: MemberId, _handshake: &str) {}
+
     /// What a member without data is told.
     fn join_status(&self) -> JoinStatus {
         JoinStatus::default()

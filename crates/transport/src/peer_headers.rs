@@ -23,6 +23,7 @@ pub(crate) const TIME: HeaderName = HeaderName::from_static("x-kvorum-time");
 const LEVEL: HeaderName = HeaderName::from_static("x-kvorum-level");
 pub(crate) const RESTORE_HASH: HeaderName = HeaderName::from_static("x-kvorum-restore-hash");
 const HISTORY: HeaderName = HeaderName::from_static("x-kvorum-history");
+const HANDSHAKE: HeaderName = HeaderName::from_static("x-kvorum-handshake");
 
 /// The version of the stream format.
 const PROTOCOL_VERSION: &str = "1";
@@ -178,6 +179,36 @@ pub(crate) fn check_restore_hash(
 /// The header with this member's history.
 pub(crate) fn history_header(api: &dyn PeerApi) -> Option<(HeaderName, HeaderValue)> {
     Some((HISTORY, api.history()?.to_string().try_into().ok()?))
+}
+
+/// The header with [`PeerApi::handshake`].
+pub(crate) fn handshake_header(api: &dyn PeerApi) -> Option<(HeaderName, HeaderValue)> {
+    Some((HANDSHAKE, api.handshake()?.try_into().ok()?))
+}
+
+fn handshake(headers: &HeaderMap) -> Option<&str> {
+    headers.get(&HANDSHAKE)?.to_str().ok()
+}
+
+/// Fails if the member does not admit a stream whose other end, `peer`, has sent these headers.
+pub(crate) fn check_handshake(
+    headers: &HeaderMap,
+    peer: MemberId,
+    config: &Config,
+    api: &dyn PeerApi,
+) -> Result<(), HandshakeError> {
+    api.admit_stream(peer, PeerHistory::from_headers(headers).0, handshake(headers)).map_err(|why| {
+        HandshakeError::Cluster { got: format!("{}, but {why},", config.cluster), want: config.cluster }
+    })
+}
+
+/// Tells the member about a stream from a removed one.
+pub(crate) fn report_removed_sender(headers: &HeaderMap, api: &dyn PeerApi) {
+    if let (Ok(peer), Some(handshake)) =
+        (u64::from_str_radix(&unverified_sender_id(headers), 16), handshake(headers))
+    {
+        api.removed_peer_connected(MemberId(peer), handshake);
+    }
 }
 
 /// The history of the other end of a stream, for as long as it may still turn out to conflict with this member's.

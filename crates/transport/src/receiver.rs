@@ -103,7 +103,7 @@ impl Http2Receiver<'_> {
         channel: Channel,
     ) {
         let (parts, body) = request.into_parts();
-        let sender = match self.shared.check_request(&parts) {
+        let sender = match self.shared.check_stream_request(&parts) {
             Ok(sender) if self.stream.is_none() => sender,
             Ok(_) => return respond.send_reset(Reason::REFUSED_STREAM),
             Err(error) => {
@@ -115,6 +115,7 @@ impl Http2Receiver<'_> {
         self.conn.authenticate();
         let mut head = Response::new(());
         head.headers_mut().extend(peer_headers::history_header(&*self.shared.peer_api));
+        head.headers_mut().extend(peer_headers::handshake_header(&*self.shared.peer_api));
         if let Ok(response) = respond.send_response(head, false) {
             let (serial, peer) =
                 self.shared.register_inbound_stream(&sender, channel, self.conn.stop.clone());

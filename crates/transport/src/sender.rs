@@ -181,8 +181,8 @@ impl<'a> OutboundStream<'a> {
             ended = &mut connection => return Err(ended.err().map_or_else(
                 || StreamError::Other(format!("{url} closed the connection")), broken)),
         };
-        let history = PeerHistory::from_headers(response.headers());
-        let (status, mut response) = (response.status(), response.into_body());
+        let (head, mut response) = response.into_parts();
+        let (status, mut history) = (head.status, PeerHistory::from_headers(&head.headers));
         if status == StatusCode::GONE {
             return Err(StreamError::Removed);
         }
@@ -193,6 +193,10 @@ impl<'a> OutboundStream<'a> {
                 status.as_u16()
             )));
         }
+        history
+            .check(config, &*shared.peer_api)
+            .and_then(|()| peer_headers::check_handshake(&head.headers, peer.id, config, &*shared.peer_api))
+            .map_err(|error| StreamError::Other(error.to_string()))?;
         let keepalive =
             Keepalive::new(pings, counters, channel, config.ping_interval(), config.peer_timeout());
         let (frames, encoder) = (Vec::new(), FrameEncoder::default());
@@ -294,6 +298,7 @@ fn build_stream_request(
     *request.method_mut() = Method::POST;
     *request.uri_mut() = uri.parse().expect("the authority was parsed before");
     *request.headers_mut() = shared.request_headers(peer.id);
+    request.headers_mut().extend(peer_headers::handshake_header(&*shared.peer_api));
     request
 }
 

@@ -180,13 +180,38 @@ impl TransportState {
 
     /// Verifies a request. Logs the reason if it is rejected.
     pub(crate) fn check_request(&self, request: &request::Parts) -> Result<PeerIdentity, HandshakeError> {
+        self.check_request_and(request, |_| Ok(()))
+    }
+
+    /// Like [`Self::check_request`], for one that opens a stream.
+    pub(crate) fn check_stream_request(
+        &self,
+        request: &request::Parts,
+    ) -> Result<PeerIdentity, HandshakeError> {
+        let (headers, api) = (&request.headers, &*self.peer_api);
+        let checked = self.check_request_and(request, |peer| {
+            peer_headers::check_handshake(headers, peer, &self.config, api)
+        });
+        if checked == Err(HandshakeError::Removed) {
+            peer_headers::report_removed_sender(headers, api);
+        }
+        checked
+    }
+
+    fn check_request_and(
+        &self,
+        request: &request::Parts,
+        last_check: impl FnOnce(MemberId) -> Result<(), HandshakeError>,
+    ) -> Result<PeerIdentity, HandshakeError> {
         let checked = peer_headers::check(request, &self.config, |member| self.peer_api.is_removed(member));
         let level =
             peer_headers::check_cluster_level_supported(&request.headers, self.peer_api.cluster_level());
         let data =
             peer_headers::check_restore_hash(&request.headers, &self.config, self.peer_api.restore_hash());
         let history = PeerHistory::from_headers(&request.headers).check(&self.config, &*self.peer_api);
-        let checked = checked.and_then(|identity| level.and(data).and(history).map(|()| identity));
+        let checked = checked.and_then(|identity| {
+            level.and(data).and(history).and_then(|()| last_check(identity.member)).map(|()| identity)
+        });
         if let Err(error) = &checked {
             let (who, why) = (peer_headers::unverified_sender_id(&request.headers), error.to_string());
             let mut refused = self.refused.lock();
