@@ -6,7 +6,7 @@ use types::{ClusterId, MemberId};
 use crate::discovery::DiscoveryError;
 use crate::srv::SrvError;
 
-/// See the module documentation.
+/// Why a member can neither bootstrap nor join a cluster.
 #[derive(Debug, thiserror::Error)]
 pub enum BootstrapError {
     /// The list of initial members is invalid, or does not match this member.

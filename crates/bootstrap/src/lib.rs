@@ -1,12 +1,12 @@
-//! Determines the identity and the cluster of a member without data.
+//! Decides how a member starts, and whether it may go on: see [`decision`].
 //!
-//! The initial members come from a flag, a discovery URL, or the SRV records of a domain. The member then either
-//! bootstraps a cluster with them or joins a running one. The result is a [`BootstrapConfig`]. This crate does not
-//! access the disk, and is not used for members with data.
+//! The initial members come from a flag, a discovery URL, or the SRV records of a domain. A [`StatusPoller`] asks them what
+//! they have. This crate does not access the disk.
 //!
 //! INVARIANT: every error is one sentence that says what is wrong and, if possible, what to do.
 //! INVARIANT: every request to a member or a service has a constant time limit.
 
+pub mod decision;
 #[doc(hidden)]
 mod deprecated;
 mod discovery;
@@ -15,8 +15,9 @@ mod error;
 mod http;
 mod join;
 mod peer_urls;
-mod rejoin;
+mod poller;
 mod srv;
+mod status;
 
 #[cfg(test)]
 mod tests;
@@ -26,8 +27,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use members::{InitialCluster, MemberUrl};
-use tokio::task::JoinSet;
-use transport::{MemberList, get_members};
 use types::{ClusterId, MemberId, MemberRecord};
 
 #[doc(hidden)]
@@ -35,9 +34,11 @@ pub use deprecated::*;
 pub use discovery::DiscoveryError;
 pub use discovery_proxy::discovered_members;
 pub use error::BootstrapError;
+pub use join::{RejoinError, request_identity};
 pub use peer_urls::align_own_urls;
-pub use rejoin::try_found_or_rejoin;
+pub use poller::{StatusPoller, fetch_status};
 pub use srv::SrvError;
+pub use status::{DirectoryMismatch, Handshake, MemberStatus, PeerRecords, Phase};
 
 /// Time limit for the responses of other members at a start. Members that are not running refuse the connection
 /// immediately, but busy ones may need some time.
@@ -93,6 +94,17 @@ pub struct BootstrapConfig {
     pub members: Vec<MemberRecord>,
 }
 
+impl BootstrapConfig {
+    /// For the member with this name and id in a running cluster, which does not know the name yet.
+    fn joining(name: &str, cluster: ClusterId, member: MemberId, mut members: Vec<MemberRecord>) -> Self {
+        for own in members.iter_mut().filter(|own| own.id == member) {
+            name.clone_into(&mut own.name);
+        }
+        members.sort_unstable_by_key(|member| member.id);
+        Self { joins: true, cluster, member, members }
+    }
+}
+
 /// Checks everything that can be checked without requests to other members.
 pub fn validate_params(params: &BootstrapParams) -> Result<(), BootstrapError> {
     match &params.source {
@@ -103,13 +115,9 @@ pub fn validate_params(params: &BootstrapParams) -> Result<(), BootstrapError> {
     }
 }
 
-/// Bootstraps or joins a cluster. May wait indefinitely for the other initial members.
-pub async fn create_or_join(params: &BootstrapParams) -> Result<BootstrapConfig, BootstrapError> {
-    create_or_join_with_proxy(params, None).await
-}
-
-/// Like [`create_or_join`], with an HTTP proxy for the requests to a discovery URL.
-pub async fn create_or_join_with_proxy(
+/// The initial members, from the flags, from SRV records or from a discovery URL, which is reached through `proxy`. It waits
+/// for a discovery without a time limit.
+pub async fn find_initial_members(
     params: &BootstrapParams,
     proxy: Option<&str>,
 ) -> Result<BootstrapConfig, BootstrapError> {
@@ -124,7 +132,7 @@ pub async fn create_or_join_with_proxy(
             srv::look_up_initial_cluster(params, domain, suffix).await?
         }
     };
-    if params.joins { join::join(params, &cluster).await } else { create_cluster(params, &cluster).await }
+    new_cluster_config(params, &cluster, &params.token)
 }
 
 /// The initial state according to the flags, for a member with data. The data directory takes precedence.
@@ -160,53 +168,6 @@ fn single_member_cluster(params: &BootstrapParams) -> Result<InitialCluster, Boo
     parse_initial_cluster(params, &pairs.join(","))
 }
 
-async fn create_cluster(
-    params: &BootstrapParams,
-    cluster: &InitialCluster,
-) -> Result<BootstrapConfig, BootstrapError> {
-    let config = new_cluster_config(params, cluster, &params.token)?;
-    for (url, answer) in query_member_lists(params, &config.members).await {
-        let serves = |member: &MemberRecord| !member.client_urls.is_empty();
-        match answer.members.iter().find(|member| member.id == config.member) {
-            // A member that lost its data must not bootstrap again, because it may have voted.
-            Some(own) if serves(own) => {
-                return Err(BootstrapError::AlreadyBootstrapped(config.member));
-            }
-            // Otherwise, there would be a second cluster with some of the same members.
-            None if answer.members.iter().any(serves) => {
-                return Err(BootstrapError::ClusterRuns { url, name: params.name.clone() });
-            }
-            _ => {}
-        }
-    }
-    Ok(config)
-}
-
-/// Another member in the list that has answered.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct ReachablePeer {
-    /// Its peer URL.
-    pub url: String,
-    /// Its cluster.
-    pub cluster: ClusterId,
-    /// Whether its cluster has a member with a peer URL of this one.
-    pub knows_this_member: bool,
-}
-
-/// Asks the other members in the list for their clusters. For a member with data.
-pub async fn reachable_peers(params: &BootstrapParams) -> Vec<ReachablePeer> {
-    let InitialClusterSource::List(list) = &params.source else { return Vec::new() };
-    let members =
-        InitialCluster::parse(list).and_then(|cluster| cluster.members(&params.token)).unwrap_or_default();
-    let own_urls = own_urls(params);
-    let is_own = |member: &MemberRecord| member.peer_urls.iter().any(|url| own_urls.contains(url));
-    let to_peer = |(url, answer): (String, MemberList)| {
-        let knows_this_member = answer.members.iter().any(is_own);
-        Some(ReachablePeer { url, cluster: answer.cluster?, knows_this_member })
-    };
-    query_member_lists(params, &members).await.into_iter().filter_map(to_peer).collect()
-}
-
 /// The peer URLs of this member according to the list and the advertised ones, which can be missing.
 pub fn own_urls(params: &BootstrapParams) -> Vec<String> {
     let listed = match &params.source {
@@ -234,11 +195,6 @@ pub async fn other_peer_urls(params: &BootstrapParams) -> Vec<String> {
         .collect()
 }
 
-/// Whether one of the other initial members answers with a member list.
-pub async fn is_any_member_running(params: &BootstrapParams) -> bool {
-    !query_urls(params, other_peer_urls(params).await).await.is_empty()
-}
-
 /// The id of the one of `members` that has a peer URL of this member.
 pub async fn find_own_member_id(params: &BootstrapParams, members: &[MemberRecord]) -> Option<MemberId> {
     let known: Vec<String> = members.iter().flat_map(|member| member.peer_urls.clone()).collect();
@@ -248,37 +204,6 @@ pub async fn find_own_member_id(params: &BootstrapParams, members: &[MemberRecor
         }
     }
     None
-}
-
-/// Fails if at least one member in the list answers, and none of those that do belongs to this cluster.
-pub fn check_cluster_id(peers: &[ReachablePeer], own: ClusterId) -> Result<(), BootstrapError> {
-    match peers.first() {
-        Some(ReachablePeer { url, cluster, .. }) if peers.iter().all(|other| other.cluster != own) => {
-            Err(BootstrapError::OtherCluster { own, theirs: *cluster, url: url.clone() })
-        }
-        _ => Ok(()),
-    }
-}
-
-/// Asks all other members for their member lists. Those that do not answer in time are left out.
-async fn query_member_lists(params: &BootstrapParams, members: &[MemberRecord]) -> Vec<(String, MemberList)> {
-    let others = members.iter().filter(|member| member.name != params.name);
-    query_urls(params, others.flat_map(|member| member.peer_urls.clone()).collect()).await
-}
-
-async fn query_urls(params: &BootstrapParams, urls: Vec<String>) -> Vec<(String, MemberList)> {
-    let mut questions = JoinSet::new();
-    for url in urls {
-        let tls = params.tls.clone();
-        questions.spawn(async move { (get_members(&url, tls.as_deref(), PEER_TIMEOUT).await, url) });
-    }
-    let mut answers = Vec::new();
-    while let Some(question) = questions.join_next().await {
-        if let Ok((Ok(answer), url)) = question {
-            answers.push((url, answer));
-        }
-    }
-    answers
 }
 
 /// The initial state of a bootstrapped cluster.

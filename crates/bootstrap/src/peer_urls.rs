@@ -2,6 +2,7 @@
 
 use members::{InitialCluster, MemberUrl};
 
+use crate::decision::{Answer, StartFlags};
 use crate::{BootstrapParams, InitialClusterSource};
 
 /// Makes the advertised URLs of `params` those in the list of initial members, where both mean the same.
@@ -15,6 +16,23 @@ pub async fn align_own_urls(params: &mut BootstrapParams) {
             find_equivalent_url(url.as_str(), &listed).await.map(|same| MemberUrl::parse(same))
         {
             *url = same;
+        }
+    }
+}
+
+impl StartFlags {
+    /// Sets [`Self::aliases`] for the members that `answers` list.
+    pub async fn resolve_aliases(&mut self, answers: &[Answer]) {
+        let listed: Vec<String> = self.members.iter().flat_map(|member| member.peer_urls.clone()).collect();
+        let members = answers.iter().filter_map(Answer::status).flat_map(|status| &status.members);
+        let recorded: Vec<String> = members.flat_map(|member| member.peer_urls.clone()).collect();
+        // A name that still resolves to the address of another listed member does not mean that member.
+        let unlisted: Vec<String> = recorded.iter().filter(|url| !listed.contains(url)).cloned().collect();
+        self.aliases.clear();
+        for url in listed.into_iter().filter(|url| !recorded.contains(url)) {
+            if let Some(same) = find_equivalent_url(&url, &unlisted).await {
+                self.aliases.insert(url, same.clone());
+            }
         }
     }
 }

@@ -48,6 +48,12 @@ async fn fake_member(members: &str) -> SocketAddr {
     .await
 }
 
+/// A single attempt.
+async fn try_join_from_list(params: &BootstrapParams, list: &str) -> Result<BootstrapConfig, BootstrapError> {
+    let planned = new_cluster_config(params, &InitialCluster::parse(list)?, &params.token)?;
+    deprecated::guards::try_join(params, &planned).await
+}
+
 fn bootstrap_params(urls: &str, source: InitialClusterSource) -> BootstrapParams {
     BootstrapParams {
         name: "b".to_owned(),
@@ -83,11 +89,7 @@ async fn assert_join_result(list: &str, members: &'static str, expect: &str) {
         joins: true,
         ..bootstrap_params("http://127.0.0.1:99", InitialClusterSource::List(list.clone()))
     };
-    let records =
-        parse_initial_cluster(&plan, &list).expect("a valid list").members("t").expect("different ids");
-    let census = get_members(&format!("http://{address}"), None, TIMEOUT).await.expect("a response");
-    let cluster = census.cluster.expect("the cluster id is known");
-    let said = join::check_member_list(&plan, &records, cluster, census.members).map_or_else(
+    let said = try_join_from_list(&plan, &list).await.map_or_else(
         |error| error.to_string(),
         |beginning| {
             format!(
@@ -135,11 +137,10 @@ async fn failed_join_reports_the_error_of_each_url() {
     let alone = BootstrapParams { joins: true, ..bootstrap_params(OWN_URL, InitialClusterSource::Alone) };
     let records = "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs; ";
     assert_eq!(
-        error_text(join::try_join_from_list(&alone, "b=http://127.0.0.1:2").await),
+        error_text(try_join_from_list(&alone, "b=http://127.0.0.1:2").await),
         format!("{records}--initial-cluster contains only this member: add the other members")
     );
-    let text =
-        error_text(join::try_join_from_list(&alone, "a=http://127.0.0.1:1,b=http://127.0.0.1:2").await);
+    let text = error_text(try_join_from_list(&alone, "a=http://127.0.0.1:1,b=http://127.0.0.1:2").await);
     assert!(
         text.starts_with(&format!("{records}http://127.0.0.1:1: ")) && text.contains("refused"),
         "{text}"

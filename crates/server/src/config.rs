@@ -40,6 +40,8 @@ pub struct StartOptions {
     pub backup_access: bucket::Access,
     /// Whether this member, as the leader, adds members that have no data, and, as a learner, promotes itself.
     pub auto_rejoin: bool,
+    /// Like `auto_rejoin`, but only for a member that takes the place of a voter, at the same peer URLs.
+    pub auto_replace: bool,
     /// A member that joins must have the same `--initial-cluster-token`.
     pub cluster_token: String,
     /// The names in `--initial-cluster`, if this member would found a cluster with them after the loss of its data.

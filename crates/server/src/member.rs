@@ -24,8 +24,8 @@ use crate::state::replicated::ReplicatedState;
 use crate::state::status::StopReason;
 use crate::storage::databases::DatabaseGenerations;
 use crate::storage::key_index_cache;
+use crate::tasks::corrupt_check;
 use crate::tasks::defragment::Defragmenter;
-use crate::tasks::{corrupt_check, restore_check};
 use crate::watch::dispatcher::WatchDispatcher;
 
 /// The polling interval while waiting for rare events.
@@ -129,12 +129,7 @@ impl Member {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         };
-        let mut ready = pin!(async {
-            tokio::select! {
-                () = ready => {}
-                () = restore_check::run(&self.node, self.id) => {}
-            }
-        });
+        let mut ready = pin!(ready);
         while tokio::time::timeout(STARTUP_LOG_INTERVAL, &mut ready).await.is_err() {
             self.log_not_ready();
         }

@@ -37,6 +37,13 @@ pub struct Damage {
     pub what: String,
 }
 
+impl std::fmt::Display for Damage {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{}, in {}", self.what, self.file.display())?;
+        self.offset.map_or(Ok(()), |offset| write!(f, " at byte {offset}"))
+    }
+}
+
 /// The components of a data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Component {

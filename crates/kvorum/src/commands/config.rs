@@ -1,16 +1,18 @@
 //! `kvorum config show` and `kvorum config check`: print the settings of a member, and check them.
 //!
-//! They read the same arguments, variables and file as a member, and start nothing. `check` also reads the TLS files.
+//! They read the same arguments, variables and file as a member, and start nothing. `check` also reads the files
+//! that they name, and the data directory.
 
-use std::error::Error as _;
+use std::error::Error;
 use std::fmt::Write as _;
 
-use crate::config::extensions::ConfigExtensions;
-use crate::config::{Config, traces};
+use crate::config::Config;
+use crate::config::member::MemberConfig;
 use crate::flags::parse::{ParsedArgs, parse};
 use crate::flags::settings::{Notice, Origin, Settings};
 use crate::flags::{Effect, Flag};
-use crate::runtime::launch::check_tls_files;
+use crate::proxy::v2::ProcessRole;
+use crate::runtime::preflight;
 
 /// The usage.
 const USAGE: &str = "usage: kvorum config show [--origin] [flags of a member]\n       kvorum config check [flags of a member]\n";
@@ -36,6 +38,7 @@ impl CommandOutput {
 pub fn run(words: &[String], environment: &[(String, String)]) -> CommandOutput {
     let (verb, words) = match words.split_first() {
         Some((verb, words)) if verb == "show" || verb == "check" => (verb.as_str(), words),
+        Some((flag, _)) if matches!(parse([flag.clone()], []), Ok(ParsedArgs::Help)) => ("show", words),
         _ => return CommandOutput { text: String::new(), complaint: USAGE.to_owned(), status: 2 },
     };
     let is_origin = |word: &&String| verb == "show" && (*word == "--origin" || *word == "-origin");
@@ -66,17 +69,25 @@ pub fn run(words: &[String], environment: &[(String, String)]) -> CommandOutput 
     }
 }
 
-/// Checks the settings as a start does, and reads the TLS files.
+/// Makes the checks of a start that need no port and no other member. Changes nothing.
 pub(super) fn validate(settings: &mut Settings, environment: &[(String, String)]) -> Result<Config, String> {
-    crate::proxy::v2::ProcessRole::choose(settings).map_err(|refused| refused.to_string())?;
-    traces::read_settings(settings, environment).map_err(|refused| refused.to_string())?;
-    let config = Config::read(settings).map_err(|refused| refused.to_string())?;
-    ConfigExtensions::read(settings, &config, environment).map_err(|refused| refused.to_string())?;
-    check_tls_files(&config).map_err(|refused| {
-        let cause = refused.source().map(|cause| format!(": {cause}")).unwrap_or_default();
-        format!("{refused}{cause}")
-    })?;
-    Ok(config)
+    let mut check = || {
+        let (role, config) = read_role_and_config(settings, environment)?;
+        preflight::check_files(&config)?;
+        if !matches!(role, ProcessRole::Proxy(_)) {
+            preflight::check_data_dir(&config)?;
+        }
+        Ok::<_, Box<dyn Error>>(config.base)
+    };
+    check().map_err(|refused| refused.to_string())
+}
+
+/// What a start makes of the settings.
+pub(super) fn read_role_and_config(
+    settings: &mut Settings,
+    environment: &[(String, String)],
+) -> Result<(ProcessRole, MemberConfig), Box<dyn Error>> {
+    Ok((ProcessRole::choose(settings)?, MemberConfig::read(settings, environment)?))
 }
 
 /// All effective settings, in the format of a configuration file, optionally with the source of each value.

@@ -16,7 +16,6 @@ use std::os::unix::process::CommandExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::sync::Arc;
-use std::time::Duration;
 
 use server::StopReason;
 use telemetry::{flush_log, init_queued_log, init_terminal_log};
@@ -30,15 +29,14 @@ use crate::commands::process::{
     CLIENT_NAMES, exit_by_signal, log_fatal, log_to_stderr, print_stdout, wait_for_signal,
     write_ignoring_errors,
 };
-use crate::config::extensions::ConfigExtensions;
-use crate::config::{Config, traces};
+use crate::config::Config;
+use crate::config::member::MemberConfig;
 use crate::flags::help;
 use crate::flags::parse::{CommandLineError, ParsedArgs, parse};
-use crate::flags::precedence::find_ignored_etcd_data_dir;
 use crate::flags::settings::{Notice, Settings};
 use crate::proxy::flags::ProxyCommand;
 use crate::proxy::v2::{self, ProcessRole};
-use crate::runtime::launch::{LaunchFailure, RunningMember};
+use crate::runtime::launch::RunningMember;
 use crate::runtime::rlimit;
 use crate::runtime::systemd::Manager;
 
@@ -131,60 +129,18 @@ fn print_output(answer: &CommandOutput) -> ExitCode {
     ExitCode::from(answer.status)
 }
 
-/// A member would start empty beside the data that it should take over.
-#[derive(Debug, thiserror::Error)]
-#[error("there is data of etcd in {}, but the default data directory is another, empty one: choose with --data-dir", .0.display())]
-struct IgnoredEtcdDataError(std::path::PathBuf);
-
-/// The settings that [`Config`] has no place for.
-struct MemberOptions {
-    extensions: ConfigExtensions,
-    compact_hash_check: Option<Duration>,
-    /// Whether a summary replaces the log lines that scripts wait for.
-    has_summary: bool,
-}
-
 fn run_member(mut settings: Settings, invocation: Invocation) -> ExitCode {
-    let role = match ProcessRole::choose(&mut settings) {
-        Ok(role) => role,
-        Err(error) => {
-            log_to_stderr();
-            return log_fatal("failed to verify flags", &error);
-        }
-    };
-    let read = || {
-        if let Some(path) = find_ignored_etcd_data_dir(&settings) {
-            return Err(IgnoredEtcdDataError(path).into());
-        }
-        let config = Config::read(&settings)?;
-        Ok::<_, Box<dyn Error>>((
-            ConfigExtensions::read(&settings, &config, &invocation.environment)?,
-            config,
-        ))
-    };
-    let (extensions, config) = match read() {
+    let (role, member_config) = match config::read_role_and_config(&mut settings, &invocation.environment) {
         Ok(read) => read,
         Err(error) => {
             log_to_stderr();
             return log_fatal("failed to verify flags", error.as_ref());
         }
     };
-    let config = match traces::read_settings(&settings, &invocation.environment) {
-        Ok(traces) => Config { traces, ..config },
-        Err(error) => {
-            log_to_stderr();
-            return log_fatal("failed to verify flags", &error);
-        }
-    };
-    let options = MemberOptions {
-        extensions,
-        compact_hash_check: crate::flags::feature_gates::compact_hash_check_interval(
-            &settings,
-            &config.gates,
-        ),
-        has_summary: ready_summary::is_enabled(&invocation.name, &settings),
-    };
-    let init = if options.has_summary { init_terminal_log } else { init_queued_log };
+    let config = &member_config.base;
+    // A summary replaces the log lines that scripts wait for.
+    let has_summary = ready_summary::is_enabled(&invocation.name, &settings);
+    let init = if has_summary { init_terminal_log } else { init_queued_log };
     let log = match init(&config.log) {
         Ok(log) => log,
         Err(error) => {
@@ -220,8 +176,9 @@ fn run_member(mut settings: Settings, invocation: Invocation) -> ExitCode {
     };
     let manager = Manager::from_env(&invocation.environment);
     runtime.spawn(reload::reload_on_sighup(invocation, settings, log));
-    let serving =
-        AssertUnwindSafe(|| runtime.block_on(serve_member_or_proxy(&role, &config, &options, &manager)));
+    let serving = AssertUnwindSafe(|| {
+        runtime.block_on(serve_member_or_proxy(&role, &member_config, has_summary, &manager))
+    });
     let ending = catch_unwind(serving).unwrap_or_else(|panic| Err(stdx::panic_text(&*panic).into()));
     // The member is already stopped, so the remaining tasks do not affect the data.
     runtime.shutdown_background();
@@ -238,13 +195,13 @@ fn run_member(mut settings: Settings, invocation: Invocation) -> ExitCode {
 /// Runs a member or a v2 proxy. Returns the number of the signal that ended it, if one did.
 async fn serve_member_or_proxy(
     role: &ProcessRole,
-    config: &Config,
-    options: &MemberOptions,
+    member_config: &MemberConfig,
+    has_summary: bool,
     manager: &Manager,
 ) -> Result<Option<i32>, Box<dyn Error>> {
     let proxy_options = match role {
         ProcessRole::Proxy(options) => options,
-        role => match (serve_member(config, options, manager).await, role) {
+        role => match (serve_member(member_config, has_summary, manager).await, role) {
             (Err(error), ProcessRole::Fallback(options)) if v2::is_cluster_full(error.as_ref()) => {
                 warn!("discovery cluster is full, falling back to proxy");
                 options
@@ -252,16 +209,19 @@ async fn serve_member_or_proxy(
             (ending, _) => return ending,
         },
     };
-    proxy::serve(v2::start(proxy_options, config, &options.extensions.discovery), manager).await.map(Some)
+    proxy::serve(v2::start(proxy_options, &member_config.base, &member_config.startup), manager)
+        .await
+        .map(Some)
 }
 
 /// Runs the member until a signal arrives, until it is removed from the cluster, or until it fails. Returns the number
 /// of the signal, if there was one.
 async fn serve_member(
-    config: &Config,
-    options: &MemberOptions,
+    member_config: &MemberConfig,
+    has_summary: bool,
     manager: &Manager,
 ) -> Result<Option<i32>, Box<dyn Error>> {
+    let config = &member_config.base;
     let mut signals = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     info!(
         { "server-version" } = api::version::SERVER, { "kvorum-version" } = help::VERSION, name = config.name,
@@ -272,17 +232,14 @@ async fn serve_member(
     manager.notify_status("opening the data, or waiting for other members to bootstrap");
     let is_conversion = folder::has_etcd_data(&config.data_dir, config.wal_dir.as_deref());
     let mut running = tokio::select! {
-        running = RunningMember::launch_with_extensions(config, &options.extensions) => running.map_err(LaunchFailure::into_error)?,
+        running = RunningMember::start(member_config) => running?,
         // etcd's units may have a time limit for the start, which a conversion would exceed again and again.
         () = manager.extend_start_timeout(), if is_conversion => unreachable!("it never completes"),
         // Bootstrapping waits for the other initial members without a time limit.
         signal = wait_for_signal(&mut signals) => return Ok(Some(signal)),
     };
     let member = running.member().clone();
-    if let Some(every) = options.compact_hash_check {
-        member.enable_compact_hash_check(every);
-    }
-    if !options.has_summary {
+    if !has_summary {
         log_urls(config, &member);
     }
     manager.notify_status("waiting for a leader, and catching up with the log");
@@ -294,11 +251,11 @@ async fn serve_member(
         ended
     } else {
         running.serve_clients();
-        if options.has_summary {
+        if has_summary {
             flush_log();
             write_ignoring_errors(
                 &mut std::io::stderr(),
-                &ready_summary::ready_text(config, &member, options.extensions.has_console),
+                &ready_summary::ready_text(config, &member, member_config.has_console),
             );
         } else {
             log_ready(config, &member);
@@ -310,7 +267,10 @@ async fn serve_member(
         ping_interval.abort();
         ended
     };
-    manager.notify_stopping("transferring leadership and finishing open requests");
+    let rejoins = ended.is_err() && member_config.startup.would_rejoin();
+    if !rejoins {
+        manager.notify_stopping("transferring leadership and finishing open requests");
+    }
     let stopping = async {
         if matches!(ended, Ok(Some(_))) {
             // Clients are still served, so that they do not notice the change of the leader.
@@ -327,6 +287,11 @@ async fn serve_member(
             let _: ExitCode = exit_by_signal(signal);
             std::process::exit(0);
         }
+    }
+    if rejoins {
+        // A new process has no file of the old data open, and takes the same path as after a supervisor's restart.
+        let error = process::restart();
+        warn!(%error, "cannot restart in order to rejoin; start this member again");
     }
     if ended.is_ok() {
         info!(name = config.name, { "data-dir" } = %config.data_dir.display(), "closed etcd server");
@@ -345,7 +310,8 @@ async fn wait_for_member_stop(
         end = member.wait_stop_reason() => match end {
             StopReason::Failed(reason) => Err(reason),
             StopReason::Removed => {
-                warn!("data-dir used by this member must be removed");
+                // Operators search for etcd's words.
+                warn!(advice = "move it aside, and keep it until the cluster is healthy", "data-dir used by this member must be removed");
                 Ok(None)
             }
         },

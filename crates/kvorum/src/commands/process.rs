@@ -2,7 +2,8 @@
 
 use std::error::Error;
 use std::io::{IsTerminal, Write};
-use std::process::ExitCode;
+use std::os::unix::process::CommandExt as _;
+use std::process::{Command, ExitCode};
 
 use telemetry::{FATAL, LogSettings, flush_log, init_log};
 use tokio::signal::unix::{Signal, SignalKind};
@@ -71,6 +72,16 @@ pub(super) fn exit_by_signal(signal: i32) -> ExitCode {
         drop(signal_hook::low_level::emulate_default_handler(signal));
     }
     ExitCode::SUCCESS
+}
+
+/// Replaces this process by a new start of the same program, with the same arguments. Returns only if that fails.
+pub(super) fn restart() -> std::io::Error {
+    flush_log();
+    let mut words = std::env::args_os();
+    match std::env::current_exe() {
+        Ok(program) => Command::new(program).arg0(words.next().unwrap_or_default()).args(words).exec(),
+        Err(error) => error,
+    }
 }
 
 pub(super) fn print_stdout(text: &str) -> ExitCode {

@@ -11,7 +11,6 @@ use survey::{CancelFlag, Damage, Remedy, VerifyReport, verify_with_wal};
 
 use crate::commands::config::CommandOutput;
 use crate::flags::arguments::{Argument, split_arguments};
-use crate::runtime::data_check::describe_damage;
 
 /// The usage.
 const USAGE: &str = "usage: kvorum verify [--data-dir DIR] [--wal-dir DIR] [--write-out text|json]\n\n\
@@ -99,7 +98,7 @@ fn text_report(found: &VerifyReport) -> String {
         let _ = writeln!(text, "note      {note}");
     }
     for damage in &found.damages {
-        let _ = writeln!(text, "DAMAGED   {}: {}", damage.part.name(), describe_damage(damage));
+        let _ = writeln!(text, "DAMAGED   {}: {}", damage.part.name(), damage);
     }
     if found.is_more {
         let _ = writeln!(text, "          and more; only the first {} are listed", found.damages.len());

@@ -4,8 +4,8 @@
 //! directories.
 
 mod audit;
-pub(crate) mod discovery;
-pub(crate) mod extensions;
+mod discovery;
+pub(crate) mod member;
 pub(crate) mod storage;
 pub mod tls;
 pub mod tokens;
@@ -37,7 +37,7 @@ const PEER_FLAGS: [&str; 1] = ["initial-advertise-peer-urls"];
 pub(crate) const CHECKED: &str = "the command line has validated it";
 
 /// Everything that a member needs to know before it starts.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct Config {
     /// The name of the member.

@@ -149,6 +149,14 @@ pub(super) static FLAGS: &[Flag] = &[
     ),
     supported_flag(
         Clustering,
+        "auto-replace",
+        Bool,
+        "false",
+        "Like --auto-rejoin, but a member without data can only replace a voter with the same name and peer URLs.\n\
+         All members need this flag.",
+    ),
+    supported_flag(
+        Clustering,
         "peer-network-trusted",
         Bool,
         "false",

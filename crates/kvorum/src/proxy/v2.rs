@@ -11,12 +11,11 @@ use members::InitialCluster;
 use telemetry::Registry;
 use tracing::{info, warn};
 
-use crate::config::discovery::DiscoverySettings;
 use crate::config::{Config, bool_flag, duration_flag};
 use crate::flags::settings::{Notice, Origin, Settings};
 use crate::flags::{Effect, Flag};
 use crate::proxy::{RunningProxy, StartError, cert_common_name, spawn_tls_reload};
-use crate::runtime::launch::LaunchError;
+use crate::runtime::launch::LaunchFailure;
 use crate::runtime::listen::{listen_to_clients, ports};
 
 /// The flags that a proxy uses, and the beginnings of the names of others.
@@ -140,14 +139,16 @@ impl Options {
 pub(crate) fn is_cluster_full(error: &(dyn Error + 'static)) -> bool {
     matches!(
         error.downcast_ref(),
-        Some(LaunchError::Bootstrap(BootstrapError::Discovery(DiscoveryError::Full)))
+        Some(LaunchFailure::Startup(startup::StartupError::Bootstrap(BootstrapError::Discovery(
+            DiscoveryError::Full
+        ))))
     )
 }
 
 pub(crate) async fn start(
     options: &Options,
     config: &Config,
-    discovery: &DiscoverySettings,
+    discovery: &startup::StartupSettings,
 ) -> Result<RunningProxy, StartError> {
     info!({ "data-dir" } = %config.data_dir.display(), readonly = options.is_readonly, "v2 API proxy starting");
     for name in &options.unused {
@@ -214,12 +215,12 @@ fn warn_if_cert_has_common_name(file: &Path) -> Result<(), tls::TlsError> {
 
 async fn initial_peer_urls(
     source: &InitialClusterSource,
-    discovery: &DiscoverySettings,
+    discovery: &startup::StartupSettings,
 ) -> Result<Vec<String>, StartError> {
     let list = match source {
         InitialClusterSource::List(list) => list.clone(),
         InitialClusterSource::Discovery(url) => {
-            bootstrap::discovered_members(url, discovery.proxy.as_deref()).await?
+            bootstrap::discovered_members(url, discovery.discovery_proxy.as_deref()).await?
         }
         InitialClusterSource::Srv { domain, suffix } => {
             let records = client::srv_records("etcd-server", domain, suffix).await?;

@@ -2,6 +2,7 @@
 
 pub(crate) mod force_new_cluster;
 pub(crate) mod open;
+mod peers;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::PathBuf;
@@ -10,6 +11,7 @@ use std::sync::atomic::AtomicBool;
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
+use ::bootstrap::PeerRecords;
 use apply::{Position, StateMachine};
 use consensus::{Driver, DriverConfig, LogError, Mailbox, Replica, ReplicaConfig, ReplicaHandle};
 use folder::{DataDir, DataDirError};
@@ -44,6 +46,7 @@ use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::service::join::JoinHandler;
 use crate::service::peer::PeerApiHandler;
 use crate::state::lock_service::LockServiceState;
+use crate::state::peer_registry::PeerRegistry;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 use crate::state::space::SpaceBudget;
 use crate::state::status::{REMOVED_MESSAGE, SharedStatus};
@@ -57,7 +60,7 @@ use crate::tasks::gc::{CompactionMetrics, GcComponents};
 use crate::tasks::periodic::PeriodicConfig;
 use crate::tasks::quota::{SpaceMonitor, SpaceMonitorOptions};
 use crate::tasks::wal_retention::WalRetention;
-use crate::tasks::{background, control_file, gc, lease_expiry, periodic};
+use crate::tasks::{background, control_file, gc, lease_expiry, peer_monitor, periodic};
 use crate::watch::dispatcher::WatchDispatcher;
 use crate::watch::v2::V2Watches;
 use crate::watch::v2_bridge::V2Bridge;
@@ -107,7 +110,9 @@ pub enum StartError {
         member: MemberId,
     },
     /// This member was removed from the cluster.
-    #[error("{REMOVED_MESSAGE}: {member} cannot return; empty its data directory and add it as a new member")]
+    #[error(
+        "{REMOVED_MESSAGE}: {member} cannot return; move its data directory aside and add it as a new member"
+    )]
     Removed {
         /// The removed member.
         member: MemberId,
@@ -122,6 +127,7 @@ struct BaseComponents {
     cluster: ClusterId,
     id: MemberId,
     provisional_history: HistoryId,
+    has_left_cluster: bool,
     metrics: Metrics,
     background_jobs: Arc<Mailbox<BackgroundJob>>,
     outgoing_snapshots: Arc<OutgoingSnapshots>,
@@ -195,7 +201,7 @@ impl Member {
         )?;
         let opened = open_storage(config, machine, snapshot, disk, &metrics)?;
         set_info_gauges(&config.registry, opened.id);
-        let OpenedStorage { machine, wal, recovered, cluster, id } = opened;
+        let OpenedStorage { machine, wal, recovered, cluster, id, has_left_cluster } = opened;
         let applied = machine.position().index;
         let mut voters = machine.members().voters();
         if applied == Index(0) {
@@ -234,6 +240,7 @@ impl Member {
             cluster,
             id,
             provisional_history,
+            has_left_cluster,
             metrics,
             background_jobs,
             outgoing_snapshots,
@@ -251,7 +258,8 @@ impl Member {
         base: BaseComponents,
     ) -> Result<Arc<Self>, StartError> {
         let BaseComponents { cluster, id, ref metrics, .. } = base;
-        let shared = Arc::new(SharedStatus::new(machine.position().index));
+        let member_dir = base.outgoing_snapshots.dir().and_then(|snap| snap.parent()).map(PathBuf::from);
+        let shared = Arc::new(SharedStatus::new(machine.position().index).with_member_dir(member_dir));
         let state = Arc::new(ReplicatedStateCell::new(ReplicatedState::new(&machine)));
         let watch_queue =
             Arc::new(WatchDispatcher::new(config.watch_limits(), machine.mvcc(), &shared, config.election));
@@ -267,7 +275,9 @@ impl Member {
         write_space.measure_v3_size(machine.store());
         let authenticator =
             Arc::new(Authenticator::new(Arc::clone(&config.tokens), Arc::clone(&config.clock)));
-        let (peer_api, content_hashes) = peer_api(&base, &state, &shared, &write_space);
+        let (peers, saved_records) =
+            peers::open_registry(config, options, &base, &state, &shared, wal.reader());
+        let (peer_api, content_hashes) = peer_api(&base, &peers, replica.raft_state().commit, &write_space);
         let mut created = None;
         let driver = Driver::start(
             DriverConfig { tick: config.tick_interval(), waiting_max: WAITING_MAX },
@@ -275,7 +285,7 @@ impl Member {
             wal,
             |replica_handle| {
                 let raft_receiver =
-                    RaftReceiver::new(id, replica_handle.clone(), Arc::clone(&shared), &config.registry);
+                    RaftReceiver::new(id, replica_handle.clone(), Arc::clone(&peers), &config.registry);
                 let transport = Transport::start(
                     peer_config(config, &machine, cluster, id),
                     Arc::new(raft_receiver),
@@ -316,15 +326,10 @@ impl Member {
             shared.shared_applied_index(),
         )?;
         let applier = created.expect("the driver creates its sink before it runs");
-        let node = Self::build_node(config, options, &base, driver, applier.context());
+        let node = Self::build_node(config, options, &base, driver, peers, applier.context());
         peer_api.attach_node(&node);
-        if options.auto_rejoin {
-            peer_api.enable_joins(JoinHandler::new(
-                base.id,
-                config.election,
-                config.peer_tls.clone(),
-                options,
-            ));
+        if options.auto_rejoin || options.auto_replace {
+            peer_api.enable_joins(JoinHandler::new(config.election, config.peer_tls.clone(), options));
         }
         let member = Arc::new(Self::from_components(
             config,
@@ -333,7 +338,7 @@ impl Member {
             wal_reader.clone(),
         ));
         member.start_backups(config, options, wal_reader.clone())?;
-        member.start_threads(config, options, wal_retention, wal_reader)?;
+        member.start_threads(config, options, wal_retention, wal_reader, saved_records)?;
         member.warn_if_v2_lacks_auth();
         Ok(member)
     }
@@ -344,6 +349,7 @@ impl Member {
         options: &StartOptions,
         base: &BaseComponents,
         driver: Driver<WriteTicket, ReadTicket>,
+        peers: Arc<PeerRegistry>,
         context: &ApplyContext,
     ) -> Arc<Node> {
         let (transport, shared) = (Arc::clone(&context.transport), Arc::clone(&context.shared));
@@ -355,6 +361,7 @@ impl Member {
             shared,
             write_space: Arc::clone(&context.write_space),
             transport,
+            peers,
             v2_watches: Arc::clone(&context.v2_watches),
             v2_bridge: Arc::clone(&context.v2_bridge),
             leader_leases: Arc::clone(&context.leader_leases),
@@ -403,8 +410,12 @@ impl Member {
         options: &StartOptions,
         wal_retention: WalRetention,
         wal_reader: WalReader,
+        saved_records: PeerRecords,
     ) -> Result<(), StartError> {
         let mut threads = self.threads.lock();
+        let (node, tls) = (Arc::clone(&self.node), config.peer_tls.clone());
+        threads
+            .push(self.start_thread("peer-monitor", move || peer_monitor::run(&node, tls, saved_records))?);
         let applier = Arc::clone(&self.applier);
         threads.push(self.start_thread("apply", move || applier.run())?);
         let watch_queue = Arc::clone(&self.watch_queue);
@@ -436,7 +447,7 @@ impl Member {
         threads.push(self.start_thread("leases", move || lease_expiry::run(&node, &stop_signal))?);
         let (node, stop_signal) = (Arc::clone(&self.node), Arc::clone(&self.stop_signal));
         let periodic_config = PeriodicConfig {
-            promotes_itself: options.auto_rejoin,
+            promotes_itself: self.node.peers.identity.rejoins,
             founders: options.founders.clone(),
             clock: Arc::clone(&self.clock),
             this_member: self.local_member_record(config),
@@ -481,8 +492,8 @@ impl Member {
     /// The directories of the database and of the WAL, which may be on different disks.
     fn monitored_dirs(&self) -> Vec<PathBuf> {
         let Some(snap) = self.outgoing_snapshots.dir() else { return Vec::new() };
-        let wal_reader = snap.parent().map(|parent| parent.join("wal"));
-        [Some(snap.to_owned()), wal_reader].into_iter().flatten().collect()
+        let wal_dir = snap.parent().map(|parent| parent.join("wal"));
+        [Some(snap.to_owned()), wal_dir].into_iter().flatten().collect()
     }
 
     /// Starts the automatic snapshots and the archive, if they are enabled.
@@ -551,13 +562,13 @@ impl Member {
 /// The handler of other members' requests, and the content hashes that it serves.
 fn peer_api(
     base: &BaseComponents,
-    state: &Arc<ReplicatedStateCell>,
-    shared: &Arc<SharedStatus>,
+    peers: &Arc<PeerRegistry>,
+    replay_end: Index,
     write_space: &Arc<SpaceBudget>,
 ) -> (Arc<PeerApiHandler>, Arc<ContentHashes>) {
     let (jobs, snapshots) = (Arc::clone(&base.background_jobs), Arc::clone(&base.outgoing_snapshots));
-    let hashes = Arc::new(ContentHashes::new(Arc::clone(shared), Arc::clone(write_space), jobs));
-    (Arc::new(PeerApiHandler::new(Arc::clone(state), snapshots, base.id, Arc::clone(&hashes))), hashes)
+    let hashes = Arc::new(ContentHashes::new(Arc::clone(&peers.shared), Arc::clone(write_space), jobs));
+    (Arc::new(PeerApiHandler::new(Arc::clone(peers), replay_end, snapshots, Arc::clone(&hashes))), hashes)
 }
 
 fn build_snapshot_fetcher(

@@ -26,6 +26,8 @@ pub(crate) struct OpenedStorage {
     pub(crate) recovered: RecoveredState,
     pub(crate) cluster: ClusterId,
     pub(crate) id: MemberId,
+    /// Whether `--force-new-cluster` has removed other members just now.
+    pub(crate) has_left_cluster: bool,
 }
 
 /// Opens the WAL, or creates it together with the initial state. `snapshot` is the position of the snapshot that the
@@ -75,6 +77,7 @@ pub(crate) fn open_storage(
         recovered.last_index = base.index.0;
     }
     let (cluster, id) = (ClusterId(recovered.identity.cluster), MemberId(recovered.identity.member));
+    let removed_before = machine.members().removed_ids().len();
     if config.force_alone && has_log && machine.position() != Position::default() {
         let provisional = provisional_history_id(recovered.identity.salt);
         recovered.hard_state = force_new_cluster(&mut machine, &mut wal, id, provisional)?;
@@ -88,7 +91,8 @@ pub(crate) fn open_storage(
     if machine.position() != Position::default() && !machine.members().contains(id) {
         return Err(StartError::NotAMember { member: id });
     }
-    Ok(OpenedStorage { machine, wal, recovered, cluster, id })
+    let has_left_cluster = machine.members().removed_ids().len() > removed_before;
+    Ok(OpenedStorage { machine, wal, recovered, cluster, id, has_left_cluster })
 }
 
 /// Whether the WAL continues from `base` or a later entry. It does not if the process ended after a snapshot's

@@ -20,6 +20,7 @@ use crate::lease::lessor::LeaderLeases;
 use crate::raft::content_hash::ContentHashes;
 use crate::state::events::EventLog;
 use crate::state::in_flight::InFlightRequests;
+use crate::state::peer_registry::PeerRegistry;
 use crate::state::replicated::ReplicatedStateCell;
 use crate::state::space::SpaceBudget;
 use crate::state::status::SharedStatus;
@@ -34,6 +35,7 @@ pub(crate) struct Node {
     pub(crate) shared: Arc<SharedStatus>,
     pub(crate) write_space: Arc<SpaceBudget>,
     pub(crate) transport: Arc<Transport>,
+    pub(crate) peers: Arc<PeerRegistry>,
     pub(crate) v2_watches: Arc<V2Watches>,
     pub(crate) v2_bridge: Arc<V2Bridge>,
     pub(crate) leader_leases: Arc<LeaderLeases>,
@@ -102,7 +104,7 @@ impl Node {
         self.propose_and_step(command.encode_with_author(&Author::Member), kind, ticket);
     }
 
-    fn propose_and_step(&self, data: bytes::Bytes, kind: ProposalKind, ticket: WriteTicket) {
+    pub(crate) fn propose_and_step(&self, data: bytes::Bytes, kind: ProposalKind, ticket: WriteTicket) {
         match self.driver.queue_proposal(data, kind, ticket) {
             Ok(true) => self.driver.step(),
             Ok(false) => {}
@@ -138,7 +140,7 @@ impl Node {
             damage => {
                 self.shared.stop_with_failure(format!(
                     "the database or the disk of this member is damaged: {}; check the disk, remove this member, \
-                     empty its data directory and add it as a new member; if it is the only member, restore a \
+                     move its data directory aside and add it as a new member; if it is the only member, restore a \
                      snapshot",
                     error_chain(&damage)
                 ));

@@ -388,8 +388,8 @@ impl Applier {
         );
         if let Err(error) = notified {
             self.context.shared.stop_with_failure(format!(
-                "cannot read the history for a v2 wait: {}; check the disk, remove this member, empty its data \
-                 directory and add it as a new member",
+                "cannot read the history for a v2 wait: {}; check the disk, remove this member, move its data \
+                 directory aside and add it as a new member",
                 error_chain(&error)
             ));
         }
@@ -411,8 +411,8 @@ impl Applier {
         let corrupt = self.context.state.load().alarms.contains(Alarm { member, kind: AlarmKind::Corrupt });
         if corrupt && !self.context.shared.is_corrupt() {
             tracing::error!(
-                "this member's data differs from the others', so it does not serve clients: remove it, empty its \
-                 data directory and add it as a new member; if the others are wrong, disarm the alarm"
+                "this member's data differs from the others', so it does not serve clients: remove it, move its \
+                 data directory aside and add it as a new member; if the others are wrong, disarm the alarm"
             );
         }
         self.context.shared.set_corrupt(corrupt);
@@ -500,6 +500,10 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
     }
 
     fn failed(&self, failure: DriverError) {
+        if let DriverError::Log(consensus::LogError::Forgotten { commit, last }) = failure {
+            tracing::error!(commit, last, "the leader has counted on entries that this member no longer has");
+            return self.context.shared.fence(bootstrap::decision::Verdict::RolledBack);
+        }
         self.context.shared.stop_with_failure(error_chain(&failure));
     }
 }

@@ -11,7 +11,8 @@ use telemetry::{Buckets, Counter, Histogram, Registry};
 use transport::{Inbox, Transport};
 use types::{MemberId, Term};
 
-use crate::state::status::{SharedStatus, StopReason};
+use crate::state::peer_registry::PeerRegistry;
+use crate::state::status::SharedStatus;
 use crate::state::ticket::{ReadTicket, WriteTicket};
 
 /// Sends messages, one frame for each.
@@ -64,7 +65,7 @@ impl RaftSender {
 pub(crate) struct RaftReceiver {
     me: MemberId,
     replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
-    shared: Arc<SharedStatus>,
+    peers: Arc<PeerRegistry>,
     registry: Registry,
     round_trips: parking_lot::Mutex<Vec<(MemberId, Histogram)>>,
 }
@@ -73,11 +74,11 @@ impl RaftReceiver {
     pub(crate) fn new(
         me: MemberId,
         replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
-        shared: Arc<SharedStatus>,
+        peers: Arc<PeerRegistry>,
         registry: &Registry,
     ) -> Self {
         let (registry, round_trips) = (registry.clone(), parking_lot::Mutex::default());
-        Self { me, replica_handle, shared, registry, round_trips }
+        Self { me, replica_handle, peers, registry, round_trips }
     }
 }
 
@@ -88,7 +89,7 @@ impl Inbox for RaftReceiver {
             match Envelope::decode(from, self.me, frame) {
                 Ok(message) => {
                     if message.is_append() {
-                        self.shared.v2_stats.count_append_received(message.bytes());
+                        self.peers.shared.v2_stats.count_append_received(message.bytes());
                     }
                     messages.push(message);
                 }
@@ -112,12 +113,11 @@ impl Inbox for RaftReceiver {
     }
 
     fn removed(&self, by: MemberId) {
-        tracing::warn!({ "remote-peer-id" } = %by, "a peer says that this member was removed from the cluster");
-        self.shared.stop_with_reason(StopReason::Removed);
+        self.peers.report_removal(by);
     }
 
     fn round_trip(&self, peer: MemberId, time: Duration) {
-        self.shared.v2_stats.record_round_trip(peer, time);
+        self.peers.shared.v2_stats.record_round_trip(peer, time);
         let mut known = self.round_trips.lock();
         let at = known.iter().position(|(id, _)| *id == peer).unwrap_or_else(|| {
             let to = peer.to_string();

@@ -94,6 +94,11 @@ const POLLED_GAUGES: &[PolledGauge] = &[
     ("kvorum_cluster_level", "The level that all members support, as recorded in the log.", |member| {
         member.node.state.load().level().into()
     }),
+    (
+        "kvorum_split_brain",
+        "1 while a forced member and the cluster that it has left both serve.",
+        |member| bool_to_gauge(member.node.peers.has_split_brain()),
+    ),
     ("kvorum_supported_level", "The highest level that this member supports.", |_| types::LEVEL.into()),
     (
         "kvorum_api_without_auth",

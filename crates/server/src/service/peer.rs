@@ -5,6 +5,7 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock, Weak};
 
 use apply::EtcdConversionRecord;
+use bootstrap::{Handshake, Phase};
 use bytes::Bytes;
 use transport::{InquiryFuture, JoinRequest, JoinResult, JoinStatus, PeerApi};
 use types::{Index, MemberId, MemberRecord};
@@ -12,14 +13,17 @@ use types::{Index, MemberId, MemberRecord};
 use crate::node::{Node, lease};
 use crate::raft::content_hash::ContentHashes;
 use crate::raft::snapshot_send::OutgoingSnapshots;
-use crate::service::join::{JoinHandler, join_status};
+use crate::service::join::JoinHandler;
+use crate::state::peer_registry::PeerRegistry;
 use crate::state::replicated::ReplicatedStateCell;
 
 /// Answers requests of other members.
 pub(crate) struct PeerApiHandler {
     state: Arc<ReplicatedStateCell>,
     outgoing_snapshots: Arc<OutgoingSnapshots>,
-    me: MemberId,
+    peers: Arc<PeerRegistry>,
+    /// Until this entry is applied again, the state is older than what the member knew before its start.
+    replay_end: Index,
     /// Set when the member is complete. A stopped member is not kept alive by this.
     node: OnceLock<Weak<Node>>,
     content_hashes: Arc<ContentHashes>,
@@ -28,15 +32,16 @@ pub(crate) struct PeerApiHandler {
 
 impl PeerApiHandler {
     pub(crate) fn new(
-        state: Arc<ReplicatedStateCell>,
+        peers: Arc<PeerRegistry>,
+        replay_end: Index,
         outgoing_snapshots: Arc<OutgoingSnapshots>,
-        me: MemberId,
         content_hashes: Arc<ContentHashes>,
     ) -> Self {
         Self {
-            state,
+            state: Arc::clone(&peers.state),
             outgoing_snapshots,
-            me,
+            peers,
+            replay_end,
             node: OnceLock::new(),
             content_hashes,
             join_handler: OnceLock::new(),
@@ -105,18 +110,54 @@ impl PeerApi for PeerApiHandler {
         self.state.load().history()
     }
 
+    fn status(&self) -> Option<String> {
+        let mut status = self.peers.status();
+        if self.peers.shared.has_failed_or_was_removed() {
+            (status.phase, status.leader_urls) = (Phase::Fenced, Vec::new());
+        } else if status.applied < self.replay_end {
+            status.phase = Phase::Opening;
+        }
+        serde_json::to_string(&status).ok()
+    }
+
+    fn handshake(&self) -> Option<String> {
+        serde_json::to_string(&self.peers.handshake()).ok()
+    }
+
+    fn admit_stream(
+        &self,
+        peer: MemberId,
+        history: Option<types::HistoryState>,
+        handshake: Option<&str>,
+    ) -> Result<(), Box<dyn std::error::Error>> {
+        let handshake: Option<Handshake> = handshake.map(serde_json::from_str).transpose()?;
+        let last_entry = handshake.as_ref().map(|handshake| handshake.last_entry);
+        self.peers.admit(peer, history, handshake.unwrap_or_default())?;
+        // The port is served only when the node exists, so the peer's own stream never comes too early.
+        if let Some((node, last)) = self.node.get().and_then(Weak::upgrade).zip(last_entry) {
+            node.driver.replica_handle().report_peer_log(peer, last);
+        }
+        Ok(())
+    }
+
+    fn removed_peer_connected(&self, peer: MemberId, handshake: &str) {
+        let Ok(theirs) = serde_json::from_str::<Handshake>(handshake) else { return };
+        if theirs.quorum_age.is_some() && theirs.records.split_off.contains(&self.peers.identity.member) {
+            self.peers.report_split_brain(peer);
+        }
+    }
+
     fn join_status(&self) -> JoinStatus {
-        let node = self.node.get().and_then(Weak::upgrade);
-        node.map(|node| join_status(&node, self.join_handler.get().is_some())).unwrap_or_default()
+        self.peers.status().into()
     }
 
     fn join(&self, request: JoinRequest) -> Option<Pin<Box<dyn Future<Output = JoinResult> + Send>>> {
         let (node, handler) = (self.node.get()?.upgrade()?, Arc::clone(self.join_handler.get()?));
-        Some(Box::pin(async move { handler.handle(&node, request).await }))
+        Some(Box::pin(async move { handler.handle(&node, request).await.map_err(|error| error.to_string()) }))
     }
 
     fn inquire(&self, query: Bytes) -> InquiryFuture {
-        let (node, me) = (self.node.get().and_then(Weak::upgrade), self.me);
+        let (node, me) = (self.node.get().and_then(Weak::upgrade), self.peers.identity.member);
         Box::pin(async move { lease::answer_peer_query(&*node?, me, query).await })
     }
 

@@ -1,9 +1,11 @@
 //! The state that a member's threads share: positions, leadership, and whether the member has failed.
 
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use bootstrap::decision::{RefuseReason, Verdict};
 use consensus::{RaftState, Role};
 use tokio::sync::watch;
 use types::{Index, MemberId, Revision, Term};
@@ -36,6 +38,8 @@ impl std::fmt::Display for StopReason {
 
 /// Values that any thread can read. Each is a copy, written by the component that owns the original.
 pub(crate) struct SharedStatus {
+    // `None` if the data is in memory, as in tests.
+    member_dir: Option<PathBuf>,
     applied_index: Arc<AtomicU64>,
     term: AtomicU64,
     leader: AtomicU64,
@@ -66,6 +70,7 @@ pub(crate) struct SharedStatus {
 impl SharedStatus {
     pub(crate) fn new(applied: Index) -> Self {
         Self {
+            member_dir: None,
             applied_index: Arc::new(AtomicU64::new(applied.0)),
             term: AtomicU64::new(0),
             leader: AtomicU64::new(0),
@@ -88,6 +93,15 @@ impl SharedStatus {
             wait_physical_compaction: watch::Sender::new(Revision::default()),
             v2_stats: V2StatsCounters::default(),
         }
+    }
+
+    pub(crate) fn with_member_dir(self, member_dir: Option<PathBuf>) -> Self {
+        Self { member_dir, ..self }
+    }
+
+    /// The directory `member` of the data directory.
+    pub(crate) fn member_dir(&self) -> Option<&Path> {
+        self.member_dir.as_deref()
     }
 
     /// The applied index, shared with consensus.
@@ -218,7 +232,23 @@ impl SharedStatus {
     }
 
     pub(crate) fn set_removed(&self) {
+        self.record_verdict(Verdict::Removed);
         self.removed.store(true, Ordering::Release);
+    }
+
+    /// Stops the member, and keeps it from starting again.
+    pub(crate) fn fence(&self, verdict: Verdict) {
+        self.record_verdict(verdict);
+        self.stop_with_reason(match verdict {
+            Verdict::Removed => StopReason::Removed,
+            _ => StopReason::Failed(RefuseReason::Fenced(verdict).to_string()),
+        });
+    }
+
+    fn record_verdict(&self, verdict: Verdict) {
+        if let Some(Err(error)) = self.member_dir().map(|dir| folder::write_fence(dir, verdict.name())) {
+            tracing::error!(%error, "cannot record that this member is fenced; do not start it again with this data");
+        }
     }
 
     /// Whether this member was compared with the others since it started.

@@ -4,10 +4,13 @@
 
 use std::time::Duration;
 
+use consensus::ProposalKind;
+use tokio::sync::oneshot;
 use types::{FIRST_LEVEL, HISTORY_LEVEL, HistoryId, HistoryState, Index, LEVEL, MemberId};
 
 use crate::config::VERSION;
 use crate::node::Node;
+use crate::state::ticket::WriteTicket;
 
 /// The time limit for asking one peer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
@@ -36,18 +39,25 @@ pub(crate) async fn negotiate_level(node: &Node, me: MemberId) {
         let answer = tokio::time::timeout(PEER_TIMEOUT, query_peer_level(node, peer.id)).await;
         level = level.min(answer.ok().flatten().unwrap_or(FIRST_LEVEL));
     }
-    let replicated = node.state.load();
+    let replicated = node.state.load_full();
     let is_asked = |id| members.iter().any(|member| member.id == id);
     if level > replicated.level() && replicated.members.list().iter().all(|member| is_asked(member.id)) {
         tracing::info!(
             { "cluster-level" } = level,
             "all members support a higher level; raising the cluster's"
         );
-        node.propose_encoded_entry(if replicated.level() < HISTORY_LEVEL && level >= HISTORY_LEVEL {
-            command::encode_history_id(HistoryId(rand::random()))
-        } else {
-            command::encode_level(level)
-        });
+        if replicated.level() < HISTORY_LEVEL && level >= HISTORY_LEVEL {
+            let (reply, outcome) = oneshot::channel();
+            let entry = command::encode_history_id(HistoryId(rand::random()));
+            node.propose_and_step(entry, ProposalKind::Normal, WriteTicket::with_reply(reply));
+            // No later level may come before this entry.
+            if level == HISTORY_LEVEL
+                || !matches!(tokio::time::timeout(PEER_TIMEOUT, outcome).await, Ok(Ok(Ok(_))))
+            {
+                return;
+            }
+        }
+        node.propose_encoded_entry(command::encode_level(level));
     }
 }
 

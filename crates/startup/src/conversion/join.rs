@@ -2,15 +2,11 @@
 //!
 //! INVARIANT: only a member that the cluster still awaits joins this way. Any other may have voted in that cluster.
 
-use std::time::Instant;
-
 use apply::EtcdConversionRecord;
 use bootstrap::{BootstrapConfig, BootstrapParams};
-use tracing::info;
 use types::{Index, MemberId};
 
-use super::LOG_INTERVAL;
-use super::peers::{PEER_TIMEOUT, POLL_INTERVAL, Peer, PeerPoller};
+use super::peers::{PEER_TIMEOUT, Peer};
 
 /// What the answers of the peers mean for such a member.
 pub(super) enum JoinDecision {
@@ -48,30 +44,4 @@ pub(super) async fn decide_join(
         BootstrapConfig { joins: true, cluster: peer.cluster, member, members: census.members },
         EtcdConversionRecord::new(Index(index), peer.report.id, awaited),
     )
-}
-
-/// For a member with an empty directory that cannot bootstrap or join. Waits while its peers convert etcd's data. `None` if
-/// they do not, or do not await it.
-pub(crate) async fn join_with_empty_dir(params: &BootstrapParams) -> Option<BootstrapConfig> {
-    let peers = PeerPoller::start(bootstrap::other_peer_urls(params).await, params.tls.as_ref()).await;
-    let mut logged: Option<Instant> = None;
-    loop {
-        let answering = peers.reachable_peers().ok()?;
-        match decide_join(&answering, params, None).await {
-            JoinDecision::Awaited(initial, _) => {
-                info!("the other members have converted etcd's data; this one gets it from there");
-                return Some(initial);
-            }
-            JoinDecision::Refused(_) => return None,
-            JoinDecision::NotYet => {}
-        }
-        if logged.is_none() && answering.iter().all(|peer| peer.report.etcd.is_none()) {
-            return None;
-        }
-        if logged.is_none_or(|at| at.elapsed() > LOG_INTERVAL) {
-            logged = Some(Instant::now());
-            info!("this member has no data; waiting for the others to convert etcd's");
-        }
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
 }

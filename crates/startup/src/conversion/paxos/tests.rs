@@ -4,7 +4,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::runtime::conversion::member_state::{AcceptorState, LogRange};
+use crate::conversion::member_state::{AcceptorState, LogRange};
 
 /// A member, and the digest that its data has at every point.
 #[derive(Clone, Debug)]

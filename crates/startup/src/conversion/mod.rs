@@ -13,26 +13,23 @@ mod paxos;
 mod peers;
 mod transfer;
 
-use std::io;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apply::EtcdConversionRecord;
-use bootstrap::{BootstrapConfig, BootstrapParams};
-use folder::DataDirError;
+use bootstrap::BootstrapConfig;
 use restore::{Conversion, ConvertError, StagingDir};
 use stdx::error_chain;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
-pub(crate) use join::join_with_empty_dir;
 pub(crate) use transfer::{PeerPortContent, route_handler};
 
 use self::join::{JoinDecision, decide_join};
 use self::participant::Participant;
 use self::peers::{POLL_INTERVAL, PeerPoller};
-use crate::config::Config;
+use crate::{StartupError, StartupSettings};
 
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
@@ -53,7 +50,7 @@ enum Error {
     Ahead { converted: u64, committed: u64 },
     #[error(
         "the member at {0} already runs on converted data, and this one has served there before, or is no member there. \
-         To restore this data, stop all members first. To join, add this member again, with empty directories"
+         To restore this data, stop all members first. To join, move its directories aside, and add this member again"
     )]
     NotAwaited(String),
     #[error(
@@ -75,34 +72,29 @@ enum LocalEtcdDataStatus {
     Unconfirmed,
 }
 
-fn conversion_error(config: &Config, error: &Error) -> DataDirError {
-    let source = io::Error::other(format!("{}; etcd's files are unchanged", error_chain(error)));
-    DataDirError::Io { act: "convert etcd's data directory", path: config.data_dir.clone(), source }
+fn conversion_error(settings: &StartupSettings, error: Error) -> StartupError {
+    StartupError::Conversion(settings.data_dir.clone(), error.into())
 }
 
 /// Locks and checks the data directory, if it is etcd's. This reads no data, so it is quick.
-pub(crate) fn find_etcd_data(config: &Config) -> Result<Option<StagingDir>, DataDirError> {
-    restore::repair_wal_link(&config.data_dir)
-        .and_then(|()| StagingDir::find(&config.data_dir, config.wal_dir.as_deref()))
-        .map_err(|error| conversion_error(config, &error.into()))
+pub(crate) fn find_etcd_data(settings: &StartupSettings) -> Result<Option<StagingDir>, StartupError> {
+    restore::repair_wal_link(&settings.data_dir)
+        .and_then(|()| StagingDir::find(&settings.data_dir, settings.wal_dir.as_deref()))
+        .map_err(|error| conversion_error(settings, error.into()))
 }
 
 /// Makes the data directory ours. Waits for the other members without a time limit. They must be able to read
 /// `published`, by [`route_handler`].
 pub(crate) async fn run(
     staging: StagingDir,
-    config: &Config,
-    params: &BootstrapParams,
+    settings: &StartupSettings,
     published: &watch::Sender<Option<PeerPortContent>>,
-) -> Result<(), DataDirError> {
+) -> Result<(), StartupError> {
     let staging = Arc::new(staging);
     let kept: Vec<String> =
         staging.etcd_backup_paths().iter().map(|path| path.display().to_string()).collect();
     let kept = kept.join(" ");
-    match convert(&staging, config, params, published)
-        .await
-        .map_err(|error| conversion_error(config, &error))?
-    {
+    match convert(&staging, settings, published).await.map_err(|error| conversion_error(settings, error))? {
         LocalEtcdDataStatus::Served => warn!(
             kept,
             "etcd's files are kept unchanged; delete them with `rm -r` when the cluster works. Going back to them \
@@ -125,17 +117,16 @@ pub(crate) async fn run(
 
 async fn convert(
     staging: &Arc<StagingDir>,
-    config: &Config,
-    params: &BootstrapParams,
+    settings: &StartupSettings,
     published: &watch::Sender<Option<PeerPortContent>>,
 ) -> Result<LocalEtcdDataStatus, Error> {
-    let mut urls = Vec::new();
+    let (params, mut urls) = (&settings.params, Vec::new());
     let intact = async {
         let conversion = run_blocking(staging, |staging| Ok(Conversion::read(Arc::clone(staging))?)).await?;
         let summary = conversion.summary();
         let others = summary.members.iter().filter(|other| other.id != summary.member);
         urls.extend(others.flat_map(|other| other.peer_urls.clone()));
-        Participant::run(staging, conversion, (config, params), published).await
+        Participant::run(staging, conversion, settings, published).await
     };
     let error = match intact.await {
         Ok(own_data) => return Ok(own_data),
@@ -152,7 +143,7 @@ async fn convert(
     if urls.is_empty() {
         urls = bootstrap::other_peer_urls(params).await;
     }
-    if urls.is_empty() || config.force_new_cluster {
+    if urls.is_empty() || settings.force_new_cluster {
         return Err(if matches!(error, ConvertError::NotAMember) {
             error.into()
         } else {

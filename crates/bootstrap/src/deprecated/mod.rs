@@ -1,9 +1,12 @@
 //! Names of earlier releases.
 
+pub(crate) mod guards;
+
+pub use guards::*;
 use members::InitialCluster;
 use types::ClusterId;
 
-use crate::{BootstrapConfig, BootstrapError, BootstrapParams, DiscoveryError, ReachablePeer};
+use crate::{BootstrapConfig, BootstrapError, BootstrapParams, DiscoveryError};
 
 #[deprecated(note = "use `BootstrapParams`")]
 pub type Plan = BootstrapParams;

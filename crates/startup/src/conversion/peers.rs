@@ -46,7 +46,7 @@ enum PeerReply {
     Kvorum(Box<Peer>),
 }
 
-/// See the module documentation. Dropping it ends the tasks.
+/// The latest answer of each peer. Dropping it ends the tasks.
 pub(super) struct PeerPoller {
     answers: watch::Receiver<Vec<PeerReply>>,
     _tasks: JoinSet<()>,

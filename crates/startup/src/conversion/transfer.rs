@@ -21,7 +21,7 @@ use types::{ClusterId, Index, Term};
 
 use super::member_state::{AcceptedConversion, MemberState};
 use super::peers::ConversionStatus;
-use crate::runtime::bootstrap_peer::{RouteHandler, RouteResponse};
+use crate::peer_port::{RouteHandler, RouteResponse};
 
 /// Each chunk has a connection of its own, so several are requested at once.
 const REQUESTS_MAX: usize = 4;

@@ -25,7 +25,7 @@ use super::paxos::{PaxosAction, next_action};
 use super::peers::{POLL_INTERVAL, Peer, PeerPoller};
 use super::transfer::{ConversionPeer, ConvertedFiles, FetchError, PeerPortContent, snapshot_id};
 use super::{Error, LOG_INTERVAL, LocalEtcdDataStatus, block_reason, reset_to_empty_member, run_blocking};
-use crate::config::Config;
+use crate::StartupSettings;
 
 /// Once a majority is present, the others get this long to start, because one of them may know more. Once a majority has
 /// the result, they get this long to finish fetching it, instead of beginning again with a snapshot.
@@ -51,7 +51,7 @@ impl<'a> Participant<'a> {
     pub(super) async fn run(
         staging: &'a Arc<StagingDir>,
         conversion: Conversion,
-        (config, params): (&Config, &'a BootstrapParams),
+        settings: &'a StartupSettings,
         published: &'a watch::Sender<Option<PeerPortContent>>,
     ) -> Result<LocalEtcdDataStatus, Error> {
         let conversion = Arc::new(conversion);
@@ -69,15 +69,23 @@ impl<'a> Participant<'a> {
             digests: Vec::new(),
             ballots,
         };
-        let vote_file = config.data_dir.join("conversion-vote");
+        let vote_file = settings.data_dir.join("conversion-vote");
         let own_data = LocalEtcdDataStatus::Unconfirmed;
-        let mut this =
-            Self { staging, conversion, params, published, claim, offer: None, own_data, vote_file };
+        let mut this = Self {
+            staging,
+            conversion,
+            params: &settings.params,
+            published,
+            claim,
+            offer: None,
+            own_data,
+            vote_file,
+        };
         if let Some(accepted) = this.claim.ballots.accepted.clone() {
             this.offer = Some(this.prepare_converted_files(accepted).await?);
         }
-        if config.force_new_cluster || this.claim.log.voters == [this.claim.member] {
-            this.convert_as_single_member(config.force_new_cluster).await?;
+        if settings.force_new_cluster || this.claim.log.voters == [this.claim.member] {
+            this.convert_as_single_member(settings.force_new_cluster).await?;
         } else {
             this.publish_state();
             this.run_paxos().await?;

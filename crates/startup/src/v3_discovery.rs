@@ -16,7 +16,7 @@ use proto::etcdserverpb::{PutRequest, RangeRequest};
 use proto::mvccpb::KeyValue;
 use tokio::time::sleep;
 
-use crate::config::discovery::V3DiscoverySettings;
+use crate::V3DiscoverySettings;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const RETRY_INTERVAL: Duration = Duration::from_secs(2);

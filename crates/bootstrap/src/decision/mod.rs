@@ -1,0 +1,229 @@
+//! The one decision about a start: restart, bootstrap, join, convert, wait or refuse. It has no I/O and no clock.
+//!
+//! A starting process asks it until it says something other than "wait". A running member asks it again for as long as one of
+//! its peers is not connected, because the peer that knows better may come later.
+//!
+//! INVARIANT: silence never counts as an answer, and an answer counts only for the member that gave it.
+
+mod reason;
+#[cfg(test)]
+mod tests;
+mod with_data;
+mod without_data;
+
+use std::collections::BTreeMap;
+
+use types::{ClusterId, MemberId, MemberRecord};
+
+pub use reason::{RefuseReason, Verdict, WaitReason};
+pub use with_data::forked_members;
+
+use crate::status::MemberStatus;
+use crate::{BootstrapConfig, BootstrapParams};
+
+/// The flags that matter. The default is for a member that already runs.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct StartFlags {
+    /// `--name`.
+    pub name: String,
+    /// The peer URLs that the flags give this member.
+    pub own_urls: Vec<String>,
+    /// The cluster that the flags would bootstrap.
+    pub cluster: ClusterId,
+    /// The id that this member would have in it.
+    pub member: MemberId,
+    /// Its initial members.
+    pub members: Vec<MemberRecord>,
+    /// For a URL in the flags, the URL with the same address that a running cluster has recorded.
+    pub aliases: BTreeMap<String, String>,
+    /// `--initial-cluster-state=existing`.
+    pub must_exist: bool,
+    /// `--auto-rejoin` or `--auto-replace`.
+    pub rejoins: bool,
+    /// `--force-new-cluster`.
+    pub forces: bool,
+    /// See [`MemberStatus::process`].
+    pub process: u64,
+}
+
+/// What the data directory contains.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum DirectoryState {
+    /// Nothing, or what an interrupted first start has left.
+    Empty,
+    /// The data of etcd.
+    Etcd,
+    /// Data with this damage.
+    Damaged(String),
+    /// Data of this cluster, and a recorded verdict.
+    Fenced(Verdict, ClusterId),
+    /// Intact data.
+    Intact(Box<MemberStatus>),
+}
+
+/// What the buckets for backups contain.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub enum BackupState {
+    /// There is no bucket, or it has no backups.
+    #[default]
+    None,
+    /// They have not been listed recently.
+    Unlisted,
+    /// The listing has failed, for this reason.
+    Unreadable(String),
+    /// There are backups.
+    Found {
+        /// The bucket and the prefix.
+        location: String,
+        /// The command that restores this member from them.
+        command: String,
+    },
+}
+
+/// What is known about one peer URL.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub struct Answer {
+    /// The URL.
+    pub url: String,
+    /// Its last reply.
+    pub reply: Reply,
+    /// Whether it has refused a Raft stream because this member was removed.
+    pub reports_removal: bool,
+}
+
+/// The outcome of a request for a status.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum Reply {
+    /// The first request has only just been sent.
+    Pending,
+    /// It has failed, for this reason.
+    Silent(String),
+    /// A process has answered.
+    Status(Box<MemberStatus>),
+}
+
+/// What a process does next.
+#[derive(Debug)]
+#[non_exhaustive]
+pub enum Decision {
+    /// It runs on its data, and forces a new cluster if the flags say so.
+    Restart,
+    /// It creates the data of an initial member.
+    Bootstrap(BootstrapConfig),
+    /// It takes an identity that the cluster has for it, and that no process has used.
+    Join(BootstrapConfig),
+    /// It asks the leader at these URLs for a new identity.
+    Rejoin(Vec<String>),
+    /// It moves its data aside, in order to rejoin.
+    MoveAside,
+    /// It converts the data of etcd.
+    Convert,
+    /// It changes nothing, and asks again.
+    Wait(WaitReason),
+    /// It exits.
+    Refuse(RefuseReason),
+}
+
+/// Decides what a process does next.
+pub fn decide(
+    flags: &StartFlags,
+    directory: &DirectoryState,
+    answers: &[Answer],
+    backups: &BackupState,
+) -> Decision {
+    let peers = Peers { answers, process: flags.process };
+    match directory {
+        DirectoryState::Empty => without_data::decide(flags, peers, backups),
+        DirectoryState::Damaged(damage) => Decision::Refuse(RefuseReason::Damaged(damage.clone())),
+        DirectoryState::Etcd => with_data::check_force(flags, None, peers).unwrap_or(Decision::Convert),
+        DirectoryState::Intact(own) => with_data::decide(flags, own, peers),
+        DirectoryState::Fenced(verdict, cluster)
+            if flags.rejoins && !flags.forces && verdict.allows_rejoin() =>
+        {
+            // Without a leader, this may be the best copy that is left.
+            if peers.statuses().any(|(_, peer)| peer.cluster == *cluster && peer.has_leader()) {
+                Decision::MoveAside
+            } else {
+                Decision::Wait(WaitReason::Fenced(*verdict))
+            }
+        }
+        DirectoryState::Fenced(verdict, _) => Decision::Refuse(RefuseReason::Fenced(*verdict)),
+    }
+}
+
+impl StartFlags {
+    /// The flags of a member that would bootstrap `planned`.
+    pub fn new(params: &BootstrapParams, planned: BootstrapConfig) -> Self {
+        let BootstrapConfig { cluster, member, members, .. } = planned;
+        let (name, own_urls) = (params.name.clone(), crate::own_urls(params));
+        Self { name, own_urls, cluster, member, members, must_exist: params.joins, ..Self::default() }
+    }
+
+    /// The peer URLs of the other initial members.
+    pub fn other_urls(&self) -> impl Iterator<Item = String> {
+        self.members.iter().filter(|other| other.id != self.member).flat_map(|other| other.peer_urls.clone())
+    }
+}
+
+impl Answer {
+    /// The reply of `url`.
+    pub fn new(url: &str, reply: Reply) -> Self {
+        Self { url: url.to_owned(), reply, reports_removal: false }
+    }
+
+    /// The status, if a process has answered.
+    pub fn status(&self) -> Option<&MemberStatus> {
+        match &self.reply {
+            Reply::Status(status) => Some(status),
+            Reply::Pending | Reply::Silent(_) => None,
+        }
+    }
+}
+
+/// The answers, as the process with this number sees them.
+#[derive(Clone, Copy)]
+struct Peers<'a> {
+    answers: &'a [Answer],
+    process: u64,
+}
+
+impl<'a> Peers<'a> {
+    /// The answers of other processes.
+    fn statuses(self) -> impl Iterator<Item = (&'a Answer, &'a MemberStatus)> + Clone {
+        let answered = self.answers.iter().filter_map(|answer| Some((answer, answer.status()?)));
+        answered.filter(move |(_, status)| status.process != Some(self.process))
+    }
+
+    /// Whether one of `urls` leads to this process.
+    fn is_reached_at(self, urls: &[String]) -> bool {
+        let is_own =
+            |answer: &Answer| answer.status().is_some_and(|status| status.process == Some(self.process));
+        self.answers.iter().any(|answer| urls.contains(&answer.url) && is_own(answer))
+    }
+
+    /// `decision`, once every URL has had its chance to answer.
+    fn when_all_asked(self, decision: Decision) -> Decision {
+        if self.is_pending() { Decision::Wait(WaitReason::FirstAnswers) } else { decision }
+    }
+
+    fn is_pending(self) -> bool {
+        self.answers.iter().any(|answer| matches!(answer.reply, Reply::Pending))
+    }
+
+    /// The status of `member`, from that member itself. Older versions do not say who they are, so there the URL decides.
+    fn status_of(self, member: &MemberRecord) -> Option<&'a MemberStatus> {
+        let is_it = |(answer, peer): &(&Answer, &MemberStatus)| {
+            peer.member == member.id || !peer.is_upgraded() && member.peer_urls.contains(&answer.url)
+        };
+        self.statuses().find(is_it).map(|(_, status)| status)
+    }
+}
+
+fn is_majority(count: usize, of: usize) -> bool {
+    count > of / 2
+}

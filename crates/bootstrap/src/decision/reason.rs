@@ -1,0 +1,166 @@
+//! Why a process waits or exits, in words for the operator.
+
+use types::ClusterId;
+
+use crate::BootstrapError;
+
+/// Why a data directory must never take part in its cluster again. It is recorded there, so that it survives a restart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum Verdict {
+    /// Its own history has removed it.
+    #[error("the member has been permanently removed from the cluster")]
+    Removed,
+    /// A fork of its history has taken the place of its cluster.
+    #[error(
+        "its cluster was replaced by --force-new-cluster on another member, which may lack writes that this one has"
+    )]
+    Replaced,
+    /// It is an older copy of itself.
+    #[error("it has lost acknowledged entries, as when a disk is set back to a snapshot, and must not vote")]
+    RolledBack,
+    /// Its id has run on another directory.
+    #[error(
+        "it has already been bootstrapped on another data directory, and must not vote without that data"
+    )]
+    LostData,
+    /// The record has no known cause, as when the disk was full.
+    #[error("the cause is in the log of an earlier start")]
+    Unknown,
+}
+
+impl Verdict {
+    /// The word that is stored.
+    pub fn name(self) -> &'static str {
+        match self {
+            Self::Removed => "removed",
+            Self::Replaced => "replaced",
+            Self::RolledBack => "rolled-back",
+            Self::LostData => "lost-data",
+            Self::Unknown => "unknown",
+        }
+    }
+
+    /// Reads what [`Self::name`] returns.
+    pub fn from_name(name: &str) -> Self {
+        let known = [Self::Removed, Self::Replaced, Self::RolledBack, Self::LostData];
+        known.into_iter().find(|verdict| verdict.name() == name).unwrap_or(Self::Unknown)
+    }
+
+    /// Whether the member may rejoin by itself. A removal is somebody's will, and a replaced member may have the only copy
+    /// of some writes.
+    pub fn allows_rejoin(self) -> bool {
+        matches!(self, Self::RolledBack | Self::LostData)
+    }
+}
+
+/// Why a process exits.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RefuseReason {
+    /// Its flags or its directory do not fit the cluster.
+    #[error(transparent)]
+    Bootstrap(#[from] BootstrapError),
+    /// Its data is damaged.
+    #[error(
+        "{0}; nothing was changed; run `kvorum verify --data-dir` with this directory to see how to repair it"
+    )]
+    Damaged(String),
+    /// There is a verdict, which a running member has to record.
+    #[error(
+        "this member is fenced: {0}. Its data is kept. Move the data directory aside, and add the member again; to undo a \
+         mistake instead, see Fenced members in docs/operations/startup.md"
+    )]
+    Fenced(Verdict),
+    /// It would bootstrap an empty cluster beside the backups of one.
+    #[error(
+        "this member has no data, and no other member of its cluster runs, but {location} has backups, so no empty cluster is \
+         founded. If other members still have their data, start them first. If all have lost it, run `{command}` for each \
+         member, and start them again; or choose another prefix to begin without that data"
+    )]
+    BackupsExist {
+        /// The bucket and the prefix.
+        location: String,
+        /// The command that restores this member.
+        command: String,
+    },
+    /// It would leave a cluster that works.
+    #[error(
+        "--force-new-cluster is refused, because the cluster still has a quorum ({0}); nothing was changed. Start this member \
+         without the flag. To replace that cluster by this member's data, stop those members first"
+    )]
+    QuorumExists(String),
+    /// These members were restored from other data.
+    #[error(
+        "this member was not restored from the same data as {0}: restore the same snapshot, with the same flags, on all \
+         members; or, to keep their data, move this data directory aside and replace this member"
+    )]
+    OtherRestore(String),
+    /// These members have another history.
+    #[error(
+        "this member has another history than {0}: the cluster was bootstrapped or restored again, with the same ids. To keep \
+         this member's data, stop the others, move their data directories aside, and start this one once with \
+         --force-new-cluster. To keep theirs, move this data directory aside and replace this member"
+    )]
+    OtherHistory(String),
+}
+
+/// What a process waits for.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum WaitReason {
+    /// This takes a second at most.
+    #[error("the other members are being asked")]
+    FirstAnswers,
+    /// The caller has to list the backups, and then ask the peers again.
+    #[error("the backups are being listed")]
+    BackupListing,
+    /// The listing has failed.
+    #[error("waiting to found a cluster until it is known whether there are backups: {0}")]
+    BackupsUnreadable(String),
+    /// A refusal that other members can still make unnecessary.
+    #[error(transparent)]
+    Blocked(RefuseReason),
+    /// A URL, and why it does not answer.
+    #[error("{0} may have data, and cannot be asked: {1}")]
+    Silent(String, String),
+    /// A URL, and the name that should answer there.
+    #[error(
+        "the process at {0} does not answer as {1:?}; check --initial-cluster, and what its host names resolve to"
+    )]
+    OtherName(String, String),
+    /// A URL, and the cluster that it would bootstrap.
+    #[error(
+        "cluster ID mismatch: {0} has another --initial-cluster or --initial-cluster-token, and would bootstrap {1}"
+    )]
+    OtherFlags(String, ClusterId),
+    /// A URL with data that does not run yet.
+    #[error("{0} has data, which it still opens or converts, or which is fenced")]
+    NotRunning(String),
+    /// Two URLs with data.
+    #[error(
+        "{0} and {1} belong to different clusters or histories; stop the wrong one, or correct --initial-cluster"
+    )]
+    TwoHistories(String, String),
+    /// A URL with data.
+    #[error(
+        "{0} has data, but no leader. Start the other members that have data. If a majority has lost it for good, start the \
+         member with the most recent data once with --force-new-cluster"
+    )]
+    NoLeader(String),
+    /// Nobody has data.
+    #[error(
+        "no member has data, and --initial-cluster-state is existing: restore a backup, or set it to new"
+    )]
+    NoCluster,
+    /// A URL that knows a leader.
+    #[error(
+        "--force-new-cluster waits, because {0} reports that the cluster still has a quorum; remove the flag, or stop that member"
+    )]
+    LeaderReported(String),
+    /// The verdict.
+    #[error(
+        "this member is fenced: {0}. When the others have a leader, it moves its data aside and joins again"
+    )]
+    Fenced(Verdict),
+}

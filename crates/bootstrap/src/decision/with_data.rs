@@ -1,0 +1,196 @@
+//! The decision for a data directory with intact data, before the member runs and while it does.
+//!
+//! INVARIANT: a verdict comes only from the member's own history, or from a fork of it at a recorded peer URL.
+//! INVARIANT: a fork never fences a cluster that has had its quorum since before the fork.
+
+use std::slice;
+
+use types::{Index, MemberId, MemberRecord};
+
+use super::{Answer, Decision, Peers, RefuseReason, StartFlags, Verdict, WaitReason, is_majority};
+use crate::BootstrapError;
+use crate::status::{MemberStatus, Phase};
+
+pub(super) fn decide(flags: &StartFlags, own: &MemberStatus, peers: Peers<'_>) -> Decision {
+    let objection = if own.phase == Phase::Opening {
+        check_force(flags, Some(own), peers).or_else(|| check_listed_cluster(flags, own, peers))
+    } else {
+        check_identity(own, peers).or_else(|| check_forks(own, peers)).or_else(|| check_minority(own, peers))
+    };
+    objection.unwrap_or(Decision::Restart)
+}
+
+/// Objects to `--force-new-cluster` while the cluster has a quorum without this member, and reaches this process as that
+/// member. A copy at another address harms nobody. `own` is `None` for the data of etcd.
+pub(super) fn check_force(
+    flags: &StartFlags,
+    own: Option<&MemberStatus>,
+    peers: Peers<'_>,
+) -> Option<Decision> {
+    if !flags.forces {
+        return None;
+    }
+    // A member that is opening lists the members only when it has found its data intact.
+    let can_vote = |peer: &MemberStatus| {
+        matches!(peer.phase, Phase::Running | Phase::Opening)
+            && !peer.members.is_empty()
+            && own.is_none_or(|own| !own.conflicts_with(peer))
+    };
+    let is_this = |member: &MemberRecord| {
+        own.is_none_or(|own| own.member == member.id) && peers.is_reached_at(&member.peer_urls)
+    };
+    let cluster = peers.statuses().filter(|(_, peer)| can_vote(peer) && peer.members.iter().any(is_this));
+    for (_, peer) in cluster.clone() {
+        let present = peer.voters().filter(|voter| peers.status_of(voter).is_some_and(can_vote));
+        let names: Vec<_> = present.map(describe_member).collect();
+        if is_majority(names.len(), peer.voters().count()) {
+            return Some(Decision::Refuse(RefuseReason::QuorumExists(names.join(", "))));
+        }
+    }
+    if peers.is_pending() {
+        return Some(Decision::Wait(WaitReason::FirstAnswers));
+    }
+    // Either it reaches members that this process does not, or it notices within an election timeout that it has no quorum.
+    let (answer, _) = cluster.into_iter().find(|(_, peer)| peer.has_leader())?;
+    Some(Decision::Wait(WaitReason::LeaderReported(answer.url.clone())))
+}
+
+/// Objects to a directory of another cluster than the one that the flags list.
+fn check_listed_cluster(flags: &StartFlags, own: &MemberStatus, peers: Peers<'_>) -> Option<Decision> {
+    let is_at_home = own.member_at(&flags.own_urls).is_some_and(|member| member.id == own.member);
+    // It serves nothing until a peer accepts it, so it need not wait for an answer.
+    if is_at_home && own.voters().count() > 1 && !flags.forces {
+        return None;
+    }
+    let mut with_data = peers.statuses().filter(|(_, peer)| !peer.members.is_empty());
+    if with_data.clone().any(|(_, peer)| peer.cluster == own.cluster) {
+        return None;
+    }
+    // The list may be outdated, and another cluster may use the addresses of members that were removed.
+    let other = with_data.find(|(_, peer)| !is_at_home || peer.member_at(&flags.own_urls).is_some());
+    Some(peers.when_all_asked(
+        other.map_or(Decision::Restart, |(answer, peer)| refuse_other_cluster(own, answer, peer)),
+    ))
+}
+
+/// The running processes at the recorded URLs of the other members, each with the member that should be there.
+fn at_recorded_urls<'a>(
+    own: &'a MemberStatus,
+    answers: &'a [Answer],
+) -> impl Iterator<Item = (&'a MemberRecord, &'a Answer, &'a MemberStatus)> {
+    answers.iter().filter_map(|answer| {
+        let member = own.member_at(slice::from_ref(&answer.url)).filter(|member| member.id != own.member)?;
+        let peer =
+            answer.status().filter(|peer| matches!(peer.phase, Phase::Running | Phase::Bootstrapped))?;
+        Some((member, answer, peer))
+    })
+}
+
+/// Objects if the member's own history has removed it, or knows it by another directory.
+fn check_identity(own: &MemberStatus, peers: Peers<'_>) -> Option<Decision> {
+    let verdict = at_recorded_urls(own, peers.answers).find_map(|(_, answer, peer)| {
+        if peer.cluster != own.cluster || is_fork(own, peer) {
+            return None;
+        }
+        let is_related = own.shares_origin_with(peer);
+        let has_other_directory =
+            peer.directory_of(own.member).is_some_and(|id| Some(id) != own.directory_of(own.member));
+        if has_other_directory && (is_related || !own.has_data()) {
+            return Some(Verdict::LostData);
+        }
+        // Without a proof, an equal snapshot or equal flags may be all that the two have in common.
+        let cannot_prove = !peer.is_upgraded() || own.records().directories.len() <= 1;
+        let is_newly_restored = own.is_restored() && own.history_id().is_none();
+        let is_own_history = !own.conflicts_with(peer) && (is_related || cannot_prove && !is_newly_restored);
+        (is_own_history && has_removed(own, answer, peer)).then_some(Verdict::Removed)
+    })?;
+    Some(Decision::Refuse(RefuseReason::Fenced(verdict)))
+}
+
+fn has_removed(own: &MemberStatus, answer: &Answer, peer: &MemberStatus) -> bool {
+    answer.reports_removal && peer.member_with_id(own.member).is_none()
+}
+
+/// Whether `--force-new-cluster` has made the history of `peer` out of this member's.
+fn is_fork(own: &MemberStatus, peer: &MemberStatus) -> bool {
+    // If this history is a fork too, the other one may be its parent or its sibling.
+    let is_descendant =
+        own.parent.is_none() || peer.parent == own.history_id() || own.member_with_id(peer.member).is_some();
+    // A member that is still joining gets the history with its first snapshot.
+    peer.parent.is_some()
+        && own.applied > Index(0)
+        && !own.has_history_id_of(peer)
+        && own.shares_origin_with(peer)
+        && is_descendant
+        && own.parent != peer.history_id()
+}
+
+/// The members at whose URLs a fork of this member's history answers.
+pub fn forked_members(own: &MemberStatus, answers: &[Answer]) -> Vec<MemberId> {
+    at_recorded_urls(own, answers)
+        .filter(|(_, _, peer)| is_fork(own, peer))
+        .map(|(member, ..)| member.id)
+        .collect()
+}
+
+/// Objects if a fork has replaced the member's cluster.
+fn check_forks(own: &MemberStatus, peers: Peers<'_>) -> Option<Decision> {
+    let is_same_history = |peer: &&MemberStatus| {
+        own.shares_origin_with(peer) && !own.conflicts_with(peer) && !is_fork(own, peer)
+    };
+    let cluster = || peers.statuses().map(|(_, peer)| peer).filter(is_same_history).chain([own]);
+    let has_kept_quorum = |member: MemberId, fork: &MemberStatus| {
+        cluster().any(|one| {
+            // If either side cannot tell its age, a cluster that serves is not stopped.
+            let is_older = match fork.fork_age {
+                Some(fork_age) if one.is_upgraded() => {
+                    one.handshake.quorum_age.is_some_and(|age| age > fork_age)
+                }
+                _ => one.has_leader(),
+            };
+            is_older || one.records().split_off.contains(&member)
+        })
+    };
+    at_recorded_urls(own, peers.answers)
+        .any(|(member, _, peer)| is_fork(own, peer) && !has_kept_quorum(member.id, peer))
+        .then(|| peers.when_all_asked(Decision::Refuse(RefuseReason::Fenced(Verdict::Replaced))))
+}
+
+/// Objects if a starting member can never get a quorum, because too many voters have other data. That is no verdict: they may
+/// be the ones that are wrong.
+fn check_minority(own: &MemberStatus, peers: Peers<'_>) -> Option<Decision> {
+    if own.has_had_leader || !own.has_data() {
+        return None;
+    }
+    let mut different: Vec<_> = at_recorded_urls(own, peers.answers)
+        .filter(|(member, _, peer)| !member.learner && peer.has_data() && own.conflicts_with(peer))
+        .collect();
+    different.sort_by_key(|(member, _, peer)| (peer.member, member.id));
+    different.dedup_by_key(|(member, _, peer)| if peer.is_upgraded() { peer.member } else { member.id });
+    // Version 0.3 does not say whether it is a fork.
+    let may_be_replaced =
+        different.iter().any(|(_, answer, peer)| !peer.is_upgraded() && has_removed(own, answer, peer));
+    let (voters, (_, answer, peer)) = (own.voters().count(), different.first()?);
+    if is_majority(voters.saturating_sub(different.len()), voters) && !may_be_replaced {
+        return None;
+    }
+    let names = different.iter().map(|(member, ..)| describe_member(member)).collect::<Vec<_>>().join(", ");
+    Some(if peer.cluster != own.cluster {
+        refuse_other_cluster(own, answer, peer)
+    } else if own.has_other_restore_than(peer) {
+        Decision::Refuse(RefuseReason::OtherRestore(names))
+    } else {
+        Decision::Refuse(RefuseReason::OtherHistory(names))
+    })
+}
+
+fn refuse_other_cluster(own: &MemberStatus, answer: &Answer, peer: &MemberStatus) -> Decision {
+    Decision::Refuse(
+        BootstrapError::OtherCluster { own: own.cluster, theirs: peer.cluster, url: answer.url.clone() }
+            .into(),
+    )
+}
+
+fn describe_member(member: &MemberRecord) -> String {
+    if member.name.is_empty() { member.id.to_string() } else { member.name.clone() }
+}

@@ -1,0 +1,222 @@
+//! The decision for an empty data directory.
+//!
+//! INVARIANT: it never takes an id that an answering member has seen run.
+//! INVARIANT: it bootstraps a new cluster only if no answering member has data, and a majority says that it has none. A member
+//! that can rejoin needs that from all.
+
+use types::{MemberId, MemberRecord};
+
+use super::{Answer, BackupState, Decision, Peers, RefuseReason, Reply, StartFlags, WaitReason, is_majority};
+use crate::join::check_member_list;
+use crate::status::{MemberStatus, Phase};
+use crate::{BootstrapConfig, BootstrapError};
+
+type Peer<'a> = (&'a Answer, &'a MemberStatus);
+
+pub(super) fn decide(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState) -> Decision {
+    let running = running_members(flags, peers);
+    let has_leader = running.iter().any(|(_, peer)| peer.has_leader());
+    // A member that follows a leader knows what the silent ones know.
+    if !has_leader {
+        if peers.is_pending() {
+            return Decision::Wait(WaitReason::FirstAnswers);
+        }
+        let is_unready = |(_, peer): &Peer<'_>| matches!(peer.phase, Phase::Opening | Phase::Fenced);
+        if let Some((answer, _)) = peers.statuses().find(is_unready) {
+            return Decision::Wait(WaitReason::NotRunning(answer.url.clone()));
+        }
+    }
+    let Some(&newest) = running.iter().max_by_key(|(_, peer)| (peer.has_leader(), peer.applied)) else {
+        return decide_bootstrap(flags, peers, backups);
+    };
+    if let Some((other, _)) = running.iter().find(|(_, peer)| peer.conflicts_with(newest.1)) {
+        return Decision::Wait(WaitReason::TwoHistories(newest.0.url.clone(), other.url.clone()));
+    }
+    let has_run = |id| running.iter().any(|(_, peer)| peer.has_seen_run(id));
+    let unused = flags.own_record(newest.1).map(|own| own.id).filter(|id| !has_run(*id));
+    if flags.rejoins {
+        peers.when_all_asked(decide_rejoin(flags, peers, newest, unused))
+    } else {
+        match decide_join(flags, newest, unused) {
+            refusal @ Decision::Refuse(_) => peers.when_all_asked(refusal),
+            decision => decision,
+        }
+    }
+}
+
+/// The running members of a cluster that this one may belong to.
+fn running_members<'a>(flags: &StartFlags, peers: Peers<'a>) -> Vec<Peer<'a>> {
+    let counts = |(_, peer): &Peer<'_>| match peer.phase {
+        Phase::Running => flags.rejoins || flags.may_take_id_from(peer),
+        Phase::Bootstrapped => {
+            flags.must_exist || peer.cluster == flags.cluster && peer.has_seen_run(flags.member)
+        }
+        _ => false,
+    };
+    let mut running: Vec<_> = peers.statuses().filter(counts).collect();
+    // An outdated list can lead to other clusters too.
+    if !flags.rejoins && running.iter().any(|(_, peer)| flags.own_record(peer).is_some()) {
+        running.retain(|(_, peer)| flags.own_record(peer).is_some() || peer.cluster == flags.cluster);
+    }
+    running
+}
+
+/// With etcd's flags alone, the operator provides the identity.
+fn decide_join(flags: &StartFlags, (answer, peer): Peer<'_>, unused: Option<MemberId>) -> Decision {
+    let is_awaited = unused.is_some_and(|id| peer.awaited.contains(&id));
+    if flags.must_exist && !is_awaited {
+        let mut listed = flags.members.clone();
+        for member in &mut listed {
+            member.peer_urls = flags.recorded_urls(&member.peer_urls);
+        }
+        if let Err(error) = check_member_list(&flags.name, &listed, peer.cluster, &peer.members) {
+            return Decision::Refuse(error.into());
+        }
+    }
+    match (unused, flags.own_record(peer).or_else(|| peer.member_with_id(flags.member))) {
+        (Some(id), _) => take_identity(flags, peer, id),
+        (None, Some(own)) => Decision::Refuse(BootstrapError::AlreadyBootstrapped(own.id).into()),
+        (None, None) => wait_for_other_cluster(flags, answer),
+    }
+}
+
+/// Nobody has vouched for an identity, so it takes one only if no member can know better. Otherwise it gets a new one.
+fn decide_rejoin(
+    flags: &StartFlags,
+    peers: Peers<'_>,
+    (answer, peer): Peer<'_>,
+    unused: Option<MemberId>,
+) -> Decision {
+    if let Some(id) = unused.filter(|_| flags.may_take_id_from(peer)) {
+        let have_all_answered = peer.voters().all(|voter| voter.id == id || peers.status_of(voter).is_some());
+        // The operator who has restored one member is about to restore this one.
+        let is_being_restored =
+            peer.is_restored() && peer.members.iter().all(|member| member.client_urls.is_empty());
+        let is_certain = peer.is_upgraded() && (peer.has_leader() || have_all_answered && !is_being_restored);
+        if is_certain || peer.awaited.contains(&id) {
+            return take_identity(flags, peer, id);
+        }
+    }
+    if peer.has_leader() {
+        Decision::Rejoin(peer.leader_urls.clone())
+    } else {
+        Decision::Wait(WaitReason::NoLeader(answer.url.clone()))
+    }
+}
+
+fn take_identity(flags: &StartFlags, peer: &MemberStatus, member: MemberId) -> Decision {
+    // Beside data that is not in the log, two empty members must not be able to elect each other.
+    if member == flags.member && !flags.must_exist && !peer.is_restored() && peer.awaited.is_empty() {
+        return Decision::Bootstrap(flags.new_cluster());
+    }
+    Decision::Join(BootstrapConfig::joining(&flags.name, peer.cluster, member, peer.members.clone()))
+}
+
+/// No member of its cluster runs.
+fn decide_bootstrap(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState) -> Decision {
+    let absent = absent_members(flags, peers);
+    if flags.must_exist {
+        if flags.rejoins {
+            return Decision::Wait(absent.into_iter().next().unwrap_or(WaitReason::NoCluster));
+        }
+        return Decision::Refuse(BootstrapError::NobodyAnswers { reasons: describe_silence(peers) }.into());
+    }
+    match backups {
+        BackupState::None => {}
+        BackupState::Unlisted => return Decision::Wait(WaitReason::BackupListing),
+        BackupState::Unreadable(why) => return Decision::Wait(WaitReason::BackupsUnreadable(why.clone())),
+        BackupState::Found { location, command } => {
+            let reason = RefuseReason::BackupsExist { location: location.clone(), command: command.clone() };
+            // The others may only be slower to start.
+            let waits =
+                flags.rejoins && !absent.is_empty() || peers.statuses().any(|(_, peer)| peer.has_data());
+            return if waits {
+                Decision::Wait(WaitReason::Blocked(reason))
+            } else {
+                Decision::Refuse(reason)
+            };
+        }
+    }
+    if let Some((answer, _)) = peers.statuses().find(|(_, peer)| peer.has_data()) {
+        return wait_for_other_cluster(flags, answer);
+    }
+    let has_majority = is_majority(flags.members.len() - absent.len(), flags.members.len());
+    match absent.into_iter().next() {
+        Some(reason) if flags.rejoins || !has_majority => Decision::Wait(reason),
+        _ => Decision::Bootstrap(flags.new_cluster()),
+    }
+}
+
+/// For each other initial member that has not agreed to this bootstrap, the reason.
+fn absent_members(flags: &StartFlags, peers: Peers<'_>) -> Vec<WaitReason> {
+    // Version 0.3 does not say its name, so two such answers may come from one process.
+    let mut is_nameless_counted = false;
+    let mut objection = |member: &MemberRecord| {
+        let answers = || peers.answers.iter().filter(|answer| member.peer_urls.contains(&answer.url));
+        let url = member.peer_urls.join(",");
+        let Some(peer) = answers().find_map(Answer::status) else {
+            return Some(WaitReason::Silent(url, answers().map(describe_reply).next().unwrap_or_default()));
+        };
+        let is_it = match &peer.name {
+            Some(name) => *name == member.name,
+            None => !std::mem::replace(&mut is_nameless_counted, true),
+        };
+        if !is_it {
+            return Some(WaitReason::OtherName(url, member.name.clone()));
+        }
+        (peer.cluster != flags.cluster).then_some(WaitReason::OtherFlags(url, peer.cluster))
+    };
+    let mut absent: Vec<_> =
+        flags.members.iter().filter(|member| member.id != flags.member).filter_map(&mut objection).collect();
+    // A mistake in the flags is the more useful reason.
+    absent.sort_by_key(|reason| matches!(reason, WaitReason::Silent(..)));
+    absent
+}
+
+fn wait_for_other_cluster(flags: &StartFlags, answer: &Answer) -> Decision {
+    let error = BootstrapError::ClusterRuns { url: answer.url.clone(), name: flags.name.clone() };
+    Decision::Wait(WaitReason::Blocked(error.into()))
+}
+
+fn describe_reply(answer: &Answer) -> String {
+    match &answer.reply {
+        Reply::Silent(why) => why.clone(),
+        Reply::Pending | Reply::Status(_) => "it has no data".to_owned(),
+    }
+}
+
+fn describe_silence(peers: Peers<'_>) -> String {
+    if peers.answers.is_empty() {
+        return "--initial-cluster contains only this member: add the other members".to_owned();
+    }
+    let reasons = peers.answers.iter().map(|answer| format!("{}: {}", answer.url, describe_reply(answer)));
+    reasons.collect::<Vec<_>>().join("; ")
+}
+
+impl StartFlags {
+    fn new_cluster(&self) -> BootstrapConfig {
+        BootstrapConfig {
+            joins: false,
+            cluster: self.cluster,
+            member: self.member,
+            members: self.members.clone(),
+        }
+    }
+
+    fn recorded_urls(&self, urls: &[String]) -> Vec<String> {
+        urls.iter().map(|url| self.aliases.get(url).unwrap_or(url).clone()).collect()
+    }
+
+    /// The member that `peer` has at this member's peer URLs.
+    fn own_record<'a>(&self, peer: &'a MemberStatus) -> Option<&'a MemberRecord> {
+        let listed = self.members.iter().find(|own| own.id == self.member)?;
+        peer.member_at(&self.recorded_urls(&listed.peer_urls))
+    }
+
+    /// Whether the flags mean the cluster of `peer`. A converted cluster has the id that etcd once gave it.
+    fn may_take_id_from(&self, peer: &MemberStatus) -> bool {
+        self.must_exist
+            || peer.cluster == self.cluster
+            || self.own_record(peer).is_some_and(|own| peer.awaited.contains(&own.id))
+    }
+}

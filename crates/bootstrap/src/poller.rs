@@ -1,0 +1,133 @@
+//! Asks peer URLs for their status, again and again. Each has its own task, so one that hangs delays no other.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde_json::Value;
+use stdx::error_chain;
+use tokio::sync::watch;
+use tokio::task::JoinSet;
+use tokio::time::{Instant, sleep, timeout};
+use transport::{CONVERSION_PATH, FetchError, JoinStatus, STATUS_PATH, get_members, get_url};
+use types::{HistoryState, Index};
+
+use crate::PEER_TIMEOUT;
+use crate::decision::{Answer, Reply};
+use crate::status::{MemberStatus, Phase};
+
+/// A URL counts as silent if its first answer takes longer. The answer still counts when it comes.
+const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The maximum number of URLs that are asked.
+const URLS_MAX: usize = 128;
+
+/// The latest answers at a set of URLs. Dropping it ends the requests.
+pub struct StatusPoller {
+    tls: Option<Arc<tls::Client>>,
+    interval: Duration,
+    sender: watch::Sender<Vec<Answer>>,
+    receiver: watch::Receiver<Vec<Answer>>,
+    tasks: JoinSet<()>,
+}
+
+impl StatusPoller {
+    /// A poller that asks nobody yet. `interval` is the pause between two requests to one URL.
+    pub fn new(tls: Option<Arc<tls::Client>>, interval: Duration) -> Self {
+        let (sender, receiver) = watch::channel(Vec::new());
+        Self { tls, interval, sender, receiver, tasks: JoinSet::new() }
+    }
+
+    /// From now on, also asks these URLs.
+    pub fn ask(&mut self, urls: impl IntoIterator<Item = String>) {
+        for url in urls {
+            let number = self.tasks.len();
+            if number == URLS_MAX || self.receiver.borrow().iter().any(|answer| answer.url == url) {
+                continue;
+            }
+            self.sender.send_modify(|answers| answers.push(Answer::new(&url, Reply::Pending)));
+            let sender = self.sender.clone();
+            let report = move |reply| sender.send_modify(|answers| answers[number].reply = reply);
+            self.tasks.spawn(poll_url(url, self.tls.clone(), self.interval, report));
+        }
+    }
+
+    /// Forgets all URLs and answers.
+    pub fn clear(&mut self) {
+        *self = Self::new(self.tls.take(), self.interval);
+    }
+
+    /// The latest answer of each URL.
+    pub fn answers(&mut self) -> Vec<Answer> {
+        self.receiver.borrow_and_update().clone()
+    }
+
+    /// Waits for a newer answer than the last [`Self::answers`] had, for one interval at most.
+    pub async fn changed(&mut self) {
+        drop(timeout(self.interval, self.receiver.changed()).await);
+    }
+}
+
+async fn poll_url(url: String, tls: Option<Arc<tls::Client>>, interval: Duration, report: impl Fn(Reply)) {
+    let mut first = Box::pin(fetch_status(&url, tls.as_deref()));
+    let mut result = if let Ok(result) = timeout(FIRST_ANSWER_TIMEOUT, &mut first).await {
+        result
+    } else {
+        report(Reply::Silent(FetchError::Silence(FIRST_ANSWER_TIMEOUT).to_string()));
+        first.await
+    };
+    let mut was_opening: Option<Instant> = None;
+    loop {
+        match result {
+            Ok(status) => {
+                was_opening = (status.phase == Phase::Opening).then(Instant::now);
+                report(Reply::Status(Box::new(status)));
+            }
+            // A request can get lost while the member takes over the port from the process that has started it.
+            Err(_) if was_opening.is_some_and(|at| at.elapsed() < PEER_TIMEOUT) => {}
+            Err(error) => report(Reply::Silent(error_chain(&error))),
+        }
+        sleep(interval).await;
+        result = Box::pin(fetch_status(&url, tls.as_deref())).await;
+    }
+}
+
+/// Asks the process at the peer URL `url` about itself, which may be of any version, or etcd.
+pub async fn fetch_status(url: &str, tls: Option<&tls::Client>) -> Result<MemberStatus, FetchError> {
+    let response = get_url(url, STATUS_PATH, tls, PEER_TIMEOUT).await?;
+    match serde_json::from_slice::<MemberStatus>(&response.body) {
+        Ok(status) if status.is_upgraded() => Ok(status),
+        _ => Box::pin(fetch_from_older_routes(url, tls)).await,
+    }
+}
+
+/// Puts together what etcd and the versions before 0.4 say.
+async fn fetch_from_older_routes(url: &str, tls: Option<&tls::Client>) -> Result<MemberStatus, FetchError> {
+    let json = |path| async move {
+        let body = get_url(url, path, tls, PEER_TIMEOUT).await?.body;
+        Ok::<Value, FetchError>(serde_json::from_slice(&body).unwrap_or_default())
+    };
+    let (cluster, join) = JoinStatus::fetch(url, tls, PEER_TIMEOUT).await.unwrap_or_default();
+    let mut status = MemberStatus {
+        cluster,
+        rejoins: join.rejoins,
+        leader_urls: join.leader_urls,
+        ..MemberStatus::default()
+    };
+    let list = match get_members(url, tls, PEER_TIMEOUT).await {
+        Err(FetchError::Refused { .. }) if join.is_empty => {
+            return Ok(MemberStatus { phase: Phase::Empty, ..status });
+        }
+        list => list?,
+    };
+    let (version, conversion) = (json("/version").await?, json(CONVERSION_PATH).await?);
+    status.phase = match (join.is_empty, conversion["etcd"].is_null()) {
+        (true, _) => Phase::Bootstrapped,
+        (false, true) => Phase::Running,
+        (false, false) => Phase::Opening,
+    };
+    (status.cluster, status.members) = (list.cluster.unwrap_or(cluster), list.members);
+    status.awaited = serde_json::from_value(conversion["awaited"].clone()).unwrap_or_default();
+    status.applied = Index(version["applied"].as_u64().unwrap_or_default());
+    status.history = version["history"].as_str().and_then(HistoryState::parse);
+    status.restore_hash = version["restoreHash"].as_u64();
+    Ok(status)
+}

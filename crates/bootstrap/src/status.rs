@@ -1,0 +1,235 @@
+//! What a process tells other members about itself, and what follows from comparing two such statements.
+//!
+//! Member and cluster ids are derived from flags, so they cannot tell whether a member still has its data. The random id of
+//! its data directory can: members record each other's at their first contact, and pass them on.
+//!
+//! INVARIANT: within one history, a member id has one directory id for ever.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use types::{ClusterId, HistoryId, HistoryState, Index, MemberId, MemberRecord, Term};
+
+/// How far a process has got.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+#[non_exhaustive]
+pub enum Phase {
+    /// It has no data, and has created nothing.
+    Empty,
+    /// It has bootstrapped, but has never voted or received an entry.
+    Bootstrapped,
+    /// It takes part in Raft, and its status is current.
+    Running,
+    /// It has data, but must not use it.
+    Fenced,
+    /// It has data, which it checks, converts or replays.
+    #[default]
+    #[serde(other)]
+    Opening,
+}
+
+/// What a member knows about the others. It is stored in the data directory, outside of the replicated state.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct PeerRecords {
+    /// The id of each member's data directory, including this member's.
+    pub directories: BTreeMap<MemberId, u64>,
+    /// Members that have forced a new cluster, although this one had its quorum.
+    pub split_off: BTreeSet<MemberId>,
+    /// When this member has forced a new cluster, by its own clock, in milliseconds since 1970.
+    pub forced_at_ms: Option<u64>,
+}
+
+/// What both ends of a Raft stream tell each other before the first message.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct Handshake {
+    /// Empty for a version before 0.4.
+    pub records: PeerRecords,
+    /// The end of its log.
+    pub last_entry: (Term, Index),
+    /// For how long its cluster has had a quorum without interruption, if it has one now.
+    pub quorum_age: Option<Duration>,
+}
+
+/// The response at [`transport::STATUS_PATH`].
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+#[non_exhaustive]
+pub struct MemberStatus {
+    /// Its `--name`. `None` for etcd, and for a version before 0.4.
+    pub name: Option<String>,
+    /// A random number by which a starting process recognizes its own answer.
+    pub process: Option<u64>,
+    /// How far it has got.
+    pub phase: Phase,
+    /// The cluster that it belongs to, or would bootstrap.
+    pub cluster: ClusterId,
+    /// Its id in that cluster, or zero if that is not known.
+    pub member: MemberId,
+    /// Without data: whether it asks for a new identity. With data: whether it promotes itself.
+    pub rejoins: bool,
+    /// The members that its data lists.
+    pub members: Vec<MemberRecord>,
+    /// Those that have not started since the data was converted from etcd's.
+    pub awaited: Vec<MemberId>,
+    /// The peer URLs of the leader that it knows.
+    pub leader_urls: Vec<String>,
+    /// Whether it has known a leader since it started.
+    pub has_had_leader: bool,
+    /// The last entry that it has applied.
+    pub applied: Index,
+    /// Its history, if it runs.
+    pub history: Option<HistoryState>,
+    /// The history from which `--force-new-cluster` has forked this one.
+    pub parent: Option<HistoryId>,
+    /// How long ago that was. Only the member that did it knows.
+    pub fork_age: Option<Duration>,
+    /// Identifies the data that it was restored from; zero if it was not restored, and `None` before it has any.
+    pub restore_hash: Option<u64>,
+    /// What it says when a stream is opened.
+    pub handshake: Handshake,
+}
+
+/// Why two members exchange no Raft messages.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
+#[error("member {0} has run on another data directory before, so it has lost its data and must not vote")]
+#[non_exhaustive]
+pub struct DirectoryMismatch(pub MemberId);
+
+impl PeerRecords {
+    /// The stored form.
+    pub fn encode(&self) -> Vec<u8> {
+        serde_json::to_vec(self).unwrap_or_default()
+    }
+
+    /// Reads the stored form.
+    pub fn decode(bytes: &[u8]) -> Option<Self> {
+        serde_json::from_slice(bytes).ok()
+    }
+
+    /// Adds what `peer`, which was admitted, knows.
+    pub fn merge(&mut self, peer: MemberId, theirs: &Self) {
+        for (member, directory) in &theirs.directories {
+            self.directories.entry(*member).or_insert(*directory);
+        }
+        self.split_off.extend(&theirs.split_off);
+        self.split_off.remove(&peer);
+    }
+
+    /// The members for which the two name different directories.
+    fn mismatches<'a>(&'a self, other: &'a Self) -> impl Iterator<Item = MemberId> + 'a {
+        let differs =
+            |(member, own): &(&MemberId, &u64)| other.directories.get(member).is_some_and(|id| id != *own);
+        self.directories.iter().filter(differs).map(|(member, _)| *member)
+    }
+}
+
+/// What version 0.3 asks for.
+impl From<MemberStatus> for transport::JoinStatus {
+    fn from(status: MemberStatus) -> Self {
+        let mut older = Self::default();
+        (older.is_empty, older.rejoins, older.leader_urls) =
+            (!status.has_data(), status.rejoins, status.leader_urls);
+        older
+    }
+}
+
+impl MemberStatus {
+    /// Whether it has, or may have, anything that a cluster has written.
+    pub fn has_data(&self) -> bool {
+        !matches!(self.phase, Phase::Empty | Phase::Bootstrapped)
+    }
+
+    /// Fails if this member must exchange no Raft messages with `peer`, although their ids and histories fit.
+    pub fn check_directories(&self, peer: &Self) -> Result<(), DirectoryMismatch> {
+        // Before a history has an id, only the directories of third members can tell two bootstraps apart.
+        let counts =
+            |member: &MemberId| [self.member, peer.member].contains(member) || !self.has_history_id_of(peer);
+        if let Some(member) = self.records().mismatches(peer.records()).find(counts) {
+            return Err(DirectoryMismatch(member));
+        }
+        // A version before 0.4 names no directory. But a member that has served has applied more than its bootstrap.
+        let is_recorded = [self, peer].iter().all(|one| one.directory_of(peer.member).is_some());
+        let is_new =
+            peer.history == Some(HistoryState::Unnamed(Index(1))) && peer.handshake.last_entry.1 <= Index(1);
+        if !is_recorded && is_new && self.history_id().is_some() && self.has_seen_run(peer.member) {
+            return Err(DirectoryMismatch(peer.member));
+        }
+        Ok(())
+    }
+
+    pub(crate) fn records(&self) -> &PeerRecords {
+        &self.handshake.records
+    }
+
+    pub(crate) fn directory_of(&self, member: MemberId) -> Option<u64> {
+        self.records().directories.get(&member).copied()
+    }
+
+    pub(crate) fn is_upgraded(&self) -> bool {
+        self.name.is_some()
+    }
+
+    pub(crate) fn is_restored(&self) -> bool {
+        self.restore_hash.is_some_and(|hash| hash != 0)
+    }
+
+    pub(crate) fn has_leader(&self) -> bool {
+        !self.leader_urls.is_empty()
+    }
+
+    pub(crate) fn voters(&self) -> impl Iterator<Item = &MemberRecord> {
+        self.members.iter().filter(|member| !member.learner)
+    }
+
+    pub(crate) fn member_with_id(&self, id: MemberId) -> Option<&MemberRecord> {
+        self.members.iter().find(|member| member.id == id)
+    }
+
+    pub(crate) fn member_at(&self, urls: &[String]) -> Option<&MemberRecord> {
+        self.members.iter().find(|member| member.peer_urls.iter().any(|url| urls.contains(url)))
+    }
+
+    /// Whether it knows that `member` has had a data directory in this history.
+    pub(crate) fn has_seen_run(&self, member: MemberId) -> bool {
+        let is_published = self.member_with_id(member).is_some_and(|known| !known.client_urls.is_empty());
+        self.directory_of(member).is_some() || is_published && !self.awaited.contains(&member)
+    }
+
+    pub(crate) fn history_id(&self) -> Option<HistoryId> {
+        match self.history? {
+            HistoryState::Named(id, _) => Some(id),
+            _ => None,
+        }
+    }
+
+    pub(crate) fn has_history_id_of(&self, other: &Self) -> bool {
+        self.history_id().is_some() && self.history_id() == other.history_id()
+    }
+
+    pub(crate) fn has_other_restore_than(&self, other: &Self) -> bool {
+        self.restore_hash.zip(other.restore_hash).is_some_and(|(own, theirs)| own != theirs)
+    }
+
+    /// Whether the two cannot have one log. Silence about any of this is no difference.
+    pub(crate) fn conflicts_with(&self, other: &Self) -> bool {
+        self.cluster != other.cluster
+            || self.has_other_restore_than(other)
+            || self.history.zip(other.history).is_some_and(|(own, theirs)| own.conflicts_with(theirs))
+            || !self.has_history_id_of(other) && self.records().mismatches(other.records()).next().is_some()
+    }
+
+    /// Whether a random id proves that both go back to one bootstrap, restore or conversion.
+    pub(crate) fn shares_origin_with(&self, other: &Self) -> bool {
+        let is_shared = |(member, id): (&MemberId, &u64)| other.directory_of(*member) == Some(*id);
+        self.cluster == other.cluster
+            && (self.has_history_id_of(other)
+                || other.parent.is_some() && other.parent == self.history_id()
+                || self.records().directories.iter().any(is_shared))
+    }
+}

@@ -1,0 +1,139 @@
+//! All settings of a member. The fields of [`Config`] are fixed by the releases, so it is only a part of them.
+
+use std::error::Error;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bootstrap::{BootstrapParams, InitialClusterSource};
+use bucket::{Access, Location};
+use startup::StartupSettings;
+
+use crate::config::{Config, InitialState, bool_flag, discovery, traces};
+use crate::flags::feature_gates::compact_hash_check_interval;
+use crate::flags::precedence::find_ignored_etcd_data_dir;
+use crate::flags::settings::Settings;
+
+/// What a member is started with.
+pub(crate) struct MemberConfig {
+    pub(crate) base: Config,
+    pub(crate) startup: StartupSettings,
+    /// `--auto-rejoin`, which allows more than [`StartupSettings::rejoins`].
+    pub(crate) admits_new_names: bool,
+    pub(crate) has_console: bool,
+    pub(crate) audit: Option<audit::AuditSettings>,
+    pub(crate) compact_hash_check: Option<Duration>,
+}
+
+/// A member would start empty beside the data that it should take over.
+#[derive(Debug, thiserror::Error)]
+#[error("there is data of etcd in {}, but the default data directory is another, empty one: choose with --data-dir", .0.display())]
+struct IgnoredEtcdDataError(PathBuf);
+
+/// Every setting that [`Config`] lacks is off.
+impl From<Config> for MemberConfig {
+    fn from(base: Config) -> Self {
+        let params = BootstrapParams {
+            name: base.name.clone(),
+            peer_urls: base.advertise_peer_urls.clone(),
+            token: base.token.clone(),
+            source: base.initial.clone(),
+            joins: base.initial_state == InitialState::Existing,
+            name_server: None,
+            tls: None,
+        };
+        let mut startup = StartupSettings::new(params, base.data_dir.clone());
+        (startup.wal_dir, startup.force_new_cluster) = (base.wal_dir.clone(), base.force_new_cluster);
+        if let Some(backups) = &base.backups {
+            (startup.snapshot_dir, startup.archive_dir) =
+                (Some(backups.snapshots.clone()), backups.archive.clone());
+        }
+        Self {
+            base,
+            startup,
+            admits_new_names: false,
+            has_console: false,
+            audit: None,
+            compact_hash_check: None,
+        }
+    }
+}
+
+impl MemberConfig {
+    pub(crate) fn read(
+        settings: &Settings,
+        environment: &[(String, String)],
+    ) -> Result<Self, Box<dyn Error>> {
+        if let Some(path) = find_ignored_etcd_data_dir(settings) {
+            return Err(IgnoredEtcdDataError(path).into());
+        }
+        let mut config = Self::from(Config::read(settings)?);
+        config.startup.backup_access = backup_access(settings, &config.base, environment)?;
+        discovery::read_settings(settings, &mut config.startup)?;
+        config.admits_new_names = bool_flag(settings, "auto-rejoin");
+        config.startup.rejoins = config.admits_new_names || bool_flag(settings, "auto-replace");
+        if config.startup.rejoins {
+            config.check_rejoin(settings)?;
+        }
+        config.has_console = bool_flag(settings, "enable-ui");
+        config.audit = super::audit::read_settings(settings, &config.base.log)?;
+        config.compact_hash_check = compact_hash_check_interval(settings, &config.base.gates);
+        config.base.traces = traces::read_settings(settings, environment)?;
+        Ok(config)
+    }
+
+    fn check_rejoin(&self, settings: &Settings) -> Result<(), RejoinConfigError> {
+        let base = &self.base;
+        if self.startup.v3_discovery.is_some()
+            || !matches!(base.initial, InitialClusterSource::List(_) | InitialClusterSource::Alone)
+        {
+            return Err(RejoinConfigError::Discovery);
+        }
+        let is_closed = || base.peer_security.excludes_clients(&base.listen_peer_urls, &base.client_security);
+        if self.admits_new_names && !bool_flag(settings, "peer-network-trusted") && !is_closed() {
+            return Err(RejoinConfigError::OpenPeerPort);
+        }
+        Ok(())
+    }
+}
+
+/// Why `--auto-rejoin` cannot be used.
+#[derive(Debug, thiserror::Error)]
+enum RejoinConfigError {
+    #[error(
+        "--auto-rejoin and --auto-replace need the members in --initial-cluster, and cannot use discovery"
+    )]
+    Discovery,
+    #[error(
+        "with --auto-rejoin, whoever reaches the peer port can become a member: use https with --peer-trusted-ca-file, and \
+         --peer-cert-allowed-cn or a CA that clients do not have; or set --peer-network-trusted if only members reach it"
+    )]
+    OpenPeerPort,
+}
+
+fn backup_access(
+    settings: &Settings,
+    config: &Config,
+    environment: &[(String, String)],
+) -> Result<Access, Box<dyn Error>> {
+    let access = Access::from_environment(environment.iter().map(|(name, value)| (name, value)))
+        .with_recipients(settings.value("backup-recipients"))
+        .map_err(|error| format!("--backup-recipients: {error}"))?;
+    let Some(backups) = &config.backups else {
+        let unused = crate::config::ConfigError::NoBackupFolder("backup-recipients");
+        return if access.encrypts() { Err(unused.into()) } else { Ok(access) };
+    };
+    for (flag, path) in
+        [("archive-dir", backups.archive.as_ref()), ("snapshot-dir", Some(&backups.snapshots))]
+    {
+        let Some(path) = path else { continue };
+        // It would be taken for a directory, which is lost with the machine.
+        if !bucket::is_url(path) && path.to_string_lossy().contains("://") {
+            return Err(format!(
+                "--{flag} must be a directory or s3://bucket/prefix; AWS_ENDPOINT_URL names the server"
+            )
+            .into());
+        }
+        Location::open(path, &access).map_err(|error| format!("--{flag}: {error}"))?;
+    }
+    Ok(access)
+}

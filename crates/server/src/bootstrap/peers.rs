@@ -1,0 +1,56 @@
+//! Loads what a starting member knows about its peers.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use ::bootstrap::{MemberStatus, PeerRecords};
+use types::MemberId;
+use wal::WalReader;
+
+use super::BaseComponents;
+use crate::config::{Config, StartOptions};
+use crate::state::peer_registry::{PeerKnowledge, PeerRegistry, wall_ms};
+use crate::state::replicated::ReplicatedStateCell;
+use crate::state::status::SharedStatus;
+
+/// The registry, and those of its records that need not be saved.
+pub(super) fn open_registry(
+    config: &Config,
+    options: &StartOptions,
+    base: &BaseComponents,
+    state: &Arc<ReplicatedStateCell>,
+    shared: &Arc<SharedStatus>,
+    wal: WalReader,
+) -> (Arc<PeerRegistry>, PeerRecords) {
+    // It is derived from the WAL's salt, so the directories of all releases have one, and it moves with them.
+    let directory = base.provisional_history.0;
+    let mut saved =
+        shared.member_dir().and_then(|dir| load_records(dir, base.id, directory)).unwrap_or_default();
+    saved.directories.insert(base.id, directory);
+    let mut records = saved.clone();
+    if base.has_left_cluster {
+        records.forced_at_ms = Some(wall_ms(&*config.clock));
+    }
+    let mut identity = MemberStatus::default();
+    (identity.name, identity.cluster, identity.member) = (Some(config.name.clone()), base.cluster, base.id);
+    identity.rejoins = options.auto_rejoin || options.auto_replace && members::is_rejoined_member_id(base.id);
+    let registry = PeerRegistry {
+        identity,
+        state: Arc::clone(state),
+        shared: Arc::clone(shared),
+        wal,
+        clock: Arc::clone(&config.clock),
+        known: PeerKnowledge { records, ..PeerKnowledge::default() }.into(),
+        changed: tokio::sync::Notify::new(),
+    };
+    (Arc::new(registry), saved)
+}
+
+/// The records in the directory `member_dir`, if they were written on the WAL that has the id `directory`. Without them, the
+/// member learns the same from the first peer that it meets.
+fn load_records(member_dir: &Path, member: MemberId, directory: u64) -> Option<PeerRecords> {
+    let bytes = folder::read_peers(member_dir).inspect_err(|error| {
+        tracing::warn!(%error, "the data directories of the other members are unknown, and are recorded again");
+    });
+    PeerRecords::decode(&bytes.ok()??).filter(|records| records.directories.get(&member) == Some(&directory))
+}

@@ -1,0 +1,144 @@
+//! While a peer is not connected, asks the others for their status, and lets [`decide`] say whether this member may go on.
+//! It also stores what handshakes have taught the member, so that no stream waits for the disk.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use bootstrap::decision::{
+    BackupState, Decision, DirectoryState, RefuseReason, StartFlags, decide, forked_members,
+};
+use bootstrap::{PeerRecords, StatusPoller};
+use stdx::error_chain;
+use tokio::time::timeout;
+use types::MemberId;
+
+use crate::node::Node;
+
+/// The pause between two requests to one peer.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// A process that was paused for longer cannot say that its cluster had a quorum meanwhile.
+const PAUSE_MAX: Duration = Duration::from_secs(3);
+
+struct PeerMonitor<'a> {
+    node: &'a Node,
+    poller: StatusPoller,
+    /// The URLs that are being asked, and the peers that reported a removal when that began.
+    asked: (Vec<String>, BTreeSet<MemberId>),
+    observed_at: Instant,
+    saved: PeerRecords,
+    has_save_failed: bool,
+}
+
+/// Runs until the member stops.
+pub(crate) fn run(node: &Node, tls: Option<Arc<tls::Client>>, saved: PeerRecords) {
+    let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
+        Ok(runtime) => runtime,
+        Err(error) => return node.shared.stop_with_failure(error_chain(&error)),
+    };
+    let poller = StatusPoller::new(tls, POLL_INTERVAL);
+    let asked = (Vec::new(), BTreeSet::new());
+    let mut monitor =
+        PeerMonitor { node, poller, asked, observed_at: Instant::now(), saved, has_save_failed: false };
+    runtime.block_on(async {
+        tokio::select! {
+            () = monitor.watch() => {}
+            () = node.shared.wait_stopping() => {}
+        }
+    });
+    monitor.save_records();
+    runtime.shutdown_background();
+}
+
+impl PeerMonitor<'_> {
+    async fn watch(&mut self) {
+        while !self.node.shared.has_failed_or_was_removed() {
+            self.observe_connections();
+            self.check_answers().await;
+            self.save_records();
+            self.observed_at = Instant::now();
+            tokio::select! {
+                () = self.poller.changed() => {}
+                () = self.node.peers.changed.notified() => {}
+            }
+        }
+    }
+
+    /// Tracks the quorum, and chooses whom to ask.
+    fn observe_connections(&mut self) {
+        let (node, me) = (self.node, self.node.peers.identity.member);
+        let (members, peers) = (node.state.load().members.list(), node.transport.peers());
+        let is_connected =
+            |id| id == me || peers.iter().any(|peer| peer.id == id && peer.connected_since.is_some());
+        let (present, absent): (Vec<_>, Vec<_>) =
+            members.iter().filter(|member| !member.learner).partition(|voter| is_connected(voter.id));
+        // An election is no loss of the quorum.
+        let has_quorum = node.shared.leader() != MemberId(0) || present.len() > absent.len();
+        let mut known = node.peers.known.lock();
+        let own = known.quorum_since.filter(|_| self.observed_at.elapsed() < PAUSE_MAX);
+        let inherited =
+            known.peer_quorum.filter(|(_, heard)| heard.elapsed() < PAUSE_MAX).map(|(since, _)| since);
+        known.quorum_since =
+            has_quorum.then(|| own.into_iter().chain(inherited).min().unwrap_or_else(Instant::now));
+
+        let is_complete = members.iter().all(|member| is_connected(member.id));
+        let others = members.iter().filter(|member| member.id != me && !is_complete);
+        let wanted = (others.flat_map(|member| member.peer_urls.clone()).collect(), known.removed_by.clone());
+        if self.asked != wanted {
+            self.asked = wanted;
+            self.poller.clear();
+            self.poller.ask(self.asked.0.clone());
+        }
+    }
+
+    async fn check_answers(&mut self) {
+        let (node, mut answers) = (self.node, self.poller.answers());
+        if answers.is_empty() {
+            return;
+        }
+        let own = node.peers.status();
+        for answer in &mut answers {
+            let mut removers = own.members.iter().filter(|member| self.asked.1.contains(&member.id));
+            answer.reports_removal = removers.any(|member| member.peer_urls.contains(&answer.url));
+        }
+        let forked = forked_members(&own, &answers);
+        match decide(
+            &StartFlags::default(),
+            &DirectoryState::Intact(Box::new(own)),
+            &answers,
+            &BackupState::None,
+        ) {
+            Decision::Refuse(reason) => {
+                // Open requests may take some seconds, in which it must not vote.
+                node.transport.stop();
+                match reason {
+                    RefuseReason::Fenced(verdict) => node.shared.fence(verdict),
+                    reason => node.shared.stop_with_failure(reason.to_string()),
+                }
+            }
+            Decision::Restart if !forked.is_empty() => {
+                // Connections and a leader can outlast the quorum by a moment, and the record stays.
+                if matches!(timeout(PAUSE_MAX, node.read_index()).await, Ok(Ok(Some(_)))) {
+                    node.peers.known.lock().records.split_off.extend(&forked);
+                    self.save_records();
+                    node.peers.report_split_brain(forked[0]);
+                }
+            }
+            _ => {}
+        }
+    }
+
+    /// On a full disk the member goes on, and tries again.
+    fn save_records(&mut self) {
+        let records = self.node.peers.known.lock().records.clone();
+        let Some(dir) = self.node.shared.member_dir().filter(|_| records != self.saved) else { return };
+        match folder::write_peers(dir, &records.encode()) {
+            Ok(()) => (self.saved, self.has_save_failed) = (records, false),
+            Err(_) if self.has_save_failed => {}
+            Err(error) => {
+                self.has_save_failed = true;
+                tracing::warn!(%error, "cannot record the data directories of the other members; trying again");
+            }
+        }
+    }
+}

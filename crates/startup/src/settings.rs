@@ -1,0 +1,89 @@
+//! The settings that a start needs.
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use bootstrap::BootstrapParams;
+use bootstrap::decision::Verdict;
+
+/// The flags of a member, as far as they matter before it opens its data.
+#[derive(Clone)]
+#[non_exhaustive]
+pub struct StartupSettings {
+    /// Its name, and its initial cluster.
+    pub params: BootstrapParams,
+    /// `--data-dir`.
+    pub data_dir: PathBuf,
+    /// `--wal-dir`.
+    pub wal_dir: Option<PathBuf>,
+    /// `--force-new-cluster`.
+    pub force_new_cluster: bool,
+    /// `--auto-rejoin` or `--auto-replace`.
+    pub rejoins: bool,
+    /// Where automatic snapshots go.
+    pub snapshot_dir: Option<PathBuf>,
+    /// `--archive-dir`.
+    pub archive_dir: Option<PathBuf>,
+    /// The credentials for those two.
+    pub backup_access: bucket::Access,
+    /// `--discovery-token` and its companions.
+    pub v3_discovery: Option<V3DiscoverySettings>,
+    /// `--discovery-proxy`.
+    pub discovery_proxy: Option<String>,
+}
+
+/// A cluster in whose v3 keys the initial members register.
+#[derive(Clone)]
+pub struct V3DiscoverySettings {
+    pub(crate) token: String,
+    pub(crate) client: client::Config,
+    pub(crate) tls: client::TlsFiles,
+    pub(crate) request_timeout: Duration,
+}
+
+impl V3DiscoverySettings {
+    /// `client` has no TLS, because the files in `tls` are read only at the first start.
+    pub fn new(
+        token: String,
+        client: client::Config,
+        tls: client::TlsFiles,
+        request_timeout: Duration,
+    ) -> Self {
+        Self { token, client, tls, request_timeout }
+    }
+}
+
+impl StartupSettings {
+    /// With all options off.
+    pub fn new(params: BootstrapParams, data_dir: PathBuf) -> Self {
+        Self {
+            params,
+            data_dir,
+            wal_dir: None,
+            force_new_cluster: false,
+            rejoins: false,
+            snapshot_dir: None,
+            archive_dir: None,
+            backup_access: bucket::Access::default(),
+            v3_discovery: None,
+            discovery_proxy: None,
+        }
+    }
+
+    /// Whether the data directory is fenced, and another start would move it aside and rejoin.
+    pub fn would_rejoin(&self) -> bool {
+        self.rejoins && self.verdict().is_some_and(Verdict::allows_rejoin)
+    }
+
+    pub(crate) fn verdict(&self) -> Option<Verdict> {
+        folder::read_fence(&self.data_dir).as_deref().map(Verdict::from_name)
+    }
+
+    pub(crate) fn has_etcd_data(&self) -> bool {
+        folder::has_etcd_data(&self.data_dir, self.wal_dir.as_deref())
+    }
+
+    pub(crate) fn has_data(&self) -> bool {
+        folder::has_wal(&self.data_dir) || self.has_etcd_data()
+    }
+}
