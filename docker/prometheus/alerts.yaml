@@ -127,6 +127,12 @@ groups:
           runbook: "The space is reclaimed automatically. `etcdctl defrag` does it at once, without blocking requests."
   - name: kvorum
     rules:
+      - alert: kvorumSplitBrain
+        expr: kvorum_split_brain{job=~".*etcd.*"} > 0
+        labels: {severity: critical}
+        annotations:
+          description: "{{ $labels.job }}: {{ $labels.instance }} is one side of a split brain: a forced member and its old cluster both accept writes."
+          runbook: "Stop the member that was started with --force-new-cluster, and replace it: docs/operations/startup.md."
       - alert: kvorumAlarmRaised
         expr: max without (instance) (etcd_debugging_server_alarms{job=~".*etcd.*"}) > 0
         for: 1m

@@ -215,6 +215,20 @@ tests:
               description: "etcd: only 40% of the database of a is in use."
               runbook: "The space is reclaimed automatically. `etcdctl defrag` does it at once, without blocking requests."
 
+  - name: a forced member serves beside its cluster, and is stopped
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_split_brain{job="etcd", instance="a"}', values: '1+0x5 0+0x5'}
+    alert_rule_test:
+      - eval_time: 1m
+        alertname: kvorumSplitBrain
+        exp_alerts:
+          - exp_labels: {job: etcd, instance: a, severity: critical}
+            exp_annotations:
+              description: "etcd: a is one side of a split brain: a forced member and its old cluster both accept writes."
+              runbook: "Stop the member that was started with --force-new-cluster, and replace it: docs/operations/startup.md."
+      - {eval_time: 10m, alertname: kvorumSplitBrain}
+
   - name: NOSPACE is raised by one member, seen by two, and disarmed
     interval: 1m
     input_series:

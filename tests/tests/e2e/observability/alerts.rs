@@ -39,6 +39,7 @@ const QUOTA: &[&str] = &[
     "kvorumAlarmRaised critical",
 ];
 const FULL_DISK: &[&str] = &["kvorumDiskNearlyFull warning", "kvorumDiskNearlyFull critical"];
+const SPLIT_BRAIN: &[&str] = &["kvorumSplitBrain critical"];
 const OVERLOAD: &[&str] = &["kvorumRequestsWait warning"];
 const MAINTENANCE_DUE: &[&str] = &[
     "kvorumArchiveBehind warning",
@@ -146,6 +147,7 @@ scenarios! {
         trigger_slow_cluster_alerts => SLOW_DISK, SLOW_NETWORK, LEADER_CHANGES, WRONG_CLOCK;
     alerts_fire_while_the_quota_fills: fill_quota => QUOTA;
     alerts_fire_while_the_disk_fills_needs_root: fill_disk => FULL_DISK;
+    alerts_fire_for_a_split_brain: force_member_behind_partition => SPLIT_BRAIN;
     alerts_fire_while_requests_wait: overload_member => OVERLOAD;
     alerts_fire_for_backups_certificates_connections_and_the_log: trigger_maintenance_alerts => MAINTENANCE_DUE;
 }
@@ -268,5 +270,22 @@ fn trigger_maintenance_alerts() -> anyhow::Result<AlertSet> {
         drop(json::call_v3(cluster.member(0).address(), "maintenance/defragment", &json!({})));
     })?;
     cluster.member(0).wait_log_text(&["reached the limit of connections"])?;
+    cluster.mark_passed().map(|()| fired)
+}
+
+fn force_member_behind_partition() -> anyhow::Result<AlertSet> {
+    let mut cluster = Cluster::start(&cluster_config(3)?.with_links())?;
+    cluster.member_mut(2).terminate()?;
+    cluster.links().partition(&[2], &[0, 1], LinkState::Cut);
+    cluster.member_mut(2).setup.flags.push("--force-new-cluster".to_owned());
+    cluster.restart(2)?;
+    cluster.links().heal();
+    let fired = expect_alerts(&start_prometheus(&cluster)?, SPLIT_BRAIN, || {})?;
+    let doctor =
+        ::tests::etcdctl::kvorumctl(&["doctor", "--endpoints", &cluster.member(0).setup.client_url()]);
+    ensure!(
+        doctor.is_err_and(|findings| findings.to_string().contains("split brain")),
+        "doctor does not report it"
+    );
     cluster.mark_passed().map(|()| fired)
 }

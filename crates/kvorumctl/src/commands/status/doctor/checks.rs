@@ -59,6 +59,7 @@ pub(super) fn run_checks(facts: &ClusterFacts, session: &Session) -> Vec<Finding
         findings.check_cluster_level();
         findings.check_leader();
     }
+    findings.check_split_brain();
     findings.check_alarms();
     findings.check_clocks();
     findings.check_local_certs();
@@ -328,6 +329,16 @@ impl Findings<'_> {
                 (Severity::Fine, "")
             };
             self.add(level, "version", Some(member), text, hint);
+        }
+    }
+
+    fn check_split_brain(&mut self) {
+        for member in &self.facts.probed {
+            if member.metrics.as_ref().and_then(|metrics| metrics.sum("kvorum_split_brain")) > Some(0.0) {
+                let text = "split brain: a forced member and its old cluster both accept writes".to_owned();
+                let hint = "stop the member that was started with --force-new-cluster, move its data aside, and replace it";
+                self.add(Severity::Bad, "members", Some(member), text, hint);
+            }
         }
     }
 
