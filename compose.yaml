@@ -30,10 +30,13 @@ x-member: &member
 
 x-cluster: &cluster
   ETCD_INITIAL_CLUSTER: infra0=http://infra0:2380,infra1=http://infra1:2380,infra2=http://infra2:2380
-  ETCD_INITIAL_CLUSTER_STATE: new
+  ETCD_INITIAL_CLUSTER_STATE: "${KVORUM_INITIAL_CLUSTER_STATE:-new}"
   ETCD_INITIAL_CLUSTER_TOKEN: kvorum-compose
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_LISTEN_METRICS_URLS: http://127.0.0.1:2381
+  # A member that has lost its volume replaces itself, so the first start needs all three. KVORUM_AUTO_REJOIN=false turns
+  # that off, and true also lets new names join.
+  ETCD_AUTO_REPLACE: "${KVORUM_AUTO_REJOIN:-true}"
   # These are off unless you set the variables: docs/operations/install.md#options-of-the-compose-cluster.
   ETCD_ARCHIVE_DIR: "${KVORUM_ARCHIVE_DIR:-}"
   ETCD_BACKUP_RECIPIENTS: "${KVORUM_BACKUP_RECIPIENTS:-}"
