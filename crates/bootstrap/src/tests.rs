@@ -72,8 +72,6 @@ fn error_text<T: std::fmt::Debug>(result: Result<T, BootstrapError>) -> String {
 
 const OWN_URL: &str = "http://127.0.0.1:2";
 
-const TIMEOUT: Duration = Duration::from_secs(5);
-
 /// Member `b` at `OWN_URL` joins with `list`. `A` stands for the URL of a fake member that reports `members`.
 async fn assert_join_result(list: &str, members: &'static str, expect: &str) {
     let own = Arc::new(std::sync::OnceLock::<String>::new());

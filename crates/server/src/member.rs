@@ -22,6 +22,7 @@ use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::state::lock_service::LockServiceState;
 use crate::state::replicated::ReplicatedState;
 use crate::state::status::StopReason;
+use crate::state::stop_signal::StopSignal;
 use crate::storage::databases::DatabaseGenerations;
 use crate::storage::key_index_cache;
 use crate::tasks::corrupt_check;
@@ -53,7 +54,7 @@ pub struct Member {
     pub(crate) defragmenter: Arc<Defragmenter>,
     pub(crate) passwords: Arc<Passwords>,
     pub(crate) background_jobs: Arc<Mailbox<BackgroundJob>>,
-    pub(crate) stop_signal: Arc<Mailbox<()>>,
+    pub(crate) stop_signal: Arc<StopSignal>,
     pub(crate) peers: tokio::runtime::Handle,
     pub(crate) threads: Mutex<Vec<JoinHandle<()>>>,
     /// The threads that write the archive and the automatic snapshots.
@@ -188,7 +189,7 @@ impl Member {
     /// Stops all threads and flushes everything to disk, so that the next start has nothing to replay. Blocks until
     /// this is done.
     pub fn stop(&self) {
-        self.stop_signal.close();
+        self.stop_signal.stop();
         self.background_jobs.close();
         self.watch_queue.stop();
         self.node.shared.set_stopping();

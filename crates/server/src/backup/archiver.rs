@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use apply::Position;
 use bucket::Location;
 use chronicle::{Entry, FileHeader, LogFile, Segment, Writer, last_entry};
-use consensus::{Mailbox, entry_commands};
+use consensus::entry_commands;
 use stdx::{Clock, error_chain};
 use telemetry::{Counter, Gauge, Registry};
 use types::{ClusterId, HistoryId, Index, MemberId, Term};
@@ -25,6 +25,7 @@ use crate::backup::failing_gauge;
 use crate::backup::owner::BackupIdentity;
 use crate::backup::schedule::SnapshotArchiveSignals;
 use crate::node::Node;
+use crate::state::stop_signal::StopSignal;
 use crate::tasks::disk_monitor::backup_free_bytes;
 
 /// How often new entries are archived.
@@ -98,8 +99,8 @@ struct ArchiveState<'a> {
 }
 
 impl Archiver {
-    /// Runs until `stop` is closed. Nothing is ever sent to it.
-    pub(crate) fn run(&self, stop: &Mailbox<()>) {
+    /// Runs until the member stops.
+    pub(crate) fn run(&self, stop: &StopSignal) {
         let mut state = ArchiveState {
             archiver: self,
             next: None,
@@ -110,9 +111,8 @@ impl Archiver {
             has_stored: false,
             saved: 0,
         };
-        let mut nothing = Vec::new();
         let mut next = Instant::now();
-        while stop.take(&mut nothing, Some(next)) {
+        while stop.sleep_until(next) {
             let pause = state.run_archive_round(SEGMENT_AGE_MAX);
             next = Instant::now() + pause;
         }

@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 
 use bucket::Location;
 use chronicle::{SnapshotFile, SnapshotSummary};
-use consensus::Mailbox;
 use stdx::{Clock, error_chain};
 use store::StoreError;
 use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
@@ -25,6 +24,7 @@ use crate::backup::owner::BackupIdentity;
 use crate::backup::{failing_gauge, snapshot};
 use crate::config::BackupConfig;
 use crate::node::Node;
+use crate::state::stop_signal::StopSignal;
 
 /// How often it is checked whether a snapshot is due.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -122,9 +122,8 @@ struct LastSnapshot {
 }
 
 impl SnapshotWriter {
-    /// Runs until `stop` is closed. Nothing is ever sent to it.
-    pub(crate) fn run(&self, stop: &Mailbox<()>) {
-        let mut nothing = Vec::new();
+    /// Runs until the member stops.
+    pub(crate) fn run(&self, stop: &StopSignal) {
         let mut next = Instant::now();
         let mut last = LastSnapshot::default();
         if !self.location.is_bucket() && self.archive.as_ref().is_some_and(Location::is_bucket) {
@@ -132,7 +131,7 @@ impl SnapshotWriter {
                 "the archive is in a bucket, but is useless without a snapshot from the local --snapshot-dir"
             );
         }
-        while stop.take(&mut nothing, Some(next)) {
+        while stop.sleep_until(next) {
             let began = Instant::now();
             let saved = self.save_if_due(&mut last, stop);
             let pruned =
@@ -141,7 +140,7 @@ impl SnapshotWriter {
             last.needs_pruning &= has_failed;
             let pause = (2 * began.elapsed()).clamp(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX);
             self.metrics.failing.set(f64::from(has_failed));
-            if has_failed && !stop.is_closed() {
+            if has_failed && !stop.is_stopped() {
                 self.metrics.failed.increment(1);
                 let folder = self.backups.snapshots.display();
                 if let Err(reason) = saved.map_err(|error| error_chain(&error)) {
@@ -154,7 +153,7 @@ impl SnapshotWriter {
         }
     }
 
-    fn save_if_due(&self, last: &mut LastSnapshot, stop: &Mailbox<()>) -> Result<(), BackupError> {
+    fn save_if_due(&self, last: &mut LastSnapshot, stop: &StopSignal) -> Result<(), BackupError> {
         let shared = &self.node.shared;
         // A joining member has no data yet, and the data of a corrupt one is not worth keeping.
         if shared.applied_index() == Index(0) || shared.is_corrupt() {
@@ -253,8 +252,8 @@ impl SnapshotWriter {
         Ok(own)
     }
 
-    /// Gives up when `stop` is closed: a large snapshot takes longer than a service manager waits.
-    fn save_snapshot(&self, stop: &Mailbox<()>) -> Result<(), BackupError> {
+    /// Gives up when the member stops: a large snapshot takes longer than a service manager waits.
+    fn save_snapshot(&self, stop: &StopSignal) -> Result<(), BackupError> {
         let began = Instant::now();
         let copy = self.snap_dir.join(CHECKPOINT_DIR);
         // Left over from a failed attempt.
@@ -264,7 +263,7 @@ impl SnapshotWriter {
         self.snapshots_to_prune_count(replicated.store.size_bytes())?;
         let ids = (self.cluster, self.member, self.node.provisional_history);
         let copy =
-            snapshot::copy_database(&replicated, &self.node.write_space, copy, ids, &|| !stop.is_closed())?;
+            snapshot::copy_database(&replicated, &self.node.write_space, copy, ids, &|| !stop.is_stopped())?;
         drop(replicated);
         self.prune_for_space(copy.snapshot_size_bytes())?;
         // Rounded up, so that the snapshot contains nothing from after this time.
@@ -312,12 +311,12 @@ fn is_dated_in_future(file: &SnapshotFile, wall_s: u64) -> bool {
 /// Fails when the member stops.
 struct StoppableWriter<'a> {
     file: &'a mut dyn Write,
-    stop: &'a Mailbox<()>,
+    stop: &'a StopSignal,
 }
 
 impl Write for StoppableWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.stop.is_closed() {
+        if self.stop.is_stopped() {
             return Err(io::Error::other(BackupError::Cancelled));
         }
         self.file.write(bytes)

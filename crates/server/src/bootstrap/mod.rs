@@ -397,7 +397,7 @@ impl Member {
             defragmenter: Arc::new(Defragmenter::new(wal_reader)),
             passwords: Arc::new(Passwords::new(passwords::THREADS_MAX, passwords::QUEUE_MAX)),
             background_jobs: base.background_jobs,
-            stop_signal: Arc::new(Mailbox::new()),
+            stop_signal: Arc::default(),
             peers: config.peers.clone(),
             threads: Mutex::new(Vec::new()),
             backup_threads: Mutex::new(Vec::new()),

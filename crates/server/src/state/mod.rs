@@ -7,4 +7,5 @@ pub(crate) mod peer_registry;
 pub(crate) mod replicated;
 pub(crate) mod space;
 pub(crate) mod status;
+pub(crate) mod stop_signal;
 pub(crate) mod ticket;

@@ -2,22 +2,22 @@
 
 use std::time::{Duration, Instant};
 
-use consensus::Mailbox;
 use folder::ControlFile;
 use stdx::error_chain;
 
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::node::Node;
+use crate::state::stop_signal::StopSignal;
 
 /// If the end of the WAL is damaged after a crash, the writes of about this much time can be lost without notice.
 const UPDATE_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Runs until `stop` is closed. Nothing is ever sent to it.
-pub(crate) fn run(node: &Node, work: &MaintenanceMetrics, mut control: ControlFile, stop: &Mailbox<()>) {
+/// Runs until the member stops.
+pub(crate) fn run(node: &Node, work: &MaintenanceMetrics, mut control: ControlFile, stop: &StopSignal) {
     let mut is_running = true;
     let mut recorded = work.syncs.durable_wal_end();
     while is_running {
-        is_running = stop.take(&mut Vec::new(), Some(Instant::now() + UPDATE_INTERVAL));
+        is_running = stop.sleep_until(Instant::now() + UPDATE_INTERVAL);
         let (end, began) = (work.syncs.durable_wal_end(), Instant::now());
         if let Err(error) = control.advance_wal_end(end) {
             return node.shared.stop_with_failure(error_chain(&error));

@@ -5,7 +5,6 @@ use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use apply::Position;
-use consensus::Mailbox;
 use mvcc::Mvcc;
 use stdx::{Clock, error_chain};
 use store::Store;
@@ -15,6 +14,7 @@ use types::{Index, Revision};
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::node::Node;
 use crate::raft::snapshot_send::OutgoingSnapshots;
+use crate::state::stop_signal::StopSignal;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::tasks::defragment::{DEAD_BYTES_MIN, Defragmenter};
 use crate::tasks::quota::SpaceMonitor;
@@ -66,14 +66,14 @@ pub(crate) struct GcComponents {
     pub(crate) inventory_writer: KeyIndexCacheWriter,
 }
 
-/// Runs until `stop` is closed. Nothing is ever sent to it.
+/// Runs until the member stops.
 pub(crate) fn run(
     node: &Arc<Node>,
     outgoing_snapshots: &OutgoingSnapshots,
     replay_bytes_max: u64,
     wal_retention: WalRetention,
     components: GcComponents,
-    stop: &Mailbox<()>,
+    stop: &StopSignal,
 ) {
     let mut gc = GarbageCollector {
         node,
@@ -88,9 +88,8 @@ pub(crate) fn run(
         reclaimed: None,
         components,
     };
-    let mut nothing = Vec::new();
     let mut next = Instant::now();
-    while stop.take(&mut nothing, Some(next)) {
+    while stop.sleep_until(next) {
         match gc.run_once() {
             Ok(pause) => next = Instant::now() + pause,
             Err(reason) => return node.shared.stop_with_failure(reason),

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use command::{Checkpoint, Command, Effect, Outcome, Revocation};
-use consensus::{Mailbox, ProposalKind, ProposeError};
+use consensus::{ProposalKind, ProposeError};
 use lease::{ExpiryBatchLimit, LeaseRef, Lessor, STALL_MS};
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
@@ -19,6 +19,7 @@ use types::v2::Timestamp;
 use types::{Index, Term};
 
 use crate::node::Node;
+use crate::state::stop_signal::StopSignal;
 use crate::state::ticket::WriteTicket;
 
 /// The interval between two rounds.
@@ -60,8 +61,8 @@ impl ExpiryRate {
     }
 }
 
-/// Runs until `stop` is closed. Nothing is ever sent to it.
-pub(crate) fn run(node: &Node, stop: &Mailbox<()>) {
+/// Runs until the member stops.
+pub(crate) fn run(node: &Node, stop: &StopSignal) {
     let mut expirer = LeaseExpirer {
         node,
         candidate: None,
@@ -72,9 +73,8 @@ pub(crate) fn run(node: &Node, stop: &Mailbox<()>) {
         rate: ExpiryRate::from_latency(Duration::ZERO),
         not_before: Instant::now(),
     };
-    let mut nothing = Vec::new();
     let mut next = Instant::now();
-    while stop.take(&mut nothing, Some(next)) {
+    while stop.sleep_until(next) {
         let is_busy = expirer.run_once();
         next = Instant::now() + if is_busy { POLL_INTERVAL } else { IDLE_INTERVAL };
     }

@@ -18,6 +18,7 @@ use crate::node::Node;
 use crate::raft::background_job::BackgroundJob;
 use crate::state::events::Observation;
 use crate::state::status::StopReason;
+use crate::state::stop_signal::StopSignal;
 use crate::state::ticket::WriteTicket;
 use crate::tasks::corrupt_check::HASH_LEVEL;
 
@@ -56,8 +57,8 @@ pub(crate) struct PeriodicConfig {
     pub(crate) retention: Retention,
 }
 
-/// Runs until `stop` is closed. Nothing is ever sent to it.
-pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &Mailbox<()>) {
+/// Runs until the member stops.
+pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &StopSignal) {
     let started = config.clock.now();
     let mut tasks = PeriodicTasks {
         node,
@@ -74,9 +75,8 @@ pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &Mailbox<()>) {
         compared: None,
         stepped: None,
     };
-    let mut nothing = Vec::new();
     let mut next = Instant::now();
-    while stop.take(&mut nothing, Some(next)) {
+    while stop.sleep_until(next) {
         let is_known = tasks.publish_member();
         let due_in = tasks.expire_v2_nodes().min(tasks.auto_compact());
         tasks.record_events();
