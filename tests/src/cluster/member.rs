@@ -159,12 +159,17 @@ impl Member {
         self.data_dir().join("member/fenced").exists()
     }
 
-    /// Whether it tells its peers that it takes part in Raft, which needs no quorum.
-    pub fn has_started_raft(&self) -> bool {
+    /// What it tells its peers about itself.
+    pub fn peer_status(&self) -> anyhow::Result<serde_json::Value> {
         let address = ([127, 0, 0, 1], self.setup.peer_port).into();
         let request = http1::encode_request("GET", "/kvorum/status", &[], None);
-        http1::send_on_new_connection(address, &request, TIMEOUT)
-            .is_ok_and(|reply| reply.body_text().contains(r#""phase":"running""#))
+        Ok(serde_json::from_slice(&http1::send_on_new_connection(address, &request, TIMEOUT)?.body)?)
+    }
+
+    /// Whether it takes part in Raft, which needs no quorum.
+    pub fn has_started_raft(&self) -> bool {
+        self.peer_status()
+            .is_ok_and(|status| status["phase"] == "running" || status["phase"] == "bootstrapped")
     }
 
     /// The time of the first log line that contains `text`.

@@ -1,12 +1,11 @@
 //! With etcd's flags alone, a member that has lost its data never votes under its old id.
 
 use ::tests::operator_actions::{etcdctl_with_retry, remove_member, wait_voters};
-use ::tests::until;
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 
 use super::{
-    ALL, ALREADY_BOOTSTRAPPED, TIMEOUT, config, expect_exit, expect_fenced, expect_no_data, expect_value,
-    expect_waiting, lose_volumes, spawn_once_with, start, write,
+    ALL, ALREADY_BOOTSTRAPPED, config, expect_exit, expect_fenced, expect_no_data, expect_value,
+    expect_waiting, lose_volumes, spawn_once_with, start, wait_raft_started, write,
 };
 
 #[test]
@@ -55,8 +54,7 @@ fn member_that_has_bootstrapped_again_is_fenced_at_first_contact() -> anyhow::Re
     // This process answers as empty, but waits for the third member, so nobody is elected.
     spawn_once_with(&mut cluster, 1, &["--data-dir=unmounted", "--auto-replace"])?;
     cluster.spawn_member(0)?;
-    let peers = cluster.member(0).data_dir().join("member/peers");
-    until(TIMEOUT, || peers.exists().then_some(())).context("it does not bootstrap")?;
+    wait_raft_started(cluster.member(0))?;
     cluster.kill_members(&[1])?;
 
     cluster.spawn_member(2)?;
