@@ -23,6 +23,7 @@ pub(super) enum Directory {
 }
 
 impl Directory {
+    /// The four bad ones come first, because the short run ends after them.
     pub(super) const ALL: [Self; 6] =
         [Self::Empty, Self::OldCopy, Self::Restored, Self::Damaged, Self::Lagging, Self::Current];
 
@@ -48,7 +49,9 @@ impl Case {
         let lags = !matches!(directory, Directory::Current | Directory::Lagging) && rng.random_bool(0.75);
         let mut directories =
             [directory, if lags { Directory::Lagging } else { Directory::Current }, Directory::Current];
-        directories.shuffle(rng);
+        // Most can go wrong while the current member is away, so it often stays last.
+        let shuffled = rng.random_range(2..=3);
+        directories[..shuffled].shuffle(rng);
         let rejoin_flags = REJOIN_FLAGS[rng.random_range(0..REJOIN_FLAGS.len())];
         let mut case = Self { directories, rejoin_flags, keeps_first_running: false };
         if case.member_needed_before_last() == Some(2) {

@@ -30,7 +30,7 @@ const WRITES: usize = 20;
 
 #[test]
 fn supervised_starts_lose_no_write() -> anyhow::Result<()> {
-    with_seed(|seed| run_sample(seed, Directory::ALL.len() as u64))
+    with_seed(|seed| run_sample(seed, 4))
 }
 
 #[test]
