@@ -16,9 +16,11 @@ use super::{TIMEOUT, file_checksums, prepare_single_member, try_start_member};
 /// The fixtures that have only the first kinds of data and directories.
 const SMALL_FIXTURES: [&str; 2] = ["format-1", "format-2"];
 /// Those with all kinds of data, and with directories of every origin.
-const FULL_FIXTURES: [&str; 3] = ["format-2-ac9e4cb", "format-3", "format-3-d0a6047"];
+const FULL_FIXTURES: [&str; 4] = ["format-2-ac9e4cb", "format-3", "format-3-d0a6047", "format-4"];
 /// Those that also have encrypted backups and a cluster of three.
-const CLUSTER_FIXTURES: [&str; 1] = ["format-3-d0a6047"];
+const CLUSTER_FIXTURES: [&str; 2] = ["format-3-d0a6047", "format-4"];
+/// Those that also have the files `member/peers` and `member/fenced`.
+const FENCING_FIXTURES: [&str; 1] = ["format-4"];
 /// Where the conversions have ended.
 const CONVERSION_STEPS: [&str; 4] = ["converted", "amid-conversion", "before-exchange", "after-exchange"];
 
@@ -244,6 +246,44 @@ fn killed_clusters_of_every_format_start_again() -> anyhow::Result<()> {
     CLUSTER_FIXTURES.into_iter().try_for_each(|fixture| {
         check_three_members(prepare_three_members(fixture, "three")?).context(fixture)
     })
+}
+
+#[test]
+fn recorded_directory_ids_of_every_format_are_known_before_any_peer_answers() -> anyhow::Result<()> {
+    for fixture in FENCING_FIXTURES {
+        let mut cluster = prepare_three_members(fixture, "three")?;
+        let member = cluster.member_mut(0);
+        let file = fs::read_to_string(member.dir().join("m0/member/peers"))?;
+        let recorded: serde_json::Value =
+            serde_json::from_str(file.split_once('\n').context("no header")?.1)?;
+        assert_eq!(recorded["directories"].as_object().map(serde_json::Map::len), Some(3));
+        member.setup.flags.push(format!("--listen-peer-urls={}", member.setup.peer_url()));
+        member.spawn()?;
+        until(TIMEOUT, || member.has_started_raft().then_some(())).context("it does not start")?;
+        assert_eq!(member.peer_status()?["handshake"]["records"]["directories"], recorded["directories"]);
+        cluster.mark_passed()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn fenced_directories_of_every_format_keep_their_verdict_and_their_data() -> anyhow::Result<()> {
+    for fixture in FENCING_FIXTURES {
+        let mut cluster = prepare_fixture(fixture)?;
+        let fenced = cluster.member(0).dir().join("fenced");
+        let files = file_checksums(&fenced)?;
+        let refused = try_start_member(&mut cluster, &["--data-dir=fenced"])?.context("it serves")?;
+        ensure!(
+            refused.contains("this member is fenced") && refused.contains("permanently removed"),
+            "{refused}"
+        );
+        ensure!(file_checksums(&fenced)? == files, "files have changed");
+        restore_fixture_backup(&cluster, &[&format!("--from-data-dir={}", fenced.display())], "from-fenced")?;
+        start_and_check_fixture_data(&mut cluster, &["--data-dir=from-fenced"], Some("write"))?;
+        check_full_fixture_data(&cluster, 0)?;
+        cluster.mark_passed()?;
+    }
+    Ok(())
 }
 
 #[test]
