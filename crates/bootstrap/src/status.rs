@@ -39,6 +39,9 @@ pub struct PeerRecords {
     pub directories: BTreeMap<MemberId, u64>,
     /// Members that have forced a new cluster, although this one had its quorum.
     pub split_off: BTreeSet<MemberId>,
+    /// Members whose `--force-new-cluster` was refused, and that have not connected since. They cannot record that themselves,
+    /// because a refusal changes nothing.
+    pub refused_forces: BTreeSet<MemberId>,
     /// When this member has forced a new cluster, by its own clock, in milliseconds since 1970.
     pub forced_at_ms: Option<u64>,
 }
@@ -112,13 +115,19 @@ impl PeerRecords {
         serde_json::from_slice(bytes).ok()
     }
 
-    /// Adds what `peer`, which was admitted, knows.
-    pub fn merge(&mut self, peer: MemberId, theirs: &Self) {
+    /// Adds what an admitted peer knows.
+    pub fn merge(&mut self, theirs: &Self) {
         for (member, directory) in &theirs.directories {
             self.directories.entry(*member).or_insert(*directory);
         }
         self.split_off.extend(&theirs.split_off);
-        self.split_off.remove(&peer);
+        self.refused_forces.extend(&theirs.refused_forces);
+    }
+
+    /// Forgets the forced starts of all members that are no longer absent: they were removed, or are connected again.
+    pub fn retain_absent(&mut self, is_absent: impl Fn(&MemberId) -> bool) {
+        self.split_off.retain(&is_absent);
+        self.refused_forces.retain(&is_absent);
     }
 
     /// The members for which the two name different directories.

@@ -26,6 +26,8 @@ const REJOIN_INTERVAL: Duration = Duration::from_millis(500);
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 /// A listing of the backups counts for this long.
 const LISTING_LIFETIME: Duration = Duration::from_secs(3);
+/// How long a refused forced start goes on answering, so that the others, which ask twice per second, learn of it.
+const REFUSAL_NOTICE: Duration = Duration::from_millis(1500);
 /// A reason that stays the same is logged again after this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -183,6 +185,11 @@ impl Startup {
                     if is_empty && flags.must_exist && began.elapsed() < JOIN_TIMEOUT =>
                 {
                     self.log_wait(is_empty, &reason);
+                }
+                Decision::Refuse(reason @ RefuseReason::QuorumExists(_)) => {
+                    self.status.send_modify(|own| own.handshake.records.refused_forces.extend([own.member]));
+                    tokio::time::sleep(REFUSAL_NOTICE).await;
+                    return Err(refusal(&self.settings, reason));
                 }
                 Decision::Refuse(reason) => return Err(refusal(&self.settings, reason)),
                 decision => unreachable!("{decision:?} comes from a later version"),

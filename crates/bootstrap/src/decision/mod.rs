@@ -16,7 +16,7 @@ use std::collections::BTreeMap;
 use types::{ClusterId, MemberId, MemberRecord};
 
 pub use reason::{RefuseReason, Verdict, WaitReason};
-pub use with_data::forked_members;
+pub use with_data::{forked_members, refused_forces};
 
 use crate::status::MemberStatus;
 use crate::{BootstrapConfig, BootstrapParams};

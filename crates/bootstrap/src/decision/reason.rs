@@ -90,6 +90,12 @@ pub enum RefuseReason {
          without the flag. To replace that cluster by this member's data, stop those members first"
     )]
     QuorumExists(String),
+    /// The member at this URL remembers such a refusal.
+    #[error(
+        "--force-new-cluster is refused, because it was refused while the cluster had a quorum, and {0} still runs; nothing was \
+         changed. Start this member without the flag, or stop that member first"
+    )]
+    ForceRefusedBefore(String),
     /// These members were restored from other data.
     #[error(
         "this member was not restored from the same data as {0}: restore the same snapshot, with the same flags, on all \

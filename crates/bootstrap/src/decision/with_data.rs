@@ -47,12 +47,30 @@ pub(super) fn check_force(
             return Some(Decision::Refuse(RefuseReason::QuorumExists(names.join(", "))));
         }
     }
+    // A supervisor repeats the refused start until one of the others is restarted.
+    let remembers =
+        |peer: &MemberStatus| own.is_some_and(|own| peer.records().refused_forces.contains(&own.member));
+    if let Some((answer, _)) = cluster.clone().find(|(_, peer)| remembers(peer)) {
+        return Some(Decision::Refuse(RefuseReason::ForceRefusedBefore(answer.url.clone())));
+    }
     if peers.is_pending() {
         return Some(Decision::Wait(WaitReason::FirstAnswers));
     }
     // Either it reaches members that this process does not, or it notices within an election timeout that it has no quorum.
     let (answer, _) = cluster.into_iter().find(|(_, peer)| peer.has_leader())?;
     Some(Decision::Wait(WaitReason::LeaderReported(answer.url.clone())))
+}
+
+/// The members that say, at their recorded URLs, that their `--force-new-cluster` has just been refused.
+pub fn refused_forces(own: &MemberStatus, answers: &[Answer]) -> Vec<MemberId> {
+    let refused = |answer: &Answer| {
+        let (member, peer) = (own.member_at(slice::from_ref(&answer.url))?.id, answer.status()?);
+        (peer.member == member
+            && !own.conflicts_with(peer)
+            && peer.records().refused_forces.contains(&member))
+        .then_some(member)
+    };
+    answers.iter().filter_map(refused).collect()
 }
 
 /// Objects to a directory of another cluster than the one that the flags list.

@@ -96,8 +96,7 @@ impl PeerRegistry {
         let is_listed =
             |id: &MemberId| *id == own.member || own.members.iter().any(|listed| listed.id == *id);
         let records = &mut known.records;
-        records.merge(member, &peer.handshake.records);
-        records.split_off.retain(is_listed);
+        records.merge(&peer.handshake.records);
         if records.directories.len() > DIRECTORIES_MAX {
             records.directories.retain(|id, _| *id == member || is_listed(id));
         }

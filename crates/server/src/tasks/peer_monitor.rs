@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bootstrap::decision::{
-    BackupState, Decision, DirectoryState, RefuseReason, StartFlags, decide, forked_members,
+    BackupState, Decision, DirectoryState, RefuseReason, StartFlags, decide, forked_members, refused_forces,
 };
 use bootstrap::{PeerRecords, StatusPoller};
 use stdx::error_chain;
@@ -75,6 +75,7 @@ impl PeerMonitor<'_> {
         // An election is no loss of the quorum.
         let has_quorum = node.shared.leader() != MemberId(0) || present.len() > absent.len();
         let mut known = node.peers.known.lock();
+        known.records.retain_absent(|id| !is_connected(*id) && !node.state.load().members.is_removed(*id));
         let own = known.quorum_since.filter(|_| self.observed_at.elapsed() < PAUSE_MAX);
         let inherited =
             known.peer_quorum.filter(|(_, heard)| heard.elapsed() < PAUSE_MAX).map(|(since, _)| since);
@@ -101,6 +102,7 @@ impl PeerMonitor<'_> {
             let mut removers = own.members.iter().filter(|member| self.asked.1.contains(&member.id));
             answer.reports_removal = removers.any(|member| member.peer_urls.contains(&answer.url));
         }
+        node.peers.known.lock().records.refused_forces.extend(refused_forces(&own, &answers));
         let forked = forked_members(&own, &answers);
         match decide(
             &StartFlags::default(),

@@ -144,7 +144,7 @@ impl Model {
             (copy.phase, copy.has_had_leader, copy.leader_urls) =
                 (Phase::Running, true, vec!["leader".to_owned()]);
             for other in members.iter().filter(|other| are_connected(leader, other)) {
-                copy.handshake.records.merge(other.member, other.records());
+                copy.handshake.records.merge(other.records());
             }
             process.directory = DirectoryState::Intact(Box::new(copy));
         }

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::decision::{BackupState, DirectoryState, Verdict, decide};
+use crate::decision::{BackupState, DirectoryState, Verdict, decide, refused_forces};
 
 #[track_caller]
 fn check(flags: &StartFlags, directory: &DirectoryState, answers: &[Answer], expected: &str) {
@@ -224,4 +224,24 @@ fn only_a_member_that_lost_data_moves_it_aside_and_only_for_a_leader() {
         check(&flags(1, true), &fenced, &leader, if heals { "MoveAside" } else { "Refuse" });
         check(&flags(1, true), &fenced, &[answer(2, running(2, 30))], if heals { "Wait" } else { "Refuse" });
     }
+}
+
+#[test]
+fn refused_force_stays_refused_while_a_member_that_knows_of_it_runs() {
+    let own = MemberStatus { phase: Phase::Opening, process: Some(1), ..running(1, 20) };
+    let (mut refused, mut peer) = (own.clone(), running(2, 30));
+    refused.handshake.records.refused_forces.insert(MemberId(1));
+    assert_eq!(refused_forces(&peer, &[answer(1, own.clone()), answer(3, refused.clone())]), []);
+    peer.handshake.records.refused_forces =
+        refused_forces(&peer, &[answer(1, refused)]).into_iter().collect();
+
+    let (forced, directory) =
+        (StartFlags { forces: true, ..flags(1, false) }, DirectoryState::Intact(Box::new(own.clone())));
+    check(
+        &forced,
+        &directory,
+        &[answer(1, own.clone()), answer(2, peer), answer(3, None)],
+        "Refuse(ForceRefusedBefore",
+    );
+    check(&forced, &directory, &[answer(1, own), answer(2, None), answer(3, None)], "Restart");
 }

@@ -96,3 +96,21 @@ fn members_that_had_lost_their_quorum_are_fenced_although_they_have_a_leader_aga
     expect_restorable(&cluster.member(0).data_dir(), "second")?;
     cluster.mark_passed()
 }
+
+#[test]
+fn refused_force_does_not_succeed_during_a_rolling_restart_of_the_others() -> anyhow::Result<()> {
+    let mut cluster = start(&config()?)?;
+    cluster.kill_members(&[2])?;
+    write(&cluster, &[0, 1], "second")?;
+    spawn_once_with(&mut cluster, 2, &[FORCE])?;
+    expect_exit(cluster.member_mut(2), &["still has a quorum"])?;
+    for restarted in [0, 1] {
+        cluster.member_mut(restarted).terminate()?;
+        spawn_once_with(&mut cluster, 2, &[FORCE])?;
+        expect_exit(cluster.member_mut(2), &["it was refused while the cluster had a quorum"])?;
+        cluster.restart(restarted)?;
+    }
+    cluster.restart(2)?;
+    expect_value(&cluster, &ALL, "second")?;
+    cluster.mark_passed()
+}
