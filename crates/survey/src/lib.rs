@@ -125,6 +125,9 @@ fn verify_data_dir(
         }
         Err(refused) => return Err(refused.into()),
     };
+    found.notes.extend(folder::read_fence(path).map(|cause| {
+        format!("the member is fenced ({cause}), and does not start: see docs/operations/startup.md")
+    }));
     found.note_leftover_files(data_dir.member_dir(), live.as_ref());
     let log = data_dir.find_wal(log);
     let has_begun = control.is_some()

@@ -112,6 +112,12 @@ fn expect_exit(member: &mut Member, texts: &[&str]) -> anyhow::Result<()> {
 fn expect_fenced(member: &mut Member, cause: &str) -> anyhow::Result<()> {
     member.wait_exit()?;
     ensure!(member.is_fenced(), "{} exited without recording a verdict", member.name);
+    let report =
+        ServerBinary::kvorum()?.run(&["verify", "--data-dir", &member.data_dir().to_string_lossy()])?;
+    ensure!(
+        String::from_utf8_lossy(&report.stdout).contains("is fenced"),
+        "verify does not say so: {report:?}"
+    );
     expect_fenced_start(member, cause)
 }
 
