@@ -489,8 +489,8 @@ mod tests {
         );
         assert_open_result(&[("member/format", "kvorum 2\n"), ("member/wal/0.wal", "")], "old");
         assert_open_result(
-            &[("member/format", "kvorum 4\n")],
-            "the data directory DATA was written by a newer Kvorum (format 4, ",
+            &[("member/format", "kvorum 99\n")],
+            "the data directory DATA was written by a newer Kvorum (format 99, ",
         );
         for damaged in ["", "kvorum", "kvorum one\n", "kvorum 0\n", "etcd 1\n", "kvorum 1\nand more\n"] {
             assert_open_result(&[("member/format", damaged)], "the file DATA/member/format is damaged, ");

@@ -103,7 +103,8 @@ fn help_and_version_print_to_stdout() {
 
 #[test]
 fn help_of_subcommands_exits_with_0() {
-    for line in ["health", "verify", "rehearse --user=root", "gateway start", "grpc-proxy", "demo"] {
+    for line in ["config", "health", "verify", "rehearse --user=root", "gateway start", "grpc-proxy", "demo"]
+    {
         for help in ["--help", "-h"] {
             let words: Vec<&str> = line.split(' ').chain([help]).collect();
             let (code, stdout, stderr) = run_to_exit(&words);

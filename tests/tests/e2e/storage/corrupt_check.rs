@@ -20,7 +20,7 @@ fn cluster_with_missing_row(family: Family, prefix: &[u8], flags: &[&str]) -> an
             TIMEOUT,
         )
         .ok()?;
-        metrics.body_text().contains("kvorum_cluster_level 3").then_some(())
+        metrics.body_text().contains(&format!("kvorum_cluster_level {}", types::LEVEL)).then_some(())
     };
     until(TIMEOUT, hashed).context("the level is not raised")?;
     client.put("key", "value")?;
