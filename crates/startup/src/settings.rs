@@ -75,7 +75,8 @@ impl StartupSettings {
         self.rejoins && self.verdict().is_some_and(Verdict::allows_rejoin)
     }
 
-    pub(crate) fn verdict(&self) -> Option<Verdict> {
+    /// Why the data directory is fenced, if it is.
+    pub fn verdict(&self) -> Option<Verdict> {
         folder::read_fence(&self.data_dir).as_deref().map(Verdict::from_name)
     }
 

@@ -17,6 +17,7 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 use std::sync::Arc;
 
+use bootstrap::decision::{RefuseReason, Verdict};
 use server::StopReason;
 use telemetry::{flush_log, init_queued_log, init_terminal_log};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -245,7 +246,7 @@ async fn serve_member(
     manager.notify_status("waiting for a leader, and catching up with the log");
     let ended = tokio::select! {
         () = member.wait_ready() => None,
-        ended = wait_for_member_stop(&member, &mut signals) => Some(ended),
+        ended = wait_for_member_stop(&member, member_config, &mut signals) => Some(ended),
     };
     let ended = if let Some(ended) = ended {
         ended
@@ -263,7 +264,7 @@ async fn serve_member(
         let urls: Vec<String> = config.listen_client_urls.iter().map(ToString::to_string).collect();
         manager.notify_ready(&format!("serving clients at {}", urls.join(", ")));
         let ping_interval = tokio::spawn(ping_watchdog(manager.clone(), Arc::clone(&member)));
-        let ended = wait_for_member_stop(&member, &mut signals).await;
+        let ended = wait_for_member_stop(&member, member_config, &mut signals).await;
         ping_interval.abort();
         ended
     };
@@ -303,12 +304,16 @@ async fn serve_member(
 /// its failure.
 async fn wait_for_member_stop(
     member: &server::Member,
+    config: &MemberConfig,
     signals: &mut (Signal, Signal),
 ) -> Result<Option<i32>, String> {
     tokio::select! {
         signal = wait_for_signal(signals) => Ok(Some(signal)),
         end = member.wait_stop_reason() => match end {
             StopReason::Failed(reason) => Err(reason),
+            StopReason::Removed if config.startup.verdict() == Some(Verdict::Replaced) => {
+                Err(RefuseReason::Fenced(Verdict::Replaced).to_string())
+            }
             StopReason::Removed => {
                 // Operators search for etcd's words.
                 warn!(advice = "move it aside, and keep it until the cluster is healthy", "data-dir used by this member must be removed");

@@ -240,7 +240,7 @@ impl SharedStatus {
     pub(crate) fn fence(&self, verdict: Verdict) {
         self.record_verdict(verdict);
         self.stop_with_reason(match verdict {
-            Verdict::Removed => StopReason::Removed,
+            Verdict::Removed | Verdict::Replaced => StopReason::Removed,
             _ => StopReason::Failed(RefuseReason::Fenced(verdict).to_string()),
         });
     }
