@@ -16,7 +16,7 @@ const SENDER: HeaderName = HeaderName::from_static("x-server-from");
 const VERSION: HeaderName = HeaderName::from_static("x-server-version");
 const VERSION_MIN: HeaderName = HeaderName::from_static("x-min-cluster-version");
 const RECEIVER: HeaderName = HeaderName::from_static("x-raft-to");
-const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
+pub(crate) const PEER_URLS: HeaderName = HeaderName::from_static("x-peerurls");
 const PROTOCOL: HeaderName = HeaderName::from_static("x-kvorum-form");
 /// In responses to members: the wall clock, in milliseconds since 1970.
 pub(crate) const TIME: HeaderName = HeaderName::from_static("x-kvorum-time");

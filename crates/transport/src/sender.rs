@@ -167,8 +167,9 @@ impl<'a> OutboundStream<'a> {
         let conn =
             PeerConn::dial(&address, tls, dial_timeout, config.peer_timeout()).await.map_err(unreachable)?;
         let counters = Arc::clone(conn.counters());
-        let broken =
-            |error: h2::Error| StreamError::from_h2(&format!("{url} does not respond like a member"), &error);
+        let broken = |error: h2::Error| {
+            StreamError::from_h2(&format!("{url} is starting, or does not respond like a member"), &error)
+        };
         let mut builder = client::Builder::new();
         builder.max_send_buffer_size(SEND_BUFFER_BYTES_MAX).enable_push(false);
         let (mut requests, mut connection) = builder.handshake(conn).await.map_err(broken)?;

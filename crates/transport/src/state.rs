@@ -173,6 +173,11 @@ impl TransportState {
     /// The headers for a request to `receiver`.
     pub(crate) fn request_headers(&self, receiver: MemberId) -> http::HeaderMap {
         let mut headers = peer_headers::build(&self.config, receiver);
+        // The log may have changed them since the start.
+        let own = self.peer_api.members().into_iter().find(|member| member.id == self.config.member);
+        headers.extend(
+            own.and_then(|own| Some((peer_headers::PEER_URLS, own.peer_urls.join(",").try_into().ok()?))),
+        );
         headers.extend(self.peer_api.restore_hash().map(|hash| (peer_headers::RESTORE_HASH, hash.into())));
         headers.extend(peer_headers::history_header(&*self.peer_api));
         headers
