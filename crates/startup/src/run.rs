@@ -154,6 +154,7 @@ impl Startup {
             poller.ask(urls);
             let answers = poller.answers();
             if is_empty {
+                flags.remember(&answers);
                 flags.resolve_aliases(&answers).await;
                 if self.settings.has_data() {
                     return Ok(None);

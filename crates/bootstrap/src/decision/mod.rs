@@ -11,7 +11,7 @@ mod tests;
 mod with_data;
 mod without_data;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use types::{ClusterId, MemberId, MemberRecord};
 
@@ -21,7 +21,7 @@ pub use with_data::{forked_members, refused_forces};
 use crate::status::MemberStatus;
 use crate::{BootstrapConfig, BootstrapParams};
 
-/// The flags that matter. The default is for a member that already runs.
+/// The flags that matter, and what the process has learned about their URLs. The default is for a member that already runs.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
 pub struct StartFlags {
@@ -37,6 +37,8 @@ pub struct StartFlags {
     pub members: Vec<MemberRecord>,
     /// For a URL in the flags, the URL with the same address that a running cluster has recorded.
     pub aliases: BTreeMap<String, String>,
+    /// The URLs whose last answer to this process had data of that cluster.
+    pub seen_with_data: BTreeSet<String>,
     /// `--initial-cluster-state=existing`.
     pub must_exist: bool,
     /// `--auto-rejoin` or `--auto-replace`.
@@ -162,6 +164,17 @@ impl StartFlags {
         let BootstrapConfig { cluster, member, members, .. } = planned;
         let (name, own_urls) = (params.name.clone(), crate::own_urls(params));
         Self { name, own_urls, cluster, member, members, must_exist: params.joins, ..Self::default() }
+    }
+
+    /// Updates [`Self::seen_with_data`]. A member that falls silent still has its data.
+    pub fn remember(&mut self, answers: &[Answer]) {
+        for (answer, peer) in (Peers { answers, process: self.process }).statuses() {
+            if peer.has_data() && peer.cluster == self.cluster {
+                self.seen_with_data.insert(answer.url.clone());
+            } else if peer.phase != crate::Phase::Opening {
+                self.seen_with_data.remove(&answer.url);
+            }
+        }
     }
 
     /// The peer URLs of the other initial members.

@@ -143,6 +143,12 @@ pub enum WaitReason {
     /// A URL with data that does not run yet.
     #[error("{0} has data, which it still opens or converts, or which is fenced")]
     NotRunning(String),
+    /// A URL that has fallen silent.
+    #[error(
+        "{0} had data of this cluster, and no longer answers. Start it again; to bootstrap an empty cluster without it, \
+         restart this member"
+    )]
+    HadData(String),
     /// Two URLs with data.
     #[error(
         "{0} and {1} belong to different clusters or histories; stop the wrong one, or correct --initial-cluster"

@@ -38,6 +38,10 @@ pub(super) fn decide(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState
         peers.when_all_asked(decide_rejoin(flags, peers, newest, unused))
     } else {
         match decide_join(flags, newest, unused) {
+            // A majority may be empty. After an exit it would forget this member, and bootstrap when that is stopped.
+            Decision::Refuse(reason) if !has_leader && !flags.must_exist => {
+                Decision::Wait(WaitReason::Blocked(reason))
+            }
             refusal @ Decision::Refuse(_) => peers.when_all_asked(refusal),
             decision => decision,
         }
@@ -140,8 +144,13 @@ fn decide_bootstrap(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState)
     if let Some((answer, _)) = peers.statuses().find(|(_, peer)| peer.has_data()) {
         return wait_for_other_cluster(flags, answer);
     }
+    if let Some(url) = flags.seen_with_data.first() {
+        return Decision::Wait(WaitReason::HadData(url.clone()));
+    }
     let has_majority = is_majority(flags.members.len() - absent.len(), flags.members.len());
     match absent.into_iter().next() {
+        // The member that should be there may run, at an address that its name does not resolve to yet.
+        Some(reason @ WaitReason::OtherName(..)) => Decision::Wait(reason),
         Some(reason) if flags.rejoins || !has_majority => Decision::Wait(reason),
         _ => Decision::Bootstrap(flags.new_cluster()),
     }
@@ -169,7 +178,9 @@ fn absent_members(flags: &StartFlags, peers: Peers<'_>) -> Vec<WaitReason> {
     let mut absent: Vec<_> =
         flags.members.iter().filter(|member| member.id != flags.member).filter_map(&mut objection).collect();
     // A mistake in the flags is the more useful reason.
-    absent.sort_by_key(|reason| matches!(reason, WaitReason::Silent(..)));
+    absent.sort_by_key(|reason| {
+        (matches!(reason, WaitReason::Silent(..)), matches!(reason, WaitReason::OtherFlags(..)))
+    });
     absent
 }
 

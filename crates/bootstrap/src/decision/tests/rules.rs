@@ -74,6 +74,7 @@ fn bootstrap_needs_a_majority_or_with_rejoin_all_members() {
 fn answer_counts_only_for_who_gave_it() {
     let nameless = || MemberStatus { name: None, ..empty(2) };
     check_empty(false, empty(1), None, "Wait(OtherName");
+    check_empty(false, empty(2), empty(2), "Wait(OtherName");
     check_empty(true, empty(2), empty(2), "Wait(OtherName");
     check_empty(true, nameless(), nameless(), "Wait(OtherName");
     check_empty(true, empty(2), foreign(empty(3)), "Wait(OtherFlags");
@@ -244,4 +245,20 @@ fn refused_force_stays_refused_while_a_member_that_knows_of_it_runs() {
         "Refuse(ForceRefusedBefore",
     );
     check(&forced, &directory, &[answer(1, own), answer(2, None), answer(3, None)], "Restart");
+}
+
+#[test]
+fn member_with_data_is_remembered_until_it_answers_without() {
+    let mut flags = flags(1, false);
+    for (third, expected) in [
+        (Some(running(3, 30)), "Wait(Blocked(Bootstrap(AlreadyBootstrapped"),
+        (None, "Wait(HadData"),
+        (Some(MemberStatus::default()), "Wait(NotRunning"),
+        (None, "Wait(HadData"),
+        (Some(empty(3)), "Bootstrap"),
+    ] {
+        let answers = [answer(2, empty(2)), answer(3, third)];
+        flags.remember(&answers);
+        check(&flags, &DirectoryState::Empty, &answers, expected);
+    }
 }

@@ -19,10 +19,26 @@ fn empty_member_does_not_elect_a_lagging_one() -> anyhow::Result<()> {
     cluster.spawn_member(0)?;
     expect_waiting(cluster.member_mut(0), "cannot be asked")?;
     cluster.spawn_member(2)?;
-    expect_exit(cluster.member_mut(0), &[ALREADY_BOOTSTRAPPED])?;
-    expect_no_data(cluster.member(0))?;
+    expect_waiting(cluster.member_mut(0), ALREADY_BOOTSTRAPPED)?;
     cluster.spawn_member(1)?;
     expect_value(&cluster, &[2, 1], "second")?;
+    expect_exit(cluster.member_mut(0), &[ALREADY_BOOTSTRAPPED])?;
+    expect_no_data(cluster.member(0))?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn empty_majority_does_not_bootstrap_when_the_survivor_is_stopped() -> anyhow::Result<()> {
+    let mut cluster = start(&config()?)?;
+    cluster.kill_members(&[0])?;
+    lose_volumes(&mut cluster, &[1, 2])?;
+    cluster.spawn_member(0)?;
+    for number in [1, 2] {
+        cluster.spawn_member(number)?;
+        expect_waiting(cluster.member_mut(number), ALREADY_BOOTSTRAPPED)?;
+    }
+    cluster.kill_members(&[0])?;
+    (1..3).try_for_each(|number| expect_waiting(cluster.member_mut(number), "had data of this cluster"))?;
     cluster.mark_passed()
 }
 
