@@ -66,7 +66,7 @@ pub struct Handshake {
 pub struct MemberStatus {
     /// Its `--name`. `None` for etcd, and for a version before 0.4.
     pub name: Option<String>,
-    /// A random number by which a starting process recognizes its own answer.
+    /// A random number by which a process recognizes its own answer.
     pub process: Option<u64>,
     /// How far it has got.
     pub phase: Phase,
@@ -76,6 +76,8 @@ pub struct MemberStatus {
     pub member: MemberId,
     /// Without data: whether it asks for a new identity. With data: whether it promotes itself.
     pub rejoins: bool,
+    /// Whether it is about to force a new cluster.
+    pub forces: bool,
     /// The members that its data lists.
     pub members: Vec<MemberRecord>,
     /// Those that have not started since the data was converted from etcd's.

@@ -246,7 +246,7 @@ impl Startup {
 
     fn publish(&self, mut status: MemberStatus) {
         (status.name, status.process) = (Some(self.settings.params.name.clone()), Some(self.process));
-        status.rejoins = self.settings.rejoins;
+        (status.rejoins, status.forces) = (self.settings.rejoins, self.settings.force_new_cluster);
         self.status.send_replace(status);
     }
 

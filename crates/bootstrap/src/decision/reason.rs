@@ -96,6 +96,12 @@ pub enum RefuseReason {
          changed. Start this member without the flag, or stop that member first"
     )]
     ForceRefusedBefore(String),
+    /// There would be two new clusters.
+    #[error(
+        "--force-new-cluster is refused, because the member at {0} was started with it too; nothing was changed. Use the \
+         flag only on the member with the most recent data"
+    )]
+    OtherIsForced(String),
     /// These members were restored from other data.
     #[error(
         "this member was not restored from the same data as {0}: restore the same snapshot, with the same flags, on all \

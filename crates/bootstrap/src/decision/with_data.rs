@@ -39,6 +39,22 @@ pub(super) fn check_force(
     let is_this = |member: &MemberRecord| {
         own.is_none_or(|own| own.member == member.id) && peers.is_reached_at(&member.peer_urls)
     };
+    if let Some(own) = own.filter(|own| own.members.iter().any(is_this)) {
+        // One that still checks its data has no cluster id yet.
+        let is_forced = |peer: &MemberStatus| match peer.phase {
+            Phase::Opening => peer.forces && (peer.members.is_empty() || !own.conflicts_with(peer)),
+            _ => {
+                peer.parent.is_some()
+                    && own.shares_origin_with(peer)
+                    && peer.member_with_id(own.member).is_none()
+            }
+        };
+        let mut members =
+            peers.statuses().filter(|(answer, _)| own.member_at(slice::from_ref(&answer.url)).is_some());
+        if let Some((answer, _)) = members.find(|(_, peer)| is_forced(peer)) {
+            return Some(Decision::Refuse(RefuseReason::OtherIsForced(answer.url.clone())));
+        }
+    }
     let cluster = peers.statuses().filter(|(_, peer)| can_vote(peer) && peer.members.iter().any(is_this));
     for (_, peer) in cluster.clone() {
         let present = peer.voters().filter(|voter| peers.status_of(voter).is_some_and(can_vote));

@@ -190,6 +190,9 @@ fn force_is_refused_only_where_a_quorum_reaches_this_process() {
     for (first, second, third, expected) in [
         (Some(&own), running(2, 30), Some(running(3, 30)), "Refuse(QuorumExists"),
         (Some(&own), led(running(2, 30)), None, "Wait(LeaderReported"),
+        (Some(&own), empty(2), Some(fork()), "Refuse(OtherIsForced"),
+        (Some(&own), MemberStatus { forces: true, ..MemberStatus::default() }, None, "Refuse(OtherIsForced"),
+        (None, empty(2), Some(fork()), "Restart"),
         (Some(&own), running(2, 30), Some(empty(3)), "Restart"),
         (Some(&own), running(2, 30), Some(running(2, 30)), "Restart"),
         (Some(&own), unrelated(running(2, 30)), Some(unrelated(running(3, 30))), "Restart"),

@@ -114,3 +114,14 @@ fn refused_force_does_not_succeed_during_a_rolling_restart_of_the_others() -> an
     expect_value(&cluster, &ALL, "second")?;
     cluster.mark_passed()
 }
+
+#[test]
+fn second_member_is_not_forced_beside_the_first() -> anyhow::Result<()> {
+    let mut cluster = start(&config()?)?;
+    cluster.kill_members(&ALL)?;
+    spawn_once_with(&mut cluster, 0, &[FORCE])?;
+    write(&cluster, &[0], "forced")?;
+    spawn_once_with(&mut cluster, 1, &[FORCE])?;
+    expect_exit(cluster.member_mut(1), &["was started with it too"])?;
+    cluster.mark_passed()
+}
