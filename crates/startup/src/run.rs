@@ -281,13 +281,14 @@ fn own_status(flags: &StartFlags, directory: &DirectoryState) -> MemberStatus {
     status
 }
 
-/// The listed members. A forced start also asks all that its cluster has recorded, which includes itself.
+/// The listed members, and its own recorded URLs. A forced start asks all that its cluster has recorded.
 fn urls_to_ask(flags: &StartFlags, directory: &DirectoryState, answers: &[Answer]) -> Vec<String> {
     let own = own_status(flags, directory);
     let statuses =
         answers.iter().filter_map(Answer::status).chain([&own]).filter(|_| flags.forces && own.has_data());
     let recorded = statuses.flat_map(|status| &status.members).flat_map(|member| member.peer_urls.clone());
-    flags.other_urls().chain(recorded).collect()
+    let itself = own.members.iter().filter(|member| member.id == own.member && own.members.len() > 1);
+    flags.other_urls().chain(recorded).chain(itself.flat_map(|member| member.peer_urls.clone())).collect()
 }
 
 fn create(initial: BootstrapConfig) -> StartMode {

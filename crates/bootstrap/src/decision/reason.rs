@@ -102,6 +102,18 @@ pub enum RefuseReason {
          flag only on the member with the most recent data"
     )]
     OtherIsForced(String),
+    /// The directory is that of the member with this name.
+    #[error(
+        "it belongs to the member {0}, and the flags are those of another member: use this member's own directory, or \
+         move this one aside and replace the member"
+    )]
+    OtherMember(String),
+    /// The original answers at this URL.
+    #[error(
+        "this member already runs at {0}, so this data directory is a copy: move it aside, or start it with \
+         --force-new-cluster as a cluster of its own"
+    )]
+    RunsTwice(String),
     /// These members were restored from other data.
     #[error(
         "this member was not restored from the same data as {0}: restore the same snapshot, with the same flags, on all \

@@ -7,15 +7,20 @@ use std::slice;
 
 use types::{Index, MemberId, MemberRecord};
 
-use super::{Answer, Decision, Peers, RefuseReason, StartFlags, Verdict, WaitReason, is_majority};
+use super::{Answer, Decision, Peers, RefuseReason, Reply, StartFlags, Verdict, WaitReason, is_majority};
 use crate::BootstrapError;
 use crate::status::{MemberStatus, Phase};
 
 pub(super) fn decide(flags: &StartFlags, own: &MemberStatus, peers: Peers<'_>) -> Decision {
     let objection = if own.phase == Phase::Opening {
-        check_force(flags, Some(own), peers).or_else(|| check_listed_cluster(flags, own, peers))
+        check_force(flags, Some(own), peers)
+            .or_else(|| check_copy(flags, own, peers))
+            .or_else(|| check_listed_cluster(flags, own, peers))
     } else {
-        check_identity(own, peers).or_else(|| check_forks(own, peers)).or_else(|| check_minority(own, peers))
+        find_original(own, peers)
+            .or_else(|| check_identity(own, peers))
+            .or_else(|| check_forks(own, peers))
+            .or_else(|| check_minority(own, peers))
     };
     objection.unwrap_or(Decision::Restart)
 }
@@ -87,6 +92,37 @@ pub fn refused_forces(own: &MemberStatus, answers: &[Answer]) -> Vec<MemberId> {
         .then_some(member)
     };
     answers.iter().filter_map(refused).collect()
+}
+
+/// Objects to the copy of another member's directory. Two processes with one id would take each other's streams away.
+fn check_copy(flags: &StartFlags, own: &MemberStatus, peers: Peers<'_>) -> Option<Decision> {
+    let owner = own.member_with_id(own.member).filter(|_| !flags.forces && own.members.len() > 1)?;
+    let is_named = |other: &&MemberRecord| other.name == flags.name && other.name != owner.name;
+    if own
+        .members
+        .iter()
+        .filter(is_named)
+        .flat_map(|other| &other.peer_urls)
+        .any(|url| flags.own_urls.contains(url))
+    {
+        return Some(Decision::Refuse(RefuseReason::OtherMember(describe_member(owner))));
+    }
+    // While its own URL does not answer, no peer could reach it either.
+    let is_pending =
+        |answer: &Answer| owner.peer_urls.contains(&answer.url) && matches!(answer.reply, Reply::Pending);
+    let must_wait = !peers.is_reached_at(&owner.peer_urls) && peers.answers.iter().any(is_pending);
+    find_original(own, peers).or(must_wait.then_some(Decision::Wait(WaitReason::FirstAnswers)))
+}
+
+/// Objects if another process runs as this member, at its recorded URL.
+fn find_original(own: &MemberStatus, peers: Peers<'_>) -> Option<Decision> {
+    let owner = own.member_with_id(own.member)?;
+    let is_original = |peer: &MemberStatus| {
+        peer.phase == Phase::Running && peer.member == own.member && !own.conflicts_with(peer)
+    };
+    let (answer, _) =
+        peers.statuses().find(|(answer, peer)| owner.peer_urls.contains(&answer.url) && is_original(peer))?;
+    Some(Decision::Refuse(RefuseReason::RunsTwice(answer.url.clone())))
 }
 
 /// Objects to a directory of another cluster than the one that the flags list.

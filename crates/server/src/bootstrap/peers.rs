@@ -33,6 +33,7 @@ pub(super) fn open_registry(
     }
     let mut identity = MemberStatus::default();
     (identity.name, identity.cluster, identity.member) = (Some(config.name.clone()), base.cluster, base.id);
+    identity.process = Some(rand::random());
     identity.rejoins = options.auto_rejoin || options.auto_replace && members::is_rejoined_member_id(base.id);
     let registry = PeerRegistry {
         identity,

@@ -26,6 +26,8 @@ struct PeerMonitor<'a> {
     /// The URLs that are being asked, and the peers that reported a removal when that began.
     asked: (Vec<String>, BTreeSet<MemberId>),
     observed_at: Instant,
+    /// When a peer was last seen without a connection.
+    incomplete_at: Option<Instant>,
     saved: PeerRecords,
     has_save_failed: bool,
 }
@@ -38,8 +40,15 @@ pub(crate) fn run(node: &Node, tls: Option<Arc<tls::Client>>, saved: PeerRecords
     };
     let poller = StatusPoller::new(tls, POLL_INTERVAL);
     let asked = (Vec::new(), BTreeSet::new());
-    let mut monitor =
-        PeerMonitor { node, poller, asked, observed_at: Instant::now(), saved, has_save_failed: false };
+    let mut monitor = PeerMonitor {
+        node,
+        poller,
+        asked,
+        observed_at: Instant::now(),
+        incomplete_at: None,
+        saved,
+        has_save_failed: false,
+    };
     runtime.block_on(async {
         tokio::select! {
             () = monitor.watch() => {}
@@ -82,9 +91,13 @@ impl PeerMonitor<'_> {
         known.quorum_since =
             has_quorum.then(|| own.into_iter().chain(inherited).min().unwrap_or_else(Instant::now));
 
-        let is_complete = members.iter().all(|member| is_connected(member.id));
-        let others = members.iter().filter(|member| member.id != me && !is_complete);
-        let wanted = (others.flat_map(|member| member.peer_urls.clone()).collect(), known.removed_by.clone());
+        if !members.iter().all(|member| is_connected(member.id)) {
+            self.incomplete_at = Some(Instant::now());
+        }
+        // Streams that keep breaking must not cancel each request. Its own URL tells a copy that the original runs.
+        let is_asking = self.incomplete_at.is_some_and(|at| at.elapsed() < POLL_INTERVAL);
+        let asked = members.iter().filter(|_| is_asking);
+        let wanted = (asked.flat_map(|member| member.peer_urls.clone()).collect(), known.removed_by.clone());
         if self.asked != wanted {
             self.asked = wanted;
             self.poller.clear();
@@ -104,12 +117,9 @@ impl PeerMonitor<'_> {
         }
         node.peers.known.lock().records.refused_forces.extend(refused_forces(&own, &answers));
         let forked = forked_members(&own, &answers);
-        match decide(
-            &StartFlags::default(),
-            &DirectoryState::Intact(Box::new(own)),
-            &answers,
-            &BackupState::None,
-        ) {
+        let mut flags = StartFlags::default();
+        flags.process = own.process.unwrap_or_default();
+        match decide(&flags, &DirectoryState::Intact(Box::new(own)), &answers, &BackupState::None) {
             Decision::Refuse(reason) => {
                 // Open requests may take some seconds, in which it must not vote.
                 node.transport.stop();

@@ -265,3 +265,15 @@ fn member_with_data_is_remembered_until_it_answers_without() {
         check(&flags, &DirectoryState::Empty, &answers, expected);
     }
 }
+
+#[test]
+fn copy_of_a_running_member_is_refused() {
+    let opening = |number| {
+        DirectoryState::Intact(Box::new(MemberStatus { phase: Phase::Opening, ..running(number, 20) }))
+    };
+    check(&flags(1, false), &opening(2), &[], "Refuse(OtherMember");
+    check(&flags(1, false), &opening(1), &[Answer::new(&url(1), Reply::Pending)], "Wait(FirstAnswers");
+    check(&flags(1, false), &opening(1), &[answer(1, running(1, 30))], "Refuse(RunsTwice");
+    check(&flags(1, false), &opening(1), &[answer(1, unrelated(running(1, 30)))], "Restart");
+    check_running(&running(1, 20), &[answer(1, running(1, 30))], "Refuse(RunsTwice");
+}

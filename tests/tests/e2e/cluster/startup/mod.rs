@@ -2,6 +2,7 @@
 
 mod auto_replace;
 mod config_check;
+mod copies;
 mod fencing;
 mod first_start;
 mod forced;
