@@ -60,6 +60,16 @@ impl ReadOnlyDataDir {
         crate::wal_dir::find_wal_dir(&self.member_dir, wanted.or(self.default_wal.as_deref()))
     }
 
+    /// Fails if this directory was copied or moved aside, and `wal` is the WAL of the member at its old place.
+    pub fn refuse_shared_wal(&self, wal: &Path) -> Result<(), DataDirError> {
+        let path = self.member_dir.parent().unwrap_or(&self.member_dir);
+        match crate::wal_dir::refuse_copied_data_dir(path, &self.member_dir, wal) {
+            // Data must stay readable without its control file.
+            Err(DataDirError::Damaged { .. }) => Ok(()),
+            checked => checked,
+        }
+    }
+
     /// Whether a WAL was completely created here.
     pub fn has_wal_marker(&self) -> bool {
         self.member_dir.join(WAL_MARKER).exists()

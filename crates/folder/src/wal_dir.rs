@@ -76,13 +76,13 @@ pub(crate) fn open(path: &Path, member: &Path, wanted: Option<&Path>) -> Result<
 }
 
 /// Fails if `member` is a copy whose original still uses `wal_dir`. If the original is gone, it was moved.
-fn refuse_copied_data_dir(path: &Path, member: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
+pub(crate) fn refuse_copied_data_dir(path: &Path, member: &Path, wal_dir: &Path) -> Result<(), DataDirError> {
     let Some(ControlData { place, .. }) = ControlData::read(member)? else { return Ok(()) };
     if is_same_file(&place, member) || !is_same_file(&place.join("wal"), wal_dir) {
         return Ok(());
     }
     let text = format!(
-        "it is a copy of {}, and shares its log in {}: copy the log too, and name that copy with --wal-dir",
+        "it is a copy of {}, and shares its log in {}: copy the log too, and name that copy with --wal-dir (in a restore, --from-wal-dir)",
         place.parent().unwrap_or(&place).display(),
         wal_dir.canonicalize().unwrap_or_default().display()
     );

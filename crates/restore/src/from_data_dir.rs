@@ -78,6 +78,9 @@ pub(crate) fn import_dir(
         }
         data_dir => data_dir?,
     };
+    if log.is_none() {
+        data_dir.refuse_shared_wal(&data_dir.wal())?;
+    }
     copy_database(&data_dir.generations().current()?.path, received)
         .map_err(|source| RestoreError::Disk { path: received.to_owned(), source })?;
     replay_wal_onto_copy(received, log.map_or_else(|| data_dir.wal(), Path::to_owned), path, salvage)

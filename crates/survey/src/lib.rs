@@ -130,6 +130,7 @@ fn verify_data_dir(
     }));
     found.note_leftover_files(data_dir.member_dir(), live.as_ref());
     let log = data_dir.find_wal(log);
+    data_dir.refuse_shared_wal(&log)?;
     let has_begun = control.is_some()
         || data_dir.has_wal_marker()
         || wal::OsDisk::new(&log).list().is_ok_and(|names| wal::is_initialized(&names));

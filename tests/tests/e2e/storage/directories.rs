@@ -2,6 +2,7 @@
 
 use std::fs;
 
+use ::tests::etcdctl::kvorumctl;
 use ::tests::{Cluster, EtcdRelease, ServerBinary};
 use anyhow::{Context, ensure};
 
@@ -35,6 +36,12 @@ fn copied_data_dir_never_writes_to_the_original_wal() -> anyhow::Result<()> {
         let cause = try_start_member(&mut cluster, flags)?.context("the copy serves")?;
         ensure!(cause.contains("it is a copy of"), "{cause}");
     }
+    let flag = |name: &str, path: &str| format!("--{name}={}", dir.join(path).display());
+    let verified = ::tests::ServerBinary::kvorum()?.run(&["verify", &flag("data-dir", "copy/data")])?;
+    ensure!(String::from_utf8_lossy(&verified.stderr).contains("it is a copy of"), "{verified:?}");
+    let restore = ["snapshot", "restore", &flag("from-data-dir", "copy/data"), &flag("data-dir", "restored")];
+    ensure!(kvorumctl(&restore).is_err_and(|error| error.to_string().contains("it is a copy of")));
+    kvorumctl(&[&restore[..], &[&flag("from-wal-dir", "copy/wal")]].concat())?;
     ensure_key_survives(&mut cluster, &["--data-dir=copy/data", "--wal-dir=copy/wal"])?;
     cluster.member(0).client()?.delete("precious")?;
     cluster.member_mut(0).terminate()?;
