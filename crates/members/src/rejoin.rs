@@ -36,8 +36,8 @@ pub struct RejoinContext {
 pub enum RejoinDenial {
     /// Only replacements are allowed.
     #[error(
-        "no voter has this name and these peer URLs, and --auto-replace adds no other member: run `etcdctl member add`, or \
-         use --auto-rejoin"
+        "no voter has this name and these peer URLs, and --auto-replace adds no other member: run `etcdctl member add` \
+         (for a learner, after `member remove`), or use --auto-rejoin"
     )]
     NoSuchVoter,
     /// One member joins at a time.
