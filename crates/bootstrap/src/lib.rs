@@ -36,7 +36,7 @@ pub use discovery_proxy::discovered_members;
 pub use error::BootstrapError;
 pub use join::{RejoinError, request_identity};
 pub use peer_urls::align_own_urls;
-pub use poller::{StatusPoller, fetch_status};
+pub use poller::{StatusPoller, fetch_status, status_path_from_member_of};
 pub use srv::SrvError;
 pub use status::{DirectoryMismatch, Handshake, MemberStatus, PeerRecords, Phase};
 

@@ -1,5 +1,6 @@
 //! Asks peer URLs for their status, again and again. Each has its own task, so one that hangs delays no other.
 
+use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -9,7 +10,7 @@ use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 use transport::{CONVERSION_PATH, FetchError, JoinStatus, STATUS_PATH, get_members, get_url};
-use types::{HistoryState, Index};
+use types::{ClusterId, HistoryState, Index};
 
 use crate::PEER_TIMEOUT;
 use crate::decision::{Answer, Reply};
@@ -17,6 +18,8 @@ use crate::status::{MemberStatus, Phase};
 
 /// A URL counts as silent if its first answer takes longer. The answer still counts when it comes.
 const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
+/// The pause after a refused connection, which costs little. A process that starts there is found within this time.
+const CLOSED_PORT_INTERVAL: Duration = Duration::from_millis(100);
 /// The maximum number of URLs that are asked.
 const URLS_MAX: usize = 128;
 
@@ -24,6 +27,7 @@ const URLS_MAX: usize = 128;
 pub struct StatusPoller {
     tls: Option<Arc<tls::Client>>,
     interval: Duration,
+    path: String,
     sender: watch::Sender<Vec<Answer>>,
     receiver: watch::Receiver<Vec<Answer>>,
     tasks: JoinSet<()>,
@@ -33,7 +37,12 @@ impl StatusPoller {
     /// A poller that asks nobody yet. `interval` is the pause between two requests to one URL.
     pub fn new(tls: Option<Arc<tls::Client>>, interval: Duration) -> Self {
         let (sender, receiver) = watch::channel(Vec::new());
-        Self { tls, interval, sender, receiver, tasks: JoinSet::new() }
+        Self { tls, interval, path: STATUS_PATH.to_owned(), sender, receiver, tasks: JoinSet::new() }
+    }
+
+    /// Tells the URLs of later calls of [`Self::ask`] that a member of `cluster` looks for its peer there.
+    pub fn ask_as_member_of(&mut self, cluster: ClusterId) {
+        self.path = status_path_from_member_of(cluster);
     }
 
     /// From now on, also asks these URLs.
@@ -46,7 +55,7 @@ impl StatusPoller {
             self.sender.send_modify(|answers| answers.push(Answer::new(&url, Reply::Pending)));
             let sender = self.sender.clone();
             let report = move |reply| sender.send_modify(|answers| answers[number].reply = reply);
-            self.tasks.spawn(poll_url(url, self.tls.clone(), self.interval, report));
+            self.tasks.spawn(poll_url(url, self.path.clone(), self.tls.clone(), self.interval, report));
         }
     }
 
@@ -66,8 +75,19 @@ impl StatusPoller {
     }
 }
 
-async fn poll_url(url: String, tls: Option<Arc<tls::Client>>, interval: Duration, report: impl Fn(Reply)) {
-    let mut first = Box::pin(fetch_status(&url, tls.as_deref()));
+/// The path and the query with which a running member of `cluster` asks for a status.
+pub fn status_path_from_member_of(cluster: ClusterId) -> String {
+    format!("{STATUS_PATH}?cluster={cluster}")
+}
+
+async fn poll_url(
+    url: String,
+    path: String,
+    tls: Option<Arc<tls::Client>>,
+    interval: Duration,
+    report: impl Fn(Reply),
+) {
+    let mut first = Box::pin(fetch_status_at(&url, &path, tls.as_deref()));
     let mut result = if let Ok(result) = timeout(FIRST_ANSWER_TIMEOUT, &mut first).await {
         result
     } else {
@@ -76,6 +96,7 @@ async fn poll_url(url: String, tls: Option<Arc<tls::Client>>, interval: Duration
     };
     let mut was_opening: Option<Instant> = None;
     loop {
+        let is_closed = matches!(&result, Err(FetchError::Dial { source, .. }) if source.kind() == ErrorKind::ConnectionRefused);
         match result {
             Ok(status) => {
                 was_opening = (status.phase == Phase::Opening).then(Instant::now);
@@ -85,14 +106,22 @@ async fn poll_url(url: String, tls: Option<Arc<tls::Client>>, interval: Duration
             Err(_) if was_opening.is_some_and(|at| at.elapsed() < PEER_TIMEOUT) => {}
             Err(error) => report(Reply::Silent(error_chain(&error))),
         }
-        sleep(interval).await;
-        result = Box::pin(fetch_status(&url, tls.as_deref())).await;
+        sleep(if is_closed { CLOSED_PORT_INTERVAL } else { interval }).await;
+        result = Box::pin(fetch_status_at(&url, &path, tls.as_deref())).await;
     }
 }
 
 /// Asks the process at the peer URL `url` about itself, which may be of any version, or etcd.
 pub async fn fetch_status(url: &str, tls: Option<&tls::Client>) -> Result<MemberStatus, FetchError> {
-    let response = get_url(url, STATUS_PATH, tls, PEER_TIMEOUT).await?;
+    fetch_status_at(url, STATUS_PATH, tls).await
+}
+
+async fn fetch_status_at(
+    url: &str,
+    path: &str,
+    tls: Option<&tls::Client>,
+) -> Result<MemberStatus, FetchError> {
+    let response = get_url(url, path, tls, PEER_TIMEOUT).await?;
     match serde_json::from_slice::<MemberStatus>(&response.body) {
         Ok(status) if status.is_upgraded() => Ok(status),
         _ => Box::pin(fetch_from_older_routes(url, tls)).await,

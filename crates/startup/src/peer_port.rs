@@ -31,7 +31,7 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 /// The pause after a failed accept, which usually means too few file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
-/// Further responses by their path.
+/// Further responses by their path and query.
 pub type RouteHandler = Arc<dyn Fn(&str) -> Option<RouteResponse> + Send + Sync>;
 
 /// A successful response.
@@ -116,7 +116,7 @@ async fn serve_connection(stream: PeerStream, tls: Option<Arc<Server>>, pages: R
 
 async fn serve_http(stream: impl AsyncRead + AsyncWrite + Unpin, pages: &RouteHandler) {
     let page = |request: &Request<Incoming>| {
-        let RouteResponse { cluster, content_type, body } = pages(request.uri().path())?;
+        let RouteResponse { cluster, content_type, body } = pages(request.uri().path_and_query()?.as_str())?;
         let response = Response::builder().header(CONTENT_TYPE, content_type);
         response.header("x-etcd-cluster-id", cluster.to_string()).body(Full::new(body)).ok()
     };

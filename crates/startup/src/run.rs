@@ -1,6 +1,7 @@
 //! Asks for the decision until it is final, and carries out the steps in between.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bootstrap::decision::{
@@ -28,6 +29,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 const LISTING_LIFETIME: Duration = Duration::from_secs(3);
 /// How long a refused forced start goes on answering, so that the others, which ask twice per second, learn of it.
 const REFUSAL_NOTICE: Duration = Duration::from_millis(1500);
+/// A member that lists only itself can ask nobody. If its cluster has grown, the others find it within this time.
+const SOLE_MEMBER_PAUSE: Duration = Duration::from_millis(400);
 /// A reason that stays the same is logged again after this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -48,6 +51,7 @@ pub struct Startup {
     staging: Option<StagingDir>,
     directory: Option<DirectoryState>,
     process: u64,
+    is_called_by_cluster: Arc<AtomicBool>,
     status: watch::Sender<MemberStatus>,
     conversion: watch::Sender<Option<PeerPortContent>>,
     logged: (String, Instant),
@@ -77,6 +81,7 @@ impl Startup {
             settings,
             directory: None,
             process: rand::random(),
+            is_called_by_cluster: Arc::default(),
             status: watch::Sender::default(),
             conversion: watch::Sender::default(),
             logged: (String::new(), Instant::now()),
@@ -89,10 +94,14 @@ impl Startup {
     pub fn routes(&self) -> RouteHandler {
         let (status, conversion) =
             (self.status.subscribe(), conversion::route_handler(self.conversion.subscribe()));
+        let is_called = Arc::clone(&self.is_called_by_cluster);
+        let planned = bootstrap::config_from_flags(&self.settings.params).cluster;
         Arc::new(move |path| {
             let status = status.borrow().clone();
             let cluster = status.cluster;
-            let body = match path {
+            let is_from = |cluster| path == bootstrap::status_path_from_member_of(cluster);
+            is_called.fetch_or(is_from(planned) || is_from(cluster), Ordering::Relaxed);
+            let body = match path.split('?').next()? {
                 STATUS_PATH => serde_json::to_vec(&status),
                 JOIN_PATH => serde_json::to_vec(&JoinStatus::from(status)),
                 _ => return conversion(path),
@@ -147,6 +156,10 @@ impl Startup {
         };
         let mut flags = start_flags(&self.settings, planned, self.process);
         self.publish(own_status(&flags, directory));
+        if is_empty && flags.members.len() == 1 && self.settings.params.source != InitialClusterSource::Alone
+        {
+            tokio::time::sleep(SOLE_MEMBER_PAUSE).await;
+        }
         let mut poller = StatusPoller::new(self.settings.params.tls.clone(), POLL_INTERVAL);
         let (began, mut listing) = (Instant::now(), None::<(BackupState, Instant)>);
         loop {
@@ -154,6 +167,7 @@ impl Startup {
             poller.ask(urls);
             let answers = poller.answers();
             if is_empty {
+                flags.is_called_by_cluster = self.is_called_by_cluster.load(Ordering::Relaxed);
                 flags.remember(&answers);
                 flags.resolve_aliases(&answers).await;
                 if self.settings.has_data() {

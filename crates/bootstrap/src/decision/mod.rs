@@ -24,6 +24,7 @@ use crate::{BootstrapConfig, BootstrapParams};
 /// The flags that matter, and what the process has learned about their URLs. The default is for a member that already runs.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct StartFlags {
     /// `--name`.
     pub name: String,
@@ -39,6 +40,8 @@ pub struct StartFlags {
     pub aliases: BTreeMap<String, String>,
     /// The URLs whose last answer to this process had data of that cluster.
     pub seen_with_data: BTreeSet<String>,
+    /// Whether a running member of that cluster has looked for a peer at this process.
+    pub is_called_by_cluster: bool,
     /// `--initial-cluster-state=existing`.
     pub must_exist: bool,
     /// `--auto-rejoin` or `--auto-replace`.

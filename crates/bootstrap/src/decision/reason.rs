@@ -159,7 +159,7 @@ pub enum WaitReason {
     )]
     OtherFlags(String, ClusterId),
     /// A URL with data that does not run yet.
-    #[error("{0} has data, which it still opens or converts, or which is fenced")]
+    #[error("{0} is still checking, converting or opening its data directory, or is fenced")]
     NotRunning(String),
     /// A URL that has fallen silent.
     #[error(
@@ -167,6 +167,12 @@ pub enum WaitReason {
          restart this member"
     )]
     HadData(String),
+    /// It lists only itself.
+    #[error(
+        "this member has already been bootstrapped: its cluster has grown, and still runs. Mount its volume, or replace \
+         it, with all members in --initial-cluster and --initial-cluster-state=existing"
+    )]
+    ClusterHasGrown,
     /// Two URLs with data.
     #[error(
         "{0} and {1} belong to different clusters or histories; stop the wrong one, or correct --initial-cluster"

@@ -125,6 +125,10 @@ fn decide_bootstrap(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState)
         }
         return Decision::Refuse(BootstrapError::NobodyAnswers { reasons: describe_silence(peers) }.into());
     }
+    // A cluster that began with this member alone has others only if this member has run.
+    if flags.is_called_by_cluster && flags.members.len() == 1 {
+        return Decision::Wait(WaitReason::ClusterHasGrown);
+    }
     match backups {
         BackupState::None => {}
         BackupState::Unlisted => return Decision::Wait(WaitReason::BackupListing),

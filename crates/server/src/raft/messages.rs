@@ -106,6 +106,7 @@ impl Inbox for RaftReceiver {
 
     fn unreachable(&self, peer: MemberId) {
         self.replica_handle.report_unreachable(peer);
+        self.peers.changed.notify_one();
     }
 
     fn peer_down(&self, peer: MemberId) {

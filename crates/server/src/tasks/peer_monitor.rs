@@ -101,6 +101,7 @@ impl PeerMonitor<'_> {
         if self.asked != wanted {
             self.asked = wanted;
             self.poller.clear();
+            self.poller.ask_as_member_of(node.peers.identity.cluster);
             self.poller.ask(self.asked.0.clone());
         }
     }

@@ -1,6 +1,8 @@
 //! When members without data bootstrap a cluster.
 
 use ::tests::Cluster;
+use ::tests::cluster::ClusterConfig;
+use ::tests::operator_actions::add_member;
 use anyhow::{Context as _, ensure};
 
 use super::{
@@ -77,5 +79,15 @@ fn cluster_is_bootstrapped_again_one_machine_at_a_time() -> anyhow::Result<()> {
     cluster.wait_ready()?;
     ensure!(cluster.member(0).client()?.get("key")?.is_none(), "the new cluster has old data");
     write(&cluster, &ALL, "second")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn emptied_first_member_of_a_grown_cluster_does_not_serve_alone() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig { size: 1, ..config()? })?;
+    add_member(&mut cluster, &[0])?;
+    lose_volumes(&mut cluster, &[0])?;
+    cluster.spawn_member(0)?;
+    expect_waiting(cluster.member_mut(0), "its cluster has grown")?;
     cluster.mark_passed()
 }
