@@ -160,14 +160,14 @@ fn start_members_with_fault(
         }
         MemberFault::EmptyFirst => {
             cluster.spawn_member(bad)?;
-            cluster.member(bad).wait_log_text(&["now serving peer/client/metrics"])?;
+            cluster.member(bad).wait_log_text(&["this member has no data, and waits"])?;
             cluster.spawn_member(good)?;
         }
         MemberFault::EmptySecond => {
             cluster.spawn_member(good)?;
             cluster.member(good).wait_log_text(&["found etcd's data directory"])?;
             cluster.spawn_member(bad)?;
-            cluster.member(bad).wait_log_text(&["waiting for the others to convert etcd's"])?;
+            cluster.member(bad).wait_log_text(&["is still checking, converting or opening"])?;
         }
         MemberFault::Diverged => {
             cluster.spawn_member(bad)?;
