@@ -9,7 +9,7 @@ use anyhow::{Context as _, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 use tempfile::TempDir;
 
-use crate::{etcdctl, free_port, http1, until};
+use crate::{etcdctl, free_port, http1, process, until};
 
 /// The credentials of its only user.
 pub const CREDENTIALS: [&str; 2] = ["KEYOFTHETESTS", "secret-of-the-tests"];
@@ -71,8 +71,12 @@ impl ObjectStore {
 
     /// Freezes the process, or lets it go on.
     pub fn set_paused(&self, is_paused: bool) -> anyhow::Result<()> {
-        let pid = Pid::from_child(self.process.as_ref().context("it runs")?);
-        Ok(kill_process(pid, if is_paused { Signal::STOP } else { Signal::CONT })?)
+        let child = self.process.as_ref().context("it runs")?;
+        if is_paused {
+            process::pause(child)
+        } else {
+            Ok(kill_process(Pid::from_child(child), Signal::CONT)?)
+        }
     }
 
     /// The variables with which a program reaches it.

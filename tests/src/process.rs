@@ -10,7 +10,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::http1;
 use crate::node::{ServerBinary, ServerKind};
@@ -180,7 +180,7 @@ impl Process {
 
     /// Pauses the process (SIGSTOP): its sockets stay open, but it does nothing.
     pub fn pause(&self) -> anyhow::Result<()> {
-        self.signal(Signal::STOP)
+        pause(self.child.as_ref().with_context(|| format!("{} is not running", self.name))?)
     }
 
     /// Resumes a paused process (SIGCONT).
@@ -217,6 +217,15 @@ impl Drop for Process {
             eprintln!("{} could not be ended", self.name);
         }
     }
+}
+
+/// Sends SIGSTOP, and waits until all threads have stopped. The signal wakes one thread, and the others keep serving
+/// until that one gets a processor.
+pub(crate) fn pause(child: &Child) -> anyhow::Result<()> {
+    let pid = Pid::from_child(child);
+    kill_process(pid, Signal::STOP).context("send a signal")?;
+    let options = WaitIdOptions::STOPPED | WaitIdOptions::EXITED | WaitIdOptions::NOWAIT;
+    waitid(WaitId::Pid(pid), options).map(drop).context("wait until the process has stopped")
 }
 
 /// Whether the server at this address reports that it is healthy, and knows the cluster version.

@@ -4,7 +4,6 @@ use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
 use ::tests::{Cluster, EtcdRelease, ServerBinary, StandaloneServer, until};
 use anyhow::{Context, ensure};
-use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
 use crate::kvorumctl::{DEAD_URL, TIMEOUT, TestMember, run_with_env, stderr_text, stdout_text};
@@ -57,8 +56,7 @@ fn status_does_not_wait_out_the_timeout_of_a_frozen_member() -> anyhow::Result<(
     let mut three = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
     let leader = three.wait_leader()?;
     let frozen = three.member(three.other_members(leader)[0]);
-    let pid = frozen.pid().and_then(|pid| Pid::from_raw(pid.try_into().ok()?)).context("it runs")?;
-    kill_process(pid, Signal::STOP)?;
+    frozen.pause()?;
     let leader_url = three.member(leader).setup.client_url();
     // It is found by the member list, or given.
     for endpoints in [leader_url.clone(), format!("{},{leader_url}", frozen.setup.client_url())] {
@@ -66,7 +64,7 @@ fn status_does_not_wait_out_the_timeout_of_a_frozen_member() -> anyhow::Result<(
         let line = text.lines().find(|line| line.contains(&frozen.setup.client_url()));
         ensure!(line.is_some_and(|line| line.ends_with("--command-timeout waits longer")), "{text}");
     }
-    kill_process(pid, Signal::CONT)?;
+    frozen.resume()?;
     three.mark_passed()
 }
 
