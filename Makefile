@@ -11,6 +11,10 @@
 #   FLAGS              additional flags for `make run`, for cargo-nextest in the test targets, or for
 #                      `bench compare` in `make bench`
 
+ifneq ($(shell uname -s),Linux)
+$(error Kvorum builds only on Linux. On other systems, run it in containers: docker compose up -d --build)
+endif
+
 SHELL := bash
 .SHELLFLAGS := -euo pipefail -c
 .ONESHELL:
