@@ -28,9 +28,9 @@ pub enum ServerKind {
 /// The etcd versions that Kvorum is compared with.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EtcdRelease {
-    /// 3.4.23, from Debian 12.
+    /// 3.4, from Debian 12.
     V3_4,
-    /// 3.5.16, from Debian 13.
+    /// 3.5, from Debian 13.
     V3_5,
 }
 
@@ -38,19 +38,26 @@ impl EtcdRelease {
     /// Both versions.
     pub const ALL: [Self; 2] = [Self::V3_4, Self::V3_5];
 
-    /// The version number.
+    /// The major and minor version.
     pub fn version(self) -> &'static str {
         match self {
-            Self::V3_4 => "3.4.23",
-            Self::V3_5 => "3.5.16",
+            Self::V3_4 => "3.4",
+            Self::V3_5 => "3.5",
         }
+    }
+
+    /// The full version, as the installed program reports it.
+    pub fn installed_version(self) -> anyhow::Result<String> {
+        let text = String::from_utf8(ServerBinary::etcd_release(self)?.run(&["--version"])?.stdout)?;
+        let version = text.lines().find_map(|line| line.strip_prefix("etcd Version: "));
+        version.map(str::to_owned).with_context(|| format!("etcd reports no version: {text}"))
     }
 
     /// The path of one of its programs: `etcd`, `etcdctl`, and since 3.5 `etcdutl`.
     pub fn program(self, name: &str) -> anyhow::Result<PathBuf> {
         let path = match self {
             Self::V3_4 => Path::new("/usr/bin").join(name),
-            Self::V3_5 => cache_dir()?.join("etcd-3.5.16/usr/bin").join(name),
+            Self::V3_5 => cache_dir()?.join("etcd-3.5/usr/bin").join(name),
         };
         ensure!(path.is_file(), "there is no {}; run `make test`, which installs it", path.display());
         Ok(path)
@@ -79,7 +86,7 @@ impl ServerBinary {
         Ok(Self { path, flavor: ServerKind::Kvorum })
     }
 
-    /// etcd 3.4.23 from Debian, unless `ETCD_BINARY` names another one.
+    /// etcd 3.4 from Debian, unless `ETCD_BINARY` names another one.
     pub fn etcd() -> anyhow::Result<Self> {
         let path = env::var_os("ETCD_BINARY").map_or_else(|| PathBuf::from("/usr/bin/etcd"), PathBuf::from);
         ensure!(

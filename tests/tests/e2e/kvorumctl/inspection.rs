@@ -125,7 +125,8 @@ fn doctor_reports_problems_and_leaks_no_secrets() -> anyhow::Result<()> {
         &[],
     )?;
     ensure!(
-        stdout_text(&theirs).contains("3.4.23") && stdout_text(&theirs).contains("log syncs"),
+        stdout_text(&theirs).contains(&EtcdRelease::V3_4.installed_version()?)
+            && stdout_text(&theirs).contains("log syncs"),
         "{theirs:?}"
     );
     etcd.mark_passed()?;

@@ -131,7 +131,8 @@ fn one_member_with_a_later_version_fails_the_rehearsal_on_every_machine() -> any
     let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
     let later = ServerBinary { path: dir.path().join("etcd"), ..ServerBinary::etcd_release(NEWEST)? };
     fs::copy(NEWEST.program("etcd")?, &later.path)?;
-    replace_bytes(&later.path, NEWEST.version(), "3.8.16")?;
+    let version = NEWEST.installed_version()?;
+    replace_bytes(&later.path, &version, &version.replacen(NEWEST.version(), "3.8", 1))?;
     cluster.member_mut(2).terminate()?;
     cluster.member_mut(2).set_program(&later);
     cluster.restart(2)?;
