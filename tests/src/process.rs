@@ -131,7 +131,7 @@ impl Process {
     }
 
     /// Sends it a signal.
-    fn signal(&self, signal: Signal) -> anyhow::Result<()> {
+    pub fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         let child = self.child.as_ref().with_context(|| format!("{} is not running", self.name))?;
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw).context("a process id")?;
         kill_process(pid, signal).context("send a signal")

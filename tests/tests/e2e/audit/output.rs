@@ -8,6 +8,7 @@ use ::tests::disk::TmpfsDisk;
 use ::tests::json::metric_sum;
 use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
+use rustix::process::Signal;
 use serde_json::{Value, json};
 
 use super::{Audited, TIMEOUT, config};
@@ -28,12 +29,7 @@ fn rotation_a_signal_and_a_stop_lose_no_line() -> anyhow::Result<()> {
     (0..20).try_for_each(|at| client.put(&format!("{at}{}", "x".repeat(100_000)), "").map(drop))?;
     member.wait_line(&json!({"revision": 21}))?;
     fs::rename(&member.file, member.file.with_file_name("audit-moved"))?;
-    ensure!(
-        Command::new("kill")
-            .args(["-HUP", &cluster.member(0).pid().context("it runs")?.to_string()])
-            .status()?
-            .success()
-    );
+    cluster.member(0).signal(Signal::HUP)?;
     until(TIMEOUT, || member.file.exists().then_some(())).context("the file is not opened again")?;
     client.put("last", "")?;
     cluster.member_mut(0).terminate()?;
