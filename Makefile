@@ -80,7 +80,7 @@ deb:
 
 test-unit:
 	settings="$$(.ci/prepare unit)"; eval "$$settings"
-	cargo nextest run --locked --workspace --exclude tests --exclude bench --exclude fuzz --exclude sim $(FLAGS)
+	cargo nextest run --locked --workspace --exclude tests --exclude rust-client --exclude bench --exclude fuzz --exclude sim $(FLAGS)
 
 test:
 	.ci/test $(FLAGS)
@@ -111,7 +111,7 @@ lint:
 	echo 'lint: console'
 	npm run --silent --prefix gateway/console lint
 	echo 'lint: clippy'
-	cargo clippy --locked --workspace --all-targets -- -D warnings
+	cargo clippy --locked --workspace --all-targets --features rust-client/etcd-client -- -D warnings
 	if cargo deny --version > /dev/null 2>&1; then
 	  echo 'lint: licences, sources, advisories'
 	  cargo deny check

@@ -7,4 +7,3 @@ mod metrics;
 mod migration;
 mod protocol;
 mod python;
-mod rust_client;
