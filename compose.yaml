@@ -7,12 +7,13 @@
 # what to set with Docker Desktop or rootless Docker.
 #
 # The file works with Compose v2 and docker-compose 1.29. Set BUILDER_IMAGE and RUNTIME_IMAGE to use other base images.
+# To use an image that you already have, name it in KVORUM_IMAGE, and run `docker compose up -d --no-build`.
 #
 # The members have no TLS and no users, so all ports are published on loopback only. KVORUM_BIND_ADDRESS=0.0.0.0 opens
 # them to everybody who can reach this machine.
 
 x-member: &member
-  image: kvorum
+  image: "${KVORUM_IMAGE:-kvorum}"
   restart: unless-stopped
   # The member writes only to its volume, and needs no root privileges.
   read_only: true
