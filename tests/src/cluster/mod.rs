@@ -15,6 +15,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, ensure};
+use rustix::fs::{StatVfsMountFlags, statvfs};
 use tempfile::TempDir;
 
 pub use lag::{LagInjector, LagKind};
@@ -398,6 +399,11 @@ pub fn is_etcd(program: &ServerBinary) -> bool {
 
 /// The parent of temporary directories. /tmp is in memory on many systems, but /var/tmp must survive a reboot.
 fn temp_root(on_disk: bool) -> PathBuf {
+    const BYTES_MIN: u64 = 1 << 30;
     let preferred = Path::new(if on_disk { "/var/tmp" } else { "/dev/shm" });
-    if preferred.is_dir() { preferred.to_owned() } else { std::env::temp_dir() }
+    // A container's /dev/shm has 64 MiB, and no library can be loaded from it.
+    let is_usable = statvfs(preferred).is_ok_and(|mount| {
+        mount.f_blocks * mount.f_frsize >= BYTES_MIN && !mount.f_flag.contains(StatVfsMountFlags::NOEXEC)
+    });
+    if is_usable { preferred.to_owned() } else { std::env::temp_dir() }
 }
