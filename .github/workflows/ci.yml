@@ -5,6 +5,7 @@ on:
   push:
     branches: [main]
   pull_request:
+  workflow_call:
 
 permissions:
   contents: read
@@ -14,7 +15,8 @@ concurrency:
   cancel-in-progress: true
 
 env:
-  KVORUM_CACHE: /var/cache/kvorum
+  # Incremental data would be most of the cache.
+  CARGO_INCREMENTAL: 0
 
 jobs:
   gate:
@@ -25,14 +27,16 @@ jobs:
       image: rust:1.95-bookworm
       # They mount file systems, and create network namespaces.
       options: --privileged --init
+    env:
+      KVORUM_CACHE: /var/cache/kvorum
     steps:
       - uses: actions/checkout@v4
       - uses: actions/cache@v4
         with:
           path: |
-            /var/cache/kvorum/rocksdb-*
-            /var/cache/kvorum/nextest-*
-          key: gate-${{ hashFiles('Cargo.lock', '.ci/prepare', '.ci/rocksdb') }}
+            /var/cache/kvorum
+            /usr/local/cargo/registry
+          key: gate-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/prepare', '.ci/rocksdb') }}
           restore-keys: gate-
       - run: rustup component add clippy rustfmt
       # MinIO comes from conda-forge.
@@ -46,5 +50,6 @@ jobs:
     container: rust:1.95-bookworm
     steps:
       - uses: actions/checkout@v4
-      - run: cargo install --locked cargo-deny
-      - run: cargo deny check
+      - uses: mamba-org/setup-micromamba@v2
+      - run: micromamba create --yes --prefix /opt/deny --override-channels --channel conda-forge cargo-deny
+      - run: /opt/deny/bin/cargo-deny check

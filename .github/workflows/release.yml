@@ -1,4 +1,4 @@
-# Builds the tarball, the Debian package and the image of a tag, and attaches them to a draft release.
+# Tests a tag, builds its tarball, Debian package, image and chart, and attaches them to a draft release.
 name: Release
 
 on:
@@ -9,7 +9,25 @@ permissions:
   contents: read
 
 jobs:
+  versions:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    steps:
+      - uses: actions/checkout@v4
+      - name: Check that the programs and the chart have the version of the tag
+        run: |
+          require() { grep --fixed-strings --line-regexp "$1" "$2" || { echo "$2 lacks the line: $1"; exit 1; }; }
+          version="${GITHUB_REF_NAME#v}"
+          require "version = \"$version\"" Cargo.toml
+          require "version: $version" docker/helm/kvorum/Chart.yaml
+          require "appVersion: $version" docker/helm/kvorum/Chart.yaml
+
+  tests:
+    needs: versions
+    uses: ./.github/workflows/ci.yml
+
   packages:
+    needs: tests
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
@@ -21,8 +39,6 @@ jobs:
       KVORUM_GIT_SHA: ${{ github.sha }}
     steps:
       - uses: actions/checkout@v4
-      - name: Check that the tag names the version
-        run: grep --fixed-strings --line-regexp "version = \"${GITHUB_REF_NAME#v}\"" Cargo.toml
       - run: cargo install --locked cargo-deb
       - name: Build the packages
         shell: bash
@@ -39,6 +55,7 @@ jobs:
           if-no-files-found: error
 
   image:
+    needs: tests
     strategy:
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
@@ -61,8 +78,22 @@ jobs:
           path: release
           if-no-files-found: error
 
+  chart:
+    needs: tests
+    runs-on: ubuntu-24.04
+    timeout-minutes: 15
+    steps:
+      - uses: actions/checkout@v4
+      - uses: azure/setup-helm@v4
+      - run: helm package docker/helm/kvorum --destination release
+      - uses: actions/upload-artifact@v4
+        with:
+          name: chart
+          path: release
+          if-no-files-found: error
+
   draft:
-    needs: [packages, image]
+    needs: [packages, image, chart]
     runs-on: ubuntu-24.04
     timeout-minutes: 15
     permissions:

@@ -1,0 +1,38 @@
+# All tests, also the long ones that the merge gate leaves out.
+name: Full tests
+
+on:
+  schedule:
+    - cron: "17 2 * * 1"
+  workflow_dispatch:
+
+permissions:
+  contents: read
+
+env:
+  CARGO_INCREMENTAL: 0
+  KVORUM_CACHE: /var/cache/kvorum
+
+jobs:
+  full:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 360
+    container:
+      image: rust:1.95-bookworm
+      # The tests start a Docker engine in /tmp, which cannot be on the container's overlay file system.
+      options: --privileged --init --volume /tmp
+    steps:
+      # The upgrade tests build earlier releases from the history.
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
+      - uses: actions/cache@v4
+        with:
+          path: |
+            /var/cache/kvorum/rocksdb-*
+            /var/cache/kvorum/released
+          key: full-${{ hashFiles('Cargo.lock', '.ci/released', '.ci/rocksdb') }}
+          restore-keys: full-
+      - uses: mamba-org/setup-micromamba@v2
+      - run: make test-full
