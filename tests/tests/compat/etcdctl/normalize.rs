@@ -51,6 +51,13 @@ pub(crate) fn mask_output(command: &str, ports: &PortPlaceholders, output: &str)
     for (port, blank) in ports {
         text = replace_port(&text, *port, blank);
     }
+    // etcdctl 3.5 gives this duration in words: "now", or "1 second ago".
+    if command.contains("snapshot save")
+        && let Some((before, rest)) = text.split_once("\"took\":\"")
+        && let Some((_, after)) = rest.split_once('"')
+    {
+        text = format!("{before}\"took\":\"<time>\"{after}");
+    }
     for field in VARYING_FIELDS {
         // In v2, `ttl` is the remaining time.
         if !TTL_FIELDS.contains(&field) || command.contains("timetolive") || command.starts_with("-o json") {
@@ -267,6 +274,9 @@ mod tests {
             "lease <id> granted with TTL(5s)",
         );
         check("lease timetolive", "TTL(9s), remaining(8s)", "TTL(9s), remaining(<number>s)");
+        for took in ["now", "1 second ago"] {
+            check("snapshot save s.db", &format!(r#"{{"took":"{took}"}}"#), r#"{"took":"<time>"}"#);
+        }
         check("get a", "a\n12345\n", "a\n12345\n");
         check("snapshot restore s.db", "2026-11-22T11:36:42Z\tinfo\trestored\n", "<date>\tinfo\trestored\n");
         check("get a -w json", r#"{"raft_term":7,"revision":3}"#, r#"{"raft_term":<number>,"revision":3}"#);
