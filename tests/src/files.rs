@@ -5,7 +5,7 @@ use std::process::Command;
 
 use anyhow::ensure;
 
-/// Copies a directory with its links and modes. `target` must not exist.
+/// Copies a directory with its links and modes.
 pub fn copy_dir(source: &Path, target: &Path) -> anyhow::Result<()> {
     ensure!(Command::new("cp").arg("-a").args([source, target]).status()?.success(), "cp failed");
     Ok(())

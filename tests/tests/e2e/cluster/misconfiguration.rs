@@ -1,6 +1,7 @@
 //! Operator mistakes: each leads to a message that names the mistake, and none harms the cluster.
 
 use ::tests::cluster::{ClusterConfig, is_etcd, program_under_test};
+use ::tests::files::copy_dir;
 use ::tests::{Cluster, operator_actions};
 use anyhow::ensure;
 
@@ -101,10 +102,4 @@ fn peer_of_another_cluster_is_rejected_and_logged() -> anyhow::Result<()> {
     ensure!(!cluster.member(2).is_healthy(), "the foreign member is healthy");
     cluster.member(0).client()?.put("k", "1")?;
     cluster.mark_passed()
-}
-
-fn copy_dir(from: &std::path::Path, to: &std::path::Path) -> anyhow::Result<()> {
-    let status = std::process::Command::new("cp").arg("-a").arg(from).arg(to).status()?;
-    ensure!(status.success(), "cp exited with {status}");
-    Ok(())
 }

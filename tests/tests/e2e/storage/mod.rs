@@ -13,10 +13,10 @@ mod replay;
 use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
+use ::tests::files::copy_dir;
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 
@@ -42,11 +42,6 @@ fn try_start_member(cluster: &mut Cluster, flags: &[&str]) -> anyhow::Result<Opt
     }
     ensure!(member.wait_exit()?.code() == Some(1), "it crashed:\n{}", member.log_tail());
     Ok(member.log().lines().last().map(str::to_owned))
-}
-
-fn copy_dir(source: &Path, target: &Path) -> anyhow::Result<()> {
-    ensure!(Command::new("cp").arg("-a").args([source, target]).status()?.success(), "cp failed");
-    Ok(())
 }
 
 /// Replaces a text in a binary file, wherever it occurs, by one of the same length.
