@@ -38,13 +38,14 @@ fn compose_cluster_without_rejoin_is_repaired_by_member_replace_needs_root() -> 
     write_and_lose_volume(&engine, 1)?;
     let variables = tempfile::NamedTempFile::new()?;
     std::fs::write(&variables, "KVORUM_AUTO_REJOIN=false\n")?;
-    engine.run_compose(&["--env-file", &variables.path().to_string_lossy(), "up", "-d"])?;
+    let up = || engine.run_compose(&["--env-file", &variables.path().to_string_lossy(), "up", "-d"]);
+    up()?;
     check_writes(&all_member_ports()[1..], 1).with_context(|| logs(&engine))?;
     until(TIMEOUT, || logs(&engine).contains("has already been bootstrapped").then_some(()))
         .with_context(|| logs(&engine))?;
     ensure!(infra0_id()? == old_id, "infra0 was replaced without a command");
 
-    // Docker keeps restarting infra0, with the settings of its first start.
+    engine.run_compose(&["stop", "infra0"])?;
     engine.run_docker(&[
         "exec",
         &engine.container_id("infra1")?,
@@ -53,6 +54,7 @@ fn compose_cluster_without_rejoin_is_repaired_by_member_replace_needs_root() -> 
         "replace",
         "infra0",
     ])?;
+    up()?;
     check_writes(&all_member_ports(), 1).with_context(|| logs(&engine))?;
     ensure!(infra0_id()? != old_id, "infra0 has its old id");
     check_health(&engine)
