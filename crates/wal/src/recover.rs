@@ -28,6 +28,7 @@ const FIRST_SEGMENT_BYTES: u64 = 1 << 20;
 const INDEX_MAX: u64 = u64::MAX / 2;
 /// The part to be zeroed is checked in blocks of this size, one page.
 const PAGE_BYTES: usize = 4096;
+static ZERO_PAGE: [u8; PAGE_BYTES] = [0; PAGE_BYTES];
 
 /// The recovered state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -358,9 +359,17 @@ impl<'a> SegmentScan<'a> {
     ) -> Result<(), OpenError> {
         let name = segment_name(id);
         let end = window.len();
-        for at in (tail.next_multiple_of(ALIGN)..end).step_by(ALIGN) {
+        let mut at = tail.next_multiple_of(ALIGN);
+        while at < end {
+            // Most of a new segment is zeros. Only a head that reaches into the next page can be a record there.
+            if at.is_multiple_of(PAGE_BYTES)
+                && window.read_at(at, PAGE_BYTES).context("read", &name)?.starts_with(&ZERO_PAGE)
+            {
+                at += PAGE_BYTES - HEAD_BYTES.next_multiple_of(ALIGN);
+            }
             let head = window.read_at(at, HEAD_BYTES).context("read", &name)?;
             if !looks_like_synced_record(head, (at, end - at), tail, id) {
+                at += ALIGN;
                 continue;
             }
             // This is rare, so reading everything after `tail` to decide it is acceptable.
@@ -409,7 +418,7 @@ fn zero_tail(file: &dyn File, tail: usize, window: &mut BufferedSegmentReader<'_
     let (mut at, end) = (tail, window.len());
     while at < end {
         let page = (at + 1).next_multiple_of(PAGE_BYTES).min(end) - at;
-        if window.read_at(at, page)?.iter().take(page).any(|byte| *byte != 0) {
+        if !window.read_at(at, page)?.starts_with(&ZERO_PAGE[..page]) {
             file.zero_fill(at as u64, (at + page) as u64)?;
         }
         at += page;
