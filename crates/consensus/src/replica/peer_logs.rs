@@ -14,8 +14,9 @@ use crate::replica::Replica;
 
 /// A member with a better log that has not won after this many election timeouts is passed over.
 const PREFERENCE_ELECTIONS: u64 = 3;
-/// The pause before an early election, in which the streams in the other direction are opened.
-const EARLY_ELECTION_HEARTBEATS: u64 = 2;
+/// The pause before an early election, in which the streams in the other direction are opened. One that opens later
+/// brings another report, and with it another attempt.
+const EARLY_ELECTION_HEARTBEATS: u64 = 1;
 
 /// The reports since this member last heard from a leader.
 #[derive(Default)]
