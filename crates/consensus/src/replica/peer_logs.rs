@@ -16,7 +16,7 @@ use crate::replica::Replica;
 const PREFERENCE_ELECTIONS: u64 = 3;
 /// The pause before an early election, in which the streams in the other direction are opened. One that opens later
 /// brings another report, and with it another attempt.
-const EARLY_ELECTION_HEARTBEATS: u64 = 1;
+const EARLY_ELECTION_TICKS: u64 = 2;
 
 /// The reports since this member last heard from a leader.
 #[derive(Default)]
@@ -45,8 +45,7 @@ impl<W, R> Replica<W, R> {
             self.peer_logs.reports.get(voter).is_some_and(|(last, _)| (*last, *voter) < own)
         };
         let is_best = self.voters.iter().filter(|voter| **voter != self.id).all(is_behind);
-        let pause = EARLY_ELECTION_HEARTBEATS * self.node.raft.heartbeat_timeout() as u64;
-        self.peer_logs.campaign_at = is_best.then_some(self.now + pause);
+        self.peer_logs.campaign_at = is_best.then_some(self.now + EARLY_ELECTION_TICKS);
     }
 
     /// Whether a connected voter has a better log than one that ends with `last`.
