@@ -1,19 +1,29 @@
 //! Runs Debian's etcdctl, and kvorumctl, like an operator.
 
 use std::env;
+use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use anyhow::{Context, bail};
 
-/// Runs etcdctl with the v3 API; returns its output, or an error if it fails.
+/// The client of tests that need one only as a tool: `ETCDCTL_BINARY` if set, otherwise kvorumctl under the name etcdctl.
+pub fn command() -> Command {
+    let program = env::var_os("ETCDCTL_BINARY").map_or_else(kvorumctl_path, |path| Ok(path.into()));
+    let mut command = Command::new(program.expect("a test program is in the target directory"));
+    // Without these variables, it does not find the user's saved contexts.
+    command.arg0("etcdctl").env_remove("HOME").env_remove("XDG_CONFIG_HOME");
+    command
+}
+
+/// Runs [`command`] with the v3 API; returns its output, or an error if it fails.
 pub fn run(endpoints: &str, arguments: &[&str]) -> anyhow::Result<String> {
-    let output = Command::new("etcdctl")
+    let output = command()
         .env("ETCDCTL_API", "3")
         .args(["--endpoints", endpoints, "--command-timeout=10s", "--dial-timeout=5s"])
         .args(arguments)
         .output()
-        .context("run etcdctl; `make test` installs etcd-client")?;
+        .context("run etcdctl")?;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {
         return Ok(stdout);

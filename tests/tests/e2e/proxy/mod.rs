@@ -111,7 +111,7 @@ impl Proxy {
 
     /// etcdctl for this proxy, with the API that it serves.
     fn etcdctl_command(&self) -> Command {
-        let mut command = Command::new("etcdctl");
+        let mut command = etcdctl::command();
         command.args(["--endpoints", &self.url()]);
         match self.kind {
             // Otherwise, it asks for the members, and goes around the proxy.
