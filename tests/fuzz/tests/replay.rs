@@ -5,6 +5,7 @@ use std::fs;
 use std::panic::{self, AssertUnwindSafe};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Mutex, PoisonError};
 
 use fuzz::{TARGETS, Target};
 
@@ -15,6 +16,8 @@ const VARIANTS: usize = 8;
 
 /// The runtime catches panics of its tasks, so a panic hook counts them.
 static PANICS: AtomicUsize = AtomicUsize::new(0);
+/// Memory is measured for the whole process, which `cargo test` shares between tests.
+static ALONE: Mutex<()> = Mutex::new(());
 
 fn corpus_dir() -> PathBuf {
     // Read when the test runs, because checkouts share their test programs.
@@ -47,6 +50,7 @@ fn mutated_inputs(input: &[u8]) -> impl Iterator<Item = Vec<u8>> {
 
 #[test]
 fn fuzz_corpus_causes_no_panic() {
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     check_failures_are_detected();
     check_unscraped_metrics_do_not_leak();
     let before = panic::take_hook();
@@ -73,6 +77,7 @@ fn fuzz_corpus_causes_no_panic() {
 
 #[test]
 fn corpus_is_small_and_has_a_dir_for_each_target() {
+    let _alone = ALONE.lock().unwrap_or_else(PoisonError::into_inner);
     let mut bytes = 0;
     for target in TARGETS {
         let inputs = corpus_inputs(target);

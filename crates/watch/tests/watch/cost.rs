@@ -3,9 +3,11 @@
 
 use std::collections::VecDeque;
 use std::path::Path;
+use std::process::Command;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
+use std::{env, thread};
 
 use bytes::Bytes;
 use mvcc::{Changes, Mvcc};
@@ -176,6 +178,16 @@ fn values_of_a_large_revision_are_read_in_one_pass_over_their_blocks() {
 
 #[test]
 fn watch_memory_and_delivery_time_are_bounded() {
+    // Memory is measured for the whole process, which `cargo test` shares between tests.
+    const ALONE: &str = "TESTS_OWN_PROCESS";
+    if env::var_os(ALONE).is_none() {
+        let mut command = Command::new(env::current_exe().expect("this program"));
+        command.args(["--nocapture", "--exact", thread::current().name().expect("the name of the test")]);
+        let output = command.env(ALONE, "1").output().expect("it starts");
+        eprint!("{}", String::from_utf8_lossy(&output.stderr));
+        assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
+        return;
+    }
     measure_idle_memory();
     for streams in [1, 10, 1000] {
         measure_one_key_fan_out(streams);
