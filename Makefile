@@ -8,7 +8,7 @@
 #   TARGET, SECONDS    decoder to test with `make fuzz`, and duration
 #   ROCKSDB_LIB_DIR    a folder with a compiled RocksDB, to use instead of compiling it
 #   KVORUM_PGO         `off` builds `make dist`, `make deb` and `make bench` without profile-guided optimization
-#   FLAGS              additional flags for `make run`, for cargo-nextest in the test targets, or for
+#   FLAGS              additional flags for `make run`, for the test runner in the test targets, or for
 #                      `bench compare` in `make bench`
 
 ifneq ($(shell uname -s),Linux)
@@ -20,7 +20,7 @@ SHELL := bash
 .ONESHELL:
 .SILENT:
 .DEFAULT_GOAL := help
-.PHONY: help build run cluster demo test-unit test test-full lint doc fuzz bench torture failover sim sim-faults dist deb
+.PHONY: help build run cluster demo test-unit test test-interop test-full lint doc fuzz bench torture failover sim sim-faults dist deb
 
 KVORUM_DATA ?= ./kvorum-data
 FLAGS ?=
@@ -29,24 +29,25 @@ TARGET ?= http
 SECONDS ?= 60
 
 help:
-	echo 'make build       build kvorum and kvorumctl in release mode, and print their folder'
-	echo 'make run         build, and start one member on 127.0.0.1:2379 (peers: 2380) with its data in $(KVORUM_DATA)'
-	echo 'make demo        build, and start three temporary members with sample data and the console'
-	echo 'make cluster     build, and start three members on 127.0.0.1, ports 2379, 22379 and 32379; Ctrl-C stops them'
-	echo 'make test-unit   run the tests of the crates; works on any Linux, and needs no other program'
-	echo 'make test        run the tests that every merge must pass; installs real etcd to compare answers with'
-	echo 'make test-full   run the long tests too: overload, Docker, Kubernetes, planted faults, many kills'
-	echo 'make lint        check formatting, lints and, if cargo-deny is installed, licences and advisories'
-	echo 'make doc         build the documentation of the crates; a warning is an error'
-	echo 'make dist        build a tarball with the programs, manual pages and completions'
-	echo 'make deb         build a Debian package with systemd unit, manual pages and completions; needs cargo-deb'
+	echo 'make build         build kvorum and kvorumctl in release mode, and print their folder'
+	echo 'make run           build, and start one member on 127.0.0.1:2379 (peers: 2380) with its data in $(KVORUM_DATA)'
+	echo 'make demo          build, and start three temporary members with sample data and the console'
+	echo 'make cluster       build, and start three members on 127.0.0.1, ports 2379, 22379 and 32379; Ctrl-C stops them'
+	echo 'make test-unit     run the tests of the crates; works on any Linux, and needs no other program'
+	echo 'make test          run the quick tests that need only our own programs: crates, real clusters, simulator'
+	echo 'make test-interop  run the quick tests that need etcd, MinIO, Chromium, other programs or root (Debian 12)'
+	echo 'make test-full     run all tests, also the long ones: overload, Docker, Kubernetes, planted faults, many kills'
+	echo 'make lint          check formatting, lints and, if cargo-deny is installed, licences and advisories'
+	echo 'make doc           build the documentation of the crates; a warning is an error'
+	echo 'make dist          build a tarball with the programs, manual pages and completions'
+	echo 'make deb           build a Debian package with systemd unit, manual pages and completions; needs cargo-deb'
 	echo
-	echo 'make sim         run the cluster simulator with SEEDS=$(SEEDS) seeds (make test runs 200)'
-	echo 'make sim-faults  plant known faults in the simulator, and show which seed finds each'
-	echo 'make torture     run three members under random faults for some minutes, and check every answer'
-	echo 'make fuzz        search for inputs that break a decoder: TARGET=$(TARGET) SECONDS=$(SECONDS)'
-	echo 'make bench       compare Kvorum with etcd under the same load'
-	echo 'make failover    measure how long writes stop when the leader fails, compared with etcd'
+	echo 'make sim           run the cluster simulator with SEEDS=$(SEEDS) seeds (make test runs 200)'
+	echo 'make sim-faults    plant known faults in the simulator, and show which seed finds each'
+	echo 'make torture       run three members under random faults for some minutes, and check every answer'
+	echo 'make fuzz          search for inputs that break a decoder: TARGET=$(TARGET) SECONDS=$(SECONDS)'
+	echo 'make bench         compare Kvorum with etcd under the same load'
+	echo 'make failover      measure how long writes stop when the leader fails, compared with etcd'
 	echo
 	echo 'The first run installs what is missing, and compiles RocksDB. The variables are explained at the top of the Makefile.'
 
@@ -83,18 +84,21 @@ test-unit:
 	cargo nextest run --locked --workspace --exclude tests --exclude rust-client --exclude bench --exclude fuzz --exclude sim $(FLAGS)
 
 test:
-	.ci/test $(FLAGS)
+	.ci/test quick $(FLAGS)
+
+test-interop:
+	.ci/test interop $(FLAGS)
 
 test-full:
 	.ci/released
 	.ci/kubernetes
-	.ci/test --profile full $(FLAGS)
+	.ci/test all --profile full $(FLAGS)
 
 sim:
-	SEEDS='$(SEEDS)' .ci/test --profile endless --test sim --no-capture no_seed_breaks_an_invariant
+	SEEDS='$(SEEDS)' .ci/test all --profile endless --test sim --no-capture no_seed_breaks_an_invariant
 
 sim-faults:
-	.ci/test --profile full --test sim --no-capture planted_faults_are_found
+	.ci/test all --profile full --test sim --no-capture planted_faults_are_found
 
 lint:
 	settings="$$(.ci/prepare lint)"; eval "$$settings"
@@ -153,19 +157,19 @@ bench:
 # TORTURE_SEED repeats the random choices of a run. The other variables set its length.
 torture:
 	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-40}" TORTURE_OPERATIONS="$${TORTURE_OPERATIONS:-60000}" \
-	  .ci/test --profile endless --test stress --no-capture three_members_survive_random_faults
+	  .ci/test all --profile endless --test stress --no-capture three_members_survive_random_faults
 	TORTURE_OPERATIONS="$${TORTURE_OPERATIONS:-200000}" \
-	  .ci/test --profile endless --test stress --no-capture half_failures::leases_and_locks_survive
+	  .ci/test all --profile endless --test stress --no-capture half_failures::leases_and_locks_survive
 	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-20}" \
-	  .ci/test --profile endless --test stress --no-capture noisy_clients_cause_no_harm_at_length
+	  .ci/test all --profile endless --test stress --no-capture noisy_clients_cause_no_harm_at_length
 	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-40}" \
-	  .ci/test --profile endless --test stress --no-capture members_that_lose_their_volumes_rejoin_at_length
+	  .ci/test all --profile endless --test stress --no-capture members_that_lose_their_volumes_rejoin_at_length
 	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-120}" \
-	  .ci/test --profile endless --test stress --no-capture supervised_starts_lose_no_write_at_length
+	  .ci/test all --profile endless --test stress --no-capture supervised_starts_lose_no_write_at_length
 	TORTURE_OPERATIONS="$${TORTURE_OPERATIONS:-100000}" \
-	  .ci/test --profile endless --test stress --no-capture torture::cluster::proxies::
+	  .ci/test all --profile endless --test stress --no-capture torture::cluster::proxies::
 	TORTURE_STORAGE_OPERATIONS="$${TORTURE_STORAGE_OPERATIONS:-1000000}" \
-	  .ci/test --profile endless --test stress --no-capture stored_data_survives_every_failpoint
+	  .ci/test all --profile endless --test stress --no-capture stored_data_survives_every_failpoint
 
 failover:
 	settings="$$(.ci/prepare test)"; eval "$$settings"

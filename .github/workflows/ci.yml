@@ -44,6 +44,22 @@ jobs:
       - run: .ci/run
       - run: make doc
 
+  # What a newcomer runs: on another distribution, without root, etcd or cargo-nextest.
+  quick-start:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 90
+    steps:
+      - uses: actions/checkout@v4
+      - uses: actions/cache@v4
+        with:
+          path: |
+            ~/.cache/kvorum
+            ~/.cargo/registry
+          key: quick-start-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/prepare', '.ci/rocksdb') }}
+          restore-keys: quick-start-
+      - run: rustup default 1.95
+      - run: make test
+
   dependencies:
     runs-on: ubuntu-24.04
     timeout-minutes: 30

@@ -59,7 +59,7 @@ impl EtcdRelease {
             Self::V3_4 => Path::new("/usr/bin").join(name),
             Self::V3_5 => cache_dir()?.join("etcd-3.5/usr/bin").join(name),
         };
-        ensure!(path.is_file(), "there is no {}; run `make test`, which installs it", path.display());
+        ensure!(path.is_file(), "there is no {}; run `make test-interop`, which installs it", path.display());
         Ok(path)
     }
 }
@@ -91,7 +91,7 @@ impl ServerBinary {
         let path = env::var_os("ETCD_BINARY").map_or_else(|| PathBuf::from("/usr/bin/etcd"), PathBuf::from);
         ensure!(
             path.is_file(),
-            "there is no {}; run `make test`, which installs etcd-server",
+            "there is no {}; run `make test-interop`, which installs etcd-server",
             path.display()
         );
         Ok(Self { path, flavor: ServerKind::Etcd })

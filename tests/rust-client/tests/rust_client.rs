@@ -12,6 +12,7 @@ use etcd_client::{
 };
 
 #[test]
+#[ignore = "make test-interop: needs protoc"]
 fn etcd_client_documentation_examples_work() {
     let cluster =
         Cluster::start(&ClusterConfig::new(&program_under_test().expect("a program"), 3)).expect("it starts");

@@ -1,5 +1,5 @@
 //! A small preloaded library that delays syncs, lookups and writes to stderr, and sets the wall clock ahead by
-//! `TESTS_CLOCK_AHEAD_S`. It needs a C compiler, so the name of a test that uses it ends in `_needs_cc`.
+//! `TESTS_CLOCK_AHEAD_S`. It is compiled with `cc`, which the build needs too.
 
 use std::fs;
 use std::path::{Path, PathBuf};

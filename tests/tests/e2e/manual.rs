@@ -28,6 +28,7 @@ fn parse_console_examples(guide: &str) -> Vec<(String, String)> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs curl"]
 fn api_guide_examples_match_real_responses() -> anyhow::Result<()> {
     let program = ServerBinary::kvorum()?;
     let node = StandaloneServer::start(&program, &["--bcrypt-cost=4"])?;

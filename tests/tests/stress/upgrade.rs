@@ -24,16 +24,19 @@ fn build_release(commit: &str) -> anyhow::Result<ServerBinary> {
 }
 
 #[test]
+#[ignore = "make test-full: builds a release"]
 fn rolling_upgrade_from_0_1_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
     check_rolling_upgrade("1ba3b85", "kvorum 1\n")
 }
 
 #[test]
+#[ignore = "make test-full: builds a release"]
 fn rolling_upgrade_from_0_2_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
     check_rolling_upgrade("ac9e4cb", "kvorum 2\n")
 }
 
 #[test]
+#[ignore = "make test-full: builds a release"]
 fn rolling_upgrade_from_0_3_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
     check_rolling_upgrade("d0a6047", "kvorum 3\n")
 }

@@ -3,17 +3,19 @@
 use crate::source_tree::{LintFinding, SourceFile};
 
 /// Forbidden words, with what to do instead. They are split, so that this file does not contain them.
-const FORBIDDEN: [(&str, &str); 6] = [
+const FORBIDDEN: [(&str, &str); 5] = [
     (
         concat!("env!(\"CARGO_", "MANIFEST_DIR"),
         "checkouts share compiled programs; read the variable at run time",
     ),
-    (concat!("#[", "ignore"), "a test that does not run is useless; fix or remove it"),
     (concat!("todo", "!("), "no unfinished code on main"),
     (concat!("unimplemented", "!("), "no unfinished code on main"),
     (concat!("TO", "DO"), "write an issue instead"),
     (concat!("FIX", "ME"), "write an issue instead"),
 ];
+
+/// The targets that run ignored tests. `.ci/test` reads them from the start of the reason.
+const LEVELS: [&str; 2] = ["make test-interop", "make test-full"];
 
 /// Finds all violations in source files.
 pub(crate) fn find_style_violations(sources: &[SourceFile]) -> Vec<LintFinding> {
@@ -23,6 +25,7 @@ pub(crate) fn find_style_violations(sources: &[SourceFile]) -> Vec<LintFinding> 
             [
                 check_module_doc(source),
                 check_forbidden_words(source),
+                check_ignored_tests(source),
                 check_unbounded_queues(source),
                 check_sleeps(source),
             ]
@@ -45,6 +48,18 @@ fn check_forbidden_words(source: &SourceFile) -> Vec<LintFinding> {
                 LintFinding::new(&source.path, line, format!("`{word}`: {instead}"))
             })
         })
+        .collect()
+}
+
+fn check_ignored_tests(source: &SourceFile) -> Vec<LintFinding> {
+    let names_level = |rest: &str| LEVELS.iter().any(|level| rest.starts_with(&format!(" = \"{level}: ")));
+    let what =
+        format!("an ignored test names its level: start the reason with one of {LEVELS:?} and a colon");
+    numbered_lines(source)
+        .filter(|(_, text)| {
+            text.split_once(concat!("#[", "ignore")).is_some_and(|(_, rest)| !names_level(rest))
+        })
+        .map(|(line, _)| LintFinding::new(&source.path, line, &what))
         .collect()
 }
 
@@ -131,8 +146,9 @@ mod tests {
     #[test]
     fn each_style_violation_is_reported() {
         for (path, text, what) in [
-            ("a.rs", concat!("#[", "ignore]\nfn f() {}"), "does not run"),
-            ("a.rs", concat!("#[", "ignore = \"slow\"]\nfn f() {}"), "does not run"),
+            ("a.rs", concat!("#[", "ignore]\nfn f() {}"), "names its level"),
+            ("a.rs", concat!("#[", "ignore = \"slow\"]\nfn f() {}"), "names its level"),
+            ("a.rs", concat!("#[", "ignore = \"make test-later: slow\"]"), "names its level"),
             ("a.rs", concat!("    todo", "!();"), "unfinished"),
             ("a.rs", concat!("// TO", "DO later"), "issue"),
             ("a.rs", concat!("// FIX", "ME later"), "issue"),

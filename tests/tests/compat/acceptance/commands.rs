@@ -76,7 +76,7 @@ fn run_with_stdin(command: &mut Command, input: &str) -> anyhow::Result<(String,
         .stdout(Stdio::piped())
         .stderr(Stdio::piped())
         .spawn()
-        .with_context(|| format!("start {command:?}; `make test` installs it"))?;
+        .with_context(|| format!("start {command:?}; `make test-interop` installs it"))?;
     child.stdin.take().context("it was piped")?.write_all(input.as_bytes()).context("write its input")?;
     let output = child.wait_with_output().context("wait for it")?;
     let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
@@ -183,6 +183,7 @@ fn assert_no_output_mismatch(results: Vec<anyhow::Result<()>>) {
 }
 
 #[test]
+#[ignore = "make test-interop: needs curl and etcd"]
 fn curl_output_matches_etcd() {
     let nodes = start_etcd_and_kvorum().expect("both start");
     let mut results = Vec::new();
@@ -197,6 +198,7 @@ fn curl_output_matches_etcd() {
 }
 
 #[test]
+#[ignore = "make test-interop: needs curl and etcd"]
 fn version_endpoint_has_etcds_format() {
     for node in start_etcd_and_kvorum().expect("both start") {
         let (version, _, _) = run_curl(&node, "-L URL/version").expect("curl runs");
@@ -206,6 +208,7 @@ fn version_endpoint_has_etcds_format() {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn etcdctl_output_matches_etcd() {
     let nodes = start_etcd_and_kvorum().expect("both start");
     let mut results = Vec::new();

@@ -134,6 +134,7 @@ fn range_stream_takes_a_sort_target_without_a_direction() -> anyhow::Result<()> 
 }
 
 #[test]
+#[ignore = "make test-interop: needs curl"]
 fn unescaped_url_characters_are_accepted_over_http1_and_http2() -> anyhow::Result<()> {
     let node = start_node()?;
     let punctuation = r#"{"a":"<!#$'()*,-./:=>?@[\]^_`|~>"}"#;

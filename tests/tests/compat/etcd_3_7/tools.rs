@@ -49,6 +49,7 @@ impl CliFixture {
 }
 
 #[test]
+#[ignore = "make test-interop: needs script"]
 fn etcdctl_output_on_a_terminal_has_no_colors() -> anyhow::Result<()> {
     let tools = CliFixture::start()?;
     let colored = tools.run_on_terminal("kvorumctl get a --rev=99")?;

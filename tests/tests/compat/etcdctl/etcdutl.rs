@@ -80,6 +80,7 @@ fn lossy_text(bytes: &[u8]) -> String {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn kvorumctl_as_etcdutl_matches_etcdutl() -> anyhow::Result<()> {
     // Kvorum's snapshots have a storage version, which only newer versions of etcdutl show.
     let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::etcd_release(EtcdRelease::V3_5)?, 1))?;

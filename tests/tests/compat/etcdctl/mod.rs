@@ -42,6 +42,7 @@ struct ComparisonResults {
 const PERFORMANCE_CHECKS: &str = "check";
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn etcdctl_and_kvorumctl_show_only_the_listed_differences() -> anyhow::Result<()> {
     let only = env::var("ETCDCTL_ONLY").ok();
     let is_wanted = |name: &str| only.as_ref().map_or(name != PERFORMANCE_CHECKS, |only| only == name);
@@ -49,6 +50,7 @@ fn etcdctl_and_kvorumctl_show_only_the_listed_differences() -> anyhow::Result<()
 }
 
 #[test]
+#[ignore = "make test-full: takes long"]
 fn performance_checks_run_to_completion() -> anyhow::Result<()> {
     compare_runs(&runner::run_scripts(|name| name == PERFORMANCE_CHECKS, 2)?, false)
 }

@@ -162,6 +162,7 @@ fn compare_families(
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn etcd_metrics_are_exported_or_listed_as_absent() -> anyhow::Result<()> {
     let ours = workload::run_and_scrape(&ServerBinary::kvorum()?)?;
     let known = load_etcd_families()?;

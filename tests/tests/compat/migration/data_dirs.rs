@@ -165,11 +165,13 @@ fn check_conversion(release: EtcdRelease) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn etcd_3_4_data_dir_converts_without_loss() -> anyhow::Result<()> {
     check_conversion(EtcdRelease::V3_4)
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn etcd_3_5_data_dir_converts_without_loss() -> anyhow::Result<()> {
     check_conversion(EtcdRelease::V3_5)
 }

@@ -118,16 +118,19 @@ fn check_round_trip(release: EtcdRelease) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn etcd_3_4_snapshot_round_trips_through_kvorum() -> anyhow::Result<()> {
     check_round_trip(EtcdRelease::V3_4)
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn etcd_3_5_snapshot_round_trips_through_kvorum() -> anyhow::Result<()> {
     check_round_trip(EtcdRelease::V3_5)
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn restore_refuses_damaged_etcd_snapshot() -> anyhow::Result<()> {
     let system = ServerKind::Etcd(EtcdRelease::V3_4);
     let etcd = Cluster::start(&system.cluster_config()?)?;

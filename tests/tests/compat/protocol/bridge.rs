@@ -18,6 +18,7 @@ use crate::protocol::{ComparisonSetup, run_scenarios};
 const REQUESTS_MIN: usize = 500;
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn bridge_matches_etcd_v2_except_listed_differences() {
     if let Err(error) = compare_bridge_with_etcd_v2() {
         panic!("{error:#}");

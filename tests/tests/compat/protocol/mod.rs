@@ -54,6 +54,7 @@ struct ComparisonResults {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn answers_match_etcd_3_4_except_listed_differences() {
     if let Err(error) = compare_with_etcd_release(EtcdRelease::V3_4, "## Allowed differences") {
         panic!("{error:#}");
@@ -61,6 +62,7 @@ fn answers_match_etcd_3_4_except_listed_differences() {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn answers_match_etcd_3_5_except_listed_differences() {
     if let Err(error) = compare_with_etcd_release(EtcdRelease::V3_5, "## Allowed differences from 3.5") {
         panic!("{error:#}");

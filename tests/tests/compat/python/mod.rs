@@ -15,23 +15,26 @@ use anyhow::{Context, ensure};
 const TIMEOUT: Duration = Duration::from_mins(2);
 
 #[test]
+#[ignore = "make test-interop: needs Python"]
 fn etcd3gw_documentation_examples_work() {
     run_python_script("gateway.py").unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 #[test]
+#[ignore = "make test-interop: needs Python"]
 fn etcd3_documentation_examples_work() {
     run_python_script("grpc_client.py").unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 #[test]
+#[ignore = "make test-interop: needs Python"]
 fn python_etcd_documentation_examples_work() {
     run_python_script("v2_client.py").unwrap_or_else(|error| panic!("{error:#}"));
 }
 
 fn run_python_script(script: &str) -> anyhow::Result<()> {
     let python = cache_dir()?.join("python-clients/bin/python");
-    ensure!(python.is_file(), "there is no {}; run `make test`, which installs it", python.display());
+    ensure!(python.is_file(), "there is no {}; run `make test-interop`, which installs it", python.display());
     let cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3))?;
     let addresses = (0..cluster.len()).map(|number| cluster.member(number).address().to_string());
     let mut child = Command::new(python)

@@ -26,6 +26,7 @@ fn who_deleted(member: &Audited, key: &str) -> anyhow::Result<Vec<Value>> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs jq"]
 fn guide_finds_who_deleted_a_key_in_any_way() -> anyhow::Result<()> {
     let cluster = Cluster::start(&config(1, &[])?)?;
     let (mut member, client) = (Audited::of_member(&cluster, 0), cluster.member(0).client()?);

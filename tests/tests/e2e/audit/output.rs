@@ -58,6 +58,7 @@ fn failed_rotation_is_reported_once_and_loses_no_line() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs root"]
 fn full_disk_loses_whole_lines_and_marks_them_needs_root() -> anyhow::Result<()> {
     let mut cluster = Cluster::new_unstarted(&config(1, &["--audit-log-path=small/audit.log"])?)?;
     let disk = TmpfsDisk::mount(&cluster.member(0).dir().join("small"), 1 << 20)?;

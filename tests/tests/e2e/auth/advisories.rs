@@ -91,6 +91,7 @@ fn cve_2018_1098_cross_origin_write_is_refused() -> anyhow::Result<()> {
 /// DNS rebinding: a web page's host name resolves to this member, so that a browser treats the member as part of that
 /// site.
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn cve_2018_1099_host_outside_whitelist_is_refused() -> anyhow::Result<()> {
     let flag = "--host-whitelist=good.example,127.0.0.1";
     let (ours, theirs) = (

@@ -115,6 +115,7 @@ fn replace_token_user(token: &str, user: &str) -> anyhow::Result<String> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd and OpenSSL"]
 fn tokens_of_every_method_interoperate_with_etcd() {
     let next = AtomicUsize::new(0);
     let work = || -> Vec<String> {
@@ -186,6 +187,7 @@ fn pkcs8_private_key(dir: &Path, name: &str) -> anyhow::Result<Vec<u8>> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd and OpenSSL"]
 fn all_members_accept_valid_token_and_refuse_forged_ones() -> anyhow::Result<()> {
     let dir = temp_dir()?;
     let flag = generate_keys(dir.path(), "own", "ES256")?;

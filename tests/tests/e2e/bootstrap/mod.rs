@@ -31,7 +31,9 @@ impl DiscoveryService {
             .stdout(Stdio::null())
             .stderr(Stdio::null())
             .spawn()
-            .with_context(|| format!("start {SERVICE_PROGRAM}; `make test` installs etcd-discovery"))?;
+            .with_context(|| {
+                format!("start {SERVICE_PROGRAM}; `make test-interop` installs etcd-discovery")
+            })?;
         Ok(Self { _child: KillOnDrop(child), port })
     }
 
@@ -103,6 +105,7 @@ fn expect_exit_with_log_text(cluster: &mut Cluster, number: usize, words: &str) 
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn v3_discovery_works_with_kvorum_and_etcd_as_service() -> anyhow::Result<()> {
     for program in [ServerBinary::kvorum()?, ServerBinary::etcd()?] {
         let service = StandaloneServer::start(&program, &["--bcrypt-cost=4"])?;
@@ -157,12 +160,14 @@ fn v2_discovery_works_with_a_key_in_kvorum() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn v2_discovery_works_with_service_backed_by_kvorum() -> anyhow::Result<()> {
     let keys = StandaloneServer::start(&ServerBinary::kvorum()?, &[])?;
     check_discovery(&DiscoveryService::start(&keys)?.url(3)?)
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn v2_discovery_works_with_service_backed_by_etcd() -> anyhow::Result<()> {
     let keys = StandaloneServer::start(&ServerBinary::etcd()?, &[])?;
     check_discovery(&DiscoveryService::start(&keys)?.url(3)?)

@@ -23,6 +23,7 @@ const TIMEOUT: Duration = Duration::from_secs(15);
 /// A single member cannot transfer leadership: it rejects writes that need space, serves reads, and continues when
 /// space is freed.
 #[test]
+#[ignore = "make test-interop: needs root"]
 fn single_member_survives_full_disk_needs_root() -> anyhow::Result<()> {
     let program = ::tests::ServerBinary::kvorum()?;
     let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&program, 1))?;
@@ -115,6 +116,7 @@ fn read_last_write_number(cluster: &Cluster, number: usize) -> anyhow::Result<u3
 
 /// The follower rejects new data, serves reads of what it has, and catches up without a restart.
 #[test]
+#[ignore = "make test-interop: needs root"]
 fn full_follower_blocks_no_writes_and_catches_up_needs_root() -> anyhow::Result<()> {
     let (mut cluster, disk) = start_with_one_small_disk()?;
     if cluster.wait_leader()? == 2 {
@@ -144,6 +146,7 @@ fn full_follower_blocks_no_writes_and_catches_up_needs_root() -> anyhow::Result<
 /// The leader transfers leadership and rejects writes of its own clients. If it is restarted before space is freed,
 /// it exits again without damage.
 #[test]
+#[ignore = "make test-interop: needs root"]
 fn full_leader_transfers_leadership_and_recovers_needs_root() -> anyhow::Result<()> {
     let (mut cluster, disk) = start_with_one_small_disk()?;
     make_leader(&mut cluster, 2)?;

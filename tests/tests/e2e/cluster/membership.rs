@@ -139,6 +139,7 @@ fn restarted_member_finds_leader_at_its_new_peer_url() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn etcdctl_shows_the_cluster_and_moves_the_leader() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3))?;
     let all = [0, 1, 2];

@@ -30,6 +30,7 @@ fn check_flag_accepted(program: &ServerBinary, word: &str) -> anyhow::Result<Res
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn every_etcd_flag_is_accepted() -> anyhow::Result<()> {
     let own = ServerBinary::kvorum()?;
     let ours = flags_in_help(&own)?;

@@ -124,16 +124,19 @@ fn run_deployment(name: &str, deployment: &Deployment) -> anyhow::Result<Vec<Str
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn static_cluster_command_lines_start_members() -> anyhow::Result<()> {
     check_deployment("static-three").map(drop)
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn static_cluster_command_lines_with_tls_start_members() -> anyhow::Result<()> {
     check_deployment("static-three-tls").map(drop)
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn single_member_command_lines_start_and_log_as_configured() -> anyhow::Result<()> {
     check_deployment("v2-and-quota")?;
     let log = check_deployment("go-dashes")?.concat();
@@ -146,6 +149,7 @@ fn single_member_command_lines_start_and_log_as_configured() -> anyhow::Result<(
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn systemd_units_of_etcd_start_members() -> anyhow::Result<()> {
     for name in ["redhat", "debian", "kubespray", "the-hard-way"] {
         check_deployment(name)?;
@@ -154,6 +158,7 @@ fn systemd_units_of_etcd_start_members() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn etcd_pod_manifests_and_container_commands_start_members() -> anyhow::Result<()> {
     for name in ["kubeadm", "kubeadm-new", "stateful-set", "container"] {
         check_deployment(name)?;
@@ -162,6 +167,7 @@ fn etcd_pod_manifests_and_container_commands_start_members() -> anyhow::Result<(
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn yaml_config_files_start_members() -> anyhow::Result<()> {
     for name in ["sample-yaml", "k3s-yaml"] {
         check_deployment(name)?;
@@ -170,6 +176,7 @@ fn yaml_config_files_start_members() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn conflicting_variable_and_flag_only_log_a_warning() -> anyhow::Result<()> {
     let log = check_deployment("rke")?.concat();
     let output = log.lines().filter(|line| line.contains("a setting has two values")).count();
@@ -178,12 +185,14 @@ fn conflicting_variable_and_flag_only_log_a_warning() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn shipped_unit_and_static_pod_start_members() -> anyhow::Result<()> {
     run_deployment("kvorum.service", &Deployment::shipped_systemd_unit()?)?;
     run_deployment("static-pod.yaml", &Deployment::shipped_static_pod()?).map(drop)
 }
 
 #[test]
+#[ignore = "make test-interop: needs systemd"]
 fn shipped_unit_passes_systemd_analyze() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let unit = fs::read_to_string(tests::repository_root().join("docker/systemd/kvorum.service"))?;
@@ -194,7 +203,7 @@ fn shipped_unit_passes_systemd_analyze() -> anyhow::Result<()> {
         .args(["verify", "--man=no"])
         .arg(&path)
         .output()
-        .context("run systemd-analyze; `make test` installs systemd")?;
+        .context("run systemd-analyze; `make test-interop` installs systemd")?;
     // It may also report problems of other units on this machine.
     let output = String::from_utf8_lossy(&response.stderr).into_owned();
     let ours: Vec<&str> = output.lines().filter(|line| line.contains("kvorum.service")).collect();

@@ -25,51 +25,61 @@ fn run_browser_test(script: &str, flags: &[&str]) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs Chromium"]
 fn editor_keeps_concurrent_changes_and_binary_data() -> anyhow::Result<()> {
     run_browser_test("edit.js", &[])
 }
 
 #[test]
+#[ignore = "make test-interop: needs Chromium"]
 fn sizes_restores_deletions_and_refusals_do_not_mislead() -> anyhow::Result<()> {
     run_browser_test("safety.js", &[])
 }
 
 #[test]
+#[ignore = "make test-interop: needs Chromium and nginx"]
 fn console_works_behind_nginx_and_refuses_other_sites() -> anyhow::Result<()> {
     run_browser_test("nginx.js", &["--bcrypt-cost=4"])
 }
 
 #[test]
+#[ignore = "make test-interop: needs Chromium"]
 fn values_are_shown_edited_found_and_exported() -> anyhow::Result<()> {
     run_browser_test("values.js", &[])
 }
 
 #[test]
+#[ignore = "make test-interop: needs Chromium"]
 fn events_are_listed_and_leases_and_history_removed() -> anyhow::Result<()> {
     run_browser_test("oncall.js", &[])
 }
 
 #[test]
+#[ignore = "make test-full: takes long"]
 fn pages_show_v2_locks_snapshot_and_leader_at_length() -> anyhow::Result<()> {
     run_browser_test("browse.js", &[])
 }
 
 #[test]
+#[ignore = "make test-full: takes long"]
 fn live_view_updates_through_failover_at_length() -> anyhow::Result<()> {
     run_browser_test("failover.js", &[])
 }
 
 #[test]
+#[ignore = "make test-full: takes long"]
 fn load_page_shows_queues_and_heaviest_clients_at_length() -> anyhow::Result<()> {
     run_browser_test("load.js", &[])
 }
 
 #[test]
+#[ignore = "make test-full: takes long"]
 fn console_clears_nospace_alarm_at_length() -> anyhow::Result<()> {
     run_browser_test("nospace.js", &["--quota-backend-bytes=4MiB"])
 }
 
 #[test]
+#[ignore = "make test-full: takes long"]
 fn restricted_user_gets_only_her_permissions_at_length() -> anyhow::Result<()> {
     let mut cluster = start_cluster(&["--bcrypt-cost=4"])?;
     let leader = cluster.wait_leader()?;

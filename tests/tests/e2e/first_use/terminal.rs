@@ -34,6 +34,7 @@ fn run_on_terminal(command: &str, marker: &str, keys: &str, code: i32) -> anyhow
 }
 
 #[test]
+#[ignore = "make test-interop: needs script"]
 fn terminal_shows_startup_summary_unless_etcd_logging_is_requested() -> anyhow::Result<()> {
     let (client, peer) = (format!("http://127.0.0.1:{}", free_port()?), free_port()?);
     let flags = format!(
@@ -55,6 +56,7 @@ fn terminal_shows_startup_summary_unless_etcd_logging_is_requested() -> anyhow::
 }
 
 #[test]
+#[ignore = "make test-interop: needs script"]
 fn top_exits_cleanly_on_q() -> anyhow::Result<()> {
     let node = StandaloneServer::start(&ServerBinary::kvorum()?, &[])?;
     run_on_terminal(

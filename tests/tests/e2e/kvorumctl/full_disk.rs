@@ -21,6 +21,7 @@ const KEYS: usize = 5;
 const VALUE_BYTES: usize = 100_000;
 
 #[test]
+#[ignore = "make test-interop: needs root"]
 fn commands_report_full_disk_and_leave_no_files_needs_root() -> anyhow::Result<()> {
     let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
     let disk = TmpfsDisk::mount(&cluster.member(0).dir().join("disk"), DISK_BYTES)?;

@@ -35,6 +35,7 @@ fn keys_stat_counts_keys_per_prefix() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn keys_stat_shows_the_largest_groups_also_from_etcd() -> anyhow::Result<()> {
     for (program, history) in [(ServerBinary::kvorum()?, "2.0 kB"), (ServerBinary::etcd()?, "unknown")] {
         let node = StandaloneServer::start(&program, &[])?;
@@ -69,6 +70,7 @@ fn status_does_not_wait_out_the_timeout_of_a_frozen_member() -> anyhow::Result<(
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn doctor_reports_problems_and_leaks_no_secrets() -> anyhow::Result<()> {
     let program = ServerBinary::kvorum()?;
     let mut three = Cluster::start(&ClusterConfig::new(&program, 3))?;

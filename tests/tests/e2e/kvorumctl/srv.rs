@@ -10,6 +10,7 @@ use crate::kvorumctl::{TestMember, stderr_text, stdout_text};
 use crate::name_server::NameServer;
 
 #[test]
+#[ignore = "make test-interop: needs etcd and root"]
 fn discovery_srv_finds_the_member_needs_root() -> anyhow::Result<()> {
     let member = TestMember::start()?;
     let port: u16 = member.url().rsplit(':').next().context("a port")?.parse()?;

@@ -125,10 +125,11 @@ fn cluster_config(size: usize) -> anyhow::Result<ClusterConfig> {
 
 /// Defines a test for each scenario, which fails unless its alerts have fired, and `EXPECTED` with the alerts of all.
 macro_rules! scenarios {
-    ($($test:ident: $scenario:ident => $($alerts:ident),+;)*) => {
+    ($(#[$level:meta] $test:ident: $scenario:ident => $($alerts:ident),+;)*) => {
         const EXPECTED: &[&[&str]] = &[$($($alerts,)+)*];
         $(
             #[test]
+            #[$level]
             fn $test() -> anyhow::Result<()> {
                 let fired = $scenario()?;
                 for alert in [$($alerts),+].concat() {
@@ -141,14 +142,21 @@ macro_rules! scenarios {
 }
 
 scenarios! {
+    #[ignore = "make test-interop: needs Prometheus"]
     alerts_are_silent_until_a_member_and_then_the_majority_is_down:
         trigger_member_down_alerts => MEMBER_DOWN, NO_MAJORITY;
+    #[ignore = "make test-full: takes long"]
     alerts_fire_for_slowness_elections_and_clock_drift_needs_cc:
         trigger_slow_cluster_alerts => SLOW_DISK, SLOW_NETWORK, LEADER_CHANGES, WRONG_CLOCK;
+    #[ignore = "make test-full: takes long"]
     alerts_fire_while_the_quota_fills: fill_quota => QUOTA;
+    #[ignore = "make test-full: takes long"]
     alerts_fire_while_the_disk_fills_needs_root: fill_disk => FULL_DISK;
+    #[ignore = "make test-full: takes long"]
     alerts_fire_for_a_split_brain: force_member_behind_partition => SPLIT_BRAIN;
+    #[ignore = "make test-full: takes long"]
     alerts_fire_while_requests_wait: overload_member => OVERLOAD;
+    #[ignore = "make test-full: takes long"]
     alerts_fire_for_backups_certificates_connections_and_the_log: trigger_maintenance_alerts => MAINTENANCE_DUE;
 }
 

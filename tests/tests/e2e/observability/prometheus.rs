@@ -67,7 +67,7 @@ impl PrometheusProcess {
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn()
-            .context("start prometheus; `make test` installs it")?;
+            .context("start prometheus; `make test-interop` installs it")?;
         Ok(Self { child: KillOnDrop(child), address, _folder: dir })
     }
 
@@ -121,6 +121,7 @@ fn queried_metrics() -> anyhow::Result<BTreeSet<String>> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs Prometheus"]
 fn alert_rules_pass_promtool_and_are_documented() -> anyhow::Result<()> {
     let dir = repository_root().join("docker/prometheus");
     for words in [
@@ -132,7 +133,7 @@ fn alert_rules_pass_promtool_and_are_documented() -> anyhow::Result<()> {
             .args(words)
             .current_dir(&dir)
             .output()
-            .context("run promtool; `make test` installs prometheus")?;
+            .context("run promtool; `make test-interop` installs prometheus")?;
         let printed = String::from_utf8_lossy(&output.stdout).into_owned();
         let stderr = String::from_utf8_lossy(&output.stderr);
         ensure!(output.status.success(), "promtool {words:?}: {printed}{stderr}");
@@ -161,6 +162,7 @@ fn expected_alert(case: &str) -> Option<&str> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs Prometheus"]
 fn prometheus_has_data_for_every_dashboard_query() -> anyhow::Result<()> {
     let backups = tempfile::tempdir()?;
     let archive = format!("--archive-dir={}", backups.path().display());

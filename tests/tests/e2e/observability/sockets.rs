@@ -22,6 +22,7 @@ fn run_etcdctl(release: EtcdRelease, dir: &Path, endpoint: &str, words: &[&str])
 }
 
 #[test]
+#[ignore = "make test-interop: needs curl and etcd"]
 fn clients_connect_through_unix_sockets() -> anyhow::Result<()> {
     let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
     let dir = cluster.member(0).dir().to_owned();

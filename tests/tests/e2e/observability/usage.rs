@@ -166,6 +166,7 @@ fn top_shows_a_queue_while_requests_wait_in_it() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn top_reports_that_etcd_has_no_client_usage_data() -> anyhow::Result<()> {
     let text = run_top(&StandaloneServer::start(&ServerBinary::etcd()?, &[])?, &[])?;
     ensure!(

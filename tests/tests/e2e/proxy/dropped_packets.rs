@@ -23,7 +23,7 @@ fn in_network_namespace(test: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Re
     let name = thread::current().name().context("the name of the test")?.to_owned();
     let mut command = Command::new("unshare");
     command.args(["--net", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"]).arg(env::current_exe()?);
-    let output = command.args(["--exact", &name]).env(INSIDE, "1").output()?;
+    let output = command.args(["--include-ignored", "--exact", &name]).env(INSIDE, "1").output()?;
     let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
     ensure!(output.status.success() && text.contains("1 passed"), "{text}");
     Ok(())
@@ -68,7 +68,8 @@ fn check_python_etcd() -> anyhow::Result<()> {
     command
         .arg(::tests::repository_root().join("tests/tests/e2e/proxy/v2_failover.py"))
         .args([&port.to_string(), &files]);
-    let mut script = ChildProcess::start(&mut command).context("start Python; `make test` installs it")?;
+    let mut script =
+        ChildProcess::start(&mut command).context("start Python; `make test-interop` installs it")?;
     script.wait_for_output("before: 10")?;
     // The worst case: the proxy stays with the leader.
     let used = super::v2::proxied_member_index(&cluster, ([127, 0, 0, 1], monitor).into())?;
@@ -86,11 +87,13 @@ fn check_python_etcd() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs OpenSSL, Python and root"]
 fn python_etcd_survives_an_unreachable_leader_needs_root() -> anyhow::Result<()> {
     in_network_namespace(check_python_etcd)
 }
 
 #[test]
+#[ignore = "make test-interop: needs root"]
 fn gateway_closes_connections_to_unreachable_member_needs_root() -> anyhow::Result<()> {
     in_network_namespace(|| {
         let (off, other) = (start_node()?, start_node()?);

@@ -21,6 +21,7 @@ use crate::proxy::{
 };
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn etcdctl_uses_leases_locks_and_snapshots() -> anyhow::Result<()> {
     let node = start_node()?;
     let proxy =
@@ -57,6 +58,7 @@ fn etcdctl_uses_leases_locks_and_snapshots() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn namespace_hides_its_prefix_and_all_other_keys() -> anyhow::Result<()> {
     let node = start_node()?;
     let (proxy, direct) =

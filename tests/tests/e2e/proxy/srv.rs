@@ -21,6 +21,7 @@ fn start_proxy(dns: &NameServer, kind: ProxyKind, flags: &[&str]) -> anyhow::Res
 }
 
 #[test]
+#[ignore = "make test-interop: needs root"]
 fn srv_records_are_used_by_priority_needs_root() -> anyhow::Result<()> {
     let (mut first, second) = (start_node()?, start_node()?);
     Client::new(first.address())?.put("who", "first")?;
@@ -45,6 +46,7 @@ fn srv_records_are_used_by_priority_needs_root() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs root"]
 fn v2_proxy_finds_peers_in_srv_records_needs_root() -> anyhow::Result<()> {
     let node = start_node()?;
     let dns = start_dns("_etcd-server", &[node.peer_port])?;
@@ -55,6 +57,7 @@ fn v2_proxy_finds_peers_in_srv_records_needs_root() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs OpenSSL and root"]
 fn gateway_accepts_only_endpoints_of_its_ca_needs_root() -> anyhow::Result<()> {
     let ((foreign, _foreign), (own, _own)) = (TlsMember::start()?, TlsMember::start()?);
     let dns = start_dns("_etcd-client-ssl", &[foreign.port()?, own.port()?])?;

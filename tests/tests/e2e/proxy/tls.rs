@@ -112,6 +112,7 @@ fn as_strs(flags: &[String]) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs curl and OpenSSL"]
 fn grpc_proxy_uses_tls_and_grants_no_certificate_identity() -> anyhow::Result<()> {
     let (secured, _member) = TlsMember::start()?;
     let flags = [secured.client_flags("nameless"), secured.server_flags("", "member")].concat();
@@ -153,6 +154,7 @@ fn grpc_proxy_uses_tls_and_grants_no_certificate_identity() -> anyhow::Result<()
 }
 
 #[test]
+#[ignore = "make test-interop: needs curl and OpenSSL"]
 fn proxies_refuse_a_revoked_client_certificate() -> anyhow::Result<()> {
     let (secured, _member) = TlsMember::start()?;
     run_script(&secured.dir, REVOCATION)?;
@@ -190,6 +192,7 @@ fn grpc_proxy_generates_a_certificate_and_keeps_it() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs OpenSSL"]
 fn gateway_passes_tls_through() -> anyhow::Result<()> {
     let (secured, _member) = TlsMember::start()?;
     let proxy = Proxy::start(ProxyKind::Gateway, std::slice::from_ref(&secured.url), &[])?;
@@ -200,6 +203,7 @@ fn gateway_passes_tls_through() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs curl and OpenSSL"]
 fn v2_proxy_uses_tls_on_both_sides() -> anyhow::Result<()> {
     let (secured, _member) = TlsMember::start()?;
     let url = format!("https://127.0.0.1:{}", free_port()?);
@@ -218,6 +222,7 @@ fn v2_proxy_uses_tls_on_both_sides() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs curl and OpenSSL"]
 fn cve_2018_16886_v2_proxy_does_not_forward_the_console() -> anyhow::Result<()> {
     let (secured, _member) = TlsMember::start()?;
     let peers = std::slice::from_ref(&secured.peer_url);
@@ -249,6 +254,7 @@ fn cve_2018_16886_v2_proxy_does_not_forward_the_console() -> anyhow::Result<()> 
 }
 
 #[test]
+#[ignore = "make test-interop: needs curl and OpenSSL"]
 fn early_refusal_reaches_a_client_that_is_still_uploading() -> anyhow::Result<()> {
     let (secured, _member) = TlsMember::start()?;
     // Larger than the window of a stream, so the upload cannot end unless it is read.
@@ -274,6 +280,7 @@ fn early_refusal_reaches_a_client_that_is_still_uploading() -> anyhow::Result<()
 }
 
 #[test]
+#[ignore = "make test-interop: needs curl and OpenSSL"]
 fn other_origins_cannot_use_a_client_certificate_at_proxies() -> anyhow::Result<()> {
     const CORS_ERROR: &str = "unless --cors names that origin";
     let (secured, _member) = TlsMember::start()?;

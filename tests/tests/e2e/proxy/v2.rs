@@ -186,6 +186,7 @@ fn proxy_stays_with_its_member_despite_client_errors() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn status_500_does_not_mark_the_member_unavailable() -> anyhow::Result<()> {
     let node = StandaloneServer::start(&ServerBinary::etcd()?, &["--enable-v2"])?;
     let proxy = Proxy::start_for_node(ProxyKind::V2, &node, &[])?;
@@ -241,11 +242,13 @@ fn watches_and_requests_fail_over_from_partitioned_or_frozen_member() -> anyhow:
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn watches_and_requests_fail_over_from_partitioned_or_frozen_etcd() -> anyhow::Result<()> {
     check_failover(&ServerBinary::etcd()?)
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn member_with_auth_and_nospace_alarm_counts_as_available() -> anyhow::Result<()> {
     for program in
         [ServerBinary::kvorum()?, ServerBinary::etcd()?, ServerBinary::etcd_release(EtcdRelease::V3_5)?]

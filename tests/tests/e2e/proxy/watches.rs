@@ -322,6 +322,7 @@ fn shared_watch_checks_each_users_permissions() -> anyhow::Result<()> {
 
 /// etcd does not end a watch whose permission is revoked.
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn revoked_user_can_neither_join_nor_resume_a_watch_at_etcd() -> anyhow::Result<()> {
     let mut node = StandaloneServer::start(&ServerBinary::etcd()?, &["--bcrypt-cost=4"])?;
     let proxy = Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?;
@@ -401,6 +402,7 @@ fn watches_get_events_from_their_own_revision_after_restore() -> anyhow::Result<
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn watch_resumes_after_its_last_progress_revision() -> anyhow::Result<()> {
     for program in kvorum_and_etcd_programs()? {
         let mut node = StandaloneServer::start(&program, &[])?;
@@ -421,6 +423,7 @@ fn watch_resumes_after_its_last_progress_revision() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn distinct_watches_share_one_stream_and_do_not_disturb_each_other() -> anyhow::Result<()> {
     const COUNT: i64 = 600;
     for program in kvorum_and_etcd_programs()? {
@@ -472,6 +475,7 @@ fn distinct_watches_share_one_stream_and_do_not_disturb_each_other() -> anyhow::
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn paused_and_historical_watches_leave_the_shared_stream() -> anyhow::Result<()> {
     for program in kvorum_and_etcd_programs()? {
         let node = StandaloneServer::start(&program, &[])?;

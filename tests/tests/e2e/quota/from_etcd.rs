@@ -27,6 +27,7 @@ fn switch_to_kvorum(cluster: &mut Cluster) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn converted_long_keys_fit_in_quota_and_writes_continue_up_to_it() -> anyhow::Result<()> {
     const KEY_BYTES: i64 = 20_000;
     let mut random = StdRng::seed_from_u64(1);
@@ -55,6 +56,7 @@ fn converted_long_keys_fit_in_quota_and_writes_continue_up_to_it() -> anyhow::Re
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn v2_data_above_the_quota_can_grow_by_one_more_quota() -> anyhow::Result<()> {
     const VALUE_BYTES: i64 = 100_000;
     let mut random = StdRng::seed_from_u64(1);

@@ -33,6 +33,7 @@ fn write_megabytes(cluster: &Cluster, megabytes: usize) -> anyhow::Result<i64> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs root"]
 fn snapshot_on_full_disk_includes_unflushed_writes_needs_root() -> anyhow::Result<()> {
     let (mut cluster, disks) = start_on_small_disks(1)?;
     let revision = write_megabytes(&cluster, 3)?;
@@ -62,6 +63,7 @@ fn snapshot_on_full_disk_includes_unflushed_writes_needs_root() -> anyhow::Resul
 }
 
 #[test]
+#[ignore = "make test-interop: needs root"]
 fn lagging_member_refuses_to_save_outdated_snapshot_needs_root() -> anyhow::Result<()> {
     let (cluster, disks) = start_on_small_disks(3)?;
     disks[2].fill()?;
@@ -80,6 +82,7 @@ fn lagging_member_refuses_to_save_outdated_snapshot_needs_root() -> anyhow::Resu
 }
 
 #[test]
+#[ignore = "make test-interop: needs root"]
 fn spare_wal_segments_are_freed_for_defragmentation_needs_root() -> anyhow::Result<()> {
     let (mut cluster, disks) = start_on_small_disks(1)?;
     write_megabytes(&cluster, 10)?;
@@ -105,6 +108,7 @@ fn spare_wal_segments_are_freed_for_defragmentation_needs_root() -> anyhow::Resu
 }
 
 #[test]
+#[ignore = "make test-interop: needs root"]
 fn three_full_disks_are_freed_by_deleting_and_compacting_needs_root() -> anyhow::Result<()> {
     let (cluster, disks) = start_on_small_disks(3)?;
     write_megabytes(&cluster, 100)?;

@@ -41,6 +41,7 @@ fn start_on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, TmpfsDisk)> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs root"]
 fn delete_and_compact_free_an_almost_full_disk_needs_root() -> anyhow::Result<()> {
     let (cluster, disk) = start_on_small_disk(25)?;
     cluster.member(0).wait_log_text(&["the disk is almost full"])?;
@@ -55,6 +56,7 @@ fn delete_and_compact_free_an_almost_full_disk_needs_root() -> anyhow::Result<()
 }
 
 #[test]
+#[ignore = "make test-interop: needs root"]
 fn defrag_without_space_is_refused_and_writes_continue_needs_root() -> anyhow::Result<()> {
     let (cluster, disk) = start_on_small_disk(85)?;
     let client = cluster.member(0).client()?;

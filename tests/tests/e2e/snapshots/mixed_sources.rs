@@ -80,6 +80,7 @@ fn restore_and_ensure_all_members_serve(sources: &[&RestoreArgs; 3], lease: i64)
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn equal_data_at_different_indexes_and_terms_forms_a_cluster() -> anyhow::Result<()> {
     let newest_etcd = ServerBinary::etcd_release(EtcdRelease::V3_5)?;
     for program in [ServerBinary::kvorum()?, newest_etcd] {
@@ -98,6 +99,7 @@ fn equal_data_at_different_indexes_and_terms_forms_a_cluster() -> anyhow::Result
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn directories_of_members_that_stopped_one_by_one_form_a_cluster() -> anyhow::Result<()> {
     for program in [ServerBinary::kvorum()?, ServerBinary::etcd()?] {
         let mut source = Cluster::start(&ClusterConfig::new(&program, 3))?;

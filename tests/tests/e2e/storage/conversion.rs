@@ -102,6 +102,7 @@ pub(super) fn ensure_data_intact(cluster: &Cluster, number: usize) -> anyhow::Re
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn kill_at_any_conversion_step_loses_nothing_and_etcd_cannot_restart() -> anyhow::Result<()> {
     for (release, flags) in
         [(NEWEST, &[][..]), (NEWEST, &["--wal-dir=wal"]), (EtcdRelease::V3_4, &["--wal-dir=wal"])]
@@ -138,6 +139,7 @@ fn kill_at_any_conversion_step_loses_nothing_and_etcd_cannot_restart() -> anyhow
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn conversion_is_refused_while_etcd_runs_here_or_on_a_peer() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
     let data = cluster.member(0).data_dir();
@@ -167,6 +169,7 @@ fn switch_with_lagging_member(cluster: &mut Cluster) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn members_without_a_common_entry_wait_and_answer_probes() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
     switch_with_lagging_member(&mut cluster)?;
@@ -215,6 +218,7 @@ fn members_without_a_common_entry_wait_and_answer_probes() -> anyhow::Result<()>
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn diverged_members_wait_until_one_gets_force_new_cluster() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
     wait_etcd_persisted(&cluster)?;
@@ -235,6 +239,7 @@ fn diverged_members_wait_until_one_gets_force_new_cluster() -> anyhow::Result<()
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn majority_with_stale_data_dirs_cannot_discard_committed_entries() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
     cluster.wait_equal_hashes(&[0, 1, 2])?;
@@ -260,6 +265,7 @@ fn majority_with_stale_data_dirs_cannot_discard_committed_entries() -> anyhow::R
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn conversion_vote_from_version_0_2_holds_until_candidate_reports_etcd_data() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
     wait_etcd_persisted(&cluster)?;
@@ -284,6 +290,7 @@ fn conversion_vote_from_version_0_2_holds_until_candidate_reports_etcd_data() ->
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn second_conversion_keeps_the_backup_of_the_first() -> anyhow::Result<()> {
     for (is_linked, flags) in [(false, &[][..]), (false, &["--wal-dir=wal"]), (true, &[])] {
         let mut cluster = start_etcd(NEWEST, 1, flags)?;
@@ -338,6 +345,7 @@ fn restore_snapshot(snapshot: &Path, directories: &[(&str, &Path)]) -> anyhow::R
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn conversion_backup_does_not_block_a_restore() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 1, &[])?;
     switch_to_kvorum(&mut cluster, &[0])?;
@@ -355,6 +363,7 @@ fn conversion_backup_does_not_block_a_restore() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn snapshot_is_restored_into_linked_directories_as_the_guide_says() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 1, &[])?;
     switch_to_kvorum(&mut cluster, &[0])?;
@@ -378,6 +387,7 @@ fn snapshot_is_restored_into_linked_directories_as_the_guide_says() -> anyhow::R
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn damaged_wal_of_single_member_is_refused_with_a_remedy() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 1, &[])?;
     cluster.member_mut(0).terminate()?;
@@ -408,6 +418,7 @@ fn packaged_data_dir_default_does_not_hide_etcds_data_dir() -> anyhow::Result<()
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn linked_database_file_is_refused_with_nothing_changed() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 1, &[])?;
     switch_to_kvorum(&mut cluster, &[0])?;
@@ -422,6 +433,7 @@ fn linked_database_file_is_refused_with_nothing_changed() -> anyhow::Result<()> 
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn wal_that_version_0_2_moved_into_the_backup_is_put_back() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 1, &["--wal-dir=data/member/wal"])?;
     switch_to_kvorum(&mut cluster, &[0])?;
@@ -437,6 +449,7 @@ fn wal_that_version_0_2_moved_into_the_backup_is_put_back() -> anyhow::Result<()
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn one_survivor_starts_with_force_new_cluster() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
     switch_to_kvorum(&mut cluster, &[0, 1, 2])?;
@@ -448,6 +461,7 @@ fn one_survivor_starts_with_force_new_cluster() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn directories_from_etcds_snapshot_restore_form_a_cluster() -> anyhow::Result<()> {
     for (release, tool) in [(EtcdRelease::V3_4, "etcdctl"), (NEWEST, "etcdutl")] {
         let source = start_etcd(release, 1, &[])?;
@@ -475,6 +489,7 @@ fn directories_from_etcds_snapshot_restore_form_a_cluster() -> anyhow::Result<()
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd and root"]
 fn conversion_on_full_disk_changes_nothing_needs_root() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 1, &[])?;
     switch_to_kvorum(&mut cluster, &[0])?;

@@ -243,17 +243,20 @@ fn check_conversion(layout: DirLayout, fault: MemberFault, is_converter: bool) -
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn diverged_member_gets_the_data_of_the_majority() -> anyhow::Result<()> {
     check_conversion(LINKED_MEMBER, MemberFault::Diverged, true)
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn damaged_member_does_not_block_the_conversion() -> anyhow::Result<()> {
     check_conversion(DEFAULT_WAL_DIR, MemberFault::DamagedDatabase, true)?;
     check_conversion(INNER_WAL_DIR, MemberFault::DamagedWal, true)
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd and root"]
 fn empty_member_may_start_at_any_time_needs_root() -> anyhow::Result<()> {
     check_conversion(MOUNTED_PARTS, MemberFault::EmptyFirst, true)?;
     check_conversion(MOUNTED_MEMBER, MemberFault::EmptySecond, true)?;
@@ -261,6 +264,7 @@ fn empty_member_may_start_at_any_time_needs_root() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn lost_converting_member_rejoins_without_diverging() -> anyhow::Result<()> {
     check_conversion(PLAIN, MemberFault::Killed("after-accept"), true)?;
     check_conversion(LINKED_PARTS, MemberFault::Killed("after-exchange"), true)
@@ -293,6 +297,7 @@ mod every_fault {
     macro_rules! tests {
         ($($name:ident: $layout:expr, $turn:expr;)*) => {$(
             #[test]
+            #[ignore = "make test-full: takes long"]
             fn $name() -> anyhow::Result<()> {
                 check_all_faults($layout, $turn)
             }

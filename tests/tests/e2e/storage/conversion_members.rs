@@ -114,6 +114,7 @@ fn restore_from_data_dir(source: &Cluster) -> anyhow::Result<Cluster> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn swap_keeps_rafts_roles_from_before_and_after_the_snapshot() -> anyhow::Result<()> {
     for release in EtcdRelease::ALL {
         for snapshots in ["--snapshot-count=2", "--snapshot-count=1000"] {
@@ -130,6 +131,7 @@ fn swap_keeps_rafts_roles_from_before_and_after_the_snapshot() -> anyhow::Result
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn changes_only_in_the_log_get_the_checks_of_3_4() -> anyhow::Result<()> {
     let mut cluster = start_etcd(EtcdRelease::V3_4, 1, &[NOT_STRICT])?;
     let expected = without_database_commit(&mut cluster, change_members)?;
@@ -137,6 +139,7 @@ fn changes_only_in_the_log_get_the_checks_of_3_4() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn uncertain_change_stops_the_swap_until_etcd_has_run_but_not_a_restore() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 1, &[NOT_STRICT])?;
     let expected = without_database_commit(&mut cluster, change_members)?;
@@ -156,6 +159,7 @@ fn uncertain_change_stops_the_swap_until_etcd_has_run_but_not_a_restore() -> any
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn members_come_from_the_database_since_3_6() -> anyhow::Result<()> {
     for version in ["3.6.0", "3.7.0"] {
         let mut cluster = start_etcd(NEWEST, 1, &[NOT_STRICT])?;
@@ -171,6 +175,7 @@ fn members_come_from_the_database_since_3_6() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn directory_of_a_later_version_is_neither_swapped_nor_restored() -> anyhow::Result<()> {
     let reason = "this is etcd 3.8: move the data with a snapshot";
     let mut cluster = start_etcd(NEWEST, 1, &[])?;
@@ -182,6 +187,7 @@ fn directory_of_a_later_version_is_neither_swapped_nor_restored() -> anyhow::Res
 
 /// 3.5.16 leaves it a learner in its database.
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn promoted_learner_stays_a_voter() -> anyhow::Result<()> {
     for release in EtcdRelease::ALL {
         let mut cluster = start_etcd(release, 1, &[NOT_STRICT])?;
@@ -198,6 +204,7 @@ fn promoted_learner_stays_a_voter() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn members_that_etcds_force_new_cluster_removed_stay_removed() -> anyhow::Result<()> {
     for release in EtcdRelease::ALL {
         let mut cluster = start_etcd(release, 3, &[])?;
@@ -215,6 +222,7 @@ fn members_that_etcds_force_new_cluster_removed_stay_removed() -> anyhow::Result
 
 /// The database keeps the ConfState of the backup, and after a restore by 3.4 also its member list.
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn members_of_a_restored_backup_do_not_return() -> anyhow::Result<()> {
     let source = start_etcd(NEWEST, 3, &[])?;
     let snapshot = source.dir().join("snapshot.db").display().to_string();

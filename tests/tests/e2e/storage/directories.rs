@@ -83,6 +83,7 @@ fn start_refuses_unmounted_wal_or_data_dir() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn etcd_refuses_kvorum_data_dir_and_leaves_it_intact() -> anyhow::Result<()> {
     let mut cluster = stopped_member_with_wal_dir()?;
     for release in EtcdRelease::ALL {

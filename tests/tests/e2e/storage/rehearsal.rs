@@ -52,6 +52,7 @@ fn list_dir(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn rehearsal_leaves_etcd_unchanged_and_its_private_copy_starts() -> anyhow::Result<()> {
     for release in EtcdRelease::ALL {
         let cluster = start_etcd(&etcd_cluster_config(release, 3)?)?;
@@ -99,6 +100,7 @@ fn rehearsal_leaves_etcd_unchanged_and_its_private_copy_starts() -> anyhow::Resu
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn rehearsal_reports_wrong_directory_or_peer_url() -> anyhow::Result<()> {
     let mut cluster = start_etcd(&etcd_cluster_config(NEWEST, 3)?)?;
     let old = cluster.dir().join("old");
@@ -125,6 +127,7 @@ fn rehearsal_reports_wrong_directory_or_peer_url() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn one_member_with_a_later_version_fails_the_rehearsal_on_every_machine() -> anyhow::Result<()> {
     let mut cluster = start_etcd(&ClusterConfig::new(&ServerBinary::etcd_release(NEWEST)?, 3))?;
     // The cluster's directory may be mounted with `noexec`.
@@ -147,6 +150,7 @@ fn one_member_with_a_later_version_fails_the_rehearsal_on_every_machine() -> any
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn rehearsal_detects_a_wrong_conversion() -> anyhow::Result<()> {
     let cluster = start_etcd(&etcd_cluster_config(NEWEST, 1)?)?;
     let mut command = rehearse_command(&cluster, 0)?;
@@ -161,6 +165,7 @@ fn rehearsal_detects_a_wrong_conversion() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn rehearsal_hash_matches_etcd_in_every_compaction_state() -> anyhow::Result<()> {
     for release in EtcdRelease::ALL {
         let cluster = start_etcd(&etcd_cluster_config(release, 1)?)?;
@@ -186,6 +191,7 @@ fn rehearsal_hash_matches_etcd_in_every_compaction_state() -> anyhow::Result<()>
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn rehearsal_passes_during_writes_and_compactions() -> anyhow::Result<()> {
     for release in EtcdRelease::ALL {
         let cluster = start_etcd(&etcd_cluster_config(release, 3)?)?;
@@ -242,6 +248,7 @@ fn save_snapshot(cluster: &Cluster, name: &str) -> anyhow::Result<String> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn bumped_revision_passes_the_rehearsal() -> anyhow::Result<()> {
     let source = start_etcd(&etcd_cluster_config(NEWEST, 1)?)?;
     let cluster =
@@ -253,6 +260,7 @@ fn bumped_revision_passes_the_rehearsal() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn diverged_member_is_reported_on_every_machine() -> anyhow::Result<()> {
     let source = start_etcd(&etcd_cluster_config(NEWEST, 1)?)?;
     let older = save_snapshot(&source, "older")?;
@@ -278,6 +286,7 @@ fn diverged_member_is_reported_on_every_machine() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn rehearsal_reports_learners_stopped_members_and_alarms() -> anyhow::Result<()> {
     for release in EtcdRelease::ALL {
         let mut cluster = start_etcd(&ClusterConfig::new(&ServerBinary::etcd_release(release)?, 3))?;
@@ -334,6 +343,7 @@ fn rehearsal_reports_learners_stopped_members_and_alarms() -> anyhow::Result<()>
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn rehearsal_reports_local_obstacles_to_the_swap() -> anyhow::Result<()> {
     let mut cluster = start_etcd(&etcd_cluster_config(NEWEST, 1)?)?;
     cluster.member(0).client()?.put(
@@ -364,6 +374,7 @@ fn rehearsal_reports_local_obstacles_to_the_swap() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn rehearsal_accepts_env_config_file_unix_and_wildcard_listeners() -> anyhow::Result<()> {
     let all = format!("http://0.0.0.0:{}", free_port()?);
     let mut cluster = Cluster::new_unstarted(&etcd_cluster_config(NEWEST, 1)?)?;
@@ -388,6 +399,7 @@ fn rehearsal_accepts_env_config_file_unix_and_wildcard_listeners() -> anyhow::Re
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn interrupted_rehearsal_leaves_no_files() -> anyhow::Result<()> {
     let mut cluster = start_etcd(&ClusterConfig::new(&ServerBinary::etcd_release(NEWEST)?, 3).with_links())?;
     let leader = cluster.wait_leader()?;
@@ -414,6 +426,7 @@ fn interrupted_rehearsal_leaves_no_files() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd and root"]
 fn rehearsal_refuses_to_fill_etcds_disk_needs_root() -> anyhow::Result<()> {
     let mut cluster = Cluster::new_unstarted(&etcd_cluster_config(NEWEST, 1)?)?;
     let disk = TmpfsDisk::mount(&cluster.dir().join("disk"), 450 << 20)?;

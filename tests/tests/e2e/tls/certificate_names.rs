@@ -11,6 +11,7 @@ use crate::tls::pki::KeyType;
 use crate::tls::valid_certificates::standard_pki;
 
 #[test]
+#[ignore = "make test-interop: needs cfssl and curl"]
 fn peers_are_restricted_by_allowed_cn_or_hostname() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     pki.issue_certificate("ca", "friend", "peer", &["127.0.0.1", "n1.cluster.example"], KeyType::Ecdsa)?;
@@ -42,6 +43,7 @@ fn peers_are_restricted_by_allowed_cn_or_hostname() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and OpenSSL"]
 fn wildcard_certificate_works_and_near_expiry_is_logged() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let request = ["req", "-x509", "-newkey", "ec", "-pkeyopt", "ec_paramgen_curve:P-256", "-nodes"];
@@ -67,6 +69,7 @@ fn wildcard_certificate_works_and_near_expiry_is_logged() -> anyhow::Result<()> 
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl and curl"]
 fn metrics_and_health_have_listeners_of_their_own() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let (plain, over_tls) = (::tests::free_port()?, ::tests::free_port()?);

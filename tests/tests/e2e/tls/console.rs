@@ -26,6 +26,7 @@ fn curl_with_response_headers(
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and etcd"]
 fn allowed_certificate_authenticates_only_same_origin_requests() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     for name in ["ana", "root"] {
@@ -74,6 +75,7 @@ fn allowed_certificate_authenticates_only_same_origin_requests() -> anyhow::Resu
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, Chromium, curl and etcd"]
 fn copied_command_runs_with_certificate_and_password() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let member = start_single_member(&ServerBinary::kvorum()?, &pki, &["--bcrypt-cost=4"])?;
@@ -83,6 +85,7 @@ fn copied_command_runs_with_certificate_and_password() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and etcd"]
 fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     pki.issue_certificate("ca", "root", "client", &[""], KeyType::Ecdsa)?;
@@ -136,6 +139,7 @@ fn cve_2018_16886_unlisted_certificate_is_no_user_in_the_console() -> anyhow::Re
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl and curl"]
 fn cve_2018_1098_other_origins_cannot_use_a_client_certificate() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let metrics = format!("https://127.0.0.1:{}", free_port()?);

@@ -110,11 +110,13 @@ fn check_conversion(release: EtcdRelease) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and etcd"]
 fn killed_etcd_3_4_members_restart_as_kvorum() -> anyhow::Result<()> {
     check_conversion(EtcdRelease::V3_4)
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and etcd"]
 fn killed_etcd_3_5_members_restart_as_kvorum() -> anyhow::Result<()> {
     check_conversion(EtcdRelease::V3_5)
 }

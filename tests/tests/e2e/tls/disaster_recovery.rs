@@ -147,6 +147,7 @@ fn ensure_members_have_state(pki: &Pki, members: &[StandaloneServer], expected: 
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl and curl"]
 fn tls_cluster_is_restored_from_snapshot_and_archive() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let mut members =

@@ -15,6 +15,7 @@ use crate::tls::valid_certificates::standard_pki;
 const HALF_OPEN: usize = 3000;
 
 #[test]
+#[ignore = "make test-interop: needs cfssl and curl"]
 fn ghsa_6vch_q96h_7gc3_half_open_handshakes_block_no_client() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     // The members inherit this limit.

@@ -45,6 +45,7 @@ fn get_version(pki: &Pki, member: &StandaloneServer, who: Option<&str>) -> anyho
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl, etcd and OpenSSL"]
 fn invalid_client_is_refused_and_the_reason_is_logged() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     sign_bad_certificates(&pki)?;
@@ -85,6 +86,7 @@ fn invalid_client_is_refused_and_the_reason_is_logged() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl and curl"]
 fn clients_are_restricted_by_allowed_cn_or_hostname() -> anyhow::Result<()> {
     check_allowed_name_flag(
         ["--client-cert-allowed-hostname", "friend.example"],
@@ -107,6 +109,7 @@ fn check_allowed_name_flag(rule: [&str; 2], reason: &str) -> anyhow::Result<()> 
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl"]
 fn peer_name_mismatch_logs_the_names_in_the_certificate() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     // b's certificate is valid for another address than the one a connects to.
@@ -131,6 +134,7 @@ fn peer_name_mismatch_logs_the_names_in_the_certificate() -> anyhow::Result<()> 
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl and curl"]
 fn only_configured_versions_and_cipher_suites_are_accepted() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let suite = "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384";
@@ -158,6 +162,7 @@ fn only_configured_versions_and_cipher_suites_are_accepted() -> anyhow::Result<(
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl and curl"]
 fn world_readable_key_logs_a_warning() -> anyhow::Result<()> {
     use std::os::unix::fs::PermissionsExt;
     let pki = standard_pki()?;

@@ -22,6 +22,7 @@ fn printed_args(text: &str, program: &str) -> anyhow::Result<Vec<String>> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs curl and etcd"]
 fn flags_printed_by_tls_init_start_a_cluster() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let made = run_tls_init(dir.path(), &["--hosts", "127.0.0.1,node1.example"])?;
@@ -85,6 +86,7 @@ fn flags_printed_by_tls_init_start_a_cluster() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs OpenSSL"]
 fn tls_init_overwrites_no_file() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let certs = dir.path().join("certs");

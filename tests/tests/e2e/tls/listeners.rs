@@ -14,6 +14,7 @@ use crate::tls::pki::Pki;
 use crate::tls::valid_certificates::standard_pki;
 
 #[test]
+#[ignore = "make test-interop: needs cfssl and curl"]
 fn one_port_serves_http_and_https_only_if_both_are_listed() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let secure = start_single_member(&ServerBinary::kvorum()?, &pki, &[])?;
@@ -33,6 +34,7 @@ fn one_port_serves_http_and_https_only_if_both_are_listed() -> anyhow::Result<()
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl and curl"]
 fn members_and_clients_use_unix_sockets_with_tls() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let mut members = Vec::new();
@@ -78,6 +80,7 @@ fn sign_x509_v1(pki: &Pki, name: &str, authority: &str, days: &str) -> anyhow::R
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and OpenSSL"]
 fn x509_v1_certificates_are_verified_like_any_other() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let forge = ["req", "-x509", "-key", "other-key.pem", "-subj", "/CN=My own CA", "-out", "forged.pem"];

@@ -59,6 +59,7 @@ fn mirror_command(
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl and curl"]
 fn mirror_uses_separate_ca_and_user_for_its_destination() -> anyhow::Result<()> {
     let (here, there) = (standard_pki()?, standard_pki()?);
     let program = ServerBinary::kvorum()?;

@@ -20,6 +20,7 @@ fn metric_sum(pki: &Pki, member: &StandaloneServer, series: &str) -> Option<f64>
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and OpenSSL"]
 fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     pki.issue_certificate("ca", "doomed", "peer", &["127.0.0.1"], KeyType::Ecdsa)?;
@@ -51,6 +52,7 @@ fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Res
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and OpenSSL"]
 fn expiry_metric_follows_a_renewal_without_a_new_connection() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let member = start_single_member(&ServerBinary::kvorum()?, &pki, &[])?;
@@ -75,6 +77,7 @@ fn expiry_metric_follows_a_renewal_without_a_new_connection() -> anyhow::Result<
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and root"]
 fn wildcard_certificate_may_match_any_reverse_dns_name_needs_root() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     pki.issue_certificate("ca", "covering", "peer", &["*.peers.test"], KeyType::Ecdsa)?;

@@ -103,7 +103,7 @@ impl Pki {
 
     fn run_cfssl(&self, arguments: &[&str]) -> anyhow::Result<String> {
         run_for_stdout(Command::new("cfssl").args(arguments).current_dir(self.dir.path()))
-            .context("`make test` installs golang-cfssl")
+            .context("`make test-interop` installs golang-cfssl")
     }
 
     /// Runs `cfssljson -bare`.

@@ -16,6 +16,7 @@ use crate::tls::pki::{KeyType, Pki};
 use crate::tls::valid_certificates::standard_pki;
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl, etcd and OpenSSL"]
 fn new_certificates_cas_and_crls_need_no_restart() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     pki.issue_certificate("ca", "leaver", "client", &[""], KeyType::Ecdsa)?;
@@ -83,6 +84,7 @@ fn new_certificates_cas_and_crls_need_no_restart() -> anyhow::Result<()> {
 /// The procedure in etcd's documentation: change each member's peer URL with `member update`, and restart it with the
 /// new URL. Its client URL changes at the same restart.
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and etcd"]
 fn cluster_switches_to_https_without_losing_a_write() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let program = ServerBinary::kvorum()?;

@@ -18,6 +18,7 @@ const TOO_MANY_BYTES: usize = 12 * 1024 * 1024;
 const ROUNDS: usize = 4;
 
 #[test]
+#[ignore = "make test-interop: needs cfssl and curl"]
 fn early_error_response_reaches_curl_during_upload() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let member = start_single_member(&ServerBinary::kvorum()?, &pki, &[])?;

@@ -9,6 +9,7 @@ use crate::tls::pki::KeyType;
 use crate::tls::valid_certificates::standard_pki;
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and etcd"]
 fn rehearsal_discovers_client_certificate_and_converted_copy_requires_one() -> anyhow::Result<()> {
     let (pki, scratch) = (standard_pki()?, tempfile::tempdir()?);
     pki.issue_certificate("ca", "root", "client", &[""], KeyType::Ecdsa)?;
@@ -62,6 +63,7 @@ fn rehearsal_discovers_client_certificate_and_converted_copy_requires_one() -> a
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn rehearsal_with_auto_tls_adds_no_certificate_to_etcds_dir() -> anyhow::Result<()> {
     let scratch = tempfile::tempdir()?;
     let mut member =

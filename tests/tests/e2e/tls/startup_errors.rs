@@ -9,6 +9,7 @@ use tests::ServerBinary;
 use crate::tls::valid_certificates::standard_pki;
 
 #[test]
+#[ignore = "make test-interop: needs cfssl"]
 fn invalid_tls_settings_fail_the_start_with_a_reason() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     fs::write(pki.path("empty.pem"), "nothing\n")?;

@@ -32,6 +32,7 @@ fn create_users(pki: &Pki, member: &StandaloneServer) -> anyhow::Result<()> {
 /// CVE-2018-16886: behind a gateway with its own client certificate, every caller was identified as the user named in
 /// that certificate.
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and etcd"]
 fn cve_2018_16886_json_api_ignores_the_common_name() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     for name in ["root", "alice"] {
@@ -83,6 +84,7 @@ fn cve_2018_16886_json_api_ignores_the_common_name() -> anyhow::Result<()> {
 
 /// GHSA-3wh4-j44w-pg92: the CRL must be used by every listener, not only by the first.
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and OpenSSL"]
 fn ghsa_3wh4_j44w_pg92_every_listener_enforces_the_crl() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     pki.issue_certificate("ca", "revoked", "client", &[""], KeyType::Ecdsa)?;

@@ -60,6 +60,7 @@ fn responses_per_certificate(pki: &Pki, program: &ServerBinary) -> anyhow::Resul
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and etcd"]
 fn common_name_identifies_a_v2_user_as_in_etcd() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     for name in ["ann", "root"] {
@@ -84,6 +85,7 @@ fn common_name_identifies_a_v2_user_as_in_etcd() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and etcd"]
 fn v2_tree_is_migrated_over_https() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let (source, target) = (

@@ -20,6 +20,7 @@ pub(crate) fn standard_pki() -> anyhow::Result<Pki> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and etcd"]
 fn three_members_with_certificates_by_cfssl_serve_curl_and_etcdctl() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let members = start_three_members(&ServerBinary::kvorum()?, &pki, &[])?;
@@ -56,6 +57,7 @@ fn three_members_with_certificates_by_cfssl_serve_curl_and_etcdctl() -> anyhow::
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and OpenSSL"]
 fn member_serves_https_and_http_with_every_key_format() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     // A chain of three certificates, a PKCS#8 key, a key file with its curve's parameters, and a P-384 key.
@@ -96,6 +98,7 @@ fn member_serves_https_and_http_with_every_key_format() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs cfssl, curl and OpenSSL"]
 fn auto_tls_generates_and_reuses_certificates() -> anyhow::Result<()> {
     let pki = standard_pki()?;
     let program = ServerBinary::kvorum()?;

@@ -27,6 +27,7 @@ fn field_names(value: &Value) -> Vec<&str> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn debug_vars_have_the_same_fields_as_in_etcd() -> anyhow::Result<()> {
     let etcd = fetch_debug_vars(&ServerBinary::etcd_release(EtcdRelease::V3_4)?)?;
     let ours = fetch_debug_vars(&ServerBinary::kvorum()?)?;

@@ -69,6 +69,7 @@ fn read_tree(client: &mut V2Client) -> anyhow::Result<Value> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn migrate_copies_a_tree_between_etcd_and_kvorum() -> anyhow::Result<()> {
     let etcd = StandaloneServer::start(&ServerBinary::etcd()?, &[])?;
     let ours = StandaloneServer::start(&ServerBinary::kvorum()?, &["--v2-bridge-prefix=/v2/"])?;

@@ -118,6 +118,7 @@ fn each_job_goes_to_one_consumer_in_order_while_the_leader_dies() -> anyhow::Res
 }
 
 #[test]
+#[ignore = "make test-full: takes long"]
 fn each_job_goes_to_one_consumer_at_length() -> anyhow::Result<()> {
     run_queue(10_000)
 }

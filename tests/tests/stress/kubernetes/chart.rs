@@ -394,6 +394,7 @@ fn check_restore_job_names(release: &Release) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-full: needs Helm"]
 fn chart_renders_valid_names_and_monitoring() -> anyhow::Result<()> {
     with_release(|release| {
         check_monitoring(release)?;
@@ -416,6 +417,7 @@ fn create_parent(release: &Release, values: &Value) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-full: needs Helm"]
 fn subcharts_share_no_name_or_selector() -> anyhow::Result<()> {
     with_release(|release| {
         let values =
@@ -455,6 +457,7 @@ fn pod_templates(release: &Release, words: &str, prefix: &str) -> anyhow::Result
 
 /// A quota refuses a pod if one container lacks a request.
 #[test]
+#[ignore = "make test-full: needs Helm"]
 fn every_container_has_requests() -> anyhow::Result<()> {
     with_release(|release| {
         let pods = pod_templates(release, "kv chart", "")?;
@@ -470,6 +473,7 @@ fn every_container_has_requests() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-full: needs Helm"]
 fn parent_values_reach_every_pod() -> anyhow::Result<()> {
     with_release(|release| {
         let own = json!({
@@ -504,6 +508,7 @@ fn parent_values_reach_every_pod() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-full: needs Helm"]
 fn member_does_not_start_without_its_list() -> anyhow::Result<()> {
     with_release(|release| {
         release.upgrade("replicas=3")?;
@@ -514,6 +519,7 @@ fn member_does_not_start_without_its_list() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-full: needs Helm"]
 fn chart_reissues_certificates_or_refuses_the_upgrade() -> anyhow::Result<()> {
     with_release(|release| {
         release.upgrade("replicas=3")?;
@@ -573,6 +579,7 @@ fn chart_reissues_certificates_or_refuses_the_upgrade() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-full: needs Helm"]
 fn reinstall_needs_the_tls_setting_of_the_volumes() -> anyhow::Result<()> {
     with_release(|release| {
         release.upgrade("tls.enabled=true")?;
@@ -591,6 +598,7 @@ fn reinstall_needs_the_tls_setting_of_the_volumes() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-full: needs Helm"]
 fn chart_shrinks_only_by_removed_members() -> anyhow::Result<()> {
     with_release(|release| {
         release.upgrade("replicas=5")?;
@@ -610,6 +618,7 @@ fn chart_shrinks_only_by_removed_members() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-full: needs Helm"]
 fn chart_refuses_flags_that_split_the_cluster() -> anyhow::Result<()> {
     with_release(|release| {
         for (values, expected) in [
@@ -629,6 +638,7 @@ fn chart_refuses_flags_that_split_the_cluster() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-full: needs Helm"]
 fn chart_forces_a_new_cluster_only_while_the_survivor_is_alone() -> anyhow::Result<()> {
     with_release(|release| {
         let ordinals = || {
@@ -683,6 +693,7 @@ fn chart_forces_a_new_cluster_only_while_the_survivor_is_alone() -> anyhow::Resu
 }
 
 #[test]
+#[ignore = "make test-full: needs Helm"]
 fn chart_founds_replaces_grows_and_restores_a_cluster() -> anyhow::Result<()> {
     with_release(found_replace_grow_and_restore)
 }

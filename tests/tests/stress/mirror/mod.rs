@@ -208,6 +208,7 @@ fn run_verify(source: &Cluster, target: &Cluster, words: &[&str]) -> anyhow::Res
 
 /// Mirrors from etcd and to etcd: existing keys, new keys, transactions and deletes. Then it is stopped with Ctrl-C.
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn mirror_copies_from_and_to_etcd() -> anyhow::Result<()> {
     let start = |program: &ServerBinary| Cluster::start(&ClusterConfig::new(program, 1));
     let (etcd, ours) =

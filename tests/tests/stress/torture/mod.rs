@@ -51,6 +51,7 @@ fn acknowledged_writes_survive_ten_kills() {
 }
 
 #[test]
+#[ignore = "make test-full: takes long"]
 fn acknowledged_writes_survive_a_hundred_kills() {
     assert_survives_kills(100);
 }

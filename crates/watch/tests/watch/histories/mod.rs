@@ -16,6 +16,7 @@ fn watches_get_each_event_once_in_order() {
 }
 
 #[test]
+#[ignore = "make test-full: takes long"]
 fn watches_get_each_event_once_in_order_at_length() {
     run_seeds(300..2_000);
 }

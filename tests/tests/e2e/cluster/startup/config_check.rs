@@ -83,6 +83,7 @@ fn fenced_and_damaged_directories_fail_the_check() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn check_passes_beside_a_running_member_and_ignores_bootstrap_flags_with_data() -> anyhow::Result<()> {
     for program in [ServerBinary::kvorum()?, ServerBinary::etcd()?] {
         let mut cluster = Cluster::start(&ClusterConfig::new(&program, 1))?;

@@ -32,6 +32,7 @@ fn empty_members_get_the_data_of_one_restored_with_their_token() -> anyhow::Resu
 }
 
 #[test]
+#[ignore = "make test-interop: needs MinIO"]
 fn empty_members_wait_beside_backups_and_one_restored_with_another_token() -> anyhow::Result<()> {
     let store = ObjectStore::start()?;
     let mut cluster = Cluster::new_unstarted(&config()?.with_flags(&[&format!("--archive-dir={PREFIX}")]))?;

@@ -27,6 +27,7 @@ fn restore(store: &ObjectStore, words: &[&str]) -> anyhow::Result<Output> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs age and MinIO"]
 fn saved_snapshot_is_encrypted_for_age_and_never_replaced() -> anyhow::Result<()> {
     let (store, dir) = (ObjectStore::start()?, tempfile::tempdir()?);
     let ((key, recipient), (other_key, _)) =
@@ -75,6 +76,7 @@ fn saved_snapshot_is_encrypted_for_age_and_never_replaced() -> anyhow::Result<()
 }
 
 #[test]
+#[ignore = "make test-interop: needs MinIO"]
 fn restore_reaches_its_target_or_names_the_bad_object() -> anyhow::Result<()> {
     let store = ObjectStore::start()?;
     let prefix = open_prefix(&store)?;
@@ -149,6 +151,7 @@ fn restore_reaches_its_target_or_names_the_bad_object() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs MinIO"]
 fn saved_snapshot_never_hides_a_prefix() -> anyhow::Result<()> {
     let store = ObjectStore::start()?;
     let node = StandaloneServer::start(&ServerBinary::kvorum()?, &[])?;
@@ -167,6 +170,7 @@ fn saved_snapshot_never_hides_a_prefix() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs MinIO"]
 fn restore_points_to_the_archive_of_each_history() -> anyhow::Result<()> {
     let store = ObjectStore::start()?;
     let mut cluster = prepare_cluster(&store, 1, &[])?;
@@ -193,6 +197,7 @@ fn restore_points_to_the_archive_of_each_history() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs age"]
 fn encrypted_directory_and_its_fixture_are_restored() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let fixture = repository_root().join("tests/fixtures/encrypted-archive");

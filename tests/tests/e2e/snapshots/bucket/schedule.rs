@@ -9,6 +9,7 @@ use anyhow::{Context as _, ensure};
 use super::{TIMEOUT, generate_key, list, open_prefix, prepare_cluster, wait_archived, wait_metric};
 
 #[test]
+#[ignore = "make test-interop: needs age and MinIO"]
 fn snapshot_follows_a_deletion_and_the_start_of_encryption() -> anyhow::Result<()> {
     let store = ObjectStore::start()?;
     let (prefix, mut cluster) =

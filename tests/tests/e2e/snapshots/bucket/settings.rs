@@ -20,6 +20,7 @@ fn list_at(endpoint: &str, ca_file: &str) -> anyhow::Result<Output> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs MinIO"]
 fn mistyped_location_is_no_directory_and_a_pasted_key_is_not_printed() -> anyhow::Result<()> {
     let store = ObjectStore::start()?;
     for location in ["s3:/backups/a", "s3:backups", "s3://backups/a ", " s3://backups/a", "s3://backups/ a/"]
@@ -58,6 +59,7 @@ fn recipients_without_a_key_are_refused() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs MinIO"]
 fn failed_connection_names_the_proxy_variable() -> anyhow::Result<()> {
     let (store, mut command) = (ObjectStore::start()?, Command::new(kvorumctl_path()?));
     command
@@ -83,6 +85,7 @@ fn web_page_is_no_empty_bucket() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs OpenSSL"]
 fn self_signed_certificate_is_trusted_only_if_it_is_in_the_bundle() -> anyhow::Result<()> {
     let (dir, port) = (tempfile::tempdir()?, free_port()?);
     for name in ["own", "other"] {

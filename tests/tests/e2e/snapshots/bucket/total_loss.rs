@@ -151,16 +151,19 @@ fn check_total_loss(is_encrypted: bool) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs age and MinIO"]
 fn encrypted_backups_restore_the_cluster_after_faults_and_total_loss() -> anyhow::Result<()> {
     check_total_loss(true)
 }
 
 #[test]
+#[ignore = "make test-full: takes long"]
 fn plain_backups_restore_the_cluster_after_faults_and_total_loss_at_length() -> anyhow::Result<()> {
     check_total_loss(false)
 }
 
 #[test]
+#[ignore = "make test-interop: needs MinIO"]
 fn first_start_waits_for_the_store_and_a_late_member_joins() -> anyhow::Result<()> {
     let mut store = ObjectStore::start()?;
     let mut cluster = prepare_cluster(&store, 3, &[])?;
@@ -175,6 +178,7 @@ fn first_start_waits_for_the_store_and_a_late_member_joins() -> anyhow::Result<(
 }
 
 #[test]
+#[ignore = "make test-interop: needs MinIO"]
 fn empty_member_that_starts_first_waits_and_rejoins_without_a_failed_backup() -> anyhow::Result<()> {
     let store = ObjectStore::start()?;
     let mut cluster = prepare_cluster(&store, 3, &["--auto-rejoin", "--peer-network-trusted"])?;

@@ -131,16 +131,19 @@ fn ensure_healthy_members_agree(release: EtcdRelease) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn healthy_members_of_3_4_have_equal_digests() -> anyhow::Result<()> {
     ensure_healthy_members_agree(EtcdRelease::V3_4)
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn healthy_members_of_3_5_have_equal_digests() -> anyhow::Result<()> {
     ensure_healthy_members_agree(EtcdRelease::V3_5)
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn import_of_3_4_skips_applied_entries_beyond_its_consistent_index() -> anyhow::Result<()> {
     let (mut cluster, mut api) = start_etcd(EtcdRelease::V3_4, &[])?;
     api.call_v3_ok("kv/put", &json!({"key": base64("a")}))?;
@@ -184,6 +187,7 @@ fn digest_with_replacement(old: &str, new: &str) -> anyhow::Result<StateDigest> 
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn digest_mismatch_names_the_differing_data() -> anyhow::Result<()> {
     let original = digest_with_replacement("", "")?;
     let content = "keys: 1 at revision 3 on both, with different content or history";

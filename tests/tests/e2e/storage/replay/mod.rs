@@ -103,11 +103,13 @@ fn check_conversion_for_seeds(seeds: Range<u64>) -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn converted_random_history_matches_etcd() -> anyhow::Result<()> {
     check_conversion_for_seeds(0..6)
 }
 
 #[test]
+#[ignore = "make test-full: takes long"]
 fn converted_random_history_matches_etcd_at_length() -> anyhow::Result<()> {
     let seeds = env::var("REPLAY_SEEDS").unwrap_or_else(|_| "0..200".to_owned());
     let (first, end) = seeds.split_once("..").context("REPLAY_SEEDS is not a range such as 0..200")?;
@@ -124,6 +126,7 @@ fn ensure_keys_survive(mut cluster: Cluster, mut api: JsonClient) -> anyhow::Res
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn nested_put_that_etcd_acknowledged_under_nospace_is_kept() -> anyhow::Result<()> {
     for release in EtcdRelease::ALL {
         let (cluster, mut api) = start_etcd(release, &["--quota-backend-bytes=1000000"])?;
@@ -140,6 +143,7 @@ fn nested_put_that_etcd_acknowledged_under_nospace_is_kept() -> anyhow::Result<(
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn conversion_does_not_apply_txn_whose_read_failed_in_etcd() -> anyhow::Result<()> {
     for release in EtcdRelease::ALL {
         let (cluster, mut api) = start_etcd(release, &[])?;
@@ -166,6 +170,7 @@ fn conversion_does_not_apply_txn_whose_read_failed_in_etcd() -> anyhow::Result<(
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn snapshot_that_the_wal_has_not_recorded_is_ignored() -> anyhow::Result<()> {
     let (mut other, mut api) = start_etcd(EtcdRelease::V3_5, &["--snapshot-count=10"])?;
     RandomWorkload::new(0, true).run(&mut api, 60)?;

@@ -43,6 +43,7 @@ macro_rules! tests {
             }
 
             #[test]
+            #[ignore = "make test-full: takes long"]
             fn clients_survive_faults_at_length() -> anyhow::Result<()> {
                 let operations = number_from_env("TORTURE_OPERATIONS").unwrap_or(OPERATIONS_LONG);
                 with_seed(|seed| run_torture(seed, $kind, operations, true))
