@@ -208,8 +208,8 @@ impl WalReader {
 /// How many bytes to read from the first of `positions`: all that are in the same segment, and a little for the last one.
 fn read_ahead(positions: &[Position], budget: u64) -> u64 {
     let Some(first) = positions.first() else { return 0 };
-    let end =
-        positions.iter().take_while(|position| position.segment() == first.segment()).last().unwrap_or(first);
+    let in_segment = positions.partition_point(|position| position.segment() == first.segment());
+    let end = positions[..in_segment].last().unwrap_or(first);
     let span = u64::from(end.offset() - first.offset()) + READ_AHEAD_BYTES.start();
     span.min(budget).clamp(*READ_AHEAD_BYTES.start(), *READ_AHEAD_BYTES.end())
 }
