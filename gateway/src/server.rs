@@ -29,7 +29,7 @@ use crate::body::request::RequestBody;
 use crate::body::{Body, text};
 use crate::conn::activity::{CloseReason, ConnectionActivity, MonitoredSocket};
 use crate::conn::authority::AuthorityFixer;
-use crate::conn::listener::{AcceptedSocket, Listener};
+use crate::conn::listener::{AcceptedSocket, ByteStream, Listener};
 use crate::conn::startup;
 use crate::context::audit::{begin_record, record_denial, record_early_denial};
 use crate::context::{Connection, GatewayState, MemberCell};
@@ -210,7 +210,7 @@ impl Gateway {
                 () = &mut shutdown => break,
                 accepted = self.accept(&listener) => accepted,
             };
-            let connection = self.clone().serve_socket(stream, tls.clone(), slot, drain.clone());
+            let connection = self.clone().boxed_serve_socket(stream, tls.clone(), slot, drain.clone());
             let mut cut = cut.signal();
             let task = async move {
                 tokio::select! {
@@ -239,7 +239,16 @@ impl Gateway {
     where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        self.clone().serve_connection(stream, connection, Shutdown::default()).await;
+        self.boxed_serve_stream(Box::new(stream), connection).await;
+    }
+
+    /// Boxed for the same reason as [`Self::boxed_serve_socket`].
+    fn boxed_serve_stream(
+        &self,
+        stream: Box<dyn ByteStream>,
+        connection: Connection,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(self.clone().serve_connection(stream, connection, Shutdown::default()))
     }
 
     /// Accepts the next connection as soon as the limit allows another one.
@@ -265,6 +274,17 @@ impl Gateway {
                 }
             }
         }
+    }
+
+    /// A future is compiled in each crate that knows its type, and this one contains the whole gateway.
+    fn boxed_serve_socket(
+        self,
+        stream: AcceptedSocket,
+        tls: Option<Arc<Server>>,
+        slot: ConnectionSlot,
+        shutdown: Shutdown,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(self.serve_socket(stream, tls, slot, shutdown))
     }
 
     async fn serve_socket(
@@ -303,7 +323,7 @@ impl Gateway {
         };
         let is_plain = self.accepts_plaintext && Box::pin(starts_without_tls(&stream, &shutdown)).await;
         match tls.filter(|_| !is_plain) {
-            None => self.serve_connection(stream, plain, shutdown).await,
+            None => self.serve_connection(Box::new(stream), plain, shutdown).await,
             // Boxed, so that connections without TLS do not need memory for it.
             Some(tls) => Box::pin(self.serve_tls(&tls, tls.accept(stream), plain, shutdown)).await,
         }
@@ -318,7 +338,7 @@ impl Gateway {
         shutdown: Shutdown,
     ) {
         match tls {
-            None => self.serve_connection(stream, plain, shutdown).await,
+            None => self.serve_connection(Box::new(stream), plain, shutdown).await,
             Some(tls) => {
                 let handshake = tls.accept_stream(stream, (Ipv4Addr::LOCALHOST, 0).into());
                 self.serve_tls(&tls, handshake, plain, shutdown).await;
@@ -342,7 +362,7 @@ impl Gateway {
         let connection = Connection { peer_name, has_certificate, is_encrypted: true, ..plain };
         tokio::select! {
             biased;
-            () = Box::pin(self.serve_connection(stream, connection, shutdown)) => {}
+            () = Box::pin(self.serve_connection(Box::new(stream), connection, shutdown)) => {}
             () = revoked => {}
         }
     }
@@ -368,10 +388,12 @@ impl Gateway {
     }
 
     /// Serves a connection until it ends.
-    async fn serve_connection<S>(mut self, mut stream: S, mut connection: Connection, shutdown: Shutdown)
-    where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-    {
+    async fn serve_connection(
+        mut self,
+        mut stream: Box<dyn ByteStream>,
+        mut connection: Connection,
+        shutdown: Shutdown,
+    ) {
         let Some(received) = self.wait_until_ready(&mut stream, &shutdown).await else { return };
         let limits = self.shared.limits;
         let account = self.shared.scheduler.open_memory_account(connection.address);

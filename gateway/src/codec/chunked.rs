@@ -60,28 +60,28 @@ enum KeyValueFormat {
 impl ChunkedResponse {
     /// A gRPC message of `length` bytes with its prefix. Returns the message if it has no list of pairs.
     pub(crate) fn from_grpc<A: Message + 'static>(mut message: A, length: usize) -> Result<Self, A> {
+        Self::take_grpc_content(&mut message, length).ok_or(message)
+    }
+
+    fn take_grpc_content(message: &mut dyn Any, length: usize) -> Option<Self> {
         let mut chunks = Self::default();
         let mut prefix = BytesMut::new();
         grpc_frame::put_prefix(&mut prefix, length);
         chunks.push_encoded(prefix.freeze());
-        let any: &mut dyn Any = &mut message;
-        if let Some(response) = take_kv_response(any) {
+        if let Some(response) = take_kv_response(message) {
             chunks.push_response(response);
-        } else if let Some(RangeStreamResponse { range_response: Some(range) }) = any.downcast_mut() {
+        } else if let Some(RangeStreamResponse { range_response: Some(range) }) = message.downcast_mut() {
             chunks.push_field_head(1, range.encoded_len());
             chunks.push_response(Response::ResponseRange(take(range)));
         } else {
-            return Err(message);
+            return None;
         }
-        Ok(chunks)
+        Some(chunks)
     }
 
-    /// A message as JSON. Returns the message if it has no list of pairs.
-    pub(crate) fn from_json<A: Message + 'static>(
-        mut message: A,
-        codec: &JsonCodec,
-    ) -> Result<Result<Self, A>, RpcError> {
-        let Some(mut response) = take_kv_response(&mut message) else { return Ok(Err(message)) };
+    /// Takes the content of a message, as JSON. Leaves a message that has no list of pairs as it is.
+    pub(crate) fn from_json(message: &mut dyn Any, codec: &JsonCodec) -> Result<Option<Self>, RpcError> {
+        let Some(mut response) = take_kv_response(message) else { return Ok(None) };
         let mut lists = Vec::new();
         take_key_value_lists(&mut response, &mut lists);
         let text = match &response {
@@ -95,7 +95,7 @@ impl ChunkedResponse {
             chunks.push_encoded(Bytes::copy_from_slice(between.as_bytes()));
             chunks.push_key_values(lists.next().unwrap_or_default(), KeyValueFormat::Json);
         }
-        Ok(Ok(chunks))
+        Ok(Some(chunks))
     }
 
     /// The length of all chunks of a new JSON response.
@@ -444,7 +444,7 @@ mod tests {
         message: &(impl Message + Clone + std::fmt::Debug + 'static),
     ) {
         assert_grpc_chunks_match(message);
-        let chunks = ChunkedResponse::from_json(message.clone(), JsonCodec::for_rpc(rpc))
+        let chunks = ChunkedResponse::from_json(&mut message.clone(), JsonCodec::for_rpc(rpc))
             .expect("it is valid")
             .expect("it has pairs");
         let whole = JsonCodec::for_rpc(rpc).encode(message).expect("it is valid");

@@ -45,13 +45,13 @@ impl JsonCodec {
         }
     }
 
-    /// Parses a request body. An empty body and `null` are the empty message.
-    pub(crate) fn decode<Q: Message + Default>(&self, body: &[u8]) -> Result<Q, RpcError> {
+    /// Converts a request body to protobuf. An empty body and `null` are the empty message.
+    pub(crate) fn transcode_request(&self, body: &[u8]) -> Result<Bytes, RpcError> {
         let body = body.trim_ascii();
         if body.is_empty() || body.starts_with(b"null") {
-            return Ok(Q::default());
+            return Ok(Bytes::new());
         }
-        self.parse(body)?.transcode_to().map_err(|error| invalid_argument(&error))
+        Ok(self.parse(body)?.encode_to_vec().into())
     }
 
     /// Parses a JSON object.
@@ -76,17 +76,21 @@ impl JsonCodec {
 
     /// Encodes a response.
     pub(crate) fn encode(&self, message: &impl Message) -> Result<Bytes, RpcError> {
+        self.transcode_response(&message.encode_to_vec())
+    }
+
+    /// Converts a response from protobuf.
+    pub(crate) fn transcode_response(&self, encoded: &[u8]) -> Result<Bytes, RpcError> {
         let mut text = BytesMut::new();
-        self.encode_to(&mut text, message)?;
+        self.put_response(&mut text, encoded)?;
         Ok(text.freeze())
     }
 
-    fn encode_to(&self, out: &mut BytesMut, message: &impl Message) -> Result<(), RpcError> {
+    fn put_response(&self, out: &mut BytesMut, encoded: &[u8]) -> Result<(), RpcError> {
         const OVERHEAD_BYTES: usize = 256;
-        let encoded = message.encode_to_vec();
         // Most of it is base64.
         out.reserve(encoded.len() / 3 * 4 + OVERHEAD_BYTES);
-        json_transcode::put_json(out, self.response, &encoded)
+        json_transcode::put_json(out, self.response, encoded)
             .ok_or_else(|| RpcError::new(Code::Internal, "the response cannot be converted to JSON"))
     }
 }
@@ -123,7 +127,7 @@ pub(crate) fn key_value_length(pair: &KeyValue) -> usize {
     "{".len() + written.sum::<usize>().max("}".len())
 }
 
-fn invalid_argument(error: &dyn std::fmt::Display) -> RpcError {
+pub(crate) fn invalid_argument(error: &dyn std::fmt::Display) -> RpcError {
     RpcError::new(Code::InvalidArgument, error.to_string())
 }
 
@@ -135,7 +139,7 @@ impl LineEncoder {
     /// Appends a response.
     pub(crate) fn put_line(&self, out: &mut BytesMut, answer: &impl Message) -> Result<(), RpcError> {
         out.extend_from_slice(br#"{"result":"#);
-        self.0.encode_to(out, answer)?;
+        self.0.put_response(out, &answer.encode_to_vec())?;
         out.extend_from_slice(b"}\n");
         Ok(())
     }

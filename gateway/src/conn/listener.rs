@@ -6,6 +6,7 @@ use std::io;
 use std::net::TcpStream as StdTcp;
 use std::os::unix::net::UnixStream as StdUnix;
 
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, UnixListener};
 
 /// A listener for client connections.
@@ -38,3 +39,8 @@ impl From<TcpListener> for Listener {
         Self::Tcp(listener)
     }
 }
+
+/// A TCP or Unix connection, with or without TLS. With one type for all, hyper and h2 are compiled once.
+pub(crate) trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for S {}

@@ -4,44 +4,34 @@
 //! of a call with a single request is ignored.
 
 pub(crate) mod openapi;
+mod unary;
 pub(crate) mod websocket;
 pub(crate) mod websocket_frames;
 
-use std::future::Future;
-use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
-use api::{Code, Member};
+use api::Code;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENTICATE};
 use http::{Method, Response};
-use prost::Message;
 
+use crate::body::Body;
 use crate::body::receive::BodyError;
 use crate::body::request::RequestBody;
-use crate::body::transfer::CHUNK_BYTES;
-use crate::body::{Body, offload};
-use crate::codec::chunked::ChunkedResponse;
 use crate::codec::json_codec::{JsonCodec, LineEncoder};
 use crate::codec::json_error::{error_line, http_status};
 use crate::codec::json_messages::JsonReader;
 use crate::codec::metadata::Metadata;
-use crate::context::measured_call::MeasuredCall;
 use crate::context::{Connection, GatewayState};
-use crate::limits::txn_size;
+use crate::json::unary::UnaryCall;
 use crate::rpc::Rpc;
 use crate::shutdown::Shutdown;
 use crate::status::RpcError;
 use crate::stream;
 use crate::stream::{RequestReader, ResponseHeaderTiming, ResponseWriter, StreamBody};
-use crate::v3::audit::{self, Audited};
-use crate::v3::dispatch::{BoxFuture, with_unary};
-use crate::v3::streams;
+use crate::v3::{audit, streams};
 
 const JSON: HeaderValue = HeaderValue::from_static("application/json");
-
-/// Larger requests are parsed on another thread, and so are larger responses without pairs encoded.
-const LARGE_BYTES_MIN: usize = 128 * 1024;
 
 /// A header of the underlying gRPC response, which etcd forwards.
 const METADATA: HeaderName = HeaderName::from_static("grpc-metadata-content-type");
@@ -108,18 +98,15 @@ async fn handle_unary(rpc: Rpc, request: Request<'_>) -> Result<Body, RpcError> 
         request.upload.receiver.release_permit();
     }
     let metadata = Metadata::from_json(request.headers)?;
-    let authenticated = OnceLock::new();
     let call = UnaryCall {
         shared,
         rpc,
         metadata,
-        body,
         address: request.connection.address,
         peer_name: request.peer_name,
-        authenticated: &authenticated,
     };
-    let running: BoxFuture<'_, _> = with_unary!(rpc, handler => Box::pin(call.run(handler)), _ => return Err(RpcError::unimplemented(rpc.service_and_method().1)));
-    running.await
+    // Boxed, so that other requests do not need memory for it.
+    Box::pin(call.run(body)).await
 }
 
 async fn handle_stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>, RpcError> {
@@ -188,81 +175,6 @@ async fn read_body(
 fn body_bytes_max(shared: &GatewayState) -> usize {
     // Base64 uses four bytes for three, and there are field names.
     shared.limits.body_bytes_max.max(shared.message_bytes_max.saturating_mul(3) / 2)
-}
-
-struct UnaryCall<'a> {
-    shared: &'a GatewayState,
-    rpc: Rpc,
-    metadata: Metadata,
-    body: Bytes,
-    address: Option<IpAddr>,
-    peer_name: Option<&'a Arc<str>>,
-    authenticated: &'a OnceLock<Arc<dyn Member>>,
-}
-
-impl<'a> UnaryCall<'a> {
-    /// In etcd, this gateway is a gRPC client of the server. Calls are therefore counted as gRPC calls, and their
-    /// messages have the same limit.
-    async fn run<Q, A, F>(mut self, handler: fn(&'a Arc<dyn Member>, Q) -> F) -> Result<Body, RpcError>
-    where
-        Q: Message + Default + Audited + 'static,
-        A: Message + 'static,
-        F: Future<Output = Result<A, RpcError>>,
-    {
-        let codec = JsonCodec::for_rpc(self.rpc);
-        let (rpc, limits, body) = (self.rpc, self.shared.member.limits(), std::mem::take(&mut self.body));
-        let parsing = offload::offload_if_large(body.len(), LARGE_BYTES_MIN, move || {
-            txn_size::check_json_op_count(rpc, &body, limits)?;
-            codec.decode(&body)
-        });
-        let request: Q = parsing.await??;
-        request.record();
-        let metrics = self.shared.metrics.for_rpc(self.rpc);
-        let started = MeasuredCall::start(self.shared, self.rpc, self.metadata.time_left());
-        let (bytes, bytes_max) = (request.encoded_len(), self.shared.message_bytes_max);
-        let outcome = if bytes > bytes_max {
-            Err(RpcError::message_too_large(bytes, bytes_max))
-        } else {
-            self.shared.metrics.count_unary_request(metrics, bytes, self.metadata.api_version());
-            let call = self.execute(handler, request);
-            Metadata::with_timeout(self.metadata.time_left(), call).await
-        };
-        started.end(outcome.as_ref().err().map(|error| error.code));
-        let caller = || self.metadata.caller(self.peer_name, self.address);
-        audit::end_unary_call(outcome.as_ref().err(), self.shared.member.as_ref(), caller);
-        let mut response = outcome?;
-        let bytes = response.encoded_len();
-        self.shared.metrics.count_sent_responses(metrics, 1, bytes as u64);
-        if bytes > CHUNK_BYTES {
-            response = match ChunkedResponse::from_json(response, codec)? {
-                Ok(chunks) => {
-                    let length = chunks.json_length();
-                    return Ok(Body::from_chunk_source(self.shared, chunks, Some(length)));
-                }
-                Err(response) => response,
-            };
-        }
-        offload::offload_if_large(bytes, LARGE_BYTES_MIN, move || codec.encode(&response))
-            .await?
-            .map(Body::from_bytes)
-    }
-
-    async fn execute<Q, A, F>(
-        &self,
-        handler: fn(&'a Arc<dyn Member>, Q) -> F,
-        request: Q,
-    ) -> Result<A, RpcError>
-    where
-        F: Future<Output = Result<A, RpcError>>,
-    {
-        self.metadata.check_api_version_and_leader(self.shared.member.as_ref())?;
-        handler(
-            self.shared
-                .member_for_caller(self.authenticated, || self.metadata.caller(self.peer_name, self.address)),
-            request,
-        )
-        .await
-    }
 }
 
 /// An error response with all three keys that different versions of clients read.
