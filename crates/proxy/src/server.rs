@@ -4,7 +4,7 @@ use std::convert::Infallible;
 use std::future::pending;
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
-use std::pin::pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -37,6 +37,11 @@ const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 const FLUSH_TIME_MAX: Duration = Duration::from_millis(250);
 /// Maximum size of what an HTTP/2 stream buffers for a client that does not read, besides its last chunk.
 const SEND_BUFFER_BYTES_MAX: usize = 64 * 1024;
+
+/// Answers a request from an address. With one type for all handlers, hyper and h2 are compiled once.
+type Handler = Arc<dyn Fn(Request<RequestBody>, Option<IpAddr>) -> ResponseFuture + Send + Sync>;
+/// Boxed, so that a stream does not keep the memory that its beginning needed.
+type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
 /// A listener for clients.
 #[derive(Debug)]
@@ -169,17 +174,21 @@ impl Server {
     /// Answers the requests of clients with `handler`, which also gets the client's address.
     pub(crate) fn serve<H, F>(&self, port: Port, handler: H)
     where
-        H: Fn(Request<RequestBody>, Option<IpAddr>) -> F + Clone + Send + Sync + 'static,
+        H: Fn(Request<RequestBody>, Option<IpAddr>) -> F + Send + Sync + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
-        self.serve_with_limit(port, Arc::clone(&self.0.slots), handler);
+        self.serve_with_limit(
+            port,
+            Arc::clone(&self.0.slots),
+            Arc::new(move |request, address| Box::pin(handler(request, address))),
+        );
     }
 
     /// Answers requests for metrics and health with `handler`, which gets the path. They are also answered while there
     /// are too many clients.
     pub(crate) fn serve_metrics<H, F>(&self, port: Port, handler: H)
     where
-        H: Fn(String) -> F + Clone + Send + Sync + 'static,
+        H: Fn(String) -> F + Send + Sync + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
         self.serve_metrics_requests(port, move |request| handler(request.uri().path().to_owned()));
@@ -188,11 +197,11 @@ impl Server {
     /// Like [`Self::serve_metrics`], with the whole request.
     pub(crate) fn serve_metrics_requests<H, F>(&self, port: Port, handler: H)
     where
-        H: Fn(Request<RequestBody>) -> F + Clone + Send + Sync + 'static,
+        H: Fn(Request<RequestBody>) -> F + Send + Sync + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,
     {
         let slots = Arc::new(Semaphore::new(self.0.limits.metrics_connections_max()));
-        self.serve_with_limit(port, slots, move |request, _| handler(request));
+        self.serve_with_limit(port, slots, Arc::new(move |request, _| Box::pin(handler(request))));
     }
 
     /// Answers each request with an error for `time`, and then closes the connection.
@@ -254,11 +263,7 @@ impl Server {
         tokio::spawn(self.0.stop.clone().run_until_cancelled_owned(accepting));
     }
 
-    fn serve_with_limit<H, F>(&self, Port { listener, tls, cors }: Port, slots: Arc<Semaphore>, handler: H)
-    where
-        H: Fn(Request<RequestBody>, Option<IpAddr>) -> F + Clone + Send + Sync + 'static,
-        F: Future<Output = Response<Body>> + Send + 'static,
-    {
+    fn serve_with_limit(&self, Port { listener, tls, cors }: Port, slots: Arc<Semaphore>, handler: Handler) {
         let shared = Arc::clone(&self.0);
         self.accept_with_limit(listener, slots, move |accepted| {
             let (shared, tls, handler) = (Arc::clone(&shared), tls.clone(), handler.clone());
@@ -284,16 +289,13 @@ impl Server {
 
 impl ServerState {
     /// `cors` is given if the client has shown a certificate.
-    async fn serve_connection<H, F>(
+    async fn serve_connection(
         &self,
         stream: Box<dyn Transport>,
         address: Option<IpAddr>,
         cors: Option<Arc<CorsConfig>>,
-        handler: H,
-    ) where
-        H: Fn(Request<RequestBody>, Option<IpAddr>) -> F + Send + Sync + 'static,
-        F: Future<Output = Response<Body>> + Send + 'static,
-    {
+        handler: Handler,
+    ) {
         let is_used = Arc::new(AtomicBool::new(false));
         let (used, calls, unanswered) =
             (Arc::clone(&is_used), Arc::clone(&self.calls), self.unanswered.clone());
@@ -308,8 +310,7 @@ impl ServerState {
                 _ if cors.as_ref().is_some_and(|cors| cors.is_cross_origin_cert_use(&request)) => {
                     Err(body::forbidden_response(request.headers(), CorsConfig::CERTIFICATE_MISUSED))
                 }
-                // Boxed, so that a stream does not keep the memory that its beginning needed.
-                Ok(permit) => Ok((Box::pin(handler(request, address)), permit)),
+                Ok(permit) => Ok((handler(request, address), permit)),
                 Err(_) => Err(body::unavailable_response(request.headers(), ReadError::TooMany.to_string())),
             };
             let (token, limits) = (unanswered.token(), Arc::clone(&limits));

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use client::Transport;
 use http_body_util::Full;
 use hyper::body::{Bytes, Incoming};
 use hyper::header::CONTENT_TYPE;
@@ -18,7 +19,6 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tls::Server;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -102,19 +102,19 @@ async fn accept_on_any_port(
 }
 
 async fn serve_connection(stream: PeerStream, tls: Option<Arc<Server>>, pages: RouteHandler) -> Option<()> {
-    match (stream, tls) {
-        (PeerStream::Tcp(stream), None) => serve_http(stream, &pages).await,
-        (PeerStream::Unix(stream), None) => serve_http(stream, &pages).await,
-        (PeerStream::Tcp(stream), Some(tls)) => serve_http(tls.accept(stream).await?.stream, &pages).await,
+    let stream: Box<dyn Transport> = match (stream, tls) {
+        (PeerStream::Tcp(stream), None) => Box::new(stream),
+        (PeerStream::Unix(stream), None) => Box::new(stream),
+        (PeerStream::Tcp(stream), Some(tls)) => Box::new(tls.accept(stream).await?.stream),
         (PeerStream::Unix(stream), Some(tls)) => {
-            serve_http(tls.accept_stream(stream, (Ipv4Addr::LOCALHOST, 0).into()).await?.stream, &pages)
-                .await;
+            Box::new(tls.accept_stream(stream, (Ipv4Addr::LOCALHOST, 0).into()).await?.stream)
         }
-    }
+    };
+    serve_http(stream, &pages).await;
     Some(())
 }
 
-async fn serve_http(stream: impl AsyncRead + AsyncWrite + Unpin, pages: &RouteHandler) {
+async fn serve_http(stream: Box<dyn Transport>, pages: &RouteHandler) {
     let page = |request: &Request<Incoming>| {
         let RouteResponse { cluster, content_type, body } = pages(request.uri().path_and_query()?.as_str())?;
         let response = Response::builder().header(CONTENT_TYPE, content_type);
