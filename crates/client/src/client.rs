@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use bytes::Bytes;
 use http::Uri;
 use http::uri::PathAndQuery;
 use proto::etcdserverpb::{AuthenticateRequest, AuthenticateResponse};
@@ -17,6 +18,7 @@ use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
 use crate::call::Call;
+use crate::codec::BytesCodec;
 use crate::config::Config;
 use crate::connection::Connection;
 use crate::endpoint::Endpoint;
@@ -113,19 +115,34 @@ impl Client {
         }
         // A member that is cut off from the others would let the request wait until it is too late to ask another one.
         let needs_leader = self.targets.len() > 1 && request.needs_leader();
-        self.with_retries(timeout, C::REPEATABLE, |mut grpc, left| {
-            let mut request = self.build_request(request.clone(), left);
+        let message = request.encode_to_vec().into();
+        drop(request);
+        let reply = self.call_encoded(C::PATH, message, needs_leader, C::REPEATABLE, timeout).await?;
+        prost::Message::decode(reply)
+            .map_err(|error| ClientError::Refused(Status::internal(error.to_string())))
+    }
+
+    /// Neither generic nor an `async fn`, so that it is compiled once, and not for each method in each crate.
+    fn call_encoded(
+        &self,
+        path: &'static str,
+        message: Bytes,
+        needs_leader: bool,
+        repeatable: bool,
+        timeout: Option<Duration>,
+    ) -> Pin<Box<dyn Future<Output = Result<Bytes, ClientError>> + Send + '_>> {
+        Box::pin(self.with_retries(timeout, repeatable, move |mut grpc, left| {
+            let mut request = self.build_request(message.clone(), left);
             if needs_leader {
                 request.metadata_mut().insert(HAS_LEADER, MetadataValue::from_static("true"));
             }
             Box::pin(async move {
-                let path = PathAndQuery::from_static(C::PATH);
                 wait_ready(&mut grpc).await?;
-                let reply = grpc.unary(request, path, ProstCodec::<C, C::Reply>::default()).await;
-                reply.map(Response::into_inner)
+                grpc.unary(request, PathAndQuery::from_static(path), BytesCodec)
+                    .await
+                    .map(Response::into_inner)
             })
-        })
-        .await
+        }))
     }
 
     /// Opens a stream. Errors after that must be handled by the caller. If it `needs_leader`, it ends when the member

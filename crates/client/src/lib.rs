@@ -12,6 +12,7 @@
 
 mod call;
 mod client;
+mod codec;
 mod config;
 mod connection;
 #[doc(hidden)]
