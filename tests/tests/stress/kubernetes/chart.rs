@@ -394,8 +394,8 @@ fn check_restore_job_names(release: &Release) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "make test-full: needs Helm"]
-fn chart_renders_valid_names_and_monitoring() -> anyhow::Result<()> {
+#[ignore = "make test-interop: needs Helm, kube-apiserver and root"]
+fn chart_renders_valid_names_and_monitoring_needs_root() -> anyhow::Result<()> {
     with_release(|release| {
         check_monitoring(release)?;
         check_release_names(release)?;
@@ -417,8 +417,8 @@ fn create_parent(release: &Release, values: &Value) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "make test-full: needs Helm"]
-fn subcharts_share_no_name_or_selector() -> anyhow::Result<()> {
+#[ignore = "make test-interop: needs Helm, kube-apiserver and root"]
+fn subcharts_share_no_name_or_selector_needs_root() -> anyhow::Result<()> {
     with_release(|release| {
         let values =
             json!({"auth": {"rootSecret": "root"}, "monitoring": {"alerts": true, "dashboard": true}});
@@ -457,8 +457,8 @@ fn pod_templates(release: &Release, words: &str, prefix: &str) -> anyhow::Result
 
 /// A quota refuses a pod if one container lacks a request.
 #[test]
-#[ignore = "make test-full: needs Helm"]
-fn every_container_has_requests() -> anyhow::Result<()> {
+#[ignore = "make test-interop: needs Helm, kube-apiserver and root"]
+fn every_container_has_requests_needs_root() -> anyhow::Result<()> {
     with_release(|release| {
         let pods = pod_templates(release, "kv chart", "")?;
         ensure!(pods.len() == 6);
@@ -473,8 +473,8 @@ fn every_container_has_requests() -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "make test-full: needs Helm"]
-fn parent_values_reach_every_pod() -> anyhow::Result<()> {
+#[ignore = "make test-interop: needs Helm, kube-apiserver and root"]
+fn parent_values_reach_every_pod_needs_root() -> anyhow::Result<()> {
     with_release(|release| {
         let own = json!({
             "image": {"repository": "old.test:5000/team/kvorum", "tag": "1", "pullSecrets": [{"name": "own"}]},
