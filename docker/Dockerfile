@@ -7,6 +7,16 @@
 ARG BUILDER_IMAGE=rust:1.95-bookworm
 ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian12
 
+# The workspace with empty sources. It changes only with the manifests, or when a program, library or test is added.
+FROM ${BUILDER_IMAGE} AS manifests
+WORKDIR /kvorum
+COPY . .
+RUN mkdir /manifests \
+ && find . \( -name Cargo.toml -o -name lib.rs -o -name main.rs -o -name build.rs -o -path '*/src/bin/*.rs' \
+      -o -path './tests/rust-client/*.rs' \) -exec cp --parents --target-directory /manifests {} + \
+ && find /manifests -name '*.rs' -exec sh -c 'echo "#![allow(warnings)] fn main() {}" > "$0"' {} \; \
+ && cp --parents Cargo.lock .cargo/config.toml .ci/dist .ci/prepare .ci/rocksdb /manifests
+
 FROM ${BUILDER_IMAGE} AS builder
 # Compiling RocksDB takes minutes, so it has its own layer, which depends only on the manifest and
 # Cargo.lock. The temporary package contains just enough for `.ci/prepare` to compile RocksDB and cache the library.
@@ -17,11 +27,16 @@ RUN guest="$(grep '^rocksdb = ' Cargo.toml)" \
  && printf '[package]\nname = "rocksdb-alone"\nversion = "0.0.0"\nedition = "2024"\n[lib]\npath = "lib.rs"\n[dependencies]\n%s\n' "$guest" > Cargo.toml \
  && touch lib.rs \
  && .ci/prepare build > /dev/null
+# `on` adds profile-guided optimization, as in releases. The build then takes more than twice as long.
+ARG KVORUM_PGO=off
+# The dependencies have a layer too, unless they have to be compiled with a profile. In the next folder, `.ci/prepare`
+# marks each file that differs from this one's as edited, so no empty crate is taken for a real one.
+WORKDIR /manifests
+COPY --from=manifests /manifests .
+RUN [ "$KVORUM_PGO" = on ] || .ci/dist
 WORKDIR /kvorum
 COPY . .
 ARG KVORUM_GIT_SHA=unknown
-# `on` adds profile-guided optimization, as in releases. The build then takes more than twice as long.
-ARG KVORUM_PGO=off
 RUN settings="$(.ci/prepare build)" && eval "$settings" \
  && KVORUM_GIT_SHA="$KVORUM_GIT_SHA" KVORUM_PGO="$KVORUM_PGO" .ci/dist \
  && install -D --target-directory /image/usr/local/bin "$CARGO_TARGET_DIR/dist/kvorum" "$CARGO_TARGET_DIR/dist/kvorumctl" \
