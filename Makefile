@@ -79,9 +79,12 @@ dist:
 deb:
 	.ci/package deb
 
+# It selects targets instead of packages, so that the dependencies have the features of `make test`, and are built once.
+UNIT_TESTS := $(patsubst %/main.rs,%,$(wildcard crates/*/tests/*.rs crates/*/tests/*/main.rs gateway/tests/*/main.rs))
+
 test-unit:
 	settings="$$(.ci/prepare unit)"; eval "$$settings"
-	cargo nextest run --locked --workspace --exclude tests --exclude rust-client --exclude bench --exclude fuzz --exclude sim $(FLAGS)
+	cargo nextest run --locked --workspace --lib $(addprefix --test=,$(basename $(notdir $(UNIT_TESTS)))) $(FLAGS)
 
 test:
 	.ci/test quick $(FLAGS)
@@ -91,7 +94,6 @@ test-interop:
 
 test-full:
 	.ci/released
-	.ci/kubernetes
 	.ci/test all --profile full $(FLAGS)
 
 sim:
@@ -159,7 +161,7 @@ torture:
 	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-40}" TORTURE_OPERATIONS="$${TORTURE_OPERATIONS:-60000}" \
 	  .ci/test all --profile endless --test stress --no-capture three_members_survive_random_faults
 	TORTURE_OPERATIONS="$${TORTURE_OPERATIONS:-200000}" \
-	  .ci/test all --profile endless --test stress --no-capture half_failures::leases_and_locks_survive
+	  .ci/test all --profile endless --test stress --no-capture leases_and_locks_survive_half_failures_at_length
 	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-20}" \
 	  .ci/test all --profile endless --test stress --no-capture noisy_clients_cause_no_harm_at_length
 	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-40}" \

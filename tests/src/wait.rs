@@ -6,20 +6,22 @@ use std::time::{Duration, Instant};
 /// How long a test waits for a condition before it fails.
 pub(crate) const TIMEOUT: Duration = Duration::from_secs(20);
 
-/// How often a condition is checked.
-const POLL_INTERVAL: Duration = Duration::from_millis(10);
+/// The pause between two checks is a tenth of the time waited so far, within these limits. A check often makes a
+/// connection or starts a program, and the other tests need the processor.
+const POLL_INTERVAL_MIN: Duration = Duration::from_millis(10);
+const POLL_INTERVAL_MAX: Duration = Duration::from_millis(50);
 
 /// Calls `poll` until it returns something; `None` if `timeout` runs out first.
 pub fn until<T>(timeout: Duration, mut poll: impl FnMut() -> Option<T>) -> Option<T> {
-    let end = Instant::now() + timeout;
+    let began = Instant::now();
     loop {
         if let Some(found) = poll() {
             return Some(found);
         }
-        if Instant::now() >= end {
+        if began.elapsed() >= timeout {
             return None;
         }
         // Reason to sleep: another process is polled, and must not be starved by it.
-        thread::sleep(POLL_INTERVAL);
+        thread::sleep((began.elapsed() / 10).clamp(POLL_INTERVAL_MIN, POLL_INTERVAL_MAX));
     }
 }

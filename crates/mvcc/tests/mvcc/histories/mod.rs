@@ -284,11 +284,11 @@ fn run_histories(seeds: std::ops::Range<u64>) {
 
 #[test]
 fn random_histories_agree_with_the_model() {
-    run_histories(0..1_000);
+    run_histories(0..300);
 }
 
 #[test]
 #[ignore = "make test-full: takes long"]
 fn random_histories_agree_with_the_model_at_length() {
-    run_histories(1_000..10_000);
+    run_histories(300..10_000);
 }

@@ -24,8 +24,9 @@ use super::lock_holders::LockContention;
 use super::noisy_clients::NoisyClientConfig;
 use super::{ROUND_TIMEOUT, TortureRun, number_from_env, with_seed};
 
-/// Default number of checked operations.
-const OPERATIONS: u64 = 10_000;
+/// The least number of checked operations of a short run, and the default for a long one.
+const OPERATIONS_SHORT: u64 = 1_000;
+const OPERATIONS_LONG: u64 = 10_000;
 /// The election timeout, in milliseconds. It is long enough for every fault on a busy machine.
 pub(super) const ELECTION_MS: u64 = 3000;
 /// Each fault must have had an effect after so many attempts.
@@ -93,7 +94,15 @@ impl TortureRunContext {
 
 #[test]
 fn leases_and_locks_survive_half_failures_needs_cc() -> anyhow::Result<()> {
-    with_seed(|seed| run_torture(seed, number_from_env("TORTURE_OPERATIONS").unwrap_or(OPERATIONS), None))
+    with_seed(|seed| run_torture(seed, OPERATIONS_SHORT, None))
+}
+
+#[test]
+#[ignore = "make test-full: takes long"]
+fn leases_and_locks_survive_half_failures_at_length() -> anyhow::Result<()> {
+    with_seed(|seed| {
+        run_torture(seed, number_from_env("TORTURE_OPERATIONS").unwrap_or(OPERATIONS_LONG), None)
+    })
 }
 
 pub(super) fn run_torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) -> anyhow::Result<()> {
