@@ -8,6 +8,7 @@ mod doc_references;
 mod errors;
 mod imports;
 mod layers;
+mod links;
 mod manifests;
 mod source_tree;
 mod sources;
@@ -74,4 +75,9 @@ fn every_name_in_the_design_docs_exists() {
         ));
     }
     assert_no_findings(&findings);
+}
+
+#[test]
+fn every_link_in_the_docs_has_a_target() {
+    assert_no_findings(&links::find_broken_links(&::tests::repository_root(), &read_tree().documents));
 }

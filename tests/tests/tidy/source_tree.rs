@@ -48,14 +48,20 @@ pub(crate) struct SourceTree {
     pub(crate) packages: Vec<SourceFile>,
     /// Every `.rs` file.
     pub(crate) sources: Vec<SourceFile>,
+    /// Every `.md` file.
+    pub(crate) documents: Vec<SourceFile>,
 }
 
 impl SourceTree {
     /// Reads the files below `root`.
     pub(crate) fn read(root: &Path) -> anyhow::Result<Self> {
         let mut tree = Self::default();
-        for folder in ["crates", "gateway", "tests", "bench"] {
+        for folder in ["crates", "gateway", "tests", "bench", "docker", "docs"] {
             tree.walk(root, &root.join(folder))?;
+        }
+        for path in ["README.md", "CONTRIBUTING.md"] {
+            tree.documents
+                .push(SourceFile { path: path.to_owned(), text: fs::read_to_string(root.join(path))? });
         }
         tree.packages.sort_by(|left, right| left.path.cmp(&right.path));
         tree.sources.sort_by(|left, right| left.path.cmp(&right.path));
@@ -75,6 +81,7 @@ impl SourceTree {
             let files = match (name.as_str(), path.extension()) {
                 ("Cargo.toml", _) => &mut self.packages,
                 (_, Some(ending)) if ending == "rs" => &mut self.sources,
+                (_, Some(ending)) if ending == "md" => &mut self.documents,
                 _ => continue,
             };
             let text = fs::read_to_string(&path).with_context(|| format!("read {}", path.display()))?;
