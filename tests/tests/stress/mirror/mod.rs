@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, Stdio};
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::thread;
 use std::time::Duration;
 
@@ -67,13 +67,13 @@ fn read_prefix(cluster: &Cluster, prefix: &str) -> anyhow::Result<BTreeMap<Strin
 }
 
 /// Writes and deletes until told to stop, using any member that responds. Each value is greater than all before.
-/// Returns the number of writes.
-fn write_until_done(source: &Cluster, done: &AtomicBool) -> anyhow::Result<u64> {
+/// Counts the writes in `written`.
+fn write_until_done(source: &Cluster, done: &AtomicBool, written: &AtomicUsize) -> anyhow::Result<()> {
     let mut clients = Vec::new();
     for at in 0..source.len() {
         clients.push(::tests::Client::with_timeout(source.member(at).address(), Duration::from_secs(2))?);
     }
-    let (mut number, mut written) = (0, 0);
+    let mut number = 0;
     while !done.load(Ordering::Relaxed) {
         number += 1;
         let key = format!("load/{}", number * 7 % KEYS);
@@ -84,14 +84,14 @@ fn write_until_done(source: &Cluster, done: &AtomicBool) -> anyhow::Result<u64> 
                 client.put(&key, &format!("{number:012}")).is_ok()
             };
             if wrote {
-                written += 1;
+                written.fetch_add(1, Ordering::Relaxed);
                 break;
             }
         }
         // Reason to sleep: limits the write rate, because the mirror writes a transaction for each write.
         thread::sleep(Duration::from_millis(3));
     }
-    Ok(written)
+    Ok(())
 }
 
 #[test]
@@ -105,9 +105,9 @@ fn mirror_resumes_after_kills() -> anyhow::Result<()> {
         source.member(0).client()?.put(&format!("load/first/{number}"), "000000000000")?;
     }
     let (source_leader, target_leader) = (source.wait_leader()?, target.wait_leader()?);
-    let done = AtomicBool::new(false);
+    let (done, written) = (AtomicBool::new(false), AtomicUsize::new(0));
     thread::scope(|scope| -> anyhow::Result<()> {
-        let writer = scope.spawn(|| write_until_done(&source, &done));
+        let writer = scope.spawn(|| write_until_done(&source, &done, &written));
         let killed = (0..KILLS).try_for_each(|kill| -> anyhow::Result<()> {
             let mirror = Mirror::start(&source, &target)?;
             // Reason to sleep: the mirror is killed at an arbitrary point.
@@ -118,6 +118,8 @@ fn mirror_resumes_after_kills() -> anyhow::Result<()> {
                 let follows = || client.get("mirror/load").ok()??.contains("revision").then_some(());
                 until(TIMEOUT, follows).context("the copy does not end")?;
             }
+            let has_written = || written.load(Ordering::Relaxed) > 200 * (kill + 1) / KILLS;
+            until(TIMEOUT, || has_written().then_some(())).context("the source takes no writes")?;
             drop(mirror);
             if kill == KILLS / 2 {
                 // Compact the history that the mirror needs next.
@@ -127,10 +129,8 @@ fn mirror_resumes_after_kills() -> anyhow::Result<()> {
             Ok(())
         });
         done.store(true, Ordering::Relaxed);
-        let written = writer.join().ok().context("the writer panicked")??;
-        killed?;
-        ensure!(written > 200, "only {written} writes");
-        Ok(())
+        writer.join().ok().context("the writer panicked")??;
+        killed
     })?;
     // Now the mirror keeps running, while both clusters lose their leader.
     let mirror = Mirror::start(&source, &target)?;
