@@ -132,6 +132,7 @@ fn grpc_proxy_survives_replacement_of_all_members() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs etcd"]
 fn proxies_explain_an_outage_and_recover() -> anyhow::Result<()> {
     let mut node = start_node()?;
     let kinds = [ProxyKind::V2, ProxyKind::Gateway, ProxyKind::Grpc];

@@ -32,7 +32,8 @@ macro_rules! tests {
             use super::*;
 
             #[test]
-            fn clients_survive_faults() -> anyhow::Result<()> {
+            #[ignore = "make test-interop: needs root"]
+            fn clients_survive_faults_needs_root() -> anyhow::Result<()> {
                 with_seed(|seed| run_torture(seed, $kind, OPERATIONS_SHORT, false))
             }
 
@@ -44,7 +45,7 @@ macro_rules! tests {
 
             #[test]
             #[ignore = "make test-full: takes long"]
-            fn clients_survive_faults_at_length() -> anyhow::Result<()> {
+            fn clients_survive_faults_at_length_needs_root() -> anyhow::Result<()> {
                 let operations = number_from_env("TORTURE_OPERATIONS").unwrap_or(OPERATIONS_LONG);
                 with_seed(|seed| run_torture(seed, $kind, operations, true))
             }
