@@ -4,15 +4,13 @@ mod auth;
 mod history;
 mod leases;
 
-use std::path::Path;
-
 use store::{Options, Store};
 use types::{DeleteRange, Key, KeyRange, MemberId, MembershipError, Put, RangeQuery};
 
 use super::*;
 
-fn open_state_machine(path: &str, options: &Options) -> StateMachine {
-    let store = Store::open(Path::new(path), options).expect("open");
+fn open_state_machine(options: &Options) -> StateMachine {
+    let store = Store::open_in_memory(options).expect("open");
     StateMachine::open(Arc::new(store)).expect("open")
 }
 
@@ -21,8 +19,8 @@ fn member_record(id: u64, name: &str) -> MemberRecord {
     MemberRecord { id: MemberId(id), name: name.into(), peer_urls, client_urls: vec![], learner: false }
 }
 
-fn bootstrapped_machine(path: &str, options: &Options) -> StateMachine {
-    let mut machine = open_state_machine(path, options);
+fn bootstrapped_machine(options: &Options) -> StateMachine {
+    let mut machine = open_state_machine(options);
     let beginning = Position { index: Index(1), term: Term(1) };
     machine.bootstrap(beginning, &[member_record(1, "a"), member_record(2, "b")]).expect("bootstrap");
     machine
@@ -78,8 +76,7 @@ fn fingerprint_is_independent_of_batching_and_survives_restart() {
         put_command(true),
         put_command(true),
     ];
-    let (mut at_once, mut one_by_one) =
-        (bootstrapped_machine("/at-once", &options), bootstrapped_machine("/one", &other));
+    let (mut at_once, mut one_by_one) = (bootstrapped_machine(&options), bootstrapped_machine(&other));
     apply_commands(&mut at_once, &commands);
     for entry in entries_from_commands(1, &commands) {
         one_by_one.apply([&entry]).expect("well-formed");
@@ -92,7 +89,7 @@ fn fingerprint_is_independent_of_batching_and_survives_restart() {
     let newest = at_once.fingerprints().newest();
     at_once.store().flush().expect("flush");
     drop(at_once);
-    let mut again = open_state_machine("/at-once", &options);
+    let mut again = open_state_machine(&options);
     assert_eq!(again.fingerprints().newest(), newest);
     apply_commands(&mut again, &[put_command(true)]);
     apply_commands(&mut one_by_one, &[put_command(true)]);
@@ -102,7 +99,7 @@ fn fingerprint_is_independent_of_batching_and_survives_restart() {
 #[test]
 fn lost_write_changes_fingerprint_once_its_key_is_written() {
     let (options, other) = (Options::in_memory(), Options::in_memory());
-    let (mut good, mut bad) = (bootstrapped_machine("/good", &options), bootstrapped_machine("/bad", &other));
+    let (mut good, mut bad) = (bootstrapped_machine(&options), bootstrapped_machine(&other));
     apply_commands(&mut good, &[put_command(false)]);
     apply_commands(&mut bad, &[put_command(false)]);
     assert_eq!(good.fingerprints().newest(), bad.fingerprints().newest());
@@ -114,7 +111,7 @@ fn lost_write_changes_fingerprint_once_its_key_is_written() {
     bad.store().write(batch).expect("write");
     bad.store().flush().expect("flush");
     drop(bad);
-    let mut bad = open_state_machine("/bad", &other);
+    let mut bad = open_state_machine(&other);
     assert_eq!(good.fingerprints().newest(), bad.fingerprints().newest(), "nothing was read yet");
     for _ in 0..3 {
         apply_commands(&mut good, &[put_command(true), put_command(false)]);
@@ -135,8 +132,7 @@ fn range_all_op() -> TxnOp {
 #[test]
 fn response_rows_are_read_only_for_waiting_clients_and_fingerprints_agree() {
     let (options, other) = (Options::in_memory(), Options::in_memory());
-    let (mut asked, mut follower) =
-        (bootstrapped_machine("/asked", &options), bootstrapped_machine("/follower", &other));
+    let (mut asked, mut follower) = (bootstrapped_machine(&options), bootstrapped_machine(&other));
     let Command::Put(a_put) = put_command(true) else { unreachable!("it is a put") };
     let delete = DeleteRange { range: KeyRange::all(), prev_kv: true };
     let nested = TxnOp::Txn(Txn { success: vec![range_all_op()], ..Txn::default() });
@@ -171,7 +167,7 @@ fn response_rows_are_read_only_for_waiting_clients_and_fingerprints_agree() {
 #[test]
 fn apply_batch_is_split_when_changes_are_large() {
     let options = Options::in_memory();
-    let mut machine = bootstrapped_machine("/copies", &options);
+    let mut machine = bootstrapped_machine(&options);
     let Command::Put(a_put) = put_command(false) else { unreachable!("it is a put") };
     let value = vec![0; RUN_BATCH_BYTES_MAX / 4].into();
     apply_commands(&mut machine, &[Command::Put(Put { value, ..a_put.clone() })]);
@@ -185,7 +181,7 @@ fn apply_batch_is_split_when_changes_are_large() {
 #[test]
 fn apply_batch_is_split_when_responses_are_large() {
     let options = Options::in_memory();
-    let mut machine = bootstrapped_machine("/large", &options);
+    let mut machine = bootstrapped_machine(&options);
     let Command::Put(a_put) = put_command(false) else { unreachable!("it is a put") };
     let large = Put { key: key("large"), value: vec![0; RUN_ROWS_BYTES_MAX / 2].into(), ..a_put.clone() };
     apply_commands(&mut machine, &[Command::Put(large)]);
@@ -203,7 +199,7 @@ fn apply_batch_is_split_when_responses_are_large() {
 #[test]
 fn nospace_alarm_refuses_puts_but_not_deletes() {
     let options = Options::in_memory();
-    let mut machine = bootstrapped_machine("/no-room", &options);
+    let mut machine = bootstrapped_machine(&options);
     let branch = |op: TxnOp| Command::Txn(Txn { failure: vec![op], ..Txn::default() });
     let Command::Put(a_put) = put_command(false) else { unreachable!("it is a put") };
     let nested = TxnOp::Txn(Txn { success: vec![TxnOp::Put(a_put.clone())], ..Txn::default() });
@@ -223,7 +219,7 @@ fn nospace_alarm_refuses_puts_but_not_deletes() {
 #[test]
 fn removed_member_cannot_publish_or_rejoin() {
     let options = Options::in_memory();
-    let mut machine = bootstrapped_machine("/removed", &options);
+    let mut machine = bootstrapped_machine(&options);
     let removed = Err(CommandError::Member(MembershipError::Removed));
     let published = MemberRecord { client_urls: vec!["http://b:2379".into()], ..member_record(2, "b") };
     let done = apply_commands(
@@ -251,7 +247,7 @@ fn removed_member_cannot_publish_or_rejoin() {
 #[test]
 fn rows_are_omitted_only_from_the_oversized_response() {
     let options = Options::in_memory();
-    let mut machine = bootstrapped_machine("/rows", &options);
+    let mut machine = bootstrapped_machine(&options);
     let Command::Put(small) = put_command(false) else { unreachable!("it is a put") };
     apply_commands(&mut machine, &[Command::Put(Put { value: vec![7; 100 << 10].into(), ..small })]);
     let reading = |count| txn_command(vec![range_all_op(); count]).encode();

@@ -3,7 +3,6 @@
 mod differential;
 mod v3_interop;
 
-use std::path::Path as File;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -29,7 +28,7 @@ struct Fixture {
 impl Fixture {
     /// The first v2 write gets index 4, as in a native v2 keyspace.
     fn new() -> Self {
-        let store = Arc::new(Store::open(File::new("/bridge"), &Options::in_memory()).expect("open"));
+        let store = Arc::new(Store::open_in_memory(&Options::in_memory()).expect("open"));
         let mvcc = Mvcc::open(Arc::clone(&store)).expect("open");
         let leases = Leases::open(&store).expect("open");
         let mut fixture = Self { store, mvcc, leases, layout: Layout::new(PREFIX.into()), index: Index(1) };

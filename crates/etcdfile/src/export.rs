@@ -268,7 +268,7 @@ mod tests {
     use super::*;
 
     fn store_with_history() -> (Store, SnapshotHeader) {
-        let store = Store::open("/export".as_ref(), &store::Options::in_memory()).expect("opens");
+        let store = Store::open_in_memory(&store::Options::in_memory()).expect("opens");
         let mut importer = Importer::new(&store);
         for change in 0..2000_u32 {
             let (key, value) =

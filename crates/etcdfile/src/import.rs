@@ -298,7 +298,6 @@ impl<'s> BatchWriter<'s> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
 
     use bolt::Writer;
     use store::Options;
@@ -375,7 +374,7 @@ mod tests {
             };
             let changes: Vec<_> = (0..count).map(|_| change()).collect();
             let file = Reader::open(bolt_db_with_revisions(&changes)).expect("a database");
-            let store = Store::open(Path::new("/shape"), &Options::in_memory()).expect("opens");
+            let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
             import_etcd(&file, &store).expect("imported");
             let (counted, physical) = (store.db_size_bytes(), store.size_bytes());
             assert!(counted <= file.bytes(), "{shape:?}: {counted} of {} bytes", file.bytes());
@@ -393,7 +392,7 @@ mod tests {
     fn bumped_revision_is_imported_without_a_key() {
         let (_, measured) = write_test_database(Writer::for_layout_pass());
         let (bytes, _) = write_test_database(Writer::begin(Vec::new(), measured).expect("written"));
-        let store = Store::open(Path::new("/raised"), &Options::in_memory()).expect("opens");
+        let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
         let taken = import_etcd(&Reader::open(bytes).expect("a database"), &store).expect("imported");
         assert_eq!((taken.revision, taken.index), (Revision(1002), Index(9)));
         let mvcc = mvcc::Mvcc::open(std::sync::Arc::new(store)).expect("opens");

@@ -61,7 +61,6 @@ fn txn_part_checked_by_all_versions(txn: &Txn) -> Txn {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
     use std::sync::Arc;
 
     use apply::{Entry, Position, StateMachine};
@@ -75,7 +74,7 @@ mod tests {
 
     /// Authentication is enabled, and the user `w` may write the key `w`, and read the key `r`.
     fn auth_state_machine() -> (StateMachine, Author) {
-        let store = Store::open(Path::new("/permission"), &Options::in_memory()).expect("opens");
+        let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
         let mut machine = StateMachine::open(Arc::new(store)).expect("opens");
         machine.bootstrap(Position::default(), &[]).expect("written");
         let mut changes = Vec::new();

@@ -1,7 +1,5 @@
 //! Tests the table (restarts, damage, the order of errors) and the lessor, which must not end a lease too early.
 
-use std::path::Path;
-
 use store::{Options, Store};
 use types::v2::Timestamp;
 use types::{Index, LeaseId, Term};
@@ -14,14 +12,14 @@ fn lease_info(ttl: i64, born: u64) -> LeaseInfo {
     LeaseInfo { ttl, remaining: 0, born: Index(born), deadline: None }
 }
 
-fn open_store(path: &str, options: &Options) -> Store {
-    Store::open(Path::new(path), options).expect("open")
+fn open_store(options: &Options) -> Store {
+    Store::open_in_memory(options).expect("open")
 }
 
 #[test]
 fn granted_leases_survive_restart() {
     let options = Options::in_memory();
-    let store = self::open_store("/leases", &options);
+    let store = self::open_store(&options);
     let leases = Leases::open(&store).expect("open");
     let mut batch = store.batch();
     for (id, ttl) in [(7, 10), (-7, 20), (i64::MAX, TTL_MAX_SECONDS), (i64::MIN, 2)] {
@@ -48,7 +46,7 @@ fn granted_leases_survive_restart() {
     assert_eq!(leases.list(), expect);
     store.flush().expect("flush");
     store.close();
-    let leases = Leases::open(&self::open_store("/leases", &options)).expect("open");
+    let leases = Leases::open(&self::open_store(&options)).expect("open");
     assert_eq!(leases.list(), expect);
     leases.attach_recovered_key(LeaseId(7), b"a").expect("it is there");
     let error = leases.attach_recovered_key(LeaseId(8), b"a\0").expect_err("it is not there");
@@ -60,7 +58,7 @@ fn granted_leases_survive_restart() {
 
 #[test]
 fn grant_errors_come_in_the_order_of_etcd() {
-    let store = self::open_store("/refused", &Options::in_memory());
+    let store = self::open_store(&Options::in_memory());
     let leases = Leases::open(&store).expect("open");
     let mut batch = store.batch();
     let mut grant = |id, ttl| leases.apply_grant(LeaseId(id), lease_info(ttl, 1), &mut batch);
@@ -199,7 +197,7 @@ fn renewal_requires_checkpoint_reset_first() {
 #[test]
 fn deadline_survives_restart_and_renewal_clears_it() {
     let options = Options::in_memory();
-    let store = self::open_store("/deadlines", &options);
+    let store = self::open_store(&options);
     let leases = Leases::open(&store).expect("open");
     let mut batch = store.batch();
     let info = LeaseInfo { deadline: Some(Timestamp(-5)), ..lease_info(20, 3) };
@@ -210,7 +208,7 @@ fn deadline_survives_restart_and_renewal_clears_it() {
     store.write(batch).expect("write");
     store.flush().expect("flush");
     store.close();
-    let leases = Leases::open(&self::open_store("/deadlines", &options)).expect("open");
+    let leases = Leases::open(&self::open_store(&options)).expect("open");
     assert_eq!(leases.get(LeaseId(1)), Some(info));
     assert_eq!(leases.get(LeaseId(2)), Some(self::lease_info(20, 3)));
 }

@@ -202,7 +202,6 @@ fn put_member(member_list: &mut MemberList, record: MemberRecord, batch: &mut Ba
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
 
     use store::Options;
 
@@ -222,8 +221,7 @@ mod tests {
     #[test]
     fn members_survive_restart_sorted_by_id() {
         let options = Options::in_memory();
-        let path = Path::new("/members");
-        let store = Store::open(path, &options).expect("open");
+        let store = Store::open_in_memory(&options).expect("open");
         let members = Members::open(&store).expect("open");
         let mut batch = store.batch();
         // Ids are sorted as unsigned numbers, so the highest bit must not count as a sign.
@@ -241,7 +239,7 @@ mod tests {
         assert_eq!(before.iter().map(|member| member.name.as_str()).collect::<Vec<_>>(), ["new", "", "z"]);
         store.flush().expect("flush");
         store.close();
-        let store = Store::open(path, &options).expect("open");
+        let store = Store::open_in_memory(&options).expect("open");
         let members = Members::open(&store).expect("open");
         assert_eq!(members.list(), before);
         assert_eq!(members.get(MemberId(3)), Some(changed));
@@ -251,8 +249,7 @@ mod tests {
     #[test]
     fn removed_member_id_is_never_reused() {
         let options = Options::in_memory();
-        let path = Path::new("/removed");
-        let store = Store::open(path, &options).expect("open");
+        let store = Store::open_in_memory(&options).expect("open");
         let members = Members::open(&store).expect("open");
         let mut batch = store.batch();
         for (id, name) in [(1, "a"), (2, "b")] {
@@ -284,7 +281,7 @@ mod tests {
         assert_eq!(before[1].name, "c");
         store.flush().expect("flush");
         store.close();
-        let members = Members::open(&Store::open(path, &options).expect("open")).expect("open");
+        let members = Members::open(&Store::open_in_memory(&options).expect("open")).expect("open");
         assert_eq!(members.list(), before);
         assert_eq!(members.voters(), [MemberId(1), MemberId(3)]);
         assert!(members.is_removed(MemberId(2)) && !members.is_removed(MemberId(4)));
@@ -308,7 +305,7 @@ mod tests {
 
     #[test]
     fn open_fails_and_names_damaged_row() {
-        let store = Store::open(Path::new("/damaged"), &Options::in_memory()).expect("open");
+        let store = Store::open_in_memory(&Options::in_memory()).expect("open");
         let mut batch = store.batch();
         batch.put(Family::Members, &row::key(MemberId(0xab)), b"nonsense");
         store.write(batch).expect("write");

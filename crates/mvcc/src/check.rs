@@ -183,8 +183,7 @@ mod tests {
     use crate::Mvcc;
 
     fn filled_store() -> Arc<Store> {
-        let store =
-            Arc::new(Store::open(std::path::Path::new("/check"), &Options::in_memory()).expect("opens"));
+        let store = Arc::new(Store::open_in_memory(&Options::in_memory()).expect("opens"));
         let mvcc = Mvcc::open(Arc::clone(&store)).expect("opens");
         let mut writer = mvcc.begin_write();
         for key in ["a", "b", "a"] {

@@ -219,7 +219,6 @@ fn attached_leases(store: &Store) -> Result<BTreeSet<LeaseId>, OpenError> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
 
     use store::Options;
 
@@ -264,7 +263,7 @@ mod tests {
             .collect();
         let (revision, compacted) = (Revision(300), Some(Revision(2)));
 
-        let expected = Store::open(Path::new("/intake"), &Options::in_memory()).expect("opens");
+        let expected = Store::open_in_memory(&Options::in_memory()).expect("opens");
         let (mut importer, mut leases) = (Importer::new(&expected), BTreeSet::new());
         versions.iter().try_for_each(|(version, _)| importer.add(version)).expect("taken");
         importer
@@ -276,7 +275,7 @@ mod tests {
             Ok(())
         };
         for run_bytes_max in [RUN_BYTES_MAX, 60_000, 3000] {
-            let store = Store::open(Path::new("/import"), &Options::in_memory()).expect("opens");
+            let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
             let mut import = BulkImporter { run_bytes_max, ..BulkImporter::new(&store, &read_at) };
             versions.iter().try_for_each(|(version, offset)| import.add(version, *offset)).expect("added");
             assert_eq!(import.runs > 0, run_bytes_max < RUN_BYTES_MAX);

@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn changes_in_many_windows_give_the_same_index_as_a_scan() {
         let mut rng = StdRng::seed_from_u64(1);
-        let store = Arc::new(Store::open("/windows".as_ref(), &store::Options::in_memory()).expect("opens"));
+        let store = Arc::new(Store::open_in_memory(&store::Options::in_memory()).expect("opens"));
         let mut importer = Importer::new(&store);
         for main in 2..500 {
             let held = Some(VersionData { create: 2, version: main, lease: 0, value: b"value" });

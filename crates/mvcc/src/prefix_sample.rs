@@ -121,7 +121,6 @@ fn two_segment_prefix(key: &[u8]) -> &[u8] {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
     use std::sync::Arc;
 
     use store::{Options, Store};
@@ -145,7 +144,7 @@ mod tests {
 
     #[test]
     fn sample_separates_live_from_history_per_prefix() {
-        let store = Arc::new(Store::open(Path::new("/survey"), &Options::in_memory()).expect("opens"));
+        let store = Arc::new(Store::open_in_memory(&Options::in_memory()).expect("opens"));
         let mvcc = Mvcc::open(Arc::clone(&store)).expect("opens");
         let key = |name: &str| Key::new(Bytes::copy_from_slice(name.as_bytes())).expect("not empty");
         let put = |name: &str| Put {

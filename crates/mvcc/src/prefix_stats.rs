@@ -74,7 +74,6 @@ impl Mvcc {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
     use std::sync::Arc;
 
     use store::{Options, Store};
@@ -87,7 +86,7 @@ mod tests {
         [("a/\0x", 10), ("a/\0x", 20), ("a/y", 5), ("b/x", 100), ("b/x", 0), ("c", 7), ("a/\0x", 30)];
 
     fn keyspace() -> Mvcc {
-        let store = Arc::new(Store::open(Path::new("/stats"), &Options::in_memory()).expect("opens"));
+        let store = Arc::new(Store::open_in_memory(&Options::in_memory()).expect("opens"));
         let mvcc = Mvcc::open(Arc::clone(&store)).expect("opens");
         let mut writer = mvcc.begin_write();
         for (name, size) in WRITES {

@@ -110,7 +110,6 @@ fn decode_row(key: &[u8], row: &[u8]) -> Option<Alarm> {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
 
     use store::Options;
 
@@ -124,8 +123,7 @@ mod tests {
     fn alarm_survives_restart_until_disarmed() {
         use AlarmKind::{Corrupt, NoSpace};
         let options = Options::in_memory();
-        let path = Path::new("/alarms");
-        let store = Store::open(path, &options).expect("open");
+        let store = Store::open_in_memory(&options).expect("open");
         let alarms = Alarms::open(&store).expect("open");
         let mut batch = store.batch();
         let mut apply = |raise, alarm| alarms.apply_alarm(raise, alarm, &mut batch);
@@ -140,7 +138,7 @@ mod tests {
         assert_eq!(alarms.list(), expect);
         store.flush().expect("flush");
         store.close();
-        let store = Store::open(path, &options).expect("open");
+        let store = Store::open_in_memory(&options).expect("open");
         let alarms = Alarms::open(&store).expect("open");
         assert_eq!(alarms.list(), expect);
         let mut batch = store.batch();
@@ -159,7 +157,7 @@ mod tests {
             bad[bit / 8] ^= 1 << (bit % 8);
             assert_eq!(decode_row(&bad, &sum), None, "bit {bit}");
         }
-        let store = Store::open(Path::new("/damaged"), &Options::in_memory()).expect("open");
+        let store = Store::open_in_memory(&Options::in_memory()).expect("open");
         let mut batch = store.batch();
         batch.put(Family::Meta, &good, b"nonsense");
         store.write(batch).expect("write");

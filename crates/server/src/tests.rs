@@ -8,7 +8,6 @@ mod maintenance;
 mod range_stream;
 mod watches;
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -93,7 +92,7 @@ impl TestDisks {
     }
 
     async fn start_member(&self, config: &Config) -> Arc<Member> {
-        let store = Store::open(Path::new("/db"), &self.database).expect("opens");
+        let store = Store::open_in_memory(&self.database).expect("opens");
         let member = Member::start_with_storage(
             config,
             &crate::StartOptions::default(),

@@ -79,14 +79,13 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
 
     use super::*;
     use crate::Options;
 
     #[test]
     fn paused_flushes_write_nothing_and_flush_estimate_excludes_deleted_rows() {
-        let store = Store::open(Path::new("/paused"), &Options::in_memory()).expect("opens");
+        let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
         store.pause_flushes_if_disk_low(1 << 20);
         // Five times the limit of the memtables.
         for row in 0..1000_u32 {

@@ -41,6 +41,10 @@ pub use rocksdb::DBPinnableSlice as Pinned;
 pub use snapshot::ReadSnapshot;
 pub use usage::{MemoryUsage, Usage};
 
+/// The crate rocksdb creates a database's folder on the real disk, even if its files are in memory. This one exists, and
+/// no file can be created in it by mistake.
+const IN_MEMORY_PATH: &str = "/proc";
+
 /// A database error. A failed read can mean damaged files; after a failed write or flush, the store is unusable.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
@@ -92,6 +96,11 @@ impl Store {
         Self::open_with_fn(path, options, |options, path, families| {
             DB::open_cf_descriptors(options, path, families)
         })
+    }
+
+    /// For tests: opens or creates the database among the files of [`Options::in_memory`].
+    pub fn open_in_memory(options: &Options) -> Result<Self, StoreError> {
+        Self::open(Path::new(IN_MEMORY_PATH), options)
     }
 
     /// Opens the database in `path` read-only. Its files are not changed.

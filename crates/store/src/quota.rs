@@ -153,7 +153,7 @@ mod tests {
 
     #[test]
     fn maintenance_and_v2_writes_do_not_count_towards_db_size() {
-        let store = Store::open(Path::new("/quota"), &Options::in_memory()).expect("opens");
+        let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
         let change = |act: fn(&mut crate::Batch<'_>, &[u8])| {
             let mut batch = store.batch();
             (0..10_000_u32).for_each(|row| act(&mut batch, &row.to_be_bytes()));
@@ -176,7 +176,7 @@ mod tests {
     #[test]
     fn logical_size_is_the_same_in_memory_in_files_and_after_a_restart() {
         let options = Options::in_memory();
-        let store = Store::open(Path::new("/logical"), &options).expect("opens");
+        let store = Store::open_in_memory(&options).expect("opens");
         for round in 1..=3_u64 {
             let mut batch = store.batch();
             for row in 0..1000 {
@@ -189,7 +189,7 @@ mod tests {
             assert_eq!(store.db_size_bytes(), EMPTY_BYTES + round * 24_000);
         }
         drop(store);
-        let store = Store::open_read_only(Path::new("/logical"), &options).expect("opens");
+        let store = Store::open_read_only(Path::new(crate::IN_MEMORY_PATH), &options).expect("opens");
         assert_eq!(store.db_size_bytes(), EMPTY_BYTES + 72_000);
     }
 }

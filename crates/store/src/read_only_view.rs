@@ -40,14 +40,13 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
 
     use super::*;
     use crate::{Direction, Family, Options, Span};
 
     #[test]
     fn read_only_view_sees_no_later_change() {
-        let store = Arc::new(Store::open(Path::new("/frozen"), &Options::in_memory()).expect("opens"));
+        let store = Arc::new(Store::open_in_memory(&Options::in_memory()).expect("opens"));
         let set = |value: &[u8]| {
             let mut batch = store.batch();
             batch.put(Family::Keys, b"k", value);

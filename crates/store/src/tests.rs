@@ -64,7 +64,7 @@ fn cursor_stays_in_its_span_and_ignores_later_writes() {
 #[test]
 fn files_in_memory_survive_a_restart_of_the_store() {
     let options = Options::in_memory();
-    let path = Path::new("/restart");
+    let path = Path::new(IN_MEMORY_PATH);
     let store = open(&options, path);
     let mut batch = store.batch();
     batch.put(Family::V2, b"k", b"v");
@@ -78,7 +78,7 @@ fn files_in_memory_survive_a_restart_of_the_store() {
 #[test]
 fn dropped_store_keeps_only_flushed_data() {
     let options = Options::in_memory();
-    let path = Path::new("/dropped");
+    let path = Path::new(IN_MEMORY_PATH);
     let store = open(&options, path);
     for (value, flush) in [(b"1", true), (b"2", false)] {
         let mut batch = store.batch();
@@ -95,7 +95,7 @@ fn dropped_store_keeps_only_flushed_data() {
 
 #[test]
 fn snapshot_sees_no_later_write() {
-    let store = open(&Options::in_memory(), Path::new("/moment"));
+    let store = open(&Options::in_memory(), Path::new(IN_MEMORY_PATH));
     let write = |value: &[u8]| {
         let mut batch = store.batch();
         batch.put(Family::Keys, b"k", value);
@@ -111,7 +111,7 @@ fn snapshot_sees_no_later_write() {
 
 #[test]
 fn read_stats_count_lookups_and_steps() {
-    let store = open(&Options::in_memory(), Path::new("/effort"));
+    let store = open(&Options::in_memory(), Path::new(IN_MEMORY_PATH));
     let mut batch = store.batch();
     for key in 0..100_u8 {
         batch.put(Family::Keys, &[key], b"v");
@@ -130,7 +130,7 @@ fn read_stats_count_lookups_and_steps() {
 
 #[test]
 fn deleted_rows_count_as_unused_until_compaction_frees_them() {
-    let store = open(&Options::in_memory(), Path::new("/usage"));
+    let store = open(&Options::in_memory(), Path::new(IN_MEMORY_PATH));
     let write = |change: &dyn Fn(&mut Batch<'_>, &[u8])| {
         let mut batch = store.batch();
         for row in 0..4_000_u32 {
@@ -174,7 +174,7 @@ fn deleted_rows_count_as_unused_until_compaction_frees_them() {
 
 #[test]
 fn rows_deleted_before_flush_do_not_lower_size_in_use() {
-    let store = open(&Options::in_memory(), Path::new("/early"));
+    let store = open(&Options::in_memory(), Path::new(IN_MEMORY_PATH));
     let mut batch = store.batch();
     for row in 0..4_000_u32 {
         batch.put(Family::Keys, &row.to_be_bytes(), &[7; 500]);
@@ -273,7 +273,7 @@ fn stepwise_compaction_keeps_live_rows() {
 #[test]
 fn index_of_long_keys_is_not_read_again_for_each_lookup() {
     let options = Options { env: Options::in_memory().env, ..Options::default() };
-    let store = open(&options, Path::new("/index"));
+    let store = open(&options, Path::new(IN_MEMORY_PATH));
     let key = |number: u32| [&[b'k'; 2_000][..], &number.to_be_bytes()].concat();
     let mut batch = store.batch();
     for number in 0..2_000 {

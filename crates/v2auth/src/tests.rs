@@ -2,8 +2,6 @@
 
 mod model;
 
-use std::path::Path;
-
 use store::Options;
 use types::v2auth::{ROOT, Rights};
 
@@ -41,8 +39,8 @@ fn apply(auth: &V2Auth, store: &Store, change: &Change) -> ApplyResult {
 
 #[test]
 fn users_and_roles_survive_restart() {
-    let (path, options) = (Path::new("/users"), Options::in_memory());
-    let store = Store::open(path, &options).expect("open");
+    let options = Options::in_memory();
+    let store = Store::open_in_memory(&options).expect("open");
     let auth = V2Auth::open(&store).expect("open");
     let indexes = |change: &Change| apply(&auth, &store, change).indexes;
     assert_eq!(indexes(&Change::Enable), 0, "the user root does not exist");
@@ -59,7 +57,7 @@ fn users_and_roles_survive_restart() {
     );
     store.flush().expect("flush");
     store.close();
-    let store = Store::open(path, &options).expect("open");
+    let store = Store::open_in_memory(&options).expect("open");
     let auth = V2Auth::open(&store).expect("open");
     assert!(auth.is_enabled());
     assert_eq!((auth.users(), auth.roles()), (users, roles));
@@ -74,7 +72,7 @@ fn users_and_roles_survive_restart() {
 
 #[test]
 fn pattern_matches_exact_key_or_starred_prefix_only() {
-    let store = Store::open(Path::new("/patterns"), &Options::in_memory()).expect("open");
+    let store = Store::open_in_memory(&Options::in_memory()).expect("open");
     let auth = V2Auth::open(&store).expect("open");
     apply(&auth, &store, &put_user("ann"));
     apply(&auth, &store, &create_role("r", rights(&["/a", "/d/*", ""], &["/d/x"])));
@@ -104,7 +102,7 @@ fn pattern_matches_exact_key_or_starred_prefix_only() {
 
 #[test]
 fn open_fails_and_names_damaged_row() {
-    let store = Store::open(Path::new("/damaged"), &Options::in_memory()).expect("open");
+    let store = Store::open_in_memory(&Options::in_memory()).expect("open");
     let auth = V2Auth::open(&store).expect("open");
     apply(&auth, &store, &put_user("ann"));
     let key = b"v2auth/user/ann";

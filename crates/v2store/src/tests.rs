@@ -6,8 +6,6 @@ mod recorded_sessions;
 mod rows;
 mod stored_history;
 
-use std::path::Path as FilePath;
-
 use store::{Options, Store};
 use types::v2::{Event, Expiry, Path, Timestamp, V2Error, Write};
 
@@ -93,7 +91,7 @@ impl Fixture {
     }
 
     fn open(options: &Options) -> Store {
-        Store::open(FilePath::new("/v2"), options).expect("open")
+        Store::open_in_memory(options).expect("open")
     }
 }
 

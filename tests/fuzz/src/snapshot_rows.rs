@@ -3,7 +3,6 @@
 //! INVARIANT: if rows are accepted, a member can start with them.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 use std::sync::Arc;
 
 use auth::Auth;
@@ -29,7 +28,7 @@ pub(crate) fn fuzz_snapshot_rows(input: &[u8]) {
     let _ = etcdfile::digest(&reader);
     let _ = etcdfile::hash_etcd(&reader, None);
     let _ = etcdfile::consistent_index(&reader);
-    let store = Store::open(Path::new("/rows"), &Options::in_memory()).expect("memory takes it");
+    let store = Store::open_in_memory(&Options::in_memory()).expect("memory takes it");
     if matches!(etcdfile::read_header(&reader), Ok(Some(_))) {
         let taken = etcdfile::import_bucket(&reader, &store);
         // A damaged database with valid checksums is detected when it is opened.

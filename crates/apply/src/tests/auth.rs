@@ -311,7 +311,7 @@ fn authorization_agrees_with_per_key_model() {
     let (mut allowed, mut refused) = (0, 0);
     while allowed + refused < COMBINATIONS {
         let options = Options::in_memory();
-        let mut machine = bootstrapped_machine("/guarded", &options);
+        let mut machine = bootstrapped_machine(&options);
         let leases = attach_random_keys(&mut machine, rng);
         let model = PermissionModel { leases, ..random_accounts(rng, &mut machine) };
         let auth: &Auth = machine.auth();
@@ -330,7 +330,7 @@ fn authorization_agrees_with_per_key_model() {
 #[test]
 fn users_and_roles_survive_restart() {
     let options = Options::in_memory();
-    let mut machine = bootstrapped_machine("/kept", &options);
+    let mut machine = bootstrapped_machine(&options);
     let model = random_accounts(&mut StdRng::seed_from_u64(0), &mut machine);
     let kept = |machine: &StateMachine| {
         let auth = machine.auth();
@@ -342,7 +342,7 @@ fn users_and_roles_survive_restart() {
     assert_eq!(before.0, Some(model.revision));
     machine.store().flush().expect("flushed");
     drop(machine);
-    assert_eq!(kept(&open_state_machine("/kept", &options)), before);
+    assert_eq!(kept(&open_state_machine(&options)), before);
 }
 
 // CVE-2026-33343: nested operations are checked like all others.
@@ -501,7 +501,7 @@ fn put_request(text: &'static str) -> Put {
 /// alice may only write `k`. The key `secret` is attached to lease 1, and lease 2 has no keys.
 fn machine_with_auth() -> StateMachine {
     let options = Options::in_memory();
-    let mut machine = bootstrapped_machine("/alice", &options);
+    let mut machine = bootstrapped_machine(&options);
     let secret = Put { key: key("secret"), lease: LeaseId(1), ..put_request("k") };
     let commands = [
         Command::GrantLease { id: LeaseId(1), ttl: 9 },

@@ -18,7 +18,7 @@ fn apply_encoded(machine: &mut StateMachine, steps: &[Bytes]) {
 
 #[test]
 fn first_history_id_wins_even_in_one_batch() {
-    let mut machine = bootstrapped_machine("/history", &Options::in_memory());
+    let mut machine = bootstrapped_machine(&Options::in_memory());
     apply_encoded(&mut machine, &[7, 8].map(|id| command::encode_history_id(HistoryId(id))));
     assert_eq!(
         load_cluster_history(machine.store()).expect("read"),
@@ -31,7 +31,7 @@ fn first_history_id_wins_even_in_one_batch() {
 fn restored_members_agree_whatever_the_indexes_and_checkpoints_of_their_leases() {
     let (id, position) = (LeaseId(5), Position { index: Index(2), term: Term(9) });
     let restored = |commands: &[Command]| {
-        let mut machine = bootstrapped_machine("/rebase", &Options::in_memory());
+        let mut machine = bootstrapped_machine(&Options::in_memory());
         apply_commands(&mut machine, commands);
         apply_encoded(&mut machine, &[command::encode_history_id(HistoryId(7))]);
         let store = Arc::clone(machine.store());

@@ -250,7 +250,7 @@ proptest! {
     #[test]
     fn leases_agree_with_the_model(steps in arb_ops(), run_length in 1..8usize) {
         let options = Options::in_memory();
-        let mut machine = bootstrapped_machine("/model", &options);
+        let mut machine = bootstrapped_machine(&options);
         let mut model = LeaseModel::default();
         let mut run: Vec<(LeaseOp, Command)> = Vec::new();
         for step in steps.into_iter().chain([LeaseOp::Restart]) {
@@ -270,7 +270,7 @@ proptest! {
             if restart {
                 machine.store().flush().expect("flush");
                 drop(machine);
-                machine = open_state_machine("/model", &options);
+                machine = open_state_machine(&options);
                 assert_state_matches_model(&machine, &model);
             }
         }
@@ -297,7 +297,7 @@ fn apply_and_check(machine: &mut StateMachine, model: &mut LeaseModel, run: &mut
 fn revoke_deletes_many_keys_in_one_revision() {
     const KEYS: u32 = 100_000;
     let options = Options::in_memory();
-    let mut machine = bootstrapped_machine("/many", &options);
+    let mut machine = bootstrapped_machine(&options);
     let put = |number: u32| {
         let key = Key::new(number.to_be_bytes().to_vec().into()).expect("not empty");
         Command::Put(Put { key, lease: LeaseId(7), ..put_request(0, 7, false) })

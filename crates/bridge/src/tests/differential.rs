@@ -94,7 +94,7 @@ proptest! {
     #[test]
     fn bridge_agrees_with_native_v2_store(steps in arb_requests()) {
         let mut fixture = Fixture::new();
-        let store = Store::open(File::new("/v2"), &Options::in_memory()).expect("open");
+        let store = Store::open_in_memory(&Options::in_memory()).expect("open");
         let v2 = V2Store::open(&store).expect("open");
         let mut now = Timestamp(1_700_000_000 * SECOND_NS);
         let own = |write: &Write, now| {

@@ -170,7 +170,11 @@ fn config_check_reports_errors_and_ignored_flags() {
     assert_eq!((refused.status, refused.text.as_str()), (1, ""), "{refused:?}");
     assert!(refused.complaint.contains("/no/cert"), "{refused:?}");
     // Files that would be generated at the start are neither required nor created.
-    assert_eq!(run_config_command(&format!("check --auto-tls --data-dir=/no/folder {urls}"), &[]).status, 0);
+    let parent = tempfile::tempdir().expect("a folder");
+    let missing = parent.path().join("missing");
+    let checked =
+        run_config_command(&format!("check --auto-tls --data-dir={} {urls}", missing.display()), &[]);
+    assert!(checked.status == 0 && !missing.exists(), "{checked:?}");
     let collector = ("OTEL_EXPORTER_OTLP_ENDPOINT", "https://collector:4317");
     assert_eq!(run_config_command("check", &[collector]).status, 1);
     assert_eq!(run_config_command("check --nosuch", &[]).status, 2);

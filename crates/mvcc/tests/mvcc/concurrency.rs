@@ -3,7 +3,6 @@
 //! One key of a ring is always missing. Every request puts that key and deletes the next one. So a reader that sees a
 //! part of a request would count one key too few or too many, and a reader whose rows are deleted too early would fail.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
@@ -84,7 +83,7 @@ impl Drop for StopOnDrop<'_> {
 
 #[test]
 fn concurrent_readers_see_no_partial_txn_and_miss_no_row() {
-    let store = Arc::new(Store::open(Path::new("/together"), &Options::in_memory()).expect("open"));
+    let store = Arc::new(Store::open_in_memory(&Options::in_memory()).expect("open"));
     let mvcc = Mvcc::open(Arc::clone(&store)).expect("open");
     let all =
         Txn { success: (1..KEYS).map(|number| TxnOp::Put(numbered_put(number))).collect(), ..Txn::default() };

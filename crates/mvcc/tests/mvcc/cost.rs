@@ -1,6 +1,5 @@
 //! The cost of reads, measured in steps of the store instead of time.
 
-use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -17,7 +16,7 @@ struct Keyspace {
 
 impl Keyspace {
     fn new() -> Self {
-        let store = Arc::new(Store::open(Path::new("/cost"), &Options::in_memory()).expect("open"));
+        let store = Arc::new(Store::open_in_memory(&Options::in_memory()).expect("open"));
         Self { mvcc: Mvcc::open(Arc::clone(&store)).expect("open"), store }
     }
 

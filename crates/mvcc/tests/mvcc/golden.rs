@@ -10,7 +10,6 @@
 //! ```
 
 use std::fmt::Write as _;
-use std::path::Path;
 use std::sync::Arc;
 
 use bytes::Bytes;
@@ -249,7 +248,7 @@ fn run_step(mvcc: &Mvcc, store: &Store, text: &str) -> String {
 
 /// Runs the steps of a file, and returns it with the actual answers.
 fn run_script(script: &str) -> String {
-    let store = Arc::new(Store::open(Path::new("/golden"), &Options::in_memory()).expect("open"));
+    let store = Arc::new(Store::open_in_memory(&Options::in_memory()).expect("open"));
     let mvcc = Mvcc::open(Arc::clone(&store)).expect("open");
     let mut actual = String::new();
     let mut in_answer = false;

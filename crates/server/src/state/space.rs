@@ -215,7 +215,6 @@ pub(crate) fn raise_alarm_command(alarm: Alarm) -> Command {
 
 #[cfg(test)]
 mod tests {
-    use std::path::Path;
 
     use store::{Family, Options};
 
@@ -223,7 +222,7 @@ mod tests {
 
     #[test]
     fn disk_that_has_space_again_raises_no_alarm() {
-        let store = Store::open(Path::new("/disk"), &Options::in_memory()).expect("opens");
+        let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
         let write_space = SpaceBudget::new(Some(1 << 20));
         write_space.record_disk_space(0, 0, true);
         write_space.measure_v3_size(&store);
@@ -246,7 +245,7 @@ mod tests {
 
     #[test]
     fn writes_between_measurements_count_towards_quota() {
-        let store = Store::open(Path::new("/room"), &Options::in_memory()).expect("opens");
+        let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
         let write_space = SpaceBudget::new(Some(1 << 20));
         let write = |row: u8| {
             let mut batch = store.batch();

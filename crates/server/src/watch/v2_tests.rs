@@ -21,7 +21,7 @@ struct V2Fixture {
 }
 
 fn state_machine() -> StateMachine {
-    let store = Store::open(std::path::Path::new("/waits"), &Options::in_memory()).expect("open");
+    let store = Store::open_in_memory(&Options::in_memory()).expect("open");
     StateMachine::open(Arc::new(store)).expect("open")
 }
 

@@ -189,7 +189,7 @@ proptest! {
 
     #[test]
     fn permission_checks_agree_with_the_model(steps in vec(arb_step(), 1..300)) {
-        let store = Store::open(Path::new("/model"), &Options::in_memory()).expect("open");
+        let store = Store::open_in_memory(&Options::in_memory()).expect("open");
         let auth = V2Auth::open(&store).expect("open");
         let mut model = Model::default();
         for step in steps {

@@ -2,7 +2,6 @@
 //! measurements, and only asserts bounds that a worse complexity would exceed.
 
 use std::collections::VecDeque;
-use std::path::Path;
 use std::process::Command;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
@@ -23,7 +22,7 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
-        let store = Arc::new(Store::open(Path::new("/cost"), &Options::in_memory()).expect("open"));
+        let store = Arc::new(Store::open_in_memory(&Options::in_memory()).expect("open"));
         let mvcc = Arc::new(Mvcc::open(Arc::clone(&store)).expect("open"));
         let hub = Hub::new(Arc::clone(&mvcc), Limits::default());
         Self { store, mvcc, hub }

@@ -7,7 +7,6 @@
 
 use std::cell::RefCell;
 use std::io;
-use std::path::PathBuf;
 use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -127,7 +126,6 @@ pub(crate) fn read_rows(store: &Store) -> Result<DatabaseRows, StoreError> {
 thread_local! {
     // Unused stores, with the number of times that each was used.
     static POOL: RefCell<Vec<(Arc<Store>, u32)>> = const { RefCell::new(Vec::new()) };
-    static OPEN_COUNT: RefCell<u64> = const { RefCell::new(0) };
 }
 
 /// A store is replaced after this many uses, because deleted rows stay in its memory.
@@ -145,7 +143,7 @@ impl PooledStore {
         let idle = POOL.with_borrow_mut(Vec::pop);
         let db = match idle {
             Some((store, uses)) => Self { store, uses: uses + 1 },
-            None => Self { store: Arc::new(open_in_memory_store()?), uses: 0 },
+            None => Self { store: Arc::new(Store::open_in_memory(&Options::in_memory())?), uses: 0 },
         };
         let mut batch = db.store.batch();
         for (family, key, _) in read_rows(&db.store)?.iter() {
@@ -177,13 +175,4 @@ impl Drop for PooledStore {
 /// RocksDB's global state was destroyed, which aborts the process.
 pub(crate) fn close_pooled_stores() {
     POOL.with_borrow_mut(Vec::clear);
-}
-
-fn open_in_memory_store() -> Result<Store, StoreError> {
-    let number = OPEN_COUNT.with_borrow_mut(|opened| {
-        *opened += 1;
-        *opened
-    });
-    let options = Options::in_memory();
-    Store::open(&PathBuf::from(format!("/sim/{number}")), &options)
 }

@@ -6,7 +6,6 @@
 mod generator;
 mod model;
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use generator::{random_query, random_read_txn, random_request};
@@ -23,7 +22,6 @@ const APPLIED: &[u8] = b"test/applied";
 /// A member: its files, the open keyspace, and the log from which it can be recovered.
 struct TestMember {
     options: Options,
-    path: PathBuf,
     mvcc: Option<(Mvcc, Arc<Store>)>,
     log: Vec<(Request, Result<Reply, RequestError>)>,
     inventory: Option<IndexDump>,
@@ -38,14 +36,8 @@ struct IndexDump {
 }
 
 impl TestMember {
-    fn new(options: &Options, path: String) -> Self {
-        let mut member = Self {
-            options: options.clone(),
-            path: path.into(),
-            mvcc: None,
-            log: Vec::new(),
-            inventory: None,
-        };
+    fn new() -> Self {
+        let mut member = Self { options: Options::in_memory(), mvcc: None, log: Vec::new(), inventory: None };
         member.open();
         member
     }
@@ -59,7 +51,7 @@ impl TestMember {
     }
 
     fn open(&mut self) {
-        let store = Arc::new(Store::open(&self.path, &self.options).expect("open the store"));
+        let store = Arc::new(Store::open_in_memory(&self.options).expect("open the store"));
         self.open_with_store(store);
     }
 
@@ -250,10 +242,10 @@ fn check_final_state(member: &TestMember, model: &Model, mut twin: Option<&mut T
     assert_eq!(mvcc.key_count(), model.range(&RangeQuery::new(types::KeyRange::all())).expect("now").count);
 }
 
-fn run_history(options: &Options, seed: u64) {
+fn run_history(seed: u64) {
     let rng = &mut StdRng::seed_from_u64(seed);
     let mut model = Model::new();
-    let mut member = TestMember::new(options, format!("/member/{seed}"));
+    let mut member = TestMember::new();
     let steps = 5 + rng.random_range(0..40);
     // Opening a store costs more than everything else, so only one history in four has a crash.
     let crash_at = rng.random_ratio(1, 4).then(|| rng.random_range(0..steps));
@@ -264,20 +256,13 @@ fn run_history(options: &Options, seed: u64) {
         }
     }
     // One in three has a twin that never sweeps, to compare hashes with.
-    let mut twin = rng.random_ratio(1, 3).then(|| TestMember::new(options, format!("/twin/{seed}")));
+    let mut twin = rng.random_ratio(1, 3).then(TestMember::new);
     check_final_state(&member, &model, twin.as_mut());
 }
 
-/// The number of histories that share an environment, before it is dropped with all its files.
-const HISTORIES_PER_ENVIRONMENT: u64 = 100;
-
 fn run_histories(seeds: std::ops::Range<u64>) {
-    let mut options = Options::in_memory();
     for seed in seeds {
-        if seed % HISTORIES_PER_ENVIRONMENT == 0 {
-            options = Options::in_memory();
-        }
-        let outcome = std::panic::catch_unwind(|| run_history(&options, seed));
+        let outcome = std::panic::catch_unwind(|| run_history(seed));
         assert!(outcome.is_ok(), "history {seed} failed, see above");
     }
 }

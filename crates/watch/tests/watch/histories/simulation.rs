@@ -1,7 +1,6 @@
 //! The simulated world: a keyspace, a hub, messages in flight between them, and readers.
 
 use std::collections::VecDeque;
-use std::path::Path;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
@@ -52,7 +51,7 @@ pub(crate) struct Simulation {
 }
 
 fn open_in_memory_store() -> Arc<Store> {
-    Arc::new(Store::open(Path::new("/db"), &Options::in_memory()).expect("open"))
+    Arc::new(Store::open_in_memory(&Options::in_memory()).expect("open"))
 }
 
 fn put_request(key: &[u8], value: Bytes) -> Put {

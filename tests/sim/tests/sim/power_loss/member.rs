@@ -1,6 +1,5 @@
 //! A member without sockets and threads, executed step by step on simulated disks.
 
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use apply::{Entry, Position, StateMachine};
@@ -26,7 +25,6 @@ pub(crate) struct DurableState {
     /// The disk of the WAL.
     pub(crate) wal: SimDisk,
     database: Options,
-    path: PathBuf,
     /// The values of all acknowledged commands, in order.
     pub(crate) acknowledged: Vec<String>,
 }
@@ -44,12 +42,7 @@ pub(crate) enum RunError {
 impl DurableState {
     /// Empty disks.
     pub(crate) fn new() -> Self {
-        Self {
-            wal: SimDisk::default(),
-            database: Options::in_memory(),
-            path: PathBuf::from("/db"),
-            acknowledged: Vec::new(),
-        }
+        Self { wal: SimDisk::default(), database: Options::in_memory(), acknowledged: Vec::new() }
     }
 
     /// The disks after a power failure.
@@ -57,7 +50,6 @@ impl DurableState {
         Self {
             wal: self.wal.power_loss(loss),
             database: self.database.clone(),
-            path: self.path.clone(),
             acknowledged: self.acknowledged.clone(),
         }
     }
@@ -78,7 +70,7 @@ impl MemberProcess {
     pub(crate) fn start(disks: &DurableState, number: u32) -> Result<Self, RunError> {
         let refused =
             |error: &dyn std::error::Error| RunError::Refused(format!("{error}: {:?}", error.source()));
-        let store = Arc::new(Store::open(&disks.path, &disks.database).map_err(|error| refused(&error))?);
+        let store = Arc::new(Store::open_in_memory(&disks.database).map_err(|error| refused(&error))?);
         let mut machine = StateMachine::open(store).map_err(|error| refused(&error))?;
         if machine.position() == Position::default() {
             let position = Position { index: Index(BOOTSTRAP_INDEX), term: Term(BOOTSTRAP_TERM) };

@@ -1,6 +1,5 @@
 //! The digests by which members compare etcd's directories: equal for healthy members, and only for them.
 
-use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
@@ -22,7 +21,7 @@ use crate::storage::TIMEOUT;
 const CATCH_UP_ENTRIES: usize = 5000;
 
 fn begin_import(cluster: &Cluster, number: usize) -> anyhow::Result<DataDirImport> {
-    let store = Arc::new(Store::open(Path::new("/import"), &Options::in_memory())?);
+    let store = Arc::new(Store::open_in_memory(&Options::in_memory())?);
     Ok(DataDirImport::begin(&EtcdDataDir::open(&cluster.member(number).data_dir(), None)?, &store)?)
 }
 
