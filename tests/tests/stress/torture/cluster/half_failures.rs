@@ -151,7 +151,10 @@ pub(super) fn run_torture(seed: u64, operations: u64, proxy: Option<ProxyKind>) 
     let (locked, gave_up) = contention.check_no_waiters_left(run)?;
     // Each call for the lock creates and deletes a key, and there is one write after the partition.
     torture.heal_and_check(2 * usize::try_from(locked + gave_up)? + 1)?;
-    ensure!(renewed > 0 && expired > 0 && locked > 0 && gave_up > 0, "a kind of client did nothing");
+    ensure!(
+        renewed > 0 && expired > 0 && locked > 0 && gave_up > 0,
+        "a kind of client did nothing: {renewed} renewals, {expired} expiries, {locked} locks, {gave_up} callers left"
+    );
     let report = torture.finish()?;
     eprint!("{renewed} renewals, {expired} expiries, {locked} locks, {gave_up} callers left; {report}");
     Ok(())

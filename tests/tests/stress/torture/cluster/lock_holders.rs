@@ -60,7 +60,7 @@ impl LockContention {
             let call = LineStream::open(member, &request, TIMEOUT)?;
             let timeout = Duration::from_millis(rng.random_range(1..150));
             let Some(held) = self.wait_for_lock(run, (lease, call), timeout)? else { continue };
-            self.hold_lock(lease, &mut rng)?;
+            self.hold_lock(run, lease, &mut rng)?;
             // A member that has not noticed yet that its caller has left would give it the lock.
             let left = std::mem::take(&mut self.state().left);
             until(TIMEOUT, || (left.is_empty() || !is_any_queued(run, &left)?).then_some(()))
@@ -70,11 +70,14 @@ impl LockContention {
         Ok(())
     }
 
-    fn hold_lock(&self, lease: i64, rng: &mut StdRng) -> anyhow::Result<()> {
+    fn hold_lock(&self, run: &TortureRunContext, lease: i64, rng: &mut StdRng) -> anyhow::Result<()> {
         let other = self.state().owner.replace(lease);
         ensure!(other.is_none(), "the leases {lease} and {other:?} own the lock");
         // Reason to sleep: others give up meanwhile.
         thread::sleep(Duration::from_millis(rng.random_range(0..80)));
+        // On a busy machine that is too short, so the first owner waits for it.
+        until(TIMEOUT, || (self.state().gave_up > 0 || !run.is_active()).then_some(()))
+            .context("no caller leaves the queue")?;
         let mut state = self.state();
         (state.owner, state.locked) = (None, state.locked + 1);
         Ok(())
@@ -89,7 +92,7 @@ impl LockContention {
         until(PROXY_TIMEOUT, || (call.is_finished() || gives_up()).then_some(()));
         call.abort();
         if client::runtime().block_on(call).unwrap_or_default() {
-            self.hold_lock(lease, rng)?;
+            self.hold_lock(run, lease, rng)?;
         } else {
             self.state().gave_up += 1;
         }
