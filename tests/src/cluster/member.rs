@@ -15,7 +15,7 @@ use crate::client::Client;
 use crate::http1;
 use crate::node::ServerBinary;
 use crate::process::{Process, is_healthy, url_flags};
-use crate::wait::TIMEOUT;
+use crate::wait::{TIMEOUT, until};
 
 /// The settings for the next start of a member. Tests change them as an operator would change a unit file.
 #[derive(Clone, Debug)]
@@ -127,6 +127,18 @@ impl Member {
     /// The number of delays of this kind that its processes have waited out.
     pub fn injected_delay_count(&self, kind: super::LagKind) -> u64 {
         fs::metadata(self.dir().join(format!("{kind:?}.count"))).map_or(0, |file| file.len())
+    }
+
+    /// Waits until it knows the id of its history, which a new cluster chooses shortly after it begins to serve.
+    pub fn wait_history_id(&self) -> anyhow::Result<()> {
+        let address = ([127, 0, 0, 1], self.setup.peer_port).into();
+        let request = http1::encode_request("GET", "/version", &[], None);
+        let id = until(3 * TIMEOUT, || {
+            let reply = http1::send_on_new_connection(address, &request, TIMEOUT).ok()?;
+            let version: serde_json::Value = serde_json::from_str(&reply.body_text()).ok()?;
+            version["history"].as_str().filter(|history| !history.starts_with("none")).map(drop)
+        });
+        id.context("the history gets no id")
     }
 
     /// Deletes its data, as if it had a new disk.

@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::operator_actions::wait_voters;
-use ::tests::{Cluster, ServerBinary, etcdctl, http1, until};
-use anyhow::{Context as _, ensure};
+use ::tests::{Cluster, ServerBinary, etcdctl, until};
+use anyhow::ensure;
 
 const FLAGS: [&str; 2] = ["--auto-rejoin", "--peer-network-trusted"];
 
@@ -21,17 +21,6 @@ fn start(config: &ClusterConfig) -> anyhow::Result<(Cluster, Vec<u64>)> {
     cluster.etcdctl(&[0, 1, 2], &["put", "key-1", "kept"])?;
     cluster.wait_equal_hashes(&[0, 1, 2])?;
     Ok((cluster, ids))
-}
-
-fn wait_history_id(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
-    let address = ([127, 0, 0, 1], cluster.member(number).setup.peer_port).into();
-    let request = http1::encode_request("GET", "/version", &[], None);
-    let id = until(Duration::from_mins(1), || {
-        let reply = http1::send_on_new_connection(address, &request, Duration::from_secs(5)).ok()?;
-        let version: serde_json::Value = serde_json::from_str(&reply.body_text()).ok()?;
-        version["history"].as_str().filter(|history| !history.starts_with("none")).map(drop)
-    });
-    id.context("the history gets no id")
 }
 
 /// Does what a member of the old history advises. Those before it have founded the new one.
@@ -175,7 +164,7 @@ fn cluster_founded_again_refuses_members_of_the_old_history() -> anyhow::Result<
     (0..5).try_for_each(|number| cluster.member_mut(number).kill())?;
     (0..3).try_for_each(|number| cluster.member(number).wipe())?;
     (0..3).try_for_each(|number| cluster.spawn_member(number))?;
-    (0..3).try_for_each(|number| wait_history_id(&cluster, number))?;
+    (0..3).try_for_each(|number| cluster.member(number).wait_history_id())?;
 
     cluster.spawn_member(3)?;
     cluster.member_mut(3).wait_exit()?;
@@ -189,7 +178,7 @@ fn cluster_founded_again_refuses_members_of_the_old_history() -> anyhow::Result<
 #[test]
 fn last_member_with_data_keeps_it_when_two_found_the_cluster_again_without_the_flag() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
-    wait_history_id(&cluster, 2)?;
+    cluster.member(2).wait_history_id()?;
     cluster.etcdctl(&[2], &["put", "key-1", "kept"])?;
     // A member that was stopped has applied all that it has answered.
     (0..3).rev().try_for_each(|number| cluster.member_mut(number).terminate().map(drop))?;

@@ -220,6 +220,8 @@ fn archive_omits_writes_lost_by_force_new_cluster() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_flags(&flags))?;
     cluster.member(0).client()?.put("before", "1")?;
     cluster.wait_equal_hashes(&[0, 1, 2])?;
+    // Otherwise its forced history cannot name the one that it replaces, and a restore refuses to choose between them.
+    cluster.member(0).wait_history_id()?;
     cluster.member_mut(0).terminate()?;
     cluster.wait_leader_among(&[1, 2])?;
     for number in 0..20 {
