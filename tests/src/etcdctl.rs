@@ -7,9 +7,9 @@ use std::process::Command;
 
 use anyhow::{Context, bail};
 
-/// The client of tests that need one only as a tool: `ETCDCTL_BINARY` if set, otherwise kvorumctl under the name etcdctl.
+/// The client of tests that need one only as a tool: `TEST_ETCDCTL` if set, otherwise kvorumctl under the name etcdctl.
 pub fn command() -> Command {
-    let program = env::var_os("ETCDCTL_BINARY").map_or_else(kvorumctl_path, |path| Ok(path.into()));
+    let program = env::var_os("TEST_ETCDCTL").map_or_else(kvorumctl_path, |path| Ok(path.into()));
     let mut command = Command::new(program.expect("a test program is in the target directory"));
     // Without these variables, it does not find the user's saved contexts.
     command.arg0("etcdctl").env_remove("HOME").env_remove("XDG_CONFIG_HOME");
