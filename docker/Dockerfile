@@ -14,7 +14,7 @@ COPY . .
 RUN mkdir /manifests \
  && find . \( -name Cargo.toml -o -name lib.rs -o -name main.rs -o -name build.rs -o -path '*/src/bin/*.rs' \
       -o -path './tests/rust-client/*.rs' \) -exec cp --parents --target-directory /manifests {} + \
- && find /manifests -name '*.rs' -exec sh -c 'echo "#![allow(warnings)] fn main() {}" > "$0"' {} \; \
+ && echo '#![allow(warnings)] fn main() {}' | tee $(find /manifests -name '*.rs') \
  && cp --parents Cargo.lock .cargo/config.toml .ci/dist .ci/prepare .ci/rocksdb /manifests
 
 FROM ${BUILDER_IMAGE} AS builder
