@@ -152,7 +152,8 @@ fn mask_line(text: &str, numbers: bool) -> String {
 
 fn mask_cell(cell: &str, numbers: bool) -> String {
     match cell {
-        cell if numbers && (cell.parse::<u64>().is_ok() || is_hash(cell)) => "<number>".to_owned(),
+        // A larger number is an id that happens to have no letter.
+        cell if numbers && (cell.parse::<u32>().is_ok() || is_hash(cell)) => "<number>".to_owned(),
         cell if cell.ends_with(" kB") || cell.ends_with(" MB") => "<size>".to_owned(),
         cell => mask_tokens(cell),
     }
@@ -281,6 +282,7 @@ mod tests {
         check("snapshot restore s.db", "2026-11-22T11:36:42Z\tinfo\trestored\n", "<date>\tinfo\trestored\n");
         check("get a -w json", r#"{"raft_term":7,"revision":3}"#, r#"{"raft_term":<number>,"revision":3}"#);
         check("endpoint health", "127.0.0.1:2379 took = 1.5ms", "127.0.0.1:<client port> took = <time>");
+        check("endpoint status", "8190055216469412, 4294967295", "<id>, <number>");
         check("member list", "{\"ID\":2379012345678901234}", "{\"ID\":<id>}");
         check(
             "endpoint status",
