@@ -135,7 +135,7 @@ impl PeerLinks {
     }
 
     /// Makes a member unreachable for everybody who uses a link, as if its machine was off: the kernel drops the packets
-    /// of new connections, and open ones are silent. Recent kernels let only root attach a filter to a TCP socket.
+    /// of new connections, and open ones are silent. Some kernels let only root attach a filter to a TCP socket.
     pub fn drop_packets(&self, member: usize) -> anyhow::Result<()> {
         self.set_both_directions(member, NON_MEMBER, LinkState::Silent);
         for (number, listener) in self.listeners.lock().expect("nobody panics while holding it").iter() {
