@@ -130,8 +130,21 @@ fn verify_reports_damage_in_every_kind_of_file() -> anyhow::Result<()> {
         ("database", manifest, 40, database.clone()),
         ("database", format!("{database}/CURRENT"), 3, database.clone()),
     ];
-    ensure!(named(".sst").len() >= 4, "expected a file for each column family: {:?}", named(".sst"));
+    let mut tables = Vec::new();
     for name in named(".sst") {
+        let copy = DataDirCopy::new(&intact)?;
+        fs::remove_file(copy.path().join(&name))?;
+        // A kill during a flush or a compaction leaves a file that is no part of the database.
+        if run_verify_command(&copy.path())
+            .is_ok_and(|(status, now)| status == 0 && now["database"] == output["database"])
+        {
+            continue;
+        }
+        ensure_damage_reported(&copy, "database", &database)?;
+        tables.push(name);
+    }
+    ensure!(tables.len() >= 4, "expected a file for each column family: {tables:?}");
+    for name in tables {
         cases.push(("database", name.clone(), 10, name));
     }
     for (part, name, at, response) in cases {
@@ -141,7 +154,6 @@ fn verify_reports_damage_in_every_kind_of_file() -> anyhow::Result<()> {
     }
     // Missing files.
     for (part, name, response) in [
-        ("database", named(".sst")[0].clone(), database.as_str()),
         ("log", "member/wal/00000001.seg".to_owned(), "member/wal"),
         ("log", "member/wal/meta".to_owned(), "member/wal"),
     ] {
