@@ -1,4 +1,4 @@
-//! Flannel's use of v2: every node leases a subnet, renews it, and follows the leases of all others with waits. 200
+//! Flannel's use of v2: every node leases a subnet, renews it, and follows the leases of all others with waits. Many
 //! nodes do this at once, while the leader is killed and slow nodes fall behind the limited history.
 
 use std::collections::BTreeMap;
@@ -13,7 +13,8 @@ use ::tests::{Cluster, until};
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
-const NODES: usize = 200;
+/// How often all nodes together renew a lease.
+const RENEWAL_INTERVAL: Duration = Duration::from_micros(2500);
 const NETWORK: &str = "/coreos.com/network/config";
 const SUBNETS: &str = "/coreos.com/network/subnets";
 
@@ -26,6 +27,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 /// State shared by all nodes and the test.
 #[derive(Default)]
 struct SharedNodeState {
+    nodes: usize,
     leased: AtomicUsize,
     renewed: AtomicUsize,
     /// Tells the nodes to stop renewing.
@@ -52,7 +54,7 @@ fn lease_subnet(addresses: &[SocketAddr], node: usize, shared: &SharedNodeState)
             break (subnet.clone(), response.modified_index());
         }
         // All nodes try the first free subnets, to cause conflicts.
-        let free = (0..NODES).map(|number| format!("{SUBNETS}/10.{number}.0.0-24"));
+        let free = (0..shared.nodes).map(|number| format!("{SUBNETS}/10.{number}.0.0-24"));
         let free = free.skip(node % 8).find(|subnet| !taken.contains_key(subnet));
         let subnet = free.unwrap_or_else(|| format!("{SUBNETS}/10.{}.0.0-24", node % 8));
         let form = [("value", name.as_str()), ("ttl", LEASE_TTL), ("prevExist", "false")];
@@ -81,7 +83,7 @@ fn lease_subnet(addresses: &[SocketAddr], node: usize, shared: &SharedNodeState)
         }
         shared.renewed.fetch_add(1, Ordering::Relaxed);
         // Reason to sleep: leases are renewed periodically.
-        thread::sleep(Duration::from_millis(500));
+        thread::sleep(RENEWAL_INTERVAL * shared.nodes as u32);
     }
     Ok(subnet)
 }
@@ -143,6 +145,17 @@ fn parse_leases(response: &V2Response) -> SubnetLeases {
 
 #[test]
 fn flannel_subnet_leases_stay_consistent_through_failover() -> anyhow::Result<()> {
+    check_subnet_leases(40)
+}
+
+#[test]
+#[ignore = "make test-full: takes long"]
+fn flannel_subnet_leases_stay_consistent_through_failover_at_length() -> anyhow::Result<()> {
+    check_subnet_leases(200)
+}
+
+/// Each node gets each event in a request of its own, so the cost grows with their number.
+fn check_subnet_leases(count: usize) -> anyhow::Result<()> {
     let mut cluster =
         Cluster::start(&ClusterConfig::new(&program_under_test()?, 3).with_flags(&["--enable-v2=true"]))?;
     let leader = cluster.wait_leader()?;
@@ -150,20 +163,20 @@ fn flannel_subnet_leases_stay_consistent_through_failover() -> anyhow::Result<()
     let mut client = V2Client::new(&addresses, TIMEOUT);
     client.request_with_retry("PUT", NETWORK, &[("value", "10.0.0.0%2F8")])?;
     client.request_with_retry("PUT", SUBNETS, &[("dir", "true")])?;
-    let shared = SharedNodeState::default();
+    let shared = SharedNodeState { nodes: count, ..SharedNodeState::default() };
     let (subnets, views) = thread::scope(|scope| -> anyhow::Result<_> {
         let (addresses, shared) = (&addresses, &shared);
-        let followers: Vec<_> = (0..NODES)
+        let followers: Vec<_> = (0..count)
             .map(|node| scope.spawn(move || watch_subnet_leases(addresses, node, shared)))
             .collect();
         let nodes: Vec<_> =
-            (0..NODES).map(|node| scope.spawn(move || lease_subnet(addresses, node, shared))).collect();
+            (0..count).map(|node| scope.spawn(move || lease_subnet(addresses, node, shared))).collect();
         let many = |count: &AtomicUsize, least: usize| {
             until(Duration::from_secs(200), || (count.load(Ordering::Relaxed) >= least).then_some(()))
         };
-        let half = many(&shared.leased, NODES / 2);
+        let half = many(&shared.leased, count / 2);
         cluster.member_mut(leader).kill()?;
-        let all = many(&shared.leased, NODES);
+        let all = many(&shared.leased, count);
         // More renewals than events in the history.
         let renewed = many(&shared.renewed, shared.renewed.load(Ordering::Relaxed).saturating_add(1_500));
         shared.stop.store(true, Ordering::Release);
@@ -187,11 +200,11 @@ fn flannel_subnet_leases_stay_consistent_through_failover() -> anyhow::Result<()
     for (node, subnet) in subnets.iter().enumerate() {
         ensure!(now.get(subnet) == Some(&format!("node-{node}")), "{subnet} is not node {node}'s");
     }
-    ensure!(now.len() == NODES + 1, "{} leases for {NODES} nodes", now.len() - 1);
+    ensure!(now.len() == count + 1, "{} leases for {count} nodes", now.len() - 1);
     for (node, (view, _)) in views.iter().enumerate() {
         ensure!(*view == now, "node {node} missed something");
     }
     let again = views.iter().filter(|(_, lists)| *lists > 1).count();
-    eprintln!("{NODES} nodes, {} renewals; {again} listed again", shared.renewed.load(Ordering::Relaxed));
+    eprintln!("{count} nodes, {} renewals; {again} listed again", shared.renewed.load(Ordering::Relaxed));
     cluster.mark_passed()
 }
