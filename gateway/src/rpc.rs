@@ -95,6 +95,7 @@ calls! {
     HealthCheck = "grpc.health.v1.Health" "Check";
     Usage = "kvorumpb.Admission" "Usage" "/admission/usage";
     PrefixStats = "kvorumpb.Keyspace" "PrefixStats" "/keyspace/prefixstats";
+    History = "kvorumpb.Keyspace" "History" "/keyspace/history";
     Watch = "etcdserverpb.Watch" "Watch" "/watch";
     LeaseKeepAlive = "etcdserverpb.Lease" "LeaseKeepAlive" "/lease/keepalive";
     RangeStream = "etcdserverpb.KV" "RangeStream";

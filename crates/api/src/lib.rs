@@ -36,9 +36,9 @@ use std::time::Duration;
 use async_trait::async_trait;
 use types::v2::{Get, V2Error, Watch, Write};
 use types::{
-    Alarm, AlarmKind, ClusterId, DeleteRange, DeleteReply, Index, LeaseId, Limits, MemberId, MemberRecord,
-    MemberUrl, PrefixStatsPage, PrefixStatsQuery, Put, PutReply, RangeQuery, RangeReply, Revision, Term, Txn,
-    TxnReply,
+    Alarm, AlarmKind, ClusterId, DeleteRange, DeleteReply, HistoryId, Index, LeaseId, Limits, MemberId,
+    MemberRecord, MemberUrl, PrefixStatsPage, PrefixStatsQuery, Put, PutReply, RangeQuery, RangeReply,
+    Revision, Term, Txn, TxnReply,
 };
 
 /// The header of every v3 response.
@@ -231,6 +231,11 @@ pub trait Member: Send + Sync + 'static {
         _query: PrefixStatsQuery,
         _consistency: Consistency,
     ) -> Result<Reply<PrefixStatsPage>, ApiError> {
+        Err(ApiError::Unserved)
+    }
+
+    /// The id of the cluster's history, once it has one.
+    async fn history_id(&self) -> Result<Reply<Option<HistoryId>>, ApiError> {
         Err(ApiError::Unserved)
     }
 

@@ -49,6 +49,12 @@ impl Call for kvorumpb::UsageRequest {
     }
 }
 
+impl Call for kvorumpb::HistoryRequest {
+    type Reply = kvorumpb::HistoryResponse;
+    const PATH: &'static str = "/kvorumpb.Keyspace/History";
+    const REPEATABLE: bool = true;
+}
+
 impl Call for kvorumpb::PrefixStatsRequest {
     type Reply = kvorumpb::PrefixStatsResponse;
     const PATH: &'static str = "/kvorumpb.Keyspace/PrefixStats";

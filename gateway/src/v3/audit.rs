@@ -26,12 +26,12 @@ pub(crate) fn begin_call(rpc: Rpc, api: &'static str) {
 /// Whether a call needs no line, unless it is denied or its request asks for one. Monitoring repeats those that are not about keys.
 fn is_read(rpc: Rpc) -> bool {
     use Rpc::{
-        Alarm, AuthStatus, HealthCheck, Leader, LeaseLeases, LeaseTimeToLive, MemberList, PrefixStats, Range,
-        RangeStream, Status, Txn, Usage,
+        Alarm, AuthStatus, HealthCheck, History, Leader, LeaseLeases, LeaseTimeToLive, MemberList,
+        PrefixStats, Range, RangeStream, Status, Txn, Usage,
     };
     rpc.is_long_lived_stream()
         || matches!(rpc, Range | RangeStream | Txn | Leader | PrefixStats | LeaseTimeToLive | LeaseLeases)
-        || matches!(rpc, Status | MemberList | Alarm | AuthStatus | HealthCheck | Usage)
+        || matches!(rpc, Status | MemberList | Alarm | AuthStatus | HealthCheck | Usage | History)
 }
 
 /// Records the answer. A call that was refused early has no user yet, whom `caller` then proves.
@@ -102,7 +102,8 @@ macro_rules! audited {
 audited! {
     without_details: pb::LeaseLeasesRequest, pb::StatusRequest, pb::HashRequest, pb::HashKvRequest, pb::DefragmentRequest,
         pb::SnapshotRequest, pb::MemberListRequest, pb::AuthEnableRequest, pb::AuthDisableRequest, pb::AuthStatusRequest,
-        pb::AuthUserListRequest, pb::AuthRoleListRequest, health::HealthCheckRequest, kvorumpb::UsageRequest;
+        pb::AuthUserListRequest, pb::AuthRoleListRequest, health::HealthCheckRequest, kvorumpb::UsageRequest,
+        kvorumpb::HistoryRequest;
     |request, entry|
     pb::DeleteRangeRequest => entry.add_key(request.key.clone(), request.range_end.clone()),
     pb::PutRequest => {

@@ -55,6 +55,7 @@ macro_rules! with_unary {
             $crate::rpc::Rpc::HealthCheck => { let $act = $crate::v3::health::check; $run }
             $crate::rpc::Rpc::Usage => { let $act = $crate::v3::usage::usage; $run }
             $crate::rpc::Rpc::PrefixStats => { let $act = $crate::v3::prefix_stats::prefix_stats; $run }
+            $crate::rpc::Rpc::History => { let $act = $crate::v3::history::history; $run }
             $($other => $other_run,)*
         }
     };

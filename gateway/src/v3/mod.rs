@@ -6,6 +6,7 @@ pub(crate) mod cluster;
 pub(crate) mod convert;
 pub(crate) mod dispatch;
 pub(crate) mod health;
+pub(crate) mod history;
 pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod maintenance;

@@ -13,8 +13,8 @@ use api::{
 use async_trait::async_trait;
 use members::Change;
 use types::{
-    Alarm, DeleteRange, DeleteReply, LeaseId, Limits, MemberId, MemberRecord, MemberUrl, PrefixStatsPage,
-    PrefixStatsQuery, Put, PutReply, RangeQuery, RangeReply, Revision, Txn, TxnReply, v2,
+    Alarm, DeleteRange, DeleteReply, HistoryId, LeaseId, Limits, MemberId, MemberRecord, MemberUrl,
+    PrefixStatsPage, PrefixStatsQuery, Put, PutReply, RangeQuery, RangeReply, Revision, Txn, TxnReply, v2,
 };
 
 use crate::auth::authenticator::ANONYMOUS;
@@ -181,6 +181,7 @@ implement_calls! {
             member.promote_member(caller, id).await;
 
         User status() -> Reply<Status> = Ok(member.collect_status());
+        User history_id() -> Reply<Option<HistoryId>> = Ok(member.read_history_id());
         User recent_events() -> Vec<ClusterEvent> = Ok(member.node.events.lock().newest_first());
         InHandler alarm(action: AlarmAction) -> Reply<Vec<Alarm>> = member.handle_alarm(caller, action).await;
         Root hash() -> Reply<u32> = member.hash_keyspace().await;

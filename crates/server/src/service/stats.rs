@@ -37,6 +37,15 @@ impl Member {
         self.build_reply(self.revision(), body)
     }
 
+    /// See [`api::Member::history_id`].
+    pub(crate) fn read_history_id(&self) -> Reply<Option<types::HistoryId>> {
+        let id = match self.node.state.load().history() {
+            Some(types::HistoryState::Named(id, _)) => Some(id),
+            _ => None,
+        };
+        self.build_reply(self.revision(), id)
+    }
+
     /// See [`api::Member::health`].
     pub(crate) async fn check_health(&self, consistency: Consistency) -> Result<(), String> {
         if consistency == Consistency::Linearizable && self.node.shared.leader() == MemberId(0) {

@@ -57,6 +57,7 @@ const READS: &str = r#"
     KV/RangeStream             -                   {"key":"aw=="}
     KV/Txn                     kv/txn              {"success":[{"request_range":{"key":"aw=="}}]}
     Keyspace/PrefixStats       keyspace/prefixstats {}
+    Keyspace/History           keyspace/history    {}
     Election/Leader            election/leader     {"name":"aw=="}
     Lease/LeaseKeepAlive       lease/keepalive     {"ID":7}
     Lease/LeaseTimeToLive      lease/timetolive    {"ID":7}
