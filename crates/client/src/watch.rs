@@ -30,7 +30,7 @@ const REQUESTS_MAX: usize = 16;
 /// The pause before a broken stream is reopened.
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 
-/// The responses of a watch, in order. The last one is an error or has `canceled` set.
+/// The responses of a watch, in order. Unless it does not resume, the last one is an error or has `canceled` set.
 #[derive(Debug)]
 pub struct Watch {
     responses: mpsc::Receiver<Result<WatchResponse, ClientError>>,
@@ -55,6 +55,12 @@ impl Watch {
     /// 3.5.8 may send a progress response before earlier events.
     pub fn open_ignoring_progress(client: &Client, create: WatchCreateRequest) -> Self {
         Self::spawn(client, create, ResumePolicy::Events)
+    }
+
+    /// Starts a watch that ends with its stream, for a caller that must know of each new connection. Its first response
+    /// is the one that confirms the creation.
+    pub fn open_without_resuming(client: &Client, create: WatchCreateRequest) -> Self {
+        Self::spawn(client, create, ResumePolicy::Never)
     }
 
     fn spawn(client: &Client, create: WatchCreateRequest, resume_after: ResumePolicy) -> Self {
@@ -114,6 +120,8 @@ enum ResumePolicy {
     /// Events and progress responses.
     All,
     Events,
+    /// There is no new stream.
+    Never,
 }
 
 async fn run(
@@ -140,6 +148,7 @@ async fn run(
         shared.connected.store(false, Ordering::Relaxed);
         match followed {
             StreamEndReason::Done => return,
+            StreamEndReason::Broken if resume_after == ResumePolicy::Never => return,
             StreamEndReason::Broken => sleep(RECONNECT_DELAY).await,
             StreamEndReason::Refused(error) => return drop(answers.send(Err(error)).await),
         }
@@ -174,7 +183,8 @@ async fn deliver_responses(
         if let Some(next) = resume_revision(create, &answer).filter(|_| is_trusted) {
             create.start_revision = next;
         }
-        let (is_delivered, is_over) = (!answer.created || answer.canceled, answer.canceled);
+        let is_over = answer.canceled;
+        let is_delivered = !answer.created || is_over || resume_after == ResumePolicy::Never;
         if is_delivered && answers.send(Ok(answer)).await.is_err() || is_over {
             return StreamEndReason::Done;
         }

@@ -3,14 +3,12 @@
 use std::time::Duration;
 
 use bytes::Bytes;
-use client::Client;
+use client::{Client, ClientError};
 use proto::etcdserverpb::RangeRequest;
 use proto::mvccpb::KeyValue;
 
-use crate::error::CliError;
-
 /// The number of keys per page: for the first page, and the maximum.
-const PAGE_KEYS: i64 = 200;
+const PAGE_KEYS: i64 = 100;
 const PAGE_KEYS_MAX: i64 = 2000;
 /// The target size of a page in bytes, estimated from the keys and values of the previous page.
 const PAGE_BYTES: usize = 4 * 1024 * 1024;
@@ -55,7 +53,7 @@ impl RangePager {
     }
 
     /// The next page, or `None` after the last one.
-    pub(crate) async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, CliError> {
+    pub(crate) async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, ClientError> {
         let Some(key) = self.next.take() else { return Ok(None) };
         let request = RangeRequest {
             key: key.clone(),
@@ -70,7 +68,7 @@ impl RangePager {
             Err(error) => {
                 // After an error, the caller can retry the same page.
                 self.next = Some(key);
-                return Err(error.into());
+                return Err(error);
             }
         };
         let header = reply.header.unwrap_or_default();

@@ -1,143 +1,241 @@
-//! The initial copy of a mirror: reads all keys at one revision, page by page, and writes several transactions in
-//! parallel.
+//! Copies all keys at one revision of the source.
 //!
-//! INVARIANT: the position is only advanced after everything was written. A delayed transaction then finds a different
-//! position and writes nothing.
+//! A first copy owns the destination, and writes several transactions at once. A later one first checks that the
+//! destination is as the mirror has left it, and then writes one transaction after the other, each with the new digest.
+//!
+//! INVARIANT: a copy saves the position before it writes, so that delayed transactions of an earlier run fail.
+//! INVARIANT: a later copy that is refused by its checks has written nothing.
 
-use std::collections::BTreeSet;
+use std::sync::Arc;
 
-use bytes::Bytes;
-use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{DeleteRangeRequest, RangeRequest};
 use proto::mvccpb::KeyValue;
 use tokio::task::JoinSet;
 
-use super::Mirror;
-use super::position::MirrorStage;
-use super::write::{TxnWriter, split_txns};
-use crate::commands::support::common::key_range;
+use super::change::{Change, Digest, TxnRoom};
+use super::keys::KeyPair;
+use super::position::{MirrorPosition, MirrorState};
+use super::write::ModRevisions;
+use super::{Mirror, foreign_write_error, refusal_to_overwrite};
 use crate::error::{CliError, CliResult};
-
-/// The number of keys per page: for the first page, and the maximum.
-const PAGE_KEYS: i64 = 100;
-const PAGE_KEYS_MAX: i64 = 1000;
-
-/// The target size of a page in bytes, estimated from the keys and values of the previous page.
-const PAGE_BYTES: usize = 4 * 1024 * 1024;
+use crate::go;
 
 /// The maximum number of transactions in flight.
 const WRITES_MAX: usize = 4;
 
-/// A page of keys.
-pub(super) struct KeyPage {
-    pub(super) pairs: Vec<KeyValue>,
-    /// The revision at which it was read.
-    pub(super) revision: i64,
-    /// The start of the next page, or `None` after the last one.
-    pub(super) next: Option<Bytes>,
+/// Collects the changes of a copy into transactions, and writes them.
+struct CopyWriter<'a> {
+    mirror: &'a Arc<Mirror>,
+    position: Option<&'a mut MirrorPosition>,
+    changes: Vec<Change>,
+    expected: ModRevisions,
+    room: Option<TxnRoom>,
+    writes: JoinSet<CliResult>,
+}
+
+/// What a later copy has found before it writes.
+#[derive(Debug, Default)]
+struct Survey {
+    digest: Digest,
+    has_differences: bool,
+    /// The first key that would be deleted.
+    surplus: Option<KeyValue>,
+    /// The first key that would be changed, and is certainly another client's.
+    foreign: Option<KeyValue>,
+}
+
+impl Survey {
+    fn add(&mut self, (here, there): KeyPair, last_write: i64) {
+        let differs = differ(here.as_ref(), there.as_ref());
+        self.has_differences |= differs;
+        let Some(there) = there else { return };
+        self.digest.add(&there);
+        if differs && (there.lease != 0 || there.mod_revision > last_write) {
+            self.foreign.get_or_insert(there.clone());
+        }
+        if here.is_none() {
+            self.surplus.get_or_insert(there);
+        }
+    }
+
+    /// Fails if the copy could lose something. Each write of another client is a difference that it would undo.
+    fn check(&self, state: &MirrorState, is_same_history: bool) -> CliResult {
+        if let Some(pair) = self.foreign.as_ref().filter(|_| has_first_copy(state)) {
+            return Err(foreign_write_error(&pair.key));
+        }
+        if self.has_differences && state.digest.is_some_and(|digest| digest != self.digest) {
+            let text = "another client has changed keys at the destination, and a new copy would undo that";
+            return Err(refusal_to_overwrite(text.to_owned()));
+        }
+        match self.surplus.as_ref().filter(|_| !is_same_history) {
+            None => Ok(()),
+            Some(pair) => Err(refusal_to_overwrite(format!(
+                "a new copy would delete keys at the destination, such as {}, but the source cannot show that it still has \
+                 the mirrored history: it may have been emptied or restored",
+                go::quote(&pair.key)
+            ))),
+        }
+    }
+}
+
+fn has_first_copy(state: &MirrorState) -> bool {
+    state.is_complete || state.digest.is_some()
+}
+
+fn differ(here: Option<&KeyValue>, there: Option<&KeyValue>) -> bool {
+    here.map(|pair| &pair.value) != there.map(|pair| &pair.value)
 }
 
 impl Mirror {
-    /// Copies all keys and returns their revision. With a position, also deletes keys at the destination that the
-    /// source does not have.
-    pub(super) async fn copy_all_keys(&mut self) -> Result<i64, CliError> {
-        let (mut key, mut at, mut limit) = (self.source_range().0, 0, PAGE_KEYS);
-        let mut writes = JoinSet::new();
+    /// Writes all keys of the source, deletes none, and returns their revision.
+    pub(super) async fn copy_all_keys(self: &Arc<Self>) -> Result<i64, CliError> {
         self.progress.start_copy();
-        loop {
-            let page = self.read_page(key.clone(), at, limit).await?;
-            if at == 0 && self.position.is_some() {
-                self.write_requests(Vec::new(), Some(MirrorStage::Copying(page.revision))).await?;
-            }
-            at = page.revision;
-            limit = next_page_limit(&page);
-            let mut requests = Vec::new();
-            if self.position.is_some() {
-                requests = self.deletes_for_extra_keys(&key, &page).await?;
-            }
-            requests.extend(page.pairs.iter().filter_map(|pair| self.put_request(pair)));
-            for batch in split_txns(requests, self.txn_ops_max()) {
-                if writes.len() >= WRITES_MAX {
-                    wait_for_one_write(&mut writes).await?;
-                }
-                let mut writer = self.txn_writer();
-                writes.spawn(async move { writer.write(batch, None).await });
-            }
-            let Some(next) = page.next else { break };
-            key = next;
+        let (mut source, mut writer) = (self.source_keys(0), CopyWriter::new(self, None));
+        while let Some(pair) = source.next().await? {
+            writer.push((Some(pair), None)).await?;
         }
-        while !writes.is_empty() {
-            wait_for_one_write(&mut writes).await?;
-        }
-        self.write_requests(Vec::new(), Some(MirrorStage::At(at))).await?;
-        Ok(at)
+        writer.finish().await?;
+        Ok(source.revision().await?)
     }
 
-    async fn read_page(&self, key: Bytes, at: i64, limit: i64) -> Result<KeyPage, CliError> {
-        let range_end = self.source_range().1;
-        let request = RangeRequest { key, range_end, limit, revision: at, ..Default::default() };
-        let page = self.call_with_retry(&self.source, request).await?;
-        let revision = if at == 0 { page.header.map_or(0, |header| header.revision) } else { at };
-        let next = page.kvs.last().filter(|_| page.more).map(|last| next_key(&last.key));
-        Ok(KeyPage { pairs: page.kvs, revision, next })
-    }
-
-    /// The deletions of surplus keys at the destination, from `begin` to the start of the next page.
-    async fn deletes_for_extra_keys(&self, begin: &Bytes, page: &KeyPage) -> Result<Vec<Request>, CliError> {
-        let known: BTreeSet<Bytes> = page.pairs.iter().map(|pair| self.dest_key(&pair.key)).collect();
-        let end = self.target_range().1;
-        let range_end = page.next.as_ref().map_or(end, |next| self.dest_key(next));
-        let mut key = self.dest_key(begin);
-        let mut surplus = Vec::new();
-        loop {
-            let range_end = range_end.clone();
-            let limit = PAGE_KEYS_MAX;
-            let request = RangeRequest { key, range_end, limit, keys_only: true, ..Default::default() };
-            let existing = self.call_with_retry(&self.target, request).await?;
-            for pair in &existing.kvs {
-                if !known.contains(&pair.key) && !self.is_position_key(&pair.key) {
-                    let key = pair.key.clone();
-                    surplus
-                        .push(Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }));
-                }
+    /// Makes the destination equal to the current revision of the source.
+    pub(super) async fn copy_differences(self: &Arc<Self>, position: &mut MirrorPosition) -> CliResult {
+        self.progress.start_copy();
+        let history = self.identify_source().await?.history;
+        let (mut source, mut target) = (self.source_keys(0), self.target_keys(0));
+        let mut state = MirrorState { revision: source.revision().await?, history, ..MirrorState::default() };
+        if position.state().is_some() {
+            let mut survey = Survey::default();
+            while let Some(pair) = source.next_pair(&mut target).await? {
+                survey.add(pair, position.mod_revision());
             }
-            let Some(last) = existing.kvs.last().filter(|_| existing.more) else { return Ok(surplus) };
-            key = next_key(&last.key);
+            // Asked after the reading, so that the answer also covers a source that was replaced meanwhile.
+            let is_same_history = self.check_history(position).await?;
+            let saved = position.state().cloned().unwrap_or_default();
+            survey.check(&saved, is_same_history)?;
+            state.digest = has_first_copy(&saved).then_some(survey.digest);
+            (source, target) = (self.source_keys(state.revision), self.target_keys(target.revision().await?));
         }
-    }
+        self.write_if_unchanged(&[], &ModRevisions::new(), position, state.clone()).await?;
 
-    /// The range of the mirror at the destination: its prefix, or all keys.
-    pub(super) fn target_range(&self) -> (Bytes, Bytes) {
-        key_range(self.flags.target_prefix().to_owned().into(), true, false)
-    }
-
-    /// A writer that checks the position but does not change it.
-    fn txn_writer(&self) -> TxnWriter {
-        TxnWriter {
-            target: self.target.clone(),
-            timeout: self.timeout,
-            progress: std::sync::Arc::clone(&self.progress),
-            position: self.position.clone(),
+        let is_first = state.digest.is_none();
+        let (mut writer, mut digest) = (CopyWriter::new(self, Some(&mut *position)), Digest::default());
+        while let Some((here, there)) = source.next_pair(&mut target).await? {
+            if let Some(here) = &here {
+                digest.add(here);
+            }
+            let has_lease = there.as_ref().is_some_and(|pair| pair.lease != 0);
+            if differ(here.as_ref(), there.as_ref()) || is_first && has_lease {
+                writer.push((here, there)).await?;
+            }
         }
+        writer.finish().await?;
+        let state = MirrorState { is_complete: true, digest: Some(digest), ..state };
+        self.write_if_unchanged(&[], &ModRevisions::new(), position, state).await
     }
 }
 
-async fn wait_for_one_write(writes: &mut JoinSet<CliResult>) -> CliResult {
-    match writes.join_next().await {
-        Some(Ok(done)) => done,
-        Some(Err(error)) => Err(CliError::general(error.to_string())),
-        None => Ok(()),
+impl<'a> CopyWriter<'a> {
+    fn new(mirror: &'a Arc<Mirror>, position: Option<&'a mut MirrorPosition>) -> Self {
+        let (changes, expected, writes) = (Vec::new(), ModRevisions::new(), JoinSet::new());
+        Self { mirror, position, changes, expected, room: None, writes }
+    }
+
+    async fn push(&mut self, (here, there): KeyPair) -> CliResult {
+        let key = here.as_ref().or(there.as_ref()).map(|pair| pair.key.clone()).unwrap_or_default();
+        let before = Digest::of(&key, there.as_ref().map(|pair| &pair.value));
+        let change = Change { key, value: here.map(|pair| pair.value), before };
+        self.room = self.room.and_then(|room| room.after([&change]));
+        if self.room.is_none() {
+            self.flush().await?;
+            self.room = self.mirror.txn_room().after([&change]);
+        }
+        self.expected.extend(there.map(|pair| (pair.key, pair.mod_revision)));
+        self.changes.push(change);
+        Ok(())
+    }
+
+    async fn flush(&mut self) -> CliResult {
+        let (changes, expected) = (std::mem::take(&mut self.changes), std::mem::take(&mut self.expected));
+        if changes.is_empty() {
+            return Ok(());
+        }
+        if let Some(position) = self.position.as_deref_mut() {
+            if changes.iter().any(|change| change.value.is_none()) {
+                self.mirror.check_source_ids(position).await?;
+            }
+            if let Some(state) = position.state().filter(|state| state.digest.is_some()) {
+                let state = MirrorState {
+                    digest: state.digest.map(|digest| digest.after(&changes)),
+                    ..state.clone()
+                };
+                return self.mirror.write_if_unchanged(&changes, &expected, position, state).await;
+            }
+        }
+        self.wait_until_at_most(WRITES_MAX - 1).await?;
+        let (mirror, position) = (Arc::clone(self.mirror), self.position.as_deref().cloned());
+        self.writes.spawn(async move { mirror.overwrite(&changes, position.as_ref()).await });
+        Ok(())
+    }
+
+    async fn finish(mut self) -> CliResult {
+        self.flush().await?;
+        self.wait_until_at_most(0).await
+    }
+
+    async fn wait_until_at_most(&mut self, writes: usize) -> CliResult {
+        while self.writes.len() > writes
+            && let Some(done) = self.writes.join_next().await
+        {
+            done.map_err(|error| CliError::general(error.to_string()))??;
+        }
+        Ok(())
     }
 }
 
-/// The smallest key after `key`.
-pub(super) fn next_key(key: &[u8]) -> Bytes {
-    [key, b"\0"].concat().into()
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-/// The number of keys for the next page, assuming the same average size.
-fn next_page_limit(page: &KeyPage) -> i64 {
-    let bytes: usize = page.pairs.iter().map(|pair| pair.key.len() + pair.value.len()).sum();
-    let each = (bytes / page.pairs.len().max(1)).max(1);
-    i64::try_from(PAGE_BYTES / each).unwrap_or(PAGE_KEYS_MAX).clamp(1, PAGE_KEYS_MAX)
+    /// The error of a later copy. The mirror has left `a=1` and `b=1`, and last wrote at revision 5.
+    fn refusal(
+        source: &[(&str, &str)],
+        target: &[(&str, &str, i64)],
+        is_same_history: bool,
+    ) -> Option<String> {
+        let pair = |key: &str, value: &str, mod_revision| KeyValue {
+            key: key.to_owned().into(),
+            value: value.to_owned().into(),
+            mod_revision,
+            ..Default::default()
+        };
+        let (mut survey, mut digest) = (Survey::default(), Digest::default());
+        digest.add(&pair("a", "1", 0));
+        digest.add(&pair("b", "1", 0));
+        for key in ["a", "b", "c"] {
+            let here = source.iter().find(|found| found.0 == key).map(|found| pair(key, found.1, 0));
+            let there = target.iter().find(|found| found.0 == key).map(|found| pair(key, found.1, found.2));
+            survey.add((here, there), 5);
+        }
+        let state = MirrorState { is_complete: true, digest: Some(digest), ..Default::default() };
+        survey.check(&state, is_same_history).err().map(|error| error.to_text())
+    }
+
+    #[test]
+    fn later_copy_undoes_no_foreign_write_and_deletes_only_for_the_same_history() {
+        let own = [("a", "1", 4), ("b", "1", 5)];
+        let (changed, shrunk) = ([("a", "2"), ("b", "1"), ("c", "1")], [("a", "1")]);
+        assert_eq!([refusal(&changed, &own, true), refusal(&changed, &own, false)], [None, None]);
+        assert_eq!(refusal(&shrunk, &own, true), None);
+        assert!(refusal(&shrunk, &own, false).is_some_and(|text| text.contains("such as \"b\"")));
+        for (target, reason) in [
+            (&[("a", "mine", 6), ("b", "1", 5)][..], "changed \"a\""),
+            (&[("a", "1", 6), ("b", "1", 5)], "changed \"a\""),
+            (&[("a", "mine", 4), ("b", "1", 5)], "changed keys"),
+            (&[("a", "1", 3), ("b", "1", 5), ("c", "mine", 4)], "changed keys"),
+            (&[("a", "1", 4)], "changed keys"),
+        ] {
+            let text = refusal(&changed, target, true).unwrap_or_default();
+            assert!(text.contains(reason) && text.contains("--overwrite"), "{target:?}: {text}");
+        }
+    }
 }

@@ -1,16 +1,21 @@
 //! `make-mirror`: copies keys to another cluster, and then mirrors all changes.
 //!
 //! With `--position KEY`, the position is saved in a key at the destination, and the mirror continues from there after
-//! a restart. If the history since then was compacted, all keys are copied again, and surplus keys at the destination
-//! are deleted.
+//! a restart. If the history since then was compacted, the keys that differ are copied again.
 //!
 //! `--verify` compares both clusters instead. With a position, it compares the destination with the source revision
 //! that the position refers to, so the mirror may keep running.
 //!
 //! INVARIANT: each transaction of the source is written in one transaction, unless it exceeds the limits.
 //! INVARIANT: with a position, no key at the destination ever returns to an older state.
+//! INVARIANT: after its first copy, a mirror with a position replaces and deletes only what it has written itself.
 
+mod change;
 mod copy;
+mod feed;
+mod follow;
+mod history;
+mod keys;
 mod position;
 mod progress;
 mod verify;
@@ -21,30 +26,28 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use clap::Args;
-use client::{Call, Client, ClientError, Code, Watch};
-use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RangeRequest, WatchCreateRequest};
-use proto::mvccpb::event::EventType;
-use proto::mvccpb::{Event, KeyValue};
-use tokio::time::{interval, sleep};
+use client::{Call, Client, ClientError, Code};
+use proto::etcdserverpb::RangeRequest;
+use tokio::time::sleep;
 
-use self::position::{MirrorPosition, MirrorStage};
+use self::position::MirrorPosition;
 use self::progress::Progress;
 use crate::commands::support::common::key_range;
 use crate::commands::support::signal::run_until_signal;
-use crate::error::{CliError, CliResult, exit};
+use crate::error::{CliError, CliResult};
 use crate::flags::parse_duration;
 use crate::go;
 use crate::output::eprint_line;
 use crate::session::{Session, client_config};
 
-/// The interval of progress requests to the source.
-const PROGRESS_INTERVAL: Duration = Duration::from_secs(1);
-
-/// The pause before a write without a response is repeated. Repeating a write of the mirror is harmless.
+/// The pause before a request without a response is repeated. Repeating a write of the mirror is harmless.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
+const OVERWRITE_HINT: &str = "hint: the mirror has stopped to protect the destination. With --verify instead of --position, it \
+                              lists the keys that differ. To discard them at the destination, run it once with --overwrite";
+
 #[derive(Clone, Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 #[command(
     after_help = "Examples:\n  kvorumctl make-mirror --prefix=app/ --dest-prefix=copy/ other:2379\n  kvorumctl make-mirror \
                   --position=mirror/app --prefix=app/ other:2379\n  kvorumctl make-mirror --position=mirror/app \
@@ -66,10 +69,13 @@ pub(crate) struct MakeMirrorArgs {
     /// Only mirror changes from this revision on; copy nothing first.
     #[arg(long, default_value = "0", value_parser = go::parse_int, value_name = "REVISION")]
     rev: i64,
-    /// Save the position in this key at the destination, and continue from it after a restart. Also deletes keys at the
-    /// destination that the source does not have.
+    /// Save the position in this key at the destination, and continue from it after a restart. The first copy deletes keys
+    /// at the destination that the source does not have. Afterwards, the mirror stops before it undoes another client's write.
     #[arg(long, value_name = "KEY", conflicts_with = "rev")]
     position: Option<String>,
+    /// Ignore the saved position, and make the destination equal to the source. What others have written there is lost.
+    #[arg(long, requires = "position", conflicts_with = "verify")]
+    overwrite: bool,
     /// Compare both clusters by hash and write nothing.
     #[arg(long, conflicts_with = "rev")]
     verify: bool,
@@ -110,7 +116,6 @@ struct Mirror {
     target: Client,
     timeout: Option<Duration>,
     progress: Arc<Progress>,
-    position: Option<MirrorPosition>,
 }
 
 impl MakeMirrorArgs {
@@ -143,14 +148,13 @@ impl MakeMirrorArgs {
         globals.insecure_skip_tls_verify = false;
         let target = Client::new(client_config(&globals, destination.split(','))?);
         let progress = Arc::new(Progress::default());
-        let mut mirror = Mirror {
+        let mirror = Arc::new(Mirror {
             source: session.client.clone(),
             target,
             timeout: session.timeout(),
             progress: Arc::clone(&progress),
-            position: None,
             flags: self,
-        };
+        });
         if mirror.flags.verify {
             return mirror.verify(session).await;
         }
@@ -169,8 +173,8 @@ impl MakeMirrorArgs {
         let on_signal = || progress.interrupted_message(has_position);
         let done = Box::pin(run_until_signal(work, on_signal)).await;
         done.map_err(|mut failure| {
-            // If a signal stopped it, the message already contains this.
-            if failure.text.is_some() {
+            // If a signal stopped it, the message already contains this. After a refusal, repeating the command does not help.
+            if failure.text.is_some() && !failure.details.iter().any(|line| line == OVERWRITE_HINT) {
                 failure.details.push(if progress.has_progress() {
                     progress.interrupted_message(has_position)
                 } else {
@@ -183,83 +187,54 @@ impl MakeMirrorArgs {
 }
 
 impl Mirror {
-    async fn run(&mut self) -> CliResult {
-        if let Some(key) = self.flags.position.clone() {
-            self.load_position(&key).await?;
-        }
-        let mut start = match self.position.as_ref().and_then(MirrorPosition::mirrored_revision) {
-            Some(revision) => revision + 1,
-            None if self.flags.rev > 0 => self.flags.rev,
-            None => self.copy_all_keys().await? + 1,
+    async fn run(self: &Arc<Self>) -> CliResult {
+        let Some(key) = &self.flags.position else {
+            let start = if self.flags.rev > 0 { self.flags.rev } else { self.copy_all_keys().await? + 1 };
+            return self.follow_without_position(start).await;
         };
-        while self.follow_changes(start).await? {
-            eprint_line("the source has compacted the missing history: copying everything again");
-            start = self.copy_all_keys().await? + 1;
+        let (mut position, _) = self.load_position(key).await?;
+        let done = Box::pin(self.run_from(&mut position)).await;
+        if done.is_ok() || position.was_written() {
+            return done;
         }
-        Ok(())
+        // The last write of a mirror that was killed can arrive after its successor has read the position.
+        match self.load_position(key).await {
+            Ok((mut later, _)) if later.mod_revision() != position.mod_revision() => {
+                Box::pin(self.run_from(&mut later)).await
+            }
+            _ => done,
+        }
     }
 
-    /// Reads the position saved by an earlier run.
-    async fn load_position(&mut self, key: &str) -> CliResult {
+    /// Reads the position saved by an earlier run. Also returns the destination's revision at that time.
+    async fn load_position(&self, key: &str) -> Result<(MirrorPosition, i64), CliError> {
         let header =
             self.source.call(self.source_revision_request(), self.timeout).await?.header.unwrap_or_default();
         let mut position =
             MirrorPosition::new(key, header.cluster_id, &self.flags.prefix, self.flags.target_prefix());
-        position.load(&self.target, self.timeout).await?;
-        match position.mirrored_revision() {
-            Some(revision) if revision > header.revision => {
-                return Err(CliError::general(format!(
-                    "the mirror is at revision {revision}, but the source only at {}: the source was restored from a backup. Delete \
-                     {key} at the destination to copy everything again",
-                    header.revision
-                )));
-            }
-            Some(revision) => eprint_line(&format!("continuing after revision {revision}")),
-            None => eprint_line("no saved position: copying everything"),
-        }
-        self.position = Some(position);
-        Ok(())
+        let reply = self.target.call(position.read_request(), self.timeout).await?;
+        position.load(&reply, self.flags.overwrite)?;
+        Ok((position, reply.header.map_or(0, |header| header.revision)))
     }
 
-    /// Mirrors changes from revision `start` on. Returns true if the history was compacted and everything must be
-    /// copied again.
-    async fn follow_changes(&mut self, start: i64) -> Result<bool, CliError> {
-        let (key, range_end) = self.source_range();
-        let create = WatchCreateRequest { key, range_end, start_revision: start, ..Default::default() };
-        let mut watch = Watch::open_ignoring_progress(&self.source, create);
-        let watch_progress = watch.progress();
-        let mut ticks = interval(PROGRESS_INTERVAL);
-        self.progress.start_following(start - 1);
+    async fn run_from(self: &Arc<Self>, position: &mut MirrorPosition) -> CliResult {
+        match position.state() {
+            Some(state) if state.is_complete => {
+                eprint_line(&format!("continuing after revision {}", state.revision));
+            }
+            Some(_) => eprint_line("continuing an incomplete copy"),
+            None if self.flags.overwrite => eprint_line(
+                "overwriting the destination; remove --overwrite before the next start, or it does so again",
+            ),
+            None => eprint_line("no saved position: copying everything"),
+        }
+        if !position.state().is_some_and(|state| state.is_complete) {
+            self.copy_differences(position).await?;
+        }
         loop {
-            let reply = tokio::select! {
-                reply = watch.next() => reply,
-                _ = ticks.tick() => {
-                    watch_progress.request();
-                    continue;
-                }
-            };
-            let Some(reply) = reply else { return Err(CliError::general("the watch has ended")) };
-            let reply = reply?;
-            if reply.canceled {
-                if reply.compact_revision > 0 && self.position.is_some() {
-                    return Ok(true);
-                }
-                let compacted = "etcdserver: mvcc: required revision has been compacted";
-                let reason = if reply.compact_revision > 0 { compacted } else { &reply.cancel_reason };
-                return Err(CliError::new(exit::INTERRUPTED, reason));
-            }
-            for change in reply.events.chunk_by(|one, next| event_revision(one) == event_revision(next)) {
-                let requests = change.iter().filter_map(|event| self.request_for_event(event)).collect();
-                self.write_requests(
-                    requests,
-                    change.first().map(|event| MirrorStage::At(event_revision(event))),
-                )
-                .await?;
-                self.progress.set_mirrored_revision(change.first().map_or(0, event_revision));
-            }
-            if reply.events.is_empty() {
-                self.progress.set_mirrored_revision(reply.header.map_or(0, |header| header.revision));
-            }
+            self.follow_until_compacted(position).await?;
+            eprint_line("the source has compacted the missing history: copying everything again");
+            self.copy_differences(position).await?;
         }
     }
 
@@ -275,49 +250,34 @@ impl Mirror {
         key_range(self.flags.prefix.clone().into_bytes().into(), true, false)
     }
 
-    /// Sends a request. With a position, retries temporary errors until there is a response.
-    async fn call_with_retry<C: Call + Clone>(
-        &self,
-        client: &Client,
-        request: C,
-    ) -> Result<C::Reply, CliError> {
+    /// The range of the mirror at the destination: its prefix, or all keys.
+    fn target_range(&self) -> (Bytes, Bytes) {
+        key_range(self.flags.target_prefix().to_owned().into(), true, false)
+    }
+
+    /// Whether a read should be repeated: with a position, temporary errors are waited out.
+    fn is_retried(&self, error: &ClientError) -> bool {
+        self.flags.position.is_some() && is_transient(error)
+    }
+
+    /// Sends a request that changes nothing.
+    async fn call_with_retry<C: Call>(&self, client: &Client, request: C) -> Result<C::Reply, ClientError> {
         loop {
             match client.call(request.clone(), self.timeout).await {
-                Err(error) if self.position.is_some() && is_transient(&error) => sleep(RETRY_DELAY).await,
-                reply => return Ok(reply?),
+                Err(error) if self.is_retried(&error) => sleep(RETRY_DELAY).await,
+                reply => return reply,
             }
         }
     }
 
-    /// The key at the destination.
+    /// The name of a source key at the destination.
     fn dest_key(&self, key: &[u8]) -> Bytes {
         let rest = key.strip_prefix(self.flags.prefix.as_bytes()).unwrap_or(key);
-        match self.flags.dest_prefix.as_bytes() {
-            [] if self.flags.no_dest_prefix => Bytes::copy_from_slice(rest),
-            [] => Bytes::copy_from_slice(key),
-            prefix => [prefix, rest].concat().into(),
-        }
+        [self.flags.target_prefix().as_bytes(), rest].concat().into()
     }
 
     fn is_position_key(&self, key: &[u8]) -> bool {
-        self.position.as_ref().is_some_and(|position| position.key() == key)
-    }
-
-    fn put_request(&self, pair: &KeyValue) -> Option<Request> {
-        let (key, value) = (self.dest_key(&pair.key), pair.value.clone());
-        let put = PutRequest { key, value, ..Default::default() };
-        (!self.is_position_key(&put.key)).then_some(Request::RequestPut(put))
-    }
-
-    fn request_for_event(&self, event: &Event) -> Option<Request> {
-        let pair = event.kv.clone().unwrap_or_default();
-        match event.r#type() {
-            EventType::Put => self.put_request(&pair),
-            EventType::Delete => {
-                let delete = DeleteRangeRequest { key: self.dest_key(&pair.key), ..Default::default() };
-                (!self.is_position_key(&delete.key)).then_some(Request::RequestDeleteRange(delete))
-            }
-        }
+        self.flags.position.as_ref().is_some_and(|position| position.as_bytes() == key)
     }
 }
 
@@ -329,6 +289,21 @@ fn is_transient(error: &ClientError) -> bool {
     }
 }
 
-fn event_revision(event: &Event) -> i64 {
-    event.kv.as_ref().map_or(0, |pair| pair.mod_revision)
+fn is_compacted(error: &ClientError) -> bool {
+    error.code() == Some(Code::OutOfRange) && error.to_string().contains("has been compacted")
+}
+
+/// The error of a mirror that stops to protect the destination.
+fn refusal_to_overwrite(reason: String) -> CliError {
+    let mut failure = CliError::general(reason);
+    failure.details.push(OVERWRITE_HINT.to_owned());
+    failure
+}
+
+/// The error if another client has changed this key at the destination.
+fn foreign_write_error(key: &[u8]) -> CliError {
+    refusal_to_overwrite(format!(
+        "another client has changed {} at the destination, and the mirror would undo that",
+        go::quote(key)
+    ))
 }

@@ -9,7 +9,7 @@ use client::Client;
 use proto::etcdserverpb::RangeRequest;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{interval, timeout};
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use crate::error::{CliError, CliResult};
 use crate::output::{eprint_line, print_line};
@@ -18,6 +18,7 @@ use crate::output::{eprint_line, print_line};
 const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 /// The interval and the timeout of requests for the source's revision.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const POLL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of remembered source revisions. If the lag is longer, at least the age of the oldest one is
 /// reported.
 const PENDING_MAX: usize = 3600;
@@ -39,6 +40,8 @@ pub(super) struct Progress {
     copying: AtomicBool,
     /// Source revisions that are not mirrored yet, in order, with the time at which they were first seen.
     pending: Mutex<VecDeque<(i64, Instant)>>,
+    /// When the source last told its revision, if it has failed to since. It may have taken any writes after that.
+    unreachable_since: Mutex<Option<Instant>>,
 }
 
 impl Progress {
@@ -108,11 +111,16 @@ impl Progress {
     ) -> CliResult {
         let mut ticks = interval(POLL_INTERVAL);
         let (mut received, mut written) = (Instant::now(), 0);
+        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+        let mut answered = Instant::now();
         loop {
             ticks.tick().await;
-            if let Ok(reply) = source.call(request.clone(), Some(POLL_INTERVAL)).await {
-                self.record_source_revision(reply.header.map_or(0, |header| header.revision), Instant::now());
+            let reply = source.call(request.clone(), Some(POLL_TIMEOUT)).await;
+            if let Ok(reply) = &reply {
+                answered = Instant::now();
+                self.record_source_revision(reply.header.map_or(0, |header| header.revision), answered);
             }
+            *self.unreachable_since.lock().expect("not poisoned") = reply.is_err().then_some(answered);
             if !every.is_zero() && received.elapsed() >= every {
                 let now = self.written.load(Ordering::Relaxed);
                 let rate = (now - written) as f64 / received.elapsed().as_secs_f64();
@@ -137,13 +145,18 @@ impl Progress {
         }
     }
 
-    /// The lag: the number of missing revisions, and the age of the oldest one.
+    /// How long the source has not answered, if its last answer is overdue.
+    fn silence(&self) -> Option<Duration> {
+        self.unreachable_since.lock().expect("not poisoned").map(|since| since.elapsed())
+    }
+
+    /// The lag: the number of revisions that are known to be missing, and the age of the oldest that may be.
     fn lag(&self) -> (i64, Duration) {
         let at = self.revision.load(Ordering::Relaxed);
         let behind = (self.source_revision.load(Ordering::Relaxed) - at).max(0);
         let pending = self.pending.lock().expect("not poisoned");
         let first = pending.iter().find(|(revision, _)| *revision > at);
-        (behind, first.map_or(Duration::ZERO, |(_, when)| when.elapsed()))
+        (behind, first.map(|(_, when)| when.elapsed()).max(self.silence()).unwrap_or_default())
     }
 
     fn status_line(&self, rate: f64) -> String {
@@ -152,9 +165,12 @@ impl Progress {
             return format!("copying: {written} keys written, {rate:.0} keys/s");
         }
         let (behind, since) = self.lag();
-        let lag = match behind {
-            0 => "up to date".to_owned(),
-            behind => format!("{behind} revisions behind, for {:.1}s", since.as_secs_f64()),
+        let lag = match (self.silence(), behind) {
+            (Some(silence), _) => {
+                format!("lag unknown: the source has not answered for {:.1}s", silence.as_secs_f64())
+            }
+            (None, 0) => "up to date".to_owned(),
+            (None, behind) => format!("{behind} revisions behind, for {:.1}s", since.as_secs_f64()),
         };
         format!("following: {written} keys written or deleted, {rate:.0} keys/s, at revision {at}, {lag}")
     }
@@ -197,11 +213,17 @@ impl Progress {
                 "The current revision of the source.",
                 self.source_revision.load(Ordering::Relaxed).to_string(),
             ),
+            metric(
+                "source_up",
+                "gauge",
+                "0 while the source does not answer.",
+                u8::from(self.silence().is_none()).to_string(),
+            ),
             metric("lag_revisions", "gauge", "Revisions not mirrored yet.", behind.to_string()),
             metric(
                 "lag_seconds",
                 "gauge",
-                "The age of the oldest change that is not mirrored yet.",
+                "The age of the oldest change that is not mirrored yet, or the time since the source last answered.",
                 format!("{:.3}", since.as_secs_f64()),
             ),
         ]
@@ -267,5 +289,17 @@ mod tests {
         progress.set_mirrored_revision(15);
         assert_eq!(progress.lag(), (0, Duration::ZERO));
         assert!(progress.metrics().contains("\nkvorumctl_mirror_revision 15\n"));
+    }
+
+    #[test]
+    fn silent_source_counts_as_lag() {
+        let progress = Progress::default();
+        progress.start_following(10);
+        assert!(progress.status_line(0.0).ends_with("up to date"));
+        *progress.unreachable_since.lock().expect("not poisoned") =
+            Instant::now().checked_sub(Duration::from_secs(5));
+        assert!(progress.lag().1 >= Duration::from_secs(5));
+        assert!(progress.status_line(0.0).contains("lag unknown"));
+        assert!(progress.metrics().contains("\nkvorumctl_mirror_source_up 0\n"));
     }
 }

@@ -63,7 +63,9 @@ impl ExportArgs {
         let mut pages = RangePager::new(&session.client, range, self.rev, session.timeout());
         let (mut sum, mut keys, mut has_head) = (Sha256::new(), 0_u64, false);
         let bar = progress::counting_spinner("keys");
-        while let Some(page) = pages.next().await.map_err(|failure| self.note_incomplete_export(failure))? {
+        while let Some(page) =
+            pages.next().await.map_err(|failure| self.note_incomplete_export(failure.into()))?
+        {
             let mut lines = Vec::new();
             if !has_head {
                 has_head = true;

@@ -1,0 +1,132 @@
+//! Writes the changes of the source to the destination. Revisions that arrive during a write become one transaction.
+//!
+//! With a position, the keys of a batch are read at the destination first, to see that they are as the mirror has left
+//! them, and the write compares their revisions. The next batch is read during that write, so that a distant destination
+//! takes one batch for each round trip.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+use proto::mvccpb::KeyValue;
+use tokio::time::sleep;
+
+use super::change::Batch;
+use super::feed::{Feed, FeedEnd};
+use super::position::{MirrorPosition, MirrorState};
+use super::write::ModRevisions;
+use super::{Mirror, RETRY_DELAY, foreign_write_error};
+use crate::error::{CliError, CliResult, exit};
+
+impl Mirror {
+    /// Mirrors changes from revision `start` on, over whatever the destination has.
+    pub(super) async fn follow_without_position(&self, start: i64) -> CliResult {
+        self.progress.start_following(start - 1);
+        let mut feed = Feed::open(self, start).await;
+        loop {
+            let batch = feed.next_batch().await.map_err(|end| match end {
+                FeedEnd::Disconnected => CliError::general("the watch has ended"),
+                FeedEnd::Compacted => {
+                    CliError::new(exit::INTERRUPTED, "etcdserver: mvcc: required revision has been compacted")
+                }
+                FeedEnd::Failed(error) => error,
+            })?;
+            for part in self.txn_room().split(&batch.changes) {
+                feed.receive_during(self.overwrite(part, None)).await?;
+            }
+            self.progress.set_mirrored_revision(batch.revision);
+        }
+    }
+
+    /// Mirrors the changes after the position, until the source no longer has the next ones.
+    pub(super) async fn follow_until_compacted(&self, position: &mut MirrorPosition) -> CliResult {
+        loop {
+            let revision = position.state().map_or(0, |state| state.revision);
+            self.progress.start_following(revision);
+            // The watch comes first: it waits for a source that is down, which may return as another one.
+            let mut feed = Feed::open(self, revision + 1).await;
+            if !self.check_history(position).await? {
+                return Ok(());
+            }
+            match self.write_feed(&mut feed, position).await? {
+                FeedEnd::Disconnected => sleep(RETRY_DELAY).await,
+                FeedEnd::Compacted => return Ok(()),
+                FeedEnd::Failed(error) => return Err(error),
+            }
+        }
+    }
+
+    async fn write_feed(
+        &self,
+        feed: &mut Feed<'_>,
+        position: &mut MirrorPosition,
+    ) -> Result<FeedEnd, CliError> {
+        let mut checked: Option<(Batch, ModRevisions)> = None;
+        loop {
+            let next = match checked {
+                Some(_) => feed.take_batch(),
+                None => match feed.next_batch().await {
+                    Ok(batch) => Some(batch),
+                    Err(end) => return Ok(end),
+                },
+            };
+            let last_write = position.mod_revision();
+            let write = async {
+                match checked.take() {
+                    Some((batch, expected)) => self.write_batch(&batch, &expected, position).await,
+                    None => Ok(ModRevisions::new()),
+                }
+            };
+            let read = self.read_keys(next.as_ref().map_or(&[], |batch| batch.changes.as_slice()));
+            let (written, found) = feed.receive_during(async { tokio::join!(write, read) }).await;
+            let (written, found) = (written?, found?);
+            if let Some(batch) = next {
+                let expected = expected_revisions(&batch, &found, &written, last_write)
+                    .map_err(|key| foreign_write_error(key))?;
+                checked = Some((batch, expected));
+            }
+        }
+    }
+
+    /// Returns the new revisions of its keys.
+    async fn write_batch(
+        &self,
+        batch: &Batch,
+        expected: &ModRevisions,
+        position: &mut MirrorPosition,
+    ) -> Result<ModRevisions, CliError> {
+        let before = position.state().cloned().unwrap_or_default();
+        let digest = before.digest.map(|digest| digest.after(&batch.changes));
+        let after = MirrorState { revision: batch.revision, digest, ..before.clone() };
+        let (mut parts, mut written) =
+            (self.txn_room().split(&batch.changes).into_iter(), ModRevisions::new());
+        while let Some(part) = parts.next() {
+            let state = if parts.len() == 0 { &after } else { &before };
+            self.write_if_unchanged(part, expected, position, state.clone()).await?;
+            let revision = |is_put: bool| if is_put { position.mod_revision() } else { 0 };
+            written.extend(part.iter().map(|change| (change.key.clone(), revision(change.value.is_some()))));
+        }
+        self.progress.set_mirrored_revision(batch.revision);
+        Ok(written)
+    }
+}
+
+/// The revisions that the keys of a batch must have when it is written, or a key that another client has changed. `found` was
+/// read while the mirror wrote the keys in `written`; `last_write` is the revision of its write before that.
+fn expected_revisions<'a>(
+    batch: &'a Batch,
+    found: &BTreeMap<Bytes, KeyValue>,
+    written: &ModRevisions,
+    last_write: i64,
+) -> Result<ModRevisions, &'a Bytes> {
+    let mut expected = ModRevisions::new();
+    for change in &batch.changes {
+        let found = found.get(&change.key);
+        let revision = match written.get(&change.key) {
+            Some(revision) => *revision,
+            None if change.may_replace(found, last_write) => found.map_or(0, |pair| pair.mod_revision),
+            None => return Err(&change.key),
+        };
+        expected.insert(change.key.clone(), revision);
+    }
+    Ok(expected)
+}

@@ -1,0 +1,90 @@
+//! Reads the mirrored keys of one side at one revision, and pairs them with those of the other side.
+
+use std::cmp::Ordering;
+use std::collections::VecDeque;
+
+use client::ClientError;
+use proto::mvccpb::KeyValue;
+use tokio::time::sleep;
+
+use super::change::Digest;
+use super::{Mirror, RETRY_DELAY};
+use crate::commands::support::pages::RangePager;
+
+/// The keys of one side in order, with the names that they have at the destination, and without the position.
+pub(super) struct KeyReader<'a> {
+    mirror: &'a Mirror,
+    is_source: bool,
+    pages: RangePager,
+    page: VecDeque<KeyValue>,
+}
+
+/// A key as the source and the destination have it. At least one of them does.
+pub(super) type KeyPair = (Option<KeyValue>, Option<KeyValue>);
+
+impl Mirror {
+    /// Revision 0 is the current one.
+    pub(super) fn source_keys(&self, revision: i64) -> KeyReader<'_> {
+        let pages = RangePager::new(&self.source, self.source_range(), revision, self.timeout);
+        KeyReader { mirror: self, is_source: true, pages, page: VecDeque::new() }
+    }
+
+    /// Revision 0 is the current one.
+    pub(super) fn target_keys(&self, revision: i64) -> KeyReader<'_> {
+        let pages = RangePager::new(&self.target, self.target_range(), revision, self.timeout);
+        KeyReader { mirror: self, is_source: false, pages, page: VecDeque::new() }
+    }
+}
+
+impl KeyReader<'_> {
+    /// The revision at which it reads.
+    pub(super) async fn revision(&mut self) -> Result<i64, ClientError> {
+        self.fill().await?;
+        Ok(self.pages.revision)
+    }
+
+    pub(super) async fn next(&mut self) -> Result<Option<KeyValue>, ClientError> {
+        self.fill().await?;
+        Ok(self.page.pop_front())
+    }
+
+    /// The next key of this source or of `target`.
+    pub(super) async fn next_pair(&mut self, target: &mut Self) -> Result<Option<KeyPair>, ClientError> {
+        self.fill().await?;
+        target.fill().await?;
+        let order = match (self.page.front(), target.page.front()) {
+            (None, None) => return Ok(None),
+            (Some(_), None) => Ordering::Less,
+            (None, Some(_)) => Ordering::Greater,
+            (Some(here), Some(there)) => here.key.cmp(&there.key),
+        };
+        Ok(Some((self.page.pop_front_if(|_| order.is_le()), target.page.pop_front_if(|_| order.is_ge()))))
+    }
+
+    pub(super) async fn into_digest(mut self) -> Result<Digest, ClientError> {
+        let mut digest = Digest::default();
+        while let Some(pair) = self.next().await? {
+            digest.add(&pair);
+        }
+        Ok(digest)
+    }
+
+    /// Reads pages until there is a key, or none is left.
+    async fn fill(&mut self) -> Result<(), ClientError> {
+        while self.page.is_empty() {
+            match self.pages.next().await {
+                Ok(None) => break,
+                Ok(Some(mut page)) => {
+                    for pair in page.iter_mut().filter(|_| self.is_source) {
+                        pair.key = self.mirror.dest_key(&pair.key);
+                    }
+                    page.retain(|pair| !self.mirror.is_position_key(&pair.key));
+                    self.page = page.into();
+                }
+                Err(error) if self.mirror.is_retried(&error) => sleep(RETRY_DELAY).await,
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
