@@ -8,6 +8,7 @@
 mod json;
 mod log;
 mod record;
+mod refusals;
 
 pub use log::{AuditLog, AuditSettings};
 pub use record::{Entry, Origin, Record, Verdict, current, in_current_scope, with_current};

@@ -1,12 +1,15 @@
 //! The destination of the lines, and which reads get one.
 
 use std::cell::Cell;
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
+use std::thread;
 
+use parking_lot::Mutex;
 use telemetry::{LineOutput, LogError, LogOutput, Rotation};
 use time::OffsetDateTime;
 
 use crate::json;
+use crate::refusals::{Refusals, RefusedCall, SUMMARY_INTERVAL};
 
 /// A thread keeps the buffer of its last line up to this size.
 const REUSED_LINE_BYTES_MAX: usize = 4 << 10;
@@ -36,10 +39,11 @@ pub struct AuditLog {
     /// The field with the name of the member.
     member: String,
     read_prefixes: Vec<String>,
+    refusals: Mutex<Refusals>,
 }
 
 impl AuditLog {
-    /// Opens the output, and starts its thread.
+    /// Opens the output, and starts its threads.
     pub fn open(settings: &AuditSettings, member_name: &str) -> Result<Arc<Self>, LogError> {
         let mut member = String::new();
         json::push_name(&mut member, "member");
@@ -50,7 +54,13 @@ impl AuditLog {
             begin_line(&mut line, OffsetDateTime::now_utc(), &field);
             format!("{line},\"operation\":\"LinesLost\",\"count\":{count}}}\n")
         })?;
-        Ok(Arc::new(Self { output, member, read_prefixes: settings.read_prefixes.clone() }))
+        let read_prefixes = settings.read_prefixes.clone();
+        let log = Arc::new(Self { output, member, read_prefixes, refusals: Mutex::default() });
+        let weak = Arc::downgrade(&log);
+        let started =
+            thread::Builder::new().name("audit-summary".to_owned()).spawn(move || write_summaries(&weak));
+        started.map_err(|source| LogError::Open { path: "a thread".into(), source })?;
+        Ok(log)
     }
 
     /// How many lines the output did not get.
@@ -58,15 +68,17 @@ impl AuditLog {
         self.output.lost_lines()
     }
 
-    /// Queues a line with the fields that `fill` appends.
-    pub(crate) fn write(&self, fill: impl FnOnce(&mut String)) {
+    /// Queues a line with the fields that `fill` appends. That of a `refused` call may be counted instead.
+    pub(crate) fn write(&self, refused: Option<RefusedCall>, fill: impl FnOnce(&mut String)) {
         thread_local!(static LINE: Cell<String> = const { Cell::new(String::new()) });
         let mut line = LINE.take();
         line.clear();
         begin_line(&mut line, OffsetDateTime::now_utc(), &self.member);
         fill(&mut line);
         line.push_str("}\n");
-        self.output.push(line.as_bytes());
+        if refused.is_none_or(|call| self.refusals.lock().admit(call, line.len())) {
+            self.output.push(line.as_bytes());
+        }
         if line.capacity() <= REUSED_LINE_BYTES_MAX {
             LINE.set(line);
         }
@@ -81,6 +93,18 @@ impl AuditLog {
 impl std::fmt::Debug for AuditLog {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("AuditLog").finish_non_exhaustive()
+    }
+}
+
+/// Runs until the log is dropped.
+fn write_summaries(log: &Weak<AuditLog>) {
+    loop {
+        thread::sleep(SUMMARY_INTERVAL);
+        let Some(log) = log.upgrade() else { return };
+        let summary = log.refusals.lock().end_interval();
+        if let Some(fields) = summary {
+            log.write(None, |line| line.push_str(&fields));
+        }
     }
 }
 

@@ -12,6 +12,7 @@ use parking_lot::{Mutex, MutexGuard};
 
 use crate::json::{Budget, push_address, push_name, push_number, push_string};
 use crate::log::AuditLog;
+use crate::refusals::RefusedCall;
 
 /// The limit for the keys of a line that reports changes, and again for the changed keys.
 const KEYS_BYTES_MAX: usize = 1 << 20;
@@ -71,6 +72,18 @@ pub enum Verdict {
     Canceled,
 }
 
+impl Verdict {
+    fn result_and_error(&self) -> (&'static str, Option<&str>) {
+        match self {
+            Self::Ok => ("ok", None),
+            Self::Denied(error) => ("denied", Some(error)),
+            Self::Failed(error) => ("failed", Some(error)),
+            Self::Unknown(error) => ("unknown", Some(error)),
+            Self::Canceled => ("canceled", None),
+        }
+    }
+}
+
 /// The record of a call. Its line is queued when it is dropped, if it is due one.
 #[derive(Debug)]
 pub struct Record(Mutex<Entry>);
@@ -117,6 +130,8 @@ pub struct Entry {
     is_required: bool,
     is_login: bool,
     waits_after_write: bool,
+    /// Whether it may have had an effect, although it has failed and has no write.
+    may_have_acted: bool,
     is_truncated: bool,
     user: Option<String>,
     claimed_user: Option<String>,
@@ -147,6 +162,7 @@ impl Entry {
             is_required: false,
             is_login: false,
             waits_after_write: false,
+            may_have_acted: false,
             is_truncated: false,
             user: None,
             claimed_user: None,
@@ -182,6 +198,11 @@ impl Entry {
     /// For a lock or an election: that its write was executed does not mean that it has succeeded.
     pub fn mark_waits_after_write(&mut self) {
         self.waits_after_write = true;
+    }
+
+    /// For a call that acts without a write, such as a defragmentation: unless it is denied, it keeps its line whatever its result.
+    pub fn mark_acts_without_write(&mut self) {
+        self.may_have_acted = true;
     }
 
     /// Sets the user, whose credentials must have been verified.
@@ -320,29 +341,41 @@ impl Entry {
         let is_unproven = self.claimed_user.is_some() && self.user.is_none();
         let is_denied = is_unproven || matches!(self.answer, Some(Verdict::Denied(_)));
         if self.is_required || self.changes.is_some() || is_denied {
-            self.log.write(|line| self.push_fields(line));
+            self.log.write(self.as_refused_call(), |line| self.push_fields(line));
         }
+    }
+
+    /// The call for a summary, if it was certainly not executed.
+    fn as_refused_call(&self) -> Option<RefusedCall> {
+        let may_have_written = self.changes.is_some()
+            || !matches!(self.write_outcome, None | Some(Verdict::Denied(_) | Verdict::Failed(_)));
+        if may_have_written {
+            return None;
+        }
+        let (verdict, _) = self.verdict();
+        let is_refused = match verdict {
+            Verdict::Denied(_) => true,
+            Verdict::Failed(_) | Verdict::Canceled => !self.may_have_acted,
+            Verdict::Ok | Verdict::Unknown(_) => false,
+        };
+        let (result, address) =
+            (verdict.result_and_error().0, self.origin.address.map(|address| address.ip()));
+        is_refused.then(|| RefusedCall::new(&self.operation, result, self.user.as_deref(), address))
     }
 
     fn push_fields(&self, line: &mut String) {
         let ((verdict, is_unanswered), origin) = (self.verdict(), &self.origin);
         let (user, claimed_user) = match (&self.user, &self.claimed_user) {
-            (None, claimed) if self.is_login && verdict == Verdict::Ok => (claimed, &None),
-            (None, claimed) => (&None, claimed),
-            (user, _) => (user, &None),
+            (None, claimed) if self.is_login && verdict == Verdict::Ok => (claimed, None),
+            (None, claimed) => (&None, claimed.as_deref().map(without_password)),
+            (user, _) => (user, None),
         };
-        let (result, error) = match &verdict {
-            Verdict::Ok => ("ok", None),
-            Verdict::Denied(error) => ("denied", Some(error)),
-            Verdict::Failed(error) => ("failed", Some(error)),
-            Verdict::Unknown(error) => ("unknown", Some(error)),
-            Verdict::Canceled => ("canceled", None),
-        };
+        let (result, error) = verdict.result_and_error();
         let mut is_truncated = self.is_truncated;
         for (name, text) in [
             ("operation", Some(self.operation.as_bytes())),
             ("result", Some(result.as_bytes())),
-            ("error", error.map(|error| error.as_bytes())),
+            ("error", error.map(str::as_bytes)),
             ("user", user.as_deref().map(str::as_bytes)),
             ("claimed_user", claimed_user.as_deref().map(str::as_bytes)),
             ("certificate", origin.certificate.as_deref().map(str::as_bytes)),
@@ -400,6 +433,11 @@ impl Entry {
         }
         budget.is_exceeded || changes.budget.is_exceeded
     }
+}
+
+/// With `--user=NAME:PASSWORD` beside `--password`, etcdctl sends the whole of the first as the name.
+fn without_password(claimed: &str) -> Cow<'_, str> {
+    claimed.split_once(':').map_or(claimed.into(), |(name, _)| format!("{name}:***").into())
 }
 
 fn push_item(items: &mut String, budget: &mut Budget, text: &[u8]) {

@@ -1,5 +1,7 @@
 //! What the audit log says about a call of v3. A request type cannot be served without saying that here.
 
+use std::collections::BTreeSet;
+
 use api::{ApiError, Caller, Code, Member};
 use audit::{Entry, Verdict};
 use bytes::Bytes;
@@ -100,7 +102,7 @@ macro_rules! audited {
 }
 
 audited! {
-    without_details: pb::LeaseLeasesRequest, pb::StatusRequest, pb::HashRequest, pb::HashKvRequest, pb::DefragmentRequest,
+    without_details: pb::LeaseLeasesRequest, pb::StatusRequest, pb::HashRequest, pb::HashKvRequest,
         pb::SnapshotRequest, pb::MemberListRequest, pb::AuthEnableRequest, pb::AuthDisableRequest, pb::AuthStatusRequest,
         pb::AuthUserListRequest, pb::AuthRoleListRequest, health::HealthCheckRequest, kvorumpb::UsageRequest,
         kvorumpb::HistoryRequest;
@@ -118,7 +120,10 @@ audited! {
     pb::LeaseRevokeRequest => add_lease(entry, request.id),
     pb::LeaseTimeToLiveRequest => add_lease(entry, request.id),
 
-    pb::MoveLeaderRequest => entry.add_id("target_member", request.target_id),
+    pb::MoveLeaderRequest => {
+        entry.mark_acts_without_write();
+        entry.add_id("target_member", request.target_id);
+    },
     pb::AlarmRequest => if request.action() != pb::alarm_request::AlarmAction::Get {
         entry.require_line();
         entry.add_text("action", request.action().as_str_name());
@@ -173,6 +178,12 @@ audited! {
     election::ResignRequest => request.leader.iter().for_each(|leader| entry.add_key(leader.key.clone(), Bytes::new())),
 }
 
+impl Audited for pb::DefragmentRequest {
+    fn describe(&self, entry: &mut Entry) {
+        entry.mark_acts_without_write();
+    }
+}
+
 impl Audited for pb::RangeRequest {
     fn describe(&self, entry: &mut Entry) {
         entry.add_key(self.key.clone(), self.range_end.clone());
@@ -183,21 +194,31 @@ impl Audited for pb::RangeRequest {
     }
 }
 
-/// Adds each range of the comparisons and of both branches once.
+/// Adds each range of the comparisons and of both branches once, and the leases of the puts.
 fn describe_txn(entry: &mut Entry, txn: &pb::TxnRequest) {
     let (mut ranges, mut txns, none) = (Vec::new(), vec![txn], &Bytes::new());
+    let mut leases = BTreeSet::new();
     while let Some(txn) = txns.pop() {
         ranges.extend(txn.compare.iter().map(|compare| (&compare.key, &compare.range_end)));
         for op in txn.success.iter().chain(&txn.failure).filter_map(|op| op.request.as_ref()) {
             match op {
                 Op::RequestRange(range) => ranges.push((&range.key, &range.range_end)),
-                Op::RequestPut(put) => ranges.push((&put.key, none)),
+                Op::RequestPut(put) => {
+                    ranges.push((&put.key, none));
+                    leases.extend(Some(put.lease).filter(|lease| *lease != 0));
+                }
                 Op::RequestDeleteRange(delete) => ranges.push((&delete.key, &delete.range_end)),
                 Op::RequestTxn(nested) => txns.push(nested),
             }
             if matches!(op, Op::RequestPut(_) | Op::RequestDeleteRange(_)) {
                 entry.require_line();
             }
+        }
+    }
+    match Vec::from_iter(leases)[..] {
+        [lease] => add_lease(entry, lease),
+        ref all => {
+            entry.add_texts("leases", &all.iter().map(|lease| format!("{lease:x}")).collect::<Vec<_>>());
         }
     }
     ranges.sort_unstable();

@@ -3,6 +3,7 @@
 mod calls;
 mod methods;
 mod output;
+mod refusals;
 
 use std::fs;
 use std::net::SocketAddr;
