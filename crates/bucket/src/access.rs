@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 use std::{fmt, fs, io};
 
 use crate::error::BucketError;
@@ -15,6 +16,7 @@ pub struct Access {
     pub(crate) variables: BTreeMap<String, String>,
     /// The name of a variable that the HTTP client may take a proxy from.
     pub(crate) proxy_variable: Option<String>,
+    pub(crate) retry_timeout: Option<Duration>,
     pub(crate) recipients: Vec<Arc<dyn age::Recipient + Send + Sync>>,
     pub(crate) identities: Vec<Arc<dyn age::Identity + Send + Sync>>,
 }
@@ -28,6 +30,12 @@ impl Access {
         let proxy_variable = variables.keys().find(is_proxy).cloned();
         variables.retain(|name, _| name.starts_with("AWS_"));
         Self { variables, proxy_variable, ..Self::default() }
+    }
+
+    /// Repeats a failed request for this long, instead of a minute: for a caller that reports the failure, and begins again.
+    #[must_use]
+    pub fn with_retry_timeout(self, timeout: Duration) -> Self {
+        Self { retry_timeout: Some(timeout), ..self }
     }
 
     /// Encrypts new files to these public keys, which commas or white space separate.

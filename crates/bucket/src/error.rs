@@ -47,11 +47,27 @@ pub(crate) enum BucketError {
     PrefixIsObject(PathBuf),
     #[error("an object with this name exists, and is not replaced")]
     ObjectExists,
+    #[error("the object was replaced while it was read")]
+    ObjectChanged,
+    #[error("{0} must be a duration such as 30s or 2m")]
+    InvalidDuration(&'static str),
 }
 
 impl From<BucketError> for io::Error {
     fn from(error: BucketError) -> Self {
-        let exists = matches!(error, BucketError::ObjectExists);
-        Self::new(if exists { io::ErrorKind::AlreadyExists } else { io::ErrorKind::Other }, error)
+        let kind = match error {
+            BucketError::ObjectExists => io::ErrorKind::AlreadyExists,
+            BucketError::WrongIdentity | BucketError::DamagedHeader => io::ErrorKind::InvalidData,
+            _ => io::ErrorKind::Other,
+        };
+        Self::new(kind, error)
     }
+}
+
+/// Whether a file could not be read because of a fault in that file, so that another one may do.
+pub fn is_damage(error: &io::Error) -> bool {
+    use io::ErrorKind::{InvalidData, NotFound, UnexpectedEof};
+    /// The error of a bad sector.
+    const EIO: i32 = 5;
+    matches!(error.kind(), InvalidData | NotFound | UnexpectedEof) || error.raw_os_error() == Some(EIO)
 }

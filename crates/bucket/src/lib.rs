@@ -10,6 +10,7 @@ mod encryption;
 mod error;
 mod s3;
 mod s3_config;
+mod s3_download;
 mod s3_http;
 
 use std::io::{self, Read, Write};
@@ -18,6 +19,7 @@ use std::sync::Arc;
 
 pub use access::Access;
 pub use encryption::is_encrypted;
+pub use error::is_damage;
 
 /// What the name of an encrypted file ends with.
 pub const ENCRYPTED_SUFFIX: &str = ".age";
@@ -125,7 +127,7 @@ impl Location {
     /// The content of a file, decrypted if it is encrypted.
     pub fn read(&self, path: &Path) -> io::Result<Box<dyn Read + Send>> {
         match &self.bucket {
-            Some(bucket) => encryption::read(&self.access, bucket.download(path)?),
+            Some(bucket) => encryption::read(&self.access, s3_download::Download::start(bucket, path)?),
             None => encryption::read(&self.access, std::fs::File::open(path)?),
         }
     }

@@ -1,15 +1,15 @@
-//! The objects of a bucket, through blocking calls. No request carries more than one part, so each has a time limit, and
+//! The objects of a bucket, through blocking calls. No upload carries more than one part, so each has a time limit, and
 //! can be repeated by itself.
 
-use std::io::{self, Read, Write};
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use object_store::aws::AmazonS3;
 use object_store::list::{PaginatedListOptions, PaginatedListStore as _};
 use object_store::path::Path as Key;
-use object_store::{GetOptions, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMode};
+use object_store::{GetOptions, GetResult, MultipartUpload, ObjectStore, ObjectStoreExt as _, PutMode};
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt as _;
@@ -26,7 +26,9 @@ const URL_START: &str = "s3://";
 #[derive(Debug)]
 pub(crate) struct Bucket {
     client: Client,
-    access: Access,
+    pub(crate) access: Access,
+    /// The store has refused a conditional write as unknown.
+    lacks_conditions: AtomicBool,
     handle: Handle,
     /// Its thread sends one part while the caller produces the next.
     runtime: Option<Runtime>,
@@ -64,10 +66,11 @@ impl Bucket {
     pub(crate) fn open(path: &Path, access: &Access) -> io::Result<Self> {
         let client = Client(s3_config::build_client(parse_url(path)?.0, access)?);
         let runtime = Builder::new_multi_thread().worker_threads(1).thread_name("s3").enable_all().build()?;
-        Ok(Self { client, access: access.clone(), handle: runtime.handle().clone(), runtime: Some(runtime) })
+        let (access, handle) = (access.clone(), runtime.handle().clone());
+        Ok(Self { client, access, lacks_conditions: AtomicBool::new(false), handle, runtime: Some(runtime) })
     }
 
-    fn run<T>(&self, request: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
+    pub(crate) fn run<T>(&self, request: impl Future<Output = object_store::Result<T>>) -> io::Result<T> {
         self.handle.block_on(request).map_err(|error| s3_config::describe_error(&error, &self.access))
     }
 
@@ -138,17 +141,15 @@ impl Bucket {
         result.map(|()| upload.bytes)
     }
 
-    pub(crate) fn download(self: &Arc<Self>, path: &Path) -> io::Result<Download> {
-        let (bucket, key) = (Arc::clone(self), key_of(path)?);
-        let mut download =
-            Download { bucket, key, e_tag: None, position: 0, bytes: u64::MAX, part: Bytes::new() };
-        download.fetch_part()?;
-        Ok(download)
+    pub(crate) fn get(&self, path: &Path, options: GetOptions) -> io::Result<GetResult> {
+        self.run(self.client.0.get_opts(&key_of(path)?, options))
     }
 
     pub(crate) fn remove(&self, paths: &[PathBuf]) -> io::Result<()> {
         let keys = paths.iter().map(|path| key_of(path)).collect::<io::Result<Vec<_>>>()?;
         let deleted = self.client.0.delete_stream(Box::pin(tokio_stream::iter(keys).map(Ok)));
+        // Unlike S3, some stores report that an object is gone already.
+        let deleted = deleted.filter(|result| !matches!(result, Err(object_store::Error::NotFound { .. })));
         self.run(deleted.collect::<object_store::Result<Vec<_>>>()).map(drop)
     }
 }
@@ -204,6 +205,11 @@ impl Upload<'_> {
         let (key, whole) = (key_of(self.path)?, Bytes::from(std::mem::take(&mut self.part)));
         let put =
             |mode: PutMode| bucket.run(bucket.client.0.put_opts(&key, whole.clone().into(), mode.into()));
+        let put_unless_listed =
+            || bucket.check_absent(self.path).and_then(|()| put(PutMode::Overwrite)).map(drop);
+        if bucket.lacks_conditions.load(Ordering::Relaxed) {
+            return put_unless_listed();
+        }
         match put(PutMode::Create) {
             // S3 also reports a conflict with a request that is still running, and may fail.
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -211,8 +217,7 @@ impl Upload<'_> {
             }
             // Some stores have no conditional writes.
             Err(error) if error.kind() == io::ErrorKind::Unsupported => {
-                bucket.check_absent(self.path)?;
-                put(PutMode::Overwrite).map(drop)
+                put_unless_listed().inspect(|()| bucket.lacks_conditions.store(true, Ordering::Relaxed))
             }
             result => result.map(drop),
         }
@@ -234,37 +239,5 @@ impl Write for Upload<'_> {
 
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
-    }
-}
-
-/// An object that is being read, a part at a time.
-pub(crate) struct Download {
-    bucket: Arc<Bucket>,
-    key: Key,
-    /// All parts must be of the object that the first was of.
-    e_tag: Option<String>,
-    position: u64,
-    bytes: u64,
-    part: Bytes,
-}
-
-impl Download {
-    fn fetch_part(&mut self) -> io::Result<()> {
-        let range = self.position..self.position + PART_BYTES_MIN as u64;
-        let options = GetOptions::new().with_range(Some(range)).with_if_match(self.e_tag.clone());
-        let found = self.bucket.run(self.bucket.client.0.get_opts(&self.key, options))?;
-        (self.bytes, self.e_tag) = (found.meta.size, found.meta.e_tag.clone());
-        self.part = self.bucket.run(found.bytes())?;
-        self.position += self.part.len() as u64;
-        Ok(())
-    }
-}
-
-impl Read for Download {
-    fn read(&mut self, into: &mut [u8]) -> io::Result<usize> {
-        if self.part.is_empty() && self.position < self.bytes {
-            self.fetch_part()?;
-        }
-        (&mut self.part).reader().read(into)
     }
 }

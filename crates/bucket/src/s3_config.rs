@@ -7,16 +7,20 @@ use std::time::Duration;
 use std::{fs, io};
 
 use object_store::aws::{AmazonS3, AmazonS3Builder};
-use object_store::{Certificate, ClientOptions, RetryConfig};
+use object_store::{BackoffConfig, Certificate, ClientOptions, RetryConfig};
 
 use crate::Access;
 use crate::error::BucketError;
-use crate::s3_http::{Connector, REQUEST_TIMEOUT};
+use crate::s3_http::Connector;
 
-/// Failed requests are repeated within this time. After that, the caller reports the failure, and begins again.
-const RETRY_TIMEOUT: Duration = Duration::from_secs(15);
-const RETRIES_MAX: usize = 5;
+/// Failed requests are repeated for this long, with pauses that grow up to the second limit.
+const RETRY_TIMEOUT: Duration = Duration::from_mins(1);
+pub(crate) const RETRY_PAUSE_MAX: Duration = Duration::from_secs(2);
+/// The default time for an answer to a request, which carries one part at most, and for each further piece of a download.
+const RESPONSE_TIMEOUT: Duration = Duration::from_mins(1);
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
+const TIMEOUT_VARIABLE: &str = "AWS_TIMEOUT";
 const SECRETS: [&str; 5] = [
     "AWS_ACCESS_KEY_ID",
     "AWS_SECRET_ACCESS_KEY",
@@ -46,14 +50,24 @@ pub(crate) fn build_client(bucket: &str, access: &Access) -> io::Result<AmazonS3
             return Err(BucketError::InvalidVariable(name).into());
         }
     }
-    let mut options = ClientOptions::new().with_timeout(REQUEST_TIMEOUT);
+    let duration = |name, default| match variable(name) {
+        Some(text) => humantime::parse_duration(text).map_err(|_| BucketError::InvalidDuration(name)),
+        None => Ok(default),
+    };
+    let response = duration("AWS_READ_TIMEOUT", duration(TIMEOUT_VARIABLE, RESPONSE_TIMEOUT)?)?;
+    let connect = duration("AWS_CONNECT_TIMEOUT", CONNECT_TIMEOUT)?;
+    // A limit for the whole response would end the download of a large snapshot.
+    let mut options = ClientOptions::new()
+        .with_timeout_disabled()
+        .with_read_timeout(response)
+        .with_connect_timeout(connect);
     let endpoint = ["AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"].into_iter().find_map(variable);
     if let Some(endpoint) = endpoint {
         let is_plain = is_plain_http(endpoint).ok_or(BucketError::InvalidEndpoint)?;
         // A machine without CA certificates can still use plain http.
         options = options.with_allow_http(is_plain).with_no_system_certificates(is_plain);
     }
-    let mut connector = Connector::default();
+    let mut connector = Connector::new(response, connect);
     if let Some(path) = variable("AWS_CA_BUNDLE") {
         let failed = |cause| BucketError::UnusableCaBundle(path.into(), cause);
         let pem = fs::read(path)
@@ -61,22 +75,30 @@ pub(crate) fn build_client(bucket: &str, access: &Access) -> io::Result<AmazonS3
             .map_err(|error| failed(error.into()))?;
         let all = Certificate::from_pem_bundle(pem.as_bytes()).ok().filter(|all| !all.is_empty());
         let all = all.ok_or_else(|| BucketError::EmptyCaBundle(path.into()))?;
-        connector = Connector::trusting(path.as_ref()).map_err(|error| failed(error.into()))?;
+        connector = connector.trusting(path.as_ref()).map_err(|error| failed(error.into()))?;
         options = all
             .into_iter()
             .fold(options.with_no_system_certificates(true), ClientOptions::with_root_certificate);
     }
-    let retry =
-        RetryConfig { max_retries: RETRIES_MAX, retry_timeout: RETRY_TIMEOUT, ..RetryConfig::default() };
-    let mut builder =
-        AmazonS3Builder::new().with_client_options(options).with_retry(retry).with_http_connector(connector);
-    for (name, value) in &access.variables {
+    let retry = RetryConfig {
+        max_retries: usize::MAX,
+        retry_timeout: retry_timeout(access),
+        backoff: BackoffConfig { max_backoff: RETRY_PAUSE_MAX, ..BackoffConfig::default() },
+    };
+    let builder = AmazonS3Builder::new().with_client_options(options).with_retry(retry);
+    // Every store deletes single objects, and S3 does not charge for that.
+    let mut builder = builder.with_http_connector(connector).with_disable_bulk_delete(true);
+    for (name, value) in access.variables.iter().filter(|(name, _)| *name != TIMEOUT_VARIABLE) {
         // Other programs have other variables.
         if let Ok(key) = name.to_ascii_lowercase().parse() {
             builder = builder.with_config(key, value);
         }
     }
     builder.with_bucket_name(bucket).build().map_err(|error| describe_error(&error, access))
+}
+
+pub(crate) fn retry_timeout(access: &Access) -> Duration {
+    access.retry_timeout.unwrap_or(RETRY_TIMEOUT)
 }
 
 /// `None` if it is no valid endpoint.
@@ -112,7 +134,7 @@ pub(crate) fn describe_error(error: &object_store::Error, access: &Access) -> io
         object_store::Error::NotFound { .. } => io::ErrorKind::NotFound,
         object_store::Error::AlreadyExists { .. } => io::ErrorKind::AlreadyExists,
         object_store::Error::NotImplemented { .. } => io::ErrorKind::Unsupported,
-        _ if status.is_some_and(|status| status.starts_with("501")) => io::ErrorKind::Unsupported,
+        _ if element("Code") == Some("NotImplemented") => io::ErrorKind::Unsupported,
         _ => io::ErrorKind::Other,
     };
     io::Error::new(kind, text.replace(char::is_control, " "))
@@ -151,6 +173,7 @@ mod tests {
             (vec![keys[0], keys[1], ("AWS_ENDPOINT_URL", "http://id:hush@minio")], "must be like"),
             (vec![keys[0], keys[1], ("AWS_SESSION_TOKEN", "hush\nhush")], "special character"),
             (vec![keys[0], keys[1], ("AWS_CA_BUNDLE", "/dev/null")], "no certificate"),
+            (vec![keys[0], keys[1], ("AWS_TIMEOUT", "30")], "AWS_TIMEOUT must be a duration"),
         ] {
             let error = build_client("bucket", &access(&variables)).expect_err("it is unusable").to_string();
             assert!(error.contains(expected) && !error.contains("hush"), "{variables:?}: {error}");

@@ -2,9 +2,11 @@
 
 use std::path::Path;
 use std::sync::Arc;
-use std::time::Duration;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
+use http::StatusCode;
 use http::header::CONTENT_TYPE;
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
@@ -15,18 +17,23 @@ use tls::{AllowedNames, ClientSettings, PortKind, Protocol, Trust};
 
 use crate::error::BucketError;
 
-/// The time for one request, which carries one part at most.
-pub(crate) const REQUEST_TIMEOUT: Duration = Duration::from_mins(1);
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+/// An endpoint that has never answered is more likely mistyped than busy, and is tried only this long.
+const FIRST_CONTACT_TIMEOUT: Duration = Duration::from_secs(3);
 
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct Connector {
     /// Verifies by Go's rules, which accept a self-signed certificate that is also a CA, as MinIO's usually is.
     tls: Option<Arc<tls::Client>>,
+    response_timeout: Duration,
+    connect_timeout: Duration,
 }
 
 impl Connector {
-    pub(crate) fn trusting(ca_file: &Path) -> Result<Self, tls::TlsError> {
+    pub(crate) fn new(response_timeout: Duration, connect_timeout: Duration) -> Self {
+        Self { tls: None, response_timeout, connect_timeout }
+    }
+
+    pub(crate) fn trusting(self, ca_file: &Path) -> Result<Self, tls::TlsError> {
         let settings = ClientSettings {
             side: PortKind::Client,
             pair: None,
@@ -36,7 +43,7 @@ impl Connector {
             protocol: Protocol::default(),
             inside: vec!["http/1.1"],
         };
-        Ok(Self { tls: Some(tls::Client::new(settings, &telemetry::Registry::new())?) })
+        Ok(Self { tls: Some(tls::Client::new(settings, &telemetry::Registry::new())?), ..self })
     }
 }
 
@@ -50,26 +57,48 @@ impl HttpConnector for Connector {
             Some(tls) => reqwest::Client::builder()
                 .tls_backend_preconfigured(tls.to_rustls_config())
                 .https_only(!is_set(ClientConfigKey::AllowHttp))
-                .timeout(REQUEST_TIMEOUT)
-                .connect_timeout(CONNECT_TIMEOUT)
+                .read_timeout(self.response_timeout)
+                .connect_timeout(self.connect_timeout)
                 .build()
                 .map(HttpClient::new)
                 .map_err(|error| object_store::Error::Generic { store: "S3", source: error.into() })?,
         };
-        Ok(HttpClient::new(ListingCheck(client)))
+        Ok(HttpClient::new(CheckedClient {
+            client,
+            created: Instant::now(),
+            has_answered: AtomicBool::new(false),
+        }))
     }
 }
 
-/// The library reads a web page as an empty listing, after which a cluster would be founded beside its backups.
+/// Turns answers that the library would misread into the right errors.
 #[derive(Debug)]
-struct ListingCheck(HttpClient);
+struct CheckedClient {
+    client: HttpClient,
+    created: Instant,
+    has_answered: AtomicBool,
+}
 
 #[async_trait]
-impl HttpService for ListingCheck {
+impl HttpService for CheckedClient {
     async fn call(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
         let is_listing =
             request.uri().query().is_some_and(|query| query.split('&').any(|pair| pair == "list-type=2"));
-        let response = self.0.execute(request).await?;
+        let response = self.client.execute(request).await.map_err(|error| {
+            let gives_up =
+                !self.has_answered.load(Ordering::Relaxed) && self.created.elapsed() > FIRST_CONTACT_TIMEOUT;
+            // The library does not repeat this kind.
+            if gives_up { HttpError::new(HttpErrorKind::Unknown, error) } else { error }
+        })?;
+        self.has_answered.store(true, Ordering::Relaxed);
+        if response.status() == StatusCode::NOT_IMPLEMENTED {
+            // The library would repeat the request, as after every status from 500 on.
+            let body = "<Code>NotImplemented</Code><Message>it does not support this request</Message>";
+            let mut refusal = HttpResponse::new(body.to_owned().into());
+            *refusal.status_mut() = StatusCode::BAD_REQUEST;
+            return Ok(refusal);
+        }
+        // The library reads a web page as an empty listing, after which a cluster would be founded beside its backups.
         if !is_listing || !response.status().is_success() {
             return Ok(response);
         }

@@ -1,6 +1,7 @@
 //! Backups in a real S3 server, and encrypted ones.
 
 mod commands;
+mod faulty_store;
 mod schedule;
 mod settings;
 mod total_loss;
