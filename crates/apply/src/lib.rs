@@ -164,7 +164,7 @@ impl StateMachine {
     }
 
     /// Durably gives the state to a new cluster, which has these members, and no removed members. The v3
-    /// keyspace can skip `leap` revisions, see [`Writer::bump_revision`]. It starts at the first level. Everything else stays the
+    /// keyspace can skip `leap` revisions, see [`Writer::bump_revision`], and v2 then skips as many indexes. It starts at the first level. Everything else stays the
     /// same, including alarms and the position, after which the log continues.
     pub fn restore_cluster(
         &mut self,
@@ -181,6 +181,9 @@ impl StateMachine {
         }
         let mut batch = self.store.batch();
         writer.stage(&mut batch);
+        if let Some(leap) = leap {
+            self.v2.bump_index(leap, &mut batch);
+        }
         self.members.replace_all(members, &mut batch);
         batch.delete(store::Family::Meta, types::LEVEL_ROW);
         self.fingerprint = self.fingerprint.chain_restore(members, leap);

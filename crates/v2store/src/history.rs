@@ -82,6 +82,13 @@ impl History {
         Self { oldest_index: index + 1, ..Self::new(index) }
     }
 
+    /// Removes all events and their rows. The next event follows `index`.
+    pub(crate) fn clear(&mut self, index: u64, rows: &mut RowWriter<'_, '_>) {
+        for row in std::mem::replace(self, Self::without_events_up_to_index(index)).rows {
+            row.remove(rows);
+        }
+    }
+
     /// Adds the events of a row loaded from disk. Rows must be added in order.
     pub(crate) fn restore_row(&mut self, place: EventRowLocation, events: impl IntoIterator<Item = Event>) {
         self.rows.push_back(place);

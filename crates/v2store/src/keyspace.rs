@@ -70,6 +70,12 @@ impl Keyspace {
         self.history.stage_event_rows(self.index, rows);
     }
 
+    pub(crate) fn bump_index(&mut self, indexes: u64, rows: &mut RowWriter<'_, '_>) {
+        self.index = self.index.saturating_add(indexes);
+        self.history.clear(self.index, rows);
+        rows.put_index(self.index);
+    }
+
     pub(crate) fn index(&self) -> u64 {
         self.index
     }

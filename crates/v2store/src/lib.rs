@@ -154,6 +154,12 @@ impl V2Store {
         self.keyspace.write().skip_indexes(indexes);
     }
 
+    /// Raises the index, and removes all events, so that a wait for an earlier index is told that they are cleared. Nothing may
+    /// be waiting for [`V2Store::stage`].
+    pub fn bump_index(&self, indexes: u64, batch: &mut Batch<'_>) {
+        self.keyspace.write().bump_index(indexes, &mut RowWriter::new(batch));
+    }
+
     /// Stages the index and all events since the last call. Must be called at the end of each batch.
     pub fn stage(&self, batch: &mut Batch<'_>) {
         self.keyspace.write().stage_history_and_index(&mut RowWriter::new(batch));
