@@ -7,7 +7,7 @@
 //! wrote after `--force-new-cluster` and what the lost members wrote. As in Raft, entries with the same index and term
 //! have the same history.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
@@ -16,15 +16,15 @@ use types::{ClusterId, FORCED_TERMS, HistoryId, Index, MemberId, Term};
 
 use crate::file_names::{LogFile, log_files};
 use crate::format::Chunk;
+use crate::read_ahead::ReadAhead;
 use crate::reader::{ReadError, Reader};
 
 /// An iteration over the entries of an archive; see the module documentation.
 #[derive(Debug)]
 pub struct EntryCursor {
-    location: Location,
     cluster: ClusterId,
     history: Option<HistoryId>,
-    files: VecDeque<LogFile>,
+    files: ReadAhead,
     file: Option<Reader>,
     next: Index,
     // The term of the entry before `next`, and the members whose files contain it, as far as they were read.
@@ -100,10 +100,9 @@ impl EntryCursor {
     ) -> Self {
         let next = Index(after.0 + 1);
         Self {
-            location,
             cluster,
             history,
-            files: files.into(),
+            files: ReadAhead::new(location, files),
             file: None,
             next,
             term,
@@ -198,24 +197,23 @@ impl EntryCursor {
 
     /// Opens the next file that may have the next entries. Returns false if there is none.
     fn open_next_file(&mut self) -> Result<bool, CursorError> {
-        let Some(file) = self.files.pop_front() else {
+        let is_wanted = |file: &LogFile| {
+            file.history_id() == self.history && file.named_end().is_none_or(|end| end.index >= self.next)
+        };
+        let Some((file, opened)) = self.files.open_next(is_wanted) else {
             // A truncated last file is a normal end: its writer was stopped.
             return match self.take_error() {
                 None | Some(ReadError::CutOff { .. }) => Ok(false),
                 Some(error) => Err(error.into()),
             };
         };
-        let end = file.named_end();
-        if file.history_id() != self.history || end.is_some_and(|end| end.index < self.next) {
-            return Ok(true);
-        }
-        match Reader::open_in(&self.location, &file) {
+        match opened {
             Ok(reader) if reader.header().cluster != self.cluster => {}
             Ok(reader) => self.file = Some(reader),
-            Err(error) if let Some(end) = end => {
+            Err(error) if let Some(end) = file.named_end() => {
                 self.unreadable.push((end.index, error));
                 // Without this, a store that is down, or a wrong key, would be tried for each later file.
-                if self.files.front().is_none_or(|other| other.first > self.next) {
+                if self.files.peek().is_none_or(|other| other.first > self.next) {
                     return Err(self.take_error().expect("one was just added").into());
                 }
             }

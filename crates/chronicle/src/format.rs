@@ -102,7 +102,8 @@ pub(crate) fn decode_entries(mut bytes: Bytes) -> Option<Vec<Entry>> {
         let index = Index(bytes.try_get_u64_le().ok()?);
         let term = Term(bytes.try_get_u64_le().ok()?);
         let length = bytes.try_get_u32_le().ok()? as usize;
-        if length > bytes.len() || entries.last().is_some_and(|last| last.index.0 + 1 != index.0) {
+        let is_next = entries.last().is_none_or(|last| last.index.0 + 1 == index.0);
+        if length > bytes.len() || !is_next || matches!(index.0, 0 | u64::MAX) {
             return None;
         }
         entries.push(Entry { index, term, data: bytes.split_to(length) });

@@ -38,6 +38,8 @@ pub struct Reader {
     offset: u64,
     crc: u32,
     header: FileHeader,
+    /// The offset and the checksum after the last chunk that was read, even if it was damaged.
+    next_chunk_at: (u64, u32),
 }
 
 /// Why an archive file cannot be read any further.
@@ -71,6 +73,16 @@ pub enum ReadError {
         /// Where the chunk starts.
         offset: u64,
     },
+}
+
+impl ReadError {
+    /// Whether the fault is in this file, so that another copy may do. A missing key or a store that is down is not.
+    pub fn is_damage(&self) -> bool {
+        match self {
+            Self::Io { source, .. } => bucket::is_damage(source),
+            Self::Foreign(_) | Self::CutOff { .. } | Self::Damaged { .. } => true,
+        }
+    }
 }
 
 impl Reader {
@@ -127,7 +139,15 @@ impl Reader {
         }
         source.read_exact(&mut header).map_err(failed)?;
         let (header, crc) = FileHeader::decode(&header).ok_or_else(foreign)?;
-        Ok(Self { path: path.to_owned(), source, bytes, offset: HEADER_BYTES as u64, crc, header })
+        Ok(Self {
+            path: path.to_owned(),
+            source,
+            bytes,
+            offset: HEADER_BYTES as u64,
+            crc,
+            header,
+            next_chunk_at: (bytes, 0),
+        })
     }
 
     /// The header.
@@ -158,11 +178,25 @@ impl Reader {
         let found = crc32c::crc32c_append(self.crc, frame.get(8..).unwrap_or_default());
         let found = crc32c::crc32c_append(found, &body);
         let entries = Some(body).filter(|_| found == crc).and_then(|body| decode_entries(body.into()));
+        self.next_chunk_at = (self.offset + FRAME_BYTES as u64 + length, crc);
         let damaged = || ReadError::Damaged { path: self.path.clone(), offset: self.offset };
         let entries = entries.ok_or_else(damaged)?;
-        self.crc = crc;
-        self.offset += FRAME_BYTES as u64 + length;
+        (self.offset, self.crc) = self.next_chunk_at;
         Ok(Some(Chunk { wall_ns, entries }))
+    }
+
+    /// After [`ReadError::Damaged`], the last entry that the rest of the file shows. Nothing may be replayed from there, but
+    /// it tells how much is lost.
+    pub(crate) fn last_entry_after_damage(mut self) -> Option<Index> {
+        let mut last = None;
+        loop {
+            (self.offset, self.crc) = self.next_chunk_at;
+            match self.next_chunk() {
+                Ok(Some(chunk)) => last = chunk.entries.last().map(|entry| entry.index).or(last),
+                Err(ReadError::Damaged { .. }) => {}
+                Ok(None) | Err(_) => return last,
+            }
+        }
     }
 }
 
