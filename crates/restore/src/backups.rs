@@ -1,24 +1,67 @@
 //! The automatic snapshots and the archive files of a location, and the states that can be restored from them.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use bolt::Reader;
 use bucket::Location;
-use chronicle::{CursorError, EntryCursor, LogFile, SnapshotFile, SnapshotSummary};
+use chronicle::{
+    Catalog, CursorError, ListedSnapshot, LogFile, Plan, Reach, Refusal, SnapshotFile, SnapshotSummary,
+    Target, read_rounds,
+};
 use stdx::error_chain;
-use types::{ClusterId, HistoryId, Index, Revision, Term};
+use types::{HistoryId, Index, MemberId, Revision};
 
-use crate::{ArchiveError, Progress, RestoreError, SnapshotSource, SourceError, WalArchive};
+use crate::create::restore_snapshot;
+use crate::source::FileFormat;
+use crate::{
+    ArchiveError, Progress, RestoreError, RestorePlan, RestoreReport, SnapshotSource, SourceError, WalArchive,
+};
 
 /// The files of a location, as they were listed once.
 #[derive(Debug)]
 pub struct Backups {
     pub(crate) location: Location,
     /// Each with its size.
-    pub(crate) snapshots: Vec<(SnapshotFile, u64)>,
-    pub(crate) logs: Vec<LogFile>,
-    pub(crate) problems: Vec<String>,
+    snapshots: Vec<(SnapshotFile, u64)>,
+    logs: Vec<LogFile>,
+    /// Made when it is needed, because that reads the files of a plain directory.
+    catalog: Option<Catalog>,
+    problems: Vec<String>,
+}
+
+/// Why a restore from [`Backups`] has failed. All created files have been removed.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum RecoveryError {
+    /// The files do not lead to the target.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The entries after `reached` cannot be read.
+    #[error("the archive cannot be replayed after log index {}", .reached.0)]
+    Replay {
+        /// The last entry that can be restored from this snapshot.
+        reached: Index,
+        /// The cause.
+        #[source]
+        source: CursorError,
+    },
+    /// Another step has failed.
+    #[error(transparent)]
+    Restore(#[from] RestoreError),
+}
+
+impl From<SourceError> for RecoveryError {
+    fn from(error: SourceError) -> Self {
+        Self::Restore(error.into())
+    }
+}
+
+impl From<ArchiveError> for RecoveryError {
+    fn from(error: ArchiveError) -> Self {
+        Self::Restore(error.into())
+    }
 }
 
 /// A snapshot, and how far the archive continues it.
@@ -58,7 +101,7 @@ impl Backups {
             files.iter().filter_map(|file| Some((SnapshotFile::parse(&file.path)?, file.bytes))).collect();
         logs.sort();
         snapshots.sort();
-        Ok(Self { location, snapshots, logs, problems: Vec::new() })
+        Ok(Self { location, snapshots, logs, catalog: None, problems: Vec::new() })
     }
 
     /// Adds the snapshots of another location, for a member whose archive is elsewhere.
@@ -66,6 +109,7 @@ impl Backups {
         self.snapshots.extend(other.snapshots);
         self.snapshots.sort();
         self.snapshots.dedup();
+        self.catalog = None;
     }
 
     /// Whether there are automatic snapshots.
@@ -78,48 +122,116 @@ impl Backups {
         &self.problems
     }
 
-    /// Each snapshot with its size and its summary. The others are noted as problems.
-    pub(crate) fn readable_snapshots(&mut self) -> Vec<(SnapshotFile, u64, SnapshotSummary)> {
-        let mut readable = Vec::new();
-        for (file, bytes) in &self.snapshots {
-            match file.named_summary().map_or_else(|| read_summary(&file.path), Ok) {
-                Ok(summary) => readable.push((file.clone(), *bytes, summary)),
-                Err(error) => self.problems.push(error_chain(&error)),
-            }
+    /// The place of the archive.
+    pub fn path(&self) -> &Path {
+        self.location.path()
+    }
+
+    pub(crate) fn note_problem(&mut self, problem: String) {
+        if !self.problems.contains(&problem) {
+            self.problems.push(problem);
         }
-        readable
     }
 
-    pub(crate) fn entries_after(
-        &self,
-        cluster: ClusterId,
-        history: Option<HistoryId>,
-        after: (Index, Term),
-    ) -> EntryCursor {
-        EntryCursor::for_files(self.location.clone(), self.logs.clone(), cluster, history, after)
-    }
-
-    /// What can be restored, the oldest first. The content of files is not checked.
-    pub fn restore_points(&mut self) -> Vec<RestorePoint> {
-        let extents: Vec<_> =
-            self.logs.iter().filter_map(|log| Some((log.history_id(), log.first, log.find_end()?))).collect();
-        let point = |(file, bytes, summary): (SnapshotFile, u64, SnapshotSummary)| {
-            let (history, mut reached, mut until_seconds, mut gap) =
-                (file.history_id(), file.index, None, None);
-            for (_, first, end) in extents.iter().filter(|(id, ..)| *id == history) {
-                if first.0 > reached.0.saturating_add(1) {
-                    gap = Some(Index(reached.0 + 1));
-                    break;
-                } else if end.index > reached {
-                    (reached, until_seconds) = (end.index, Some(end.seconds));
-                }
+    fn catalog(&mut self) -> &mut Catalog {
+        self.catalog.get_or_insert_with(|| {
+            let mut catalog = Catalog::new(self.location.path());
+            for (file, _) in &self.snapshots {
+                let summary = file.named_summary().map_or_else(|| read_summary(&file.path), Ok);
+                let summary = summary.inspect_err(|error| self.problems.push(error_chain(error)));
+                catalog.snapshots.push(ListedSnapshot::new(file.clone(), summary.ok()));
             }
-            let SnapshotFile { path, seconds, .. } = file;
-            RestorePoint { path, bytes, history, revision: summary.revision, seconds, until_seconds, gap }
+            for file in &self.logs {
+                let damage = catalog.add_log(&self.location, file.clone());
+                self.problems.extend(damage.map(|error| error_chain(&error)));
+            }
+            catalog
+        })
+    }
+
+    /// The files that lead to a target, from the `named` snapshot or from the best one here.
+    pub fn plan(
+        &mut self,
+        target: Target,
+        named: Option<&mut SnapshotSource>,
+    ) -> Result<Plan, RecoveryError> {
+        let named = named.map(describe_named).transpose()?;
+        let (location, mut errors) = (self.location.clone(), Vec::new());
+        let plan = self.catalog().plan(target, named.as_ref(), &mut |files| {
+            let (rounds, found) = read_rounds(&location, files);
+            errors.extend(found);
+            rounds
+        });
+        for error in errors {
+            // Without the stamps of a good copy, those of a late one would decide.
+            if !error.is_damage() {
+                return Err(ArchiveError::Walk(error.into()).into());
+            }
+            self.note_problem(error_chain(&error));
+        }
+        Ok(plan?)
+    }
+
+    /// If a plan has failed at a damaged file, keeps later plans from using that. Returns whether it was such a failure.
+    pub fn exclude_damaged_file(&mut self, plan: &Plan, error: &RecoveryError) -> bool {
+        let cause: &dyn std::error::Error = match error {
+            RecoveryError::Restore(RestoreError::Source(cause)) if is_damage(cause) => {
+                for snapshot in &mut self.catalog().snapshots {
+                    snapshot.is_damaged |= snapshot.file == plan.snapshot;
+                }
+                cause
+            }
+            RecoveryError::Replay {
+                reached,
+                source: CursorError::Read(cause) | CursorError::Gap { cause: Some(cause), .. },
+            } if cause.is_damage() && self.catalog().mark_unreadable(plan.history, Index(reached.0 + 1)) => {
+                cause
+            }
+            _ => return false,
         };
-        let mut points: Vec<_> = self.readable_snapshots().into_iter().map(point).collect();
+        self.note_problem(error_chain(cause));
+        true
+    }
+
+    /// Creates the data directory of `member` by a plan, whose snapshot is `source`.
+    pub fn restore(
+        &mut self,
+        source: &mut SnapshotSource,
+        plan: &Plan,
+        member: &RestorePlan,
+    ) -> Result<RestoreReport, RecoveryError> {
+        restore_snapshot(source, member, |received, origin, source| {
+            self.replay(plan, received, origin, source)
+        })
+    }
+
+    /// What can be restored, the oldest first. The content of snapshots, and of files in a bucket, is not checked.
+    pub fn restore_points(&mut self) -> Vec<RestorePoint> {
+        let sizes: BTreeMap<_, _> =
+            self.snapshots.iter().map(|(file, bytes)| (file.path.clone(), *bytes)).collect();
+        let point = |(snapshot, reach): (&ListedSnapshot, Reach)| {
+            Some(RestorePoint {
+                path: snapshot.file.path.clone(),
+                bytes: *sizes.get(&snapshot.file.path)?,
+                history: snapshot.history_id(),
+                revision: snapshot.summary?.revision,
+                seconds: snapshot.file.seconds,
+                until_seconds: reach.seconds,
+                gap: reach.gap_end.map(|_| Index(reach.last.0 + 1)),
+            })
+        };
+        let mut points: Vec<_> = self.catalog().reaches().into_iter().filter_map(point).collect();
         points.sort_by_key(|point| point.seconds);
         points
+    }
+}
+
+/// Whether the fault is in the snapshot's file, so that an older one may do.
+fn is_damage(error: &SourceError) -> bool {
+    match error {
+        SourceError::Io { source, .. } => bucket::is_damage(source),
+        SourceError::Unsummed(_) | SourceError::Foreign(_) | SourceError::Damaged { .. } => true,
+        SourceError::Newer { .. } | SourceError::Stopped => false,
     }
 }
 
@@ -129,15 +241,28 @@ fn read_summary(path: &Path) -> Result<SnapshotSummary, SourceError> {
         return Err(SourceError::Io { path: path.to_owned(), source });
     }
     let source = SnapshotSource::open(path, Progress::default())?;
+    Ok(read_bolt_summary(&source)?.ok_or_else(|| SourceError::Foreign(path.to_owned()))?.1)
+}
+
+/// The last entry and the summary; `None` for a snapshot of etcd.
+fn read_bolt_summary(source: &SnapshotSource) -> Result<Option<(Index, SnapshotSummary)>, SourceError> {
     let failed = |error| source.bolt_error(error);
-    let reader: Reader<&SnapshotSource> = Reader::open(&source).map_err(failed)?;
-    let head = etcdfile::read_header(&reader)
-        .map_err(failed)?
-        .ok_or_else(|| SourceError::Foreign(path.to_owned()))?;
-    Ok(SnapshotSummary::new(
-        head.cluster,
-        head.id.term,
-        head.revision,
-        etcdfile::read_history(&reader).map_err(failed)?,
-    ))
+    let reader: Reader<&SnapshotSource> = Reader::open(source).map_err(failed)?;
+    let Some(head) = etcdfile::read_header(&reader).map_err(failed)? else { return Ok(None) };
+    let history = etcdfile::read_history(&reader).map_err(failed)?;
+    Ok(Some((head.id.index, SnapshotSummary::new(head.cluster, head.id.term, head.revision, history))))
+}
+
+/// What a plan must know of a snapshot that the operator has named. Only the name of an automatic one has its time.
+fn describe_named(source: &mut SnapshotSource) -> Result<ListedSnapshot, RecoveryError> {
+    let (index, summary) = match source.format() {
+        FileFormat::Bolt => read_bolt_summary(source)?.ok_or(ArchiveError::NotOurs)?,
+        FileFormat::Archive => {
+            let head = source.read_archive_header()?;
+            (head.id.index, SnapshotSummary::new(head.cluster, head.id.term, head.revision, None))
+        }
+    };
+    let (member, seconds) = SnapshotFile::parse(&source.path)
+        .map_or((MemberId(0), ListedSnapshot::UNKNOWN_SECONDS), |file| (file.member, file.seconds));
+    Ok(ListedSnapshot::new(SnapshotFile { index, seconds, member, path: source.path.clone() }, Some(summary)))
 }

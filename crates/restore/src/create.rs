@@ -8,7 +8,7 @@ use std::sync::Arc;
 use apply::{Position, RestoreClusterError, StateMachine};
 use etcdfile::ImportError;
 use etcdfolder::EtcdDataDir;
-use folder::DataDirError;
+use folder::{DataDir, DataDirError};
 use snap::SnapshotHeader;
 use store::{Options, Store, StoreError};
 use types::{ClusterId, FORCED_TERMS, Index, Revision, Term};
@@ -29,11 +29,13 @@ const MEMBER: &str = "member";
 /// Memory for the database while it is changed, in bytes.
 const MEMORY_BYTES: usize = 64 << 20;
 
-/// Where the log of every restored cluster begins, so that members whose snapshots end at different entries agree. The
-/// index is beyond that of a member that was bootstrapped empty, which therefore gets a snapshot, and the term makes it
-/// lose elections.
-const RESTORED_POSITION: Position =
-    Position { index: Index(consensus::BOOTSTRAP_INDEX + 1), term: Term(FORCED_TERMS) };
+/// Where the log of a restored cluster begins, so that members whose snapshots end at different entries agree. The index is
+/// beyond that of a member that was bootstrapped empty, which therefore gets a snapshot, and the term makes it lose elections.
+/// The term is also beyond those that clients have seen, which Patroni requires.
+fn restored_position(backup: Term) -> Position {
+    let term = (backup.0 / FORCED_TERMS).saturating_add(1).saturating_mul(FORCED_TERMS);
+    Position { index: Index(consensus::BOOTSTRAP_INDEX + 1), term: Term(term) }
+}
 
 /// The result of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,17 +180,31 @@ pub fn restore_with_backups(
     archive: Option<(&mut Backups, RecoveryTarget)>,
     plan: &RestorePlan,
 ) -> Result<RestoreReport, RestoreError> {
+    let Some((backups, goal)) = archive else {
+        return restore_snapshot(source, plan, |_, origin, _| Ok(origin));
+    };
+    let files = backups.plan(goal.into(), Some(source))?;
+    Ok(backups.restore(source, &files, plan)?)
+}
+
+/// Creates the data directory from a snapshot. `replay` can continue the database in the directory that it is given.
+pub(crate) fn restore_snapshot<E: From<RestoreError>>(
+    source: &mut SnapshotSource,
+    plan: &RestorePlan,
+    replay: impl FnOnce(&Path, Origin, &SnapshotSource) -> Result<Origin, E>,
+) -> Result<RestoreReport, E> {
     let targets = TargetDirs::check_empty(plan)?;
-    match source.format() {
-        FileFormat::Archive => source.verify_archive()?,
-        FileFormat::Bolt => source.verify_bolt_file(plan.skip_hash_check)?,
-    }
+    let verified = match source.format() {
+        FileFormat::Archive => source.verify_archive(),
+        FileFormat::Bolt => source.verify_bolt_file(plan.skip_hash_check),
+    };
+    verified.map_err(RestoreError::from)?;
     create_data_dir_or_clean_up(targets, plan, |received| {
         let origin = match source.format() {
             FileFormat::Archive => import_snapshot_archive(source, received, plan)?,
             FileFormat::Bolt => source.import_bolt_file(received)?,
         };
-        archive.map_or(Ok(origin), |(backups, goal)| backups.replay(goal, received, origin, source))
+        replay(received, origin, source)
     })
 }
 
@@ -213,13 +229,20 @@ pub fn restore_data_dir(
     })
 }
 
-fn create_data_dir_or_clean_up(
+/// `take` must create a database in the given directory, which does not exist yet.
+fn create_data_dir_or_clean_up<E: From<RestoreError>>(
     targets: TargetDirs,
     plan: &RestorePlan,
-    take: impl FnOnce(&Path) -> Result<Origin, RestoreError>,
-) -> Result<RestoreReport, RestoreError> {
+    take: impl FnOnce(&Path) -> Result<Origin, E>,
+) -> Result<RestoreReport, E> {
     let temp_dir = plan.data_dir.join(TEMP_DIR);
-    let made = create_data_dir(take, plan, &temp_dir);
+    let made = folder::open_with_wal(&temp_dir, plan.log.as_deref())
+        .map_err(|error| RestoreError::from(error).into());
+    let made = made.and_then(|folder| {
+        let received = folder.generations().snap_dir().join(RECEIVED);
+        let origin = take(&received)?;
+        Ok(complete_data_dir(folder, &received, origin, plan)?)
+    });
     if made.is_err() {
         targets.clean_up(&temp_dir, plan);
     }
@@ -289,21 +312,20 @@ fn import_snapshot_archive(
     Ok(Origin::Kvorum(head))
 }
 
-/// Creates the data directory. `take` must create a database in the given directory, which does not exist yet.
-fn create_data_dir(
-    take: impl FnOnce(&Path) -> Result<Origin, RestoreError>,
+/// Makes the database in `received` that of the new member, and moves `folder` into place.
+fn complete_data_dir(
+    folder: DataDir,
+    received: &Path,
+    origin: Origin,
     plan: &RestorePlan,
-    temp_dir: &Path,
 ) -> Result<RestoreReport, RestoreError> {
     let on_disk = |source| RestoreError::Disk { path: plan.data_dir.clone(), source };
-    let folder = folder::open_with_wal(temp_dir, plan.log.as_deref())?;
-    let generations = folder.generations();
-    let received = generations.snap_dir().join(RECEIVED);
-    let origin = take(&received)?;
-    let database = generations.move_in_snapshot_db(&received, RESTORED_POSITION.index)?;
-    let restored = reset_membership(&database, origin, plan)?;
-    generations.activate(RESTORED_POSITION)?;
-    create_wal(folder.wal(), plan)?;
+    let (temp_dir, generations) = (plan.data_dir.join(TEMP_DIR), folder.generations());
+    let position = restored_position(origin.position().term);
+    let database = generations.move_in_snapshot_db(received, position.index)?;
+    let restored = reset_membership(&database, origin, position, plan)?;
+    generations.activate(position)?;
+    create_wal(folder.wal(), position, plan)?;
     drop(folder);
     fs::rename(temp_dir.join(MEMBER), plan.data_dir.join(MEMBER)).map_err(on_disk)?;
     folder::sync(&plan.data_dir)?;
@@ -315,6 +337,7 @@ fn create_data_dir(
 fn reset_membership(
     database: &Path,
     origin: Origin,
+    position: Position,
     plan: &RestorePlan,
 ) -> Result<RestoreReport, RestoreError> {
     let mut machine = StateMachine::open(Arc::new(open_store(database)?))?;
@@ -326,7 +349,7 @@ fn reset_membership(
     let restored =
         RestoreReport { origin, revision: machine.mvcc().revision(), alarms: machine.alarms().list().len() };
     let failed = |error| RestoreError::Disk { path: plan.data_dir.clone(), source: io::Error::other(error) };
-    machine.reset_log_position(RESTORED_POSITION).map_err(failed)?;
+    machine.reset_log_position(position).map_err(failed)?;
     Ok(restored)
 }
 
@@ -335,12 +358,24 @@ pub(crate) fn open_store(database: &Path) -> Result<Store, StoreError> {
     Store::open(database, &Options { memory_bytes: MEMORY_BYTES, ..Options::default() })
 }
 
-/// Creates an empty WAL that continues after [`RESTORED_POSITION`].
-fn create_wal(path: PathBuf, plan: &RestorePlan) -> Result<(), RestoreError> {
+/// Creates an empty WAL that continues after `position`.
+fn create_wal(path: PathBuf, position: Position, plan: &RestorePlan) -> Result<(), RestoreError> {
     let identity = Identity { cluster: plan.cluster.0, member: plan.member.0, salt: rand::random() };
     let (mut wal, _) = Wal::open(Arc::new(wal::OsDisk::new(path)), &wal::Config::new(identity))?;
-    let (index, term) = (RESTORED_POSITION.index.0, RESTORED_POSITION.term.0);
+    let (index, term) = (position.index.0, position.term.0);
     let hard_state = HardState { term, vote: 0, commit: index };
     wal.reset_to_snapshot(index, term, Some(hard_state))?;
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restored_term_is_the_next_million() {
+        let terms =
+            [0, 7, 999_999, 1_000_000, 1_000_004, 2_000_001].map(|term| restored_position(Term(term)).term.0);
+        assert_eq!(terms, [1, 1, 1, 2, 2, 3].map(|millions| millions * FORCED_TERMS));
+    }
 }

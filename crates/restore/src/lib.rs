@@ -10,7 +10,6 @@
 //! not changed. Only a [`Conversion`] takes the place of an existing `member`.
 
 mod backups;
-mod base;
 mod bolt_file;
 mod convert;
 mod create;
@@ -26,7 +25,7 @@ mod rehearsal;
 mod replay;
 mod source;
 
-pub use backups::{Backups, RestorePoint};
+pub use backups::{Backups, RecoveryError, RestorePoint};
 pub use convert::{
     Conversion, ConvertError, DirLayout, MemberIdentity, StagingDir, repair_wal_link, space_needed,
 };

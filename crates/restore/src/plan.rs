@@ -18,7 +18,7 @@ pub struct RestorePlan {
     pub member: MemberId,
     /// All members including this one, ordered by ID.
     pub members: Vec<MemberRecord>,
-    /// The number by which the v3 revision is increased, if any. All history before that is compacted.
+    /// The number by which the v3 revision and the v2 index are increased, if any. All history before that is compacted.
     pub leap: Option<u64>,
     /// Accept a bbolt file whose checksum is missing or wrong.
     pub skip_hash_check: bool,

@@ -1,21 +1,16 @@
 //! Point-in-time recovery: continues from a snapshot with the entries of an archive.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use apply::{Entry, Position, StateMachine};
-use bolt::Reader;
-use chronicle::{CursorError, EntryCursor, LogFile, SnapshotFile};
-use snap::SnapshotHeader;
-use types::{ClusterHistory, Revision};
+use chronicle::{CursorError, EntryCursor, Plan, Target};
+use types::{Index, Revision};
 
 use crate::create::open_store;
-use crate::source::FileFormat;
-use crate::{Backups, Origin, RestoreError, SnapshotSource, SourceError};
+use crate::{Backups, Origin, RecoveryError, RestoreError, SnapshotSource, SourceError};
 
-/// Nanoseconds in a second.
-pub(crate) const SECOND_NS: i64 = 1_000_000_000;
+const SECOND_NS: i64 = 1_000_000_000;
 
 /// The target of a recovery.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -91,101 +86,92 @@ pub enum ArchiveError {
     },
 }
 
-impl Backups {
-    /// The entries after a snapshot. Fails if the location only has those of other histories.
-    fn open_cursor(
-        &self,
-        head: &SnapshotHeader,
-        history: Option<ClusterHistory>,
-    ) -> Result<EntryCursor, CursorError> {
-        let id = history.map(|history| history.id);
-        let logs = self.logs.iter().map(LogFile::history_id);
-        let found: Vec<_> = logs.chain(self.snapshots.iter().map(|(file, _)| file.history_id())).collect();
-        if !found.is_empty() && !found.contains(&id) {
-            let source = io::Error::other(
-                "it has no files of the history that the snapshot is from: specify another snapshot, or leave it out",
-            );
-            return Err(CursorError::Folder { path: self.location.path().to_owned(), source });
+impl From<RecoveryTarget> for Target {
+    fn from(goal: RecoveryTarget) -> Self {
+        match goal {
+            RecoveryTarget::End => Self::End,
+            RecoveryTarget::Revision(revision) => Self::Revision(revision),
+            RecoveryTarget::Time(time) => Self::Time(time),
         }
-        Ok(self.entries_after(head.cluster, id, (head.id.index, head.id.term)))
     }
+}
 
-    /// Applies the archive to the database in `received`, which was created from a snapshot, up to the target.
+impl Backups {
+    /// Applies the entries of a plan to the database in `received`, which was created from its snapshot.
     pub(crate) fn replay(
         &mut self,
-        goal: RecoveryTarget,
+        plan: &Plan,
         received: &Path,
         origin: Origin,
         source: &SnapshotSource,
-    ) -> Result<Origin, RestoreError> {
+    ) -> Result<Origin, RecoveryError> {
         let Origin::Kvorum(head) = origin else { return Err(ArchiveError::NotOurs.into()) };
-        let mut machine = StateMachine::open(Arc::new(open_store(received)?))?;
-        let begin = machine.mvcc().revision();
-        let end = match goal {
-            RecoveryTarget::Revision(wanted) if begin > wanted => {
-                return Err(ArchiveError::Begins { begin, wanted }.into());
-            }
-            RecoveryTarget::Revision(wanted) => Some(wanted),
-            RecoveryTarget::End | RecoveryTarget::Time(_) => None,
+        let mut machine = open_machine(received)?;
+        let (last_index, revision, time) = match plan.until {
+            Target::Index(index) => (Some(index), None, None),
+            Target::Revision(revision) => (None, Some(revision), None),
+            Target::Time(time) => (None, None, Some(time)),
+            _ => (None, None, None),
         };
-        let history = read_cluster_history(source)?;
-        let mut walk = self.open_cursor(&head, history).map_err(ArchiveError::from)?;
-        let (mut wall_ns, mut is_end) = (None, false);
-        while end.is_none_or(|end| machine.mvcc().revision() < end) {
+        if let Some(wanted) = revision.filter(|wanted| machine.mvcc().revision() > *wanted) {
+            return Err(ArchiveError::Begins { begin: machine.mvcc().revision(), wanted }.into());
+        }
+        let (location, after) = (self.location.clone(), (head.id.index, head.id.term));
+        let mut cursor =
+            EntryCursor::for_files(location, plan.logs.clone(), head.cluster, plan.snapshot_history, after);
+        let (mut wall_ns, mut is_end) = (None, plan.is_end);
+        while last_index.is_none_or(|last| machine.position().index < last)
+            && revision.is_none_or(|wanted| machine.mvcc().revision() < wanted)
+        {
             if source.progress.is_stopped() {
                 return Err(SourceError::Stopped.into());
             }
-            let Some(chunk) = walk.next_chunk().map_err(ArchiveError::from)? else {
-                is_end = true;
-                break;
+            let reached = machine.position().index;
+            let failed = |source| RecoveryError::Replay { reached, source };
+            let chunk = match (cursor.next_chunk().map_err(failed)?, last_index) {
+                (Some(chunk), _) if time.is_some_and(|time| chunk.wall_ns > time) => break,
+                (Some(chunk), _) => chunk,
+                (None, Some(until)) => {
+                    return Err(failed(CursorError::Gap { from: Index(reached.0 + 1), until, cause: None }));
+                }
+                (None, None) => {
+                    is_end = true;
+                    break;
+                }
             };
-            if matches!(goal, RecoveryTarget::Time(end) if chunk.wall_ns > end) {
-                break;
-            }
             wall_ns = Some(chunk.wall_ns);
-            let entry = |entry: chronicle::Entry| Entry {
-                index: entry.index,
-                term: entry.term,
-                data: entry.data,
-                awaited: Vec::new(),
-            };
-            let entries: Vec<Entry> = chunk.entries.into_iter().map(entry).collect();
-            machine.replay(&entries, end)?;
-            if history.is_some_and(|history| history.is_provisional())
-                && let Some(named) = apply::load_cluster_history(machine.store())?
+            let entries =
+                chunk.entries.into_iter().filter(|entry| last_index.is_none_or(|last| entry.index <= last));
+            let entries: Vec<Entry> = entries
+                .map(|entry| Entry {
+                    index: entry.index,
+                    term: entry.term,
+                    data: entry.data,
+                    awaited: Vec::new(),
+                })
+                .collect();
+            machine.replay(&entries, revision).map_err(RestoreError::from)?;
+            if plan.snapshot_history != plan.history
+                && let Some(named) =
+                    apply::load_cluster_history(machine.store()).map_err(RestoreError::from)?
             {
-                walk.switch_history(named.id);
+                cursor.switch_history(named.id);
             }
         }
-        if wall_ns.is_none()
-            && let RecoveryTarget::Time(end) = goal
-            && !is_snapshot_taken_before(&source.path, end)
-        {
+        let taken_ns = i64::try_from(plan.snapshot.seconds).unwrap_or(i64::MAX).saturating_mul(SECOND_NS);
+        if wall_ns.is_none() && time.is_some_and(|time| taken_ns > time) {
             return Err(ArchiveError::MaybeLater(source.path.clone()).into());
         }
         let reached = machine.mvcc().revision();
-        if let Some(wanted) = end.filter(|wanted| reached < *wanted) {
+        if let Some(wanted) = revision.filter(|wanted| reached < *wanted) {
             return Err(ArchiveError::Ends { end: reached, wanted }.into());
         }
-        self.problems.extend(walk.passed_over());
-        machine.store().flush()?;
+        cursor.passed_over().for_each(|problem| self.note_problem(problem));
+        machine.store().flush().map_err(RestoreError::from)?;
         Ok(Origin::Replayed(head, ReplayReport { position: machine.position(), wall_ns, is_end }))
     }
 }
 
-/// Whether the name of an automatic snapshot says that it contains nothing from after this time.
-fn is_snapshot_taken_before(snapshot: &Path, end: i64) -> bool {
-    SnapshotFile::parse(snapshot)
-        .and_then(|file| i64::try_from(file.seconds).ok())
-        .is_some_and(|at| at.saturating_mul(SECOND_NS) <= end)
-}
-
-/// The history that a Kvorum snapshot records.
-fn read_cluster_history(source: &SnapshotSource) -> Result<Option<ClusterHistory>, SourceError> {
-    if source.format() != FileFormat::Bolt {
-        return Ok(None);
-    }
-    Reader::open(source)
-        .and_then(|reader| etcdfile::read_history(&reader))
-        .map_err(|error| source.bolt_error(error))
+fn open_machine(database: &Path) -> Result<StateMachine, RestoreError> {
+    Ok(StateMachine::open(Arc::new(open_store(database)?))?)
 }

@@ -18,6 +18,7 @@ const DETECT_BYTES: u64 = 20;
 #[derive(Clone, Debug, Default)]
 pub struct Progress {
     read: Arc<AtomicU64>,
+    expected: Arc<AtomicU64>,
     stopped: Arc<AtomicBool>,
 }
 
@@ -93,6 +94,16 @@ impl Progress {
     /// The number of bytes read in all passes.
     pub fn read_bytes(&self) -> u64 {
         self.read.load(Ordering::Relaxed)
+    }
+
+    /// Notes that this many more bytes will be read.
+    pub fn expect_bytes(&self, bytes: u64) {
+        self.expected.store(self.read_bytes().saturating_add(bytes), Ordering::Relaxed);
+    }
+
+    /// What [`Self::read_bytes`] will reach; 0 while that is unknown.
+    pub fn expected_bytes(&self) -> u64 {
+        self.expected.load(Ordering::Relaxed)
     }
 
     pub(crate) fn add_read_bytes(&self, bytes: usize) {

@@ -11,7 +11,12 @@ use crate::source::{SnapshotSource, SourceError};
 
 impl SnapshotSource {
     pub(crate) fn verify_archive(&mut self) -> Result<(), SourceError> {
-        self.read_archive(|archive| snap::verify(archive)).map(drop)
+        self.read_archive_header().map(drop)
+    }
+
+    /// Also verifies the file.
+    pub(crate) fn read_archive_header(&mut self) -> Result<SnapshotHeader, SourceError> {
+        self.read_archive(|archive| snap::verify(archive))
     }
 
     pub(crate) fn unpack_archive(&mut self, into: &Path) -> Result<SnapshotHeader, SourceError> {

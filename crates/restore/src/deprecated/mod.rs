@@ -1,6 +1,7 @@
 //! Names of earlier releases.
 
 mod archive;
+mod plan;
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -48,9 +49,9 @@ pub type Source = crate::SnapshotSource;
 
 #[doc(hidden)]
 impl WalArchive {
-    #[deprecated(note = "use `base_snapshot`")]
+    #[deprecated(note = "use `Backups::plan`")]
     pub fn base(&self) -> Result<PathBuf, RestoreError> {
-        self.base_snapshot()
+        Ok(self.list()?.plan(self.goal.into(), None)?.snapshot.path)
     }
 }
 

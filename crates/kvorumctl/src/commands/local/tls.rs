@@ -8,6 +8,7 @@ use std::time::Duration;
 use clap::{Args, Subcommand};
 use tls::{CertFiles, CertRequest, GeneratedCertPair, generate_certs};
 
+use crate::commands::support::common::shell_quote;
 use crate::error::{CliError, CliResult};
 use crate::output::print;
 use crate::session::Session;
@@ -124,13 +125,6 @@ fn cert_usage_instructions(program: &str, request: &CertRequest, files: &CertFil
     }
     let _ = writeln!(text, "  curl --cacert {ca} --cert {cert} --key {key} https://{called}:2379/health");
     text
-}
-
-/// Quotes a path for the shell.
-fn shell_quote(path: &std::path::Path) -> String {
-    let text = path.display().to_string();
-    let is_plain = text.chars().all(|char| char.is_alphanumeric() || "/._-+=:@%".contains(char));
-    if is_plain { text } else { format!("'{}'", text.replace('\'', r"'\''")) }
 }
 
 fn bracket_ipv6(host: &str) -> String {

@@ -11,7 +11,7 @@ use crate::commands::support::progress::{self, DRAW_INTERVAL};
 use crate::commands::support::signal::StopSignal;
 use crate::error::{CliError, exit};
 
-/// Runs `work`, which reads `bytes` in total (0 if unknown) and reports its progress in `progress`. A signal cancels it,
+/// Runs `work`, which reads `bytes` in total (0 if that is not known yet) and reports its progress in `progress`. A signal cancels it,
 /// and then this function waits until `work` has cleaned up.
 pub(crate) async fn run_with_progress_bar<T: Send + 'static>(
     bytes: u64,
@@ -20,13 +20,21 @@ pub(crate) async fn run_with_progress_bar<T: Send + 'static>(
 ) -> Result<T, CliError> {
     let mut stop = StopSignal::listen()?;
     let mut working = tokio::task::spawn_blocking(work);
-    let bar = if bytes == 0 { progress::spinner("working") } else { progress::bytes_bar(bytes) };
+    let mut bar = if bytes == 0 { progress::spinner("working") } else { progress::bytes_bar(bytes) };
+    let mut expected = 0;
     let mut draws = tokio::time::interval(DRAW_INTERVAL);
     let done = loop {
         tokio::select! {
             done = &mut working => break done,
             () = stop.recv() => progress.stop(),
-            _ = draws.tick() => bar.set_position(progress.read_bytes()),
+            _ = draws.tick() => {
+                if progress.expected_bytes() != expected {
+                    expected = progress.expected_bytes();
+                    bar.finish_and_clear();
+                    bar = progress::bytes_bar(expected);
+                }
+                bar.set_position(progress.read_bytes());
+            }
         }
     };
     bar.finish_and_clear();
@@ -34,7 +42,7 @@ pub(crate) async fn run_with_progress_bar<T: Send + 'static>(
 }
 
 /// Opens a snapshot. One in a bucket, or an encrypted one, is first copied to `temp_dir`.
-pub(crate) async fn fetch_snapshot(
+async fn fetch_snapshot(
     path: PathBuf,
     access: Access,
     temp_dir: PathBuf,

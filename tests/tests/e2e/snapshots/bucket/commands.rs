@@ -188,7 +188,9 @@ fn restore_points_to_the_archive_of_each_history() -> anyhow::Result<()> {
     cluster.start_all()?;
     wait_archived(cluster.member(0))?;
     let refusal = restore(&store, &[PREFIX])?;
-    for text in [&old, "the second can be restored until 20", "both the snapshot and --archive-dir"] {
+    for text in
+        [&format!("kvorumctl snapshot restore {old} --archive-dir={PREFIX} "), "which is archived until 20"]
+    {
         failed_with(&refusal, text)?;
     }
     let whole = restore(&store, &[&old, "--archive-dir", PREFIX, "--to-time=2200-01-01T00:00:00-0500"])?;

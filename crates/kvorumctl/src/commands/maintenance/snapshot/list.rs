@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bucket::Access;
+use chronicle::Target;
 use clap::Args;
 use restore::RestorePoint;
 
@@ -47,6 +48,11 @@ impl ListArgs {
         }
         let points = backups.restore_points();
         warn_about_problems(&backups);
+        if !points.is_empty()
+            && let Err(error) = backups.plan(Target::End, None)
+        {
+            eprint_line(&format!("warning: a restore of the newest state would be refused: {error}"));
+        }
         let mut others = location.list("").map_err(|error| location_error(&self.location, &error))?;
         others.retain(|file| is_database(&file.path) && points.iter().all(|point| point.path != file.path));
         others.sort_by(|one, other| one.path.cmp(&other.path));

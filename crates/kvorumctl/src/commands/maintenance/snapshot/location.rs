@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use bucket::{Access, Location};
 use clap::Args;
-use restore::{ArchiveError, Backups, RecoveryTarget, RestoreError, RestorePoint};
+use restore::{Backups, RestorePoint};
 use stdx::error_chain;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
@@ -16,11 +16,13 @@ use crate::output::eprint_line;
 /// The start of the name that `snapshot save` chooses in a prefix. The time follows it.
 pub(super) const MANUAL_PREFIX: &str = "manual-";
 
+const PROBLEMS_SHOWN_MAX: usize = 10;
+
 #[derive(Debug, Args)]
 pub(crate) struct IdentityArgs {
     /// File of age-keygen with the secret key, for encrypted backups. Can be repeated.
     #[arg(long, value_name = "FILE")]
-    identity: Vec<PathBuf>,
+    pub(super) identity: Vec<PathBuf>,
 }
 
 impl IdentityArgs {
@@ -64,41 +66,14 @@ pub(super) fn list_if_prefix(path: &Path, access: &Access) -> Result<Option<(Loc
     Ok(Some((location.clone(), list_backups(location)?)))
 }
 
-/// The newest automatic snapshot before the target, or if there are none at all, the newest that `snapshot save` has named.
-pub(super) fn choose_snapshot(
-    location: &Location,
-    backups: &mut Backups,
-    goal: RecoveryTarget,
-) -> Result<PathBuf, CliError> {
-    let chosen = backups.base_snapshot(goal);
-    if chosen.is_err() {
-        warn_about_problems(backups);
-    }
-    if chosen.is_err() && goal == RecoveryTarget::End && !backups.has_snapshots() && location.is_bucket() {
-        let manual = location.list(MANUAL_PREFIX).map_err(|error| location_error(location.path(), &error))?;
-        let missing = || {
-            CliError::general(format!(
-                "{} is neither a snapshot nor a prefix that has one",
-                location.path().display()
-            ))
-        };
-        return manual.into_iter().map(|file| file.path).max().ok_or_else(missing);
-    }
-    chosen.map_err(|error| {
-        let mut failure = CliError::general(error_chain(&error));
-        if let RestoreError::Archive(ArchiveError::Several(newest, other)) = &error {
-            let points = backups.restore_points();
-            for (word, path) in [("first", newest), ("second", other)] {
-                let until = points.iter().find(|point| point.path == *path).map(restorable_until);
-                failure
-                    .details
-                    .extend(until.map(|until| format!("the {word} can be restored until {until}")));
-            }
-            failure.details.push(
-                "give a restore both the snapshot and --archive-dir; `snapshot list` shows all".to_owned(),
-            );
-        }
-        failure
+/// In a prefix without automatic snapshots, the newest that `snapshot save` has named.
+pub(super) fn newest_manual_snapshot(location: &Location) -> Result<PathBuf, CliError> {
+    let manual = location.list(MANUAL_PREFIX).map_err(|error| location_error(location.path(), &error))?;
+    manual.into_iter().map(|file| file.path).max().ok_or_else(|| {
+        CliError::general(format!(
+            "{} is neither a snapshot nor a prefix that has one",
+            location.path().display()
+        ))
     })
 }
 
@@ -132,14 +107,26 @@ pub(super) fn restorable_until(point: &RestorePoint) -> String {
 /// The snapshot that `name` stands for: itself, or the newest in a prefix.
 pub(crate) fn resolve_snapshot(name: &Path, access: &Access) -> Result<PathBuf, CliError> {
     let Some((location, mut backups)) = list_if_prefix(name, access)? else { return Ok(name.to_owned()) };
-    let newest = choose_snapshot(&location, &mut backups, RecoveryTarget::End)?;
-    warn_about_problems(&backups);
+    let newest = if backups.has_snapshots() {
+        let points = backups.restore_points();
+        warn_about_problems(&backups);
+        if points.iter().any(|point| point.history != points[0].history) {
+            eprint_line("warning: the snapshots are of several histories; `snapshot list` shows all");
+        }
+        let missing = || CliError::general(format!("{} has no snapshot that can be read", name.display()));
+        points.last().ok_or_else(missing)?.path.clone()
+    } else {
+        newest_manual_snapshot(&location)?
+    };
     eprint_line(&format!("the newest snapshot is {}", newest.display()));
     Ok(newest)
 }
 
 pub(super) fn warn_about_problems(backups: &Backups) {
-    for problem in backups.problems() {
+    for problem in backups.problems().iter().take(PROBLEMS_SHOWN_MAX) {
         eprint_line(&format!("warning: a file was not used: {problem}"));
+    }
+    if let Some(more) = backups.problems().len().checked_sub(PROBLEMS_SHOWN_MAX).filter(|more| *more > 0) {
+        eprint_line(&format!("warning: {more} more files were not used"));
     }
 }

@@ -2,6 +2,7 @@
 
 mod list;
 pub(crate) mod location;
+mod recovery;
 pub(crate) mod restore;
 mod save;
 pub(crate) mod status;

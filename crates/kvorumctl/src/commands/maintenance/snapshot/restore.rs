@@ -1,29 +1,34 @@
 //! `snapshot restore`: creates the data directory of a member of a new cluster from a snapshot. Works offline.
 
 use std::collections::BTreeMap;
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use bucket::Access;
-use chronicle::CursorError;
+use chronicle::{SnapshotFile, Target};
 use clap::Args;
 use restore::{
-    ArchiveError, Backups, Origin, Progress, RecoveryTarget, ReplayReport, RestoreError, RestorePlan,
-    SourceError, check_data_dir, is_kvorum_dir, restore_data_dir, restore_with_backups,
+    Origin, Progress, RecoveryError, ReplayReport, RestoreError, RestorePlan, RestoreReport, SourceError,
+    check_data_dir, is_kvorum_dir, restore_data_dir,
 };
 use stdx::error_chain;
 use time::OffsetDateTime;
 use time::format_description::well_known::Rfc3339;
-use types::Revision;
+use types::{Index, Revision};
 
-use super::location::{
-    IdentityArgs, choose_snapshot, list_backups, list_if_prefix, off_thread, open_location,
-    warn_about_problems, warn_about_unused_archive,
-};
-use crate::commands::support::blocking::{fetch_snapshot, run_with_progress_bar};
+use super::location::{IdentityArgs, format_time, off_thread};
+use super::recovery::{Recovery, format_time_ns};
+use crate::commands::support::blocking::run_with_progress_bar;
 use crate::error::{CliError, CliResult, exit};
-use crate::output::{eprint_line, etcdctl_compat};
+use crate::output::{eprint_line, etcdctl_compat, print_line};
+
+const DEFAULT_NAME: &str = "default";
+const DEFAULT_CLUSTER: &str = "default=http://localhost:2380";
+const DEFAULT_TOKEN: &str = "etcd-cluster";
+const DEFAULT_PEER_URLS: &str = "http://localhost:2380";
 
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 #[command(
     after_help = "Restore the same file on every member, each with its own name and URLs. They start as a new cluster.\n\n\
     Example:\n  \
@@ -42,16 +47,16 @@ pub(crate) struct RestoreArgs {
     #[arg(long, default_value = "", hide_default_value = true, value_name = "FOLDER")]
     wal_dir: String,
     /// Name of this member.
-    #[arg(long, default_value = "default", value_name = "NAME")]
+    #[arg(long, default_value = DEFAULT_NAME, value_name = "NAME")]
     name: String,
     /// Names and peer URLs of all members of the new cluster.
-    #[arg(long, default_value = "default=http://localhost:2380", value_name = "NAME=URL,...")]
+    #[arg(long, default_value = DEFAULT_CLUSTER, value_name = "NAME=URL,...")]
     initial_cluster: String,
     /// Token of the new cluster, the same on every member.
-    #[arg(long, default_value = "etcd-cluster", value_name = "TOKEN")]
+    #[arg(long, default_value = DEFAULT_TOKEN, value_name = "TOKEN")]
     initial_cluster_token: String,
     /// Peer URLs of this member.
-    #[arg(long, default_value = "http://localhost:2380", value_name = "URLS")]
+    #[arg(long, default_value = DEFAULT_PEER_URLS, value_name = "URLS")]
     initial_advertise_peer_urls: String,
     /// Accept an etcd file without a checksum, such as a copy of member/snap/db.
     #[arg(long)]
@@ -59,7 +64,7 @@ pub(crate) struct RestoreArgs {
     /// Accepted for etcdutl; has no effect.
     #[arg(long, value_name = "BYTES")]
     initial_memory_map_size: Option<u64>,
-    /// Raise the revision by this much, so that it is beyond all that clients have seen.
+    /// Raise the revision, and the index of v2, by this much, so that they are beyond all that clients have seen.
     #[arg(long, value_name = "N")]
     bump_revision: Option<u64>,
     /// Replay the archive that a member wrote with its own --archive-dir on top of the snapshot. Without FILE, begin with
@@ -69,9 +74,15 @@ pub(crate) struct RestoreArgs {
     /// Replay the archive up to this revision.
     #[arg(long, value_name = "N", conflicts_with_all = ["to_time", "from_data_dir"])]
     to_revision: Option<u64>,
-    /// Replay the archive up to this time, such as 2026-11-22T04:30:00Z. The last second before it may be missing.
+    /// Replay the archive up to this time, such as 2026-11-22T04:30:00Z. The last three seconds before it may be missing.
     #[arg(long, value_name = "TIME", conflicts_with = "from_data_dir", value_parser = parse_time)]
     to_time: Option<i64>,
+    /// Replay the archive up to this entry of the log, as the command in an error suggests.
+    #[arg(long, value_name = "N", conflicts_with_all = ["to_revision", "to_time", "from_data_dir"])]
+    to_index: Option<u64>,
+    /// Do the whole restore in a scratch folder in $TMPDIR, print the revision and the time that it reaches, and delete it.
+    #[arg(long)]
+    dry_run: bool,
     /// Restore from the data folder of a stopped member, of Kvorum or etcd, instead of a snapshot. Includes v2 data.
     #[arg(long, value_name = "FOLDER")]
     from_data_dir: Option<PathBuf>,
@@ -90,67 +101,20 @@ pub(crate) struct RestoreArgs {
 
 impl RestoreArgs {
     pub(crate) async fn run(self, environment: &BTreeMap<String, String>) -> CliResult {
-        let plan = self.build_plan()?;
-        let (goal, access) = (self.recovery_target(), self.identities.access(environment)?);
-        let progress = Progress::default();
-        let (name, (done, plan)) = match (self.from_data_dir, self.args.as_slice()) {
-            (Some(dir), []) => {
-                if is_kvorum_dir(&dir) {
-                    // A member that still runs could acknowledge writes that the new cluster lacks.
-                    check_data_dir(&dir).map_err(|error| error_with_causes(&error))?;
-                }
-                log_step("restoring snapshot", &dir, &plan);
-                let (name, wal_dir) = (dir.display().to_string(), self.from_wal_dir);
-                let salvage = self.salvage;
-                let work = move || (restore_data_dir(&dir, wal_dir.as_deref(), salvage, &plan), plan);
-                (name, run_with_progress_bar(0, progress, work).await?)
-            }
-            (None, names @ ([] | [_])) => {
-                let (name, archive, keys) =
-                    (names.first().map(PathBuf::from), self.archive_dir, access.clone());
-                let (path, mut backups) =
-                    off_thread(move || find_sources(name, archive.as_deref(), goal, &keys)).await?;
-                if bucket::is_url(&path) {
-                    plan.check_targets().map_err(|error| error_with_causes(&error))?;
-                }
-                // Unlike /tmp, the disk of the data directory is known to be large and writable.
-                let temp_dir = plan.data_dir.ancestors().find(|dir| dir.is_dir()).unwrap_or(Path::new("."));
-                let mut source = fetch_snapshot(path.clone(), access, temp_dir.to_owned(), &progress).await?;
-                log_step("restoring snapshot", &path, &plan);
-                // The file is read for its checksum, for its keys, and for its values.
-                let bytes = progress.read_bytes() + 3 * source.size_bytes();
-                let work = move || {
-                    let done = restore_with_backups(&mut source, backups.as_mut().zip(Some(goal)), &plan);
-                    backups.inspect(warn_about_problems);
-                    (done, plan)
-                };
-                (path.display().to_string(), run_with_progress_bar(bytes, progress, work).await?)
-            }
+        let mut plan = self.build_plan()?;
+        let scratch = self.dry_run.then(scratch_dir).transpose()?;
+        if let Some(scratch) = &scratch {
+            (plan.data_dir, plan.log) = (scratch.path().join("data"), None);
+        }
+        let (source, restored) = match (&self.from_data_dir, self.args.as_slice()) {
+            (Some(dir), []) => (dir.clone(), self.restore_dir(dir, &plan).await?),
+            (None, names @ ([] | [_])) => self.restore_backups(names.first(), &plan, environment).await?,
             _ => return Err(CliError::bad_arguments("snapshot restore requires exactly one argument")),
         };
-        let restored = done.map_err(|error| match &error {
-            RestoreError::Source(SourceError::Stopped) => {
-                let text = format!("stopped: nothing was restored, {} is unchanged", plan.data_dir.display());
-                CliError::new(exit::INTERRUPTED, text)
-            }
-            RestoreError::Taken(_) | RestoreError::LogTaken(_) => error_with_causes(&error),
-            error => {
-                let mut failure = error_with_causes(error);
-                if let RestoreError::Archive(ArchiveError::Walk(CursorError::Gap {
-                    from, cause: None, ..
-                })) = error
-                {
-                    failure.details.push(format!(
-                        "the missing file is log-MEMBER-{:016x}-*, or one that begins before it",
-                        from.0
-                    ));
-                }
-                failure
-                    .details
-                    .push(format!("nothing was restored, {} is unchanged", plan.data_dir.display()));
-                failure
-            }
-        })?;
+        if self.dry_run {
+            return print_line(&dry_run_summary(&source, restored));
+        }
+        let name = source.display();
         let origin = match restored.origin {
             Origin::Kvorum(head) | Origin::Replayed(head, _) => {
                 format!("a snapshot of cluster {}", head.cluster)
@@ -178,16 +142,100 @@ impl RestoreArgs {
                 "hint: the snapshot contains active alarms: see `alarm list`, and use `alarm disarm` when all members run",
             );
         }
-        log_step("restored snapshot", Path::new(&name), &plan);
+        log_step("restored snapshot", &source, &plan);
         Ok(())
     }
 
-    fn recovery_target(&self) -> RecoveryTarget {
-        match (self.to_revision, self.to_time) {
-            (Some(revision), _) => RecoveryTarget::Revision(Revision(revision)),
-            (None, Some(time)) => RecoveryTarget::Time(time),
-            (None, None) => RecoveryTarget::End,
+    async fn restore_dir(&self, dir: &Path, plan: &RestorePlan) -> Result<RestoreReport, CliError> {
+        if is_kvorum_dir(dir) {
+            // A member that still runs could acknowledge writes that the new cluster lacks.
+            check_data_dir(dir).map_err(|error| error_with_causes(&error))?;
         }
+        if !self.dry_run {
+            log_step("restoring snapshot", dir, plan);
+        }
+        let (dir, wal_dir, salvage, member) =
+            (dir.to_owned(), self.from_wal_dir.clone(), self.salvage, plan.clone());
+        let work = move || restore_data_dir(&dir, wal_dir.as_deref(), salvage, &member);
+        let done = run_with_progress_bar(0, Progress::default(), work).await?.map_err(RecoveryError::from);
+        done.map_err(|error| self.with_outcome(error_with_causes(&error), &error, plan))
+    }
+
+    /// Also returns the snapshot that was used.
+    async fn restore_backups(
+        &self,
+        name: Option<&String>,
+        plan: &RestorePlan,
+        environment: &BTreeMap<String, String>,
+    ) -> Result<(PathBuf, RestoreReport), CliError> {
+        let (name, archive) = (name.map(PathBuf::from), self.archive_dir.clone());
+        let (target, access) = (self.target(), self.identities.access(environment)?);
+        let mut recovery =
+            off_thread(move || Recovery::find(name, archive.as_deref(), target, access)).await?;
+        let (progress, member, dry_run) = (Progress::default(), plan.clone(), self.dry_run);
+        let shared = progress.clone();
+        let work = move || {
+            let done = recovery.run(&member, &shared, |path, source| {
+                // The file is read for its checksum, for its keys, and for its values.
+                shared.expect_bytes(3 * source.size_bytes());
+                if !dry_run {
+                    log_step("restoring snapshot", path, &member);
+                }
+            });
+            (done, recovery)
+        };
+        let (done, recovery) = run_with_progress_bar(0, progress, work).await?;
+        let restored = done.map_err(|error| {
+            self.with_outcome(recovery.explain(&error, &self.member_flags()), &error, plan)
+        })?;
+        Ok((recovery.snapshot().to_owned(), restored))
+    }
+
+    /// Adds what has become of the data directory.
+    fn with_outcome(&self, mut failure: CliError, error: &RecoveryError, plan: &RestorePlan) -> CliError {
+        let outcome = if self.dry_run {
+            "the dry run has failed".to_owned()
+        } else {
+            format!("nothing was restored, {} is unchanged", plan.data_dir.display())
+        };
+        match error {
+            RecoveryError::Restore(RestoreError::Source(SourceError::Stopped)) => {
+                return CliError::new(exit::INTERRUPTED, format!("stopped: {outcome}"));
+            }
+            RecoveryError::Restore(RestoreError::Taken(_) | RestoreError::LogTaken(_)) => {}
+            _ => failure.details.push(outcome),
+        }
+        failure
+    }
+
+    fn target(&self) -> Target {
+        let revision = self.to_revision.map(|revision| Target::Revision(Revision(revision)));
+        let index = self.to_index.map(|index| Target::Index(Index(index)));
+        revision.or(index).or(self.to_time.map(Target::Time)).unwrap_or(Target::End)
+    }
+
+    /// The given flags, except those that choose the data.
+    fn member_flags(&self) -> Vec<String> {
+        let values = [
+            ("data-dir", &self.data_dir, ""),
+            ("wal-dir", &self.wal_dir, ""),
+            ("name", &self.name, DEFAULT_NAME),
+            ("initial-cluster", &self.initial_cluster, DEFAULT_CLUSTER),
+            ("initial-cluster-token", &self.initial_cluster_token, DEFAULT_TOKEN),
+            ("initial-advertise-peer-urls", &self.initial_advertise_peer_urls, DEFAULT_PEER_URLS),
+        ];
+        let values = values.into_iter().filter(|(_, value, default)| value != default);
+        let switches = [
+            ("mark-compacted", self.mark_compacted),
+            ("skip-hash-check", self.skip_hash_check),
+            ("dry-run", self.dry_run),
+        ];
+        values
+            .map(|(name, value, _)| format!("--{name}={value}"))
+            .chain(self.identities.identity.iter().map(|path| format!("--identity={}", path.display())))
+            .chain(self.bump_revision.map(|leap| format!("--bump-revision={leap}")))
+            .chain(switches.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| format!("--{name}")))
+            .collect()
     }
 
     fn build_plan(&self) -> Result<RestorePlan, CliError> {
@@ -220,41 +268,30 @@ impl RestoreArgs {
     }
 }
 
-/// The snapshot to begin with, and the archive to replay on it.
-fn find_sources(
-    name: Option<PathBuf>,
-    archive: Option<&Path>,
-    goal: RecoveryTarget,
-    access: &Access,
-) -> Result<(PathBuf, Option<Backups>), CliError> {
-    let list = |path| {
-        open_location(path, access).and_then(|location| Ok((location.clone(), list_backups(location)?)))
+/// Only for its owner, because it gets the decrypted data.
+fn scratch_dir() -> Result<tempfile::TempDir, CliError> {
+    let made = tempfile::Builder::new()
+        .prefix("kvorum-dry-run-")
+        .permissions(Permissions::from_mode(0o700))
+        .tempdir();
+    made.map_err(|error| CliError::io(format!("cannot create a scratch folder; TMPDIR says where: {error}")))
+}
+
+fn dry_run_summary(source: &Path, restored: RestoreReport) -> String {
+    let replayed = match restored.origin {
+        Origin::Replayed(_, replayed) => Some(replayed),
+        _ => None,
     };
-    let archive = archive.map(list).transpose()?;
-    let prefix = match &name {
-        Some(name) if archive.is_some() && name.is_dir() => Some(list(name)?),
-        Some(name) => list_if_prefix(name, access)?,
-        None => None,
-    };
-    let (location, mut backups) = match (name, prefix, archive) {
-        (_, Some((location, snapshots)), Some((_, mut backups))) => {
-            backups.add_snapshots_of(snapshots);
-            (location, backups)
-        }
-        (_, Some(only), None) | (None, None, Some(only)) => only,
-        (Some(_), None, None) if goal != RecoveryTarget::End => {
-            return Err(CliError::bad_arguments("--to-revision and --to-time need --archive-dir"));
-        }
-        (Some(name), None, None) => {
-            warn_about_unused_archive(&name, access);
-            return Ok((name, None));
-        }
-        (Some(name), None, Some((_, backups))) => return Ok((name, Some(backups))),
-        (None, None, None) => {
-            return Err(CliError::bad_arguments("snapshot restore requires exactly one argument"));
-        }
-    };
-    Ok((choose_snapshot(&location, &mut backups, goal)?, Some(backups).filter(Backups::has_snapshots)))
+    let taken = || SnapshotFile::parse(source).map(|file| format_time(file.seconds));
+    let time = replayed.and_then(|replayed| format_time_ns(replayed.wall_ns?)).or_else(taken);
+    format!(
+        "dry run: reached revision {} at {} (log index {}{}) from {}",
+        restored.revision,
+        time.as_deref().unwrap_or("an unknown time"),
+        restored.origin.position().index,
+        if replayed.is_some_and(|replayed| replayed.is_end) { ", the end of the archive" } else { "" },
+        source.display()
+    )
 }
 
 /// Writes one of etcdutl's log lines.
@@ -271,12 +308,11 @@ fn log_step(message: &str, source: &Path, plan: &RestorePlan) {
 /// Describes how far the archive was replayed.
 fn replay_summary(replayed: ReplayReport) -> String {
     let index = replayed.position.index;
-    let when = replayed.wall_ns.and_then(|at| OffsetDateTime::from_unix_timestamp_nanos(at.into()).ok());
-    let when = when.and_then(|at| at.format(&Rfc3339).ok());
+    let when = replayed.wall_ns.and_then(format_time_ns);
     let end = if replayed.is_end { ", the end of the archive" } else { "" };
     match when {
         Some(when) => format!("replayed the archive up to log index {index}, archived at {when}{end}"),
-        None => format!("the archive has nothing to replay after log index {index}"),
+        None => format!("the archive has nothing to replay after log index {index}{end}"),
     }
 }
 
