@@ -168,6 +168,27 @@ groups:
         annotations:
           description: "{{ $labels.job }}: the archive of {{ $labels.instance }} lacks the writes of the last minutes."
           runbook: "Its disk or its object store is slow or down: docs/operations/object-storage.md."
+      - alert: kvorumBackupsNotRestorable
+        expr: time() - kvorum_backup_restorable_timestamp_seconds{job=~".*etcd.*"} > 60 and kvorum_archive_index{job=~".*etcd.*"}
+        for: 15m
+        labels: {severity: critical}
+        annotations:
+          description: "{{ $labels.job }}: the backups of {{ $labels.instance }} cannot be restored up to now."
+          runbook: "The log has the reason, and kvorumctl snapshot list shows what is left: docs/operations/backup.md."
+      - alert: kvorumSnapshotOverdue
+        expr: time() - kvorum_snapshot_last_timestamp_seconds{job=~".*etcd.*"} > 2 * kvorum_snapshot_interval_seconds{job=~".*etcd.*"} + 60
+        for: 15m
+        labels: {severity: warning}
+        annotations:
+          description: "{{ $labels.job }}: {{ $labels.instance }} has missed an automatic snapshot."
+          runbook: "Its disk or its object store is slow or down: docs/operations/backup.md."
+      - alert: kvorumBackupThreadEnded
+        expr: kvorum_backup_thread_up{job=~".*etcd.*"} == 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          description: "{{ $labels.job }}: the {{ $labels.kind }} thread of {{ $labels.instance }} has ended."
+          runbook: "The log has the reason. Restart the member."
       - alert: kvorumCertificateEndsSoon
         expr: kvorum_tls_certificate_not_after_seconds{job=~".*etcd.*"} - time() < 14 * 24 * 3600
         for: 1h

@@ -296,6 +296,41 @@ tests:
               description: "etcd: the archive of a lacks the writes of the last minutes."
               runbook: "Its disk or its object store is slow or down: docs/operations/object-storage.md."
 
+  - name: the archive of a has no snapshot, b writes only snapshots, and the snapshot thread of c has ended
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_backup_restorable_timestamp_seconds{job="etcd", instance="a"}', values: '0+0x60'}
+      - {series: 'kvorum_archive_index{job="etcd", instance="a"}', values: '5+1x60'}
+      - {series: 'kvorum_backup_restorable_timestamp_seconds{job="etcd", instance="b"}', values: '0+0x60'}
+      - {series: 'kvorum_snapshot_last_timestamp_seconds{job="etcd", instance="b"}', values: '0+0x60'}
+      - {series: 'kvorum_snapshot_interval_seconds{job="etcd", instance="b"}', values: '3600+0x60'}
+      - {series: 'kvorum_backup_thread_up{job="etcd", instance="b", kind="snapshot"}', values: '1+0x60'}
+      - {series: 'kvorum_snapshot_last_timestamp_seconds{job="etcd", instance="c"}', values: '0+0x60'}
+      - {series: 'kvorum_snapshot_interval_seconds{job="etcd", instance="c"}', values: '600+0x60'}
+      - {series: 'kvorum_backup_thread_up{job="etcd", instance="c", kind="snapshot"}', values: '0+0x60'}
+    alert_rule_test:
+      - eval_time: 50m
+        alertname: kvorumBackupsNotRestorable
+        exp_alerts:
+          - exp_labels: {job: etcd, instance: a, severity: critical}
+            exp_annotations:
+              description: "etcd: the backups of a cannot be restored up to now."
+              runbook: "The log has the reason, and kvorumctl snapshot list shows what is left: docs/operations/backup.md."
+      - eval_time: 50m
+        alertname: kvorumSnapshotOverdue
+        exp_alerts:
+          - exp_labels: {job: etcd, instance: c, severity: warning}
+            exp_annotations:
+              description: "etcd: c has missed an automatic snapshot."
+              runbook: "Its disk or its object store is slow or down: docs/operations/backup.md."
+      - eval_time: 50m
+        alertname: kvorumBackupThreadEnded
+        exp_alerts:
+          - exp_labels: {job: etcd, instance: c, kind: snapshot, severity: critical}
+            exp_annotations:
+              description: "etcd: the snapshot thread of c has ended."
+              runbook: "The log has the reason. Restart the member."
+
   - name: the certificate of a expires in ten days, that of b in a hundred
     interval: 1m
     input_series:

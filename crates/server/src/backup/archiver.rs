@@ -7,6 +7,7 @@
 //! INVARIANT: only applied entries are archived, so nothing in the archive is ever rolled back.
 //! INVARIANT: after a gap in the archive, a snapshot is requested that was taken after the gap.
 
+use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
@@ -21,9 +22,9 @@ use types::{ClusterId, HistoryId, Index, MemberId, Term};
 use wal::{ReadError, WalReader};
 
 use crate::backup::error::BackupError;
-use crate::backup::failing_gauge;
 use crate::backup::owner::BackupIdentity;
 use crate::backup::schedule::SnapshotArchiveSignals;
+use crate::backup::{failing_gauge, restorable_gauge};
 use crate::node::Node;
 use crate::state::stop_signal::StopSignal;
 use crate::tasks::disk_monitor::backup_free_bytes;
@@ -32,6 +33,8 @@ use crate::tasks::disk_monitor::backup_free_bytes;
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failure.
 const RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// How long a request to a store is repeated within a round. Entries get their time only between two rounds.
+pub(crate) const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(2);
 /// How much is written at once, in bytes of WAL.
 const CHUNK_BYTES_MAX: u64 = 4 << 20;
 /// After this size, a new file is started.
@@ -40,6 +43,9 @@ const FILE_BYTES_MAX: u64 = 64 << 20;
 /// A file that is written whole is complete at this age, or at this size. Stores charge for each request.
 const SEGMENT_AGE_MAX: Duration = Duration::from_secs(5);
 const SEGMENT_BYTES_MAX: u64 = 4 << 20;
+
+/// How many rounds keep their times while the archive cannot be written: those of several days.
+const STAMPS_MAX: usize = 100_000;
 
 /// Writes the archive.
 pub(crate) struct Archiver {
@@ -61,6 +67,7 @@ pub(crate) struct ArchiverMetrics {
     gaps: Counter,
     index: Gauge,
     last: Gauge,
+    restorable: Gauge,
 }
 
 impl ArchiverMetrics {
@@ -70,6 +77,7 @@ impl ArchiverMetrics {
             entries: counter("kvorum_archive_entries_total", "Entries that were written to the archive."),
             failed: counter("kvorum_archive_failures_total", "How often the archive could not be written."),
             failing: failing_gauge(registry, "archive"),
+            restorable: restorable_gauge(registry),
             gaps: counter("kvorum_archive_gaps_total", "How often the archive got a gap."),
             index: registry.gauge("kvorum_archive_index", "The index of the last entry in the archive.", &[]),
             last: registry.gauge(
@@ -96,6 +104,10 @@ struct ArchiveState<'a> {
     has_stored: bool,
     // The number of snapshots when the file was started.
     saved: u64,
+    // The entry after which this process has archived all others.
+    start: Index,
+    // For each round whose entries are not written yet, the last of them and the time.
+    stamps: VecDeque<(Index, i64)>,
 }
 
 impl Archiver {
@@ -110,6 +122,8 @@ impl Archiver {
             last_round: None,
             has_stored: false,
             saved: 0,
+            start: Index(0),
+            stamps: VecDeque::new(),
         };
         let mut next = Instant::now();
         while stop.sleep_until(next) {
@@ -159,7 +173,7 @@ impl ArchiveState<'_> {
     }
 
     fn archive_applied_entries(&mut self, segment_age_max: Duration) -> Result<(), BackupError> {
-        let Archiver { node, wal, clock, metrics, member, .. } = self.archiver;
+        let Archiver { node, wal, clock, metrics, member, signals, .. } = self.archiver;
         let applied_bytes = node.shared.applied_wal_bytes();
         let store = Arc::clone(&node.state.load().store);
         let position = Position::load(&store)?;
@@ -173,6 +187,10 @@ impl ArchiveState<'_> {
             // A snapshot was installed, and the WAL still has the old entries, which may never have been committed.
             return Ok(());
         }
+        if self.stamps.len() < STAMPS_MAX && self.stamps.back().is_none_or(|(last, _)| *last < applied.index)
+        {
+            self.stamps.push_back((applied.index, wall_ns));
+        }
         let mut next = match self.next {
             Some(next) if self.owner == Some(owner) => next,
             _ => self.store_segment().and_then(|()| self.resume_after_last_archived(owner))?,
@@ -180,7 +198,9 @@ impl ArchiveState<'_> {
         self.owner = Some(owner);
         let end = applied.index.0.min(wal.last_index());
         while next.0 <= end {
-            let (history, last) = owner.history_id_for_entries(next, Index(end));
+            while self.stamps.pop_front_if(|(last, _)| *last < next).is_some() {}
+            let (stamped, stamp_ns) = self.stamps.front().copied().unwrap_or((Index(end), wall_ns));
+            let (history, last) = owner.history_id_for_entries(next, stamped.min(Index(end)));
             let read = match wal.entries(next.0, last.0 + 1, CHUNK_BYTES_MAX) {
                 Ok(read) => read,
                 Err(ReadError::Released { .. }) => {
@@ -196,7 +216,7 @@ impl ArchiveState<'_> {
                 data: entry_commands(read),
             };
             let entries: Vec<Entry> = read.into_iter().map(entry).collect();
-            self.write_entries(wall_ns, history, next, &entries)?;
+            self.write_entries(stamp_ns, history, next, &entries)?;
             next = Index(next.0 + entries.len() as u64);
             self.next = Some(next);
             metrics.entries.increment(entries.len() as u64);
@@ -209,7 +229,11 @@ impl ArchiveState<'_> {
         let before = self.last_round.replace(now).filter(|_| has_stored);
         if let Some((bytes, wall_ns)) = if self.segment.is_none() { Some(now) } else { before } {
             node.shared.set_archived_bytes(bytes);
-            metrics.last.set((wall_ns / 1_000_000_000) as f64);
+            let seconds = (wall_ns / 1_000_000_000) as f64;
+            metrics.last.set(seconds);
+            if signals.restorable.load(Ordering::Acquire) >= self.start.0.max(1) {
+                metrics.restorable.set(seconds);
+            }
         }
         Ok(())
     }
@@ -217,7 +241,17 @@ impl ArchiveState<'_> {
     /// Lets the WAL release the entries up to `last`, which are durable in the archive.
     fn mark_archived(&self, last: Index) {
         self.archiver.node.shared.set_archived_index(last);
+        self.archiver.signals.archived.store(last.0, Ordering::Release);
         self.archiver.metrics.index.set(last.0 as f64);
+    }
+
+    /// Continues with the entry after `last`, and returns that.
+    fn start_after(&mut self, last: Index) -> Index {
+        let next = Index(last.0 + 1);
+        (self.next, self.writer, self.start) = (Some(next), None, last);
+        self.archiver.node.shared.set_archived_index(last);
+        self.archiver.signals.archived.store(last.0, Ordering::Release);
+        next
     }
 
     fn store_segment(&mut self) -> Result<(), BackupError> {
@@ -246,10 +280,7 @@ impl ArchiveState<'_> {
         if last.0 > wal.last_index() || is_other {
             return Err(BackupError::ArchiveAhead(last));
         }
-        let next = Index(last.0 + 1);
-        (self.next, self.writer) = (Some(next), None);
-        self.archiver.node.shared.set_archived_index(last);
-        Ok(next)
+        Ok(self.start_after(last))
     }
 
     /// Continues with what is applied from now on, and requests a snapshot.
@@ -260,11 +291,8 @@ impl ArchiveState<'_> {
             metrics.gaps.increment(1);
         }
         tracing::warn!(behind = applied.0, reason, "the archive starts here, with a new snapshot");
-        let next = Index(applied.0 + 1);
-        (self.next, self.writer) = (Some(next), None);
-        node.shared.set_archived_index(applied);
         signals.base_wanted.store(true, Ordering::Release);
-        next
+        self.start_after(applied)
     }
 
     fn write_entries(

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bucket::Location;
-use chronicle::{LogFile, SnapshotFile};
+use chronicle::{LogFile, SnapshotFile, Target, expired_files};
 use stdx::error_chain;
 use types::Index;
 
@@ -57,24 +57,19 @@ impl SnapshotWriter {
 
     /// Deletes this member's snapshots except the newest ones, and archive files that end before the oldest of these.
     pub(super) fn prune(&self, count: usize) -> Result<(), BackupError> {
-        let mut own = self.own_snapshots()?;
-        let kept = own.split_off(own.len().saturating_sub(count.max(1)));
-        remove_old_files(&self.location, &own.into_iter().map(|file| file.path).collect::<Vec<_>>())?;
-        let oldest = kept.iter().min_by_key(|file| file.index);
+        let (own, owner) = (self.own_snapshots()?, self.load_backup_identity()?);
+        let logs = self.own_logs(owner)?;
+        let plan = self.own_catalog(owner, &own, &logs).plan(Target::End, None, &mut |_| Vec::new());
+        let (old_snapshots, old_logs) = expired_files(&own, &logs, count, plan.ok().as_ref());
+        remove_old_files(&self.location, &old_snapshots)?;
+        let kept: Vec<_> =
+            own.iter().filter(|file| !old_snapshots.contains(&file.path)).map(|file| file.index).collect();
         if let Some(oldest) =
-            oldest.filter(|_| self.prunes_removed_members && kept.len() >= self.backups.keep)
+            kept.iter().min().filter(|_| self.prunes_removed_members && kept.len() >= self.backups.keep)
         {
-            self.prune_removed_members(oldest.index)?;
+            self.prune_removed_members(*oldest)?;
         }
-        let (Some(archive), Some(oldest)) = (&self.archive, oldest) else { return Ok(()) };
-        let (mut logs, owner) = (LogFile::list(archive, Some(self.member))?, self.load_backup_identity()?);
-        logs.retain(|file| owner.owns_file(file.member, file.history_id()));
-        // A repeated upload can begin where an earlier one does, and end before it.
-        let is_old = |(file, next): &(&LogFile, &LogFile)| {
-            next.first.0 <= oldest.index.0 + 1 && file.named_end().is_none_or(|end| end.index <= oldest.index)
-        };
-        let old = logs.iter().zip(logs.iter().skip(1)).filter(is_old);
-        remove_old_files(archive, &old.map(|(file, _)| file.path.clone()).collect::<Vec<_>>())
+        self.archive.as_ref().map_or(Ok(()), |archive| remove_old_files(archive, &old_logs))
     }
 
     /// Deletes the files of this history that removed members have written, and that end before the entry `kept`.

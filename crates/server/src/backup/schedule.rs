@@ -20,8 +20,9 @@ use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
 use types::{ClusterId, HistoryId, Index, MemberId};
 
 use crate::backup::error::BackupError;
+use crate::backup::health::HealthCheck;
 use crate::backup::owner::BackupIdentity;
-use crate::backup::{failing_gauge, snapshot};
+use crate::backup::{failing_gauge, restorable_gauge, snapshot};
 use crate::config::BackupConfig;
 use crate::node::Node;
 use crate::state::stop_signal::StopSignal;
@@ -31,7 +32,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The pause after a failure: twice as long as the attempt, which may have read the whole database, within these bounds.
 const RETRY_INTERVAL_MIN: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL_MAX: Duration = Duration::from_mins(5);
-/// A bucket is listed ten times between two snapshots, and at least this often: its own rules can delete them.
+/// How long a request to a store is repeated, before the whole snapshot counts as failed.
+pub(crate) const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
+/// The snapshots are listed ten times between two of them, and at least this often: others can delete them.
 const LISTING_INTERVAL_MAX: Duration = Duration::from_mins(1);
 /// How long a single member waits for its history's id, which takes moments, rather than write its first snapshot twice.
 const HISTORY_WAIT_MAX: Duration = Duration::from_secs(10);
@@ -47,6 +50,10 @@ pub(crate) struct SnapshotArchiveSignals {
     pub(crate) archive_positioned: AtomicBool,
     /// The number of snapshots that were written since the start.
     pub(crate) saved: AtomicU64,
+    /// The last entry that is in the archive, or after which it starts again; 0 while that is unknown.
+    pub(crate) archived: AtomicU64,
+    /// The entry up to which the last check has found a plan for a restore; 0 if it has found none.
+    pub(crate) restorable: AtomicU64,
 }
 
 /// Writes automatic snapshots.
@@ -74,13 +81,17 @@ pub(crate) struct SnapshotWriterMetrics {
     failed: Counter,
     failing: Gauge,
     last: Gauge,
+    restorable: Gauge,
     bytes: Gauge,
     seconds: Histogram,
 }
 
 impl SnapshotWriterMetrics {
-    pub(crate) fn new(registry: &Registry) -> Self {
+    pub(crate) fn new(registry: &Registry, every: Duration) -> Self {
+        let help = "The time between two automatic snapshots.";
+        registry.gauge("kvorum_snapshot_interval_seconds", help, &[]).set(every.as_secs_f64());
         Self {
+            restorable: restorable_gauge(registry),
             saved: registry.counter("kvorum_snapshots_saved_total", "Automatic snapshots written.", &[]),
             failed: registry.counter(
                 "kvorum_snapshots_failed_total",
@@ -119,6 +130,7 @@ struct LastSnapshot {
     seen_at: Option<Instant>,
     /// Older ones still have to be deleted.
     needs_pruning: bool,
+    health: HealthCheck,
 }
 
 impl SnapshotWriter {
@@ -183,7 +195,7 @@ impl SnapshotWriter {
         // If another snapshot is requested while this one is written, it is written next.
         let base_wanted = self.signals.base_wanted.swap(false, Ordering::AcqRel);
         if !is_due && !base_wanted {
-            return Ok(());
+            return self.check_health_if_due(&mut last.health);
         }
         self.save_snapshot(stop).inspect_err(|_| {
             self.signals.base_wanted.fetch_or(base_wanted, Ordering::AcqRel);
@@ -191,13 +203,14 @@ impl SnapshotWriter {
         (last.due_at, last.seen_at) = (now.checked_add(self.backups.every), Some(now));
         last.needs_pruning = true;
         self.signals.saved.fetch_add(1, Ordering::Relaxed);
-        Ok(())
+        last.health.due_at = None;
+        self.check_health_if_due(&mut last.health)
     }
 
-    /// Finds out when the first snapshot is due. Later, makes one due at once if a bucket has lost them all.
+    /// Finds out when the first snapshot is due. Later, makes one due at once if they are all gone.
     fn update_due_time(&self, last: &mut LastSnapshot, now: Instant) -> Result<(), BackupError> {
         let interval = (self.backups.every / 10).min(LISTING_INTERVAL_MAX);
-        if last.seen_at.is_some_and(|at| !self.location.is_bucket() || now < at + interval) {
+        if last.seen_at.is_some_and(|at| now < at + interval) {
             return Ok(());
         }
         let (mut own, wall_s) = (self.own_snapshots()?, self.now_s());
@@ -207,8 +220,9 @@ impl SnapshotWriter {
         own.retain(|file| {
             file.history_id() == last.history && is_encrypted(file) != self.location.suffix().is_empty()
         });
+        let newest = own.iter().rfind(|file| !is_dated_in_future(file, wall_s));
+        self.show_newest_snapshot(newest.map_or(0, |file| file.seconds));
         if last.seen_at.replace(now).is_none() {
-            let newest = own.iter().rfind(|file| !is_dated_in_future(file, wall_s));
             let age =
                 newest.map_or(Duration::MAX, |file| Duration::from_secs(wall_s.saturating_sub(file.seconds)));
             last.due_at = now.checked_add(self.backups.every.saturating_sub(age));
@@ -287,7 +301,7 @@ impl SnapshotWriter {
         let bytes = written?;
         self.has_pruned_for_space.store(false, Ordering::Relaxed);
         self.metrics.saved.increment(1);
-        self.metrics.last.set(seconds as f64);
+        self.show_newest_snapshot(seconds);
         self.metrics.bytes.set(bytes as f64);
         self.metrics.seconds.record(began.elapsed());
         tracing::info!(
@@ -296,6 +310,13 @@ impl SnapshotWriter {
             "wrote an automatic snapshot"
         );
         Ok(())
+    }
+
+    fn show_newest_snapshot(&self, seconds: u64) {
+        self.metrics.last.set(seconds as f64);
+        if self.archive.is_none() {
+            self.metrics.restorable.set(seconds as f64);
+        }
     }
 
     fn now_s(&self) -> u64 {

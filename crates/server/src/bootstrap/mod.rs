@@ -29,6 +29,7 @@ use crate::backup::archiver::{Archiver, ArchiverMetrics};
 use crate::backup::owner::provisional_history_id;
 use crate::backup::schedule::{SnapshotArchiveSignals, SnapshotWriter, SnapshotWriterMetrics};
 use crate::backup::snapshot::SnapshotExporter;
+use crate::backup::{archiver, monitored, schedule};
 use crate::bootstrap::force_new_cluster::ForceClusterError;
 use crate::bootstrap::open::{OpenedStorage, open_storage};
 use crate::config::{Config, StartOptions};
@@ -508,8 +509,11 @@ impl Member {
         let mut threads = self.backup_threads.lock();
         let named = |name: &str| thread::Builder::new().name(name.to_owned());
         let signals = Arc::new(SnapshotArchiveSignals::default());
-        let open = |path: &std::path::PathBuf| bucket::Location::open(path, &options.backup_access);
-        let archive = backups.archive.as_ref().map(open).transpose()?;
+        let open = |path, retry_timeout| {
+            bucket::Location::open(path, &options.backup_access.clone().with_retry_timeout(retry_timeout))
+        };
+        let archive =
+            backups.archive.as_ref().map(|path| open(path, archiver::STORE_RETRY_TIMEOUT)).transpose()?;
         if let Some(location) = &archive {
             // Keeps all log entries until it is known how far the archive goes.
             self.node.shared.set_archived_index(Index(0));
@@ -524,24 +528,26 @@ impl Member {
                 signals: Arc::clone(&signals),
             };
             let stop_signal = Arc::clone(&self.stop_signal);
-            threads.push(named("archive").spawn(move || archiver.run(&stop_signal))?);
+            let work = monitored(&config.registry, "archive", move || archiver.run(&stop_signal));
+            threads.push(named("archive").spawn(work)?);
         }
         let snapshot_writer = SnapshotWriter {
             node: Arc::clone(&self.node),
             snap_dir: snap.to_owned(),
             backups: backups.clone(),
-            location: open(&backups.snapshots)?,
+            location: open(&backups.snapshots, schedule::STORE_RETRY_TIMEOUT)?,
             archive,
             prunes_removed_members: options.auto_rejoin,
             cluster: self.cluster,
             member: self.id,
             clock: Arc::clone(&self.clock),
-            metrics: SnapshotWriterMetrics::new(&config.registry),
+            metrics: SnapshotWriterMetrics::new(&config.registry, backups.every),
             signals,
             has_pruned_for_space: AtomicBool::new(false),
         };
         let stop_signal = Arc::clone(&self.stop_signal);
-        threads.push(named("snapshots").spawn(move || snapshot_writer.run(&stop_signal))?);
+        let work = monitored(&config.registry, "snapshot", move || snapshot_writer.run(&stop_signal));
+        threads.push(named("snapshots").spawn(work)?);
         Ok(())
     }
 

@@ -44,14 +44,17 @@ const OVERLOAD: &[&str] = &["kvorumRequestsWait warning"];
 const MAINTENANCE_DUE: &[&str] = &[
     "kvorumArchiveBehind warning",
     "kvorumBackupsFail warning",
+    "kvorumBackupsNotRestorable critical",
+    "kvorumSnapshotOverdue warning",
     "kvorumCertificateEndsSoon warning",
     "kvorumClientsAtLimits warning",
     "kvorumConnectionsAtLimit critical",
     "kvorumLogLinesDropped warning",
     "kvorumAuditLinesLost critical",
 ];
-/// Members reclaim space long before this fires. Only `alerts_test.yaml` has a case for it.
-const NO_SCENARIO: &[&str] = &["etcdDatabaseHighFragmentationRatio warning"];
+/// Members reclaim space long before the first fires, and only a bug causes the second. `alerts_test.yaml` has their cases.
+const NO_SCENARIO: &[&str] =
+    &["etcdDatabaseHighFragmentationRatio warning", "kvorumBackupThreadEnded critical"];
 
 /// Alerts, each as its name and severity.
 type AlertSet = BTreeSet<String>;
@@ -257,6 +260,7 @@ fn trigger_maintenance_alerts() -> anyhow::Result<AlertSet> {
         "--cert-file=cert.pem",
         "--key-file=key.pem",
         "--archive-dir=archive",
+        "--snapshot-every=1s",
         "--log-outputs=stderr,/dev/full",
         "--audit-log-path=/dev/full",
     ]))?;

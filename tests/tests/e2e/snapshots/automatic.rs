@@ -18,7 +18,7 @@ use crate::snapshots::state::{latest_revision_and_hash, run_kvorumctl};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-fn start_member_with_archive(dir: &TempDir, flags: &[&str]) -> anyhow::Result<Cluster> {
+pub(super) fn start_member_with_archive(dir: &TempDir, flags: &[&str]) -> anyhow::Result<Cluster> {
     let place = format!("--archive-dir={}", dir.path().join("kept").display());
     Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_flags(&[&place]).with_flags(flags))
 }

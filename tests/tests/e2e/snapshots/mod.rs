@@ -8,6 +8,7 @@ mod history_ids;
 mod interrupted_save;
 mod live_backup;
 mod mixed_sources;
+mod recovery;
 mod restore_errors;
 mod state;
 mod verify;

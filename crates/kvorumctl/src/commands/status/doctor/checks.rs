@@ -597,11 +597,38 @@ impl Findings<'_> {
                 self.add(Severity::Bad, "backup", Some(member), format!("cannot write {what}"), HINT);
             }
         }
-        let Some(last) = metrics.sum("kvorum_archive_last_timestamp_seconds") else { return };
-        let since = last.max(metrics.sum("process_start_time_seconds").unwrap_or(0.0));
-        let age = (unix_now_seconds() as f64 + member.clock_offset.unwrap_or(0.0) - since).max(0.0);
-        let level = severity_by_thresholds(age, ARCHIVE_AGE_WARNING, ARCHIVE_AGE_BAD);
-        self.add(level, "backup", Some(member), format!("the archive was complete {age:.0} s ago"), HINT);
+        for (labels, _) in
+            metrics.values_with_labels("kvorum_backup_thread_up").iter().filter(|(_, is_up)| *is_up == 0.0)
+        {
+            let what = if labels.contains("archive") { "the archive" } else { "automatic snapshots" };
+            let text = format!("the thread that writes {what} has ended");
+            self.add(
+                Severity::Bad,
+                "backup",
+                Some(member),
+                text,
+                "the member's log has the reason; restart the member",
+            );
+        }
+        let age_of =
+            |time: f64| (unix_now_seconds() as f64 + member.clock_offset.unwrap_or(0.0) - time).max(0.0);
+        let started = metrics.sum("process_start_time_seconds").unwrap_or(0.0);
+        let archived = metrics.sum("kvorum_archive_last_timestamp_seconds");
+        // Members before 0.4 do not check whether their archive can be restored.
+        let Some(until) = metrics.sum("kvorum_backup_restorable_timestamp_seconds").or(archived) else {
+            return;
+        };
+        let interval = metrics.sum("kvorum_snapshot_interval_seconds").filter(|_| archived.is_none());
+        let overdue = age_of(if until > 0.0 { until } else { started })
+            - interval.filter(|_| until > 0.0).map_or(0.0, |every| 2.0 * every);
+        let level = severity_by_thresholds(overdue, ARCHIVE_AGE_WARNING, ARCHIVE_AGE_BAD);
+        if until > 0.0 {
+            let text = format!("its backups can be restored until {:.0} s ago", age_of(until));
+            self.add(level, "backup", Some(member), text, HINT);
+        } else {
+            let text = "its backups cannot be restored yet".to_owned();
+            self.add(level.max(Severity::Warning), "backup", Some(member), text, HINT);
+        }
     }
 
     fn check_member_certs(&mut self, member: &MemberFacts, metrics: &Metrics) {

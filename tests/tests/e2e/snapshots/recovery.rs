@@ -1,0 +1,174 @@
+//! Restores on a bad day: with damaged and missing files, after a drill, for the second time, and as a dry run.
+
+use std::fs;
+use std::path::Path;
+use std::process::{Command, Output};
+use std::time::Duration;
+
+use ::tests::etcdctl::{kvorumctl, kvorumctl_path};
+use ::tests::v2::V2Client;
+use ::tests::{Cluster, until};
+use anyhow::{Context as _, ensure};
+
+use super::automatic::{
+    files_with_extension, read_metric, restore_and_start, start_member_with_archive, wait_entries_archived,
+};
+
+const TIMEOUT: Duration = Duration::from_mins(1);
+
+fn wait_metric(cluster: &Cluster, name: &str, least: f64) -> anyhow::Result<()> {
+    let reached = until(TIMEOUT, || read_metric(cluster, name).filter(|value| *value >= least));
+    reached.map(drop).with_context(|| format!("{name} stays below {least}"))
+}
+
+/// Runs a command as an error prints it, with `scratch` as its only folder.
+fn run_in_shell(command: &str, scratch: &Path) -> anyhow::Result<(Output, String)> {
+    let mut shell = Command::new("/bin/sh");
+    shell
+        .args(["-c", command])
+        .env_clear()
+        .env("PATH", kvorumctl_path()?.with_file_name(""))
+        .env("TMPDIR", scratch);
+    let output = shell.current_dir(scratch).output()?;
+    let text = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
+    Ok((output, text))
+}
+
+/// The revision of a dry run, or else those of the commands that it offers. Also returns what it has printed.
+fn dry_run(archive: &Path) -> anyhow::Result<(Result<i64, Vec<i64>>, String)> {
+    let scratch = tempfile::tempdir()?;
+    let revision = |text: &str| {
+        let revision =
+            text.split_once("dry run: reached revision ").and_then(|(_, rest)| rest.split_once(" at 20"));
+        revision.and_then(|(revision, _)| revision.parse().ok()).with_context(|| text.to_owned())
+    };
+    let command = format!("kvorumctl snapshot restore --dry-run --archive-dir {}", archive.display());
+    let (output, text) = run_in_shell(&command, scratch.path())?;
+    let reached = if output.status.success() {
+        Ok(revision(&text)?)
+    } else {
+        let commands = text.lines().filter(|line| line.starts_with("  kvorumctl "));
+        Err(commands
+            .map(|command| revision(&run_in_shell(command, scratch.path())?.1))
+            .collect::<anyhow::Result<_>>()?)
+    };
+    ensure!(fs::read_dir(&scratch)?.next().is_none(), "a dry run has left files");
+    Ok((reached, text))
+}
+
+#[test]
+fn older_snapshot_replaces_a_damaged_one_only_for_the_same_target() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (kept, mut cluster) =
+        (dir.path().join("kept"), start_member_with_archive(&dir, &["--snapshot-every=1h"])?);
+    wait_metric(&cluster, "kvorum_snapshots_saved_total", 1.0)?;
+    let last = cluster.member(0).client()?.put("key", "value")?;
+    cluster.member_mut(0).terminate()?;
+    let first = files_with_extension(&kept, ".db")?;
+    cluster
+        .member_mut(0)
+        .setup
+        .flags
+        .extend(["--snapshot-every=1s".to_owned(), "--snapshot-keep=1000".to_owned()]);
+    cluster.restart(0)?;
+    wait_metric(&cluster, "kvorum_snapshots_saved_total", 2.0)?;
+    cluster.member_mut(0).terminate()?;
+
+    // One is found damaged when it is listed, and the others when they are read.
+    for (at, path) in
+        files_with_extension(&kept, ".db")?.iter().filter(|path| !first.contains(path)).enumerate()
+    {
+        let mut bytes = fs::read(path)?;
+        *bytes.last_mut().context("not empty")? ^= 1;
+        fs::write(path, if at == 0 { &bytes[..100] } else { &bytes })?;
+    }
+    let (reached, text) = dry_run(&kept)?;
+    ensure!(reached == Ok(last) && text.contains("a newer snapshot cannot be used"), "{text}");
+    files_with_extension(&kept, ".kvlog")?.iter().try_for_each(fs::remove_file)?;
+    let (reached, text) = dry_run(&kept)?;
+    ensure!(reached == Err(vec![last - 1]) && text.contains("the archive has a gap"), "{text}");
+    cluster.mark_passed()
+}
+
+#[test]
+fn restore_offers_both_histories_after_an_abandoned_drill() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut cluster = start_member_with_archive(&dir, &["--snapshot-every=1s"])?;
+    wait_metric(&cluster, "kvorum_snapshots_saved_total", 1.0)?;
+    cluster.member_mut(0).terminate()?;
+    let original = cluster.dir().join("original");
+    ensure!(
+        Command::new("cp").arg("-a").args([&cluster.member(0).data_dir(), &original]).status()?.success()
+    );
+    cluster.member_mut(0).setup.flags.push("--force-new-cluster".to_owned());
+    cluster.restart(0)?;
+    let in_drill = cluster.member(0).client()?.put("drill", "1")?;
+    wait_metric(&cluster, "kvorum_snapshots_saved_total", 2.0)?;
+    cluster.member_mut(0).terminate()?;
+
+    cluster.member_mut(0).setup.flags.pop();
+    cluster.member(0).replace_data(&original)?;
+    cluster.restart(0)?;
+    cluster.member(0).client()?.put("real", "1")?;
+    let real = cluster.member(0).client()?.put("real", "2")?;
+    wait_metric(&cluster, "kvorum_snapshots_saved_total", 2.0)?;
+    cluster.member_mut(0).terminate()?;
+    let (reached, text) = dry_run(&dir.path().join("kept"))?;
+    ensure!(reached == Err(vec![in_drill, real]), "{reached:?}: {text}");
+    cluster.mark_passed()
+}
+
+#[test]
+fn member_writes_a_snapshot_when_its_archive_cannot_be_restored() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let (kept, mut cluster) =
+        (dir.path().join("kept"), start_member_with_archive(&dir, &["--snapshot-every=1h"])?);
+    wait_metric(&cluster, "kvorum_backup_restorable_timestamp_seconds", 1.0)?;
+    cluster.member(0).client()?.put("in the gap", "1")?;
+    cluster.member_mut(0).terminate()?;
+    let lost = files_with_extension(&kept, ".kvlog")?;
+    cluster.restart(0)?;
+    let last = cluster.member(0).client()?.put("after the gap", "1")?;
+    cluster.member_mut(0).terminate()?;
+    lost.iter().try_for_each(fs::remove_file)?;
+    ensure!(dry_run(&kept)?.0.is_err());
+
+    cluster.restart(0)?;
+    cluster.member(0).wait_log_text(&["the archive cannot be restored up to now"])?;
+    wait_metric(&cluster, "kvorum_backup_restorable_timestamp_seconds", 1.0)?;
+    wait_entries_archived(&cluster)?;
+    let (reached, text) = dry_run(&kept)?;
+    ensure!(reached == Ok(last), "{text}");
+    cluster.mark_passed()
+}
+
+#[test]
+fn each_restore_raises_the_term_and_a_bump_clears_the_events_of_v2() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let mut cluster = start_member_with_archive(&dir, &[])?;
+    let v2 = |cluster: &Cluster| V2Client::new(&[cluster.member(0).address()], TIMEOUT);
+    let write = |cluster: &Cluster| {
+        let reply = v2(cluster).request_with_retry("PUT", "/subnets/a", &[("value", "1")])?;
+        reply.body["node"]["modifiedIndex"].as_u64().context("an index")
+    };
+    for round in 1..=2 {
+        let file = dir.path().join(format!("{round}.db")).display().to_string();
+        let saved = write(&cluster)?;
+        kvorumctl(&["snapshot", "save", &file, "--endpoints", &cluster.member(0).setup.client_url()])?;
+        let restored = restore_and_start(&[&file, "--bump-revision=1000", "--mark-compacted"])?;
+        std::mem::replace(&mut cluster, restored).mark_passed()?;
+        ensure!(cluster.member(0).client()?.status()?.raft_term / 1_000_000 == round);
+        for index in [saved, saved + 50] {
+            let reply = v2(&cluster).request(
+                "GET",
+                &format!("/subnets?wait=true&recursive=true&waitIndex={index}"),
+                &[],
+            )?;
+            ensure!(reply.body["errorCode"] == 401, "{}", reply.body);
+        }
+        ensure!(write(&cluster)? > saved + 1000);
+        cluster.member_mut(0).kill()?;
+        cluster.restart(0)?;
+    }
+    cluster.mark_passed()
+}
