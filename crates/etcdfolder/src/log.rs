@@ -242,7 +242,7 @@ impl Segment<'_> {
             match kind {
                 WireType::Varint => {}
                 WireType::LengthDelimited if field == 3 => {
-                    return Ok((head.len() - rest.len()) as u64 + number == length);
+                    return Ok(number.checked_add((head.len() - rest.len()) as u64) == Some(length));
                 }
                 _ => return Ok(false),
             }

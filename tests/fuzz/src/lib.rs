@@ -10,6 +10,7 @@ mod certificates;
 mod connections;
 mod fake_member;
 mod files;
+mod logs;
 mod peers;
 mod snapshot_rows;
 mod target;

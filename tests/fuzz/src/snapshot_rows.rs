@@ -16,15 +16,12 @@ use store::{Options, Store};
 const BUCKETS: [&[u8]; 9] =
     [b"alarm", b"auth", b"authRoles", b"authUsers", b"key", b"kvorum", b"lease", b"members", b"meta"];
 
-type Buckets<'a> = BTreeMap<&'a [u8], BTreeMap<&'a [u8], &'a [u8]>>;
+pub(crate) type Buckets<'a> = BTreeMap<&'a [u8], BTreeMap<&'a [u8], &'a [u8]>>;
 
 /// Rows, each with its bucket, the key length in one byte, and the value length in two.
 pub(crate) fn fuzz_snapshot_rows(input: &[u8]) {
     let buckets = parse_buckets(input);
-    let written = write_buckets(Writer::for_layout_pass(), &buckets)
-        .and_then(|(_, measured)| write_buckets(Writer::begin(Vec::new(), measured)?, &buckets));
-    let (file, _) = written.expect("rows in their order are written");
-    let reader = Reader::open(file).expect("what was written is opened");
+    let reader = Reader::open(bolt_file(&buckets)).expect("what was written is opened");
     let _ = etcdfile::digest(&reader);
     let _ = etcdfile::hash_etcd(&reader, None);
     let _ = etcdfile::consistent_index(&reader);
@@ -57,6 +54,12 @@ fn parse_buckets(mut input: &[u8]) -> Buckets<'_> {
         input = rest;
     }
     buckets
+}
+
+pub(crate) fn bolt_file(buckets: &Buckets<'_>) -> Vec<u8> {
+    let written = write_buckets(Writer::for_layout_pass(), buckets)
+        .and_then(|(_, measured)| write_buckets(Writer::begin(Vec::new(), measured)?, buckets));
+    written.expect("rows in their order are written").0
 }
 
 fn write_buckets<W: std::io::Write>(

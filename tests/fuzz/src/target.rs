@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use peak_alloc::PeakAlloc;
 
-use crate::{certificates, connections, files, peers, snapshot_rows, tokens};
+use crate::{certificates, connections, files, logs, peers, snapshot_rows, tokens};
 
 #[global_allocator]
 static MEMORY: PeakAlloc = PeakAlloc;
@@ -56,6 +56,8 @@ pub const TARGETS: &[Target] = &[
     Target { name: "bolt", limit_bytes: BOLT_BYTES_MAX, decode: files::fuzz_bolt },
     Target { name: "rows", limit_bytes: BOLT_BYTES_MAX, decode: snapshot_rows::fuzz_snapshot_rows },
     Target { name: "log", limit_bytes: SEGMENT_BYTES_MAX, decode: files::fuzz_wal_segment },
+    Target { name: "kvlog", limit_bytes: SEGMENT_BYTES_MAX, decode: logs::fuzz_archive_file },
+    Target { name: "etcd-wal", limit_bytes: SEGMENT_BYTES_MAX, decode: logs::fuzz_etcd_wal },
 ];
 
 /// Memory is measured for the whole process, so inputs run one after the other.
