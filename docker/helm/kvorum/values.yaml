@@ -79,7 +79,7 @@ audit:
   readPrefixes: []
 
 restore:
-  # Stops the members, and runs a job for each that restores its empty volume from backup.location.
+  # Stops the members, and runs a job for each that restores its empty volume from backup.location. Creates missing claims.
   enabled: false
   # A secret with the key `identity`, if the backups are encrypted.
   identitySecret: ""

@@ -34,6 +34,28 @@ app.kubernetes.io/instance: {{ .Release.Name | quote }}
 {{ get (first .).Values.tls (printf "%sSecret" (last .)) | default (printf "%s-%s-tls" (include "kvorum.fullname" (first .)) (last .)) }}
 {{- end }}
 
+{{/* The rest of a member's claim, after its name. The argument is a list of the root and further annotations. */}}
+{{- define "kvorum.claim" -}}
+{{- $annotations := last . }}
+{{- $ := first . }}
+  # The data has the members' URLs with their scheme, and outlives the release.
+  annotations: {{ merge (dict "kvorum/tls-enabled" (toString $.Values.tls.enabled)) $annotations | toJson }}
+spec:
+  accessModes: [ReadWriteOnce]
+  {{- with coalesce $.Values.storage.className $.Values.global.storageClass $.Values.global.defaultStorageClass }}
+  storageClassName: {{ quote . }}
+  {{- end }}
+  resources:
+    requests: {storage: {{ $.Values.storage.size }}}
+{{- end }}
+
+{{/* The arguments of a restore that choose its data. */}}
+{{- define "kvorum.restoreTarget" -}}
+{{- range .Values.restore.extraArgs }}
+{{- if regexMatch "^(--to-|s3://|/)" (toString .) }} {{ . }}{{ end }}
+{{- end }}
+{{- end }}
+
 {{- define "kvorum.pod" -}}
 automountServiceAccountToken: false
 # The variables for a service named kvorum or etcd would be taken for settings.

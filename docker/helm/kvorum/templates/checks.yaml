@@ -48,6 +48,10 @@
 
 {{- /* The rest compares with the cluster, which `helm template` and `helm rollback` do not do. */}}
 {{- $forced := lookup "v1" "ConfigMap" .Release.Namespace $fullname | dig "data" "ETCD_FORCE_NEW_CLUSTER" "" }}
+{{- $earlier := lookup "v1" "ConfigMap" .Release.Namespace $fullname | dig "metadata" "annotations" "kvorum/earlier-restore-target" "" }}
+{{- if and .Values.restore.enabled $earlier (eq $earlier (include "kvorum.restoreTarget" .)) }}
+{{- fail (printf "restore.extraArgs still has the target of an earlier restore (%s), which would drop every write since: set it anew. To use this target again, first upgrade without it" (trim $earlier)) }}
+{{- end }}
 {{- $ready := lookup "apps/v1" "StatefulSet" .Release.Namespace $fullname | dig "status" "readyReplicas" 0 }}
 {{- /* 5 is the schema's maximum of replicas. */}}
 {{- range $at := until 5 }}

@@ -75,3 +75,20 @@ metadata:
 spec: {{- $spec }}
 {{- end }}
 {{- end }}
+
+{{- /* A StatefulSet without replicas creates no claims. Like its own, these stay when they leave the release. */}}
+{{- range $at := until (ternary (int .Values.replicas) 0 .Values.restore.enabled) }}
+{{- $claim := printf "data-%s-%d" $fullname $at }}
+{{- $found := lookup "v1" "PersistentVolumeClaim" $.Release.Namespace $claim }}
+{{- if dig "metadata" "deletionTimestamp" "" $found }}
+{{- fail (printf "the claim %s is being deleted: stop the pod that uses it, and wait until it is gone" $claim) }}
+{{- else if not $found }}
+---
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata:
+  name: {{ $claim }}
+  labels: {{- include "kvorum.selector" $ | nindent 4 }}
+  {{- include "kvorum.claim" (list $ (dict "helm.sh/resource-policy" "keep" "argocd.argoproj.io/sync-options" "Prune=false")) }}
+{{- end }}
+{{- end }}

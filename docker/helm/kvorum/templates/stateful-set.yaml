@@ -5,6 +5,9 @@ kind: ConfigMap
 metadata:
   name: {{ quote $fullname }}
   labels: {{- include "kvorum.selector" . | nindent 4 }}
+  annotations:
+    # A target that stays in the values after its restore must not be taken for that of the next one.
+    kvorum/earlier-restore-target: {{ ternary "" (include "kvorum.restoreTarget" .) .Values.restore.enabled | quote }}
 data:
   ETCD_INITIAL_CLUSTER: {{ include "kvorum.initialCluster" . | quote }}
   ETCD_INITIAL_CLUSTER_STATE: {{ .Values.initialClusterState }}
@@ -141,6 +144,11 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
+          {{- if semverCompare ">=1.30.0-0" .Capabilities.KubeVersion.Version }}
+          # The service stops sending new connections before the member stops taking them.
+          lifecycle:
+            preStop: {sleep: {seconds: 3}}
+          {{- end }}
           # It answers from the start of the process, also while the member waits or catches up.
           livenessProbe:
             httpGet: {path: /livez, port: metrics}
@@ -175,12 +183,4 @@ spec:
   volumeClaimTemplates:
     - metadata:
         name: data
-        # The data has the members' URLs with their scheme, and outlives the release.
-        annotations: {kvorum/tls-enabled: {{ quote .Values.tls.enabled }}}
-      spec:
-        accessModes: [ReadWriteOnce]
-        {{- with coalesce .Values.storage.className .Values.global.storageClass .Values.global.defaultStorageClass }}
-        storageClassName: {{ quote . }}
-        {{- end }}
-        resources:
-          requests: {storage: {{ .Values.storage.size }}}
+        {{- include "kvorum.claim" (list . dict) | nindent 6 }}

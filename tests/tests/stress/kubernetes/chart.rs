@@ -383,7 +383,11 @@ fn check_release_names(release: &Release) -> anyhow::Result<()> {
 fn check_restore_job_names(release: &Release) -> anyhow::Result<()> {
     let name = |values: &str| {
         let flags = "--show-only=templates/restore.yaml --set=restore.enabled=true,backup.location=s3://b/p";
-        anyhow::Ok(release.template(&format!("kv chart {flags},{values}"))?[0]["metadata"]["name"].take())
+        let job = release
+            .template(&format!("kv chart {flags},{values}"))?
+            .into_iter()
+            .find(|one| one["kind"] == "Job");
+        anyhow::Ok(job.context("a job")?["metadata"]["name"].take())
     };
     let first = name("image.tag=a")?;
     ensure!(name("image.tag=a")? == first);
@@ -393,13 +397,30 @@ fn check_restore_job_names(release: &Release) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// A restore in a new Kubernetes cluster gets claims, which stay, and the next one does not inherit its target.
+fn check_repeated_restores(release: &Release) -> anyhow::Result<()> {
+    let upgrade = |values: &str| release.helm(&format!("upgrade prod chart --reuse-values --set={values}"));
+    release.upgrade("restore.enabled=true,restore.extraArgs={--to-revision=7}")?;
+    upgrade("restore.enabled=false")?;
+    for at in 0..3 {
+        let claim = release.object(&format!("{CORE}/persistentvolumeclaims/data-kv-{at}"))?;
+        ensure!(
+            claim["metadata"]["deletionTimestamp"].is_null() && claim["spec"]["resources"].is_object(),
+            "{claim}"
+        );
+    }
+    ensure_refused(upgrade("restore.enabled=true"), "the target of an earlier restore (--to-revision=7)")?;
+    upgrade("restore.enabled=true,restore.extraArgs={--to-revision=9}").map(drop)
+}
+
 #[test]
 #[ignore = "make test-interop: needs Helm, kube-apiserver and root"]
 fn chart_renders_valid_names_and_monitoring_needs_root() -> anyhow::Result<()> {
     with_release(|release| {
         check_monitoring(release)?;
         check_release_names(release)?;
-        check_restore_job_names(release)
+        check_restore_job_names(release)?;
+        check_repeated_restores(release)
     })
 }
 
