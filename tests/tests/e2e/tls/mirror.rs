@@ -1,5 +1,5 @@
 //! A mirror to a cluster with another CA, another certificate and another user than the source. The user may write
-//! only the mirrored keys.
+//! only the mirrored keys. Also the guide's failover and failback between two such clusters.
 
 use std::process::{Command, Stdio};
 
@@ -96,4 +96,76 @@ fn mirror_uses_separate_ca_and_user_for_its_destination() -> anyhow::Result<()> 
     ensure!(output.status.success(), "{output:?}");
     drop(running);
     Ok(())
+}
+
+/// Two clusters with TLS, and the guide's commands for the mirror, in its order.
+struct Guide {
+    pkis: [Pki; 2],
+    members: [StandaloneServer; 2],
+    commands: Vec<String>,
+}
+
+impl Guide {
+    fn spawn(&self, number: usize) -> anyhow::Result<KillOnDrop> {
+        let line = &self.commands[number];
+        let from = usize::from(line.contains("--endpoints=$STANDBY"));
+        let line = line
+            .replace("$PRIMARY", &self.members[0].https_url())
+            .replace("$STANDBY", &self.members[1].https_url());
+        let mut command = Command::new(kvorumctl_path()?);
+        command.env_clear().args(line.split_whitespace().skip(1)).arg("--command-timeout=30s");
+        command.args(tls_flags(&self.pkis[from], "")).args(tls_flags(&self.pkis[1 - from], "dest-"));
+        Ok(KillOnDrop(command.stdout(Stdio::null()).spawn()?))
+    }
+
+    fn run(&self, site: usize, words: &[&str]) -> anyhow::Result<String> {
+        run_kvorumctl(&self.pkis[site], &self.members[site], words)
+    }
+
+    fn wait_values(&self, site: usize, values: &str) -> anyhow::Result<()> {
+        let read = || self.run(site, &["get", "app/", "--prefix", "--print-value-only"]).unwrap_or_default();
+        let has_them = until(TIMEOUT, || read().split_whitespace().eq(values.split(' ')).then_some(()));
+        has_them.with_context(|| format!("site {site} has {:?}, not {values}", read()))
+    }
+}
+
+#[test]
+#[ignore = "make test-interop: needs cfssl and curl"]
+fn failover_and_failback_of_the_guide_lose_no_write() -> anyhow::Result<()> {
+    let page = std::fs::read_to_string(::tests::repository_root().join("docs/operations/backup.md"))?;
+    let commands = page
+        .lines()
+        .map(str::trim)
+        .filter(|line| line.starts_with("kvorumctl") && line.contains("make-mirror"));
+    let (pkis, program) = ([standard_pki()?, standard_pki()?], ServerBinary::kvorum()?);
+    let members =
+        [start_single_member(&program, &pkis[0], &[])?, start_single_member(&program, &pkis[1], &[])?];
+    let mut guide = Guide { pkis, members, commands: commands.map(str::to_owned).collect() };
+    let [forward, back, verify, forward_again] = [0, 1, 2, 3];
+    ensure!(guide.commands.len() == 4, "{:?}", guide.commands);
+
+    guide.run(0, &["put", "app/a", "old"])?;
+    let mut mirror = guide.spawn(forward)?;
+    guide.wait_values(1, "old")?;
+    // Nobody stops the mirror, and the primary takes a write when it returns.
+    guide.members[0].terminate()?;
+    guide.run(1, &["put", "app/a", "standby"])?;
+    guide.run(1, &["put", "app/b", "new"])?;
+    guide.members[0].spawn()?;
+    until(TIMEOUT, || guide.run(0, &["put", "app/a", "stray"]).ok())
+        .context("the primary does not return")?;
+    ensure!(until(TIMEOUT, || mirror.0.try_wait().ok()?).is_some_and(|status| status.code() == Some(1)));
+
+    mirror = guide.spawn(back)?;
+    guide.run(1, &["put", "app/c", "last"])?;
+    until(TIMEOUT, || guide.spawn(verify).ok()?.0.wait().ok()?.success().then_some(()))
+        .context("the lag stays")?;
+    drop(mirror);
+    guide.wait_values(0, "standby new last")?;
+
+    guide.run(0, &["del", "app/b"])?;
+    let _mirror = guide.spawn(forward_again)?;
+    guide.wait_values(1, "standby last")?;
+    guide.run(0, &["put", "app/a", "primary"])?;
+    guide.wait_values(1, "primary last")
 }
