@@ -194,6 +194,31 @@ fn mirror_stops_at_a_source_with_another_history() -> anyhow::Result<()> {
 }
 
 #[test]
+fn mirror_stays_stopped_at_a_source_that_was_set_back_to_an_older_directory() -> anyhow::Result<()> {
+    let mut sites = Sites::start(&ServerBinary::kvorum()?)?;
+    let older = sites.primary.dir().join("older");
+    sites.primary.member_mut(0).terminate()?;
+    ensure!(
+        Command::new("cp").arg("-a").args([&sites.primary.member(0).data_dir(), &older]).status()?.success()
+    );
+    sites.primary.restart(0)?;
+    sites.source()?.put("app/only-copy", "1")?;
+    sites.wait_equal()?;
+    sites.expect_stop("history", |sites| {
+        sites.mirror = None;
+        sites.primary.member_mut(0).kill()?;
+        sites.primary.member(0).replace_data(&older)?;
+        sites.primary.restart(0)?;
+        sites.source()?.put("app/same-revision", "1")?;
+        sites.start_mirror(&[])?;
+        let has_noticed = until(TIMEOUT, || sites.log().contains("another history").then_some(()));
+        has_noticed.with_context(|| sites.log())?;
+        sites.compact_source()
+    })?;
+    sites.mark_passed()
+}
+
+#[test]
 fn position_of_an_earlier_release_is_continued() -> anyhow::Result<()> {
     let mut sites = Sites::start(&ServerBinary::kvorum()?)?;
     sites.mirror = None;

@@ -47,15 +47,29 @@ pub(super) struct Change {
     pub(super) before: Digest,
 }
 
+/// What becomes of a change.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Action {
+    Write,
+    /// The destination has it: from a source transaction that was written in part, or from a mirror in the other direction.
+    Skip,
+    /// It would undo the write of another client.
+    Stop,
+}
+
 impl Change {
-    /// Whether writing it over `found` loses nothing that another client has written. `last_write` is the revision of the
-    /// mirror's last write at the destination. The mirror attaches no leases.
-    pub(super) fn may_replace(&self, found: Option<&KeyValue>, last_write: i64) -> bool {
+    /// `found` is the key at the destination, and `last_write` the revision of the mirror's last write there. The mirror attaches
+    /// no leases.
+    pub(super) fn action(&self, found: Option<&KeyValue>, last_write: i64) -> Action {
         let value = found.map(|pair| &pair.value);
-        let is_own = Digest::of(&self.key, value) == self.before
-            && found.is_none_or(|pair| pair.mod_revision <= last_write);
-        // A source transaction that is too large for one write can have been written in part.
-        found.is_none_or(|pair| pair.lease == 0) && (is_own || value == self.value.as_ref())
+        let is_untouched = found.is_none_or(|pair| pair.lease == 0 && pair.mod_revision <= last_write);
+        if is_untouched && Digest::of(&self.key, value) == self.before {
+            Action::Write
+        } else if value == self.value.as_ref() {
+            Action::Skip
+        } else {
+            Action::Stop
+        }
     }
 }
 
@@ -203,20 +217,20 @@ mod tests {
     #[test]
     fn only_the_mirrors_own_value_is_replaced() {
         let update = change("k", Some("old"), Some("new"));
-        for (change, found, last_write, is_allowed) in [
-            (&update, Some(pair("k", "old")), 5, true),
-            (&update, Some(pair("k", "new")), 4, true),
-            (&update, Some(pair("k", "other")), 9, false),
-            (&update, Some(pair("k", "old")), 4, false),
-            (&update, Some(KeyValue { lease: 1, ..pair("k", "old") }), 9, false),
-            (&update, None, 9, false),
-            (&change("k", None, Some("new")), None, 9, true),
-            (&change("k", None, Some("new")), Some(pair("k", "")), 9, false),
-            (&change("k", Some("old"), None), Some(pair("k", "old")), 9, true),
-            (&change("k", Some("old"), None), Some(pair("k", "other")), 9, false),
-            (&change("k", Some("old"), None), None, 9, true),
+        for (change, found, last_write, action) in [
+            (&update, Some(pair("k", "old")), 5, Action::Write),
+            (&update, Some(pair("k", "new")), 4, Action::Skip),
+            (&update, Some(pair("k", "other")), 9, Action::Stop),
+            (&update, Some(pair("k", "old")), 4, Action::Stop),
+            (&update, Some(KeyValue { lease: 1, ..pair("k", "old") }), 9, Action::Stop),
+            (&update, None, 9, Action::Stop),
+            (&change("k", None, Some("new")), None, 9, Action::Write),
+            (&change("k", None, Some("new")), Some(pair("k", "")), 9, Action::Stop),
+            (&change("k", Some("old"), None), Some(pair("k", "old")), 9, Action::Write),
+            (&change("k", Some("old"), None), Some(pair("k", "other")), 9, Action::Stop),
+            (&change("k", Some("old"), None), None, 9, Action::Skip),
         ] {
-            assert_eq!(change.may_replace(found.as_ref(), last_write), is_allowed, "{change:?} {found:?}");
+            assert_eq!(change.action(found.as_ref(), last_write), action, "{change:?} {found:?}");
         }
     }
 }

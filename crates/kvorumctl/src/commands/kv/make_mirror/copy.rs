@@ -12,6 +12,7 @@ use proto::mvccpb::KeyValue;
 use tokio::task::JoinSet;
 
 use super::change::{Change, Digest, TxnRoom};
+use super::history::HistoryError;
 use super::keys::KeyPair;
 use super::position::{MirrorPosition, MirrorState};
 use super::write::ModRevisions;
@@ -41,12 +42,16 @@ struct Survey {
     surplus: Option<KeyValue>,
     /// The first key that would be changed, and is certainly another client's.
     foreign: Option<KeyValue>,
+    /// The oldest revision at which the source has written a key that differs.
+    oldest_difference: Option<i64>,
 }
 
 impl Survey {
     fn add(&mut self, (here, there): KeyPair, last_write: i64) {
         let differs = differ(here.as_ref(), there.as_ref());
         self.has_differences |= differs;
+        let written = here.as_ref().filter(|_| differs).map(|pair| pair.mod_revision);
+        self.oldest_difference = self.oldest_difference.into_iter().chain(written).min();
         let Some(there) = there else { return };
         self.digest.add(&there);
         if differs && (there.lease != 0 || there.mod_revision > last_write) {
@@ -65,6 +70,10 @@ impl Survey {
         if self.has_differences && state.digest.is_some_and(|digest| digest != self.digest) {
             let text = "another client has changed keys at the destination, and a new copy would undo that";
             return Err(refusal_to_overwrite(text.to_owned()));
+        }
+        // The mirrored history has no such key, as a source that was restored from a backup has.
+        if state.is_complete && self.oldest_difference.is_some_and(|oldest| oldest <= state.revision) {
+            return Err(HistoryError::Keys(state.revision).into());
         }
         match self.surplus.as_ref().filter(|_| !is_same_history) {
             None => Ok(()),
@@ -196,7 +205,8 @@ impl<'a> CopyWriter<'a> {
 mod tests {
     use super::*;
 
-    /// The error of a later copy. The mirror has left `a=1` and `b=1`, and last wrote at revision 5.
+    /// The error of a later copy. The mirror has left `a=1` and `b=1`, and last wrote at revision 5. The
+    /// source has written a value `0` by the mirrored revision, and the others after it.
     fn refusal(
         source: &[(&str, &str)],
         target: &[(&str, &str, i64)],
@@ -212,11 +222,14 @@ mod tests {
         digest.add(&pair("a", "1", 0));
         digest.add(&pair("b", "1", 0));
         for key in ["a", "b", "c"] {
-            let here = source.iter().find(|found| found.0 == key).map(|found| pair(key, found.1, 0));
+            let here = source
+                .iter()
+                .find(|found| found.0 == key)
+                .map(|found| pair(key, found.1, if found.1 == "0" { 10 } else { 11 }));
             let there = target.iter().find(|found| found.0 == key).map(|found| pair(key, found.1, found.2));
             survey.add((here, there), 5);
         }
-        let state = MirrorState { is_complete: true, digest: Some(digest), ..Default::default() };
+        let state = MirrorState { revision: 10, is_complete: true, digest: Some(digest), history: None };
         survey.check(&state, is_same_history).err().map(|error| error.to_text())
     }
 
@@ -227,6 +240,8 @@ mod tests {
         assert_eq!([refusal(&changed, &own, true), refusal(&changed, &own, false)], [None, None]);
         assert_eq!(refusal(&shrunk, &own, true), None);
         assert!(refusal(&shrunk, &own, false).is_some_and(|text| text.contains("such as \"b\"")));
+        let restored = refusal(&[("a", "0"), ("b", "1")], &own, true);
+        assert!(restored.is_some_and(|text| text.contains("another history")));
         for (target, reason) in [
             (&[("a", "mine", 6), ("b", "1", 5)][..], "changed \"a\""),
             (&[("a", "1", 6), ("b", "1", 5)], "changed \"a\""),

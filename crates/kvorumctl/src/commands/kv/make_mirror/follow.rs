@@ -10,7 +10,7 @@ use bytes::Bytes;
 use proto::mvccpb::KeyValue;
 use tokio::time::sleep;
 
-use super::change::Batch;
+use super::change::{Action, Batch};
 use super::feed::{Feed, FeedEnd};
 use super::position::{MirrorPosition, MirrorState};
 use super::write::ModRevisions;
@@ -97,8 +97,10 @@ impl Mirror {
         let before = position.state().cloned().unwrap_or_default();
         let digest = before.digest.map(|digest| digest.after(&batch.changes));
         let after = MirrorState { revision: batch.revision, digest, ..before.clone() };
-        let (mut parts, mut written) =
-            (self.txn_room().split(&batch.changes).into_iter(), ModRevisions::new());
+        let changes: Vec<_> =
+            batch.changes.iter().filter(|change| expected.contains_key(&change.key)).cloned().collect();
+        let parts = if changes.is_empty() { vec![&changes[..]] } else { self.txn_room().split(&changes) };
+        let (mut parts, mut written) = (parts.into_iter(), ModRevisions::new());
         while let Some(part) = parts.next() {
             let state = if parts.len() == 0 { &after } else { &before };
             self.write_if_unchanged(part, expected, position, state.clone()).await?;
@@ -110,7 +112,7 @@ impl Mirror {
     }
 }
 
-/// The revisions that the keys of a batch must have when it is written, or a key that another client has changed. `found` was
+/// The keys of a batch that are to be written, with the revisions that they must have then, or a key that another client has changed. `found` was
 /// read while the mirror wrote the keys in `written`; `last_write` is the revision of its write before that.
 fn expected_revisions<'a>(
     batch: &'a Batch,
@@ -121,10 +123,11 @@ fn expected_revisions<'a>(
     let mut expected = ModRevisions::new();
     for change in &batch.changes {
         let found = found.get(&change.key);
-        let revision = match written.get(&change.key) {
-            Some(revision) => *revision,
-            None if change.may_replace(found, last_write) => found.map_or(0, |pair| pair.mod_revision),
-            None => return Err(&change.key),
+        let revision = match (written.get(&change.key), change.action(found, last_write)) {
+            (Some(revision), _) => *revision,
+            (None, Action::Write) => found.map_or(0, |pair| pair.mod_revision),
+            (None, Action::Skip) => continue,
+            (None, Action::Stop) => return Err(&change.key),
         };
         expected.insert(change.key.clone(), revision);
     }

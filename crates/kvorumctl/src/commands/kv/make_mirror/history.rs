@@ -1,13 +1,14 @@
 //! Whether the source still has the history that was mirrored. A cluster that starts empty, or from a backup, can have the
 //! same cluster id, and uses the same revisions for other changes.
 //!
-//! Kvorum tells the id of its history. For other sources, the keys at the mirrored revision are compared with the digest
-//! in the position, unless that revision is compacted.
+//! The keys at the mirrored revision are compared with the digest in the position. Where that revision is compacted, only the
+//! id of the history can tell, which Kvorum has. It is not enough by itself, because an older copy of a data directory keeps it.
 
 use client::Code;
 use proto::kvorumpb::HistoryRequest;
 
 use super::position::{MirrorPosition, MirrorState};
+use super::write::ModRevisions;
 use super::{Mirror, is_compacted, refusal_to_overwrite};
 use crate::error::CliError;
 
@@ -21,7 +22,7 @@ pub(super) struct SourceIdentity {
 
 /// Why the source is not the one that was mirrored.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-enum HistoryError {
+pub(super) enum HistoryError {
     #[error("the source is now cluster {now:x}, not {mirrored:x}")]
     Cluster { mirrored: u64, now: u64 },
     #[error("the source has another history ({now}, not {mirrored}): it was emptied, restored or forced")]
@@ -41,7 +42,7 @@ impl From<HistoryError> for CliError {
 }
 
 impl SourceIdentity {
-    /// Whether the ids prove that this is the mirrored history.
+    /// Whether the ids say that this is the mirrored history.
     fn continues(&self, cluster: u64, state: &MirrorState) -> Result<bool, HistoryError> {
         if self.cluster != cluster {
             return Err(HistoryError::Cluster { mirrored: cluster, now: self.cluster });
@@ -74,22 +75,29 @@ impl Mirror {
     pub(super) async fn check_history(&self, position: &mut MirrorPosition) -> Result<bool, CliError> {
         let Some(state) = position.state().cloned() else { return Ok(true) };
         let source = self.identify_source().await?;
-        let has_same_id = source.continues(position.cluster(), &state)?;
-        if has_same_id || !state.is_complete {
-            return Ok(has_same_id);
-        }
-        let digest = match self.source_keys(state.revision).into_digest().await {
-            Ok(digest) => digest,
-            Err(error) if is_compacted(&error) => return Ok(false),
-            Err(error) => return Err(error.into()),
+        let error = match source.continues(position.cluster(), &state) {
+            Ok(has_same_id) if !state.is_complete => return Ok(has_same_id),
+            Ok(has_same_id) => match self.source_keys(state.revision).into_digest().await {
+                Ok(digest) if state.digest.is_some_and(|mirrored| mirrored != digest) => {
+                    HistoryError::Keys(state.revision)
+                }
+                // A position without a digest may be of another history. The destination then differs from this digest, and
+                // from the values before each change, so its keys count as those of another client.
+                Ok(digest) => {
+                    position.learn(MirrorState { history: source.history, digest: Some(digest), ..state });
+                    return Ok(true);
+                }
+                Err(error) if is_compacted(&error) => return Ok(has_same_id),
+                Err(error) => return Err(error.into()),
+            },
+            Err(error) => error,
         };
-        if state.digest.is_some_and(|mirrored| mirrored != digest) {
-            return Err(HistoryError::Keys(state.revision).into());
+        // This id must prove nothing to a later run, when a compaction has removed the evidence.
+        if state.history.is_some() && state.history == source.history {
+            let state = MirrorState { history: None, ..state };
+            self.write_if_unchanged(&[], &ModRevisions::new(), position, state).await?;
         }
-        // A position without a digest may be of another history. The destination then differs from this digest, and from
-        // the values before each change, so its keys count as those of another client.
-        position.learn(MirrorState { history: source.history, digest: Some(digest), ..state });
-        Ok(true)
+        Err(error.into())
     }
 
     /// Fails if the ids show that the source was replaced during a copy.
@@ -105,7 +113,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_equal_ids_prove_the_same_history() {
+    fn only_equal_ids_count_as_the_same_history() {
         let ids = [None, Some("a".to_owned()), Some("b".to_owned())];
         for (mirrored, now) in ids.iter().flat_map(|one| ids.iter().map(move |other| (one, other))) {
             let state = MirrorState { revision: 10, history: mirrored.clone(), ..Default::default() };

@@ -160,7 +160,11 @@ impl MakeMirrorArgs {
         }
         let (source, request) = (mirror.source.clone(), mirror.source_revision_request());
         let (every, listen) = (mirror.flags.progress_every, mirror.flags.metrics_listen.clone());
-        let has_position = mirror.flags.position.is_some();
+        let next = match (&mirror.flags.position, mirror.flags.overwrite) {
+            (None, _) => "without --position the next run starts from the beginning",
+            (Some(_), false) => "run the same command again to continue",
+            (Some(_), true) => "run the command again without --overwrite to continue",
+        };
         let work = async {
             let served = progress::serve_metrics(listen, Arc::clone(&progress));
             tokio::select! {
@@ -170,13 +174,13 @@ impl MakeMirrorArgs {
                 done = served => done,
             }
         };
-        let on_signal = || progress.interrupted_message(has_position);
+        let on_signal = || progress.interrupted_message(next);
         let done = Box::pin(run_until_signal(work, on_signal)).await;
         done.map_err(|mut failure| {
             // If a signal stopped it, the message already contains this. After a refusal, repeating the command does not help.
             if failure.text.is_some() && !failure.details.iter().any(|line| line == OVERWRITE_HINT) {
                 failure.details.push(if progress.has_progress() {
-                    progress.interrupted_message(has_position)
+                    progress.interrupted_message(next)
                 } else {
                     "nothing was written or deleted at the destination".to_owned()
                 });

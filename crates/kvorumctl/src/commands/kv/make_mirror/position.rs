@@ -127,7 +127,7 @@ impl MirrorPosition {
     pub(super) fn conflict_error(&self) -> CliError {
         let key = self.key.escape_ascii();
         CliError::general(format!(
-            "another mirror uses the position {key} at the destination; this one stops"
+            "another mirror uses the position {key} at the destination, or the destination was restored; this one stops"
         ))
     }
 

@@ -77,17 +77,12 @@ impl Progress {
     }
 
     /// A message about the state in which the mirror stopped.
-    pub(super) fn interrupted_message(&self, has_position: bool) -> String {
+    pub(super) fn interrupted_message(&self, next: &str) -> String {
         let (written, at) = (self.written.load(Ordering::Relaxed), self.revision.load(Ordering::Relaxed));
         let state = if self.copying.load(Ordering::Relaxed) || at == 0 {
             "the copy is incomplete".to_owned()
         } else {
             format!("the destination has everything up to revision {at}")
-        };
-        let next = if has_position {
-            "run the same command again to continue"
-        } else {
-            "without --position the next run starts from the beginning"
         };
         format!("make-mirror stopped after writing or deleting {written} keys: {state}; {next}")
     }

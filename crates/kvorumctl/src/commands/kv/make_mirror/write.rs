@@ -17,6 +17,7 @@ use super::change::{Change, TxnRoom};
 use super::position::{MirrorPosition, MirrorState};
 use super::{Mirror, RETRY_DELAY, foreign_write_error};
 use crate::error::{CliError, CliResult};
+use crate::go;
 use crate::output::eprint_line;
 
 /// The number of failed attempts after which a message is printed.
@@ -111,7 +112,7 @@ impl Mirror {
                 Ok(reply) => return Ok((reply, tries > 0)),
                 Err(error @ ClientError::Broken { .. }) => error,
                 Err(error) if self.is_retried(&error) => error,
-                Err(error) => return Err(error.into()),
+                Err(error) => return Err(explain_refusal(error, &request)),
             };
             self.progress.add_retry();
             tries += 1;
@@ -123,6 +124,24 @@ impl Mirror {
             sleep(RETRY_DELAY).await;
         }
     }
+}
+
+/// Names the key of a write that is too large. The conditions and the position make it larger than it was at the source.
+fn explain_refusal(error: ClientError, request: &TxnRequest) -> CliError {
+    let is_too_large = error.to_string().contains("request is too large");
+    let puts = request.success.iter().filter_map(|operation| match &operation.request {
+        Some(Request::RequestPut(put)) if is_too_large => Some(put),
+        _ => None,
+    });
+    let mut failure = CliError::from(error);
+    failure.details.extend(puts.max_by_key(|put| put.value.len()).map(|put| {
+        format!(
+            "hint: the destination refuses the write of {}, which has {} bytes in all: raise its --max-request-bytes",
+            go::quote(&put.key),
+            prost::Message::encoded_len(request)
+        )
+    }));
+    failure
 }
 
 fn is_unchanged(key: &Bytes, mod_revision: i64) -> Compare {
