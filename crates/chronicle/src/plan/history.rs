@@ -158,6 +158,10 @@ impl<'a> History<'a> {
         }
     }
 
+    pub(super) fn is_forced(&self) -> bool {
+        self.about.is_some_and(|about| about.parent.is_some())
+    }
+
     pub(super) fn was_forced_from(&self, earlier: &Self) -> bool {
         self.shared().is_some_and(|about| about.parent.is_some() && about.parent == earlier.id)
     }

@@ -113,6 +113,8 @@ pub struct Choice {
     pub target: Target,
     /// Its history; `None` before 0.3.
     pub history: Option<HistoryId>,
+    /// Whether that history began with `--force-new-cluster`, as that of a drill does.
+    pub is_forced: bool,
     /// When the last entry that can be reached from the snapshot was archived, or else when the snapshot was taken, if that is
     /// known.
     pub until_seconds: Option<u64>,
@@ -365,6 +367,12 @@ impl<'a> Planner<'a> {
     fn choice(&self, plan: &Plan, target: Target) -> Option<Choice> {
         let base = self.bases().find(|base| base.file == plan.snapshot)?;
         let until_seconds = self.history.reach(base).seconds.or(base.taken_seconds());
-        Some(Choice { snapshot: base.file.path.clone(), target, history: plan.history, until_seconds })
+        Some(Choice {
+            snapshot: base.file.path.clone(),
+            target,
+            history: plan.history,
+            is_forced: self.history.is_forced(),
+            until_seconds,
+        })
     }
 }

@@ -140,6 +140,8 @@ impl Recovery {
             RecoveryError::Refused(refusal) => {
                 for choice in &refusal.choices {
                     let history = choice.history.map_or("without an id".to_owned(), |id| id.to_string());
+                    let history =
+                        history + if choice.is_forced { " (begun with --force-new-cluster)" } else { "" };
                     let until = choice
                         .until_seconds
                         .map(|until| format!(", which is archived until {}", format_time(until)));
