@@ -321,7 +321,7 @@ impl Cluster {
     pub fn wait_equal_hashes(&self, members: &[usize]) -> anyhow::Result<(i64, u32)> {
         let mut revision = 0;
         for number in members {
-            let reply = self.member(*number).client()?.hash_kv(0)?;
+            let reply = self.member(*number).client()?.status()?;
             revision = revision.max(reply.header.map_or(0, |header| header.revision));
         }
         let mut last = String::new();
@@ -349,7 +349,10 @@ impl Cluster {
 
     /// The members' hashes at a revision, in order. A member that has not reached the revision returns an error.
     fn kv_hashes(&self, members: &[usize], revision: i64) -> anyhow::Result<Vec<u32>> {
-        let of_one = |number: &usize| Ok(self.member(*number).client()?.hash_kv(revision)?.hash);
+        // A member reads its whole history for this, with low priority.
+        let client =
+            |number: &usize| crate::Client::with_timeout(self.member(*number).address(), 3 * TIMEOUT);
+        let of_one = |number: &usize| Ok(client(number)?.hash_kv(revision)?.hash);
         members.iter().map(of_one).collect()
     }
 
