@@ -169,7 +169,8 @@ impl<'a> CopyWriter<'a> {
             return Ok(());
         }
         if let Some(position) = self.position.as_deref_mut() {
-            if changes.iter().any(|change| change.value.is_none()) {
+            // Keys that exist are about to be replaced or deleted.
+            if !expected.is_empty() {
                 self.mirror.check_source_ids(position).await?;
             }
             if let Some(state) = position.state().filter(|state| state.digest.is_some()) {

@@ -74,23 +74,28 @@ impl Mirror {
     /// Fails if the source has another history than the position. Returns false if that cannot be told.
     pub(super) async fn check_history(&self, position: &mut MirrorPosition) -> Result<bool, CliError> {
         let Some(state) = position.state().cloned() else { return Ok(true) };
+        let keys =
+            if state.is_complete { Some(self.source_keys(state.revision).into_digest().await) } else { None };
+        // Asked last, because the reading waits for a source that is down, which may return as another one.
         let source = self.identify_source().await?;
-        let error = match source.continues(position.cluster(), &state) {
-            Ok(has_same_id) if !state.is_complete => return Ok(has_same_id),
-            Ok(has_same_id) => match self.source_keys(state.revision).into_digest().await {
-                Ok(digest) if state.digest.is_some_and(|mirrored| mirrored != digest) => {
-                    HistoryError::Keys(state.revision)
-                }
-                // A position without a digest may be of another history. The destination then differs from this digest, and
-                // from the values before each change, so its keys count as those of another client.
-                Ok(digest) => {
-                    position.learn(MirrorState { history: source.history, digest: Some(digest), ..state });
-                    return Ok(true);
-                }
-                Err(error) if is_compacted(&error) => return Ok(has_same_id),
-                Err(error) => return Err(error.into()),
-            },
-            Err(error) => error,
+        let error = match (source.continues(position.cluster(), &state), keys) {
+            (Err(error), _) => error,
+            (Ok(has_same_id), None) => return Ok(has_same_id),
+            (Ok(has_same_id), Some(Err(error))) if is_compacted(&error) => return Ok(has_same_id),
+            // It had not reached the mirrored revision.
+            (_, Some(Err(error))) if error.code() == Some(Code::OutOfRange) => {
+                HistoryError::Keys(state.revision)
+            }
+            (_, Some(Err(error))) => return Err(error.into()),
+            (_, Some(Ok(digest))) if state.digest.is_some_and(|mirrored| mirrored != digest) => {
+                HistoryError::Keys(state.revision)
+            }
+            // A position without a digest may be of another history. The destination then differs from this digest, and from the
+            // values before each change, so its keys count as those of another client.
+            (_, Some(Ok(digest))) => {
+                position.learn(MirrorState { history: source.history, digest: Some(digest), ..state });
+                return Ok(true);
+            }
         };
         // This id must prove nothing to a later run, when a compaction has removed the evidence.
         if state.history.is_some() && state.history == source.history {
