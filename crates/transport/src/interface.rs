@@ -32,7 +32,7 @@ pub trait Inbox: Send + Sync + 'static {
     /// Frames have arrived from `from`: all that were available, in order within each channel.
     fn receive(&self, from: MemberId, frames: Vec<Bytes>);
 
-    /// The vital channel to `peer` is connected. Called before anything is sent on it.
+    /// A channel to `peer` is connected. Called before anything is sent on it.
     fn reached(&self, peer: MemberId) {
         let _ = peer;
     }

@@ -125,9 +125,7 @@ async fn run_stream(shared: &TransportState, peer: &RemotePeer, channel: Channel
         Err(_) => return StreamError::Other(format!("no response from {url} within {time_max:?}")),
     };
     peer.on_stream_opened(channel);
-    if channel == Channel::Vital {
-        shared.inbox.reached(peer.id);
-    }
+    shared.inbox.reached(peer.id);
     poll_fn(|context| outbound.poll(context)).await
 }
 

@@ -142,6 +142,11 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaHandle<W, R> {
         self.submit_input(ReplicaInput::SnapshotFailed(offer));
     }
 
+    /// A connection to a member was established.
+    pub fn report_reached(&self, member: MemberId) {
+        self.submit_input(ReplicaInput::Reached(member));
+    }
+
     /// Messages to a member were lost.
     pub fn report_unreachable(&self, member: MemberId) {
         self.submit_input(ReplicaInput::Unreachable(member));
@@ -157,7 +162,7 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaHandle<W, R> {
         self.submit_input(ReplicaInput::PeerLog(member, last));
     }
 
-    /// A member is waiting for a heartbeat, because it can be reached again, or because its snapshot is ready.
+    /// A member is waiting for a heartbeat, for example because its snapshot is ready.
     pub fn broadcast_heartbeat(&self) {
         self.submit_input(ReplicaInput::BroadcastHeartbeat);
     }

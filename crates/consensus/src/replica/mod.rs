@@ -310,6 +310,16 @@ impl<W, R> Replica<W, R> {
         }
     }
 
+    /// A connection to this member was established. What was sent to it before may be lost.
+    pub(crate) fn report_reached(&mut self, member: MemberId) {
+        // The leader's next heartbeat may be far away, and a member that has just started waits for it.
+        self.broadcast_heartbeat();
+        // A leader that was reported as down is unknown until its next heartbeat, although its term goes on.
+        if [member, MemberId(0)].contains(&self.leader()) {
+            self.repeat_forwarded_proposals(member);
+        }
+    }
+
     /// A message to this member could not be delivered.
     pub fn report_unreachable(&mut self, member: MemberId) {
         self.peer_logs.forget(member);

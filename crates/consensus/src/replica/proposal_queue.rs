@@ -1,8 +1,8 @@
 //! The queue of proposals: those waiting for a leader, those in this leader's log, and those forwarded to the leader.
 //!
 //! INVARIANT: a forwarded proposal is in the log of at most one leader. It is sent to the leader of a certain term,
-//! which accepts it only in that term and only once. It is forwarded again only after an entry of a later term was
-//! committed, which proves that the first attempt can no longer succeed.
+//! which accepts it only in that term and only once. It is forwarded for another term only after an entry of a later
+//! term was committed, which proves that the first attempt can no longer succeed.
 //! INVARIANT: a proposal that is reported as refused is in no log, and never will be.
 
 use std::collections::{BTreeMap, VecDeque};
@@ -213,6 +213,15 @@ impl<W> ProposalQueue<W> {
         self.next_sequence += 1;
         self.forwarded.insert(sequence, ForwardedProposal { data, kind, ticket, term, since: now });
         sequence
+    }
+
+    /// The proposals that were sent to the leader of `term` and whose callers still wait, with their sequence numbers.
+    pub(crate) fn unanswered_forwards(&self, term: u64) -> Vec<(u64, ProposalKind, Bytes)> {
+        self.forwarded
+            .iter()
+            .filter(|(_, forwarded)| forwarded.term == term && !(self.is_abandoned)(&forwarded.ticket))
+            .map(|(sequence, forwarded)| (*sequence, forwarded.kind, forwarded.data.clone()))
+            .collect()
     }
 
     /// Checks whether `count` forwarded proposals, starting at `first`, are new to the leader of `term`.

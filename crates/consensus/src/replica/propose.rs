@@ -223,6 +223,19 @@ impl<W, R> Replica<W, R> {
         }
     }
 
+    /// Repeats what was forwarded in this term, which is lost if there was no connection. Each proposal has a message
+    /// of its own, because the leader ignores a whole message if it knows its first sequence number.
+    pub(crate) fn repeat_forwarded_proposals(&mut self, leader: MemberId) {
+        let (term, nonce) = (self.node.raft.term, self.boot_nonce);
+        for (first, kind, data) in self.queue.unanswered_forwards(term) {
+            let proposals = vec![(to_member_change(kind), data)];
+            self.queue_message(
+                leader,
+                MessageBody::Forward(ForwardedProposals { term, nonce, first, proposals }),
+            );
+        }
+    }
+
     fn send_forwarded_proposals(&mut self, leader: MemberId, message: ForwardedProposals) {
         self.queue.record_forward_sent(self.now);
         self.queue_message(leader, MessageBody::Forward(message));

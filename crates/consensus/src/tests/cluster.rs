@@ -195,6 +195,35 @@ fn lost_forwarded_proposal_is_resent_to_next_leader() {
 }
 
 #[test]
+fn lost_forwarded_proposals_are_repeated_once_the_leader_is_reached() {
+    for was_reported_down in [false, true] {
+        let mut sim = three_voter_cluster();
+        // The leader gets the first proposal, and cannot answer.
+        sim.cut.insert((1, 3));
+        sim.propose(3, "a");
+        sim.run();
+        sim.propose(3, "b");
+        sim.drain_all_outputs();
+        sim.in_flight.clear();
+        sim.cut.clear();
+        if was_reported_down {
+            sim.replica(3).report_peer_down(MemberId(1));
+        }
+        // Once for each channel.
+        sim.replica(3).report_reached(MemberId(1));
+        sim.replica(3).report_reached(MemberId(1));
+        sim.run();
+        sim.tick(2);
+        check_events(
+            &mut sim,
+            "3 got a at 3
+             3 got b at 4",
+        );
+        sim.check_same_state(&[1, 2, 3]);
+    }
+}
+
+#[test]
 fn duplicate_forwarded_proposal_is_accepted_once() {
     let mut sim = three_voter_cluster();
     sim.propose(2, "a");

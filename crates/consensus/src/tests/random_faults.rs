@@ -83,6 +83,10 @@ impl FaultSimulation {
                 let full = self.rng.random_ratio(1, 3);
                 self.sim.replica(id).set_disk_full(full);
             }
+            33 if self.is_running(id) => {
+                let other = self.random_member();
+                self.sim.replica(id).report_reached(MemberId(other));
+            }
             _ => self.sim.tick_once(),
         }
         self.sim.drain_all_outputs();

@@ -99,9 +99,8 @@ impl Inbox for RaftReceiver {
         self.replica_handle.receive(messages);
     }
 
-    fn reached(&self, _peer: MemberId) {
-        // The leader's next heartbeat may be far away, and a member that has just started waits for it.
-        self.replica_handle.broadcast_heartbeat();
+    fn reached(&self, peer: MemberId) {
+        self.replica_handle.report_reached(peer);
     }
 
     fn unreachable(&self, peer: MemberId) {
