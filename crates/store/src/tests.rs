@@ -220,6 +220,8 @@ fn canceled_compaction_ends_and_loses_no_data() {
 fn stepwise_compaction_keeps_live_rows() {
     let dir = tempfile::tempdir().expect("a folder for the test");
     let store = Store::open(dir.path(), &Options::default()).expect("opens");
+    // A file with many removals starts one of RocksDB's own compactions, which would leave nothing to do.
+    store.limit_compactions(0);
     for round in 0..3_u8 {
         let mut batch = store.batch();
         for row in 0..1000_u32 {
