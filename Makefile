@@ -20,7 +20,7 @@ SHELL := bash
 .ONESHELL:
 .SILENT:
 .DEFAULT_GOAL := help
-.PHONY: help build run cluster demo test-unit test test-interop test-full lint doc fuzz bench torture failover sim sim-faults dist deb
+.PHONY: help build run cluster demo test-unit test test-interop test-full lint book doc fuzz bench torture failover sim sim-faults dist deb
 
 KVORUM_DATA ?= ./kvorum-data
 FLAGS ?=
@@ -37,7 +37,8 @@ help:
 	echo 'make test          run the quick tests that need only our own programs: crates, real clusters, simulator'
 	echo 'make test-interop  run the quick tests that need etcd, MinIO, Chromium, other programs or root (Debian 12)'
 	echo 'make test-full     run all tests, also the long ones: overload, Docker, Kubernetes, planted faults, many kills'
-	echo 'make lint          check formatting, lints and, if cargo-deny is installed, licences and advisories'
+	echo 'make lint          check formatting, lints, the manual and, if cargo-deny is installed, licences and advisories'
+	echo 'make book          build the manual as web pages with search, and print their path'
 	echo 'make doc           build the documentation of the crates; a warning is an error'
 	echo 'make dist          build a tarball with the programs, manual pages and completions'
 	echo 'make deb           build a Debian package with systemd unit, manual pages and completions; needs cargo-deb'
@@ -107,12 +108,18 @@ lint:
 	echo 'lint: format'
 	cargo fmt --all --check
 	echo 'lint: scripts'
-	shellcheck .ci/{dist,kubernetes,package,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions}
+	shellcheck .ci/{book,dist,kubernetes,package,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions}
 	if type -P actionlint > /dev/null; then
 	  echo 'lint: workflows'
 	  actionlint
 	else
 	  echo 'lint: the workflows were NOT checked: neither actionlint nor micromamba is installed'
+	fi
+	if type -P mdbook > /dev/null; then
+	  echo 'lint: manual'
+	  .ci/book
+	else
+	  echo 'lint: the manual was NOT built or checked: neither mdbook nor micromamba is installed'
 	fi
 	echo 'lint: console'
 	npm run --silent --prefix gateway/console lint
@@ -124,6 +131,9 @@ lint:
 	else
 	  echo 'lint: licences and advisories were NOT checked: cargo-deny is not installed (cargo install cargo-deny)'
 	fi
+
+book:
+	.ci/book
 
 doc:
 	settings="$$(.ci/prepare build)"; eval "$$settings"
