@@ -1,13 +1,11 @@
-//! The cost of watches: memory of idle watches, and the time to deliver an event to a thousand of them. Prints the
-//! measurements, and only asserts bounds that a worse complexity would exceed.
+//! The cost of watches, counted in allocations and reads of the database.
 
 use std::collections::VecDeque;
-use std::process::Command;
 use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
-use std::time::{Duration, Instant};
-use std::{env, thread};
+use std::time::Instant;
 
+use allocation_counter::measure;
 use bytes::Bytes;
 use mvcc::{Changes, Mvcc};
 use store::{Options, ReadStats, Store};
@@ -113,19 +111,6 @@ fn drain_outboxes(bench: &mut Bench, outboxes: &[Arc<Outbox>], replies: &mut Vec
     events
 }
 
-/// The processor time used by this thread.
-fn processor_time() -> Duration {
-    let schedstat = std::fs::read_to_string("/proc/thread-self/schedstat").expect("Linux");
-    let taken = schedstat.split(' ').next().and_then(|taken| taken.parse().ok());
-    Duration::from_nanos(taken.expect("a number"))
-}
-
-fn resident_bytes() -> usize {
-    let statm = std::fs::read_to_string("/proc/self/statm").expect("Linux");
-    let pages: usize = statm.split(' ').nth(1).expect("two numbers").parse().expect("a number");
-    pages * 4096
-}
-
 fn large_values_key_range() -> KeyRange {
     KeyRange { start: "large/".into(), end: RangeEnd::Before("large0".into()) }
 }
@@ -176,80 +161,64 @@ fn values_of_a_large_revision_are_read_in_one_pass_over_their_blocks() {
 }
 
 #[test]
-fn watch_memory_and_delivery_time_are_bounded() {
-    // Memory is measured for the whole process, which `cargo test` shares between tests.
-    const ALONE: &str = "TESTS_OWN_PROCESS";
-    if env::var_os(ALONE).is_none() {
-        let mut command = Command::new(env::current_exe().expect("this program"));
-        command.args(["--nocapture", "--exact", thread::current().name().expect("the name of the test")]);
-        let output = command.env(ALONE, "1").output().expect("it starts");
-        eprint!("{}", String::from_utf8_lossy(&output.stderr));
-        assert!(String::from_utf8_lossy(&output.stdout).contains("ok. 1 passed"), "{output:?}");
-        return;
-    }
-    measure_idle_memory();
-    for streams in [1, 10, 1000] {
-        measure_one_key_fan_out(streams);
-    }
-    measure_delivery_with_many_keys();
-    measure_catch_up();
-}
-
-fn measure_idle_memory() {
-    const WATCHES: usize = 100_000;
+fn idle_watch_takes_at_most_200_bytes() {
+    const WATCHES: u64 = 100_000;
     let mut bench = Bench::new();
     let outboxes = bench.open_streams(10);
-    let before = resident_bytes();
-    for at in 0..WATCHES {
-        bench.watch(at as u64 % 10, format!("/registry/pods/{at:012}"), None);
-        if at % 1000 == 999 {
-            drain_outboxes(&mut bench, &outboxes, &mut VecDeque::new());
+    let allocated = measure(|| {
+        for at in 0..WATCHES {
+            bench.watch(at % 10, format!("/registry/pods/{at:012}"), None);
+            if at % 1000 == 999 {
+                drain_outboxes(&mut bench, &outboxes, &mut VecDeque::new());
+            }
+        }
+    });
+    assert!((1..=200).contains(&(allocated.bytes_current / WATCHES.cast_signed())), "{allocated:?}");
+}
+
+/// Delivers `changes` as 1,000 events, and returns the number of allocations. The database must not be read.
+fn count_delivery_allocations(bench: &mut Bench, outboxes: &[Arc<Outbox>], changes: Changes) -> u64 {
+    let mut replies = VecDeque::with_capacity(1000);
+    let (allocated, reads) = ReadStats::measure(|| {
+        measure(|| {
+            bench.hub.apply(changes).expect("undamaged");
+            assert_eq!(drain_outboxes(bench, outboxes, &mut replies), 1000);
+        })
+    });
+    assert_eq!(reads, ReadStats::default());
+    allocated.count_total
+}
+
+#[test]
+fn event_for_many_watches_is_built_once() {
+    for streams in [1, 10, 1000] {
+        let mut bench = Bench::new();
+        let outboxes = bench.open_streams(streams);
+        (0..1000).for_each(|at| bench.watch(at % streams, "key".to_owned(), None));
+        drain_outboxes(&mut bench, &outboxes, &mut VecDeque::new());
+        for _ in 0..20 {
+            let changes = bench.put(std::iter::once("key".to_owned()));
+            let count = count_delivery_allocations(&mut bench, &outboxes, changes);
+            assert!(count <= 100 + 2 * streams, "{count} allocations for {streams} streams");
         }
     }
-    let each = resident_bytes().saturating_sub(before) / WATCHES;
-    eprintln!("{each} bytes for an idle watch, with a key of 26 bytes");
-    assert!(each <= 200, "{each} bytes for an idle watch");
 }
 
-fn measure_one_key_fan_out(streams: u64) {
-    const PUTS: usize = 2_000;
-    let mut bench = Bench::new();
-    let outboxes = bench.open_streams(streams);
-    (0..1000).for_each(|at| bench.watch(at % streams, "key".to_owned(), None));
-    let mut replies = VecDeque::new();
-    drain_outboxes(&mut bench, &outboxes, &mut replies);
-    let (mut events, mut taken) = (0, Duration::ZERO);
-    for _ in 0..PUTS {
-        let changes = bench.put(std::iter::once("key".to_owned()));
-        let began = processor_time();
-        bench.hub.apply(changes).expect("undamaged");
-        events += drain_outboxes(&mut bench, &outboxes, &mut replies);
-        taken += processor_time().saturating_sub(began);
-    }
-    assert_eq!(events, PUTS * 1000);
-    check_time_per_event(&format!("1 key to 1000 watches of {streams} streams"), events, taken);
-}
-
-fn measure_delivery_with_many_keys() {
-    const PUTS: usize = 200;
+#[test]
+fn events_of_many_keys_need_few_allocations_each() {
     let mut bench = Bench::new();
     let outboxes = bench.open_streams(10);
     (0..1000).for_each(|at| bench.watch(at % 10, format!("key{at}"), None));
-    let mut replies = VecDeque::new();
-    drain_outboxes(&mut bench, &outboxes, &mut replies);
-    let (mut events, mut taken) = (0, Duration::ZERO);
-    for _ in 0..PUTS {
+    drain_outboxes(&mut bench, &outboxes, &mut VecDeque::new());
+    for _ in 0..20 {
         let changes = bench.put((0..1000).map(|at| format!("key{at}")));
-        let began = processor_time();
-        bench.hub.apply(changes).expect("undamaged");
-        events += drain_outboxes(&mut bench, &outboxes, &mut replies);
-        taken += processor_time().saturating_sub(began);
+        let count = count_delivery_allocations(&mut bench, &outboxes, changes);
+        assert!(count <= 6 * 1000, "{count} allocations");
     }
-    assert_eq!(events, PUTS * 1000);
-    check_time_per_event("1000 keys to one watch each, of 10 streams", events, taken);
 }
 
-fn measure_catch_up() {
+#[test]
+fn lagging_watches_share_one_pass_over_the_history() {
     const CHANGES: usize = 100_000;
     let mut bench = Bench::new();
     for from in (0..CHANGES).step_by(1000) {
@@ -259,23 +228,17 @@ fn measure_catch_up() {
     (0..10_000).for_each(|at| bench.watch(at % 100, format!("key{at}"), Some(2)));
     let mut replies = VecDeque::new();
     let (mut events, mut chunks) = (0, 0);
-    let began = processor_time();
-    while let Some(fetch) = bench.hub.next_fetch() {
-        bench.hub.on_history_fetched(fetch.run()).expect("undamaged");
-        events += drain_outboxes(&mut bench, &outboxes, &mut replies);
-        chunks += 1;
-    }
+    let (allocated, reads) = ReadStats::measure(|| {
+        measure(|| {
+            while let Some(fetch) = bench.hub.next_fetch() {
+                bench.hub.on_history_fetched(fetch.run()).expect("undamaged");
+                events += drain_outboxes(&mut bench, &outboxes, &mut replies);
+                chunks += 1;
+            }
+        })
+    });
     assert_eq!((events, bench.hub.counts().lagging), (CHANGES, 0));
-    check_time_per_event(
-        &format!("10,000 lagging watches, {chunks} pieces of history"),
-        events,
-        processor_time().saturating_sub(began),
-    );
     assert!(chunks <= 2 * CHANGES / 1000, "{chunks} pieces were read");
-}
-
-fn check_time_per_event(what: &str, events: usize, taken: Duration) {
-    let each = taken.as_nanos() / events as u128;
-    eprintln!("{what}: {events} events in {taken:?}, {each} ns each");
-    assert!(each < 20_000, "{each} ns for an event");
+    assert!(reads.gets <= CHANGES as u64, "{reads:?}");
+    assert!(allocated.count_total <= 15 * CHANGES as u64, "{allocated:?}");
 }
