@@ -3,8 +3,11 @@
 //! It never reconnects, and leaves deadlines to the member. As in Go's client, an unread response uses up the window of
 //! its stream, but not that of the connection.
 
+use std::io;
 use std::net::{Ipv4Addr, Shutdown, SocketAddr, TcpStream};
+use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
@@ -15,7 +18,9 @@ use hyper::body::{Frame, Incoming};
 use hyper::client::conn::http2::{Builder, SendRequest};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use prost::Message;
+use tokio::io::{AsyncRead, ReadBuf};
 use tokio::net::TcpSocket;
+use tokio::net::tcp::OwnedReadHalf;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 use tokio_stream::StreamExt as _;
@@ -34,7 +39,23 @@ const CONNECTION_WINDOW_BYTES: u32 = 1 << 30;
 pub struct Connection {
     sender: SendRequest<Body>,
     socket: Arc<TcpStream>,
+    received_bytes: Arc<AtomicUsize>,
     token: Option<HeaderValue>,
+}
+
+struct CountingReader(OwnedReadHalf, Arc<AtomicUsize>);
+
+impl AsyncRead for CountingReader {
+    fn poll_read(
+        mut self: Pin<&mut Self>,
+        context: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let before = buffer.filled().len();
+        let result = Pin::new(&mut self.0).poll_read(context, buffer);
+        self.1.fetch_add(buffer.filled().len() - before, Ordering::Relaxed);
+        result
+    }
 }
 
 /// A gRPC call whose response is not read yet. Dropping it cancels the call.
@@ -52,13 +73,21 @@ impl Connection {
         socket.bind((Ipv4Addr::new(127, 0, 0, host), 0).into())?;
         let socket = socket.connect(member).await?.into_std()?;
         socket.set_nodelay(true)?;
+        let (reader, writer) = tokio::net::TcpStream::from_std(socket.try_clone()?)?.into_split();
+        let received_bytes = Arc::default();
+        let reader = CountingReader(reader, Arc::clone(&received_bytes));
         let (sender, connection) = Builder::new(TokioExecutor::new())
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES)
-            .handshake(TokioIo::new(tokio::net::TcpStream::from_std(socket.try_clone()?)?))
+            .handshake(TokioIo::new(tokio::io::join(reader, writer)))
             .await?;
         tokio::spawn(connection);
-        Ok(Self { sender, socket: Arc::new(socket), token: None })
+        Ok(Self { sender, socket: Arc::new(socket), received_bytes, token: None })
+    }
+
+    /// The number of stream windows that the bytes received so far would fill.
+    pub fn received_windows(&self) -> usize {
+        self.received_bytes.load(Ordering::Relaxed) / STREAM_WINDOW_BYTES as usize
     }
 
     /// Sends this token with every call.

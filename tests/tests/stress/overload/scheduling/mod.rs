@@ -14,7 +14,7 @@ use std::time::Duration;
 use ::tests::client::runtime;
 use ::tests::cluster::{Cluster, ClusterConfig};
 use ::tests::http2::{Connection, PendingCall};
-use ::tests::{Client, ServerBinary, queue_metrics};
+use ::tests::{Client, ServerBinary, queue_metrics, until};
 use anyhow::{Context as _, ensure};
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Op;
@@ -61,20 +61,22 @@ impl MemberFixture {
 
     /// Sends [`LIST_COUNT`] lists on each connection, and returns when each list is either answered or waiting.
     fn send_unread_lists(&self, connections: &[&Connection]) -> anyhow::Result<Vec<PendingCall>> {
+        let windows = || connections.iter().map(|connection| connection.received_windows()).sum::<usize>();
+        let earlier_windows = windows();
         let calls: Vec<PendingCall> = connections
             .iter()
             .flat_map(|connection| start_calls(connection, "Range", &list_request(), LIST_COUNT))
             .collect();
-        // What the sockets still take of the responses frees memory, so that a further list can be admitted.
-        let state = || {
-            let length = self.wait_queued_or_answered(LARGE, &calls)?;
-            anyhow::Ok((length, queue_metrics::queue_metric(self.address, "used", LARGE)? as u64))
-        };
-        let mut before = state()?;
+        // What a response sends until its window is full frees memory, so that a further list can be admitted.
         loop {
-            // Reason to sleep: no event tells that the sockets are full.
-            std::thread::sleep(Duration::from_millis(300));
-            if std::mem::replace(&mut before, state()?) == before {
+            let waiting = self.wait_queued_or_answered(LARGE, &calls)?;
+            until(TIMEOUT, || (windows() - earlier_windows >= calls.len() - waiting).then_some(()))
+                .context("the responses do not fill their windows")?;
+            // The member answers these after it has noticed that it can send no more.
+            for call in connections.iter().flat_map(|one| start_calls(one, "Absent", &(), 1)) {
+                block_on_with_timeout(async { call.read::<()>().await.err().context("the method exists") })?;
+            }
+            if self.wait_queued_or_answered(LARGE, &calls)? == waiting {
                 return Ok(calls);
             }
         }
