@@ -20,6 +20,13 @@ use crate::tasks::disk_monitor::backup_free_bytes;
 /// Snapshots are deleted for a newer one that does not fit otherwise, but not the newest ones.
 const KEPT_MIN: usize = 2;
 
+/// How many of the snapshots with these sizes, oldest first, have to go so that `needed` bytes are free. `None` if that
+/// would take one of the newest.
+fn excess_snapshots(sizes: &[u64], free: u64, needed: u64) -> Option<usize> {
+    let freed = |count: usize| sizes[..count].iter().fold(free, |free, size| free.saturating_add(*size));
+    (0..=sizes.len().saturating_sub(KEPT_MIN)).find(|count| freed(*count) >= needed)
+}
+
 impl SnapshotWriter {
     /// The number of old snapshots that have to go, so that the next one fits. Fails instead of filling the disk, which may
     /// also contain the WAL.
@@ -29,17 +36,12 @@ impl SnapshotWriter {
             return Ok(0);
         }
         let spare = backup_free_bytes(&self.backups.snapshots)?;
-        let old = own.iter().take(own.len().saturating_sub(KEPT_MIN));
-        let sizes = old.map(|file| fs::metadata(&file.path).map_or(0, |about| about.len()));
-        let mut free = spare;
-        let mut count = 0;
-        for size in sizes.take_while(|_| !self.has_pruned_for_space.load(Ordering::Relaxed)) {
-            if free >= bytes {
-                break;
-            }
-            (free, count) = (free.saturating_add(size), count + 1);
+        let size = |file: &SnapshotFile| fs::metadata(&file.path).map_or(0, |about| about.len());
+        let mut sizes: Vec<u64> = own.iter().map(size).collect();
+        if self.has_pruned_for_space.load(Ordering::Relaxed) {
+            sizes.clear();
         }
-        if free >= bytes { Ok(count) } else { Err(BackupError::NoSpaceForSnapshot { bytes, spare }) }
+        excess_snapshots(&sizes, spare, bytes).ok_or(BackupError::NoSpaceForSnapshot { bytes, spare })
     }
 
     /// Deletes old snapshots, if the next one does not fit otherwise. Only once: some file systems give the space back later,
@@ -112,4 +114,18 @@ fn remove_old_files(location: &Location, paths: &[PathBuf]) -> Result<(), Backup
     location.remove(paths)?;
     tracing::info!(count = paths.len(), last = %last.display(), "removed files that are older than the snapshots to keep");
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn fewest_old_snapshots_go_and_never_the_two_newest() {
+        let counts = [5, 6, 15, 16, 35, 36].map(|needed| excess_snapshots(&[10, 20, 30, 40], 5, needed));
+        assert_eq!(counts, [Some(0), Some(1), Some(1), Some(2), Some(2), None]);
+        for sizes in [&[][..], &[10], &[10, 20]] {
+            assert_eq!((excess_snapshots(sizes, 5, 5), excess_snapshots(sizes, 5, 6)), (Some(0), None));
+        }
+    }
 }
