@@ -35,6 +35,7 @@ pub(super) fn credentials(headers: &HeaderMap) -> Credentials {
 
 /// What watches must have in common to share a feed.
 #[derive(PartialEq, Eq, Hash)]
+#[cfg_attr(test, derive(Default))]
 pub(super) struct WatchKey {
     pub(super) credentials: Credentials,
     pub(super) range_start: Bytes,

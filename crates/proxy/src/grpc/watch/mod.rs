@@ -13,6 +13,8 @@ mod progress;
 mod session;
 mod source;
 mod stream;
+#[cfg(test)]
+mod tests;
 
 pub(super) use hub::Hub;
 pub(super) use stream::ClientStream;
