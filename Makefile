@@ -108,7 +108,7 @@ lint:
 	echo 'lint: format'
 	cargo fmt --all --check
 	echo 'lint: scripts'
-	shellcheck .ci/{book,dist,kubernetes,package,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions}
+	shellcheck .ci/{book,dist,kubernetes,package,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions} tests/kubernetes/{node,volumes}
 	if type -P actionlint > /dev/null; then
 	  echo 'lint: workflows'
 	  actionlint
