@@ -168,6 +168,7 @@ pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 pub(crate) struct HandlerSettings {
     pub(crate) limits: Limits,
     pub(crate) v2_enabled: bool,
+    pub(crate) retention: Retention,
     pub(crate) strict_reconfiguration: bool,
     pub(crate) learners_max: usize,
     pub(crate) election: Duration,
@@ -183,6 +184,7 @@ impl Config {
         HandlerSettings {
             limits: self.limits,
             v2_enabled: self.v2_enabled,
+            retention: self.retention,
             strict_reconfiguration: self.strict_reconfiguration,
             learners_max: self.learners_max,
             election: self.election,

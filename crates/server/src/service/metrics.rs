@@ -1,5 +1,6 @@
 //! The metrics whose values are read from the member when they are requested.
 
+use quota::Retention;
 use telemetry::Registry;
 use types::MemberId;
 
@@ -109,6 +110,11 @@ const POLLED_GAUGES: &[PolledGauge] = &[
                 member.settings.v2_enabled && replicated.auth.is_enabled() != replicated.v2_auth.is_enabled(),
             )
         },
+    ),
+    (
+        "kvorum_auto_compaction_enabled",
+        "1 if this member has --auto-compaction-retention, else 0.",
+        |member| bool_to_gauge(member.settings.retention != Retention::All),
     ),
     ("etcd_debugging_store_watchers", "Open waits for v2 events.", |member| {
         member.node.v2_watches.count() as f64

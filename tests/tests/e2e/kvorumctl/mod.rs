@@ -1,6 +1,7 @@
 //! Features that kvorumctl has in addition to etcdctl: contexts, export and import, `keys stat`, `doctor`, `top`, the
 //! manual. Also how its long-running commands behave when they are interrupted or fail.
 
+mod checklist;
 mod contexts;
 mod diagnostics;
 mod endpoints;

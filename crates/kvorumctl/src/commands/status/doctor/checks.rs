@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
-use super::facts::{ClusterFacts, MemberFacts};
-use super::{Finding, Severity};
+use super::facts::{ClusterFacts, MemberFacts, NO_USER};
+use super::{Finding, Severity, checklist};
 use crate::commands::status::topology::PeerState;
 use crate::commands::support::metrics::{Metrics, format_seconds};
 use crate::go;
@@ -51,7 +51,7 @@ struct Findings<'a> {
 
 /// Evaluates all facts.
 pub(super) fn run_checks(facts: &ClusterFacts, session: &Session) -> Vec<Finding> {
-    let mut findings = Findings { facts, all: Vec::new() };
+    let mut findings = Findings { facts, all: checklist::run_checks(facts, unix_now_seconds() as f64) };
     findings.check_members();
     // Through a gRPC proxy, there are no members to compare.
     if !facts.members.is_empty() {
@@ -63,7 +63,7 @@ pub(super) fn run_checks(facts: &ClusterFacts, session: &Session) -> Vec<Finding
     findings.check_alarms();
     findings.check_clocks();
     findings.check_local_certs();
-    findings.check_security(session);
+    findings.check_encryption(session);
     for member in &facts.probed {
         findings.check_reachability(member);
         findings.check_quota(member);
@@ -103,8 +103,21 @@ impl Findings<'_> {
         hint: &'static str,
     ) {
         let member = probed.map(|probed| probed.name.clone()).unwrap_or_default();
-        let hint = Some(hint).filter(|hint| !hint.is_empty()).map(str::to_owned);
-        self.all.push(Finding { level, area, member, text, hint });
+        let hint = Some(hint).filter(|hint| !hint.is_empty());
+        self.all.push(Finding { member, ..Finding::of_cluster(level, area, text, hint) });
+    }
+
+    /// Adds a finding with the value by which it is compared with those of the other members.
+    fn add_measured(
+        &mut self,
+        level: Severity,
+        area: &'static str,
+        (member, measure): (&MemberFacts, f64),
+        text: String,
+        hint: &'static str,
+    ) {
+        let member = member.name.clone();
+        self.all.push(Finding { member, measure, ..Finding::of_cluster(level, area, text, Some(hint)) });
     }
 
     fn check_members(&mut self) {
@@ -138,15 +151,15 @@ impl Findings<'_> {
         // A linearizable read that has succeeded proves a majority.
         if down > spare && self.facts.probed.iter().all(|probed| probed.read_latency.is_none()) {
             let text = format!(
-                "the members that answer have no connection to {down} of {voters} voters: they are no majority, so writes \
-                 through them fail"
+                "the members that answer have no quorum, because they have no connection to {down} of {voters} voters; \
+                 writes through them fail"
             );
             self.add(
                 Severity::Bad,
                 "members",
                 None,
                 text,
-                "start them; if they are lost, see docs/operations/failures.md",
+                "start the missing members; if they are lost, see docs/operations/failures.md",
             );
         }
         let unstarted: Vec<String> = self
@@ -163,7 +176,7 @@ impl Findings<'_> {
                 "members",
                 None,
                 text,
-                "start it, or remove it with `member remove`: it counts for the majority",
+                "start it, or remove it with `member remove`: it counts towards the quorum",
             );
         }
     }
@@ -205,7 +218,7 @@ impl Findings<'_> {
                     "leader",
                     None,
                     "there is no leader".to_owned(),
-                    "more than half of the members must be running and able to reach each other",
+                    "a leader needs a quorum: more than half of the voters must run and reach each other",
                 );
             }
             (1, Some(leader)) => {
@@ -323,7 +336,7 @@ impl Findings<'_> {
             let (level, hint) = if cluster < supported {
                 (
                     Severity::Note,
-                    "the level rises when all members run and support it; until then each can go back",
+                    "the level rises when all members run and support it; until then, you can roll back any member",
                 )
             } else {
                 (Severity::Fine, "")
@@ -342,19 +355,7 @@ impl Findings<'_> {
         }
     }
 
-    fn check_security(&mut self, session: &Session) {
-        let metrics = self.facts.probed.iter().filter_map(|probed| probed.metrics.as_ref());
-        if metrics.filter_map(|metrics| metrics.sum("kvorum_api_without_auth")).any(|open| open > 0.0) {
-            let text =
-                "only one of v2 and v3 requires authentication: the other is open to everybody".to_owned();
-            self.add(
-                Severity::Warning,
-                "config",
-                None,
-                text,
-                "enable it for both, or start with --enable-v2=false",
-            );
-        }
+    fn check_encryption(&mut self, session: &Session) {
         let open = self.facts.probed.iter().filter(|probed| !probed.secure).count();
         let remote = self
             .facts
@@ -426,13 +427,12 @@ impl Findings<'_> {
                     "answers in {}, but linearizable reads fail: {reason}",
                     format_seconds(round_trip)
                 );
-                self.add(
-                    Severity::Bad,
-                    "reach",
-                    Some(member),
-                    text,
-                    "the member has no contact with the leader",
-                );
+                let hint = if reason.contains(NO_USER) {
+                    "authentication is on: use --user NAME[:PASSWORD]"
+                } else {
+                    "the member has no contact with the leader"
+                };
+                self.add(Severity::Bad, "reach", Some(member), text, hint);
             }
             (Some(read), None) => {
                 let level = if read >= READ_WARNING { Severity::Warning } else { Severity::Fine };
@@ -441,10 +441,10 @@ impl Findings<'_> {
                     format_seconds(round_trip),
                     format_seconds(read.as_secs_f64())
                 );
-                self.add(
+                self.add_measured(
                     level,
                     "reach",
-                    Some(member),
+                    (member, read.as_secs_f64()),
                     text,
                     "slow disk, or slow network between the members",
                 );
@@ -491,10 +491,10 @@ impl Findings<'_> {
             } else {
                 "compact old revisions, delete keys, or raise --quota-backend-bytes; `keys stat` shows what is large"
             };
-            self.add(
+            self.add_measured(
                 severity_by_thresholds(part, QUOTA_WARNING, QUOTA_BAD),
                 "quota",
-                Some(member),
+                (member, part),
                 text,
                 hint,
             );
@@ -517,7 +517,13 @@ impl Findings<'_> {
         let text = format!("99th percentile since start: log syncs {}{commit}", format_seconds(sync));
         let hint =
             "use a fast SSD, with no other programs writing to it; --wal-dir puts the log on its own disk";
-        self.add(severity_by_thresholds(sync, SYNC_WARNING, SYNC_BAD), "disk", Some(member), text, hint);
+        self.add_measured(
+            severity_by_thresholds(sync, SYNC_WARNING, SYNC_BAD),
+            "disk",
+            (member, sync),
+            text,
+            hint,
+        );
     }
 
     fn check_peers(&mut self, member: &MemberFacts, metrics: &Metrics) {
@@ -526,10 +532,10 @@ impl Findings<'_> {
                 format!("99th percentile of round trips to other members: {}", format_seconds(round_trip));
             let hint =
                 "set --heartbeat-interval to about the round trip, and --election-timeout to ten times that";
-            self.add(
+            self.add_measured(
                 severity_by_thresholds(round_trip, PEER_WARNING, PEER_BAD),
                 "network",
-                Some(member),
+                (member, round_trip),
                 text,
                 hint,
             );
@@ -571,7 +577,13 @@ impl Findings<'_> {
                 "{used:.0} of {limit:.0} files open, {} of memory used",
                 go::format_size(memory as u64)
             );
-            self.add(level, "process", Some(member), text, "raise LimitNOFILE in its systemd unit");
+            self.add_measured(
+                level,
+                "process",
+                (member, used / limit),
+                text,
+                "raise LimitNOFILE in its systemd unit",
+            );
         }
     }
 
@@ -583,18 +595,22 @@ impl Findings<'_> {
                 "audit",
                 Some(member),
                 text,
-                "its output was blocked or full; see the member's log",
+                "the output of the audit log was blocked or full; see the member's log",
             );
         }
     }
 
     fn check_backups(&mut self, member: &MemberFacts, metrics: &Metrics) {
-        const HINT: &str = "the member's log has the reason; it catches up by itself when that is gone";
+        const HINT: &str =
+            "the member's log has the reason; the member catches up by itself when the cause is removed";
         for (labels, failing) in metrics.values_with_labels("kvorum_backup_failing") {
-            let what =
-                if labels.contains("archive") { "the archive" } else { "or delete automatic snapshots" };
+            let what = if labels.contains("archive") {
+                "write the archive"
+            } else {
+                "write or delete automatic snapshots"
+            };
             if failing > 0.0 {
-                self.add(Severity::Bad, "backup", Some(member), format!("cannot write {what}"), HINT);
+                self.add(Severity::Bad, "backup", Some(member), format!("cannot {what}"), HINT);
             }
         }
         for (labels, _) in
@@ -623,8 +639,8 @@ impl Findings<'_> {
             - interval.filter(|_| until > 0.0).map_or(0.0, |every| 2.0 * every);
         let level = severity_by_thresholds(overdue, ARCHIVE_AGE_WARNING, ARCHIVE_AGE_BAD);
         if until > 0.0 {
-            let text = format!("its backups can be restored until {:.0} s ago", age_of(until));
-            self.add(level, "backup", Some(member), text, HINT);
+            let text = format!("its backups can restore the state of {:.0} s ago", age_of(until));
+            self.add_measured(level, "backup", (member, overdue), text, HINT);
         } else {
             let text = "its backups cannot be restored yet".to_owned();
             self.add(level.max(Severity::Warning), "backup", Some(member), text, HINT);
@@ -635,10 +651,10 @@ impl Findings<'_> {
         for (labels, end) in metrics.values_with_labels("kvorum_tls_certificate_not_after_seconds") {
             let (level, words) = evaluate_cert_expiry(end as i64);
             let what = labels.replace('"', "").replace(',', " ");
-            self.add(
+            self.add_measured(
                 level,
                 "tls",
-                Some(member),
+                (member, -end),
                 format!("{what}: {words}"),
                 "replace the file: it is loaded without a restart",
             );

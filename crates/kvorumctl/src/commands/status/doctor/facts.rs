@@ -3,8 +3,10 @@
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
-use client::Client;
-use proto::etcdserverpb::{AlarmRequest, AlarmType, Member, RangeRequest, StatusRequest, StatusResponse};
+use client::{Client, ClientError};
+use proto::etcdserverpb::{
+    AlarmRequest, AlarmType, AuthStatusRequest, Member, RangeRequest, StatusRequest, StatusResponse,
+};
 use serde_json::{Value, json};
 use time::PrimitiveDateTime;
 use time::macros::format_description;
@@ -16,6 +18,16 @@ use crate::session::Session;
 
 /// The number of requests for measuring the round trip.
 const RTT_SAMPLES: usize = 5;
+/// Part of the error for a request without a user while authentication is on.
+pub(super) const NO_USER: &str = "user name is empty";
+
+/// How a member serves the v2 API.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum V2Access {
+    Disabled,
+    Open,
+    Authenticated,
+}
 
 /// The facts about one member.
 #[derive(Debug, Default)]
@@ -35,6 +47,8 @@ pub(super) struct MemberFacts {
     pub(super) metrics: Option<Metrics>,
     /// The clock of the member minus the local clock, in seconds. HTTP dates have a resolution of one second.
     pub(super) clock_offset: Option<f64>,
+    /// Only asked of members whose metrics do not say whether an API is left open, such as those of etcd.
+    pub(super) v2_access: Option<V2Access>,
 }
 
 /// All collected facts.
@@ -44,6 +58,8 @@ pub(super) struct ClusterFacts {
     pub(super) probed: Vec<MemberFacts>,
     /// The active alarms by member ID; `None` if they could not be read.
     pub(super) alarms: Option<Vec<(u64, String)>>,
+    /// Whether v3 requires authentication; `None` if no member has said.
+    pub(super) v3_auth_enabled: Option<bool>,
     /// The certificate files given by flags, each with the end of its validity or an error.
     pub(super) files: Vec<(&'static str, PathBuf, Result<i64, String>)>,
 }
@@ -60,20 +76,15 @@ impl ClusterFacts {
         targets: Vec<MemberEndpoint>,
     ) -> Self {
         let mut facts = Self { members, ..Self::from_local_files(session) };
-        // Listing alarms needs a leader.
+        // Both requests need a leader.
         let with_leader =
             targets.iter().find(|target| target.status.as_ref().is_ok_and(|status| status.leader != 0));
-        if let Some(target) = with_leader
-            && let Ok(reply) = session
-                .client
-                .for_endpoint(&target.endpoint)
-                .call(AlarmRequest::default(), session.timeout())
-                .await
-        {
-            let word =
-                |kind: i32| AlarmType::try_from(kind).map_or("of an unknown kind", |kind| kind.as_str_name());
-            let probed = reply.alarms.iter().map(|alarm| (alarm.member_id, word(alarm.alarm).to_owned()));
-            facts.alarms = Some(probed.collect());
+        if let Some(target) = with_leader {
+            let client = session.client.for_endpoint(&target.endpoint);
+            (facts.alarms, facts.v3_auth_enabled) = tokio::join!(
+                fetch_alarms(&client, session.timeout()),
+                fetch_v3_auth_enabled(&client, session.timeout())
+            );
         }
         let mut tasks = JoinSet::new();
         for target in targets {
@@ -127,6 +138,32 @@ impl ClusterFacts {
     }
 }
 
+async fn fetch_alarms(client: &Client, timeout: Option<Duration>) -> Option<Vec<(u64, String)>> {
+    let reply = client.call(AlarmRequest::default(), timeout).await.ok()?;
+    let word = |kind: i32| AlarmType::try_from(kind).map_or("of an unknown kind", |kind| kind.as_str_name());
+    Some(reply.alarms.iter().map(|alarm| (alarm.member_id, word(alarm.alarm).to_owned())).collect())
+}
+
+/// etcd 3.4 does not have this call, and later versions may reserve it for root.
+async fn fetch_v3_auth_enabled(client: &Client, timeout: Option<Duration>) -> Option<bool> {
+    let is_denied = |error: &ClientError| {
+        ["permission denied", NO_USER].iter().any(|words| error.to_string().contains(words))
+    };
+    match client.call(AuthStatusRequest {}, timeout).await {
+        Ok(reply) => Some(reply.enabled),
+        Err(error) => is_denied(&error).then_some(true),
+    }
+}
+
+async fn fetch_v2_access(client: &Client, timeout: Option<Duration>) -> Option<V2Access> {
+    let page = client.http_get("/v2/auth/enable", None, timeout).await.ok()?;
+    if page.status == 404 {
+        return Some(V2Access::Disabled);
+    }
+    let is_enabled = serde_json::from_slice::<Value>(&page.body).ok()?.get("enabled")?.as_bool()?;
+    Some(if is_enabled { V2Access::Authenticated } else { V2Access::Open })
+}
+
 async fn probe_member(
     client: Client,
     target: MemberEndpoint,
@@ -175,6 +212,10 @@ async fn probe_member(
         let ours = ours.duration_since(SystemTime::UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64());
         // The date has no fractions; assume the middle of the second.
         facts.clock_offset = date.map(|date| date as f64 + 0.5 - ours);
+        // A gRPC proxy has no ID, and never serves v2.
+        if id != 0 && metrics.sum("kvorum_api_without_auth").is_none() {
+            facts.v2_access = fetch_v2_access(&client, timeout).await;
+        }
         facts.metrics = Some(metrics);
     }
     facts

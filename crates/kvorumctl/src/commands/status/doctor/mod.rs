@@ -2,8 +2,10 @@
 //!
 //! INVARIANT: the report contains no keys, values, passwords or tokens, and nothing is changed.
 
+mod checklist;
 mod checks;
 mod facts;
+mod summary;
 
 use std::fmt::Write as _;
 
@@ -20,15 +22,19 @@ use facts::ClusterFacts;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Checks whether members answer and how fast, versions, the leader, alarms, disk latency, the network between members, \
-                  clocks, quota, certificates, open files and the configuration. Reads no keys and changes nothing. The exit \
-                  status is 1 if something is bad.\n\nExamples:\n  kvorumctl doctor\n  kvorumctl \
-                  doctor -w json > doctor.json"
+    after_help = "It checks whether members answer and how fast, versions, the leader, alarms, disk latency, the network \
+                  between members, clocks, the quota, compaction, backups, authentication, certificates and open files. \
+                  docs/operations/checklist.md explains the checks for production. It reads no keys and changes \
+                  nothing. The exit status is 1 if a finding is bad; warnings and notes leave it at 0.\n\n\
+                  Examples:\n  kvorumctl doctor\n  kvorumctl doctor --all\n  kvorumctl doctor -w json > doctor.json"
 )]
 pub(crate) struct DoctorArgs {
     /// Check only --endpoints, not all members of the cluster.
     #[arg(long)]
     given_only: bool,
+    /// Show a line for each member also where a check is fine. Other formats than `-w simple` always do.
+    #[arg(long)]
+    all: bool,
 }
 
 /// The severity of a finding.
@@ -41,7 +47,7 @@ enum Severity {
 }
 
 /// A finding.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq)]
 struct Finding {
     level: Severity,
     /// The area, such as `disk` or `clock`.
@@ -50,6 +56,8 @@ struct Finding {
     member: String,
     text: String,
     hint: Option<String>,
+    /// Orders the findings of one check: the higher it is, the closer the member is to a warning.
+    measure: f64,
 }
 
 /// The complete report.
@@ -58,6 +66,8 @@ struct Diagnosis {
     facts: ClusterFacts,
     /// The width for output in columns.
     columns: usize,
+    /// Whether the text has a line for each fine finding.
+    shows_all: bool,
 }
 
 impl DoctorArgs {
@@ -67,16 +77,10 @@ impl DoctorArgs {
                 (ClusterFacts::gather(session, members, targets).await, Vec::new())
             }
             Ok(Topology::Proxy(endpoint, status)) => {
-                let finding = Finding {
-                    level: Severity::Warning,
-                    area: "members",
-                    member: String::new(),
-                    text: format!(
-                        "{}: only what it forwards was checked",
-                        topology::grpc_proxy_message(&endpoint)
-                    ),
-                    hint: Some(topology::PROXY_HINT.to_owned()),
-                };
+                let text =
+                    format!("{}: only what it forwards was checked", topology::grpc_proxy_message(&endpoint));
+                let finding =
+                    Finding::of_cluster(Severity::Warning, "members", text, Some(topology::PROXY_HINT));
                 let target = MemberEndpoint { member: Member::default(), endpoint, status: Ok(*status) };
                 (ClusterFacts::gather(session, Vec::new(), vec![target]).await, vec![finding])
             }
@@ -84,7 +88,7 @@ impl DoctorArgs {
         };
         findings.extend(checks::run_checks(&facts, session));
         findings.sort_by(|one, next| next.level.cmp(&one.level).then_with(|| one.area.cmp(next.area)));
-        let diagnosis = Diagnosis { findings, facts, columns: session.terminal_width() };
+        let diagnosis = Diagnosis { findings, facts, columns: session.terminal_width(), shows_all: self.all };
         session.show(&diagnosis)?;
         match diagnosis.verdict() {
             Severity::Bad => Err(CliError::silent(exit::ERROR)),
@@ -94,18 +98,17 @@ impl DoctorArgs {
 }
 
 impl Finding {
+    /// A finding that concerns no single member.
+    fn of_cluster(level: Severity, area: &'static str, text: String, hint: Option<&str>) -> Self {
+        Self { level, area, member: String::new(), text, hint: hint.map(str::to_owned), measure: 0.0 }
+    }
+
     /// The finding for a cluster that could not be reached.
     fn from_error(failure: CliError) -> Self {
         let hint = failure.details.iter().find_map(|line| line.strip_prefix("hint: ")).map(str::to_owned);
         let causes = failure.details.into_iter().filter(|line| !line.starts_with("hint: "));
         let text = failure.text.into_iter().chain(causes).collect::<Vec<_>>().join("; ");
-        Self {
-            level: Severity::Bad,
-            area: "reach",
-            member: String::new(),
-            text: format!("cannot check the cluster: {text}"),
-            hint,
-        }
+        Self::of_cluster(Severity::Bad, "reach", format!("cannot check the cluster: {text}"), hint.as_deref())
     }
 }
 
@@ -124,18 +127,17 @@ impl Diagnosis {
     fn verdict(&self) -> Severity {
         self.findings.iter().map(|finding| finding.level).max().unwrap_or(Severity::Fine)
     }
-
-    fn count_findings(&self, level: Severity) -> usize {
-        self.findings.iter().filter(|finding| finding.level == level).count()
-    }
 }
 
 impl Printable for Diagnosis {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let mut text = String::new();
-        for Finding { level, area, member, text: what, hint } in &self.findings {
+        let shown =
+            if self.shows_all { self.findings.clone() } else { summary::merge_fine_findings(&self.findings) };
+        let count = |level| shown.iter().filter(|finding| finding.level == level).count();
+        for Finding { level, area, member, text: what, hint, .. } in &shown {
             let member = if member.is_empty() { String::new() } else { format!("{member}: ") };
-            let begin = format!("{:<8} {area:<9} ", level.as_str());
+            let begin = format!("{:<8} {area:<10} ", level.as_str());
             text += &wrap_words(&begin, &format!("{member}{what}"), self.columns);
             if let Some(hint) = hint.as_ref().filter(|_| *level > Severity::Note) {
                 text += &wrap_words(&" ".repeat(begin.len()), &format!("hint: {hint}"), self.columns);
@@ -144,9 +146,9 @@ impl Printable for Diagnosis {
         let _ = writeln!(
             text,
             "\n{} bad, {}, {} fine",
-            self.count_findings(Severity::Bad),
-            pluralize(self.count_findings(Severity::Warning) as u64, "warning"),
-            self.count_findings(Severity::Fine) + self.count_findings(Severity::Note)
+            count(Severity::Bad),
+            pluralize(count(Severity::Warning) as u64, "warning"),
+            count(Severity::Fine) + count(Severity::Note)
         );
         text.into_bytes()
     }
