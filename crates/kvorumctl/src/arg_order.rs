@@ -47,7 +47,8 @@ fn classify_flag(root: &Command, command: &Command, flag: &str, next: &str) -> O
         _ => (name, false),
     };
     if matches!(name, "-h" | "--help") {
-        return Some((true, false));
+        // Before the names, it would ask for the main help.
+        return Some((false, false));
     }
     let is_match = |arg: &&Arg| match name.strip_prefix("--") {
         Some(long) => {
@@ -94,6 +95,8 @@ mod tests {
             ("--peer-urls=http://a:1 member add n", "member add --peer-urls=http://a:1 n"),
             ("--prefix get k", "get --prefix k"),
             ("put get 1 --lease 2", "put get 1 --lease 2"),
+            ("member --help", "member --help"),
+            ("-h member add", "member add -h"),
             // These are wrong, and stay as they are.
             ("--nonsense get k", "--nonsense get k"),
             ("--keys-only gett k", "--keys-only gett k"),

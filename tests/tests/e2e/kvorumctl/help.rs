@@ -30,7 +30,10 @@ fn help_fits_a_terminal_and_lists_every_command() -> anyhow::Result<()> {
         ensure!(page.contains(".SH SYNOPSIS") || page.contains(".SH NAME"), "{verb}");
         ensure!(script.contains(verb), "{verb} is not completed");
         let one = stdout_text(&run_with_env(&[verb, "--help"], &[("COLUMNS", "80")])?);
-        ensure!(one.contains("Usage: kvorumctl") && !one.contains('\u{1b}'), "{verb}: {one}");
+        ensure!(
+            one.contains(&format!("Usage: kvorumctl {verb} ")) && !one.contains('\u{1b}'),
+            "{verb}: {one}"
+        );
     }
     ensure!(
         pages.join("kvorumctl-snapshot-save.1").is_file() && pages.join("kvorumctl.1").is_file(),
