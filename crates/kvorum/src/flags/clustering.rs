@@ -26,14 +26,14 @@ pub(super) static FLAGS: &[Flag] = &[
         "initial-cluster-state",
         Choice(&["new", "existing"]),
         "new",
-        "new to bootstrap a cluster, existing to join one.",
+        "Use new to bootstrap a cluster, or existing to join a running one.",
     ),
     supported_flag(
         Clustering,
         "initial-cluster-token",
         Text,
         "etcd-cluster",
-        "Part of the cluster and member IDs. Use a different token for each cluster.",
+        "The cluster and member IDs are derived from this token. Use a different token for each cluster.",
     ),
     supported_flag(
         Clustering,
@@ -144,7 +144,8 @@ pub(super) static FLAGS: &[Flag] = &[
         "auto-rejoin",
         Bool,
         "false",
-        "A member without data replaces its old identity in the running cluster, or joins as a new one.\n\
+        "If this member starts without data, it joins the running cluster by itself: it replaces the member\n\
+         that it was before, or is added as a new one.\n\
          All members need this flag.",
     ),
     supported_flag(
@@ -160,7 +161,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "peer-network-trusted",
         Bool,
         "false",
-        "Only members can reach the peer port, so --auto-rejoin needs no peer certificates.",
+        "Confirm that only members can reach the peer port. --auto-rejoin then works without peer certificates.",
     ),
     ignored_flag(
         Clustering,
@@ -184,7 +185,7 @@ pub(super) static FLAGS: &[Flag] = &[
         Text,
         "0",
         "History to keep: hours (1) or a duration (5m, 72h); in revision mode, a number of revisions.\n\
-         0 disables automatic compaction.",
+         0 disables automatic compaction: unless a client compacts, the history grows until the NOSPACE alarm.",
     ),
     ignored_flag(
         Clustering,
@@ -199,7 +200,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "compaction-sleep-interval",
         Duration,
         "0s",
-        "compactions give way to requests automatically",
+        "compactions run in the background, and do not block requests",
     ),
     renamed_flag(
         Clustering,
@@ -234,7 +235,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "experimental-enable-lease-checkpoint-persist",
         Bool,
         "false",
-        "Requires the flag above and adds nothing: checkpoints are always persisted.",
+        "Requires --experimental-enable-lease-checkpoint, and changes nothing: checkpoints are always persisted.",
     ),
     supported_flag(
         Clustering,
@@ -256,7 +257,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "compact-hash-check-time",
         Duration,
         "1m0s",
-        "Shortest time between two such comparisons.",
+        "Shortest time between two comparisons of the members' data after compactions.",
     ),
     renamed_flag(
         Clustering,

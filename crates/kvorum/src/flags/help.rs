@@ -12,7 +12,7 @@ pub(crate) const REHEARSE_OPTIONS: [(&str, &str, &str); 7] = [
     (
         "scratch-dir",
         "DIR",
-        "Directory in which a private folder for the copy is created. Default: TMPDIR, or /var/tmp.",
+        "Directory in which a private subdirectory for the copy is created. Default: TMPDIR, or /var/tmp.",
     ),
     (
         "endpoint",
@@ -25,13 +25,17 @@ pub(crate) const REHEARSE_OPTIONS: [(&str, &str, &str); 7] = [
         "FILE",
         "Client certificate. Default: ETCDCTL_CERT, or the first one in etcd's flags that etcd accepts.",
     ),
-    ("key", "FILE", "Its key. Default: ETCDCTL_KEY."),
+    ("key", "FILE", "Private key of --cert. Default: ETCDCTL_KEY."),
     (
         "user",
         "NAME[:PASSWORD]",
         "A user with the role root, if authentication is enabled. Default: ETCDCTL_USER.",
     ),
-    ("password", "PASSWORD", "Its password. Default: ETCDCTL_PASSWORD, which other users cannot see."),
+    (
+        "password",
+        "PASSWORD",
+        "Password of --user. Default: ETCDCTL_PASSWORD, which, unlike a flag, other users cannot see.",
+    ),
 ];
 
 /// The output of `--version`: four lines, of which tools read the first. If the program is called as `etcd`, the format
@@ -68,7 +72,7 @@ pub fn usage() -> String {
      kvorum verify [--data-dir DIR] [--write-out text|json]\n    \
      Check the data of a stopped member and suggest repairs. Exit status 0: intact, 1: damaged, 2: not checked.\n\n  \
      kvorum rehearse [--scratch-dir DIR] [flags of etcd]\n    \
-     Find out beside a running etcd whether it can be swapped, and how long that takes. --help lists its options.\n\n  \
+     Check whether Kvorum can take over the data of a running etcd, and estimate the pause. --help lists its options.\n\n  \
      kvorum gateway start [flags]\n    Forward TCP connections to the members. --help lists its flags.\n\n  \
      kvorum grpc-proxy start [flags]\n    Forward v3 calls to the members, and share watches. --help lists its flags.\n\n  \
      kvorum man\n    Print the manual page. `kvorum completion` prints the completion script for bash.\n\n\

@@ -148,7 +148,9 @@ pub(super) static FLAGS: &[Flag] = &[
         "response-memory",
         Bytes,
         "256MiB",
-        "Memory for unread responses above 32MiB; as much again for smaller ones, and for streams; at least 256MiB.",
+        "Maximum size of a response (in v3 at most 2GiB), and memory for responses above 32MiB that clients have\n\
+         not read yet. Smaller responses together can use the same amount again, and so can the buffers of\n\
+         connections and streams. Values below 256MiB count as 256MiB.",
     ),
     ignored_flag(Member, "backend-bbolt-freelist-type", Choice(&["array", "map", ""]), "map", BBOLT),
     renamed_flag(
@@ -235,7 +237,8 @@ pub(super) static FLAGS: &[Flag] = &[
         "enable-v2",
         Bool,
         "true",
-        "Serve the v2 API. Unlike in etcd, it is enabled by default.",
+        "Serve the v2 API. Unlike in etcd, it is enabled by default.\n\
+         It has its own users, and stays open when authentication is enabled for v3.",
     ),
     supported_flag(
         Member,
@@ -260,7 +263,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "backup-recipients",
         Text,
         "",
-        "Public keys of age, separated by commas, to which automatic snapshots and the archive are encrypted.",
+        "Encrypt automatic snapshots and the archive with age to these public keys, separated by commas.",
     ),
     supported_flag(
         Member,

@@ -50,7 +50,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "enable-log-rotation",
         Bool,
         "false",
-        "Rotate the log file. Requires one file path in --log-outputs; stderr and stdout may be beside it.",
+        "Rotate the log file. --log-outputs must name exactly one file, and may also name stderr and stdout.",
     ),
     supported_flag(
         Logging,
@@ -79,14 +79,14 @@ pub(super) static FLAGS: &[Flag] = &[
         "audit-log-rotation-config-json",
         Text,
         r#"{"maxsize": 100, "maxbackups": 10}"#,
-        "Like --log-rotation-config-json, for the audit log; off leaves it to logrotate.",
+        "Like --log-rotation-config-json, for the audit log. Set it to off if logrotate rotates the file.",
     ),
     supported_flag(
         Observing,
         "metrics",
         Choice(&["basic", "extensive"]),
         "basic",
-        "extensive adds latency histograms per gRPC method (grpc_server_handling_seconds) to /metrics.",
+        "basic or extensive. The latter adds latency histograms per gRPC method (grpc_server_handling_seconds).",
     ),
     supported_flag(
         Observing,
@@ -150,7 +150,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "distributed-tracing-service-name",
         Text,
         "etcd",
-        "Service name in traces. The same for all members.",
+        "Service name in traces. Use the same one on all members.",
     ),
     renamed_flag(
         Observing,
@@ -164,7 +164,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "distributed-tracing-instance-id",
         Text,
         "",
-        "Instance ID in traces. Different for each member.",
+        "Instance ID in traces. Use a different one on each member.",
     ),
     renamed_flag(
         Observing,
@@ -193,7 +193,7 @@ pub(super) static FLAGS: &[Flag] = &[
         Bool,
         "false",
         "Start a new cluster of only this member from its existing data, and remove all other members.\n\
-         Use it only if a majority is permanently lost.",
+         Use it only for disaster recovery, when the quorum is permanently lost.",
     ),
     ignored_flag(Unsafe, "unsafe-no-fsync", Bool, "false", "acknowledged writes are always on disk"),
 ];

@@ -24,7 +24,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "proxy-failure-wait",
         MILLISECONDS,
         "5000",
-        "Time in ms for which the proxy tries a failed member last.",
+        "Time in ms after a failure during which the proxy prefers the other members.",
     ),
     supported_flag(
         Clustering,

@@ -55,7 +55,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "ui-cert-users",
         Text,
         "",
-        "Common names of client certificates that are users in the web console, separated by commas.\n\
+        "Client certificates with these common names, separated by commas, log in to the web console as that user.\n\
          Others log in with a password. Never list the name of a proxy's certificate.",
     ),
     supported_flag(
@@ -139,7 +139,7 @@ pub(super) static FLAGS: &[Flag] = &[
         Bool,
         "false",
         "Generate a self-signed certificate for peer connections if none is given.\n\
-         Members then do not verify the identity of each other.",
+         Members then do not verify each other's identity.",
     ),
     supported_flag(
         Security,
