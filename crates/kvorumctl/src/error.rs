@@ -168,7 +168,7 @@ fn hint_for_error(error: &ClientError, text: &str) -> Option<&'static str> {
         ("authentication failed", "check --user and --password"),
         (
             "no leader",
-            "more than half of the members must be running: check with `endpoint health --cluster`",
+            "the cluster needs a quorum, so more than half of the voters must run: check with `endpoint health --cluster`",
         ),
         ("too many requests", "the cluster is overloaded: try again, or send fewer requests at a time"),
         ("requested lease not found", "the lease has expired or never existed: `lease list` shows all"),

@@ -30,7 +30,7 @@ pub(crate) const NAME: &str = "etcdutl";
 #[derive(Debug, Parser)]
 #[command(
     name = NAME,
-    about = "Offline tool for snapshots and data folders of Kvorum and etcd, compatible with etcdutl.",
+    about = "Offline tool for snapshots and data directories of Kvorum and etcd, compatible with etcdutl.",
     max_term_width = 100,
     disable_version_flag = true
 )]
@@ -50,9 +50,9 @@ enum EtcdutlCommand {
     Snapshot(SnapshotCommand),
     /// Print the hash of the keys in a snapshot.
     Hashkv(hashkv::HashKvArgs),
-    /// Copy the data folder of a member.
+    /// Copy the data directory of a member.
     Backup(backup::BackupArgs),
-    /// Prepare a data folder for another version.
+    /// Prepare a data directory for another version.
     Migrate(MigrateArgs),
     /// Return free space of a stopped member's database to the disk.
     Defrag(DefragArgs),
@@ -66,7 +66,7 @@ enum EtcdutlCommand {
 enum SnapshotCommand {
     /// Check a snapshot file and summarize its content.
     Status(snapshot::status::StatusArgs),
-    /// Create a member's data folder from a snapshot.
+    /// Create a member's data directory from a snapshot.
     Restore(Box<snapshot::restore::RestoreArgs>),
     /// Only prints an error, since this must be done with `etcdctl snapshot save`.
     #[command(hide = true)]
@@ -81,8 +81,8 @@ struct SaveArgs {
 
 #[derive(Debug, Args)]
 struct MigrateArgs {
-    /// Data folder of a stopped member.
-    #[arg(long, value_name = "FOLDER")]
+    /// Data directory of a stopped member.
+    #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
     /// Version to prepare it for, such as 3.6.
     #[arg(long, value_name = "X.Y")]
@@ -94,8 +94,8 @@ struct MigrateArgs {
 
 #[derive(Debug, Args)]
 struct DefragArgs {
-    /// Data folder of a stopped member.
-    #[arg(long, value_name = "FOLDER")]
+    /// Data directory of a stopped member.
+    #[arg(long, value_name = "DIR")]
     data_dir: PathBuf,
 }
 

@@ -29,13 +29,13 @@ pub(crate) struct GlobalFlags {
     /// Interval of keep-alive pings on a silent connection.
     #[arg(long, global = true, default_value = "2s", value_parser = parse_duration, value_name = "TIME")]
     pub(crate) keepalive_time: Duration,
-    /// Timeout for the answer to such a ping.
+    /// Timeout for the answer to a keep-alive ping.
     #[arg(long, global = true, default_value = "6s", value_parser = parse_duration, value_name = "TIME")]
     pub(crate) keepalive_timeout: Duration,
     /// User to authenticate as. Without a password, it asks for one.
     #[arg(long, global = true, value_name = "NAME[:PASSWORD]")]
     pub(crate) user: Option<String>,
-    /// Password of that user.
+    /// Password of the user.
     #[arg(long, global = true, value_name = "PASSWORD")]
     pub(crate) password: Option<String>,
     /// CA certificates that the server's certificate must be signed by.
@@ -57,7 +57,7 @@ pub(crate) struct GlobalFlags {
     /// Domain to look up endpoints in, by its DNS SRV records.
     #[arg(short = 'd', long, global = true, value_name = "DOMAIN")]
     pub(crate) discovery_srv: Option<String>,
-    /// Suffix of the service name in these records.
+    /// Suffix of the service name in the SRV records.
     #[arg(long, global = true, value_name = "NAME")]
     pub(crate) discovery_srv_name: Option<String>,
     /// Accept SRV records of endpoints without TLS.

@@ -1,5 +1,5 @@
-//! The examples of the API guide give the answers that it shows, and the references of flags and metrics are the
-//! program's own.
+//! The examples of the API guide give the answers that it shows, and the references of flags, commands and metrics
+//! are the programs' own.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -62,6 +62,63 @@ fn flag_reference_is_the_output_of_help() -> anyhow::Result<()> {
         help.trim_matches('\n')
     );
     check_generated_page("FLAGS.md", &page)
+}
+
+/// What kvorumctl prints for these words, without what every help repeats.
+fn kvorumctl_help(words: &[&str], api: &str) -> anyhow::Result<String> {
+    let output = crate::kvorumctl::run_with_env(words, &[("COLUMNS", "100"), ("ETCDCTL_API", api)])?;
+    ensure!(output.status.success(), "{words:?}: {output:?}");
+    let text = String::from_utf8(output.stdout)?;
+    let is_repeated = |line: &&str| {
+        let line = line.trim_start();
+        ["-h, --help", "Print help", "help  ", "`kvorumctl options` lists", "`kvorumctl --help` lists"]
+            .iter()
+            .any(|begin| line.starts_with(begin))
+    };
+    let lines: Vec<&str> = text.lines().filter(|line| !is_repeated(line)).map(str::trim_end).collect();
+    let text = lines.join("\n");
+    let paragraphs = text.split("\n\n").map(|paragraph| paragraph.trim_matches('\n'));
+    Ok(paragraphs.filter(|paragraph| !["", "Options:"].contains(paragraph)).collect::<Vec<_>>().join("\n\n"))
+}
+
+/// The commands that a help lists. The main help of v3 has them in groups with titles of their own.
+fn listed_commands(help: &str, is_list: impl Fn(&str) -> bool) -> Vec<&str> {
+    let lists = help.split("\n\n").filter_map(|paragraph| paragraph.split_once(":\n"));
+    let lines = lists.filter(|(title, _)| is_list(title)).flat_map(|(_, list)| list.lines());
+    lines
+        .filter_map(|line| line.strip_prefix("  ")?.split(' ').next())
+        .filter(|name| !name.is_empty())
+        .collect()
+}
+
+/// Appends a section for the command `path`, and one for each of its subcommands.
+fn append_command(page: &mut String, path: &[&str], api: &str) -> anyhow::Result<()> {
+    let help = kvorumctl_help(&[path, &["--help"]].concat(), api)?;
+    let name = path.join(" ");
+    ensure!(help.contains(&format!("Usage: kvorumctl {name}")), "{name}: {help}");
+    let (level, prefix) = ("#".repeat(path.len() + 2), if api == "2" { "v2 " } else { "" });
+    page.extend(["\n", &level, " ", prefix, &name, "\n\n```text\n", &help, "\n```\n"]);
+    let inner = listed_commands(&help, |title| title == "Commands");
+    inner.into_iter().try_for_each(|inner| append_command(page, &[path, &[inner]].concat(), api))
+}
+
+#[test]
+fn kvorumctl_reference_is_the_output_of_help() -> anyhow::Result<()> {
+    let (v3, v2) = (kvorumctl_help(&["--help"], "3")?, kvorumctl_help(&["--help"], "2")?);
+    let mut page = format!(
+        "# kvorumctl\n\nGenerated from the `--help` of each command. Called as `etcdctl` or `etcdutl`, the program \
+         takes the place of that tool;\n[COMPATIBILITY](COMPATIBILITY.md) lists the differences.\n\n\
+         ## Overview\n\n```text\n{v3}\n```\n\n## Flags of all commands\n\n```text\n{}\n```\n\n## Commands\n",
+        kvorumctl_help(&["options"], "3")?
+    );
+    let commands = listed_commands(&v3, |title| title != "Examples");
+    ensure!(commands.len() >= 33, "{commands:?}");
+    commands.into_iter().try_for_each(|name| append_command(&mut page, &[name], "3"))?;
+    page.extend(["\n## Commands for v2\n\n```text\n", &v2, "\n```\n"]);
+    let commands = listed_commands(&v2, |title| title == "Commands");
+    ensure!(commands.len() >= 18, "{commands:?}");
+    commands.into_iter().try_for_each(|name| append_command(&mut page, &[name], "2"))?;
+    check_generated_page("KVORUMCTL.md", &page)
 }
 
 fn check_generated_page(name: &str, page: &str) -> anyhow::Result<()> {

@@ -1,4 +1,7 @@
-//! docs/ERRORS.md must list all errors and warnings in the code, and nothing else.
+//! docs/ERRORS.md must list the errors and warnings in the code, and nothing else.
+//!
+//! The search finds error types, log lines, and texts that are passed directly to a constructor of errors. It does not
+//! find usage errors, or texts that are put together elsewhere; the page may list those too.
 //!
 //! In the list, placeholders are written as `…` and backticks as `'`. Texts that consist only of placeholders are
 //! ignored.
@@ -15,6 +18,10 @@ pub(crate) const TEXTS_MIN: usize = 400;
 
 /// Code that precedes a message.
 const MESSAGE_MARKERS: [&str; 4] = ["#[error(", "warn!(", "error!(", ".fail(format!("];
+/// Constructors of errors from a text. A message is a literal or a `format!` that directly follows.
+const STRING_ERROR_MARKERS: [&str; 3] = ["CliError::general(", "CliError::io(", "io::Error::other("];
+/// The start of a warning of kvorumctl.
+const WARNING_START: &str = "\"warning: ";
 
 /// Finds texts that are not listed, and listed texts that are not in the code.
 pub(crate) fn find_message_mismatches(
@@ -52,7 +59,7 @@ pub(crate) fn find_message_mismatches(
 
 /// Whether a file belongs to kvorum or kvorumctl, and is not a test.
 fn is_product_source(path: &str) -> bool {
-    let is_test = path.contains("/tests") || path.ends_with("_tests.rs") || path.contains("double");
+    let is_test = ["/tests", "_tests.rs", "double", "/sim.rs"].iter().any(|part| path.contains(part));
     !is_test && (path.starts_with("gateway/src/") || path.starts_with("crates/") && path.contains("/src/"))
 }
 
@@ -74,6 +81,13 @@ fn messages_in_source(path: &str, text: &str) -> Vec<String> {
             }
         }
     }
+    for mark in STRING_ERROR_MARKERS {
+        for rest in text.split(mark).skip(1).map(str::trim_start) {
+            let literal = rest.strip_prefix("format!(").unwrap_or(rest).trim_start().strip_prefix('"');
+            found.extend(literal.map(|literal| parse_string_literal(literal).0));
+        }
+    }
+    found.extend(text.match_indices(WARNING_START).map(|(at, _)| parse_string_literal(&text[at + 1..]).0));
     // The tables of errors of v3 and v2.
     let (mark, is_table) = match path {
         "crates/api/src/error.rs" => (" = ", true),
@@ -189,4 +203,13 @@ fn undocumented_and_obsolete_messages_are_reported() {
     assert_eq!(what(&all.replace("`gone`", "`away`")).len(), 2);
     assert!(what(&all.replace("| `gone` | y |\n", "")).iter().all(|what| what.contains("message \"gone\"")));
     assert_eq!(find_message_mismatches(all, &sources, 4).len(), 1);
+}
+
+#[test]
+fn errors_made_from_strings_are_found() {
+    let text = concat!(
+        "CliError::general(\"one\"); CliError::io(format!(\n  \"two: {error}\")); io::Error::other(error); ",
+        "call(\"not a message\"); eprint_line(\"warning: three\");"
+    );
+    assert_eq!(messages_in_source("crates/a/src/lib.rs", text), ["one", "two: …", "warning: three"]);
 }

@@ -64,15 +64,15 @@ pub(crate) enum CliCommand {
     // As in etcdctl, where no other command begins with that letter.
     #[command(subcommand, alias = "s")]
     Snapshot(snapshot::SnapshotCommand),
-    /// Copy the data folder of a member.
+    /// Copy the data directory of a member.
     Backup(backup::BackupArgs),
     /// Print the hash of the keys in a snapshot.
     Hashkv(hashkv::HashKvArgs),
-    /// Copy keys to another cluster, and keep following.
+    /// Copy keys to another cluster, then mirror their changes.
     MakeMirror(make_mirror::MakeMirrorArgs),
     /// Write keys and values as lines of JSON.
     Export(transfer::export::ExportArgs),
-    /// Load such a file, or show what that would change.
+    /// Import a file that `export` wrote, or show what would change.
     Import(transfer::import::ImportArgs),
     /// Copy a v2 tree into v3 keys.
     Migrate(migrate::MigrateArgs),

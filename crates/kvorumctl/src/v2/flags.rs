@@ -38,7 +38,7 @@ pub(super) struct GlobalFlags {
     /// User to authenticate as. Without a password, it asks for one.
     #[arg(short = 'u', long, value_name = "NAME[:PASSWORD]")]
     pub(super) username: Option<String>,
-    /// Password of that user.
+    /// Password of the user.
     #[arg(long, value_name = "PASSWORD")]
     pub(super) password: Option<String>,
     /// Timeout of one request.

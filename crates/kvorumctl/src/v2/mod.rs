@@ -89,7 +89,7 @@ enum V2Command {
     /// Turn authentication on or off.
     #[command(subcommand)]
     Auth(roles::AuthCommand),
-    /// Copy the data folder of a stopped member.
+    /// Copy the data directory of a stopped member.
     Backup(backup::BackupArgs),
 }
 

@@ -31,9 +31,9 @@ pub(crate) enum RoleCommand {
     Get(RoleArgs),
     /// List all roles.
     List(NoArguments),
-    /// Grant read, write or readwrite on a key or a range.
+    /// Grant a permission on a key or a range; TYPE is read, write or readwrite.
     GrantPermission(PermissionArgs),
-    /// Revoke a permission.
+    /// Revoke a permission; leave out TYPE.
     RevokePermission(PermissionArgs),
 }
 

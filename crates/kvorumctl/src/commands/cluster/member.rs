@@ -64,7 +64,7 @@ pub(crate) struct MemberArg {
 #[derive(Debug, Args)]
 #[command(
     after_help = "Then move its data directory aside, and start the new member with the settings that this prints. If \
-                  more than half of the members are lost, see docs/operations/failures.md.\n\nExamples:\n  kvorumctl member replace node3\n  kvorumctl \
+                  the cluster has lost its quorum, see docs/operations/failures.md.\n\nExamples:\n  kvorumctl member replace node3\n  kvorumctl \
                   member replace 8211f1d0f64f3269 --peer-urls=http://10.0.0.9:2380"
 )]
 pub(crate) struct ReplaceMemberArgs {
@@ -92,7 +92,7 @@ pub(crate) struct UpdateMemberArgs {
 pub(crate) struct ListMembersArgs {
     #[arg(hide = true)]
     args: Vec<String>,
-    /// Linearizable (l), or serializable (s): as the asked member knows it.
+    /// Linearizable (l), or serializable (s): the list that the member has, even without a quorum.
     #[arg(long, default_value = "l", value_name = "l|s")]
     consistency: String,
 }

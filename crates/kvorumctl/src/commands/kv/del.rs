@@ -28,7 +28,7 @@ pub(crate) struct DelArgs {
     /// Print the deleted keys and values.
     #[arg(long)]
     prev_kv: bool,
-    /// Confirm that two arguments mean a range, as etcdctl 3.6 wants. Not needed here.
+    /// Accepted for etcdctl 3.6; two arguments always mean a range.
     #[arg(long)]
     range: bool,
 }

@@ -35,7 +35,7 @@ pub(crate) enum KeysCommand {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "The member adds up its data, at one revision. Sizes are before compression. The history is what a \
+    after_help = "The member computes the sizes, all at the same revision. Sizes are before compression. The history is what a \
                   compaction would remove: old versions and deleted keys.\n\nExamples:\n  kvorumctl keys stat\n  \
                   kvorumctl keys stat --prefix /registry/ --depth 2 --limit 20"
 )]

@@ -13,8 +13,8 @@ use crate::output::{print, print_line};
     after_help = "Examples:\n  kvorumctl man | man -l -\n  kvorumctl man --dir /usr/local/share/man/man1"
 )]
 pub(crate) struct ManArgs {
-    /// Write one page for every command to this folder. Default: the main page to stdout.
-    #[arg(long, value_name = "FOLDER")]
+    /// Write one page for every command to this directory. Default: the main page to stdout.
+    #[arg(long, value_name = "DIR")]
     dir: Option<PathBuf>,
 }
 

@@ -4,6 +4,7 @@ use clap::{Args, Command};
 
 use crate::error::CliResult;
 use crate::flags::{GlobalFlags, with_go_bool_flags};
+use crate::help::strip_bool_values;
 use crate::output::print;
 use crate::session::Session;
 
@@ -18,6 +19,6 @@ impl OptionsArgs {
         let template =
             format!("All commands of {} share these flags. {ENV_HELP}\n\n{{options}}", session.name);
         let mut options = with_go_bool_flags(options).help_template(template);
-        print(options.render_help().to_string().as_bytes())
+        print(strip_bool_values(&options.render_help().to_string()).as_bytes())
     }
 }

@@ -26,14 +26,14 @@ pub(crate) enum TlsCommand {
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "Existing files are kept; only missing ones are created, signed by the CA in the folder.\n\nExample:\n  kvorumctl tls init --hosts 10.0.0.1,10.0.0.2,10.0.0.3,node1,node2,node3 --dir certs"
+    after_help = "Existing files are kept; only missing ones are created, signed by the CA in the directory.\n\nExample:\n  kvorumctl tls init --hosts 10.0.0.1,10.0.0.2,10.0.0.3,node1,node2,node3 --dir certs"
 )]
 pub(crate) struct TlsInitArgs {
     /// All host names and IP addresses that members are reached by.
     #[arg(long, required = true, value_delimiter = ',', value_name = "HOSTS")]
     hosts: Vec<String>,
-    /// Folder for the files.
-    #[arg(long, default_value = "certs", value_name = "FOLDER")]
+    /// Directory for the files.
+    #[arg(long, default_value = "certs", value_name = "DIR")]
     dir: PathBuf,
     /// Common name of the client certificate; with --client-cert-auth it is the user name.
     #[arg(long, default_value = "client", value_name = "NAME")]

@@ -18,21 +18,21 @@ const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 #[derive(Debug, Args)]
 #[command(
     after_help = "A Kvorum member may keep running; etcd must be stopped. The copy is a new cluster with only this member: start it \
-                  with --data-dir FOLDER, then add the others.\n\nExample:\n  kvorumctl backup \
+                  with --data-dir DIR, then add the others.\n\nExample:\n  kvorumctl backup \
                   --data-dir /var/lib/kvorum --backup-dir /backup/kvorum"
 )]
 pub(crate) struct BackupArgs {
-    /// Data folder of the member.
-    #[arg(long, default_value = "", hide_default_value = true, value_name = "FOLDER")]
+    /// Data directory of the member.
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "DIR")]
     data_dir: String,
-    /// Folder of the log, if it is not in the data folder.
-    #[arg(long, value_name = "FOLDER")]
+    /// Directory of the log, if it is not in the data directory.
+    #[arg(long, value_name = "DIR")]
     wal_dir: Option<PathBuf>,
-    /// Folder for the copy; must be empty or not exist.
-    #[arg(long = "backup-dir", default_value = "", hide_default_value = true, value_name = "FOLDER")]
+    /// Directory for the copy; must be empty or not exist.
+    #[arg(long = "backup-dir", default_value = "", hide_default_value = true, value_name = "DIR")]
     target: String,
-    /// Folder for the log of the copy. Default: in the copy.
-    #[arg(long = "backup-wal-dir", default_value = "", hide_default_value = true, value_name = "FOLDER")]
+    /// Directory for the log of the copy. Default: in the copy.
+    #[arg(long = "backup-wal-dir", default_value = "", hide_default_value = true, value_name = "DIR")]
     target_log: String,
     /// Accepted for etcdutl: v3 keys are always copied.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]

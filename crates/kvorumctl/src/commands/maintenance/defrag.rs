@@ -29,8 +29,8 @@ pub(crate) struct DefragArgs {
     /// Defragment all members of the cluster, not only --endpoints.
     #[arg(long)]
     cluster: bool,
-    /// Defragment the data folder of a stopped member instead.
-    #[arg(long, value_name = "FOLDER", conflicts_with = "cluster")]
+    /// Defragment the data directory of a stopped member instead.
+    #[arg(long, value_name = "DIR", conflicts_with = "cluster")]
     data_dir: Option<PathBuf>,
 }
 

@@ -26,7 +26,7 @@ pub(crate) struct EndpointArgs {
 
 #[derive(Debug, Subcommand)]
 enum EndpointCommand {
-    /// Check that each one can commit a request.
+    /// Check that each endpoint has a quorum, and that there is no alarm.
     Health,
     /// Show version, database size, leader and raft state.
     Status,

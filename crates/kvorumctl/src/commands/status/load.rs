@@ -121,11 +121,11 @@ impl ClusterLoad {
                     Some(UNIMPLEMENTED) => "etcd and Kvorum before 0.3.0 do not count them".to_owned(),
                     _ => topology::endpoint_failure_reason(error),
                 };
-                return note(format!("no clients and prefixes: {reason}"));
+                return note(format!("clients and prefixes are not shown: {reason}"));
             }
         };
         if usage.v2_hidden {
-            note("no v2 users and v2 prefixes: --user must name a root of v2".to_owned());
+            note("the users and prefixes of v2 are not shown: --user must name a root of v2".to_owned());
         }
         let period = Duration::from_micros(usage.period_micros);
         for client in &usage.clients {

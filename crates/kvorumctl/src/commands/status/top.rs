@@ -41,7 +41,7 @@ const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 #[command(
     after_help = "puts, reads, txns and v2 are requests per second. sync is the 99th percentile of fsyncs of the log. lag is the number \
                   of log entries that a member has not applied yet. rtt is the round trip from here to the member. A member is down if the others have no connection to it, \
-                  and unreachable if only this program has none. q ends it.\n\n\
+                  and unreachable if only this program has none. Press q to quit.\n\n\
                   Below the members are the queues in which requests wait, and the heaviest clients and prefixes of the last 30 to 60 s. \
                   reading is the average number of threads that read for them, and waiting that of their requests in queues. \
                   With authentication, only root can see clients and prefixes.\n\n\

@@ -276,7 +276,7 @@ fn unreachable_error(replies: EndpointStatusResults) -> CliError {
         .iter()
         .find(|error| matches!(error, ClientError::Credentials(_)) && error.failures().is_empty())
     {
-        Some(_) => "the login got no answer; it needs a leader",
+        Some(_) => "the login got no answer; a login needs a leader, so the cluster may have lost its quorum",
         None => "no member answers",
     };
     CliError { details, ..CliError::general(text) }

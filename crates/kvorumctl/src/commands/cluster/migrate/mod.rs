@@ -56,14 +56,14 @@ pub(crate) struct MigrateArgs {
     /// Show what would be copied, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// User for reading v2, which has users of its own.
+    /// User for reading v2. The users of v2 are separate from those of v3.
     #[arg(long, value_name = "NAME:PASSWORD")]
     v2_user: Option<String>,
-    /// As in etcdutl: prepare a data folder for this version, such as 3.6.
+    /// As in etcdutl: prepare a data directory for this version, such as 3.6.
     #[arg(long, value_name = "X.Y", requires = "data_dir", conflicts_with = "prefix")]
     target_version: Option<String>,
-    /// Data folder of a stopped member.
-    #[arg(long, value_name = "FOLDER", requires = "target_version")]
+    /// Data directory of a stopped member.
+    #[arg(long, value_name = "DIR", requires = "target_version")]
     data_dir: Option<PathBuf>,
     /// Accepted for etcdutl; has no effect.
     #[arg(long)]

@@ -1,4 +1,4 @@
-//! `migrate --data-dir FOLDER --target-version X.Y`, as in etcdutl. etcd's database format differs between minor
+//! `migrate --data-dir DIR --target-version X.Y`, as in etcdutl. etcd's database format differs between minor
 //! versions. Kvorum has one format for all versions, so this only checks the arguments.
 
 use std::path::Path;

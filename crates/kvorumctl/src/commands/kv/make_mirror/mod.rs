@@ -97,7 +97,7 @@ pub(crate) struct MakeMirrorArgs {
     /// Client certificate for the destination.
     #[arg(long, value_name = "FILE")]
     dest_cert: Option<String>,
-    /// Private key of that certificate.
+    /// Private key of --dest-cert.
     #[arg(long, value_name = "FILE")]
     dest_key: Option<String>,
     /// CA certificates of the destination.

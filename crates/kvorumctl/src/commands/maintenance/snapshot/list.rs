@@ -28,7 +28,7 @@ pub(crate) struct ListArgs {
     /// The --snapshot-dir or --archive-dir of the members: a directory, or s3://bucket/prefix.
     #[arg(value_name = "LOCATION")]
     location: PathBuf,
-    /// The location of the archive, if it is another one.
+    /// Location of the archive, if it is not kept with the snapshots.
     #[arg(long, value_name = "LOCATION")]
     archive_dir: Option<PathBuf>,
 }

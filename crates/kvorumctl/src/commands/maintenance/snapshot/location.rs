@@ -20,7 +20,7 @@ const PROBLEMS_SHOWN_MAX: usize = 10;
 
 #[derive(Debug, Args)]
 pub(crate) struct IdentityArgs {
-    /// File of age-keygen with the secret key, for encrypted backups. Can be repeated.
+    /// File with the secret key for encrypted backups, as age-keygen writes it. Can be repeated.
     #[arg(long, value_name = "FILE")]
     pub(super) identity: Vec<PathBuf>,
 }
@@ -71,7 +71,7 @@ pub(super) fn newest_manual_snapshot(location: &Location) -> Result<PathBuf, Cli
     let manual = location.list(MANUAL_PREFIX).map_err(|error| location_error(location.path(), &error))?;
     manual.into_iter().map(|file| file.path).max().ok_or_else(|| {
         CliError::general(format!(
-            "{} is neither a snapshot nor a prefix that has one",
+            "{} is not a snapshot, and contains no snapshot",
             location.path().display()
         ))
     })

@@ -20,7 +20,7 @@ pub(crate) enum SnapshotCommand {
     Status(status::StatusArgs),
     /// List what can be restored from a directory or a bucket.
     List(list::ListArgs),
-    /// Create a member's data folder from a snapshot.
+    /// Create a member's data directory from a snapshot.
     Restore(Box<restore::RestoreArgs>),
 }
 

@@ -159,7 +159,9 @@ impl Recovery {
                 }
             }
             RecoveryError::Replay { reached, .. } => {
-                failure.details.push("to restore what comes before that:".to_owned());
+                failure
+                    .details
+                    .push("to restore everything up to the last entry that can be replayed:".to_owned());
                 failure.details.push(command(&self.snapshot, Target::Index(*reached)));
                 None
             }

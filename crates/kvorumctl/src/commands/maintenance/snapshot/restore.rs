@@ -37,14 +37,14 @@ const DEFAULT_PEER_URLS: &str = "http://localhost:2380";
     --initial-advertise-peer-urls http://h1:2380"
 )]
 pub(crate) struct RestoreArgs {
-    /// Snapshot file or s3://bucket/key. A prefix stands for its newest snapshot and its archive.
+    /// Snapshot file or s3://bucket/key. Given a directory or an S3 prefix, it restores the newest snapshot there, and replays the archive.
     #[arg(value_name = "[FILE]")]
     args: Vec<String>,
-    /// Data folder to create; must be empty or not exist. Default: NAME.etcd.
-    #[arg(long, default_value = "", hide_default_value = true, value_name = "FOLDER")]
+    /// Data directory to create; must be empty or not exist. Default: NAME.etcd.
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "DIR")]
     data_dir: String,
-    /// Folder for the log, such as one on another disk. Default: in the data folder.
-    #[arg(long, default_value = "", hide_default_value = true, value_name = "FOLDER")]
+    /// Directory for the log, such as one on another disk. Default: in the data directory.
+    #[arg(long, default_value = "", hide_default_value = true, value_name = "DIR")]
     wal_dir: String,
     /// Name of this member.
     #[arg(long, default_value = DEFAULT_NAME, value_name = "NAME")]
@@ -64,12 +64,12 @@ pub(crate) struct RestoreArgs {
     /// Accepted for etcdutl; has no effect.
     #[arg(long, value_name = "BYTES")]
     initial_memory_map_size: Option<u64>,
-    /// Raise the revision, and the index of v2, by this much, so that they are beyond all that clients have seen.
+    /// Raise the revision, and the index of v2, by this much, so that they are higher than any that clients have seen.
     #[arg(long, value_name = "N")]
     bump_revision: Option<u64>,
-    /// Replay the archive that a member wrote with its own --archive-dir on top of the snapshot. Without FILE, begin with
+    /// After the snapshot, replay this archive, which members wrote with their --archive-dir. Without FILE, begin with
     /// the newest suitable snapshot there. It can be s3://bucket/prefix.
-    #[arg(long, value_name = "FOLDER", conflicts_with = "from_data_dir")]
+    #[arg(long, value_name = "DIR", conflicts_with = "from_data_dir")]
     archive_dir: Option<PathBuf>,
     /// Replay the archive up to this revision.
     #[arg(long, value_name = "N", conflicts_with_all = ["to_time", "from_data_dir"])]
@@ -77,19 +77,19 @@ pub(crate) struct RestoreArgs {
     /// Replay the archive up to this time, such as 2026-11-22T04:30:00Z. The last three seconds before it may be missing.
     #[arg(long, value_name = "TIME", conflicts_with = "from_data_dir", value_parser = parse_time)]
     to_time: Option<i64>,
-    /// Replay the archive up to this entry of the log, as the command in an error suggests.
+    /// Replay the archive up to this log index. A refused restore prints commands that use this flag.
     #[arg(long, value_name = "N", conflicts_with_all = ["to_revision", "to_time", "from_data_dir"])]
     to_index: Option<u64>,
-    /// Do the whole restore in a scratch folder in $TMPDIR, print the revision and the time that it reaches, and delete it.
+    /// Test the restore in a temporary directory in $TMPDIR, which is then deleted, and print the revision and the time that it reaches.
     #[arg(long)]
     dry_run: bool,
-    /// Restore from the data folder of a stopped member, of Kvorum or etcd, instead of a snapshot. Includes v2 data.
-    #[arg(long, value_name = "FOLDER")]
+    /// Restore from the data directory of a stopped member, of Kvorum or etcd, instead of a snapshot. Includes v2 data.
+    #[arg(long, value_name = "DIR")]
     from_data_dir: Option<PathBuf>,
-    /// Folder of the log, if it is not in that data folder.
-    #[arg(long, value_name = "FOLDER", requires = "from_data_dir")]
+    /// Directory of the log, if it is not in that data directory.
+    #[arg(long, value_name = "DIR", requires = "from_data_dir")]
     from_wal_dir: Option<PathBuf>,
-    /// Restore from a Kvorum folder with a damaged log: keep what is before the damage, lose the rest.
+    /// Restore from a Kvorum data directory whose log is damaged. The entries after the damage are lost.
     #[arg(long, requires = "from_data_dir")]
     salvage: bool,
     /// Mark all revisions before the raised one as compacted, so that watches start again. Needs --bump-revision.
@@ -274,7 +274,9 @@ fn scratch_dir() -> Result<tempfile::TempDir, CliError> {
         .prefix("kvorum-dry-run-")
         .permissions(Permissions::from_mode(0o700))
         .tempdir();
-    made.map_err(|error| CliError::io(format!("cannot create a scratch folder; TMPDIR says where: {error}")))
+    made.map_err(|error| {
+        CliError::io(format!("cannot create a temporary directory; set TMPDIR to another place: {error}"))
+    })
 }
 
 fn dry_run_summary(source: &Path, restored: RestoreReport) -> String {

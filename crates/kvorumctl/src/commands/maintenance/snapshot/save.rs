@@ -38,10 +38,10 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kvorumctl --endpoints=127.0.0.1:2379 snapshot save backup.db")]
 pub(crate) struct SaveArgs {
-    /// File or s3://bucket/key to write. After a prefix that has objects or ends with a slash, a name with the time is added.
+    /// File or s3://bucket/key to write. If the S3 URL ends with a slash, or other objects are below it, the snapshot is saved below it under a name that contains the time.
     #[arg(value_name = "FILE")]
     args: Vec<String>,
-    /// Encrypt it to these public keys of age, separated by commas.
+    /// Encrypt the snapshot with age to these public keys, separated by commas.
     #[arg(long, default_value = "", hide_default_value = true, value_name = "KEYS")]
     recipients: String,
 }
@@ -285,7 +285,10 @@ impl PartialSnapshotFile {
         self.is_finished = true;
         let dir = name.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         stdx::sync_path(dir).map_err(|error| {
-            CliError::io(format!("{} was saved, directory not synced: {error}", name.display()))
+            CliError::io(format!(
+                "{} was saved, but its directory could not be synced: {error}",
+                name.display()
+            ))
         })
     }
 }

@@ -16,7 +16,7 @@ use crate::output::{Fields, Output, Printable, Table};
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kvorumctl snapshot status backup.db -w table")]
 pub(crate) struct StatusArgs {
-    /// Snapshot file or s3://bucket/key. A prefix stands for its newest snapshot.
+    /// Snapshot file or s3://bucket/key. Given a directory or an S3 prefix, it checks the newest snapshot there.
     #[arg(value_name = "FILE")]
     args: Vec<String>,
     #[command(flatten)]
