@@ -11,6 +11,7 @@ mod manual;
 mod mirror;
 mod name_server;
 mod observability;
+mod procedures;
 mod proxy;
 mod quota;
 mod snapshots;

@@ -1,0 +1,63 @@
+//! The pages that use Compose: the tutorial, and the procedures for lost volumes. The tests with a Docker engine are in
+//! `stress`.
+
+use std::fs;
+
+use ::tests::repository_root;
+use anyhow::ensure;
+
+use super::TUTORIAL;
+use super::page::read_steps;
+use super::site::{NODE1, NODE2, Site};
+
+/// The only command that is not run, because there is no Grafana to start. The Docker tests start this profile's Prometheus.
+const MONITORING: &str = "docker compose --profile monitoring up -d";
+
+#[test]
+fn tutorial_prints_what_it_shows() -> anyhow::Result<()> {
+    let mut site = Site::prepare_compose()?;
+    for step in read_steps(TUTORIAL)?.iter().filter(|step| step.command != MONITORING) {
+        site.run_step(NODE1, step)?;
+        if step.command.contains("--build") {
+            // The tutorial says to wait until the containers are healthy.
+            site.wait_serving()?;
+        }
+    }
+    site.cluster.mark_passed()
+}
+
+#[test]
+fn tutorial_names_panels_of_the_dashboard() -> anyhow::Result<()> {
+    let read = |path: &str| fs::read_to_string(repository_root().join(path));
+    let tutorial = read("docs/tutorial.md")?.replace('\n', " ");
+    let dashboard: serde_json::Value = serde_json::from_str(&read("docker/grafana/dashboards/kvorum.json")?)?;
+    ensure!(dashboard["uid"] == "kvorum" && tutorial.contains(":3000/d/kvorum>"), "the link leads nowhere");
+    for title in ["Members with a leader", "Members down"] {
+        let has_panel =
+            dashboard["panels"].as_array().into_iter().flatten().any(|panel| panel["title"] == title);
+        ensure!(has_panel && tutorial.contains(title), "the dashboard or the tutorial lacks {title:?}");
+    }
+    Ok(())
+}
+
+fn lose_volumes(site: &mut Site, members: &[usize]) -> anyhow::Result<()> {
+    site.cluster.kill_members(members)?;
+    members.iter().try_for_each(|number| site.cluster.member(*number).wipe())
+}
+
+#[test]
+fn compose_cluster_recovers_from_one_and_from_two_lost_volumes() -> anyhow::Result<()> {
+    let (mut site, section) = (Site::prepare_compose()?, "A lost volume in the Compose cluster");
+    site.bootstrap("KVORUM_AUTO_REJOIN=false docker compose up -d")?;
+    lose_volumes(&mut site, &[NODE1])?;
+    site.cluster.wait_leader()?;
+    site.shell(NODE1, "KVORUM_AUTO_REJOIN=false")?;
+    site.run(NODE1, section, "member replace")?;
+    site.check_cluster()?;
+
+    lose_volumes(&mut site, &[NODE1, NODE2])?;
+    site.shell(NODE1, "unset KVORUM_AUTO_REJOIN; docker compose up -d")?;
+    site.cluster.member(NODE1).wait_log_text(&["has data, but no leader"])?;
+    site.run(NODE1, section, "ETCD_FORCE_NEW_CLUSTER")?;
+    site.finish("A lost volume in the Compose cluster")?.mark_passed()
+}

@@ -1,0 +1,194 @@
+//! The procedures of the recovery page that need no backup.
+
+use std::path::Path;
+use std::sync::Arc;
+
+use ::tests::cluster::LinkState;
+use ::tests::disk::TmpfsDisk;
+use ::tests::until;
+use anyhow::{Context as _, ensure};
+use bytes::Bytes;
+use types::{Key, LeaseId, Put};
+
+use super::site::{NODE1, NODE2, NODE3, Site, cluster_config};
+use super::{TIMEOUT, services};
+use crate::support::make_leader;
+
+const REPLACE: &str = "Replace a member";
+const GROW: &str = "Grow or shrink a cluster";
+
+fn replace_node3(site: &mut Site) -> anyhow::Result<()> {
+    site.run(NODE3, REPLACE, "mv ")?;
+    let printed = site.run(NODE1, REPLACE, "member replace")?;
+    site.append_settings(NODE3, &printed)?;
+    site.run(NODE3, REPLACE, "systemctl start").map(drop)
+}
+
+/// The page adds node3.
+fn add_member(site: &mut Site, machine: usize) -> anyhow::Result<()> {
+    let (name, address) = (format!("node{}", machine + 1), format!("10.0.0.{}", machine + 1));
+    let add = site.command(GROW, "member add")?.replace("node3", &name).replace("10.0.0.3", &address);
+    let printed = site.run_step(NODE1, &add)?;
+    site.append_settings(machine, &printed)?;
+    site.run(machine, GROW, "systemctl start").map(drop)
+}
+
+/// Starts node3, which must exit with this text.
+fn check_start_fails(site: &mut Site, text: &str) -> anyhow::Result<()> {
+    site.shell(NODE3, "systemctl start --no-block kvorum")?;
+    let member = site.cluster.member_mut(NODE3);
+    until(TIMEOUT, || (!member.is_running()).then_some(())).context("it keeps running")?;
+    ensure!(member.log_since_start().contains(text), "it does not log {text:?}");
+    Ok(())
+}
+
+fn wait_alarm(site: &mut Site, alarm: &str) -> anyhow::Result<()> {
+    site.shell(NODE1, &format!("kvorumctl alarm list | grep {alarm} # repeat until it is raised")).map(drop)
+}
+
+#[test]
+fn killed_leader_is_started_again_and_catches_up() -> anyhow::Result<()> {
+    let (mut site, section) = (Site::start(&cluster_config()?)?, "A member is down");
+    make_leader(&mut site.cluster, NODE3)?;
+    site.cluster.kill_members(&[NODE3])?;
+    site.wait_symptom(section, "kvorumctl status")?;
+    site.cluster.wait_leader()?;
+    site.put("missed")?;
+    site.run(NODE3, section, "systemctl start")?;
+    site.finish("A member is down")?.mark_passed()
+}
+
+#[test]
+fn member_with_a_damaged_log_is_replaced() -> anyhow::Result<()> {
+    let mut site = Site::start(&cluster_config()?)?;
+    services::stop(site.cluster.member_mut(NODE3))?;
+    site.cluster.member(NODE3).damage_wal()?;
+    check_start_fails(&mut site, "the log is damaged")?;
+    site.cluster.wait_leader()?;
+    replace_node3(&mut site)?;
+    site.finish("Replace a member")?.mark_passed()
+}
+
+#[test]
+fn quorum_returns_with_the_failed_members() -> anyhow::Result<()> {
+    let (mut site, section) = (Site::start(&cluster_config()?)?, "A majority fails");
+    site.cluster.kill_members(&[NODE2, NODE3])?;
+    site.wait_symptom(section, "kvorumctl status")?;
+    ensure!(site.client(NODE1)?.get_serializable("app/a")?.is_some(), "a serializable read finds nothing");
+    site.run(NODE2, section, "systemctl start")?;
+    site.run(NODE3, section, "systemctl start")?;
+    site.finish("A majority fails")?.mark_passed()
+}
+
+#[test]
+fn survivor_is_forced_and_grows_back_to_three_members() -> anyhow::Result<()> {
+    let (mut site, section) = (Site::start(&cluster_config()?)?, "A majority is lost for good");
+    site.cluster.kill_members(&[NODE2, NODE3])?;
+    site.cluster.member(NODE2).wipe()?;
+    site.cluster.member(NODE3).wipe()?;
+    for machine in [NODE2, NODE3, NODE1] {
+        site.run(machine, section, "systemctl stop")?;
+    }
+    site.run(NODE1, section, "kvorum verify")?;
+    site.run(NODE1, section, "cp -a")?;
+    site.put("alone")?;
+    add_member(&mut site, NODE2)?;
+    add_member(&mut site, NODE3)?;
+    // The survivor would not start again if the setting were still there.
+    site.shell(NODE1, "systemctl restart kvorum")?;
+    site.finish("A majority is lost for good")?.mark_passed()
+}
+
+#[test]
+fn cluster_leaves_nospace_and_accepts_writes() -> anyhow::Result<()> {
+    let mut site = Site::start(&cluster_config()?.with_flags(&["--quota-backend-bytes=1000000"]))?;
+    let value: String = std::iter::repeat_with(|| rand::random_range('a'..='z')).take(100_000).collect();
+    let client = site.client(NODE1)?;
+    let refusal = until(TIMEOUT, || client.put("large", &value).err()).context("the quota is not reached")?;
+    ensure!(format!("{refusal:#}").contains("database space exceeded"), "{refusal:#}");
+    wait_alarm(&mut site, "NOSPACE")?;
+    site.run(NODE1, "Leave NOSPACE", "kvorumctl compact")?;
+    site.put("after")?;
+    ensure!(client.get("large")? == Some(value), "the current value is lost");
+    site.finish("Leave NOSPACE")?.mark_passed()
+}
+
+#[test]
+#[ignore = "make test-interop: needs root"]
+fn member_accepts_writes_when_its_disk_has_space_again_needs_root() -> anyhow::Result<()> {
+    let mut site = Site::prepare_systemd(&cluster_config()?)?;
+    let disk = TmpfsDisk::mount(&site.cluster.member(NODE3).dir().join("disk"), 256 << 20)?;
+    site.cluster.member_mut(NODE3).setup.flags.push("--data-dir=disk/data".to_owned());
+    site.bootstrap("systemctl start --no-block kvorum")?;
+    make_leader(&mut site.cluster, NODE1)?;
+    disk.fill()?;
+    site.cluster.member(NODE3).wait_log_text(&["the disk is full"])?;
+    let refusal = site.client(NODE3)?.put("refused", "1").err().context("it accepts writes")?;
+    ensure!(format!("{refusal:#}").contains("database space exceeded"), "{refusal:#}");
+    site.put("meanwhile")?;
+    disk.remove_filler()?;
+    site.run(NODE3, "A full disk", "systemctl start")?;
+    let mut cluster = site.finish("A full disk")?;
+    cluster.kill_members(&[NODE3])?;
+    drop(disk);
+    cluster.mark_passed()
+}
+
+/// Writes a key into the database of a stopped member, bypassing Raft.
+fn insert_key_offline(database: &Path) -> anyhow::Result<()> {
+    let store = Arc::new(store::Store::open(database, &store::Options::default())?);
+    let machine = apply::StateMachine::open(Arc::clone(&store))?;
+    let mut writer = machine.mvcc().begin_write();
+    writer.put(&Put {
+        key: Key::new(Bytes::from_static(b"ghost")).context("a key")?,
+        value: Bytes::new(),
+        lease: LeaseId::default(),
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    })?;
+    let mut batch = store.batch();
+    writer.stage(&mut batch);
+    store.write(batch)?;
+    writer.publish();
+    store.flush()?;
+    Ok(())
+}
+
+#[test]
+fn corrupt_member_is_found_and_replaced() -> anyhow::Result<()> {
+    let config = cluster_config()?.with_flags(&["--corrupt-check-time=1s"]);
+    let mut site = Site::start(&config)?;
+    services::stop(site.cluster.member_mut(NODE3))?;
+    insert_key_offline(&site.cluster.member(NODE3).data_dir().join("member/db"))?;
+    site.cluster.spawn_member(NODE3)?;
+    wait_alarm(&mut site, "CORRUPT")?;
+    site.run(NODE1, "The CORRUPT alarm", "member list")?;
+    replace_node3(&mut site)?;
+    ensure!(site.client(NODE3)?.get("ghost")?.is_none(), "the wrong key still exists");
+    site.finish("The CORRUPT alarm")?.mark_passed()
+}
+
+#[test]
+fn fenced_member_is_added_again() -> anyhow::Result<()> {
+    let mut site = Site::start(&cluster_config()?)?;
+    site.run(NODE1, GROW, "member remove")?;
+    let member = site.cluster.member_mut(NODE3);
+    until(TIMEOUT, || (!member.is_running()).then_some(())).context("the removed member keeps running")?;
+    check_start_fails(&mut site, "this member is fenced")?;
+    site.run(NODE3, "A member waits or is fenced", "journalctl")?;
+    site.run(NODE3, REPLACE, "mv ")?;
+    add_member(&mut site, NODE3)?;
+    site.finish("A member waits or is fenced")?.mark_passed()
+}
+
+#[test]
+fn partitioned_member_is_found_and_catches_up() -> anyhow::Result<()> {
+    let mut site = Site::start(&cluster_config()?.with_links())?;
+    site.cluster.links().partition(&[NODE1, NODE2], &[NODE3], LinkState::Cut);
+    site.wait_symptom("A partition", "kvorumctl status")?;
+    site.cluster.wait_leader_among(&[NODE1, NODE2])?;
+    site.put("missed")?;
+    site.cluster.links().heal();
+    site.finish("A partition")?.mark_passed()
+}
