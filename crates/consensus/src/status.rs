@@ -74,6 +74,13 @@ pub struct ReplicaStatus {
 }
 
 impl ReplicaStatus {
+    /// The best target for a leadership transfer among the voters that are connected. Being `active` is only preferred,
+    /// because raft clears that mark for all members once in every election timeout.
+    pub fn connected_transfer_target(&self, is_connected: impl Fn(MemberId) -> bool) -> Option<MemberId> {
+        let candidates = self.peers.iter().filter(|peer| !peer.learner && is_connected(peer.id));
+        candidates.max_by_key(|peer| (peer.matched, peer.active)).map(|peer| peer.id)
+    }
+
     /// The best target for a leadership transfer: the recently active voter with the most entries.
     pub fn transfer_target(&self) -> Option<MemberId> {
         let candidates = self.peers.iter().filter(|peer| peer.active && !peer.learner);

@@ -318,6 +318,13 @@ impl<W, R> Replica<W, R> {
         if [member, MemberId(0)].contains(&self.leader()) {
             self.repeat_forwarded_proposals(member);
         }
+        // raft asks the target of a transfer only once to start its election.
+        let raft = &mut self.node.raft;
+        let has_all_entries =
+            raft.prs().get(member.0).is_some_and(|peer| peer.matched == raft.raft_log.last_index());
+        if raft.lead_transferee == Some(member.0) && has_all_entries {
+            raft.send_timeout_now(member.0);
+        }
     }
 
     /// A message to this member could not be delivered.

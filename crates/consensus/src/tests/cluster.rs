@@ -305,6 +305,32 @@ fn proposals_during_leadership_transfer_commit_afterwards() {
 }
 
 #[test]
+fn lost_transfer_is_repeated_once_its_target_is_reached() {
+    let mut sim = three_voter_cluster();
+    sim.replica(1).transfer_leadership(MemberId(3));
+    sim.drain_all_outputs();
+    sim.in_flight.clear();
+    sim.replica(1).report_reached(MemberId(2));
+    sim.run();
+    check_events(&mut sim, "");
+    sim.replica(1).report_reached(MemberId(3));
+    sim.run();
+    check_events(&mut sim, "3 leads in term 3");
+}
+
+#[test]
+fn transfer_target_is_a_connected_voter_at_any_time() {
+    let mut sim = three_voter_cluster();
+    for _ in 0..25 {
+        sim.tick_once();
+        let status = sim.replica(1).status();
+        let targets = [1, 2, 3].map(|connected| status.connected_transfer_target(|id| id.0 == connected));
+        assert_eq!(targets, [None, Some(MemberId(2)), Some(MemberId(3))]);
+        sim.run();
+    }
+}
+
+#[test]
 fn leader_keeps_serving_after_failed_transfer() {
     let mut sim = three_voter_cluster();
     sim.cut.insert((1, 3));

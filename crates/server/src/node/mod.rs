@@ -4,6 +4,7 @@ pub(crate) mod authorize;
 pub(crate) mod lease;
 
 use std::sync::Arc;
+use std::time::Instant;
 
 use api::ApiError;
 use command::Command;
@@ -84,13 +85,19 @@ impl Node {
         }
     }
 
-    /// Starts a leadership transfer, unless one is in progress. Returns `false` if no other member can become leader.
+    /// Since when there is a connection to this member.
+    pub(crate) fn connected_since(&self, member: MemberId) -> Option<Instant> {
+        self.transport.peers().into_iter().find(|peer| peer.id == member)?.connected_since
+    }
+
+    /// Starts a leadership transfer, unless one to a connected member is in progress. Returns `false` if no other member
+    /// can become leader.
     pub(crate) fn transfer_leadership(&self, from: MemberId) -> bool {
-        let status = self.driver.status();
-        if status.transferee != MemberId(0) {
+        let (status, is_connected) = (self.driver.status(), |member| self.connected_since(member).is_some());
+        if is_connected(status.transferee) {
             return true;
         }
-        let Some(target) = status.transfer_target() else { return false };
+        let Some(target) = status.connected_transfer_target(is_connected) else { return false };
         tracing::info!(
             { "local-member-id" } = %from, { "transferee-member-id" } = %target,
             "leadership transfer starting"

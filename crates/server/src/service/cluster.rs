@@ -147,8 +147,14 @@ impl Member {
             { "local-member-id" } = %self.id, { "transferee-member-id" } = %target,
             "leadership transfer starting"
         );
+        let mut connection = self.node.connected_since(target);
         self.node.driver.transfer_leadership(target);
         while shared.leader() != target {
+            // Raft gives up after an election timeout. Writes wait during each attempt, so only a new connection gets one.
+            let current = self.node.connected_since(target);
+            if std::mem::replace(&mut connection, current) != current && current.is_some() {
+                self.node.driver.transfer_leadership(target);
+            }
             if shared.has_failed_or_was_removed() {
                 return Err(ApiError::Stopped);
             }

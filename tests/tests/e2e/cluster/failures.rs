@@ -1,12 +1,13 @@
 //! The five classes of failure in etcd's documentation, from an operator's view: a few followers, the leader, a
 //! majority, a partition, and a failure during bootstrapping.
 
+use std::thread;
 use std::time::Duration;
 
 use ::tests::cluster::{BackgroundWriter, ClusterConfig, LinkState, program_under_test};
-use ::tests::{Client, until};
+use ::tests::{Client, ServerBinary, until};
 use ::tests::{Cluster, operator_actions};
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 
 /// A timeout for requests that fail without a majority.
 const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,6 +55,44 @@ fn killed_leader_is_replaced_without_data_loss() -> anyhow::Result<()> {
     let report = writer.finish()?;
     report.check_no_lost_writes(&cluster.member(old).client()?)?;
     cluster.wait_equal_hashes(&[0, 1, 2])?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn leadership_moves_to_a_member_whose_connection_returns_during_the_call() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_links())?;
+    let leader = cluster.wait_leader()?;
+    let target = cluster.other_members(leader)[0];
+    let (client, id) = (
+        Client::with_timeout(cluster.member(leader).address(), 2 * TIMEOUT)?,
+        cluster.member(target).client()?.member_id()?,
+    );
+    cluster.links().set_link_state(leader, target, LinkState::Cut);
+    let call = thread::spawn(move || client.move_leader(id));
+    cluster.member(leader).wait_log_text(&["leadership transfer starting"])?;
+    cluster.links().heal();
+    call.join().expect("no panic")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn stopping_leader_skips_members_that_have_stopped() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 5))?;
+    let leader = cluster.wait_leader()?;
+    let ids = cluster
+        .other_members(leader)
+        .into_iter()
+        .map(|number| Ok((cluster.member(number).client()?.member_id()?, number)));
+    // Among equal logs, the highest id is chosen.
+    let (id, stopped) = ids.collect::<anyhow::Result<Vec<_>>>()?.into_iter().max().context("a follower")?;
+    let before = cluster.member(leader).log().len();
+    cluster.member_mut(stopped).terminate()?;
+    let has_noticed = |line: &str| line.contains("peer became inactive") && line.contains(&format!("{id:x}"));
+    until(2 * TIMEOUT, || cluster.member(leader).log()[before..].lines().any(has_noticed).then_some(()))
+        .context("it is still connected")?;
+    cluster.member_mut(leader).terminate()?;
+    let line = cluster.member(leader).wait_log_line(&["leadership transfer starting"])?;
+    ensure!(!line.contains(&format!("{id:x}")), "{line}");
     cluster.mark_passed()
 }
 
