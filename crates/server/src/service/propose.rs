@@ -10,7 +10,7 @@ use command::{Command, CommandError, Outcome};
 use consensus::{ProposalKind, ProposeError};
 use telemetry::Counter;
 use tokio::sync::oneshot;
-use tokio::time::timeout;
+use tokio::time::timeout_at;
 use types::{Alarm, AlarmKind, AuthOpError, Author, MemberId};
 
 use crate::auth::authenticator::{self, AUTH_ATTEMPTS_MAX};
@@ -139,16 +139,24 @@ impl Member {
         if self.node.shared.has_failed_or_was_removed() {
             return Err(ApiError::Stopped);
         }
-        let mut pending = self.node.in_flight.start_write(data.len());
-        pending.permit = self.admit_write(&data).await?;
-        let (reply, outcome) = oneshot::channel();
-        let ticket = WriteTicket::for_client(reply, pending).with_audit_record(record);
-        if self.node.driver.queue_proposal(data, kind, ticket).map_err(map_queue_error)? {
-            self.node.schedule_raft_step();
-        }
-        let mut unanswered = FailedProposalGuard(Some(&self.metrics.proposals_failed));
-        let outcome = timeout(self.settings.request_timeout, outcome).await;
-        unanswered.0 = None;
+        let mut deadline = None;
+        let outcome = loop {
+            let mut pending = self.node.in_flight.start_write(data.len());
+            pending.permit = self.admit_write(&data).await?;
+            let (reply, outcome) = oneshot::channel();
+            let ticket = WriteTicket::for_client(reply, pending).with_audit_record(record.clone());
+            if self.node.driver.queue_proposal(data.clone(), kind, ticket).map_err(map_queue_error)? {
+                self.node.schedule_raft_step();
+            }
+            let mut unanswered = FailedProposalGuard(Some(&self.metrics.proposals_failed));
+            let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.settings.request_timeout);
+            let outcome = timeout_at(deadline.into(), outcome).await;
+            unanswered.0 = None;
+            // Another leader's entry has taken its place, so it is in no log. A membership change would need its checks again.
+            if !matches!((&outcome, kind), (Ok(Ok(Err(ProposeError::Overtaken))), ProposalKind::Normal)) {
+                break outcome;
+            }
+        };
         match outcome {
             Ok(Ok(Ok(outcome))) if outcome.lacks_rows => Err(ApiError::Unsent),
             Ok(Ok(Ok(outcome))) => Ok(outcome),
@@ -171,7 +179,8 @@ impl Member {
 
     fn map_propose_error(&self, why: ProposeError) -> ApiError {
         match why {
-            ProposeError::Overtaken | ProposeError::NotLeader => ApiError::LeaderChanged,
+            ProposeError::Overtaken => self.timeout_error(),
+            ProposeError::NotLeader => ApiError::LeaderChanged,
             ProposeError::ChangePending => ApiError::ChangePending,
             ProposeError::NotCaughtUp => ApiError::LearnerNotReady,
             ProposeError::NoRoom if self.node.shared.leader() == MemberId(0) => self.timeout_error(),

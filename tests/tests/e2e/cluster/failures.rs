@@ -97,6 +97,24 @@ fn stopping_leader_skips_members_that_have_stopped() -> anyhow::Result<()> {
 }
 
 #[test]
+fn put_at_a_cut_off_leader_is_executed_once_or_times_out() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_links())?;
+    let leader = cluster.wait_leader()?;
+    let others = cluster.other_members(leader);
+    let client = Client::with_timeout(cluster.member(leader).address(), 2 * TIMEOUT)?;
+    let before = client.put("key", "old")?;
+    cluster.links().partition(&[leader], &others, LinkState::Cut);
+    let call = thread::spawn(move || client.put("key", "new"));
+    cluster.wait_leader_among(&others)?;
+    cluster.links().heal();
+    match call.join().expect("no panic") {
+        Ok(revision) => ensure!(revision == before + 1),
+        Err(error) => ensure!(format!("{error:#}").contains("request timed out"), "{error:#}"),
+    }
+    cluster.mark_passed()
+}
+
+#[test]
 fn quorum_loss_stops_writes_until_members_return() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3))?;
     let leader = cluster.wait_leader()?;
