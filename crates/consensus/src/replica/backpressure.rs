@@ -8,15 +8,41 @@ use raft::eraftpb::Entry;
 /// A member accepts no more entries while this many bytes of committed entries are not applied, so that its memory
 /// use is bounded even if the other members are faster.
 const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
+/// A follower accepts no more entries while this many bytes wait for its disk. The leader's window does not limit them,
+/// because each response to a heartbeat opens it for another message.
+const UNPERSISTED_BYTES_MAX: usize = 24 << 20;
 /// What an entry takes in the WAL beside its content, at most.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
-/// Tracks committed entries that are not applied yet, and whether the disk is full.
+/// Batches of entries that wait for something, in the order of their numbers.
+#[derive(Default)]
+struct PendingBatches {
+    // The number of each batch, and its size in bytes.
+    batches: VecDeque<(u64, usize)>,
+    bytes: usize,
+}
+
+impl PendingBatches {
+    fn push(&mut self, number: u64, entries: &[Entry]) {
+        let bytes = entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum();
+        self.batches.push_back((number, bytes));
+        self.bytes += bytes;
+    }
+
+    fn remove_up_to(&mut self, done: u64) {
+        while let Some((_, bytes)) = self.batches.pop_front_if(|(number, _)| *number <= done) {
+            self.bytes -= bytes;
+        }
+    }
+}
+
+/// Tracks entries that are not durable or not applied yet, and whether the disk is full.
 #[derive(Default)]
 pub(crate) struct Backpressure {
-    // Committed entries that are not known to be applied: the last index of each batch, and its size in bytes.
-    unapplied: VecDeque<(u64, usize)>,
-    unapplied_bytes: usize,
+    // Committed entries that are not known to be applied, by the last index of each batch.
+    unapplied: PendingBatches,
+    // Entries that are not durable, by the number of their append.
+    unpersisted: PendingBatches,
     // Whether the disk is too full for more entries.
     disk_full: bool,
     // Bytes of entries that are accepted although it is.
@@ -27,17 +53,25 @@ impl Backpressure {
     /// Records entries that were delivered as committed.
     pub(crate) fn record_committed(&mut self, entries: &[Entry]) {
         if let Some(last) = entries.last() {
-            let bytes = entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum();
-            self.unapplied.push_back((last.index, bytes));
-            self.unapplied_bytes += bytes;
+            self.unapplied.push(last.index, entries);
         }
     }
 
     /// Everything up to `applied` has been applied.
     pub(crate) fn record_applied(&mut self, applied: u64) {
-        while let Some((_, bytes)) = self.unapplied.pop_front_if(|(last, _)| *last <= applied) {
-            self.unapplied_bytes -= bytes;
+        self.unapplied.remove_up_to(applied);
+    }
+
+    /// Records entries that were passed to the WAL in the append with this number.
+    pub(crate) fn record_appended(&mut self, number: u64, entries: &[Entry]) {
+        if !entries.is_empty() {
+            self.unpersisted.push(number, entries);
         }
+    }
+
+    /// All appends up to this number are durable.
+    pub(crate) fn record_persisted(&mut self, number: u64) {
+        self.unpersisted.remove_up_to(number);
     }
 
     /// Sets whether the disk is too full for more entries.
@@ -54,12 +88,12 @@ impl Backpressure {
 
     /// Whether all entries that were delivered have been applied.
     pub(crate) fn is_all_applied(&self) -> bool {
-        self.unapplied.is_empty()
+        self.unapplied.batches.is_empty()
     }
 
     /// Whether a message with these entries from the leader is accepted. On a full disk, they use up the allowance.
     pub(crate) fn admit_entries(&mut self, entries: &[Entry]) -> bool {
-        if self.is_apply_lagging() {
+        if self.is_apply_lagging() || self.unpersisted.bytes > UNPERSISTED_BYTES_MAX {
             return false;
         }
         if self.disk_full {
@@ -73,7 +107,7 @@ impl Backpressure {
 
     /// Whether too much is committed and not applied.
     pub(crate) fn is_apply_lagging(&self) -> bool {
-        self.unapplied_bytes > UNAPPLIED_BYTES_MAX
+        self.unapplied.bytes > UNAPPLIED_BYTES_MAX
     }
 
     /// Whether this member should not be the leader if another one can.

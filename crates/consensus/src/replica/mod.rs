@@ -3,7 +3,8 @@
 //! numbers, threads, disk or network: the same input always gives the same output.
 //!
 //! INVARIANT: a message that depends on term, vote or entries is sent after these are durable here. Only a leader's
-//! messages may be sent before its own entries are durable, but never before its term and vote are.
+//! messages, responses to heartbeats and requests for a read index may be sent before this member's entries are durable,
+//! but never before its term and vote are.
 
 pub(crate) mod backpressure;
 pub(crate) mod campaign;
@@ -353,6 +354,7 @@ impl<W, R> Replica<W, R> {
 
     /// Everything up to this append is durable.
     pub fn report_persisted(&mut self, number: u64) {
+        self.backpressure.record_persisted(number);
         let writes = &mut self.writes;
         (writes.last_persisted, writes.progressed_at) = (writes.last_persisted.max(number), self.now);
         if writes.last_snapshot != 0 && writes.last_persisted >= writes.last_snapshot {
@@ -481,7 +483,7 @@ impl<W, R> Replica<W, R> {
         let (number, must_sync, entries) = (ready.number(), ready.must_sync(), ready.take_entries());
         let snapshot = (!ready.snapshot().is_empty()).then(|| SnapshotMeta::from_raft(ready.snapshot()));
         let mut after_persist = ready.take_persisted_messages();
-        let immediate = ready.take_messages();
+        let mut immediate = ready.take_messages();
         let (read_states, committed) = (ready.take_read_states(), ready.take_committed_entries());
         self.writes.last_number = number;
         if let Some(state) = ready.hs().cloned() {
@@ -497,9 +499,18 @@ impl<W, R> Replica<W, R> {
             self.queue.on_snapshot_installed(mark.index.0, mark.term.0);
         }
         self.node.mut_store().append(&entries);
+        self.backpressure.record_appended(number, &entries);
         self.node.advance_append_async(ready);
 
         if self.writes.last_persisted >= self.writes.last_vote {
+            // These say nothing about this member's log. Behind a slow write, they would make the leader give up.
+            let needs_only_term = |message: &mut Message| {
+                matches!(
+                    message.get_msg_type(),
+                    MessageType::MsgHeartbeatResponse | MessageType::MsgReadIndex
+                )
+            };
+            immediate.extend(after_persist.extract_if(.., needs_only_term));
             let envelopes = self.build_envelopes(immediate);
             self.outbox.extend(envelopes);
         } else {

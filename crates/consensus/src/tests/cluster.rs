@@ -48,6 +48,38 @@ fn write_commits_exactly_when_majority_has_persisted() {
 }
 
 #[test]
+fn slow_disks_of_all_followers_delay_writes_but_neither_reads_nor_heartbeats() {
+    let mut sim = three_voter_cluster();
+    for id in [2, 3] {
+        sim.nodes.get_mut(&id).expect("there").slow_disk = true;
+    }
+    sim.propose(1, "a");
+    sim.tick(25);
+    sim.read(2, "r");
+    sim.run();
+    check_events(&mut sim, "2 reads r at 2");
+    assert!(sim.write_wal(3));
+    sim.run();
+    check_events(&mut sim, "1 got a at 3");
+}
+
+#[test]
+fn follower_with_a_slow_disk_buffers_a_limited_amount() {
+    let mut sim = three_voter_cluster();
+    sim.stop_recording();
+    sim.nodes.get_mut(&3).expect("there").slow_disk = true;
+    for number in 0..40 {
+        sim.propose(1, &format!("{number}{}", "x".repeat(1 << 20)));
+        sim.tick(2);
+    }
+    let (leader, follower) = (sim.replica(1).last_index().0, sim.replica(3).last_index().0);
+    assert!(leader == 42 && follower <= 27, "{follower} of {leader} entries");
+    sim.nodes.get_mut(&3).expect("there").slow_disk = false;
+    sim.tick(20);
+    sim.check_same_state(&[1, 2, 3]);
+}
+
+#[test]
 fn leader_steps_down_when_disk_hangs() {
     let mut sim = three_voter_cluster();
     sim.nodes.get_mut(&1).expect("there").slow_disk = true;
