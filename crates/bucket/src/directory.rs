@@ -7,8 +7,6 @@ use std::path::{Path, PathBuf};
 
 use crate::StoredFile;
 
-/// Bytes between two syncs. Syncing everything at once would delay the syncs of a WAL on the same disk.
-const SYNC_BYTES: usize = 8 << 20;
 /// The size of a single write, in bytes.
 const WRITE_BYTES: usize = 1 << 20;
 
@@ -40,7 +38,8 @@ pub(crate) fn write(path: &Path, content: impl FnOnce(&mut dyn Write) -> io::Res
     draft.push(".tmp");
     let draft = PathBuf::from(draft);
     let written = stdx::write_atomic(&draft, path, 0o600, |file| {
-        let mut buffer = BufWriter::with_capacity(WRITE_BYTES, SyncingWriter { file, unsynced: 0 });
+        let mut buffer =
+            BufWriter::with_capacity(WRITE_BYTES, SyncingWriter { file, pacer: stdx::WritePacer::default() });
         content(&mut buffer)?;
         buffer.into_inner()?.file.stream_position()
     });
@@ -57,17 +56,13 @@ pub(crate) fn remove(path: &Path) -> io::Result<()> {
 /// A file that is synced regularly while it grows.
 struct SyncingWriter<'a> {
     file: &'a mut File,
-    unsynced: usize,
+    pacer: stdx::WritePacer,
 }
 
 impl Write for SyncingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         let taken = self.file.write(bytes)?;
-        self.unsynced += taken;
-        if self.unsynced >= SYNC_BYTES {
-            self.file.sync_data()?;
-            self.unsynced = 0;
-        }
+        self.pacer.record_write(taken, || self.file.sync_data())?;
         Ok(taken)
     }
 

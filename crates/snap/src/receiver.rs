@@ -30,6 +30,7 @@ pub struct Receiver {
     partial: Vec<u8>,
     /// The last complete file, which is synced while the next one is received.
     pending_sync: Option<PendingSync>,
+    pacer: stdx::WritePacer,
 }
 
 /// The state of a file, as far as it is known without reading it.
@@ -149,6 +150,7 @@ impl Receiver {
             open: None,
             partial,
             pending_sync: None,
+            pacer: stdx::WritePacer::default(),
         };
         receiver.skip_complete_files();
         Ok(receiver)
@@ -257,6 +259,10 @@ impl Receiver {
         };
         // If this fails, the file is reopened and truncated for the next attempt.
         file.write_all(bytes).map_err(disk_error("write", &path))?;
+        if let Err(error) = self.pacer.record_write(bytes.len(), || sync_or_remove(&file, &path)) {
+            self.restart_file(self.current);
+            return Err(error);
+        }
         self.complete_chunks[self.current] += 1;
         if self.complete_chunks[self.current] < entry.chunk_count() {
             self.open = Some(file);
@@ -282,13 +288,18 @@ impl Receiver {
                 self.file_states[pending.file] = FileState::Durable;
             }
         } else {
-            self.complete_chunks[pending.file] = 0;
-            self.file_states[pending.file] = FileState::Written;
-            self.current = pending.file;
-            self.open = None;
-            self.partial.clear();
+            self.restart_file(pending.file);
         }
         synced
+    }
+
+    /// Requests a file again, after it was removed.
+    fn restart_file(&mut self, file: usize) {
+        self.complete_chunks[file] = 0;
+        self.file_states[file] = FileState::Written;
+        self.current = file;
+        self.open = None;
+        self.partial.clear();
     }
 
     fn skip_complete_files(&mut self) {

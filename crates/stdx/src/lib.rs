@@ -1,5 +1,5 @@
 //! Small additions to the standard library: a replaceable clock, errors with their causes, messages of panics, Go's
-//! duration format, durable file writes, text in any Unicode encoding, and batched wakeups of tasks.
+//! duration format, durable and paced file writes, text in any Unicode encoding, and batched wakeups of tasks.
 //!
 //! Code that reads the time gets an `Arc<dyn Clock>`, so that tests can control it.
 
@@ -13,6 +13,7 @@ mod local_waker;
 mod panic;
 mod text;
 mod wake_batch;
+mod write_pacer;
 
 pub use clock::{Clock, ManualClock, SystemClock};
 #[doc(hidden)]
@@ -24,3 +25,4 @@ pub use local_waker::LocalWaker;
 pub use panic::panic_text;
 pub use text::{LineDecoder, decode_text};
 pub use wake_batch::WakeBatch;
+pub use write_pacer::WritePacer;

@@ -31,6 +31,9 @@ const CACHE_SHARD_BITS: i32 = 2;
 /// The size of the parts of an index or a filter, which are cached one by one.
 const PARTITION_BYTES: usize = 16 << 10;
 
+/// Flushes and compactions write this much at a time, so that a sync of the caller's WAL never waits behind more.
+const WRITE_PIECE_BYTES: u64 = 256 << 10;
+
 /// The options of a store.
 #[derive(Clone)]
 pub struct Options {
@@ -85,9 +88,9 @@ impl Options {
 
     pub(crate) fn db_options(&self, budget: &MemoryBudget) -> Result<RocksOptions, rocksdb::Error> {
         // Dropping a store leaves the same files as a crash: there is only one way to stop, and tests of other crates
-        // can lose unflushed data. The Rust binding has no setter for this option.
-        let mut options =
-            RocksOptions::default().get_options_from_string("avoid_flush_during_shutdown=true")?;
+        // can lose unflushed data. The Rust binding has no setters for these options.
+        let mut options = RocksOptions::default()
+            .get_options_from_string("avoid_flush_during_shutdown=true;strict_bytes_per_sync=true")?;
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         // A batch can span families, and there is no RocksDB WAL that would keep them consistent after a crash.
@@ -102,7 +105,9 @@ impl Options {
         options.set_keep_log_file_num(2);
         options.set_max_log_file_size(4 << 20);
         options.set_stats_dump_period_sec(0);
-        options.set_bytes_per_sync(1 << 20);
+        // With `strict_bytes_per_sync`, each piece waits until the disk has written the one before.
+        options.set_bytes_per_sync(WRITE_PIECE_BYTES);
+        options.set_writable_file_max_buffer_size(WRITE_PIECE_BYTES);
         if let Some(env) = &self.env {
             options.set_env(env);
         }

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 /// Zeros are written in blocks of this size. Linux caches a file in folios as large as the writes that filled it, and every
 /// later write and sync walks all blocks of its folio.
-const ZERO_BYTES: usize = 64 << 10;
+pub(crate) const ZERO_BYTES: usize = 64 << 10;
 
 /// A directory that belongs to the WAL.
 ///

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use parking_lot::{Condvar, Mutex};
 
-use crate::disk::{Disk, DiskContext, DiskError, File};
+use crate::disk::{Disk, DiskContext, DiskError, File, ZERO_BYTES};
 use crate::index::Segment;
 
 /// Names of files that are not segments yet, or no longer.
@@ -133,7 +133,12 @@ impl SegmentAllocator {
 
     fn create_zeroed(&self) -> Result<Arc<dyn File>, DiskError> {
         let file = self.disk.create(SEGMENT_NEW).context("create", SEGMENT_NEW)?;
-        file.zero_fill(0, self.segment_bytes).context("fill", SEGMENT_NEW)?;
+        let mut pacer = stdx::WritePacer::default();
+        for start in (0..self.segment_bytes).step_by(ZERO_BYTES) {
+            file.zero_fill(start, self.segment_bytes.min(start + ZERO_BYTES as u64))
+                .context("fill", SEGMENT_NEW)?;
+            pacer.record_write(ZERO_BYTES, || file.fdatasync()).context("sync", SEGMENT_NEW)?;
+        }
         file.fdatasync().context("sync", SEGMENT_NEW)?;
         Ok(file)
     }
