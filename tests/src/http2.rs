@@ -163,6 +163,14 @@ impl PendingCall {
         self.response.is_finished()
     }
 
+    /// Sends the withheld end of the request.
+    pub fn complete_request(&mut self) {
+        if let Some((sender, last)) = self.rest.take() {
+            // If the member has ended the call, the response says so.
+            drop(sender.try_send(last));
+        }
+    }
+
     /// Reads all messages of the response. It is an error unless the call ends with the status OK.
     pub async fn read<M: Message + Default>(self) -> Result<Vec<M>, Status> {
         self.read_slowly(Duration::ZERO).await
@@ -170,10 +178,7 @@ impl PendingCall {
 
     /// Like [`Self::read`], with a pause after each frame of at most 16 KiB.
     pub async fn read_slowly<M: Message + Default>(mut self, pause: Duration) -> Result<Vec<M>, Status> {
-        if let Some((sender, last)) = self.rest.take() {
-            // If the member has ended the call, the response says so.
-            drop(sender.try_send(last));
-        }
+        self.complete_request();
         let (head, mut body) =
             (&mut self.response).await.map_err(to_unknown_status)?.map_err(to_unknown_status)?.into_parts();
         let (mut status, mut bytes) = (Status::from_header_map(&head.headers), BytesMut::new());

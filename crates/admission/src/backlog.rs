@@ -16,6 +16,7 @@ use bytes::Bytes;
 use parking_lot::Mutex;
 use telemetry::Counter;
 
+use crate::call_order::CallOrder;
 use crate::client::ClientIdentity;
 use crate::scheduler::Scheduler;
 
@@ -48,6 +49,7 @@ pub struct MemoryAccount {
     /// The client of its requests without a user.
     pub(crate) address: ClientIdentity,
     pub(crate) number: u64,
+    pub(crate) calls: CallOrder,
     bytes: AtomicUsize,
     /// Its steps in the ledger; only used under the ledger's lock.
     booked: AtomicUsize,
@@ -116,6 +118,7 @@ impl MemoryAccount {
             number: scheduler.backlog.next_number.fetch_add(1, Ordering::Relaxed),
             scheduler,
             address,
+            calls: CallOrder::default(),
             bytes: AtomicUsize::default(),
             booked: AtomicUsize::default(),
             is_closed: AtomicBool::default(),

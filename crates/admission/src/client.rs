@@ -34,4 +34,6 @@ impl fmt::Display for ClientIdentity {
 pub(crate) struct Flow {
     pub(crate) client: ClientIdentity,
     pub(crate) connection: u64,
+    /// For the memory of a response, the position of the request on its connection.
+    pub(crate) order: Option<u64>,
 }

@@ -5,11 +5,15 @@
 //! thresholds, as in the shared buffer of a switch). Otherwise its turn is skipped. If the next waiter lacks only free
 //! capacity, nobody overtakes it, so that large requests do not starve.
 //!
+//! A client may read its responses in the order of its requests, although they reach the queue in another one. So a
+//! connection's share does not apply to a response that is older than all those which hold it.
+//!
 //! The memory that requests hold while they wait is shared by the same rule. That limits the length of the queue.
 //!
 //! INVARIANT: the holders together have at most the capacity, unless there is only one.
 //! INVARIANT: there are waiters only while some capacity is held.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, HashMap};
 
 use rustc_hash::FxHashMap;
@@ -53,7 +57,36 @@ struct ClientQueue<W> {
 struct ConnectionQueue<W> {
     load: FlowUsage,
     turn: Option<WfqSlot>,
-    waiters: BTreeMap<u64, Waiter<W>>,
+    requests: ConnectionRequests<W>,
+}
+
+struct ConnectionRequests<W> {
+    /// By [`Flow::order`] and number.
+    waiters: BTreeMap<(Option<u64>, u64), Waiter<W>>,
+    /// What the holders with a [`Flow::order`] hold.
+    ordered_holders: BTreeMap<u64, usize>,
+}
+
+impl<W> ConnectionRequests<W> {
+    fn add_holder(&mut self, order: Option<u64>, amount: usize) {
+        if let Some(order) = order {
+            *self.ordered_holders.entry(order).or_default() += amount;
+        }
+    }
+
+    fn release(&mut self, order: Option<u64>, amount: usize) {
+        if let Some(Entry::Occupied(mut held)) = order.map(|order| self.ordered_holders.entry(order)) {
+            *held.get_mut() -= amount;
+            if *held.get() == 0 {
+                held.remove();
+            }
+        }
+    }
+
+    fn is_next_waiter_oldest(&self) -> bool {
+        let waiter = self.waiters.keys().next().and_then(|(order, _)| *order);
+        waiter.zip(self.ordered_holders.keys().next()).is_some_and(|(waiter, holder)| waiter < *holder)
+    }
 }
 
 struct Waiter<W> {
@@ -107,13 +140,14 @@ impl<W> FairQueue<W> {
     pub(crate) fn try_acquire(&mut self, flow: &Flow, amount: usize) -> bool {
         let is_overtaking = !self.turns.is_empty() && self.would_overtake_waiter(flow);
         let capacity = self.capacity;
-        self.update_flow(flow, |loads, _| {
+        self.update_flow(flow, |loads, requests| {
             let fits = !is_overtaking
                 && exceeded_limit(capacity, loads.each_ref().map(|load| load.used), amount).is_none();
             if fits {
                 for load in loads {
                     load.used += amount;
                 }
+                requests.add_holder(flow.order, amount);
             }
             fits
         })
@@ -123,29 +157,34 @@ impl<W> FairQueue<W> {
     pub(crate) fn push(&mut self, flow: &Flow, amount: usize, queued: usize, handle: W) -> Option<u64> {
         self.counter += 1;
         let (number, queued_max) = (self.counter, self.queued_max);
-        self.update_flow(flow, |loads, waiters| {
+        self.update_flow(flow, |loads, requests| {
             if exceeded_limit(queued_max, loads.each_ref().map(|load| load.queued), queued).is_some() {
                 return None;
             }
             for load in loads {
                 load.queued += queued;
             }
-            waiters.insert(number, Waiter { amount, queued, handle });
+            requests.waiters.insert((flow.order, number), Waiter { amount, queued, handle });
             Some(number)
         })
     }
 
     /// Removes a waiter. Returns false if it has been served already.
     pub(crate) fn cancel(&mut self, flow: &Flow, number: u64) -> bool {
-        self.update_flow(flow, |loads, waiters| {
-            let waiter = waiters.remove(&number);
+        self.update_flow(flow, |loads, requests| {
+            let waiter = requests.waiters.remove(&(flow.order, number));
             waiter.map(|waiter| loads.into_iter().for_each(|load| load.queued -= waiter.queued)).is_some()
         })
     }
 
     /// Takes back what the flow was given, or a part of it.
     pub(crate) fn release(&mut self, flow: &Flow, amount: usize) {
-        self.update_flow(flow, |loads, _| loads.into_iter().for_each(|load| load.used -= amount));
+        self.update_flow(flow, |loads, requests| {
+            for load in loads {
+                load.used -= amount;
+            }
+            requests.release(flow.order, amount);
+        });
     }
 
     /// Serves the next waiter, if it can be served. Must be called after each change, until it returns `None`.
@@ -155,8 +194,9 @@ impl<W> FairQueue<W> {
         let client = self.clients.get_mut(&flow.client)?;
         self.turns.mark_served(&mut client.turn);
         client.turns.mark_served(&mut client.connections.get_mut(&flow.connection)?.turn);
-        self.update_flow(&flow, |loads, waiters| {
-            let (number, waiter) = waiters.pop_first()?;
+        self.update_flow(&flow, |loads, requests| {
+            let ((order, number), waiter) = requests.waiters.pop_first()?;
+            requests.add_holder(order, waiter.amount);
             for load in loads {
                 load.used += waiter.amount;
                 load.queued -= waiter.queued;
@@ -169,7 +209,8 @@ impl<W> FairQueue<W> {
     fn next_flow(&self) -> Option<(Flow, Option<ExceededLimit>)> {
         self.turns.iter().find_map(|(name, _)| {
             let (connection, limit) = self.next_connection(self.clients.get(name)?)?;
-            (limit != Some(ExceededLimit::Client)).then(|| (Flow { client: name.clone(), connection }, limit))
+            (limit != Some(ExceededLimit::Client))
+                .then(|| (Flow { client: name.clone(), connection, order: None }, limit))
         })
     }
 
@@ -177,7 +218,8 @@ impl<W> FairQueue<W> {
     fn next_connection(&self, client: &ClientQueue<W>) -> Option<(u64, Option<ExceededLimit>)> {
         client.turns.iter().find_map(|(number, amount)| {
             let connection = client.connections.get(number)?;
-            let held = [self.total.used, client.load.used, connection.load.used];
+            let own = if connection.requests.is_next_waiter_oldest() { 0 } else { connection.load.used };
+            let held = [self.total.used, client.load.used, own];
             let limit = exceeded_limit(self.capacity, held, *amount);
             (limit != Some(ExceededLimit::Connection)).then_some((*number, limit))
         })
@@ -196,7 +238,7 @@ impl<W> FairQueue<W> {
     fn update_flow<T>(
         &mut self,
         flow: &Flow,
-        change: impl FnOnce([&mut FlowUsage; 3], &mut BTreeMap<u64, Waiter<W>>) -> T,
+        change: impl FnOnce([&mut FlowUsage; 3], &mut ConnectionRequests<W>) -> T,
     ) -> T {
         let client = self.clients.entry(flow.client.clone()).or_insert_with(|| ClientQueue {
             load: FlowUsage::default(),
@@ -207,11 +249,11 @@ impl<W> FairQueue<W> {
         let connection = client.connections.entry(flow.connection).or_insert_with(|| ConnectionQueue {
             load: FlowUsage::default(),
             turn: None,
-            waiters: BTreeMap::new(),
+            requests: ConnectionRequests { waiters: BTreeMap::new(), ordered_holders: BTreeMap::new() },
         });
         let result =
-            change([&mut self.total, &mut client.load, &mut connection.load], &mut connection.waiters);
-        let next = connection.waiters.first_key_value().map(|(_, waiter)| waiter.amount);
+            change([&mut self.total, &mut client.load, &mut connection.load], &mut connection.requests);
+        let next = connection.requests.waiters.first_key_value().map(|(_, waiter)| waiter.amount);
         client.turns.set_next_request_size(&mut connection.turn, &flow.connection, next);
         if next.is_none() && connection.load.used == 0 {
             client.connections.remove(&flow.connection);

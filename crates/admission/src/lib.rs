@@ -14,6 +14,7 @@
 //! INVARIANT: a request is refused only if its share of a queue is full, and then it has not been executed.
 
 mod backlog;
+mod call_order;
 mod client;
 mod fair_queue;
 mod pool;

@@ -290,7 +290,7 @@ mod tests {
     use crate::ClientIdentity;
 
     const STALL_TIMEOUT: Duration = Duration::from_secs(30);
-    const FLOW: Flow = Flow { client: ClientIdentity::Local, connection: 1 };
+    const FLOW: Flow = Flow { client: ClientIdentity::Local, connection: 1, order: None };
 
     fn single_permit_pool() -> Arc<PermitPool> {
         PermitPool::new("test", FairQueue::new(1, 10), STALL_TIMEOUT, Histogram::noop(), Counter::noop())

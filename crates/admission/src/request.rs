@@ -27,6 +27,8 @@ tokio::task_local! {
 /// A call in progress. Its usage is recorded when it is dropped.
 pub struct Request {
     account: Arc<MemoryAccount>,
+    /// Its position among the calls of its connection.
+    position: u64,
     state: Mutex<RequestState>,
 }
 
@@ -36,6 +38,8 @@ struct RequestState {
     prefix: Option<KeyPrefix>,
     response: Option<Permit>,
     is_blocking: bool,
+    /// Whether later streams of its connection expect it to reserve memory.
+    is_expected: bool,
     received_bytes: usize,
     waited: Duration,
     /// What is not recorded yet.
@@ -47,7 +51,7 @@ impl Request {
     pub fn new(account: Arc<MemoryAccount>) -> Arc<Self> {
         let state =
             RequestState { usage: Usage { requests: 1, ..Usage::default() }, ..RequestState::default() };
-        Arc::new(Self { account, state: Mutex::new(state) })
+        Arc::new(Self { position: account.calls.next_position(), account, state: Mutex::new(state) })
     }
 
     /// Runs `future` as a part of this call.
@@ -105,6 +109,13 @@ impl Request {
         self.state.lock().is_blocking = true;
     }
 
+    /// Marks a stream that keeps its memory until the client has read all of it. Such streams of a connection enter a
+    /// queue in the order of their calls.
+    pub fn mark_ordered_stream(&self) {
+        self.state.lock().is_expected = true;
+        self.account.calls.expect(self.position);
+    }
+
     /// Counts bytes of its body.
     pub fn add_received_bytes(&self, bytes: usize) {
         let mut state = self.state.lock();
@@ -123,7 +134,7 @@ impl Request {
 
     /// `amount` of a queue's capacity, if that needs no waiting.
     pub fn try_acquire_permit(&self, queue: QueueKind, amount: usize) -> Option<Permit> {
-        self.scheduler().permit_pool(queue).try_acquire(self.flow(), amount)
+        self.scheduler().permit_pool(queue).try_acquire(self.flow(queue), amount)
     }
 
     /// Waits for `amount` of a queue's capacity.
@@ -150,7 +161,7 @@ impl Request {
         };
         let _waiting = WaitTimer { request: self, since: Instant::now() };
         // Boxed, so that requests which do not wait need no memory for it.
-        Box::pin(self.scheduler().permit_pool(queue).acquire(self.flow(), amount, queued)).await
+        Box::pin(self.scheduler().permit_pool(queue).acquire(self.flow(queue), amount, queued)).await
     }
 
     /// Runs `work` with the permit for a thread; `None` if it panicked, or the runtime is ending.
@@ -178,17 +189,33 @@ impl Request {
     /// Like [`Self::reserve_memory`], in another queue than that for its size.
     pub async fn reserve_in_queue(&self, queue: Option<QueueKind>, bytes: usize) -> Result<(), QueueFull> {
         drop(self.take_reservation());
-        if let Some(queue) = queue.filter(|_| !self.state.lock().is_blocking) {
-            let permit = self.acquire_permit(queue, bytes).await?;
-            self.state.lock().response = Some(permit);
+        let Some(queue) = queue.filter(|_| !self.state.lock().is_blocking) else {
+            self.stop_being_expected();
+            return Ok(());
+        };
+        let permit = self.try_acquire_permit(queue, bytes);
+        if permit.is_none() && self.state.lock().is_expected {
+            self.account.calls.wait_for_earlier(self.position).await;
         }
+        self.stop_being_expected();
+        let permit = match permit {
+            Some(permit) => permit,
+            None => self.acquire_permit(queue, bytes).await?,
+        };
+        self.state.lock().response = Some(permit);
         Ok(())
+    }
+
+    fn stop_being_expected(&self) {
+        if std::mem::take(&mut self.state.lock().is_expected) {
+            self.account.calls.remove(self.position);
+        }
     }
 
     /// Reserves memory for a response that has been built, unless there is a reservation. False if it would have to wait.
     pub fn try_reserve_memory(&self, bytes: usize) -> bool {
         let Some(queue) = QueueKind::for_response(bytes) else { return true };
-        let flow = self.flow();
+        let flow = self.flow(queue);
         let mut state = self.state.lock();
         if state.response.is_none() && !state.is_blocking {
             state.response = self.scheduler().permit_pool(queue).try_acquire(flow, bytes);
@@ -201,8 +228,9 @@ impl Request {
         self.state.lock().response.take()
     }
 
-    fn flow(&self) -> Flow {
-        Flow { client: self.client(), connection: self.account.number }
+    fn flow(&self, queue: QueueKind) -> Flow {
+        let order = queue.is_for_responses().then_some(self.position);
+        Flow { client: self.client(), connection: self.account.number, order }
     }
 }
 
@@ -221,6 +249,7 @@ impl std::fmt::Debug for Request {
 
 impl Drop for Request {
     fn drop(&mut self) {
+        self.stop_being_expected();
         self.state.get_mut().record_usage(&self.account);
     }
 }

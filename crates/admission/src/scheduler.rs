@@ -84,6 +84,13 @@ impl QueueKind {
         classes.into_iter().find(|(above, _)| bytes > *above).map(|(_, queue)| queue)
     }
 
+    pub(crate) fn is_for_responses(self) -> bool {
+        matches!(
+            self,
+            Self::SmallResponses | Self::MediumResponses | Self::LargeResponses | Self::HugeResponses
+        )
+    }
+
     /// The queue for a write of this size.
     pub fn for_write(bytes: usize) -> Self {
         if bytes <= SMALL_WRITE_BYTES_MAX { Self::SmallWrites } else { Self::LargeWrites }

@@ -49,6 +49,9 @@ pub(crate) fn handle<'a>(
     let Some(rpc) = Rpc::from_grpc_path(head.uri.path()) else { return not_served(head.uri.path()) };
     audit::begin_call(rpc, "grpc");
     let metadata = Metadata::from_grpc(head.headers);
+    if rpc == Rpc::RangeStream {
+        admission::Request::with_current(admission::Request::mark_ordered_stream);
+    }
     if rpc.is_streaming() {
         return Box::pin(handle_stream(shared, rpc, metadata, connection, body, shutdown));
     }

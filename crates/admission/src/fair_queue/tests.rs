@@ -6,7 +6,7 @@ use proptest::test_runner::RngSeed;
 use super::*;
 
 fn client_flow(client: u8, connection: u64) -> Flow {
-    Flow { client: ClientIdentity::Address([10, 0, 0, client].into()), connection }
+    Flow { client: ClientIdentity::Address([10, 0, 0, client].into()), connection, order: None }
 }
 
 fn acquire_until_refused<W>(queue: &mut FairQueue<W>, flow: &Flow) -> usize {
@@ -106,6 +106,24 @@ fn waiters_over_their_share_do_not_block_other_flows() {
 }
 
 #[test]
+fn oldest_response_never_waits_for_the_share_that_later_ones_hold() {
+    let flow = |order| Flow { order: Some(order), ..client_flow(1, 1) };
+    let mut queue = FairQueue::new(100, 1000);
+    assert_eq!((10..20).filter(|order| queue.try_acquire(&flow(*order), 10)).count(), 5);
+    for order in [15, 3, 1, 2] {
+        queue.push(&flow(order), 10, 1, order).expect("the queue is short");
+    }
+    for order in 1..=3 {
+        assert_eq!(
+            [queue.pop(), queue.pop()].map(|served| served.map(|(_, order)| order)),
+            [Some(order), None]
+        );
+        queue.release(&flow(order), 10);
+    }
+    assert!(queue.pop().is_none());
+}
+
+#[test]
 fn full_queue_refuses_only_the_flow_that_filled_it() {
     let mut queue = FairQueue::new(1, 100);
     assert!(queue.try_acquire(&client_flow(1, 1), 1));
@@ -128,7 +146,7 @@ proptest! {
         // Each of the last steps ends a holder.
         let drain = std::iter::repeat_n((0, 0, 0, 0), steps.len());
         for (action, client, connection, amount) in steps.into_iter().chain(drain) {
-            let flow = client_flow(client, connection);
+            let flow = Flow { order: (amount % 3 > 0).then_some(amount as u64 % 7), ..client_flow(client, connection) };
             match action {
                 0 if !holders.is_empty() => {
                     let (flow, amount) = holders.remove(amount % holders.len());

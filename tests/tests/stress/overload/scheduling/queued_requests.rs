@@ -160,17 +160,15 @@ fn range_streams_of_one_connection_all_end_with_their_data() -> anyhow::Result<(
 fn range_streams_of_one_connection_can_be_read_one_after_the_other() -> anyhow::Result<()> {
     let server = MemberFixture::start()?;
     let address = server.address;
-    // With several threads, hyper would send the bodies of the requests in any order.
+    // With several threads, hyper would open the streams in any order.
     Builder::new_current_thread().enable_all().build()?.block_on(async {
         let connection = Connection::open(1, address).await?;
-        let mut calls = Vec::new();
-        for number in 1..=STREAMS {
-            calls.push(connection.start_kv_call("RangeStream", &two_value_range_request()));
-            // Calls that arrive together reach the queue in any order. A small read keeps these before the next ones.
-            if number % 8 == 0 {
-                let get = connection.start_kv_call("Range", &super::get_request("absent"));
-                timeout(TIMEOUT, get.read::<proto::etcdserverpb::RangeResponse>()).await??;
-            }
+        let mut calls = connection.start_incomplete_calls("RangeStream", &two_value_range_request(), STREAMS);
+        // The requests arrive from the last to the first. A small read keeps each before the next.
+        for call in calls.iter_mut().rev() {
+            call.complete_request();
+            let get = connection.start_kv_call("Range", &super::get_request("absent"));
+            timeout(TIMEOUT, get.read::<proto::etcdserverpb::RangeResponse>()).await??;
         }
         spawn_blocking(move || {
             queue_metrics::wait_queue_length(address, LARGE, |length| length > STREAMS / 2)
