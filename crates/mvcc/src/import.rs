@@ -14,7 +14,8 @@ use types::{LeaseId, Revision};
 use crate::row::{self, ChangeKind, ChangePosition, ChangeTag, EventRecord, VersionRecord};
 use crate::{OpenError, Version, history};
 
-/// The memory for the versions of one run, in bytes: enough for 800,000 of Kubernetes.
+/// The memory for the versions of one run, in bytes: enough for 800,000 of Kubernetes. Beside a store with little
+/// memory, it is twice as much as that.
 const RUN_BYTES_MAX: usize = 128 << 20;
 /// A value up to this size is kept in memory, which costs less than reading it again.
 const INLINE_BYTES_MAX: usize = 128;
@@ -59,7 +60,7 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
             store,
             read_at,
             writes_changes: true,
-            run_bytes_max: RUN_BYTES_MAX,
+            run_bytes_max: RUN_BYTES_MAX.min(store.memory_bytes().saturating_mul(2)),
             runs: 0,
             pending: Vec::new(),
             bytes: Vec::new(),

@@ -1,8 +1,10 @@
 //! Small additions to the standard library: a replaceable clock, errors with their causes, messages of panics, Go's
-//! duration format, durable and paced file writes, text in any Unicode encoding, and batched wakeups of tasks.
+//! duration format, durable and paced file writes, text in any Unicode encoding, batched wakeups of tasks, and the
+//! memory limit of a container.
 //!
 //! Code that reads the time gets an `Arc<dyn Clock>`, so that tests can control it.
 
+mod cgroup;
 mod clock;
 #[doc(hidden)]
 mod deprecated;
@@ -15,6 +17,7 @@ mod text;
 mod wake_batch;
 mod write_pacer;
 
+pub use cgroup::cgroup_memory_limit;
 pub use clock::{Clock, ManualClock, SystemClock};
 #[doc(hidden)]
 pub use deprecated::*;

@@ -94,6 +94,11 @@ impl Store {
         usage
     }
 
+    /// The [`crate::Options::memory_bytes`] that it was opened with.
+    pub fn memory_bytes(&self) -> usize {
+        self.options.memory_bytes
+    }
+
     /// The part of [`crate::Options::memory_bytes`] that is left for a cache of values above the store.
     pub fn value_cache_bytes(&self) -> usize {
         self.budget.value_cache_bytes

@@ -8,6 +8,7 @@ mod deployments;
 mod first_use;
 mod kvorumctl;
 mod manual;
+mod memory_limit;
 mod mirror;
 mod name_server;
 mod observability;

@@ -8,7 +8,7 @@ use bootstrap::{BootstrapParams, InitialClusterSource};
 use bucket::{Access, Location};
 use startup::StartupSettings;
 
-use crate::config::{Config, InitialState, bool_flag, discovery, traces};
+use crate::config::{Config, InitialState, bool_flag, discovery, memory, traces};
 use crate::flags::feature_gates::compact_hash_check_interval;
 use crate::flags::precedence::find_ignored_etcd_data_dir;
 use crate::flags::settings::Settings;
@@ -22,6 +22,8 @@ pub(crate) struct MemberConfig {
     pub(crate) has_console: bool,
     pub(crate) audit: Option<audit::AuditSettings>,
     pub(crate) compact_hash_check: Option<Duration>,
+    /// The limit in bytes that the budgets of `base` were fitted to.
+    pub(crate) memory_limit: Option<u64>,
 }
 
 /// A member would start empty beside the data that it should take over.
@@ -54,6 +56,7 @@ impl From<Config> for MemberConfig {
             has_console: false,
             audit: None,
             compact_hash_check: None,
+            memory_limit: None,
         }
     }
 }
@@ -77,6 +80,10 @@ impl MemberConfig {
         config.has_console = bool_flag(settings, "enable-ui");
         config.audit = super::audit::read_settings(settings, &config.base.log)?;
         config.compact_hash_check = compact_hash_check_interval(settings, &config.base.gates);
+        config.memory_limit = memory::memory_limit(settings);
+        if let Some(limit) = config.memory_limit {
+            memory::fit_budgets(&mut config.base, settings, limit);
+        }
         config.base.traces = traces::read_settings(settings, environment)?;
         Ok(config)
     }

@@ -80,6 +80,11 @@ impl Cluster {
             .args(["--listen-peer-urls", peer, "--initial-advertise-peer-urls", peer])
             .args(["--initial-cluster", &all.join(","), "--initial-cluster-token", "kvorum-cluster"])
             .args(["--heartbeat-interval=50", "--election-timeout=500"])
+            // The members and this process share the limit.
+            .args(
+                stdx::cgroup_memory_limit()
+                    .map(|limit| format!("--memory-limit={}", limit / (PORTS.len() as u64 + 1))),
+            )
             // Variables that are meant for a real member would conflict with these flags.
             .env_clear()
             // So that Ctrl-C reaches only this process.

@@ -152,6 +152,13 @@ pub(super) static FLAGS: &[Flag] = &[
          not read yet. Smaller responses together can use the same amount again, and so can the buffers of\n\
          connections and streams. Values below 256MiB count as 256MiB.",
     ),
+    supported_flag(
+        Member,
+        "memory-limit",
+        Bytes,
+        "0",
+        "The memory that this member may use. Below 1GiB, its caches and queues get smaller. With 0, it is the limit of its cgroup.",
+    ),
     ignored_flag(Member, "backend-bbolt-freelist-type", Choice(&["array", "map", ""]), "map", BBOLT),
     renamed_flag(
         Member,

@@ -159,6 +159,9 @@ impl RunningMember {
         let peer_worker = Workers::start(["peers".to_owned()])?;
         let [peer_runtime] = peer_worker.handles() else { unreachable!("one name, one thread") };
         report_feature_gates(&registry, &config.gates);
+        if let Some(limit) = member_config.memory_limit {
+            log_memory_budgets(config, limit);
+        }
         let routes = startup.routes();
         let start = async {
             let (mode, params) = Box::pin(startup.run(tls_configs.peer_client.clone())).await?;
@@ -314,6 +317,18 @@ fn report_feature_gates(registry: &Registry, gates: &Gates) {
         let help = "Whether or not a feature is enabled. 1 is enabled, 0 is not.";
         registry.gauge("etcd_server_feature_enabled", help, &labels).set(f64::from(u8::from(gate.is_open)));
     }
+}
+
+fn log_memory_budgets(config: &Config, limit: u64) {
+    let queues = &config.gateway_limits;
+    tracing::info!(
+        { "limit-bytes" } = limit,
+        { "database-bytes" } = config.database_memory_bytes,
+        { "upload-bytes" } = queues.arriving_bytes_max,
+        { "response-bytes" } = queues.leaving_bytes_max,
+        { "backlog-bytes" } = queues.backlog_bytes_max,
+        "fitted caches and queues to the memory limit"
+    );
 }
 
 /// Opens the audit log.
