@@ -18,6 +18,7 @@ use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
 use tokio::sync::watch;
+use tokio::task::spawn_blocking;
 
 use super::sockets;
 
@@ -102,8 +103,17 @@ impl PeerLinks {
             while let Ok((stream, caller)) = listener.accept().await {
                 // A connection can inherit the filter of its listener. Without one, this fails.
                 drop(SockRef::from(&stream).detach_filter());
-                let sender = owner(&shared, caller.port(), advertised).unwrap_or(NON_MEMBER);
-                tokio::spawn(forward_connection(Arc::clone(&shared), stream, sender, member, port));
+                let shared = Arc::clone(&shared);
+                tokio::spawn(async move {
+                    // The search is slow on a busy machine. If all links waited for it, members would time out, and their
+                    // new connections would delay the links further.
+                    let table = Arc::clone(&shared);
+                    let Ok(sender) = spawn_blocking(move || owner(&table, caller.port(), advertised)).await
+                    else {
+                        return;
+                    };
+                    forward_connection(shared, stream, sender.unwrap_or(NON_MEMBER), member, port).await;
+                });
             }
         });
         Ok(advertised)
