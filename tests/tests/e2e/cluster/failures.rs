@@ -58,9 +58,14 @@ fn killed_leader_is_replaced_without_data_loss() -> anyhow::Result<()> {
     cluster.mark_passed()
 }
 
+/// A cluster whose leader changes only by a transfer, also on a busy machine.
+fn without_elections(size: usize) -> anyhow::Result<ClusterConfig> {
+    Ok(ClusterConfig::new(&ServerBinary::kvorum()?, size).with_timing(100, 5_000))
+}
+
 #[test]
 fn leadership_moves_to_a_member_whose_connection_returns_during_the_call() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_links())?;
+    let mut cluster = Cluster::start(&without_elections(3)?.with_links())?;
     let leader = cluster.wait_leader()?;
     let target = cluster.other_members(leader)[0];
     let (client, id) = (
@@ -77,7 +82,7 @@ fn leadership_moves_to_a_member_whose_connection_returns_during_the_call() -> an
 
 #[test]
 fn stopping_leader_skips_members_that_have_stopped() -> anyhow::Result<()> {
-    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 5))?;
+    let mut cluster = Cluster::start(&without_elections(5)?)?;
     let leader = cluster.wait_leader()?;
     let ids = cluster
         .other_members(leader)
