@@ -75,7 +75,7 @@ pub enum RefuseReason {
     /// It would bootstrap an empty cluster beside the backups of one.
     #[error(
         "this member has no data, and no other member of its cluster runs, but {location} has backups, so no empty cluster is \
-         founded. If other members still have their data, start them first. If all have lost it, run `{command}` for each \
+         bootstrapped. If other members still have their data, start them first. If all have lost it, run `{command}` for each \
          member, and start them again; or choose another prefix to begin without that data"
     )]
     BackupsExist {
@@ -140,7 +140,7 @@ pub enum WaitReason {
     #[error("the backups are being listed")]
     BackupListing,
     /// The listing has failed.
-    #[error("waiting to found a cluster until it is known whether there are backups: {0}")]
+    #[error("waiting to bootstrap a cluster until it is known whether there are backups: {0}")]
     BackupsUnreadable(String),
     /// A refusal that other members can still make unnecessary.
     #[error(transparent)]

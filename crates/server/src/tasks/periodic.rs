@@ -149,7 +149,7 @@ impl PeriodicTasks<'_> {
             members.iter().any(|member| !member.name.is_empty() && !founders.contains(&member.name));
         if !std::mem::replace(&mut self.has_short_list, is_short) && is_short {
             tracing::warn!(
-                "--initial-cluster does not list all members, so the listed ones could found a second cluster if they lost their \
+                "--initial-cluster does not list all members, so the listed ones could bootstrap a second cluster if they lost their \
                  data; list them all, or set --initial-cluster-state=existing"
             );
         }

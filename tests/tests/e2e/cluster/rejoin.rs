@@ -79,7 +79,7 @@ fn without_a_majority_members_wait_for_a_late_volume_or_a_forced_start() -> anyh
     fs::rename(cluster.member(1).data_dir(), &aside)?;
     cluster.member(2).wipe()?;
     (1..3).try_for_each(|number| cluster.spawn_member(number))?;
-    // Two of three could found a cluster.
+    // Two of three could bootstrap a cluster.
     let silent = format!("{} may have data, and cannot be asked", cluster.member(0).setup.peer_url());
     (1..3).try_for_each(|number| cluster.member(number).wait_log_text(&[&silent]))?;
     cluster.spawn_member(0)?;
@@ -128,7 +128,7 @@ fn running_member_is_not_replaced_and_the_leader_needs_the_flag() -> anyhow::Res
 
 #[test]
 fn cluster_grows_only_with_its_token_and_if_no_member_would_found_another() -> anyhow::Result<()> {
-    const WARNING: &str = "could found a second cluster";
+    const WARNING: &str = "could bootstrap a second cluster";
     let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_flags(&FLAGS))?;
     let (short_list, new) = (cluster.member(0).setup.initial_cluster.clone(), cluster.add_process("new")?);
     let token = std::mem::replace(&mut cluster.member_mut(new).setup.token, "staging".to_owned());

@@ -108,7 +108,7 @@ fn check_total_loss(is_encrypted: bool) -> anyhow::Result<()> {
     let mut reported = Vec::new();
     for number in 0..3 {
         ensure!(!cluster.member_mut(number).wait_exit()?.success(), "an empty member has started");
-        let line = cluster.member(number).wait_log_line(&["has backups, so no empty cluster is founded"])?;
+        let line = cluster.member(number).wait_log_line(&["has backups, so no empty cluster is bootstrapped"])?;
         let command = line.split('`').nth(1).context("a command")?.replace("KEY-FILE", &key);
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", &command]).env_clear().envs(store.environment());
@@ -169,7 +169,7 @@ fn first_start_waits_for_the_store_and_a_late_member_joins() -> anyhow::Result<(
     let mut cluster = prepare_cluster(&store, 3, &[])?;
     store.kill();
     (0..2).try_for_each(|number| cluster.spawn_member(number))?;
-    cluster.member(0).wait_log_text(&["waiting to found a cluster"])?;
+    cluster.member(0).wait_log_text(&["waiting to bootstrap a cluster"])?;
     ensure!(!cluster.member(0).data_dir().exists());
     store.restart()?;
     wait_metric(cluster.member(0), "kvorum_snapshots_saved_total", "", 1.0)?;
