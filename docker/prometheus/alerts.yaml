@@ -139,21 +139,21 @@ groups:
         labels: {severity: critical}
         annotations:
           description: "{{ $labels.job }}: member {{ $labels.server_id }} has raised the alarm {{ $labels.alarm_type }}. It stays active until it is disarmed."
-          runbook: "NOSPACE rejects writes: docs/operations/storage.md, The quota and the NOSPACE alarm. CORRUPT: docs/operations/storage.md, The CORRUPT alarm."
+          runbook: "NOSPACE rejects writes: docs/operations/failures.md, Leave NOSPACE. CORRUPT: docs/operations/failures.md, The CORRUPT alarm."
       - alert: kvorumDiskNearlyFull
         expr: kvorum_disk_free_bytes{job=~".*etcd.*"} and predict_linear(kvorum_disk_free_bytes{job=~".*etcd.*"}[4h], 4*60*60) < 0
         for: 10m
         labels: {severity: warning}
         annotations:
           description: "{{ $labels.job }}: the disk of {{ $labels.instance }} will be full within four hours at the current rate; {{ $value | humanize1024 }}B are free."
-          runbook: "Free disk space. Below 64 MiB the member rejects writes: docs/operations/storage.md, A full disk."
+          runbook: "Free disk space. Below 64 MiB the member rejects writes: docs/operations/failures.md, A full disk."
       - alert: kvorumDiskNearlyFull
         expr: kvorum_disk_free_bytes{job=~".*etcd.*"} < 1073741824
         for: 5m
         labels: {severity: critical}
         annotations:
           description: "{{ $labels.job }}: the disk of {{ $labels.instance }} has only {{ $value | humanize1024 }}B free."
-          runbook: "Free disk space. Below 64 MiB the member rejects writes: docs/operations/storage.md, A full disk."
+          runbook: "Free disk space. Below 64 MiB the member rejects writes: docs/operations/failures.md, A full disk."
       - alert: kvorumBackupsFail
         expr: increase(kvorum_snapshots_failed_total{job=~".*etcd.*"}[2h]) > 0 or increase(kvorum_archive_failures_total{job=~".*etcd.*"}[15m]) > 0
         for: 5m

@@ -241,7 +241,7 @@ tests:
           - exp_labels: {job: etcd, server_id: 8e9e05c52164694d, alarm_type: NOSPACE, severity: critical}
             exp_annotations:
               description: "etcd: member 8e9e05c52164694d has raised the alarm NOSPACE. It stays active until it is disarmed."
-              runbook: "NOSPACE rejects writes: docs/operations/storage.md, The quota and the NOSPACE alarm. CORRUPT: docs/operations/storage.md, The CORRUPT alarm."
+              runbook: "NOSPACE rejects writes: docs/operations/failures.md, Leave NOSPACE. CORRUPT: docs/operations/failures.md, The CORRUPT alarm."
       - {eval_time: 30m, alertname: kvorumAlarmRaised}
 
   - name: the disk of a is nearly full, that of b will be, that of c has enough space
@@ -257,7 +257,7 @@ tests:
           - exp_labels: {job: etcd, instance: a, severity: critical}
             exp_annotations:
               description: "etcd: the disk of a has only 512MiB free."
-              runbook: &full_disk "Free disk space. Below 64 MiB the member rejects writes: docs/operations/storage.md, A full disk."
+              runbook: &full_disk "Free disk space. Below 64 MiB the member rejects writes: docs/operations/failures.md, A full disk."
           - exp_labels: {job: etcd, instance: b, severity: warning}
             exp_annotations:
               description: "etcd: the disk of b will be full within four hours at the current rate; 10GiB are free."

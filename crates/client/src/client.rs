@@ -190,9 +190,10 @@ impl Client {
         let mut retries = RetryState::default();
         loop {
             let target = self.next_endpoint();
-            let sent = AtomicBool::new(false);
+            let (connected, sent) = (AtomicBool::new(false), AtomicBool::new(false));
             let attempt = async {
                 let connection = target.connection(&self.config).await.map_err(AttemptError::NotSent)?;
+                connected.store(true, Ordering::Relaxed);
                 let grpc = self.grpc_client(target, connection);
                 self.authenticate(grpc.clone()).await?;
                 sent.store(true, Ordering::Relaxed);
@@ -208,10 +209,12 @@ impl Client {
                 Ok(Err(error)) => error,
                 Err(_) => {
                     let sent = sent.into_inner();
-                    retries.record_failure(
-                        target,
-                        if sent { "no answer in time" } else { "no connection in time" },
-                    );
+                    let reason = match (connected.into_inner(), sent) {
+                        (_, true) => "no answer in time",
+                        (true, false) => "no answer to the login in time",
+                        (false, false) => "no connection in time",
+                    };
+                    retries.record_failure(target, reason);
                     return Err(retries.into_deadline_error(sent && !repeatable));
                 }
             };

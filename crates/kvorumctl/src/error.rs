@@ -118,7 +118,11 @@ fn etcdctl_message(error: &ClientError) -> String {
 const PEER_PORT_HINT: &str =
     "this looks like a peer port (2380) or a metrics port: use the client port, usually 2379";
 
-/// A hint for an endpoint that accepted the socket, but failed the TLS or HTTP/2 handshake.
+/// The client's reason if a member is connected, but does not answer a login.
+pub(crate) const LOGIN_TIMEOUT: &str = "no answer to the login";
+const QUORUM_HINT: &str = "the cluster needs a quorum, so more than half of the voters must run: check with `endpoint health --cluster`";
+
+/// A hint for an endpoint that accepted the socket, but did not get as far as the request.
 fn connection_hint(failure: &client::EndpointFailure) -> Option<&'static str> {
     let has = |words: &[&str]| words.iter().any(|word| failure.reason.contains(word));
     let was_closed = has(&["connect: the connection was closed", "connect: Connection reset"]);
@@ -139,21 +143,25 @@ fn connection_hint(failure: &client::EndpointFailure) -> Option<&'static str> {
         }
         () if was_closed => "this port seems to require TLS: use https://, with --cacert",
         () if has(&["frame with invalid size"]) => PEER_PORT_HINT,
+        () if has(&[LOGIN_TIMEOUT]) => {
+            "a login needs a quorum, so more than half of the voters must run; with a client certificate, `status` works without --user"
+        }
+        () if has(&["no leader"]) => QUORUM_HINT,
         () => return None,
     })
 }
 
 /// A hint for solving the problem.
 fn hint_for_error(error: &ClientError, text: &str) -> Option<&'static str> {
-    const HINTS: [(&str, &str); 11] = [
+    const HINTS: [(&str, &str); 12] = [
         (NO_CLIENT_PORT, PEER_PORT_HINT),
         (
             "database space exceeded",
-            "the database is full: compact old revisions (`compaction REVISION`), then `defrag` and `alarm disarm`",
+            "the database is full: compact old revisions (`compact REVISION`), then `defrag` and `alarm disarm`",
         ),
         (
             "required revision has been compacted",
-            "older revisions were compacted: use a newer one, or leave out --rev",
+            "the history is already compacted up to that revision or beyond it: use a newer one",
         ),
         (
             "required revision is a future revision",
@@ -166,9 +174,10 @@ fn hint_for_error(error: &ClientError, text: &str) -> Option<&'static str> {
         ("user name is empty", "authentication is on: use --user NAME[:PASSWORD]"),
         ("permission denied", "`user get NAME --detail` shows what the user may do"),
         ("authentication failed", "check --user and --password"),
+        ("no leader", QUORUM_HINT),
         (
-            "no leader",
-            "the cluster needs a quorum, so more than half of the voters must run: check with `endpoint health --cluster`",
+            "unhealthy cluster",
+            "a member is down, or has been connected for less than five seconds: check with `status`, and try again",
         ),
         ("too many requests", "the cluster is overloaded: try again, or send fewer requests at a time"),
         ("requested lease not found", "the lease has expired or never existed: `lease list` shows all"),

@@ -3,10 +3,13 @@
 use std::fs;
 use std::path::Path;
 use std::process::Child;
+use std::sync::Arc;
 use std::time::Duration;
 
 use ::tests::{Cluster, until};
 use anyhow::{Context, ensure};
+use bytes::Bytes;
+use types::{Key, LeaseId, Put};
 
 /// A process that is killed when this is dropped.
 pub(crate) struct KillOnDrop(pub(crate) Child);
@@ -51,4 +54,27 @@ pub(crate) fn file_names(dir: &Path) -> anyhow::Result<Vec<String>> {
     let mut names = names.collect::<anyhow::Result<Vec<_>>>()?;
     names.sort();
     Ok(names)
+}
+
+/// Writes a key into the database of a stopped member, bypassing Raft.
+pub(crate) fn insert_key_offline(database: &Path) -> anyhow::Result<()> {
+    let store = Arc::new(store::Store::open(database, &store::Options::default())?);
+    let machine = apply::StateMachine::open(Arc::clone(&store))?;
+    let mut writer = machine.mvcc().begin_write();
+    let key = Key::new(Bytes::from_static(b"ghost")).context("a key")?;
+    let value = Bytes::from_static(b"?");
+    writer.put(&Put {
+        key,
+        value,
+        lease: LeaseId::default(),
+        prev_kv: false,
+        ignore_value: false,
+        ignore_lease: false,
+    })?;
+    let mut batch = store.batch();
+    writer.stage(&mut batch);
+    store.write(batch)?;
+    writer.publish();
+    store.flush()?;
+    Ok(())
 }

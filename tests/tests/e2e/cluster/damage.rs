@@ -1,5 +1,5 @@
 //! A damaged file stops its member with a message that names the file. The member is then rebuilt from its peers with
-//! the steps in docs/operations/storage.md.
+//! the steps in docs/operations/failures.md.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,41 +1,16 @@
 //! A member whose data differs from the others' is detected, stops serving clients, and is rebuilt with the steps in
-//! docs/operations/storage.md.
+//! docs/operations/failures.md.
 
-use std::path::Path;
-use std::sync::Arc;
 use std::time::Duration;
 
 use ::tests::cluster::{BackgroundWriter, ClusterConfig};
 use ::tests::{Cluster, operator_actions, until};
 use anyhow::{Context, ensure};
-use bytes::Bytes;
-use types::{Key, LeaseId, Put};
+
+use crate::support::insert_key_offline;
 
 /// A timeout that covers an election.
 const TIMEOUT: Duration = Duration::from_secs(15);
-
-/// Writes a key into the database of a stopped member, bypassing Raft.
-fn insert_key_offline(database: &Path) -> anyhow::Result<()> {
-    let store = Arc::new(store::Store::open(database, &store::Options::default())?);
-    let machine = apply::StateMachine::open(Arc::clone(&store))?;
-    let mut writer = machine.mvcc().begin_write();
-    let key = Key::new(Bytes::from_static(b"ghost")).context("a key")?;
-    let value = Bytes::from_static(b"?");
-    writer.put(&Put {
-        key,
-        value,
-        lease: LeaseId::default(),
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    })?;
-    let mut batch = store.batch();
-    writer.stage(&mut batch);
-    store.write(batch)?;
-    writer.publish();
-    store.flush()?;
-    Ok(())
-}
 
 #[test]
 fn diverged_member_raises_corrupt_alarm_and_is_rebuilt() -> anyhow::Result<()> {

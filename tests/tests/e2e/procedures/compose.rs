@@ -14,6 +14,7 @@ use super::site::{NODE1, NODE2, Site};
 const MONITORING: &str = "docker compose --profile monitoring up -d";
 
 #[test]
+#[ignore = "make test-interop: needs curl"]
 fn tutorial_prints_what_it_shows() -> anyhow::Result<()> {
     let mut site = Site::prepare_compose()?;
     for step in read_steps(TUTORIAL)?.iter().filter(|step| step.command != MONITORING) {

@@ -1,18 +1,13 @@
 //! The procedures of the recovery page that need no backup.
 
-use std::path::Path;
-use std::sync::Arc;
-
 use ::tests::cluster::LinkState;
 use ::tests::disk::TmpfsDisk;
 use ::tests::until;
 use anyhow::{Context as _, ensure};
-use bytes::Bytes;
-use types::{Key, LeaseId, Put};
 
 use super::site::{NODE1, NODE2, NODE3, Site, cluster_config};
 use super::{TIMEOUT, services};
-use crate::support::make_leader;
+use crate::support::{insert_key_offline, make_leader};
 
 const REPLACE: &str = "Replace a member";
 const GROW: &str = "Grow or shrink a cluster";
@@ -81,6 +76,23 @@ fn quorum_returns_with_the_failed_members() -> anyhow::Result<()> {
 }
 
 #[test]
+fn status_with_a_password_points_to_the_lost_quorum() -> anyhow::Result<()> {
+    let mut site = Site::start(&cluster_config()?.with_flags(&["--bcrypt-cost=4"]))?;
+    site.shell(
+        NODE1,
+        "kvorumctl user add root:secret && kvorumctl user grant-role root root && kvorumctl auth enable",
+    )?;
+    site.cluster.kill_members(&[NODE2, NODE3])?;
+    let printed =
+        site.shell(NODE1, "! ETCDCTL_COMMAND_TIMEOUT=4s kvorumctl --user root:secret status 2>&1")?;
+    ensure!(
+        printed.contains("a login needs a quorum") && !printed.contains("no member answers"),
+        "{printed}"
+    );
+    site.cluster.mark_passed()
+}
+
+#[test]
 fn survivor_is_forced_and_grows_back_to_three_members() -> anyhow::Result<()> {
     let (mut site, section) = (Site::start(&cluster_config()?)?, "A majority is lost for good");
     site.cluster.kill_members(&[NODE2, NODE3])?;
@@ -132,27 +144,6 @@ fn member_accepts_writes_when_its_disk_has_space_again_needs_root() -> anyhow::R
     cluster.kill_members(&[NODE3])?;
     drop(disk);
     cluster.mark_passed()
-}
-
-/// Writes a key into the database of a stopped member, bypassing Raft.
-fn insert_key_offline(database: &Path) -> anyhow::Result<()> {
-    let store = Arc::new(store::Store::open(database, &store::Options::default())?);
-    let machine = apply::StateMachine::open(Arc::clone(&store))?;
-    let mut writer = machine.mvcc().begin_write();
-    writer.put(&Put {
-        key: Key::new(Bytes::from_static(b"ghost")).context("a key")?,
-        value: Bytes::new(),
-        lease: LeaseId::default(),
-        prev_kv: false,
-        ignore_value: false,
-        ignore_lease: false,
-    })?;
-    let mut batch = store.batch();
-    writer.stage(&mut batch);
-    store.write(batch)?;
-    writer.publish();
-    store.flush()?;
-    Ok(())
 }
 
 #[test]

@@ -272,12 +272,14 @@ fn unreachable_error(replies: EndpointStatusResults) -> CliError {
     }
     let failures = errors.iter().flat_map(ClientError::failures).cloned().collect();
     let details = CliError::from(ClientError::Deadline { failures, may_have_happened: false }).details;
-    let text = match errors
-        .iter()
-        .find(|error| matches!(error, ClientError::Credentials(_)) && error.failures().is_empty())
-    {
-        Some(_) => "the login got no answer; a login needs a leader, so the cluster may have lost its quorum",
-        None => "no member answers",
+    let is_login_unanswered = |error: &ClientError| match error.failures() {
+        [] => matches!(error, ClientError::Credentials(_)),
+        failures => failures.iter().any(|failure| failure.reason.contains(crate::error::LOGIN_TIMEOUT)),
+    };
+    let text = if errors.iter().any(is_login_unanswered) {
+        "the login got no answer; a login needs a leader, so the cluster may have lost its quorum"
+    } else {
+        "no member answers"
     };
     CliError { details, ..CliError::general(text) }
 }

@@ -1,7 +1,7 @@
 //! Random requests of all kinds, on so few names that they often meet, and often fail.
 //!
-//! It leaves out the two kinds that migration.md names: transactions that only some patch releases deny, and those
-//! that fail because of an outermost read.
+//! It leaves out the two kinds that docs/reference/migration.md names: transactions that only some patch releases deny,
+//! and those that fail because of an outermost read.
 
 use ::tests::json::base64;
 use rand::rngs::StdRng;

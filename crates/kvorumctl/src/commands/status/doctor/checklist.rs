@@ -189,9 +189,11 @@ fn check_authentication(v3_auth_enabled: Option<bool>, members: &[MemberFacts]) 
             "only one of v2 and v3 requires authentication: the other is open to every client",
             Some("enable authentication for both; see docs/operations/users.md"),
         ),
-        (Some(true), Some(false)) => {
-            (Severity::Fine, "authentication is on for every API that is served", None)
-        }
+        (Some(true), Some(false)) => (
+            Severity::Fine,
+            "authentication is on for every API that is served; roles, such as v2's guest, are not checked",
+            None,
+        ),
         (Some(true), None) => {
             (Severity::Note, "v3 requires authentication; whether v2 is open is unknown", Some(V2_HINT))
         }
