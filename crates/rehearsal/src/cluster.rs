@@ -153,7 +153,7 @@ impl EtcdCluster {
             if last.0 >= committed {
                 return report.add(
                     CheckOutcome::Passed,
-                    "data directory",
+                    "directory",
                     &format!("it is that of {}", member.name()),
                 );
             }

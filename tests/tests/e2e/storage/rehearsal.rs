@@ -393,7 +393,7 @@ fn rehearsal_accepts_env_config_file_unix_and_wildcard_listeners() -> anyhow::Re
     run_and_check_report(
         command.args(["--config-file", "etcd.yml"]).current_dir(dir),
         0,
-        &["at unix://etcd.sock:0", READY],
+        &["at unix://etcd.sock:0", "warning flags unlike etcd, Kvorum serves v2", READY],
     )?;
     cluster.mark_passed()
 }

@@ -46,6 +46,10 @@ pub(super) fn check_flags(
     for (_, notice) in settings_notices(settings).into_iter().filter(|(is_warning, _)| *is_warning) {
         report.add(CheckOutcome::Warning, "flags", &notice);
     }
+    if !settings.is_set("enable-v2") {
+        let text = "unlike etcd, Kvorum serves v2 by default, and v3's users do not protect it; set --enable-v2=false unless clients need it";
+        report.add(CheckOutcome::Warning, "flags", text);
+    }
     config.ok()
 }
 
