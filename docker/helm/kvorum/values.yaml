@@ -1,4 +1,4 @@
-# docs/operations/helm.md is the guide.
+# docs/operations/helm.md is the guide, and docs/reference/helm.md has the rare cases.
 
 # A parent chart's values for all its subcharts.
 global:
@@ -30,9 +30,16 @@ initialClusterState: new
 forceNewClusterOn: ""
 
 storage:
-  # To change it later, follow the guide.
+  # To change it later, follow docs/reference/helm.md.
   size: 10Gi
   className: ""
+
+compaction:
+  # How much history to keep, such as 1h, or a number of revisions. Older history is deleted, also what exists already.
+  # Without it, the database grows until its quota, unless a client compacts, as Kubernetes does.
+  retention: ""
+  # `periodic` for a time, `revision` for a number of revisions.
+  mode: periodic
 
 tls:
   # It cannot change while the volumes exist.

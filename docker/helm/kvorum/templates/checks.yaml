@@ -47,10 +47,21 @@
 {{- end }}
 
 {{- /* The rest compares with the cluster, which `helm template` and `helm rollback` do not do. */}}
-{{- $forced := lookup "v1" "ConfigMap" .Release.Namespace $fullname | dig "data" "ETCD_FORCE_NEW_CLUSTER" "" }}
-{{- $earlier := lookup "v1" "ConfigMap" .Release.Namespace $fullname | dig "metadata" "annotations" "kvorum/earlier-restore-target" "" }}
+{{- $stored := lookup "v1" "ConfigMap" .Release.Namespace $fullname }}
+{{- $forced := dig "data" "ETCD_FORCE_NEW_CLUSTER" "" $stored | eq "true" }}
+{{- $earlier := dig "metadata" "annotations" "kvorum/earlier-restore-target" "" $stored }}
 {{- if and .Values.restore.enabled $earlier (eq $earlier (include "kvorum.restoreTarget" .)) }}
 {{- fail (printf "restore.extraArgs still has the target of an earlier restore (%s), which would drop every write since: set it anew. To use this target again, first upgrade without it" (trim $earlier)) }}
+{{- end }}
+{{- /* CURRENT_JOB stops only the jobs that have not started yet. */}}
+{{- $job := dig "data" "CURRENT_JOB" "" $stored }}
+{{- if and (hasPrefix "restore-" $job) (ne $job (include "kvorum.currentJob" .)) }}
+{{- range $at := until 5 }}
+{{- $name := printf "%s-%d-%s" (trunc 44 $fullname) $at $job }}
+{{- if lookup "batch/v1" "Job" $.Release.Namespace $name | dig "status" "ready" 0 }}
+{{- fail (printf "the job %s is still restoring a volume: wait until it has ended, or delete it with `kubectl delete job --cascade=foreground`" $name) }}
+{{- end }}
+{{- end }}
 {{- end }}
 {{- $ready := lookup "apps/v1" "StatefulSet" .Release.Namespace $fullname | dig "status" "readyReplicas" 0 }}
 {{- /* 5 is the schema's maximum of replicas. */}}

@@ -1,7 +1,8 @@
 {{- $fullname := include "kvorum.fullname" . }}
-{{- /* The job for a member. The argument is a list of the root and the member's name. */}}
+{{- /* The job for a member. The argument is a list of the root, the member's name and the job's id. */}}
 {{- define "kvorum.restoreSpec" }}
-{{- $member := last . }}
+{{- $member := index . 1 }}
+{{- $id := last . }}
 {{- $ := first . }}
   backoffLimit: 2
   template:
@@ -14,7 +15,7 @@
       containers:
         - name: restore
           {{- include "kvorum.container" $ | nindent 10 }}
-          command: [/usr/local/bin/kvorumctl]
+          {{- include "kvorum.jobCommand" $ | nindent 10 }}
           args:
             - snapshot
             - restore
@@ -35,6 +36,7 @@
             - secretRef: {name: {{ quote . }}}
           {{- end }}
           env:
+            {{- include "kvorum.jobVariable" $ | nindent 12 }}
             {{- if $.Values.backup.caSecret }}
             - {name: AWS_CA_BUNDLE, value: /etc/kvorum/s3/ca.crt}
             {{- end }}
@@ -43,6 +45,7 @@
             {{- end }}
           resources: {{ toJson $.Values.resources }}
           volumeMounts:
+            - {name: job, mountPath: /job/{{ $id }}, readOnly: true}
             - {name: data, mountPath: /var/lib/kvorum}
             {{- if $.Values.backup.caSecret }}
             - {name: s3, mountPath: /etc/kvorum/s3, readOnly: true}
@@ -51,6 +54,7 @@
             - {name: age, mountPath: /etc/kvorum/age, readOnly: true}
             {{- end }}
       volumes:
+        - {name: job, emptyDir: {}}
         - name: data
           persistentVolumeClaim: {claimName: data-{{ $member }}}
         {{- with $.Values.backup.caSecret }}
@@ -64,15 +68,16 @@
 {{- end }}
 
 {{- if .Values.restore.enabled }}
+{{- $id := include "kvorum.currentJob" . }}
 {{- range $at := until (int .Values.replicas) }}
-{{- $spec := include "kvorum.restoreSpec" (list $ (printf "%s-%d" $fullname $at)) }}
 ---
 apiVersion: batch/v1
 kind: Job
 metadata:
   # A job cannot be changed, so another spec makes another one. Its name has at most 63 characters.
-  name: {{ trunc 44 $fullname }}-{{ $at }}-restore-{{ sha256sum $spec | trunc 8 }}
-spec: {{- $spec }}
+  name: {{ trunc 44 $fullname }}-{{ $at }}-{{ $id }}
+  labels: {{- include "kvorum.selector" $ | nindent 4 }}
+spec: {{- include "kvorum.restoreSpec" (list $ (printf "%s-%d" $fullname $at) $id) }}
 {{- end }}
 {{- end }}
 

@@ -8,12 +8,13 @@ metadata:
   annotations:
     # A target that stays in the values after its restore must not be taken for that of the next one.
     kvorum/earlier-restore-target: {{ ternary "" (include "kvorum.restoreTarget" .) .Values.restore.enabled | quote }}
+    kvorum/restore-began: {{ include "kvorum.restoreBegan" . | quote }}
+# Each key is always present. Without server-side apply, Helm would never remove one that a failed upgrade has added.
 data:
   ETCD_INITIAL_CLUSTER: {{ include "kvorum.initialCluster" . | quote }}
   ETCD_INITIAL_CLUSTER_STATE: {{ .Values.initialClusterState }}
-  {{- if .Values.forceNewClusterOn }}
-  ETCD_FORCE_NEW_CLUSTER: "true"
-  {{- end }}
+  ETCD_FORCE_NEW_CLUSTER: {{ empty .Values.forceNewClusterOn | not | quote }}
+  CURRENT_JOB: {{ include "kvorum.currentJob" . }}
 ---
 apiVersion: policy/v1
 kind: PodDisruptionBudget
@@ -98,6 +99,13 @@ spec:
             - --peer-skip-client-san-verification
             {{- else }}
             - --peer-network-trusted
+            {{- end }}
+            {{- /* After `--reuse-values` from an older chart, there is no `compaction`. */}}
+            {{- with $compaction := .Values.compaction }}
+            {{- with .retention }}
+            - --auto-compaction-mode={{ $compaction.mode | default "periodic" }}
+            - {{ printf "--auto-compaction-retention=%v" (kindIs "string" . | ternary . (int64 .)) | quote }}
+            {{- end }}
             {{- end }}
             {{- with .Values.backup }}
             {{- if .location }}

@@ -18,6 +18,7 @@ apiVersion: batch/v1
 kind: Job
 metadata:
   name: {{ $fullname }}-users
+  labels: {{- include "kvorum.selector" . | nindent 4 }}
   annotations:
     helm.sh/hook: post-install,post-upgrade
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
@@ -37,10 +38,11 @@ spec:
       {{- end }}
         - name: step-{{ $at }}
           {{- include "kvorum.container" $ | nindent 10 }}
-          command: [/usr/local/bin/kvorumctl]
+          {{- include "kvorum.jobCommand" $ | nindent 10 }}
           args: {{ toJson $step.args }}
           resources: {{ toJson $.Values.auth.resources }}
           env:
+            {{- include "kvorum.jobVariable" $ | nindent 12 }}
             - {name: ETCDCTL_ENDPOINTS, value: "{{ include "kvorum.scheme" $ }}://{{ $fullname }}-client.{{ $.Release.Namespace }}.svc:2379"}
             - {name: ETCDCTL_COMMAND_TIMEOUT, value: 1m}
             - {name: ETCDCTL_USER, value: root}
@@ -56,13 +58,17 @@ spec:
             - {name: ETCDCTL_CACERT, value: /etc/kvorum/client/ca.crt}
             - {name: ETCDCTL_CERT, value: /etc/kvorum/client/tls.crt}
             - {name: ETCDCTL_KEY, value: /etc/kvorum/client/tls.key}
+            {{- end }}
           volumeMounts:
+            - {name: job, mountPath: /job/{{ include "kvorum.currentJob" $ }}, readOnly: true}
+            {{- if $.Values.tls.enabled }}
             - {name: client, mountPath: /etc/kvorum/client, readOnly: true}
             {{- end }}
         {{- end }}
-      {{- if .Values.tls.enabled }}
       volumes:
+        - {name: job, emptyDir: {}}
+        {{- if .Values.tls.enabled }}
         - name: client
           secret: {secretName: {{ include "kvorum.tlsSecret" (list . "client") }}, defaultMode: 288}
-      {{- end }}
+        {{- end }}
 {{- end }}
