@@ -1,4 +1,5 @@
-# All tests, also the long ones that the merge gate leaves out.
+# All tests, also the long ones that the merge gate leaves out. The exception is the chart under a real kubelet: its node needs
+# cgroup v1, which GitHub's runners do not have. A run without these tests says so in a warning and in its summary.
 name: Full tests
 
 on:
@@ -35,4 +36,14 @@ jobs:
           key: full-${{ hashFiles('Cargo.lock', '.ci/released', '.ci/rocksdb') }}
           restore-keys: full-
       - uses: mamba-org/setup-micromamba@v2
-      - run: make test-full
+      - name: make test-full
+        shell: bash
+        run: |
+          if [[ -e /sys/fs/cgroup/memory/memory.limit_in_bytes ]]; then
+            make test-full
+          else
+            note='The chart was NOT tested under a kubelet, because this runner has no cgroup v1.'
+            echo "::warning::$note"
+            echo "$note" >> "$GITHUB_STEP_SUMMARY"
+            make test-full FLAGS="--filterset 'not test(kubernetes::kubelet::)'"
+          fi

@@ -3,10 +3,11 @@
 //! switched off. The console shows its objects. `.ci/kubernetes` installs it.
 
 mod chart;
+mod kubelet;
 
 use std::fs::{self, File};
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Command, Output, Stdio};
 use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, Proxy, ProxyKind};
@@ -29,6 +30,19 @@ impl Drop for KillOnDrop {
     fn drop(&mut self) {
         drop((self.0.kill(), self.0.wait()));
     }
+}
+
+fn stdout_of(command: &mut Command) -> anyhow::Result<String> {
+    let Output { status, stdout, stderr } = command.output()?;
+    ensure!(status.success(), "{command:?}: {}", String::from_utf8_lossy(&stderr));
+    Ok(String::from_utf8(stdout)?)
+}
+
+fn ensure_refused(result: anyhow::Result<String>, expected: &str) -> anyhow::Result<()> {
+    let error = result.err().with_context(|| format!("no refusal with {expected:?}"))?.to_string();
+    // The error starts with the command, which may have the same words.
+    ensure!(error.rsplit("Error").next().is_some_and(|why| why.contains(expected)), "{expected:?}: {error}");
+    Ok(())
 }
 
 /// The flags of a member that kubeadm writes into its static pod. `ports` has those for clients, peers and metrics.

@@ -1,0 +1,226 @@
+//! The names, selectors, values and monitoring objects that the chart renders, alone and as a subchart.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::process::Command;
+
+use anyhow::{Context as _, ensure};
+use serde_json::{Value, json};
+
+use super::{CORE, Release, STATEFUL_SET, items, text, with_release};
+use crate::kubernetes::{ensure_refused, stdout_of};
+
+/// Checks that the alert for a lost majority fires with two of three members down, and not with one.
+fn check_majority_alert(release: &Release, job: &str, relabelings: &Value) -> anyhow::Result<()> {
+    let drops_pod = items(relabelings).any(|step| step["action"] == "labeldrop" && step["regex"] == "pod");
+    let case = |down: usize, firing: usize| {
+        let series = (0..3).map(|at| {
+            // The operator gives each target this label.
+            let pod = if drops_pod { String::new() } else { format!(r#",pod="kv-{at}""#) };
+            let values = if at < down { "0x10" } else { "1x10" };
+            json!({"series": format!(r#"up{{job="{job}",instance="kv-{at}"{pod}}}"#), "values": values})
+        });
+        let expr = r#"count(ALERTS{alertname="etcdInsufficientMembers"}) or vector(0)"#;
+        json!({
+            "interval": "1m",
+            "input_series": series.collect::<Vec<_>>(),
+            "promql_expr_test": [{"expr": expr, "eval_time": "5m", "exp_samples": [{"labels": "{}", "value": firing}]}],
+        })
+    };
+    let cases = json!({"rule_files": ["rules.json"], "tests": [case(1, 0), case(2, 1)]});
+    fs::write(release.dir.join("cases.json"), cases.to_string())?;
+    stdout_of(Command::new("promtool").current_dir(&release.dir).args(["test", "rules", "cases.json"]))
+        .map(drop)
+}
+
+fn check_monitoring(release: &Release) -> anyhow::Result<()> {
+    let flags = "--show-only=templates/monitoring.yaml \
+                 --set=fullnameOverride=kv,monitoring.alerts=true,monitoring.serviceMonitor=true,monitoring.dashboard=true";
+    let objects = release.template(&format!("kv chart {flags}"))?;
+    release.helm("package chart --version=1.0.0")?;
+    ensure!(release.template(&format!("kv kvorum-1.0.0.tgz {flags}"))? == objects, "the package differs");
+    let find = |kind: &str, name: &str| {
+        objects.iter().find(|one| one["kind"] == kind && one["metadata"]["name"] == name).context("an object")
+    };
+    let rules = find("PrometheusRule", "kv")?["spec"].to_string();
+    let relabelings = &find("ServiceMonitor", "kv")?["spec"]["endpoints"][0]["relabelings"];
+    let job = text(&relabelings[0]["replacement"]);
+    ensure!(rules.contains(job) && !rules.contains(".*etcd.*"), "the alerts are not those of {job}");
+    fs::write(release.dir.join("rules.json"), rules)?;
+    check_majority_alert(release, job, relabelings)?;
+    let dashboard = release.create(&format!("{CORE}/configmaps"), find("ConfigMap", "kv-dashboard")?)?;
+    ensure!(serde_json::from_str::<Value>(text(&dashboard["data"]["kvorum.json"]))?["panels"].is_array());
+    Ok(())
+}
+
+fn check_release_names(release: &Release) -> anyhow::Result<()> {
+    for name in ["a".repeat(46).as_str(), "kv.prod", "1kv"] {
+        ensure_refused(release.helm(&format!("install {name} chart")), "set fullnameOverride")?;
+    }
+    // YAML reads `no` as a boolean.
+    for name in ["a".repeat(45).as_str(), "no"] {
+        release.helm(&format!("install {name} chart --set=restore.enabled=true,backup.location=s3://b/p"))?;
+    }
+    release.helm("install short chart --set-string=fullnameOverride=no,nameOverride=no")?;
+    Ok(())
+}
+
+fn check_restore_job_names(release: &Release) -> anyhow::Result<()> {
+    let name = |values: &str| {
+        let flags = "--show-only=templates/restore.yaml --set=restore.enabled=true,backup.location=s3://b/p";
+        let job = release
+            .template(&format!("kv chart {flags},{values}"))?
+            .into_iter()
+            .find(|one| one["kind"] == "Job");
+        anyhow::Ok(job.context("a job")?["metadata"]["name"].take())
+    };
+    let first = name("image.tag=a")?;
+    ensure!(name("image.tag=a")? == first);
+    ensure!(
+        name("image.tag=b")? != first && name("image.tag=a,restore.extraArgs={--mark-compacted}")? != first
+    );
+    Ok(())
+}
+
+fn check_compaction(release: &Release) -> anyhow::Result<()> {
+    let flags = |words: &str| {
+        let objects = release.template(&format!("kv chart {words}"))?;
+        let set = objects.iter().find(|one| one["kind"] == "StatefulSet").context("a StatefulSet")?;
+        let all = items(&set["spec"]["template"]["spec"]["containers"][0]["args"]).map(text);
+        anyhow::Ok(
+            all.filter_map(|flag| flag.strip_prefix("--auto-compaction-")).collect::<Vec<_>>().join(" "),
+        )
+    };
+    // Helm reads a number in a file as a float.
+    let revisions = json!({"compaction": {"mode": "revision", "retention": 10_000_000}});
+    fs::write(release.dir.join("revisions.json"), revisions.to_string())?;
+    for (words, expected) in [
+        ("--set=replicas=3", ""),
+        // As after `--reuse-values` from a chart without this value.
+        ("--set=compaction=null", ""),
+        ("--set=compaction.retention=1h", "mode=periodic retention=1h"),
+        ("--set=compaction.retention=1h,compaction.mode=null", "mode=periodic retention=1h"),
+        ("--values=revisions.json", "mode=revision retention=10000000"),
+    ] {
+        let found = flags(words)?;
+        ensure!(found == expected, "{words}: {found}");
+    }
+    ensure_refused(flags("--set=compaction.mode=hourly"), "compaction/mode")?;
+    ensure_refused(flags("--set=compaction.retension=1h"), "retension")?;
+    ensure_refused(flags("--set=backup.recipient=age1"), "recipient")
+}
+
+#[test]
+#[ignore = "make test-interop: needs Helm and kube-apiserver"]
+fn chart_renders_valid_names_flags_and_monitoring() -> anyhow::Result<()> {
+    with_release(|release| {
+        check_monitoring(release)?;
+        check_release_names(release)?;
+        check_restore_job_names(release)?;
+        check_compaction(release)
+    })
+}
+
+/// Makes a parent with `helm create`, and with this chart as `kvorum` and as `app`.
+fn create_parent(release: &Release, values: &Value) -> anyhow::Result<()> {
+    release.helm("create kvorum-app")?;
+    release.helm("package chart --version=1.0.0 --destination=kvorum-app/charts")?;
+    let append = |file: &str, more: &Value| {
+        let path = release.dir.join("kvorum-app").join(file);
+        anyhow::Ok(fs::write(&path, fs::read_to_string(&path)? + &serde_norway::to_string(more)?)?)
+    };
+    let dependency = |alias| json!({"name": "kvorum", "version": "1.0.0", "alias": alias});
+    append("Chart.yaml", &json!({"dependencies": [dependency("kvorum"), dependency("app")]}))?;
+    append("values.yaml", values)
+}
+
+#[test]
+#[ignore = "make test-interop: needs Helm and kube-apiserver"]
+fn subcharts_share_no_name_or_selector() -> anyhow::Result<()> {
+    with_release(|release| {
+        let values =
+            json!({"auth": {"rootSecret": "root"}, "monitoring": {"alerts": true, "dashboard": true}});
+        create_parent(release, &json!({"kvorum": values, "app": values}))?;
+        // The second contains the names of all three charts.
+        for name in ["web", "kvorum-app"] {
+            let objects = release.template(&format!("{name} kvorum-app"))?;
+            let mut names = BTreeSet::new();
+            for object in &objects {
+                let (kind, name) = (text(&object["kind"]), text(&object["metadata"]["name"]));
+                ensure!(names.insert((kind, name)), "there are two of {kind} {name}");
+                let selector = &object["spec"]["selector"];
+                let Some(labels) = selector.get("matchLabels").unwrap_or(selector).as_object() else {
+                    continue;
+                };
+                let selected = objects.iter().filter(|other| {
+                    labels
+                        .iter()
+                        .all(|(key, value)| other["spec"]["template"]["metadata"]["labels"][key] == *value)
+                });
+                ensure!(selected.count() == 1, "{kind} {name} does not select the pods of one object");
+            }
+        }
+        Ok(())
+    })
+}
+
+/// The pod templates of the members and of both kinds of job, with values below `prefix`.
+fn pod_templates(release: &Release, words: &str, prefix: &str) -> anyhow::Result<Vec<Value>> {
+    let mut objects = release.template(&format!("{words} --set={prefix}auth.rootSecret=root"))?;
+    let restore = format!("{prefix}restore.enabled=true,{prefix}backup.location=s3://b/p");
+    objects.extend(release.template(&format!("{words} --set={restore}"))?);
+    let pods = objects.iter().map(|object| object["spec"]["template"].clone());
+    Ok(pods.filter(|pod| pod["spec"]["enableServiceLinks"] == false).collect())
+}
+
+/// A quota refuses a pod if one container lacks a request.
+#[test]
+#[ignore = "make test-interop: needs Helm and kube-apiserver"]
+fn every_container_has_requests() -> anyhow::Result<()> {
+    with_release(|release| {
+        let pods = pod_templates(release, "kv chart", "")?;
+        ensure!(pods.len() == 6);
+        for spec in pods.iter().map(|pod| &pod["spec"]) {
+            for container in items(&spec["initContainers"]).chain(items(&spec["containers"])) {
+                let requests = &container["resources"]["requests"];
+                ensure!(requests["cpu"].is_string() && requests["memory"].is_string(), "{container}");
+            }
+        }
+        Ok(())
+    })
+}
+
+#[test]
+#[ignore = "make test-interop: needs Helm and kube-apiserver"]
+fn parent_values_reach_every_pod() -> anyhow::Result<()> {
+    with_release(|release| {
+        let own = json!({
+            "image": {"repository": "old.test:5000/team/kvorum", "tag": "1", "pullSecrets": [{"name": "own"}]},
+            "podLabels": {"team": "a"},
+            "podAnnotations": {"note": "b"},
+            "priorityClassName": "high",
+            "podSecurityContext": {"runAsUser": "", "runAsGroup": "", "fsGroup": ""},
+        });
+        let global =
+            json!({"imageRegistry": "new.test", "imagePullSecrets": ["all"], "storageClass": "fast"});
+        create_parent(release, &json!({"global": global, "kvorum": own, "app": own}))?;
+        let pods = pod_templates(release, "web kvorum-app", "app.")?;
+        ensure!(pods.len() == 8);
+        for pod in &pods {
+            let (metadata, spec) = (&pod["metadata"], &pod["spec"]);
+            ensure!(metadata["labels"]["team"] == "a" && metadata["annotations"]["note"] == "b", "{pod}");
+            ensure!(spec["priorityClassName"] == "high");
+            ensure!(spec["containers"][0]["image"] == "new.test/team/kvorum:1");
+            ensure!(spec["imagePullSecrets"] == json!([{"name": "own"}, {"name": "all"}]));
+            let context = &spec["securityContext"];
+            ensure!(context["runAsNonRoot"] == true);
+            ensure!(["runAsUser", "runAsGroup", "fsGroup"].iter().all(|field| context[field].is_null()));
+        }
+        release.helm("install web kvorum-app --set=app.fullnameOverride=kv")?;
+        ensure!(
+            release.object(STATEFUL_SET)?["spec"]["volumeClaimTemplates"][0]["spec"]["storageClassName"]
+                == "fast"
+        );
+        ensure_refused(release.upgrade(r"podLabels.app\.kubernetes\.io/name=x"), "they select the members")
+    })
+}

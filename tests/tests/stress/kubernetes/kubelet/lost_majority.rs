@@ -1,0 +1,60 @@
+//! One member continues after the others have lost their volumes, and no member founds a cluster by accident.
+
+use anyhow::ensure;
+use serde_json::json;
+
+use super::guide;
+use super::node::Node;
+use super::release::{Release, UPGRADE};
+use crate::kubernetes::ensure_refused;
+
+#[test]
+#[ignore = "make test-full: needs a kubelet, root and cgroup v1"]
+fn survivor_continues_alone_and_the_others_join_it_needs_root() -> anyhow::Result<()> {
+    Node::with(|node| {
+        Release::with(node, |release| {
+            release.install(&json!({}), "")?;
+            release.wait_for_members(3)?;
+            release.kvorumctl("put app/key kept")?;
+            release.ensure_keys(2, &["app/key"])?;
+            check_recovery(release)?;
+            check_start_needs_member_list(release)
+        })
+    })
+}
+
+fn check_recovery(release: &Release) -> anyhow::Result<()> {
+    let [force, rejoin] = guide::blocks("A majority of the volumes is lost")?;
+    release.lose_volumes(&[0, 1])?;
+    release.wait_for("kubectl logs kvorum-0", "--force-new-cluster")?;
+    release.wait_for("kubectl logs kvorum-2 --since=10s", "broadcasting vote request")?;
+
+    release.run(&force)?;
+    release.wait_for_members(1)?;
+    release.ensure_keys(2, &["app/key"])?;
+    // It is forced again, as when the value is forgotten.
+    release.run("kubectl delete pod kvorum-2")?;
+    release.wait_for_members(1)?;
+    release.ensure_keys(2, &["app/key"])?;
+
+    let too_early = release.run(&format!("{UPGRADE} --set forceNewClusterOn="));
+    ensure_refused(too_early, "kvorum-0 may have data of the old cluster")?;
+    // The survivor's container may restart before its pod is replaced, and must then not force a new cluster again.
+    let source = r#"kubectl get pod kvorum-2 -o json |
+        jq -r '.spec.containers[0].env[] | select(.name == "ETCD_FORCE_NEW_CLUSTER").valueFrom.configMapKeyRef.key'"#;
+    let value =
+        format!("kubectl get configmap kvorum -o 'jsonpath={{.data.{}}}'", release.run(source)?.trim());
+    ensure!(release.run(&value)? == "true");
+    release.run(&rejoin)?;
+    ensure!(release.run(&value)? == "false");
+    release.wait_for_members(3)?;
+    (0..3).try_for_each(|member| release.ensure_keys(member, &["app/key"]))
+}
+
+/// Without the list, a member with an empty volume would found a cluster of its own.
+fn check_start_needs_member_list(release: &Release) -> anyhow::Result<()> {
+    release.run(r#"kubectl patch configmap kvorum -p '{"data": {"ETCD_INITIAL_CLUSTER": null}}'"#)?;
+    release.run("kubectl delete pod kvorum-0")?;
+    let reason = "kubectl get pod kvorum-0 -o 'jsonpath={..waiting.message}'";
+    release.wait_for(reason, "couldn't find key ETCD_INITIAL_CLUSTER").map(drop)
+}
