@@ -108,7 +108,8 @@ fn check_total_loss(is_encrypted: bool) -> anyhow::Result<()> {
     let mut reported = Vec::new();
     for number in 0..3 {
         ensure!(!cluster.member_mut(number).wait_exit()?.success(), "an empty member has started");
-        let line = cluster.member(number).wait_log_line(&["has backups, so no empty cluster is bootstrapped"])?;
+        let line =
+            cluster.member(number).wait_log_line(&["has backups, so no empty cluster is bootstrapped"])?;
         let command = line.split('`').nth(1).context("a command")?.replace("KEY-FILE", &key);
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", &command]).env_clear().envs(store.environment());
