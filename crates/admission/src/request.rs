@@ -19,6 +19,8 @@ use crate::usage::{KeyPrefix, Usage};
 const WAITER_BYTES: usize = 2 << 10;
 /// A stream records its usage whenever it has sent this much.
 const USAGE_FLUSH_BYTES: u64 = 64 << 10;
+/// How long a stream leaves free memory to an earlier stream of its connection, whose request has not arrived.
+const EARLIER_STREAM_DELAY_MAX: Duration = Duration::from_secs(2);
 
 tokio::task_local! {
     static CURRENT: Arc<Request>;
@@ -193,10 +195,9 @@ impl Request {
             self.stop_being_expected();
             return Ok(());
         };
-        let permit = self.try_acquire_permit(queue, bytes);
-        if permit.is_none() && self.state.lock().is_expected {
-            self.account.calls.wait_for_earlier(self.position).await;
-        }
+        let is_expected = self.state.lock().is_expected;
+        // Boxed, so that other requests need no memory for it.
+        let permit = if is_expected { Box::pin(self.wait_for_turn(queue, bytes)).await } else { None };
         self.stop_being_expected();
         let permit = match permit {
             Some(permit) => permit,
@@ -204,6 +205,18 @@ impl Request {
         };
         self.state.lock().response = Some(permit);
         Ok(())
+    }
+
+    /// Waits until the earlier streams of its connection have asked for their memory. A stream that got it before them
+    /// would go unread, and count as stalled. But if they are very late, it takes free memory, and returns that permit.
+    async fn wait_for_turn(&self, queue: QueueKind, bytes: usize) -> Option<Permit> {
+        let turn = || self.account.calls.wait_for_earlier(self.position);
+        tokio::time::timeout(EARLIER_STREAM_DELAY_MAX, turn()).await.err()?;
+        let permit = self.try_acquire_permit(queue, bytes);
+        if permit.is_none() {
+            turn().await;
+        }
+        permit
     }
 
     fn stop_being_expected(&self) {
@@ -265,5 +278,58 @@ impl Drop for WaitTimer<'_> {
         let (mut state, waited) = (self.request.state.lock(), self.since.elapsed());
         state.waited += waited;
         state.usage.wait_time += waited;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::pin::pin;
+
+    use telemetry::Registry;
+    use tokio::time::timeout;
+
+    use super::*;
+    use crate::Config;
+
+    const MOMENT: Duration = Duration::from_millis(1);
+    const LARGE: Option<QueueKind> = Some(QueueKind::LargeResponses);
+
+    /// Streams of one connection, whose share is 64 MiB.
+    fn open_streams<const COUNT: usize>() -> [Arc<Request>; COUNT] {
+        let account = Scheduler::new(Config::default(), &Registry::new()).open_memory_account(None);
+        let streams = [(); COUNT].map(|()| Request::new(Arc::clone(&account)));
+        for stream in &streams {
+            stream.mark_ordered_stream();
+        }
+        streams
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stream_waits_until_earlier_ones_have_asked_or_ended() {
+        let [first, second, third] = open_streams();
+        let mut last = pin!(third.reserve_in_queue(LARGE, 1));
+        first.reserve_in_queue(LARGE, 1).await.expect("it is free");
+        timeout(MOMENT, &mut last).await.expect_err("the second has not asked");
+        drop(second);
+        timeout(MOMENT, last).await.expect("it is its turn").expect("it is free");
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn late_stream_delays_others_briefly_and_does_not_wait_for_them() {
+        let ([first, second, third], bytes) = (open_streams(), 40 << 20);
+        let briefly = EARLIER_STREAM_DELAY_MAX + MOMENT;
+        timeout(briefly, third.reserve_in_queue(LARGE, bytes))
+            .await
+            .expect("it goes ahead")
+            .expect("it is free");
+        let mut middle = pin!(second.reserve_in_queue(LARGE, bytes));
+        timeout(2 * briefly, &mut middle).await.expect_err("the share is used");
+        timeout(MOMENT, first.reserve_in_queue(LARGE, bytes))
+            .await
+            .expect("it is the oldest")
+            .expect("it fits");
+        timeout(MOMENT, &mut middle).await.expect_err("the first has the place");
+        drop(first);
+        timeout(MOMENT, middle).await.expect("now it is the oldest").expect("it fits");
     }
 }

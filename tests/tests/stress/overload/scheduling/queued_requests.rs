@@ -158,6 +158,8 @@ fn range_streams_of_one_connection_all_end_with_their_data() -> anyhow::Result<(
 
 #[test]
 fn range_streams_of_one_connection_can_be_read_one_after_the_other() -> anyhow::Result<()> {
+    // More than twice as many as fit into the share of a connection.
+    const STREAMS: usize = 100;
     let server = MemberFixture::start()?;
     let address = server.address;
     // With several threads, hyper would open the streams in any order.
