@@ -57,13 +57,18 @@ pub fn create_users(ctl: impl Fn(&[&str]) -> anyhow::Result<()>) -> anyhow::Resu
     commands.into_iter().try_for_each(ctl)
 }
 
-/// Runs kvorumctl with an empty environment; returns its output, or an error if it fails.
+/// kvorumctl without the caller's environment, and with unwrapped lines: where a line is wrapped depends on the ports and
+/// the measured times in it.
+pub fn kvorumctl_command() -> anyhow::Result<Command> {
+    let mut command = Command::new(kvorumctl_path()?);
+    command.env_clear().env("COLUMNS", "10000");
+    Ok(command)
+}
+
+/// Runs [`kvorumctl_command`]; returns its output, or an error if it fails.
 pub fn kvorumctl(arguments: &[&str]) -> anyhow::Result<String> {
-    let output = Command::new(kvorumctl_path()?)
-        .env_clear()
-        .args(arguments)
-        .output()
-        .context("run kvorumctl; `make test` builds it")?;
+    let output =
+        kvorumctl_command()?.args(arguments).output().context("run kvorumctl; `make test` builds it")?;
     let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     if output.status.success() {
         return Ok(stdout);

@@ -93,11 +93,7 @@ impl ObjectStore {
 
     /// Runs kvorumctl with these variables, and checks that it prints no credentials.
     pub fn kvorumctl(&self, words: &[&str]) -> anyhow::Result<Output> {
-        let output = Command::new(etcdctl::kvorumctl_path()?)
-            .env_clear()
-            .envs(self.environment())
-            .args(words)
-            .output()?;
+        let output = etcdctl::kvorumctl_command()?.envs(self.environment()).args(words).output()?;
         check_no_credentials(&String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()))?;
         Ok(output)
     }
