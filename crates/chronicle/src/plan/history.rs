@@ -139,11 +139,14 @@ impl<'a> History<'a> {
 
     /// Whether this is what the cluster of `earlier` became: it was forced, or gave its history an id.
     pub(super) fn replaces(&self, earlier: &Self) -> bool {
+        // The id suffices. The cluster of `earlier` is not known if all its snapshots have provisional ids.
+        if self.was_forced_from(earlier) {
+            return earlier.end_seconds() <= self.begin_seconds();
+        }
         if self.cluster.is_none() || self.cluster != earlier.cluster {
             return false;
         }
         match (self.shared(), earlier.shared()) {
-            _ if self.was_forced_from(earlier) => earlier.end_seconds() <= self.begin_seconds(),
             (Some(about), None) => {
                 let newest = earlier.snapshots.last().map_or(Index(0), |snapshot| snapshot.file.index);
                 // Only a forced start can leave entries behind.

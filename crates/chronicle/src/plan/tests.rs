@@ -461,3 +461,21 @@ fn of_two_members_an_absent_one_is_overruled_and_a_slow_clock_is_refused() {
     assert_eq!(restore_with_two_members(Fault::ClockStep(0, -2)), Ok(Target::Index(Index(35))));
     assert_eq!(restore_with_two_members(Fault::ClockStep(0, -10)), Err(PlanError::DisputedTime(Index(45))));
 }
+
+#[test]
+fn forced_history_replaces_one_whose_only_snapshot_has_a_provisional_id() {
+    let case = Case {
+        members: 1,
+        is_whole: true,
+        writes: vec![1; 60],
+        fault: Fault::None,
+        loss: Loss::None,
+        second: Second::Forced,
+    };
+    let (mut archive, _) = build(&case);
+    archive.snapshots.retain(|snapshot| snapshot.history_id() != Some(HistoryId(1)));
+    let first_entries = Timeline::new(ClusterHistory::new(HistoryId(9), Index(0), None), -2, &[4]);
+    archive.write_member(&first_entries, 0, true, &Fault::None);
+    assert!(first_entries.history.is_provisional());
+    assert_eq!(archive.restore(&archive.catalog(), Target::End), Ok((HistoryId(2), 74)));
+}
