@@ -252,3 +252,11 @@ impl WalAppend {
         self.add_to_batch(batch);
     }
 }
+
+impl crate::ReplicaStatus {
+    #[deprecated(note = "use `connected_transfer_target`")]
+    pub fn transfer_target(&self) -> Option<MemberId> {
+        let candidates = self.peers.iter().filter(|peer| peer.active && !peer.learner);
+        candidates.max_by_key(|peer| peer.matched).map(|peer| peer.id)
+    }
+}

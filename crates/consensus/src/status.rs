@@ -80,12 +80,6 @@ impl ReplicaStatus {
         let candidates = self.peers.iter().filter(|peer| !peer.learner && is_connected(peer.id));
         candidates.max_by_key(|peer| (peer.matched, peer.active)).map(|peer| peer.id)
     }
-
-    /// The best target for a leadership transfer: the recently active voter with the most entries.
-    pub fn transfer_target(&self) -> Option<MemberId> {
-        let candidates = self.peers.iter().filter(|peer| peer.active && !peer.learner);
-        candidates.max_by_key(|peer| peer.matched).map(|peer| peer.id)
-    }
 }
 
 /// The progress of another member, as known to the leader.
