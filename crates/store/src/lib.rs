@@ -7,6 +7,7 @@
 //! INVARIANT: a batch is visible either completely or not at all, in memory and on disk.
 
 mod batch;
+mod cached_reads;
 mod checksum;
 mod compaction;
 mod cursor;
@@ -29,6 +30,7 @@ use std::sync::{Arc, Mutex};
 use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, FlushOptions, ReadOptions, ReadTier, WriteOptions};
 
 pub use batch::Batch;
+pub use cached_reads::without_disk_reads;
 pub use checksum::{CHECKSUM_BYTES, append_checksum, row_checksum, strip_checksum};
 pub use cursor::{Cursor, Direction, Span};
 #[doc(hidden)]
@@ -146,7 +148,9 @@ impl Store {
 
     /// The latest value of `key`.
     pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Pinned<'_>>, StoreError> {
-        self.db.get_pinned_cf_opt(self.cf_handle(family), key, &self.read_options()).map_err(StoreError::Read)
+        self.db
+            .get_pinned_cf_opt(self.cf_handle(family), key, &self.read_options())
+            .map_err(cached_reads::read_error)
     }
 
     /// The value of `key` in the files, ignoring data that is only in memory: the value that the next start would find.

@@ -1,5 +1,8 @@
 //! The configuration of RocksDB, and the reasons for it.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
+
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BlockBasedTablePinningTier, Cache, DBCompressionType, Env,
     LruCacheOptions, Options as RocksOptions, WriteBufferManager,
@@ -61,8 +64,22 @@ impl Options {
 #[derive(Clone)]
 pub(crate) struct MemoryBudget {
     pub(crate) cache: Cache,
+    /// The current capacity of `cache`, which RocksDB's binding does not tell.
+    pub(crate) cache_bytes: Arc<AtomicUsize>,
     pub(crate) buffers: WriteBufferManager,
     pub(crate) value_cache_bytes: usize,
+}
+
+impl crate::Store {
+    /// Sets the block cache to `percent` of its full size. The memory for memtables stays the same.
+    pub fn resize_block_cache(&self, percent: usize) {
+        let (full, memtables) =
+            (self.options.memory_bytes - self.budget.value_cache_bytes, self.options.memtables_bytes());
+        let bytes = full - (full - memtables) / 100 * 100_usize.saturating_sub(percent);
+        if self.budget.cache_bytes.swap(bytes, Ordering::Relaxed) != bytes {
+            self.budget.cache.clone().set_capacity(bytes);
+        }
+    }
 }
 
 impl Options {
@@ -79,7 +96,8 @@ impl Options {
             false,
             cache.clone(),
         );
-        MemoryBudget { cache, buffers, value_cache_bytes }
+        let cache_bytes = Arc::new(AtomicUsize::new(self.memory_bytes - value_cache_bytes));
+        MemoryBudget { cache, cache_bytes, buffers, value_cache_bytes }
     }
 
     pub(crate) fn memtables_bytes(&self) -> usize {
@@ -119,7 +137,8 @@ impl Options {
         family: Family,
         budget: &MemoryBudget,
     ) -> Result<RocksOptions, rocksdb::Error> {
-        let mut options = RocksOptions::default();
+        // The blocks of replaced files leave the cache, so that it follows the size of the data. RocksDB suggests this value.
+        let mut options = RocksOptions::default().get_options_from_string("uncache_aggressiveness=300")?;
         if let Some(prefix) = insert_hint_prefix_len(family) {
             // The Rust binding has no setter for this option.
             let hint = format!("memtable_insert_with_hint_prefix_extractor=capped:{prefix}");

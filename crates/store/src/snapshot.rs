@@ -1,13 +1,16 @@
 //! Consistent reads: a snapshot of the database, unaffected by later writes.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use rocksdb::{ReadOptions, Snapshot};
 
+use crate::cached_reads::{self, read_error};
 use crate::{Cursor, Direction, Family, Pinned, Span, Store, StoreError};
 
-/// The read-ahead of a scan over all rows, in bytes.
-const READ_AHEAD_BYTES: usize = 2 << 20;
+/// A scan over all rows reads ahead in each of its files, by this part of the store's memory, and at most this many bytes.
+const READ_AHEAD_DIVISOR: usize = 32;
+const READ_AHEAD_BYTES_MAX: usize = 2 << 20;
 
 /// A snapshot of the database. All reads through it see the same state.
 pub struct ReadSnapshot<'a> {
@@ -31,7 +34,7 @@ impl<'a> ReadSnapshot<'a> {
 
     /// Whether a block that is added to the cache would evict another one.
     pub fn is_block_cache_full(&self) -> bool {
-        let capacity = self.store.options.memory_bytes - self.store.budget.value_cache_bytes;
+        let capacity = self.store.budget.cache_bytes.load(Ordering::Relaxed);
         // Shards do not fill evenly.
         self.store.budget.cache.get_usage() > capacity / 8 * 7
     }
@@ -39,18 +42,19 @@ impl<'a> ReadSnapshot<'a> {
     /// The value of `key` in this snapshot.
     pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Pinned<'_>>, StoreError> {
         let read = self.read_options();
-        self.store
-            .database()
-            .get_pinned_cf_opt(self.store.cf_handle(family), key, &read)
-            .map_err(StoreError::Read)
+        self.store.database().get_pinned_cf_opt(self.store.cf_handle(family), key, &read).map_err(read_error)
     }
 
     /// The values of several keys, which must be in ascending order. Cheaper than reading them one by one.
     pub fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Pinned<'_>>>, StoreError> {
         debug_assert!(keys.is_sorted(), "keys must be in ascending order");
+        if !cached_reads::are_disk_reads_allowed() {
+            // RocksDB's MultiGet reads the disk even if it is told not to.
+            return keys.iter().map(|key| self.get(family, key)).collect();
+        }
         let (database, family) = (self.store.database(), self.store.cf_handle(family));
         let values = database.batched_multi_get_cf_opt(family, keys, true, &self.read_options());
-        values.into_iter().map(|value| value.map_err(StoreError::Read)).collect()
+        values.into_iter().map(|value| value.map_err(read_error)).collect()
     }
 
     /// Iterates over the rows of a span in key order.
@@ -62,7 +66,7 @@ impl<'a> ReadSnapshot<'a> {
     pub fn scan_bulk(&self, family: Family, span: &Span) -> Cursor<'_> {
         let mut read = self.read_options();
         read.fill_cache(false);
-        read.set_readahead_size(READ_AHEAD_BYTES);
+        read.set_readahead_size((self.store.memory_bytes() / READ_AHEAD_DIVISOR).min(READ_AHEAD_BYTES_MAX));
         let (database, handle) = (self.store.database(), self.store.cf_handle(family));
         Cursor::new(database, handle, span, Direction::Forward, read)
     }
