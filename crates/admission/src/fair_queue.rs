@@ -10,7 +10,7 @@
 //!
 //! The memory that requests hold while they wait is shared by the same rule. That limits the length of the queue.
 //!
-//! INVARIANT: the holders together have at most the capacity, unless there is only one.
+//! INVARIANT: the holders together have at most the capacity, unless there is only one, or the capacity was lowered.
 //! INVARIANT: there are waiters only while some capacity is held.
 
 use std::collections::btree_map::Entry;
@@ -125,6 +125,11 @@ impl<W> FairQueue<W> {
 
     pub(crate) fn capacity(&self) -> usize {
         self.capacity
+    }
+
+    /// Holders keep what they have. [`Self::pop`] must follow.
+    pub(crate) fn set_capacity(&mut self, capacity: usize) {
+        self.capacity = capacity;
     }
 
     pub(crate) fn used_capacity(&self) -> usize {

@@ -22,6 +22,7 @@ mod request;
 mod scheduler;
 mod usage;
 mod wfq;
+mod write_window;
 
 pub use backlog::{MemoryAccount, MemoryCharge};
 pub use client::ClientIdentity;

@@ -116,6 +116,14 @@ impl PermitPool {
         self.state.lock().stats()
     }
 
+    /// Sets the capacity to what `next` returns for the current one, and for whether requests wait.
+    pub(crate) fn update_capacity(&self, next: impl FnOnce(usize, bool) -> usize) {
+        let mut state = self.state.lock();
+        let capacity = next(state.queue.capacity(), !state.waiters.is_empty());
+        state.queue.set_capacity(capacity);
+        state.serve_waiters();
+    }
+
     /// A permit, if that needs no waiting.
     pub(crate) fn try_acquire(self: &Arc<Self>, flow: Flow, amount: usize) -> Option<Permit> {
         let is_taken = self.state.lock().queue.try_acquire(&flow, amount);

@@ -11,6 +11,7 @@ use crate::client::ClientIdentity;
 use crate::fair_queue::FairQueue;
 use crate::pool::PermitPool;
 use crate::usage::{TopUsage, UsageTable};
+use crate::write_window::{self, FinishedWrite};
 
 /// The memory that the waiters of one queue may hold.
 const QUEUED_BYTES_MAX: usize = 256 << 20;
@@ -18,7 +19,6 @@ const QUEUED_BYTES_MAX: usize = 256 << 20;
 const SMALL_WRITE_BYTES_MAX: usize = 32 << 10;
 /// Raft's log has one order, so a write waits for all that were admitted before it. These are the bytes in flight.
 const SMALL_WRITES_BYTES: usize = 4 << 20;
-const LARGE_WRITES_BYTES: usize = 4 << 20;
 /// With fewer threads, a connection, its client and another client could not each have one more than the one before.
 const THREADS_MIN: usize = 4;
 /// Each snapshot keeps its files from being deleted.
@@ -141,6 +141,7 @@ pub struct Scheduler {
     pools: [Arc<PermitPool>; QueueKind::ALL.len()],
     pub(crate) backlog: MemoryBacklog,
     pub(crate) usage: UsageTable,
+    write_window_bytes_max: usize,
     registry: Registry,
 }
 
@@ -157,7 +158,7 @@ impl Scheduler {
                 QueueKind::HugeResponses => (config.response_bytes, "leaving-bytes"),
                 QueueKind::Reads | QueueKind::Scans => (threads, "calls"),
                 QueueKind::SmallWrites => (SMALL_WRITES_BYTES, "calls"),
-                QueueKind::LargeWrites => (LARGE_WRITES_BYTES, "calls"),
+                QueueKind::LargeWrites => (write_window::WINDOW_BYTES_MIN, "calls"),
                 QueueKind::Snapshots => (SNAPSHOTS_MAX, "calls"),
             };
             let queued_max =
@@ -174,12 +175,28 @@ impl Scheduler {
             )
         });
         let backlog = MemoryBacklog::new(config.backlog_bytes, rejection_counter(registry, "backlog-bytes"));
-        Arc::new(Self { pools, backlog, usage: UsageTable::new(), registry: registry.clone() })
+        // One client can upload no more than this at once.
+        let write_window_bytes_max = config.upload_bytes / 4 * 3;
+        Arc::new(Self {
+            pools,
+            backlog,
+            usage: UsageTable::new(),
+            write_window_bytes_max,
+            registry: registry.clone(),
+        })
     }
 
     /// The account of a new connection from `address`; `None` is a Unix socket.
     pub fn open_memory_account(self: &Arc<Self>, address: Option<IpAddr>) -> Arc<MemoryAccount> {
         MemoryAccount::new(Arc::clone(self), address.map_or(ClientIdentity::Local, ClientIdentity::Address))
+    }
+
+    /// Adapts the capacity of [`QueueKind::LargeWrites`] to a write that has ended. `round_trip` is that between the members.
+    pub fn record_large_write(&self, bytes: usize, took: Duration, round_trip: Duration) {
+        let write = FinishedWrite { bytes, took, round_trip };
+        self.permit_pool(QueueKind::LargeWrites).update_capacity(|window, has_waiters| {
+            write_window::next_window(window, self.write_window_bytes_max, write, has_waiters)
+        });
     }
 
     /// Whether the backlog of all connections has reached `1 / fraction` of its limit.

@@ -37,6 +37,7 @@ pub(crate) struct RemotePeer {
 struct ConnectionStatus {
     connected_since: Option<Instant>,
     round_trip: Option<Duration>,
+    lowest_round_trip: Option<Duration>,
     clock_offset_seconds: f64,
     /// The connections for requests. They are dropped with the vital channel: what broke that has broken them too.
     pool: Option<ConnectionPool>,
@@ -144,7 +145,13 @@ impl RemotePeer {
     }
 
     pub(crate) fn set_round_trip(&self, round_trip: Duration) {
-        self.status.lock().round_trip = Some(round_trip);
+        let mut status = self.status.lock();
+        status.round_trip = Some(round_trip);
+        status.lowest_round_trip = Some(round_trip.min(status.lowest_round_trip.unwrap_or(round_trip)));
+    }
+
+    pub(crate) fn lowest_round_trip(&self) -> Option<Duration> {
+        self.status.lock().lowest_round_trip
     }
 
     pub(crate) fn get_or_create_pool(&self, create: impl FnOnce() -> ConnectionPool) -> ConnectionPool {

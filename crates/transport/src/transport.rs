@@ -1,6 +1,7 @@
 //! The public API of the transport: start, set peers, send, serve and stop.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use tokio::net::{TcpListener, UnixListener};
@@ -46,6 +47,12 @@ impl Transport {
     pub fn peers(&self) -> Vec<PeerHealth> {
         let remotes = self.shared.peers.read();
         remotes.values().filter(|remote| remote.is_configured()).map(|remote| remote.health()).collect()
+    }
+
+    /// The lowest round trip on the connection to each peer, which is that without any queues on the way.
+    pub fn lowest_round_trips(&self) -> Vec<(MemberId, Duration)> {
+        let remotes = self.shared.peers.read();
+        remotes.values().filter_map(|remote| Some((remote.id, remote.lowest_round_trip()?))).collect()
     }
 
     /// How far the wall clock of `peer` is ahead of this member's, at least; zero if that is not known.

@@ -53,7 +53,8 @@ pub struct Limits {
     pub idle_time_max: Duration,
     /// Maximum number of concurrent streams on an HTTP/2 connection. The client waits before it opens more.
     pub streams_max: u32,
-    /// The number of bytes that a client can send in advance on one stream (HTTP/2). An upload that waits holds that many.
+    /// The number of bytes that a client can send in advance on one stream (HTTP/2). An upload that waits holds that many,
+    /// and one from far away needs a round trip for that many.
     pub stream_window_bytes: u32,
     /// The number of bytes that a client can send in advance on a connection (HTTP/2). Its waiting uploads may
     /// use up at most three quarters, so that its other calls go on. The h2 crate closes a connection if too many small
@@ -114,8 +115,8 @@ impl Default for Limits {
             half_closed_time_max: Duration::from_secs(1),
             idle_time_max: Duration::from_mins(5),
             streams_max: 100_000,
-            stream_window_bytes: 128 * 1024,
-            connection_window_bytes: 128 * 1024 * 1024,
+            stream_window_bytes: 512 * 1024,
+            connection_window_bytes: 384 * 1024 * 1024,
             pending_resets_max: 20_000,
             broken_streams_max: 1_000_000,
             ping_after: Duration::from_hours(2),

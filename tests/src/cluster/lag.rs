@@ -1,4 +1,4 @@
-//! A small preloaded library that delays syncs, lookups and writes to stderr, and sets the wall clock ahead by
+//! A small preloaded library that delays syncs, reads, lookups and writes to stderr, and sets the wall clock ahead by
 //! `TESTS_CLOCK_AHEAD_S`. It is compiled with `cc`, which the build needs too.
 
 use std::fs;
@@ -45,6 +45,11 @@ static void lag(const char *name, long ms) {
 int fsync(int file) { lag("SyncLag", variable("TESTS_SYNC_LAG_MS")); return (int) syscall(SYS_fsync, file); }
 int fdatasync(int file) { lag("SyncLag", variable("TESTS_SYNC_LAG_MS")); return (int) syscall(SYS_fdatasync, file); }
 
+ssize_t pread(int file, void *bytes, size_t length, off_t offset) {
+    lag("ReadLag", 0);
+    return syscall(SYS_pread64, file, bytes, length, offset);
+}
+
 ssize_t write(int file, const void *bytes, size_t length) {
     if (file == 2) lag("LogLag", 0);
     return syscall(SYS_write, file, bytes, length);
@@ -69,6 +74,8 @@ int clock_gettime(clockid_t clock, struct timespec *time) {
 pub enum LagKind {
     /// Each sync.
     SyncLag,
+    /// Each read from a file of the database.
+    ReadLag,
     /// Each lookup of a name.
     LookupLag,
     /// Each line of the log.

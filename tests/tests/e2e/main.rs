@@ -15,6 +15,7 @@ mod observability;
 mod procedures;
 mod proxy;
 mod quota;
+mod slow_machines;
 mod snapshots;
 mod storage;
 mod support;

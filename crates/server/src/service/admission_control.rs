@@ -4,11 +4,12 @@
 
 use std::pin::pin;
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use admission::{KeyPrefix, Permit, QueueFull, QueueKind, Request};
 use api::ApiError;
 use command::Command;
-use mvcc::ReadError;
+use mvcc::{Mvcc, ReadError};
 use types::{MemberId, Txn, TxnOp};
 
 use crate::member::Member;
@@ -16,7 +17,8 @@ use crate::node::Node;
 use crate::service::read_cost::{ReadCost, RequestRangeQueries};
 use crate::state::replicated::ReplicatedState;
 
-/// Reads of at most this many keys and bytes run on the caller's thread. Larger ones would delay its other connections.
+/// Reads of at most this many keys and bytes run on the caller's thread, if they need no disk. Others would delay its
+/// other connections.
 const INLINE_KEYS_MAX: u64 = 512;
 pub(crate) const INLINE_BYTES_MAX: usize = 256 << 10;
 /// Reads of more keys are scans.
@@ -104,6 +106,28 @@ pub(crate) async fn read_blocking<T: Send + 'static>(
     result.ok_or(ApiError::Stopped)
 }
 
+/// Runs a short read on the caller's thread, unless it needs the disk.
+pub(crate) async fn read_cached_or_blocking<Q: Clone + Send + 'static, T: Send + 'static>(
+    node: &Node,
+    query: &Q,
+    read: fn(&Mvcc, &Q) -> T,
+) -> Result<T, ApiError> {
+    if let Some(found) = store::without_disk_reads(|| read(&node.state.load().mvcc, query)) {
+        return Ok(found);
+    }
+    let query = query.clone();
+    // Boxed, so that other reads need no memory for it.
+    Box::pin(read_blocking(node, QueueKind::Reads, move |state| read(&state.mvcc, &query))).await
+}
+
+/// The round trip that a write needs, from those to the peers: to a majority, or to the leader if that is longer.
+fn commit_round_trip(mut peers: Vec<(MemberId, Duration)>, leader: MemberId) -> Duration {
+    peers.sort_unstable_by_key(|(_, round_trip)| *round_trip);
+    let majority = peers.get(peers.len().saturating_sub(1) / 2);
+    let leader = peers.iter().find(|(id, _)| *id == leader);
+    majority.into_iter().chain(leader).map(|(_, round_trip)| *round_trip).max().unwrap_or_default()
+}
+
 impl Member {
     /// Runs a read, and leaves the memory for its response reserved. `size` gives that of a result.
     ///
@@ -129,9 +153,11 @@ impl Member {
             if reserves {
                 Box::pin(reserve_response_memory(bytes_max)).await?;
             }
-            let found = if cost.keys <= INLINE_KEYS_MAX && bytes_max <= INLINE_BYTES_MAX && !cost.is_uncertain
-            {
-                read(&self.node.state.load(), query, bytes_max)
+            let is_small =
+                cost.keys <= INLINE_KEYS_MAX && bytes_max <= INLINE_BYTES_MAX && !cost.is_uncertain;
+            let inline = || store::without_disk_reads(|| read(&self.node.state.load(), query, bytes_max));
+            let found = if let Some(found) = is_small.then(inline).flatten() {
+                found
             } else {
                 let query = query.clone();
                 let work = move |state: &ReplicatedState| read(state, &query, bytes_max);
@@ -163,7 +189,7 @@ impl Member {
         if rows.is_empty() || rows.is_single_key() && Request::with_current(has_capacity) != Some(false) {
             return Ok(());
         }
-        let bytes = ReadCost::for_queries(&self.node.state.load().mvcc, &rows).bytes;
+        let bytes = Box::pin(read_cached_or_blocking(&self.node, &rows, ReadCost::for_queries)).await?.bytes;
         Box::pin(reserve_response_memory(bytes.min(apply::ROWS_BYTES_MAX))).await
     }
 
@@ -178,6 +204,15 @@ impl Member {
         }
     }
 
+    /// Tells the scheduler how long a large write has taken since its admission.
+    pub(crate) fn record_large_write(&self, bytes: usize, admitted: Instant) {
+        let round_trip =
+            commit_round_trip(self.node.transport.lowest_round_trips(), self.node.shared.leader());
+        Request::with_current(|request| {
+            request.scheduler().record_large_write(bytes, admitted.elapsed(), round_trip);
+        });
+    }
+
     async fn acquire_write_permit(&self, bytes: usize) -> Result<Option<Permit>, ApiError> {
         let Some(request) = Request::current() else { return Ok(None) };
         let mut admitted = pin!(request.acquire_permit(QueueKind::for_write(bytes), bytes));
@@ -189,5 +224,20 @@ impl Member {
                 Err(_) => {}
             }
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn write_needs_the_round_trip_to_a_majority_or_to_the_leader() {
+        let millis = |peers: &[u64], leader| {
+            let peers = (1..).map(MemberId).zip(peers.iter().copied().map(Duration::from_millis));
+            commit_round_trip(peers.collect(), MemberId(leader)).as_millis()
+        };
+        assert_eq!([millis(&[], 9), millis(&[80, 1], 9), millis(&[80, 1], 1)], [0, 1, 80]);
+        assert_eq!([millis(&[90, 1, 80, 70], 9), millis(&[90, 1, 80, 70], 2)], [70, 70]);
     }
 }

@@ -15,7 +15,9 @@ use types::{
 
 use crate::auth::authenticator::{AUTH_ATTEMPTS_MAX, auth_error};
 use crate::member::Member;
-use crate::service::admission_control::{first_txn_key, read_blocking, set_request_key_prefix};
+use crate::service::admission_control::{
+    first_txn_key, read_blocking, read_cached_or_blocking, set_request_key_prefix,
+};
 use crate::service::error::{map_command_error, unexpected_outcome};
 use crate::service::read_cost::{ReadCost, range_reply_bytes, txn_reply_bytes};
 use crate::state::replicated::ReplicatedState;
@@ -56,7 +58,7 @@ impl Member {
             let authorization = self.node.authorize(caller)?;
             authorization.permissions.check_read(&query.range).map_err(auth_error)?;
             set_request_key_prefix(Some(&query.range.start));
-            let cost = self.range_cost(&query);
+            let cost = self.range_cost(&query).await?;
             let found = self
                 .read_with_admission(&query, cost, read_range, |(_, reply)| range_reply_bytes(reply))
                 .await?;
@@ -71,13 +73,17 @@ impl Member {
         Err(ApiError::AuthOldRevision)
     }
 
-    fn range_cost(&self, query: &RangeQuery) -> ReadCost {
+    async fn range_cost(&self, query: &RangeQuery) -> Result<ReadCost, ApiError> {
         if query.range.as_single().is_some() {
             // An estimate would cost as much as the read.
-            return ReadCost::default();
+            return Ok(ReadCost::default());
         }
-        let cost = ReadCost::for_range(&self.node.state.load().mvcc, query);
-        if query.limit > 0 { ReadCost { bytes: cost.bytes.min(PAGE_BYTES_MAX + 1), ..cost } } else { cost }
+        let cost = read_cached_or_blocking(&self.node, query, ReadCost::for_range).await?;
+        Ok(if query.limit > 0 {
+            ReadCost { bytes: cost.bytes.min(PAGE_BYTES_MAX + 1), ..cost }
+        } else {
+            cost
+        })
     }
 
     /// Reads one page of the sizes below a prefix, with the permissions that reading all its keys needs.
@@ -139,7 +145,7 @@ impl Member {
                 authorize_txn(&authorization.permissions, &self.node.state.load().leases, &txn)
                     .map_err(auth_error)?;
                 set_request_key_prefix(first_txn_key(&txn));
-                let cost = ReadCost::for_txn(&self.node.state.load().mvcc, &txn);
+                let cost = read_cached_or_blocking(&self.node, &txn, ReadCost::for_txn).await?;
                 let read =
                     |state: &ReplicatedState, txn: &Txn, bytes_max| state.mvcc.read_txn(txn, bytes_max);
                 let found =

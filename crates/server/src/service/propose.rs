@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
+use admission::{Permit, QueueKind};
 use api::{ApiError, Caller, Consistency};
 use apply::is_refused_under_nospace;
 use bytes::Bytes;
@@ -143,6 +144,8 @@ impl Member {
         let outcome = loop {
             let mut pending = self.node.in_flight.start_write(data.len());
             pending.permit = self.admit_write(&data).await?;
+            let bytes = pending.permit.as_ref().map_or(0, Permit::amount);
+            let large_since = (QueueKind::for_write(bytes) == QueueKind::LargeWrites).then(Instant::now);
             let (reply, outcome) = oneshot::channel();
             let ticket = WriteTicket::for_client(reply, pending).with_audit_record(record.clone());
             if self.node.driver.queue_proposal(data.clone(), kind, ticket).map_err(map_queue_error)? {
@@ -152,6 +155,9 @@ impl Member {
             let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.settings.request_timeout);
             let outcome = timeout_at(deadline.into(), outcome).await;
             unanswered.0 = None;
+            if let Some(admitted) = large_since {
+                self.record_large_write(bytes, admitted);
+            }
             // Another leader's entry has taken its place, so it is in no log. A membership change would need its checks again.
             if !matches!((&outcome, kind), (Ok(Ok(Err(ProposeError::Overtaken))), ProposalKind::Normal)) {
                 break outcome;

@@ -15,7 +15,7 @@ use crate::auth::authenticator::auth_error;
 use crate::member::Member;
 use crate::node::Node;
 use crate::service::admission_control::{
-    blocking_read_queue, queue_full_error, read_blocking, set_request_key_prefix,
+    blocking_read_queue, queue_full_error, read_blocking, read_cached_or_blocking, set_request_key_prefix,
 };
 use crate::service::read_cost::ReadCost;
 
@@ -67,7 +67,7 @@ impl Member {
             may_read()?;
         }
         set_request_key_prefix(Some(&query.range.start));
-        let cost = ReadCost::for_range(&self.node.state.load().mvcc, &query);
+        let cost = read_cached_or_blocking(&self.node, &query, ReadCost::for_range).await?;
         // Before the read index, which may release streams in another order than that in which their client reads them.
         reserve_chunk_memory(cost).await?;
         self.wait_for_consistency(consistency).await?;

@@ -65,7 +65,7 @@ impl ReadCost {
 }
 
 /// The rows that a request may return, as queries.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct RequestRangeQueries(Vec<RangeQuery>);
 
 impl RequestRangeQueries {

@@ -24,18 +24,18 @@ impl Member {
         let now = self.wall_time();
         let v2_bridge = Arc::clone(&self.node.v2_bridge);
         let layout = v2_bridge.key_layout().ok_or_else(unexpected_outcome)?;
-        let file = {
+        let file = store::without_disk_reads(|| {
             let replicated = self.node.state.load();
             get_file(layout, &replicated.mvcc, &replicated.leases, &get.path, now)
-        };
+        });
         let recursive = get.recursive;
-        let file = file.map_err(|error| self.handle_read_error(error))?;
+        let file = file.unwrap_or(Ok(None)).map_err(|error| self.handle_read_error(error))?;
         let result = if let Some(event) =
             file.filter(|event| try_reserve_response_memory(event.node.memory_bytes()))
         {
             Ok(event)
         } else {
-            // A directory has any size.
+            // A directory has any size, and a file that is not cached needs the disk.
             let cost = ReadCost { is_uncertain: true, ..ReadCost::default() };
             let read = |state: &ReplicatedState,
                         (v2_bridge, get, now): &(Arc<V2Bridge>, Get, Timestamp),
