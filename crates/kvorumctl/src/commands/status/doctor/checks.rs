@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::facts::{ClusterFacts, MemberFacts, NO_USER};
-use super::{Finding, Severity, checklist};
+use super::{Finding, Severity, checklist, memory};
 use crate::commands::status::topology::PeerState;
 use crate::commands::support::metrics::{Metrics, format_seconds};
 use crate::go;
@@ -71,6 +71,7 @@ pub(super) fn run_checks(facts: &ClusterFacts, session: &Session) -> Vec<Finding
             findings.check_disk(member, metrics);
             findings.check_peers(member, metrics);
             findings.check_process_limits(member, metrics);
+            findings.all.extend(memory::check_live_keys(&member.name, metrics));
             findings.check_member_certs(member, metrics);
             findings.check_backups(member, metrics);
             findings.check_audit_log(member, metrics);

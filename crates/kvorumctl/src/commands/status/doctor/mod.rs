@@ -5,6 +5,7 @@
 mod checklist;
 mod checks;
 mod facts;
+mod memory;
 mod summary;
 
 use std::fmt::Write as _;
@@ -23,7 +24,7 @@ use facts::ClusterFacts;
 #[derive(Debug, Args)]
 #[command(
     after_help = "It checks whether members answer and how fast, versions, the leader, alarms, disk latency, the network \
-                  between members, clocks, the quota, compaction, backups, authentication, certificates and open files. \
+                  between members, clocks, the quota, compaction, backups, authentication, certificates, memory and open files. \
                   docs/operations/checklist.md explains the checks for production. It reads no keys and changes \
                   nothing. The exit status is 1 if a finding is bad; warnings and notes leave it at 0.\n\n\
                   Examples:\n  kvorumctl doctor\n  kvorumctl doctor --all\n  kvorumctl doctor -w json > doctor.json"
