@@ -154,6 +154,14 @@ groups:
         annotations:
           description: "{{ $labels.job }}: the disk of {{ $labels.instance }} has only {{ $value | humanize1024 }}B free."
           runbook: "Free disk space. Below 64 MiB the member rejects writes: docs/operations/failures.md, A full disk."
+      - alert: kvorumKeysNearMemoryLimit
+        # A member without a limit reports 0.
+        expr: sum without (part) (kvorum_memory_bytes{job=~".*etcd.*", part=~"key_index|v2_tree"}) / (kvorum_memory_limit_bytes{job=~".*etcd.*"} > 0) > 0.4
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          description: "{{ $labels.job }}: the live keys of {{ $labels.instance }} use {{ $value | humanizePercentage }} of its memory limit."
+          runbook: "Raise the limit, or delete keys: docs/operations/limits.md, The memory limit."
       - alert: kvorumBackupsFail
         expr: increase(kvorum_snapshots_failed_total{job=~".*etcd.*"}[2h]) > 0 or increase(kvorum_archive_failures_total{job=~".*etcd.*"}[15m]) > 0
         for: 5m

@@ -387,3 +387,22 @@ tests:
             exp_annotations:
               description: "etcd: a drops log lines."
               runbook: "Its log output is blocked or full. Check the container runtime, the journal or the disk."
+
+  - name: the keys of one member near its memory limit, and another has no limit
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_memory_limit_bytes{job="etcd", instance="a"}', values: '100+0x10'}
+      - {series: 'kvorum_memory_bytes{job="etcd", instance="a", part="key_index"}', values: '30+0x10'}
+      - {series: 'kvorum_memory_bytes{job="etcd", instance="a", part="v2_tree"}', values: '20+0x10'}
+      - {series: 'kvorum_memory_bytes{job="etcd", instance="a", part="value_cache"}', values: '10+0x10'}
+      - {series: 'kvorum_memory_limit_bytes{job="etcd", instance="b"}', values: '0+0x10'}
+      - {series: 'kvorum_memory_bytes{job="etcd", instance="b", part="key_index"}', values: '30+0x10'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: kvorumKeysNearMemoryLimit}
+      - eval_time: 10m
+        alertname: kvorumKeysNearMemoryLimit
+        exp_alerts:
+          - exp_labels: {job: etcd, instance: a, severity: warning}
+            exp_annotations:
+              description: "etcd: the live keys of a use 50% of its memory limit."
+              runbook: "Raise the limit, or delete keys: docs/operations/limits.md, The memory limit."

@@ -110,7 +110,8 @@ impl PreparedExport {
         temporary: File,
         has_space: &dyn Fn() -> bool,
     ) -> Result<bool, ExportError> {
-        self.sorted = key_bucket::sort(store, Sorter::new(temporary, has_space))?;
+        let sorter = Sorter::new(temporary, store.memory_bytes().saturating_mul(2), has_space);
+        self.sorted = key_bucket::sort(store, sorter)?;
         Ok(self.sorted.is_some())
     }
 

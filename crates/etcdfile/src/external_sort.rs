@@ -13,10 +13,10 @@ use std::os::unix::fs::FileExt as _;
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
-/// The rows that are sorted in memory, in bytes.
+/// The rows that are sorted in memory, at most, in bytes.
 const RUN_BYTES: usize = if cfg!(test) { 4 << 10 } else { 32 << 20 };
 /// A merge has one block of each run in memory: a thousandth of the file.
-const BLOCK_BYTES: usize = RUN_BYTES / if cfg!(test) { 8 } else { 1024 };
+const BLOCKS_PER_RUN: usize = if cfg!(test) { 8 } else { 1024 };
 /// The two numbers before a block or a row.
 const HEAD_BYTES: usize = 8;
 
@@ -25,6 +25,7 @@ pub(crate) struct Sorter<'a> {
     sorted: SortedRows,
     /// Asked before each run is written.
     has_space: &'a dyn Fn() -> bool,
+    run_bytes: usize,
     rows: Vec<u8>,
     /// The first bytes of each key, which mostly decide its order, and the start of its row.
     starts: Vec<(u128, usize)>,
@@ -37,11 +38,12 @@ pub(crate) struct SortedRows {
 }
 
 impl<'a> Sorter<'a> {
-    /// `file` must be empty, and open for reading and writing.
-    pub(crate) fn new(file: File, has_space: &'a dyn Fn() -> bool) -> Self {
+    /// `file` must be empty, and open for reading and writing. The sorter uses about `memory_bytes`, at most.
+    pub(crate) fn new(file: File, memory_bytes: usize, has_space: &'a dyn Fn() -> bool) -> Self {
         Self {
             sorted: SortedRows { file, runs: Vec::new() },
             has_space,
+            run_bytes: memory_bytes.min(RUN_BYTES),
             rows: Vec::new(),
             starts: Vec::new(),
         }
@@ -54,7 +56,7 @@ impl<'a> Sorter<'a> {
         self.rows.put_u32(value.len() as u32);
         self.rows.extend_from_slice(key);
         self.rows.extend_from_slice(value);
-        if self.rows.len() + size_of_val(self.starts.as_slice()) < RUN_BYTES {
+        if self.rows.len() + size_of_val(self.starts.as_slice()) < self.run_bytes {
             Ok(())
         } else {
             self.write_run()
@@ -70,7 +72,7 @@ impl<'a> Sorter<'a> {
         if !(self.has_space)() {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let Self { sorted: SortedRows { file, runs }, rows, starts, .. } = self;
+        let Self { sorted: SortedRows { file, runs }, rows, starts, run_bytes, .. } = self;
         let key = |start: usize| split_row(&rows[start..]).0;
         starts.sort_unstable_by(|one, other| one.0.cmp(&other.0).then_with(|| key(one.1).cmp(key(other.1))));
         let first = runs.last().map_or(0, |run| run.end);
@@ -78,7 +80,7 @@ impl<'a> Sorter<'a> {
         for (at, &(_, start)) in starts.iter().enumerate() {
             let (key, value) = split_row(&rows[start..]);
             block.extend_from_slice(&rows[start..][..HEAD_BYTES + key.len() + value.len()]);
-            if block.len() >= BLOCK_BYTES || at + 1 == starts.len() {
+            if block.len() >= *run_bytes / BLOCKS_PER_RUN || at + 1 == starts.len() {
                 let (mut head, body) = block.split_at_mut(HEAD_BYTES);
                 head.put_u32(body.len() as u32);
                 head.put_u32(crc32c::crc32c(body));
@@ -186,7 +188,7 @@ mod tests {
     type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
     fn sort(rows: &Rows, has_space: &dyn Fn() -> bool) -> io::Result<SortedRows> {
-        let mut sorter = Sorter::new(tempfile::tempfile()?, has_space);
+        let mut sorter = Sorter::new(tempfile::tempfile()?, RUN_BYTES, has_space);
         rows.iter().try_for_each(|(key, value)| sorter.add(key, value))?;
         sorter.finish()
     }

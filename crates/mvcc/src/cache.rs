@@ -1,21 +1,24 @@
 //! Recently read versions in memory, by their position. A hit costs neither a search in RocksDB nor a copy.
 //!
-//! INVARIANT: a position names one version forever, so an entry is never stale. Versions that are replaced or compacted
-//! are no longer asked for, and are evicted. A Raft snapshot brings a new keyspace, with a cache of its own.
+//! INVARIANT: a position names one version forever, so an entry is never stale. Versions that are replaced are removed soon
+//! afterwards, so that the cache follows the size of the live data. A Raft snapshot brings a new keyspace, with a cache of its own.
 
 use std::cmp::Reverse;
+use std::collections::VecDeque;
 use std::hash::BuildHasherDefault;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
+use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 use rustc_hash::FxHasher;
 use store::{Family, ReadSnapshot, StoreError};
 
+use crate::events::Change;
 use crate::history::versions;
-use crate::row::{self, ChangePosition, KeyMeta, VersionRecord};
+use crate::row::{self, ChangeKind, ChangePosition, KeyMeta, VersionRecord};
 use crate::{Mvcc, ReadError};
 
 /// The memory of an entry besides its value.
@@ -28,6 +31,9 @@ const MULTI_READ_MIN: usize = 16;
 /// not fit then spends little on entries that are never hit, and one that is repeated is still cached in the end. It is a
 /// prime, so that the turn moves on among lists that take turns.
 const EVICTING_READ_INTERVAL: usize = 11;
+
+/// So many replaced versions stay, besides those of the last write: watches read them as previous values.
+const REPLACED_KEPT: usize = 1024;
 
 /// A version without its key.
 #[derive(Clone)]
@@ -55,6 +61,8 @@ impl Weighter<ChangePosition, StoredVersion> for BytesWeighter {
 pub(crate) struct ValueCache {
     versions: Cache<ChangePosition, StoredVersion, BytesWeighter, BuildHasherDefault<FxHasher>>,
     large_reads: AtomicUsize,
+    /// The versions that were replaced last, oldest first.
+    replaced: Mutex<VecDeque<ChangePosition>>,
 }
 
 impl ValueCache {
@@ -71,7 +79,19 @@ impl ValueCache {
             BuildHasherDefault::new(),
             DefaultLifecycle::default(),
         );
-        Self { versions, large_reads: AtomicUsize::new(0) }
+        Self { versions, large_reads: AtomicUsize::new(0), replaced: Mutex::default() }
+    }
+
+    /// Notes the versions that `changes` replace, and removes those that were replaced long before.
+    pub(crate) fn record_changes(&self, changes: &[Change]) {
+        let mut replaced = self.replaced.lock();
+        let excess = replaced.len().saturating_sub(REPLACED_KEPT);
+        for position in replaced.drain(..excess) {
+            self.versions.remove(&position);
+        }
+        replaced.shrink_to(4 * REPLACED_KEPT);
+        let replacing = changes.iter().filter(|change| change.kind != ChangeKind::Created);
+        replaced.extend(replacing.map(|change| change.prev_revision));
     }
 
     /// Whether an insert would probably evict. Shards do not fill evenly.
@@ -101,6 +121,15 @@ impl Mvcc {
     /// The memory used by the cache of values, in bytes.
     pub fn cache_bytes(&self) -> u64 {
         self.cache.versions.weight()
+    }
+
+    /// Sets the caches of values and of blocks to `percent` of their full size.
+    pub fn resize_caches(&self, percent: usize) {
+        let bytes = (self.store.value_cache_bytes() * percent.min(100) / 100).next_multiple_of(SHARDS) as u64;
+        if self.cache.versions.capacity() != bytes {
+            self.cache.versions.set_capacity(bytes);
+        }
+        self.store.resize_block_cache(percent);
     }
 
     /// A version from the cache or from its row, in `snapshot` if there is one. `None` if the row does not exist.

@@ -12,7 +12,8 @@ use crate::history::versions;
 use crate::row::{self, ChangeKind, ChangePosition, EventRecord, KeyMeta, VersionRecord};
 use crate::{Damage, OpenError, Version, VersionData};
 
-/// The memory that a window should have. One that needs twice as much is read again with fewer changes.
+/// The memory that a window should have, unless that is more than half of the store's. One that needs twice as much is read
+/// again with fewer changes.
 const WINDOW_BYTES: usize = if cfg!(test) { 4 << 10 } else { 8 << 20 };
 /// The number of changes in the first window.
 const FIRST_WINDOW_CHANGES: usize = 64;
@@ -25,10 +26,11 @@ pub fn for_each_version<B>(
     let snapshot = store.snapshot();
     let mut cursor = snapshot.scan_bulk(Family::Revisions, &Span::default());
     let (mut window, mut changes_max) = (Window::default(), FIRST_WINDOW_CHANGES);
+    let window_bytes = WINDOW_BYTES.min(store.memory_bytes() / 2).max(1);
     loop {
         window.clear();
         while window.changes.len() < changes_max
-            && window.bytes() < WINDOW_BYTES
+            && window.bytes() < window_bytes
             && let Some((row_key, record)) = cursor.row()
         {
             let (position, event) = EventRecord::decode(row_key, record)?;
@@ -40,7 +42,7 @@ pub fn for_each_version<B>(
             return Ok(ControlFlow::Continue(()));
         };
         let count = window.changes.len();
-        if !window.read_values(&snapshot)? {
+        if !window.read_values(&snapshot, 2 * window_bytes)? {
             changes_max = count.div_ceil(4);
             cursor.seek(&first.to_row_key());
             continue;
@@ -48,7 +50,7 @@ pub fn for_each_version<B>(
         if let ControlFlow::Break(found) = window.versions().try_for_each(|version| visit(&version)) {
             return Ok(ControlFlow::Break(found));
         }
-        changes_max = (count * WINDOW_BYTES / window.bytes()).clamp(1, 2 * count);
+        changes_max = (count * window_bytes / window.bytes()).clamp(1, 2 * count);
     }
 }
 
@@ -105,10 +107,10 @@ impl Window {
         self.changes.push(Change { position, key: append(&mut self.keys, event.key), content });
     }
 
-    /// Returns false if the values of several changes need too much memory.
-    fn read_values(&mut self, snapshot: &ReadSnapshot<'_>) -> Result<bool, OpenError> {
+    /// Returns false if the values of several changes need more than `bytes_max`.
+    fn read_values(&mut self, snapshot: &ReadSnapshot<'_>, bytes_max: usize) -> Result<bool, OpenError> {
         let Self { changes, keys, values } = self;
-        let bytes_max = if changes.len() > 1 { 2 * WINDOW_BYTES } else { usize::MAX };
+        let bytes_max = if changes.len() > 1 { bytes_max } else { usize::MAX };
         let mut wanted: Vec<_> = (changes.iter_mut())
             .filter_map(|change| Some((&keys[change.key.clone()], change.position, change.content.as_mut()?)))
             .collect();

@@ -310,6 +310,7 @@ impl<'a> Writer<'a> {
         state.compacted = self.compacted_revision;
         self.mvcc.update_revision_atomics(&state);
         drop(state);
+        self.mvcc.cache.record_changes(self.overlay.changes());
         self.mvcc.published_changes.fetch_add(self.staged as u64, std::sync::atomic::Ordering::Relaxed);
         Changes { after: self.base, until: self.revision, list: self.overlay.into_changes() }
     }

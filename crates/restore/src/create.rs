@@ -28,8 +28,6 @@ const RECEIVED: &str = "restore.recv";
 const MEMBER: &str = "member";
 /// Memory for the database while it is changed, in bytes.
 const MEMORY_BYTES: usize = 64 << 20;
-/// In a container, the database gets at most one part in this many of the limit. An import sorts in twice as much.
-const LIMIT_DIVISOR: u64 = 16;
 
 /// Where the log of a restored cluster begins, so that members whose snapshots end at different entries agree. The index is
 /// beyond that of a member that was bootstrapped empty, which therefore gets a snapshot, and the term makes it lose elections.
@@ -357,8 +355,7 @@ fn reset_membership(
 
 /// Opens a database for writing.
 pub(crate) fn open_store(database: &Path) -> Result<Store, StoreError> {
-    let share = stdx::cgroup_memory_limit().and_then(|limit| usize::try_from(limit / LIMIT_DIVISOR).ok());
-    let memory_bytes = share.map_or(MEMORY_BYTES, |share| share.min(MEMORY_BYTES));
+    let memory_bytes = stdx::MemoryLimit::detect().scale(MEMORY_BYTES);
     Store::open(database, &Options { memory_bytes, ..Options::default() })
 }
 

@@ -48,6 +48,10 @@ pub struct StartOptions {
     pub founders: Option<Vec<String>>,
     /// Gets the keys that expire while this member leads. The gateway needs it too.
     pub audit: Option<Arc<audit::AuditLog>>,
+    /// Scales the queues of Raft, of the peers and of watches.
+    pub memory_limit: stdx::MemoryLimit,
+    /// Whether the caches of the database shrink while that limit is nearly reached.
+    pub shrinks_caches: bool,
 }
 
 /// The configuration of a member.

@@ -4,7 +4,6 @@
 //!
 //! Code that reads the time gets an `Arc<dyn Clock>`, so that tests can control it.
 
-mod cgroup;
 mod clock;
 #[doc(hidden)]
 mod deprecated;
@@ -12,12 +11,12 @@ mod duration;
 mod error_chain;
 mod fs;
 mod local_waker;
+mod memory;
 mod panic;
 mod text;
 mod wake_batch;
 mod write_pacer;
 
-pub use cgroup::cgroup_memory_limit;
 pub use clock::{Clock, ManualClock, SystemClock};
 #[doc(hidden)]
 pub use deprecated::*;
@@ -25,6 +24,7 @@ pub use duration::{format_duration, parse_duration};
 pub use error_chain::error_chain;
 pub use fs::{sync_path, write_atomic};
 pub use local_waker::LocalWaker;
+pub use memory::{MemoryGauge, MemoryLimit};
 pub use panic::panic_text;
 pub use text::{LineDecoder, decode_text};
 pub use wake_batch::WakeBatch;

@@ -130,6 +130,13 @@ impl Hub {
         }
     }
 
+    /// Scales what all outboxes together may hold.
+    #[must_use]
+    pub fn with_memory_limit(mut self, limit: stdx::MemoryLimit) -> Self {
+        self.total_bytes = Arc::new(crate::outbox::OutboxTotal::new(limit));
+        self
+    }
+
     /// Current numbers of streams and watches.
     pub fn counts(&self) -> HubCounts {
         HubCounts {

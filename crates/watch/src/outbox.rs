@@ -23,7 +23,19 @@ const TOTAL_BYTES_MAX: usize = 64 << 20;
 const FAIR_SHARE_BYTES: usize = 256 << 10;
 
 /// The bytes of events that all streams hold.
-pub(crate) type SharedByteCounter = Arc<AtomicUsize>;
+pub(crate) type SharedByteCounter = Arc<OutboxTotal>;
+
+#[derive(Default)]
+pub(crate) struct OutboxTotal {
+    bytes: AtomicUsize,
+    limit: stdx::MemoryLimit,
+}
+
+impl OutboxTotal {
+    pub(crate) fn new(limit: stdx::MemoryLimit) -> Self {
+        Self { bytes: AtomicUsize::new(0), limit }
+    }
+}
 
 /// A reply on a stream.
 #[derive(Clone, Debug)]
@@ -127,7 +139,8 @@ struct MemoryUsage {
 
 impl MemoryUsage {
     fn exceeds_fair_share(&self, total: &SharedByteCounter) -> bool {
-        self.waiting + self.taken >= FAIR_SHARE_BYTES && total.load(Ordering::Relaxed) >= TOTAL_BYTES_MAX
+        self.waiting + self.taken >= FAIR_SHARE_BYTES
+            && total.bytes.load(Ordering::Relaxed) >= total.limit.scale(TOTAL_BYTES_MAX)
     }
 
     fn add(&mut self, bytes: usize, total: &SharedByteCounter) {
@@ -147,7 +160,7 @@ impl MemoryUsage {
     fn update_total(&mut self) {
         let Some((total, counted)) = &mut self.counted else { return };
         let bytes = Some(self.waiting + self.taken).filter(|bytes| *bytes >= FAIR_SHARE_BYTES).unwrap_or(0);
-        total.fetch_add(bytes.wrapping_sub(std::mem::replace(counted, bytes)), Ordering::Relaxed);
+        total.bytes.fetch_add(bytes.wrapping_sub(std::mem::replace(counted, bytes)), Ordering::Relaxed);
         if bytes == 0 {
             self.counted = None;
         }
@@ -313,6 +326,6 @@ mod tests {
         assert_eq!(poll_outbox_once(&stalled[99]), Poll::Pending);
         assert_eq!(fill_until_rejected(&stalled[99], MIB, &total), 1);
         drop(stalled);
-        assert_eq!(total.load(Ordering::Relaxed), 0);
+        assert_eq!(total.bytes.load(Ordering::Relaxed), 0);
     }
 }

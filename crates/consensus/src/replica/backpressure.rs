@@ -4,6 +4,7 @@
 use std::collections::VecDeque;
 
 use raft::eraftpb::Entry;
+use stdx::MemoryLimit;
 
 /// A member accepts no more entries while this many bytes of committed entries are not applied, so that its memory
 /// use is bounded even if the other members are faster.
@@ -11,6 +12,8 @@ const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
 /// A follower accepts no more entries while this many bytes wait for its disk. The leader's window does not limit them,
 /// because each response to a heartbeat opens it for another message.
 const UNPERSISTED_BYTES_MAX: usize = 24 << 20;
+/// With little memory, both still hold what one member admits, so that a follower that keeps up rejects nothing.
+const PENDING_BYTES_MIN: usize = 8 << 20;
 /// What an entry takes in the WAL beside its content, at most.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
@@ -27,6 +30,10 @@ impl PendingBatches {
         let bytes = entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum();
         self.batches.push_back((number, bytes));
         self.bytes += bytes;
+    }
+
+    fn exceeds(&self, default_bytes: usize, limit: MemoryLimit) -> bool {
+        self.bytes > PENDING_BYTES_MIN && self.bytes > limit.scale(default_bytes)
     }
 
     fn remove_up_to(&mut self, done: u64) {
@@ -47,6 +54,7 @@ pub(crate) struct Backpressure {
     disk_full: bool,
     // Bytes of entries that are accepted although it is.
     allowance: usize,
+    pub(crate) memory_limit: MemoryLimit,
 }
 
 impl Backpressure {
@@ -93,7 +101,7 @@ impl Backpressure {
 
     /// Whether a message with these entries from the leader is accepted. On a full disk, they use up the allowance.
     pub(crate) fn admit_entries(&mut self, entries: &[Entry]) -> bool {
-        if self.is_apply_lagging() || self.unpersisted.bytes > UNPERSISTED_BYTES_MAX {
+        if self.is_apply_lagging() || self.unpersisted.exceeds(UNPERSISTED_BYTES_MAX, self.memory_limit) {
             return false;
         }
         if self.disk_full {
@@ -107,7 +115,7 @@ impl Backpressure {
 
     /// Whether too much is committed and not applied.
     pub(crate) fn is_apply_lagging(&self) -> bool {
-        self.unapplied.bytes > UNAPPLIED_BYTES_MAX
+        self.unapplied.exceeds(UNAPPLIED_BYTES_MAX, self.memory_limit)
     }
 
     /// Whether this member should not be the leader if another one can.

@@ -239,6 +239,11 @@ impl<W, R> Replica<W, R> {
         Ok(replica)
     }
 
+    /// Scales the entries that are kept in memory, and those that may wait for the disk, a majority or the state machine.
+    pub fn set_memory_limit(&mut self, limit: stdx::MemoryLimit) {
+        self.backpressure.memory_limit = limit;
+    }
+
     /// A tick has passed.
     pub fn tick(&mut self) {
         self.now += 1;
@@ -397,7 +402,7 @@ impl<W, R> Replica<W, R> {
         }
         self.backpressure.record_applied(index);
         let has_no_peers = self.node.raft.prs().iter().nth(1).is_none();
-        self.node.mut_store().trim_cache(index.min(on_disk), has_no_peers);
+        self.node.mut_store().trim_cache(index.min(on_disk), has_no_peers, self.backpressure.memory_limit);
     }
 
     /// The state machine has accepted a membership change, which now takes effect.

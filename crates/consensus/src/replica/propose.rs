@@ -66,7 +66,7 @@ impl<W, R> Replica<W, R> {
 
     fn fits_uncommitted_limit(&self, bytes: usize) -> bool {
         let uncommitted = self.node.raft.uncommitted_size();
-        uncommitted == 0 || uncommitted + bytes <= UNCOMMITTED_BYTES_MAX
+        uncommitted == 0 || uncommitted + bytes <= self.backpressure.memory_limit.scale(UNCOMMITTED_BYTES_MAX)
     }
 
     fn propose_pending(&mut self) {

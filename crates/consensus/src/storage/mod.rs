@@ -139,8 +139,8 @@ impl RaftStorage {
     }
 
     /// Removes applied entries that are on disk from memory, oldest first, down to the limit.
-    pub(crate) fn trim_cache(&mut self, applied: u64, has_no_peers: bool) {
-        let bytes_max = if has_no_peers { CACHE_BYTES_MAX_NO_PEERS } else { CACHE_BYTES_MAX };
+    pub(crate) fn trim_cache(&mut self, applied: u64, has_no_peers: bool, limit: stdx::MemoryLimit) {
+        let bytes_max = if has_no_peers { CACHE_BYTES_MAX_NO_PEERS } else { limit.scale(CACHE_BYTES_MAX) };
         while self.cache_bytes > bytes_max && self.cache.front().is_some_and(|entry| entry.index <= applied) {
             if let Some(entry) = self.cache.pop_front() {
                 self.cache_bytes -= entry_memory_bytes(&entry);

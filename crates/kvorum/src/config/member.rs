@@ -22,8 +22,10 @@ pub(crate) struct MemberConfig {
     pub(crate) has_console: bool,
     pub(crate) audit: Option<audit::AuditSettings>,
     pub(crate) compact_hash_check: Option<Duration>,
-    /// The limit in bytes that the budgets of `base` were fitted to.
-    pub(crate) memory_limit: Option<u64>,
+    /// The limit that the budgets of `base` were fitted to.
+    pub(crate) memory_limit: stdx::MemoryLimit,
+    /// Whether the caches of the database shrink when that limit is nearly reached.
+    pub(crate) shrinks_caches: bool,
 }
 
 /// A member would start empty beside the data that it should take over.
@@ -56,7 +58,8 @@ impl From<Config> for MemberConfig {
             has_console: false,
             audit: None,
             compact_hash_check: None,
-            memory_limit: None,
+            memory_limit: stdx::MemoryLimit::default(),
+            shrinks_caches: false,
         }
     }
 }
@@ -81,9 +84,8 @@ impl MemberConfig {
         config.audit = super::audit::read_settings(settings, &config.base.log)?;
         config.compact_hash_check = compact_hash_check_interval(settings, &config.base.gates);
         config.memory_limit = memory::memory_limit(settings);
-        if let Some(limit) = config.memory_limit {
-            memory::fit_budgets(&mut config.base, settings, limit);
-        }
+        config.shrinks_caches = !settings.is_set("database-memory");
+        memory::fit_budgets(&mut config.base, settings, config.memory_limit);
         config.base.traces = traces::read_settings(settings, environment)?;
         Ok(config)
     }

@@ -1,32 +1,44 @@
-//! Derives the budgets of caches and queues from the memory limit.
+//! Derives the budgets of the database and of the gateway from the memory limit. The member scales its own queues.
 //!
-//! INVARIANT: a flag that is given wins, and a budget never exceeds its default.
+//! INVARIANT: a flag that is given wins.
 //! INVARIANT: the largest request and the largest response stay the same. A queue admits any request while it is empty.
+
+use stdx::MemoryLimit;
 
 use crate::config::{Config, bytes_flag};
 use crate::flags::settings::Settings;
 
 /// With less, the database would flush all the time.
 const DATABASE_BYTES_MIN: usize = 16 << 20;
+/// The database may use one part in this many of a limit's surplus. The rest is for live keys and the system's file cache.
+const SURPLUS_DIVISOR: u64 = 3;
+/// The smallest HTTP/2 windows of a stream and of a connection.
+const STREAM_WINDOW_BYTES_MIN: usize = 128 << 10;
+const CONNECTION_WINDOW_BYTES_MIN: usize = 48 << 20;
 
-/// `--memory-limit`, or else the limit of the cgroup, in bytes.
-pub(super) fn memory_limit(settings: &Settings) -> Option<u64> {
-    Some(bytes_flag(settings, "memory-limit")).filter(|bytes| *bytes > 0).or_else(stdx::cgroup_memory_limit)
+/// `--memory-limit`, or else the limit of the cgroup.
+pub(super) fn memory_limit(settings: &Settings) -> MemoryLimit {
+    match bytes_flag(settings, "memory-limit") {
+        0 => MemoryLimit::detect(),
+        bytes => MemoryLimit::new(bytes),
+    }
 }
 
-/// Lowers the budgets of `config`. The rest of the limit is left for the live keys, the Raft log and the connections.
-pub(super) fn fit_budgets(config: &mut Config, settings: &Settings, limit: u64) {
-    let fit = |budget: &mut usize, divisor: u64, min: usize| {
-        *budget = usize::try_from(limit / divisor).unwrap_or(usize::MAX).max(min).min(*budget);
-    };
+/// Fits the budgets of `config` to `limit`.
+pub(super) fn fit_budgets(config: &mut Config, settings: &Settings, limit: MemoryLimit) {
+    let fit = |default: usize, min: usize| limit.scale(default).max(min).min(default);
     if !settings.is_set("database-memory") {
-        fit(&mut config.database_memory_bytes, 8, DATABASE_BYTES_MIN);
+        let surplus = usize::try_from(limit.surplus_bytes() / SURPLUS_DIVISOR).unwrap_or(usize::MAX);
+        config.database_memory_bytes = fit(config.database_memory_bytes, DATABASE_BYTES_MIN).max(surplus);
     }
     let (request_bytes, queues) = (config.limits.request_bytes_max, &mut config.gateway_limits);
-    fit(&mut queues.arriving_bytes_max, 16, request_bytes);
+    queues.arriving_bytes_max = fit(queues.arriving_bytes_max, request_bytes);
+    queues.stream_window_bytes = fit(queues.stream_window_bytes as usize, STREAM_WINDOW_BYTES_MIN) as u32;
+    queues.connection_window_bytes =
+        fit(queues.connection_window_bytes as usize, CONNECTION_WINDOW_BYTES_MIN) as u32;
     if !settings.is_set("response-memory") {
-        fit(&mut queues.leaving_bytes_max, 4, request_bytes);
+        queues.leaving_bytes_max = fit(queues.leaving_bytes_max, request_bytes);
         // At this limit a connection is closed, so it is the last to be reached.
-        fit(&mut queues.backlog_bytes_max, 2, request_bytes);
+        queues.backlog_bytes_max = queues.backlog_bytes_max.min(2 * queues.leaving_bytes_max);
     }
 }

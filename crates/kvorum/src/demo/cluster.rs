@@ -82,7 +82,8 @@ impl Cluster {
             .args(["--heartbeat-interval=50", "--election-timeout=500"])
             // The members and this process share the limit.
             .args(
-                stdx::cgroup_memory_limit()
+                stdx::MemoryLimit::detect()
+                    .bytes()
                     .map(|limit| format!("--memory-limit={}", limit / (PORTS.len() as u64 + 1))),
             )
             // Variables that are meant for a real member would conflict with these flags.

@@ -141,7 +141,8 @@ pub(super) static FLAGS: &[Flag] = &[
         "database-memory",
         Bytes,
         "128MiB",
-        "Memory for the database's caches and recent writes, at least 32MiB. More speeds up reads of a large database.",
+        "Memory for the database's caches and recent writes, at least 32MiB. More speeds up reads of a large database.\n\
+         Unless it is set, it follows --memory-limit.",
     ),
     supported_flag(
         Member,
@@ -157,7 +158,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "memory-limit",
         Bytes,
         "0",
-        "The memory that this member may use. Below 1GiB, its caches and queues get smaller. With 0, it is the limit of its cgroup.",
+        "The memory that this member may use. Its caches and queues follow it. With 0, it is the limit of its cgroup.",
     ),
     ignored_flag(Member, "backend-bbolt-freelist-type", Choice(&["array", "map", ""]), "map", BBOLT),
     renamed_flag(

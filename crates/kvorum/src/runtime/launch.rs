@@ -159,7 +159,7 @@ impl RunningMember {
         let peer_worker = Workers::start(["peers".to_owned()])?;
         let [peer_runtime] = peer_worker.handles() else { unreachable!("one name, one thread") };
         report_feature_gates(&registry, &config.gates);
-        if let Some(limit) = member_config.memory_limit {
+        if let Some(limit) = member_config.memory_limit.bytes() {
             log_memory_budgets(config, limit);
         }
         let routes = startup.routes();
@@ -336,6 +336,7 @@ fn start_options(config: &MemberConfig) -> Result<server::StartOptions, LaunchFa
     let mut options = server::StartOptions::default();
     options.backup_access = config.startup.backup_access.clone();
     (options.auto_rejoin, options.auto_replace) = (config.admits_new_names, config.startup.rejoins);
+    (options.memory_limit, options.shrinks_caches) = (config.memory_limit, config.shrinks_caches);
     options.cluster_token.clone_from(&config.base.token);
     let audit =
         config.audit.as_ref().map(|audit| audit::AuditLog::open(audit, &config.base.name)).transpose();

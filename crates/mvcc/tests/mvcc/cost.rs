@@ -272,6 +272,31 @@ fn values_that_fit_in_cache_are_read_once() {
 }
 
 #[test]
+fn cache_follows_the_live_values() {
+    let (keyspace, value) = (Keyspace::new(), Bytes::from(vec![b'v'; 300]));
+    let mut sizes = Vec::new();
+    for _ in 0..50 {
+        keyspace.put_all((0..100).map(key_name), &value);
+        keyspace.range(&RangeQuery::new(KeyRange::all()));
+        sizes.push(keyspace.mvcc.cache_bytes());
+    }
+    assert!(sizes[49] == sizes[20] && sizes[49] < 15 * sizes[0], "{sizes:?}");
+}
+
+#[test]
+fn caches_shrink_and_grow_again() {
+    let keyspace = Keyspace::new();
+    keyspace.put_all((0..500).map(key_name), &vec![b'v'; 4_000].into());
+    keyspace.store.flush().expect("flushed");
+    let sizes = [100, 10, 100].map(|percent| {
+        keyspace.mvcc.resize_caches(percent);
+        assert_eq!(keyspace.range(&RangeQuery::new(KeyRange::all())).0.kvs.len(), 500);
+        keyspace.mvcc.cache_bytes()
+    });
+    assert!(sizes[0] > 2_000_000 && sizes[1] < 320_000 && sizes[2] > 2_000_000, "{sizes:?}");
+}
+
+#[test]
 fn limited_range_at_old_revision_skips_deleted_keys() {
     let keyspace = Keyspace::new();
     keyspace.put((0..30_000).map(key_name));

@@ -41,8 +41,9 @@ const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// Chunks that wait for the client. When there are this many, reading pauses.
 const CHUNKS_QUEUED_MAX: usize = 4;
 
-/// Memory for reading a copy of the database, in bytes.
-const EXPORT_CACHE_BYTES: usize = 16 << 20;
+/// A copy of the database is read with one part in this many of the original's memory, and with at most this many bytes.
+const EXPORT_MEMORY_DIVISOR: usize = 8;
+const EXPORT_MEMORY_BYTES_MAX: usize = 16 << 20;
 
 /// Starts snapshots for operators, and numbers their directories.
 #[derive(Default)]
@@ -195,7 +196,8 @@ pub(crate) fn copy_database(
 fn open_checkpoint(store: &Store, dir: PathBuf) -> Result<(Store, CheckpointDir), BackupError> {
     let files = CheckpointDir(dir);
     store.checkpoint(&files.0)?;
-    let options = Options { memory_bytes: EXPORT_CACHE_BYTES, ..Options::default() };
+    let memory_bytes = (store.memory_bytes() / EXPORT_MEMORY_DIVISOR).min(EXPORT_MEMORY_BYTES_MAX);
+    let options = Options { memory_bytes, ..Options::default() };
     let store = Store::open_read_only(&files.0, &options)?;
     Ok((store, files))
 }

@@ -55,6 +55,7 @@ use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::DatabaseGenerations;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::storage::load;
+use crate::tasks::cache_sizer::CacheSizer;
 use crate::tasks::defragment::Defragmenter;
 use crate::tasks::disk_monitor::DiskMonitor;
 use crate::tasks::gc::{CompactionMetrics, GcComponents};
@@ -231,6 +232,10 @@ impl Member {
             Arc::clone(&outgoing_snapshots) as _,
         )?;
         replica.set_cancellation_predicate(WriteTicket::is_abandoned);
+        replica.set_memory_limit(options.memory_limit);
+        let help = "The memory limit that this member follows, in bytes; 0 if there is none.";
+        let limit = options.memory_limit.bytes().unwrap_or(0);
+        config.registry.gauge("kvorum_memory_limit_bytes", help, &[]).set(limit as f64);
         tracing::info!(
             { "cluster-id" } = %cluster, { "local-member-id" } = %id, applied = applied.0,
             last = recovered.last_index,
@@ -262,8 +267,13 @@ impl Member {
         let member_dir = base.outgoing_snapshots.dir().and_then(|snap| snap.parent()).map(PathBuf::from);
         let shared = Arc::new(SharedStatus::new(machine.position().index).with_member_dir(member_dir));
         let state = Arc::new(ReplicatedStateCell::new(ReplicatedState::new(&machine)));
-        let watch_queue =
-            Arc::new(WatchDispatcher::new(config.watch_limits(), machine.mvcc(), &shared, config.election));
+        let watch_queue = Arc::new(WatchDispatcher::new(
+            config.watch_limits(),
+            machine.mvcc(),
+            &shared,
+            config.election,
+            options.memory_limit,
+        ));
         let leader_leases = build_leader_leases(config);
         let wal_reader = wal.reader();
         let wal_retention =
@@ -288,7 +298,7 @@ impl Member {
                 let raft_receiver =
                     RaftReceiver::new(id, replica_handle.clone(), Arc::clone(&peers), &config.registry);
                 let transport = Transport::start(
-                    peer_config(config, &machine, cluster, id),
+                    peer_config(config, options, &machine, cluster, id),
                     Arc::new(raft_receiver),
                     Arc::clone(&peer_api) as _,
                     &config.peers,
@@ -428,6 +438,7 @@ impl Member {
             (Arc::clone(&self.node), Arc::clone(&self.stop_signal), Arc::clone(&self.outgoing_snapshots));
         let components = GcComponents {
             sweeps: CompactionMetrics { work: self.metrics.work.clone(), clock: Arc::clone(&self.clock) },
+            cache_sizer: options.shrinks_caches.then(|| CacheSizer::new(options.memory_limit)),
             defragmenter: Arc::clone(&self.defragmenter),
             defrag_seconds: self.metrics.backend_defragment.clone(),
             inventory_writer: KeyIndexCacheWriter::new(
@@ -601,6 +612,7 @@ fn build_leader_leases(config: &Config) -> Arc<LeaderLeases> {
 
 fn peer_config(
     config: &Config,
+    options: &StartOptions,
     machine: &StateMachine,
     cluster: ClusterId,
     id: MemberId,
@@ -611,7 +623,7 @@ fn peer_config(
         version: api::version::SERVER.to_owned(),
         peer_urls: machine.members().get(id).map(|member| member.peer_urls).unwrap_or_default(),
         heartbeat: config.heartbeat,
-        queue_bytes_max: transport::Config::QUEUE_BYTES_MAX,
+        queue_bytes_max: options.memory_limit.scale(transport::Config::QUEUE_BYTES_MAX),
         tls: config.peer_tls.clone(),
     }
 }

@@ -16,6 +16,7 @@ use crate::node::Node;
 use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::state::stop_signal::StopSignal;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
+use crate::tasks::cache_sizer::CacheSizer;
 use crate::tasks::defragment::{DEAD_BYTES_MIN, Defragmenter};
 use crate::tasks::quota::SpaceMonitor;
 use crate::tasks::wal_retention::{WalRetention, WalState};
@@ -60,6 +61,7 @@ pub(crate) struct CompactionMetrics {
 /// The components that the thread `gc` drives.
 pub(crate) struct GcComponents {
     pub(crate) sweeps: CompactionMetrics,
+    pub(crate) cache_sizer: Option<CacheSizer>,
     pub(crate) defragmenter: Arc<Defragmenter>,
     pub(crate) defrag_seconds: Histogram,
     pub(crate) space_monitor: SpaceMonitor,
@@ -125,7 +127,10 @@ impl GarbageCollector<'_> {
         if self.active.0 != applied {
             self.active = (applied, Instant::now());
         }
-        // First, because whether a flush fits depends on it.
+        if let Some(sizer) = &mut self.components.cache_sizer {
+            sizer.resize_if_due(&replicated.mvcc);
+        }
+        // Whether a flush fits depends on it.
         self.components.space_monitor.check_if_due(self.node, &replicated);
         let is_idle = self.active.1.elapsed() > IDLE_AFTER;
         // RocksDB's own flushes wait for space for full memtables. Smaller ones may still fit.

@@ -70,6 +70,7 @@ pub(crate) struct WatchDispatcher {
     streams: AtomicUsize,
     next: AtomicU64,
     changes_bytes: AtomicUsize,
+    changes_bytes_max: usize,
     lost: AtomicBool,
     stats: Mutex<DispatcherStats>,
     hub_state: Mutex<DispatcherState>,
@@ -95,10 +96,11 @@ impl WatchDispatcher {
         mvcc: &Arc<Mvcc>,
         shared: &Arc<SharedStatus>,
         election: Duration,
+        memory_limit: stdx::MemoryLimit,
     ) -> Self {
         let now = Instant::now();
         let hub_state = DispatcherState {
-            hub: Hub::new(Arc::clone(mvcc), limits),
+            hub: Hub::new(Arc::clone(mvcc), limits).with_memory_limit(memory_limit),
             messages: Vec::new(),
             last_check: now,
             last_leader: now,
@@ -113,6 +115,7 @@ impl WatchDispatcher {
             streams: AtomicUsize::new(0),
             next: AtomicU64::new(0),
             changes_bytes: AtomicUsize::new(0),
+            changes_bytes_max: memory_limit.scale(CHANGES_BYTES_MAX),
             lost: AtomicBool::new(false),
             stats: Mutex::default(),
         }
@@ -162,7 +165,7 @@ impl WatchDispatcher {
         }
         let weight = |change: &Change| size_of::<Change>() + change.key().len() + change.value().len();
         let bytes = changes.list.iter().map(weight).sum();
-        if self.changes_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= CHANGES_BYTES_MAX {
+        if self.changes_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= self.changes_bytes_max {
             // The queue is closed when the member stops, and then all streams end.
             let _ = self.messages.push_no_wake(DispatcherMessage::Changes(changes, bytes));
             return;

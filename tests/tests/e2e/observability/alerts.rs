@@ -41,6 +41,7 @@ const QUOTA: &[&str] = &[
 const FULL_DISK: &[&str] = &["kvorumDiskNearlyFull warning", "kvorumDiskNearlyFull critical"];
 const SPLIT_BRAIN: &[&str] = &["kvorumSplitBrain critical"];
 const OVERLOAD: &[&str] = &["kvorumRequestsWait warning"];
+const MANY_KEYS: &[&str] = &["kvorumKeysNearMemoryLimit warning"];
 const MAINTENANCE_DUE: &[&str] = &[
     "kvorumArchiveBehind warning",
     "kvorumBackupsFail warning",
@@ -160,6 +161,8 @@ scenarios! {
     #[ignore = "make test-full: takes long"]
     alerts_fire_while_requests_wait: overload_member => OVERLOAD;
     #[ignore = "make test-full: takes long"]
+    alerts_fire_while_keys_fill_the_memory: fill_memory => MANY_KEYS;
+    #[ignore = "make test-full: takes long"]
     alerts_fire_for_backups_certificates_connections_and_the_log: trigger_maintenance_alerts => MAINTENANCE_DUE;
 }
 
@@ -234,6 +237,14 @@ fn fill_disk() -> anyhow::Result<AlertSet> {
     disk.fill()?;
     fired.extend(expect_alerts(&prometheus, FULL_DISK, || {})?);
     drop(disk);
+    cluster.mark_passed().map(|()| fired)
+}
+
+fn fill_memory() -> anyhow::Result<AlertSet> {
+    let cluster = Cluster::start(&cluster_config(1)?.with_flags(&["--memory-limit=8MiB"]))?;
+    let (prometheus, client) = (start_prometheus(&cluster)?, cluster.member(0).client()?);
+    (0..40).try_for_each(|number| client.put(&format!("{number:02}").repeat(50_000), "").map(drop))?;
+    let fired = expect_alerts(&prometheus, MANY_KEYS, || {})?;
     cluster.mark_passed().map(|()| fired)
 }
 

@@ -1,0 +1,71 @@
+//! Shrinks the caches of the database while the memory limit is nearly reached, and lets them grow again afterwards.
+
+use std::time::{Duration, Instant};
+
+use mvcc::Mvcc;
+use stdx::{MemoryGauge, MemoryLimit};
+
+/// The allocator needs about this long to return freed memory, so an earlier check would not see the last change.
+const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The caches shrink above the first of these fractions of the limit, and grow below the second.
+const SHRINK_ABOVE: f64 = 0.875;
+const GROW_BELOW: f64 = 0.75;
+/// The smallest size of the caches, and the step in which they grow, in percent of their full size.
+const PERCENT_MIN: usize = 10;
+const GROWTH_PERCENT: usize = 5;
+
+pub(crate) struct CacheSizer {
+    gauge: MemoryGauge,
+    percent: usize,
+    checked: Instant,
+}
+
+/// The next size of the caches, if this fraction of the limit is used.
+fn next_percent(percent: usize, used: f64) -> usize {
+    match used {
+        used if used > SHRINK_ABOVE => (percent / 2).max(PERCENT_MIN),
+        used if used < GROW_BELOW => (percent + GROWTH_PERCENT).min(100),
+        _ => percent,
+    }
+}
+
+impl CacheSizer {
+    pub(crate) fn new(limit: MemoryLimit) -> Self {
+        Self { gauge: MemoryGauge::new(limit), percent: 100, checked: Instant::now() }
+    }
+
+    pub(crate) fn resize_if_due(&mut self, mvcc: &Mvcc) {
+        if self.checked.elapsed() < CHECK_INTERVAL {
+            return;
+        }
+        self.checked = Instant::now();
+        let Some(used) = self.gauge.used_fraction() else { return };
+        let percent = next_percent(self.percent, used);
+        if percent < self.percent {
+            tracing::warn!(
+                { "used-percent" } = (used * 100.0) as u64,
+                { "cache-percent" } = percent,
+                "the memory limit is nearly reached; shrinking the caches"
+            );
+        }
+        // Also without a change, because a snapshot brings a database with caches of the full size.
+        mvcc.resize_caches(percent);
+        self.percent = percent;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn caches_shrink_fast_and_grow_back_slowly() {
+        let sizes = |start, used| {
+            let next = |percent: &usize| Some(next_percent(*percent, used)).filter(|next| next != percent);
+            std::iter::successors(Some(start), next).collect::<Vec<_>>()
+        };
+        assert_eq!(sizes(100, 0.9), [100, 50, 25, 12, 10]);
+        assert_eq!(sizes(50, 0.8), [50]);
+        assert_eq!(sizes(87, 0.5), [87, 92, 97, 100]);
+    }
+}
