@@ -29,6 +29,7 @@ pub mod object_store;
 pub mod operator_actions;
 pub mod queue_metrics;
 pub mod rehearsal;
+pub mod small_machine;
 pub mod text;
 pub mod v2;
 

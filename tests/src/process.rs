@@ -14,6 +14,7 @@ use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
 
 use crate::http1;
 use crate::node::{ServerBinary, ServerKind};
+use crate::small_machine::{MachineLimits, SmallMachine};
 use crate::wait::{TIMEOUT, until};
 
 /// A Kvorum or etcd process. [`crate::StandaloneServer`] and [`crate::cluster::Member`] add ports and flags to it.
@@ -27,17 +28,36 @@ pub struct Process {
     child: Option<Child>,
     /// The length of the log before the last start.
     log_offset: usize,
+    machine: SmallMachine,
 }
 
 impl Process {
     /// Creates a process without starting it. All its files are in `dir`.
     pub(crate) fn new(name: &str, program: ServerBinary, dir: PathBuf) -> Self {
-        Self { name: name.to_owned(), program, dir, child: None, log_offset: 0 }
+        Self {
+            name: name.to_owned(),
+            program,
+            dir,
+            child: None,
+            log_offset: 0,
+            machine: SmallMachine::default(),
+        }
     }
 
     /// Uses another program from the next start on.
     pub fn set_program(&mut self, program: &ServerBinary) {
         self.program = program.clone();
+    }
+
+    /// Limits its memory and its disk. Call it before the first start. It needs root.
+    pub fn set_machine_limits(&mut self, limits: MachineLimits) -> anyhow::Result<()> {
+        self.machine = SmallMachine::create(&self.dir, limits)?;
+        Ok(())
+    }
+
+    /// The machine that it runs on, which stays the same when it is restarted.
+    pub fn machine(&self) -> &SmallMachine {
+        &self.machine
     }
 
     /// Whether it is Kvorum or etcd.
@@ -62,8 +82,9 @@ impl Process {
         flags: &[String],
         environment: &[(String, String)],
     ) -> Command {
-        let mut command = Command::new(&self.program.path);
-        command.args(subcommand).args(["--name", &self.name, "--data-dir", "data", "--enable-v2=true"]);
+        let mut command = self.machine.command(&self.program.path);
+        let data_dir = self.machine.relative_data_dir();
+        command.args(subcommand).args(["--name", &self.name, "--data-dir", data_dir, "--enable-v2=true"]);
         if self.program.flavor == ServerKind::Etcd {
             command.args(["--logger=zap", "--log-outputs=stderr"]);
         }
@@ -98,7 +119,9 @@ impl Process {
     /// Waits until it reports that it is healthy (it has a leader and can read) and knows the cluster version.
     pub(crate) fn wait_healthy(&mut self, address: SocketAddr) -> anyhow::Result<()> {
         let mut ended = None;
-        let ready = until(TIMEOUT, || {
+        // It may have to write a whole snapshot to its throttled volume first.
+        let timeout = if self.machine.has_volume() { 3 * TIMEOUT } else { TIMEOUT };
+        let ready = until(timeout, || {
             ended = self.child.as_mut().and_then(|child| child.try_wait().ok().flatten());
             (ended.is_some() || is_healthy(address)).then_some(())
         });
@@ -107,7 +130,7 @@ impl Process {
             self.child = None;
             bail!("{name} exited during its start with {status}; its log:\n{}", self.log_tail());
         }
-        ensure!(ready.is_some(), "{name} is not ready after {TIMEOUT:?}; its log:\n{}", self.log_tail());
+        ensure!(ready.is_some(), "{name} is not ready after {timeout:?}; its log:\n{}", self.log_tail());
         Ok(())
     }
 
@@ -164,7 +187,7 @@ impl Process {
 
     /// The directory with its data.
     pub fn data_dir(&self) -> PathBuf {
-        self.dir.join("data")
+        self.dir.join(self.machine.relative_data_dir())
     }
 
     /// Sends SIGTERM without waiting.

@@ -23,6 +23,7 @@ mod noisy_clients;
 mod outages;
 mod overload;
 mod proxies;
+mod small_machines;
 mod v2;
 mod v2_watcher;
 mod watchers;
@@ -223,8 +224,7 @@ impl TortureRun {
                 self.restart_stopped_members()?;
             }
             // The next fault may occur while members recover from the last one, but all must be running.
-            let running = (0..3).filter(|number| self.cluster.member_mut(*number).is_running()).count();
-            if running < 3 {
+            if !(0..self.cluster.len()).all(|number| self.cluster.member_mut(number).is_running()) {
                 self.restart_stopped_members()?;
             }
         }
@@ -306,7 +306,8 @@ impl TortureRun {
         self.restart_stopped_members()?;
         self.cluster.links().heal();
         self.cluster.wait_ready()?;
-        let (revision, hash) = self.cluster.wait_equal_hashes(&[0, 1, 2])?;
+        let members: Vec<usize> = (0..self.cluster.len()).collect();
+        let (revision, hash) = self.cluster.wait_equal_hashes(&members)?;
         let v2_keys = v2::check_members_have_same_keys(&self.cluster, &self.v2_acknowledged)?;
         let operations = self.history.operations();
         let stats = check_with_other_writers(&operations, other_revisions)

@@ -343,7 +343,7 @@ fn large_write_txn(key: usize, name: &str) -> TxnRequest {
     txn_request([put(format!("key-{key}"), name.to_owned()), put(format!("large/{key}"), large_value(name))])
 }
 
-fn txn_request(operations: impl IntoIterator<Item = Op>) -> TxnRequest {
+pub(super) fn txn_request(operations: impl IntoIterator<Item = Op>) -> TxnRequest {
     let success = operations.into_iter().map(|operation| RequestOp { request: Some(operation) }).collect();
     TxnRequest { success, ..Default::default() }
 }

@@ -163,7 +163,7 @@ impl TortureStep {
 }
 
 /// Compacts what all watchers have received. So none of them may be canceled, but a new one from the beginning must be.
-fn compact_and_check_watchers(torture: &TortureRun) -> anyhow::Result<()> {
+pub(super) fn compact_and_check_watchers(torture: &TortureRun) -> anyhow::Result<()> {
     let client = torture.route.client(0, TIMEOUT)?;
     let revision = outages::fetch_current_revision(&client)?;
     torture.watchers()?.wait_for_revision(revision)?;
