@@ -10,7 +10,11 @@ const PROFILE_VARIABLE: &str = "LLVM_PROFILE_FILE";
 
 /// A command without input that inherits only `LLVM_PROFILE_FILE`, so that the user's `ETCD_` variables have no effect.
 pub(crate) fn isolated_command(program: &Path) -> Command {
-    let mut command = Command::new(program);
+    isolate(Command::new(program))
+}
+
+/// The same for a command that exists already.
+pub(crate) fn isolate(mut command: Command) -> Command {
     command.env_clear().stdin(Stdio::null());
     command.envs(std::env::var_os(PROFILE_VARIABLE).map(|file| (PROFILE_VARIABLE, file)));
     command

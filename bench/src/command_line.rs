@@ -8,11 +8,12 @@ use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use crate::compare::{
-    BenchSuite, DowntimeSettings, ProxySettings, SYSTEM_NAMES, Settings, headline_line_names, scenario_names,
-    training_settings,
+    BenchSuite, Conditions, DowntimeSettings, ProxySettings, RowSizes, SYSTEM_NAMES, Settings,
+    headline_line_names, row_names, scenario_names, training_settings,
 };
 use crate::floor;
 use crate::load::{CONNECTIONS, EndCondition, LoadPlan};
+use crate::small_machine::MachineLimits;
 use crate::stream::{FanoutScenario, SCENARIOS, TargetServer};
 use crate::workload::{LoadKind, WorkloadSpec};
 
@@ -39,7 +40,7 @@ pub(crate) enum BenchCommand {
         out: Option<String>,
     },
     /// A comparison of servers.
-    Compare(Settings),
+    Compare(Box<Settings>),
     /// A comparison of gRPC proxies.
     Proxy(ProxySettings),
     /// The pause of a swap from etcd.
@@ -54,12 +55,13 @@ pub(crate) fn parse() -> Result<BenchCommand> {
     match matches.subcommand() {
         Some(("load", matches)) => parse_load_args(matches),
         Some(("stream", matches)) => parse_stream_args(matches),
-        Some(("compare", matches)) => parse_compare_args(matches).map(BenchCommand::Compare),
-        Some(("overload", matches)) => parse_overload_args(matches).map(BenchCommand::Compare),
-        Some(("size", matches)) => parse_size_args(matches).map(BenchCommand::Compare),
-        Some(("train", matches)) => Ok(BenchCommand::Compare(training_settings(
+        Some(("compare", matches)) => parse_compare_args(matches).map(Box::new).map(BenchCommand::Compare),
+        Some(("overload", matches)) => parse_overload_args(matches).map(Box::new).map(BenchCommand::Compare),
+        Some(("size", matches)) => parse_size_args(matches).map(Box::new).map(BenchCommand::Compare),
+        Some(("machines", matches)) => parse_machines_args(matches).map(Box::new).map(BenchCommand::Compare),
+        Some(("train", matches)) => Ok(BenchCommand::Compare(Box::new(training_settings(
             matches.get_one::<String>("kvorum").map(PathBuf::from),
-        ))),
+        )))),
         Some((floor::COMMAND, _)) => Ok(BenchCommand::Floor),
         Some(("proxy", matches)) => Ok(BenchCommand::Proxy(ProxySettings {
             systems: comma_separated_values(matches, "systems"),
@@ -85,6 +87,7 @@ fn cli_definition() -> Command {
         .subcommand(compare_command())
         .subcommand(overload_command())
         .subcommand(size_command())
+        .subcommand(machines_command())
         .subcommand(train_command())
         .subcommand(Command::new(floor::COMMAND).hide(true))
         .subcommand(proxy_command())
@@ -98,6 +101,11 @@ fn number_arg(name: &'static str, default: &'static str, help: &'static str) -> 
         .default_value(default)
         .value_parser(value_parser!(u64))
         .help(help)
+}
+
+/// A number from 1 to `max` without a default.
+fn optional_number_arg(name: &'static str, unit: &'static str, max: u64, help: &'static str) -> Arg {
+    text_arg(name, unit, help).value_parser(value_parser!(u64).range(1..=max))
 }
 
 fn seconds_arg(name: &'static str, help: &'static str) -> Arg {
@@ -296,6 +304,10 @@ fn compare_command() -> Command {
         .arg(text_arg("at", "PLACES", "Where the clients of a cluster connect: all to the leader, or spread over the members [default: leader,spread]"))
         .arg(text_arg("kvorum", "PATH", "The kvorum program [default: next to this program]"))
         .arg(kvorum_flag_arg())
+        .arg(optional_number_arg("memory-limit", "MIB", 1 << 20, "Memory of each member in MiB; needs root"))
+        .arg(optional_number_arg("disk-rate", "MB", 10_000, "Each member gets a volume that writes this many MB/s; needs root"))
+        .arg(optional_number_arg("client-delay", "MS", 1000, "Time of a round trip between a client and a member"))
+        .arg(optional_number_arg("peer-delay", "MS", 1000, "Time of a round trip between two members"))
         .arg(text_arg("dir", "FOLDER", "A folder on the real disk").default_value("/var/tmp"))
         .arg(
             Arg::new("rounds")
@@ -322,6 +334,18 @@ fn compare_command() -> Command {
         .arg(scale_arg())
         .arg(text_arg("results", "FOLDER", "Folder for the result files").default_value("bench/results"))
         .arg(text_arg("label", "NAME", "Name of the result files [default: the suite, or full, quick, clusterN-full …]"))
+}
+
+fn parse_conditions(matches: &ArgMatches) -> Conditions {
+    let number = |name: &str| matches.get_one::<u64>(name).copied();
+    Conditions {
+        limits: MachineLimits {
+            memory_bytes: number("memory-limit").map(|mebibytes| mebibytes << 20),
+            disk_bytes_per_second: number("disk-rate").map(|megabytes| megabytes * 1_000_000),
+        },
+        client_delay: number("client-delay").map(Duration::from_millis),
+        peer_delay: number("peer-delay").map(Duration::from_millis),
+    }
 }
 
 fn parse_compare_args(matches: &ArgMatches) -> Result<Settings> {
@@ -371,6 +395,8 @@ fn parse_compare_args(matches: &ArgMatches) -> Result<Settings> {
         value_bytes: 256,
         kvorum_flags: kvorum_flags(matches),
         kvorumctl: None,
+        conditions: parse_conditions(matches),
+        row_sizes: RowSizes::default(),
         scale: matches.get_one::<u64>("scale").copied().unwrap_or(1),
         results: PathBuf::from(word("results").unwrap_or_default()),
     })
@@ -463,6 +489,75 @@ fn parse_size_args(matches: &ArgMatches) -> Result<Settings> {
         disk: PathBuf::from(word("dir").unwrap_or_default()),
         rounds: 1,
         duration: Duration::from_secs_f64(measured),
+        results: PathBuf::from(word("results").unwrap_or_default()),
+        ..Settings::default()
+    })
+}
+
+fn machines_command() -> Command {
+    Command::new("machines")
+        .about("Compares servers with little memory, on slow volumes and over delayed links")
+        .arg(systems_arg())
+        .arg(
+            text_arg("only", "ROWS", "The rows to run [default: all but large-database]")
+                .value_delimiter(',')
+                .value_parser(PossibleValuesParser::new(row_names())),
+        )
+        .arg(seconds_arg(
+            "duration",
+            "Duration of the writes [default: slow-disk 45, compaction 15, elections 90]",
+        ))
+        .arg(optional_number_arg(
+            "passes",
+            "N",
+            100,
+            "Passes of the rows with a memory limit [default: 12, large-database 2]",
+        ))
+        .arg(
+            number_arg("megabytes", "2000", "Data size of large-database, in MB")
+                .value_parser(value_parser!(u64).range(10..=4000)),
+        )
+        .arg(
+            number_arg("rounds", "1", "Number of repetitions").value_parser(value_parser!(u64).range(1..=99)),
+        )
+        .arg(text_arg("kvorum", "PATH", "The kvorum program [default: next to this program]"))
+        .arg(kvorum_flag_arg())
+        .arg(text_arg("dir", "FOLDER", "Folder for the data, on a real disk").default_value("/var/tmp"))
+        .arg(text_arg("results", "FOLDER", "Folder for the result files").default_value("bench/results"))
+        .arg(text_arg(
+            "label",
+            "NAME",
+            "Name of the result files [default: machines, followed by the rows of --only]",
+        ))
+}
+
+fn parse_machines_args(matches: &ArgMatches) -> Result<Settings> {
+    let word = |name: &str| matches.get_one::<String>(name).cloned();
+    let number = |name: &str| matches.get_one::<u64>(name).copied();
+    let seconds = matches.get_one::<f64>("duration").copied();
+    ensure!(seconds.is_none_or(|seconds| (0.1..=600.0).contains(&seconds)), "--duration must be 0.1 to 600");
+    let rows: Vec<String> =
+        matches.get_many("only").map(|names| names.cloned().collect()).unwrap_or_default();
+    // Processes that measure different rows at the same time must not overwrite each other's files.
+    let mut label = vec![BenchSuite::Machines.name()];
+    label.extend(rows.iter().map(String::as_str));
+    let profile = word("label").unwrap_or_else(|| label.join("-"));
+    Ok(Settings {
+        profile,
+        suite: Some(BenchSuite::Machines),
+        systems: comma_separated_values(matches, "systems"),
+        loads: rows,
+        row_sizes: RowSizes {
+            duration: seconds.map(Duration::from_secs_f64),
+            passes: number("passes"),
+            megabytes: number("megabytes").context("--megabytes has a default")?,
+        },
+        media: vec!["disk".to_owned()],
+        members: 1,
+        kvorum: word("kvorum").map(PathBuf::from),
+        kvorum_flags: kvorum_flags(matches),
+        disk: PathBuf::from(word("dir").unwrap_or_default()),
+        rounds: number("rounds").unwrap_or(1),
         results: PathBuf::from(word("results").unwrap_or_default()),
         ..Settings::default()
     })

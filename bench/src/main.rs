@@ -11,6 +11,9 @@ mod floor;
 mod load;
 mod output;
 mod proc;
+#[allow(unreachable_pub, reason = "the test harness exports these items")]
+#[path = "../../tests/src/small_machine/mod.rs"]
+mod small_machine;
 mod stream;
 mod values;
 mod wire;

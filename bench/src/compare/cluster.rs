@@ -50,7 +50,8 @@ impl Cluster {
     ) -> Result<Self> {
         let configs = (1..=count)
             .map(|number| {
-                MemberConfig::new(&format!("m{number}"), &dir.join(format!("m{number}")), certificates)
+                let name = format!("m{number}");
+                MemberConfig::new(&name, &dir.join(&name), certificates, system.conditions)
             })
             .collect::<Result<Vec<MemberConfig>>>()?;
         let initial_cluster = InitialCluster::new(&configs);

@@ -6,9 +6,11 @@
 mod cases;
 mod certificates;
 mod cluster;
+mod conditions;
 mod conversion_downtime;
 mod machine;
 mod proxy;
+mod relay;
 mod server;
 mod settings;
 mod streams;
@@ -22,12 +24,13 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, bail, ensure};
 
 use self::cluster::Cluster;
+pub(crate) use self::conditions::Conditions;
 pub(crate) use self::conversion_downtime::{DowntimeSettings, run as run_swap};
 pub(crate) use self::proxy::{ProxySettings, run as run_proxy};
 
 use self::cases::{ClientRouting, LoadCaseGroup};
 pub(crate) use self::settings::{BenchSuite, Settings};
-pub(crate) use self::suite::{headline_line_names, scenario_names, training_settings};
+pub(crate) use self::suite::{RowSizes, headline_line_names, row_names, scenario_names, training_settings};
 pub(crate) use self::systems::SYSTEM_NAMES;
 use self::systems::ServerProgram;
 use self::table::{ComparisonResults, LoadSample};
@@ -75,12 +78,16 @@ pub(crate) async fn run(settings: &Settings) -> Result<ExitCode> {
         system.flags.extend_from_slice(&settings.kvorum_flags);
         system.version = [std::slice::from_ref(&system.version), &settings.kvorum_flags].concat().join(" ");
     }
+    for system in &mut systems {
+        system.conditions = settings.conditions;
+    }
+    let describe = |system: &ServerProgram| format!("{}{}", system.version, system.conditions);
     let mut results = ComparisonResults {
         date: time::OffsetDateTime::now_utc().date().to_string(),
         profile: settings.profile.clone(),
         suite: settings.suite,
         machine: machine::detect_machine_info(&settings.disk),
-        systems: systems.iter().map(|system| (system.name.clone(), system.version.clone())).collect(),
+        systems: systems.iter().map(|system| (system.name.clone(), describe(system))).collect(),
         members: settings.members,
         rounds: settings.rounds,
         seconds: settings.duration.as_secs_f64(),

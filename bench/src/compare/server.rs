@@ -2,12 +2,14 @@
 //!
 //! INVARIANT: the process is stopped with its `ServerProcess`, unless this program is killed with SIGKILL.
 
+use std::collections::BTreeMap;
 use std::fs::File;
 use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
@@ -15,10 +17,13 @@ use rustix::process::{Pid, Signal, kill_process};
 use tokio::time::sleep;
 
 use super::certificates::Certificates;
+use super::conditions::Conditions;
+use super::relay::DelayRelay;
 use super::systems::ServerProgram;
 use crate::call::UnaryClient;
-use crate::child::{ChildProcess, isolated_command};
+use crate::child::{ChildProcess, isolate};
 use crate::proc::{self, MemoryUsage};
+use crate::small_machine::SmallMachine;
 
 const READY_TIMEOUT: Duration = Duration::from_mins(3);
 const STOP_TIMEOUT: Duration = Duration::from_mins(1);
@@ -31,7 +36,7 @@ const IDLE_CPU: Duration = Duration::from_millis(50);
 /// How often a starting or stopping server is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-/// The settings of one member.
+/// The settings of one member. Its machine and its relays exist until the last clone is dropped.
 #[derive(Clone, Debug)]
 pub(super) struct MemberConfig {
     name: String,
@@ -41,43 +46,75 @@ pub(super) struct MemberConfig {
     /// With TLS: the port for TLS clients, and the flags for the certificates. `client_port` then serves only the checks
     /// for readiness and leadership.
     tls: Option<(u16, Vec<String>)>,
+    machine: Arc<SmallMachine>,
+    /// The relays of delayed links, by the port that they lead to.
+    relays: Arc<BTreeMap<u16, DelayRelay>>,
 }
 
 impl MemberConfig {
     /// Creates the settings with free ports, and with data and log in `dir`.
-    pub(super) fn new(name: &str, dir: &Path, certificates: Option<&Certificates>) -> Result<Self> {
+    pub(super) fn new(
+        name: &str,
+        dir: &Path,
+        certificates: Option<&Certificates>,
+        conditions: Conditions,
+    ) -> Result<Self> {
         std::fs::create_dir_all(dir)?;
+        let machine = Arc::new(SmallMachine::create(dir, conditions.limits)?);
         let bind = || TcpListener::bind("127.0.0.1:0");
         let (client, peer, secure) = (bind()?, bind()?, bind()?);
+        let (client_port, peer_port) = (client.local_addr()?.port(), peer.local_addr()?.port());
         let tls_port = secure.local_addr()?.port();
+        let Conditions { client_delay, peer_delay, .. } = conditions;
+        let mut relays = BTreeMap::new();
+        for (port, delay) in [(client_port, client_delay), (tls_port, client_delay), (peer_port, peer_delay)]
+        {
+            if let Some(delay) = delay {
+                relays.insert(port, DelayRelay::start(port, delay)?);
+            }
+        }
         Ok(Self {
             name: name.to_owned(),
             dir: dir.to_owned(),
-            client_port: client.local_addr()?.port(),
-            peer_port: peer.local_addr()?.port(),
+            client_port,
+            peer_port,
             tls: certificates.map(|certificates| (tls_port, certificates.server_flags())),
+            machine,
+            relays: Arc::new(relays),
         })
     }
 
     /// The URL for other members.
     pub(super) fn peer_url(&self) -> String {
-        let scheme = if self.tls.is_some() { "https" } else { "http" };
-        format!("{scheme}://127.0.0.1:{}", self.peer_port)
+        format!("{}://{}", self.peer_scheme(), self.address_for_callers(self.peer_port))
+    }
+
+    fn peer_scheme(&self) -> &'static str {
+        if self.tls.is_some() { "https" } else { "http" }
+    }
+
+    /// The address at which others reach one of its ports: that of the relay, if the link is delayed.
+    fn address_for_callers(&self, port: u16) -> String {
+        format!("127.0.0.1:{}", self.relays.get(&port).map_or(port, |relay| relay.port))
+    }
+
+    fn data_dir(&self) -> PathBuf {
+        self.dir.join(self.machine.relative_data_dir())
     }
 
     /// The command with which `tool` restores `snapshot` for this member alone.
     pub(super) fn restore_command(&self, tool: &Path, snapshot: &Path) -> Result<Command> {
         let (mut command, peer) = (self.logged_command(tool)?, self.peer_url());
-        command.args(["snapshot", "restore"]).arg(snapshot).arg("--data-dir").arg(self.dir.join("data"));
+        command.args(["snapshot", "restore"]).arg(snapshot).arg("--data-dir").arg(self.data_dir());
         command.args(["--name", &self.name, "--initial-advertise-peer-urls", &peer]);
         command.args(["--initial-cluster", &format!("{}={peer}", self.name)]);
         Ok(command)
     }
 
-    /// A command whose output goes to the member's log.
+    /// A command that runs on the member's machine, and whose output goes to its log.
     fn logged_command(&self, program: &Path) -> Result<Command> {
         let log = File::options().create(true).append(true).open(self.dir.join("log"))?;
-        let mut command = isolated_command(program);
+        let mut command = isolate(self.machine.command(program));
         command.stdout(log.try_clone()?).stderr(log);
         Ok(command)
     }
@@ -114,6 +151,7 @@ impl InitialCluster {
 
 /// A running server.
 pub(super) struct ServerProcess {
+    /// Dropped first: the process must have exited before its machine is removed.
     child: ChildProcess,
     config: MemberConfig,
     initial_cluster: InitialCluster,
@@ -123,7 +161,7 @@ impl ServerProcess {
     /// Starts `system` as a single server on free ports, with its data and log in `dir`, and waits until it is
     /// ready.
     pub(super) async fn start(system: &ServerProgram, dir: &Path) -> Result<Self> {
-        let config = MemberConfig::new("bench", dir, None)?;
+        let config = MemberConfig::new("bench", dir, None, system.conditions)?;
         let mut server = Self::launch(system, &config, &InitialCluster::new(std::slice::from_ref(&config)))?;
         server.wait_ready(system).await?;
         Ok(server)
@@ -205,12 +243,12 @@ impl ServerProcess {
 
     /// The address for clients.
     pub(super) fn client_address(&self) -> String {
-        format!("127.0.0.1:{}", self.config.client_port)
+        self.config.address_for_callers(self.config.client_port)
     }
 
     /// The address for TLS clients, if it has one.
     pub(super) fn tls_client_address(&self) -> Option<String> {
-        self.config.tls.as_ref().map(|(port, _)| format!("127.0.0.1:{port}"))
+        self.config.tls.as_ref().map(|(port, _)| self.config.address_for_callers(*port))
     }
 
     /// Its process id.
@@ -225,7 +263,12 @@ impl ServerProcess {
 
     /// The disk usage of its data, as reported by `du`.
     pub(super) fn disk_bytes(&self) -> Result<u64> {
-        Ok(disk_usage_bytes(&self.config.dir.join("data"))?)
+        Ok(disk_usage_bytes(&self.config.data_dir())?)
+    }
+
+    /// The machine that it runs on.
+    pub(super) fn machine(&self) -> &SmallMachine {
+        &self.config.machine
     }
 
     /// Its settings.
@@ -236,7 +279,7 @@ impl ServerProcess {
     /// Kills it, and deletes its data.
     pub(super) fn delete(mut self) -> Result<()> {
         self.kill()?;
-        std::fs::remove_dir_all(self.config.dir.join("data")).context("cannot delete a member's data")
+        std::fs::remove_dir_all(self.config.data_dir()).context("cannot delete a member's data")
     }
 }
 
@@ -271,13 +314,13 @@ fn spawn(
         Some((port, flags)) => (format!("https://127.0.0.1:{port},{plain}"), flags.as_slice()),
         None => (plain, [].as_slice()),
     };
-    let peer = config.peer_url();
+    let peer = format!("{}://127.0.0.1:{}", config.peer_scheme(), config.peer_port);
     let mut command = config.logged_command(&system.program)?;
     command
         .args(["--name", &config.name, "--data-dir"])
-        .arg(config.dir.join("data"))
+        .arg(config.data_dir())
         .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
-        .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
+        .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &config.peer_url()])
         .args([
             "--initial-cluster",
             &initial_cluster.members,

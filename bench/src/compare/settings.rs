@@ -8,6 +8,8 @@ use serde::{Deserialize, Serialize};
 use tempfile::TempDir;
 
 use super::cases::{CLUSTER_GROUPS, ClientRouting, GROUPS, JOIN, LoadCase, LoadCaseGroup, MILLION};
+use super::conditions::Conditions;
+use super::suite::RowSizes;
 
 pub(super) const TMPFS: &str = "/dev/shm";
 
@@ -24,6 +26,8 @@ pub(crate) enum BenchSuite {
     Overload,
     /// Every operation whose cost grows with the data, on one large cluster.
     Size,
+    /// Little memory, slow disks and distance.
+    Machines,
     /// A training run for profile-guided optimization, whose figures are not reported.
     Train,
 }
@@ -40,6 +44,7 @@ impl BenchSuite {
             Self::Growth => "growth",
             Self::Overload => "overload",
             Self::Size => "size",
+            Self::Machines => "machines",
             Self::Train => "train",
         }
     }
@@ -68,6 +73,10 @@ pub(crate) struct Settings {
     pub(crate) kvorum_flags: Vec<String>,
     /// The path of kvorumctl, if it is not next to kvorum.
     pub(crate) kvorumctl: Option<PathBuf>,
+    /// The conditions of every member. The rows of the machines suite have their own.
+    pub(crate) conditions: Conditions,
+    /// The sizes of the rows of the machines suite.
+    pub(crate) row_sizes: RowSizes,
     /// A directory on the real disk.
     pub(crate) disk: PathBuf,
     /// Number of repetitions of each measurement.
@@ -78,7 +87,7 @@ pub(crate) struct Settings {
     pub(crate) megabytes: Vec<u64>,
     /// Requests per second in the Kubernetes suite.
     pub(crate) rate: u64,
-    /// Names of the loads of the overload suite, or of the lines of the headline suite; empty for all.
+    /// Names of the overload suite's loads, the headline suite's lines or the machines suite's rows; empty for the default.
     pub(crate) loads: Vec<String>,
     /// The smaller size of the growth suite.
     pub(crate) size: u64,

@@ -5,6 +5,7 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context as _, Result, bail, ensure};
 
+use super::conditions::Conditions;
 use crate::child::isolated_command;
 
 /// The quota of etcd's database in bytes. The default of 2 GiB would stop the writes.
@@ -25,6 +26,8 @@ pub(super) struct ServerProgram {
     pub(super) program: PathBuf,
     /// Flags in addition to addresses and directories.
     pub(super) flags: Vec<String>,
+    /// The conditions under which its members run.
+    pub(super) conditions: Conditions,
 }
 
 impl ServerProgram {
@@ -120,7 +123,13 @@ fn find_program(entry: &str, kvorum: Option<&Path>) -> Result<ServerProgram> {
     let found = ServerVersion::query_from_binary(&program)?;
     let flavour = if found.flavour == ServerKind::Kvorum { "Kvorum" } else { "etcd" };
     let version = format!("{flavour} {}", found.text);
-    Ok(ServerProgram { name: name.to_owned(), version, program, flags: found.server_flags() })
+    Ok(ServerProgram {
+        name: name.to_owned(),
+        version,
+        program,
+        flags: found.server_flags(),
+        conditions: Conditions::default(),
+    })
 }
 
 fn kvorum_program(given: Option<&Path>) -> Result<PathBuf> {

@@ -1,4 +1,4 @@
-//! Suites: fixed sets of measurements with a table of their own, for `compare --suite`, `overload`, `size` and `train`.
+//! Suites: fixed sets of measurements with a table of their own, for `compare --suite`, `overload`, `size`, `machines` and `train`.
 //!
 //! A suite records its figures as `ScenarioRun`s. If a system fails, the error is recorded, and the others are still measured.
 
@@ -6,6 +6,7 @@ mod client;
 mod common_requests;
 mod growth;
 mod kubernetes;
+mod machines;
 mod objects;
 mod overload;
 pub(super) mod size;
@@ -14,6 +15,7 @@ mod train;
 use tokio::task::LocalSet;
 
 pub(crate) use self::common_requests::headline_line_names;
+pub(crate) use self::machines::{RowSizes, row_names};
 pub(crate) use self::overload::scenario_names;
 pub(crate) use self::train::training_settings;
 use super::settings::{BenchSuite, Settings};
@@ -36,6 +38,7 @@ pub(super) async fn measure_suite(
             BenchSuite::Size => {
                 size::measure_systems(settings, systems, settings.storage_medium(), results).await;
             }
+            BenchSuite::Machines => machines::measure_suite(settings, systems, results).await,
             BenchSuite::Train => train::run(settings, systems, results).await,
         }
     };
@@ -53,6 +56,7 @@ pub(super) fn render_tables(results: &ComparisonResults, out: &mut String) {
         }
         Some(BenchSuite::Growth) => growth::render(results, out),
         Some(BenchSuite::Overload) => overload::render(results, out),
+        Some(BenchSuite::Machines) => machines::render(results, out),
         Some(BenchSuite::Size | BenchSuite::Train) => {}
     }
 }

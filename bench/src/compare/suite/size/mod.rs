@@ -89,7 +89,7 @@ async fn measure_system(
     }
     let system = &system;
     let cluster = Cluster::start(system, dir, settings.members).await?;
-    let restored = MemberConfig::new("restored", &dir.join("restored"), None)?;
+    let restored = MemberConfig::new("restored", &dir.join("restored"), None, system.conditions)?;
     let mut run = SizeRun { settings, system, dir, data, cluster, restored };
     let Settings { keys, value_bytes, members, .. } = settings;
     let heading = format!("{keys} keys with values of {value_bytes} bytes, {members} member(s), on {medium}");

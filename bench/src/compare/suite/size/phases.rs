@@ -175,7 +175,7 @@ impl SizeRun<'_> {
             self.remove_follower().await?;
         }
         let (leader, _) = self.leader_and_follower().await?;
-        let config = MemberConfig::new("new", &self.dir.join("new"), None)?;
+        let config = MemberConfig::new("new", &self.dir.join("new"), None, self.system.conditions)?;
         let id = retry(async || call::add_learner(&leader.authority, &config.peer_url()).await).await;
         let id = id.context("the new member was rejected")?;
         let mut configs: Vec<MemberConfig> =
