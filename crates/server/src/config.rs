@@ -142,8 +142,12 @@ impl Config {
     }
 
     /// The limits for watches.
-    pub(crate) fn watch_limits(&self) -> watch::Limits {
-        watch::Limits { progress_every: self.watch_progress_every, ..watch::Limits::default() }
+    pub(crate) fn watch_limits(&self, memory: stdx::MemoryLimit) -> watch::Limits {
+        const PIECE_BYTES_MIN: usize = 64 << 10;
+        let default = watch::Limits::default();
+        let [bytes_max, piece_bytes_max] = [default.bytes_max, default.piece_bytes_max]
+            .map(|bytes| memory.scale(bytes).max(PIECE_BYTES_MIN));
+        watch::Limits { progress_every: self.watch_progress_every, bytes_max, piece_bytes_max, ..default }
     }
 
     /// Raft ticks per heartbeat. Ticks are short, so that the election timeouts of several members seldom expire at

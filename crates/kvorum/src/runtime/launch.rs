@@ -329,6 +329,14 @@ fn log_memory_budgets(config: &Config, limit: u64) {
         { "backlog-bytes" } = queues.backlog_bytes_max,
         "fitted caches and queues to the memory limit"
     );
+    let available = stdx::MemoryLimit::detect().bytes().unwrap_or(limit).min(limit);
+    if config.database_memory_bytes as u64 > available / 2 {
+        warn!(
+            { "available-bytes" } = available,
+            { "database-bytes" } = config.database_memory_bytes,
+            "the database may use more than half of the available memory; check --memory-limit and --database-memory"
+        );
+    }
 }
 
 /// Opens the audit log.

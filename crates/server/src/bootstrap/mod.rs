@@ -268,7 +268,7 @@ impl Member {
         let shared = Arc::new(SharedStatus::new(machine.position().index).with_member_dir(member_dir));
         let state = Arc::new(ReplicatedStateCell::new(ReplicatedState::new(&machine)));
         let watch_queue = Arc::new(WatchDispatcher::new(
-            config.watch_limits(),
+            config.watch_limits(options.memory_limit),
             machine.mvcc(),
             &shared,
             config.election,

@@ -14,6 +14,7 @@ use types::{MemberId, Txn, TxnOp};
 
 use crate::member::Member;
 use crate::node::Node;
+use crate::service::memory_guard;
 use crate::service::read_cost::{ReadCost, RequestRangeQueries};
 use crate::state::replicated::ReplicatedState;
 
@@ -141,12 +142,13 @@ impl Member {
         read: SizeLimitedReadFn<Q, T>,
         size: fn(&T) -> usize,
     ) -> Result<Result<T, ReadError>, ApiError> {
-        let response_max = self.settings.limits.response_bytes_max;
+        let mut response_max = self.settings.limits.response_bytes_max;
         let is_scan = cost.keys > READ_KEYS_MAX;
         let unreserved_max =
             if is_scan { QueueKind::MEDIUM_RESPONSE_BYTES_MAX } else { QueueKind::SMALL_RESPONSE_BYTES_MAX };
         let mut reserves = cost.bytes > unreserved_max;
         loop {
+            response_max = response_max.min(memory_guard::response_bytes_max(cost));
             let bytes_max =
                 if reserves { cost.bytes } else { unreserved_max.max(INLINE_BYTES_MAX) }.min(response_max);
             // These are boxed, so that small reads need no memory for them.

@@ -11,6 +11,7 @@ pub(crate) mod lease;
 pub(crate) mod maintenance;
 pub(crate) mod member_api;
 mod member_reports;
+pub(crate) mod memory_guard;
 pub(crate) mod metrics;
 pub(crate) mod peer;
 pub(crate) mod propose;

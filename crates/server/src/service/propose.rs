@@ -18,6 +18,7 @@ use crate::auth::authenticator::{self, AUTH_ATTEMPTS_MAX};
 use crate::member::Member;
 use crate::service::admission_control::{first_command_key, set_request_key_prefix};
 use crate::service::error::map_queue_error;
+use crate::service::memory_guard;
 use crate::state::space::raise_alarm_command;
 use crate::state::ticket::WriteTicket;
 
@@ -65,6 +66,7 @@ impl Member {
         self.check_space_quota(&command).await?;
         let mut author = self.authorize_write(caller, author, &command).await?;
         set_request_key_prefix(first_command_key(&command));
+        memory_guard::check_deletion_fits(&self.node.state.load().mvcc, &command)?;
         self.reserve_write_response(&command).await?;
         let mut attempts = 1..AUTH_ATTEMPTS_MAX;
         let outcome = loop {

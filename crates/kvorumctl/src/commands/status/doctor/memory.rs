@@ -2,7 +2,6 @@
 
 use super::{Finding, Severity};
 use crate::commands::support::metrics::Metrics;
-use crate::go;
 
 /// The part of the limit from which keys leave too little for caches and queues. The alert `kvorumKeysNearMemoryLimit` has
 /// the same number.
@@ -16,13 +15,10 @@ pub(super) fn check_live_keys(member: &str, metrics: &Metrics) -> Option<Finding
     let bytes: f64 = parts.filter(|(labels, _)| is_keys(labels)).map(|(_, bytes)| bytes).sum();
     let measure = bytes / limit;
     let level = if measure > KEYS_WARNING { Severity::Warning } else { Severity::Fine };
-    let text = format!(
-        "live keys use {} of the limit of {} ({:.0} %)",
-        go::format_size(bytes as u64),
-        go::format_size(limit as u64),
-        measure * 100.0
-    );
-    let hint = "raise the memory limit, or delete keys, before the kernel kills the member; `keys stat` shows where they are";
+    // Limits are set in MiB.
+    let [used, limit] = [bytes, limit].map(|bytes| bytes / f64::from(1 << 20));
+    let text = format!("live keys use {used:.1} of {limit:.0} MiB ({:.0} %)", measure * 100.0);
+    let hint = "raise the memory limit, or delete keys in small ranges, before the kernel kills the member; `keys stat` shows where they are";
     Some(Finding {
         member: member.to_owned(),
         measure,

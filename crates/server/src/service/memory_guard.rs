@@ -1,0 +1,73 @@
+//! Refuses a single request that needs more memory than the cgroup has free, because the kernel would kill the member.
+//!
+//! A deletion is refused before it enters the log. Afterwards, every member would be killed by it, and again at each start.
+
+use api::ApiError;
+use command::Command;
+use mvcc::Mvcc;
+use stdx::{MemoryGauge, MemoryLimit};
+use types::{KeyRange, RangeQuery, TxnOp};
+
+use crate::service::read_cost::ReadCost;
+
+/// Smaller requests are never refused, and the free memory is not read for them.
+const GUARDED_BYTES_MIN: usize = 16 << 20;
+/// This much stays free for other requests and for the program's code.
+const RESERVE_BYTES: u64 = 12 << 20;
+/// A deleted key is in memory this many times at once: in its change, and in two rows each of the batch and of the memtable.
+const DELETED_KEY_COPIES: usize = 5;
+/// The rest of the memory for a deleted key.
+const DELETED_KEY_BYTES: usize = 350;
+/// What a key of a list needs while the response is built, besides its part of the response.
+const LISTED_KEY_BYTES: usize = 110;
+
+/// What the cgroup has free, less the reserve; `None` without a limit.
+fn free_bytes() -> Option<usize> {
+    let limit = MemoryLimit::detect();
+    let free = limit.bytes()? as f64 * (1.0 - MemoryGauge::new(limit).used_fraction()?);
+    Some((free as u64).saturating_sub(RESERVE_BYTES) as usize)
+}
+
+/// The size of the largest response that this read may build, in bytes.
+pub(crate) fn response_bytes_max(cost: ReadCost) -> usize {
+    let Some(free) = (cost.bytes > GUARDED_BYTES_MIN).then(free_bytes).flatten() else { return usize::MAX };
+    let overhead = (cost.keys as usize).saturating_mul(LISTED_KEY_BYTES).min(free / 2);
+    (free - overhead).max(GUARDED_BYTES_MIN)
+}
+
+/// Fails if `command` would delete more keys at once than there is memory for.
+pub(crate) fn check_deletion_fits(mvcc: &Mvcc, command: &Command) -> Result<(), ApiError> {
+    let bytes = match command {
+        Command::DeleteRange(delete) => range_deletion_bytes(mvcc, &delete.range),
+        Command::Txn(txn) => {
+            ops_deletion_bytes(mvcc, &txn.success).max(ops_deletion_bytes(mvcc, &txn.failure))
+        }
+        _ => 0,
+    };
+    match (bytes > GUARDED_BYTES_MIN).then(free_bytes).flatten() {
+        Some(free) if bytes > free => Err(ApiError::Broken(format!(
+            "kvorum: too many keys to delete at once: that needs {} MiB of memory, and {} MiB are free; nothing was deleted; \
+             delete smaller ranges, or raise the memory limit",
+            bytes >> 20,
+            free >> 20
+        ))),
+        _ => Ok(()),
+    }
+}
+
+fn ops_deletion_bytes(mvcc: &Mvcc, ops: &[TxnOp]) -> usize {
+    let bytes = |op: &TxnOp| match op {
+        TxnOp::Delete(delete) => range_deletion_bytes(mvcc, &delete.range),
+        TxnOp::Txn(txn) => ops_deletion_bytes(mvcc, &txn.success).max(ops_deletion_bytes(mvcc, &txn.failure)),
+        TxnOp::Range(_) | TxnOp::Put(_) => 0,
+    };
+    ops.iter().map(bytes).fold(0, usize::saturating_add)
+}
+
+fn range_deletion_bytes(mvcc: &Mvcc, range: &KeyRange) -> usize {
+    if range.as_single().is_some() {
+        return 0;
+    }
+    let keys = mvcc.estimate_range_cost(&RangeQuery { keys_only: true, ..RangeQuery::new(range.clone()) });
+    (keys.pairs as usize).saturating_mul(keys.pair_bytes * DELETED_KEY_COPIES + DELETED_KEY_BYTES)
+}
