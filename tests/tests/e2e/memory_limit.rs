@@ -108,6 +108,16 @@ fn deletion_and_list_that_exceed_the_container_are_refused_needs_root() -> anyho
             json!({"key": base64(&format!("{batch:02}/")), "range_end": base64(&format!("{batch:02}0"))});
         ensure!(call("kv/deleterange", range)?["deleted"] == BATCH_KEYS.to_string().as_str());
     }
+    // Each of these lists fits alone, so they wait for each other.
+    let client = ::tests::Client::with_timeout(cluster.member(0).address(), TIMEOUT)?;
+    (0..45).try_for_each(|number| client.put(&format!("large{number}"), &"v".repeat(1 << 20)).map(drop))?;
+    let address = cluster.member(0).address();
+    let all = json!({"key": base64("large"), "range_end": base64("largf")});
+    let list = || json::call_v3_with_timeout(address, "kv/range", &all, TIMEOUT).map(drop);
+    std::thread::scope(|scope| {
+        let lists = [(); 3].map(|()| scope.spawn(list));
+        lists.into_iter().try_for_each(|list| list.join().expect("it does not panic"))
+    })?;
     ensure!(cluster.member(0).machine().oom_kills()? == 0);
     cluster.mark_passed()
 }

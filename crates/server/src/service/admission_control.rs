@@ -148,12 +148,14 @@ impl Member {
             if is_scan { QueueKind::MEDIUM_RESPONSE_BYTES_MAX } else { QueueKind::SMALL_RESPONSE_BYTES_MAX };
         let mut reserves = cost.bytes > unreserved_max;
         loop {
-            response_max = response_max.min(memory_guard::response_bytes_max(cost));
-            let bytes_max =
+            let mut bytes_max =
                 if reserves { cost.bytes } else { unreserved_max.max(INLINE_BYTES_MAX) }.min(response_max);
             // These are boxed, so that small reads need no memory for them.
             if reserves {
                 Box::pin(reserve_response_memory(bytes_max)).await?;
+                // Only now, because the responses that it has waited for have returned their memory.
+                response_max = response_max.min(memory_guard::response_bytes_max(cost));
+                bytes_max = bytes_max.min(response_max);
             }
             let is_small =
                 cost.keys <= INLINE_KEYS_MAX && bytes_max <= INLINE_BYTES_MAX && !cost.is_uncertain;
