@@ -20,7 +20,9 @@ struct Bench {
 
 impl Bench {
     fn new() -> Self {
-        let store = Arc::new(Store::open_in_memory(&Options::in_memory()).expect("open"));
+        // With less memory, RocksDB flushes by itself. Meanwhile there are two memtables, and a lookup counts twice.
+        let options = Options { memory_bytes: 256 << 20, ..Options::in_memory() };
+        let store = Arc::new(Store::open_in_memory(&options).expect("open"));
         let mvcc = Arc::new(Mvcc::open(Arc::clone(&store)).expect("open"));
         let hub = Hub::new(Arc::clone(&mvcc), Limits::default());
         Self { store, mvcc, hub }
