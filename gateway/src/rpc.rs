@@ -96,6 +96,8 @@ calls! {
     Usage = "kvorumpb.Admission" "Usage" "/admission/usage";
     PrefixStats = "kvorumpb.Keyspace" "PrefixStats" "/keyspace/prefixstats";
     History = "kvorumpb.Keyspace" "History" "/keyspace/history";
+    SiteList = "kvorumpb.Sites" "SiteList" "/site/list";
+    SitePromote = "kvorumpb.Sites" "SitePromote" "/site/promote";
     Watch = "etcdserverpb.Watch" "Watch" "/watch";
     LeaseKeepAlive = "etcdserverpb.Lease" "LeaseKeepAlive" "/lease/keepalive";
     RangeStream = "etcdserverpb.KV" "RangeStream";

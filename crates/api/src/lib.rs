@@ -38,7 +38,7 @@ use types::v2::{Get, V2Error, Watch, Write};
 use types::{
     Alarm, AlarmKind, ClusterId, DeleteRange, DeleteReply, HistoryId, Index, LeaseId, Limits, MemberId,
     MemberRecord, MemberUrl, PrefixStatsPage, PrefixStatsQuery, Put, PutReply, RangeQuery, RangeReply,
-    Revision, Term, Txn, TxnReply,
+    Revision, SiteName, SiteSurvey, Term, Txn, TxnReply,
 };
 
 /// The header of every v3 response.
@@ -153,7 +153,7 @@ pub trait Member: Send + Sync + 'static {
     /// Whether the v2 API is enabled.
     fn v2_enabled(&self) -> bool;
 
-    /// Whether this member is a learner. The gateway then allows only [`Member::status`] and serializable reads.
+    /// Whether this member is a learner without a site. The gateway then allows only [`Member::status`] and serializable reads.
     fn is_learner(&self) -> bool;
 
     /// Whether this member knows a leader.
@@ -231,6 +231,20 @@ pub trait Member: Send + Sync + 'static {
         _query: PrefixStatsQuery,
         _consistency: Consistency,
     ) -> Result<Reply<PrefixStatsPage>, ApiError> {
+        Err(ApiError::Unserved)
+    }
+
+    /// The sites, and how their members are now.
+    async fn sites(&self, _consistency: Consistency) -> Result<Reply<SiteSurvey>, ApiError> {
+        Err(ApiError::Unserved)
+    }
+
+    /// Makes a site the active one, or says why not. The votes move afterwards.
+    async fn promote_site(
+        &self,
+        _site: SiteName,
+        _accepts_fewer_failures: bool,
+    ) -> Result<Result<Header, String>, ApiError> {
         Err(ApiError::Unserved)
     }
 

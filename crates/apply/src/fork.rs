@@ -94,13 +94,20 @@ impl StateMachine {
             return Ok(());
         }
         let (mut batch, mut writer) = (self.store.batch(), self.mvcc.begin_write());
-        let (own, others): (Vec<_>, Vec<_>) =
+        let (own, mut others): (Vec<_>, Vec<_>) =
             self.members.list().into_iter().partition(|member| member.id == plan.member.id);
         // An entry that was never committed may have removed this member.
         let own = own.into_iter().next().unwrap_or_else(|| plan.member.clone());
         self.members.add_initial(MemberRecord { learner: false, ..own }, &mut batch);
-        for other in &others {
+        let sites = self.members.sites();
+        for other in &mut others {
             self.members.mark_removed(other.id, &mut batch);
+            // It may come back as a voter may, and its site decides whether it votes.
+            other.learner &= sites.site_of(other.id).is_none();
+        }
+        if let Some(site) = sites.site_of(plan.member.id) {
+            let activated = self.members.apply_activation(site.clone(), sites.active.as_ref(), &mut batch);
+            debug_assert_eq!(activated, Ok(()), "the site has this member");
         }
         let history = ClusterHistory::new(plan.history, self.position.index, Some(parent));
         batch.put(Family::Meta, HISTORY_ROW, &history.encode());

@@ -18,6 +18,7 @@ mod history;
 mod level;
 mod position;
 mod rebase;
+mod site;
 
 use std::sync::Arc;
 
@@ -51,6 +52,7 @@ pub use level::cluster_level;
 pub use mvcc::{IndexPart, KeyIndexLoader, LoadedIndexPart};
 pub use position::{Position, PositionError};
 pub use rebase::restored_data_hash;
+pub use site::apply_site_change;
 
 /// A committed entry of the log.
 #[derive(Clone, Debug)]
@@ -312,9 +314,9 @@ impl StateMachine {
                     break;
                 }
                 let EntryItem::Command(authored) = step else {
-                    is_hash_due = true;
+                    is_hash_due |= !matches!(step, EntryItem::Site(..));
                     self.command_labels.push(None);
-                    done.push(executor.apply_control_item(&step, &self.store, &mut batch)?);
+                    done.push(executor.apply_control_item(step, &self.store, &mut batch)?);
                     continue;
                 };
                 self.command_labels.push(authored.command.label());
@@ -397,14 +399,22 @@ impl<'w> CommandExecutor<'_, 'w> {
     /// Executes an item that is not a command.
     fn apply_control_item(
         &self,
-        step: &EntryItem,
+        step: EntryItem,
         store: &Store,
         batch: &mut Batch<'_>,
     ) -> Result<Outcome, ApplyError> {
+        // The effect without any content.
+        let mut result = Ok(Effect::SetMember);
         match step {
-            EntryItem::RaiseLevel(level) => level::raise_cluster_level(store, *level, batch)?,
+            EntryItem::RaiseLevel(level) => level::raise_cluster_level(store, level, batch)?,
             EntryItem::CheckHash => {}
-            EntryItem::NameHistory(id) => history::set_history_id(store, *id, self.index, batch)?,
+            EntryItem::NameHistory(id) => history::set_history_id(store, id, self.index, batch)?,
+            EntryItem::Site(author, change) => {
+                result = self.auth.require_root(&author).map_err(CommandError::Auth).and_then(|()| {
+                    apply_site_change(self.members, change, batch).map_err(CommandError::Member)?;
+                    Ok(Effect::Members(self.members.list()))
+                });
+            }
             _ => {
                 return Err(ApplyError::Entry {
                     index: self.index,
@@ -412,8 +422,7 @@ impl<'w> CommandExecutor<'_, 'w> {
                 });
             }
         }
-        // The effect without any content.
-        Ok(Outcome { revision: self.revision(), result: Ok(Effect::SetMember), lacks_rows: false })
+        Ok(Outcome { revision: self.revision(), result, lacks_rows: false })
     }
 
     fn execute(

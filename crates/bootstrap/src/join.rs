@@ -23,11 +23,13 @@ pub struct RejoinError {
 /// Asks the leader, which has the peer URLs `leader`, to add this member as a learner in place of its old identity.
 pub async fn request_identity(
     params: &BootstrapParams,
+    site: Option<types::SiteName>,
     leader: &[String],
 ) -> Result<BootstrapConfig, RejoinError> {
     let mut request = JoinRequest::default();
     request.name.clone_from(&params.name);
     request.token.clone_from(&params.token);
+    request.site = site;
     request.peer_urls = params.peer_urls.iter().map(ToString::to_string).collect();
     let mut last = RejoinError::default();
     for url in leader {

@@ -9,7 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
-use types::{ClusterId, HistoryId, HistoryState, Index, MemberId, MemberRecord, RecoveryRecord, Term};
+use types::{ClusterId, HistoryId, HistoryState, Index, MemberId, MemberRecord, RecoveryRecord, Sites, Term};
 
 /// How far a process has got.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -96,6 +96,8 @@ pub struct MemberStatus {
     pub forces: bool,
     /// The members that its data lists.
     pub members: Vec<MemberRecord>,
+    /// Their sites.
+    pub sites: Sites,
     /// Those that have not started since the data was converted from etcd's.
     pub awaited: Vec<MemberId>,
     /// The peer URLs of the leader that it knows.

@@ -65,6 +65,28 @@ impl Call for kvorumpb::PrefixStatsRequest {
     }
 }
 
+impl Call for kvorumpb::SiteListRequest {
+    type Reply = kvorumpb::SiteListResponse;
+    const PATH: &'static str = "/kvorumpb.Sites/SiteList";
+    const REPEATABLE: bool = true;
+
+    fn needs_leader(&self) -> bool {
+        self.linearizable
+    }
+}
+
+impl Call for kvorumpb::SitePromoteRequest {
+    type Reply = kvorumpb::SitePromoteResponse;
+    const PATH: &'static str = "/kvorumpb.Sites/SitePromote";
+    // Somebody may have promoted another site meanwhile.
+    const REPEATABLE: bool = false;
+
+    // A member without one says what to do instead.
+    fn needs_leader(&self) -> bool {
+        false
+    }
+}
+
 macro_rules! calls {
     ($($package:ident . $service:literal { $($request:ident => $reply:ident, $method:literal, $repeatable:literal;)* })*) => {
         $($(impl Call for $package::$request {

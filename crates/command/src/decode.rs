@@ -15,7 +15,7 @@ use crate::record::{
     LeaseCheckpointRecord, LeaseRevokeRecord, MemberInfoRecord, Operation, PutRecord, RangeQueryRecord,
     TxnOpRecord, TxnOperation, TxnRecord, V2WriteRecord,
 };
-use crate::{Checkpoint, Command, CommandWithAuthor, EntryItem, Revocation, auth, v2auth};
+use crate::{Checkpoint, Command, CommandWithAuthor, EntryItem, Revocation, SiteChange, auth, v2auth};
 
 /// Why the bytes of a log entry cannot be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -40,9 +40,7 @@ pub fn decode_commands(data: Bytes) -> Result<Vec<Command>, DecodeError> {
 pub fn decode_commands_with_authors(data: Bytes) -> Result<Vec<CommandWithAuthor>, DecodeError> {
     let authored = |step| match step {
         EntryItem::Command(authored) => Ok(authored),
-        EntryItem::RaiseLevel(_) | EntryItem::CheckHash | EntryItem::NameHistory(_) => {
-            Err(DecodeError::Unknown("operation"))
-        }
+        _ => Err(DecodeError::Unknown("operation")),
     };
     decode_entry_items(data)?.into_iter().map(authored).collect()
 }
@@ -65,6 +63,7 @@ pub fn decode_entry_items(mut data: Bytes) -> Result<Vec<EntryItem>, DecodeError
             Some(Operation::RaiseLevel(level)) if level <= LEVEL => EntryItem::RaiseLevel(level),
             Some(Operation::CheckHash(true)) => EntryItem::CheckHash,
             Some(Operation::NameHistory(id)) => EntryItem::NameHistory(types::HistoryId(id)),
+            Some(Operation::Site(site)) => EntryItem::Site(author, SiteChange::decode(site)?),
             _ => EntryItem::Command(CommandWithAuthor { author, command: decode_command(record)? }),
         });
     }
@@ -132,7 +131,10 @@ fn decode_command(record: CommandRecord) -> Result<Command, DecodeError> {
         }
         Operation::V2Auth(record) => Command::V2Auth(v2auth::from_record(record)?),
         Operation::Auth(record) => Command::Auth(auth::from_record(record)?),
-        Operation::RaiseLevel(_) | Operation::CheckHash(_) | Operation::NameHistory(_) => {
+        Operation::RaiseLevel(_)
+        | Operation::CheckHash(_)
+        | Operation::NameHistory(_)
+        | Operation::Site(_) => {
             return Err(DecodeError::Unknown("level"));
         }
     })

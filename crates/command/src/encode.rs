@@ -32,8 +32,7 @@ pub fn encode_history_id(id: types::HistoryId) -> Bytes {
 }
 
 fn encode_control_item(operation: Operation) -> Bytes {
-    let record = CommandRecord { operation: Some(operation), internal: true, ..CommandRecord::default() };
-    record.encode_length_delimited_to_vec().into()
+    encode_operation(operation, 0, &Author::Member)
 }
 
 pub(crate) fn encode(command: &Command, author: &Author) -> Bytes {
@@ -70,11 +69,11 @@ pub(crate) fn encode(command: &Command, author: &Author) -> Bytes {
         Command::V2Auth(change) => Operation::V2Auth(v2auth::to_record(change)),
         Command::Auth(change) => Operation::Auth(auth::to_record(change)),
     };
-    let mut record = CommandRecord {
-        operation: Some(operation),
-        copies: count_rewritten_values(command),
-        ..CommandRecord::default()
-    };
+    encode_operation(operation, count_rewritten_values(command), author)
+}
+
+pub(crate) fn encode_operation(operation: Operation, copies: u32, author: &Author) -> Bytes {
+    let mut record = CommandRecord { operation: Some(operation), copies, ..CommandRecord::default() };
     match author {
         Author::Nobody => {}
         Author::User(identity) => {

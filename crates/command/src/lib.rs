@@ -15,6 +15,7 @@ mod encode;
 mod label;
 mod outcome;
 mod record;
+mod site;
 mod v2auth;
 
 use bytes::Bytes;
@@ -28,6 +29,7 @@ pub use decode::{DecodeError, decode_commands, decode_commands_with_authors, dec
 pub use deprecated::*;
 pub use encode::{encode_hash_check, encode_history_id, encode_level};
 pub use outcome::{CommandError, Effect, GrantedLease, Outcome, V2BridgeWriteResult};
+pub use site::SiteChange;
 
 /// A change of the replicated state.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -129,6 +131,8 @@ pub enum EntryItem {
     CheckHash,
     /// Records that all members support level 3, and gives the history this id unless it has one.
     NameHistory(types::HistoryId),
+    /// A change of the sites, and its author.
+    Site(Author, SiteChange),
 }
 
 /// A lease to be revoked.

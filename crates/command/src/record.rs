@@ -7,7 +7,10 @@ use prost::{Message, Oneof};
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct CommandRecord {
-    #[prost(oneof = "Operation", tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24")]
+    #[prost(
+        oneof = "Operation",
+        tags = "1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12, 13, 14, 20, 21, 22, 23, 24, 25"
+    )]
     pub(crate) operation: Option<Operation>,
     /// The user, and the auth revision at which the user was authenticated. Empty if there is none.
     #[prost(string, tag = "16")]
@@ -69,6 +72,23 @@ pub(crate) enum Operation {
     CheckHash(bool),
     #[prost(fixed64, tag = "24")]
     NameHistory(u64),
+    #[prost(message, tag = "25")]
+    Site(SiteRecord),
+}
+
+/// `kind`: 1 sets a member's site, 2 activates a site, 3 demotes a member.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct SiteRecord {
+    #[prost(uint32, tag = "1")]
+    pub(crate) kind: u32,
+    #[prost(fixed64, tag = "2")]
+    pub(crate) member: u64,
+    #[prost(string, optional, tag = "3")]
+    pub(crate) site: Option<String>,
+    #[prost(string, optional, tag = "4")]
+    pub(crate) previous: Option<String>,
+    #[prost(bool, tag = "5")]
+    pub(crate) may_bootstrap: bool,
 }
 
 #[derive(Clone, PartialEq, Message)]

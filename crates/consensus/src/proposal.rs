@@ -8,7 +8,7 @@ use types::{Index, MemberId, Term};
 pub enum MemberChange {
     /// Adds a new member as a voter.
     AddVoter(MemberId),
-    /// Adds a new member as a learner.
+    /// Adds a new member as a learner, or makes a voter one.
     AddLearner(MemberId),
     /// Promotes a learner to a voter.
     Promote(MemberId),
@@ -82,7 +82,7 @@ pub struct CommittedEntry<W> {
     pub term: Term,
     /// The commands of the entry, possibly none.
     pub data: Bytes,
-    /// The membership change that its only command requests.
+    /// The membership change that its first command requests.
     pub change: Option<MemberChange>,
     /// The tickets of the commands that were proposed by this process, each with the position of its command in the
     /// entry, ascending.

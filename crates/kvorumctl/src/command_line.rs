@@ -70,6 +70,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
             "alarm",
             "defrag",
             "move-leader",
+            "site",
             "downgrade",
         ],
     ),

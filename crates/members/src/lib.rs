@@ -14,6 +14,7 @@ mod member_list;
 mod rejoin;
 mod row;
 mod rules;
+mod sites;
 mod strict_reconfig;
 
 #[doc(hidden)]
@@ -24,5 +25,6 @@ pub use member_list::{Members, OpenError};
 pub use rejoin::{RejoinContext, RejoinDenial, is_rejoined_member_id, rejoined_member_id};
 pub use row::Damage;
 pub use rules::{Change, LEARNERS_MAX};
+pub use sites::{SiteRefusal, SiteStep, check_site_hashes, check_site_promotion, next_site_step};
 pub use strict_reconfig::{HEALTH_INTERVAL, PeerConnectivity, QuorumRisk, check_strict_reconfig};
 pub use types::{MemberUrl, Scheme, UrlError, parse_urls};

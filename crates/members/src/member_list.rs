@@ -6,13 +6,14 @@ use types::{MemberId, MemberRecord, MembershipError};
 
 use crate::row::{self, Damage, MemberRow};
 use crate::rules::{Change, MemberList};
+use crate::sites::record::{forget_site, load_sites};
 
 /// The members of the cluster. Any thread can read; one thread applies changes.
 ///
 /// Readers can see a change before its batch is written. This is safe: the change is already committed in the log, and
 /// a failed write ends the process.
 pub struct Members {
-    member_list: RwLock<MemberList>,
+    pub(crate) member_list: RwLock<MemberList>,
 }
 
 /// Why the members cannot be loaded.
@@ -35,7 +36,7 @@ pub enum OpenError {
 impl Members {
     /// Loads and verifies all rows.
     pub fn open(store: &Store) -> Result<Self, OpenError> {
-        let mut member_list = MemberList::default();
+        let mut member_list = MemberList { sites: load_sites(store)?, ..MemberList::default() };
         let mut cursor = store.scan(Family::Members, &Span::default(), Direction::Forward);
         while let Some((key, value)) = cursor.row() {
             let row = row::decode(key, value)
@@ -156,8 +157,9 @@ impl Members {
     /// cluster.
     pub fn replace_all(&self, members: &[MemberRecord], batch: &mut Batch<'_>) {
         let mut member_list = self.member_list.write();
-        let old = std::mem::take(&mut *member_list);
+        let mut old = std::mem::take(&mut *member_list);
         for id in old.records.into_keys().chain(old.removed) {
+            forget_site(&mut old.sites, id, batch);
             batch.delete(Family::Members, &row::key(id));
         }
         for member in members {
@@ -176,7 +178,7 @@ impl Members {
     }
 }
 
-fn update_record(
+pub(crate) fn update_record(
     member_list: &mut MemberList,
     id: MemberId,
     batch: &mut Batch<'_>,
@@ -192,6 +194,7 @@ fn update_record(
 fn remove_member(member_list: &mut MemberList, id: MemberId, batch: &mut Batch<'_>) {
     member_list.records.remove(&id);
     member_list.removed.insert(id);
+    forget_site(&mut member_list.sites, id, batch);
     batch.put(Family::Members, &row::key(id), &row::encode_removed(id));
 }
 

@@ -1,11 +1,11 @@
 //! The rules by which a leader gives a member that has no data a new identity.
 //!
-//! INVARIANT: only a silent member is removed, and only if the others are a majority of the cluster that is to come.
+//! INVARIANT: only a silent member is removed, and a voter only if the others are a majority of the cluster that is to come.
 //! INVARIANT: without `admits_new_names`, the set of the voters' peer URLs ends up as it was.
 
 use std::collections::BTreeSet;
 
-use types::{MemberId, MemberRecord};
+use types::{MemberId, MemberRecord, SiteName, Sites};
 
 use crate::rules::Change;
 use crate::strict_reconfig::{PeerConnectivity, check_strict_reconfig};
@@ -30,6 +30,10 @@ pub struct RejoinContext {
     pub former_members: Vec<MemberRecord>,
     /// The names with which the leader would bootstrap a cluster after the loss of its data.
     pub founders: Option<Vec<String>>,
+    /// The sites of the members.
+    pub sites: Sites,
+    /// The `--site` of the member that asks.
+    pub site: Option<SiteName>,
 }
 
 /// Why a member is not added now.
@@ -51,6 +55,15 @@ pub enum RejoinDenial {
          it, or with --initial-cluster-state=existing"
     )]
     FoundersInMinority,
+    /// It is unclear whether it should vote.
+    #[error("the cluster has sites, so this member needs --site")]
+    NoSite,
+    /// After the loss of their data, this member and others could bootstrap a second cluster beside the standby.
+    #[error(
+        "member {0} could bootstrap a second cluster if its site lost its data; before another site joins, restart each member with \
+         --initial-cluster-state=existing, and with both sites in --initial-cluster"
+    )]
+    MayBootstrap(MemberId),
     /// The change would put the quorum at risk.
     #[error("too few of the other members have been connected to the leader for five seconds")]
     Unhealthy,
@@ -88,35 +101,49 @@ impl RejoinContext {
         let is_its_voter = |old: &MemberRecord| {
             are_its_urls(&old.peer_urls)
                 && (old.name == name || !old.is_started())
-                && (!old.learner || is_rejoined_member_id(old.id))
+                && (!old.learner || is_rejoined_member_id(old.id) || self.sites.site_of(old.id).is_some())
         };
         let is_vacant = are_its_urls(&self.vacated_urls) || self.former_members.iter().any(is_its_voter);
         let replaces_voter = old.as_ref().map_or(is_vacant, is_its_voter);
         if !replaces_voter && !self.admits_new_names {
             return Err(RejoinDenial::NoSuchVoter);
         }
-        if let Some(other) = others.iter().find(|other| self.joining.contains(&other.id)) {
+        // With an active site, the leader promotes one member at a time, and checks the health of the others then.
+        let has_sites = self.sites.active.is_some();
+        if has_sites && self.site.is_none() {
+            return Err(RejoinDenial::NoSite);
+        }
+        if let Some(other) = others.iter().find(|other| !has_sites && self.joining.contains(&other.id)) {
             return Err(RejoinDenial::OtherJoins(other.id));
         }
-        if old.is_none() && !replaces_voter && !self.are_founders_a_majority(&others, name) {
-            return Err(RejoinDenial::FoundersInMinority);
+        if old.is_none() && !replaces_voter {
+            self.check_founders(&others, name)?;
         }
-        check_strict_reconfig(&others, &Change::Add(new.clone()), &self.peers)
-            .map_err(|_| RejoinDenial::Unhealthy)?;
+        if !has_sites || old.as_ref().is_some_and(|old| !old.learner) {
+            check_strict_reconfig(&others, &Change::Add(new.clone()), &self.peers)
+                .map_err(|_| RejoinDenial::Unhealthy)?;
+        }
         match old {
             Some(old) if !self.silent.contains(&old.id) => Err(RejoinDenial::NotSilent(old.id)),
             old => Ok(old),
         }
     }
 
-    /// Only then is the old cluster gone when the founders bootstrap a new one.
-    fn are_founders_a_majority(&self, others: &[MemberRecord], name: &str) -> bool {
-        let Some(founders) = &self.founders else { return true };
+    /// The old cluster is gone when the founders bootstrap a new one only if they are its majority, and it has no standby.
+    fn check_founders(&self, others: &[MemberRecord], name: &str) -> Result<(), RejoinDenial> {
+        if self.sites.active.is_some() && self.sites.active != self.site {
+            let may_bootstrap = |other: &&MemberRecord| {
+                self.sites.members.get(&other.id).is_some_and(|site| site.may_bootstrap && !other.learner)
+            };
+            let founder = others.iter().find(may_bootstrap);
+            return founder.map_or(Ok(()), |founder| Err(RejoinDenial::MayBootstrap(founder.id)));
+        }
+        let Some(founders) = &self.founders else { return Ok(()) };
         let names =
             others.iter().filter(|other| other.is_started()).map(|other| other.name.as_str()).chain([name]);
         let (listed, unlisted): (Vec<_>, Vec<_>) =
             names.partition(|name| founders.iter().any(|founder| founder == name));
-        listed.len() > unlisted.len()
+        if listed.len() > unlisted.len() { Ok(()) } else { Err(RejoinDenial::FoundersInMinority) }
     }
 }
 
@@ -170,6 +197,40 @@ mod tests {
             assert_eq!(plan(name, url, |_| {}), denied, "{name} at {url}");
         }
         assert_eq!(plan("c", "d", |all| all.admits_new_names = true), replaced);
+    }
+
+    /// `a`, `b` and `c` are in the active site `east`, and the member that asks is in `site`.
+    fn add_sites(context: &mut RejoinContext, site: Option<&str>, may_bootstrap: bool) {
+        let parse = |name: &str| SiteName::try_from(name.to_owned()).expect("valid");
+        let east = types::MemberSite::new(parse("east"), may_bootstrap);
+        context.sites.members = context.members.iter().map(|member| (member.id, east.clone())).collect();
+        (context.sites.active, context.site) = (Some(east.name), site.map(parse));
+    }
+
+    #[test]
+    fn standby_joins_beside_absent_and_joining_members_unless_a_site_could_bootstrap() {
+        let join = |site, may_bootstrap| {
+            plan("d", "d", |all| {
+                (all.admits_new_names, all.joining) = (true, [MemberId(2)].into());
+                add_sites(all, site, may_bootstrap);
+            })
+        };
+        assert_eq!(join(Some("west"), false), Ok(None));
+        assert_eq!(join(Some("west"), true), Err(RejoinDenial::MayBootstrap(MemberId(1))));
+        assert_eq!(join(Some("east"), true), Ok(None));
+        assert_eq!(join(None, false), Err(RejoinDenial::NoSite));
+    }
+
+    #[test]
+    fn member_with_a_site_is_replaced_and_a_voter_only_beside_a_healthy_majority() {
+        let replace = |is_learner| {
+            plan("c", "c", |all| {
+                add_sites(all, Some("east"), true);
+                all.members[2].learner = is_learner;
+                all.peers.healthy.clear();
+            })
+        };
+        assert_eq!((replace(true), replace(false)), (Ok(Some("c".to_owned())), Err(RejoinDenial::Unhealthy)));
     }
 
     #[test]

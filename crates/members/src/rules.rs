@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{MemberId, MemberRecord, MembershipError};
+use types::{MemberId, MemberRecord, MembershipError, Sites};
 
 /// The maximum number of learners in a cluster. It is a constant because all members must agree on it.
 pub const LEARNERS_MAX: usize = 16;
@@ -31,6 +31,7 @@ pub enum Change {
 pub(crate) struct MemberList {
     pub(crate) records: BTreeMap<MemberId, MemberRecord>,
     pub(crate) removed: BTreeSet<MemberId>,
+    pub(crate) sites: Sites,
 }
 
 impl MemberList {
@@ -39,7 +40,7 @@ impl MemberList {
         match change {
             Change::Add(member) => self.validate_add(member),
             Change::Promote(id) => {
-                if self.require_member(*id)?.learner {
+                if self.require_member(*id)?.learner && !self.sites.is_standby(*id) {
                     Ok(())
                 } else {
                     Err(MembershipError::NotLearner)
@@ -109,6 +110,7 @@ mod tests {
         MemberList {
             records: members.iter().map(|member| (member.id, member.clone())).collect(),
             removed: removed.iter().map(|id| MemberId(*id)).collect(),
+            ..MemberList::default()
         }
     }
 

@@ -95,7 +95,7 @@ fn count_healthy(members: &[&MemberRecord], peers: &PeerConnectivity) -> usize {
     members.iter().filter(|member| member.id == peers.local || peers.healthy.contains(&member.id)).count()
 }
 
-fn has_quorum(count: usize, of: usize) -> bool {
+pub(crate) fn has_quorum(count: usize, of: usize) -> bool {
     count > of / 2
 }
 

@@ -46,6 +46,8 @@ pub struct StartOptions {
     pub cluster_token: String,
     /// The names in `--initial-cluster`, if this member would found a cluster with them after the loss of its data.
     pub founders: Option<Vec<String>>,
+    /// What this member publishes about its site.
+    pub site: Option<types::MemberSite>,
     /// Gets the keys that expire while this member leads. The gateway needs it too.
     pub audit: Option<Arc<audit::AuditLog>>,
     /// Scales the queues of Raft, of the peers and of watches.

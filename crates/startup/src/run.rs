@@ -229,7 +229,7 @@ impl Startup {
     }
 
     async fn rejoin(&mut self, leader: &[String]) -> Option<BootstrapConfig> {
-        match bootstrap::request_identity(&self.settings.params, leader).await {
+        match bootstrap::request_identity(&self.settings.params, self.settings.site.clone(), leader).await {
             Ok(initial) => {
                 info!({ "local-member-id" } = %initial.member, "this member had no data, and was added as a learner");
                 Some(initial)
@@ -285,7 +285,7 @@ impl Startup {
 fn start_flags(settings: &StartupSettings, planned: BootstrapConfig, process: u64) -> StartFlags {
     let mut flags = StartFlags::new(&settings.params, planned);
     (flags.rejoins, flags.forces, flags.process) = (settings.rejoins, settings.force_new_cluster, process);
-    flags.successor = settings.successor();
+    (flags.successor, flags.has_site) = (settings.successor(), settings.site.is_some());
     flags
 }
 

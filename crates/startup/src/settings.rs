@@ -21,6 +21,8 @@ pub struct StartupSettings {
     pub force_new_cluster: bool,
     /// `--auto-rejoin` or `--auto-replace`.
     pub rejoins: bool,
+    /// `--site`.
+    pub site: Option<types::SiteName>,
     /// Where automatic snapshots go.
     pub snapshot_dir: Option<PathBuf>,
     /// `--archive-dir`.
@@ -63,6 +65,7 @@ impl StartupSettings {
             wal_dir: None,
             force_new_cluster: false,
             rejoins: false,
+            site: None,
             snapshot_dir: None,
             archive_dir: None,
             backup_access: bucket::Access::default(),

@@ -35,6 +35,9 @@ pub struct JoinRequest {
     pub peer_urls: Vec<String>,
     /// Its `--initial-cluster-token`.
     pub token: String,
+    /// Its `--site`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<types::SiteName>,
 }
 
 /// The new id of a member that was added as a learner, and all members; or why it was not added.

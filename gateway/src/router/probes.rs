@@ -195,7 +195,11 @@ impl HealthCheck {
             }
             Self::NonLearner => {
                 let status = member.status().await.map_err(|api_error| api_error.to_string())?.body;
-                if status.learner { Err("not supported for learner".to_owned()) } else { Ok(()) }
+                if status.learner && member.is_learner() {
+                    Err("not supported for learner".to_owned())
+                } else {
+                    Ok(())
+                }
             }
         }
     }

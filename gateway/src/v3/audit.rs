@@ -29,11 +29,11 @@ pub(crate) fn begin_call(rpc: Rpc, api: &'static str) {
 fn is_read(rpc: Rpc) -> bool {
     use Rpc::{
         Alarm, AuthStatus, HealthCheck, History, Leader, LeaseLeases, LeaseTimeToLive, MemberList,
-        PrefixStats, Range, RangeStream, Status, Txn, Usage,
+        PrefixStats, Range, RangeStream, SiteList, Status, Txn, Usage,
     };
     rpc.is_long_lived_stream()
         || matches!(rpc, Range | RangeStream | Txn | Leader | PrefixStats | LeaseTimeToLive | LeaseLeases)
-        || matches!(rpc, Status | MemberList | Alarm | AuthStatus | HealthCheck | Usage | History)
+        || matches!(rpc, Status | MemberList | Alarm | AuthStatus | HealthCheck | Usage | History | SiteList)
 }
 
 /// Records the answer. A call that was refused early has no user yet, whom `caller` then proves.
@@ -105,7 +105,7 @@ audited! {
     without_details: pb::LeaseLeasesRequest, pb::StatusRequest, pb::HashRequest, pb::HashKvRequest,
         pb::SnapshotRequest, pb::MemberListRequest, pb::AuthEnableRequest, pb::AuthDisableRequest, pb::AuthStatusRequest,
         pb::AuthUserListRequest, pb::AuthRoleListRequest, health::HealthCheckRequest, kvorumpb::UsageRequest,
-        kvorumpb::HistoryRequest;
+        kvorumpb::HistoryRequest, kvorumpb::SiteListRequest;
     |request, entry|
     pb::DeleteRangeRequest => entry.add_key(request.key.clone(), request.range_end.clone()),
     pb::PutRequest => {
@@ -124,6 +124,7 @@ audited! {
         entry.mark_acts_without_write();
         entry.add_id("target_member", request.target_id);
     },
+    kvorumpb::SitePromoteRequest => entry.add_text("site", &request.site),
     pb::AlarmRequest => if request.action() != pb::alarm_request::AlarmAction::Get {
         entry.require_line();
         entry.add_text("action", request.action().as_str_name());

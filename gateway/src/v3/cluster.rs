@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{AlarmAction, ApiError, Code, Header, Member};
+use api::{AlarmAction, ApiError, Code, Consistency, Header, Member};
 use proto::etcdserverpb as pb;
 use types::{Alarm, AlarmKind, MemberId, MemberRecord, MemberUrl, parse_urls};
 
@@ -71,7 +71,15 @@ pub(crate) async fn member_promote(
     request: pb::MemberPromoteRequest,
 ) -> Result<pb::MemberPromoteResponse, RpcError> {
     require_voter(member)?;
-    let reply = member.member_promote(MemberId(request.id)).await?;
+    let id = MemberId(request.id);
+    let reply = member.member_promote(id).await;
+    if matches!(reply, Err(ApiError::MemberNotLearner))
+        && member.sites(Consistency::Serializable).await.is_ok_and(|survey| survey.body.sites.is_standby(id))
+    {
+        let text = "kvorum: a member of a standby site gets its vote only with `kvorumctl site promote`";
+        return Err(RpcError::new(Code::FailedPrecondition, text));
+    }
+    let reply = reply?;
     Ok(pb::MemberPromoteResponse {
         header: header_without_revision(reply.header),
         members: members_to_proto(reply.body),

@@ -12,6 +12,7 @@ pub(crate) mod lock;
 pub(crate) mod maintenance;
 pub(crate) mod prefix_stats;
 pub(crate) mod reflection;
+pub(crate) mod sites;
 pub(crate) mod streams;
 pub(crate) mod txn_check;
 pub(crate) mod unary;

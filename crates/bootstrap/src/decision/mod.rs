@@ -48,6 +48,8 @@ pub struct StartFlags {
     pub must_exist: bool,
     /// `--auto-rejoin` or `--auto-replace`.
     pub rejoins: bool,
+    /// Whether it has `--site`.
+    pub has_site: bool,
     /// `--force-new-cluster`.
     pub forces: bool,
     /// See [`MemberStatus::process`].

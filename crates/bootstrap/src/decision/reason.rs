@@ -232,4 +232,16 @@ pub enum WaitReason {
          it when it has joined"
     )]
     NotAdded(String, String),
+    /// The same for a member with a site.
+    #[error(
+        "the cluster does not have this member: run `kvorumctl member add {0} --peer-urls={1} --learner`, or give all members \
+         --auto-rejoin"
+    )]
+    SiteMemberNotAdded(String, String),
+    /// Without one, the member would become a voter.
+    #[error(
+        "the cluster has no active site yet: upgrade all its members, and restart each voter with --site; `kvorumctl doctor` \
+         shows what is missing"
+    )]
+    NoActiveSite,
 }

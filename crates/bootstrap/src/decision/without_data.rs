@@ -84,7 +84,11 @@ fn decide_join(flags: &StartFlags, (answer, peer): Peer<'_>, unused: Option<Memb
         return join_recovered(flags, peer);
     }
     let is_awaited = unused.is_some_and(|id| peer.awaited.contains(&id));
-    if flags.must_exist && !is_awaited {
+    if flags.must_exist && flags.has_site && flags.own_record(peer).is_none() {
+        return wait_to_be_added(flags);
+    }
+    // A member with a site lists all members of both sites, also those that have yet to join.
+    if flags.must_exist && !is_awaited && !flags.has_site {
         let mut listed = flags.members.clone();
         for member in &mut listed {
             member.peer_urls = flags.recorded_urls(&member.peer_urls);
@@ -108,12 +112,15 @@ fn join_recovered(flags: &StartFlags, peer: &MemberStatus) -> Decision {
         }
         _ if flags.rejoins => Decision::Rejoin(peer.leader_urls.clone()),
         Some(own) => Decision::Refuse(BootstrapError::AlreadyBootstrapped(own.id).into()),
-        None => {
-            let listed = flags.members.iter().filter(|own| own.id == flags.member);
-            let urls: String = listed.map(|own| own.peer_urls.join(",")).collect();
-            Decision::Wait(WaitReason::NotAdded(shell_quote(&flags.name), shell_quote(urls)))
-        }
+        None => wait_to_be_added(flags),
     }
+}
+
+fn wait_to_be_added(flags: &StartFlags) -> Decision {
+    let listed = flags.members.iter().filter(|own| own.id == flags.member);
+    let urls: String = listed.map(|own| own.peer_urls.join(",")).collect();
+    let reason = if flags.has_site { WaitReason::SiteMemberNotAdded } else { WaitReason::NotAdded };
+    Decision::Wait(reason(shell_quote(&flags.name), shell_quote(urls)))
 }
 
 /// Nobody has vouched for an identity, so it takes one only if no member can know better. Otherwise it gets a new one.
@@ -133,10 +140,12 @@ fn decide_rejoin(
             return take_identity(flags, peer, id);
         }
     }
-    if peer.has_leader() {
-        Decision::Rejoin(peer.leader_urls.clone())
-    } else {
+    if !peer.has_leader() {
         Decision::Wait(WaitReason::NoLeader(answer.url.clone()))
+    } else if flags.has_site && peer.sites.active.is_none() && flags.own_record(peer).is_none() {
+        Decision::Wait(WaitReason::NoActiveSite)
+    } else {
+        Decision::Rejoin(peer.leader_urls.clone())
     }
 }
 

@@ -91,7 +91,7 @@ pub async fn try_found_or_rejoin(params: &BootstrapParams) -> Result<BootstrapCo
     match decide_once(params, &config_from_flags(params), true).await {
         Decision::Bootstrap(initial) | Decision::Join(initial) => Ok(initial),
         Decision::Rejoin(leader) => {
-            request_identity(params, &leader).await.map_err(|error| error.to_string())
+            request_identity(params, None, &leader).await.map_err(|error| error.to_string())
         }
         other => Err(describe(&other)),
     }

@@ -24,7 +24,7 @@ pub struct RecoveryRequest {
     pub id: u64,
     /// What the member does if its survey allows it.
     pub action: RecoveryAction,
-    /// The names or ids of the members that are lost.
+    /// The names, ids or sites of the members that are lost.
     pub lost: Vec<String>,
     /// How far revisions jump.
     pub revision_bump: u64,
@@ -78,6 +78,8 @@ pub struct MemberFacts {
     pub grows_back: bool,
     /// Whether its disk is almost full.
     pub is_disk_low: bool,
+    /// For a learner, how long ago it last had everything that was committed, if it knows.
+    pub lag: Option<std::time::Duration>,
 }
 
 /// The other members, by what a recovery means for them.
@@ -155,7 +157,11 @@ impl Survey {
         };
         let (mut lost, mut names_former) = (Vec::new(), false);
         for word in words {
-            let named: Vec<_> = own.members.iter().filter(|member| is_named(member, word)).collect();
+            let is_in_site = |id| own.sites.site_of(id).is_some_and(|site| site.to_string() == *word);
+            let mut named: Vec<_> = own.members.iter().filter(|member| is_named(member, word)).collect();
+            if named.is_empty() {
+                named.extend(own.members.iter().filter(|member| is_in_site(member.id)));
+            }
             if named.iter().any(|member| member.id == own.member) {
                 return Err(RecoveryRefusal::OwnName(word.clone()));
             } else if !named.is_empty() {

@@ -11,10 +11,12 @@ pub enum RecoveryRefusal {
     #[error("this member has no data; run the command beside a member that has, or restore a backup")]
     NoData,
     /// A word in `--lost`, and the other members.
-    #[error("--lost names {0:?}, which is not a member; the other members are: {1}")]
+    #[error("--lost names {0:?}, which is not a member or a site; the other members are: {1}")]
     UnknownName(String, String),
     /// A word in `--lost`.
-    #[error("--lost names {0:?}, which is this member; run the command beside a member that has survived")]
+    #[error(
+        "--lost names {0:?}, which is this member or its site; run the command beside a member that has survived"
+    )]
     OwnName(String),
     /// A member, and why it does not answer.
     #[error("{0} cannot be asked, and may have more recent data ({1}); start it, or add it to --lost")]

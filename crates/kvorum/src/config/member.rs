@@ -80,6 +80,9 @@ impl MemberConfig {
         if config.startup.rejoins {
             config.check_rejoin(settings)?;
         }
+        let site = Some(settings.value("site").to_owned()).filter(|name| !name.is_empty());
+        config.startup.site =
+            site.map(TryInto::try_into).transpose().map_err(|error| format!("--site: {error}"))?;
         config.has_console = bool_flag(settings, "enable-ui");
         config.audit = super::audit::read_settings(settings, &config.base.log)?;
         config.compact_hash_check = compact_hash_check_interval(settings, &config.base.gates);

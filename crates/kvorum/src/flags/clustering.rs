@@ -158,6 +158,14 @@ pub(super) static FLAGS: &[Flag] = &[
     ),
     supported_flag(
         Clustering,
+        "site",
+        Text,
+        "",
+        "The site of this member, such as its data centre. Only the members of the active site vote;\n\
+         the others are a standby, which `kvorumctl site promote` makes the active site.",
+    ),
+    supported_flag(
+        Clustering,
         "peer-network-trusted",
         Bool,
         "false",

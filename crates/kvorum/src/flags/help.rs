@@ -41,7 +41,11 @@ pub(crate) const REHEARSE_OPTIONS: [(&str, &str, &str); 7] = [
 /// The options of `kvorum recover`, in the same form.
 pub(crate) const RECOVER_OPTIONS: [(&str, &str, &str); 7] = [
     ("data-dir", "DIR", "Data directory of the member on this machine. Default: ETCD_DATA_DIR."),
-    ("lost", "NAME,...", "Names or ids of the members that will not come back with their data."),
+    (
+        "lost",
+        "NAME,...",
+        "Names or ids of the members that will not come back with their data, or their site.",
+    ),
     ("dry-run", "", "Make the checks, and print what would happen."),
     ("yes", "", "Do not ask for confirmation."),
     ("bump-revision", "NUMBER", "How far the v3 revision and the v2 index jump. Default: 1000000000."),
@@ -77,7 +81,7 @@ pub fn version(name: &str) -> String {
 pub fn usage() -> String {
     "Usage:\n\n  \
      kvorum [flags]\n    Run a member, or with --proxy a v2 proxy.\n\n  \
-     kvorum demo [--data-dir DIR]\n    Run three members with sample data, to try things out.\n\n  \
+     kvorum demo [--sites] [--data-dir DIR]\n    Run three members with sample data, or two sites, to try things out.\n\n  \
      kvorum version | --version\n    Print the version.\n\n  \
      kvorum -h | --help\n    Print this help and all flags.\n\n  \
      kvorum health [--endpoint http://127.0.0.1:2379] [--cacert FILE] [--cert FILE --key FILE]\n    \

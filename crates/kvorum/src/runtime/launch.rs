@@ -345,6 +345,8 @@ fn start_options(config: &MemberConfig) -> Result<server::StartOptions, LaunchFa
     options.backup_access = config.startup.backup_access.clone();
     (options.auto_rejoin, options.auto_replace) = (config.admits_new_names, config.startup.rejoins);
     (options.memory_limit, options.shrinks_caches) = (config.memory_limit, config.shrinks_caches);
+    options.site =
+        config.startup.site.clone().map(|site| types::MemberSite::new(site, !config.startup.params.joins));
     options.cluster_token.clone_from(&config.base.token);
     let audit =
         config.audit.as_ref().map(|audit| audit::AuditLog::open(audit, &config.base.name)).transpose();

@@ -12,7 +12,7 @@ pub(crate) mod support;
 use clap::{Command, Subcommand};
 
 use self::auth::{enable, role, user};
-use self::cluster::{downgrade, member, migrate, move_leader};
+use self::cluster::{downgrade, member, migrate, move_leader, site};
 use self::concurrency::{elect, lease, lock};
 use self::kv::{compaction, del, get, keys, ls, make_mirror, put, transfer, txn, watch};
 use self::local::{completion, context, man, options, tls, version};
@@ -55,6 +55,9 @@ pub(crate) enum CliCommand {
     Endpoint(endpoint::EndpointArgs),
     /// Transfer leadership to another member.
     MoveLeader(move_leader::MoveLeaderArgs),
+    /// List the sites, and move the votes to the standby.
+    #[command(subcommand)]
+    Site(site::SiteCommand),
     /// List and disarm alarms.
     #[command(subcommand)]
     Alarm(alarm::AlarmCommand),
@@ -147,6 +150,7 @@ impl CliCommand {
             Self::Member(action) => action.run(session).await,
             Self::Endpoint(action) => action.run(session).await,
             Self::MoveLeader(action) => action.run(session).await,
+            Self::Site(action) => action.run(session).await,
             Self::Alarm(action) => action.run(session).await,
             Self::Defrag(action) => action.run(session).await,
             Self::Snapshot(action) => action.run(session).await,

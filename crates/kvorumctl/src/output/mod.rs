@@ -82,6 +82,11 @@ impl Output {
         Ok(Self { format, hex })
     }
 
+    /// Whether people read this format, so that sentences may follow a result.
+    pub(crate) fn is_for_people(self) -> bool {
+        matches!(self.format, Format::Simple | Format::Table)
+    }
+
     /// Prints a result to stdout.
     pub(crate) fn show(self, result: &dyn Printable) -> CliResult {
         let unsupported =

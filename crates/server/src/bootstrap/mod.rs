@@ -387,6 +387,8 @@ impl Member {
             content_hashes: Arc::clone(&context.content_hashes),
             in_flight: Arc::default(),
             events: parking_lot::Mutex::default(),
+            site: options.site.clone(),
+            site_survey: parking_lot::Mutex::default(),
             audit: options.audit.clone(),
             provisional_history: base.provisional_history,
         })

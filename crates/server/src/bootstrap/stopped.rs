@@ -29,7 +29,7 @@ pub fn stopped_member_status(dir: &ReadOnlyDataDir) -> Result<MemberStatus, Box<
     let position = Position::load(&store)?.unwrap_or_default();
     (status.cluster, status.member) = (ClusterId(identity.cluster), MemberId(identity.member));
     (status.phase, status.applied) = (Phase::Running, position.index);
-    status.members = members_at_log_end(&store, &wal, Index(log.found?.hard_state.commit))?;
+    (status.members, status.sites) = members_at_log_end(&store, &wal, Index(log.found?.hard_state.commit))?;
     let own = status.members.iter().find(|member| member.id == status.member);
     status.name = Some(own.map(|own| own.name.clone()).unwrap_or_default());
     status.is_corrupt =

@@ -38,6 +38,8 @@ pub(crate) struct Metrics {
     pub(crate) alarms: Mutex<Vec<Alarm>>,
     // All members that were known at a previous request for the metrics.
     pub(crate) members: Mutex<BTreeSet<MemberId>>,
+    /// The sites that have ever been shown.
+    pub(crate) sites: Mutex<BTreeSet<types::SiteName>>,
 }
 
 /// The metrics of leases.
@@ -132,6 +134,7 @@ impl Metrics {
             ),
             alarms: Mutex::default(),
             members: Mutex::default(),
+            sites: Mutex::default(),
             registry,
         }
     }

@@ -13,7 +13,7 @@ use mvcc::ReadError;
 use stdx::error_chain;
 use tokio::sync::oneshot;
 use transport::Transport;
-use types::{Author, MemberId};
+use types::{Author, MemberHealth, MemberId, MemberSite, SiteSurvey};
 
 use crate::auth::authenticator::Authenticator;
 use crate::lease::forward::LeaseForwarder;
@@ -45,6 +45,10 @@ pub(crate) struct Node {
     pub(crate) content_hashes: Arc<ContentHashes>,
     pub(crate) in_flight: Arc<InFlightRequests>,
     pub(crate) events: parking_lot::Mutex<EventLog>,
+    /// See [`crate::StartOptions::site`].
+    pub(crate) site: Option<MemberSite>,
+    /// The last survey of the sites, for the metrics.
+    pub(crate) site_survey: parking_lot::Mutex<SiteSurvey>,
     pub(crate) audit: Option<Arc<audit::AuditLog>>,
     /// The id that backups have until the cluster has given its history one.
     pub(crate) provisional_history: types::HistoryId,
@@ -88,6 +92,14 @@ impl Node {
     /// Whether this member would refuse its clients, or stop those of the others, if it were a voter.
     pub(crate) fn is_unfit_to_vote(&self) -> bool {
         self.write_space.is_full() || self.shared.is_corrupt()
+    }
+
+    /// What this member answers in a survey of the sites.
+    pub(crate) fn health(&self) -> MemberHealth {
+        let mut health = MemberHealth::default();
+        (health.applied, health.lag) = (self.shared.applied_index(), self.shared.lag());
+        (health.is_full, health.is_corrupt) = (self.write_space.is_full(), self.shared.is_corrupt());
+        health
     }
 
     /// Since when there is a connection to this member.

@@ -123,6 +123,11 @@ impl ContentHashes {
         self.state.lock().hashes.iter().find(|(at, _)| *at == index).map(|(_, hash)| *hash)
     }
 
+    /// The last entry that has asked for a hash.
+    pub(crate) fn wanted_index(&self) -> Index {
+        Index(self.wanted.load(Ordering::Relaxed))
+    }
+
     /// The index of the newest finished hash.
     pub(crate) fn newest_hash_index(&self) -> Option<Index> {
         self.state.lock().hashes.back().map(|(index, _)| *index)

@@ -118,7 +118,9 @@ impl Member {
         replicated.members.validate_change(change).map_err(map_membership_error)?;
         // The limit is a setting of this member, so it cannot be checked when the change is applied.
         let is_learner = matches!(change, Change::Add(member) if member.learner);
-        if is_learner && replicated.members.learners().len() >= self.settings.learners_max {
+        let (sites, mut counted) = (replicated.members.sites(), replicated.members.learners());
+        counted.retain(|learner| sites.site_of(*learner).is_none());
+        if is_learner && counted.len() >= self.settings.learners_max {
             return Err(ApiError::TooManyLearners);
         }
         Ok(())

@@ -1,5 +1,6 @@
 //! With `--auto-rejoin` or `--auto-replace`, the leader gives a member that has no data a new identity: it removes the old one,
-//! and adds a learner, by the rules of [`RejoinContext::plan`]. The learner promotes itself (`tasks::periodic`).
+//! and adds a learner, by the rules of [`RejoinContext::plan`]. The learner promotes itself (`tasks::periodic`), unless
+//! there is an active site (`tasks::sites`).
 //!
 //! INVARIANT: each request that succeeds gets a new id, so no process ever continues what another has acknowledged.
 
@@ -8,14 +9,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bootstrap::MemberStatus;
-use command::Command;
+use bytes::Bytes;
+use command::{Command, SiteChange};
 use consensus::{MemberChange, ProposalKind};
 use members::{RejoinContext, RejoinDenial, rejoined_member_id};
 use stdx::error_chain;
 use tokio::sync::{Mutex, oneshot};
 use tokio::time::timeout;
 use transport::{FetchError, JoinRequest};
-use types::{MemberId, MemberRecord, parse_urls};
+use types::{Author, MemberId, MemberRecord, MemberSite, parse_urls};
 
 use crate::config::StartOptions;
 use crate::node::Node;
@@ -115,6 +117,7 @@ impl JoinHandler {
         // The rules come first, so that with --auto-replace no request makes the leader call an address of its choice.
         let mut context = self.context(node, &progress).await;
         context.former_members = node.peers.status().former_members().to_vec();
+        context.site = request.site;
         let old = context.plan(&request.name, &new)?;
         let sender = self.fetch_status(&new.peer_urls).await.map_err(JoinError::Unreachable)?;
         let has_the_name =
@@ -125,10 +128,22 @@ impl JoinHandler {
         if let Some(old) = old {
             tracing::warn!(name = request.name, old = %old.id, "removing a member, because it has started without its data");
             progress.vacated_urls = old.peer_urls;
-            propose(node, &Command::RemoveMember(old.id), MemberChange::Remove(old.id)).await?;
+            propose(
+                node,
+                Command::RemoveMember(old.id).encode_with_author(&Author::Member),
+                MemberChange::Remove(old.id),
+            )
+            .await?;
             node.audit_rejoin("MemberRemove", old.id, &old.name);
         }
-        propose(node, &Command::AddMember(new), MemberChange::AddLearner(id)).await?;
+        let mut entry = Command::AddMember(new).encode_with_author(&Author::Member).to_vec();
+        // In the same entry, so that it counts as a member of its site while it fetches the data.
+        if let Some(site) = context.site.filter(|_| context.sites.active.is_some()) {
+            entry.extend(
+                SiteChange::Set(id, Some(MemberSite::new(site, false))).encode_with_author(&Author::Member),
+            );
+        }
+        propose(node, entry.into(), MemberChange::AddLearner(id)).await?;
         progress.vacated_urls.clear();
         node.audit_rejoin("MemberAdd", id, &request.name);
         tracing::info!(name = request.name, new = %id, "added a member that has no data as a learner");
@@ -137,8 +152,12 @@ impl JoinHandler {
 
     async fn context(&self, node: &Node, progress: &JoinProgress) -> RejoinContext {
         let (mut context, gone) = (RejoinContext::default(), progress.silent_for(LEARNER_SILENCE));
-        context.members = node.state.load().members.list();
-        for learner in context.members.iter().filter(|member| member.learner && !gone.contains(&member.id)) {
+        (context.members, context.sites) =
+            (node.state.load().members.list(), node.state.load().members.sites());
+        let may_be_joining = |member: &&MemberRecord| member.learner && !gone.contains(&member.id);
+        for learner in
+            context.members.iter().filter(may_be_joining).filter(|_| context.sites.active.is_none())
+        {
             if !self.fetch_status(&learner.peer_urls).await.is_ok_and(|status| !status.rejoins) {
                 context.joining.insert(learner.id);
             }
@@ -166,9 +185,9 @@ impl JoinHandler {
     }
 }
 
-async fn propose(node: &Node, command: &Command, change: MemberChange) -> Result<(), JoinError> {
+async fn propose(node: &Node, entry: Bytes, change: MemberChange) -> Result<(), JoinError> {
     let (reply, outcome) = oneshot::channel();
-    node.propose_background(command, ProposalKind::Change(change), WriteTicket::with_reply(reply));
+    node.propose_and_step(entry, ProposalKind::Change(change), WriteTicket::with_reply(reply));
     match timeout(STEP_TIMEOUT, outcome).await {
         Ok(Ok(Ok(outcome))) => Ok(map_command_error(outcome.result).map(drop)?),
         _ => Err(JoinError::Timeout),

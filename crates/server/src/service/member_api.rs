@@ -14,7 +14,8 @@ use async_trait::async_trait;
 use members::Change;
 use types::{
     Alarm, DeleteRange, DeleteReply, HistoryId, LeaseId, Limits, MemberId, MemberRecord, MemberUrl,
-    PrefixStatsPage, PrefixStatsQuery, Put, PutReply, RangeQuery, RangeReply, Revision, Txn, TxnReply, v2,
+    PrefixStatsPage, PrefixStatsQuery, Put, PutReply, RangeQuery, RangeReply, Revision, SiteName, SiteSurvey,
+    Txn, TxnReply, v2,
 };
 
 use crate::auth::authenticator::ANONYMOUS;
@@ -179,6 +180,9 @@ implement_calls! {
         };
         InHandler member_promote(id: MemberId) -> Reply<Vec<MemberRecord>> =
             member.promote_member(caller, id).await;
+        User sites(consistency: Consistency) -> Reply<SiteSurvey> = member.list_sites(consistency).await;
+        InHandler promote_site(site: SiteName, accepts_fewer_failures: bool) -> Result<Header, String> =
+            member.activate_site(caller, site, accepts_fewer_failures).await;
 
         User status() -> Reply<Status> = Ok(member.collect_status());
         User history_id() -> Reply<Option<HistoryId>> = Ok(member.read_history_id());
@@ -210,7 +214,7 @@ implement_calls! {
         fn header() -> Header = member.response_header(member.revision());
         fn limits() -> Limits = member.settings.limits;
         fn has_leader() -> bool = member.node.shared.leader() != MemberId(0);
-        fn is_learner() -> bool = member.node.state.load().members.is_learner(member.id);
+        fn is_learner() -> bool = member.node.site.is_none() && member.node.state.load().members.is_learner(member.id);
         fn auth_enabled() -> bool = member.node.state.load().auth.is_enabled();
         // For callers that use the deprecated name.
         fn guards() -> bool = member.auth_enabled();

@@ -102,10 +102,11 @@ const POLLED_GAUGES: &[PolledGauge] = &[
     ),
     (
         "kvorum_learner_lag_seconds",
-        "How long ago this learner last had everything that was committed, checked once a second; 0 on a voter.",
+        "How far this learner is behind the leader, sampled four times a second; 0 on a voter.",
         |member| {
             let is_learner = member.node.state.load().members.is_learner(member.id);
-            if is_learner { member.node.shared.time_since_current().as_secs_f64() } else { 0.0 }
+            let shared = &member.node.shared;
+            if is_learner { shared.lag().unwrap_or_else(|| shared.uptime()).as_secs_f64() } else { 0.0 }
         },
     ),
     ("kvorum_supported_level", "The highest level that this member supports.", |_| types::LEVEL.into()),
@@ -206,7 +207,33 @@ impl Metrics {
         self.update_peer_counters(member);
         self.update_member_gauges(member);
         self.update_alarm_gauges(member);
+        self.update_site_gauges(member);
         self.registry.render()
+    }
+
+    /// Shows the current sites, and zeros for those that have no member any more.
+    fn update_site_gauges(&self, member: &Member) {
+        let (survey, mut shown) = (member.node.site_survey.lock().clone(), self.sites.lock());
+        shown.extend(survey.sites.members.values().map(|site| site.name.clone()));
+        for site in &*shown {
+            let (label, members) = (site.to_string(), survey.members_of(Some(site)));
+            let gauge = |name, help, value| self.registry.gauge(name, help, &[("site", &label)]).set(value);
+            if member.node.site.as_ref().is_some_and(|own| own.name == *site) {
+                gauge("kvorum_site_info", "1 for the site of this member.", 1.0);
+            }
+            let is_active = survey.sites.active.as_ref() == Some(site);
+            gauge(
+                "kvorum_site_active",
+                "1 for the site that has the votes, or is getting them.",
+                bool_to_gauge(is_active),
+            );
+            let voters = members.iter().filter(|member| !member.learner).count();
+            gauge("kvorum_site_voters", "The number of voters in a site.", voters as f64);
+            let lag = survey.lag_of(site).map_or(f64::INFINITY, |lag| lag.as_secs_f64());
+            let help =
+                "The span of writes that a failover to a site would lose now; infinite if that is unknown.";
+            gauge("kvorum_site_lag_seconds", help, if members.is_empty() { 0.0 } else { lag });
+        }
     }
 
     fn update_alarm_gauges(&self, member: &Member) {

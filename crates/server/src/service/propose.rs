@@ -130,7 +130,7 @@ impl Member {
         self.propose_with_record(data, kind, audit::current())
     }
 
-    async fn propose_with_record(
+    pub(crate) async fn propose_with_record(
         &self,
         data: Bytes,
         kind: ProposalKind,

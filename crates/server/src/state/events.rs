@@ -81,6 +81,7 @@ impl Observation {
                 (None, true) => "was added as a learner",
                 (None, false) => "was added",
                 (Some(true), false) => "was promoted to a voter",
+                (Some(false), true) => "was demoted to a learner",
                 (Some(_), _) => continue,
             };
             changes.push((Kind::Member, false, format!("{} {what}.", name(member.id))));

@@ -65,7 +65,7 @@ impl PeerRegistry {
         let is_unused = status.handshake.last_entry.1 == Index(BOOTSTRAP_INDEX)
             && self.shared.term() <= Term(BOOTSTRAP_TERM);
         status.phase = if is_unused { Phase::Bootstrapped } else { Phase::Running };
-        status.members = replicated.members.list();
+        (status.members, status.sites) = (replicated.members.list(), replicated.members.sites());
         // A row that cannot be read claims nothing, and the next request reports the damage.
         let conversion = apply::EtcdConversionRecord::load(&replicated.store).ok().flatten();
         status.awaited = conversion.map(|record| record.awaited).unwrap_or_default();

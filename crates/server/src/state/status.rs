@@ -14,6 +14,8 @@ use types::{Index, MemberId, Revision, Term};
 
 use crate::metrics::v2_stats::V2StatsCounters;
 
+/// The pause between two samples of a learner's lag.
+pub(crate) const LAG_SAMPLE_INTERVAL: Duration = Duration::from_millis(250);
 /// The WAL is kept for the archive up to this many bytes. Then the archive gets a gap, and the member continues.
 const UNARCHIVED_BYTES_MAX: u64 = 1 << 30;
 
@@ -55,8 +57,8 @@ pub(crate) struct SharedStatus {
     started: Instant,
     // When the current leader was first known, in ms since `started`.
     elected_ms: AtomicU64,
-    // When this member, as a learner, last had everything that was committed, in ms since `started`.
-    current_ms: AtomicU64,
+    // The last uptime of which this member is known to have all that was committed, and how long it took to get that.
+    lag_sample: parking_lot::Mutex<Option<(Duration, Duration)>>,
     applied_wal_bytes: AtomicU64,
     wal_released_index: AtomicU64,
     // All ones if there is no archive.
@@ -87,7 +89,7 @@ impl SharedStatus {
             leader_changes: AtomicU64::new(0),
             started: Instant::now(),
             elected_ms: AtomicU64::new(0),
-            current_ms: AtomicU64::new(0),
+            lag_sample: parking_lot::Mutex::default(),
             applied_wal_bytes: AtomicU64::new(0),
             wal_released_index: AtomicU64::new(0),
             archived_index: AtomicU64::new(u64::MAX),
@@ -222,14 +224,16 @@ impl SharedStatus {
         self.started.elapsed().saturating_sub(elected)
     }
 
-    /// This member has applied everything that was committed at this [`Self::uptime`].
+    /// This member has now applied everything that was committed at this [`Self::uptime`].
     pub(crate) fn set_current_at(&self, uptime: Duration) {
-        self.current_ms.store(uptime.as_millis() as u64, Ordering::Relaxed);
+        *self.lag_sample.lock() = Some((uptime, self.uptime().saturating_sub(uptime)));
     }
 
-    /// The time since then, or since the start.
-    pub(crate) fn time_since_current(&self) -> Duration {
-        self.uptime().saturating_sub(Duration::from_millis(self.current_ms.load(Ordering::Relaxed)))
+    /// How far this member is behind the leader: the time that the last sample took, or its age once the next is overdue.
+    pub(crate) fn lag(&self) -> Option<Duration> {
+        let (current_at, took) = (*self.lag_sample.lock())?;
+        let age = self.uptime().saturating_sub(current_at);
+        Some(if age > 2 * (LAG_SAMPLE_INTERVAL + took) { age } else { took })
     }
 
     /// Whether the cluster has found that this member's data differs from the others'.

@@ -1,22 +1,22 @@
 //! The members according to the database and the WAL together. A member that the uncommitted end of the log adds may
 //! already run, and have entries that this one lacks.
 
-use apply::{ApplyError, Position};
-use command::{Command, EntryItem, decode_entry_items};
+use apply::{ApplyError, Position, apply_site_change};
+use command::{Command, EntryItem, SiteChange, decode_entry_items};
 use members::{Change, Members};
 use store::Store;
-use types::{Index, MemberRecord};
+use types::{Index, MemberRecord, Sites};
 use wal::WalReader;
 
 /// The WAL is read in parts of this size, in bytes.
 const READ_BYTES: u64 = 1 << 20;
 
-/// The members after the entry `commit`, and as learners those that later entries add. Nothing is written.
+/// The members after the entry `commit`, and as learners those that later entries add, with their sites. Nothing is written.
 pub(crate) fn members_at_log_end(
     store: &Store,
     wal: &WalReader,
     commit: Index,
-) -> Result<Vec<MemberRecord>, Box<dyn std::error::Error + Send + Sync>> {
+) -> Result<(Vec<MemberRecord>, Sites), Box<dyn std::error::Error + Send + Sync>> {
     let mut next = Position::load(store)?.unwrap_or_default().index.0 + 1;
     let (members, mut unwritten, end) = (Members::open(store)?, store.batch(), wal.last_index() + 1);
     while next < end {
@@ -25,7 +25,14 @@ pub(crate) fn members_at_log_end(
             next += 1;
             let items = decode_entry_items(consensus::entry_commands(entry));
             for item in items.map_err(|source| ApplyError::Entry { index, source })? {
-                let EntryItem::Command(authored) = item else { continue };
+                let authored = match item {
+                    EntryItem::Command(authored) => authored,
+                    EntryItem::Site(_, change) if is_committed || matches!(change, SiteChange::Set(..)) => {
+                        let _refused = apply_site_change(&members, change, &mut unwritten);
+                        continue;
+                    }
+                    _ => continue,
+                };
                 let change = match authored.command {
                     Command::AddMember(new) => {
                         Change::Add(MemberRecord { learner: new.learner || !is_committed, ..new })
@@ -45,5 +52,5 @@ pub(crate) fn members_at_log_end(
             }
         }
     }
-    Ok(members.list())
+    Ok((members.list(), members.sites()))
 }

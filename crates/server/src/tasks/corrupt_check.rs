@@ -94,8 +94,7 @@ pub(crate) async fn compare_fingerprints(node: &Node, me: MemberId, only: Option
 /// Compares the content hashes after entry `index`, and raises alarms for the members that differ.
 pub(crate) async fn compare_content_hashes(node: &Node, me: MemberId, index: Index) {
     let Some(own) = node.content_hashes.hash_at_index(index) else { return };
-    let verdict =
-        compare_with_peers(node, (me, own.into()), &format!("/kvorum/hash?index={}", index.0)).await;
+    let verdict = compare_with_peers(node, (me, own.into()), &content_hash_path(index)).await;
     raise_corrupt_alarms(node, index, verdict, None).await;
 }
 
@@ -124,15 +123,29 @@ async fn raise_corrupt_alarms(node: &Node, index: Index, verdict: HashVerdict, o
 }
 
 async fn compare_with_peers(node: &Node, own: (MemberId, u64), path: &str) -> HashVerdict {
-    let members = node.state.load().members.list();
-    let mut queries = JoinSet::new();
-    for peer in members.iter().map(|member| member.id).filter(|peer| *peer != own.0) {
+    let voters = node.state.load().members.voters();
+    let answers: Vec<_> = query_peer_hashes(node, path).await.chain([own]).collect();
+    majority_verdict(&answers, &voters)
+}
+
+/// The content hashes after entry `index`, of the members that have finished theirs.
+pub(crate) async fn collect_content_hashes(node: &Node, index: Index) -> BTreeMap<MemberId, u64> {
+    let peers = query_peer_hashes(node, &content_hash_path(index)).await;
+    let own = node.content_hashes.hash_at_index(index);
+    peers.chain(own.map(|own| (node.peers.identity.member, own.into()))).collect()
+}
+
+fn content_hash_path(index: Index) -> String {
+    format!("/kvorum/hash?index={}", index.0)
+}
+
+async fn query_peer_hashes(node: &Node, path: &str) -> impl Iterator<Item = (MemberId, u64)> + use<> {
+    let (members, mut queries) = (node.state.load().members.list(), JoinSet::new());
+    for peer in members.iter().map(|member| member.id).filter(|peer| *peer != node.peers.identity.member) {
         let query = query_hash(Arc::clone(&node.transport), peer, path.to_owned());
         queries.spawn(async move { Some((peer, tokio::time::timeout(PEER_TIMEOUT, query).await.ok()??)) });
     }
-    let answers: Vec<_> = queries.join_all().await.into_iter().flatten().chain([own]).collect();
-    let voters: Vec<_> = members.iter().filter(|member| !member.learner).map(|member| member.id).collect();
-    majority_verdict(&answers, &voters)
+    queries.join_all().await.into_iter().flatten()
 }
 
 /// Returns the hash of a peer, if it answers.

@@ -2,11 +2,8 @@
 //!
 //! Its own commit index cannot tell, because the leader reports none beyond the learner's log. A read index can.
 
-use std::time::Duration;
-
 use crate::node::Node;
-
-const INTERVAL: Duration = Duration::from_secs(1);
+use crate::state::status::LAG_SAMPLE_INTERVAL;
 
 /// Runs until it is dropped.
 pub(crate) async fn measure(node: &Node) {
@@ -16,6 +13,6 @@ pub(crate) async fn measure(node: &Node) {
         if !is_learner || matches!(node.read_index().await, Ok(Some(_))) {
             node.shared.set_current_at(asked_at);
         }
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(LAG_SAMPLE_INTERVAL).await;
     }
 }

@@ -13,5 +13,6 @@ pub(crate) mod peer_monitor;
 pub(crate) mod periodic;
 pub(crate) mod quota;
 pub(crate) mod recovery;
+pub(crate) mod sites;
 pub(crate) mod upgrade;
 pub(crate) mod wal_retention;

@@ -16,7 +16,7 @@ use tokio::time::timeout;
 use types::{MemberId, MemberRecord};
 
 use crate::node::Node;
-use crate::tasks::{learner_lag, recovery};
+use crate::tasks::{learner_lag, recovery, sites};
 
 /// The pause between two requests to one peer.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -64,6 +64,7 @@ pub(crate) fn run(node: &Node, tls: Option<Arc<tls::Client>>, saved: PeerRecords
         tokio::select! {
             () = monitor.watch() => {}
             () = learner_lag::measure(node) => {}
+            () = sites::run(node) => {}
             () = requests.run() => {}
             () = recovery::announce(node, tls) => {}
             () = node.shared.wait_stopping() => {}

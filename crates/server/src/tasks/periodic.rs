@@ -155,7 +155,7 @@ impl PeriodicTasks<'_> {
         }
     }
 
-    /// The leader checks that this member has its log.
+    /// The leader checks that this member has its log. With an active site, the leader promotes it instead.
     fn promote_itself(&mut self) {
         let (node, id) = (self.node, self.this_member.id);
         let is_learner = node.state.load().members.is_learner(id);
@@ -164,6 +164,8 @@ impl PeriodicTasks<'_> {
         }
         if self.config.promotes_itself
             && is_learner
+            && node.state.load().members.sites().active.is_none()
+            && (node.site.is_none() || members::is_rejoined_member_id(id))
             && node.shared.leader() != MemberId(0)
             && !node.is_unfit_to_vote()
             && node.shared.commit_index().0 <= node.shared.applied_index().0 + PROMOTION_LAG_MAX

@@ -119,18 +119,20 @@ impl RequestHandler<'_> {
 
     async fn survey(&self, request: u64) -> Result<Survey, RequestError> {
         let (node, replicated, mut survey) = (self.node, self.node.state.load_full(), Survey::default());
-        let members = members_at_log_end(&replicated.store, &node.peers.wal, node.shared.commit_index())?;
+        let (members, sites) =
+            members_at_log_end(&replicated.store, &node.peers.wal, node.shared.commit_index())?;
         (survey.request, survey.own) = (request, node.peers.status());
         survey.own.members.clone_from(&members);
         survey.answers = Some(StatusPoller::ask_once(self.tls.clone(), survey.other_urls()).await);
         // A leader may have appeared during the wait.
         survey.own = node.peers.status();
-        survey.own.members = members;
+        (survey.own.members, survey.own.sites) = (members, sites);
         let mut facts = MemberFacts::default();
         facts.revision = replicated.mvcc.revision().0;
         facts.leased_keys =
             replicated.leases.ids().into_iter().map(|id| replicated.leases.key_count(id)).sum();
         (facts.grows_back, facts.is_disk_low) = (self.grows_back, node.write_space.is_disk_low());
+        facts.lag = node.shared.lag().filter(|_| replicated.members.is_learner(survey.own.member));
         survey.facts = Some(facts);
         survey.has_sibling = node.peers.has_split_brain() && node.peers.known.lock().sibling.is_some();
         Ok(survey)

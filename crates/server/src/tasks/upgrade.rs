@@ -2,10 +2,15 @@
 //!
 //! INVARIANT: a member that does not answer counts as one that supports nothing new.
 
+use std::collections::BTreeMap;
+use std::sync::Arc;
 use std::time::Duration;
 
 use consensus::ProposalKind;
+use serde_json::Value;
 use tokio::sync::oneshot;
+use tokio::task::JoinSet;
+use transport::Transport;
 use types::{FIRST_LEVEL, HISTORY_LEVEL, HistoryId, HistoryState, LEVEL, MemberId};
 
 use crate::config::VERSION;
@@ -14,6 +19,8 @@ use crate::state::ticket::WriteTicket;
 
 /// The time limit for asking one peer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The same if all are asked for an overview.
+const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum length of an answer.
 const ANSWER_BYTES_MAX: usize = 4096;
 
@@ -29,6 +36,7 @@ pub(crate) fn version_json(
         "etcdserver": server, "etcdcluster": cluster, "storage": storage, "kvorum": VERSION, "kvorumLevel": LEVEL,
         "applied": node.map(|node| node.shared.applied_index().0), "restoreHash": restore_hash,
         "history": history.map(|history| history.to_string()), "unfitToVote": node.map(Node::is_unfit_to_vote),
+        "health": node.map(Node::health),
     });
     fields.to_string()
 }
@@ -64,7 +72,7 @@ pub(crate) async fn negotiate_level(node: &Node, me: MemberId) {
 }
 
 async fn query_peer_level(node: &Node, peer: MemberId) -> Option<u32> {
-    query_peer_version(node, peer).await?["kvorumLevel"].as_u64()?.try_into().ok()
+    query_peer_version(&node.transport, peer).await?["kvorumLevel"].as_u64()?.try_into().ok()
 }
 
 /// Whether `learner` answers, and has no reason to stay a learner.
@@ -72,12 +80,29 @@ pub(crate) async fn is_fit_to_vote(node: &Node, learner: MemberId) -> bool {
     if learner == node.peers.identity.member {
         return !node.is_unfit_to_vote();
     }
-    let answer = tokio::time::timeout(PEER_TIMEOUT, query_peer_version(node, learner)).await;
+    let answer = tokio::time::timeout(PEER_TIMEOUT, query_peer_version(&node.transport, learner)).await;
     answer.ok().flatten().is_some_and(|version| version["unfitToVote"] != true)
 }
 
-/// The [`version_json`] of another member.
-pub(crate) async fn query_peer_version(node: &Node, peer: MemberId) -> Option<serde_json::Value> {
-    let answer = node.transport.get(peer, "/version").await.ok()?.read_to_end(ANSWER_BYTES_MAX).await.ok()?;
+/// The [`version_json`] of those `peers` that answer in time.
+pub(crate) async fn query_peer_versions(
+    node: &Node,
+    peers: impl Iterator<Item = MemberId>,
+) -> BTreeMap<MemberId, Value> {
+    let mut queries = JoinSet::new();
+    for peer in peers {
+        let transport = Arc::clone(&node.transport);
+        queries.spawn(async move {
+            Some((
+                peer,
+                tokio::time::timeout(OVERVIEW_TIMEOUT, query_peer_version(&transport, peer)).await.ok()??,
+            ))
+        });
+    }
+    queries.join_all().await.into_iter().flatten().collect()
+}
+
+async fn query_peer_version(transport: &Transport, peer: MemberId) -> Option<Value> {
+    let answer = transport.get(peer, "/version").await.ok()?.read_to_end(ANSWER_BYTES_MAX).await.ok()?;
     serde_json::from_slice(&answer).ok()
 }

@@ -107,7 +107,7 @@ fn recover(member: &LocalMember<'_>, options: &RecoverOptions) -> Result<String,
         return Ok(format!(
             "{}At its start, it repeats the checks, and logs `recovered the cluster`.\n{}",
             describe_pending_request(member),
-            report::next_steps(others, None)
+            report::next_steps(others, &survey)
         ));
     }
     member.request(RecoveryAction::Recover)?.check(&options.lost)?;
@@ -142,8 +142,7 @@ fn check(
 
 fn describe_recovered(verb: &str, survey: &Survey) -> String {
     let revision = survey.facts.map(|facts| format!(", and serves at revision {}", facts.revision));
-    let steps =
-        report::next_steps(survey.own.former_members().iter(), survey.facts.map(|facts| facts.grows_back));
+    let steps = report::next_steps(survey.own.former_members().iter(), survey);
     format!("The cluster {verb} recovered{}.\n{steps}", revision.unwrap_or_default())
 }
 

@@ -24,6 +24,10 @@ pub(super) fn consequences(
         ),
     };
     let _ = writeln!(text, "Its log ends with entry {index} of term {term}{}.", revision.unwrap_or_default());
+    if let Some(lag) = survey.facts.and_then(|facts| facts.lag) {
+        let _ =
+            writeln!(text, "It has all writes that were acknowledged until {:.1} s ago.", lag.as_secs_f64());
+    }
     if let Some(roster) = roster {
         text.push('\n');
         for (title, members) in
@@ -58,11 +62,10 @@ pub(super) fn consequences(
     text
 }
 
-/// How `members` get back into the cluster. `grows_back` is `None` if the flags of the recovered member are not known.
-pub(super) fn next_steps<'a>(
-    members: impl Iterator<Item = &'a MemberRecord>,
-    grows_back: Option<bool>,
-) -> String {
+/// How `members` get back into the cluster. The flags of the recovered member are known only if it runs.
+pub(super) fn next_steps<'a>(members: impl Iterator<Item = &'a MemberRecord>, survey: &Survey) -> String {
+    let (grows_back, has_sites) =
+        (survey.facts.map(|facts| facts.grows_back), survey.own.sites.active.is_some());
     let mut text = "\nStart the other members with their usual settings. On a lost member that returns with its data, run\n\
         `kvorum recover --rejoin`. "
         .to_owned();
@@ -74,10 +77,12 @@ pub(super) fn next_steps<'a>(
     if grows_back == Some(true) {
         return text;
     }
-    text.push_str(
-        "Use only this member as the endpoint, and repeat a command until it succeeds. `promote` reports a bad member ID\n\
-         until the member has started under its name.\n\n",
-    );
+    text.push_str("Use only this member as the endpoint, and repeat a command until it succeeds. ");
+    text.push_str(if has_sites {
+        "The members of this site\nget their votes by themselves.\n\n"
+    } else {
+        "`promote` reports a bad member ID\nuntil the member has started under its name.\n\n"
+    });
     for member in members {
         let name = if member.is_started() { shell_quote(&member.name) } else { "NAME".to_owned() };
         let _ = writeln!(
@@ -85,7 +90,7 @@ pub(super) fn next_steps<'a>(
             "  kvorumctl member add {name} --peer-urls={} --learner",
             shell_quote(member.peer_urls.join(","))
         );
-        if !member.learner {
+        if !member.learner && !has_sites {
             let _ = writeln!(text, "  kvorumctl member promote {name}");
         }
     }

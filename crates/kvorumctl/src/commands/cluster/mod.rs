@@ -4,3 +4,4 @@ pub(crate) mod downgrade;
 pub(crate) mod member;
 pub(crate) mod migrate;
 pub(crate) mod move_leader;
+pub(crate) mod site;

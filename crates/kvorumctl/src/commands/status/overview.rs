@@ -1,11 +1,14 @@
 //! `status`: one line for each member of the cluster.
 
 use clap::Args;
+use proto::kvorumpb::SiteListResponse;
 
+use crate::commands::cluster::site::{describe_failover_loss, format_lag, site_role};
 use crate::commands::status::topology::{self, MemberEndpoint, PeerState};
 use crate::commands::support::metrics;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
+use crate::output::print_line;
 use crate::output::rows::Rows;
 use crate::session::Session;
 
@@ -48,11 +51,44 @@ impl StatusArgs {
         let unstarted = members.iter().filter(|member| member.client_ur_ls.is_empty());
         let unstarted = unstarted
             .map(|member| ["", &format!("{:x}", member.id), "unstarted", "", "", "", ""].map(str::to_owned));
-        session.show(&Rows::new(TITLES, targets.iter().map(row).chain(unstarted).collect()))?;
+        let rows = targets.iter().map(row).chain(unstarted).collect();
+        match topology::fetch_sites(session, &targets).await {
+            list if list.sites.is_empty() => session.show(&Rows::new(TITLES, rows))?,
+            list => show_with_sites(session, &list, rows)?,
+        }
         let is_unhealthy = |target: &MemberEndpoint| match &target.status {
             Ok(status) => status.leader == 0 || !status.errors.is_empty(),
             Err(_) => peer_state(target) == PeerState::Down,
         };
         if targets.iter().any(is_unhealthy) { Err(CliError::silent(exit::ERROR)) } else { Ok(()) }
     }
+}
+
+/// Adds each member's site and lag, and says what a failover would lose.
+fn show_with_sites(session: &Session, list: &SiteListResponse, rows: Vec<[String; 7]>) -> CliResult {
+    let extend = |[name, id, state, endpoint, size, revision, problem]: [String; 7]| {
+        let mut members =
+            list.sites.iter().flat_map(|site| site.members.iter().map(move |member| (site, member)));
+        let Some((site, member)) = members.find(|(_, member)| format!("{:x}", member.id) == id) else {
+            return [name, id, state, String::new(), endpoint, size, revision, String::new(), problem];
+        };
+        let state = if state == "learner" && site_role(list, site) == "standby" {
+            "standby".to_owned()
+        } else {
+            state
+        };
+        let lag = if member.is_learner { format_lag(member.lag_micros) } else { String::new() };
+        let problem = if problem.is_empty() { member.problem.clone() } else { problem };
+        [name, id, state, site.name.clone(), endpoint, size, revision, lag, problem]
+    };
+    let titles = ["member", "id", "state", "site", "endpoint", "size", "revision", "lag", "problem"];
+    session.show(&Rows::new(titles, rows.into_iter().map(extend).collect()))?;
+    if list.active.is_empty() || !session.output.is_for_people() {
+        return Ok(());
+    }
+    let role = if list.is_switching { "is getting the votes" } else { "is the active site" };
+    let standbys = list.sites.iter().filter(|site| site_role(list, site) == "standby");
+    let clauses: Vec<_> =
+        [format!("{} {role}", list.active)].into_iter().chain(standbys.map(describe_failover_loss)).collect();
+    print_line(&format!("\n{}.", clauses.join("; ")))
 }

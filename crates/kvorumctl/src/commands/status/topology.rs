@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use client::{ClientError, Config, Endpoint};
 use proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
+use proto::kvorumpb::{SiteListRequest, SiteListResponse};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
@@ -75,6 +76,22 @@ impl MemberEndpoint {
     pub(super) fn name(&self) -> String {
         if self.member.name.is_empty() { self.endpoint.to_string() } else { self.member.name.clone() }
     }
+}
+
+/// The sites, as the best-informed member that answers knows them. Empty for etcd, and for a cluster without sites.
+pub(super) async fn fetch_sites(session: &Session, targets: &[MemberEndpoint]) -> SiteListResponse {
+    let answering =
+        targets.iter().filter_map(|target| Some((target.status.as_ref().ok()?, &target.endpoint)));
+    // A plain learner refuses the call.
+    let best = answering
+        .max_by_key(|(status, _)| (!status.is_learner, status.leader != 0, status.raft_applied_index));
+    let Some((_, endpoint)) = best else { return SiteListResponse::default() };
+    session
+        .client
+        .for_endpoint(endpoint)
+        .call(SiteListRequest::default(), session.timeout())
+        .await
+        .unwrap_or_default()
 }
 
 /// The role of a member that answers.

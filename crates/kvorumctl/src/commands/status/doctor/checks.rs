@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::facts::{ClusterFacts, MemberFacts, NO_USER};
-use super::{Finding, Severity, checklist, memory};
+use super::{Finding, Severity, checklist, memory, sites};
 use crate::commands::status::topology::PeerState;
 use crate::commands::support::metrics::{Metrics, format_seconds};
 use crate::go;
@@ -61,6 +61,7 @@ pub(super) fn run_checks(facts: &ClusterFacts, session: &Session) -> Vec<Finding
         findings.check_cluster_level();
         findings.check_leader();
     }
+    findings.all.extend(sites::check_sites(&facts.sites));
     findings.check_split_brain();
     findings.check_alarms();
     findings.check_clocks();
@@ -441,7 +442,8 @@ impl Findings<'_> {
                 self.add(Severity::Bad, "reach", Some(member), text, hint);
             }
             (Some(read), None) => {
-                let level = if read >= READ_WARNING { Severity::Warning } else { Severity::Fine };
+                let is_slow = read >= READ_WARNING && !(status.is_learner && self.facts.has_standby());
+                let level = if is_slow { Severity::Warning } else { Severity::Fine };
                 let text = format!(
                     "round trip {}, linearizable read {}",
                     format_seconds(round_trip),
@@ -468,7 +470,7 @@ impl Findings<'_> {
                 "the disk or CPU of this member is too slow",
             );
         }
-        if status.is_learner {
+        if status.is_learner && !self.facts.has_standby() {
             self.add(Severity::Note, "raft", Some(member), "learner: does not vote".to_owned(), "");
             let lag = member.metrics.as_ref().and_then(|metrics| metrics.sum("kvorum_learner_lag_seconds"));
             if let Some(lag) = lag.filter(|lag| *lag >= LEARNER_LAG_WARNING) {
@@ -549,8 +551,9 @@ impl Findings<'_> {
                 format!("99th percentile of round trips to other members: {}", format_seconds(round_trip));
             let hint =
                 "set --heartbeat-interval to about the round trip, and --election-timeout to ten times that";
+            let level = severity_by_thresholds(round_trip, PEER_WARNING, PEER_BAD);
             self.add_measured(
-                severity_by_thresholds(round_trip, PEER_WARNING, PEER_BAD),
+                if self.facts.has_standby() { level.min(Severity::Note) } else { level },
                 "network",
                 (member, round_trip),
                 text,

@@ -60,6 +60,8 @@ pub(super) struct ClusterFacts {
     pub(super) alarms: Option<Vec<(u64, String)>>,
     /// Whether v3 requires authentication; `None` if no member has said.
     pub(super) v3_auth_enabled: Option<bool>,
+    /// Empty if there are none.
+    pub(super) sites: proto::kvorumpb::SiteListResponse,
     /// The certificate files given by flags, each with the end of its validity or an error.
     pub(super) files: Vec<(&'static str, PathBuf, Result<i64, String>)>,
 }
@@ -76,6 +78,7 @@ impl ClusterFacts {
         targets: Vec<MemberEndpoint>,
     ) -> Self {
         let mut facts = Self { members, ..Self::from_local_files(session) };
+        facts.sites = topology::fetch_sites(session, &targets).await;
         // Both requests need a leader.
         let with_leader =
             targets.iter().find(|target| target.status.as_ref().is_ok_and(|status| status.leader != 0));
@@ -99,6 +102,11 @@ impl ClusterFacts {
         facts.probed = tasks.join_all().await;
         facts.probed.sort_by(|one, other| one.name.cmp(&other.name));
         facts
+    }
+
+    /// Whether some members are in a distant site, so that slow round trips are expected.
+    pub(super) fn has_standby(&self) -> bool {
+        !self.sites.active.is_empty() && self.sites.sites.len() > 1
     }
 
     /// What the others know about a member that does not answer.

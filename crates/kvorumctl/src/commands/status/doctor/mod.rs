@@ -6,6 +6,7 @@ mod checklist;
 mod checks;
 mod facts;
 mod memory;
+mod sites;
 mod summary;
 
 use std::fmt::Write as _;

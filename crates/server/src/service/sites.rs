@@ -1,0 +1,84 @@
+//! The requests that list the sites, and make another one the active site. The leader then moves the votes (`tasks::sites`).
+
+use std::time::{Duration, Instant};
+
+use api::{ApiError, Caller, Consistency, Header, Reply};
+use command::{CommandError, SiteChange};
+use consensus::ProposalKind;
+use members::{SiteRefusal, check_site_hashes, check_site_promotion};
+use types::{Revision, SiteName, SiteSurvey};
+
+use crate::member::Member;
+use crate::service::error::map_command_error;
+use crate::tasks::corrupt_check::collect_content_hashes;
+use crate::tasks::sites::survey;
+
+/// The pause before the site is checked again.
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A member that is unhealthy for less time causes no refusal.
+const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
+/// The time limit for the hashes is this,
+const HASH_TIMEOUT: Duration = Duration::from_secs(30);
+/// and a second for every so many bytes of the database.
+const HASHED_BYTES_PER_SECOND: u64 = 16 << 20;
+
+impl Member {
+    /// Lists the sites.
+    pub(crate) async fn list_sites(&self, consistency: Consistency) -> Result<Reply<SiteSurvey>, ApiError> {
+        self.wait_until_caught_up(consistency).await?;
+        Ok(self.build_reply(Revision::default(), survey(&self.node).await))
+    }
+
+    /// Makes `site` the active site, if all its members are current, and have the voters' data.
+    pub(crate) async fn activate_site(
+        &self,
+        caller: &Caller,
+        site: SiteName,
+        accepts_fewer_failures: bool,
+    ) -> Result<Result<Header, String>, ApiError> {
+        let node = &*self.node;
+        node.require_root(caller)?;
+        if self.read_index().await.is_err() {
+            return Ok(Err(SiteRefusal::NoLeader.to_string()));
+        }
+        let (began, before) = (Instant::now(), node.shared.applied_index());
+        let size_time =
+            Duration::from_secs(node.state.load().store.db_size_bytes() / HASHED_BYTES_PER_SECOND);
+        let mut healthy_at = began;
+        loop {
+            // The hashes come first, so that the members are known to be healthy after that wait.
+            let index = node.content_hashes.wanted_index();
+            let hashes = if index > before { Some(collect_content_hashes(node, index).await) } else { None };
+            let survey = survey(node).await;
+            if survey.sites.active.as_ref() == Some(&site) {
+                return Ok(Ok(self.response_header(Revision::default())));
+            }
+            let checked = check_site_promotion(&survey, &site, accepts_fewer_failures).and_then(|()| {
+                healthy_at = Instant::now();
+                hashes.map(|hashes| check_site_hashes(&survey, &site, &hashes)).transpose()
+            });
+            match checked {
+                Err(SiteRefusal::Unhealthy(..)) if healthy_at.elapsed() < HEALTH_TIMEOUT => {}
+                Err(SiteRefusal::NoHash(_)) if began.elapsed() < HASH_TIMEOUT + size_time => {}
+                Err(refusal) => return Ok(Err(refusal.to_string())),
+                Ok(None) => drop(
+                    self.propose_with_record(command::encode_hash_check(), ProposalKind::Normal, None)
+                        .await?,
+                ),
+                Ok(Some(())) => {
+                    let change = SiteChange::Activate(site.clone(), survey.sites.active);
+                    let data = change.encode_with_author(&node.require_root(caller)?);
+                    match self.propose(data, ProposalKind::Normal).await?.result {
+                        // The sites have changed since the survey.
+                        Err(CommandError::Member(_)) => {}
+                        result => {
+                            return map_command_error(result)
+                                .map(|_| Ok(self.response_header(Revision::default())));
+                        }
+                    }
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+}
