@@ -11,6 +11,7 @@ use anyhow::Context;
 use time::OffsetDateTime;
 use time::format_description::well_known::Iso8601;
 
+use super::MemberTls;
 use crate::client::Client;
 use crate::http1;
 use crate::node::ServerBinary;
@@ -30,6 +31,8 @@ pub struct MemberConfig {
     pub advertised_port: u16,
     /// The host in its peer URL.
     pub peer_host: &'static str,
+    /// Its ports and certificates for TLS.
+    pub tls: Option<MemberTls>,
     /// `--initial-cluster`; not set if empty.
     pub initial_cluster: String,
     /// `--initial-cluster-state`: `new` or `existing`.
@@ -45,7 +48,8 @@ pub struct MemberConfig {
 impl MemberConfig {
     /// The URL that the other members use.
     pub fn peer_url(&self) -> String {
-        format!("http://{}:{}", self.peer_host, self.advertised_port)
+        let scheme = if self.tls.is_some() { "https" } else { "http" };
+        format!("{scheme}://{}:{}", self.peer_host, self.advertised_port)
     }
 
     /// The URL that clients use.
@@ -55,6 +59,9 @@ impl MemberConfig {
 
     fn all_flags(&self) -> Vec<String> {
         let mut flags = url_flags(self.client_port, self.peer_port, &self.peer_url());
+        if let Some(tls) = &self.tls {
+            tls.extend_flags(&mut flags);
+        }
         flags.push(format!("--initial-cluster-state={}", self.state));
         flags.push(format!("--initial-cluster-token={}", self.token));
         if !self.initial_cluster.is_empty() {

@@ -8,7 +8,9 @@ mod lag;
 pub mod links;
 mod member;
 mod proxy;
+pub mod sites;
 mod sockets;
+mod tls;
 mod writer;
 
 use std::path::{Path, PathBuf};
@@ -22,6 +24,7 @@ pub use lag::{LagInjector, LagKind};
 pub use links::{LinkState, PeerLinks};
 pub use member::{Member, MemberConfig};
 pub use proxy::{Proxy, ProxyKind};
+pub use tls::MemberTls;
 pub use writer::{BackgroundWriter, WriteReport};
 
 use crate::etcdctl;
@@ -44,6 +47,8 @@ pub struct ClusterConfig {
     pub size: usize,
     /// Whether members are connected through links that a test can cut.
     pub with_links: bool,
+    /// Whether members use TLS, as [`MemberTls`] describes.
+    pub with_tls: bool,
     /// `--heartbeat-interval`, in milliseconds.
     pub heartbeat_ms: u64,
     /// `--election-timeout`, in milliseconds.
@@ -63,6 +68,7 @@ impl ClusterConfig {
             program: program.clone(),
             size,
             with_links: false,
+            with_tls: false,
             heartbeat_ms: 100,
             election_ms: 1000,
             flags: Vec::new(),
@@ -75,6 +81,12 @@ impl ClusterConfig {
     #[must_use]
     pub fn with_links(self) -> Self {
         Self { with_links: true, ..self }
+    }
+
+    /// Makes the members use TLS with each other, and offer it to clients. Only for Kvorum.
+    #[must_use]
+    pub fn with_tls(self) -> Self {
+        Self { with_tls: true, ..self }
     }
 
     /// Gives the members a name instead of an address, which they have to look up.
@@ -160,9 +172,11 @@ impl Cluster {
     /// Adds a process without starting it. Its `--initial-cluster` contains all members. Returns its number.
     pub fn add_process(&mut self, state: &'static str) -> anyhow::Result<usize> {
         let (client_port, peer_port) = port::free_port_pair().context("find free ports")?;
+        let tls = self.settings.with_tls.then(|| MemberTls::create(&self.dir().join("certs"))).transpose()?;
+        let port_for_peers = tls.as_ref().map_or(peer_port, |tls| tls.peer_port);
         let advertised_port = match &self.links {
-            Some(links) => links.open_peer_link(self.members.len(), peer_port)?,
-            None => peer_port,
+            Some(links) => links.open_peer_link(self.members.len(), port_for_peers)?,
+            None => port_for_peers,
         };
         self.created += 1;
         let setup = MemberConfig {
@@ -171,6 +185,7 @@ impl Cluster {
             peer_port,
             advertised_port,
             peer_host: self.settings.peer_host,
+            tls,
             initial_cluster: String::new(),
             state,
             token: "tests".to_owned(),
