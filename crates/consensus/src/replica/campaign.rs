@@ -51,6 +51,21 @@ impl<W, R> Replica<W, R> {
         }
     }
 
+    /// raft ignores a transfer to a member that has yet to apply a membership change, and the leader, which asks only once,
+    /// would hold back all writes for an election timeout.
+    pub(crate) fn resume_pending_transfer(&mut self) {
+        let (raft, now) = (&self.node.raft, self.now);
+        self.pending_transfer.take_if(|(message, until)| message.term != raft.term || now >= *until);
+        let is_ready = raft.promotable() && raft.raft_log.applied == raft.raft_log.committed;
+        if self.pending_transfer.is_some()
+            && is_ready
+            && self.can_campaign()
+            && let Some((message, _)) = self.pending_transfer.take()
+        {
+            self.step_raft(message);
+        }
+    }
+
     /// Whether raft may use its log for an election: not while a snapshot is replacing the log, or the disk hangs. And a
     /// member that wins immediately must have its whole log on disk.
     pub(crate) fn can_campaign(&self) -> bool {

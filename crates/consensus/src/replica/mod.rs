@@ -133,6 +133,8 @@ pub struct Replica<W, R> {
     election: ElectionTimer,
     election_ticks: u64,
     peer_logs: PeerLogs,
+    // A leadership transfer to this member that raft has not acted on, and the tick at which the leader gives up.
+    pending_transfer: Option<(Message, u64)>,
     // The number of ticks since the start.
     now: u64,
     queue: ProposalQueue<W>,
@@ -226,6 +228,7 @@ impl<W, R> Replica<W, R> {
             election: ElectionTimer::new(config.seed, config.election_ticks, config.heartbeat_ticks),
             election_ticks: config.election_ticks as u64,
             peer_logs: PeerLogs::default(),
+            pending_transfer: None,
             now: 0,
             queue: ProposalQueue::default(),
             change_term: 0,
@@ -300,6 +303,9 @@ impl<W, R> Replica<W, R> {
             // Entries are always acknowledged, even if this repeats the last response.
             MessageType::MsgAppend if !message.entries.is_empty() => self.last_append_response = None,
             MessageType::MsgTimeoutNow if !self.can_campaign() => return,
+            MessageType::MsgTimeoutNow => {
+                self.pending_transfer = Some((message.clone(), self.now + self.election_ticks));
+            }
             // raft would forward it in the name of the sender. The sender repeats it when it knows the new leader.
             MessageType::MsgReadIndex if !self.is_leader() => return,
             MessageType::MsgRequestPreVote
@@ -412,6 +418,7 @@ impl<W, R> Replica<W, R> {
             self.node.advance_apply_to(index);
         }
         self.backpressure.record_applied(index);
+        self.resume_pending_transfer();
         let has_no_peers = self.node.raft.prs().iter().nth(1).is_none();
         self.node.mut_store().trim_cache(index.min(on_disk), has_no_peers, self.backpressure.memory_limit);
     }

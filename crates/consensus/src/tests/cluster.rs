@@ -351,6 +351,21 @@ fn lost_transfer_is_repeated_once_its_target_is_reached() {
 }
 
 #[test]
+fn transfer_succeeds_once_its_target_has_applied_a_demotion() {
+    let mut sim = three_voter_cluster();
+    sim.nodes.get_mut(&3).expect("there").slow_apply = true;
+    sim.propose_with_kind(1, "demote2", ProposalKind::Change(MemberChange::AddLearner(MemberId(2))));
+    sim.run();
+    sim.replica(1).transfer_leadership(MemberId(3));
+    sim.run();
+    check_events(&mut sim, "1 got demote2 at 3");
+    sim.replica(3).report_applied(types::Index(3));
+    sim.run();
+    check_events(&mut sim, "3 leads in term 3");
+    assert_eq!(sim.replica(2).raft_state().membership, Membership::Learner);
+}
+
+#[test]
 fn transfer_target_is_a_connected_voter_at_any_time() {
     let mut sim = three_voter_cluster();
     for _ in 0..25 {

@@ -144,7 +144,11 @@ impl FaultSimulation {
             }
             1 if status.voters.len() > 2 => {
                 let member = status.voters[self.rng.random_range(0..status.voters.len())];
-                MemberChange::Remove(member)
+                if self.rng.random_ratio(1, 2) {
+                    MemberChange::Remove(member)
+                } else {
+                    MemberChange::AddLearner(member)
+                }
             }
             _ => match status.learners.first() {
                 Some(learner) if self.rng.random_ratio(1, 2) => MemberChange::Promote(*learner),

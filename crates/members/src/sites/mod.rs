@@ -9,7 +9,7 @@ mod tests;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use types::{Index, MemberId, MemberRecord, SiteName, SiteSurvey};
+use types::{MemberId, MemberRecord, SiteName, SiteSurvey};
 
 use crate::strict_reconfig::has_quorum;
 
@@ -65,8 +65,8 @@ pub enum SiteRefusal {
     Differs(String),
 }
 
-/// The next step of `leader`, if it can take one now. The voters last changed at or before the entry `changed_at`.
-pub fn next_site_step(survey: &SiteSurvey, leader: MemberId, changed_at: Index) -> Option<SiteStep> {
+/// The next step of `leader`, if it can take one now.
+pub fn next_site_step(survey: &SiteSurvey, leader: MemberId) -> Option<SiteStep> {
     let (sites, voters) = (&survey.sites, voters(survey));
     let target = sites.active.as_ref().map(|active| survey.members_of(Some(active))).unwrap_or_default();
     if target.is_empty() {
@@ -78,15 +78,16 @@ pub fn next_site_step(survey: &SiteSurvey, leader: MemberId, changed_at: Index) 
         return (is_safe && are_all_known).then(|| SiteStep::Activate(site.clone()));
     }
     let healthy = target.iter().filter(|member| survey.problem_of(member.id).is_none());
-    let (ready, heirs): (Vec<&MemberRecord>, Vec<_>) = healthy.copied().partition(|member| member.learner);
+    let (ready, successors): (Vec<&MemberRecord>, Vec<_>) =
+        healthy.copied().partition(|member| member.learner);
     let answers = |member: &MemberRecord| survey.health.contains_key(&member.id);
     let surplus = voters.iter().filter(|voter| voters.len() > target.len() && sites.is_standby(voter.id));
     let demoted = surplus.min_by_key(|voter| (voter.id == leader, answers(voter)));
-    let has_majority = has_quorum(heirs.len(), voters.len());
+    let has_majority = has_quorum(successors.len(), voters.len());
     if sites.is_standby(leader) && (has_majority || demoted.is_some_and(|voter| voter.id == leader)) {
-        // A member starts no election before it has applied all changes, and writes would wait for it.
-        let applied = heirs.iter().filter_map(|heir| Some((survey.health.get(&heir.id)?.applied, heir.id)));
-        return applied.max().filter(|(index, _)| *index >= changed_at).map(|(_, id)| SiteStep::Transfer(id));
+        let best =
+            successors.iter().max_by_key(|voter| survey.health.get(&voter.id).map(|health| health.applied));
+        return best.map(|voter| SiteStep::Transfer(voter.id));
     }
     if let Some(demoted) = demoted {
         let left = voters.iter().filter(|voter| voter.id != demoted.id && answers(voter)).count();
@@ -94,7 +95,7 @@ pub fn next_site_step(survey: &SiteSurvey, leader: MemberId, changed_at: Index) 
             return Some(SiteStep::Demote(demoted.id));
         }
     }
-    let may_promote = !survey.is_switching() || ready.len() + heirs.len() == target.len();
+    let may_promote = !survey.is_switching() || ready.len() + successors.len() == target.len();
     ready.first().filter(|_| may_promote).map(|learner| SiteStep::Promote(learner.id))
 }
 

@@ -54,7 +54,7 @@ fn has_working_quorum(survey: &SiteSurvey) -> bool {
 /// Takes all possible steps, checks each, and returns them with the last leader.
 fn run(store: &Store, members: &Members, mut leader: MemberId, silent: u32) -> (Vec<SiteStep>, MemberId) {
     let (mut steps, mut batch) = (Vec::new(), store.batch());
-    while let Some(step) = next_site_step(&survey(members, silent), leader, Index(0)) {
+    while let Some(step) = next_site_step(&survey(members, silent), leader) {
         match step.clone() {
             SiteStep::Activate(site) => {
                 members.apply_activation(site, members.sites().active.as_ref(), &mut batch)
@@ -135,16 +135,9 @@ fn votes_move_in_turn_and_a_silent_voter_goes_first() {
 }
 
 #[test]
-fn switchover_waits_for_an_unhealthy_target_and_for_an_heir_that_lacks_a_change() {
+fn switchover_waits_for_an_unhealthy_member_of_the_target() {
     let store = empty_store();
-    assert_eq!(
-        next_site_step(&survey(&cluster(&store, "EEEwww", Some("w")), 0b10_0000), MemberId(1), Index(0)),
-        None
-    );
-    assert_eq!(
-        next_site_step(&survey(&cluster(&store, "EeeWWw", Some("w")), 0), MemberId(1), Index(1)),
-        None
-    );
+    assert_eq!(next_site_step(&survey(&cluster(&store, "EEEwww", Some("w")), 0b10_0000), MemberId(1)), None);
 }
 
 #[test]
@@ -161,7 +154,7 @@ fn leader_activates_its_site_unless_the_voters_are_spread_or_unknown() {
         ("EWN", false),
         ("EEW", false),
     ] {
-        let step = next_site_step(&survey(&cluster(&store, letters, None), 0), MemberId(1), Index(0));
+        let step = next_site_step(&survey(&cluster(&store, letters, None), 0), MemberId(1));
         assert_eq!(step, activates.then(|| SiteStep::Activate(site("e"))), "{letters}");
     }
 }

@@ -9,7 +9,7 @@ use consensus::{MemberChange, ProposalKind};
 use members::{SiteStep, next_site_step};
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
-use types::{Author, Index, MemberId, MembershipError, SITES_LEVEL, SiteSurvey};
+use types::{Author, MemberId, MembershipError, SITES_LEVEL, SiteSurvey};
 
 use crate::node::Node;
 use crate::state::ticket::WriteTicket;
@@ -39,8 +39,7 @@ pub(crate) async fn survey(node: &Node) -> SiteSurvey {
 
 /// Runs until it is dropped.
 pub(crate) async fn run(node: &Node) {
-    let (me, mut has_warned) = (node.peers.identity.member, false);
-    let (mut voters, mut changed_at, mut surveyed_at) = (Vec::new(), Index(0), None::<Instant>);
+    let (me, mut has_warned, mut surveyed_at) = (node.peers.identity.member, false, None::<Instant>);
     loop {
         let replicated = node.state.load_full();
         let (sites, is_leader) = (replicated.members.sites(), node.shared.is_confirmed_leader());
@@ -55,11 +54,7 @@ pub(crate) async fn run(node: &Node) {
             let found = survey(node).await;
             surveyed_at = Some(Instant::now());
             node.site_survey.lock().clone_from(&found);
-            let now = node.state.load().members.voters();
-            if now != voters {
-                (voters, changed_at) = (now, node.shared.applied_index());
-            }
-            let step = next_site_step(&found, me, changed_at).filter(|_| node.shared.is_confirmed_leader());
+            let step = next_site_step(&found, me).filter(|_| node.shared.is_confirmed_leader());
             if let Some(step) = step
                 && take_step(node, &found, step).await
             {

@@ -43,7 +43,9 @@ pub(super) fn check_sites(list: &SiteListResponse) -> Vec<Finding> {
         add(
             Severity::Warning,
             problem,
-            Some("check its disk, and its network to the leader; until then, its site cannot be promoted"),
+            Some(
+                "its site cannot be promoted until it is current; check that it runs, its disk, and its network",
+            ),
         );
     }
     if let Some(names) = names(&|_, member| member.may_bootstrap).filter(|_| list.sites.len() > 1) {
