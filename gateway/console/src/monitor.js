@@ -54,7 +54,7 @@ function sample(now, seconds) {
     [...now].map(([name, value]) => [name, Math.max(0, value - (monitor.metrics.get(name) ?? 0))]),
   );
   // Without the calls with which this page asks for the state of the cluster.
-  const own = /Maintenance|Cluster|Admission|Keyspace/;
+  const own = /Maintenance|Cluster|Admission|Keyspace|Sites/;
   const calls = series("grpc_server_handled_total", growth).filter(([name]) => !own.test(name));
   return {
     requests: (sum(calls) + sum(series("etcd_http_received_total", growth))) / seconds,

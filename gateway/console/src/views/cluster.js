@@ -5,13 +5,15 @@ import { chart } from "../chart.js";
 import { curlButton, v3Command } from "../curl.js";
 import { badge, box, card, fill, h, heading, link, muted, notice, stat, tableOf } from "../dom.js";
 import { counted, duration, rate, size } from "../format.js";
-import { gauge, monitor } from "../monitor.js";
+import { gauge, monitor, series } from "../monitor.js";
 import { events } from "./events.js";
 import { load } from "./load.js";
 
 /** @typedef {{ID: string, name?: string, clientURLs?: string[], isLearner?: boolean}} Member */
 /** What a member has told over the peer port. @typedef {{id: string, version?: string, applied?: number}} Report */
 /** @typedef {{status: any, members: Member[], reports: Report[]}} Facts */
+/** Members without a site are in one without a name. @typedef {{name?: string, lag_micros?: string, members: {ID: string}[]}} Site */
+/** @typedef {{active?: string, is_switching?: boolean, sites?: Site[]}} SiteList */
 
 /** @param {AbortSignal} signal @returns {Promise<Facts>} */
 export async function clusterFacts(signal) {
@@ -57,6 +59,21 @@ function summary({ status, members, reports }) {
   ];
 }
 
+/** @param {SiteList} list */
+function siteSummary({ active, is_switching, sites = [] }) {
+  if (!active) return sites.length ? [stat("Active site", "None")] : [];
+  const loss = (/** @type {Site} */ { name, lag_micros }) => {
+    const [label, seconds] = [`Failover to ${name}`, Number(lag_micros ?? 0) / 1e6];
+    return seconds < 0
+      ? stat(label, "Unknown", badge("may lose writes", "bad"))
+      : stat(label, duration(seconds), muted("of writes would be lost"));
+  };
+  return [
+    stat("Active site", active, is_switching && badge("switchover in progress", "warn")),
+    ...sites.filter(({ name }) => name && name !== active).map(loss),
+  ];
+}
+
 const QUORUM_ADVICE =
   "Start the missing members, or repair the network. " +
   "Only if their data is lost for good, run “kvorum recover” beside a surviving member.";
@@ -68,16 +85,18 @@ function quorumNotice({ members, reports }) {
   return 2 * missing.length >= voters.length && notice("bad", `There is no quorum. ${QUORUM_ADVICE}`);
 }
 
-/** @param {Facts} facts */
-function memberTable({ status, members, reports }) {
+/** @param {Facts} facts @param {SiteList} list */
+function memberTable({ status, members, reports }, { active, sites = [] }) {
   const newest = Math.max(...reports.map((report) => report.applied ?? 0));
   const row = (/** @type {Member} */ member) => {
     const report = reports.find((one) => one.id === member.ID);
-    const role =
-      member.ID === status.leader ? badge("leader", "accent") : badge(member.isLearner ? "learner" : "voter");
+    const site = sites.find((one) => one.members.some(({ ID }) => ID === member.ID))?.name;
+    const learner = active && site && site !== active ? "standby" : "learner";
+    const role = member.ID === status.leader ? badge("leader", "accent") : badge(member.isLearner ? learner : "voter");
     const lag = report?.applied === undefined ? "–" : counted(newest - report.applied, "entry").replace("ys", "ies");
     return [
       [h("strong", {}, nameOf(member)), member.ID === status.header.member_id && h("small", {}, " serves this page")],
+      ...(sites.length ? [site || "–"] : []),
       role,
       report ? badge("up", "good") : badge(member.name ? "no contact" : "not started", "bad"),
       lag,
@@ -85,17 +104,30 @@ function memberTable({ status, members, reports }) {
       h("span", { className: "code" }, member.clientURLs?.join(" ") ?? "–"),
     ];
   };
-  return tableOf(["Member", "Role", "State", "Lag", "Version", "Client URLs"], members.map(row));
+  const titles = ["Member", ...(sites.length ? ["Site"] : []), "Role", "State", "Lag", "Version", "Client URLs"];
+  return tableOf(titles, members.map(row));
 }
 
 /** @param {import("../dom.js").Context} context */
 export async function cluster({ signal, reload }) {
-  const [stats, members, charts] = [box("stats"), h("div"), box("charts")];
+  const [stats, siteStats, members, charts] = [box("stats"), box("stats"), h("div"), box("charts")];
   const [causes, recent] = [load(signal), events(signal)];
+  /** @type {SiteList} */
+  let sites = {};
+  let isListingSites = false;
+  // The list waits for members that do not answer, and must not delay the rest of the page.
+  const listSites = async () => {
+    if (isListingSites) return;
+    isListingSites = true;
+    sites = await v3("site/list", {}, signal).catch(() => ({}));
+    isListingSites = false;
+  };
   const show = (/** @type {Facts} */ facts) => {
     // Replacing a link would take the keyboard's focus from it.
     if (!stats.contains(document.activeElement)) fill(stats, summary(facts));
-    fill(members, quorumNotice(facts), memberTable(facts));
+    fill(siteStats, siteSummary(sites));
+    siteStats.hidden = !sites.sites?.length;
+    fill(members, quorumNotice(facts), memberTable(facts, sites));
   };
   const plot = () => {
     const values = (/** @type {"requests" | "latency" | "sync"} */ name) => monitor.samples.map((one) => one?.[name]);
@@ -111,6 +143,7 @@ export async function cluster({ signal, reload }) {
     plot();
     if (isBusy || !monitor.isConnected) return;
     isBusy = true;
+    if (sites.sites?.length || series("kvorum_site_active").length) listSites();
     await Promise.all([
       clusterFacts(signal).then(show, (error) => error.needsLogin && reload()),
       causes.update(),
@@ -119,6 +152,7 @@ export async function cluster({ signal, reload }) {
     isBusy = false;
   };
   try {
+    listSites();
     show(await clusterFacts(signal));
   } catch (error) {
     // A login needs a leader. The metrics do not.
@@ -135,5 +169,6 @@ export async function cluster({ signal, reload }) {
   monitor.events.addEventListener("update", update, { signal });
   const curl = curlButton(v3Command("maintenance/status", {}));
   const title = h("h2", {}, "Load of this member");
-  return [heading("Cluster", curl), stats, card("Members", members), recent.card, title, charts, ...causes.cards];
+  const overview = [stats, siteStats, card("Members", members)];
+  return [heading("Cluster", curl), ...overview, recent.card, title, charts, ...causes.cards];
 }

@@ -4,6 +4,7 @@ mod alerts;
 mod failures;
 mod probes;
 mod prometheus;
+mod sites;
 mod sockets;
 mod traces;
 mod usage;
