@@ -18,11 +18,21 @@ groups:
           description: "{{ $labels.job }}: members that are down or that others cannot reach: {{ $value }}."
           runbook: "Start them again, or replace them: docs/operations/failures.md, A few followers fail."
       - alert: etcdInsufficientMembers
-        expr: sum(up{job=~".*etcd.*"} == bool 1) without (instance) < ((count(up{job=~".*etcd.*"}) without (instance) + 1) / 2)
+        # The mixin counts every target as a voter. With sites, an absent standby would then look like a lost majority, and
+        # a running one would hide it.
+        expr: |-
+          (
+            sum(up{job=~".*etcd.*"} == bool 1) without (instance) < ((count(up{job=~".*etcd.*"}) without (instance) + 1) / 2)
+            unless max without (instance, site) (kvorum_site_active{job=~".*etcd.*"}) == 1
+          ) or (
+            sum without (instance) (1 - etcd_server_is_learner{job=~".*etcd.*"})
+              < (max without (instance) (sum without (site) (kvorum_site_voters{job=~".*etcd.*"})) + 1) / 2
+            and max without (instance, site) (kvorum_site_active{job=~".*etcd.*"}) == 1
+          )
         for: 3m
         labels: {severity: critical}
         annotations:
-          description: "{{ $labels.job }}: members that are up: {{ $value }}. This is no majority, so writes fail."
+          description: "{{ $labels.job }}: voters that are up: {{ $value }}. This is no majority, so writes fail."
           runbook: "Start the missing members. Only if their data is lost for good, run `kvorum recover` beside a survivor: docs/operations/failures.md, A majority fails."
       - alert: etcdNoLeader
         expr: etcd_server_has_leader{job=~".*etcd.*"} == 0
@@ -140,6 +150,31 @@ groups:
         annotations:
           description: "{{ $labels.job }}: the learner {{ $labels.instance }} was last current {{ $value | humanizeDuration }} ago."
           runbook: "Check its disk and its network to the leader, or remove it: docs/operations/members.md."
+      - alert: kvorumStandbyBehind
+        # The leader's view, because a member that is cut off may have missed a switchover. An unknown lag is +Inf.
+        expr: |-
+          (
+            max without (instance) (kvorum_site_lag_seconds{job=~".*etcd.*"} and ignoring (site) etcd_server_is_leader{job=~".*etcd.*"} == 1)
+            or min without (instance) (kvorum_site_lag_seconds{job=~".*etcd.*"})
+          ) > 10
+        for: 2m
+        labels: {severity: warning}
+        annotations:
+          description: '{{ $labels.job }}: a failover to {{ $labels.site }} would lose {{ if eq (print $value) "+Inf" }}an unknown amount{{ else }}{{ $value | humanizeDuration }}{{ end }} of writes.'
+          runbook: "`kvorumctl site list` names the cause. Check that site's members and the link to it: docs/operations/standby.md, Monitoring."
+      - alert: kvorumSwitchoverStuck
+        # Voters may be in several sites as long as none is active.
+        expr: |-
+          max without (instance) (
+            kvorum_site_voters{job=~".*etcd.*"} > 0 and kvorum_site_active{job=~".*etcd.*"} == 0
+            and ignoring (site) max without (site) (kvorum_site_active{job=~".*etcd.*"}) == 1
+            and ignoring (site) etcd_server_is_leader{job=~".*etcd.*"} == 1
+          )
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          description: "{{ $labels.job }}: voters that stay in the site {{ $labels.site }}, which is not active: {{ $value }}."
+          runbook: "`kvorumctl site list` shows what the switchover waits for. Repair that member, or promote the old site again: docs/operations/standby.md, Switch over."
       - alert: kvorumAlarmRaised
         expr: max without (instance) (etcd_debugging_server_alarms{job=~".*etcd.*"}) > 0
         for: 1m

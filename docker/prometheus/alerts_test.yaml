@@ -17,7 +17,7 @@ tests:
         exp_alerts:
           - exp_labels: {job: etcd, severity: critical}
             exp_annotations:
-              description: "etcd: members that are up: 1. This is no majority, so writes fail."
+              description: "etcd: voters that are up: 1. This is no majority, so writes fail."
               runbook: "Start the missing members. Only if their data is lost for good, run `kvorum recover` beside a survivor: docs/operations/failures.md, A majority fails."
       - {eval_time: 5m, alertname: etcdNoLeader}
       - eval_time: 10m
@@ -44,6 +44,72 @@ tests:
       - {series: 'up{job="etcd", instance="c"}', values: '0+0x10'}
     alert_rule_test:
       - {eval_time: 10m, alertname: etcdInsufficientMembers}
+
+  - name: the standby site and one voter stop, and the others have a majority
+    interval: 1m
+    input_series:
+      - {series: 'up{job="etcd", instance="e1"}', values: '1x10'}
+      - {series: 'up{job="etcd", instance="e2"}', values: '1x10'}
+      - {series: 'up{job="etcd", instance="e3"}', values: '0x10'}
+      - {series: 'up{job="etcd", instance="w1"}', values: '0x10'}
+      - {series: 'up{job="etcd", instance="w2"}', values: '0x10'}
+      - {series: 'up{job="etcd", instance="w3"}', values: '0x10'}
+      - {series: 'etcd_server_is_learner{job="etcd", instance="e1"}', values: '0x10'}
+      - {series: 'etcd_server_is_learner{job="etcd", instance="e2"}', values: '0x10'}
+      - {series: 'kvorum_site_voters{job="etcd", instance="e1", site="east"}', values: '3x10'}
+      - {series: 'kvorum_site_voters{job="etcd", instance="e1", site="west"}', values: '0x10'}
+      - {series: 'kvorum_site_active{job="etcd", instance="e1", site="east"}', values: '1x10'}
+    alert_rule_test:
+      - {eval_time: 10m, alertname: etcdInsufficientMembers}
+
+  - name: two of three voters stop beside a standby site
+    interval: 1m
+    input_series:
+      - {series: 'up{job="etcd", instance="e1"}', values: '1x10'}
+      - {series: 'up{job="etcd", instance="e2"}', values: '0x10'}
+      - {series: 'up{job="etcd", instance="e3"}', values: '0x10'}
+      - {series: 'up{job="etcd", instance="w1"}', values: '1x10'}
+      - {series: 'up{job="etcd", instance="w2"}', values: '1x10'}
+      - {series: 'up{job="etcd", instance="w3"}', values: '1x10'}
+      - {series: 'etcd_server_is_learner{job="etcd", instance="e1"}', values: '0x10'}
+      - {series: 'etcd_server_is_learner{job="etcd", instance="w1"}', values: '1x10'}
+      - {series: 'etcd_server_is_learner{job="etcd", instance="w2"}', values: '1x10'}
+      - {series: 'etcd_server_is_learner{job="etcd", instance="w3"}', values: '1x10'}
+      - {series: 'kvorum_site_voters{job="etcd", instance="w1", site="east"}', values: '3x10'}
+      - {series: 'kvorum_site_voters{job="etcd", instance="w1", site="west"}', values: '0x10'}
+      - {series: 'kvorum_site_active{job="etcd", instance="w1", site="east"}', values: '1x10'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: etcdInsufficientMembers
+        exp_alerts:
+          - exp_labels: {job: etcd, severity: critical}
+            exp_annotations:
+              description: "etcd: voters that are up: 1. This is no majority, so writes fail."
+              runbook: "Start the missing members. Only if their data is lost for good, run `kvorum recover` beside a survivor: docs/operations/failures.md, A majority fails."
+
+  - name: the active site stops
+    interval: 1m
+    input_series:
+      - {series: 'up{job="etcd", instance="e1"}', values: '0x10'}
+      - {series: 'up{job="etcd", instance="e2"}', values: '0x10'}
+      - {series: 'up{job="etcd", instance="e3"}', values: '0x10'}
+      - {series: 'up{job="etcd", instance="w1"}', values: '1x10'}
+      - {series: 'up{job="etcd", instance="w2"}', values: '1x10'}
+      - {series: 'up{job="etcd", instance="w3"}', values: '1x10'}
+      - {series: 'etcd_server_is_learner{job="etcd", instance="w1"}', values: '1x10'}
+      - {series: 'etcd_server_is_learner{job="etcd", instance="w2"}', values: '1x10'}
+      - {series: 'etcd_server_is_learner{job="etcd", instance="w3"}', values: '1x10'}
+      - {series: 'kvorum_site_voters{job="etcd", instance="w1", site="east"}', values: '3x10'}
+      - {series: 'kvorum_site_voters{job="etcd", instance="w1", site="west"}', values: '0x10'}
+      - {series: 'kvorum_site_active{job="etcd", instance="w1", site="east"}', values: '1x10'}
+    alert_rule_test:
+      - eval_time: 10m
+        alertname: etcdInsufficientMembers
+        exp_alerts:
+          - exp_labels: {job: etcd, severity: critical}
+            exp_annotations:
+              description: "etcd: voters that are up: 0. This is no majority, so writes fail."
+              runbook: "Start the missing members. Only if their data is lost for good, run `kvorum recover` beside a survivor: docs/operations/failures.md, A majority fails."
 
   - name: the leader changes constantly, and once in the other cluster
     interval: 1m
@@ -243,6 +309,80 @@ tests:
               description: "etcd: the learner a was last current 10m 0s ago."
               runbook: "Check its disk and its network to the leader, or remove it: docs/operations/members.md."
       - {eval_time: 13m, alertname: kvorumLearnerBehind}
+
+  - name: the standby falls behind, stops answering, and catches up
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_is_leader{job="etcd", instance="e1"}', values: '1x15'}
+      - {series: 'kvorum_site_lag_seconds{job="etcd", instance="e1", site="east"}', values: '0x15'}
+      - {series: 'kvorum_site_lag_seconds{job="etcd", instance="e1", site="west"}', values: '0.1 0.1 30 60 90 120 Inf Inf Inf 0.1x6'}
+    alert_rule_test:
+      - {eval_time: 3m, alertname: kvorumStandbyBehind}
+      - eval_time: 5m
+        alertname: kvorumStandbyBehind
+        exp_alerts:
+          - exp_labels: {job: etcd, site: west, severity: warning}
+            exp_annotations:
+              description: "etcd: a failover to west would lose 2m 0s of writes."
+              runbook: "`kvorumctl site list` names the cause. Check that site's members and the link to it: docs/operations/standby.md, Monitoring."
+      - eval_time: 7m
+        alertname: kvorumStandbyBehind
+        exp_alerts:
+          - exp_labels: {job: etcd, site: west, severity: warning}
+            exp_annotations:
+              description: "etcd: a failover to west would lose an unknown amount of writes."
+              runbook: "`kvorumctl site list` names the cause. Check that site's members and the link to it: docs/operations/standby.md, Monitoring."
+      - {eval_time: 10m, alertname: kvorumStandbyBehind}
+
+  - name: a member that is cut off does not know the lag, but the leader does
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_is_leader{job="etcd", instance="e1"}', values: '1x10'}
+      - {series: 'etcd_server_is_leader{job="etcd", instance="e2"}', values: '0x10'}
+      - {series: 'kvorum_site_lag_seconds{job="etcd", instance="e1", site="west"}', values: '0.1x10'}
+      - {series: 'kvorum_site_lag_seconds{job="etcd", instance="e2", site="west"}', values: 'Inf Inf Inf Inf Inf Inf'}
+    alert_rule_test:
+      - {eval_time: 5m, alertname: kvorumStandbyBehind}
+
+  - name: only the standby answers, and falls behind
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_is_leader{job="etcd", instance="w1"}', values: '0x10'}
+      - {series: 'kvorum_site_lag_seconds{job="etcd", instance="w1", site="west"}', values: '0+60x10'}
+    alert_rule_test:
+      - eval_time: 5m
+        alertname: kvorumStandbyBehind
+        exp_alerts:
+          - exp_labels: {job: etcd, site: west, severity: warning}
+            exp_annotations:
+              description: "etcd: a failover to west would lose 5m 0s of writes."
+              runbook: "`kvorumctl site list` names the cause. Check that site's members and the link to it: docs/operations/standby.md, Monitoring."
+
+  - name: a switchover pauses and finishes, a member has missed it, and the other cluster has no active site
+    interval: 1m
+    input_series:
+      - {series: 'etcd_server_is_leader{job="etcd", instance="e1"}', values: '1x20'}
+      - {series: 'kvorum_site_active{job="etcd", instance="e1", site="east"}', values: '1 0x19'}
+      - {series: 'kvorum_site_active{job="etcd", instance="e1", site="west"}', values: '0 1x19'}
+      - {series: 'kvorum_site_voters{job="etcd", instance="e1", site="east"}', values: '3 2x10 0x8'}
+      - {series: 'kvorum_site_voters{job="etcd", instance="e1", site="west"}', values: '0 1x10 3x8'}
+      - {series: 'etcd_server_is_leader{job="etcd", instance="e2"}', values: '0x20'}
+      - {series: 'kvorum_site_active{job="etcd", instance="e2", site="east"}', values: '0x20'}
+      - {series: 'kvorum_site_active{job="etcd", instance="e2", site="west"}', values: '1x20'}
+      - {series: 'kvorum_site_voters{job="etcd", instance="e2", site="east"}', values: '3x20'}
+      - {series: 'etcd_server_is_leader{job="etcd-spread", instance="a"}', values: '1x20'}
+      - {series: 'kvorum_site_active{job="etcd-spread", instance="a", site="north"}', values: '0x20'}
+      - {series: 'kvorum_site_voters{job="etcd-spread", instance="a", site="north"}', values: '1x20'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: kvorumSwitchoverStuck}
+      - eval_time: 10m
+        alertname: kvorumSwitchoverStuck
+        exp_alerts:
+          - exp_labels: {job: etcd, site: east, severity: warning}
+            exp_annotations:
+              description: "etcd: voters that stay in the site east, which is not active: 2."
+              runbook: "`kvorumctl site list` shows what the switchover waits for. Repair that member, or promote the old site again: docs/operations/standby.md, Switch over."
+      - {eval_time: 15m, alertname: kvorumSwitchoverStuck}
 
   - name: NOSPACE is raised by one member, seen by two, and disarmed
     interval: 1m

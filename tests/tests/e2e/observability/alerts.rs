@@ -8,7 +8,7 @@ use std::process::Command;
 use std::thread;
 use std::time::Duration;
 
-use ::tests::cluster::{ClusterConfig, LagInjector, LagKind, LinkState};
+use ::tests::cluster::{ClusterConfig, LagInjector, LagKind, LinkState, sites};
 use ::tests::disk::TmpfsDisk;
 use ::tests::json::{self, base64};
 use ::tests::{Cluster, ServerBinary, free_port, operator_actions, repository_root, until};
@@ -17,6 +17,7 @@ use rand::RngExt as _;
 use serde_json::json;
 
 use super::prometheus::{PrometheusProcess, TIMEOUT};
+use super::sites::start_paused_switchover;
 use super::usage::fill_upload_queue;
 
 const MEMBER_DOWN: &[&str] = &["etcdMembersDown warning"];
@@ -41,6 +42,8 @@ const QUOTA: &[&str] = &[
 const FULL_DISK: &[&str] = &["kvorumDiskNearlyFull warning", "kvorumDiskNearlyFull critical"];
 const SPLIT_BRAIN: &[&str] = &["kvorumSplitBrain critical"];
 const LEARNER_BEHIND: &[&str] = &["kvorumLearnerBehind warning"];
+const STANDBY_BEHIND: &[&str] = &["kvorumStandbyBehind warning"];
+const SWITCHOVER_STUCK: &[&str] = &["kvorumSwitchoverStuck warning"];
 const OVERLOAD: &[&str] = &["kvorumRequestsWait warning"];
 const MANY_KEYS: &[&str] = &["kvorumKeysNearMemoryLimit warning"];
 const MAINTENANCE_DUE: &[&str] = &[
@@ -163,6 +166,10 @@ scenarios! {
     alerts_fire_for_a_split_brain: force_member_behind_partition => SPLIT_BRAIN;
     #[ignore = "make test-full: takes long"]
     alerts_fire_for_a_learner_that_is_cut_off: cut_off_learner => LEARNER_BEHIND;
+    #[ignore = "make test-full: takes long"]
+    alerts_report_an_absent_standby_but_no_lost_majority: stop_standby => STANDBY_BEHIND;
+    #[ignore = "make test-full: takes long"]
+    alerts_fire_for_a_paused_switchover: pause_switchover => SWITCHOVER_STUCK;
     #[ignore = "make test-full: takes long"]
     alerts_fire_while_requests_wait: overload_member => OVERLOAD;
     #[ignore = "make test-full: takes long"]
@@ -329,5 +336,22 @@ fn cut_off_learner() -> anyhow::Result<AlertSet> {
         .context("the learner is not current")?;
     cluster.links().partition(&[0], &[learner], LinkState::Cut);
     let fired = expect_alerts(&prometheus, LEARNER_BEHIND, || {})?;
+    cluster.mark_passed().map(|()| fired)
+}
+
+fn stop_standby() -> anyhow::Result<AlertSet> {
+    let mut cluster = sites::start(&cluster_config(1)?, 2)?;
+    let prometheus = start_prometheus(&cluster)?;
+    expect_no_alerts(&prometheus, &cluster)?;
+    cluster.kill_members(&[1, 2])?;
+    let fired = expect_alerts(&prometheus, &[STANDBY_BEHIND, MEMBER_DOWN].concat(), || {})?;
+    let lost_majority = r#"count_over_time(ALERTS{alertname="etcdInsufficientMembers"}[5s])"#;
+    ensure!(prometheus.count_series(lost_majority)? == 0, "the standby counts for the majority");
+    cluster.mark_passed().map(|()| fired)
+}
+
+fn pause_switchover() -> anyhow::Result<AlertSet> {
+    let cluster = start_paused_switchover()?;
+    let fired = expect_alerts(&start_prometheus(&cluster)?, SWITCHOVER_STUCK, || {})?;
     cluster.mark_passed().map(|()| fired)
 }

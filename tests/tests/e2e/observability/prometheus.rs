@@ -7,8 +7,8 @@ use std::net::{Ipv4Addr, SocketAddr};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use ::tests::cluster::ClusterConfig;
-use ::tests::{Cluster, ServerBinary, http1, operator_actions, repository_root, until};
+use ::tests::cluster::{ClusterConfig, sites};
+use ::tests::{ServerBinary, http1, operator_actions, repository_root, until};
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 
@@ -167,8 +167,9 @@ fn prometheus_has_data_for_every_dashboard_query() -> anyhow::Result<()> {
     let backups = tempfile::tempdir()?;
     let archive = format!("--archive-dir={}", backups.path().display());
     let settings =
-        ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_flags(&["--metrics=extensive", &archive]);
-    let mut cluster = Cluster::start(&settings)?;
+        ClusterConfig::new(&ServerBinary::kvorum()?, 2).with_flags(&["--metrics=extensive", &archive]);
+    // The third member is a standby, without which the panels about sites are empty.
+    let mut cluster = sites::start(&settings, 1)?;
     operator_actions::expose_alarm_metric(cluster.member(0).address())?;
     let addresses: Vec<SocketAddr> = (0..3).map(|number| cluster.member(number).address()).collect();
     let leader = cluster.wait_leader()?;
