@@ -1,15 +1,27 @@
 //! Helpers for the tests of several topics.
 
 use std::fs;
-use std::path::Path;
+use std::net::SocketAddr;
+use std::path::{Path, PathBuf};
 use std::process::Child;
 use std::sync::Arc;
 use std::time::Duration;
 
+use ::tests::client::{lazy_channel, runtime};
+use ::tests::cluster::Member;
+use ::tests::json::metric_sum;
+use ::tests::keep_alive::KeepAliveStream;
 use ::tests::{Cluster, until};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
+use proto::etcdserverpb::watch_client::WatchClient;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use tokio_stream::StreamExt as _;
+use tonic::Streaming;
 use types::{Key, LeaseId, Put};
+
+const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// A process that is killed when this is dropped.
 pub(crate) struct KillOnDrop(pub(crate) Child);
@@ -24,7 +36,7 @@ impl Drop for KillOnDrop {
 /// again.
 pub(crate) fn make_leader(cluster: &mut Cluster, target: usize) -> anyhow::Result<()> {
     let id = cluster.member(target).client()?.member_id()?;
-    let leads = until(Duration::from_mins(1), || {
+    let leads = until(TIMEOUT, || {
         let leader = cluster.leader()?;
         if leader != target {
             drop(cluster.member(leader).client().ok()?.move_leader(id));
@@ -77,4 +89,49 @@ pub(crate) fn insert_key_offline(database: &Path) -> anyhow::Result<()> {
     writer.publish();
     store.flush()?;
     Ok(())
+}
+
+/// Watches the key `key`.
+pub(crate) fn open_watch(
+    address: SocketAddr,
+    start_revision: i64,
+) -> anyhow::Result<Streaming<WatchResponse>> {
+    let create = WatchCreateRequest { key: "key".into(), start_revision, ..WatchCreateRequest::default() };
+    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let requests = tokio_stream::once(request).chain(tokio_stream::pending());
+    let mut client = WatchClient::new(lazy_channel(address, TIMEOUT)?);
+    Ok(runtime().block_on(client.watch(requests))?.into_inner())
+}
+
+/// The next response that has events, or that ends the watch.
+pub(crate) fn next_change(watch: &mut Streaming<WatchResponse>) -> anyhow::Result<WatchResponse> {
+    loop {
+        let next = runtime().block_on(async { tokio::time::timeout(TIMEOUT, watch.message()).await });
+        let response = next??.context("the stream has ended")?;
+        if response.canceled || !response.events.is_empty() {
+            return Ok(response);
+        }
+    }
+}
+
+/// The TTL in the answer to a keep-alive, which is 0 for a lease that is gone.
+pub(crate) fn renew(member: &Member, lease: i64) -> anyhow::Result<i64> {
+    let stream = KeepAliveStream::open(member.address())?;
+    stream.send(lease)?;
+    Ok(stream.receive()?.1)
+}
+
+/// Waits until the member has archived what it has applied so far.
+pub(crate) fn wait_archived(member: &Member) -> anyhow::Result<()> {
+    let metric = |name| metric_sum(member.address(), name, "");
+    let applied = metric("etcd_server_proposals_applied_total")?;
+    until(TIMEOUT, || metric("kvorum_archive_index").ok().filter(|archived| *archived >= applied))
+        .map(drop)
+        .context("the archive does not catch up")
+}
+
+/// The database of a stopped member that was installed from a snapshot.
+pub(crate) fn live_database(member: &Member) -> anyhow::Result<PathBuf> {
+    let dir = member.data_dir().join("member");
+    Ok(dir.join(file_names(&dir)?.iter().rfind(|name| name.starts_with("db-")).context("a database")?))
 }

@@ -1,6 +1,5 @@
 //! A learner never hurts the voters, whether it is dead, slow, cut off, full or corrupt. These tests run with Kvorum only.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use ::tests::cluster::{BackgroundWriter, ClusterConfig, LagInjector, LagKind, LinkState, Member};
@@ -11,7 +10,7 @@ use ::tests::{Client, Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
 
-use crate::support::{file_names, insert_key_offline};
+use crate::support::{insert_key_offline, live_database};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// The size of a small disk, and of the large values that fill it.
@@ -207,12 +206,6 @@ fn corrupt_learners_that_agree_get_the_alarm_and_do_not_outvote_the_voter() -> a
     cluster.member(1).wait_log_text(&["data differs from the others"])?;
     expect_promotion_refused(&cluster, ids[0])?;
     cluster.mark_passed()
-}
-
-/// The database of a stopped member that was installed from a snapshot.
-fn live_database(member: &Member) -> anyhow::Result<PathBuf> {
-    let dir = member.data_dir().join("member");
-    Ok(dir.join(file_names(&dir)?.iter().rfind(|name| name.starts_with("db-")).context("a database")?))
 }
 
 /// While `action` hinders the learner, three voters must accept all writes. Afterwards the learner must catch up.

@@ -17,6 +17,7 @@ mod misconfiguration;
 mod paused_leader;
 mod rejoin;
 mod restart;
+mod sites;
 mod slow_disk;
 mod slow_dns_and_logging;
 mod snapshot_install;

@@ -7,7 +7,7 @@ mod fencing;
 mod first_start;
 mod forced;
 mod lost_data;
-mod recover;
+pub(super) mod recover;
 mod restarts;
 mod restored;
 mod rollback;
@@ -41,13 +41,13 @@ fn start(config: &ClusterConfig) -> anyhow::Result<Cluster> {
 }
 
 /// Sets the only key, when these members have a leader, and waits until each has the value.
-fn write(cluster: &Cluster, members: &[usize], value: &str) -> anyhow::Result<()> {
+pub(super) fn write(cluster: &Cluster, members: &[usize], value: &str) -> anyhow::Result<()> {
     cluster.member(cluster.wait_leader_among(members)?).client()?.put("key", value)?;
     expect_value(cluster, members, value)
 }
 
 /// The first linearizable read that each of these members serves must have this value.
-fn expect_value(cluster: &Cluster, members: &[usize], value: &str) -> anyhow::Result<()> {
+pub(super) fn expect_value(cluster: &Cluster, members: &[usize], value: &str) -> anyhow::Result<()> {
     for member in members.iter().map(|number| cluster.member(*number)) {
         let client = member.client()?;
         let found = until(TIMEOUT, || client.get("key").ok())
@@ -58,7 +58,7 @@ fn expect_value(cluster: &Cluster, members: &[usize], value: &str) -> anyhow::Re
 }
 
 /// Kills these members, and deletes their data.
-fn lose_volumes(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
+pub(super) fn lose_volumes(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
     cluster.kill_members(members)?;
     members.iter().try_for_each(|number| cluster.member(*number).wipe())
 }
@@ -84,7 +84,7 @@ fn crash_at(cluster: &mut Cluster, number: usize, failpoint: &str) -> anyhow::Re
 }
 
 /// Waits until the member's last process has logged a line with all of these texts.
-fn expect_log(member: &Member, texts: &[&str]) -> anyhow::Result<()> {
+pub(super) fn expect_log(member: &Member, texts: &[&str]) -> anyhow::Result<()> {
     let has_all = |line: &str| texts.iter().all(|text| line.contains(text));
     until(TIMEOUT, || member.log_since_start().lines().any(has_all).then_some(()))
         .with_context(|| format!("{} does not log {texts:?}", member.name))
@@ -97,7 +97,7 @@ fn expect_no_data(member: &Member) -> anyhow::Result<()> {
 }
 
 /// The member must keep running for this reason, with an empty directory.
-fn expect_waiting(member: &mut Member, reason: &str) -> anyhow::Result<()> {
+pub(super) fn expect_waiting(member: &mut Member, reason: &str) -> anyhow::Result<()> {
     expect_log(member, &["this member has no data, and waits", reason])?;
     ensure!(member.is_running() && !member.is_healthy(), "{} does not wait", member.name);
     expect_no_data(member)
@@ -128,13 +128,13 @@ fn expect_fenced_start(member: &mut Member, cause: &str) -> anyhow::Result<()> {
     expect_exit(member, &[FENCED, cause])
 }
 
-fn wait_raft_started(member: &Member) -> anyhow::Result<()> {
+pub(super) fn wait_raft_started(member: &Member) -> anyhow::Result<()> {
     until(TIMEOUT, || member.has_started_raft().then_some(()))
         .with_context(|| format!("{} does not start", member.name))
 }
 
 /// Starts a single member with the data that `snapshot restore` makes out of `source`.
-fn start_restored(source: &[&str]) -> anyhow::Result<Cluster> {
+pub(super) fn start_restored(source: &[&str]) -> anyhow::Result<Cluster> {
     let mut restored = Cluster::new_unstarted(&ClusterConfig { size: 1, ..config()? })?;
     let member = restored.member(0);
     let identity = [

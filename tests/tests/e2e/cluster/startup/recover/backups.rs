@@ -5,23 +5,14 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use ::tests::cluster::Member;
-use ::tests::json::metric_sum;
 use ::tests::operator_actions::{save_snapshot, wait_voters};
 use ::tests::until;
 use anyhow::{Context as _, ensure};
 
 use super::super::{AUTO_REJOIN, TIMEOUT, config, expect_value, lose_volumes, start_restored, write};
-use super::clients::{grant_with_key, renew};
+use super::clients::grant_with_key;
 use super::{JUMP, LOST, expect_superseded, recover, revision, start_named};
-use crate::support::file_names;
-
-fn wait_archived(member: &Member) -> anyhow::Result<()> {
-    let metric = |name| metric_sum(member.address(), name, "");
-    let applied = metric("etcd_server_proposals_applied_total")?;
-    until(TIMEOUT, || metric("kvorum_archive_index").ok().filter(|archived| *archived >= applied))
-        .map(drop)
-        .context("the archive does not catch up")
-}
+use crate::support::{file_names, renew, wait_archived};
 
 /// The files of the member's current history in `archive`, once one of them is a snapshot, which is then the last.
 fn wait_files_of_history(member: &Member, archive: &Path) -> anyhow::Result<Vec<PathBuf>> {

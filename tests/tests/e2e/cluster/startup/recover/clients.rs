@@ -1,22 +1,16 @@
 //! What clients see of a recovery that loses writes, and of `--force-new-cluster`.
 
 use std::fs;
-use std::net::SocketAddr;
 
-use ::tests::client::{lazy_channel, runtime};
 use ::tests::cluster::{LinkState, Member, Proxy, ProxyKind};
 use ::tests::http1::{LineStream, encode_request};
 use ::tests::json::{base64, call_v3};
-use ::tests::keep_alive::KeepAliveStream;
 use ::tests::operator_actions::wait_voters;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
-use proto::etcdserverpb::watch_client::WatchClient;
-use proto::etcdserverpb::watch_request::RequestUnion;
-use proto::etcdserverpb::{WatchCreateRequest, WatchRequest, WatchResponse};
+use proto::etcdserverpb::WatchResponse;
 use serde_json::{Value, json};
-use tokio_stream::StreamExt as _;
 use tonic::Streaming;
 
 use super::super::{
@@ -26,7 +20,7 @@ use super::{
     JUMP, LOST, expect_output, expect_recovered_once, recover, revision, start_named, start_without_quorum,
     without_survivor,
 };
-use crate::support::make_leader;
+use crate::support::{make_leader, next_change, open_watch, renew};
 
 /// A TTL that does not end during a test, in seconds.
 const LONG_TTL: i64 = 3600;
@@ -48,36 +42,10 @@ fn write_v2(member: &Member, value: &str) -> anyhow::Result<Numbers> {
     Ok(Numbers { cluster_id: header.cluster_id, revision: header.revision, term: header.raft_term, v2_index })
 }
 
-fn open_watch(address: SocketAddr, start_revision: i64) -> anyhow::Result<Streaming<WatchResponse>> {
-    let create = WatchCreateRequest { key: "key".into(), start_revision, ..WatchCreateRequest::default() };
-    let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
-    let requests = tokio_stream::once(request).chain(tokio_stream::pending());
-    let mut client = WatchClient::new(lazy_channel(address, TIMEOUT)?);
-    Ok(runtime().block_on(client.watch(requests))?.into_inner())
-}
-
-/// The next response that has events, or that ends the watch.
-fn next_change(watch: &mut Streaming<WatchResponse>) -> anyhow::Result<WatchResponse> {
-    loop {
-        let next = runtime().block_on(async { tokio::time::timeout(TIMEOUT, watch.message()).await });
-        let response = next??.context("the stream has ended")?;
-        if response.canceled || !response.events.is_empty() {
-            return Ok(response);
-        }
-    }
-}
-
 fn expect_compacted(watch: &mut Streaming<WatchResponse>) -> anyhow::Result<()> {
     let response = next_change(watch)?;
     ensure!(response.canceled && response.compact_revision > JUMP, "the watch gets {response:?}");
     Ok(())
-}
-
-/// The TTL in the answer to a keep-alive, which is 0 for a lease that is gone.
-pub(super) fn renew(member: &Member, lease: i64) -> anyhow::Result<i64> {
-    let stream = KeepAliveStream::open(member.address())?;
-    stream.send(lease)?;
-    Ok(stream.receive()?.1)
 }
 
 /// Grants a lease with the key `leased-TTL`, and waits until the first member has both.

@@ -23,12 +23,12 @@ use anyhow::{Context as _, ensure};
 use super::{TIMEOUT, expect_log, expect_value, wait_raft_started, write};
 
 /// How far revisions jump by default.
-const JUMP: i64 = 1_000_000_000;
+pub(crate) const JUMP: i64 = 1_000_000_000;
 const LOST: &str = "--lost=m2,m3";
 const RECOVERED: &str = "The cluster is recovered";
 const UNCHANGED: &str = "nothing was changed";
 /// What a lost member logs while it waits for the operator.
-const SUPERSEDED: &str = "Run `kvorum recover --rejoin`";
+pub(crate) const SUPERSEDED: &str = "Run `kvorum recover --rejoin`";
 const NO_SUCCESSOR: &str = "no member of the recovered cluster answers";
 /// The timeout of a request that must fail, and may get no answer.
 const UNANSWERED: Duration = Duration::from_millis(200);
@@ -77,7 +77,7 @@ fn recovered_cluster(config: &ClusterConfig) -> anyhow::Result<Cluster> {
 }
 
 /// The command must have ended with this status, and have printed these texts. Returns all that it printed.
-fn expect_output(output: &Output, status: i32, texts: &[&str]) -> anyhow::Result<String> {
+pub(crate) fn expect_output(output: &Output, status: i32, texts: &[&str]) -> anyhow::Result<String> {
     let printed = String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned();
     ensure!(
         output.status.code() == Some(status) && texts.iter().all(|text| printed.contains(text)),
@@ -88,20 +88,20 @@ fn expect_output(output: &Output, status: i32, texts: &[&str]) -> anyhow::Result
 }
 
 /// On a busy machine, this can take longer than the command waits for it.
-fn wait_no_leader(member: &Member) -> anyhow::Result<()> {
+pub(crate) fn wait_no_leader(member: &Member) -> anyhow::Result<()> {
     until(TIMEOUT, || member.peer_status().ok()?["leaderUrls"].as_array()?.is_empty().then_some(()))
         .with_context(|| format!("{} keeps its leader", member.name))
 }
 
 /// Recovers the cluster beside a running member. Returns what the command printed.
-fn recover(member: &Member, flags: &[&str]) -> anyhow::Result<String> {
+pub(crate) fn recover(member: &Member, flags: &[&str]) -> anyhow::Result<String> {
     wait_no_leader(member)?;
     let printed = expect_output(&member.recover(&[flags, &["--yes"]].concat())?, 0, &[RECOVERED])?;
     until(TIMEOUT, || member.is_healthy().then_some(())).context("the recovered member is not healthy")?;
     Ok(printed)
 }
 
-fn rejoin(member: &Member) -> anyhow::Result<()> {
+pub(crate) fn rejoin(member: &Member) -> anyhow::Result<()> {
     expect_output(&member.recover(&["--rejoin", "--yes"])?, 0, &["fenced-ID"]).map(drop)
 }
 
