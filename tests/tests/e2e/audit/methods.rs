@@ -3,6 +3,7 @@
 
 use std::fs;
 
+use ::tests::cluster::sites;
 use ::tests::json::base64;
 use ::tests::{Cluster, grpc};
 use anyhow::{Context as _, ensure};
@@ -35,6 +36,7 @@ const RECORDED: &str = r#"
     Cluster/MemberUpdate       cluster/member/update {"ID":$NEW,"peerURLs":["http://127.0.0.1:2"]}
     Cluster/MemberPromote      cluster/member/promote {"ID":$NEW}
     Cluster/MemberRemove       cluster/member/remove {"ID":$NEW}
+    Sites/SitePromote          site/promote        {"site":"east"}
     Auth/UserAdd               auth/user/add       {"name":"bo","password":"top-secret"}
     Auth/UserChangePassword    auth/user/changepw  {"name":"bo","password":"top-secret"}
     Auth/RoleAdd               auth/role/add       {"name":"r"}
@@ -65,6 +67,7 @@ const READS: &str = r#"
     Maintenance/Alarm          maintenance/alarm   {}
     Maintenance/Status         maintenance/status  {}
     Cluster/MemberList         cluster/member/list {}
+    Sites/SiteList             site/list           {}
     Auth/AuthStatus            auth/status         {}
     Admission/Usage            admission/usage     {}"#;
 
@@ -136,7 +139,8 @@ fn call(
 }
 
 fn check_v3(route: &str, api: &str) -> anyhow::Result<()> {
-    let cluster = Cluster::start(&config(1, &[])?)?;
+    let cluster = Cluster::start(&config(1, &["--site=east"])?)?;
+    sites::wait_active(&cluster, &[0], sites::EAST)?;
     let (mut member, id) = (Audited::of_member(&cluster, 0), cluster.member(0).client()?.member_id()?);
     let [root, ana] = member.enable_auth()?;
     member.new_lines()?;
