@@ -5,6 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
+use ::tests::cluster::sites::{self, AUTO_REJOIN, EAST, WEST};
 use ::tests::etcdctl::kvorumctl;
 use ::tests::node::ServerKind;
 use ::tests::{Cluster, ServerBinary, repository_root, until};
@@ -92,6 +93,49 @@ fn check_rolling_upgrade(commit: &str, old_format: &str) -> anyhow::Result<()> {
     ensure!(cluster.restart(2).is_err_and(|error| error.to_string().contains("written by a newer Kvorum")));
     cluster.member_mut(2).set_program(&new);
     cluster.restart(2)?;
+    load.wait_more_operations(OPERATIONS)?;
+    load.finish()?;
+    cluster.mark_passed()
+}
+
+#[test]
+#[ignore = "make test-full: builds a release"]
+fn cluster_of_0_3_is_upgraded_gains_a_standby_and_switches_over_without_a_stop() -> anyhow::Result<()> {
+    let (old, new) = (build_release("d0a6047")?, ServerBinary::kvorum()?);
+    let flags = ["--bcrypt-cost=4", "--corrupt-check-time=1s"];
+    let settings = ClusterConfig::new(&old, 3).on_disk().with_flags(&flags).with_flags(&AUTO_REJOIN);
+    let mut cluster = Cluster::start(&settings)?;
+    let (east, west) = ([0, 1, 2], [3, 4, 5]);
+    for number in west {
+        sites::add_process(&mut cluster, Some(WEST))?;
+        cluster.member_mut(number).set_program(&new);
+    }
+    sites::list_everybody(&mut cluster);
+    // The clients know both sites from the beginning.
+    let load = BackgroundLoad::start(&cluster, 1, false)?;
+
+    // This one is started too early, and must not join as a member without a site.
+    cluster.spawn_member(west[0])?;
+    cluster.member(west[0]).wait_log_text(&["this member has no data, and waits"])?;
+    for number in east {
+        load.wait_more_operations(OPERATIONS)?;
+        let members = cluster.etcdctl(&[number], &["--user=root:secret", "member", "list"])?;
+        ensure!(members.lines().count() == 3, "a member has joined beside an old one:\n{members}");
+        let member = cluster.member_mut(number);
+        member.terminate()?;
+        member.set_program(&new);
+        sites::set_site(&mut member.setup, Some(EAST));
+        cluster.restart(number)?;
+    }
+    west[1..].iter().try_for_each(|number| cluster.spawn_member(*number))?;
+    sites::wait_healthy(&cluster, &west)?;
+    sites::wait_active(&cluster, &[east, west].concat(), EAST)?;
+    load.wait_more_operations(OPERATIONS)?;
+
+    sites::promote(&cluster, east[0], WEST, &["--user=root:secret"])?;
+    sites::wait_active(&cluster, &[east, west].concat(), WEST)?;
+    load.wait_more_operations(OPERATIONS)?;
+    cluster.kill_members(&east)?;
     load.wait_more_operations(OPERATIONS)?;
     load.finish()?;
     cluster.mark_passed()
