@@ -1,5 +1,5 @@
 //! Links between members that a test can interrupt. Each member advertises a port of this proxy, which forwards bytes
-//! to the member's real port, unless the link is slow, silent or cut in that direction.
+//! to the member's real port, unless the link is slow, silent or cut in that direction. A link can also be long.
 //!
 //! The proxy finds the calling member by asking the kernel which process owns the other end of the connection. So it
 //! works with every program and protocol. Connections from other processes are forwarded unless the
@@ -13,17 +13,21 @@ use std::time::Duration;
 
 use anyhow::Context;
 use socket2::{SockFilter, SockRef};
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
-use tokio::sync::watch;
+use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
+use tokio::time::Instant;
 
 use super::sockets;
 
 /// Size of the buffer per direction, in addition to the kernel's buffers.
 const CHUNK_BYTES: usize = 64 << 10;
+
+/// The chunks that may be on their way in one direction of a long link.
+const CHUNKS_IN_FLIGHT_MAX: usize = 256;
 
 /// Stands for every process that is not a member.
 const NON_MEMBER: usize = usize::MAX;
@@ -37,7 +41,7 @@ pub enum LinkState {
     /// Bytes are forwarded.
     #[default]
     Open,
-    /// Bytes are forwarded with this delay.
+    /// Each chunk waits for this time before the next is read, which limits the rate.
     Slow(Duration),
     /// Bytes are held back without an error, as if a cable was unplugged.
     Silent,
@@ -58,6 +62,8 @@ pub struct PeerLinks {
 struct LinkTable {
     /// State by sender and receiver.
     links: Mutex<BTreeMap<(usize, usize), watch::Sender<LinkState>>>,
+    /// The time that bytes travel, by sender and receiver.
+    latencies: Mutex<BTreeMap<(usize, usize), Duration>>,
     /// Process id by member.
     processes: Mutex<BTreeMap<usize, u32>>,
     /// The bytes that other processes have sent to members.
@@ -144,6 +150,15 @@ impl PeerLinks {
         }
     }
 
+    /// Sets the round trip time between two groups, for connections that are opened from now on. It applies in addition to
+    /// the state of a link, and [`Self::heal`] keeps it.
+    pub fn set_round_trip(&self, one: &[usize], other: &[usize], round_trip: Duration) {
+        let mut latencies = self.shared.latencies.lock().expect("nobody panics while holding it");
+        for (left, right) in one.iter().flat_map(|left| other.iter().map(move |right| (*left, *right))) {
+            latencies.extend([((left, right), round_trip / 2), ((right, left), round_trip / 2)]);
+        }
+    }
+
     /// Makes a member unreachable for everybody who uses a link, as if its machine was off: the kernel drops the packets
     /// of new connections, and open ones are silent. Some kernels let only root attach a filter to a TCP socket.
     pub fn drop_packets(&self, member: usize) -> anyhow::Result<()> {
@@ -217,15 +232,46 @@ async fn forward_connection(
     let _ = (stream.set_nodelay(true), onward.set_nodelay(true));
     let (from_caller, to_caller) = stream.into_split();
     let (from_member, to_member) = onward.into_split();
+    let latency =
+        shared.latencies.lock().expect("nobody panics while holding it").get(&(sender, member)).copied();
+    let (from_caller, from_member) = (delay_bytes(from_caller, latency), delay_bytes(from_member, latency));
     tokio::select! {
         () = copy_bytes(from_caller, to_member, there, (sender == NON_MEMBER).then_some(&shared.non_member_bytes)) => {}
         () = copy_bytes(from_member, to_caller, back, None) => {}
     }
 }
 
+/// Yields each byte `latency` after it has arrived. It keeps reading meanwhile, so it does not limit the rate.
+fn delay_bytes(mut from: OwnedReadHalf, latency: Option<Duration>) -> Box<dyn AsyncRead + Send + Unpin> {
+    let Some(latency) = latency else { return Box::new(from) };
+    let (sender, mut in_flight) = mpsc::channel(CHUNKS_IN_FLIGHT_MAX);
+    let (mut to, delayed) = tokio::io::duplex(CHUNK_BYTES);
+    tokio::spawn(async move {
+        let mut chunk = vec![0; CHUNK_BYTES];
+        // The last chunk is empty, so that the end is delayed too.
+        loop {
+            let length = from.read(&mut chunk).await.unwrap_or(0);
+            let sent = sender.send((Instant::now() + latency, chunk[..length].to_vec())).await;
+            if sent.is_err() || length == 0 {
+                return;
+            }
+        }
+    });
+    tokio::spawn(async move {
+        while let Some((due, chunk)) = in_flight.recv().await {
+            // Reason to sleep: this simulates the distance.
+            tokio::time::sleep_until(due).await;
+            if to.write_all(&chunk).await.is_err() {
+                return;
+            }
+        }
+    });
+    Box::new(delayed)
+}
+
 /// Forwards bytes in one direction until either end closes or the link is cut.
 async fn copy_bytes(
-    mut from: OwnedReadHalf,
+    mut from: impl AsyncRead + Unpin,
     mut to: OwnedWriteHalf,
     mut line: watch::Receiver<LinkState>,
     count: Option<&AtomicU64>,
