@@ -34,6 +34,7 @@ use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Write};
 use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
 
 pub use control::{ControlData, ControlFile};
 #[doc(hidden)]
@@ -58,6 +59,8 @@ pub const ETCD_DATABASE: &str = "db";
 
 const FORMAT_FILE: &str = "format";
 const LOCK_FILE: &str = "lock";
+/// How long a start waits for a command that reads the data directory, such as `kvorum recover`.
+const READER_TIMEOUT: Duration = Duration::from_secs(5);
 /// Distinguishes a missing WAL from one that was never created.
 const WAL_MARKER: &str = "has-log";
 /// etcd replaces a WAL directory in which no name ends like this one. It cannot read this file, and exits.
@@ -372,12 +375,19 @@ fn take_lock(path: &Path, member: &Path) -> Result<File, DataDirError> {
     let mut options = OpenOptions::new();
     let options = options.read(true).write(true).create(true).truncate(false).mode(0o600);
     let mut lock = options.open(&at).map_err(io_error("open the lock file", &at))?;
-    match lock.try_lock() {
-        Ok(()) => {}
-        Err(TryLockError::WouldBlock) => {
-            return Err(DataDirError::Locked { path: path.to_owned(), holder: lock_holder(&at) });
+    let began = Instant::now();
+    while let Err(error) = lock.try_lock() {
+        if let TryLockError::Error(error) = error {
+            return Err(io_error("lock the file", &at)(error));
         }
-        Err(TryLockError::Error(error)) => return Err(io_error("lock the file", &at)(error)),
+        // The file has the pid of the last member, not that of a reader.
+        let is_only_read = lock.try_lock_shared().is_ok() && lock.unlock().is_ok();
+        if !is_only_read || began.elapsed() > READER_TIMEOUT {
+            let holder = if is_only_read { " that reads it".to_owned() } else { lock_holder(&at) };
+            return Err(DataDirError::Locked { path: path.to_owned(), holder });
+        }
+        // Reason to sleep: a file lock cannot be awaited with a time limit.
+        std::thread::sleep(READER_TIMEOUT / 250);
     }
     let written = lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id()));
     written.map_err(io_error("write the lock file", &at))?;
@@ -519,6 +529,20 @@ mod tests {
         assert!(error.contains(&holder), "{error}");
         drop(folder);
         assert!(!open(parent.path()).expect("unlocked again").is_fresh());
+    }
+
+    #[test]
+    fn open_waits_for_a_reader_and_then_names_no_member() {
+        let parent = tempfile::tempdir().expect("a temporary directory");
+        drop(open(parent.path()).expect("not locked"));
+        let reader = open_read_only(parent.path()).expect("not locked");
+        let error = open(parent.path()).expect_err("it is read").to_string();
+        assert!(error.contains("another Kvorum process that reads it: "), "{error}");
+        std::thread::scope(|scope| {
+            let opened = scope.spawn(|| open(parent.path()).map(drop));
+            drop(reader);
+            opened.join().expect("no panic").expect("the reader has left");
+        });
     }
 
     #[test]

@@ -119,10 +119,6 @@ impl Round<'_, '_> {
             let is_best = |number: &usize| stderr.contains(&format!("m{} is the best survivor", number + 1));
             target = case.survivors.iter().copied().find(is_best).unwrap_or(target);
             self.supervisor.run_for(PAUSE_MAX / 10)?;
-            // A command that reads the directory of a starting member makes that start fail.
-            self.wait("the start of a survivor", |cluster| {
-                cluster.member(target).has_started_raft().then_some(())
-            })?;
         }
     }
 
