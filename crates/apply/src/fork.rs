@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 use store::{Batch, Family, Store, StoreError};
 use types::{
     ClusterHistory, HISTORY_ROW, HistoryId, Key, LEVEL, LeaseId, MemberId, MemberRecord, Put, RecoveryRecord,
-    Revision, Term, Txn, TxnOp,
+    Revision, Sites, Term, Txn, TxnOp,
 };
 
 use crate::{ApplyError, StateMachine, load_cluster_history};
@@ -114,7 +114,7 @@ impl StateMachine {
         if let Some(options) = &plan.recovery {
             self.bump_revisions(options, &mut writer, &mut batch)?;
             self.auth.bump_revision(AUTH_REVISION_BUMP, &mut batch);
-            self.stage_recovery(plan.history, parent, options, others, &mut batch)?;
+            self.stage_recovery(plan.history, parent, options, others, sites, &mut batch)?;
         }
         self.store.write(batch)?;
         writer.publish();
@@ -158,6 +158,7 @@ impl StateMachine {
         parent: HistoryId,
         options: &RecoveryOptions,
         removed: Vec<MemberRecord>,
+        sites: Sites,
         batch: &mut Batch<'_>,
     ) -> Result<(), StoreError> {
         crate::level::raise_cluster_level(&self.store, LEVEL, batch)?;
@@ -180,6 +181,7 @@ impl StateMachine {
         record.former_members.extend(removed);
         record.former_members.drain(..record.former_members.len().saturating_sub(REMEMBERED_MAX));
         (record.history, record.survivors) = (history, options.survivors.clone());
+        record.former_sites = sites.members.into_values().map(|site| site.name).collect();
         if !options.keeps_leases {
             record.lease_cutoff = Some(self.position.index);
         }

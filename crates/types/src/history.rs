@@ -3,9 +3,10 @@
 //! Cluster and member ids are derived from URLs and token, so a cluster that starts again empty has the old ones. The id
 //! of a history is random, and tells their backups apart.
 
+use std::collections::BTreeSet;
 use std::fmt;
 
-use crate::{Index, MemberId, MemberRecord};
+use crate::{Index, MemberId, MemberRecord, SiteName};
 
 /// From this level on, the history has an id. One entry raises the cluster to it and gives the id.
 pub const HISTORY_LEVEL: u32 = 3;
@@ -71,6 +72,9 @@ pub struct RecoveryRecord {
     pub ancestors: Vec<HistoryId>,
     /// The members that recoveries have removed, and at whose peer URLs no member was added since.
     pub former_members: Vec<MemberRecord>,
+    /// The sites that the members had before this recovery.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub former_sites: BTreeSet<SiteName>,
     /// The members that were found to have no entry that the recovered member lacked.
     pub survivors: Vec<MemberId>,
     /// Leases that were granted up to this entry cannot be renewed.

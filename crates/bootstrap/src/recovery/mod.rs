@@ -8,7 +8,7 @@
 mod refusal;
 
 use serde::{Deserialize, Serialize};
-use types::{Index, MemberId, MemberRecord};
+use types::{Index, MemberId, MemberRecord, SiteName};
 
 pub use refusal::RecoveryRefusal;
 
@@ -157,16 +157,20 @@ impl Survey {
         };
         let (mut lost, mut names_former) = (Vec::new(), false);
         for word in words {
-            let is_in_site = |id| own.sites.site_of(id).is_some_and(|site| site.to_string() == *word);
+            let is_site = |site: &SiteName| site.to_string() == *word;
             let mut named: Vec<_> = own.members.iter().filter(|member| is_named(member, word)).collect();
             if named.is_empty() {
-                named.extend(own.members.iter().filter(|member| is_in_site(member.id)));
+                named.extend(
+                    own.members.iter().filter(|member| own.sites.site_of(member.id).is_some_and(is_site)),
+                );
             }
             if named.iter().any(|member| member.id == own.member) {
                 return Err(RecoveryRefusal::OwnName(word.clone()));
             } else if !named.is_empty() {
                 lost.extend(named);
-            } else if own.former_members().iter().any(|member| is_named(member, word)) {
+            } else if own.former_members().iter().any(|member| is_named(member, word))
+                || own.recovery.iter().flat_map(|record| &record.former_sites).any(is_site)
+            {
                 names_former = true;
             } else {
                 return Err(RecoveryRefusal::UnknownName(word.clone(), join_names(self.others())));

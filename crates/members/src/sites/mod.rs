@@ -33,7 +33,7 @@ pub enum SiteStep {
 pub enum SiteRefusal {
     /// The member that was asked is not current.
     #[error(
-        "this member lags, or has no leader, and a switchover needs both sites. If the active site is lost, keep clients away \
+        "this member lags, or cannot reach a leader, and a switchover needs both sites. If the active site is lost, keep clients away \
          from it, and run `kvorum recover` beside a member of the standby"
     )]
     NoLeader,

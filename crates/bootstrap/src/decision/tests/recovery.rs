@@ -223,3 +223,21 @@ fn repeated_command_is_a_new_recovery_only_if_a_voter_is_lost_again() {
     own.leader_urls.clear();
     assert_eq!(check(own, &[(2, None)], &[2, 3]), Ok(()));
 }
+
+#[test]
+fn site_stands_for_its_members_also_in_a_repeated_command() {
+    let site = |name: &str| types::SiteName::try_from(name.to_owned()).expect("valid");
+    let resolve = |own: &MemberStatus, word: &str| {
+        Survey { own: own.clone(), ..Survey::default() }.resolve_lost(&[word.to_owned()])
+    };
+    let mut own = running(1, 30);
+    for (id, name) in [(1, "west"), (2, "east"), (3, "east")] {
+        own.sites.members.insert(MemberId(id), types::MemberSite::new(site(name), false));
+    }
+    assert_eq!(resolve(&own, "east"), Ok(vec![MemberId(2), MemberId(3)]));
+    assert_eq!(resolve(&own, "west"), Err(RecoveryRefusal::OwnName("west".to_owned())));
+    let mut own = recovered(1, NEW, &[HISTORY], &[]);
+    own.recovery.as_mut().expect("recovered").former_sites = [site("east")].into();
+    assert_eq!(resolve(&own, "east"), Err(RecoveryRefusal::AlreadyRecovered));
+    assert!(matches!(resolve(&own, "north"), Err(RecoveryRefusal::UnknownName(..))));
+}

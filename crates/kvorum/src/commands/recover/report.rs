@@ -48,9 +48,15 @@ pub(super) fn consequences(
         ),
         None => "Leases cannot be renewed, and end after one TTL. That deletes their keys.".to_owned(),
     };
+    let site = survey
+        .own
+        .sites
+        .site_of(survey.own.member)
+        .map(|site| format!(" and {site} the active site"))
+        .unwrap_or_default();
     let _ = write!(
         text,
-        "\nThe recovery makes {name} the only voter, and deletes no file.\n\n  \
+        "\nThe recovery makes {name} the only voter{site}, and deletes no file.\n\n  \
          Later writes are lost, also acknowledged ones. That includes changes of users and permissions.\n  \
          The revision and the v2 index jump by {}, and the history of keys is compacted, so watchers list again.\n  \
          {leases}\n  \

@@ -47,6 +47,9 @@ impl SiteCommand {
 }
 
 fn show_sites(session: &Session, list: &SiteListResponse) -> CliResult {
+    if list.sites.is_empty() {
+        eprint_line("The cluster has no sites: no member has --site, or not all members are upgraded.");
+    }
     let row = |site: &Site| {
         let problems = site.members.iter().filter_map(describe_problem).collect::<Vec<_>>().join("; ");
         let [voters, learners] = [false, true].map(|is_learner| names(&site.members, is_learner).join(","));
