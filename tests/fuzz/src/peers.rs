@@ -1,7 +1,7 @@
 //! Data that members exchange: frames, the messages in them, and the commands that they add to the log.
 
 use bytes::Bytes;
-use command::decode_commands_with_authors;
+use command::{EntryItem, decode_commands_with_authors, decode_entry_items};
 use consensus::Envelope;
 use transport::{FrameDecoder, FrameEncoder};
 use types::MemberId;
@@ -53,6 +53,13 @@ pub(crate) fn fuzz_envelope(input: &[u8]) {
 
 /// The data of a log entry.
 pub(crate) fn fuzz_command(input: &[u8]) {
+    for item in decode_entry_items(Bytes::copy_from_slice(input)).unwrap_or_default() {
+        if let EntryItem::Site(author, change) = &item {
+            let again =
+                decode_entry_items(change.encode_with_author(author)).expect("what was encoded is decoded");
+            assert_eq!(again, [item], "encoding a decoded change of the sites changes it");
+        }
+    }
     let Ok(signed) = decode_commands_with_authors(Bytes::copy_from_slice(input)) else { return };
     let mut encoded = Vec::new();
     for one in &signed {
