@@ -8,7 +8,7 @@ use clap::builder::PossibleValuesParser;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use crate::compare::{
-    BenchSuite, Conditions, DowntimeSettings, ProxySettings, RowSizes, SYSTEM_NAMES, Settings,
+    BenchSuite, Conditions, DowntimeSettings, ProxySettings, RowSizes, SYSTEM_NAMES, Settings, SitesSettings,
     headline_line_names, row_names, scenario_names, training_settings,
 };
 use crate::floor;
@@ -43,6 +43,8 @@ pub(crate) enum BenchCommand {
     Compare(Box<Settings>),
     /// A comparison of gRPC proxies.
     Proxy(ProxySettings),
+    /// The lag of a standby site, and the delay of writes in a switchover.
+    Sites(SitesSettings),
     /// The pause of a swap from etcd.
     Swap(DowntimeSettings),
     /// The server that the headline suite measures as the floor.
@@ -68,6 +70,16 @@ pub(crate) fn parse() -> Result<BenchCommand> {
             kvorum: matches.get_one::<String>("kvorum").map(PathBuf::from),
             rounds: matches.get_one::<u64>("rounds").copied().unwrap_or(1),
         })),
+        Some(("sites", matches)) => {
+            let number = |name| matches.get_one::<u64>(name).copied().unwrap_or(1);
+            Ok(BenchCommand::Sites(SitesSettings {
+                kvorum: matches.get_one::<String>("kvorum").map(PathBuf::from),
+                dir: matches.get_one::<String>("dir").map(PathBuf::from).unwrap_or_default(),
+                rate: number("rate") as u32,
+                duration: Duration::from_secs(number("seconds")),
+                rounds: number("rounds"),
+            }))
+        }
         Some(("swap", matches)) => Ok(BenchCommand::Swap(DowntimeSettings {
             systems: comma_separated_values(matches, "systems"),
             kvorum: matches.get_one::<String>("kvorum").map(PathBuf::from),
@@ -91,6 +103,7 @@ fn cli_definition() -> Command {
         .subcommand(train_command())
         .subcommand(Command::new(floor::COMMAND).hide(true))
         .subcommand(proxy_command())
+        .subcommand(sites_command())
         .subcommand(swap_command())
 }
 
@@ -577,6 +590,23 @@ fn proxy_command() -> Command {
         .arg(
             number_arg("rounds", "3", "Number of repetitions").value_parser(value_parser!(u64).range(1..=99)),
         )
+}
+
+fn sites_command() -> Command {
+    let number = |name, default, help| {
+        number_arg(name, default, help).value_parser(value_parser!(u64).range(1..=100_000))
+    };
+    Command::new("sites")
+        .about("Measures the lag of a standby site 80 ms away, and how long a switchover delays writes")
+        .arg(text_arg(
+            "kvorum",
+            "PATH",
+            "The kvorum program, with kvorumctl next to it [default: next to this program]",
+        ))
+        .arg(text_arg("dir", "FOLDER", "Folder for the data").default_value("/var/tmp"))
+        .arg(number("rate", "2000", "Puts per second while the lag is measured"))
+        .arg(number("seconds", "30", "How long the lag is measured"))
+        .arg(number("rounds", "10", "Number of switchovers"))
 }
 
 fn swap_command() -> Command {

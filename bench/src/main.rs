@@ -14,6 +14,8 @@ mod proc;
 #[allow(unreachable_pub, reason = "the test harness exports these items")]
 #[path = "../../tests/src/small_machine/mod.rs"]
 mod small_machine;
+#[path = "../../tests/src/cluster/sockets.rs"]
+mod sockets;
 mod stream;
 mod values;
 mod wire;
@@ -73,6 +75,7 @@ async fn run_command(command: BenchCommand) -> Result<ExitCode> {
         BenchCommand::Compare(settings) => compare::run(&settings).await,
         BenchCommand::Floor => floor::serve().await,
         BenchCommand::Proxy(settings) => compare::run_proxy(&settings).await,
+        BenchCommand::Sites(settings) => Box::pin(compare::run_sites(&settings)).await,
         BenchCommand::Swap(settings) => compare::run_swap(&settings).await,
     }
 }

@@ -30,6 +30,7 @@ pub(crate) use self::proxy::{ProxySettings, run as run_proxy};
 
 use self::cases::{ClientRouting, LoadCaseGroup};
 pub(crate) use self::settings::{BenchSuite, Settings};
+pub(crate) use self::suite::sites::{SitesSettings, run as run_sites};
 pub(crate) use self::suite::{RowSizes, headline_line_names, row_names, scenario_names, training_settings};
 pub(crate) use self::systems::SYSTEM_NAMES;
 use self::systems::ServerProgram;

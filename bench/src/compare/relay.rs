@@ -27,14 +27,18 @@ pub(super) struct DelayRelay {
 
 impl DelayRelay {
     /// Starts a relay to the port `target` of 127.0.0.1 on the current runtime.
-    pub(super) fn start(target: u16, round_trip: Duration) -> Result<Self> {
+    /// `round_trip` gets the ports of each connection: that of its caller, and that of the relay.
+    pub(super) fn start(
+        target: u16,
+        round_trip: impl Fn(u16, u16) -> Duration + Send + 'static,
+    ) -> Result<Self> {
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))?;
         listener.set_nonblocking(true)?;
         let listener = TcpListener::from_std(listener)?;
         let port = listener.local_addr()?.port();
         let acceptor = tokio::spawn(async move {
-            while let Ok((caller, _)) = listener.accept().await {
-                tokio::spawn(relay_connection(caller, target, round_trip / 2));
+            while let Ok((caller, address)) = listener.accept().await {
+                tokio::spawn(relay_connection(caller, target, round_trip(address.port(), port) / 2));
             }
         });
         Ok(Self { port, acceptor })
@@ -48,10 +52,14 @@ impl Drop for DelayRelay {
 }
 
 /// An error closes the connection, which is how the caller learns of it.
-async fn relay_connection(caller: TcpStream, target: u16, delay: Duration) -> std::io::Result<()> {
-    let server = TcpStream::connect((Ipv4Addr::LOCALHOST, target)).await?;
+async fn relay_connection(mut caller: TcpStream, target: u16, delay: Duration) -> std::io::Result<()> {
+    let mut server = TcpStream::connect((Ipv4Addr::LOCALHOST, target)).await?;
     caller.set_nodelay(true)?;
     server.set_nodelay(true)?;
+    if delay.is_zero() {
+        // A timer would add up to a millisecond.
+        return tokio::io::copy_bidirectional(&mut caller, &mut server).await.map(drop);
+    }
     let ((from_caller, to_caller), (from_server, to_server)) = (caller.into_split(), server.into_split());
     tokio::join!(copy_delayed(from_caller, to_server, delay), copy_delayed(from_server, to_caller, delay));
     Ok(())

@@ -70,7 +70,7 @@ impl MemberConfig {
         for (port, delay) in [(client_port, client_delay), (tls_port, client_delay), (peer_port, peer_delay)]
         {
             if let Some(delay) = delay {
-                relays.insert(port, DelayRelay::start(port, delay)?);
+                relays.insert(port, DelayRelay::start(port, move |_, _| delay)?);
             }
         }
         Ok(Self {
@@ -82,6 +82,15 @@ impl MemberConfig {
             machine,
             relays: Arc::new(relays),
         })
+    }
+
+    /// Replaces its delays with one for other members, whose round trip depends on the ports of their connection.
+    pub(super) fn with_peer_delay(
+        self,
+        round_trip: impl Fn(u16, u16) -> Duration + Send + 'static,
+    ) -> Result<Self> {
+        let relay = DelayRelay::start(self.peer_port, round_trip)?;
+        Ok(Self { relays: Arc::new([(self.peer_port, relay)].into()), ..self })
     }
 
     /// The URL for other members.

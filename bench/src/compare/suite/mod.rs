@@ -9,6 +9,7 @@ mod kubernetes;
 mod machines;
 mod objects;
 mod overload;
+pub(super) mod sites;
 pub(super) mod size;
 mod train;
 
