@@ -109,7 +109,7 @@ fn holder_of_a_lost_lock_loses_its_session_and_one_holder_remains() -> anyhow::R
 
 /// Runs `etcdctl lock`, which prints the key when it has the lock, and exits when it has lost it.
 fn start_etcdctl_lock(cluster: &Cluster, name: &str) -> anyhow::Result<KillOnDrop> {
-    let endpoints = addresses(cluster).map(|address| address.to_string()).join(",");
+    let endpoints = addresses(cluster).iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     let output = File::create(cluster.dir().join(name))?;
     let mut command = Command::new(EtcdRelease::V3_5.program("etcdctl")?);
     command.env_clear().args(["--endpoints", &endpoints, "--dial-timeout=1m", "lock", "--ttl=30", "lock"]);

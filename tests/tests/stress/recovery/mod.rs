@@ -1,10 +1,12 @@
 //! Clients keep running across a recovery that loses acknowledged writes, and end up agreeing with the store.
 //!
 //! In each test the first member is cut off, the other two accept writes and are lost, and the first one is recovered.
+//! `sites` has the same clients at a cluster with a standby site.
 
 mod api_server;
 mod locks;
 mod patroni;
+mod sites;
 mod v2_waiter;
 
 use std::net::SocketAddr;
@@ -24,8 +26,8 @@ fn cluster_config() -> anyhow::Result<ClusterConfig> {
     Ok(ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_links())
 }
 
-fn addresses(cluster: &Cluster) -> [SocketAddr; 3] {
-    [0, 1, 2].map(|number| cluster.member(number).address())
+fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {
+    (0..cluster.len()).map(|number| cluster.member(number).address()).collect()
 }
 
 /// From now on, the survivor misses every write.

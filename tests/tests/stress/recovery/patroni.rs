@@ -8,6 +8,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
+use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
 use ::tests::files::copy_dir;
 use ::tests::node::cache_dir;
@@ -15,6 +16,7 @@ use ::tests::v2::V2Client;
 use ::tests::{Cluster, free_port, http1, until};
 use anyhow::{Context as _, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
+use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, geteuid, kill_process_group};
 use serde_json::{Value, json};
 
@@ -26,13 +28,13 @@ use super::{
 const POSTGRES_BIN: &str = "/usr/lib/postgresql/15/bin";
 /// PostgreSQL refuses to run as root.
 const NOBODY: u32 = 65534;
-const LEADER_KEY: &str = "/service/shop/leader";
+pub(super) const LEADER_KEY: &str = "/service/shop/leader";
 /// The lowest that Patroni allows.
 const TTL_SECONDS: u64 = 20;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Backend {
+pub(super) enum Backend {
     /// The section `etcd`.
     V2,
     /// The section `etcd3`, here with TLS and a user.
@@ -50,17 +52,17 @@ fn unprivileged(program: &str, dir: &Path) -> Command {
 }
 
 /// Patroni and its PostgreSQL, which are both ended when it is dropped.
-struct Node {
-    name: &'static str,
+pub(super) struct Node {
+    pub(super) name: &'static str,
     dir: PathBuf,
     api_port: u16,
     postgres_port: u16,
-    process: Child,
+    process: Mutex<Child>,
 }
 
 impl Node {
     /// `store` is the section of the configuration that names the members.
-    fn start(name: &'static str, dir: &Path, store: &(&str, Value)) -> anyhow::Result<Self> {
+    pub(super) fn start(name: &'static str, dir: &Path, store: &(&str, Value)) -> anyhow::Result<Self> {
         let (api_port, postgres_port) = (free_port()?, free_port()?);
         let (api, postgres) = (format!("127.0.0.1:{api_port}"), format!("127.0.0.1:{postgres_port}"));
         let mut config = json!({
@@ -91,10 +93,10 @@ impl Node {
         let mut command = unprivileged("/usr/bin/python3", dir);
         command.env("PYTHONPATH", dir.join("packages")).args(["-m", "patroni", &file]).process_group(0);
         let process = command.stdout(log.try_clone()?).stderr(log).spawn()?;
-        Ok(Self { name, dir: dir.to_owned(), api_port, postgres_port, process })
+        Ok(Self { name, dir: dir.to_owned(), api_port, postgres_port, process: Mutex::new(process) })
     }
 
-    fn sql(&self, statement: &str) -> Option<String> {
+    pub(super) fn sql(&self, statement: &str) -> Option<String> {
         let server = format!("host=127.0.0.1 port={} user=postgres connect_timeout=10", self.postgres_port);
         let mut psql = unprivileged(&format!("{POSTGRES_BIN}/psql"), &self.dir);
         let output = psql.args(["-XAtc", statement, &server]).output().ok()?;
@@ -107,6 +109,11 @@ impl Node {
         Some(http1::send_on_new_connection(address, &request, TIMEOUT).ok()?.status)
     }
 
+    pub(super) fn check_running(&self) -> anyhow::Result<()> {
+        ensure!(self.process.lock().try_wait()?.is_none(), "Patroni {} has exited", self.name);
+        Ok(())
+    }
+
     /// Whether Patroni and PostgreSQL both say that it is the primary, or both that it is a replica.
     fn has_role(&self, is_primary: bool) -> bool {
         let (path, in_recovery) = if is_primary { ("/primary", "f") } else { ("/replica", "t") };
@@ -117,7 +124,8 @@ impl Node {
 
 impl Drop for Node {
     fn drop(&mut self) {
-        drop((kill_process_group(Pid::from_child(&self.process), Signal::KILL), self.process.wait()));
+        let process = self.process.get_mut();
+        drop((kill_process_group(Pid::from_child(process), Signal::KILL), process.wait()));
         // It has a session of its own.
         let mut pg_ctl = unprivileged(&format!("{POSTGRES_BIN}/pg_ctl"), &self.dir);
         drop(pg_ctl.args(["stop", "--mode=immediate", "--pgdata", self.name]).output());
@@ -125,7 +133,7 @@ impl Drop for Node {
 }
 
 /// A directory with Patroni's packages, because only its owner may be able to read the cache. It is kept if the test fails.
-fn create_dir() -> anyhow::Result<PathBuf> {
+pub(super) fn create_dir() -> anyhow::Result<PathBuf> {
     let packages = cache_dir()?.join("patroni");
     ensure!(packages.is_dir(), "there is no {}; run `make test-full`, which installs it", packages.display());
     let dir = tempfile::Builder::new().prefix("kvorum-patroni-").tempdir()?.keep();
@@ -138,36 +146,42 @@ fn create_dir() -> anyhow::Result<PathBuf> {
 }
 
 /// Runs kvorumctl at one member. Without authentication, the user is ignored.
-fn ctl(cluster: &Cluster, number: usize, arguments: &str) -> anyhow::Result<String> {
+pub(super) fn ctl(cluster: &Cluster, number: usize, arguments: &str) -> anyhow::Result<String> {
     let line =
         format!("--endpoints={} --user=root:secret {arguments}", cluster.member(number).setup.client_url());
     kvorumctl(&line.split(' ').collect::<Vec<_>>())
 }
 
-/// Starts the members, and returns Patroni's section for them.
-fn start_store(backend: Backend, dir: &Path) -> anyhow::Result<(Cluster, (&'static str, Value))> {
-    let mut cluster = Cluster::new_unstarted(&cluster_config()?)?;
+/// Adds what the backend needs to the settings of the members.
+pub(super) fn store_config(backend: Backend) -> anyhow::Result<ClusterConfig> {
+    cluster_config().map(|config| if backend == Backend::V3 { config.with_tls() } else { config })
+}
+
+/// Patroni replaces the hosts of its settings by those that the members advertise. Call it before their next start.
+pub(super) fn advertise_tls(cluster: &mut Cluster, numbers: &[usize]) {
+    for number in numbers {
+        let setup = &mut cluster.member_mut(*number).setup;
+        setup
+            .flags
+            .extend(setup.tls.as_ref().map(|tls| format!("--advertise-client-urls={}", tls.client_url())));
+    }
+}
+
+/// Creates the users that the backend needs, and returns Patroni's section for the members.
+pub(super) fn prepare_store(
+    cluster: &Cluster,
+    backend: Backend,
+    dir: &Path,
+) -> anyhow::Result<(&'static str, Value)> {
     if backend == Backend::V2 {
-        cluster.start_all()?;
-        let hosts = addresses(&cluster).map(|address| address.to_string());
-        return Ok((cluster, ("etcd", json!({"hosts": hosts}))));
+        return Ok(("etcd", json!({"hosts": addresses(cluster)})));
     }
-    let (pki, mut hosts) = (cluster.dir().join("pki").display().to_string(), Vec::new());
-    kvorumctl(&["tls", "init", "--hosts", "127.0.0.1", "--dir", &pki])?;
-    fs::write(dir.join("ca.pem"), fs::read(format!("{pki}/ca.pem"))?)?;
+    let mut hosts = Vec::new();
     for number in 0..cluster.len() {
-        let (setup, host) = (&mut cluster.member_mut(number).setup, format!("127.0.0.1:{}", free_port()?));
-        // The test itself keeps the port without TLS.
-        let flags = [
-            format!("--listen-client-urls={},https://{host}", setup.client_url()),
-            format!("--advertise-client-urls=https://{host}"),
-            format!("--cert-file={pki}/server.pem"),
-            format!("--key-file={pki}/server-key.pem"),
-        ];
-        setup.flags.extend(flags);
-        hosts.push(host);
+        let tls = cluster.member(number).setup.tls.as_ref().context("a member has no TLS")?;
+        fs::write(dir.join("ca.pem"), fs::read(tls.dir.join("ca.pem"))?)?;
+        hosts.push(format!("127.0.0.1:{}", tls.client_port));
     }
-    cluster.start_all()?;
     for command in [
         "user add root:secret",
         "user grant-role root root",
@@ -177,16 +191,21 @@ fn start_store(backend: Backend, dir: &Path) -> anyhow::Result<(Cluster, (&'stat
         "user grant-role patroni patroni",
         "auth enable",
     ] {
-        cluster.etcdctl(&[SURVIVOR], &command.split(' ').collect::<Vec<_>>())?;
+        cluster.etcdctl(&[0], &command.split(' ').collect::<Vec<_>>())?;
     }
     let section = json!({
         "hosts": hosts, "protocol": "https", "cacert": dir.join("ca.pem"), "username": "patroni", "password": "word",
     });
-    Ok((cluster, ("etcd3", section)))
+    Ok(("etcd3", section))
 }
 
 /// The leader that a member names, if it has written that at or after the revision or index `since`.
-fn stored_leader(cluster: &Cluster, number: usize, backend: Backend, since: u64) -> Option<String> {
+pub(super) fn stored_leader(
+    cluster: &Cluster,
+    number: usize,
+    backend: Backend,
+    since: u64,
+) -> Option<String> {
     if backend == Backend::V2 {
         let mut client = V2Client::new(&[cluster.member(number).address()], REQUEST_TIMEOUT);
         let response = client.request("GET", &format!("{LEADER_KEY}?quorum=true"), &[]).ok()?;
@@ -204,7 +223,10 @@ fn stored_leader(cluster: &Cluster, number: usize, backend: Backend, since: u64)
 }
 
 /// Waits until the node that `leader` names is the primary, and the other one a replica. Returns them in this order.
-fn wait_roles(nodes: &[Node; 2], leader: impl Fn() -> Option<String>) -> anyhow::Result<[&Node; 2]> {
+pub(super) fn wait_roles(
+    nodes: &[Node; 2],
+    leader: impl Fn() -> Option<String>,
+) -> anyhow::Result<[&Node; 2]> {
     let roles = || {
         let name = leader()?;
         let first = nodes.iter().position(|node| node.name == name)?;
@@ -214,47 +236,65 @@ fn wait_roles(nodes: &[Node; 2], leader: impl Fn() -> Option<String>) -> anyhow:
     until(TIMEOUT, roles).with_context(|| format!("the roles do not agree with the leader {:?}", leader()))
 }
 
-fn wait_replicated([primary, replica]: [&Node; 2], table: &str) -> anyhow::Result<()> {
+pub(super) fn wait_replicated([primary, replica]: [&Node; 2], table: &str) -> anyhow::Result<()> {
     wait(&format!("{} accepts a write", primary.name), || {
         primary.sql(&format!("create table if not exists {table} ()")).is_some()
     })?;
     wait(&format!("{} has that write", replica.name), || replica.sql(&format!("table {table}")).is_some())
 }
 
-fn check_one_primary_remains(backend: Backend) -> anyhow::Result<()> {
-    let dir = &create_dir()?;
-    let (mut cluster, section) = start_store(backend, dir)?;
-    let mut nodes = [Node::start("a", dir, &section)?, Node::start("b", dir, &section)?];
-    let [old, new] = wait_roles(&nodes, || stored_leader(&cluster, SURVIVOR, backend, 0))?;
-    wait_replicated([old, new], "before")?;
-    let granted = ctl(&cluster, SURVIVOR, &format!("lease grant {}", TTL_SECONDS + 1))?;
-    let lease = granted.split(' ').nth(1).context("a lease has no id")?;
-    ctl(&cluster, SURVIVOR, &format!("put outlives-old-leases - --lease={lease}"))?;
-
-    cut_off_survivor(&cluster)?;
-    let leader_of_majority = || stored_leader(&cluster, LOST[0], backend, 0);
+/// Makes Patroni exchange the roles of its nodes.
+pub(super) fn switch_primary(
+    [old, new]: [&Node; 2],
+    nodes: &[Node; 2],
+    leader: impl Fn() -> Option<String>,
+    table: &str,
+) -> anyhow::Result<()> {
     let switchover = json!({"leader": old.name, "candidate": new.name}).to_string();
     wait("the switchover succeeds", || {
-        // It fails while a node still uses the survivor. That can also cause a failover, which serves as well.
-        leader_of_majority().as_deref() == Some(new.name) || {
+        // It fails while a node still uses a member that is cut off. That can also cause a failover, which serves as well.
+        leader().as_deref() == Some(new.name) || {
             old.call("POST", "/switchover", Some(switchover.as_bytes()));
             false
         }
     })?;
-    wait_replicated(wait_roles(&nodes, leader_of_majority)?, "switched")?;
+    wait_replicated(wait_roles(nodes, leader)?, table)
+}
+
+/// Writes a key with a lease that is longer than Patroni's, and that nobody renews.
+pub(super) fn put_expiring_key(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
+    let granted = ctl(cluster, number, &format!("lease grant {}", TTL_SECONDS + 1))?;
+    let lease = granted.split(' ').nth(1).context("a lease has no id")?;
+    ctl(cluster, number, &format!("put expiring - --lease={lease}")).map(drop)
+}
+
+/// Waits for the end of that key. By then, Patroni's keys have ended too, unless they were renewed.
+pub(super) fn wait_key_expired(cluster: &Cluster, number: usize) -> anyhow::Result<()> {
+    wait("a lease ends", || ctl(cluster, number, "get expiring").is_ok_and(|found| found.is_empty()))
+}
+
+fn check_one_primary_remains(backend: Backend) -> anyhow::Result<()> {
+    let dir = &create_dir()?;
+    let mut cluster = Cluster::new_unstarted(&store_config(backend)?)?;
+    advertise_tls(&mut cluster, &[0, 1, 2]);
+    cluster.start_all()?;
+    let section = prepare_store(&cluster, backend, dir)?;
+    let nodes = [Node::start("a", dir, &section)?, Node::start("b", dir, &section)?];
+    let [old, new] = wait_roles(&nodes, || stored_leader(&cluster, SURVIVOR, backend, 0))?;
+    wait_replicated([old, new], "before")?;
+    put_expiring_key(&cluster, SURVIVOR)?;
+
+    cut_off_survivor(&cluster)?;
+    switch_primary([old, new], &nodes, || stored_leader(&cluster, LOST[0], backend, 0), "switched")?;
     lose_majority_and_recover(&mut cluster)?;
 
-    wait("the leases of the old history have ended", || {
-        ctl(&cluster, SURVIVOR, "get outlives-old-leases").is_ok_and(|found| found.is_empty())
-    })?;
+    wait_key_expired(&cluster, SURVIVOR)?;
     let leader = || stored_leader(&cluster, SURVIVOR, backend, JUMP);
     let roles = wait_roles(&nodes, leader)?;
     wait_replicated(roles, "after")?;
     ensure!(wait_roles(&nodes, leader)?[0].name == roles[0].name, "the primary has changed again");
     eprintln!("the primary was {}, then {}, and is {} after the recovery", old.name, new.name, roles[0].name);
-    for node in &mut nodes {
-        ensure!(node.process.try_wait()?.is_none(), "Patroni {} has exited", node.name);
-    }
+    nodes.iter().try_for_each(Node::check_running)?;
     drop(nodes);
     fs::remove_dir_all(dir)?;
     cluster.mark_passed()

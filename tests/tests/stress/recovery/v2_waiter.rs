@@ -1,6 +1,7 @@
 //! v2 clients that cache a directory as Flannel does: they list it, wait for each change, and list again after error 401.
 
 use std::collections::BTreeSet;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::thread;
 use std::time::Duration;
@@ -18,11 +19,13 @@ const EVENT_INDEX_CLEARED: u64 = 401;
 const RETRY_PAUSE: Duration = Duration::from_millis(100);
 
 #[derive(Debug, Default)]
-struct Cache {
-    keys: BTreeSet<String>,
+pub(super) struct Cache {
+    pub(super) keys: BTreeSet<String>,
     /// The index up to which it has all changes. `None` if it has to list.
     index: Option<u64>,
-    lists: usize,
+    pub(super) lists: usize,
+    /// The requests that have ended without an event or a list.
+    pub(super) failures: usize,
 }
 
 impl Cache {
@@ -49,7 +52,7 @@ impl Cache {
             (self.index, self.lists) = (Some(response.index), self.lists + 1);
             return Some(());
         }
-        if response.body["action"] == "delete" {
+        if response.body["action"] == "delete" || response.body["action"] == "expire" {
             self.keys.remove(key);
         } else {
             self.keys.insert(key.to_owned());
@@ -60,8 +63,8 @@ impl Cache {
 }
 
 /// Starts a waiter, which stays with a member until that fails. It ends when the result is dropped and its request fails.
-fn start_waiter(cluster: &Cluster, first_member: usize) -> Arc<Mutex<Cache>> {
-    let mut client = V2Client::new(&addresses(cluster), TIMEOUT).with_first_member(first_member);
+pub(super) fn start_waiter(addresses: &[SocketAddr], first_member: usize) -> Arc<Mutex<Cache>> {
+    let mut client = V2Client::new(addresses, TIMEOUT).with_first_member(first_member);
     let cache = Arc::new(Mutex::new(Cache::default()));
     let weak = Arc::downgrade(&cache);
     thread::spawn(move || {
@@ -69,6 +72,7 @@ fn start_waiter(cluster: &Cluster, first_member: usize) -> Arc<Mutex<Cache>> {
             let request = cache.lock().next_request();
             let response = client.request("GET", &request, &[]).ok();
             if response.and_then(|response| cache.lock().apply(&response)).is_none() {
+                cache.lock().failures += 1;
                 // Reason to sleep: a server that fails is not called too often.
                 thread::sleep(RETRY_PAUSE);
             }
@@ -77,14 +81,14 @@ fn start_waiter(cluster: &Cluster, first_member: usize) -> Arc<Mutex<Cache>> {
     cache
 }
 
-fn change(cluster: &Cluster, number: usize, method: &str, name: &str) -> anyhow::Result<()> {
+pub(super) fn change(cluster: &Cluster, number: usize, method: &str, name: &str) -> anyhow::Result<()> {
     let mut client = V2Client::new(&[cluster.member(number).address()], TIMEOUT);
     let response = client.request_with_retry(method, &format!("/subnets/{name}"), &[("value", "host")])?;
     ensure!(response.status < 300, "{method} {name}: {response:?}");
     Ok(())
 }
 
-fn wait_cached(cache: &Mutex<Cache>, names: &[&str]) -> anyhow::Result<()> {
+pub(super) fn wait_cached(cache: &Mutex<Cache>, names: &[&str]) -> anyhow::Result<()> {
     wait(&format!("a waiter has {names:?}"), || cache.lock().has(names))
         .with_context(|| format!("it has {:?}", cache.lock()))
 }
@@ -94,7 +98,8 @@ fn wait_cached(cache: &Mutex<Cache>, names: &[&str]) -> anyhow::Result<()> {
 fn waiters_list_again_and_agree_with_the_store_after_lost_writes() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&cluster_config()?)?;
     ["before", "deleted"].into_iter().try_for_each(|name| change(&cluster, SURVIVOR, "PUT", name))?;
-    let [beside_survivor, beside_lost] = [SURVIVOR, LOST[0]].map(|number| start_waiter(&cluster, number));
+    let [beside_survivor, beside_lost] =
+        [SURVIVOR, LOST[0]].map(|number| start_waiter(&addresses(&cluster), number));
     wait_cached(&beside_survivor, &["before", "deleted"])?;
     wait_cached(&beside_lost, &["before", "deleted"])?;
 
