@@ -2,6 +2,7 @@
 
 mod cluster;
 mod sample;
+mod sites;
 
 use std::error::Error;
 use std::io::{self, Write as _};
@@ -9,14 +10,13 @@ use std::path::Path;
 use std::time::Duration;
 
 use client::{Client, Config};
-use rustix::process::Signal;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::mpsc;
 
 use crate::demo::cluster::{Cluster, MEMBER_ARGUMENT};
 
-const USAGE: &str =
-    "usage: kvorum demo [--data-dir DIR]\nWith --data-dir, the data is kept there, and there are no samples.";
+const USAGE: &str = "usage: kvorum demo [--sites] [--data-dir DIR]\nWith --sites, there are two sites, to try a switchover and a \
+                     failover.\nWith --data-dir, the data is kept there, and there are no samples.";
 const COMMANDS: &str = "Type `kill leader` to watch a failover. Commands: stop, kill or start with 0, 1, 2 or leader; status; \
                         quit (or Ctrl-C).";
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
@@ -24,7 +24,9 @@ const START_TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Runs the subcommand with the arguments after `demo`.
 pub(crate) fn run(words: &[String]) -> Result<(), Box<dyn Error>> {
-    let kept = match words {
+    let (sites, words): (Vec<_>, Vec<_>) = words.iter().cloned().partition(|word| word == "--sites");
+    let has_sites = !sites.is_empty();
+    let kept = match &words[..] {
         [] => None,
         [word, flags @ ..] if word == MEMBER_ARGUMENT => return Err(cluster::exec_member(flags).into()),
         [flag] if flag == "--help" || flag == "-h" => return Ok(writeln!(io::stdout(), "{USAGE}")?),
@@ -38,9 +40,9 @@ pub(crate) fn run(words: &[String]) -> Result<(), Box<dyn Error>> {
         let mut hangup = signal(SignalKind::hangup())?;
         let temporary = tempfile::Builder::new().prefix("kvorum-demo-").tempdir()?;
         let folder = kept.map_or(temporary.path(), Path::new);
-        let mut cluster = Cluster::new(folder, kept.is_none())?;
+        let mut cluster = Cluster::new(folder, kept.is_none(), has_sites)?;
         tokio::select! {
-            done = run_demo_cluster(&mut cluster, folder, kept.is_none()) => done,
+            done = run_demo_cluster(&mut cluster, folder, kept.is_none(), has_sites) => done,
             _ = interrupt.recv() => Ok(()),
             _ = terminate.recv() => Ok(()),
             _ = hangup.recv() => Ok(()),
@@ -52,28 +54,43 @@ async fn run_demo_cluster(
     cluster: &mut Cluster,
     folder: &Path,
     has_samples: bool,
+    has_sites: bool,
 ) -> Result<(), Box<dyn Error>> {
     let endpoints: Vec<_> = cluster.members.iter().map(|member| member.client.clone()).collect();
     let urls: Vec<String> = endpoints.iter().map(ToString::to_string).collect();
     let client = Client::new(Config { endpoints, ..Config::default() });
+    // In data that was kept, a site may be waiting for a command.
+    let resumes_sites = has_sites && cluster.data_dir(0).exists();
     (0..urls.len()).try_for_each(|number| cluster.start(number))?;
-    for number in 0..urls.len() {
+    for number in (0..urls.len()).filter(|_| !resumes_sites) {
         tokio::time::timeout(START_TIMEOUT, wait_ready(cluster, number))
             .await
             .map_err(|_| "no leader was elected")??;
+    }
+    if has_sites && !resumes_sites {
+        let activation = tokio::time::timeout(START_TIMEOUT, sites::activate_east(cluster, &client));
+        activation.await.map_err(|_| "east has not become the active site")?;
     }
     if has_samples {
         sample::write_sample_keys(&client).await?;
         tokio::spawn(sample::generate_traffic(client.clone()));
     }
     let fate = if has_samples { "deleted at the end" } else { "kept" };
+    let (title, commands) = if has_sites {
+        ("Six members run at the sites east and west.", sites::COMMANDS)
+    } else {
+        ("Three members are ready.", COMMANDS)
+    };
     print_line(&format!(
-        "Three members are ready.\n\n  Console    {}/ui/\n  Endpoints  {}\n  Data, logs {} ({fate})\n\nTry in another \
-         terminal:\n\n  kvorumctl --endpoints={0} status\n  curl {0}/v2/keys/message -X PUT -d value=hello\n\n{COMMANDS}",
+        "{title}\n\n  Console    {}/ui/\n  Endpoints  {}\n  Data, logs {} ({fate})\n\nTry in another \
+         terminal:\n\n  kvorumctl --endpoints={0} status\n  curl {0}/v2/keys/message -X PUT -d value=hello\n\n{commands}",
         urls[0],
         urls.join(","),
         folder.display()
     ));
+    if has_sites {
+        return Ok(sites::run_commands(cluster, &client).await?);
+    }
     let mut lines = stdin_lines();
     while let Some(line) = lines.recv().await {
         match line.split_whitespace().collect::<Vec<_>>()[..] {
@@ -116,22 +133,15 @@ async fn run_member_command(
     action: &str,
     name: &str,
 ) -> io::Result<()> {
-    let mut meant =
-        name.trim_start_matches("infra").parse().ok().filter(|number| *number < cluster.members.len());
-    for number in (0..cluster.members.len()).filter(|_| name == "leader") {
-        if cluster.is_running(number) && cluster.is_leader(client, number).await == Some(true) {
-            meant = Some(number);
-        }
-    }
+    let meant = match name {
+        "leader" => cluster.leader(client).await,
+        _ => name.trim_start_matches("infra").parse().ok().filter(|number| *number < cluster.members.len()),
+    };
     let Some(number) = meant else {
         print_line(if name == "leader" { "There is no leader." } else { COMMANDS });
         return Ok(());
     };
-    match action {
-        "start" if cluster.is_running(number) => {}
-        "start" => cluster.start(number)?,
-        _ => cluster.stop(number, if action == "stop" { Signal::TERM } else { Signal::KILL })?,
-    }
+    cluster.run_action(action, number)?;
     let outcome = if action == "start" {
         "runs".to_owned()
     } else {
@@ -143,15 +153,8 @@ async fn run_member_command(
 
 async fn show_status(cluster: &mut Cluster, client: &Client) {
     for number in 0..cluster.members.len() {
-        let state = if cluster.is_running(number) {
-            cluster
-                .is_leader(client, number)
-                .await
-                .map_or("no leader", |leads| if leads { "leader" } else { "follower" })
-        } else {
-            "down"
-        };
-        print_line(&format!("infra{number}  {state:<9}  {}/ui/", cluster.members[number].client));
+        let (role, member) = (cluster.role(client, number).await, &cluster.members[number]);
+        print_line(&format!("{}  {role:<9}  {}/ui/", member.name, member.client));
     }
 }
 
