@@ -6,6 +6,7 @@ use std::path::Path;
 use std::process::Command;
 
 use ::tests::cluster::ClusterConfig;
+use ::tests::cluster::sites::{self, EAST, WEST};
 use ::tests::etcdctl::kvorumctl;
 use ::tests::keep_alive::KeepAliveStream;
 use ::tests::v2::V2Client;
@@ -17,13 +18,16 @@ use super::{TIMEOUT, file_checksums, prepare_single_member, try_start_member};
 /// The fixtures that have only the first kinds of data and directories.
 const SMALL_FIXTURES: [&str; 2] = ["format-1", "format-2"];
 /// Those with all kinds of data, and with directories of every origin.
-const FULL_FIXTURES: [&str; 5] = ["format-2-ac9e4cb", "format-3", "format-3-d0a6047", "format-4", "format-5"];
+const FULL_FIXTURES: [&str; 6] =
+    ["format-2-ac9e4cb", "format-3", "format-3-d0a6047", "format-4", "format-5", "format-6"];
 /// Those that also have encrypted backups and a cluster of three.
-const CLUSTER_FIXTURES: [&str; 3] = ["format-3-d0a6047", "format-4", "format-5"];
+const CLUSTER_FIXTURES: [&str; 4] = ["format-3-d0a6047", "format-4", "format-5", "format-6"];
 /// Those that also have the files `member/peers` and `member/fenced`.
-const FENCING_FIXTURES: [&str; 2] = ["format-4", "format-5"];
+const FENCING_FIXTURES: [&str; 3] = ["format-4", "format-5", "format-6"];
 /// Those that also have the files and rows of a recovery from a lost quorum.
-const RECOVERY_FIXTURES: [&str; 1] = ["format-5"];
+const RECOVERY_FIXTURES: [&str; 2] = ["format-5", "format-6"];
+/// Those that also have a cluster with sites.
+const SITE_FIXTURES: [&str; 1] = ["format-6"];
 /// Where the conversions have ended.
 const CONVERSION_STEPS: [&str; 4] = ["converted", "amid-conversion", "before-exchange", "after-exchange"];
 
@@ -345,6 +349,77 @@ fn recovered_clusters_of_every_format_remember_their_leases_and_their_lost_membe
         let dir = format!("--data-dir={}", cluster.member(1).dir().join("m1").display());
         ensure!(cluster.member(1).recover(&[&dir, "--rejoin"])?.status.success());
         cluster.member(1).wait_log_text(&["moved the fenced data aside"])?;
+        cluster.mark_passed()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn sites_of_every_format_are_read_from_the_database_and_from_the_log() -> anyhow::Result<()> {
+    for fixture in SITE_FIXTURES {
+        let mut cluster = prepare_three_members(fixture, "sites")?;
+        sites::set_site(&mut cluster.member_mut(0).setup, Some(EAST));
+        let standby = cluster.member_mut(1);
+        sites::set_site(&mut standby.setup, Some(WEST));
+        standby.setup.flags.push(format!("--listen-peer-urls=unix://m1:2380,{}", standby.setup.peer_url()));
+        // Each runs alone at first, so that it has nothing from the other.
+        standby.spawn()?;
+        until(TIMEOUT, || standby.has_started_raft().then_some(())).context("it does not start")?;
+        let stored = standby.peer_status()?["sites"].clone();
+        ensure!(
+            stored["active"] == EAST && stored["members"].as_object().is_some_and(|all| all.len() == 2),
+            "{stored}"
+        );
+        standby.kill()?;
+        cluster.restart(0)?;
+        let list = sites::list(cluster.member(0).address())?;
+        let places =
+            list.sites.iter().flat_map(|site| site.members.iter().map(|one| (&*one.name, &*site.name)));
+        assert_eq!(places.collect::<Vec<_>>(), [("m2", ""), ("m0", EAST), ("m1", WEST)]);
+        ensure!(
+            list.has_all_votes(EAST) && list.member("m1").is_some_and(|one| one.may_bootstrap),
+            "{list:?}"
+        );
+
+        cluster.restart(1)?;
+        sites::promote(&cluster, 0, WEST, &[])?;
+        check_fixture_data(&cluster, 1, Some("sites"))?;
+        check_full_fixture_data(&cluster, 1)?;
+        cluster.mark_passed()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn failovers_of_every_format_remember_the_lost_site() -> anyhow::Result<()> {
+    for fixture in SITE_FIXTURES {
+        let mut cluster = prepare_fixture(fixture)?;
+        assert_eq!(try_start_member(&mut cluster, &["--data-dir=failed-over", "--site=west"])?, None);
+        let member = cluster.member(0);
+        ensure!(sites::list(member.address())?.has_all_votes(WEST), "the standby is not active");
+        assert_eq!(member.client()?.get("last")?.as_deref(), Some("sites"));
+        let dir = format!("--data-dir={}", member.dir().join("failed-over").display());
+        let again = member.recover(&[&dir, "--lost=east", "--yes"])?;
+        ensure!(String::from_utf8_lossy(&again.stdout).contains("has already been recovered"), "{again:?}");
+        cluster.mark_passed()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn backups_with_sites_of_every_format_restore_without_them() -> anyhow::Result<()> {
+    for fixture in SITE_FIXTURES {
+        let mut cluster = prepare_fixture(fixture)?;
+        let dir = cluster.member(0).dir().join("sites").display().to_string();
+        for (source, last) in
+            [(format!("{dir}/snapshot.db"), "write"), (format!("--archive-dir={dir}/archive-m0"), "sites")]
+        {
+            restore_fixture_backup(&cluster, &[&source], &format!("from-{last}"))?;
+            start_and_check_fixture_data(&mut cluster, &[&format!("--data-dir=from-{last}")], Some(last))?;
+            let list = sites::list(cluster.member(0).address())?;
+            ensure!(list.sites.is_empty(), "{source}: {list:?}");
+            cluster.member_mut(0).terminate()?;
+        }
         cluster.mark_passed()?;
     }
     Ok(())
