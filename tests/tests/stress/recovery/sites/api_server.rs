@@ -30,6 +30,10 @@ struct ApiServer {
 }
 
 impl ApiServer {
+    fn names(&self) -> Vec<&str> {
+        self.names.iter().map(String::as_str).collect()
+    }
+
     fn create(&mut self, name: String) -> anyhow::Result<()> {
         create_config_map(self.port, &name)?;
         self.names.insert(name);
@@ -37,7 +41,7 @@ impl ApiServer {
     }
 
     fn check_lists_and_watch(&mut self, cluster: &Cluster, number: usize) -> anyhow::Result<()> {
-        let names: Vec<_> = self.names.iter().map(String::as_str).collect();
+        let names = self.names();
         check_lists(cluster.member(number), self.port, &names)?;
         names.iter().try_for_each(|name| wait_for_watch_event(&self.events, name))?;
         ensure!(self.watch.0.try_wait()?.is_none(), "the watch has ended");
@@ -96,11 +100,7 @@ impl Application for ApiServer {
         self.create(format!("after-{step}"))?;
         // That makes an informer list again.
         wait("the old watch ends", || matches!(self.watch.0.try_wait(), Ok(Some(_))))?;
-        check_lists(
-            cluster.member(recovered),
-            self.port,
-            &Vec::from_iter(self.names.iter().map(String::as_str)),
-        )?;
+        check_lists(cluster.member(recovered), self.port, &self.names())?;
 
         return_as_standby(cluster, to.other())?;
         let mut stale = before;
