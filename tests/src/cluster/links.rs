@@ -66,6 +66,8 @@ struct LinkTable {
     latencies: Mutex<BTreeMap<(usize, usize), Duration>>,
     /// Process id by member.
     processes: Mutex<BTreeMap<usize, u32>>,
+    /// The member by the inode of a socket, as of the last search.
+    owners: Mutex<BTreeMap<u32, usize>>,
     /// The bytes that other processes have sent to members.
     non_member_bytes: AtomicU64,
 }
@@ -206,12 +208,16 @@ impl LinkTable {
 
     /// The member whose process owns the local end of a connection, given both ports on loopback.
     fn connection_owner(&self, local: u16, remote: u16) -> Option<usize> {
-        let inode = sockets::socket_inode(local, remote).ok()?;
-        let processes = self.processes.lock().expect("nobody panics while holding it").clone();
-        processes
-            .into_iter()
-            .find(|(_, pid)| sockets::process_owns_socket(*pid, inode))
-            .map(|(member, _)| member)
+        // A socket that its process has closed has the inode 0.
+        let inode = sockets::socket_inode(local, remote).ok().filter(|inode| *inode != 0)?;
+        // One search serves all connections that wait for it. After a cut, a search for each would starve the links.
+        let mut owners = self.owners.lock().expect("nobody panics while holding it");
+        if !owners.contains_key(&inode) {
+            let processes = self.processes.lock().expect("nobody panics while holding it").clone();
+            let of_member = |(member, pid)| sockets::open_sockets(pid).map(move |inode| (inode, member));
+            *owners = processes.into_iter().flat_map(of_member).collect();
+        }
+        owners.get(&inode).copied()
     }
 }
 

@@ -49,11 +49,13 @@ pub(super) fn socket_inode(local: u16, remote: u16) -> anyhow::Result<u32> {
     }
 }
 
-/// Whether the process has the socket with this inode open.
-pub(super) fn process_owns_socket(pid: u32, inode: u32) -> bool {
-    let socket = format!("socket:[{inode}]");
+/// The inodes of the sockets that the process has open.
+pub(super) fn open_sockets(pid: u32) -> impl Iterator<Item = u32> {
     let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
-    files.filter_map(|file| fs::read_link(file.path()).ok()).any(|target| target.to_string_lossy() == socket)
+    files.filter_map(|file| {
+        let target = fs::read_link(file.path()).ok()?;
+        target.to_str()?.strip_prefix("socket:[")?.strip_suffix(']')?.parse().ok()
+    })
 }
 
 #[cfg(test)]
@@ -68,8 +70,8 @@ mod tests {
         let ours = TcpStream::connect(listener.local_addr()?)?;
         let (local, remote) = (ours.local_addr()?.port(), ours.peer_addr()?.port());
         let inode = socket_inode(local, remote)?;
-        anyhow::ensure!(process_owns_socket(std::process::id(), inode), "it is ours");
-        anyhow::ensure!(!process_owns_socket(1, inode), "it is nobody else's");
+        anyhow::ensure!(open_sockets(std::process::id()).any(|own| own == inode), "it is ours");
+        anyhow::ensure!(open_sockets(1).all(|other| other != inode), "it is nobody else's");
         drop(ours);
         anyhow::ensure!(super::socket_inode(local, 1).is_err(), "there is no such connection");
         Ok(())

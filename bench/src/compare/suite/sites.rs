@@ -81,7 +81,8 @@ async fn start_sites(kvorum: &ServerProgram, dir: &Path) -> Result<Vec<ServerPro
         let (name, distant) = (format!("m{}", number + 1), Arc::clone(&pids[1 - number / SITE_MEMBERS]));
         let round_trip = move |caller, relay| {
             let distant = distant.lock().expect("nobody panics while holding it");
-            let is_distant = |inode| distant.iter().any(|pid| sockets::process_owns_socket(*pid, inode));
+            let is_distant =
+                |inode| distant.iter().flat_map(|pid| sockets::open_sockets(*pid)).any(|own| own == inode);
             if sockets::socket_inode(caller, relay).is_ok_and(is_distant) {
                 ROUND_TRIP
             } else {
