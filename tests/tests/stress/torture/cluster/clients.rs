@@ -6,14 +6,14 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
 use ::tests::{Transport, client};
-use anyhow::Context;
+use anyhow::{Context, bail};
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::request_op::Request as Op;
 use proto::etcdserverpb::response_op::Response as Reply;
 use proto::etcdserverpb::{
     Compare, DeleteRangeRequest, PutRequest, RangeRequest, RangeResponse, RequestOp, ResponseHeader,
-    TxnRequest,
+    TxnRequest, TxnResponse,
 };
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -106,13 +106,19 @@ impl LoadClient {
             let began = self.history.elapsed();
             let result = self.execute(key, &kind).await;
             let ended = self.history.elapsed();
-            let failed = result.is_none();
-            let outcome = result.unwrap_or(Outcome::Unknown);
+            let failed = result.is_err();
+            let outcome = match result {
+                Err(error) if self.route.allows_no_failure() => {
+                    bail!("{kind:?} fails at {}: {error:#}", self.route.address(self.member));
+                }
+                result => result.unwrap_or(Outcome::Unknown),
+            };
             self.track_revision(key, &kind, &outcome);
             self.history.add(Operation { client: self.number, key, kind, outcome, began, ended });
-            if failed {
-                // Reason to sleep: after an error, the client waits a moment before it tries another member.
-                tokio::time::sleep(PAUSE).await;
+            let pause = if failed { PAUSE } else { self.route.pause };
+            if !pause.is_zero() {
+                // Reason to sleep: it limits the rate of calls, especially to a dead member.
+                tokio::time::sleep(pause).await;
             }
             if failed || self.rng.random_range(0..200) == 0 {
                 self.member += 1;
@@ -153,31 +159,31 @@ impl LoadClient {
         }
     }
 
-    /// `None` if the outcome is unknown.
-    async fn execute(&mut self, key: usize, kind: &OpKind) -> Option<Outcome> {
+    /// Fails if the outcome is unknown.
+    async fn execute(&mut self, key: usize, kind: &OpKind) -> anyhow::Result<Outcome> {
         let client = &mut self.connection;
         let name = format!("key-{key}");
         match kind {
             OpKind::Put(value) if extra_txn_key_count(value) == 0 => {
-                let reply = client.put(put_request(&name, value)).await.ok()?.into_inner();
-                Some(Outcome::Written(header_revision(reply.header)?))
+                let reply = client.put(put_request(&name, value)).await?.into_inner();
+                Ok(Outcome::Written(header_revision(reply.header)?))
             }
             OpKind::Put(value) => {
                 let request = TxnRequest { success: put_ops(&name, value), ..TxnRequest::default() };
-                let reply = client.txn(request).await.ok()?.into_inner();
-                Some(Outcome::Written(header_revision(reply.header)?))
+                let reply = client.txn(request).await?.into_inner();
+                Ok(Outcome::Written(header_revision(reply.header)?))
             }
             OpKind::Get => {
                 let request = RangeRequest { serializable: self.serializable, ..range_request(&name) };
-                range_response_to_outcome(&client.range(request).await.ok()?.into_inner(), None)
+                range_response_to_outcome(&client.range(request).await?.into_inner(), None)
             }
             OpKind::Delete => {
                 let request = TxnRequest { success: delete_ops(&name), ..TxnRequest::default() };
-                let reply = client.txn(request).await.ok()?.into_inner();
+                let reply = client.txn(request).await?.into_inner();
                 let at = header_revision(reply.header)?;
-                match reply.responses.first()?.response.as_ref()? {
-                    Reply::ResponseDeleteRange(none) if none.deleted == 0 => Some(Outcome::Read(at, None)),
-                    _ => Some(Outcome::Written(at)),
+                match first_response(&reply)? {
+                    Reply::ResponseDeleteRange(none) if none.deleted == 0 => Ok(Outcome::Read(at, None)),
+                    _ => Ok(Outcome::Written(at)),
                 }
             }
             OpKind::Swap(expected, value) => {
@@ -193,14 +199,14 @@ impl LoadClient {
                     success: put_ops(&name, value),
                     failure: vec![RequestOp { request: Some(Op::RequestRange(range_request(&name))) }],
                 };
-                let reply = client.txn(request).await.ok()?.into_inner();
+                let reply = client.txn(request).await?.into_inner();
                 let at = header_revision(reply.header)?;
                 if reply.succeeded {
-                    return Some(Outcome::Written(at));
+                    return Ok(Outcome::Written(at));
                 }
-                match reply.responses.first()?.response.as_ref()? {
+                match first_response(&reply)? {
                     Reply::ResponseRange(range) => range_response_to_outcome(range, Some(at)),
-                    _ => None,
+                    other => bail!("a read is answered with {other:?}"),
                 }
             }
         }
@@ -231,13 +237,20 @@ fn range_request(key: &str) -> RangeRequest {
     RangeRequest { key: key.to_owned().into(), ..RangeRequest::default() }
 }
 
-fn range_response_to_outcome(reply: &RangeResponse, at: Option<i64>) -> Option<Outcome> {
-    let at = at.or_else(|| header_revision(reply.header))?;
-    let seen = reply.kvs.first();
-    let seen = seen.map(|pair| (String::from_utf8_lossy(&pair.value).into_owned(), pair.mod_revision));
-    Some(Outcome::Read(at, seen))
+fn first_response(reply: &TxnResponse) -> anyhow::Result<&Reply> {
+    reply.responses.first().and_then(|first| first.response.as_ref()).context("a transaction has no response")
 }
 
-fn header_revision(header: Option<ResponseHeader>) -> Option<i64> {
-    header.map(|header| header.revision).filter(|revision| *revision > 0)
+fn range_response_to_outcome(reply: &RangeResponse, at: Option<i64>) -> anyhow::Result<Outcome> {
+    let at = at.map_or_else(|| header_revision(reply.header), Ok)?;
+    let seen = reply.kvs.first();
+    let seen = seen.map(|pair| (String::from_utf8_lossy(&pair.value).into_owned(), pair.mod_revision));
+    Ok(Outcome::Read(at, seen))
+}
+
+fn header_revision(header: Option<ResponseHeader>) -> anyhow::Result<i64> {
+    header
+        .map(|header| header.revision)
+        .filter(|revision| *revision > 0)
+        .context("a response has no revision")
 }

@@ -6,9 +6,12 @@ use std::time::{Duration, Instant};
 
 use ::tests::cluster::ProxyKind;
 use ::tests::keep_alive::KeepAliveStream;
-use ::tests::{Client, until};
+use ::tests::{Client, client, until};
 use anyhow::{Context as _, ensure};
+use proto::etcdserverpb::LeaseKeepAliveRequest;
+use proto::etcdserverpb::lease_client::LeaseClient;
 
+use super::endpoints::AllowedFailures;
 use super::half_failures::TortureRunContext;
 
 const TTL_SECONDS: i64 = 5;
@@ -17,8 +20,11 @@ pub(super) const TTL: Duration = Duration::from_secs(TTL_SECONDS as u64);
 pub(super) const RENEW_MARGIN: Duration = Duration::from_secs(4);
 /// The leases of one stream, whose ends are spread over the TTL.
 const LEASES: u32 = 20;
-/// Behind a proxy, each renewal may take a connection.
-const LEASES_BEHIND_PROXY: u32 = 2;
+/// Behind a proxy, each renewal may take a connection. Over a long link, each grant takes a round trip.
+const LEASES_FEW: u32 = 2;
+/// After this time, a holder that may change its member does so.
+const RENEW_TIMEOUT: Duration = Duration::from_secs(1);
+const RENEW_INTERVAL: Duration = Duration::from_millis(200);
 /// What a busy machine may add to the life of a lease.
 const SLACK: Duration = Duration::from_secs(3);
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -36,7 +42,7 @@ pub(super) fn run_keep_alive_loop(
         // The gateway cannot move a stream, and the v2 proxy carries none.
         Some(ProxyKind::Gateway | ProxyKind::V2) => KeepAliveStream::open_json(address),
     };
-    let count = if run.route.proxy.is_some() { LEASES_BEHIND_PROXY } else { LEASES };
+    let count = if run.route.failures == AllowedFailures::Load { LEASES } else { LEASES_FEW };
     // The lease, when it was last asked for, and whether that has always been in time.
     let mut leases = Vec::new();
     for _ in 0..count {
@@ -68,10 +74,52 @@ pub(super) fn run_keep_alive_loop(
     Ok(renewed)
 }
 
+/// Renews a lease, at the next member after each error. An outage may end the lease, but not within the TTL of an
+/// acknowledged renewal. Returns the number of renewals.
+pub(super) fn renew_at_any_member(run: &TortureRunContext, mut member: usize) -> anyhow::Result<u64> {
+    let grant = |member| anyhow::Ok((Instant::now(), grant_lease(run, &run.route.client(member, TTL)?)?));
+    let ((mut renewed_at, mut id), mut renewed) = (grant(member)?, 0);
+    run.holders.fetch_add(1, Ordering::Relaxed);
+    while run.is_active() {
+        let (asked, mut leases) =
+            (Instant::now(), LeaseClient::new(run.route.connect(member, RENEW_TIMEOUT)?));
+        let call = async {
+            let request = tokio_stream::once(LeaseKeepAliveRequest { id });
+            leases.lease_keep_alive(request).await.ok()?.into_inner().message().await.ok()?
+        };
+        match client::runtime().block_on(async { tokio::time::timeout(RENEW_TIMEOUT, call).await.ok()? }) {
+            Some(answer) if answer.ttl == TTL_SECONDS => (renewed_at, renewed) = (asked, renewed + 1),
+            Some(answer) => {
+                let age = renewed_at.elapsed();
+                ensure!(age >= TTL, "lease {id} was renewed {age:?} ago, and got {answer:?}");
+                (renewed_at, id) = grant(member)?;
+            }
+            None => member += 1,
+        }
+        // Reason to sleep: limits the rate of renewals.
+        thread::sleep(RENEW_INTERVAL);
+    }
+    Ok(renewed)
+}
+
+/// Grants a lease before `action`. Nobody renews it, so it must end afterwards, and not before its TTL.
+pub(super) fn check_expiry_after(
+    run: &TortureRunContext,
+    action: impl FnOnce() -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let client = run.route.client(run.leader, TIMEOUT)?;
+    let (asked, id) = (Instant::now(), grant_lease(run, &client)?);
+    action()?;
+    until(Duration::from_mins(1), || (client.time_to_live(id).ok()? == -1).then_some(()))
+        .context("an unrenewed lease does not end")?;
+    ensure!(asked.elapsed() >= TTL, "a lease has ended after {:?}", asked.elapsed());
+    Ok(())
+}
+
 /// Takes one lease after the other, and lets it end. Returns their number.
 pub(super) fn grant_and_let_expire(run: &TortureRunContext) -> anyhow::Result<u64> {
     let (client, mut ended) = (run.route.client(run.leader, TIMEOUT)?, 0);
-    let current_term = || repeat_behind_proxy(run, || client.status()).map(|status| status.raft_term);
+    let current_term = || run.route.repeat(|| client.status()).map(|status| status.raft_term);
     while run.is_active() {
         let (asked, term) = (Instant::now(), current_term()?);
         let (faults_before_ms, id) = (run.fault_ms.load(Ordering::Relaxed), grant_lease(run, &client)?);
@@ -93,16 +141,5 @@ pub(super) fn grant_and_let_expire(run: &TortureRunContext) -> anyhow::Result<u6
 }
 
 fn grant_lease(run: &TortureRunContext, client: &Client) -> anyhow::Result<i64> {
-    repeat_behind_proxy(run, || client.grant_lease(TTL_SECONDS)).context("no lease is granted")
-}
-
-/// A proxy may give up a call at a member that does not answer its probes.
-fn repeat_behind_proxy<T>(
-    run: &TortureRunContext,
-    call: impl Fn() -> anyhow::Result<T>,
-) -> anyhow::Result<T> {
-    match run.route.proxy {
-        None => call(),
-        Some(_) => until(TIMEOUT, || call().ok()).context("no call through the proxy succeeds"),
-    }
+    run.route.repeat(|| client.grant_lease(TTL_SECONDS)).context("no lease is granted")
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use ::tests::http1::{self, LineStream};
 use ::tests::json::{self, base64};
 use ::tests::{Client, client, until};
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use proto::v3lockpb::LockRequest;
 use proto::v3lockpb::lock_client::LockClient;
 use rand::rngs::StdRng;
@@ -16,12 +16,12 @@ use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
 use tokio::task::JoinHandle;
 
-use super::ROUND_TIMEOUT;
+use super::endpoints::AllowedFailures;
 use super::half_failures::TortureRunContext;
 
 const TIMEOUT: Duration = Duration::from_secs(20);
-/// The time for a call through a proxy, whose member may be lost.
-const PROXY_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time for a call whose member may be lost.
+const SHORT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The watchers see the keys of the lock, so that each revision has an event.
 const NAME: &str = "key-lock";
 const QUEUE: &str = "key-lock/";
@@ -49,8 +49,8 @@ impl LockContention {
     ) -> anyhow::Result<()> {
         let mut rng = StdRng::seed_from_u64(seed);
         while run.is_active() {
-            if run.route.proxy.is_some() {
-                self.contend_through_proxy(run, &mut rng)?;
+            if run.route.failures != AllowedFailures::Load {
+                self.contend_and_revoke(run, &mut rng)?;
                 continue;
             }
             let member = run.route.address(rng.random_range(0..run.members.len()));
@@ -83,20 +83,21 @@ impl LockContention {
         Ok(())
     }
 
-    /// Behind a proxy, the lock can be granted while a cancellation is on its way, and a response can be lost.
-    /// So each attempt ends with the revocation of its lease.
-    fn contend_through_proxy(&self, run: &TortureRunContext, rng: &mut StdRng) -> anyhow::Result<()> {
-        let (lease, call) = spawn_lock_call(run)?;
+    /// Behind a proxy or a long link, the lock can be granted while a cancellation is on its way, and a response can be
+    /// lost. So each attempt ends with the revocation of its lease.
+    fn contend_and_revoke(&self, run: &TortureRunContext, rng: &mut StdRng) -> anyhow::Result<()> {
+        let member = rng.random_range(0..run.route.addresses.len());
+        let (lease, call) = spawn_lock_call(run, member)?;
         let (began, timeout) = (Instant::now(), Duration::from_millis(rng.random_range(1..150)));
         let gives_up = || began.elapsed() > timeout && self.state().owner.is_some();
-        until(PROXY_TIMEOUT, || (call.is_finished() || gives_up()).then_some(()));
+        until(SHORT_TIMEOUT, || (call.is_finished() || gives_up()).then_some(()));
         call.abort();
-        if client::runtime().block_on(call).unwrap_or_default() {
-            self.hold_lock(run, lease, rng)?;
-        } else {
-            self.state().gave_up += 1;
+        match client::runtime().block_on(call) {
+            Ok(Ok(())) => self.hold_lock(run, lease, rng)?,
+            Ok(Err(error)) if run.route.allows_no_failure() => bail!("a call for the lock fails: {error}"),
+            _ => self.state().gave_up += 1,
         }
-        revoke_lease(run, lease)
+        revoke_lease(run, member, lease)
     }
 
     /// A caller that leaves the proxy must leave the queue, although its lease lives.
@@ -108,15 +109,15 @@ impl LockContention {
                     format!("the queue does not have {length} callers: {:?}", client.get_prefix(QUEUE))
                 })
         };
-        let (owner, call) = spawn_lock_call(run)?;
-        ensure!(client::runtime().block_on(call)?, "a free lock is not granted");
-        let (_, call) = spawn_lock_call(run)?;
+        let (owner, call) = spawn_lock_call(run, 0)?;
+        client::runtime().block_on(call)?.context("a free lock is not granted")?;
+        let (_, call) = spawn_lock_call(run, 0)?;
         wait_length(2)?;
         call.abort();
         wait_length(1)?;
         let mut state = self.state();
         (state.locked, state.gave_up) = (state.locked + 1, state.gave_up + 1);
-        revoke_lease(run, owner)
+        revoke_lease(run, 0, owner)
     }
 
     /// Gives up after `timeout`, but only while it is queued behind an owner: otherwise the answer may be on its way.
@@ -176,20 +177,24 @@ fn is_any_queued(run: &TortureRunContext, leases: &[i64]) -> Option<bool> {
     Some(queue.kvs.iter().any(|waiter| leases.contains(&waiter.lease)))
 }
 
-/// Asks for the lock with a new lease. Returns that, and the call, which tells whether it has succeeded.
-fn spawn_lock_call(run: &TortureRunContext) -> anyhow::Result<(i64, JoinHandle<bool>)> {
-    let lease = until(ROUND_TIMEOUT, || run.route.client(0, PROXY_TIMEOUT).ok()?.grant_lease(3600).ok());
+/// Asks for the lock with a new lease. Returns that, and the call.
+fn spawn_lock_call(
+    run: &TortureRunContext,
+    member: usize,
+) -> anyhow::Result<(i64, JoinHandle<tonic::Result<()>>)> {
+    let lease = run.route.repeat(|| run.route.client(member, SHORT_TIMEOUT)?.grant_lease(3600));
     let lease = lease.context("no lease is granted")?;
-    let mut locks = LockClient::new(run.route.connect(0, TIMEOUT)?);
-    let call = async move { locks.lock(LockRequest { name: NAME.into(), lease }).await.is_ok() };
+    let mut locks = LockClient::new(run.route.connect(member, TIMEOUT)?);
+    let call = async move { locks.lock(LockRequest { name: NAME.into(), lease }).await.map(drop) };
     Ok((lease, client::runtime().spawn(call)))
 }
 
-fn revoke_lease(run: &TortureRunContext, lease: i64) -> anyhow::Result<()> {
-    let is_revoked = || match run.route.client(0, PROXY_TIMEOUT).and_then(|client| client.revoke_lease(lease))
-    {
-        Ok(()) => true,
-        Err(error) => error.to_string().contains("lease not found"),
+fn revoke_lease(run: &TortureRunContext, member: usize, lease: i64) -> anyhow::Result<()> {
+    let revoke = || match run.route.client(member, SHORT_TIMEOUT)?.revoke_lease(lease) {
+        Err(error) if !run.route.allows_no_failure() && error.to_string().contains("lease not found") => {
+            Ok(())
+        }
+        result => result,
     };
-    until(ROUND_TIMEOUT, || is_revoked().then_some(())).context("a lease cannot be revoked")
+    run.route.repeat(revoke).context("a lease cannot be revoked")
 }

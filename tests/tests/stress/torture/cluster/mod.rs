@@ -24,6 +24,7 @@ mod outages;
 mod overload;
 mod proxies;
 mod small_machines;
+mod switchover;
 mod v2;
 mod v2_watcher;
 mod watchers;
@@ -203,7 +204,7 @@ impl TortureRun {
         let v2_client = self
             .route
             .supports_v2_and_json_api()
-            .then(|| v2::BackgroundWriter::start(self.route.addresses.clone(), &self.v2_numbers));
+            .then(|| v2::BackgroundWriter::start(&self.route, 0, &self.v2_numbers));
         self.wait_acknowledged_operations(before + operations / 4)?;
         faults(self)?;
         self.wait_acknowledged_operations(before + operations)?;

@@ -132,7 +132,7 @@ fn run_round(
         let lockers = (0..3)
             .map(|number| scope.spawn(move || contention.lock_and_unlock_repeatedly(run, seed ^ number)));
         let clients: Vec<_> =
-            lockers.chain(waiter.map(|waiter| scope.spawn(|| waiter.receive_events(run)))).collect();
+            lockers.chain(waiter.map(|waiter| scope.spawn(|| waiter.receive_events(run, 0)))).collect();
         let take_steps = |torture: &mut TortureRun| {
             steps.iter().try_for_each(|step| step.run(torture, waiter).with_context(|| format!("{step:?}")))
         };

@@ -11,6 +11,8 @@ use ::tests::{Cluster, http1, until};
 use anyhow::{Context, ensure};
 use serde_json::Value;
 
+use super::endpoints::ClientEndpoints;
+
 /// Timeout for a response.
 const TIMEOUT: Duration = Duration::from_millis(1500);
 
@@ -23,16 +25,16 @@ const CONVERGE_TIMEOUT: Duration = Duration::from_secs(20);
 /// The running client.
 pub(crate) struct BackgroundWriter {
     stop: Arc<AtomicBool>,
-    thread: JoinHandle<BTreeMap<String, u64>>,
+    thread: JoinHandle<anyhow::Result<BTreeMap<String, u64>>>,
 }
 
 impl BackgroundWriter {
-    /// Starts the client. `numbers` provides keys that are not used in other rounds.
-    pub(crate) fn start(members: Vec<SocketAddr>, numbers: &Arc<AtomicU64>) -> Self {
+    /// Starts the client at the member `first`. `numbers` provides keys that are not used in other rounds.
+    pub(super) fn start(route: &ClientEndpoints, first: usize, numbers: &Arc<AtomicU64>) -> Self {
         let stop = Arc::new(AtomicBool::new(false));
         let thread = thread::spawn({
-            let (stop, numbers) = (Arc::clone(&stop), Arc::clone(numbers));
-            move || write_until_stopped(&members, &numbers, &stop)
+            let (route, stop, numbers) = (route.clone(), Arc::clone(&stop), Arc::clone(numbers));
+            move || write_until_stopped(&route, first, &numbers, &stop)
         });
         Self { stop, thread }
     }
@@ -40,7 +42,7 @@ impl BackgroundWriter {
     /// Stops the client. Returns the acknowledged keys with their indexes.
     pub(crate) fn finish(self) -> anyhow::Result<BTreeMap<String, u64>> {
         self.stop.store(true, Ordering::Relaxed);
-        self.thread.join().ok().context("the v2 client panicked")
+        self.thread.join().ok().context("the v2 client panicked")?
     }
 }
 
@@ -66,33 +68,33 @@ pub(crate) fn check_members_have_same_keys(
 }
 
 fn write_until_stopped(
-    members: &[SocketAddr],
+    route: &ClientEndpoints,
+    mut member: usize,
     numbers: &AtomicU64,
     stop: &AtomicBool,
-) -> BTreeMap<String, u64> {
+) -> anyhow::Result<BTreeMap<String, u64>> {
     let mut acknowledged = BTreeMap::new();
-    let mut at = members.iter().cycle();
-    let mut member = at.next();
-    while let Some(address) = member.filter(|_| !stop.load(Ordering::Relaxed)) {
+    while !stop.load(Ordering::Relaxed) {
         let key = format!("/torture/{}", numbers.fetch_add(1, Ordering::Relaxed));
-        let request = http1::encode_request("PUT", &format!("/v2/keys{key}"), &[], Some(b"value=x"));
-        let reply = http1::send_on_new_connection(*address, &request, TIMEOUT)
-            .ok()
-            .filter(|reply| reply.status == 201);
-        let index = reply.and_then(|reply| {
-            let body: Value = serde_json::from_slice(&reply.body).ok()?;
-            body.get("node")?.get("createdIndex")?.as_u64()
-        });
-        match index {
-            Some(index) => {
+        match create_key(route.address(member), &key, route.timeout(TIMEOUT)) {
+            Ok(index) => {
                 acknowledged.insert(key, index);
             }
-            None => member = at.next(),
+            Err(error) if route.allows_no_failure() => return Err(error.context("a v2 write fails")),
+            Err(_) => member += 1,
         }
         // Reason to sleep: limits the write rate, because the other clients create the load.
-        thread::sleep(PAUSE);
+        thread::sleep(PAUSE + route.pause);
     }
-    acknowledged
+    Ok(acknowledged)
+}
+
+/// Returns the index of the key.
+pub(super) fn create_key(address: SocketAddr, key: &str, timeout: Duration) -> anyhow::Result<u64> {
+    let request = http1::encode_request("PUT", &format!("/v2/keys{key}"), &[], Some(b"value=x"));
+    let reply = http1::send_on_new_connection(address, &request, timeout)?;
+    ensure!(reply.status == 201, "{}: {}", reply.status, reply.body_text());
+    serde_json::from_slice::<Value>(&reply.body)?["node"]["createdIndex"].as_u64().context("no index")
 }
 
 /// The v2 keys of one member.

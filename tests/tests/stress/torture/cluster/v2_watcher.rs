@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use ::tests::cluster::ProxyKind;
 use ::tests::http1::{self, LineStream};
 use ::tests::until;
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use serde_json::Value;
 
 use super::ROUND_TIMEOUT;
@@ -33,11 +33,12 @@ impl V2Watcher {
         Self { index: AtomicU64::new(index), events: Mutex::new(BTreeMap::from([(index, None)])) }
     }
 
-    /// Receives events until the run is over.
-    pub(super) fn receive_events(&self, run: &TortureRunContext) -> anyhow::Result<()> {
+    /// Receives events from a member until the run is over.
+    pub(super) fn receive_events(&self, run: &TortureRunContext, member: usize) -> anyhow::Result<()> {
         while run.is_active() {
             let next = self.index.load(Ordering::Relaxed) + 1;
-            let Some(event) = long_poll_event(run, next) else {
+            let Some(event) = long_poll_event(run, member, next) else {
+                ensure!(!run.route.allows_no_failure() || !run.is_active(), "a v2 wait is broken");
                 // Reason to sleep: a proxy without members is not called too often.
                 thread::sleep(POLL_INTERVAL);
                 continue;
@@ -47,6 +48,7 @@ impl V2Watcher {
                     (index, Some(event["node"]["key"].as_str().context("no key")?.to_owned()))
                 }
                 (None, Some(index)) if event["errorCode"] == EVENT_INDEX_CLEARED => (index, None),
+                _ if run.route.allows_no_failure() => bail!("a v2 wait is answered with {event}"),
                 _ => continue,
             };
             ensure!(index >= next, "a wait for index {next} got {event}");
@@ -76,13 +78,14 @@ impl V2Watcher {
 }
 
 /// The response to one wait; `None` if it breaks.
-fn long_poll_event(run: &TortureRunContext, index: u64) -> Option<Value> {
+fn long_poll_event(run: &TortureRunContext, member: usize, index: u64) -> Option<Value> {
     let target = format!("/v2/keys/torture?wait=true&recursive=true&waitIndex={index}");
     let request = http1::encode_request("GET", &target, &[], None);
-    let mut lines = LineStream::open(run.route.address(0), &request, SILENCE_MAX).ok()?;
+    let timeout = run.route.timeout(SILENCE_MAX);
+    let mut lines = LineStream::open(run.route.address(member), &request, timeout).ok()?;
     lines.read_head().ok()?;
     let began = Instant::now();
-    while run.is_active() && (run.route.proxy == Some(ProxyKind::V2) || began.elapsed() < SILENCE_MAX) {
+    while run.is_active() && (run.route.proxy == Some(ProxyKind::V2) || began.elapsed() < timeout) {
         if let Some(line) = lines.receive_with_timeout(POLL_INTERVAL).ok()? {
             return serde_json::from_str(&line).ok();
         }

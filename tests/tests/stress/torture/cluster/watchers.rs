@@ -160,8 +160,12 @@ struct Watcher {
 impl Watcher {
     async fn run(mut self) {
         while !self.stop.load(Ordering::Relaxed) {
-            // The end of a stream is not an error: the member may have stopped. Wrong events are in the log.
-            let _ended = self.follow_stream().await;
+            // A stream ends when its member stops. Wrong events are in the log.
+            if let Err(error) = self.follow_stream().await
+                && self.route.allows_no_failure()
+            {
+                self.log.record_violation(format!("its stream is broken: {error:#}"));
+            }
             self.member += 1;
             self.log.resumed.fetch_add(1, Ordering::Relaxed);
             // Reason to sleep: a dead member is not called too often.
@@ -174,7 +178,7 @@ impl Watcher {
         let start_revision = if has_start { self.log.revision.load(Ordering::Relaxed) + 1 } else { 0 };
         let (_requests, mut stream) = open_watch(&self.route, self.member, start_revision).await?;
         let (mut silent, mut pending) = (0, Vec::new());
-        let stays = self.route.proxy == Some(ProxyKind::Grpc);
+        let stays = self.route.proxy == Some(ProxyKind::Grpc) || self.route.allows_no_failure();
         while (stays || silent < SILENT_MAX) && !self.stop.load(Ordering::Relaxed) {
             match tokio::time::timeout(POLL_INTERVAL, next_response(&mut stream)).await {
                 Ok(message) => {
@@ -262,7 +266,7 @@ async fn open_watch(
     };
     requests.send(WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) }).await?;
     let mut client = WatchClient::new(route.connect(at, TIMEOUT)?);
-    let open = tokio::time::timeout(TIMEOUT, client.watch(ReceiverStream::new(receiver)));
+    let open = tokio::time::timeout(route.timeout(TIMEOUT), client.watch(ReceiverStream::new(receiver)));
     Ok((requests, open.await.context("no answer")??.into_inner()))
 }
 
