@@ -45,7 +45,7 @@ help:
 	echo
 	echo 'make sim           run the cluster simulator with SEEDS=$(SEEDS) seeds (make test runs 200)'
 	echo 'make sim-faults    plant known faults in the simulator, and show which seed finds each'
-	echo 'make torture       run three members under random faults for some minutes, and check every answer'
+	echo 'make torture       run clusters under random faults for some minutes, and check every answer'
 	echo 'make fuzz          search for inputs that break a decoder: TARGET=$(TARGET) SECONDS=$(SECONDS)'
 	echo 'make bench         compare Kvorum with etcd under the same load'
 	echo 'make failover      measure how long writes stop when the leader fails, compared with etcd'
@@ -181,6 +181,9 @@ torture:
 	  .ci/test all --profile endless --test stress --no-capture supervised_starts_lose_no_write_at_length
 	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-96}" \
 	  .ci/test all --profile endless --test stress --no-capture recoveries_keep_the_writes_of_survivors_at_length
+	TORTURE_ROUNDS="$${TORTURE_ROUNDS:-40}" \
+	  .ci/test all --profile endless --test stress --no-capture switchover::switchovers_
+	.ci/test all --profile endless --test stress --no-capture torture::hindered_standby::
 	TORTURE_OPERATIONS="$${TORTURE_OPERATIONS:-100000}" \
 	  .ci/test all --profile endless --test stress --no-capture torture::cluster::proxies::
 	TORTURE_STORAGE_OPERATIONS="$${TORTURE_STORAGE_OPERATIONS:-1000000}" \

@@ -7,6 +7,7 @@
 //! kills is not reproducible.
 
 mod cluster;
+mod hindered_standby;
 mod load;
 mod lost_quorum;
 mod startup;
