@@ -106,7 +106,8 @@ impl StateMachine {
             other.learner &= sites.site_of(other.id).is_none();
         }
         if let Some(site) = sites.site_of(plan.member.id) {
-            let activated = self.members.apply_activation(site.clone(), sites.active.as_ref(), &mut batch);
+            let previous = self.members.sites().active;
+            let activated = self.members.apply_activation(site.clone(), previous.as_ref(), &mut batch);
             debug_assert_eq!(activated, Ok(()), "the site has this member");
         }
         let history = ClusterHistory::new(plan.history, self.position.index, Some(parent));

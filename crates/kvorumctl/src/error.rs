@@ -153,11 +153,12 @@ fn connection_hint(failure: &client::EndpointFailure) -> Option<&'static str> {
 
 /// A hint for solving the problem.
 fn hint_for_error(error: &ClientError, text: &str) -> Option<&'static str> {
-    const HINTS: [(&str, &str); 12] = [
+    const HINTS: [(&str, &str); 14] = [
         (NO_CLIENT_PORT, PEER_PORT_HINT),
         (
             "database space exceeded",
-            "the database is full: compact old revisions (`compact REVISION`), then `defrag` and `alarm disarm`",
+            "the database is full: compact old revisions (`compact REVISION`), then `defrag` and `alarm disarm`. Without an \
+             alarm, only this member has a full disk or too small a quota",
         ),
         (
             "required revision has been compacted",
@@ -179,6 +180,8 @@ fn hint_for_error(error: &ClientError, text: &str) -> Option<&'static str> {
             "unhealthy cluster",
             "a member is down, or has been connected for less than five seconds: check with `status`, and try again",
         ),
+        ("unknown service kvorumpb.Sites", "sites need Kvorum 0.4 or later on all members"),
+        ("bad leader transferee", "only a voter can lead; `site promote` gives the votes to a standby site"),
         ("too many requests", "the cluster is overloaded: try again, or send fewer requests at a time"),
         ("requested lease not found", "the lease has expired or never existed: `lease list` shows all"),
     ];

@@ -90,12 +90,14 @@ impl Sites {
 pub struct MemberHealth {
     /// The last entry that it has applied.
     pub applied: Index,
-    /// How far it is behind the leader. Zero for a voter, and `None` for a learner that has not caught up since its start.
+    /// How far it is behind the leader. Zero for a voter, except in a switchover. `None` if it has not caught up since its start.
     pub lag: Option<Duration>,
     /// Whether it is over its quota, or its disk is almost full.
     pub is_full: bool,
     /// Whether it has the CORRUPT alarm.
     pub is_corrupt: bool,
+    /// Whether its `--site` has no effect, because that would cost a vote which the cluster needs.
+    pub ignores_site: bool,
 }
 
 /// The sites, and the answers of their members.
@@ -123,9 +125,6 @@ impl SiteSurvey {
 
     /// How many seconds of writes a failover to `site` would lose: it continues from the best intact member.
     pub fn lag_of(&self, site: &SiteName) -> Option<Duration> {
-        if self.sites.active.as_ref() == Some(site) {
-            return Some(Duration::ZERO);
-        }
         let answers = self.members_of(Some(site)).into_iter().filter_map(|one| self.health.get(&one.id));
         answers.filter(|health| !health.is_corrupt).filter_map(|health| health.lag).min()
     }

@@ -7,6 +7,7 @@ await inBrowser(async ({ page, open, row }) => {
   const stat = (hasText) => page.locator(".stat", { hasText }).waitFor();
   await open("cluster");
   await stat(/Active site\s*west\s*switchover in progress/);
+  await stat(/Failover to west\s*[\d.]+ m?s/);
   await row(/m1.*east\s*leader/);
   await row(/m2\s*west\s*learner/);
 

@@ -27,6 +27,7 @@ pub(crate) async fn site_list(
         is_learner: member.learner,
         lag_micros: micros(survey.health.get(&member.id).and_then(|health| health.lag)),
         problem: survey.problem_of(member.id).unwrap_or_default(),
+        ignores_site: survey.health.get(&member.id).is_some_and(|health| health.ignores_site),
         may_bootstrap: sites.members.get(&member.id).is_some_and(|site| site.may_bootstrap),
     };
     let site_to_proto = |site: Option<&SiteName>| {

@@ -78,7 +78,7 @@ pub struct MemberFacts {
     pub grows_back: bool,
     /// Whether its disk is almost full.
     pub is_disk_low: bool,
-    /// For a learner, how long ago it last had everything that was committed, if it knows.
+    /// How long ago it last had everything that was committed, if it measures that and knows.
     pub lag: Option<std::time::Duration>,
 }
 
@@ -164,17 +164,18 @@ impl Survey {
                     own.members.iter().filter(|member| own.sites.site_of(member.id).is_some_and(is_site)),
                 );
             }
+            // A lost site may be back as the standby.
+            let is_former_site = own.recovery.iter().flat_map(|record| &record.former_sites).any(is_site)
+                && !own.sites.active.as_ref().is_some_and(is_site);
+            let is_former = is_former_site
+                || named.is_empty() && own.former_members().iter().any(|member| is_named(member, word));
             if named.iter().any(|member| member.id == own.member) {
                 return Err(RecoveryRefusal::OwnName(word.clone()));
-            } else if !named.is_empty() {
-                lost.extend(named);
-            } else if own.former_members().iter().any(|member| is_named(member, word))
-                || own.recovery.iter().flat_map(|record| &record.former_sites).any(is_site)
-            {
-                names_former = true;
-            } else {
-                return Err(RecoveryRefusal::UnknownName(word.clone(), join_names(self.others())));
+            } else if named.is_empty() && !is_former {
+                return Err(RecoveryRefusal::UnknownName(word.clone(), self.describe_others()));
             }
+            names_former |= is_former;
+            lost.extend(named);
         }
         // The others may have joined again since, and one of them may be lost again.
         let is_back = |member: &&MemberRecord| member.learner || self.examine(member, false).is_ok();
@@ -183,6 +184,14 @@ impl Survey {
             return Err(RecoveryRefusal::AlreadyRecovered);
         }
         Ok(lost.into_iter().map(|member| member.id).collect())
+    }
+
+    fn describe_others(&self) -> String {
+        let describe = |member: &MemberRecord| match self.own.sites.site_of(member.id) {
+            Some(site) => format!("{} (site {site})", describe_member(member)),
+            None => describe_member(member),
+        };
+        self.others().map(describe).collect::<Vec<_>>().join(", ")
     }
 
     fn others(&self) -> impl Iterator<Item = &MemberRecord> {

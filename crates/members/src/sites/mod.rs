@@ -68,15 +68,14 @@ pub enum SiteRefusal {
 /// The next step of `leader`, if it can take one now.
 pub fn next_site_step(survey: &SiteSurvey, leader: MemberId) -> Option<SiteStep> {
     let (sites, voters) = (&survey.sites, voters(survey));
-    let target = sites.active.as_ref().map(|active| survey.members_of(Some(active))).unwrap_or_default();
-    if target.is_empty() {
+    if sites.active.is_none() {
         let site = sites.site_of(leader)?;
         let own = voters.iter().filter(|voter| sites.site_of(voter.id) == Some(site)).count();
-        // Three voters in three sites are meant to survive the loss of one.
-        let is_safe = tolerated_failures(own) >= tolerated_failures(voters.len()).min(1);
         let are_all_known = voters.iter().all(|voter| sites.site_of(voter.id).is_some());
-        return (is_safe && are_all_known).then(|| SiteStep::Activate(site.clone()));
+        return (are_all_known && are_enough_voters(own, voters.len()))
+            .then(|| SiteStep::Activate(site.clone()));
     }
+    let target = survey.members_of(sites.active.as_ref());
     let healthy = target.iter().filter(|member| survey.problem_of(member.id).is_none());
     let (ready, successors): (Vec<&MemberRecord>, Vec<_>) =
         healthy.copied().partition(|member| member.learner);
@@ -145,6 +144,11 @@ pub fn check_site_hashes(
 
 fn voters(survey: &SiteSurvey) -> Vec<&MemberRecord> {
     survey.members.iter().filter(|member| !member.learner).collect()
+}
+
+/// Whether flags alone may reduce the voters to `left`. A cluster that survives a failure must still do so.
+fn are_enough_voters(left: usize, voters: usize) -> bool {
+    tolerated_failures(left) >= tolerated_failures(voters).min(1)
 }
 
 fn tolerated_failures(voters: usize) -> usize {

@@ -5,6 +5,7 @@
 use store::{Batch, Family, Store, append_checksum, strip_checksum};
 use types::{MemberId, MemberSite, MembershipError, SiteName, Sites};
 
+use super::are_enough_voters;
 use crate::member_list::update_record;
 use crate::{Damage, Members, OpenError};
 
@@ -17,11 +18,24 @@ impl Members {
         self.member_list.read().sites.clone()
     }
 
-    /// Whether a member may take this site. A voter cannot change it, because a mistyped flag would cost its vote.
+    /// Whether a member may take this site. A voter may not if the loss of its vote would leave too few, because a flag is
+    /// easily mistyped, and is changed on one member at a time.
     pub fn validate_site(&self, id: MemberId, site: Option<&MemberSite>) -> Result<(), MembershipError> {
         let list = self.member_list.read();
-        let changes = list.sites.site_of(id).zip(site).is_some_and(|(old, new)| *old != new.name);
-        if !list.require_member(id)?.learner && changes { Err(MembershipError::NotLearner) } else { Ok(()) }
+        let (sites, site) = (&list.sites, site.map(|site| &site.name));
+        let is_active = |member: MemberId| {
+            member != id && sites.active.is_some() && sites.site_of(member) == sites.active.as_ref()
+        };
+        let loses_vote = !list.require_member(id)?.learner
+            && ![None, sites.site_of(id), sites.active.as_ref()].contains(&site)
+            && list.records.keys().any(|member| is_active(*member));
+        let voters = list.records.values().filter(|member| !member.learner);
+        let left = voters.clone().filter(|voter| is_active(voter.id)).count();
+        if loses_vote && !are_enough_voters(left, voters.count()) {
+            Err(MembershipError::LastVoter)
+        } else {
+            Ok(())
+        }
     }
 
     /// Sets or clears the site of a member.
@@ -65,7 +79,7 @@ impl Members {
             return Err(MembershipError::NotFound);
         }
         let wanted = list.sites.members.keys().filter(|member| !list.sites.is_standby(**member)).count();
-        if wanted == 0 || list.records.values().filter(|member| !member.learner).count() <= wanted {
+        if list.records.values().filter(|member| !member.learner).count() <= wanted {
             return Err(MembershipError::LastVoter);
         }
         update_record(&mut list, id, batch, |record| record.learner = true);
@@ -80,19 +94,18 @@ pub(crate) fn load_sites(store: &Store) -> Result<Sites, OpenError> {
         .map_err(|damage| OpenError::Damaged { key: ROW.escape_ascii().to_string(), damage })
 }
 
-/// With the last member that has a site, the cluster becomes one without sites.
 pub(crate) fn forget_site(sites: &mut Sites, id: MemberId, batch: &mut Batch<'_>) {
-    match sites.members.remove(&id) {
-        Some(_) if sites.members.is_empty() => {
-            sites.active = None;
-            batch.delete(Family::Meta, ROW);
-        }
-        Some(_) => store_sites(sites, batch),
-        None => {}
+    if sites.members.remove(&id).is_some() {
+        store_sites(sites, batch);
     }
 }
 
-fn store_sites(sites: &Sites, batch: &mut Batch<'_>) {
+/// A site ceases to be active with its last member. Otherwise the next one with that name would take all votes.
+fn store_sites(sites: &mut Sites, batch: &mut Batch<'_>) {
+    sites.active.take_if(|active| sites.members.values().all(|site| site.name != *active));
+    if sites.members.is_empty() {
+        return batch.delete(Family::Meta, ROW);
+    }
     let json = serde_json::to_vec(sites).expect("it has only text and numbers");
     batch.put(Family::Meta, ROW, &append_checksum(ROW, json));
 }

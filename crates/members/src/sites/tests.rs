@@ -216,16 +216,16 @@ fn hashes_must_be_those_of_a_majority_of_the_voters() {
 #[test]
 fn lag_of_a_site_is_that_of_its_best_intact_member() {
     let store = empty_store();
-    let mut survey = survey(&cluster(&store, "Ewww", Some("e")), 0b1);
-    for (id, health) in &mut survey.health {
-        (health.lag, health.is_corrupt) = (Some(Duration::from_secs(id.0)), id.0 == 2);
-    }
-    assert_eq!(
-        ["e", "w"].map(|name| survey.lag_of(&site(name))),
-        [0, 3].map(|lag| Some(Duration::from_secs(lag)))
-    );
-    survey.health.clear();
-    assert_eq!(survey.lag_of(&site("w")), None);
+    let lags = |letters, silent| {
+        let mut survey = survey(&cluster(&store, letters, Some("e")), silent);
+        for (id, health) in &mut survey.health {
+            (health.lag, health.is_corrupt) = (Some(Duration::from_secs(id.0)), id.0 == 2);
+        }
+        ["e", "w"].map(|name| survey.lag_of(&site(name)).map(|lag| lag.as_secs()))
+    };
+    assert_eq!(lags("Ewww", 0), [Some(1), Some(3)]);
+    assert_eq!(lags("Ewww", 0b1), [None, Some(3)]);
+    assert_eq!(lags("Ewww", 0b1100), [Some(1), None]);
 }
 
 #[test]
@@ -238,9 +238,41 @@ fn outdated_changes_are_refused() {
     assert_eq!(members.apply_change(&Change::Promote(MemberId(3)), &mut batch), Err(NotLearner));
     assert_eq!(members.apply_activation(site("e"), None, &mut batch), Err(NotFound));
     assert_eq!(members.apply_activation(site("n"), Some(&site("w")), &mut batch), Err(NotFound));
-    let north = Some(MemberSite::new(site("n"), false));
-    assert_eq!(members.apply_site(MemberId(1), north.clone(), &mut batch), Err(NotLearner));
-    assert_eq!(members.apply_site(MemberId(3), north, &mut batch), Ok(()));
+}
+
+/// Three voters restart four times, in every order and with every flag.
+#[test]
+fn flags_alone_never_leave_fewer_than_three_voters() {
+    let (store, flags) = (empty_store(), [None, Some("e"), Some("n")]);
+    for mut choices in 0..9_u64.pow(4) {
+        let (members, mut batch) = (cluster(&store, "EEE", Some("e")), store.batch());
+        for _ in 0..4 {
+            let flag = flags[(choices % 3) as usize].map(|name| MemberSite::new(site(name), false));
+            let _refused = members.apply_site(MemberId(choices / 3 % 3 + 1), flag, &mut batch);
+            run(&store, &members, MemberId(1), 0);
+            assert_eq!(members.voters().len(), 3, "{:?}", members.sites());
+            choices /= 9;
+        }
+    }
+}
+
+#[test]
+fn voter_changes_its_site_only_if_enough_voters_are_left() {
+    let store = empty_store();
+    for (letters, active, is_allowed) in [
+        ("EEE", Some("e"), false),
+        ("XEE", Some("e"), false),
+        ("XXE", Some("e"), false),
+        ("eEE", Some("e"), true),
+        ("EEEE", Some("e"), true),
+        ("XEEE", Some("e"), true),
+        ("EXX", Some("e"), true),
+        ("ENN", None, true),
+    ] {
+        let changed = cluster(&store, letters, active)
+            .validate_site(MemberId(1), Some(&MemberSite::new(site("n"), false)));
+        assert_eq!(changed.is_ok(), is_allowed, "{letters}");
+    }
 }
 
 #[test]

@@ -13,7 +13,7 @@ use mvcc::ReadError;
 use stdx::error_chain;
 use tokio::sync::oneshot;
 use transport::Transport;
-use types::{Author, MemberHealth, MemberId, MemberSite, SiteSurvey};
+use types::{Author, MemberHealth, MemberId, MemberSite, MembershipError, SiteSurvey};
 
 use crate::auth::authenticator::Authenticator;
 use crate::lease::forward::LeaseForwarder;
@@ -99,6 +99,8 @@ impl Node {
         let mut health = MemberHealth::default();
         (health.applied, health.lag) = (self.shared.applied_index(), self.shared.lag());
         (health.is_full, health.is_corrupt) = (self.write_space.is_full(), self.shared.is_corrupt());
+        let allowed = self.state.load().members.validate_site(self.peers.identity.member, self.site.as_ref());
+        health.ignores_site = allowed == Err(MembershipError::LastVoter);
         health
     }
 

@@ -154,10 +154,10 @@ impl JoinHandler {
         let (mut context, gone) = (RejoinContext::default(), progress.silent_for(LEARNER_SILENCE));
         (context.members, context.sites) =
             (node.state.load().members.list(), node.state.load().members.sites());
-        let may_be_joining = |member: &&MemberRecord| member.learner && !gone.contains(&member.id);
-        for learner in
-            context.members.iter().filter(may_be_joining).filter(|_| context.sites.active.is_none())
-        {
+        let may_be_joining = |member: &&MemberRecord| {
+            member.learner && !gone.contains(&member.id) && context.sites.site_of(member.id).is_none()
+        };
+        for learner in context.members.iter().filter(may_be_joining) {
             if !self.fetch_status(&learner.peer_urls).await.is_ok_and(|status| !status.rejoins) {
                 context.joining.insert(learner.id);
             }

@@ -224,9 +224,9 @@ impl SharedStatus {
         self.started.elapsed().saturating_sub(elected)
     }
 
-    /// This member has now applied everything that was committed at this [`Self::uptime`].
-    pub(crate) fn set_current_at(&self, uptime: Duration) {
-        *self.lag_sample.lock() = Some((uptime, self.uptime().saturating_sub(uptime)));
+    /// This member has now applied everything that was committed at this [`Self::uptime`]. `None` if it does not measure that.
+    pub(crate) fn set_current_at(&self, uptime: Option<Duration>) {
+        *self.lag_sample.lock() = uptime.map(|at| (at, self.uptime().saturating_sub(at)));
     }
 
     /// How far this member is behind the leader: the time that the last sample took, or its age once the next is overdue.

@@ -155,17 +155,23 @@ impl PeriodicTasks<'_> {
         }
     }
 
-    /// The leader checks that this member has its log. With an active site, the leader promotes it instead.
+    /// The leader checks that this member has its log. With sites, the leader promotes it instead.
     fn promote_itself(&mut self) {
         let (node, id) = (self.node, self.this_member.id);
         let is_learner = node.state.load().members.is_learner(id);
         if self.promoted.take_if(|_| !is_learner).is_some() {
             node.audit_rejoin("MemberPromote", id, &self.this_member.name);
         }
+        // Before the cluster can record sites, only a voter's replacement can have joined by itself with one.
+        let is_left_to_leader = || {
+            let sites = node.state.load().members.sites();
+            sites.active.is_some()
+                || sites.site_of(id).is_some()
+                || node.site.is_some() && !members::is_rejoined_member_id(id)
+        };
         if self.config.promotes_itself
             && is_learner
-            && node.state.load().members.sites().active.is_none()
-            && (node.site.is_none() || members::is_rejoined_member_id(id))
+            && !is_left_to_leader()
             && node.shared.leader() != MemberId(0)
             && !node.is_unfit_to_vote()
             && node.shared.commit_index().0 <= node.shared.applied_index().0 + PROMOTION_LAG_MAX

@@ -132,7 +132,7 @@ impl RequestHandler<'_> {
         facts.leased_keys =
             replicated.leases.ids().into_iter().map(|id| replicated.leases.key_count(id)).sum();
         (facts.grows_back, facts.is_disk_low) = (self.grows_back, node.write_space.is_disk_low());
-        facts.lag = node.shared.lag().filter(|_| replicated.members.is_learner(survey.own.member));
+        facts.lag = node.shared.lag();
         survey.facts = Some(facts);
         survey.has_sibling = node.peers.has_split_brain() && node.peers.known.lock().sibling.is_some();
         Ok(survey)

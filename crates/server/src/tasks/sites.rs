@@ -34,6 +34,11 @@ pub(crate) async fn survey(node: &Node) -> SiteSurvey {
     survey.health.insert(node.peers.identity.member, node.health());
     let replicated = node.state.load();
     (survey.members, survey.sites) = (replicated.members.list(), replicated.members.sites());
+    // It is not for the member to say so, because it may have missed its demotion.
+    let is_settled = !survey.is_switching();
+    for voter in survey.members.iter().filter(|member| is_settled && !member.learner) {
+        survey.health.entry(voter.id).and_modify(|health| health.lag = Some(Duration::ZERO));
+    }
     survey
 }
 
@@ -56,7 +61,7 @@ pub(crate) async fn run(node: &Node) {
             node.site_survey.lock().clone_from(&found);
             let step = next_site_step(&found, me).filter(|_| node.shared.is_confirmed_leader());
             if let Some(step) = step
-                && take_step(node, &found, step).await
+                && take_step(node, step).await
             {
                 continue;
             }
@@ -69,24 +74,29 @@ async fn publish_site(node: &Node, has_warned: &mut bool) {
     let me = node.peers.identity.member;
     let allowed = node.state.load().members.validate_site(me, node.site.as_ref());
     if allowed.is_ok() && node.shared.leader() != MemberId(0) {
+        let site = node.site.as_ref().map(|site| site.name.to_string()).unwrap_or_default();
+        tracing::info!(
+            site,
+            "publishing the site of this member, because its flags differ from what the cluster has recorded"
+        );
         let change = SiteChange::Set(me, node.site.clone());
         propose(node, change.encode_with_author(&Author::Member), ProposalKind::Normal).await;
-    } else if allowed == Err(MembershipError::NotLearner) && !std::mem::replace(has_warned, true) {
+    } else if allowed == Err(MembershipError::LastVoter) && !std::mem::replace(has_warned, true) {
         tracing::warn!(
-            "--site differs from the site that this voter is in, and has no effect; to rename a site, first restart its members \
-             without --site"
+            "--site has no effect, because this voter would leave the active site with too few voters; correct the flag, or to \
+             rename the site, first restart all voters without it"
         );
     }
 }
 
 /// Returns whether it has succeeded.
-async fn take_step(node: &Node, survey: &SiteSurvey, step: SiteStep) -> bool {
+async fn take_step(node: &Node, step: SiteStep) -> bool {
     fail::fail_point!("before-site-step");
     let author = &Author::Member;
     let is_done = match step {
         SiteStep::Activate(site) => {
             tracing::info!(%site, "making the leader's site the active one");
-            let change = SiteChange::Activate(site, survey.sites.active.clone());
+            let change = SiteChange::Activate(site, None);
             propose(node, change.encode_with_author(author), ProposalKind::Chore(node.shared.term())).await
         }
         SiteStep::Promote(id) => {

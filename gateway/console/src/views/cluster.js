@@ -70,7 +70,7 @@ function siteSummary({ active, is_switching, sites = [] }) {
   };
   return [
     stat("Active site", active, is_switching && badge("switchover in progress", "warn")),
-    ...sites.filter(({ name }) => name && name !== active).map(loss),
+    ...sites.filter(({ name }) => name && (name !== active || is_switching)).map(loss),
   ];
 }
 
@@ -126,7 +126,6 @@ export async function cluster({ signal, reload }) {
     // Replacing a link would take the keyboard's focus from it.
     if (!stats.contains(document.activeElement)) fill(stats, summary(facts));
     fill(siteStats, siteSummary(sites));
-    siteStats.hidden = !sites.sites?.length;
     fill(members, quorumNotice(facts), memberTable(facts, sites));
   };
   const plot = () => {

@@ -239,5 +239,10 @@ fn site_stands_for_its_members_also_in_a_repeated_command() {
     let mut own = recovered(1, NEW, &[HISTORY], &[]);
     own.recovery.as_mut().expect("recovered").former_sites = [site("east")].into();
     assert_eq!(resolve(&own, "east"), Err(RecoveryRefusal::AlreadyRecovered));
+    own.members.push(types::MemberRecord { learner: true, ..record(2, true) });
+    own.sites.members.insert(MemberId(2), types::MemberSite::new(site("east"), false));
+    assert_eq!(resolve(&own, "east"), Err(RecoveryRefusal::AlreadyRecovered));
+    own.sites.active = Some(site("east"));
+    assert_eq!(resolve(&own, "east"), Ok(vec![MemberId(2)]));
     assert!(matches!(resolve(&own, "north"), Err(RecoveryRefusal::UnknownName(..))));
 }

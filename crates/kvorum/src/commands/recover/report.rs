@@ -27,6 +27,8 @@ pub(super) fn consequences(
     if let Some(lag) = survey.facts.and_then(|facts| facts.lag) {
         let _ =
             writeln!(text, "It has all writes that were acknowledged until {:.1} s ago.", lag.as_secs_f64());
+    } else if survey.own.members.iter().any(|own| own.id == survey.own.member && own.learner) {
+        text.push_str("It cannot tell how old its data is, because it is stopped, or has not been current since its start.\n");
     }
     if let Some(roster) = roster {
         text.push('\n');
@@ -89,7 +91,14 @@ pub(super) fn next_steps<'a>(members: impl Iterator<Item = &'a MemberRecord>, su
     } else {
         "`promote` reports a bad member ID\nuntil the member has started under its name.\n\n"
     });
-    for member in members {
+    let is_survivor = |member: &&MemberRecord| {
+        survey.own.recovery.iter().any(|record| record.survivors.contains(&member.id))
+    };
+    let (survivors, others): (Vec<_>, Vec<_>) = members.partition(is_survivor);
+    for (number, member) in survivors.iter().chain(&others).enumerate() {
+        if number == survivors.len() && number > 0 {
+            text.push_str("\nAdd each of these only when it runs again, because it keeps the next one out until it has joined.\n\n");
+        }
         let name = if member.is_started() { shell_quote(&member.name) } else { "NAME".to_owned() };
         let _ = writeln!(
             text,

@@ -42,6 +42,7 @@ impl SiteCommand {
         eprint_line("Checking that the members of the site are current, and have the same data.");
         let request = SitePromoteRequest { site: site.clone(), accept_fewer_failures };
         session.client.call(request, session.long_command_timeout()).await?;
+        eprint_line("The votes move now, also if this command is interrupted.");
         follow_switchover(session, &site).await
     }
 }
@@ -49,6 +50,8 @@ impl SiteCommand {
 fn show_sites(session: &Session, list: &SiteListResponse) -> CliResult {
     if list.sites.is_empty() {
         eprint_line("The cluster has no sites: no member has --site, or not all members are upgraded.");
+    } else if list.is_switching {
+        eprint_line(&format!("The switchover to {} is not finished.", list.active));
     }
     let row = |site: &Site| {
         let problems = site.members.iter().filter_map(describe_problem).collect::<Vec<_>>().join("; ");
@@ -122,7 +125,8 @@ pub(crate) fn display_name(member: &SiteMember) -> String {
 }
 
 pub(crate) fn describe_problem(member: &SiteMember) -> Option<String> {
-    (!member.problem.is_empty()).then(|| format!("{} {}", display_name(member), member.problem))
+    let problem = if member.ignores_site { "has a --site that is ignored" } else { &member.problem };
+    (!problem.is_empty()).then(|| format!("{} {problem}", display_name(member)))
 }
 
 /// `active`, `standby`, or nothing if the cluster has no active site, or the members have no site.
@@ -138,7 +142,14 @@ pub(crate) fn format_lag(micros: i64) -> String {
     if micros < 0 { "unknown".to_owned() } else { format!("{:.2} s", micros as f64 / 1e6) }
 }
 
-/// A clause about a standby site.
+/// The sites that writes do not have to reach.
+pub(crate) fn failover_sites(list: &SiteListResponse) -> impl Iterator<Item = &Site> {
+    list.sites
+        .iter()
+        .filter(|site| site_role(list, site) == "standby" || list.is_switching && site.name == list.active)
+}
+
+/// A clause about one of those.
 pub(crate) fn describe_failover_loss(site: &Site) -> String {
     let span = if site.lag_micros < 0 { "an unknown span".to_owned() } else { format_lag(site.lag_micros) };
     format!("a failover to {} would now lose {span} of writes", site.name)

@@ -3,7 +3,7 @@
 use clap::Args;
 use proto::kvorumpb::SiteListResponse;
 
-use crate::commands::cluster::site::{describe_failover_loss, format_lag, site_role};
+use crate::commands::cluster::site::{describe_failover_loss, failover_sites, format_lag, site_role};
 use crate::commands::status::topology::{self, MemberEndpoint, PeerState};
 use crate::commands::support::metrics;
 use crate::error::{CliError, CliResult, exit};
@@ -87,8 +87,9 @@ fn show_with_sites(session: &Session, list: &SiteListResponse, rows: Vec<[String
         return Ok(());
     }
     let role = if list.is_switching { "is getting the votes" } else { "is the active site" };
-    let standbys = list.sites.iter().filter(|site| site_role(list, site) == "standby");
-    let clauses: Vec<_> =
-        [format!("{} {role}", list.active)].into_iter().chain(standbys.map(describe_failover_loss)).collect();
+    let clauses: Vec<_> = [format!("{} {role}", list.active)]
+        .into_iter()
+        .chain(failover_sites(list).map(describe_failover_loss))
+        .collect();
     print_line(&format!("\n{}.", clauses.join("; ")))
 }

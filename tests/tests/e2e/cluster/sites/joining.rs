@@ -112,19 +112,42 @@ fn invalid_site_name_prevents_the_start() -> anyhow::Result<()> {
 }
 
 #[test]
-fn voter_keeps_its_site_and_its_vote_until_it_is_restarted_without_the_flag() -> anyhow::Result<()> {
-    let mut cluster = sites::start(&config(1)?, 1)?;
-    restart_at_site(&mut cluster, 0, Some(WEST))?;
-    expect_log(cluster.member(0), &["--site differs from the site that this voter is in"])?;
+fn voters_keep_their_votes_while_their_site_is_renamed_in_the_wrong_order() -> anyhow::Result<()> {
+    const VOTERS: [&str; 3] = ["m1", "m2", "m3"];
+    let mut cluster = sites::start(&config(3)?, 1)?;
     // A standby member may move.
-    restart_at_site(&mut cluster, 1, Some("north"))?;
-    let list = sites::wait_list(&cluster, 0, |list| site_names(list) == [EAST, "north"])?;
-    ensure!(list.has_all_votes(EAST) && list.voters() == ["m1"], "{list:?}");
+    restart_at_site(&mut cluster, 3, Some("north"))?;
+    sites::wait_list(&cluster, 2, |list| site_names(list) == [EAST, "north"])?;
 
     restart_at_site(&mut cluster, 0, None)?;
-    sites::wait_list(&cluster, 0, |list| site_names(list) == ["", "north"])?;
-    restart_at_site(&mut cluster, 0, Some("south"))?;
-    assert_eq!(sites::wait_list(&cluster, 1, |list| list.has_all_votes("south"))?.voters(), ["m1"]);
+    sites::wait_list(&cluster, 2, |list| site_names(list) == ["", EAST, "north"])?;
+    for number in [0, 1] {
+        restart_at_site(&mut cluster, number, Some("south"))?;
+        expect_log(cluster.member(number), &["--site has no effect"])?;
+    }
+    let doctor = || {
+        let output = ::tests::etcdctl::kvorumctl(&[
+            "--endpoints",
+            &cluster.member(2).setup.client_url(),
+            "doctor",
+            "-w",
+            "json",
+        ]);
+        output.unwrap_or_else(|error| error.to_string())
+    };
+    ensure!(
+        ::tests::until(TIMEOUT, || doctor().contains("--site has no effect on m1, m2").then_some(()))
+            .is_some(),
+        "{}",
+        doctor()
+    );
+    assert_eq!(sites::wait_list(&cluster, 2, |list| list.active == EAST)?.voters(), VOTERS);
+
+    restart_at_site(&mut cluster, 1, None)?;
+    restart_at_site(&mut cluster, 2, Some("south"))?;
+    sites::wait_list(&cluster, 0, |list| list.active.is_empty())?;
+    restart_at_site(&mut cluster, 1, Some("south"))?;
+    assert_eq!(sites::wait_list(&cluster, 3, |list| list.has_all_votes("south"))?.voters(), VOTERS);
     cluster.mark_passed()
 }
 

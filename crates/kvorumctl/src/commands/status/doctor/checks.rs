@@ -158,14 +158,14 @@ impl Findings<'_> {
                 "the members that answer have no quorum, because they have no connection to {down} of {voters} voters; \
                  writes through them fail"
             );
-            self.add(
-                Severity::Bad,
-                "members",
-                None,
-                text,
+            let hint = if self.facts.has_standby() {
+                "start the missing members; to fail over instead, keep clients away from their site, and run `kvorum recover \
+                 --lost=SITE` at the standby (docs/operations/standby.md)"
+            } else {
                 "start the missing members; only if their data is lost for good, run `kvorum recover` beside a survivor \
-                 (docs/operations/failures.md)",
-            );
+                 (docs/operations/failures.md)"
+            };
+            self.add(Severity::Bad, "members", None, text, hint);
         }
         let unstarted: Vec<String> = self
             .facts
@@ -181,7 +181,7 @@ impl Findings<'_> {
                 "members",
                 None,
                 text,
-                "start it, or remove it with `member remove`: it counts towards the quorum",
+                "start it, or remove it with `member remove`: unless it is a learner, it counts towards the quorum",
             );
         }
     }

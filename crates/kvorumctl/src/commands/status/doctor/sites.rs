@@ -3,7 +3,9 @@
 use proto::kvorumpb::{SiteListResponse, SiteMember};
 
 use super::{Finding, Severity};
-use crate::commands::cluster::site::{describe_failover_loss, describe_problem, display_name, site_role};
+use crate::commands::cluster::site::{
+    describe_failover_loss, describe_problem, display_name, failover_sites,
+};
 
 /// The lag of a site from which it is bad, in microseconds.
 const LAG_BAD: i64 = 10_000_000;
@@ -17,11 +19,22 @@ pub(super) fn check_sites(list: &SiteListResponse) -> Vec<Finding> {
             list.sites.iter().flat_map(|site| site.members.iter().filter(|one| wanted(&site.name, one)));
         Some(members.map(display_name).collect::<Vec<_>>().join(", ")).filter(|names| !names.is_empty())
     };
-    if let Some(names) = names(&|site, member| site.is_empty() && !member.is_learner) {
+    if let Some(names) = names(&|_, member| member.ignores_site) {
+        let hint = "the active site would lose too many votes; correct the flag, or to rename the site, first restart all voters without it";
+        add(Severity::Warning, format!("--site has no effect on {names}"), Some(hint));
+    }
+    if let Some(names) = names(&|site, member| site.is_empty() && member.is_learner) {
+        add(
+            Severity::Warning,
+            format!("learners without a site, which refuse most requests: {names}"),
+            Some("restart them with --site"),
+        );
+    }
+    if let Some(names) = names(&|site, member| site.is_empty() && !member.is_learner && !member.ignores_site)
+    {
         add(Severity::Warning, format!("voters without a site: {names}"), Some("restart them with --site"));
     } else if list.active.is_empty() && !list.sites.is_empty() {
-        let hint =
-            "`site promote` gives one site all votes; voters that are meant to be spread out need no --site";
+        let hint = "correct a mistyped --site, or give one site all votes with `site promote`; voters that are meant to be spread out need no --site";
         add(Severity::Warning, "no site is active, because the voters are in several".to_owned(), Some(hint));
     }
     if list.is_switching {
@@ -29,7 +42,7 @@ pub(super) fn check_sites(list: &SiteListResponse) -> Vec<Finding> {
             "it waits for all members of that site to be current; to reverse it, promote the other site";
         add(Severity::Warning, format!("the switchover to {} is not finished", list.active), Some(hint));
     }
-    for site in list.sites.iter().filter(|site| site_role(list, site) == "standby") {
+    for site in failover_sites(list) {
         let level = if (0..LAG_BAD).contains(&site.lag_micros) { Severity::Note } else { Severity::Bad };
         add(level, format!("{} is the active site; {}", list.active, describe_failover_loss(site)), None);
     }
