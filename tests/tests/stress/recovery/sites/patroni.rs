@@ -1,4 +1,5 @@
-//! Two real Patroni nodes. Each stays with one member until that fails, so it also uses the standby.
+//! Two real Patroni nodes. Each stays with one member until that fails, so it uses the standby either before or
+//! after a switchover.
 
 use std::fs;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -9,7 +10,7 @@ use ::tests::Cluster;
 use ::tests::cluster::sites;
 use ::tests::v2::V2Client;
 use anyhow::{Context as _, anyhow, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
 
 use super::{
     Application, EAST, Site, WEST, cut_off_standby, kill_site, recover, return_as_standby, run_two_rounds,
@@ -126,10 +127,15 @@ fn check_two_rounds(backend: Backend) -> anyhow::Result<()> {
     sites::prepare_standby(&mut cluster, WEST.name, WEST.members.len())?;
     advertise_tls(&mut cluster, &WEST.members);
     sites::start_standby(&mut cluster, &WEST.members)?;
-    let section = prepare_store(&cluster, backend, dir)?;
-    let mut west_first = section.clone();
-    west_first.1["hosts"].as_array_mut().context("there are no hosts")?.reverse();
-    let nodes = [Node::start("a", dir, &section)?, Node::start("b", dir, &west_first)?];
+    let mut section = prepare_store(&cluster, backend, dir)?;
+    if backend == Backend::V2 {
+        // A replica whose write fails alternates between the first two members that it knows. If both are cut off, it
+        // keeps reading old data, and cannot take over. So the list is fixed, and begins with a member of each site.
+        let hosts = EAST.members.into_iter().zip(WEST.members).flat_map(<[usize; 2]>::from);
+        let hosts: Vec<_> = hosts.map(|number| cluster.member(number).address()).collect();
+        section.1 = json!({"hosts": hosts, "use_proxies": true});
+    }
+    let nodes = [Node::start("a", dir, &section)?, Node::start("b", dir, &section)?];
     let mut patroni = Patroni { nodes: &nodes, backend };
     wait_replicated(patroni.roles(&cluster, WEST.members[0])?, "first")?;
 
