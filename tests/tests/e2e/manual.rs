@@ -182,7 +182,7 @@ fn metric_reference_matches_exported_metrics() -> anyhow::Result<()> {
                     | name | type | meaning |\n|---|---|---|\n"
             .to_owned();
     page.extend(comments("# HELP ").map(|(name, help)| format!("| `{name}` | {} | {help} |\n", types[name])));
-    page += "\nThese appear with the first peer, snapshot or alarm:\n\n| name | meaning |\n|---|---|\n";
+    page += "\nThese appear with the first peer, site, snapshot or alarm:\n\n| name | meaning |\n|---|---|\n";
     for (name, help) in metrics_in_source()?.iter().filter(|(name, _)| !types.contains_key(name.as_str())) {
         ensure!(help.contains(' '), "{name} is not exported, and its help text does not follow its name");
         page.extend(["| `", name, "` | ", help, " |\n"]);

@@ -49,7 +49,7 @@ pub(super) async fn run_commands(cluster: &mut Cluster, client: &Client) -> io::
             }
             (["promote", "east" | "west"], None) => print_line("A switchover needs a leader."),
             (["promote", site], Some(list)) if *site == list.active => {
-                print_line("That site is already active.")
+                print_line("That site is already active.");
             }
             (["promote", site @ ("east" | "west")], _) => {
                 print_line(&format!("$ kvorumctl site promote {site}"));

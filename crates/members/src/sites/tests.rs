@@ -8,6 +8,8 @@ use types::{MemberHealth, MemberSite, MembershipError};
 use super::*;
 use crate::{Change, Members};
 
+type HealthChange = fn(&mut MemberHealth);
+
 fn site(name: &str) -> SiteName {
     name.to_owned().try_into().expect("valid")
 }
@@ -163,7 +165,7 @@ fn leader_activates_its_site_unless_the_voters_are_spread_or_unknown() {
 fn promotion_is_refused_with_its_cause() {
     use SiteRefusal::{FewerFailures, NoSites, Unhealthy, UnknownSite, VoterWithoutSite};
     let store = empty_store();
-    let check = |letters, accepts, change: fn(&mut MemberHealth)| {
+    let check = |letters, accepts, change: HealthChange| {
         let mut survey = survey(&cluster(&store, letters, None), 0b1);
         survey.health.entry(MemberId(4)).and_modify(change);
         check_site_promotion(&survey, &site("w"), accepts)
@@ -177,7 +179,7 @@ fn promotion_is_refused_with_its_cause() {
         (Err(FewerFailures(0, 1)), Ok(()))
     );
     assert_eq!(check("wEEE", true, |_| {}), Err(Unhealthy("m1".to_owned(), "does not answer".to_owned())));
-    let faults: [(fn(&mut MemberHealth), &str); 4] = [
+    let faults: [(HealthChange, &str); 4] = [
         (|health| health.lag = None, "lags"),
         (|health| health.lag = Some(Duration::from_millis(1200)), "lags by 1.2 s"),
         (|health| health.is_full = true, "full"),

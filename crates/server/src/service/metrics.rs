@@ -230,9 +230,11 @@ impl Metrics {
             let voters = members.iter().filter(|member| !member.learner).count();
             gauge("kvorum_site_voters", "The number of voters in a site.", voters as f64);
             let lag = survey.lag_of(site).map_or(f64::INFINITY, |lag| lag.as_secs_f64());
-            let help =
-                "The span of writes that a failover to a site would lose now; infinite if that is unknown.";
-            gauge("kvorum_site_lag_seconds", help, if members.is_empty() { 0.0 } else { lag });
+            gauge(
+                "kvorum_site_lag_seconds",
+                "The span of writes that a failover to a site would lose now; infinite if that is unknown.",
+                if members.is_empty() { 0.0 } else { lag },
+            );
         }
     }
 
