@@ -78,10 +78,10 @@ pub(super) fn exit_by_signal(signal: i32) -> ExitCode {
 pub(super) fn restart() -> std::io::Error {
     flush_log();
     let mut words = std::env::args_os();
-    match std::env::current_exe() {
-        Ok(program) => Command::new(program).arg0(words.next().unwrap_or_default()).args(words).exec(),
-        Err(error) => error,
-    }
+    // A package upgrade may have replaced the file. The link still leads to it, but would give the process another name.
+    let program =
+        std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
+    Command::new(program).arg0(words.next().unwrap_or_default()).args(words).exec()
 }
 
 pub(super) fn print_stdout(text: &str) -> ExitCode {

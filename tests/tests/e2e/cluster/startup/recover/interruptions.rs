@@ -1,10 +1,12 @@
 //! A recovery happens exactly once: also on a stopped member, after a crash at any step, and if it is requested twice.
 
-use ::tests::cluster::Member;
+use std::fs;
+
+use ::tests::cluster::{ClusterConfig, Member};
 use ::tests::disk::TmpfsDisk;
 use ::tests::files::ensure_unchanged;
 use ::tests::operator_actions::{register_member, wait_voters};
-use ::tests::{Cluster, until};
+use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 
 use super::super::{
@@ -12,7 +14,7 @@ use super::super::{
     wait_raft_started, write,
 };
 use super::{
-    JUMP, LOST, RECOVERED, expect_output, expect_recovered_once, expect_superseded, lose_quorum,
+    JUMP, LOST, RECOVERED, expect_output, expect_recovered_once, expect_superseded, lose_quorum, recover,
     recovered_cluster, rejoin, revision, start_named, start_without_quorum, wait_moved_aside,
     without_survivor,
 };
@@ -196,5 +198,22 @@ fn recovery_on_a_full_disk_is_refused_until_space_is_freed_needs_root() -> anyho
     expect_recovered_once(&cluster, 0, "first")?;
     cluster.kill_members(&[0])?;
     drop(disk);
+    cluster.mark_passed()
+}
+
+#[test]
+fn member_whose_program_file_was_replaced_recovers() -> anyhow::Result<()> {
+    let mut kvorum = ServerBinary::kvorum()?;
+    let mut cluster = start_named(&ClusterConfig::new(&kvorum, 3))?;
+    without_survivor(&mut cluster, |_| Ok(()))?;
+    let dir = tempfile::tempdir_in(kvorum.path.parent().context("a directory")?)?;
+    let original = std::mem::replace(&mut kvorum.path, dir.path().join("kvorum"));
+    fs::hard_link(&original, &kvorum.path)?;
+    cluster.member_mut(0).set_program(&kvorum);
+    start_without_quorum(&mut cluster, 0)?;
+    fs::remove_file(&kvorum.path)?;
+    fs::hard_link(&original, &kvorum.path)?;
+    recover(cluster.member(0), &[LOST])?;
+    expect_recovered_once(&cluster, 0, "first")?;
     cluster.mark_passed()
 }
