@@ -1,13 +1,13 @@
 //! A standby that is throttled, frozen, full or absent causes no failed write and no election at the active site.
 //! Afterwards it catches up, and can be promoted.
 
-use std::thread;
 use std::time::{Duration, Instant};
+use std::{fs, thread};
 
 use ::tests::cluster::sites::{self, EAST, WEST};
 use ::tests::cluster::{BackgroundWriter, ClusterConfig, LinkState, WriteReport};
 use ::tests::disk::TmpfsDisk;
-use ::tests::{Client, Cluster, ServerBinary};
+use ::tests::{Client, Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
 
@@ -163,6 +163,12 @@ fn write_until_snapshots_are_needed(
         STANDBY.map(|number| cluster.member(number).log().matches("fetched a snapshot").count())
     };
     let (began, before) = (Instant::now(), snapshots(cluster));
+    // The leader keeps its log for as long as the snapshots with which the standby has joined, which is a minute.
+    let has_no_snapshot = |number: &usize| {
+        let dir = cluster.member(*number).data_dir().join("member/snap");
+        fs::read_dir(dir).is_ok_and(|mut entries| entries.next().is_none())
+    };
+    until(3 * TIMEOUT, || ACTIVE.iter().all(has_no_snapshot).then_some(())).context("a snapshot is kept")?;
     let mut writes = 0;
     while writes < LARGE_WRITES || !ACTIVE.iter().all(|number| cluster.member(*number).has_truncated_wal()) {
         ensure!(writes < LARGE_WRITES_MAX, "the log is never truncated");
