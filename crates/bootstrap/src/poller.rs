@@ -20,6 +20,8 @@ use crate::status::{MemberStatus, Phase};
 const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after a refused connection, which costs little. A process that starts there is found within this time.
 const CLOSED_PORT_INTERVAL: Duration = Duration::from_millis(100);
+/// So many other failures in a row get that pause too. A process that is ending resets connections before its port closes.
+const QUICK_RETRIES_MAX: u32 = 5;
 /// The maximum number of URLs that are asked.
 const URLS_MAX: usize = 128;
 
@@ -107,8 +109,9 @@ async fn poll_url(
         report(Reply::Silent(FetchError::Silence(first_answer_timeout).to_string()));
         first.await
     };
-    let mut was_opening: Option<Instant> = None;
+    let (mut was_opening, mut failures) = (None::<Instant>, 0_u32);
     loop {
+        failures = if result.is_ok() { 0 } else { failures.saturating_add(1) };
         let is_closed = matches!(&result, Err(FetchError::Dial { source, .. }) if source.kind() == ErrorKind::ConnectionRefused);
         match result {
             Ok(status) => {
@@ -119,7 +122,8 @@ async fn poll_url(
             Err(_) if was_opening.is_some_and(|at| at.elapsed() < PEER_TIMEOUT) => {}
             Err(error) => report(Reply::Silent(error_chain(&error))),
         }
-        sleep(if is_closed { CLOSED_PORT_INTERVAL } else { interval }).await;
+        let is_quick = is_closed || (1..=QUICK_RETRIES_MAX).contains(&failures);
+        sleep(if is_quick { CLOSED_PORT_INTERVAL } else { interval }).await;
         result = Box::pin(fetch_status_at(&url, &path, tls.as_deref())).await;
     }
 }
