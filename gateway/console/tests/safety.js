@@ -36,13 +36,13 @@ await inBrowser(async ({ page, open, click, confirm, see, row, type, logIn }) =>
   await click("Restore");
   await see("The key gets its lease 1a back");
   await confirm("Restore");
-  await see("current");
+  await see(/^current$/);
   assert.equal((await pair("leader/26")).lease, "26");
   await open("history?key=leader/27");
   await click("Restore");
   await see("The lease of this key has ended");
   await confirm("Restore");
-  await see("current");
+  await see(/^current$/);
   assert.equal((await call("lease/timetolive", { ID: (await pair("leader/27")).lease })).grantedTTL, "60");
 
   // Neither does a key lose its lease by being overwritten, or by being deleted during an edit.
