@@ -34,6 +34,7 @@ fn link_cached_rocksdb() -> Result<(), Box<dyn Error>> {
     let folder = str::from_utf8(&prepared.stdout)?.trim_end();
     println!("cargo::rustc-link-search=native={folder}");
     println!("cargo::rerun-if-changed={folder}/librocksdb.a");
+    println!("cargo::rerun-if-changed=../../.ci/rocksdb");
     // They name RocksDB's version and features.
     println!("cargo::rerun-if-changed=../../Cargo.lock");
     println!("cargo::rerun-if-changed=../../Cargo.toml");
