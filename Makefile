@@ -7,9 +7,9 @@
 #   SEEDS              number of seeds for `make sim`
 #   TARGET, SECONDS    decoder to test with `make fuzz`, and duration
 #   ROCKSDB_LIB_DIR    a folder with a compiled RocksDB, to use instead of compiling it
-#   KVORUM_PGO         `off` builds `make dist`, `make deb` and `make bench` without profile-guided optimization
+#   KVORUM_PGO         `off` builds `make dist`, `make deb`, `make bench` and `make failover` without profile-guided optimization
 #   FLAGS              additional flags for `make run`, for the test runner in the test targets, or for
-#                      `bench compare` in `make bench`
+#                      `bench compare` in `make bench`; the number of rounds for `make failover`
 
 ifneq ($(shell uname -s),Linux)
 $(error Kvorum builds only on Linux. On other systems, run it in containers: docker compose up -d --build)
@@ -109,7 +109,7 @@ lint:
 	echo 'lint: format'
 	cargo fmt --all --check
 	echo 'lint: scripts'
-	shellcheck .ci/{book,dist,kubernetes,package,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions} tests/kubernetes/{node,volumes}
+	shellcheck .ci/{book,dist,kubernetes,package,packaging,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions} tests/kubernetes/{node,volumes}
 	if type -P actionlint > /dev/null; then
 	  echo 'lint: workflows'
 	  actionlint
@@ -191,6 +191,6 @@ torture:
 
 failover:
 	settings="$$(.ci/prepare test)"; eval "$$settings"
-	echo 'failover: building with the profile dist'
-	cargo build --locked --profile dist --package kvorum --package tests --bins
-	"$$CARGO_TARGET_DIR/dist/failover"
+	.ci/dist
+	cargo build --locked --release --package kvorum --package kvorumctl --package tests --bin failover
+	KVORUM_BINARY="$${KVORUM_BINARY:-$$CARGO_TARGET_DIR/dist/kvorum}" "$$CARGO_TARGET_DIR/release/failover" $(FLAGS)
