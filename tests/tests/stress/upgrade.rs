@@ -42,6 +42,12 @@ fn rolling_upgrade_from_0_3_with_a_rollback_loses_nothing() -> anyhow::Result<()
     check_rolling_upgrade("d0a6047", "kvorum 3\n")
 }
 
+#[test]
+#[ignore = "make test-full: builds a release"]
+fn rolling_upgrade_from_0_4_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
+    check_rolling_upgrade("40c203f", "kvorum 6\n")
+}
+
 fn check_rolling_upgrade(commit: &str, old_format: &str) -> anyhow::Result<()> {
     let (old, new) = (build_release(commit)?, ServerBinary::kvorum()?);
     let backups = tempfile::tempdir()?;
@@ -79,7 +85,8 @@ fn check_rolling_upgrade(commit: &str, old_format: &str) -> anyhow::Result<()> {
         cluster.member_mut(number).set_program(program);
         cluster.restart(number)?;
     }
-    wait_for_format(&cluster, &format!("kvorum {LEVEL}\n"))?;
+    let new_format = format!("kvorum {LEVEL}\n");
+    wait_for_format(&cluster, &new_format)?;
     load.wait_more_operations(OPERATIONS)?;
     ensure_restorable(&cluster)?;
     let doctor =
@@ -87,11 +94,14 @@ fn check_rolling_upgrade(commit: &str, old_format: &str) -> anyhow::Result<()> {
     let doctor = doctor.unwrap_or_else(|warnings| warnings.to_string());
     ensure!(doctor.contains(&format!("supports level {LEVEL}; the cluster is at level {LEVEL}")), "{doctor}");
 
-    // From now on the old version refuses the data.
+    // From now on the old version refuses the data, unless it has the same level.
     cluster.member_mut(2).terminate()?;
     cluster.member_mut(2).set_program(&old);
-    ensure!(cluster.restart(2).is_err_and(|error| error.to_string().contains("written by a newer Kvorum")));
-    cluster.member_mut(2).set_program(&new);
+    if old_format != new_format {
+        let started = cluster.restart(2);
+        ensure!(started.is_err_and(|error| error.to_string().contains("written by a newer Kvorum")));
+        cluster.member_mut(2).set_program(&new);
+    }
     cluster.restart(2)?;
     load.wait_more_operations(OPERATIONS)?;
     load.finish()?;

@@ -18,16 +18,24 @@ use super::{TIMEOUT, file_checksums, prepare_single_member, try_start_member};
 /// The fixtures that have only the first kinds of data and directories.
 const SMALL_FIXTURES: [&str; 2] = ["format-1", "format-2"];
 /// Those with all kinds of data, and with directories of every origin.
-const FULL_FIXTURES: [&str; 6] =
-    ["format-2-ac9e4cb", "format-3", "format-3-d0a6047", "format-4", "format-5", "format-6"];
+const FULL_FIXTURES: [&str; 7] = [
+    "format-2-ac9e4cb",
+    "format-3",
+    "format-3-d0a6047",
+    "format-4",
+    "format-5",
+    "format-6",
+    "format-6-40c203f",
+];
 /// Those that also have encrypted backups and a cluster of three.
-const CLUSTER_FIXTURES: [&str; 4] = ["format-3-d0a6047", "format-4", "format-5", "format-6"];
+const CLUSTER_FIXTURES: [&str; 5] =
+    ["format-3-d0a6047", "format-4", "format-5", "format-6", "format-6-40c203f"];
 /// Those that also have the files `member/peers` and `member/fenced`.
-const FENCING_FIXTURES: [&str; 3] = ["format-4", "format-5", "format-6"];
+const FENCING_FIXTURES: [&str; 4] = ["format-4", "format-5", "format-6", "format-6-40c203f"];
 /// Those that also have the files and rows of a recovery from a lost quorum.
-const RECOVERY_FIXTURES: [&str; 2] = ["format-5", "format-6"];
+const RECOVERY_FIXTURES: [&str; 3] = ["format-5", "format-6", "format-6-40c203f"];
 /// Those that also have a cluster with sites.
-const SITE_FIXTURES: [&str; 1] = ["format-6"];
+const SITE_FIXTURES: [&str; 2] = ["format-6", "format-6-40c203f"];
 /// Where the conversions have ended.
 const CONVERSION_STEPS: [&str; 4] = ["converted", "amid-conversion", "before-exchange", "after-exchange"];
 
