@@ -109,7 +109,7 @@ lint:
 	echo 'lint: format'
 	cargo fmt --all --check
 	echo 'lint: scripts'
-	shellcheck .ci/{book,dist,kubernetes,package,packaging,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions} tests/kubernetes/{node,volumes}
+	shellcheck .ci/{book,dist,kubernetes,package,packaging,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions,write-range-deletions} tests/kubernetes/{node,volumes}
 	if type -P actionlint > /dev/null; then
 	  echo 'lint: workflows'
 	  actionlint
