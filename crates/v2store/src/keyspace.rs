@@ -252,7 +252,7 @@ impl Keyspace {
         self.bytes = self.bytes.saturating_sub(removed.subtree_bytes(rest));
         if removed.has_children() {
             self.history.save_removed_subtree_values(&removed);
-            rows.remove_subtree(path.as_str());
+            rows.remove_subtree(path.as_str(), &removed);
         } else {
             rows.remove(path.as_str());
         }

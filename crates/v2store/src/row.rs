@@ -18,6 +18,12 @@ pub(crate) const INDEX_KEY: &[u8] = b"v2/index";
 const DIRECTORY: u8 = 0b01;
 const EXPIRES: u8 = 0b10;
 
+/// A subtree is removed row by row if that takes at most this many bytes, with [`REMOVED_ROW_BYTES`] for each row.
+const SUBTREE_ROWS_BYTES_MAX: usize = 256 << 10;
+const REMOVED_ROW_BYTES: usize = 32;
+/// A batch of this size gets range deletions for small subtrees too. Only a single entry can make it so large.
+const BATCH_BYTES_MAX: usize = 8 << 20;
+
 /// The batch of a log entry, restricted to the rows of the v2 keyspace.
 pub(crate) struct RowWriter<'a, 's> {
     batch: &'a mut Batch<'s>,
@@ -44,9 +50,24 @@ impl<'a, 's> RowWriter<'a, 's> {
     }
 
     /// Removes the rows of a directory and its whole subtree.
-    pub(crate) fn remove_subtree(&mut self, path: &str) {
+    ///
+    /// RocksDB needs quadratic memory for range deletions that overlap. So only large subtrees get one: a memtable is full
+    /// before many of those can be written again.
+    pub(crate) fn remove_subtree(&mut self, path: &str, directory: &Node) {
+        if self.batch.size_bytes() < BATCH_BYTES_MAX
+            && bytes_left_after_removal(SUBTREE_ROWS_BYTES_MAX, path.len(), directory).is_some()
+        {
+            return self.remove_each_row(path, directory);
+        }
         let after = format!("{path}0");
         self.batch.delete_range(Family::V2, &node_row_key(path), after.as_bytes());
+    }
+
+    fn remove_each_row(&mut self, path: &str, node: &Node) {
+        self.remove(path);
+        for (name, child) in node.children().into_iter().flatten() {
+            self.remove_each_row(&format!("{path}/{name}"), child);
+        }
     }
 
     /// Stores a row of events.
@@ -63,6 +84,14 @@ impl<'a, 's> RowWriter<'a, 's> {
         let row = append_checksum(INDEX_KEY, index.to_be_bytes().to_vec());
         self.batch.put(Family::Meta, INDEX_KEY, &row);
     }
+}
+
+/// What the removal of each row of a subtree leaves of `bytes`; `None` if they are not enough.
+fn bytes_left_after_removal(bytes: usize, path_bytes: usize, node: &Node) -> Option<usize> {
+    let mut children = node.children().into_iter().flatten();
+    children.try_fold(bytes.checked_sub(path_bytes + REMOVED_ROW_BYTES)?, |left, (name, child)| {
+        bytes_left_after_removal(left, path_bytes + 1 + name.len(), child)
+    })
 }
 
 /// Why a row cannot be decoded.
