@@ -61,9 +61,7 @@ fn authorize_put(permissions: &Permissions, leases: &Leases, put: &Put) -> Resul
     let range = || KeyRange::single(put.key.clone());
     permissions.check_write(&range())?;
     // When the lease ends, all its keys are deleted. So the user must be allowed to write all of them.
-    if put.lease != LeaseId::NONE
-        && !leases.all_lease_keys_match(put.lease, |key| permissions.can_write_key(key))
-    {
+    if put.lease != LeaseId::NONE && !permissions.can_write_all(|from| leases.seek_key(put.lease, from)) {
         return Err(AuthOpError::Denied);
     }
     if put.prev_kv { permissions.check_read(&range()) } else { Ok(()) }
@@ -79,7 +77,7 @@ fn authorize_revoke(auth: &Auth, leases: &Leases, author: &Author, id: LeaseId) 
         return Ok(());
     }
     let permissions = auth.authorize(author)?;
-    if leases.all_lease_keys_match(id, |key| permissions.can_write_key(key)) {
+    if permissions.can_write_all(|from| leases.seek_key(id, from)) {
         Ok(())
     } else {
         Err(AuthOpError::Denied)

@@ -49,9 +49,25 @@ impl Ranges {
 
     /// Whether it contains a key.
     pub fn contains(&self, key: &[u8]) -> bool {
+        self.interval_of(key).is_some()
+    }
+
+    /// Whether it contains every key of a set, whose first key at or after a given one `seek` returns. It is called once for
+    /// each range that has some of them.
+    pub(crate) fn contains_all(&self, seek: impl Fn(&[u8]) -> Option<Bytes>) -> bool {
+        let mut from: &[u8] = b"";
+        while let Some(key) = seek(from) {
+            let Some(span) = self.interval_of(&key) else { return false };
+            let Some(end) = &span.end else { break };
+            from = end;
+        }
+        true
+    }
+
+    fn interval_of(&self, key: &[u8]) -> Option<&KeyInterval> {
         let after = self.0.partition_point(|span| span.start.as_ref() <= key);
-        let span = after.checked_sub(1).and_then(|at| self.0.get(at));
-        span.is_some_and(|span| span.end.as_ref().is_none_or(|end| key < end.as_ref()))
+        let span = self.0.get(after.checked_sub(1)?)?;
+        span.end.as_ref().is_none_or(|end| key < end.as_ref()).then_some(span)
     }
 }
 
@@ -74,4 +90,32 @@ fn range_to_interval(range: &KeyRange) -> KeyInterval {
 
 fn max_range_end(a: Option<Bytes>, b: Option<Bytes>) -> Option<Bytes> {
     Some(a?.max(b?))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::cell::Cell;
+
+    use super::*;
+
+    #[test]
+    fn contains_all_agrees_with_contains_and_seeks_once_per_range() {
+        let range = |start, end| KeyRange { start: Bytes::from(vec![start]), end };
+        let ranges = [
+            range(2, RangeEnd::Before(Bytes::from_static(&[5]))),
+            range(6, RangeEnd::Single),
+            range(8, RangeEnd::Unbounded),
+        ];
+        let ranges = Ranges::new(ranges.iter());
+        for set in 0..1 << 11 {
+            let keys = || (0..11_u8).filter(|key| set >> key & 1 == 1).map(|key| Bytes::from(vec![key]));
+            let seeks = Cell::new(0);
+            let found = ranges.contains_all(|from| {
+                seeks.set(seeks.get() + 1);
+                keys().find(|key| &key[..] >= from)
+            });
+            assert_eq!(found, keys().all(|key| ranges.contains(&key)), "{set:b}");
+            assert!(seeks.get() <= 3, "{set:b}");
+        }
+    }
 }

@@ -49,6 +49,15 @@ impl Permissions {
         matches!(self, Self::All) || matches!(self, Self::Some(rights) if rights.write.contains(key))
     }
 
+    /// Whether every key of a set may be written. `seek` returns its first key at or after a given one. The cost depends on
+    /// the number of permissions, and not on that of the keys.
+    pub fn can_write_all(&self, seek: impl Fn(&[u8]) -> Option<bytes::Bytes>) -> bool {
+        match self {
+            Self::All => true,
+            Self::Some(rights) => rights.write.contains_all(seek),
+        }
+    }
+
     fn check_range(&self, range: &KeyRange, which: impl Fn(&Rights) -> &Ranges) -> Result<(), AuthOpError> {
         match self {
             Self::All => Ok(()),

@@ -4,6 +4,7 @@
 //! collected while the keyspace is opened (docs/decisions/0010).
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Bound;
 
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -152,6 +153,13 @@ impl Leases {
         let table = self.table.read();
         let keys = table.get(&id).into_iter().flat_map(|lease| &lease.keys);
         keys.map(|key| Bytes::copy_from_slice(key)).collect()
+    }
+
+    /// The first key of a lease at or after `from`.
+    pub fn seek_key(&self, id: LeaseId, from: &[u8]) -> Option<Bytes> {
+        let table = self.table.read();
+        let mut keys = table.get(&id)?.keys.range::<[u8], _>((Bound::Included(from), Bound::Unbounded));
+        keys.next().map(|key| Bytes::copy_from_slice(key))
     }
 
     /// Whether `predicate` holds for every key attached to a lease. Also true if there is no such lease.

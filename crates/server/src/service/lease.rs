@@ -72,7 +72,7 @@ impl Member {
     ) -> Result<Reply<Vec<i64>>, ApiError> {
         self.node.require_user(caller)?;
         self.authorize_lease_keys(caller, |permissions, leases| {
-            ids.iter().all(|id| leases.all_lease_keys_match(*id, |key| permissions.can_write_key(key)))
+            ids.iter().all(|id| permissions.can_write_all(|from| leases.seek_key(*id, from)))
         })?;
         let mut times = self.query_leases(LeaseQuery::KeepAlive, ids).await?;
         // For a lease that does not exist, etcd returns 0.
