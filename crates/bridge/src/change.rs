@@ -54,8 +54,8 @@ struct WritePlan {
     /// The node after the write, without its expiration.
     node: V2Node,
     prev_node: Option<V2Node>,
-    /// Keys to remove, and leases whose keys are replaced or removed.
-    removed: Vec<KeyEdit>,
+    removed: Option<Removal>,
+    /// Leases whose keys are replaced or removed.
     leases: Vec<LeaseId>,
     /// The key of the written node, its value and its note.
     put: Option<(Bytes, Bytes, ChangeTag)>,
@@ -65,7 +65,7 @@ struct WritePlan {
     refresh: bool,
 }
 
-/// The state as seen by the writer, including unpublished changes.
+/// The state as seen by the writer, including the unpublished changes of earlier requests.
 pub(crate) struct UnpublishedKeySource<'a, 'w>(pub(crate) &'a Writer<'w>);
 
 impl KeySource for UnpublishedKeySource<'_, '_> {
@@ -105,10 +105,14 @@ pub fn apply(
     let granted = context.grant_ttl_lease(plan.expiry, now, lease).map_err(ApplyError::Lease)?;
     let id = granted.map_or(LeaseId::NONE, |granted| granted.id);
     (plan.node.expiration, plan.node.ttl) = expiration_and_ttl(id, context.leases, now);
-    let mut edits = plan.removed;
-    edits.extend(plan.put.map(|(key, value, note)| KeyEdit { key, content: Some((value, id)), note }));
-    edits.extend(plan.marker_if_emptied.map(empty_dir_marker));
-    let ended = context.apply_edits(edits, &plan.leases);
+    if let Some(removal) = plan.removed {
+        context.remove(removal, &mut plan.leases).map_err(ApplyError::Keyspace)?;
+    }
+    let put = plan.put.map(|(key, value, note)| KeyEdit { key, content: Some((value, id)), note });
+    for edit in put.into_iter().chain(plan.marker_if_emptied.map(empty_dir_marker)) {
+        context.writer.apply_edit(edit).map_err(ApplyError::Keyspace)?;
+    }
+    let ended = context.end_request(&plan.leases);
     let WritePlan { action, node, prev_node, refresh, .. } = plan;
     let event = Event { action, node, prev_node, index: context.writer.revision().0, refresh };
     Ok(WriteOutcome { result: Ok(event), granted, ended })
@@ -140,9 +144,34 @@ impl WriteContext<'_, '_, '_, '_> {
         Ok(Some(GrantedLease { id, ttl, deadline }))
     }
 
-    /// Makes changes. Revokes those of the `leases` that were granted by v2 writes and are no longer used by any key.
-    pub(crate) fn apply_edits(&mut self, edits: Vec<KeyEdit>, leases: &[LeaseId]) -> Vec<RevokedLease> {
-        self.writer.apply_edits(edits);
+    /// Removes a node with its visible subtree, as they were before the request. Adds the leases of a subtree to `leases`.
+    pub(crate) fn remove(&mut self, removal: Removal, leases: &mut Vec<LeaseId>) -> Result<(), WriteError> {
+        let (path, action) = match removal {
+            Removal::File(key, hint) => {
+                return self.writer.apply_edit(KeyEdit { key, content: None, note: hint.to_change_tag() });
+            }
+            Removal::Directory(path, action) => (path, action),
+        };
+        let note = EventHint::Directory(action, path_depth(&path)).to_change_tag();
+        let mut rest = Some(self.layout.directory_range(&path));
+        while let Some(range) = rest {
+            let source = UnpublishedKeySource(self.writer);
+            let page;
+            (page, rest) = V2TreeView::new(self.layout, &source, self.leases, Timestamp::default())
+                .visible_keys(range)?;
+            for KeyValue { key, lease, .. } in page {
+                if lease.is_some() && leases.last() != Some(&lease) {
+                    leases.push(lease);
+                }
+                self.writer.apply_edit(KeyEdit { key, content: None, note })?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Completes the revision. Revokes those of the `leases` that were granted by v2 writes and are no longer used by any key.
+    pub(crate) fn end_request(&mut self, leases: &[LeaseId]) -> Vec<RevokedLease> {
+        self.writer.end_request();
         for LeaseMove { key, source, target } in self.writer.take_lease_moves() {
             self.leases.apply_key_move(&key, source, target);
         }
@@ -285,16 +314,13 @@ impl<S: KeySource> WritePlanner<'_, S> {
             ..V2Node::default()
         };
         let hint = if refresh { EventHint::Silent } else { EventHint::Node(action) };
-        let file = before.filter(|_| new.dir).map(|file| KeyEdit {
-            key: file.key.clone(),
-            content: None,
-            note: EventHint::Silent.to_change_tag(),
-        });
         Ok(WritePlan {
             action,
             node,
             prev_node: None,
-            removed: file.into_iter().collect(),
+            removed: before
+                .filter(|_| new.dir)
+                .map(|file| Removal::File(file.key.clone(), EventHint::Silent)),
             leases: before.map(|file| file.lease).into_iter().collect(),
             put: Some((key, value, hint.to_change_tag())),
             marker_if_emptied: None,
@@ -329,7 +355,7 @@ impl<S: KeySource> WritePlanner<'_, S> {
             action,
             node: after,
             prev_node: Some(before),
-            removed: Vec::new(),
+            removed: None,
             leases: lease.into_iter().collect(),
             put: Some((key, value, hint.to_change_tag())),
             marker_if_emptied: None,
@@ -346,7 +372,10 @@ impl<S: KeySource> WritePlanner<'_, S> {
         node: &Node,
     ) -> Result<WritePlan, TreeError<S::Error>> {
         let prev_node = self.0.response_node(path, node);
-        let removal = plan_removal(&self.0, action, path, node).map_err(TreeError::Failed)?;
+        let (removal, leases) = match node {
+            Node::File(file) => (Removal::File(file.key.clone(), EventHint::Node(action)), vec![file.lease]),
+            Node::Directory(_) => (Removal::Directory(path.clone(), action), Vec::new()),
+        };
         let response = V2Node {
             key: path.as_str().to_owned(),
             dir: prev_node.dir,
@@ -358,8 +387,8 @@ impl<S: KeySource> WritePlanner<'_, S> {
             action,
             node: response,
             prev_node: Some(prev_node),
-            removed: removal.edits,
-            leases: removal.leases,
+            removed: Some(removal),
+            leases,
             put: None,
             marker_if_emptied: marker_for_emptied_parent(&self.0, path).map_err(TreeError::Failed)?,
             expiry: Expiry::Never,
@@ -400,27 +429,10 @@ impl<S: KeySource> WritePlanner<'_, S> {
     }
 }
 
-/// The changes that remove a node, and the leases of its keys.
-pub(crate) struct RemovalPlan {
-    pub(crate) edits: Vec<KeyEdit>,
-    pub(crate) leases: Vec<LeaseId>,
-}
-
-/// Removes a node with its visible subtree.
-pub(crate) fn plan_removal<S: KeySource>(
-    tree: &V2TreeView<'_, S>,
-    action: Action,
-    path: &Path,
-    node: &Node,
-) -> Result<RemovalPlan, S::Error> {
-    let (removed, hint) = match node {
-        Node::File(file) => (vec![file.clone()], EventHint::Node(action)),
-        Node::Directory(_) => (tree.descendant_keys(path)?, EventHint::Directory(action, path_depth(path))),
-    };
-    let leases = removed.iter().map(|kv| kv.lease).filter(|lease| lease.is_some()).collect();
-    let edits =
-        removed.into_iter().map(|kv| KeyEdit { key: kv.key, content: None, note: hint.to_change_tag() });
-    Ok(RemovalPlan { edits: edits.collect(), leases })
+/// A node to remove.
+pub(crate) enum Removal {
+    File(Bytes, EventHint),
+    Directory(Path, Action),
 }
 
 /// The marker that the parent directory needs if removing `path` leaves it empty.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use lease::Leases;
-use mvcc::{Change, ChangeTag, Changes, Mvcc, ReadError};
+use mvcc::{Change, ChangeTag, Changes, HistoryChunk, Mvcc, ReadError};
 use types::v2::{Action, Event, Node as V2Node, Path, Timestamp, V2Error, code};
 use types::{EventKind, KeyValue, Revision};
 
@@ -18,9 +18,9 @@ use crate::event_hint::EventHint;
 use crate::layout::{Layout, NodePath, is_descendant, truncate_path};
 use crate::tree::{Directory, directory_node, file_node};
 
-/// The limits of one read of the history, in changes and bytes. The last revision is completed, unless it deletes a range.
+/// The limits of one read of the history, in changes and bytes. The last revision is completed, unless it deletes keys.
 pub const SEEK_CHANGES_MAX: usize = 256;
-const SEEK_BYTES_MAX: usize = 4 << 20;
+const SEEK_BYTES_MAX: usize = 1 << 20;
 
 /// Converts changes into events.
 #[derive(Clone, Copy)]
@@ -60,7 +60,7 @@ struct PartialEvent<'c> {
 
 impl EventBuilder<'_> {
     /// Passes the events of newly published changes for which `wanted` is true to `deliver`, in order and in small batches:
-    /// each one has the previous value of its key.
+    /// each one has the previous value of its key. Fails if the changes were spilled, and are compacted already.
     pub fn events(
         &self,
         changes: &Changes,
@@ -68,17 +68,30 @@ impl EventBuilder<'_> {
         deliver: &mut dyn FnMut(&[Arc<Event>]),
     ) -> Result<(), ReadError> {
         const BATCH_EVENTS: usize = 64;
-        let mut events = Vec::new();
-        for revision in changes.list.chunk_by(same_revision) {
-            for draft in
-                self.partial_events(revision, revision).into_iter().filter(|draft| wanted(&draft.event))
-            {
-                events.push(Arc::new(self.complete_event(draft)?));
-                if events.len() >= BATCH_EVENTS {
+        let (mut events, mut bytes) = (Vec::new(), 0);
+        let mut add = |drafts: Vec<PartialEvent<'_>>| {
+            for draft in drafts.into_iter().filter(|draft| wanted(&draft.event)) {
+                let event = self.complete_event(draft)?;
+                bytes += event.value_bytes();
+                events.push(Arc::new(event));
+                if events.len() >= BATCH_EVENTS || bytes >= SEEK_BYTES_MAX {
                     deliver(&events);
                     events.clear();
+                    bytes = 0;
                 }
             }
+            Ok::<_, ReadError>(())
+        };
+        for revision in changes.list.chunk_by(same_revision) {
+            add(self.partial_events(revision, revision))?;
+        }
+        let (mut from, mut first) = (changes.after.next(), 0);
+        while changes.are_spilled() && from <= changes.until {
+            let (chunk, next) = self.read_changes(from, first, is_deletion)?;
+            for part in chunk.list.chunk_by(same_revision) {
+                add(self.stored_events(part, &chunk, first)?)?;
+            }
+            (from, first) = (chunk.until.next(), next);
         }
         if !events.is_empty() {
             deliver(&events);
@@ -108,10 +121,7 @@ impl EventBuilder<'_> {
         events_max: usize,
         wanted: &dyn Fn(&Event) -> bool,
     ) -> Result<Result<(EventHistoryChunk, u32), V2Error>, ReadError> {
-        // The changes of a v2 write share one event.
-        let is_plain_delete =
-            |change: &Change| change.kind() == EventKind::Delete && change.note() == ChangeTag::default();
-        self.read_history_chunk(since, first, told, events_max, wanted, is_plain_delete)
+        self.read_history_chunk(since, first, told, events_max, wanted, is_deletion)
     }
 
     fn read_history_chunk(
@@ -125,20 +135,12 @@ impl EventBuilder<'_> {
     ) -> Result<Result<(EventHistoryChunk, u32), V2Error>, ReadError> {
         let index = self.mvcc.revision().0;
         let read = || {
-            let (chunk, next_first) = self.mvcc.changes_without_values(
-                Revision(since),
-                first,
-                SEEK_CHANGES_MAX,
-                SEEK_BYTES_MAX,
-                may_stop,
-            )?;
+            let (chunk, next_first) = self.read_changes(Revision(since), first, may_stop)?;
             let (mut events, mut bytes, mut skipped) = (Vec::new(), 0, told);
             for changes in chunk.list.chunk_by(same_revision) {
                 let at = changes.first().map_or(since, |change| change.revision().0);
                 let first = if at == since { first } else { 0 };
-                let is_part = first > 0 || at > chunk.until.0;
-                let whole = if is_part { self.revision_changes(changes)? } else { None };
-                let drafts = self.partial_events(changes, whole.as_deref().unwrap_or(changes));
+                let drafts = self.stored_events(changes, &chunk, first)?;
                 for (number, draft) in drafts.into_iter().filter(|draft| wanted(&draft.event)).enumerate() {
                     if at == since && skipped > 0 {
                         skipped -= 1;
@@ -169,16 +171,58 @@ impl EventBuilder<'_> {
         }
     }
 
-    /// All changes of a revision, if this part of it writes a marker: its event depends on the others.
-    fn revision_changes(&self, part: &[Change]) -> Result<Option<Vec<Change>>, ReadError> {
-        let writes_marker = |change: &&Change| {
-            change.kind() == EventKind::Put
+    fn read_changes(
+        &self,
+        from: Revision,
+        first: u32,
+        may_stop: fn(&Change) -> bool,
+    ) -> Result<(HistoryChunk, u32), ReadError> {
+        self.mvcc.changes_without_values(from, first, SEEK_CHANGES_MAX, SEEK_BYTES_MAX, may_stop)
+    }
+
+    /// The events of `part`: the changes of one revision in a `chunk` that begins with the change number `first`.
+    fn stored_events<'c>(
+        &self,
+        part: &'c [Change],
+        chunk: &HistoryChunk,
+        first: u32,
+    ) -> Result<Vec<PartialEvent<'c>>, ReadError> {
+        let revision = part[0].revision();
+        let previous = first.checked_sub(1).filter(|_| revision == chunk.from);
+        // The event of such a marker depends on the other puts.
+        let writes_marker = |change: &Change| {
+            !is_deletion(change)
+                && change.note() == ChangeTag::default()
                 && self.layout.parse_key(change.key()).is_some_and(|place| place.marker)
         };
-        let whole = |change: &Change| {
-            Ok(self.mvcc.changes_without_values(change.revision(), 0, 1, 1, |_| false)?.0.list)
-        };
-        part.iter().find(writes_marker).map(whole).transpose()
+        let needs_puts = (previous.is_some() || revision > chunk.until) && part.iter().any(writes_marker);
+        let puts = needs_puts.then(|| self.puts_of_revision(revision)).transpose()?;
+        let mut drafts = self.partial_events(part, puts.as_deref().unwrap_or(part));
+        if let Some(previous) = previous
+            && let EventHint::Directory(..) = EventHint::from_change_tag(part[0].note())
+        {
+            // The removal of a directory has its event in the part in which it begins.
+            let (before, _) = self.mvcc.changes_without_values(revision, previous, 1, 1, |_| true)?;
+            let before = self.partial_events(&before.list, &[]);
+            if before.first().zip(drafts.first()).is_some_and(|(before, draft)| before.path == draft.path) {
+                drafts.remove(0);
+            }
+        }
+        Ok(drafts)
+    }
+
+    fn puts_of_revision(&self, revision: Revision) -> Result<Vec<Change>, ReadError> {
+        let (mut puts, mut first) = (Vec::new(), 0);
+        loop {
+            let (chunk, next) = self.read_changes(revision, first, is_deletion)?;
+            puts.extend(
+                chunk.list.into_iter().filter(|change| change.revision() == revision && !is_deletion(change)),
+            );
+            if chunk.until >= revision {
+                return Ok(puts);
+            }
+            first = next;
+        }
     }
 
     /// The events of some changes of one revision.
@@ -287,4 +331,8 @@ fn delete_event(action: Action, change: &Change, path: Path, marker: bool) -> Pa
 
 fn same_revision(left: &Change, right: &Change) -> bool {
     left.revision() == right.revision()
+}
+
+fn is_deletion(change: &Change) -> bool {
+    change.kind() == EventKind::Delete
 }

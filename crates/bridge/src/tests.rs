@@ -16,6 +16,13 @@ use super::*;
 
 const PREFIX: &[u8] = b"/reg/";
 
+impl WriteContext<'_, '_, '_, '_> {
+    fn apply_edits(&mut self, edits: Vec<KeyEdit>, leases: &[LeaseId]) -> Vec<RevokedLease> {
+        self.writer.apply_edits(edits);
+        self.end_request(leases)
+    }
+}
+
 /// A keyspace with leases, changed like a member applies the log.
 struct Fixture {
     store: Arc<Store>,

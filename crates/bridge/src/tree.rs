@@ -12,11 +12,13 @@ use lease::Leases;
 use types::v2::{Node as V2Node, Path, Timestamp, V2Error, code};
 use types::{KeyRange, KeyValue, LeaseId, RangeEnd, Revision};
 
-use crate::layout::{Layout, NodePath, ancestors, parent};
+use crate::layout::{Layout, NodePath, ancestors};
 
 /// The number of keys per read while walking through a directory. The first read is smaller.
 const PAGE_KEYS_MAX: usize = 1024;
 const PAGE_KEYS_FIRST: usize = 4;
+/// The number of keys per read while a directory is removed.
+const REMOVAL_PAGE_KEYS: usize = if cfg!(test) { 2 } else { 128 };
 
 /// A source of v3 keys at one revision.
 pub(crate) trait KeySource {
@@ -233,26 +235,26 @@ impl<'a, S: KeySource> V2TreeView<'a, S> {
         Ok(found)
     }
 
-    /// The keys of all visible nodes in a directory, in order and without values. They are removed with the directory.
-    pub(crate) fn descendant_keys(&self, path: &Path) -> Result<Vec<KeyValue>, S::Error> {
-        let mut all = Vec::new();
-        self.visit_nodes(&self.layout.directory_range(path), true, &mut |place, kv| {
-            all.push((place, kv));
-            ControlFlow::Continue(())
-        })?;
-        // A value at the path of a directory is hidden and must be kept.
-        let mut directories = std::collections::BTreeSet::new();
-        for (place, _) in &all {
-            if place.marker {
-                directories.insert(place.path.as_str().to_owned());
-            }
-            let mut above = parent(&place.path);
-            while !above.is_root() && directories.insert(above.as_str().to_owned()) {
-                above = parent(&above);
+    /// The first keys of visible nodes in a range, in order and without values, and the rest of the range.
+    pub(crate) fn visible_keys(
+        &self,
+        range: KeyRange,
+    ) -> Result<(Vec<KeyValue>, Option<KeyRange>), S::Error> {
+        let kvs = self.source.read_range(&range, REMOVAL_PAGE_KEYS, true)?;
+        let last = kvs.get(REMOVAL_PAGE_KEYS - 1);
+        let rest = last.map(|last| KeyRange { start: successor_key(&last.key), ..range });
+        let (mut kvs, mut visible) = (kvs.into_iter().peekable(), Vec::new());
+        while let Some(kv) = kvs.next() {
+            let Some(place) = self.layout.parse_key(&kv.key) else { continue };
+            // A value at the path of a directory is hidden. All keys that begin with its key follow it directly.
+            let is_hidden = !place.marker
+                && kvs.peek().is_none_or(|next| next.key.starts_with(&kv.key))
+                && self.has_matching_node(&self.layout.directory_range(&place.path), &mut |_| true)?;
+            if !is_hidden {
+                visible.push(kv);
             }
         }
-        let is_shown = |place: &NodePath| place.marker || !directories.contains(place.path.as_str());
-        Ok(all.into_iter().filter(|(place, _)| is_shown(place)).map(|(_, kv)| kv).collect())
+        Ok((visible, rest))
     }
 
     /// Visits the nodes of a range in the order of their keys. Returns whether the end of the range was reached.

@@ -229,6 +229,16 @@ impl Leases {
         born: Option<Index>,
         batch: &mut Batch<'_>,
     ) -> Result<(Index, Vec<Bytes>), LeaseError> {
+        self.apply_revoke_lazily(id, born, batch).map(|(born, keys)| (born, keys.collect()))
+    }
+
+    /// Like [`Self::apply_revoke`], without a list of the keys: their memory is freed as the caller takes them.
+    pub fn apply_revoke_lazily(
+        &self,
+        id: LeaseId,
+        born: Option<Index>,
+        batch: &mut Batch<'_>,
+    ) -> Result<(Index, impl Iterator<Item = Bytes> + use<>), LeaseError> {
         let mut table = self.table.write();
         let lease = table.get(&id).ok_or(LeaseError::NotFound)?;
         if born.is_some_and(|born| born != lease.info.born) {
@@ -237,8 +247,7 @@ impl Leases {
         self.ended.write().insert(id, lease.info);
         let lease = table.remove(&id).ok_or(LeaseError::NotFound)?;
         batch.delete(Family::Meta, &row::key(id));
-        let keys = lease.keys.into_iter().map(|key| Bytes::from(Vec::from(key))).collect();
-        Ok((lease.info.born, keys))
+        Ok((lease.info.born, lease.keys.into_iter().map(Bytes::from)))
     }
 
     /// Sets the remaining time of the lease that was granted at `born`, and stages this; 0 means the whole TTL, and

@@ -4,16 +4,30 @@ use std::cell::Cell;
 
 use crate::ReadError;
 
+/// The memory of a pair while a response is built and converted, besides its size in the response.
+const PAIR_MEMORY_BYTES: usize = 192;
+
 /// The number of bytes that may still be added to a response. It is used up when none is left.
 pub(crate) struct ResponseBudget {
     remaining_bytes: Cell<usize>,
     /// A range with a limit may return fewer pairs instead of an error.
     may_truncate: bool,
+    /// What each pair counts besides its size in the response.
+    pair_bytes: usize,
 }
 
 impl ResponseBudget {
     pub(crate) fn new(bytes: usize) -> Self {
-        Self { remaining_bytes: Cell::new(bytes), may_truncate: false }
+        Self { remaining_bytes: Cell::new(bytes), may_truncate: false, pair_bytes: 0 }
+    }
+
+    pub(crate) fn for_memory(bytes: usize) -> Self {
+        Self { pair_bytes: PAIR_MEMORY_BYTES, ..Self::new(bytes) }
+    }
+
+    /// What so many pairs count besides their size in the response.
+    pub(crate) fn overhead(&self, pairs: usize) -> usize {
+        pairs * self.pair_bytes
     }
 
     pub(crate) fn with_truncation(bytes: usize) -> Self {

@@ -9,7 +9,7 @@ use store::{Family, ReadSnapshot, Span, Store, StoreError};
 use types::{LeaseId, Revision};
 
 use crate::row::{self, ChangeKind, ChangePosition, EventRecord, VersionRecord};
-use crate::{Damage, OpenError, read_revision_state};
+use crate::{Damage, OpenError, read_revision_state, uncommitted};
 
 /// The result of the check.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -29,13 +29,13 @@ pub fn check(
     damages_max: usize,
     leased: &mut dyn FnMut(LeaseId, &[u8]),
 ) -> Result<CheckReport, StoreError> {
-    let mut check = Checker { checked: CheckReport::default(), damages_max, revision: Revision(u64::MAX) };
-    match read_revision_state(store) {
-        Ok(state) => check.revision = state.revision,
+    let (checked, snapshot) = (CheckReport::default(), store.snapshot());
+    let mut check = Checker { checked, damages_max, revision: Revision(u64::MAX), is_open: false };
+    match read_revision_state(store).and_then(|_| uncommitted::read_revision(&snapshot)) {
+        Ok(stored) => (check.revision, check.is_open) = stored,
         Err(OpenError::Store(error)) => return Err(error),
         Err(OpenError::Damage(damage)) => check.add_damage(damage),
     }
-    let snapshot = store.snapshot();
     let of_keys = check.check_key_rows(&snapshot, leased)?;
     let of_revisions = check.check_revision_rows(&snapshot)?;
     if of_keys != of_revisions && check.checked.damages.is_empty() {
@@ -67,6 +67,8 @@ struct Checker {
     damages_max: usize,
     /// The revision of the last change.
     revision: Revision,
+    /// Whether there may be uncommitted rows after it.
+    is_open: bool,
 }
 
 impl Checker {
@@ -87,6 +89,7 @@ impl Checker {
         while let Some((row_key, record)) = cursor.row() {
             self.checked.versions += 1;
             match self.decode_version(row_key, record, &mut key) {
+                Ok((at, record)) if at.revision() > self.revision => sum.add(&key, at, record.kind),
                 Ok((at, record)) => {
                     sum.add(&key, at, record.kind);
                     // The newest row of a key comes first.
@@ -116,7 +119,7 @@ impl Checker {
     ) -> Result<(ChangePosition, VersionRecord<'r>), Damage> {
         let at = row::decode_position(row_key)?;
         row::unescape_user_key(row::user_key_prefix(row_key)?, key)?;
-        if at.revision() > self.revision {
+        if at.revision() > self.revision && !self.is_open {
             return Err(Damage::new("a row is newer than the current revision", Family::Keys, row_key));
         }
         Ok((at, VersionRecord::decode(row_key, record)?))

@@ -7,6 +7,7 @@ use store::{Direction, Family, Span};
 use types::{EventKind, KeyRange, KeyValue, LeaseId, RangeEnd, RangeQuery, Revision};
 
 use crate::cache::StoredVersion;
+use crate::key_index_cache::changes_after;
 use crate::range_query::{BytesArena, RangeEntry};
 use crate::row::{ChangeKind, ChangePosition, ChangeTag, EventRecord, KeyMeta};
 use crate::{Damage, Mvcc, ReadError};
@@ -25,6 +26,14 @@ pub struct Change {
 }
 
 impl Change {
+    /// The change in a row of the family `Revisions`, without its value.
+    fn decode(row_key: &[u8], record: &[u8], keys: &mut BytesArena) -> Result<Self, Damage> {
+        let (modified, EventRecord { kind, replaced: prev_revision, note, key }) =
+            EventRecord::decode(row_key, record)?;
+        let (key, meta) = (keys.store(key), KeyMeta { modified, ..KeyMeta::default() });
+        Ok(Self { key, kind, meta, value: Bytes::new(), prev_revision, note, previous: None })
+    }
+
     /// The key.
     pub fn key(&self) -> &[u8] {
         &self.key
@@ -91,8 +100,15 @@ pub struct Changes {
     pub after: Revision,
     /// The revision after it; the same if nothing changed.
     pub until: Revision,
-    /// The changes, oldest first.
+    /// The changes, oldest first. Empty if they were [spilled](Self::are_spilled).
     pub list: Vec<Change>,
+}
+
+impl Changes {
+    /// Whether the changes are only in the history, because they were too large to keep.
+    pub fn are_spilled(&self) -> bool {
+        self.list.is_empty() && self.after < self.until
+    }
 }
 
 /// Consecutive changes from the history.
@@ -109,6 +125,47 @@ pub struct HistoryChunk {
 }
 
 impl Mvcc {
+    /// Visits those of the `changes` that were just published which come after the revision `after`, up to `until`. Spilled
+    /// ones are read from their rows.
+    pub fn for_each_change(
+        &self,
+        changes: &Changes,
+        after: Revision,
+        until: Revision,
+        visit: &mut dyn FnMut(&Change),
+    ) -> Result<(), ReadError> {
+        if changes.are_spilled() {
+            return self.for_each_stored_change(after, until, visit);
+        }
+        let end = |revision| changes.list.partition_point(|change| change.revision() <= revision);
+        changes.list[end(after)..end(until)].iter().for_each(visit);
+        Ok(())
+    }
+
+    /// Visits the changes that have rows, with their values, whether they are published or not.
+    pub(crate) fn for_each_stored_change(
+        &self,
+        after: Revision,
+        until: Revision,
+        visit: &mut dyn FnMut(&Change),
+    ) -> Result<(), ReadError> {
+        let snapshot = self.store.snapshot();
+        let (mut cursor, mut keys) = (changes_after(&snapshot, after), BytesArena::new());
+        while let Some((row_key, record)) = cursor.row() {
+            let mut change = Change::decode(row_key, record, &mut keys)?;
+            if change.revision() > until {
+                break;
+            }
+            if !change.is_loaded() {
+                let stored = self.read_version(Some(&snapshot), &change.key, change.meta.modified)?;
+                change = self.change_with_value(&change, stored)?;
+            }
+            visit(&change);
+            cursor.step();
+        }
+        Ok(cursor.finish()?)
+    }
+
     /// Returns all changes from a revision on, up to the last publication. Stops at the end of the revision in which
     /// `changes_max` changes or `bytes_max` bytes of keys and values are reached. A future revision returns nothing.
     pub fn changes(
@@ -165,10 +222,8 @@ impl Mvcc {
         let mut cursor = view.snapshot.scan(Family::Revisions, &span, Direction::Forward);
         let (mut arena, mut bytes) = (BytesArena::new(), 0);
         while let Some((row_key, record)) = cursor.row() {
-            let (modified, EventRecord { kind, replaced: prev_revision, note, key }) =
-                EventRecord::decode(row_key, record)?;
-            let (key, meta) = (arena.store(key), KeyMeta { modified, ..KeyMeta::default() });
-            let change = Change { key, kind, meta, value: Bytes::new(), prev_revision, note, previous: None };
+            let change = Change::decode(row_key, record, &mut arena)?;
+            let modified = change.meta.modified;
             if (chunk.list.len() >= changes_max || bytes >= bytes_max)
                 && let Some(last) = chunk.list.last()
             {

@@ -124,7 +124,7 @@ impl KeyIndexLoader {
     }
 }
 
-fn changes_after<'a>(snapshot: &'a ReadSnapshot<'_>, after: Revision) -> Cursor<'a> {
+pub(crate) fn changes_after<'a>(snapshot: &'a ReadSnapshot<'_>, after: Revision) -> Cursor<'a> {
     let first = ChangePosition::new(after.next().0, 0).to_row_key().to_vec();
     snapshot.scan_uncached(Family::Revisions, &Span { lower: Some(first), upper: None })
 }

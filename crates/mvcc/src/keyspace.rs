@@ -16,6 +16,7 @@ use crate::version::snapshot_revision;
 use crate::view::{KeyspaceView, PublishedState, resolve_revision};
 use crate::{
     Damage, KeyIndexLoader, OpenError, ReadError, Writer, history, key_index_cache, range_query, txn,
+    uncommitted,
 };
 
 /// How often a single read is repeated after a concurrent sweep removed its row, before it takes the lock.
@@ -29,6 +30,8 @@ pub struct Mvcc {
     pub(crate) page_counts: RangeCountCache,
     /// Held by the writer.
     pub(crate) writer_lock: Mutex<()>,
+    /// Held for writing while the store has uncommitted rows.
+    pub(crate) spill_lock: RwLock<()>,
     /// Held by the sweep.
     pub(crate) sweep_state: Mutex<crate::physical_compaction::PhysicalCompactionState>,
     // Copies of values in `state` that can be read without waiting.
@@ -48,7 +51,6 @@ pub struct IndexPart<'a> {
 /// A part of the index that was read.
 pub struct LoadedIndexPart {
     index: Index,
-    leased_keys: Vec<(LeaseId, Box<[u8]>)>,
 }
 
 impl IndexPart<'_> {
@@ -80,9 +82,16 @@ impl Mvcc {
         read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, OpenError>>,
         leased: &mut dyn FnMut(LeaseId, &[u8]),
     ) -> Result<Self, OpenError> {
-        let state = load_state(&store, index_cache, parts_max, read, leased)?;
+        uncommitted::remove_rows(&store)?;
+        let state = load_state(&store, index_cache, parts_max, read)?;
+        key_index_cache::for_each_leased_key(&state.index, leased);
+        Ok(Self::from_state(ValueCache::new(store.value_cache_bytes()), store, state))
+    }
+
+    pub(crate) fn from_state(cache: ValueCache, store: Arc<Store>, state: PublishedState) -> Self {
         let mvcc = Self {
-            cache: ValueCache::new(store.value_cache_bytes()),
+            cache,
+            spill_lock: RwLock::new(()),
             page_counts: RangeCountCache::default(),
             store,
             revision: AtomicU64::new(0),
@@ -94,7 +103,7 @@ impl Mvcc {
             sweep_state: Mutex::default(),
         };
         mvcc.update_revision_atomics(&mvcc.state.read());
-        Ok(mvcc)
+        mvcc
     }
 
     /// The revision of the last published change.
@@ -241,7 +250,6 @@ fn load_state(
     index_cache: Option<KeyIndexLoader>,
     parts_max: usize,
     read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, OpenError>>,
-    leased: &mut dyn FnMut(LeaseId, &[u8]),
 ) -> Result<PublishedState, OpenError> {
     let snapshot = store.snapshot();
     let revision = snapshot_revision(&snapshot)?;
@@ -257,19 +265,11 @@ fn load_state(
     }
     if let Some(index_cache) = index_cache {
         let index = index_cache.into_index(&snapshot)?;
-        key_index_cache::for_each_leased_key(&index, leased);
         return Ok(PublishedState { index, revision, compacted });
     }
     let part = |span| IndexPart { store, span, revision };
     let read = read(split_key_spans(store, parts_max)?.into_iter().map(part).collect());
-    let mut parts = Vec::with_capacity(read.len());
-    for part in read {
-        let LoadedIndexPart { index, leased_keys } = part?;
-        parts.push(index);
-        for (lease, key) in leased_keys {
-            leased(lease, &key);
-        }
-    }
+    let parts = read.into_iter().map(|part| Ok(part?.index)).collect::<Result<_, OpenError>>()?;
     Ok(PublishedState { index: Index::concat(parts), revision, compacted })
 }
 
@@ -293,7 +293,6 @@ fn load_index(
     span: &Span,
     revision: Revision,
 ) -> Result<LoadedIndexPart, OpenError> {
-    let mut leased_keys = Vec::new();
     let mut index = Index::new();
     let mut cursor = snapshot.scan_bulk(Family::Keys, span);
     let (mut prefix, mut key) = (Vec::new(), Vec::new());
@@ -308,12 +307,9 @@ fn load_index(
         let record = VersionRecord::decode(row_key, record)?;
         if record.kind != ChangeKind::Deleted {
             index.insert(&key, &record.meta(position));
-            if record.lease != 0 {
-                leased_keys.push((LeaseId(record.lease), key.as_slice().into()));
-            }
         }
         history::skip_key(&mut cursor, &prefix);
     }
     cursor.finish()?;
-    Ok(LoadedIndexPart { index, leased_keys })
+    Ok(LoadedIndexPart { index })
 }

@@ -6,7 +6,8 @@
 //! changes since then, and those at an older one scan the rows.
 //!
 //! One [`Writer`] at a time collects the changes of many requests, invisible to readers. It stages them into one batch
-//! of the store, and publishes them together after the batch has been written.
+//! of the store, and publishes them together after the batch has been written. If they outgrow its budget, it writes their
+//! rows before that batch.
 //!
 //! Publishing returns the changes, and they can also be read from the rows later: both are [`Change`]s.
 //!
@@ -42,6 +43,7 @@ mod prefix_stats;
 mod range_query;
 mod row;
 mod txn;
+mod uncommitted;
 mod unordered_import;
 mod version;
 mod view;

@@ -7,7 +7,7 @@ use bytes::Bytes;
 use types::{KeyRange, RangeEnd};
 
 use crate::events::Change;
-use crate::row::{ChangeKind, ChangePosition, ChangeTag, KeyMeta};
+use crate::row::{ChangeKind, ChangePosition};
 
 /// The newest change of a key.
 struct NewestChange {
@@ -21,6 +21,8 @@ struct NewestChange {
 pub(crate) struct Overlay {
     changes: Vec<Change>,
     keys: BTreeMap<Bytes, NewestChange>,
+    /// So many of the first changes have their values only in rows.
+    without_values: usize,
 }
 
 impl Overlay {
@@ -35,40 +37,28 @@ impl Overlay {
     }
 
     /// Adds a change that is newer than all others.
-    pub(crate) fn push(
-        &mut self,
-        key: Bytes,
-        kind: ChangeKind,
-        meta: KeyMeta,
-        value: Bytes,
-        prev_revision: ChangePosition,
-        note: ChangeTag,
-    ) {
-        let change = self.changes.len();
+    pub(crate) fn push(&mut self, mut change: Change) {
+        let at = self.changes.len();
         // A key that was not changed before is published if it exists.
-        let newest = self
-            .keys
-            .entry(key.clone())
-            .or_insert(NewestChange { change, published: kind != ChangeKind::Created });
-        let previous = (newest.change != change).then_some(newest.change);
-        newest.change = change;
-        self.changes.push(Change { key, kind, meta, value, prev_revision, note, previous });
+        let published = change.kind != ChangeKind::Created;
+        let newest = self.keys.entry(change.key.clone()).or_insert(NewestChange { change: at, published });
+        change.previous = (newest.change != at).then_some(newest.change);
+        newest.change = at;
+        self.changes.push(change);
     }
 
-    /// Undoes the newest changes until `length` are left.
-    pub(crate) fn truncate(&mut self, length: usize) {
-        while self.changes.len() > length
-            && let Some(change) = self.changes.pop()
-        {
-            match change.previous {
-                Some(previous) => {
-                    if let Some(newest) = self.keys.get_mut(&change.key) {
-                        newest.change = previous;
-                    }
-                }
-                None => drop(self.keys.remove(&change.key)),
-            }
+    /// Drops the values of all changes so far, whose rows have been written.
+    pub(crate) fn drop_values(&mut self) {
+        for change in &mut self.changes[self.without_values..] {
+            change.value = Bytes::new();
         }
+        self.without_values = self.changes.len();
+    }
+
+    /// The value of one of the changes, unless it was dropped.
+    pub(crate) fn value_of<'c>(&self, change: &'c Change) -> Option<&'c Bytes> {
+        let first_kept = self.changes.get(self.without_values)?;
+        (change.meta.modified >= first_kept.meta.modified).then_some(&change.value)
     }
 
     /// The newest change of a key at or before `until`. `None` means that the published state applies.
@@ -87,7 +77,7 @@ impl Overlay {
         &self,
         range: &KeyRange,
         until: ChangePosition,
-    ) -> impl Iterator<Item = (&Change, bool)> {
+    ) -> impl DoubleEndedIterator<Item = (&Change, bool)> {
         let lower = Bound::Included(range.start.as_ref());
         let upper = match &range.end {
             // `BTreeMap::range` panics if the bounds are reversed, so an empty range must not be passed to it.

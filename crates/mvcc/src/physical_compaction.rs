@@ -18,6 +18,8 @@ use crate::{Damage, Mvcc, OpenError, PhysicalCompactionError};
 
 /// After this many deleted versions, a sweep starts a flush instead of waiting for RocksDB to do it.
 const FLUSH_VERSIONS_MIN: usize = 50_000;
+/// A step also ends when its batch has this size, because keys can be long.
+const STEP_BYTES_MAX: usize = 1 << 20;
 
 /// The result of one step of a sweep.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -88,6 +90,7 @@ impl Mvcc {
         let mut changes = self.store.scan(Family::Revisions, &span, Direction::Forward);
         while swept.changes < changes_max
             && removal.versions < removed_max
+            && removal.batch.size_bytes() < STEP_BYTES_MAX
             && let Some((row_key, record)) = changes.row()
         {
             let (position, event) = EventRecord::decode(row_key, record)?;

@@ -142,7 +142,7 @@ pub(crate) fn first_kvs(
         let page_max = PAGE_KEYS_MAX.min(limit - kvs.len());
         let RangeBuffer { mut entries, bytes, .. } =
             list_page(source, &rest, page_max, !keys_only, budget.remaining_bytes())?;
-        budget.consume(bytes);
+        budget.consume(bytes + budget.overhead(entries.len()));
         let is_last = entries.len() < page_max || entries.len() == limit - kvs.len();
         if !keys_only && !budget.is_used_up() {
             fetch_missing_values(source, &mut entries, budget)?;
@@ -174,14 +174,10 @@ pub(crate) fn for_each_kv(
     values: bool,
     visit: &mut dyn FnMut(&RangeEntry) -> ControlFlow<()>,
 ) -> Result<(), ReadError> {
-    let mut rest = range.clone();
-    loop {
-        let RangeBuffer { mut entries, bytes, .. } =
-            list_page(source, &rest, PAGE_KEYS_MAX, values, PAGE_BYTES_MAX)?;
-        let is_last = entries.len() < PAGE_KEYS_MAX && bytes < PAGE_BYTES_MAX || range.as_single().is_some();
-        if let Some(last) = entries.last() {
-            rest.start = next_key(&last.key);
-        }
+    let mut rest = Some(range.clone());
+    while let Some(range) = rest {
+        let mut entries;
+        (entries, rest) = next_page(source, range, values)?;
         while !entries.is_empty() {
             let mut ready = entries.len();
             if values {
@@ -194,15 +190,22 @@ pub(crate) fn for_each_kv(
                 }
             }
         }
-        if is_last {
-            return Ok(());
-        }
     }
+    Ok(())
 }
 
-/// All keys of a range in order, without values.
-pub(crate) fn list_keys(source: &dyn KeySource, range: &KeyRange) -> Result<Vec<RangeEntry>, ReadError> {
-    Ok(list_page(source, range, usize::MAX, false, usize::MAX)?.entries)
+/// The first keys of a range in order, and the rest of the range. Values are only included if they are already read.
+pub(crate) fn next_page(
+    source: &dyn KeySource,
+    range: KeyRange,
+    values: bool,
+) -> Result<(Vec<RangeEntry>, Option<KeyRange>), ReadError> {
+    let RangeBuffer { entries, bytes, .. } =
+        list_page(source, &range, PAGE_KEYS_MAX, values, PAGE_BYTES_MAX)?;
+    let is_last = entries.len() < PAGE_KEYS_MAX && bytes < PAGE_BYTES_MAX || range.as_single().is_some();
+    let rest =
+        entries.last().filter(|_| !is_last).map(|last| KeyRange { start: next_key(&last.key), ..range });
+    Ok((entries, rest))
 }
 
 /// Fetches the values of entries that are in key order, for a response.
@@ -211,7 +214,9 @@ pub(crate) fn fill_values(
     entries: &mut [RangeEntry],
     budget: &ResponseBudget,
 ) -> Result<(), ReadError> {
-    budget.consume(entries.iter().map(RangeEntry::response_bytes).sum());
+    budget.consume(
+        entries.iter().map(RangeEntry::response_bytes).sum::<usize>() + budget.overhead(entries.len()),
+    );
     budget.check_not_used_up()?;
     fetch_missing_values(source, entries, budget)?;
     budget.check_not_used_up()
@@ -251,6 +256,10 @@ impl RangeBuffer {
         let entry = RangeEntry { key, meta, value };
         self.bytes += entry.response_bytes();
         self.entries.push(entry);
+    }
+
+    fn cost(&self, budget: &ResponseBudget) -> usize {
+        self.bytes + budget.overhead(self.entries.len())
     }
 
     /// Keeps only the first `count` entries in the given order.
@@ -324,10 +333,14 @@ fn first_in_key_order(
         if passes_filters(query, &meta) {
             listing.push(key, meta, value);
         }
-        let has_more = listing.entries.len() < enough && listing.bytes < budget.remaining_bytes();
+        let has_more = listing.entries.len() < enough && listing.cost(budget) < budget.remaining_bytes();
         if has_more { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
     })?;
-    if listing.bytes >= budget.remaining_bytes() { Err(ReadError::TooLarge) } else { Ok(listing.entries) }
+    if listing.cost(budget) >= budget.remaining_bytes() {
+        Err(ReadError::TooLarge)
+    } else {
+        Ok(listing.entries)
+    }
 }
 
 /// The first `enough` entries in another order. Every key must be visited, but not kept. Without a direction and without
@@ -352,19 +365,23 @@ fn first_in_sort_order(
         if passes_filters(query, &entry.meta) {
             listing.push(&entry.key, entry.meta, entry.value.as_deref());
         }
-        if listing.entries.len() < many && listing.bytes < sort_at_bytes {
+        if listing.entries.len() < many && listing.cost(budget) < sort_at_bytes {
             return ControlFlow::Continue(());
         }
         listing.sort_and_truncate(enough, order);
-        sort_at_bytes = budget.remaining_bytes().saturating_add(listing.bytes);
-        if listing.bytes < budget.remaining_bytes() {
+        sort_at_bytes = budget.remaining_bytes().saturating_add(listing.cost(budget));
+        if listing.cost(budget) < budget.remaining_bytes() {
             ControlFlow::Continue(())
         } else {
             ControlFlow::Break(())
         }
     })?;
     listing.sort_and_truncate(enough, order);
-    if listing.bytes >= budget.remaining_bytes() { Err(ReadError::TooLarge) } else { Ok(listing.entries) }
+    if listing.cost(budget) >= budget.remaining_bytes() {
+        Err(ReadError::TooLarge)
+    } else {
+        Ok(listing.entries)
+    }
 }
 
 /// The sort is stable, so equal entries stay in key order.

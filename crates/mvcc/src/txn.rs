@@ -15,7 +15,7 @@ use crate::budget::ResponseBudget;
 use crate::range_query::{self, KeySource};
 use crate::row::KeyMeta;
 use crate::view::{KeyspaceView, resolve_revision};
-use crate::writer::{RequestInProgress, Writer};
+use crate::writer::Writer;
 use crate::{ReadError, RequestError, WriteError};
 
 /// The selected branch of a transaction and of its nested transactions.
@@ -87,16 +87,36 @@ pub(crate) fn validate_ops(
     for_each_op(txn, plan, &mut |op| match op {
         TxnOp::Range(query) => Ok(writer.resolve_revision(query.at).map(|_| ())?),
         _ => Ok(()),
+    })?;
+    check_kept_keys_survive(txn, plan)
+}
+
+/// Fails if a put keeps the value or the lease of a key that an earlier operation deletes. The API rejects most such
+/// requests, but a transaction cannot be undone once it has begun.
+fn check_kept_keys_survive(txn: &Txn, plan: &TxnPlan) -> Result<(), WriteError> {
+    let mut since_first_delete: Vec<&TxnOp> = Vec::new();
+    for_each_op(txn, plan, &mut |op| {
+        if let TxnOp::Put(put) = op
+            && (put.ignore_value || put.ignore_lease)
+        {
+            let last_write = since_first_delete.iter().rfind(|earlier| match earlier {
+                TxnOp::Put(earlier) => earlier.key == put.key,
+                TxnOp::Delete(delete) => delete.range.contains(put.key.as_bytes()),
+                TxnOp::Range(_) | TxnOp::Txn(_) => false,
+            });
+            if matches!(last_write, Some(TxnOp::Delete(_))) {
+                return Err(RequestError::KeyNotFound.into());
+            }
+        }
+        if matches!(op, TxnOp::Delete(_)) || !since_first_delete.is_empty() {
+            since_first_delete.push(op);
+        }
+        Ok(())
     })
 }
 
 /// Executes the selected branches of a transaction that has been checked.
-pub(crate) fn execute(
-    writer: &mut Writer<'_>,
-    request: &mut RequestInProgress,
-    txn: &Txn,
-    plan: &TxnPlan,
-) -> Result<TxnReply, WriteError> {
+pub(crate) fn execute(writer: &mut Writer<'_>, txn: &Txn, plan: &TxnPlan) -> Result<TxnReply, WriteError> {
     let branch = plan.branch(txn);
     let mut nested = plan.nested.iter();
     let mut responses = Vec::with_capacity(branch.len());
@@ -107,25 +127,26 @@ pub(crate) fn execute(
                     writer.read_for_response(|writer, budget| writer.range_with_budget(query, budget))?;
                 OpReply::Range(reply.unwrap_or_default())
             }
-            TxnOp::Put(put) => OpReply::Put(writer.put_in_request(request, put)?),
-            TxnOp::Delete(delete) => OpReply::Delete(writer.delete_in_request(request, delete)?),
+            TxnOp::Put(put) => OpReply::Put(writer.put_in_request(put)?),
+            TxnOp::Delete(delete) => OpReply::Delete(writer.delete_in_request(delete)?),
             TxnOp::Txn(inner) => {
                 let plan = nested.next().expect("a plan has one entry per nested transaction");
-                OpReply::Txn(execute(writer, request, inner, plan)?)
+                OpReply::Txn(execute(writer, inner, plan)?)
             }
         };
         // In etcd, the response of a nested transaction has an empty header.
-        let revision = if matches!(op, TxnOp::Txn(_)) { Revision::default() } else { request.revision() };
+        let revision =
+            if matches!(op, TxnOp::Txn(_)) { Revision::default() } else { writer.request_revision() };
         responses.push(TxnResponse { revision, reply });
     }
     Ok(TxnReply { succeeded: plan.succeeded, responses })
 }
 
 /// Calls `visit` for every operation of the selected branches, in order.
-fn for_each_op(
-    txn: &Txn,
+fn for_each_op<'t>(
+    txn: &'t Txn,
     plan: &TxnPlan,
-    visit: &mut dyn FnMut(&TxnOp) -> Result<(), WriteError>,
+    visit: &mut dyn FnMut(&'t TxnOp) -> Result<(), WriteError>,
 ) -> Result<(), WriteError> {
     let mut nested = plan.nested.iter();
     for op in plan.branch(txn) {

@@ -78,7 +78,7 @@ pub fn read_revision_state(store: &Store) -> Result<RevisionState, OpenError> {
             compacted.is_none_or(|compacted| target == compacted.0 && main > compacted.0)
         }
     };
-    let revision = number(row::META_REVISION)?.map_or(Revision::FIRST, Revision);
+    let revision = stored_revision(store)?;
     Ok(RevisionState { revision, compacted, is_swept })
 }
 
@@ -88,7 +88,5 @@ pub fn stored_revision(store: &Store) -> Result<Revision, OpenError> {
 }
 
 pub(crate) fn snapshot_revision(snapshot: &ReadSnapshot<'_>) -> Result<Revision, OpenError> {
-    let Some(record) = snapshot.get(Family::Meta, row::META_REVISION)? else { return Ok(Revision::FIRST) };
-    let [revision] = row::decode_meta_numbers(row::META_REVISION, &record)?;
-    Ok(Revision(revision))
+    Ok(crate::uncommitted::read_revision(snapshot)?.0)
 }

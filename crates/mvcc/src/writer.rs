@@ -3,28 +3,33 @@
 //! A request is either executed completely or rejected completely. Only the writer itself sees its changes until
 //! [`Writer::publish`].
 
-use std::ops::ControlFlow;
+mod overlay_view;
+mod spill;
 
 use bytes::Bytes;
 use parking_lot::MutexGuard;
-use store::{Batch, Direction, Family};
+use store::{Batch, Family};
 use types::{
     DeleteRange, DeleteReply, KeyRange, KeyValue, LeaseId, Put, PutReply, RangeQuery, RangeReply, Revision,
     Txn, TxnReply,
 };
 
+use self::overlay_view::OverlayView;
+use self::spill::Spill;
 use crate::budget::ResponseBudget;
 use crate::events::{Change, Changes};
 use crate::overlay::Overlay;
-use crate::range_query::{self, KeySource, KeyVisitor, RangeEntry};
+use crate::range_query::{self, KeySource, RangeEntry};
 use crate::row::{self, ChangeKind, ChangePosition, ChangeTag, EventRecord, KeyMeta, VersionRecord};
 use crate::view::resolve_revision;
-use crate::{Damage, Mvcc, ReadError, RequestError, WriteError, history, txn};
+use crate::{Mvcc, ReadError, RequestError, WriteError, txn};
 
 /// What the two rows of a change take in a batch besides its key and value, at most.
 const ROWS_OVERHEAD_BYTES: usize = 96;
 /// Space in a batch for the rows that follow those of the changes, such as the applied index.
 const OTHER_ROWS_BYTES: usize = 512;
+/// The memory of a change in the overlay and among the lease moves, besides its key and value.
+const CHANGE_BYTES: usize = 256;
 
 /// Writes to a keyspace. If it is dropped without [`Writer::publish`], nothing has changed.
 pub struct Writer<'a> {
@@ -39,6 +44,10 @@ pub struct Writer<'a> {
     previous: Option<Revision>,
     /// The number of changes that are already in a batch.
     staged: usize,
+    unstaged_bytes: usize,
+    /// The number of changes of the request in progress, which will have the next revision.
+    request_changes: u32,
+    spill: Spill<'a>,
     moves: Vec<LeaseMove>,
     /// For the rows in responses.
     budget: ResponseBudget,
@@ -57,6 +66,13 @@ pub struct KeyEdit {
     pub note: ChangeTag,
 }
 
+impl KeyEdit {
+    /// The deletion of `key`, without a note.
+    pub fn delete(key: Bytes) -> Self {
+        Self { key, content: None, note: ChangeTag::default() }
+    }
+}
+
 /// A change of the lease that a key is attached to, including by deletion of the key.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LeaseMove {
@@ -66,25 +82,6 @@ pub struct LeaseMove {
     pub source: LeaseId,
     /// The new lease, if any.
     pub target: LeaseId,
-}
-
-/// A request in progress: the revision before it, and the number of changes so far.
-pub(crate) struct RequestInProgress {
-    before: Revision,
-    changes: u32,
-}
-
-impl RequestInProgress {
-    /// The revision that the request has seen or created so far.
-    pub(crate) fn revision(&self) -> Revision {
-        if self.changes == 0 { self.before } else { self.before.next() }
-    }
-
-    fn next_position(&mut self) -> ChangePosition {
-        let position = ChangePosition::new(self.before.next().0, self.changes);
-        self.changes = self.changes.checked_add(1).expect("a request makes fewer than 2^32 changes");
-        position
-    }
 }
 
 impl<'a> Writer<'a> {
@@ -102,6 +99,9 @@ impl<'a> Writer<'a> {
             compacted_revision,
             previous: None,
             staged: 0,
+            unstaged_bytes: 0,
+            request_changes: 0,
+            spill: Spill::default(),
             moves: Vec::new(),
             budget: ResponseBudget::unlimited(),
             lacks_rows: false,
@@ -124,6 +124,11 @@ impl<'a> Writer<'a> {
         self.budget = ResponseBudget::new(bytes_max);
     }
 
+    /// Like [`Self::limit_response_bytes`] for the memory of the rows, which is more than their size in a response.
+    pub fn limit_response_memory(&mut self, bytes_max: usize) {
+        self.budget = ResponseBudget::for_memory(bytes_max);
+    }
+
     /// What is left of the limit.
     pub fn response_bytes_left(&self) -> usize {
         self.budget.remaining_bytes()
@@ -141,44 +146,40 @@ impl<'a> Writer<'a> {
 
     /// Writes a key. Does not check whether the lease exists.
     pub fn put(&mut self, put: &Put) -> Result<PutReply, WriteError> {
-        let mut request = self.begin_request();
-        let reply = self.put_in_request(&mut request, put)?;
-        self.end_request(&request);
+        let reply = self.put_in_request(put)?;
+        self.end_request();
         Ok(reply)
     }
 
     /// Deletes a range. If no key is deleted, the revision does not change.
     pub fn delete_range(&mut self, delete: &DeleteRange) -> Result<DeleteReply, WriteError> {
-        let mut request = self.begin_request();
-        let reply = self.delete_in_request(&mut request, delete)?;
-        self.end_request(&request);
+        let reply = self.delete_in_request(delete)?;
+        self.end_request();
         Ok(reply)
     }
 
     /// Deletes keys at a single revision, in the given order. Keys that do not exist are ignored.
     pub fn delete_keys(&mut self, keys: Vec<Bytes>) {
-        let mut request = self.begin_request();
-        for key in keys {
-            if let Some(meta) = self.current_meta(&key) {
-                self.push_tombstone(&mut request, key, &meta, ChangeTag::default());
-            }
-        }
-        self.end_request(&request);
+        self.apply_edits(keys.into_iter().map(KeyEdit::delete).collect());
     }
 
     /// Makes many changes at a single revision, in the given order. Does not check whether the leases exist.
     pub fn apply_edits(&mut self, edits: Vec<KeyEdit>) {
-        let mut request = self.begin_request();
-        for KeyEdit { key, content, note } in edits {
-            match (content, self.current_meta(&key)) {
-                (Some((value, lease)), current) => {
-                    self.push_version(&mut request, &key, value, lease.0, current, note);
-                }
-                (None, Some(meta)) => self.push_tombstone(&mut request, key, &meta, note),
-                (None, None) => {}
-            }
+        for edit in edits {
+            self.push_edit(edit);
         }
-        self.end_request(&request);
+        self.end_request();
+    }
+
+    /// Like [`Self::apply_edits`] for one change after the other, which can be spilled. [`Self::end_request`] must follow.
+    pub fn apply_edit(&mut self, edit: KeyEdit) -> Result<(), WriteError> {
+        self.push_edit(edit);
+        self.spill_if_full()
+    }
+
+    /// Completes the revision of the last calls of [`Self::apply_edit`], if they have changed anything.
+    pub fn end_request(&mut self) {
+        (self.revision, self.request_changes) = (self.request_revision(), 0);
     }
 
     /// Returns the lease changes since the last call, in order.
@@ -199,18 +200,9 @@ impl<'a> Writer<'a> {
     ) -> Result<TxnReply, WriteError> {
         let plan = txn::select_branches(self, txn)?;
         txn::validate_ops(self, txn, &plan, lease_exists)?;
-        let mut request = self.begin_request();
-        let (before, moves_before) = (self.overlay.changes().len(), self.moves.len());
-        let reply = txn::execute(self, &mut request, txn, &plan);
-        if reply.is_ok() {
-            self.end_request(&request);
-        } else {
-            // This happens only if a transaction writes a key twice: it deletes a key and then puts it with
-            // `ignore_value`. The API rejects such requests, but transactions must be atomic even without that check.
-            self.overlay.truncate(before);
-            self.moves.truncate(moves_before);
-        }
-        reply
+        let reply = txn::execute(self, txn, &plan)?;
+        self.end_request();
+        Ok(reply)
     }
 
     /// Reads a range, including the unpublished changes of this writer.
@@ -218,7 +210,7 @@ impl<'a> Writer<'a> {
         Ok(self.range_with_budget(query, &ResponseBudget::unlimited())?)
     }
 
-    /// The first pairs of a range, without counting the others.
+    /// The first pairs of a range, without counting the others. It does not see a request that is in progress.
     pub fn first_kvs(
         &self,
         range: &KeyRange,
@@ -226,7 +218,7 @@ impl<'a> Writer<'a> {
         keys_only: bool,
     ) -> Result<Vec<KeyValue>, WriteError> {
         Ok(range_query::first_kvs(
-            &self.latest_view(),
+            &self.view_at(self.revision),
             range,
             limit,
             keys_only,
@@ -275,23 +267,11 @@ impl<'a> Writer<'a> {
 
     /// Adds the rows of all changes that are not in a batch yet to `batch`, with the new revisions.
     pub fn stage(&mut self, batch: &mut Batch<'_>) {
-        let (mut row_key, mut record) = (Vec::new(), Vec::new());
-        let changes = self.overlay.changes().get(self.staged..).unwrap_or_default();
-        let rows_bytes = |change: &Change| 2 * change.key.len() + change.value.len() + ROWS_OVERHEAD_BYTES;
-        batch.reserve(changes.iter().map(rows_bytes).sum::<usize>() + OTHER_ROWS_BYTES);
-        for change in changes {
-            let KeyMeta { modified, create, version, lease } = change.meta;
-            row::row_key(&change.key, modified, &mut row_key);
-            VersionRecord { kind: change.kind, create, version, lease, value: &change.value }
-                .encode(&row_key, &mut record);
-            batch.put(Family::Keys, &row_key, &record);
-            let row_key = modified.to_row_key();
-            let Change { kind, prev_revision, note, key, .. } = change;
-            EventRecord { kind: *kind, replaced: *prev_revision, note: *note, key }
-                .encode(&row_key, &mut record);
-            batch.put(Family::Revisions, &row_key, &record);
+        stage_changes(&self.overlay.changes()[self.staged..], batch);
+        if !self.spill.unstaged.is_empty() {
+            stage_changes(&self.spill.unstaged, batch);
         }
-        self.staged = self.overlay.changes().len();
+        self.mark_staged();
         if self.revision != self.base {
             let revision = row::encode_meta_numbers(row::META_REVISION, &[self.revision.0]);
             batch.put(Family::Meta, row::META_REVISION, &revision);
@@ -311,6 +291,8 @@ impl<'a> Writer<'a> {
         debug_assert_eq!(self.staged, self.overlay.changes().len(), "published before it was staged");
         let mut state = self.mvcc.state.write();
         debug_assert_eq!(state.revision, self.base, "another writer has published");
+        let has_spilled = self.has_spilled();
+        let count = self.staged as u64 + self.spill.deleted.remove_from(&mut state.index);
         for change in self.overlay.newest_changes() {
             if change.kind == ChangeKind::Deleted {
                 state.index.remove(&change.key);
@@ -323,8 +305,9 @@ impl<'a> Writer<'a> {
         self.mvcc.update_revision_atomics(&state);
         drop(state);
         self.mvcc.cache.record_changes(self.overlay.changes());
-        self.mvcc.published_changes.fetch_add(self.staged as u64, std::sync::atomic::Ordering::Relaxed);
-        Changes { after: self.base, until: self.revision, list: self.overlay.into_changes() }
+        self.mvcc.published_changes.fetch_add(count, std::sync::atomic::Ordering::Relaxed);
+        let list = if has_spilled { Vec::new() } else { self.overlay.into_changes() };
+        Changes { after: self.base, until: self.revision, list }
     }
 
     /// Like [`Writer::range`], within a limit.
@@ -339,11 +322,7 @@ impl<'a> Writer<'a> {
             Some(at) if at <= self.base => {
                 range_query::execute_range(&self.mvcc.view().at_revision(at), query, budget)
             }
-            Some(at) => range_query::execute_range(
-                &OverlayView { writer: self, until: ChangePosition::last_in_revision(at) },
-                query,
-                budget,
-            ),
+            Some(at) => range_query::execute_range(&self.view_at(at), query, budget),
         }
     }
 
@@ -368,19 +347,19 @@ impl<'a> Writer<'a> {
 
     /// The published state with all changes of this writer.
     pub(crate) fn latest_view(&self) -> OverlayView<'_> {
-        OverlayView { writer: self, until: ChangePosition::last_in_revision(Revision(u64::MAX)) }
+        self.view_at(Revision(u64::MAX))
+    }
+
+    fn view_at(&self, revision: Revision) -> OverlayView<'_> {
+        OverlayView { writer: self, until: ChangePosition::last_in_revision(revision) }
     }
 
     /// Whether the key exists now.
-    pub(crate) fn key_exists(&self, key: &[u8]) -> bool {
+    pub fn key_exists(&self, key: &[u8]) -> bool {
         self.current_meta(key).is_some()
     }
 
-    pub(crate) fn put_in_request(
-        &mut self,
-        request: &mut RequestInProgress,
-        put: &Put,
-    ) -> Result<PutReply, WriteError> {
+    pub(crate) fn put_in_request(&mut self, put: &Put) -> Result<PutReply, WriteError> {
         let key = put.key.as_bytes();
         let current = self.current_meta(key);
         if current.is_none() && (put.ignore_value || put.ignore_lease) {
@@ -405,39 +384,49 @@ impl<'a> Writer<'a> {
             None => None,
         };
         let lease = current.filter(|_| put.ignore_lease).map_or(put.lease.0, |meta| meta.lease);
-        self.push_version(request, key, value, lease, current, ChangeTag::default());
+        self.push_version(key, value, lease, current, ChangeTag::default());
+        self.spill_if_full()?;
         Ok(PutReply { prev_kv })
     }
 
-    pub(crate) fn delete_in_request(
-        &mut self,
-        request: &mut RequestInProgress,
-        delete: &DeleteRange,
-    ) -> Result<DeleteReply, WriteError> {
-        let mut removed = range_query::list_keys(&self.latest_view(), &delete.range)?;
-        let complete = |writer: &Self, budget: &ResponseBudget| {
-            range_query::fill_values(&writer.latest_view(), &mut removed, budget)
-        };
-        let is_shown = delete.prev_kv && self.read_for_response(complete)?.is_some();
-        for entry in &removed {
-            self.push_tombstone(request, entry.key.clone(), &entry.meta, ChangeTag::default());
+    pub(crate) fn delete_in_request(&mut self, delete: &DeleteRange) -> Result<DeleteReply, WriteError> {
+        let mut reply = DeleteReply { deleted: 0, prev_kvs: Vec::new() };
+        if delete.prev_kv {
+            let read = |writer: &Self, budget: &ResponseBudget| {
+                range_query::first_kvs(&writer.latest_view(), &delete.range, usize::MAX, false, budget)
+            };
+            reply.prev_kvs = self.read_for_response(read)?.unwrap_or_default();
         }
-        let deleted = removed.len() as u64;
-        let prev_kvs =
-            if is_shown { removed.into_iter().map(RangeEntry::into_kv).collect() } else { Vec::new() };
-        Ok(DeleteReply { deleted, prev_kvs })
+        let mut rest = Some(delete.range.clone());
+        while let Some(range) = rest {
+            let page;
+            (page, rest) = range_query::next_page(&self.latest_view(), range, false)?;
+            for entry in page {
+                reply.deleted += 1;
+                self.push_tombstone(entry.key, &entry.meta, ChangeTag::default());
+                self.spill_if_full()?;
+            }
+        }
+        Ok(reply)
+    }
+
+    fn push_edit(&mut self, KeyEdit { key, content, note }: KeyEdit) {
+        match (content, self.current_meta(&key)) {
+            (Some((value, lease)), current) => self.push_version(&key, value, lease.0, current, note),
+            (None, Some(meta)) => self.push_tombstone(key, &meta, note),
+            (None, None) => {}
+        }
     }
 
     fn push_version(
         &mut self,
-        request: &mut RequestInProgress,
         key: &Bytes,
         value: Bytes,
         lease: i64,
         current: Option<KeyMeta>,
         note: ChangeTag,
     ) {
-        let modified = request.next_position();
+        let modified = self.next_position();
         let (kind, create, version) = match current {
             Some(meta) => (ChangeKind::Updated, meta.create, meta.version.saturating_add(1)),
             None => (ChangeKind::Created, modified.main, 1),
@@ -445,19 +434,37 @@ impl<'a> Writer<'a> {
         let replaced = current.map(|meta| meta.modified).unwrap_or_default();
         self.record_lease_move(key, current.map_or(0, |meta| meta.lease), lease);
         let meta = KeyMeta { modified, create, version, lease };
-        self.overlay.push(key.clone(), kind, meta, value, replaced, note);
+        self.push(Change {
+            key: key.clone(),
+            kind,
+            meta,
+            value,
+            prev_revision: replaced,
+            note,
+            previous: None,
+        });
     }
 
-    fn push_tombstone(
-        &mut self,
-        request: &mut RequestInProgress,
-        key: Bytes,
-        current: &KeyMeta,
-        note: ChangeTag,
-    ) {
+    fn push_tombstone(&mut self, key: Bytes, current: &KeyMeta, note: ChangeTag) {
         self.record_lease_move(&key, current.lease, 0);
-        let meta = KeyMeta { modified: request.next_position(), ..KeyMeta::default() };
-        self.overlay.push(key, ChangeKind::Deleted, meta, Bytes::new(), current.modified, note);
+        let meta = KeyMeta { modified: self.next_position(), ..KeyMeta::default() };
+        let (kind, prev_revision) = (ChangeKind::Deleted, current.modified);
+        self.push(Change { key, kind, meta, value: Bytes::new(), prev_revision, note, previous: None });
+    }
+
+    fn push(&mut self, change: Change) {
+        self.unstaged_bytes += CHANGE_BYTES + change.key.len() + change.value.len() + rows_bytes(&change);
+        if self.has_spilled() && change.kind == ChangeKind::Deleted && change.prev_revision() <= self.base {
+            self.spill.deleted.insert(self.mvcc.state.read().index.rank(&change.key), change.revision());
+            self.spill.unstaged.push(change);
+        } else {
+            self.overlay.push(change);
+        }
+    }
+
+    fn mark_staged(&mut self) {
+        (self.staged, self.unstaged_bytes) = (self.overlay.changes().len(), 0);
+        self.spill.unstaged.clear();
     }
 
     fn record_lease_move(&mut self, key: &Bytes, source: i64, target: i64) {
@@ -467,152 +474,39 @@ impl<'a> Writer<'a> {
         }
     }
 
-    fn begin_request(&self) -> RequestInProgress {
-        RequestInProgress { before: self.revision, changes: 0 }
+    /// The revision that the request in progress has seen or created so far.
+    pub(crate) fn request_revision(&self) -> Revision {
+        if self.request_changes == 0 { self.revision } else { self.revision.next() }
     }
 
-    fn end_request(&mut self, request: &RequestInProgress) {
-        self.revision = request.revision();
+    fn next_position(&mut self) -> ChangePosition {
+        let position = ChangePosition::new(self.revision.next().0, self.request_changes);
+        self.request_changes = position.sub.checked_add(1).expect("a request makes fewer than 2^32 changes");
+        position
     }
 
     fn current_meta(&self, key: &[u8]) -> Option<KeyMeta> {
-        match self.overlay.get(key, ChangePosition::last_in_revision(Revision(u64::MAX))) {
-            Some(change) => (change.kind != ChangeKind::Deleted).then_some(change.meta),
-            None => self.mvcc.state.read().index.get(key),
-        }
+        self.latest_view().get(key)
     }
 }
 
-/// The state that a writer sees, up to a position after the base. The published index does not change while it exists.
-pub(crate) struct OverlayView<'a> {
-    writer: &'a Writer<'a>,
-    until: ChangePosition,
-}
-
-impl KeySource for OverlayView<'_> {
-    fn count(&self, range: &KeyRange) -> Result<u64, ReadError> {
-        if range.is_empty() {
-            return Ok(0);
-        }
-        let mut count = self.writer.mvcc.state.read().index.count(range);
-        for (change, published) in self.writer.overlay.range(range, self.until) {
-            match (published, change.kind != ChangeKind::Deleted) {
-                (false, true) => count += 1,
-                (true, false) => count -= 1,
-                _ => {}
-            }
-        }
-        Ok(count)
-    }
-
-    fn visit_range(
-        &self,
-        range: &KeyRange,
-        direction: Direction,
-        visit: &mut KeyVisitor<'_>,
-    ) -> Result<(), ReadError> {
-        if range.is_empty() {
-            return Ok(());
-        }
-        if let Some(key) = range.as_single() {
-            // There is only one key, so it does not matter whether the visitor wants to continue.
-            let _ = match self.writer.overlay.get(key, self.until) {
-                Some(change) => visit_if_live(change, visit),
-                None => match self.writer.mvcc.state.read().index.get(key) {
-                    Some(meta) => visit(key, meta, None),
-                    None => ControlFlow::Continue(()),
-                },
-            };
-            return Ok(());
-        }
-        let mut changes = self.writer.overlay.range(range, self.until).map(|(change, _)| change).peekable();
-        if direction == Direction::Backward || changes.peek().is_none() {
-            return self.visit_unchanged_or_descending(range, direction, visit);
-        }
-        let state = self.writer.mvcc.state.read();
-        let mut flow = ControlFlow::Continue(());
-        state.index.ascend(&range.start, &mut |key, meta| {
-            if !range.contains(key) {
-                return ControlFlow::Break(());
-            }
-            while let Some(change) = changes.next_if(|change| change.key.as_ref() < key) {
-                flow = visit_if_live(change, visit);
-                flow?;
-            }
-            flow = match changes.next_if(|change| change.key.as_ref() == key) {
-                Some(change) => visit_if_live(change, visit),
-                None => visit(key, meta, None),
-            };
-            flow
-        });
-        for change in changes {
-            if flow.is_break() {
-                break;
-            }
-            flow = visit_if_live(change, visit);
-        }
-        Ok(())
-    }
-
-    fn fetch_missing_values(
-        &self,
-        entries: &mut [&mut RangeEntry],
-        budget: &ResponseBudget,
-    ) -> Result<(), ReadError> {
-        let Writer { mvcc, overlay, base, .. } = self.writer;
-        let is_published = |entry: &RangeEntry| entry.meta.modified.revision() <= *base;
-        for run in entries.chunk_by_mut(|one, next| is_published(one) && is_published(next)) {
-            if let [entry] = run {
-                let modified = entry.meta.modified;
-                let value = if let Some(change) = overlay.get_at_position(&entry.key, modified) {
-                    change.value.clone()
-                } else {
-                    let stored = mvcc.read_version(None, &entry.key, modified)?;
-                    stored.ok_or_else(|| Damage::missing_row(Family::Keys, &entry.key))?.value
-                };
-                budget.consume(value.len());
-                entry.value = Some(value);
-            } else {
-                history::fetch_values(&mvcc.cache, &mvcc.store.snapshot(), run, budget)?;
-            }
-            if budget.is_used_up() {
-                break;
-            }
-        }
-        Ok(())
+/// Adds the two rows of each change to `batch`.
+fn stage_changes(changes: &[Change], batch: &mut Batch<'_>) {
+    let (mut row_key, mut record) = (Vec::new(), Vec::new());
+    batch.reserve(changes.iter().map(rows_bytes).sum::<usize>() + OTHER_ROWS_BYTES);
+    for change in changes {
+        let KeyMeta { modified, create, version, lease } = change.meta;
+        row::row_key(&change.key, modified, &mut row_key);
+        VersionRecord { kind: change.kind, create, version, lease, value: &change.value }
+            .encode(&row_key, &mut record);
+        batch.put(Family::Keys, &row_key, &record);
+        let row_key = modified.to_row_key();
+        let Change { kind, prev_revision, note, key, .. } = change;
+        EventRecord { kind: *kind, replaced: *prev_revision, note: *note, key }.encode(&row_key, &mut record);
+        batch.put(Family::Revisions, &row_key, &record);
     }
 }
 
-impl OverlayView<'_> {
-    /// The less frequent cases: no changes in the range, or descending order.
-    fn visit_unchanged_or_descending(
-        &self,
-        range: &KeyRange,
-        direction: Direction,
-        visit: &mut KeyVisitor<'_>,
-    ) -> Result<(), ReadError> {
-        if direction == Direction::Forward {
-            return self
-                .writer
-                .mvcc
-                .view()
-                .at_revision(self.writer.base)
-                .visit_range(range, direction, visit);
-        }
-        let listed = range_query::list_keys(self, range)?;
-        for entry in listed.iter().rev() {
-            if visit(&entry.key, entry.meta, None).is_break() {
-                break;
-            }
-        }
-        Ok(())
-    }
-}
-
-/// Visits the key, unless it was deleted.
-fn visit_if_live(change: &Change, visit: &mut KeyVisitor<'_>) -> ControlFlow<()> {
-    if change.kind == ChangeKind::Deleted {
-        return ControlFlow::Continue(());
-    }
-    visit(&change.key, change.meta, Some(&change.value))
+fn rows_bytes(change: &Change) -> usize {
+    2 * change.key.len() + change.value.len() + ROWS_OVERHEAD_BYTES
 }
