@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use parking_lot::RwLock;
@@ -18,6 +19,13 @@ use crate::row;
 pub const LEASES_MAX: usize = 4_194_304;
 /// The longest TTL that can be granted, in seconds, as in etcd: 285 years.
 pub const TTL_MAX_SECONDS: i64 = 9_000_000_000;
+
+/// The memory of a lease here, and in the leader's table and queues.
+const LEASE_BYTES: usize = 320;
+/// The first node of the set of its keys.
+const KEY_SET_BYTES: usize = 160;
+/// The memory of an attached key besides its bytes.
+const KEY_BYTES: usize = 36;
 
 /// The properties of a lease, without its keys. Times are in seconds.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -86,12 +94,36 @@ pub struct Leases {
     table: RwLock<BTreeMap<LeaseId, Lease>>,
     /// Leases that ended, while the published keys may still refer to them.
     ended: RwLock<BTreeMap<LeaseId, LeaseInfo>>,
+    /// The sum of [`Lease::keys_memory_bytes`].
+    keys_bytes: AtomicUsize,
 }
 
 #[derive(Debug, Default)]
 struct Lease {
     info: LeaseInfo,
     keys: BTreeSet<Box<[u8]>>,
+    keys_bytes: usize,
+}
+
+impl Lease {
+    fn keys_memory_bytes(&self) -> usize {
+        if self.keys.is_empty() { 0 } else { KEY_SET_BYTES + self.keys_bytes }
+    }
+
+    /// Attaches or detaches a key, and keeps `total_bytes` up to date.
+    fn set_attached(&mut self, key: &[u8], is_attached: bool, total_bytes: &AtomicUsize) {
+        let (before, bytes) = (self.keys_memory_bytes(), KEY_BYTES + key.len() + key.len() / 8);
+        if is_attached && self.keys.insert(key.into()) {
+            self.keys_bytes += bytes;
+        } else if !is_attached && self.keys.remove(key) {
+            self.keys_bytes -= bytes;
+            if self.keys.is_empty() {
+                // This frees the first node.
+                self.keys.clear();
+            }
+        }
+        total_bytes.fetch_add(self.keys_memory_bytes().wrapping_sub(before), Ordering::Relaxed);
+    }
 }
 
 impl Leases {
@@ -103,18 +135,18 @@ impl Leases {
         while let Some((key, row)) = cursor.row() {
             let damaged = || OpenError::Damaged { key: key.escape_ascii().to_string() };
             let (id, info) = row::decode(key, row).ok_or_else(damaged)?;
-            table.insert(id, Lease { info, keys: BTreeSet::new() });
+            table.insert(id, Lease { info, ..Lease::default() });
             cursor.step();
         }
         cursor.finish()?;
-        Ok(Self { table: RwLock::new(table), ended: RwLock::default() })
+        Ok(Self { table: RwLock::new(table), ..Self::default() })
     }
 
     /// Attaches a key to the lease that it names, while the keyspace is opened.
     pub fn attach_recovered_key(&self, lease: LeaseId, key: &[u8]) -> Result<(), OpenError> {
         let mut table = self.table.write();
         let dangling = || OpenError::Dangling { key: key.escape_ascii().to_string(), lease };
-        table.get_mut(&lease).ok_or_else(dangling)?.keys.insert(key.into());
+        table.get_mut(&lease).ok_or_else(dangling)?.set_attached(key, true, &self.keys_bytes);
         Ok(())
     }
 
@@ -172,6 +204,16 @@ impl Leases {
         self.table.read().values().flat_map(|lease| &lease.keys).all(|key| predicate(key))
     }
 
+    /// The approximate memory of the leases and their keys on a member that leads, in bytes.
+    pub fn memory_bytes(&self) -> usize {
+        self.len() * LEASE_BYTES + self.keys_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The approximate memory of the keys of a lease, and of what [`Self::keys`] returns, in bytes.
+    pub fn keys_memory_bytes(&self, id: LeaseId) -> usize {
+        self.table.read().get(&id).map_or(0, Lease::keys_memory_bytes)
+    }
+
     /// The number of leases.
     pub fn len(&self) -> usize {
         self.table.read().len()
@@ -208,7 +250,7 @@ impl Leases {
         if table.len() >= LEASES_MAX {
             return Err(LeaseError::TooMany);
         }
-        table.insert(id, Lease { info, keys: BTreeSet::new() });
+        table.insert(id, Lease { info, ..Lease::default() });
         stage_lease_row(id, &info, batch);
         Ok(())
     }
@@ -246,6 +288,7 @@ impl Leases {
         }
         self.ended.write().insert(id, lease.info);
         let lease = table.remove(&id).ok_or(LeaseError::NotFound)?;
+        self.keys_bytes.fetch_sub(lease.keys_memory_bytes(), Ordering::Relaxed);
         batch.delete(Family::Meta, &row::key(id));
         Ok((lease.info.born, lease.keys.into_iter().map(Bytes::from)))
     }
@@ -274,13 +317,13 @@ impl Leases {
         let mut table = self.table.write();
         // The old lease may just have ended.
         if let Some(lease) = table.get_mut(&source) {
-            lease.keys.remove(key);
+            lease.set_attached(key, false, &self.keys_bytes);
         }
         if target.is_some() {
             let lease = table.get_mut(&target);
             debug_assert!(lease.is_some(), "a put only names a lease that exists");
             if let Some(lease) = lease {
-                lease.keys.insert(key.into());
+                lease.set_attached(key, true, &self.keys_bytes);
             }
         }
     }

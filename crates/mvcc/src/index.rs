@@ -26,21 +26,24 @@ use node::Node;
 pub(crate) struct Index {
     root: Node,
     count: u64,
+    /// The sum of [`entry_bytes`] over all keys.
+    entry_bytes: usize,
 }
 
 impl Index {
     pub(crate) fn new() -> Self {
-        Self { root: Node::Leaf(Leaf::default()), count: 0 }
+        Self { root: Node::Leaf(Leaf::default()), count: 0, entry_bytes: 0 }
     }
 
     /// Joins indexes whose key ranges are consecutive.
     pub(crate) fn concat(parts: Vec<Self>) -> Self {
         let count = parts.iter().map(Self::len).sum();
+        let entry_bytes = parts.iter().map(|part| part.entry_bytes).sum();
         let mut leaves = Vec::new();
         for part in parts {
             part.root.into_leaves(&mut leaves);
         }
-        Self { root: Node::from_leaves(leaves), count }
+        Self { root: Node::from_leaves(leaves), count, entry_bytes }
     }
 
     /// The number of keys.
@@ -48,8 +51,14 @@ impl Index {
         self.count
     }
 
-    /// The allocated bytes, without the overhead of the allocator.
+    /// An estimate of its memory, which is the same on all members. A leaf and the allocator each leave some of it unused.
     pub(crate) fn memory_bytes(&self) -> usize {
+        self.entry_bytes + self.entry_bytes / 6
+    }
+
+    /// The allocated bytes, without the overhead of the allocator.
+    #[cfg(test)]
+    pub(crate) fn allocated_bytes(&self) -> usize {
         self.root.memory_bytes()
     }
 
@@ -64,7 +73,10 @@ impl Index {
         if let Some(split) = split {
             self.root.grow_root(split);
         }
-        self.count += u64::from(new);
+        if new {
+            self.count += 1;
+            self.entry_bytes += entry_bytes(key);
+        }
         new
     }
 
@@ -73,6 +85,7 @@ impl Index {
         let removed = self.root.remove(key);
         if removed {
             self.count -= 1;
+            self.entry_bytes -= entry_bytes(key);
             self.root.collapse_root(self.count);
         }
         removed
@@ -111,4 +124,9 @@ impl Index {
     ) {
         let _ = self.root.descend(before, visit);
     }
+}
+
+/// A key with its metadata, its offset and its share of the inner nodes, on average.
+fn entry_bytes(key: &[u8]) -> usize {
+    key.len() + 20
 }

@@ -131,7 +131,7 @@ impl Mvcc {
         self.state.read().index.count(range)
     }
 
-    /// The memory used by the index of live keys, in bytes, without the overhead of the allocator.
+    /// The approximate memory used by the index of live keys, in bytes. Cheap.
     pub fn index_bytes(&self) -> usize {
         self.state.read().index.memory_bytes()
     }

@@ -1,13 +1,13 @@
 //! The most recent events, for watches that start in the past.
 //!
-//! The history is part of the replicated state: every member has the same events, also after restarts and in snapshots.
-//! Which events are dropped depends only on the applied writes.
+//! The history is stored, so it survives restarts and is in snapshots. No outcome and no hash depends on it. So a member with
+//! little memory can drop events with large values earlier than the others.
 //!
 //! Rows are written once per batch: most writes arrive in groups, and one row for all events costs a tenth of one row
 //! per event.
 //!
 //! INVARIANT: it holds every event from `oldest` on, without gaps.
-//! INVARIANT: between batches, every event in memory is in a row, and every row has at least one event in memory.
+//! INVARIANT: between batches, every event in memory is in a row, and the values of all events in rows can be found.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,12 +24,20 @@ pub const HISTORY_EVENTS_MAX: u64 = 1000;
 
 /// The maximum size of keys and values in the history, in bytes. Above it, the oldest events are dropped.
 pub const HISTORY_BYTES_MAX: usize = 64 << 20;
+/// The history may use this fraction of the memory limit,
+const HISTORY_DIVISOR: usize = 8;
+/// and one row this fraction, because RocksDB copies it several times.
+const ROW_DIVISOR: usize = 32;
+/// With any limit, both can hold a few of the largest values.
+const BYTES_MIN: usize = 4 << 20;
 
 /// The event history; see the module documentation.
 #[derive(Debug)]
 pub(crate) struct History {
     events: VecDeque<Arc<Event>>,
     memory_bytes: usize,
+    /// The memory limit of the process.
+    limit_bytes: usize,
     /// The lowest index covered by the history; with no events, the index of the next event.
     oldest_index: u64,
     /// The rows that hold the events, in order.
@@ -70,6 +78,7 @@ impl History {
         Self {
             events: VecDeque::new(),
             memory_bytes: 0,
+            limit_bytes: usize::MAX,
             oldest_index: 1,
             rows: VecDeque::new(),
             staged: index,
@@ -84,7 +93,8 @@ impl History {
 
     /// Removes all events and their rows. The next event follows `index`.
     pub(crate) fn clear(&mut self, index: u64, rows: &mut RowWriter<'_, '_>) {
-        for row in std::mem::replace(self, Self::without_events_up_to_index(index)).rows {
+        let empty = Self { limit_bytes: self.limit_bytes, ..Self::without_events_up_to_index(index) };
+        for row in std::mem::replace(self, empty).rows {
             row.remove(rows);
         }
     }
@@ -118,7 +128,13 @@ impl History {
         self.oldest_index = self.oldest_index.max((event.index + 1).saturating_sub(HISTORY_EVENTS_MAX));
         self.memory_bytes += event_bytes(&event);
         self.events.push_back(event);
-        while self.memory_bytes > HISTORY_BYTES_MAX
+        self.fit_to_memory_limit(self.limit_bytes);
+    }
+
+    /// Sets the memory limit of the process, and drops the oldest events that are too many for it.
+    pub(crate) fn fit_to_memory_limit(&mut self, limit_bytes: usize) {
+        self.limit_bytes = limit_bytes;
+        while self.memory_bytes > (limit_bytes / HISTORY_DIVISOR).clamp(BYTES_MIN, HISTORY_BYTES_MAX)
             && let Some(first) = self.events.front()
         {
             self.oldest_index = self.oldest_index.max(first.index + 1);
@@ -175,23 +191,48 @@ impl History {
             return;
         }
         rows.put_index(index);
-        let kept = std::mem::take(&mut self.kept);
-        if let Some(oldest) = self.events.front() {
-            let first = oldest.index.max(self.staged + 1);
-            let skipped = usize::try_from(first - oldest.index).expect("its index is in the history");
-            let events = self.events.iter().skip(skipped).map(AsRef::as_ref);
-            rows.put_events(&event_row::key(first), event_row::encode(events, &kept));
-            self.rows.push_back(EventRowLocation::Batch(first));
-        }
-        self.staged = index;
+        let mut kept = std::mem::take(&mut self.kept);
+        self.evict_until_row_fits(&mut kept);
         // A row ends where the next one begins.
-        let end = |next: Option<&EventRowLocation>| next.map_or(index + 1, |next| next.first_index());
+        let end = |next: Option<&EventRowLocation>| next.map_or(self.staged + 1, |next| next.first_index());
         while let Some(row) = self.rows.front().copied()
             && end(self.rows.get(1)) <= self.oldest_index
         {
             row.remove(rows);
             self.rows.pop_front();
         }
+        if let Some(oldest) = self.events.front() {
+            let first = oldest.index.max(self.staged + 1);
+            let first_stored = self.rows.front().map_or(first, |row| row.first_index());
+            kept.retain(|(index, _)| *index >= first_stored);
+            let skipped = usize::try_from(first - oldest.index).expect("its index is in the history");
+            let events = self.events.iter().skip(skipped).map(AsRef::as_ref);
+            rows.put_events(&event_row::key(first), event_row::encode(events, &kept));
+            self.rows.push_back(EventRowLocation::Batch(first));
+        }
+        self.staged = index;
+    }
+
+    /// Drops the oldest events, if the values that the next row has to store for them are too large.
+    fn evict_until_row_fits(&mut self, kept: &mut [RemovedFileValue]) {
+        let mut bytes_left = (self.limit_bytes / ROW_DIVISOR).max(BYTES_MIN);
+        kept.sort_unstable_by_key(|(index, _)| *index);
+        let mut kept = kept.iter().rev().peekable();
+        for event in self.events.iter().rev() {
+            let mut bytes =
+                kept.next_if(|(index, _)| *index == event.index).map_or(0, |(_, value)| value.len());
+            if event.index > self.staged {
+                bytes += event.prev_node.as_ref().map_or(event.node.key.len(), node_bytes);
+            } else if bytes == 0 && kept.peek().is_none() {
+                return;
+            }
+            let Some(left) = bytes_left.checked_sub(bytes) else {
+                self.oldest_index = event.index + 1;
+                break;
+            };
+            bytes_left = left;
+        }
+        self.drop_evicted_events();
     }
 
     fn drop_evicted_events(&mut self) {
@@ -241,8 +282,11 @@ fn has_hidden_component(rest: &str) -> bool {
 
 /// The approximate memory use of an event, in bytes.
 fn event_bytes(event: &Event) -> usize {
-    let node = |node: &V2Node| node.key.len() + node.value.as_ref().map_or(0, bytes::Bytes::len);
-    node(&event.node) + event.prev_node.as_ref().map_or(0, node)
+    node_bytes(&event.node) + event.prev_node.as_ref().map_or(0, node_bytes)
+}
+
+fn node_bytes(node: &V2Node) -> usize {
+    node.key.len() + node.value.as_ref().map_or(0, bytes::Bytes::len)
 }
 
 #[cfg(test)]

@@ -1,11 +1,11 @@
 //! The tree, its expirations and its index: finding, adding and removing nodes. `change` implements the kinds of
 //! writes, `response` converts nodes into responses.
 
-use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use types::v2::{Event, PATH_BYTES_MAX, PATH_DEPTH_MAX, Path, Timestamp, V2Error, code};
 
+use crate::expiries::Expiries;
 use crate::history::{HISTORY_EVENTS_MAX, History};
 use crate::node::{Content, Node};
 use crate::row::RowWriter;
@@ -14,11 +14,10 @@ use crate::row::RowWriter;
 #[derive(Debug)]
 pub(crate) struct Keyspace {
     root: Node,
-    /// Every node with an expiration, ordered by time and then by path.
-    expiries: BTreeSet<(Timestamp, Path)>,
+    expiries: Expiries,
     index: u64,
     history: History,
-    /// Approximate memory use of all nodes except the root. Informational only.
+    /// Approximate memory use of all nodes except the root.
     bytes: usize,
 }
 
@@ -34,12 +33,18 @@ pub(crate) enum LookupError {
 impl Keyspace {
     /// An empty tree without history, at `index`.
     pub(crate) fn new(index: u64) -> Self {
-        Self { root: Node::root(), expiries: BTreeSet::new(), index, history: History::new(index), bytes: 0 }
+        Self {
+            root: Node::root(),
+            expiries: Expiries::default(),
+            index,
+            history: History::new(index),
+            bytes: 0,
+        }
     }
 
     /// The approximate memory use of the tree and the history, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.bytes + self.history.memory_bytes()
+        self.bytes + self.expiries.memory_bytes() + self.history.memory_bytes()
     }
 
     pub(crate) fn node_bytes(&self) -> usize {
@@ -54,6 +59,10 @@ impl Keyspace {
 
     pub(crate) fn history(&self) -> &History {
         &self.history
+    }
+
+    pub(crate) fn history_mut(&mut self) -> &mut History {
+        &mut self.history
     }
 
     /// Adds the events of a write to the history.
@@ -104,12 +113,17 @@ impl Keyspace {
     }
 
     pub(crate) fn next_expiry(&self) -> Option<Timestamp> {
-        self.expiries.first().map(|(at, _)| *at)
+        self.expiries.first_time()
     }
 
     /// The number of nodes that have expired at `now`, counting at most `nodes_max`.
     pub(crate) fn count_expired(&self, now: Timestamp, nodes_max: usize) -> usize {
-        self.expiries.iter().take(nodes_max).take_while(|(at, _)| *at <= now).count()
+        self.expiries.expired(now).take(nodes_max).count()
+    }
+
+    /// See [`crate::V2Store::longest_expired_path`].
+    pub(crate) fn longest_expired_path(&self, now: Timestamp, nodes_max: usize) -> usize {
+        self.expiries.expired(now).take(nodes_max).map(|path| path.as_str().len()).max().unwrap_or(0)
     }
 
     /// Removes the first node that has expired at `now`, with its subtree.
@@ -118,8 +132,7 @@ impl Keyspace {
         now: Timestamp,
         rows: &mut RowWriter<'_, '_>,
     ) -> Option<(Path, Node)> {
-        self.expiries.first().filter(|(at, _)| *at <= now)?;
-        let (_, path) = self.expiries.pop_first()?;
+        let path = self.expiries.pop_expired(now)?;
         let node = self.detach_node(&path, rows);
         self.clear_subtree_expiries(&path, &node);
         Some((path, node))
@@ -158,7 +171,7 @@ impl Keyspace {
     pub(crate) fn insert(&mut self, path: &Path, node: Node, rows: &mut RowWriter<'_, '_>) {
         let index = self.next_index();
         rows.put(path.as_str(), &node);
-        let due = node.expiration.map(|at| (at, path.clone()));
+        let expiration = node.expiration;
         let mut at = &mut self.root;
         let mut steps = path_prefixes(path).peekable();
         while let Some((name, prefix)) = steps.next() {
@@ -168,9 +181,7 @@ impl Keyspace {
                 let before = children.insert(name.into(), node);
                 let gone = before.as_ref().map_or(0, |before| before.bytes_without_children(name));
                 self.bytes = self.bytes.saturating_sub(gone);
-                if let Some(expiration) = before.and_then(|before| before.expiration) {
-                    self.expiries.remove(&(expiration, path.clone()));
-                }
+                self.expiries.update(path, before.and_then(|before| before.expiration), expiration);
                 break;
             }
             at = children.entry(name.into()).or_insert_with(|| {
@@ -180,7 +191,6 @@ impl Keyspace {
                 directory
             });
         }
-        self.expiries.extend(due);
     }
 
     /// Sets the history that was loaded from disk.
@@ -195,7 +205,7 @@ impl Keyspace {
         while let Some((name, _)) = steps.next() {
             let Some(children) = at.children_mut() else { return false };
             if steps.peek().is_none() {
-                self.expiries.extend(node.expiration.map(|at| (at, path.clone())));
+                self.expiries.update(path, None, node.expiration);
                 self.bytes += node.bytes_without_children(name);
                 children.insert(name.into(), node);
                 return true;
@@ -221,21 +231,13 @@ impl Keyspace {
         alter(node);
         self.bytes = (self.bytes + node.bytes_without_children("")).saturating_sub(weight);
         rows.put(path.as_str(), node);
-        let after = node.expiration;
-        if before != after {
-            self.expiries.extend(after.map(|at| (at, path.clone())));
-            if let Some(before) = before {
-                self.expiries.remove(&(before, path.clone()));
-            }
-        }
+        self.expiries.update(path, before, node.expiration);
     }
 
     /// Removes the node at `path` with its subtree. The caller has checked that it exists and is not the root.
     pub(crate) fn remove(&mut self, path: &Path, rows: &mut RowWriter<'_, '_>) -> Node {
         let removed = self.detach_node(path, rows);
-        if let Some(at) = removed.expiration {
-            self.expiries.remove(&(at, path.clone()));
-        }
+        self.expiries.update(path, removed.expiration, None);
         self.clear_subtree_expiries(path, &removed);
         removed
     }
@@ -280,14 +282,12 @@ impl Keyspace {
     fn clear_subtree_expiries(&mut self, path: &Path, node: &Node) {
         for (name, child) in node.children().into_iter().flatten() {
             // Skip the walk through a large subtree if no node expires.
-            if self.expiries.is_empty() {
+            if self.expiries.first_time().is_none() {
                 return;
             }
             let path = path.child(name);
             self.clear_subtree_expiries(&path, child);
-            if let Some(at) = child.expiration {
-                self.expiries.remove(&(at, path));
-            }
+            self.expiries.update(&path, child.expiration, None);
         }
     }
 }

@@ -18,6 +18,7 @@ mod change;
 #[doc(hidden)]
 mod deprecated;
 mod event_row;
+mod expiries;
 mod export_import;
 mod history;
 mod keyspace;
@@ -32,7 +33,7 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use store::{Batch, Store};
-use types::v2::{Event, Get, Timestamp, V2Error, Watch, Write, code};
+use types::v2::{Event, Get, Path, Timestamp, V2Error, Watch, Write, code};
 
 #[doc(hidden)]
 pub use deprecated::*;
@@ -78,6 +79,19 @@ impl V2Store {
         self.keyspace.read().node_bytes()
     }
 
+    /// Fits the event history to a process that may use `limit_bytes` of memory. It then keeps fewer events with large values.
+    pub fn limit_history(&self, limit_bytes: usize) {
+        self.keyspace.write().history_mut().fit_to_memory_limit(limit_bytes);
+    }
+
+    /// The length of the value at `path`, which is 0 for a directory. `None` if there is no such node.
+    pub fn value_len(&self, path: &Path) -> Option<usize> {
+        Some(match &self.keyspace.read().find(path).ok()?.content {
+            node::Content::File(value) => value.len(),
+            node::Content::Directory(_) => 0,
+        })
+    }
+
     /// The index of the last change.
     pub fn index(&self) -> u64 {
         self.keyspace.read().index()
@@ -113,6 +127,11 @@ impl V2Store {
     /// The number of nodes that have expired at `now`, counting at most `nodes_max`.
     pub fn count_expired(&self, now: Timestamp, nodes_max: usize) -> usize {
         self.keyspace.read().count_expired(now, nodes_max)
+    }
+
+    /// The length of the longest path among the nodes that [`Self::count_expired`] counts.
+    pub fn longest_expired_path(&self, now: Timestamp, nodes_max: usize) -> usize {
+        self.keyspace.read().longest_expired_path(now, nodes_max)
     }
 
     /// Returns up to `events_max` past events for a watch, starting at index `since`. Fails with error 401 if events

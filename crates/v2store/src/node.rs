@@ -8,6 +8,12 @@ use types::v2::{Expiry, Timestamp};
 /// The nodes of a directory by name. Since they share a parent, this is also the order of their full keys.
 pub(crate) type Children = BTreeMap<Box<str>, Node>;
 
+/// The memory of a node besides its name and value: its place in a B-tree, which is half full after inserts in order, and
+/// the reference count of its value.
+const NODE_BYTES: usize = 2 * size_of::<(Box<str>, Node)>() + 32;
+/// The first node of the B-tree of a directory.
+const DIRECTORY_BYTES: usize = 9 * size_of::<(Box<str>, Node)>();
+
 /// A file or a directory, with its indexes.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Node {
@@ -55,8 +61,11 @@ impl Node {
 
     /// The approximate memory use of the node with this name, in bytes, without its children.
     pub(crate) fn bytes_without_children(&self, name: &str) -> usize {
-        let value = if let Content::File(value) = &self.content { value.len() } else { 0 };
-        size_of::<(Box<str>, Self)>() + name.len() + value
+        let content = match &self.content {
+            Content::File(value) => allocated_bytes(value.len()),
+            Content::Directory(_) => DIRECTORY_BYTES,
+        };
+        NODE_BYTES + allocated_bytes(name.len()) + content
     }
 
     /// Like [`Node::bytes_without_children`], including the whole subtree.
@@ -85,4 +94,9 @@ impl Content {
 /// Whether the node is omitted from listings of its parent. It can still be read by its own path.
 pub(crate) fn is_hidden(name: &str) -> bool {
     name.starts_with('_')
+}
+
+/// The size of the block for `bytes`. Allocators have four sizes for each power of two.
+fn allocated_bytes(bytes: usize) -> usize {
+    bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(8))
 }

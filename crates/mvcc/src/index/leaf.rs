@@ -31,6 +31,7 @@ impl Leaf {
     }
 
     /// The allocated bytes, used or not.
+    #[cfg(test)]
     pub(super) fn memory_bytes(&self) -> usize {
         self.starts.capacity() * size_of::<u32>() + self.bytes.capacity()
     }
@@ -102,6 +103,9 @@ impl Leaf {
     pub(super) fn remove(&mut self, at: usize) {
         let (start, end) = (self.entry_offset(at), self.entry_offset(at + 1));
         self.bytes.drain(start..end);
+        if self.bytes.len() < self.bytes.capacity() / 2 {
+            self.bytes.shrink_to_fit();
+        }
         self.starts.remove(at);
         self.shift_offsets(at, start, end, 0);
     }
@@ -114,13 +118,15 @@ impl Leaf {
         for start in &mut starts {
             *start -= cut as u32;
         }
-        self.bytes.shrink_to_fit();
+        // An allocator may keep a block that shrinks by half or less.
+        self.bytes = self.bytes.as_slice().to_vec();
         Self { starts, bytes }
     }
 
     /// Appends all entries of the right neighbour.
     pub(super) fn append(&mut self, right: &Self) {
         let base = self.bytes.len() as u32;
+        self.bytes.reserve_exact(right.bytes.len());
         self.bytes.extend_from_slice(&right.bytes);
         self.starts.extend(right.starts.iter().map(|start| start + base));
     }

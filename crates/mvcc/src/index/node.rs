@@ -32,6 +32,7 @@ pub(super) struct NodeSplit {
 }
 
 impl Node {
+    #[cfg(test)]
     pub(super) fn memory_bytes(&self) -> usize {
         match self {
             Self::Leaf(leaf) => leaf.memory_bytes(),
@@ -331,6 +332,7 @@ impl InnerNode {
         fits
     }
 
+    #[cfg(test)]
     fn memory_bytes(&self) -> usize {
         let own = self.children.capacity() * size_of::<Node>()
             + self.counts.capacity() * size_of::<u64>()

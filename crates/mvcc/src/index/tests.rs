@@ -130,7 +130,9 @@ fn index_needs_few_bytes_per_key() {
             };
             index.insert(&key.to_be_bytes(), &meta);
         }
-        let bytes = index.memory_bytes() as u64 / KEYS;
+        let (allocated, estimated) = (index.allocated_bytes(), index.memory_bytes());
+        assert!((allocated..allocated * 3 / 2).contains(&estimated), "{estimated} for {allocated}");
+        let bytes = allocated as u64 / KEYS;
         assert!(bytes <= bytes_max, "{order}: {bytes} bytes per key");
     }
 }
