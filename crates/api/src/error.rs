@@ -35,6 +35,9 @@ pub enum Code {
     Unauthenticated = 16,
 }
 
+/// The beginning of the refusals for lack of memory, whose texts have figures.
+const NO_MEMORY_PREFIX: &str = "kvorum: not enough memory";
+
 macro_rules! api_errors {
     ($($(#[$doc:meta])* $name:ident = $code:ident, $text:literal;)*) => {
         /// Every error that a member can return to a client.
@@ -50,6 +53,7 @@ macro_rules! api_errors {
             pub fn code(&self) -> Code {
                 match self {
                     $(Self::$name => Code::$code,)*
+                    Self::Broken(text) if text.starts_with(NO_MEMORY_PREFIX) => Code::ResourceExhausted,
                     Self::Broken(_) => Code::Unknown,
                 }
             }

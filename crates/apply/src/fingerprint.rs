@@ -50,21 +50,13 @@ impl Fingerprint {
         Self(digest.0)
     }
 
-    /// The value after one more entry with these outcomes and changes of v3 keys.
-    #[must_use]
-    pub(crate) fn chain_entry(self, entry: &Entry, outcomes: &[Outcome], changes: &[Change]) -> Self {
+    /// Begins the value after one more entry. All its outcomes must follow, and then its changes of v3 keys.
+    pub(crate) fn begin_entry(self, entry: &Entry) -> FingerprintHasher {
         let mut digest = FingerprintHasher(self.0);
         digest.add_number(entry.index.0);
         digest.add_number(entry.term.0);
         digest.add_bytes(&entry.data);
-        for outcome in outcomes {
-            digest.add_outcome(outcome);
-        }
-        for change in changes {
-            digest.add_number(change.prev_revision().0);
-            digest.add_number(change.version());
-        }
-        Self(digest.0)
+        digest
     }
 }
 
@@ -106,9 +98,18 @@ impl Fingerprints {
     }
 }
 
-struct FingerprintHasher(u64);
+pub(crate) struct FingerprintHasher(u64);
 
 impl FingerprintHasher {
+    pub(crate) fn add_change(&mut self, change: &Change) {
+        self.add_number(change.prev_revision().0);
+        self.add_number(change.version());
+    }
+
+    pub(crate) fn finish(self) -> Fingerprint {
+        Fingerprint(self.0)
+    }
+
     /// For a given number, this is a bijection of the chain; for a given chain, it is one of the number.
     fn add_number(&mut self, number: u64) {
         const ODD: u64 = 0x9e37_79b9_7f4a_7c15;
@@ -123,7 +124,7 @@ impl FingerprintHasher {
         self.add_number((bytes.len() as u64) << 32 | u64::from(crc32c::crc32c(bytes)));
     }
 
-    fn add_outcome(&mut self, outcome: &Outcome) {
+    pub(crate) fn add_outcome(&mut self, outcome: &Outcome) {
         self.add_number(outcome.revision.0);
         match &outcome.result {
             Ok(effect) => self.add_effect(effect),
@@ -351,6 +352,16 @@ mod tests {
 
     use super::*;
 
+    impl Fingerprint {
+        fn chain_entry(self, entry: &Entry, outcomes: &[Outcome]) -> Self {
+            let mut digest = self.begin_entry(entry);
+            for outcome in outcomes {
+                digest.add_outcome(outcome);
+            }
+            digest.finish()
+        }
+    }
+
     fn put_outcome(revision: u64) -> Outcome {
         let result = Ok(Effect::Put(PutReply::default()));
         Outcome { revision: Revision(revision), result, lacks_rows: false }
@@ -363,24 +374,23 @@ mod tests {
     #[test]
     fn fingerprint_divergence_persists() {
         let start = Fingerprint(7);
-        let good = start.chain_entry(&log_entry(9, 2, b"data"), &[put_outcome(4)], &[]);
+        let good = start.chain_entry(&log_entry(9, 2, b"data"), &[put_outcome(4)]);
         let refused = Outcome { result: Err(CommandError::Compacted), ..put_outcome(4) };
         let others = [
-            Fingerprint(8).chain_entry(&log_entry(9, 2, b"data"), &[put_outcome(4)], &[]),
-            start.chain_entry(&log_entry(10, 2, b"data"), &[put_outcome(4)], &[]),
-            start.chain_entry(&log_entry(9, 3, b"data"), &[put_outcome(4)], &[]),
-            start.chain_entry(&log_entry(9, 2, b"dat\0"), &[put_outcome(4)], &[]),
-            start.chain_entry(&log_entry(9, 2, b"data"), &[put_outcome(5)], &[]),
-            start.chain_entry(&log_entry(9, 2, b"data"), &[], &[]),
-            start.chain_entry(&log_entry(9, 2, b"data"), &[refused], &[]),
+            Fingerprint(8).chain_entry(&log_entry(9, 2, b"data"), &[put_outcome(4)]),
+            start.chain_entry(&log_entry(10, 2, b"data"), &[put_outcome(4)]),
+            start.chain_entry(&log_entry(9, 3, b"data"), &[put_outcome(4)]),
+            start.chain_entry(&log_entry(9, 2, b"dat\0"), &[put_outcome(4)]),
+            start.chain_entry(&log_entry(9, 2, b"data"), &[put_outcome(5)]),
+            start.chain_entry(&log_entry(9, 2, b"data"), &[]),
+            start.chain_entry(&log_entry(9, 2, b"data"), &[refused]),
         ];
         for other in others {
             assert_ne!(good, other);
             let mut chains = (good, other);
             for index in 10..1000 {
-                let next = |chain: Fingerprint| {
-                    chain.chain_entry(&log_entry(index, 2, b""), &[put_outcome(index)], &[])
-                };
+                let next =
+                    |chain: Fingerprint| chain.chain_entry(&log_entry(index, 2, b""), &[put_outcome(index)]);
                 chains = (next(chains.0), next(chains.1));
                 assert_ne!(chains.0, chains.1, "equal again at {index}");
             }
@@ -399,7 +409,7 @@ mod tests {
         };
         let start = Fingerprint::from_members(&[member(3), member(1)]);
         assert_eq!(start, Fingerprint::from_members(&[member(1), member(3)]));
-        let next = start.chain_entry(&log_entry(2, 2, b"abc"), &[put_outcome(2)], &[]);
+        let next = start.chain_entry(&log_entry(2, 2, b"abc"), &[put_outcome(2)]);
         assert_eq!((start.0, next.0), (GOLDEN_START, GOLDEN_NEXT));
     }
 

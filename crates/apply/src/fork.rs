@@ -119,6 +119,7 @@ impl StateMachine {
         }
         self.store.write(batch)?;
         writer.publish();
+        self.level = None;
         Ok(self.store.flush()?)
     }
 

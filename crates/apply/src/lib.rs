@@ -3,15 +3,17 @@
 //! A run of consecutive committed entries becomes one database batch, which includes the applied index. There is no clock,
 //! randomness, thread or configuration: members that applied the same entries have the same state.
 //!
-//! INVARIANT: the effects of an entry and its index are written to the database together.
+//! INVARIANT: the effects of an entry and its index are committed by one batch. Rows of the v3 history may precede it.
 //! INVARIANT: entries are applied in order, each of them once. An entry that cannot be decoded stops the member.
 
 mod authorize;
+mod budget;
 mod content_hash;
 mod conversion;
 #[doc(hidden)]
 mod deprecated;
 mod error;
+mod executor;
 mod fingerprint;
 mod fork;
 mod history;
@@ -23,28 +25,28 @@ mod site;
 use std::sync::Arc;
 
 use auth::Auth;
-use bridge::{Layout, WriteContext, WriteOutcome};
 use bytes::Bytes;
-use command::{
-    Command, CommandError, CommandWithAuthor, Effect, EntryItem, GrantedLease, Outcome, Revocation,
-    V2BridgeWriteResult, decode_entry_items,
-};
-use lease::{LeaseInfo, Leases};
-use members::{Change, Members};
-use mvcc::{Changes, LeaseMove, Mvcc, Writer};
+use command::{EntryItem, Outcome, decode_entry_items};
+use lease::Leases;
+use members::Members;
+use mvcc::{Changes, Mvcc};
 use quota::Alarms;
-use store::{Batch, Store, StoreError};
-use types::v2;
-use types::{Alarm, AlarmKind, Index, LeaseId, MemberRecord, Revision, Term, Txn, TxnOp};
+use store::{Store, StoreError};
+use types::{Index, MemberRecord, Revision, SPILL_LEVEL, Term};
 use v2auth::V2Auth;
 use v2store::V2Store;
 
+use budget::{ENTRY_ROWS_BYTES_MAX, limit_v2_rows, v2_history_bytes};
+use executor::{CommandExecutor, move_leased_keys};
+
 pub use authorize::{authorize, authorize_txn};
+pub use budget::MemoryBudget;
 pub use content_hash::{HASH_STEP_BYTES, content_hash};
 pub use conversion::EtcdConversionRecord;
 #[doc(hidden)]
 pub use deprecated::*;
 pub use error::{ApplyError, ForceNewClusterError, OpenError, RestoreClusterError};
+pub use executor::is_refused_under_nospace;
 pub use fingerprint::{FINGERPRINTS_MAX, Fingerprint, Fingerprints};
 pub use fork::{ForkPlan, RecoveryOptions, load_recovery_record};
 pub use history::load_cluster_history;
@@ -70,15 +72,13 @@ pub struct Entry {
 
 /// The maximum size of the rows in the outcome of a command, in bytes. More are not sent: [`Outcome::lacks_rows`].
 pub const ROWS_BYTES_MAX: usize = 256 << 20;
-/// The same for all commands of an entry. A member admits less than this at once, unless its estimates were far too low.
-const ENTRY_ROWS_BYTES_MAX: usize = 2 * ROWS_BYTES_MAX;
 /// The rows of a command may have this size, even if others in the same entry have used up the limit.
 const ROWS_BYTES_MIN: usize = 16 << 10;
-/// A run ends with the entry whose outcomes bring their rows to this size, in bytes.
-const RUN_ROWS_BYTES_MAX: usize = 16 << 20;
-/// A run ends with the entry whose changes bring the batch to about this size, in bytes. Entries can be much smaller than
-/// their changes, if these write stored values again.
-const RUN_BATCH_BYTES_MAX: usize = 16 << 20;
+/// A v2 outcome keeps this many bytes of values, also if nobody waits for it.
+const UNAWAITED_V2_BYTES_MAX: usize = 256;
+/// A run ends with the entry that brings its changes, its batch and the rows in its outcomes to about this size, in bytes.
+/// Entries can be much smaller than that.
+const RUN_BYTES_MAX: usize = 2 << 20;
 
 /// The result of applying a run of entries.
 #[derive(Default)]
@@ -104,6 +104,9 @@ pub struct StateMachine {
     fingerprints: Arc<Fingerprints>,
     is_hash_due: bool,
     command_labels: Vec<Option<&'static str>>,
+    budget: MemoryBudget,
+    /// The cluster's level, once it was read.
+    level: Option<u32>,
 }
 
 impl StateMachine {
@@ -130,6 +133,8 @@ impl StateMachine {
             fingerprints,
             is_hash_due: false,
             command_labels: Vec::new(),
+            budget: MemoryBudget::default(),
+            level: None,
             mvcc: Arc::new(mvcc),
             leases: Arc::new(leases),
             v2: Arc::new(V2Store::open(&store).map_err(OpenError::V2)?),
@@ -139,6 +144,19 @@ impl StateMachine {
             auth: Arc::new(Auth::open(&store).map_err(OpenError::Auth)?),
             store,
         })
+    }
+
+    /// Limits the memory for applying entries. [`AppliedBatch::changes`] may then be [spilled](Changes::are_spilled).
+    #[must_use]
+    pub fn with_memory_budget(self, budget: MemoryBudget) -> Self {
+        self.v2.limit_history(budget.limit_bytes);
+        Self { budget, ..self }
+    }
+
+    /// The approximate size of what always stays in memory: the index of keys, the leases with their keys, and the v2 tree
+    /// with its history. Cheap.
+    pub fn resident_bytes(&self) -> usize {
+        self.mvcc.index_bytes() + self.leases.memory_bytes() + self.v2.memory_bytes()
     }
 
     /// Initializes the state of a new cluster with its members and `position`. Repeating this is harmless.
@@ -157,7 +175,7 @@ impl StateMachine {
     }
 
     /// Durably gives the state to a new cluster, which has these members, and no removed members. The v3
-    /// keyspace can skip `leap` revisions, see [`Writer::bump_revision`], and v2 then skips as many indexes. It starts at the first level. Everything else stays the
+    /// keyspace can skip `leap` revisions, see [`mvcc::Writer::bump_revision`], and v2 then skips as many indexes. It starts at the first level. Everything else stays the
     /// same, including alarms and the position, after which the log continues.
     pub fn restore_cluster(
         &mut self,
@@ -179,6 +197,7 @@ impl StateMachine {
         }
         self.members.replace_all(members, &mut batch);
         batch.delete(store::Family::Meta, types::LEVEL_ROW);
+        self.level = None;
         self.fingerprint = self.fingerprint.chain_restore(members, leap);
         self.position.write_to_batch(self.fingerprint, &mut batch);
         self.store.write(batch)?;
@@ -239,7 +258,7 @@ impl StateMachine {
         self.is_hash_due
     }
 
-    /// The [`Command::label`] for each outcome of the last run.
+    /// The [`command::Command::label`] for each outcome of the last run.
     pub fn command_labels(&self) -> &[Option<&'static str>] {
         &self.command_labels
     }
@@ -275,18 +294,26 @@ impl StateMachine {
         run: impl IntoIterator<Item = &'e Entry>,
         end: Option<Revision>,
     ) -> Result<AppliedBatch, ApplyError> {
+        let level = self.level.map_or_else(|| cluster_level(&self.store), Ok)?;
+        let response_memory = self.budget.response_memory_bytes(self.resident_bytes());
+        let on_spill = |moves| {
+            move_leased_keys(&self.leases, moves);
+            (self.budget.on_spill)(&self.store);
+        };
         let mut batch = self.store.batch();
         let mut writer = self.mvcc.begin_write();
+        let MemoryBudget { spill_bytes, old_level_spill_bytes, .. } = self.budget;
+        writer.spill_above(if level < SPILL_LEVEL { old_level_spill_bytes } else { spill_bytes }, &on_spill);
         let mut position = self.position;
         let mut outcomes = Vec::new();
         let mut fingerprint = self.fingerprint;
         let mut fingerprints = Vec::new();
-        let (mut rows_bytes, mut values_bytes) = (0, 0);
+        let mut outcomes_bytes = 0;
         let mut is_hash_due = false;
         self.command_labels.clear();
         for entry in run {
-            let is_full =
-                rows_bytes >= RUN_ROWS_BYTES_MAX || values_bytes + batch.size_bytes() >= RUN_BATCH_BYTES_MAX;
+            let is_full = writer.has_spilled()
+                || outcomes_bytes + writer.unstaged_bytes() + batch.size_bytes() >= RUN_BYTES_MAX;
             if end.is_some_and(|end| writer.revision() >= end) || is_full || is_hash_due {
                 break;
             }
@@ -296,8 +323,9 @@ impl StateMachine {
             position = Position { index: entry.index, term: entry.term };
             let commands = decode_entry_items(entry.data.clone())
                 .map_err(|source| ApplyError::Entry { index: entry.index, source })?;
-            let mut rows_left = ENTRY_ROWS_BYTES_MAX;
-            let changes_before = writer.changes().len();
+            let mut rows_left = response_memory.unwrap_or(ENTRY_ROWS_BYTES_MAX);
+            let (revision_before, mut digest) = (writer.revision(), fingerprint.begin_entry(entry));
+            let failed = |source| ApplyError::Mvcc { index: entry.index, source };
             let mut executor = CommandExecutor {
                 index: entry.index,
                 writer: &mut writer,
@@ -316,21 +344,30 @@ impl StateMachine {
                 let EntryItem::Command(authored) = step else {
                     is_hash_due |= !matches!(step, EntryItem::Site(..));
                     self.command_labels.push(None);
-                    done.push(executor.apply_control_item(step, &self.store, &mut batch)?);
+                    let outcome = executor.apply_control_item(step, &self.store, &mut batch)?;
+                    digest.add_outcome(&outcome);
+                    done.push(outcome);
                     continue;
                 };
                 self.command_labels.push(authored.command.label());
                 let is_awaited = entry.awaited.binary_search(&number).is_ok();
                 let rows_max = if is_awaited { rows_left.clamp(ROWS_BYTES_MIN, ROWS_BYTES_MAX) } else { 0 };
-                executor.writer.limit_response_bytes(rows_max);
-                let outcome = executor.apply(authored, &mut batch);
-                rows_left = rows_left.saturating_sub(rows_max - executor.writer.response_bytes_left());
-                done.push(outcome.map_err(|source| ApplyError::Mvcc { index: entry.index, source })?);
+                match response_memory {
+                    Some(_) => executor.writer.limit_response_memory(rows_max),
+                    None => executor.writer.limit_response_bytes(rows_max),
+                }
+                let mut outcome = executor.apply(authored, &mut batch).map_err(failed)?;
+                digest.add_outcome(&outcome);
+                let rows_bytes = rows_max - executor.writer.response_bytes_left()
+                    + limit_v2_rows(&mut outcome, rows_max.max(UNAWAITED_V2_BYTES_MAX));
+                rows_left = rows_left.saturating_sub(rows_bytes);
+                outcomes_bytes += rows_bytes + v2_history_bytes(&outcome);
+                done.push(outcome);
             }
-            rows_bytes += ENTRY_ROWS_BYTES_MAX - rows_left;
-            let changes = writer.changes().get(changes_before..).unwrap_or_default();
-            values_bytes += changes.iter().map(|change| change.value().len()).sum::<usize>();
-            fingerprint = fingerprint.chain_entry(entry, &done, changes);
+            writer
+                .for_each_change_after(revision_before, &mut |change| digest.add_change(change))
+                .map_err(failed)?;
+            fingerprint = digest.finish();
             fingerprints.push(fingerprint);
             outcomes.push(done);
         }
@@ -340,6 +377,7 @@ impl StateMachine {
         self.store.write(batch)?;
         let changes = writer.publish();
         self.leases.drop_revoked();
+        self.level = (!is_hash_due).then_some(level);
         (self.position, self.fingerprint, self.is_hash_due) = (position, fingerprint, is_hash_due);
         self.fingerprints.extend(position.index, &fingerprints);
         Ok(AppliedBatch { outcomes, changes })
@@ -363,266 +401,6 @@ fn open_keyspace(
         });
     attached.map_err(OpenError::Leases)?;
     Ok((mvcc.map_err(OpenError::Mvcc)?, leases))
-}
-
-struct CommandExecutor<'a, 'w> {
-    index: Index,
-    writer: &'a mut Writer<'w>,
-    v2: &'a V2Store,
-    v2_auth: &'a V2Auth,
-    members: &'a Members,
-    alarms: &'a Alarms,
-    leases: &'a Leases,
-    auth: &'a Auth,
-}
-
-impl<'w> CommandExecutor<'_, 'w> {
-    fn apply(
-        &mut self,
-        authored: CommandWithAuthor,
-        batch: &mut Batch<'_>,
-    ) -> Result<Outcome, mvcc::WriteError> {
-        let CommandWithAuthor { author, command } = authored;
-        let result = match authorize::authorize(self.auth, self.leases, &author, &command) {
-            _ if is_refused_under_nospace(&command) && self.alarms.is_raised(AlarmKind::NoSpace) => {
-                Err(CommandError::NoSpace)
-            }
-            Err(why) => Err(CommandError::Auth(why)),
-            Ok(()) => self.execute(command, batch)?,
-        };
-        for LeaseMove { key, source, target } in self.writer.take_lease_moves() {
-            self.leases.apply_key_move(&key, source, target);
-        }
-        Ok(Outcome { revision: self.revision(), result, lacks_rows: self.writer.take_rows_omitted_flag() })
-    }
-
-    /// Executes an item that is not a command.
-    fn apply_control_item(
-        &self,
-        step: EntryItem,
-        store: &Store,
-        batch: &mut Batch<'_>,
-    ) -> Result<Outcome, ApplyError> {
-        // The effect without any content.
-        let mut result = Ok(Effect::SetMember);
-        match step {
-            EntryItem::RaiseLevel(level) => level::raise_cluster_level(store, level, batch)?,
-            EntryItem::CheckHash => {}
-            EntryItem::NameHistory(id) => history::set_history_id(store, id, self.index, batch)?,
-            EntryItem::Site(author, change) => {
-                result = self.auth.require_root(&author).map_err(CommandError::Auth).and_then(|()| {
-                    apply_site_change(self.members, change, batch).map_err(CommandError::Member)?;
-                    Ok(Effect::Members(self.members.list()))
-                });
-            }
-            _ => {
-                return Err(ApplyError::Entry {
-                    index: self.index,
-                    source: command::DecodeError::Unknown("step"),
-                });
-            }
-        }
-        Ok(Outcome { revision: self.revision(), result, lacks_rows: false })
-    }
-
-    fn execute(
-        &mut self,
-        command: Command,
-        batch: &mut Batch<'_>,
-    ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
-        Ok(match command {
-            Command::Put(put) if put.lease.is_some() && !self.leases.contains(put.lease) => {
-                Err(CommandError::LeaseNotFound)
-            }
-            Command::Put(put) => separate_command_error(self.writer.put(&put))?.map(Effect::Put),
-            Command::DeleteRange(delete) => {
-                separate_command_error(self.writer.delete_range(&delete))?.map(Effect::DeleteRange)
-            }
-            Command::Txn(txn) => {
-                let exists = |lease| self.leases.contains(lease);
-                separate_command_error(self.writer.txn_with_leases(&txn, &exists))?.map(Effect::Txn)
-            }
-            Command::Compact(revision) => {
-                separate_command_error(self.writer.compact(revision))?.map(|()| Effect::Compact)
-            }
-            Command::V2 { write, now } => Ok(Effect::V2(self.v2.apply(&write, now, batch))),
-            Command::V2Auth(change) => {
-                let verdict = self.v2_auth.apply(&change, batch);
-                self.v2.skip_indexes(verdict.indexes);
-                Ok(Effect::V2Auth(verdict.result))
-            }
-            Command::BridgedV2 { prefix, write, now, lease } => {
-                self.apply_bridged_v2_write(prefix, &write, now, lease, batch)?
-            }
-            Command::ExpireBridged { prefix, leases } => {
-                self.expire_bridged_v2_keys(prefix, &leases, batch)?
-            }
-            Command::SetMember(member) => {
-                let done = self.members.apply_member_attributes(&member, batch);
-                batch.delete(store::Family::Meta, &conversion::unpublished_member_key(member.id));
-                done.map(|()| Effect::SetMember).map_err(CommandError::Member)
-            }
-            Command::AddMember(member) => {
-                let done = self.change_members(&Change::Add(member.clone()), batch);
-                for url in member.peer_urls.iter().filter(|_| done.is_ok()) {
-                    batch.delete(store::Family::Meta, &fork::vacant_url_key(url));
-                }
-                done
-            }
-            Command::PromoteMember(id) => self.change_members(&Change::Promote(id), batch),
-            Command::UpdateMember { id, peer_urls } => {
-                self.change_members(&Change::Update { id, peer_urls }, batch)
-            }
-            Command::RemoveMember(id) => {
-                let done = self.change_members(&Change::Remove(id), batch);
-                if done.is_ok() {
-                    self.alarms.disarm_member(id, batch);
-                }
-                done
-            }
-            Command::Alarm { raise, member, kind } => {
-                let done = self.alarms.apply_alarm(raise, Alarm { member, kind }, batch);
-                Ok(Effect::Alarms(done.into_iter().collect()))
-            }
-            Command::GrantLease { id, ttl } => self.grant_lease(id, ttl, batch),
-            Command::RevokeLeases(leases) => self.revoke_leases(&leases, batch),
-            Command::CheckpointLeases(mut leases) => {
-                leases.retain(|lease| {
-                    self.leases.apply_checkpoint(lease.id, lease.born, lease.remaining, batch).is_ok()
-                });
-                Ok(Effect::Checkpointed(leases))
-            }
-            Command::Auth(change) => {
-                self.auth.apply(change, self.index, batch).map(Effect::Auth).map_err(CommandError::Auth)
-            }
-        })
-    }
-
-    fn grant_lease(&self, id: LeaseId, ttl: i64, batch: &mut Batch<'_>) -> Result<Effect, CommandError> {
-        let born = self.index;
-        self.leases
-            .apply_grant(id, LeaseInfo { ttl, remaining: 0, born, deadline: None }, batch)
-            .map_err(from_lease_error)?;
-        Ok(Effect::Granted { id, ttl, born })
-    }
-
-    fn revoke_leases(
-        &mut self,
-        leases: &[Revocation],
-        batch: &mut Batch<'_>,
-    ) -> Result<Effect, CommandError> {
-        let mut revoked = Vec::new();
-        for lease in leases {
-            let Ok((born, keys)) = self.leases.apply_revoke(lease.id, lease.born, batch) else { continue };
-            self.writer.delete_keys(keys);
-            revoked.push((lease.id, born));
-        }
-        if revoked.is_empty() { Err(CommandError::LeaseNotFound) } else { Ok(Effect::Revoked(revoked)) }
-    }
-
-    fn apply_bridged_v2_write(
-        &mut self,
-        prefix: Bytes,
-        write: &v2::Write,
-        now: v2::Timestamp,
-        lease: LeaseId,
-        batch: &mut Batch<'_>,
-    ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
-        let layout = Layout::new(prefix);
-        let mut context = self.bridge_write_context(&layout, batch);
-        let WriteOutcome { result, granted, ended } = match bridge::apply(&mut context, write, now, lease) {
-            Ok(written) => written,
-            Err(bridge::ApplyError::Lease(why)) => return Ok(Err(from_lease_error(why))),
-            Err(bridge::ApplyError::Keyspace(error)) => return Err(error),
-        };
-        let born = self.index;
-        let granted = granted.map(|bridge::GrantedLease { id, ttl, deadline }| GrantedLease {
-            id,
-            ttl,
-            born,
-            deadline,
-        });
-        let (prefix, result) = (layout.prefix().clone(), result.map(Arc::new));
-        Ok(Ok(Effect::Bridged(V2BridgeWriteResult { prefix, result, granted, ended })))
-    }
-
-    fn expire_bridged_v2_keys(
-        &mut self,
-        prefix: Bytes,
-        leases: &[Revocation],
-        batch: &mut Batch<'_>,
-    ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
-        let layout = Layout::new(prefix);
-        let mut context = self.bridge_write_context(&layout, batch);
-        let mut revoked = Vec::new();
-        for lease in leases {
-            revoked.append(&mut bridge::expire(&mut context, lease.id, lease.born)?);
-        }
-        Ok(if revoked.is_empty() { Err(CommandError::LeaseNotFound) } else { Ok(Effect::Revoked(revoked)) })
-    }
-
-    fn bridge_write_context<'r, 'b, 's>(
-        &'r mut self,
-        layout: &'r Layout,
-        batch: &'b mut Batch<'s>,
-    ) -> WriteContext<'r, 'w, 'b, 's> {
-        WriteContext { layout, writer: self.writer, leases: self.leases, batch, born: self.index }
-    }
-
-    fn change_members(&self, change: &Change, batch: &mut Batch<'_>) -> Result<Effect, CommandError> {
-        self.members.apply_change(change, batch).map_err(CommandError::Member)?;
-        Ok(Effect::Members(self.members.list()))
-    }
-
-    fn revision(&self) -> Revision {
-        self.writer.revision()
-    }
-}
-
-/// Whether a command needs space: writes that may add a v3 version, and new leases. Deletes and compactions do not.
-pub fn is_refused_under_nospace(command: &Command) -> bool {
-    match command {
-        Command::Put(_) | Command::GrantLease { .. } => true,
-        Command::Txn(txn) => contains_put(txn),
-        Command::BridgedV2 { write, .. } => {
-            !matches!(write, v2::Write::Delete { .. } | v2::Write::CompareAndDelete { .. })
-        }
-        _ => false,
-    }
-}
-
-// Checks both branches, because a rejection must not depend on what is stored. The depth of transactions is limited.
-fn contains_put(txn: &Txn) -> bool {
-    txn.success.iter().chain(&txn.failure).any(|op| match op {
-        TxnOp::Put(_) => true,
-        TxnOp::Txn(inner) => contains_put(inner),
-        TxnOp::Range(_) | TxnOp::Delete(_) => false,
-    })
-}
-
-fn from_lease_error(why: lease::LeaseError) -> CommandError {
-    match why {
-        lease::LeaseError::NotFound => CommandError::LeaseNotFound,
-        lease::LeaseError::Exists => CommandError::LeaseExists,
-        lease::LeaseError::TtlTooLarge => CommandError::LeaseTtlTooLarge,
-        lease::LeaseError::TooMany => CommandError::TooManyLeases,
-    }
-}
-
-// A rejected request is an outcome. Any other error stops the member.
-fn separate_command_error<T>(
-    result: Result<T, mvcc::WriteError>,
-) -> Result<Result<T, CommandError>, mvcc::WriteError> {
-    match result {
-        Ok(done) => Ok(Ok(done)),
-        Err(mvcc::WriteError::Refused(why)) => Ok(Err(match why {
-            mvcc::RequestError::KeyNotFound => CommandError::KeyNotFound,
-            mvcc::RequestError::LeaseNotFound => CommandError::LeaseNotFound,
-            mvcc::RequestError::Compacted => CommandError::Compacted,
-            mvcc::RequestError::FutureRevision => CommandError::FutureRevision,
-        })),
-        Err(fatal) => Err(fatal),
-    }
 }
 
 #[cfg(test)]

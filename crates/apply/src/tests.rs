@@ -4,8 +4,12 @@ mod auth;
 mod history;
 mod leases;
 
+use command::{Command, CommandError, Effect, Revocation};
 use store::{Options, Store};
-use types::{DeleteRange, Key, KeyRange, MemberId, MembershipError, Put, RangeQuery};
+use types::{
+    Alarm, AlarmKind, DeleteRange, Key, KeyRange, LeaseId, MemberId, MembershipError, Put, RangeQuery, Txn,
+    TxnOp,
+};
 
 use super::*;
 
@@ -169,7 +173,8 @@ fn apply_batch_is_split_when_changes_are_large() {
     let options = Options::in_memory();
     let mut machine = bootstrapped_machine(&options);
     let Command::Put(a_put) = put_command(false) else { unreachable!("it is a put") };
-    let value = vec![0; RUN_BATCH_BYTES_MAX / 4].into();
+    // A value counts in its change and in its row.
+    let value = vec![0; RUN_BYTES_MAX / 8].into();
     apply_commands(&mut machine, &[Command::Put(Put { value, ..a_put.clone() })]);
     let again = Command::Put(Put { value: Bytes::new(), ignore_value: true, ..a_put });
     let entries = entries_from_commands(2, &vec![again; 10]);
@@ -183,7 +188,7 @@ fn apply_batch_is_split_when_responses_are_large() {
     let options = Options::in_memory();
     let mut machine = bootstrapped_machine(&options);
     let Command::Put(a_put) = put_command(false) else { unreachable!("it is a put") };
-    let large = Put { key: key("large"), value: vec![0; RUN_ROWS_BYTES_MAX / 2].into(), ..a_put.clone() };
+    let large = Put { key: key("large"), value: vec![0; RUN_BYTES_MAX / 2].into(), ..a_put.clone() };
     apply_commands(&mut machine, &[Command::Put(large)]);
     let commands = vec![txn_command(vec![range_all_op(), TxnOp::Put(a_put)]); 5];
     let mut entries = entries_from_commands(2, &commands);

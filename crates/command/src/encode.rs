@@ -35,7 +35,7 @@ fn encode_control_item(operation: Operation) -> Bytes {
     encode_operation(operation, 0, &Author::Member)
 }
 
-pub(crate) fn encode(command: &Command, author: &Author) -> Bytes {
+pub(crate) fn encode(command: &Command, author: &Author, more_copies: u32) -> Bytes {
     let operation = match command {
         Command::Put(put) => Operation::Put(put_record(put)),
         Command::DeleteRange(delete) => Operation::DeleteRange(delete_range_record(delete)),
@@ -69,7 +69,7 @@ pub(crate) fn encode(command: &Command, author: &Author) -> Bytes {
         Command::V2Auth(change) => Operation::V2Auth(v2auth::to_record(change)),
         Command::Auth(change) => Operation::Auth(auth::to_record(change)),
     };
-    encode_operation(operation, count_rewritten_values(command), author)
+    encode_operation(operation, count_rewritten_values(command).saturating_add(more_copies), author)
 }
 
 pub(crate) fn encode_operation(operation: Operation, copies: u32, author: &Author) -> Bytes {

@@ -177,7 +177,13 @@ impl Command {
 
     /// Encodes the command with an author, preceded by its length.
     pub fn encode_with_author(&self, author: &Author) -> Bytes {
-        encode::encode(self, author)
+        encode::encode(self, author, 0)
+    }
+
+    /// Like [`Self::encode`], for a command that will need `bytes` of memory which its size does not show. They count in its
+    /// [`weight`].
+    pub fn encode_with_weight(&self, bytes: usize) -> Bytes {
+        encode::encode(self, &Author::Nobody, u32::try_from(bytes / COPY_BYTES).unwrap_or(u32::MAX))
     }
 }
 

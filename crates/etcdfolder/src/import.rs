@@ -56,7 +56,8 @@ impl DataDirImport {
         let mut batch = store.batch();
         v2_tree::stage_tree(&found.json, &mut users, &mut batch)?;
         store.write(batch)?;
-        let machine = StateMachine::open(Arc::clone(store))?;
+        let machine =
+            StateMachine::open(Arc::clone(store))?.with_memory_budget(apply::MemoryBudget::for_draft(None));
         let mut import = Self {
             applier: Applier::open(&machine)?,
             machine,

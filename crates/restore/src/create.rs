@@ -340,7 +340,7 @@ fn reset_membership(
     position: Position,
     plan: &RestorePlan,
 ) -> Result<RestoreReport, RestoreError> {
-    let mut machine = StateMachine::open(Arc::new(open_store(database)?))?;
+    let mut machine = open_machine(database)?;
     let (told, found) = (origin.position(), machine.position());
     if told != found {
         return Err(RestoreError::Mixed { told, found });
@@ -351,6 +351,12 @@ fn reset_membership(
     let failed = |error| RestoreError::Disk { path: plan.data_dir.clone(), source: io::Error::other(error) };
     machine.reset_log_position(position).map_err(failed)?;
     Ok(restored)
+}
+
+/// Opens the state in a database that is being restored, to apply entries to it.
+pub(crate) fn open_machine(database: &Path) -> Result<StateMachine, RestoreError> {
+    let budget = apply::MemoryBudget::for_draft(stdx::MemoryLimit::detect().bytes());
+    Ok(StateMachine::open(Arc::new(open_store(database)?))?.with_memory_budget(budget))
 }
 
 /// Opens a database for writing.

@@ -9,7 +9,6 @@ use std::fs::{self, DirBuilder};
 use std::io;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
 use apply::{Entry, Position, StateMachine};
 use folder::{DataDirError, Generations};
@@ -18,7 +17,7 @@ use store::{Options, Store};
 use types::{ClusterId, Index, MemberRecord, Term};
 use wal::WalReader;
 
-use crate::create::open_store;
+use crate::create::open_machine;
 use crate::{Origin, RestoreError, live_copy};
 
 /// The size of the part of the WAL that is applied at once, in bytes.
@@ -114,7 +113,7 @@ fn replay_wal_onto_copy(
     path: &Path,
     salvage: bool,
 ) -> Result<Origin, RestoreError> {
-    let mut machine = StateMachine::open(Arc::new(open_store(database)?))?;
+    let mut machine = open_machine(database)?;
     let cluster = replay_wal(&mut machine, log, path, salvage)?;
     machine.store().flush()?;
     Ok(Origin::Stopped(cluster, machine.position()))
@@ -183,7 +182,7 @@ fn apply_wal_entries(
             awaited: Vec::new(),
         };
         let entries: Vec<Entry> = entries.into_iter().map(entry).collect();
-        machine.apply(&entries)?;
+        machine.replay(&entries, None)?;
     }
 }
 

@@ -1,13 +1,12 @@
 //! Point-in-time recovery: continues from a snapshot with the entries of an archive.
 
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use apply::{Entry, Position, StateMachine};
+use apply::{Entry, Position};
 use chronicle::{CursorError, EntryCursor, Plan, Target};
 use types::{Index, Revision};
 
-use crate::create::open_store;
+use crate::create::open_machine;
 use crate::{Backups, Origin, RecoveryError, RestoreError, SnapshotSource, SourceError};
 
 const SECOND_NS: i64 = 1_000_000_000;
@@ -170,8 +169,4 @@ impl Backups {
         machine.store().flush().map_err(RestoreError::from)?;
         Ok(Origin::Replayed(head, ReplayReport { position: machine.position(), wall_ns, is_end }))
     }
-}
-
-fn open_machine(database: &Path) -> Result<StateMachine, RestoreError> {
-    Ok(StateMachine::open(Arc::new(open_store(database)?))?)
 }

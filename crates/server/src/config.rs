@@ -35,6 +35,7 @@ pub struct BackupConfig {
 /// Settings for which [`Config`] has no field.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "each is a separate setting")]
 pub struct StartOptions {
     /// The credentials for backups in a bucket, and the keys to which backups are encrypted.
     pub backup_access: bucket::Access,
@@ -54,6 +55,8 @@ pub struct StartOptions {
     pub memory_limit: stdx::MemoryLimit,
     /// Whether the caches of the database shrink while that limit is nearly reached.
     pub shrinks_caches: bool,
+    /// Whether keys and leases may grow beyond what fits into the memory of this member and of the voters.
+    pub allows_growth: bool,
 }
 
 /// The configuration of a member.

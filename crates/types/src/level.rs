@@ -8,8 +8,12 @@ pub const FIRST_LEVEL: u32 = 1;
 
 /// The highest level that this version supports. Level 2 adds the log entries for levels and for hash checks, level 3
 /// the one that gives the history an id. Level 4 keeps out the versions that ignore the files `peers` and `fenced`,
-/// and level 5 those that ignore the record of a recovery. Level 6 adds the log entries for sites.
-pub const LEVEL: u32 = 6;
+/// and level 5 those that ignore the record of a recovery. Level 6 adds the log entries for sites, and level 7 rows that are
+/// written before their entry is complete.
+pub const LEVEL: u32 = 7;
+
+/// The level from which a member writes the rows of a large entry early.
+pub const SPILL_LEVEL: u32 = 7;
 
 /// The storage version that snapshots for operators record. The schema of etcd 3.7 is that of 3.6, which refuses a file
 /// with a later version. Older versions ignore it.

@@ -35,7 +35,7 @@ pub use kv::{
     RangeQuery, RangeReply, RevisionBounds, SortOrder, SortTarget, TXN_DEPTH_MAX, Txn, TxnOp, TxnReply,
     TxnResponse,
 };
-pub use level::{FIRST_LEVEL, LEVEL, LEVEL_ROW, SNAPSHOT_STORAGE_VERSION};
+pub use level::{FIRST_LEVEL, LEVEL, LEVEL_ROW, SNAPSHOT_STORAGE_VERSION, SPILL_LEVEL};
 pub use limits::Limits;
 pub use member::{Alarm, AlarmKind, MemberRecord, MembershipError};
 pub use prefix_stats::{KeyGroup, KeyGroups, KeyStats, PrefixStatsPage, PrefixStatsQuery};

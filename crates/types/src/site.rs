@@ -92,7 +92,7 @@ pub struct MemberHealth {
     pub applied: Index,
     /// How far it is behind the leader. Zero for a voter, except in a switchover. `None` if it has not caught up since its start.
     pub lag: Option<Duration>,
-    /// Whether it is over its quota, or its disk is almost full.
+    /// Whether it is over its quota, its disk is almost full, or it has too little memory for the data of the voters.
     pub is_full: bool,
     /// Whether it has the CORRUPT alarm.
     pub is_corrupt: bool,

@@ -13,6 +13,9 @@ use crate::{Body, Hub, Limits, Reply};
 impl Hub {
     /// Delivers changes that were just published. An error means damaged data, and the member must stop.
     pub fn apply(&mut self, changes: Changes) -> Result<(), ReadError> {
+        if changes.are_spilled() {
+            self.mark_lagging(changes.until);
+        }
         let Changes { after, until, list } = changes;
         // Already covered by a snapshot or by reading the current revision.
         if until <= self.synced_revision {

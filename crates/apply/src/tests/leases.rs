@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use command::{Checkpoint, Command, CommandError, Effect, Outcome, Revocation};
+use lease::LeaseInfo;
 use proptest::prelude::*;
 use store::Options;
 use types::{

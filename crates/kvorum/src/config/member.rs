@@ -14,6 +14,7 @@ use crate::flags::precedence::find_ignored_etcd_data_dir;
 use crate::flags::settings::Settings;
 
 /// What a member is started with.
+#[expect(clippy::struct_excessive_bools, reason = "each is a separate setting")]
 pub(crate) struct MemberConfig {
     pub(crate) base: Config,
     pub(crate) startup: StartupSettings,
@@ -26,6 +27,8 @@ pub(crate) struct MemberConfig {
     pub(crate) memory_limit: stdx::MemoryLimit,
     /// Whether the caches of the database shrink when that limit is nearly reached.
     pub(crate) shrinks_caches: bool,
+    /// `--refuse-growth=false`.
+    pub(crate) allows_growth: bool,
 }
 
 /// A member would start empty beside the data that it should take over.
@@ -60,6 +63,7 @@ impl From<Config> for MemberConfig {
             compact_hash_check: None,
             memory_limit: stdx::MemoryLimit::default(),
             shrinks_caches: false,
+            allows_growth: false,
         }
     }
 }
@@ -88,6 +92,7 @@ impl MemberConfig {
         config.compact_hash_check = compact_hash_check_interval(settings, &config.base.gates);
         config.memory_limit = memory::memory_limit(settings);
         config.shrinks_caches = !settings.is_set("database-memory");
+        config.allows_growth = !bool_flag(settings, "refuse-growth");
         memory::fit_budgets(&mut config.base, settings, config.memory_limit);
         config.base.traces = traces::read_settings(settings, environment)?;
         Ok(config)

@@ -160,6 +160,14 @@ pub(super) static FLAGS: &[Flag] = &[
         "0",
         "The memory that this member may use. Its caches and queues follow it. With 0, it is the limit of its cgroup.",
     ),
+    supported_flag(
+        Member,
+        "refuse-growth",
+        Bool,
+        "true",
+        "Refuse writes that add keys or leases while these fill the memory limit of a voter.\n\
+         With false, this member refuses none, and the others ignore its limit.",
+    ),
     ignored_flag(Member, "backend-bbolt-freelist-type", Choice(&["array", "map", ""]), "map", BBOLT),
     renamed_flag(
         Member,

@@ -3,12 +3,15 @@
 use std::sync::atomic::{AtomicU64, Ordering};
 
 /// Reads `KVORUM_FAILPOINT=NAME:COUNT`: the process gets SIGKILL when it reaches that failpoint for the COUNTth time.
-/// With `KVORUM_FAULT=NAME`, that failpoint runs its own code instead.
+/// With `KVORUM_FAULT=NAME`, that failpoint runs its own code instead. That is a list with commas, and `NAME=VALUE` passes a value.
 pub(crate) fn enable_from_env(environment: &[(String, String)]) {
-    if let Some((_, name)) =
+    if let Some((_, faults)) =
         environment.iter().find(|(name, _)| fail::has_failpoints() && name == "KVORUM_FAULT")
     {
-        fail::cfg(name, "return").expect("a valid action");
+        for fault in faults.split(',') {
+            let (name, value) = fault.split_once('=').unwrap_or((fault, ""));
+            fail::cfg(name, &format!("return({value})")).expect("a valid action");
+        }
     }
     let setting = environment.iter().find(|(name, _)| fail::has_failpoints() && name == "KVORUM_FAILPOINT");
     let Some((name, count)) = setting.and_then(|(_, value)| value.split_once(':')) else { return };

@@ -345,6 +345,7 @@ fn start_options(config: &MemberConfig) -> Result<server::StartOptions, LaunchFa
     options.backup_access = config.startup.backup_access.clone();
     (options.auto_rejoin, options.auto_replace) = (config.admits_new_names, config.startup.rejoins);
     (options.memory_limit, options.shrinks_caches) = (config.memory_limit, config.shrinks_caches);
+    options.allows_growth = config.allows_growth;
     options.site =
         config.startup.site.clone().map(|site| types::MemberSite::new(site, !config.startup.params.joins));
     options.cluster_token.clone_from(&config.base.token);

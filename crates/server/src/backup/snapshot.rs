@@ -162,9 +162,10 @@ pub(crate) fn copy_database(
     // The last check of the disk can be too old: a flush that fails stops the member.
     let spare = dir.parent().and_then(|parent| backup_free_bytes(parent).ok()).unwrap_or(0);
     let (store, files) = if write_space.is_disk_low() || spare < replicated.store.unflushed_bytes() {
-        (replicated.store.read_only_view(), None)
+        (replicated.mvcc.without_uncommitted_rows(|| replicated.store.read_only_view()), None)
     } else {
-        let (store, files) = open_checkpoint(&replicated.store, dir)?;
+        let (store, files) =
+            replicated.mvcc.without_uncommitted_rows(|| open_checkpoint(&replicated.store, dir))?;
         (store, Some(files))
     };
     fail::fail_point!("before-snapshot-measured");

@@ -63,7 +63,7 @@ pub(crate) fn force_new_cluster(
                 awaited: Vec::new(),
             })
             .collect();
-        machine.apply(&entries)?;
+        machine.replay(&entries, None)?;
     }
     fail::fail_point!("before-fork");
     machine.fork(plan, provisional)?;

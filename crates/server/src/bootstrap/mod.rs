@@ -48,6 +48,7 @@ use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::service::join::JoinHandler;
 use crate::service::peer::PeerApiHandler;
 use crate::state::lock_service::LockServiceState;
+use crate::state::memory::MemoryState;
 use crate::state::peer_registry::PeerRegistry;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 use crate::state::space::SpaceBudget;
@@ -201,7 +202,8 @@ impl Member {
         let machine = load::open_state_machine(
             Arc::new(store),
             databases.as_ref().map(|databases| databases.live_dir()).as_deref(),
-        )?;
+        )?
+        .with_memory_budget(apply::MemoryBudget::for_member(options.memory_limit.bytes()));
         let snap = databases.as_deref().map(DatabaseGenerations::snap_dir);
         let member_dir = snap.as_deref().and_then(Path::parent);
         let opened = open_storage(config, machine, snapshot, member_dir, disk, &metrics)?;
@@ -320,6 +322,7 @@ impl Member {
                     member: id,
                     shared: Arc::clone(&shared),
                     write_space,
+                    memory: Arc::new(MemoryState::new(options, config.database_memory_bytes, id)),
                     leader_leases,
                     state,
                     watch_queue: Arc::clone(&watch_queue),
@@ -377,6 +380,7 @@ impl Member {
             state: Arc::clone(&context.state),
             shared,
             write_space: Arc::clone(&context.write_space),
+            memory: Arc::clone(&context.memory),
             transport,
             peers,
             v2_watches: Arc::clone(&context.v2_watches),

@@ -26,6 +26,7 @@ pub(crate) struct Metrics {
     pub(crate) operations: Arc<OperationCounters>,
     pub(crate) work: MaintenanceMetrics,
     pub(crate) proposals_failed: Counter,
+    pub(crate) growth_refused: Counter,
     pub(crate) read_indexes_failed: Counter,
     pub(crate) promoted: Counter,
     pub(crate) promotions_failed: Counter,
@@ -98,6 +99,7 @@ impl Metrics {
                 "etcd_server_proposals_failed_total",
                 "The total number of failed proposals seen.",
             ),
+            growth_refused: counter("kvorum_memory_refusals_total", "Writes that were refused because keys and leases fill the memory of a voter."),
             read_indexes_failed: counter(
                 "etcd_server_read_indexes_failed_total",
                 "The total number of failed read indexes seen.",

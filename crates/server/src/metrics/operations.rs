@@ -7,6 +7,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use apply::AppliedBatch;
 use command::{Effect, Outcome, V2BridgeWriteResult};
+use mvcc::{Mvcc, ReadError};
 use telemetry::{Counter, Gauge, Registry};
 use types::v2::{self, Action};
 use types::{EventKind, OpReply, TxnReply};
@@ -158,7 +159,7 @@ impl OperationCounters {
     }
 
     /// Counts a batch of applied entries.
-    pub(crate) fn count_applied_batch(&self, applied: &AppliedBatch) {
+    pub(crate) fn count_applied_batch(&self, applied: &AppliedBatch, mvcc: &Mvcc) -> Result<(), ReadError> {
         let mut removed = 0;
         for Outcome { result, .. } in applied.outcomes.iter().flatten() {
             let ops = match result {
@@ -181,15 +182,15 @@ impl OperationCounters {
             self.count_ops(&ops);
         }
         let (mut put_bytes, mut gone) = (0, 0);
-        for change in &applied.changes.list {
-            match change.kind() {
-                EventKind::Put => put_bytes += (change.key().len() + change.value().len()) as u64,
-                EventKind::Delete => gone += 1,
-            }
-        }
+        let changes = &applied.changes;
+        mvcc.for_each_change(changes, changes.after, changes.until, &mut |change| match change.kind() {
+            EventKind::Put => put_bytes += (change.key().len() + change.value().len()) as u64,
+            EventKind::Delete => gone += 1,
+        })?;
         self.put_bytes.fetch_add(put_bytes, Ordering::Relaxed);
         // Keys that no request deleted were deleted with their lease.
         self.deletes.add(u64::saturating_sub(gone, removed));
+        Ok(())
     }
 
     /// Counts a request to wait for v2 events.

@@ -21,6 +21,7 @@ use crate::lease::lessor::LeaderLeases;
 use crate::raft::content_hash::ContentHashes;
 use crate::state::events::EventLog;
 use crate::state::in_flight::InFlightRequests;
+use crate::state::memory::MemoryState;
 use crate::state::peer_registry::PeerRegistry;
 use crate::state::replicated::ReplicatedStateCell;
 use crate::state::space::SpaceBudget;
@@ -35,6 +36,7 @@ pub(crate) struct Node {
     pub(crate) state: Arc<ReplicatedStateCell>,
     pub(crate) shared: Arc<SharedStatus>,
     pub(crate) write_space: Arc<SpaceBudget>,
+    pub(crate) memory: Arc<MemoryState>,
     pub(crate) transport: Arc<Transport>,
     pub(crate) peers: Arc<PeerRegistry>,
     pub(crate) v2_watches: Arc<V2Watches>,
@@ -91,14 +93,15 @@ impl Node {
 
     /// Whether this member would refuse its clients, or stop those of the others, if it were a voter.
     pub(crate) fn is_unfit_to_vote(&self) -> bool {
-        self.write_space.is_full() || self.shared.is_corrupt()
+        self.write_space.is_full() || self.shared.is_corrupt() || self.memory.is_too_small_to_vote()
     }
 
     /// What this member answers in a survey of the sites.
     pub(crate) fn health(&self) -> MemberHealth {
         let mut health = MemberHealth::default();
         (health.applied, health.lag) = (self.shared.applied_index(), self.shared.lag());
-        (health.is_full, health.is_corrupt) = (self.write_space.is_full(), self.shared.is_corrupt());
+        health.is_full = self.write_space.is_full() || self.memory.is_too_small_to_vote();
+        health.is_corrupt = self.shared.is_corrupt();
         let allowed = self.state.load().members.validate_site(self.peers.identity.member, self.site.as_ref());
         health.ignores_site = allowed == Err(MembershipError::LastVoter);
         health

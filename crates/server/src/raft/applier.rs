@@ -17,7 +17,7 @@ use consensus::{
     Change, CommittedEntry, ConfirmedReads, DriverError, Envelope, Mailbox, ProposeError, RaftState,
     ReplicaHandle, Sink, SnapshotMeta, SnapshotOffer,
 };
-use mvcc::Changes;
+use mvcc::{Changes, ReadError};
 use parking_lot::{Mutex, MutexGuard};
 use snap::SnapshotId;
 use stdx::{error_chain, panic_text};
@@ -32,6 +32,7 @@ use crate::raft::background_job::BackgroundJob;
 use crate::raft::content_hash::ContentHashes;
 use crate::raft::messages::RaftSender;
 use crate::raft::snapshot_recv::SnapshotFetcher;
+use crate::state::memory::MemoryState;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 use crate::state::space::SpaceBudget;
 use crate::state::status::SharedStatus;
@@ -44,6 +45,8 @@ use crate::watch::v2_bridge::V2Bridge;
 /// The maximum size of a batch, in bytes of entries: its database batch is held in memory, and its tickets wait for all
 /// of it.
 const BATCH_BYTES_MAX: usize = 4 << 20;
+/// The same in entries. If each of them changes much, those that remain are prepared again and again.
+const BATCH_ENTRIES_MAX: usize = 4096;
 
 /// What consensus delivers.
 enum ApplierInput {
@@ -64,6 +67,7 @@ pub(crate) struct ApplyContext {
     pub(crate) member: MemberId,
     pub(crate) shared: Arc<SharedStatus>,
     pub(crate) write_space: Arc<SpaceBudget>,
+    pub(crate) memory: Arc<MemoryState>,
     pub(crate) leader_leases: Arc<LeaderLeases>,
     pub(crate) state: Arc<ReplicatedStateCell>,
     pub(crate) watch_queue: Arc<WatchDispatcher>,
@@ -82,6 +86,15 @@ pub(crate) struct ApplyContext {
     pub(crate) databases: Option<Arc<DatabaseGenerations>>,
 }
 
+impl ApplyContext {
+    /// Gives a new state machine its budget, and counts its memory.
+    fn fit_to_memory(&self, machine: StateMachine) -> StateMachine {
+        let machine = machine.with_memory_budget(self.memory.apply_budget(&self.shared));
+        self.memory.set_resident_bytes(machine.resident_bytes());
+        machine
+    }
+}
+
 /// The position and the members of a copied database.
 pub(crate) struct CheckpointMetadata {
     pub(crate) position: Position,
@@ -97,7 +110,7 @@ struct ApplyState {
 
 impl Applier {
     pub(crate) fn new(machine: StateMachine, context: ApplyContext) -> Self {
-        let apply_state = ApplyState { machine, waiting: Vec::new() };
+        let apply_state = ApplyState { machine: context.fit_to_memory(machine), waiting: Vec::new() };
         let applier = Self { apply_state: Mutex::new(apply_state), deliveries: Mailbox::new(), context };
         applier.update_peers();
         applier.check_corrupt_alarm();
@@ -176,7 +189,7 @@ impl Applier {
         self.context.authenticator.invalidate_tokens();
         let old = self.context.state.replace(Arc::clone(&replicated));
         self.context.v2_watches.resume_after_snapshot_install(&old, &replicated);
-        apply_state.machine = machine;
+        apply_state.machine = self.context.fit_to_memory(machine);
         self.context.watch_queue.replace_mvcc(apply_state.machine.mvcc());
         self.context.write_space.measure_v3_size(apply_state.machine.store());
         self.context.watch_queue.request_permission_recheck();
@@ -229,7 +242,7 @@ impl Applier {
         // Entries that a snapshot contains are not applied again.
         let before = apply_state.machine.position().index;
         for entry in entries.into_iter().filter(|entry| entry.index > before) {
-            if bytes > 0 && bytes + entry.data.len() > BATCH_BYTES_MAX {
+            if bytes > 0 && bytes + entry.data.len() > BATCH_BYTES_MAX || batch.len() == BATCH_ENTRIES_MAX {
                 self.apply_batch(&mut apply_state.machine, &mut batch)?;
                 bytes = 0;
             }
@@ -259,8 +272,9 @@ impl Applier {
         machine: &mut StateMachine,
         batch: &mut Vec<CommittedEntry<WriteTicket>>,
     ) -> Result<(), ApplyError> {
-        // Several rounds are only needed if the responses are large.
+        // Several rounds are only needed if the changes or the responses are large.
         while !batch.is_empty() {
+            self.context.memory.wait_until_rows_fit(machine.store(), &self.context.shared);
             self.apply_leading_entries(machine, batch)?;
         }
         Ok(())
@@ -277,6 +291,10 @@ impl Applier {
         fail::fail_point!("before-apply");
         let applied = machine.apply(&entries)?;
         fail::fail_point!("after-apply");
+        if applied.changes.are_spilled() && self.context.state.load().level() < types::SPILL_LEVEL {
+            // The files may have a part of the entry, with which an older version could not start.
+            machine.store().start_background_flush()?;
+        }
         let mut tickets = Vec::with_capacity(applied.outcomes.len());
         let mut bytes = 0;
         let mut changes = Vec::new();
@@ -286,9 +304,12 @@ impl Applier {
             tickets.push(entry.tickets);
         }
         self.context.write_space.record_written_bytes(machine.store().keyspace_logical_bytes_written());
-        self.context.operations.count_applied_batch(&applied);
+        self.context.memory.set_resident_bytes(machine.resident_bytes());
+        let unreadable =
+            |error: ReadError| ApplyError::Mvcc { index: machine.position().index, source: error.into() };
+        self.context.operations.count_applied_batch(&applied, machine.mvcc()).map_err(unreadable)?;
         let AppliedBatch { outcomes, changes: changed } = applied;
-        super::audit::record_outcomes(&tickets, &outcomes, &changed);
+        super::audit::record_outcomes(&tickets, &outcomes, &changed, machine.mvcc()).map_err(unreadable)?;
         self.notify_outcomes(&changes, &outcomes);
         self.context.leader_leases.on_applied(&outcomes);
         self.context.shared.set_applied_index(machine.position().index, bytes);
@@ -373,7 +394,7 @@ impl Applier {
 
     /// Delivers changes of v3 keys to v2 watches, if v2 shows v3 keys.
     fn notify_v2_watches(&self, changes: &Changes) {
-        if changes.list.is_empty()
+        if changes.after == changes.until
             || self.context.v2_bridge.key_layout().is_none()
             || self.context.v2_watches.count() == 0
         {
@@ -386,7 +407,10 @@ impl Applier {
             &|event| watches.is_watched(event),
             &mut |events| watches.notify(events),
         );
-        if let Err(error) = notified {
+        if let Err(ReadError::Compacted) = notified {
+            // The same run has compacted what it spilled. Clients that wait again get error 401.
+            watches.cancel_all();
+        } else if let Err(error) = notified {
             self.context.shared.stop_with_failure(format!(
                 "cannot read the history for a v2 wait: {}; check the disk, remove this member, move its data \
                  directory aside and add it as a new member",

@@ -2,7 +2,7 @@
 
 use audit::{Entry, Verdict};
 use command::{CommandError, Effect, Outcome, V2BridgeWriteResult};
-use mvcc::{Change, Changes};
+use mvcc::{Changes, Mvcc, ReadError};
 use types::EventKind;
 use types::v2::Action;
 
@@ -14,7 +14,8 @@ pub(crate) fn record_outcomes(
     tickets: &[Vec<(usize, WriteTicket)>],
     outcomes: &[Vec<Outcome>],
     changes: &Changes,
-) {
+    mvcc: &Mvcc,
+) -> Result<(), ReadError> {
     let mut entry_start = changes.after;
     for (tickets, outcomes) in tickets.iter().zip(outcomes) {
         for (number, ticket) in tickets {
@@ -23,18 +24,18 @@ pub(crate) fn record_outcomes(
             };
             let previous = number.checked_sub(1).and_then(|before| outcomes.get(before));
             let after = previous.map_or(entry_start, |previous| previous.revision);
-            let own = &changes.list[changes.list.partition_point(|change| change.revision() <= after)..];
-            let own = &own[..own.partition_point(|change| change.revision() <= outcome.revision)];
-            record_outcome(&mut record.entry(), outcome, own);
+            let entry = &mut record.entry();
+            mvcc.for_each_change(changes, after, outcome.revision, &mut |change| {
+                entry.add_change(change.key(), change.kind() == EventKind::Delete, change.revision().0);
+            })?;
+            record_outcome(entry, outcome);
         }
         entry_start = outcomes.last().map_or(entry_start, |last| last.revision);
     }
+    Ok(())
 }
 
-fn record_outcome(entry: &mut Entry, outcome: &Outcome, changes: &[Change]) {
-    for change in changes {
-        entry.add_change(change.key(), change.kind() == EventKind::Delete, change.revision().0);
-    }
+fn record_outcome(entry: &mut Entry, outcome: &Outcome) {
     let verdict = match &outcome.result {
         // The cause of such an error may quote values.
         Ok(Effect::V2(Err(error)) | Effect::Bridged(V2BridgeWriteResult { result: Err(error), .. })) => {

@@ -187,14 +187,18 @@ impl Member {
         // Kubernetes sends every update with a read for the case that it fails. An estimate would read that value too.
         let has_capacity = |request: &Request| {
             self.node.in_flight.write_count()
-                < UNRESERVED_BYTES_MAX / self.settings.limits.request_bytes_max.max(1)
+                < self.node.memory.limit.scale(UNRESERVED_BYTES_MAX)
+                    / self.settings.limits.request_bytes_max.max(1)
                 && !request.scheduler().is_backlog_above(UNRESERVED_BACKLOG_FRACTION)
         };
         if rows.is_empty() || rows.is_single_key() && Request::with_current(has_capacity) != Some(false) {
             return Ok(());
         }
-        let bytes = Box::pin(read_cached_or_blocking(&self.node, &rows, ReadCost::for_queries)).await?.bytes;
-        Box::pin(reserve_response_memory(bytes.min(apply::ROWS_BYTES_MAX))).await
+        let cost = Box::pin(read_cached_or_blocking(&self.node, &rows, ReadCost::for_queries)).await?;
+        if matches!(command, Command::DeleteRange(_)) {
+            memory_guard::check_previous_values_fit(&self.node, cost)?;
+        }
+        Box::pin(reserve_response_memory(cost.bytes.min(apply::ROWS_BYTES_MAX))).await
     }
 
     /// Waits until a write may be proposed. Like a proposal, it times out while there is no leader.

@@ -25,14 +25,16 @@ use crate::state::replicated::ReplicatedState;
 /// A range with a limit returns fewer pairs than that, if they have more bytes than this. Kubernetes reads all objects of a
 /// kind in pages of 10,000, and could never load them if a page was refused.
 const PAGE_BYTES_MAX: usize = 128 << 20;
+/// With a memory limit, a page is no larger than the queue for the largest responses. If even that is not free, it has this size.
+const PAGE_BYTES_MIN: usize = 4 << 20;
 
 fn read_range(
     ReplicatedState { mvcc, .. }: &ReplicatedState,
-    query: &RangeQuery,
+    (query, page_bytes): &(RangeQuery, usize),
     bytes_max: usize,
 ) -> Result<(Revision, RangeReply), ReadError> {
-    if query.limit > 0 && bytes_max > PAGE_BYTES_MAX {
-        match mvcc.range_or_truncate(query, PAGE_BYTES_MAX) {
+    if query.limit > 0 && bytes_max > *page_bytes {
+        match mvcc.range_or_truncate(query, *page_bytes) {
             Err(ReadError::TooLarge) => {}
             part => return part,
         }
@@ -54,14 +56,25 @@ impl Member {
         self.metrics.operations.count_range();
         let began =
             if consistency == Consistency::Serializable { timer.start_time() } else { Instant::now() };
+        let page_bytes =
+            self.node.memory.limit.scale(2 * PAGE_BYTES_MAX).clamp(PAGE_BYTES_MIN, PAGE_BYTES_MAX);
+        let mut paged = (query, page_bytes);
         for _ in 0..AUTH_ATTEMPTS_MAX {
             let authorization = self.node.authorize(caller)?;
-            authorization.permissions.check_read(&query.range).map_err(auth_error)?;
-            set_request_key_prefix(Some(&query.range.start));
-            let cost = self.range_cost(&query).await?;
-            let found = self
-                .read_with_admission(&query, cost, read_range, |(_, reply)| range_reply_bytes(reply))
-                .await?;
+            authorization.permissions.check_read(&paged.0.range).map_err(auth_error)?;
+            set_request_key_prefix(Some(&paged.0.range.start));
+            let found = loop {
+                let cost = self.range_cost(&paged).await?;
+                match self
+                    .read_with_admission(&paged, cost, read_range, |(_, reply)| range_reply_bytes(reply))
+                    .await?
+                {
+                    Err(ReadError::TooLarge) if paged.0.limit > 0 && paged.1 > PAGE_BYTES_MIN => {
+                        paged.1 = PAGE_BYTES_MIN;
+                    }
+                    found => break found,
+                }
+            };
             if self.node.is_authorization_current(&authorization) {
                 let now = Instant::now();
                 durations.record_range(now - began, found.is_ok());
@@ -73,17 +86,13 @@ impl Member {
         Err(ApiError::AuthOldRevision)
     }
 
-    async fn range_cost(&self, query: &RangeQuery) -> Result<ReadCost, ApiError> {
+    async fn range_cost(&self, (query, page_bytes): &(RangeQuery, usize)) -> Result<ReadCost, ApiError> {
         if query.range.as_single().is_some() {
             // An estimate would cost as much as the read.
             return Ok(ReadCost::default());
         }
         let cost = read_cached_or_blocking(&self.node, query, ReadCost::for_range).await?;
-        Ok(if query.limit > 0 {
-            ReadCost { bytes: cost.bytes.min(PAGE_BYTES_MAX + 1), ..cost }
-        } else {
-            cost
-        })
+        Ok(if query.limit > 0 { ReadCost { bytes: cost.bytes.min(page_bytes + 1), ..cost } } else { cost })
     }
 
     /// Reads one page of the sizes below a prefix, with the permissions that reading all its keys needs.

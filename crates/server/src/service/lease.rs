@@ -13,8 +13,10 @@ use crate::lease::forward::FORWARDED_IDS_MAX;
 use crate::lease::lessor::{LeaseQuery, MISSING, RETRY};
 use crate::member::Member;
 use crate::node::lease::answer_as_leader;
-use crate::service::admission_control::{reserve_response_memory, try_reserve_response_memory};
+use crate::service::admission_control::reserve_response_memory;
 use crate::service::error::{map_command_error, unexpected_outcome};
+use crate::service::memory_guard;
+use crate::service::read_cost::ReadCost;
 
 /// The pause before asking again if the leader had no answer yet.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -118,13 +120,12 @@ impl Member {
 
     /// The keys of a lease, as soon as there is memory for them.
     async fn attached_keys(&self, id: LeaseId) -> Result<Vec<bytes::Bytes>, ApiError> {
-        let keys = self.node.state.load().leases.keys(id);
-        let bytes = keys.iter().map(|key| size_of_val(key) + key.len()).sum();
-        if try_reserve_response_memory(bytes) {
-            return Ok(keys);
-        }
-        drop(keys);
+        // The keys, and their encoding.
+        let bytes = 2 * self.node.state.load().leases.keys_memory_bytes(id);
         reserve_response_memory(bytes).await?;
+        if bytes > memory_guard::response_bytes_max(ReadCost { bytes, ..ReadCost::default() }) {
+            return Err(ApiError::Unsent);
+        }
         Ok(self.node.state.load().leases.keys(id))
     }
 

@@ -1,13 +1,16 @@
 //! Refuses a single request that needs more memory than the cgroup has free, because the kernel would kill the member.
 //!
-//! A deletion is refused before it enters the log. Afterwards, every member would be killed by it, and again at each start.
+//! A deletion needs that memory only if its rows cannot be written early: while a member of an older version may have to apply
+//! it, or if they do not fit on the disk.
 
 use api::ApiError;
 use command::Command;
 use mvcc::Mvcc;
 use stdx::{MemoryGauge, MemoryLimit};
-use types::{KeyRange, RangeQuery, TxnOp};
+use types::v2::Write;
+use types::{KeyRange, RangeQuery, SPILL_LEVEL, TxnOp};
 
+use crate::node::Node;
 use crate::service::read_cost::ReadCost;
 
 /// Smaller requests are never refused, and the free memory is not read for them.
@@ -18,6 +21,8 @@ const RESERVE_BYTES: u64 = 12 << 20;
 const DELETED_KEY_COPIES: usize = 5;
 /// The rest of the memory for a deleted key.
 const DELETED_KEY_BYTES: usize = 350;
+/// The rows of a deletion take at most this fraction of all that on the disk.
+const ROWS_DIVISOR: usize = 2;
 /// What a key of a list needs while the response is built, besides its part of the response.
 const LISTED_KEY_BYTES: usize = 110;
 
@@ -35,16 +40,43 @@ pub(crate) fn response_bytes_max(cost: ReadCost) -> usize {
     (free - overhead).max(GUARDED_BYTES_MIN)
 }
 
+/// Fails if the previous values of a deletion will not fit. Its caller would otherwise lose them.
+pub(crate) fn check_previous_values_fit(node: &Node, cost: ReadCost) -> Result<(), ApiError> {
+    let bytes = cost.bytes.saturating_add((cost.keys as usize).saturating_mul(LISTED_KEY_BYTES));
+    let budget = apply::MemoryBudget::for_member(node.memory.limit.bytes());
+    match budget.response_memory_bytes(node.memory.resident_bytes()) {
+        Some(free) if bytes > free => Err(ApiError::Broken(format!(
+            "kvorum: not enough memory for the previous values: they need {} MiB, and {} MiB are free; nothing was deleted; \
+             delete smaller ranges or without prev_kv, or raise the memory limit",
+            bytes >> 20,
+            free >> 20
+        ))),
+        _ => Ok(()),
+    }
+}
+
 /// Fails if `command` would delete more keys at once than there is memory for.
-pub(crate) fn check_deletion_fits(mvcc: &Mvcc, command: &Command) -> Result<(), ApiError> {
+pub(crate) fn check_deletion_fits(node: &Node, command: &Command) -> Result<(), ApiError> {
+    if node.memory.limit.bytes().is_none() {
+        return Ok(());
+    }
+    let state = node.state.load();
+    let mvcc = &state.mvcc;
     let bytes = match command {
+        Command::BridgedV2 { prefix, write: Write::Delete { path, recursive: true, .. }, .. } => {
+            range_deletion_bytes(mvcc, &bridge::Layout::new(prefix.clone()).directory_range(path))
+        }
         Command::DeleteRange(delete) => range_deletion_bytes(mvcc, &delete.range),
         Command::Txn(txn) => {
             ops_deletion_bytes(mvcc, &txn.success).max(ops_deletion_bytes(mvcc, &txn.failure))
         }
         _ => 0,
     };
-    match (bytes > GUARDED_BYTES_MIN).then(free_bytes).flatten() {
+    let can_spill = || {
+        state.level() >= SPILL_LEVEL
+            && ((bytes / ROWS_DIVISOR) as u64) < node.write_space.flush_budget_bytes()
+    };
+    match (bytes > GUARDED_BYTES_MIN && !can_spill()).then(free_bytes).flatten() {
         Some(free) if bytes > free => Err(ApiError::Broken(format!(
             "kvorum: too many keys to delete at once: that needs {} MiB of memory, and {} MiB are free; nothing was deleted; \
              delete smaller ranges, or raise the memory limit",

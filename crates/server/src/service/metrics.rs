@@ -17,6 +17,7 @@ pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
         ("table_readers", memory.readers),
         ("value_cache", replicated.mvcc.cache_bytes()),
         ("key_index", replicated.mvcc.index_bytes() as u64),
+        ("leases", replicated.leases.memory_bytes() as u64),
         ("v2_tree", replicated.v2.memory_bytes() as u64),
         ("watches", member.watch_queue.memory_bytes() as u64),
         ("log", member.node.driver.status().log_bytes as u64),
@@ -31,6 +32,11 @@ pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
     }
     let usage = replicated.store.usage();
     let gauge = |name, help, value: f64| registry.gauge(name, help, &[]).set(value);
+    gauge(
+        "kvorum_memory_capacity_bytes",
+        "The memory of keys, leases and the v2 tree at which their growth is refused, in bytes; 0 if it never is.",
+        member.node.memory.smallest_voter().map_or(0, |(bytes, _)| bytes) as f64,
+    );
     if let Some(quota) = member.node.write_space.quota_bytes() {
         gauge(
             "kvorum_database_quota_used_ratio",

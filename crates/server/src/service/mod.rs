@@ -5,6 +5,7 @@ pub(crate) mod auth;
 pub(crate) mod cluster;
 pub(crate) mod downgrade;
 pub(crate) mod error;
+mod growth;
 pub(crate) mod join;
 pub(crate) mod kv;
 pub(crate) mod lease;

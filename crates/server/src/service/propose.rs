@@ -18,6 +18,7 @@ use crate::auth::authenticator::{self, AUTH_ATTEMPTS_MAX};
 use crate::member::Member;
 use crate::service::admission_control::{first_command_key, set_request_key_prefix};
 use crate::service::error::map_queue_error;
+use crate::service::growth::hidden_v2_bytes;
 use crate::service::memory_guard;
 use crate::state::space::raise_alarm_command;
 use crate::state::ticket::WriteTicket;
@@ -38,7 +39,9 @@ impl Member {
     pub(crate) async fn write_v2(&self, command: Command) -> Result<Outcome, ApiError> {
         self.reject_if_corrupt(true)?;
         self.check_space_quota(&command).await?;
-        self.propose(command.encode(), ProposalKind::Normal).await
+        memory_guard::check_deletion_fits(&self.node, &command)?;
+        let hidden_bytes = hidden_v2_bytes(&self.node.state.load(), &command);
+        self.propose(command.encode_with_weight(hidden_bytes), ProposalKind::Normal).await
     }
 
     /// Executes a write in the client's name.
@@ -66,7 +69,7 @@ impl Member {
         self.check_space_quota(&command).await?;
         let mut author = self.authorize_write(caller, author, &command).await?;
         set_request_key_prefix(first_command_key(&command));
-        memory_guard::check_deletion_fits(&self.node.state.load().mvcc, &command)?;
+        memory_guard::check_deletion_fits(&self.node, &command)?;
         self.reserve_write_response(&command).await?;
         let mut attempts = 1..AUTH_ATTEMPTS_MAX;
         let outcome = loop {
@@ -146,6 +149,8 @@ impl Member {
         let outcome = loop {
             let mut pending = self.node.in_flight.start_write(data.len());
             pending.permit = self.admit_write(&data).await?;
+            // Only now, because the writes that it has waited for have used memory.
+            self.check_growth(&data)?;
             let bytes = pending.permit.as_ref().map_or(0, Permit::amount);
             let large_since = (QueueKind::for_write(bytes) == QueueKind::LargeWrites).then(Instant::now);
             let (reply, outcome) = oneshot::channel();

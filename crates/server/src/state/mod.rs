@@ -3,6 +3,7 @@
 pub(crate) mod events;
 pub(crate) mod in_flight;
 pub(crate) mod lock_service;
+pub(crate) mod memory;
 pub(crate) mod peer_registry;
 pub(crate) mod replicated;
 pub(crate) mod space;

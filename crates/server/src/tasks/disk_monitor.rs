@@ -24,6 +24,8 @@ const RESERVE_DIVISOR: u64 = 4;
 const FULL_DIVISOR: u64 = 4;
 /// It also does when this many bytes are in memory that cannot be flushed. Then no entries are accepted at all.
 const UNFLUSHED_BYTES_MAX: u64 = 128 << 20;
+/// The same if they have helped to use this fraction of the memory limit.
+const MEMORY_FRACTION_MAX: f64 = 0.7;
 /// The entries that a full disk accepts between two checks, in bytes.
 const ALLOWANCE_BYTES_MAX: u64 = 4 << 20;
 /// Preallocated WAL that is kept for votes and for the entries of a leader, in bytes.
@@ -97,7 +99,8 @@ impl DiskMonitor {
     /// Checks the disks, and reacts if necessary.
     pub(crate) fn check_disks(&mut self, node: &Node, store: &Store, member: MemberId) {
         let Some(disk) = self.fullest_disk() else { return };
-        let is_memory_full = store.are_flushes_paused() && store.unflushed_bytes() >= UNFLUSHED_BYTES_MAX;
+        let is_memory_full = store.are_flushes_paused() && store.unflushed_bytes() >= UNFLUSHED_BYTES_MAX
+            || node.memory.is_filled_by_unflushed(store, MEMORY_FRACTION_MAX);
         let level = if is_memory_full {
             SpaceLevel::Full
         } else {

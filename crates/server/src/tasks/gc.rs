@@ -205,7 +205,7 @@ impl GarbageCollector<'_> {
         let is_swept = self.swept.as_ref().is_some_and(|(revision, store)| {
             *revision == compacted && std::ptr::eq(store.as_ptr(), Arc::as_ptr(&replicated.store))
         });
-        if is_swept {
+        if is_swept || self.node.memory.is_exhausted(&replicated.store) {
             return Ok(POLL_INTERVAL);
         }
         if !self.run_compaction_steps(&replicated.mvcc)? {

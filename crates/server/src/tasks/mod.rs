@@ -9,6 +9,7 @@ pub(crate) mod disk_monitor;
 pub(crate) mod gc;
 pub(crate) mod learner_lag;
 pub(crate) mod lease_expiry;
+pub(crate) mod memory_capacity;
 pub(crate) mod peer_monitor;
 pub(crate) mod periodic;
 pub(crate) mod quota;

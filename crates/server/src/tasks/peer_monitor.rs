@@ -64,6 +64,7 @@ pub(crate) fn run(node: &Node, tls: Option<Arc<tls::Client>>, saved: PeerRecords
         tokio::select! {
             () = monitor.watch() => {}
             () = learner_lag::measure(node) => {}
+            () = super::memory_capacity::run(node) => {}
             () = sites::run(node) => {}
             () = requests.run() => {}
             () = recovery::announce(node, tls) => {}

@@ -28,6 +28,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const EXPIRY_INTERVAL: Duration = Duration::from_millis(2);
 /// v2 nodes that are removed by one log entry. Other requests get their turn between two entries.
 const EXPIRED_NODES_MAX: usize = 4096;
+/// With long paths they are fewer, so that these have at most this many bytes.
+const EXPIRED_PATHS_BYTES_MAX: usize = 1 << 20;
 /// Such entries in flight: while one is applied, the next is on its way to the other members and their disks.
 const EXPIRY_ENTRIES_MAX: usize = 3;
 /// The interval until this member is published, so that a start waits no longer than that.
@@ -247,12 +249,14 @@ impl PeriodicTasks<'_> {
         let replicated = self.node.state.load();
         // The entries in flight remove the first of the nodes that are counted here.
         let due = replicated.v2.count_expired(now, EXPIRED_NODES_MAX * EXPIRY_ENTRIES_MAX);
-        let wanted = due.div_ceil(EXPIRED_NODES_MAX);
+        let path_bytes = replicated.v2.longest_expired_path(now, due).max(1);
+        let nodes_max = (EXPIRED_PATHS_BYTES_MAX / path_bytes).clamp(1, EXPIRED_NODES_MAX);
+        let wanted = due.div_ceil(nodes_max).min(EXPIRY_ENTRIES_MAX);
         let term = shared.term();
         for _ in self.expiring.len()..wanted {
             // Dropped if this member is no longer the leader when it reaches the log: the next leader does the same.
             let (reply, outcome) = oneshot::channel();
-            let write = Write::Expire { now, nodes_max: EXPIRED_NODES_MAX as u64 };
+            let write = Write::Expire { now, nodes_max: nodes_max as u64 };
             let command = Command::V2 { write, now };
             let ticket = WriteTicket::with_reply(reply)
                 .with_audit_record(self.node.own_audit_record("KeyExpiry", "v2"));

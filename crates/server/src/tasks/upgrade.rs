@@ -24,8 +24,8 @@ const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(1);
 /// The maximum length of an answer.
 const ANSWER_BYTES_MAX: usize = 4096;
 
-/// The body of `/version` on the peer port: etcd's fields, and this member's version, level, progress, origin of data, and
-/// whether it must not be promoted.
+/// The body of `/version` on the peer port: etcd's fields, and this member's version, level, progress, origin of data, capacity,
+/// and whether it must not be promoted.
 pub(crate) fn version_json(
     node: Option<&Node>,
     restore_hash: Option<u64>,
@@ -36,7 +36,7 @@ pub(crate) fn version_json(
         "etcdserver": server, "etcdcluster": cluster, "storage": storage, "kvorum": VERSION, "kvorumLevel": LEVEL,
         "applied": node.map(|node| node.shared.applied_index().0), "restoreHash": restore_hash,
         "history": history.map(|history| history.to_string()), "unfitToVote": node.map(Node::is_unfit_to_vote),
-        "health": node.map(Node::health),
+        "health": node.map(Node::health), "memoryCapacity": node.and_then(|node| node.memory.capacity),
     });
     fields.to_string()
 }

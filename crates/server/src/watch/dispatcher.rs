@@ -160,12 +160,14 @@ impl WatchDispatcher {
     pub(crate) fn queue_changes(&self, changes: Changes) {
         // Between publishing and checking for streams: see the module's invariant.
         fence(Ordering::SeqCst);
-        if changes.list.is_empty() || self.streams.load(Ordering::SeqCst) == 0 {
+        if changes.after == changes.until || self.streams.load(Ordering::SeqCst) == 0 {
             return;
         }
         let weight = |change: &Change| size_of::<Change>() + change.key().len() + change.value().len();
         let bytes = changes.list.iter().map(weight).sum();
-        if self.changes_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= self.changes_bytes_max {
+        if self.changes_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= self.changes_bytes_max
+            && !changes.are_spilled()
+        {
             // The queue is closed when the member stops, and then all streams end.
             let _ = self.messages.push_no_wake(DispatcherMessage::Changes(changes, bytes));
             return;

@@ -1,0 +1,288 @@
+//! Executes one command or control item of an entry.
+
+use std::sync::Arc;
+
+use auth::Auth;
+use bridge::{Layout, WriteContext, WriteOutcome};
+use bytes::Bytes;
+use command::{
+    Command, CommandError, CommandWithAuthor, Effect, EntryItem, GrantedLease, Outcome, Revocation,
+    V2BridgeWriteResult,
+};
+use lease::{LeaseInfo, Leases};
+use members::{Change, Members};
+use mvcc::{KeyEdit, LeaseMove, Writer};
+use quota::Alarms;
+use store::{Batch, Store};
+use types::{Alarm, AlarmKind, Index, LeaseId, Revision, Txn, TxnOp, v2};
+use v2auth::V2Auth;
+use v2store::V2Store;
+
+use crate::{ApplyError, apply_site_change, authorize, conversion, fork, history, level};
+
+pub(crate) struct CommandExecutor<'a, 'w> {
+    pub(crate) index: Index,
+    pub(crate) writer: &'a mut Writer<'w>,
+    pub(crate) v2: &'a V2Store,
+    pub(crate) v2_auth: &'a V2Auth,
+    pub(crate) members: &'a Members,
+    pub(crate) alarms: &'a Alarms,
+    pub(crate) leases: &'a Leases,
+    pub(crate) auth: &'a Auth,
+}
+
+impl<'w> CommandExecutor<'_, 'w> {
+    pub(crate) fn apply(
+        &mut self,
+        authored: CommandWithAuthor,
+        batch: &mut Batch<'_>,
+    ) -> Result<Outcome, mvcc::WriteError> {
+        let CommandWithAuthor { author, command } = authored;
+        let result = match authorize::authorize(self.auth, self.leases, &author, &command) {
+            _ if is_refused_under_nospace(&command) && self.alarms.is_raised(AlarmKind::NoSpace) => {
+                Err(CommandError::NoSpace)
+            }
+            Err(why) => Err(CommandError::Auth(why)),
+            Ok(()) => self.execute(command, batch)?,
+        };
+        move_leased_keys(self.leases, self.writer.take_lease_moves());
+        Ok(Outcome { revision: self.revision(), result, lacks_rows: self.writer.take_rows_omitted_flag() })
+    }
+
+    /// Executes an item that is not a command.
+    pub(crate) fn apply_control_item(
+        &self,
+        step: EntryItem,
+        store: &Store,
+        batch: &mut Batch<'_>,
+    ) -> Result<Outcome, ApplyError> {
+        // The effect without any content.
+        let mut result = Ok(Effect::SetMember);
+        match step {
+            EntryItem::RaiseLevel(level) => level::raise_cluster_level(store, level, batch)?,
+            EntryItem::CheckHash => {}
+            EntryItem::NameHistory(id) => history::set_history_id(store, id, self.index, batch)?,
+            EntryItem::Site(author, change) => {
+                result = self.auth.require_root(&author).map_err(CommandError::Auth).and_then(|()| {
+                    apply_site_change(self.members, change, batch).map_err(CommandError::Member)?;
+                    Ok(Effect::Members(self.members.list()))
+                });
+            }
+            _ => {
+                return Err(ApplyError::Entry {
+                    index: self.index,
+                    source: command::DecodeError::Unknown("step"),
+                });
+            }
+        }
+        Ok(Outcome { revision: self.revision(), result, lacks_rows: false })
+    }
+
+    fn execute(
+        &mut self,
+        command: Command,
+        batch: &mut Batch<'_>,
+    ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
+        Ok(match command {
+            Command::Put(put) if put.lease.is_some() && !self.leases.contains(put.lease) => {
+                Err(CommandError::LeaseNotFound)
+            }
+            Command::Put(put) => separate_command_error(self.writer.put(&put))?.map(Effect::Put),
+            Command::DeleteRange(delete) => {
+                separate_command_error(self.writer.delete_range(&delete))?.map(Effect::DeleteRange)
+            }
+            Command::Txn(txn) => {
+                let exists = |lease| self.leases.contains(lease);
+                separate_command_error(self.writer.txn_with_leases(&txn, &exists))?.map(Effect::Txn)
+            }
+            Command::Compact(revision) => {
+                separate_command_error(self.writer.compact(revision))?.map(|()| Effect::Compact)
+            }
+            Command::V2 { write, now } => Ok(Effect::V2(self.v2.apply(&write, now, batch))),
+            Command::V2Auth(change) => {
+                let verdict = self.v2_auth.apply(&change, batch);
+                self.v2.skip_indexes(verdict.indexes);
+                Ok(Effect::V2Auth(verdict.result))
+            }
+            Command::BridgedV2 { prefix, write, now, lease } => {
+                self.apply_bridged_v2_write(prefix, &write, now, lease, batch)?
+            }
+            Command::ExpireBridged { prefix, leases } => {
+                self.expire_bridged_v2_keys(prefix, &leases, batch)?
+            }
+            Command::SetMember(member) => {
+                let done = self.members.apply_member_attributes(&member, batch);
+                batch.delete(store::Family::Meta, &conversion::unpublished_member_key(member.id));
+                done.map(|()| Effect::SetMember).map_err(CommandError::Member)
+            }
+            Command::AddMember(member) => {
+                let done = self.change_members(&Change::Add(member.clone()), batch);
+                for url in member.peer_urls.iter().filter(|_| done.is_ok()) {
+                    batch.delete(store::Family::Meta, &fork::vacant_url_key(url));
+                }
+                done
+            }
+            Command::PromoteMember(id) => self.change_members(&Change::Promote(id), batch),
+            Command::UpdateMember { id, peer_urls } => {
+                self.change_members(&Change::Update { id, peer_urls }, batch)
+            }
+            Command::RemoveMember(id) => {
+                let done = self.change_members(&Change::Remove(id), batch);
+                if done.is_ok() {
+                    self.alarms.disarm_member(id, batch);
+                }
+                done
+            }
+            Command::Alarm { raise, member, kind } => {
+                let done = self.alarms.apply_alarm(raise, Alarm { member, kind }, batch);
+                Ok(Effect::Alarms(done.into_iter().collect()))
+            }
+            Command::GrantLease { id, ttl } => self.grant_lease(id, ttl, batch),
+            Command::RevokeLeases(leases) => self.revoke_leases(&leases, batch)?,
+            Command::CheckpointLeases(mut leases) => {
+                leases.retain(|lease| {
+                    self.leases.apply_checkpoint(lease.id, lease.born, lease.remaining, batch).is_ok()
+                });
+                Ok(Effect::Checkpointed(leases))
+            }
+            Command::Auth(change) => {
+                self.auth.apply(change, self.index, batch).map(Effect::Auth).map_err(CommandError::Auth)
+            }
+        })
+    }
+
+    fn grant_lease(&self, id: LeaseId, ttl: i64, batch: &mut Batch<'_>) -> Result<Effect, CommandError> {
+        let born = self.index;
+        self.leases
+            .apply_grant(id, LeaseInfo { ttl, remaining: 0, born, deadline: None }, batch)
+            .map_err(from_lease_error)?;
+        Ok(Effect::Granted { id, ttl, born })
+    }
+
+    fn revoke_leases(
+        &mut self,
+        leases: &[Revocation],
+        batch: &mut Batch<'_>,
+    ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
+        let mut revoked = Vec::new();
+        for lease in leases {
+            let Ok((born, mut keys)) = self.leases.apply_revoke_lazily(lease.id, lease.born, batch) else {
+                continue;
+            };
+            keys.try_for_each(|key| self.writer.apply_edit(KeyEdit::delete(key)))?;
+            self.writer.end_request();
+            revoked.push((lease.id, born));
+        }
+        Ok(if revoked.is_empty() { Err(CommandError::LeaseNotFound) } else { Ok(Effect::Revoked(revoked)) })
+    }
+
+    fn apply_bridged_v2_write(
+        &mut self,
+        prefix: Bytes,
+        write: &v2::Write,
+        now: v2::Timestamp,
+        lease: LeaseId,
+        batch: &mut Batch<'_>,
+    ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
+        let layout = Layout::new(prefix);
+        let mut context = self.bridge_write_context(&layout, batch);
+        let WriteOutcome { result, granted, ended } = match bridge::apply(&mut context, write, now, lease) {
+            Ok(written) => written,
+            Err(bridge::ApplyError::Lease(why)) => return Ok(Err(from_lease_error(why))),
+            Err(bridge::ApplyError::Keyspace(error)) => return Err(error),
+        };
+        let born = self.index;
+        let granted = granted.map(|bridge::GrantedLease { id, ttl, deadline }| GrantedLease {
+            id,
+            ttl,
+            born,
+            deadline,
+        });
+        let (prefix, result) = (layout.prefix().clone(), result.map(Arc::new));
+        Ok(Ok(Effect::Bridged(V2BridgeWriteResult { prefix, result, granted, ended })))
+    }
+
+    fn expire_bridged_v2_keys(
+        &mut self,
+        prefix: Bytes,
+        leases: &[Revocation],
+        batch: &mut Batch<'_>,
+    ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
+        let layout = Layout::new(prefix);
+        let mut context = self.bridge_write_context(&layout, batch);
+        let mut revoked = Vec::new();
+        for lease in leases {
+            revoked.append(&mut bridge::expire(&mut context, lease.id, lease.born)?);
+        }
+        Ok(if revoked.is_empty() { Err(CommandError::LeaseNotFound) } else { Ok(Effect::Revoked(revoked)) })
+    }
+
+    fn bridge_write_context<'r, 'b, 's>(
+        &'r mut self,
+        layout: &'r Layout,
+        batch: &'b mut Batch<'s>,
+    ) -> WriteContext<'r, 'w, 'b, 's> {
+        WriteContext { layout, writer: self.writer, leases: self.leases, batch, born: self.index }
+    }
+
+    fn change_members(&self, change: &Change, batch: &mut Batch<'_>) -> Result<Effect, CommandError> {
+        self.members.apply_change(change, batch).map_err(CommandError::Member)?;
+        Ok(Effect::Members(self.members.list()))
+    }
+
+    fn revision(&self) -> Revision {
+        self.writer.revision()
+    }
+}
+
+/// Whether a command needs space: writes that may add a v3 version, and new leases. Deletes and compactions do not.
+pub fn is_refused_under_nospace(command: &Command) -> bool {
+    match command {
+        Command::Put(_) | Command::GrantLease { .. } => true,
+        Command::Txn(txn) => contains_put(txn),
+        Command::BridgedV2 { write, .. } => {
+            !matches!(write, v2::Write::Delete { .. } | v2::Write::CompareAndDelete { .. })
+        }
+        _ => false,
+    }
+}
+
+// Checks both branches, because a rejection must not depend on what is stored. The depth of transactions is limited.
+fn contains_put(txn: &Txn) -> bool {
+    txn.success.iter().chain(&txn.failure).any(|op| match op {
+        TxnOp::Put(_) => true,
+        TxnOp::Txn(inner) => contains_put(inner),
+        TxnOp::Range(_) | TxnOp::Delete(_) => false,
+    })
+}
+
+fn from_lease_error(why: lease::LeaseError) -> CommandError {
+    match why {
+        lease::LeaseError::NotFound => CommandError::LeaseNotFound,
+        lease::LeaseError::Exists => CommandError::LeaseExists,
+        lease::LeaseError::TtlTooLarge => CommandError::LeaseTtlTooLarge,
+        lease::LeaseError::TooMany => CommandError::TooManyLeases,
+    }
+}
+
+// A rejected request is an outcome. Any other error stops the member.
+fn separate_command_error<T>(
+    result: Result<T, mvcc::WriteError>,
+) -> Result<Result<T, CommandError>, mvcc::WriteError> {
+    match result {
+        Ok(done) => Ok(Ok(done)),
+        Err(mvcc::WriteError::Refused(why)) => Ok(Err(match why {
+            mvcc::RequestError::KeyNotFound => CommandError::KeyNotFound,
+            mvcc::RequestError::LeaseNotFound => CommandError::LeaseNotFound,
+            mvcc::RequestError::Compacted => CommandError::Compacted,
+            mvcc::RequestError::FutureRevision => CommandError::FutureRevision,
+        })),
+        Err(fatal) => Err(fatal),
+    }
+}
+
+pub(crate) fn move_leased_keys(leases: &Leases, moves: Vec<LeaseMove>) {
+    for LeaseMove { key, source, target } in moves {
+        leases.apply_key_move(&key, source, target);
+    }
+}

@@ -1,0 +1,137 @@
+//! Refuses writes that add to what stays in memory, while that fills the smallest voter.
+//!
+//! This happens before the log, because applying must not depend on a member's memory.
+
+use api::ApiError;
+use bridge::Layout;
+use bytes::Bytes;
+use command::{Command, EntryItem, decode_entry_items};
+use types::v2::{Expiry, Path, Write};
+use types::{Key, KeyRange, LeaseId, Put, RangeQuery, Txn, TxnOp};
+
+use crate::member::Member;
+use crate::state::replicated::ReplicatedState;
+
+/// A v2 value is of about equal size if it is longer by at most this fraction, and this many bytes.
+const REPLACEMENT_DIVISOR: usize = 8;
+const REPLACEMENT_BYTES: usize = 256;
+/// Small growth of existing keys adds up, so it may exceed the capacity only by this fraction.
+const RESERVE_DIVISOR: usize = 8;
+/// The memory of a v2 directory that a write creates, besides its path.
+const DIRECTORY_BYTES: usize = 1 << 10;
+
+/// What a write adds to the memory of every member.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+enum Growth {
+    #[default]
+    None,
+    /// An existing key gets a lease, or a slightly longer v2 value.
+    Small,
+    Any,
+}
+
+impl Member {
+    /// Fails if the encoded command would add to the memory of a full voter.
+    pub(crate) fn check_growth(&self, data: &Bytes) -> Result<(), ApiError> {
+        let memory = &self.node.memory;
+        let Some((capacity, voter)) = memory.is_full().then(|| memory.smallest_voter()).flatten() else {
+            return Ok(());
+        };
+        let (state, bytes) = (self.node.state.load(), memory.resident_bytes());
+        let allowed =
+            if bytes < capacity + capacity / RESERVE_DIVISOR { Growth::Small } else { Growth::None };
+        let grows =
+            |item| matches!(item, EntryItem::Command(item) if growth(&state, &item.command) > allowed);
+        if !decode_entry_items(data.clone()).into_iter().flatten().any(grows) {
+            return Ok(());
+        }
+        self.metrics.growth_refused.increment(1);
+        let name =
+            state.members.list().into_iter().find(|member| member.id == voter).map(|member| member.name);
+        Err(ApiError::Broken(format!(
+            "kvorum: not enough memory for more keys: keys and leases use {} MiB, and member {} ({voter}) has room for {} MiB; \
+             nothing was written; delete keys, or raise the memory limit of that member",
+            bytes >> 20,
+            name.unwrap_or_default(),
+            capacity >> 20
+        )))
+    }
+}
+
+/// The memory for applying a v2 write that its size does not show: the value that a refresh writes again, and the parents
+/// that it may create.
+pub(crate) fn hidden_v2_bytes(state: &ReplicatedState, command: &Command) -> usize {
+    let Command::V2 { write, .. } = command else { return 0 };
+    match write {
+        Write::Set { path, refresh: true, .. }
+        | Write::Update { path, refresh: true, .. }
+        | Write::CompareAndSwap { path, refresh: true, .. } => state.v2.value_len(path).unwrap_or(0),
+        Write::Set { path, .. } | Write::Create { path, .. } => {
+            path.as_str().match_indices('/').map(|(parent_bytes, _)| parent_bytes + DIRECTORY_BYTES).sum()
+        }
+        _ => 0,
+    }
+}
+
+fn growth(state: &ReplicatedState, command: &Command) -> Growth {
+    match command {
+        Command::Put(put) => put_growth(state, put),
+        Command::Txn(txn) => txn_growth(state, txn),
+        Command::GrantLease { .. } => Growth::Any,
+        Command::V2 { write, .. } => v2_growth(write, |path, new_bytes, _| {
+            let old_bytes = state.v2.value_len(path)?;
+            Some(match new_bytes.saturating_sub(old_bytes) {
+                0 => Growth::None,
+                more if more <= old_bytes / REPLACEMENT_DIVISOR + REPLACEMENT_BYTES => Growth::Small,
+                _ => Growth::Any,
+            })
+        }),
+        Command::BridgedV2 { prefix, write, .. } => v2_growth(write, |path, _, expiry| {
+            let layout = Layout::new(prefix.clone());
+            let has_lease = expiry != Expiry::Never;
+            [layout.file_key(path), layout.dir_marker_key(path)]
+                .into_iter()
+                .find_map(|key| replacement_growth(state, Key::new(key)?, has_lease))
+        }),
+        _ => Growth::None,
+    }
+}
+
+/// Both branches count, because the state may change before the transaction is applied.
+fn txn_growth(state: &ReplicatedState, txn: &Txn) -> Growth {
+    let of_op = |op: &TxnOp| match op {
+        TxnOp::Put(put) => put_growth(state, put),
+        TxnOp::Txn(txn) => txn_growth(state, txn),
+        TxnOp::Range(_) | TxnOp::Delete(_) => Growth::None,
+    };
+    txn.success.iter().chain(&txn.failure).map(of_op).max().unwrap_or_default()
+}
+
+fn put_growth(state: &ReplicatedState, put: &Put) -> Growth {
+    replacement_growth(state, put.key.clone(), put.lease.is_some()).unwrap_or(Growth::Any)
+}
+
+/// `None` if the v3 key does not exist. Its value is not kept in memory.
+fn replacement_growth(state: &ReplicatedState, key: Key, has_lease: bool) -> Option<Growth> {
+    // Without values, this reads only the index, and cannot fail.
+    let (_, found) =
+        state.mvcc.range(&RangeQuery { keys_only: true, ..RangeQuery::new(KeyRange::single(key)) }).ok()?;
+    Some(if found.kvs.first()?.lease == LeaseId::NONE && has_lease { Growth::Small } else { Growth::None })
+}
+
+/// `replace` gives the growth of an existing node by a value of some length. A write that is going to fail gets its own error.
+fn v2_growth(write: &Write, replace: impl Fn(&Path, usize, Expiry) -> Option<Growth>) -> Growth {
+    match write {
+        Write::Create { in_order: true, .. } => Growth::Any,
+        Write::Create { path, .. } => replace(path, 0, Expiry::Never).unwrap_or(Growth::Any),
+        Write::Set { path, value, expiry, refresh: false, .. } => {
+            replace(path, value.len(), *expiry).unwrap_or(Growth::Any)
+        }
+        Write::Set { path, value, expiry, .. }
+        | Write::Update { path, value, expiry, .. }
+        | Write::CompareAndSwap { path, value, expiry, .. } => {
+            replace(path, value.len(), *expiry).unwrap_or_default()
+        }
+        Write::Delete { .. } | Write::CompareAndDelete { .. } | Write::Expire { .. } => Growth::None,
+    }
+}
