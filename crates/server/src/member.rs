@@ -113,6 +113,11 @@ impl Member {
         self.node.shared.wait_stop_reason().await
     }
 
+    /// Whether the member has stopped only to free its memory for a snapshot, and should be started again at once.
+    pub fn needs_restart(&self) -> bool {
+        self.node.shared.has_stopped_for_snapshot()
+    }
+
     /// Waits until this member can serve clients: it has applied everything that was committed when it started, and
     /// the cluster knows its name and URLs. Before that, its keys, users and members may be those of any earlier time.
     pub async fn wait_ready(&self) {

@@ -270,7 +270,7 @@ async fn serve_member(
         ping_interval.abort();
         ended
     };
-    if ended.is_err() && member_config.startup.would_continue_recovery() {
+    if ended.is_err() && (member.needs_restart() || member_config.startup.would_continue_recovery()) {
         // Open requests would wait for a quorum, or read the old history. For the data, this is the same as a crash.
         let error = process::restart();
         warn!(%error, "cannot restart in order to go on with the recovery; start this member again");

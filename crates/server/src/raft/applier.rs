@@ -35,7 +35,7 @@ use crate::raft::snapshot_recv::SnapshotFetcher;
 use crate::state::memory::MemoryState;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 use crate::state::space::SpaceBudget;
-use crate::state::status::SharedStatus;
+use crate::state::status::{SNAPSHOT_RESTART_REASON, SharedStatus};
 use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::DatabaseGenerations;
 use crate::watch::dispatcher::WatchDispatcher;
@@ -140,7 +140,7 @@ impl Applier {
 
     /// Fetches the wanted snapshot.
     pub(crate) async fn fetch_snapshot(&self) {
-        self.context.fetcher.fetch().await;
+        self.context.fetcher.fetch(&self.context.memory).await;
     }
 
     /// Deletes databases that have no readers any more, and snapshots that are no longer needed.
@@ -181,7 +181,14 @@ impl Applier {
     fn install_snapshot(&self, databases: &DatabaseGenerations, id: SnapshotId) -> Result<(), String> {
         let prepared = self.context.fetcher.take_prepared_database(id).ok_or("it was not fetched")?;
         let mut apply_state = self.apply_state.lock();
-        let machine = databases.activate_prepared_database(prepared, apply_state.machine.store())?;
+        let Some(machine) = databases.activate_prepared_database(prepared, apply_state.machine.store())?
+        else {
+            tracing::warn!(
+                "restarting in order to load a snapshot, because its keys do not fit into memory beside the old ones"
+            );
+            self.context.shared.stop_for_recovery(SNAPSHOT_RESTART_REASON.to_owned());
+            return Err(SNAPSHOT_RESTART_REASON.to_owned());
+        };
         // Everything that was read from the old state is committed, so the new state contains it.
         let replicated = ReplicatedState::new(&machine);
         // Tokens that were issued or revoked meanwhile are unknown. Clients without a valid token request a new one.

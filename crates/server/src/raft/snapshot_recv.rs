@@ -19,6 +19,8 @@ use transport::Transport;
 use types::{ClusterId, Index};
 
 use crate::metrics::maintenance::MaintenanceMetrics;
+use crate::raft::peer_version::query_peer_version;
+use crate::state::memory::MemoryState;
 use crate::state::status::SharedStatus;
 use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::{DatabaseGenerations, PreparedDatabase};
@@ -29,6 +31,8 @@ const MANIFEST_BYTES_MAX: usize = 64 << 20;
 const FAILED_ATTEMPTS_MAX: u32 = 5;
 /// How much must stay free on the disk, in bytes.
 const RESERVE_BYTES: u64 = 64 << 20;
+/// The time limit for asking the sender about its memory.
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause after a failed attempt.
 const RETRY_PAUSE: Duration = Duration::from_millis(200);
 /// How many snapshots can wait to be installed: one that Raft is about to install, and a newer one. A third is not
@@ -120,13 +124,15 @@ impl SnapshotFetcher {
     }
 
     /// Fetches the snapshot that is wanted.
-    pub(crate) async fn fetch(&self) {
+    pub(crate) async fn fetch(&self, memory: &MemoryState) {
         let Some(offer) = self.wanted.borrow().clone() else { return };
         let text = String::from_utf8_lossy(&offer.mark.id).into_owned();
         let id = text.parse::<SnapshotId>();
         let named = SnapshotId { index: offer.mark.index, term: offer.mark.term };
         let ended = match (&self.databases, id) {
-            (Some(databases), Ok(id)) if id == named => self.fetch_and_prepare(databases, &offer, id).await,
+            (Some(databases), Ok(id)) if id == named => {
+                self.fetch_and_prepare(databases, &offer, id, memory).await
+            }
             (None, _) => Err(FetchError::Failed("the database is in memory".to_owned())),
             _ => Err(FetchError::Failed("its name is not valid".to_owned())),
         };
@@ -153,6 +159,7 @@ impl SnapshotFetcher {
         databases: &DatabaseGenerations,
         offer: &SnapshotOffer,
         id: SnapshotId,
+        memory: &MemoryState,
     ) -> Result<(), FetchError> {
         {
             let prepared = self.prepared.lock();
@@ -168,6 +175,7 @@ impl SnapshotFetcher {
         }
         let began = Instant::now();
         tracing::info!(from = %offer.from, snapshot = %id, "fetching a snapshot from the leader");
+        let new_bytes = self.query_resident_bytes(offer).await.unwrap_or(memory.resident_bytes());
         let dir = databases.snap_dir();
         let receiving = self.work.start_snapshot_receive(offer.from);
         let fetched = tokio::select! {
@@ -179,7 +187,7 @@ impl SnapshotFetcher {
         tracing::info!(from = %offer.from, snapshot = %id, bytes, took = ?began.elapsed(), "fetched a snapshot");
         let began = Instant::now();
         let prepared = databases
-            .open_received_snapshot(&dir.join(id.receive_folder()), id)
+            .open_received_snapshot(&dir.join(id.receive_folder()), id, memory.fits_second_state(new_bytes))
             .map_err(FetchError::Unusable)?;
         self.prepared.lock().push(prepared);
         tracing::info!(
@@ -187,6 +195,12 @@ impl SnapshotFetcher {
             "prepared a snapshot; it will replace this member's state"
         );
         Ok(())
+    }
+
+    /// The memory of the sender's state, which is about that of its snapshot. Versions before 0.5 do not tell.
+    async fn query_resident_bytes(&self, offer: &SnapshotOffer) -> Option<usize> {
+        let answer = tokio::time::timeout(QUERY_TIMEOUT, query_peer_version(&self.transport, offer.from));
+        answer.await.ok()??["residentBytes"].as_u64()?.try_into().ok()
     }
 
     async fn fetch_with_retries(

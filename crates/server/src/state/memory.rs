@@ -91,6 +91,14 @@ impl MemoryState {
         self.capacity.is_some_and(|capacity| self.resident_bytes() >= capacity) && !self.is_full()
     }
 
+    /// Whether the state of a snapshot, which has `new_bytes`, can be loaded while this one is in use. It is also true if this
+    /// one is too small to matter.
+    pub(crate) fn fits_second_state(&self, new_bytes: usize) -> bool {
+        let bytes = self.resident_bytes();
+        capacity_bytes(self.limit, 0)
+            .is_none_or(|capacity| bytes + new_bytes <= capacity || bytes <= capacity / 16)
+    }
+
     /// Whether rows that a full disk keeps in memory have helped to use more than `fraction` of the limit.
     pub(crate) fn is_filled_by_unflushed(&self, store: &Store, fraction: f64) -> bool {
         store.are_flushes_paused()

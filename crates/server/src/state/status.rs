@@ -28,6 +28,9 @@ pub enum StopReason {
     Removed,
 }
 
+/// Why a member stops that has installed a snapshot without loading it.
+pub(crate) const SNAPSHOT_RESTART_REASON: &str = "the next start loads the snapshot";
+
 /// etcd's message for a removed member.
 pub(crate) const REMOVED_MESSAGE: &str = "the member has been permanently removed from the cluster";
 
@@ -274,9 +277,13 @@ impl SharedStatus {
         self.stop_for_recovery(RefuseReason::Fenced(verdict).to_string());
     }
 
-    /// Stops the member without an error, because its next start goes on with a recovery.
+    /// Stops the member without an error, because its next start goes on with a recovery or a snapshot.
     pub(crate) fn stop_for_recovery(&self, reason: String) {
         self.stop_with_reason.send_modify(|end| *end = end.take().or(Some(StopReason::Failed(reason))));
+    }
+
+    pub(crate) fn has_stopped_for_snapshot(&self) -> bool {
+        matches!(&*self.stop_with_reason.borrow(), Some(StopReason::Failed(reason)) if reason == SNAPSHOT_RESTART_REASON)
     }
 
     fn record_verdict(&self, verdict: Verdict) {

@@ -2,8 +2,9 @@
 //!
 //! First, a snapshot is opened, and everything that the state machine keeps in memory is read, while nothing waits
 //! for it ([`DatabaseGenerations::open_received_snapshot`]). Then the WAL's thread only has to make it the live one ([`DatabaseGenerations::activate_prepared_database`]).
+//! If both states do not fit into memory, the new one is read by a restart instead.
 //!
-//! INVARIANT: the new database is complete, durable and readable before it becomes the live one. Until then, a start
+//! INVARIANT: the new database is complete, durable and open before it becomes the live one. Until then, a start
 //! uses the old one.
 
 use std::fs;
@@ -22,7 +23,9 @@ use crate::storage::load;
 /// A database that can become the live one.
 pub(crate) struct PreparedDatabase {
     id: SnapshotId,
-    machine: StateMachine,
+    store: Arc<Store>,
+    /// `None` if it does not fit into memory beside the live one.
+    machine: Option<StateMachine>,
     path: PathBuf,
 }
 
@@ -57,21 +60,23 @@ impl DatabaseGenerations {
         self.live_dir.lock().clone()
     }
 
-    /// Opens a received snapshot next to the live database. Takes as long as a start.
+    /// Opens a received snapshot next to the live database. If it `loads_state`, that takes as long as a start.
     pub(crate) fn open_received_snapshot(
         &self,
         received: &Path,
         id: SnapshotId,
+        loads_state: bool,
     ) -> Result<PreparedDatabase, String> {
         let path =
             self.generations.move_in_snapshot_db(received, id.index).map_err(|error| error_chain(&error))?;
-        let store = Store::open(&path, &self.options).map_err(|error| error_chain(&error))?;
-        let machine = load::open_state_machine(Arc::new(store), None).map_err(|error| error_chain(&error))?;
-        let position = Position { index: id.index, term: id.term };
-        if machine.position() != position {
-            return Err(format!("it contains the state after index {}", machine.position().index));
+        let store = Arc::new(Store::open(&path, &self.options).map_err(|error| error_chain(&error))?);
+        let found = Position::load(&store).map_err(|error| error_chain(&error))?.unwrap_or_default();
+        if found != (Position { index: id.index, term: id.term }) {
+            return Err(format!("it contains the state after index {}", found.index));
         }
-        Ok(PreparedDatabase { id, machine, path })
+        let machine = loads_state.then(|| load::open_state_machine(Arc::clone(&store), None));
+        let machine = machine.transpose().map_err(|error| error_chain(&error))?;
+        Ok(PreparedDatabase { id, store, machine, path })
     }
 
     /// Durably makes a database the live one. The old one is deleted when it has no readers any more.
@@ -79,8 +84,8 @@ impl DatabaseGenerations {
         &self,
         prepared: PreparedDatabase,
         old: &Arc<Store>,
-    ) -> Result<StateMachine, String> {
-        let PreparedDatabase { id, machine, path } = prepared;
+    ) -> Result<Option<StateMachine>, String> {
+        let PreparedDatabase { id, machine, path, .. } = prepared;
         let position = Position { index: id.index, term: id.term };
         fail::fail_point!("before-snapshot-install");
         self.generations.activate(position).map_err(|error| error_chain(&error))?;
@@ -92,7 +97,7 @@ impl DatabaseGenerations {
 
     /// Discards a prepared database.
     pub(crate) fn discard_prepared_database(&self, prepared: PreparedDatabase) {
-        self.schedule_removal(prepared.machine.store(), prepared.path);
+        self.schedule_removal(&prepared.store, prepared.path);
     }
 
     /// Whether there is already a database with the state after this entry: live, prepared, or not deleted yet.

@@ -10,21 +10,19 @@ use consensus::ProposalKind;
 use serde_json::Value;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
-use transport::Transport;
 use types::{FIRST_LEVEL, HISTORY_LEVEL, HistoryId, HistoryState, LEVEL, MemberId};
 
 use crate::config::VERSION;
 use crate::node::Node;
+use crate::raft::peer_version::query_peer_version;
 use crate::state::ticket::WriteTicket;
 
 /// The time limit for asking one peer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 /// The same if all are asked for an overview.
 const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(1);
-/// The maximum length of an answer.
-const ANSWER_BYTES_MAX: usize = 4096;
 
-/// The body of `/version` on the peer port: etcd's fields, and this member's version, level, progress, origin of data, capacity,
+/// The body of `/version` on the peer port: etcd's fields, and this member's version, level, progress, origin of data, memory,
 /// and whether it must not be promoted.
 pub(crate) fn version_json(
     node: Option<&Node>,
@@ -37,6 +35,7 @@ pub(crate) fn version_json(
         "applied": node.map(|node| node.shared.applied_index().0), "restoreHash": restore_hash,
         "history": history.map(|history| history.to_string()), "unfitToVote": node.map(Node::is_unfit_to_vote),
         "health": node.map(Node::health), "memoryCapacity": node.and_then(|node| node.memory.capacity),
+        "residentBytes": node.map(|node| node.memory.resident_bytes()),
     });
     fields.to_string()
 }
@@ -100,9 +99,4 @@ pub(crate) async fn query_peer_versions(
         });
     }
     queries.join_all().await.into_iter().flatten().collect()
-}
-
-async fn query_peer_version(transport: &Transport, peer: MemberId) -> Option<Value> {
-    let answer = transport.get(peer, "/version").await.ok()?.read_to_end(ANSWER_BYTES_MAX).await.ok()?;
-    serde_json::from_slice(&answer).ok()
 }
