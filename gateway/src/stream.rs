@@ -165,6 +165,28 @@ impl ResponseWriter {
         Ok(())
     }
 
+    pub(crate) fn is_json(&self) -> bool {
+        matches!(self.format, ResponseFormat::Json(_))
+    }
+
+    /// Writes the line of JSON for a response without its `start` and its `end`. With its start, it counts as a response.
+    pub(crate) fn write_part_of_line(
+        &mut self,
+        answer: &impl Message,
+        start: &[u8],
+        end: &[u8],
+    ) -> Result<(), RpcError> {
+        let mut line = BytesMut::new();
+        if let ResponseFormat::Json(lines) = &self.format {
+            lines.put_line(&mut line, answer)?;
+        }
+        let part = line.strip_prefix(start).and_then(|rest| rest.strip_suffix(end));
+        self.buffer.put_slice(part.expect("the caller knows the fields of its response"));
+        self.uncounted.0 += u64::from(start.is_empty());
+        self.uncounted.1 += answer.encoded_len() as u64;
+        Ok(())
+    }
+
     /// Whether responses can be written in chunks that are already encoded.
     pub(crate) fn accepts_chunks(&self) -> bool {
         matches!(self.format, ResponseFormat::Grpc { gzip: false })
@@ -172,7 +194,7 @@ impl ResponseWriter {
 
     /// Starts a response of `length` encoded bytes, whose chunks are written with [`ResponseWriter::write_chunk`].
     pub(crate) fn begin_message(&mut self, length: usize) {
-        debug_assert!(self.accepts_chunks());
+        debug_assert!(!self.is_json());
         grpc_frame::put_prefix(&mut self.buffer, length);
         self.count_response(length);
     }
@@ -317,7 +339,7 @@ impl StreamBody {
         let counter = CallMetricsGuard::start(&call.shared, call.rpc);
         let pending_output = Arc::clone(&call.responses.pending_output);
         let charge = call.responses.charge.new_on_same_account(0);
-        let json = matches!(call.responses.format, ResponseFormat::Json(_));
+        let json = call.responses.is_json();
         let time_left = call.metadata.time_left();
         let shutdown = call.rpc.is_long_lived_stream().then(|| shutdown.signal());
         let future = begin(call);

@@ -38,13 +38,23 @@ pub enum WatchBody {
     },
     /// Events in order. All events of a revision are in the same response.
     Events {
-        /// The events; never empty.
+        /// The events; never empty, unless [`WatchStream::allow_stored_events`] was called.
         events: Arc<[Arc<SharedEvent>]>,
         /// Whether the watch allows the response to be split into fragments.
         fragment: bool,
     },
     /// All events up to the revision in the header have been sent.
     Progress,
+}
+
+/// The events of one revision that are too large to hold at once. There may be none.
+#[async_trait::async_trait]
+pub trait StoredEvents: Send {
+    /// The next events, or `None` after the last. An error must end the stream.
+    async fn next(&mut self) -> Result<Option<Arc<[Arc<SharedEvent>]>>, ApiError>;
+
+    /// Starts again with the first event.
+    fn rewind(&mut self);
 }
 
 /// All watches of one stream. Dropping it ends them.
@@ -66,6 +76,14 @@ pub trait WatchStream: Send {
     #[expect(deprecated, reason = "earlier implementations have only that method")]
     fn next_buffered(&mut self) -> Option<WatchReply> {
         self.at_hand()
+    }
+
+    /// Allows responses whose events have to be read through [`WatchStream::take_stored_events`].
+    fn allow_stored_events(&mut self) {}
+
+    /// The events of the last response, if that does not have them.
+    fn take_stored_events(&mut self) -> Option<Box<dyn StoredEvents>> {
+        None
     }
 
     #[doc(hidden)]

@@ -16,6 +16,7 @@ use quick_cache::{OptionsBuilder, Weighter};
 use rustc_hash::FxHasher;
 use store::{Family, ReadSnapshot, StoreError};
 
+use crate::budget::ResponseBudget;
 use crate::events::Change;
 use crate::history::versions;
 use crate::row::{self, ChangeKind, ChangePosition, KeyMeta, VersionRecord};
@@ -149,11 +150,20 @@ impl Mvcc {
     pub(crate) fn read_versions(
         &self,
         wanted: &[(&[u8], ChangePosition)],
+        budget: &ResponseBudget,
     ) -> Result<Vec<Option<StoredVersion>>, ReadError> {
+        let count = |stored: Option<StoredVersion>| {
+            budget.consume(stored.as_ref().map_or(0, |stored| stored.value.len()));
+            budget.check_not_used_up().map(|()| stored)
+        };
         if wanted.len() < MULTI_READ_MIN {
-            return wanted.iter().map(|(key, position)| self.read_version(None, key, *position)).collect();
+            return wanted
+                .iter()
+                .map(|(key, position)| count(self.read_version(None, key, *position)?))
+                .collect();
         }
-        let mut found: Vec<_> = wanted.iter().map(|(_, position)| self.cache.get(*position)).collect();
+        let mut found: Vec<_> =
+            wanted.iter().map(|(_, position)| count(self.cache.get(*position))).collect::<Result<_, _>>()?;
         let mut missed: Vec<_> = wanted.iter().zip(&mut found).filter(|(_, found)| found.is_none()).collect();
         if !missed.is_empty() {
             missed.sort_unstable_by_key(|((key, position), _)| (*key, Reverse(*position)));
@@ -163,7 +173,7 @@ impl Mvcc {
                 |(wanted, _)| **wanted,
                 &mut |item, record| {
                     let ((_, position), found) = item;
-                    **found = record.map(|record| StoredVersion::new(record, *position));
+                    **found = count(record.map(|record| StoredVersion::new(record, *position)))?;
                     Ok(ControlFlow::Continue(()))
                 },
             )?;

@@ -10,7 +10,7 @@ use types::{KeyRange, Revision};
 use crate::ReadError;
 use crate::row::{ChangeKind, ChangePosition, EventRecord};
 
-/// The limit for the keys in [`RangeDelta::replaced`], in bytes.
+/// The limit for the keys in [`RangeDelta::replaced`], in bytes, unless that is more than an eighth of the store's memory.
 const BYTES_MAX: usize = 16 << 20;
 /// The memory of an entry besides its key.
 const ENTRY_BYTES: usize = 64;
@@ -54,7 +54,7 @@ impl RangeDelta {
         let span = Span { lower: after(self.until), upper: after(until) };
         let mut cursor = snapshot.scan(Family::Revisions, &span, Direction::Forward);
         while let Some((row_key, record)) = cursor.row() {
-            if self.changes_left == 0 || self.bytes > BYTES_MAX {
+            if self.changes_left == 0 || self.bytes > BYTES_MAX.min(snapshot.memory_bytes() / 8) {
                 return Ok(None);
             }
             self.changes_left -= 1;

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use store::{Direction, Family, Span};
 use types::{EventKind, KeyRange, KeyValue, LeaseId, RangeEnd, RangeQuery, Revision};
 
+use crate::budget::ResponseBudget;
 use crate::cache::StoredVersion;
 use crate::key_index_cache::changes_after;
 use crate::range_query::{BytesArena, RangeEntry};
@@ -253,9 +254,18 @@ impl Mvcc {
 
     /// Like [`Self::load_value`] for many changes, in place. Cheaper than one by one.
     pub fn load_values<'a>(&self, changes: impl Iterator<Item = &'a mut Change>) -> Result<(), ReadError> {
+        self.load_values_within(changes, usize::MAX)
+    }
+
+    /// Like [`Self::load_values`], unless they reach `bytes_max`: [`ReadError::TooLarge`].
+    pub fn load_values_within<'a>(
+        &self,
+        changes: impl Iterator<Item = &'a mut Change>,
+        bytes_max: usize,
+    ) -> Result<(), ReadError> {
         let changes: Vec<_> = changes.filter(|change| !change.is_loaded()).collect();
         let wanted: Vec<_> = changes.iter().map(|change| (change.key(), change.meta.modified)).collect();
-        let found = self.read_versions(&wanted)?;
+        let found = self.read_versions(&wanted, &ResponseBudget::new(bytes_max))?;
         for (change, stored) in changes.into_iter().zip(found) {
             *change = self.change_with_value(change, stored)?;
         }
@@ -274,7 +284,16 @@ impl Mvcc {
 
     /// [`Self::kv_before_revision`] of many changes, in their order. Cheaper than one by one.
     pub fn kvs_before_revision(&self, changes: &[&Change]) -> Result<Vec<Option<KeyValue>>, ReadError> {
-        let compacted = self.compacted_revision();
+        self.kvs_before_revision_within(changes, usize::MAX)
+    }
+
+    /// Like [`Self::kvs_before_revision`], unless their values reach `bytes_max`: [`ReadError::TooLarge`].
+    pub fn kvs_before_revision_within(
+        &self,
+        changes: &[&Change],
+        bytes_max: usize,
+    ) -> Result<Vec<Option<KeyValue>>, ReadError> {
+        let (compacted, budget) = (self.compacted_revision(), ResponseBudget::new(bytes_max));
         let is_replaced_version = |change: &Change| {
             !change.is_creation()
                 && change.prev_revision() < change.revision()
@@ -282,12 +301,14 @@ impl Mvcc {
         };
         let replacing = changes.iter().filter(|change| is_replaced_version(change));
         let wanted: Vec<_> = replacing.map(|change| (change.key(), change.prev_revision)).collect();
-        let mut found = self.read_versions(&wanted)?.into_iter();
+        let mut found = self.read_versions(&wanted, &budget)?.into_iter();
         let before = |change: &&Change| {
             if is_replaced_version(change) {
                 self.to_prev_kv(change, found.next().flatten())
             } else {
-                self.kv_before_revision(change)
+                let before = self.kv_before_revision(change)?;
+                budget.consume(before.as_ref().map_or(0, |kv| kv.value.len()));
+                budget.check_not_used_up().map(|()| before)
             }
         };
         changes.iter().map(before).collect()

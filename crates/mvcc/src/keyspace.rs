@@ -88,7 +88,16 @@ impl Mvcc {
         Ok(Self::from_state(ValueCache::new(store.value_cache_bytes()), store, state))
     }
 
-    pub(crate) fn from_state(cache: ValueCache, store: Arc<Store>, state: PublishedState) -> Self {
+    /// The history as it is now, which no later compaction changes. It serves only the methods that read changes, because it
+    /// has no live keys. While it exists, the database keeps its rows.
+    #[must_use]
+    pub fn pin_history(&self) -> Self {
+        let state = self.state.read();
+        let pinned = PublishedState { index: Index::new(), ..*state };
+        Self::from_state(ValueCache::new(0), Arc::new(self.store.read_only_view()), pinned)
+    }
+
+    fn from_state(cache: ValueCache, store: Arc<Store>, state: PublishedState) -> Self {
         let mvcc = Self {
             cache,
             spill_lock: RwLock::new(()),

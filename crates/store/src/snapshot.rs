@@ -32,6 +32,11 @@ impl<'a> ReadSnapshot<'a> {
         Self { store: self.store, snapshot: self.snapshot.clone(), fills_cache: false }
     }
 
+    /// See [`Store::memory_bytes`].
+    pub fn memory_bytes(&self) -> usize {
+        self.store.memory_bytes()
+    }
+
     /// Whether a block that is added to the cache would evict another one.
     pub fn is_block_cache_full(&self) -> bool {
         let capacity = self.store.budget.cache_bytes.load(Ordering::Relaxed);

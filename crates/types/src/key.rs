@@ -30,7 +30,7 @@ impl AsRef<[u8]> for Key {
 }
 
 /// The end of a key range.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub enum RangeEnd {
     /// The range has a single key.
     Single,
@@ -41,7 +41,7 @@ pub enum RangeEnd {
 }
 
 /// A key range, as described by etcd's `key` and `range_end`.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub struct KeyRange {
     /// The first key. Empty only if the range has all keys.
     pub start: Bytes,

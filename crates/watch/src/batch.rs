@@ -4,7 +4,7 @@ use std::sync::{Arc, OnceLock};
 
 use bytes::{BufMut, Bytes, BytesMut};
 use mvcc::{Change, Mvcc, ReadError};
-use types::{Event, EventKind, KeyValue, Revision, SharedEvent};
+use types::{Event, KeyValue, Revision, SharedEvent};
 
 use crate::watcher::EventFilter;
 
@@ -87,18 +87,23 @@ impl ChangeBatch {
     }
 
     /// Reads what is needed, up to the end of the revision in which `bytes_max` is reached. If that is not the last one,
-    /// drops the rest, and returns the revision up to which the batch is complete.
+    /// drops the rest, and returns the revision up to which the batch is complete. It also ends before a revision that
+    /// exceeds `revision_bytes_max`, and fails with [`ReadError::TooLarge`] if that is the first.
     pub(crate) fn load_needed_values(
         &mut self,
         mvcc: &Mvcc,
         bytes_max: usize,
+        revision_bytes_max: usize,
     ) -> Result<Option<Revision>, ReadError> {
         let (mut bytes, mut complete) = (0, 0);
         for items in self.items.chunk_by_mut(|one, next| one.change.revision() == next.change.revision()) {
             if complete > 0 && bytes >= bytes_max {
                 break;
             }
-            bytes += load_revision(items, mvcc)?;
+            match load_revision(items, mvcc, revision_bytes_max) {
+                Err(ReadError::TooLarge) if complete > 0 => break,
+                loaded => bytes += loaded?,
+            }
             complete += items.len();
         }
         let until = self.items.get(complete).map(|next| Revision(next.change.revision().0 - 1));
@@ -124,13 +129,8 @@ impl ChangeBatch {
         from: Revision,
         mvcc: &Mvcc,
     ) -> Result<Result<EventsWithSize, SkipReason>, ReadError> {
-        let is_wanted = |item: &BatchItem| {
-            let is_kind_wanted = match item.change.kind() {
-                EventKind::Put => event_filter.wants_puts(),
-                EventKind::Delete => event_filter.wants_deletes(),
-            };
-            is_kind_wanted && item.change.revision() >= from
-        };
+        let is_wanted =
+            |item: &BatchItem| event_filter.wants(item.change.kind()) && item.change.revision() >= from;
         if event_filter.wants_prev_kv() {
             let items = hits.iter().map(|(_, at)| &self.items[*at as usize]);
             let lookups = items.filter(|item| is_wanted(item) && item.lacks_prev_kv()).count();
@@ -179,7 +179,7 @@ impl BatchItem {
         if let PrevKv::Known(Some(previous)) = &self.previous { previous.value.len() } else { 0 }
     }
 
-    /// The event with the previous value, which must have been looked up.
+    /// The event with the previous value, if that was looked up.
     fn event_with_prev_kv(&mut self) -> Arc<SharedEvent> {
         let PrevKv::Known(previous @ Some(_)) = &self.previous else { return self.event_without_prev_kv() };
         Arc::clone(
@@ -188,14 +188,31 @@ impl BatchItem {
     }
 }
 
-/// Reads what is needed of the changes of one revision. Returns its size in bytes.
-fn load_revision(items: &mut [BatchItem], mvcc: &Mvcc) -> Result<usize, ReadError> {
-    mvcc.load_values(
+/// The events of some changes of one revision, unless their values exceed `bytes_max`.
+pub(crate) fn load_events(
+    changes: Vec<Change>,
+    has_prev_kv: bool,
+    mvcc: &Mvcc,
+    bytes_max: usize,
+) -> Result<EventsWithSize, ReadError> {
+    let mut items = ChangeBatch::new(changes, 0).items;
+    for item in &mut items {
+        item.need = if has_prev_kv { NeededValues::PrevKv } else { NeededValues::Value };
+    }
+    let bytes = load_revision(&mut items, mvcc, bytes_max)? + items.len() * EVENT_BYTES;
+    Ok((items.iter_mut().map(BatchItem::event_with_prev_kv).collect(), bytes))
+}
+
+/// Reads what is needed of the changes of one revision. Returns its size in bytes. A single change may exceed `bytes_max`.
+fn load_revision(items: &mut [BatchItem], mvcc: &Mvcc, bytes_max: usize) -> Result<usize, ReadError> {
+    let bytes_max = if items.len() > 1 { bytes_max } else { usize::MAX };
+    mvcc.load_values_within(
         items.iter_mut().filter(|item| item.need >= NeededValues::Value).map(|item| &mut item.change),
+        bytes_max,
     )?;
     let lacking = items.iter_mut().filter(|item| item.need == NeededValues::PrevKv && item.lacks_prev_kv());
     let (changes, targets): (Vec<_>, Vec<_>) = lacking.map(|item| (&item.change, &mut item.previous)).unzip();
-    for (target, previous) in targets.into_iter().zip(mvcc.kvs_before_revision(&changes)?) {
+    for (target, previous) in targets.into_iter().zip(mvcc.kvs_before_revision_within(&changes, bytes_max)?) {
         *target = PrevKv::Known(previous);
     }
     let needed = items.iter().filter(|item| item.need >= NeededValues::Value);

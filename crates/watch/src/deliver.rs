@@ -106,7 +106,7 @@ impl Hub {
     }
 
     /// Offers pending replies to the outboxes. Watches whose replies do not fit are blocked until there is space.
-    fn flush_pending_replies(&mut self) {
+    pub(crate) fn flush_pending_replies(&mut self) {
         let mut touched = std::mem::take(&mut self.touched);
         for at in touched.drain(..) {
             let stream = &mut self.streams[at as usize];
@@ -116,10 +116,11 @@ impl Hub {
                 self.wake_batch.wake(waker, stream.outbox.local_waker());
             }
             for PendingReply { slot, reply, .. } in pending.drain(..) {
-                if let Body::Events { events, .. } = reply.body
-                    && let Some(first) = events.first()
-                {
-                    self.block_watcher(slot, first.event.kv.mod_revision);
+                if let Body::Events { events, .. } = reply.body {
+                    self.block_watcher(
+                        slot,
+                        events.first().map_or(reply.revision, |first| first.event.kv.mod_revision),
+                    );
                 }
             }
             // Keep the vector for reuse, unless it has become large.
@@ -161,6 +162,7 @@ fn queue_reply(
         reply: Reply { id: watcher.id, revision, body },
         bytes,
         own_bytes,
+        stored: None,
     });
 }
 

@@ -89,6 +89,9 @@ impl Stream {
 pub struct Hub {
     pub(crate) mvcc: Arc<Mvcc>,
     pub(crate) limits: Limits,
+    /// The size from which a revision is large, and the histories from which streams read such revisions.
+    pub(crate) revision_bytes_max: usize,
+    pub(crate) pinned: Vec<crate::large_revision::PinnedHistory>,
     /// The revision up to which the synced watches have received everything.
     pub(crate) synced_revision: Revision,
     pub(crate) watchers: Arena<Watcher>,
@@ -115,6 +118,8 @@ impl Hub {
             synced_revision: mvcc.revision(),
             mvcc,
             limits,
+            revision_bytes_max: usize::MAX,
+            pinned: Vec::new(),
             watchers: Arena::default(),
             synced: WatcherIndex::default(),
             lagging: WatcherIndex::default(),

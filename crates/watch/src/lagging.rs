@@ -14,8 +14,12 @@ use slab::Slab;
 use types::Revision;
 
 use crate::batch::{ChangeBatch, NeededValues};
+use crate::large_revision::LargeRevision;
 use crate::watcher::NO_SLOT;
 use crate::{Hub, Limits};
+
+/// The memory of a change and its event, besides its values.
+const CHANGE_BYTES: usize = 512;
 
 /// Watches that have received everything before the same revision.
 pub(crate) struct UnsyncedGroup {
@@ -34,8 +38,20 @@ pub(crate) struct UnsyncedGroups {
     /// The position of the next read, and whether a read is in progress.
     position: Revision,
     is_reading: bool,
-    /// A part of the history whose values are to be read next.
-    unloaded: Option<HistoryChunk>,
+    /// A part of the history of which more is to be read next.
+    unloaded: Option<HistoryPart>,
+}
+
+impl UnsyncedGroups {
+    /// The watches that need `next` now.
+    pub(crate) fn members_at(&self, next: Revision) -> &[u32] {
+        self.by_next.get(&next).map_or(&[], |at| &self.all[*at as usize].members)
+    }
+}
+
+enum HistoryPart {
+    Chunk(HistoryChunk),
+    Large(LargeRevision),
 }
 
 /// All changes from one revision up to another.
@@ -46,16 +62,43 @@ struct HistoryChunk {
 }
 
 impl HistoryChunk {
-    fn read_keys(mvcc: &Mvcc, from: Revision, limits: &Limits) -> Result<Self, ReadError> {
-        let (changes, _) =
-            mvcc.changes_without_values(from, 0, limits.piece_changes_max, limits.piece_bytes_max, |_| {
-                false
-            })?;
-        Ok(Self { from, until: changes.until, batch: ChangeBatch::new(changes.list, usize::MAX) })
+    /// Ends before a revision that exceeds `revision_bytes_max`, and fails with [`ReadError::TooLarge`] if that is the first.
+    fn read_keys(
+        mvcc: &Mvcc,
+        from: Revision,
+        limits: &Limits,
+        revision_bytes_max: usize,
+    ) -> Result<Self, ReadError> {
+        let Limits { piece_changes_max, piece_bytes_max, .. } = *limits;
+        let read = |from, first| {
+            mvcc.changes_without_values(from, first, piece_changes_max, piece_bytes_max, |_| true)
+        };
+        let (mvcc::HistoryChunk { mut until, mut list, .. }, mut next) = read(from, 0)?;
+        let (last, mut bytes) = (until.next(), 0);
+        while next > 0 && until < last && bytes < revision_bytes_max {
+            let more;
+            (more, next) = read(last, next)?;
+            bytes += more.list.iter().map(|change| CHANGE_BYTES + change.key().len()).sum::<usize>();
+            list.extend(more.list);
+            until = more.until.min(last);
+        }
+        if next > 0 && until < from {
+            return Err(ReadError::TooLarge);
+        }
+        list.retain(|change| change.revision() <= until);
+        Ok(Self { from, until, batch: ChangeBatch::new(list, usize::MAX) })
     }
 
-    fn read_values(mut self, mvcc: &Mvcc, limits: &Limits) -> Result<Self, ReadError> {
-        self.until = self.batch.load_needed_values(mvcc, limits.piece_bytes_max)?.unwrap_or(self.until);
+    fn read_values(
+        mut self,
+        mvcc: &Mvcc,
+        limits: &Limits,
+        revision_bytes_max: usize,
+    ) -> Result<Self, ReadError> {
+        self.until = self
+            .batch
+            .load_needed_values(mvcc, limits.piece_bytes_max, revision_bytes_max)?
+            .unwrap_or(self.until);
         // Previous values may be missing after a compaction in between.
         if self.from < mvcc.compacted_revision() { Err(ReadError::Compacted) } else { Ok(self) }
     }
@@ -65,19 +108,24 @@ impl HistoryChunk {
 pub struct HistoryFetch {
     mvcc: Arc<Mvcc>,
     from: Revision,
-    unloaded: Option<HistoryChunk>,
+    unloaded: Option<HistoryPart>,
     limits: Limits,
+    revision_bytes_max: usize,
 }
 
 /// The result of a [`HistoryFetch`].
-pub struct FetchedHistory(Result<HistoryChunk, ReadError>);
+pub struct FetchedHistory(Result<HistoryPart, ReadError>);
 
 impl HistoryFetch {
     /// Reads the history. May block on disk I/O.
     pub fn run(self) -> FetchedHistory {
-        FetchedHistory(match self.unloaded {
-            None => HistoryChunk::read_keys(&self.mvcc, self.from, &self.limits),
-            Some(chunk) => chunk.read_values(&self.mvcc, &self.limits),
+        let Self { mvcc, from, unloaded, limits, revision_bytes_max } = self;
+        FetchedHistory(match unloaded {
+            None => HistoryChunk::read_keys(&mvcc, from, &limits, revision_bytes_max).map(HistoryPart::Chunk),
+            Some(HistoryPart::Chunk(chunk)) => {
+                chunk.read_values(&mvcc, &limits, revision_bytes_max).map(HistoryPart::Chunk)
+            }
+            Some(HistoryPart::Large(large)) => large.locate_changes(&limits).map(HistoryPart::Large),
         })
     }
 }
@@ -101,6 +149,7 @@ impl Hub {
             from: cohorts.position,
             unloaded,
             limits: self.limits,
+            revision_bytes_max: self.revision_bytes_max,
         })
     }
 
@@ -108,7 +157,17 @@ impl Hub {
     pub fn on_history_fetched(&mut self, fetched: FetchedHistory) -> Result<(), ReadError> {
         self.cohorts.is_reading = false;
         let mut chunk = match fetched.0 {
-            Ok(chunk) => chunk,
+            Ok(HistoryPart::Chunk(chunk)) => chunk,
+            Ok(HistoryPart::Large(large)) => {
+                let revision = large.revision;
+                self.deliver_large_revision(large);
+                HistoryChunk { from: revision, until: revision, batch: ChangeBatch::new(Vec::new(), 0) }
+            }
+            Err(ReadError::TooLarge) => {
+                self.cohorts.unloaded =
+                    Some(HistoryPart::Large(self.pin_large_revision(self.cohorts.position)));
+                return Ok(());
+            }
             Err(ReadError::Compacted) => {
                 self.cancel_compacted_groups();
                 return Ok(());
@@ -117,7 +176,7 @@ impl Hub {
         };
         // Also after the values were read, because watches may have joined meanwhile.
         if self.mark_values_to_load(&mut chunk) {
-            self.cohorts.unloaded = Some(chunk);
+            self.cohorts.unloaded = Some(HistoryPart::Chunk(chunk));
             return Ok(());
         }
         let Some((cohort, until)) = self.deliver_history_chunk(chunk)? else { return Ok(()) };
@@ -257,17 +316,22 @@ impl Hub {
     fn read_remaining_history(&mut self, cohort: u32, until: Revision) -> Result<(), ReadError> {
         let from = until.next();
         debug_assert_eq!(self.cohorts.all[cohort as usize].next, from, "it continues after the last read");
-        let mut chunk = match HistoryChunk::read_keys(&self.mvcc, from, &self.limits) {
-            Err(ReadError::Compacted) => return Ok(()),
+        let mut chunk = match HistoryChunk::read_keys(
+            &self.mvcc,
+            from,
+            &self.limits,
+            self.limits.piece_bytes_max.min(self.revision_bytes_max),
+        ) {
+            Err(ReadError::Compacted | ReadError::TooLarge) => return Ok(()),
             read => read?,
         };
         self.mark_values_to_load(&mut chunk);
         if chunk.batch.keys().count() > self.limits.piece_changes_max {
             // It ends with a large revision, for whose values other watches must not wait.
-            self.cohorts.unloaded = Some(chunk);
+            self.cohorts.unloaded = Some(HistoryPart::Chunk(chunk));
             return Ok(());
         }
-        match chunk.read_values(&self.mvcc, &self.limits) {
+        match chunk.read_values(&self.mvcc, &self.limits, self.revision_bytes_max) {
             Ok(chunk) => {
                 if let Some((cohort, until)) = self.deliver_history_chunk(chunk)?
                     && until >= self.synced_revision
@@ -277,7 +341,7 @@ impl Hub {
                 Ok(())
             }
             // The next read handles it.
-            Err(ReadError::Compacted) => Ok(()),
+            Err(ReadError::Compacted | ReadError::TooLarge) => Ok(()),
             Err(error) => Err(error),
         }
     }

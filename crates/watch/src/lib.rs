@@ -20,6 +20,7 @@ mod outbox;
 
 mod deliver;
 mod lagging;
+mod large_revision;
 mod progress;
 
 mod arena;
@@ -38,5 +39,6 @@ mod tests;
 pub use deprecated::*;
 pub use hub::{Hub, HubCounts, StreamId};
 pub use lagging::{FetchedHistory, HistoryFetch};
+pub use large_revision::StoredEvents;
 pub use limits::Limits;
 pub use outbox::{Body, CloseReason, Outbox, Reply, TakeResult};

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use stdx::LocalWaker;
 use types::{Revision, SharedEvent, WatchId};
 
-use crate::Limits;
+use crate::{Limits, StoredEvents};
 
 /// The size of a reply without its events.
 const REPLY_BYTES: usize = size_of::<Reply>();
@@ -62,7 +62,7 @@ pub enum Body {
     },
     /// Events, in order of revisions.
     Events {
-        /// Never empty.
+        /// Never empty, unless [`crate::Hub::with_revision_bytes_max`] allows it.
         events: Arc<[Arc<SharedEvent>]>,
         /// Whether the response may be split into fragments.
         fragment: bool,
@@ -104,6 +104,8 @@ pub(crate) struct PendingReply {
     pub(crate) bytes: usize,
     /// Its part of them, if other streams have the same events.
     pub(crate) own_bytes: usize,
+    /// Its events, if the reply does not have them.
+    pub(crate) stored: Option<Box<StoredEvents>>,
 }
 
 /// The outbox; see the module documentation.
@@ -117,6 +119,8 @@ pub struct Outbox {
 #[derive(Default)]
 struct State {
     replies: VecDeque<Reply>,
+    // For the replies without their events, also those that the reader has taken.
+    stored: VecDeque<StoredEvents>,
     // Replies with events, and their size.
     events: usize,
     bytes: usize,
@@ -205,6 +209,15 @@ impl Outbox {
         Poll::Ready(TakeResult::Replies { room: std::mem::take(&mut state.has_blocked) })
     }
 
+    /// The events of `reply`, if they are still in the history. Must be called for each reply, in their order.
+    ///
+    /// # Panics
+    /// If they were taken before.
+    pub fn take_stored_events(&self, reply: &Reply) -> Option<StoredEvents> {
+        let lacks_events = matches!(&reply.body, Body::Events { events, .. } if events.is_empty());
+        lacks_events.then(|| self.state.lock().stored.pop_front().expect("they were queued with the reply"))
+    }
+
     /// The number of waiting events and their size in bytes.
     pub(crate) fn pending_event_totals(&self) -> (usize, usize) {
         let state = self.state.lock();
@@ -239,7 +252,7 @@ impl Outbox {
             return None;
         }
         let mut accepted = 0;
-        for PendingReply { reply, bytes, own_bytes, .. } in pending.iter() {
+        for PendingReply { reply, bytes, own_bytes, stored, .. } in pending.iter_mut() {
             if state.events >= limits.replies_max
                 || state.bytes >= limits.bytes_max
                 || state.memory.exceeds_fair_share(total)
@@ -248,7 +261,8 @@ impl Outbox {
                 break;
             }
             state.events += 1;
-            state.bytes += REPLY_BYTES + bytes;
+            state.bytes += REPLY_BYTES + *bytes;
+            state.stored.extend(stored.take().map(|stored| *stored));
             state.memory.add(*own_bytes, total);
             if let Body::Events { events, .. } = &reply.body {
                 state.pending += events.len();
@@ -300,7 +314,7 @@ mod tests {
     fn fill_until_rejected(outbox: &Outbox, bytes: usize, total: &SharedByteCounter) -> usize {
         let reply = Reply { id: WatchId(1), revision: Revision(1), body: Body::Progress };
         let mut pending = (0..100)
-            .map(|_| PendingReply { slot: 0, reply: reply.clone(), bytes, own_bytes: bytes })
+            .map(|_| PendingReply { slot: 0, reply: reply.clone(), bytes, own_bytes: bytes, stored: None })
             .collect();
         drop(outbox.try_push_events(&mut pending, &Limits::default(), total));
         100 - pending.len()

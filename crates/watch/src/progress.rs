@@ -46,6 +46,7 @@ impl Hub {
 
     /// Sends progress notifications to the watches that requested them and received nothing since the last one.
     pub fn tick(&mut self, now: Instant) {
+        self.release_pinned_histories(now);
         while let Some(&(due, at)) = self.due.first()
             && due <= now
         {

@@ -1,6 +1,6 @@
 //! A single watch, kept as small as possible: there may be a million of them.
 
-use types::{Revision, WatchId, WatchSpec};
+use types::{EventKind, Revision, WatchId, WatchSpec};
 
 /// No cohort or stream.
 pub(crate) const NO_SLOT: u32 = u32::MAX;
@@ -44,12 +44,8 @@ impl EventFilter {
         self.0.into()
     }
 
-    pub(crate) fn wants_puts(self) -> bool {
-        self.0 & WITHOUT_PUTS == 0
-    }
-
-    pub(crate) fn wants_deletes(self) -> bool {
-        self.0 & WITHOUT_DELETES == 0
+    pub(crate) fn wants(self, kind: EventKind) -> bool {
+        self.0 & if kind == EventKind::Put { WITHOUT_PUTS } else { WITHOUT_DELETES } == 0
     }
 
     pub(crate) fn wants_prev_kv(self) -> bool {

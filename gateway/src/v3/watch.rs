@@ -3,6 +3,8 @@
 //!
 //! An event is encoded once and shared by all watchers: a response has a small head of its own, followed by events.
 
+mod stored;
+
 use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
@@ -40,6 +42,7 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
     let requires_leader = call.metadata.requires_leader();
     call.admit().await?;
     let mut watches = call.member.watch(requires_leader)?;
+    watches.allow_stored_events();
     let message_bytes_max = call.shared.message_bytes_max;
     let shared = Arc::clone(&call.shared);
     let StreamCall { mut requests, mut responses, .. } = call;
@@ -73,6 +76,11 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
                 while let Some(answer) = reply.take() {
                     counts.update_from_reply(&answer.body);
                     let flushes = responses.flush_count();
+                    if let Some(events) = watches.take_stored_events() {
+                        // Boxed, so that other streams need no memory for it.
+                        Box::pin(stored::write(&mut responses, &answer, events)).await?;
+                        break;
+                    }
                     write_reply(&mut responses, &answer, message_bytes_max).await?;
                     // Permissions may have changed while it waited for the client, which only polling finds out.
                     if !responses.is_full() && responses.flush_count() == flushes {
@@ -225,16 +233,20 @@ fn watch_spec(create: &pb::WatchCreateRequest) -> WatchSpec {
     }
 }
 
+fn response_head(reply: &WatchReply) -> pb::WatchResponse {
+    pb::WatchResponse {
+        header: Some(convert::header_to_proto(reply.header)),
+        watch_id: reply.id.0,
+        ..Default::default()
+    }
+}
+
 async fn write_reply(
     responses: &mut ResponseWriter,
     reply: &WatchReply,
     message_bytes_max: usize,
 ) -> Result<(), RpcError> {
-    let mut head = pb::WatchResponse {
-        header: Some(convert::header_to_proto(reply.header)),
-        watch_id: reply.id.0,
-        ..Default::default()
-    };
+    let mut head = response_head(reply);
     match &reply.body {
         WatchBody::Created => head.created = true,
         WatchBody::Refused { reason } => {

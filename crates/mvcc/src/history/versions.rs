@@ -19,6 +19,8 @@ const TOMBSTONES_MAX: u64 = 16;
 const LOOKUPS: (usize, usize) = (8, 256);
 /// The number of rows that are looked up at once, as in RocksDB. Together they may be large.
 const BATCH_MAX: usize = 32;
+/// So a store needs this much memory for each of them.
+const MEMORY_BYTES_PER_LOOKUP: usize = 4 << 20;
 
 /// The key and the position of the version that an item stands for.
 type KeyAndPositionFn<T> = fn(&T) -> (&[u8], ChangePosition);
@@ -50,7 +52,7 @@ pub(crate) fn read_version_rows<T, E: RowReadError>(
             lookups = if stepped > LOOKUPS.0 { LOOKUPS.0 } else { LOOKUPS.1.min(lookups * 2) };
         }
         let (now, later) = rest.split_at_mut(lookups.min(rest.len()));
-        for batch in now.chunks_mut(BATCH_MAX) {
+        for batch in now.chunks_mut((snapshot.memory_bytes() / MEMORY_BYTES_PER_LOOKUP).clamp(1, BATCH_MAX)) {
             if read_by_lookups(snapshot, batch, locate, take)?.is_break() {
                 return Ok(());
             }

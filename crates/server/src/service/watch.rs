@@ -6,8 +6,10 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 
 use api::{ApiError, Caller, Header, WatchBody, WatchReply, WatchStream};
-use types::{ClusterId, MemberId, WatchId, WatchSpec};
-use watch::{Body, CloseReason, Reply, TakeResult};
+use mvcc::ReadError;
+use tokio::sync::Semaphore;
+use types::{ClusterId, MemberId, SharedEvent, WatchId, WatchSpec};
+use watch::{Body, CloseReason, Reply, StoredEvents, TakeResult};
 
 use crate::member::Member;
 use crate::metrics::operations::OperationCounters;
@@ -21,6 +23,9 @@ pub(crate) struct MemberWatchStream {
     client: Arc<WatchStreamHandle>,
     // Taken from the outbox, but not returned yet.
     replies: VecDeque<Reply>,
+    // The events of the last reply, if it does not have them, and whether the caller reads those itself.
+    stored: Option<Box<StoredEvents>>,
+    allows_stored: bool,
     guard: WatchAuthorizer,
     node: Arc<Node>,
     operations: Arc<OperationCounters>,
@@ -49,6 +54,8 @@ impl Member {
             client: self.watch_queue.open_stream(requires_leader)?,
             watch_queue: Arc::clone(&self.watch_queue),
             replies: VecDeque::new(),
+            stored: None,
+            allows_stored: false,
             guard: WatchAuthorizer::new(caller, &self.node),
             node: Arc::clone(&self.node),
             operations: Arc::clone(&self.metrics.operations),
@@ -94,8 +101,32 @@ impl MemberWatchStream {
             let revision = self.node.state.load().mvcc.revision();
             return Some(Reply { id: WatchId::NONE, revision, body: Body::Refused(refused) });
         }
-        let Self { replies, guard, .. } = self;
-        std::iter::from_fn(|| replies.pop_front()).find(|reply| guard.filter_reply(reply))
+        loop {
+            let mut reply = self.replies.pop_front()?;
+            self.stored = self.client.outbox.take_stored_events(&reply).map(Box::new);
+            if self.guard.filter_reply(&reply) && (self.allows_stored || self.load_stored_events(&mut reply))
+            {
+                return Some(reply);
+            }
+            self.stored = None;
+        }
+    }
+
+    /// For locks and elections, which watch few keys. Returns whether the reply has something to tell.
+    fn load_stored_events(&mut self, reply: &mut Reply) -> bool {
+        let (Some(mut stored), Body::Events { events, .. }) = (self.stored.take(), &mut reply.body) else {
+            return true;
+        };
+        let state = self.node.state.load();
+        match std::iter::from_fn(|| stored.read(&state.mvcc).transpose()).collect::<Result<Vec<_>, _>>() {
+            Ok(pieces) => *events = pieces.concat().into(),
+            Err(error) => {
+                drop(self.node.handle_read_error(error));
+                self.replies.clear();
+                self.client.outbox.end(CloseReason::Stopped);
+            }
+        }
+        !events.is_empty()
     }
 
     fn build_watch_reply(&mut self, reply: Reply) -> WatchReply {
@@ -133,6 +164,21 @@ impl WatchStream for MemberWatchStream {
         Some(self.build_watch_reply(reply))
     }
 
+    fn allow_stored_events(&mut self) {
+        self.allows_stored = true;
+    }
+
+    fn take_stored_events(&mut self) -> Option<Box<dyn api::StoredEvents>> {
+        let start = *self.stored.take()?;
+        Some(Box::new(StoredEventsReader {
+            rest: start.clone(),
+            start,
+            node: Arc::clone(&self.node),
+            threads: Arc::clone(&self.watch_queue.stored_reads),
+            operations: Some(Arc::clone(&self.operations)),
+        }))
+    }
+
     // For callers that use the deprecated name.
     fn at_hand(&mut self) -> Option<WatchReply> {
         self.next_buffered()
@@ -142,6 +188,42 @@ impl WatchStream for MemberWatchStream {
 impl Drop for MemberWatchStream {
     fn drop(&mut self) {
         self.watch_queue.close_stream(self.client.id);
+    }
+}
+
+/// Reads the events of a large revision outside the network threads.
+struct StoredEventsReader {
+    start: StoredEvents,
+    rest: StoredEvents,
+    node: Arc<Node>,
+    threads: Arc<Semaphore>,
+    /// Counts the events of the first pass.
+    operations: Option<Arc<OperationCounters>>,
+}
+
+#[async_trait::async_trait]
+impl api::StoredEvents for StoredEventsReader {
+    async fn next(&mut self) -> Result<Option<Arc<[Arc<SharedEvent>]>>, ApiError> {
+        let thread = Arc::clone(&self.threads).acquire_owned().await;
+        let (mut rest, state) = (self.rest.clone(), self.node.state.load_full());
+        let reading = tokio::task::spawn_blocking(move || {
+            let _thread = thread;
+            (rest.read(&state.mvcc), rest)
+        });
+        let read;
+        (read, self.rest) = reading.await.map_err(|_| ApiError::Stopped)?;
+        if let (Ok(Some(events)), Some(operations)) = (&read, &self.operations) {
+            operations.count_events(events.len());
+        }
+        read.map_err(|error| match error {
+            // Clients resume all watches of the stream after this error, and then learn which of them is compacted.
+            ReadError::Compacted => ApiError::TimedOut,
+            error => self.node.handle_read_error(error),
+        })
+    }
+
+    fn rewind(&mut self) {
+        (self.rest, self.operations) = (self.start.clone(), None);
     }
 }
 

@@ -39,6 +39,18 @@ const INLINE_DELIVERY_MAX: usize = 8;
 /// And only if the last batch took no longer than this.
 const INLINE_TIME_MAX: Duration = Duration::from_micros(40);
 
+/// The events of a revision are held at once, and shared by all streams, up to this size,
+const REVISION_BYTES_MAX: u64 = 64 << 20;
+/// and up to this fraction of the memory limit.
+const REVISION_DIVISOR: u64 = 128;
+/// So many streams read a piece of a larger revision at the same time.
+const STORED_READS_MAX: usize = 4;
+
+fn revision_bytes_max(limit: stdx::MemoryLimit) -> usize {
+    limit.bytes().map_or(REVISION_BYTES_MAX, |bytes| REVISION_BYTES_MAX.min(bytes / REVISION_DIVISOR))
+        as usize
+}
+
 /// A client's stream.
 pub(crate) struct WatchStreamHandle {
     pub(crate) id: StreamId,
@@ -67,6 +79,7 @@ pub(crate) struct WatchDispatcher {
     // Bounded by the counters here: bytes of changes, streams, requests per stream; and one chunk of history.
     messages: Mailbox<DispatcherMessage>,
     fetches: Mailbox<HistoryFetch>,
+    pub(crate) stored_reads: Arc<tokio::sync::Semaphore>,
     streams: AtomicUsize,
     next: AtomicU64,
     changes_bytes: AtomicUsize,
@@ -100,7 +113,9 @@ impl WatchDispatcher {
     ) -> Self {
         let now = Instant::now();
         let hub_state = DispatcherState {
-            hub: Hub::new(Arc::clone(mvcc), limits).with_memory_limit(memory_limit),
+            hub: Hub::new(Arc::clone(mvcc), limits)
+                .with_memory_limit(memory_limit)
+                .with_revision_bytes_max(revision_bytes_max(memory_limit)),
             messages: Vec::new(),
             last_check: now,
             last_leader: now,
@@ -108,6 +123,7 @@ impl WatchDispatcher {
         Self {
             messages: Mailbox::new(),
             fetches: Mailbox::new(),
+            stored_reads: Arc::new(tokio::sync::Semaphore::new(STORED_READS_MAX)),
             hub_state: Mutex::new(hub_state),
             was_fast: AtomicBool::new(true),
             shared: Arc::clone(shared),

@@ -1,0 +1,107 @@
+//! Sends the events of a revision that is too large to hold at once, as fast as the client reads them.
+//!
+//! INVARIANT: they are one response, unless the watch allows fragments.
+
+use api::{ApiError, StoredEvents, WatchBody, WatchReply};
+use prost::Message as _;
+use proto::etcdserverpb::WatchResponse;
+
+use super::{event_to_proto, response_head};
+use crate::status::RpcError;
+use crate::stream::ResponseWriter;
+
+/// The largest gRPC message that clients can read.
+const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
+/// What surrounds the events in a line of JSON that has nothing else. They are the last field of any line.
+const JSON_START: &[u8] = br#"{"result":{"events":["#;
+const JSON_END: &[u8] = b"]}}\n";
+
+pub(super) async fn write(
+    responses: &mut ResponseWriter,
+    reply: &WatchReply,
+    mut events: Box<dyn StoredEvents>,
+) -> Result<(), RpcError> {
+    // Earlier responses do not wait for the disk.
+    responses.flush().await;
+    let (head, events) = (response_head(reply), events.as_mut());
+    match reply.body {
+        WatchBody::Events { fragment: true, .. } => write_fragments(responses, head, events).await,
+        _ if responses.is_json() => write_line(responses, head, events).await,
+        _ => write_message(responses, head, events).await,
+    }
+}
+
+/// A response with only the next events.
+async fn next_piece(events: &mut dyn StoredEvents) -> Result<Option<WatchResponse>, ApiError> {
+    Ok(events.next().await?.map(|events| WatchResponse {
+        events: events.iter().map(|shared| event_to_proto(&shared.event)).collect(),
+        ..WatchResponse::default()
+    }))
+}
+
+async fn write_fragments(
+    responses: &mut ResponseWriter,
+    head: WatchResponse,
+    events: &mut dyn StoredEvents,
+) -> Result<(), RpcError> {
+    let mut next = next_piece(events).await?;
+    while let Some(piece) = next {
+        next = next_piece(events).await?;
+        responses.write(&WatchResponse { events: piece.events, fragment: next.is_some(), ..head.clone() })?;
+        responses.flush().await;
+    }
+    Ok(())
+}
+
+/// A message begins with its length, so the events are read twice. It is not compressed, which gRPC allows in any stream.
+async fn write_message(
+    responses: &mut ResponseWriter,
+    head: WatchResponse,
+    events: &mut dyn StoredEvents,
+) -> Result<(), RpcError> {
+    let mut bytes = 0;
+    while let Some(piece) = next_piece(events).await? {
+        bytes += piece.encoded_len();
+    }
+    if bytes == 0 {
+        return Ok(());
+    }
+    if head.encoded_len() + bytes > MESSAGE_BYTES_MAX {
+        return Err(ApiError::Unsent.into());
+    }
+    responses.begin_message(head.encoded_len() + bytes);
+    head.encode_raw(responses.buffer());
+    events.rewind();
+    while let Some(piece) = next_piece(events).await? {
+        piece.encode_raw(responses.buffer());
+        drop(piece);
+        responses.flush().await;
+    }
+    Ok(())
+}
+
+async fn write_line(
+    responses: &mut ResponseWriter,
+    head: WatchResponse,
+    events: &mut dyn StoredEvents,
+) -> Result<(), RpcError> {
+    let Some(first) = next_piece(events).await? else { return Ok(()) };
+    responses.write_part_of_line(&WatchResponse { events: first.events, ..head }, b"", JSON_END)?;
+    loop {
+        if responses.is_full() {
+            responses.flush().await;
+        }
+        match next_piece(events).await {
+            Ok(Some(piece)) => {
+                responses.buffer().extend_from_slice(b",");
+                responses.write_part_of_line(&piece, JSON_START, JSON_END)?;
+            }
+            end => {
+                // After an error, the line stays invalid, and the error gets one of its own.
+                responses.buffer().extend_from_slice(if end.is_ok() { JSON_END } else { b"\n" });
+                responses.flush().await;
+                return Ok(end.map(drop)?);
+            }
+        }
+    }
+}
