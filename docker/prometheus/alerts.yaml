@@ -198,7 +198,7 @@ groups:
           runbook: "Free disk space. Below 64 MiB the member rejects writes: docs/operations/failures.md, A full disk."
       - alert: kvorumKeysNearMemoryLimit
         # A member without a limit reports 0.
-        expr: sum without (part) (kvorum_memory_bytes{job=~".*etcd.*", part=~"key_index|v2_tree"}) / (kvorum_memory_limit_bytes{job=~".*etcd.*"} > 0) > 0.4
+        expr: sum without (part) (kvorum_memory_bytes{job=~".*etcd.*", part=~"key_index|leases|v2_tree"}) / (kvorum_memory_limit_bytes{job=~".*etcd.*"} > 0) > 0.4
         for: 5m
         labels: {severity: warning}
         annotations:

@@ -548,7 +548,8 @@ tests:
     input_series:
       - {series: 'kvorum_memory_limit_bytes{job="etcd", instance="a"}', values: '100+0x10'}
       - {series: 'kvorum_memory_bytes{job="etcd", instance="a", part="key_index"}', values: '30+0x10'}
-      - {series: 'kvorum_memory_bytes{job="etcd", instance="a", part="v2_tree"}', values: '20+0x10'}
+      - {series: 'kvorum_memory_bytes{job="etcd", instance="a", part="v2_tree"}', values: '5+0x10'}
+      - {series: 'kvorum_memory_bytes{job="etcd", instance="a", part="leases"}', values: '15+0x10'}
       - {series: 'kvorum_memory_bytes{job="etcd", instance="a", part="value_cache"}', values: '10+0x10'}
       - {series: 'kvorum_memory_limit_bytes{job="etcd", instance="b"}', values: '0+0x10'}
       - {series: 'kvorum_memory_bytes{job="etcd", instance="b", part="key_index"}', values: '30+0x10'}

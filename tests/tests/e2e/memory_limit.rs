@@ -43,7 +43,8 @@ fn response_above_the_budgets_is_served() -> anyhow::Result<()> {
 
 #[test]
 fn caches_shrink_and_doctor_warns_when_keys_fill_the_limit() -> anyhow::Result<()> {
-    let server = StandaloneServer::start(&ServerBinary::kvorum()?, &["--memory-limit=4MiB"])?;
+    let server =
+        StandaloneServer::start(&ServerBinary::kvorum()?, &["--memory-limit=4MiB", "--refuse-growth=false"])?;
     let client = ::tests::Client::with_timeout(server.address(), TIMEOUT)?;
     let doctor = || {
         let words = ["--endpoints", &server.url(), "--command-timeout=20s", "doctor"];

@@ -253,7 +253,8 @@ fn fill_disk() -> anyhow::Result<AlertSet> {
 }
 
 fn fill_memory() -> anyhow::Result<AlertSet> {
-    let cluster = Cluster::start(&cluster_config(1)?.with_flags(&["--memory-limit=8MiB"]))?;
+    let cluster =
+        Cluster::start(&cluster_config(1)?.with_flags(&["--memory-limit=8MiB", "--refuse-growth=false"]))?;
     let (prometheus, client) = (start_prometheus(&cluster)?, cluster.member(0).client()?);
     (0..40).try_for_each(|number| client.put(&format!("{number:02}").repeat(50_000), "").map(drop))?;
     let fired = expect_alerts(&prometheus, MANY_KEYS, || {})?;

@@ -1,4 +1,4 @@
-//! Whether the live keys, which are always in memory, fit the memory limit of a member.
+//! Whether the live keys and leases, which are always in memory, fit the memory limit of a member.
 
 use super::{Finding, Severity};
 use crate::commands::support::metrics::Metrics;
@@ -11,14 +11,27 @@ const KEYS_WARNING: f64 = 0.4;
 pub(super) fn check_live_keys(member: &str, metrics: &Metrics) -> Option<Finding> {
     let limit = metrics.sum("kvorum_memory_limit_bytes").filter(|limit| *limit > 0.0)?;
     let parts = metrics.values_with_labels("kvorum_memory_bytes").into_iter();
-    let is_keys = |labels: &str| labels.contains("key_index") || labels.contains("v2_tree");
+    let is_keys = |labels: &str| ["key_index", "leases", "v2_tree"].iter().any(|part| labels.contains(part));
     let bytes: f64 = parts.filter(|(labels, _)| is_keys(labels)).map(|(_, bytes)| bytes).sum();
     let measure = bytes / limit;
-    let level = if measure > KEYS_WARNING { Severity::Warning } else { Severity::Fine };
+    let capacity = metrics.sum("kvorum_memory_capacity_bytes").filter(|capacity| *capacity > 0.0);
     // Limits are set in MiB.
-    let [used, limit] = [bytes, limit].map(|bytes| bytes / f64::from(1 << 20));
-    let text = format!("live keys use {used:.1} of {limit:.0} MiB ({:.0} %)", measure * 100.0);
-    let hint = "raise the memory limit, or delete keys in small ranges, before the kernel kills the member; `keys stat` shows where they are";
+    let mib = |bytes: f64| bytes / f64::from(1 << 20);
+    let (level, refusal) = match capacity {
+        Some(capacity) if bytes >= capacity => (Severity::Bad, ", and new ones are refused".to_owned()),
+        _ if measure <= KEYS_WARNING => (Severity::Fine, String::new()),
+        Some(capacity) => {
+            (Severity::Warning, format!(", and new ones are refused at {:.0} MiB", mib(capacity)))
+        }
+        None => (Severity::Warning, String::new()),
+    };
+    let text = format!(
+        "live keys use {:.1} of {:.0} MiB ({:.0} %){refusal}",
+        mib(bytes),
+        mib(limit),
+        measure * 100.0
+    );
+    let hint = "raise the memory limit, or delete keys; `keys stat` shows where those of v3 are";
     Some(Finding {
         member: member.to_owned(),
         measure,
