@@ -18,7 +18,7 @@ use super::{TIMEOUT, file_checksums, prepare_single_member, try_start_member};
 /// The fixtures that have only the first kinds of data and directories.
 const SMALL_FIXTURES: [&str; 2] = ["format-1", "format-2"];
 /// Those with all kinds of data, and with directories of every origin.
-const FULL_FIXTURES: [&str; 7] = [
+const FULL_FIXTURES: [&str; 8] = [
     "format-2-ac9e4cb",
     "format-3",
     "format-3-d0a6047",
@@ -26,16 +26,17 @@ const FULL_FIXTURES: [&str; 7] = [
     "format-5",
     "format-6",
     "format-6-40c203f",
+    "format-7",
 ];
 /// Those that also have encrypted backups and a cluster of three.
-const CLUSTER_FIXTURES: [&str; 5] =
-    ["format-3-d0a6047", "format-4", "format-5", "format-6", "format-6-40c203f"];
+const CLUSTER_FIXTURES: [&str; 6] =
+    ["format-3-d0a6047", "format-4", "format-5", "format-6", "format-6-40c203f", "format-7"];
 /// Those that also have the files `member/peers` and `member/fenced`.
-const FENCING_FIXTURES: [&str; 4] = ["format-4", "format-5", "format-6", "format-6-40c203f"];
+const FENCING_FIXTURES: [&str; 5] = ["format-4", "format-5", "format-6", "format-6-40c203f", "format-7"];
 /// Those that also have the files and rows of a recovery from a lost quorum.
-const RECOVERY_FIXTURES: [&str; 3] = ["format-5", "format-6", "format-6-40c203f"];
+const RECOVERY_FIXTURES: [&str; 4] = ["format-5", "format-6", "format-6-40c203f", "format-7"];
 /// Those that also have a cluster with sites.
-const SITE_FIXTURES: [&str; 2] = ["format-6", "format-6-40c203f"];
+const SITE_FIXTURES: [&str; 3] = ["format-6", "format-6-40c203f", "format-7"];
 /// Where the conversions have ended.
 const CONVERSION_STEPS: [&str; 4] = ["converted", "amid-conversion", "before-exchange", "after-exchange"];
 
@@ -509,5 +510,29 @@ fn snapshot_of_a_newer_format_is_refused() -> anyhow::Result<()> {
         refused.as_ref().is_some_and(|error| error.to_string().contains("a newer Kvorum")),
         "{refused:?}"
     );
+    cluster.mark_passed()
+}
+
+#[test]
+fn entry_that_was_partly_spilled_is_applied_whole() -> anyhow::Result<()> {
+    let mut cluster = prepare_fixture("format-7")?;
+    start_and_check_fixture_data(&mut cluster, &["--data-dir=spilled"], Some("write"))?;
+    let found = cluster.member(0).client()?.get_prefix("large/")?;
+    let before = format!("--rev={}", found.header.context("a header")?.revision - 1);
+    ensure!(
+        found.kvs.is_empty()
+            && cluster.etcdctl(&[0], &["get", "--prefix", "large/", &before])?.lines().count() == 6
+    );
+    cluster.mark_passed()
+}
+
+#[test]
+fn log_with_overlapping_v2_deletions_is_flushed_with_little_memory() -> anyhow::Result<()> {
+    let mut cluster = prepare_fixture("range-deletions-40c203f")?;
+    start_and_check_fixture_data(&mut cluster, &["--data-dir=killed"], Some("write"))?;
+    cluster.etcdctl(&[0], &["--command-timeout=60s", "defrag"])?;
+    let status = fs::read_to_string(format!("/proc/{}/status", cluster.member(0).pid().context("it runs")?))?;
+    let peak = status.lines().find_map(|line| line.strip_prefix("VmHWM:")?.split_whitespace().next());
+    ensure!(peak.context("the peak")?.parse::<u64>()? < 192 << 10, "{peak:?} KiB");
     cluster.mark_passed()
 }
