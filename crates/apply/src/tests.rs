@@ -1,6 +1,7 @@
 //! Tests the state machine with members and alarms, and that fingerprints reveal different states.
 
 mod auth;
+mod budget;
 mod history;
 mod leases;
 

@@ -194,3 +194,20 @@ fn open_rejects_inconsistent_node_rows() {
     let too_deep = format!("{}/", "/x".repeat(PATH_DEPTH_MAX + 1));
     assert_open_rejects_node_row(too_deep.as_bytes(), Some(4), 4, Damage::Key);
 }
+
+#[test]
+fn only_a_large_directory_is_removed_by_one_range_deletion() {
+    for (files, changes) in [(3, 5), (7000, 1)] {
+        let (mut fixture, now) = (Fixture::new(), timestamp_at_ms(0));
+        let paths = (0..files).map(|number| format!("/d/e/{number}")).chain(["/d0".to_owned()]);
+        fixture.apply_all(&paths.map(|path| set_request(&path, "v", Expiry::Never)).collect::<Vec<_>>(), now);
+        let mut batch = fixture.store().batch();
+        let delete = Write::Delete { path: Path::clean("/d"), dir: true, recursive: true };
+        fixture.v2.apply(&delete, now, &mut batch).expect("deleted");
+        assert_eq!(batch.len(), changes);
+        fixture.v2.stage(&mut batch);
+        fixture.store().write(batch).expect("written");
+        fixture.reload();
+        assert_eq!(["/d", "/d0"].map(|path| fixture.v2.value_len(&Path::clean(path))), [None, Some(1)]);
+    }
+}

@@ -152,3 +152,31 @@ fn open_rejects_inconsistent_history() {
     // The history may be missing completely, but not partially.
     assert_open_rejects_event_row(b"/a/", None, Damage::Lost);
 }
+
+#[test]
+fn history_and_its_rows_follow_the_memory_limit() {
+    let mut fixture = Fixture::new();
+    let now = timestamp_at_ms(0);
+    let removals = [
+        Write::Delete { path: Path::clean("/d"), dir: true, recursive: true },
+        Write::Expire { now, nodes_max: u64::MAX },
+    ];
+    for removal in removals {
+        fixture.v2.limit_history(64 << 20);
+        for batch in 0..40 {
+            let set = |number| {
+                let (path, value) =
+                    (Path::clean(&format!("/d/{batch}-{number}")), vec![batch; 100_000].into());
+                Write::Set { path, value, dir: false, expiry: Expiry::At(now), refresh: false }
+            };
+            fixture.apply_all(&[0, 1, 2].map(set), now);
+        }
+        assert_eq!(fixture.history().1.len(), 83);
+        let written = fixture.store().written_bytes();
+        fixture.apply(&removal, now).expect("removed");
+        assert!(fixture.store().written_bytes() - written < 4_500_000);
+        let (_, events) = fixture.history();
+        fixture.reload();
+        assert!(events.len() > 40 && fixture.history().1.ends_with(&events));
+    }
+}

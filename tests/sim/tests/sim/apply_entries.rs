@@ -30,13 +30,17 @@ impl World {
                 break;
             }
             self.corrupt_entries(node, &mut run);
-            self.apply_batch(node, run)?;
+            while !run.is_empty() && self.members[node].process.is_some() {
+                self.apply_batch(node, &mut run)?;
+            }
         }
         self.handle_ready(node)
     }
 
-    fn apply_batch(&mut self, node: usize, run: Vec<CommittedEntry<u64>>) -> CheckResult {
-        let Some(process) = &mut self.members[node].process else { return Ok(()) };
+    /// Applies the first entries of `run`, and removes them.
+    fn apply_batch(&mut self, node: usize, run: &mut Vec<CommittedEntry<u64>>) -> CheckResult {
+        let member = &mut self.members[node];
+        let Some(process) = &mut member.process else { return Ok(()) };
         let entries: Vec<Entry> = run
             .iter()
             .map(|entry| Entry {
@@ -47,12 +51,19 @@ impl World {
                 awaited: (0..entry.data.len()).collect(),
             })
             .collect();
-        let AppliedBatch { outcomes, changes } = process
-            .machine
-            .apply(&entries)
+        let flushes =
+            process.writing.iter().all(|append| append.snapshot.is_none()) && self.rng.random_bool(0.15);
+        let (position, spill) = (process.machine.position(), flushes.then(|| self.rng.random_range(0..3)));
+        let (applied, flushed) =
+            crate::spills::with_flush_at_spill(spill, || process.machine.apply(&entries));
+        if let Some(rows) = flushed {
+            (member.flushed.rows, member.flushed.position) = (rows, position);
+            self.stats.flushed_spills += 1;
+        }
+        let AppliedBatch { outcomes, changes } = applied
             .map_err(|error| Violation::new("apply", format!("member {node}: {}", error_chain(&error))))?;
         process.watches.queue_changes(changes, self.planted);
-        for (entry, outcomes) in run.into_iter().zip(outcomes) {
+        for (entry, outcomes) in run.drain(..outcomes.len()).zip(outcomes) {
             self.check_applied_entry(node, &entry, &outcomes)?;
             self.notify_lessor(node, &outcomes);
             for (number, operation) in entry.tickets {

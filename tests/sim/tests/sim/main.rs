@@ -21,6 +21,7 @@ mod power_loss;
 mod random;
 mod ready;
 mod runner;
+mod spills;
 mod storage;
 mod trace;
 mod watchers;
@@ -71,7 +72,10 @@ fn no_seed_breaks_an_invariant() {
         "sim: {} of {count} seeds without a violation in {taken:.1} s: {:?}",
         summary.passed, summary.counts
     );
-    let Some((first, violation)) = summary.failures.first() else { return };
+    let Some((first, violation)) = summary.failures.first() else {
+        assert!(summary.counts.flushed_spills > 0, "no database was flushed in the middle of an entry");
+        return;
+    };
     for (seed, violation) in &summary.failures {
         eprintln!("sim: seed {seed}: {violation}");
     }

@@ -264,7 +264,9 @@ impl Member {
             self.flushed.rows = drop_removed_member_rows(&self.flushed.rows);
         }
         let db = PooledStore::with_rows(&self.flushed.rows).map_err(|error| refused(&error))?;
-        let machine = StateMachine::open(Arc::clone(db.store())).map_err(|error| refused(&error))?;
+        let machine = StateMachine::open(Arc::clone(db.store()))
+            .map_err(|error| refused(&error))?
+            .with_memory_budget(crate::spills::memory_budget(self.node));
         if planted == Some(PlantedBug::LeaseForgetsKey) {
             detach_one_key_from_lease(&machine);
         }

@@ -108,6 +108,7 @@ impl RunStats {
         self.answered += other.answered;
         self.unknown += other.unknown;
         self.installs += other.installs;
+        self.flushed_spills += other.flushed_spills;
         self.changes += other.changes;
         self.terms += other.terms;
         self.expired += other.expired;

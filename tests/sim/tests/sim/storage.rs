@@ -267,8 +267,9 @@ impl SnapshotInstaller<'_> {
             rows = Rc::new(others.chain(own.iter().filter(is_member)).cloned().collect());
         }
         let db = PooledStore::with_rows(&rows).map_err(|error| store_error_to_violation(&error))?;
-        *self.machine =
-            StateMachine::open(Arc::clone(db.store())).map_err(|error| store_error_to_violation(&error))?;
+        *self.machine = StateMachine::open(Arc::clone(db.store()))
+            .map_err(|error| store_error_to_violation(&error))?
+            .with_memory_budget(crate::spills::memory_budget(self.node));
         *self.db = db;
         self.watches.on_snapshot_installed(self.machine.mvcc(), self.planted);
         *self.flushed = FlushedState { rows, position, origin };

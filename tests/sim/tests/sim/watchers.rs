@@ -70,7 +70,7 @@ impl SimWatchHub {
         {
             changes.list.pop();
         }
-        if !changes.list.is_empty() && self.hub.counts().streams > 0 {
+        if changes.after < changes.until && self.hub.counts().streams > 0 {
             self.inbox.push_back(WatchHubInput::Changes(changes));
         }
     }

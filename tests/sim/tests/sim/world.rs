@@ -113,6 +113,8 @@ pub(crate) struct RunStats {
     pub(crate) answered: u64,
     /// Operations without a response.
     pub(crate) unknown: u64,
+    /// Flushes in the middle of an entry.
+    pub(crate) flushed_spills: u64,
     /// Installed snapshots.
     pub(crate) installs: u64,
     /// Changes of the membership.

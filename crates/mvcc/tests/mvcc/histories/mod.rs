@@ -1,5 +1,5 @@
 //! Random histories: the keyspace and a simple model must give the same answers, with compactions, sweeps of any size,
-//! restarts, and crashes that lose unflushed data and replay the log.
+//! spills, restarts, and crashes that lose unflushed data and replay the log.
 //!
 //! Every failure reports its seed; `run_history(seed)` repeats it.
 
@@ -114,6 +114,7 @@ impl TestMember {
     ) -> Vec<Result<Reply, RequestError>> {
         let (mvcc, store) = self.mvcc.as_ref().expect("a member is open between two steps");
         let mut writer = mvcc.begin_write();
+        writer.spill_above([0, 800, 3000, usize::MAX][self.log.len() % 4], &drop);
         let mut replies = Vec::new();
         for request in requests {
             replies.push(apply_request(&mut writer, request));
@@ -163,8 +164,17 @@ fn run_random_writes(member: &mut TestMember, model: &mut Model, rng: &mut StdRn
     let published = model.clone();
     if rng.random_ratio(1, 8) {
         let mut writer = member.mvcc().begin_write();
+        writer.spill_above(if rng.random() { 0 } else { usize::MAX }, &drop);
         for request in &requests {
             let _ = apply_request(&mut writer, request);
+            check_read(member, model, &random_query(rng, model.revision));
+        }
+        let has_spilled = writer.has_spilled();
+        drop(writer);
+        if has_spilled {
+            let report = mvcc::check(member.store(), 1, &mut |_, _| {}).expect("readable");
+            assert_eq!((report.keys, report.damages), (member.mvcc().key_count(), Vec::new()));
+            member.reopen();
         }
         return;
     }

@@ -73,7 +73,7 @@ impl Simulation {
             progress_every: Duration::from_secs(5),
             ..Limits::default()
         };
-        let hub = Hub::new(Arc::clone(&mvcc), limits);
+        let hub = random_hub(&mvcc, limits, &mut rng);
         let mut sim = Self {
             rng,
             store,
@@ -113,7 +113,7 @@ impl Simulation {
         if self.rng.random_ratio(1, 2) {
             self.read_history();
         }
-        for at in 0..self.clients.len() {
+        for at in (0..self.clients.len()).rev() {
             if self.rng.random_ratio(1, self.clients[at].read_interval) {
                 self.read_client_replies(at);
             }
@@ -136,7 +136,7 @@ impl Simulation {
             }
             self.deliver_input();
             self.read_history();
-            for at in 0..self.clients.len() {
+            for at in (0..self.clients.len()).rev() {
                 if self.read_client_replies(at) {
                     quiet = 0;
                 }
@@ -195,7 +195,22 @@ impl Simulation {
                 }
             }
         }
-        for reply in replies {
+        for mut reply in replies {
+            if let Some(mut stored) = client.outbox.take_stored_events(&reply)
+                && let watch::Body::Events { events, .. } = &mut reply.body
+            {
+                let pieces = std::iter::from_fn(|| stored.read(&self.mvcc).transpose());
+                match pieces.collect::<Result<Vec<_>, _>>() {
+                    Ok(pieces) if pieces.is_empty() => continue,
+                    Ok(pieces) => *events = pieces.concat().into(),
+                    // As at a member, this ends the stream.
+                    Err(mvcc::ReadError::Compacted) => {
+                        self.close_client(at);
+                        return true;
+                    }
+                    Err(error) => panic!("{error}"),
+                }
+            }
             client.reader.check_reply(&reply, &self.model);
         }
         true
@@ -347,7 +362,7 @@ impl Simulation {
         self.in_flight.clear();
         self.fetch = None;
         self.mvcc = Arc::new(Mvcc::open(Arc::clone(&self.store)).expect("open"));
-        self.hub = Hub::new(Arc::clone(&self.mvcc), self.limits);
+        self.hub = random_hub(&self.mvcc, self.limits, &mut self.rng);
     }
 
     /// Replaces the keyspace by a copy that received further changes without this member.
@@ -372,4 +387,9 @@ impl Simulation {
         }
         self.in_flight.push_back(HubInput::Replaced(Arc::clone(&self.mvcc)));
     }
+}
+
+/// Every second one leaves most revisions with several changes in the history.
+fn random_hub(mvcc: &Arc<Mvcc>, limits: Limits, rng: &mut StdRng) -> Hub {
+    Hub::new(Arc::clone(mvcc), limits).with_revision_bytes_max(if rng.random() { 1 } else { usize::MAX })
 }

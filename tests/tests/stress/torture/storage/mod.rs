@@ -31,6 +31,8 @@ const ROUND_OPERATIONS_MAX: u64 = 50_000;
 /// Live keys fill two thirds of the quota.
 const FLAGS: [&str; 3] = ["--quota-backend-bytes=36MiB", "--corrupt-check-time=1s", "--bcrypt-cost=4"];
 const FILLER_MIB: usize = 24;
+/// For each member, so small that ordinary entries are spilled.
+const SPILL_BYTES: [usize; 3] = [0, 600, 1000];
 
 /// What brings a member to a failpoint.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -44,10 +46,11 @@ enum FailpointTrigger {
 }
 
 /// All failpoints, except those of the migration, which a member reaches only once.
-const FAILPOINTS: [(&str, FailpointTrigger); 12] = [
+const FAILPOINTS: [(&str, FailpointTrigger); 13] = [
     ("before-sync", FailpointTrigger::Load(500)),
     ("after-sync", FailpointTrigger::Load(500)),
     ("before-apply", FailpointTrigger::Load(500)),
+    ("after-spill", FailpointTrigger::Load(20)),
     ("after-apply", FailpointTrigger::Load(500)),
     ("amid-compaction", FailpointTrigger::Load(20)),
     ("amid-defragmentation", FailpointTrigger::Load(5)),
@@ -70,6 +73,13 @@ fn run_torture(seed: u64, operations: u64) -> anyhow::Result<()> {
     let mut cluster = Cluster::new_unstarted(
         &ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_links().on_disk().with_flags(&FLAGS),
     )?;
+    for (number, bytes) in SPILL_BYTES.into_iter().enumerate() {
+        cluster
+            .member_mut(number)
+            .setup
+            .environment
+            .push(("KVORUM_FAULT".to_owned(), format!("spill-bytes={bytes}")));
+    }
     (0..2).try_for_each(|number| cluster.spawn_member(number))?;
     for failpoint in ["before-migration", "after-migration"] {
         ensure!(run_until_crash(&mut cluster, 2, failpoint, 1, |_| Ok(true))?, "{failpoint} was not reached");
@@ -145,10 +155,10 @@ fn run_until_crash(
     mut continues: impl FnMut(&Cluster) -> anyhow::Result<bool>,
 ) -> anyhow::Result<bool> {
     let variable = ("KVORUM_FAILPOINT".to_owned(), format!("{failpoint}:{count}"));
-    cluster.member_mut(number).setup.environment = vec![variable];
+    cluster.member_mut(number).setup.environment.push(variable);
     let logged = cluster.member(number).log().len();
     cluster.spawn_member(number)?;
-    cluster.member_mut(number).setup.environment.clear();
+    cluster.member_mut(number).setup.environment.pop();
     let has_died = until(TIMEOUT, || {
         if !cluster.member_mut(number).is_running() {
             return Some(Ok(true));

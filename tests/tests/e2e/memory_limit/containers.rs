@@ -1,0 +1,94 @@
+//! Members in cgroups of 128 MiB are not killed.
+
+use ::tests::cluster::ClusterConfig;
+use ::tests::small_machine::MachineLimits;
+use ::tests::v2::V2Client;
+use ::tests::{Client, Cluster, ServerBinary, until};
+use anyhow::{Context as _, ensure};
+use serde_json::json;
+
+use super::{TIMEOUT, call, count_keys, expect_error, prefix, put_keys, wait_for_level};
+
+/// A cluster whose first member is in a container, and has time for long requests.
+fn prepare_cluster(size: usize) -> anyhow::Result<Cluster> {
+    let config = ClusterConfig::new(&ServerBinary::kvorum()?, size).on_disk().with_timing(500, 5000);
+    let mut cluster = Cluster::new_unstarted(&config)?;
+    let limits = MachineLimits { memory_bytes: Some(128 << 20), disk_bytes_per_second: None };
+    cluster.member_mut(0).set_machine_limits(limits)?;
+    Ok(cluster)
+}
+
+fn finish(mut cluster: Cluster) -> anyhow::Result<()> {
+    cluster.member_mut(0).kill()?;
+    cluster.restart(0)?;
+    ensure!(cluster.member(0).machine().oom_kills()? == 0);
+    cluster.mark_passed()
+}
+
+#[test]
+#[ignore = "make test-full: needs root and cgroups"]
+fn lease_that_fills_the_container_ends_needs_root() -> anyhow::Result<()> {
+    let mut cluster = prepare_cluster(1)?;
+    cluster.start_all()?;
+    let address = cluster.member(0).address();
+    wait_for_level(address)?;
+    let client = Client::with_timeout(address, TIMEOUT)?;
+    let lease = client.grant_lease(3600)?;
+    put_keys(address, "k/", 250_000, 16, lease)?;
+    expect_error(put_keys(address, "l/", 100_000, 16, lease), "not enough memory for more keys")?;
+    client.revoke_lease(lease)?;
+    ensure!(count_keys(address, "k")? == 0);
+    finish(cluster)
+}
+
+#[test]
+#[ignore = "make test-full: needs root and cgroups"]
+fn v2_queue_that_fills_the_container_can_be_deleted_needs_root() -> anyhow::Result<()> {
+    let mut cluster = prepare_cluster(1)?;
+    cluster.start_all()?;
+    let (mut v2, value) = (V2Client::new(&[cluster.member(0).address()], TIMEOUT), "v".repeat(40_000));
+    for _ in 0..2 {
+        let mut stored = 0;
+        while v2.request("POST", "/queue", &[("value", &value)])?.status == 201 {
+            stored += 1;
+        }
+        ensure!(stored > 1000, "{stored} values");
+        ensure!(v2.request("DELETE", "/queue?recursive=true", &[])?.status == 200);
+    }
+    finish(cluster)
+}
+
+#[test]
+#[ignore = "make test-full: needs root and cgroups"]
+fn large_deletion_is_refused_only_until_the_level_is_raised_needs_root() -> anyhow::Result<()> {
+    let mut cluster = prepare_cluster(3)?;
+    // The level waits for the third member.
+    cluster.start_members(&[0, 1])?;
+    let address = cluster.member(0).address();
+    put_keys(address, &format!("k/{:0123}", 0), 200_000, 0, 0)?;
+    let in_txn = json!({"success": [{"request_txn": {"success": [{"request_delete_range": prefix("k")}]}}]});
+    expect_error(call(address, "kv/deleterange", &prefix("k")), "too many keys to delete")?;
+    expect_error(call(address, "kv/txn", &in_txn), "too many keys to delete")?;
+    expect_error(call(address, "kv/range", &prefix("k")), "no memory for its large response")?;
+    cluster.restart(2)?;
+    wait_for_level(address)?;
+    call(address, "kv/txn", &in_txn)?;
+    until(TIMEOUT, || count_keys(cluster.member(2).address(), "k").ok().filter(|count| *count == 0))
+        .context("keys are left")?;
+    finish(cluster)
+}
+
+#[test]
+#[ignore = "make test-full: needs root and cgroups"]
+fn lists_that_fit_only_alone_wait_for_each_other_needs_root() -> anyhow::Result<()> {
+    let mut cluster = prepare_cluster(1)?;
+    cluster.start_all()?;
+    let address = cluster.member(0).address();
+    put_keys(address, "k/", 45, 1 << 20, 0)?;
+    let list = || call(address, "kv/range", &prefix("k")).map(drop);
+    std::thread::scope(|scope| {
+        let lists = [(); 3].map(|()| scope.spawn(list));
+        lists.into_iter().try_for_each(|list| list.join().expect("it does not panic"))
+    })?;
+    finish(cluster)
+}
