@@ -34,6 +34,10 @@ const CACHE_SHARD_BITS: i32 = 2;
 /// The size of the parts of an index or a filter, which are cached one by one.
 const PARTITION_BYTES: usize = 16 << 10;
 
+/// With less memory than this, files are smaller, and their indexes are not pinned. With long keys, an index is as large as
+/// the rows.
+const DEFAULT_MEMORY_BYTES: usize = 128 << 20;
+
 /// Flushes and compactions write this much at a time, so that a sync of the caller's WAL never waits behind more.
 const WRITE_PIECE_BYTES: u64 = 256 << 10;
 
@@ -49,7 +53,7 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        Self { memory_bytes: 128 << 20, env: None }
+        Self { memory_bytes: DEFAULT_MEMORY_BYTES, env: None }
     }
 }
 
@@ -139,6 +143,8 @@ impl Options {
     ) -> Result<RocksOptions, rocksdb::Error> {
         // The blocks of replaced files leave the cache, so that it follows the size of the data. RocksDB suggests this value.
         let mut options = RocksOptions::default().get_options_from_string("uncache_aggressiveness=300")?;
+        // A compaction holds the index of its file in memory. This counts it, uncompressed, towards the size of the file.
+        options = options.get_options_from_string("target_file_size_is_upper_bound=true")?;
         if let Some(prefix) = insert_hint_prefix_len(family) {
             // The Rust binding has no setter for this option.
             let hint = format!("memtable_insert_with_hint_prefix_extractor=capped:{prefix}");
@@ -150,8 +156,14 @@ impl Options {
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         table.set_partition_filters(true);
         table.set_metadata_block_size(PARTITION_BYTES);
-        table.set_top_level_index_pinning_tier(BlockBasedTablePinningTier::All);
-        table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+        // There is nothing to save if the files themselves are in memory.
+        if self.memory_bytes < DEFAULT_MEMORY_BYTES && self.env.is_none() {
+            table.set_top_level_index_pinning_tier(BlockBasedTablePinningTier::None);
+            options.set_target_file_size_base(self.memtables_bytes() as u64);
+        } else {
+            table.set_top_level_index_pinning_tier(BlockBasedTablePinningTier::All);
+            table.set_pin_l0_filter_and_index_blocks_in_cache(true);
+        }
         table.set_block_size(8 << 10);
         table.set_format_version(5);
         if family == Family::Keys {
