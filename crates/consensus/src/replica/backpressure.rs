@@ -12,8 +12,8 @@ const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
 /// A follower accepts no more entries while this many bytes wait for its disk. The leader's window does not limit them,
 /// because each response to a heartbeat opens it for another message.
 const UNPERSISTED_BYTES_MAX: usize = 24 << 20;
-/// With little memory, both still hold what one member admits, so that a follower that keeps up rejects nothing.
-const PENDING_BYTES_MIN: usize = 8 << 20;
+/// With little memory, both still hold what a leader has not committed, so that a follower that keeps up rejects nothing.
+const PENDING_BYTES_MIN: usize = 4 << 20;
 /// What an entry takes in the WAL beside its content, at most.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 

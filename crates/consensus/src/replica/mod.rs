@@ -249,6 +249,9 @@ impl<W, R> Replica<W, R> {
     /// Scales the entries that are kept in memory, and those that may wait for the disk, a majority or the state machine.
     pub fn set_memory_limit(&mut self, limit: stdx::MemoryLimit) {
         self.backpressure.memory_limit = limit;
+        let scale = |bytes: u64| limit.scale(bytes as usize) as u64;
+        self.node.raft.max_msg_size = scale(MESSAGE_BYTES_MAX);
+        self.node.raft.set_max_committed_size_per_ready(scale(COMMITTED_BYTES_MAX));
     }
 
     /// A tick has passed.
