@@ -26,6 +26,8 @@ pub(crate) struct Sorter<'a> {
     /// Asked before each run is written.
     has_space: &'a dyn Fn() -> bool,
     run_bytes: usize,
+    /// What is left of the memory for the merge, which may hold the largest block of each run at once.
+    merge_bytes: usize,
     rows: Vec<u8>,
     /// The first bytes of each key, which mostly decide its order, and the start of its row.
     starts: Vec<(u128, usize)>,
@@ -44,6 +46,7 @@ impl<'a> Sorter<'a> {
             sorted: SortedRows { file, runs: Vec::new() },
             has_space,
             run_bytes: memory_bytes.min(RUN_BYTES),
+            merge_bytes: if memory_bytes < RUN_BYTES { 2 * memory_bytes } else { usize::MAX },
             rows: Vec::new(),
             starts: Vec::new(),
         }
@@ -72,11 +75,11 @@ impl<'a> Sorter<'a> {
         if !(self.has_space)() {
             return Err(io::ErrorKind::StorageFull.into());
         }
-        let Self { sorted: SortedRows { file, runs }, rows, starts, run_bytes, .. } = self;
+        let Self { sorted: SortedRows { file, runs }, rows, starts, run_bytes, merge_bytes, .. } = self;
         let key = |start: usize| split_row(&rows[start..]).0;
         starts.sort_unstable_by(|one, other| one.0.cmp(&other.0).then_with(|| key(one.1).cmp(key(other.1))));
         let first = runs.last().map_or(0, |run| run.end);
-        let (mut block, mut end) = (vec![0; HEAD_BYTES], first);
+        let (mut block, mut end, mut largest) = (vec![0; HEAD_BYTES], first, 0);
         for (at, &(_, start)) in starts.iter().enumerate() {
             let (key, value) = split_row(&rows[start..]);
             block.extend_from_slice(&rows[start..][..HEAD_BYTES + key.len() + value.len()]);
@@ -86,9 +89,11 @@ impl<'a> Sorter<'a> {
                 head.put_u32(crc32c::crc32c(body));
                 file.write_all_at(&block, end)?;
                 end += block.len() as u64;
+                largest = largest.max(block.len());
                 block.truncate(HEAD_BYTES);
             }
         }
+        *merge_bytes = merge_bytes.checked_sub(largest).ok_or(io::ErrorKind::OutOfMemory)?;
         runs.push(first..end);
         rows.clear();
         starts.clear();

@@ -18,6 +18,8 @@ use crate::revision::{self, EtcdRevision};
 
 /// The number of versions whose lengths are sorted in memory, at 16 bytes each. More are read by revision, which is slower.
 const MEASURED_VERSIONS_MAX: usize = 16 << 20;
+/// A store with less memory than this belongs to a small member. The lengths then get twice the memory of the store.
+const SMALL_STORE_BYTES: usize = 16 << 20;
 /// The numbers of these fields in a `KeyValue`.
 const KEY_FIELD: u32 = 1;
 const VALUE_FIELD: u32 = 5;
@@ -48,7 +50,7 @@ fn cancelled() -> WriteError {
     io::Error::other("the export was cancelled").into()
 }
 
-/// Sorts the rows, which it finds in one scan in the order of the keys. `None` if `sorter` cannot write its file.
+/// Sorts the rows, which it finds in one scan in the order of the keys. `None` if `sorter` lacks space or memory.
 pub(crate) fn sort(store: &Store, mut sorter: Sorter<'_>) -> Result<Option<SortedRows>, ExportError> {
     let mut row = Vec::new();
     let scanned = mvcc::for_each_version_by_key(store, &mut |version| {
@@ -80,6 +82,11 @@ pub(crate) fn measure(
 ) -> Result<u64, ExportError> {
     // The revision, and the length times two, plus one for a deletion.
     let mut rows: Vec<(u64, u32, u32)> = Vec::new();
+    let rows_max = if store.memory_bytes() < SMALL_STORE_BYTES {
+        store.memory_bytes() / 8
+    } else {
+        MEASURED_VERSIONS_MAX
+    };
     let scanned = mvcc::for_each_version_by_key(store, &mut |version| {
         let field_bytes = |(_, data, after): (_, &[u8], KeyValue)| match data.len() {
             0 => after.encoded_len(),
@@ -87,7 +94,7 @@ pub(crate) fn measure(
         };
         let length: usize = fields(version).into_iter().map(field_bytes).sum();
         match u32::try_from(2 * length + usize::from(version.held.is_none())) {
-            Ok(packed) if rows.len() < MEASURED_VERSIONS_MAX && is_wanted() => {
+            Ok(packed) if rows.len() < rows_max && is_wanted() => {
                 rows.push((version.main, version.sub, packed));
             }
             _ => return ControlFlow::Break(()),
