@@ -167,10 +167,11 @@ impl Cluster {
         let running = self.members[number].take().expect("it runs");
         running.member.stop();
         // A process would end here. In this test, the last connections still have to release the database.
-        let store = Arc::downgrade(&running.member.node.state.load_full().store);
+        // This reference is the last, so that the database is closed before this returns.
+        let store = Arc::clone(&running.member.node.state.load_full().store);
         drop(running);
         let began = Instant::now();
-        while store.strong_count() > 0 {
+        while Arc::strong_count(&store) > 1 {
             assert!(began.elapsed() < TIMEOUT, "the database is still in use");
             // Reason to sleep: there is no notification when the last reader is gone.
             std::thread::sleep(Duration::from_millis(5));
