@@ -305,7 +305,11 @@ fn revoke_deletes_many_keys_in_one_revision() {
     };
     let grant = Command::GrantLease { id: LeaseId(7), ttl: 10 };
     let commands: Vec<Command> = std::iter::once(grant).chain((0..KEYS).map(put)).collect();
-    machine.apply(&entries_from_commands(1, &commands)).expect("well-formed");
+    let mut entries = entries_from_commands(1, &commands);
+    while !entries.is_empty() {
+        let applied = machine.apply(&entries).expect("well-formed").outcomes.len();
+        entries.drain(..applied);
+    }
     assert_eq!(machine.leases().key_count(LeaseId(7)), KEYS as usize);
     let revoke = Command::RevokeLeases(vec![Revocation { id: LeaseId(7), born: None }]);
     let position = machine.position().index.0;
