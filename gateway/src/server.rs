@@ -523,6 +523,8 @@ fn connection_builder(limits: &Limits) -> auto::Builder<TokioExecutor> {
         .header_read_timeout(None)
         // `MonitoredSocket` notices clients that have disconnected.
         .half_close(true)
+        // Otherwise each connection copies a large event that all of them share.
+        .writev(true)
         .max_buf_size(BUFFER_BYTES_MIN.max(limits.header_bytes_max as usize))
         .title_case_headers(true);
     server
@@ -614,6 +616,7 @@ fn dispatch_by_protocol<'a>(
         let response = router::probes::handle_while_starting(shared, &request);
         return respond_after_body(shared, request, response);
     }
+    shared.scheduler.set_memory_percent(shared.member.working_memory_percent());
     let is_grpc = request.version() == Version::HTTP_2
         && grpc::is_grpc_request(request.headers())
         && !connection.is_monitor;

@@ -214,6 +214,14 @@ impl ResponseWriter {
         self.chunks.push_back(chunk.clone());
     }
 
+    /// Like [`Self::write_chunk`] for an event that was encoded for this stream.
+    pub(crate) fn write_own_event(&mut self, event: &Bytes) {
+        if event.len() < ZERO_COPY_BYTES_MIN {
+            return self.buffer.put_slice(event);
+        }
+        self.write_chunk(&self.charge.track_event(event.clone()));
+    }
+
     /// Writes a response whose largest field is given separately: `bytes`, with the number `field`. If possible, it is
     /// not copied; otherwise `whole` inserts it into the response.
     pub(crate) fn write_with_large_field<A: Message>(

@@ -26,12 +26,19 @@ const STEP_BYTES: usize = 64 * 1024;
 /// What a chunk of a response costs besides its data, mostly its place in the queue of an HTTP/2 connection.
 const CHUNK_OVERHEAD_BYTES: usize = 384;
 
+/// An event is not counted if this many of its size fit into the limit.
+const UNTRACKED_EVENTS_MIN: usize = 160;
+/// This many fit, however large they are, so that a single watch is never closed for them.
+const TRACKED_EVENTS_MIN: usize = 6;
+/// A watch that waits for its client holds up to three events, each with its encoding.
+const EVENT_COPIES: usize = 6;
+
 /// The accounts of all connections.
 pub(crate) struct MemoryBacklog {
     ledger: Mutex<AccountTable>,
     /// A copy of the ledger's steps that can be read without its lock.
     steps: AtomicUsize,
-    bytes_max: usize,
+    bytes_max: AtomicUsize,
     next_number: AtomicU64,
     closed: Counter,
 }
@@ -69,7 +76,7 @@ impl MemoryBacklog {
     /// Creates a backlog of at most `bytes_max`, which counts the connections that it closes in `closed`.
     pub(crate) fn new(bytes_max: usize, closed: Counter) -> Self {
         let (steps, next_number) = (AtomicUsize::default(), AtomicU64::default());
-        Self { ledger: Mutex::default(), steps, bytes_max, next_number, closed }
+        Self { ledger: Mutex::default(), steps, bytes_max: bytes_max.into(), next_number, closed }
     }
 
     /// What the open connections hold, in whole steps.
@@ -78,7 +85,11 @@ impl MemoryBacklog {
     }
 
     pub(crate) fn bytes_max(&self) -> usize {
-        self.bytes_max
+        self.bytes_max.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn set_bytes_max(&self, bytes: usize) {
+        self.bytes_max.store(bytes, Ordering::Relaxed);
     }
 
     /// Records the current size of an account, and closes the largest ones until the others fit.
@@ -94,7 +105,7 @@ impl MemoryBacklog {
             ledger.steps += steps;
         }
         let mut closed = Vec::new();
-        while ledger.steps > self.bytes_max / STEP_BYTES
+        while ledger.steps > self.bytes_max() / STEP_BYTES
             && let Some(((steps, _), largest)) = ledger.accounts.pop_last()
         {
             ledger.steps -= steps;
@@ -170,7 +181,7 @@ impl MemoryCharge {
     /// events than that, however often it was resumed.
     pub fn resize(&mut self, bytes: usize) {
         let Some(account) = self.account.as_ref().filter(|_| bytes != self.bytes) else { return };
-        let bytes = bytes.min(account.scheduler.backlog.bytes_max / 2);
+        let bytes = bytes.min(account.scheduler.backlog.bytes_max() / 2);
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
         let before = account.bytes.fetch_add(change, Ordering::Relaxed);
         if before / STEP_BYTES != before.wrapping_add(change) / STEP_BYTES {
@@ -186,6 +197,16 @@ impl MemoryCharge {
         another
     }
 
+    /// Like [`Self::track_chunk`] for an encoded event of a watch, if it is large.
+    pub fn track_event(&self, event: Bytes) -> Bytes {
+        let limit = self.account.as_ref().map_or(usize::MAX, |account| account.scheduler.backlog.bytes_max());
+        if event.len() <= limit / UNTRACKED_EVENTS_MIN {
+            return event;
+        }
+        let bytes = (EVENT_COPIES * event.len()).min(limit / TRACKED_EVENTS_MIN);
+        Bytes::from_owner(ChargedChunk { _charge: self.new_on_same_account(bytes), chunk: event })
+    }
+
     /// Counts `chunk` on the same account until its last reference is dropped.
     pub fn track_chunk(&self, chunk: Bytes) -> Bytes {
         Bytes::from_owner(ChargedChunk {
@@ -197,7 +218,7 @@ impl MemoryCharge {
     /// Whether its connection holds half of the limit, so that it should refuse what it still can.
     pub fn holds_half_of_limit(&self) -> bool {
         let is_excessive = |account: &Arc<MemoryAccount>| {
-            account.bytes.load(Ordering::Relaxed) > account.scheduler.backlog.bytes_max / 2
+            account.bytes.load(Ordering::Relaxed) > account.scheduler.backlog.bytes_max() / 2
         };
         self.account.as_ref().is_some_and(is_excessive)
     }

@@ -132,6 +132,10 @@ impl<W> FairQueue<W> {
         self.capacity = capacity;
     }
 
+    pub(crate) fn set_queued_max(&mut self, bytes: usize) {
+        self.queued_max = bytes;
+    }
+
     pub(crate) fn used_capacity(&self) -> usize {
         self.total.used
     }

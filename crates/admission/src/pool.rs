@@ -124,6 +124,11 @@ impl PermitPool {
         state.serve_waiters();
     }
 
+    /// Sets the memory that waiters may hold. Those that already wait stay.
+    pub(crate) fn set_queued_max(&self, bytes: usize) {
+        self.state.lock().queue.set_queued_max(bytes);
+    }
+
     /// A permit, if that needs no waiting.
     pub(crate) fn try_acquire(self: &Arc<Self>, flow: Flow, amount: usize) -> Option<Permit> {
         let is_taken = self.state.lock().queue.try_acquire(&flow, amount);

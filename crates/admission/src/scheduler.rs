@@ -2,8 +2,10 @@
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use parking_lot::Mutex;
 use telemetry::{Buckets, Counter, Registry};
 
 use crate::backlog::{MemoryAccount, MemoryBacklog};
@@ -118,6 +120,12 @@ pub struct Config {
     pub stall_timeout: Duration,
 }
 
+impl Config {
+    fn response_queue_bytes(&self, queue: QueueKind) -> usize {
+        self.response_bytes >> (QueueKind::HugeResponses as usize - queue as usize)
+    }
+}
+
 impl Default for Config {
     fn default() -> Self {
         Self {
@@ -142,6 +150,9 @@ pub struct Scheduler {
     pub(crate) backlog: MemoryBacklog,
     pub(crate) usage: UsageTable,
     write_window_bytes_max: usize,
+    /// Locked while a new `memory_percent` takes effect.
+    config: Mutex<Config>,
+    memory_percent: AtomicUsize,
     registry: Registry,
 }
 
@@ -151,15 +162,12 @@ impl Scheduler {
         let threads = std::thread::available_parallelism().map_or(0, usize::from).max(THREADS_MIN);
         let pools = QueueKind::ALL.map(|(queue, name)| {
             let (capacity, limit) = match queue {
-                QueueKind::Uploads => (config.upload_bytes, "arriving-bytes"),
-                QueueKind::SmallResponses => (config.response_bytes / 8, "leaving-bytes"),
-                QueueKind::MediumResponses => (config.response_bytes / 4, "leaving-bytes"),
-                QueueKind::LargeResponses => (config.response_bytes / 2, "leaving-bytes"),
-                QueueKind::HugeResponses => (config.response_bytes, "leaving-bytes"),
                 QueueKind::Reads | QueueKind::Scans => (threads, "calls"),
                 QueueKind::SmallWrites => (SMALL_WRITES_BYTES, "calls"),
                 QueueKind::LargeWrites => (write_window::WINDOW_BYTES_MIN, "calls"),
                 QueueKind::Snapshots => (SNAPSHOTS_MAX, "calls"),
+                QueueKind::Uploads => (config.upload_bytes, "arriving-bytes"),
+                _ => (config.response_queue_bytes(queue), "leaving-bytes"),
             };
             let queued_max =
                 if queue == QueueKind::Uploads { config.upload_queued_bytes } else { QUEUED_BYTES_MAX };
@@ -182,6 +190,8 @@ impl Scheduler {
             backlog,
             usage: UsageTable::new(),
             write_window_bytes_max,
+            config: Mutex::new(config),
+            memory_percent: AtomicUsize::new(100),
             registry: registry.clone(),
         })
     }
@@ -189,6 +199,22 @@ impl Scheduler {
     /// The account of a new connection from `address`; `None` is a Unix socket.
     pub fn open_memory_account(self: &Arc<Self>, address: Option<IpAddr>) -> Arc<MemoryAccount> {
         MemoryAccount::new(Arc::clone(self), address.map_or(ClientIdentity::Local, ClientIdentity::Address))
+    }
+
+    /// Gives uploads, responses and the backlog this percentage of their configured memory.
+    pub fn set_memory_percent(&self, percent: usize) {
+        if self.memory_percent.load(Ordering::Relaxed) == percent {
+            return;
+        }
+        let (config, scale) = (self.config.lock(), |bytes: usize| bytes.saturating_mul(percent) / 100);
+        self.memory_percent.store(percent, Ordering::Relaxed);
+        for (queue, _) in QueueKind::ALL.into_iter().filter(|(queue, _)| queue.is_for_responses()) {
+            self.permit_pool(queue).update_capacity(|_, _| scale(config.response_queue_bytes(queue)));
+        }
+        let uploads = self.permit_pool(QueueKind::Uploads);
+        uploads.update_capacity(|_, _| scale(config.upload_bytes));
+        uploads.set_queued_max(scale(config.upload_queued_bytes));
+        self.backlog.set_bytes_max(scale(config.backlog_bytes));
     }
 
     /// Adapts the capacity of [`QueueKind::LargeWrites`] to a write that has ended. `round_trip` is that between the members.
@@ -235,6 +261,16 @@ impl Scheduler {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn memory_of_queues_shrinks_and_returns() {
+        let scheduler = Scheduler::new(Config::default(), &Registry::new());
+        for (percent, mebibytes) in [(25, [16, 8, 16, 32, 64]), (100, [64, 32, 64, 128, 256])] {
+            scheduler.set_memory_percent(percent);
+            assert_eq!(scheduler.pools.each_ref().map(|pool| pool.stats().capacity >> 20)[..5], mebibytes);
+            assert_eq!(scheduler.backlog.bytes_max() >> 20, mebibytes[4]);
+        }
+    }
 
     #[test]
     fn queue_table_is_in_discriminant_order() {

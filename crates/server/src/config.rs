@@ -152,7 +152,14 @@ impl Config {
         let default = watch::Limits::default();
         let [bytes_max, piece_bytes_max] = [default.bytes_max, default.piece_bytes_max]
             .map(|bytes| memory.scale(bytes).max(PIECE_BYTES_MIN));
-        watch::Limits { progress_every: self.watch_progress_every, bytes_max, piece_bytes_max, ..default }
+        let watches_max = memory.scale(default.watches_max);
+        watch::Limits {
+            progress_every: self.watch_progress_every,
+            watches_max,
+            bytes_max,
+            piece_bytes_max,
+            ..default
+        }
     }
 
     /// Raft ticks per heartbeat. Ticks are short, so that the election timeouts of several members seldom expire at

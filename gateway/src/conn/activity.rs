@@ -168,6 +168,11 @@ impl CallGuard {
         self.head.track_chunk(response)
     }
 
+    /// See [`MemoryCharge::track_event`].
+    pub(crate) fn count_event_as_backlog(&self, event: Bytes) -> Bytes {
+        self.head.track_event(event)
+    }
+
     /// Whether the call must be rejected because too many others are in progress.
     pub(crate) fn is_over_limit(&self) -> bool {
         self.slot == CallLimitStatus::Denied

@@ -109,7 +109,11 @@ impl BodyStream for WatchBody {
             cx.waker().wake_by_ref();
             return Poll::Pending;
         };
-        Poll::Ready(Some(Ok(Frame::data(event_json(&event)))))
+        let json = match &self.guard {
+            Some(guard) if event.wire.get().is_none() => guard.count_event_as_backlog(event_json(&event)),
+            _ => event_json(&event),
+        };
+        Poll::Ready(Some(Ok(Frame::data(json))))
     }
 
     fn is_done(&self) -> bool {

@@ -276,6 +276,7 @@ async fn write_events(
     mut events: &[Arc<SharedEvent>],
     fragment_bytes: Option<usize>,
 ) -> Result<(), RpcError> {
+    let is_shared = events.first().is_some_and(|event| event.wire.get().is_some());
     loop {
         head.fragment = true;
         let (count, bytes) = match fragment_bytes {
@@ -286,7 +287,7 @@ async fn write_events(
         };
         let (now, later) = events.split_at(count);
         head.fragment = fragment_bytes.is_some() && !later.is_empty();
-        write_message(responses, &head, now, bytes).await?;
+        write_message(responses, &head, now, bytes, is_shared).await?;
         events = later;
         if events.is_empty() {
             return Ok(());
@@ -324,6 +325,7 @@ async fn write_message(
     head: &pb::WatchResponse,
     events: &[Arc<SharedEvent>],
     bytes: usize,
+    is_shared: bool,
 ) -> Result<(), RpcError> {
     if !responses.accepts_chunks() {
         let events = events.iter().map(|event| event_to_proto(&event.event)).collect();
@@ -339,7 +341,7 @@ async fn write_message(
         let event = encoded_event(event);
         encode_key(EVENTS, WireType::LengthDelimited, responses.buffer());
         encode_varint(event.len() as u64, responses.buffer());
-        responses.write_chunk(event);
+        if is_shared { responses.write_chunk(event) } else { responses.write_own_event(event) }
     }
     Ok(())
 }

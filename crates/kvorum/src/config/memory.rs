@@ -15,6 +15,8 @@ const SURPLUS_DIVISOR: u64 = 3;
 /// The smallest HTTP/2 windows of a stream and of a connection.
 const STREAM_WINDOW_BYTES_MIN: usize = 128 << 10;
 const CONNECTION_WINDOW_BYTES_MIN: usize = 48 << 20;
+/// The part of the limit for each client connection. An idle one needs more than half of it.
+const CONNECTION_BYTES: u64 = 32 << 10;
 
 /// `--memory-limit`, or else the limit of the cgroup.
 pub(super) fn memory_limit(settings: &Settings) -> MemoryLimit {
@@ -32,6 +34,8 @@ pub(super) fn fit_budgets(config: &mut Config, settings: &Settings, limit: Memor
         config.database_memory_bytes = fit(config.database_memory_bytes, DATABASE_BYTES_MIN).max(surplus);
     }
     let (request_bytes, queues) = (config.limits.request_bytes_max, &mut config.gateway_limits);
+    let connections = limit.bytes().unwrap_or(u64::MAX) / CONNECTION_BYTES;
+    queues.connections_max = connections.max(1).min(queues.connections_max as u64) as usize;
     queues.arriving_bytes_max = fit(queues.arriving_bytes_max, request_bytes);
     queues.stream_window_bytes = fit(queues.stream_window_bytes as usize, STREAM_WINDOW_BYTES_MIN) as u32;
     queues.connection_window_bytes =

@@ -282,6 +282,7 @@ impl Applier {
         // Several rounds are only needed if the changes or the responses are large.
         while !batch.is_empty() {
             self.context.memory.wait_until_rows_fit(machine.store(), &self.context.shared);
+            self.context.memory.wait_until_keys_fit(&self.context.shared);
             self.apply_leading_entries(machine, batch)?;
         }
         Ok(())

@@ -175,7 +175,13 @@ impl SnapshotFetcher {
         }
         let began = Instant::now();
         tracing::info!(from = %offer.from, snapshot = %id, "fetching a snapshot from the leader");
-        let new_bytes = self.query_resident_bytes(offer).await.unwrap_or(memory.resident_bytes());
+        if let Some(bytes_max) = memory.loadable_bytes_max()
+            && self.query_resident_bytes(offer).await > Some(bytes_max)
+        {
+            return Err(FetchError::Failed(
+                "its keys do not fit into memory; raise the memory limit".to_owned(),
+            ));
+        }
         let dir = databases.snap_dir();
         let receiving = self.work.start_snapshot_receive(offer.from);
         let fetched = tokio::select! {
@@ -187,7 +193,7 @@ impl SnapshotFetcher {
         tracing::info!(from = %offer.from, snapshot = %id, bytes, took = ?began.elapsed(), "fetched a snapshot");
         let began = Instant::now();
         let prepared = databases
-            .open_received_snapshot(&dir.join(id.receive_folder()), id, memory.fits_second_state(new_bytes))
+            .open_received_snapshot(&dir.join(id.receive_folder()), id, memory.fits_second_state())
             .map_err(FetchError::Unusable)?;
         self.prepared.lock().push(prepared);
         tracing::info!(

@@ -150,11 +150,15 @@ impl Member {
         loop {
             let mut bytes_max =
                 if reserves { cost.bytes } else { unreserved_max.max(INLINE_BYTES_MAX) }.min(response_max);
+            let mut claim = None;
             // These are boxed, so that small reads need no memory for them.
             if reserves {
                 Box::pin(reserve_response_memory(bytes_max)).await?;
                 // Only now, because the responses that it has waited for have returned their memory.
-                response_max = response_max.min(memory_guard::response_bytes_max(cost));
+                claim = memory_guard::claim_response_memory(&self.node.memory, cost);
+            }
+            if let Some(claim) = &claim {
+                response_max = response_max.min(claim.response_bytes_max);
                 bytes_max = bytes_max.min(response_max);
             }
             let is_small =

@@ -34,7 +34,10 @@ impl Member {
     /// Fails if the encoded command would add to the memory of a full voter.
     pub(crate) fn check_growth(&self, data: &Bytes) -> Result<(), ApiError> {
         let memory = &self.node.memory;
-        let Some((capacity, voter)) = memory.is_full().then(|| memory.smallest_voter()).flatten() else {
+        let (is_full, fragmented) = (memory.is_full(), memory.excess_fragmentation());
+        let Some((capacity, voter)) =
+            (is_full || fragmented.is_some()).then(|| memory.smallest_voter()).flatten()
+        else {
             return Ok(());
         };
         let (state, bytes) = (self.node.state.load(), memory.resident_bytes());
@@ -46,15 +49,23 @@ impl Member {
             return Ok(());
         }
         self.metrics.growth_refused.increment(1);
+        let fragmented = fragmented.filter(|_| !is_full);
+        let voter = if fragmented.is_some() { self.id } else { voter };
         let name =
             state.members.list().into_iter().find(|member| member.id == voter).map(|member| member.name);
-        Err(ApiError::Broken(format!(
-            "kvorum: not enough memory for more keys: keys and leases use {} MiB, and member {} ({voter}) has room for {} MiB; \
-             nothing was written; delete keys, or raise the memory limit of that member",
-            bytes >> 20,
-            name.unwrap_or_default(),
-            capacity >> 20
-        )))
+        let (name, used) = (name.unwrap_or_default(), bytes >> 20);
+        Err(ApiError::Broken(match fragmented {
+            None => format!(
+                "kvorum: not enough memory for more keys: keys and leases use {used} MiB, and member {name} ({voter}) has room for {} MiB; \
+                 nothing was written; delete keys, or raise the memory limit of that member",
+                capacity >> 20
+            ),
+            Some(bytes) => format!(
+                "kvorum: not enough memory for more keys: keys and leases use {used} MiB, and member {name} ({voter}) cannot reuse {} MiB \
+                 of deleted ones; nothing was written; delete keys, or restart that member",
+                bytes >> 20
+            ),
+        }))
     }
 }
 

@@ -25,8 +25,10 @@ use crate::state::replicated::ReplicatedState;
 /// A range with a limit returns fewer pairs than that, if they have more bytes than this. Kubernetes reads all objects of a
 /// kind in pages of 10,000, and could never load them if a page was refused.
 const PAGE_BYTES_MAX: usize = 128 << 20;
-/// With a memory limit, a page is no larger than the queue for the largest responses. If even that is not free, it has this size.
+/// With a memory limit, a page is no larger than the queue for the largest responses, down to this size.
 const PAGE_BYTES_MIN: usize = 4 << 20;
+/// The size of a page if even that is not free.
+const SHORT_PAGE_BYTES: usize = 1 << 20;
 
 fn read_range(
     ReplicatedState { mvcc, .. }: &ReplicatedState,
@@ -57,7 +59,8 @@ impl Member {
         let began =
             if consistency == Consistency::Serializable { timer.start_time() } else { Instant::now() };
         let page_bytes =
-            self.node.memory.limit.scale(2 * PAGE_BYTES_MAX).clamp(PAGE_BYTES_MIN, PAGE_BYTES_MAX);
+            (self.node.memory.limit.scale(2 * PAGE_BYTES_MAX) * self.node.memory.working_percent() / 100)
+                .clamp(PAGE_BYTES_MIN, PAGE_BYTES_MAX);
         let mut paged = (query, page_bytes);
         for _ in 0..AUTH_ATTEMPTS_MAX {
             let authorization = self.node.authorize(caller)?;
@@ -69,8 +72,8 @@ impl Member {
                     .read_with_admission(&paged, cost, read_range, |(_, reply)| range_reply_bytes(reply))
                     .await?
                 {
-                    Err(ReadError::TooLarge) if paged.0.limit > 0 && paged.1 > PAGE_BYTES_MIN => {
-                        paged.1 = PAGE_BYTES_MIN;
+                    Err(ReadError::TooLarge) if paged.0.limit > 0 && paged.1 > SHORT_PAGE_BYTES => {
+                        paged.1 = SHORT_PAGE_BYTES;
                     }
                     found => break found,
                 }

@@ -123,7 +123,9 @@ impl Member {
         // The keys, and their encoding.
         let bytes = 2 * self.node.state.load().leases.keys_memory_bytes(id);
         reserve_response_memory(bytes).await?;
-        if bytes > memory_guard::response_bytes_max(ReadCost { bytes, ..ReadCost::default() }) {
+        let claim =
+            memory_guard::claim_response_memory(&self.node.memory, ReadCost { bytes, ..ReadCost::default() });
+        if claim.as_ref().is_some_and(|claim| bytes > claim.response_bytes_max) {
             return Err(ApiError::Unsent);
         }
         Ok(self.node.state.load().leases.keys(id))

@@ -3,6 +3,7 @@
 //! A deletion needs that memory only if its rows cannot be written early: while a member of an older version may have to apply
 //! it, or if they do not fit on the disk.
 
+use admission::QueueKind;
 use api::ApiError;
 use command::Command;
 use mvcc::Mvcc;
@@ -12,11 +13,12 @@ use types::{KeyRange, RangeQuery, SPILL_LEVEL, TxnOp};
 
 use crate::node::Node;
 use crate::service::read_cost::ReadCost;
+use crate::state::memory::MemoryState;
 
 /// Smaller requests are never refused, and the free memory is not read for them.
 const GUARDED_BYTES_MIN: usize = 16 << 20;
 /// This much stays free for other requests and for the program's code.
-const RESERVE_BYTES: u64 = 12 << 20;
+const RESERVE_BYTES: u64 = 16 << 20;
 /// A deleted key is in memory this many times at once: in its change, and in two rows each of the batch and of the memtable.
 const DELETED_KEY_COPIES: usize = 5;
 /// The rest of the memory for a deleted key.
@@ -24,7 +26,9 @@ const DELETED_KEY_BYTES: usize = 350;
 /// The rows of a deletion take at most this fraction of all that on the disk.
 const ROWS_DIVISOR: usize = 2;
 /// What a key of a list needs while the response is built, besides its part of the response.
-const LISTED_KEY_BYTES: usize = 110;
+const LISTED_KEY_BYTES: usize = 200;
+/// The part of the response that a key has besides its name and value.
+const ENCODED_PAIR_BYTES: usize = 24;
 
 /// What the cgroup has free, less the reserve; `None` without a limit.
 fn free_bytes() -> Option<usize> {
@@ -33,11 +37,38 @@ fn free_bytes() -> Option<usize> {
     Some((free as u64).saturating_sub(RESERVE_BYTES) as usize)
 }
 
-/// The size of the largest response that this read may build, in bytes.
-pub(crate) fn response_bytes_max(cost: ReadCost) -> usize {
-    let Some(free) = (cost.bytes > GUARDED_BYTES_MIN).then(free_bytes).flatten() else { return usize::MAX };
-    let overhead = (cost.keys as usize).saturating_mul(LISTED_KEY_BYTES).min(free / 2);
-    (free - overhead).max(GUARDED_BYTES_MIN)
+/// Free memory that other reads must not count on, until this is dropped.
+pub(crate) struct ResponseClaim<'a> {
+    memory: &'a MemoryState,
+    bytes: usize,
+    /// The size of the largest response that the read may build.
+    pub(crate) response_bytes_max: usize,
+}
+
+impl Drop for ResponseClaim<'_> {
+    fn drop(&mut self) {
+        *self.memory.claimed_bytes.lock() -= self.bytes;
+    }
+}
+
+/// `None` if the response needs no further limit.
+pub(crate) fn claim_response_memory(memory: &MemoryState, cost: ReadCost) -> Option<ResponseClaim<'_>> {
+    let unguarded =
+        (GUARDED_BYTES_MIN * memory.working_percent() / 100).max(QueueKind::MEDIUM_RESPONSE_BYTES_MAX);
+    let free = (cost.bytes > unguarded).then(free_bytes).flatten()?;
+    let mut claimed = memory.claimed_bytes.lock();
+    let free = free.saturating_sub(*claimed).max(unguarded);
+    let pair_bytes = cost.pair_bytes + ENCODED_PAIR_BYTES;
+    // A response without v3 keys is copied when it is encoded.
+    let fitting =
+        if cost.keys == 0 { free / 3 * 2 } else { free / (pair_bytes + LISTED_KEY_BYTES) * pair_bytes };
+    let bytes = cost.bytes.min(free);
+    *claimed += bytes;
+    Some(ResponseClaim {
+        memory,
+        bytes,
+        response_bytes_max: fitting.max(QueueKind::MEDIUM_RESPONSE_BYTES_MAX),
+    })
 }
 
 /// Fails if the previous values of a deletion will not fit. Its caller would otherwise lose them.
@@ -79,7 +110,7 @@ pub(crate) fn check_deletion_fits(node: &Node, command: &Command) -> Result<(), 
     match (bytes > GUARDED_BYTES_MIN && !can_spill()).then(free_bytes).flatten() {
         Some(free) if bytes > free => Err(ApiError::Broken(format!(
             "kvorum: too many keys to delete at once: that needs {} MiB of memory, and {} MiB are free; nothing was deleted; \
-             delete smaller ranges, or raise the memory limit",
+             delete smaller ranges, or raise the memory limit; after the upgrade of all members, free disk space is enough",
             bytes >> 20,
             free >> 20
         ))),

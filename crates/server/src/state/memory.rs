@@ -17,18 +17,30 @@ use crate::config::StartOptions;
 use crate::state::status::SharedStatus;
 
 /// The memory for the program's code, its threads, and what does not shrink with the limit.
-const BASE_BYTES: usize = 28 << 20;
+const BASE_BYTES: usize = 32 << 20;
 /// This fraction of the limit is kept for caches, queues and requests,
 const WORKING_DIVISOR: usize = 4;
 /// and this fraction of what it has beyond the size up to which those grow.
 const SURPLUS_DIVISOR: usize = 8;
 /// The capacity is at least this percentage of the limit, so that the warning always comes first.
 const CAPACITY_PERCENT_MIN: usize = 45;
-/// While rows cannot be flushed, no more are written from this fraction of the limit on.
+/// The percentage of their memory that queues keep, by the share of the capacity that is free.
+const WORKING_PERCENTS: [usize; 8] = [12, 12, 25, 37, 50, 62, 75, 100];
+/// Queues never need more free capacity than that of a limit of 1 GiB.
+const WORKING_BYTES_MAX: usize = 736 << 20;
+/// Fragmentation is measured again when the resident bytes pass a multiple of this.
+const MEASURE_STEP_BYTES: usize = 1 << 20;
+/// What is in use besides the resident bytes may be fragmentation above this percentage of the memory beyond the capacity.
+const USUAL_PERCENT: usize = 60;
+/// A snapshot is loaded beside a state that has never had more than this fraction of the capacity.
+const SECOND_STATE_DIVISOR: usize = 8;
+/// While rows cannot be flushed, or keys far exceed the capacity, nothing is applied from this fraction of the limit on.
 const EXHAUSTED_FRACTION: f64 = 0.85;
 /// With fewer unflushed bytes, waiting for a flush would not help.
 const UNFLUSHED_BYTES_MIN: u64 = 8 << 20;
-const DISK_POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A lower limit cannot be one that the kernel enforces, so the measured memory says nothing.
+const MEASURED_LIMIT_BYTES_MIN: u64 = 64 << 20;
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct MemoryState {
     pub(crate) limit: MemoryLimit,
@@ -38,6 +50,15 @@ pub(crate) struct MemoryState {
     pub(crate) allows_growth: bool,
     /// [`apply::StateMachine::resident_bytes`] after the last batch.
     resident: AtomicUsize,
+    /// Its minimum, its maximum, and the most by which it has been below that.
+    resident_min: AtomicUsize,
+    resident_peak: AtomicUsize,
+    freed_peak: AtomicUsize,
+    /// The memory of deleted keys that the allocator can neither return nor reuse, because it lies between other keys.
+    fragmented: AtomicUsize,
+    working_percent: AtomicUsize,
+    /// The memory for the large responses that are being built.
+    pub(crate) claimed_bytes: Mutex<usize>,
     /// The lowest capacity of a voter, and that voter.
     cluster_capacity: AtomicUsize,
     smallest_voter: Mutex<MemberId>,
@@ -54,6 +75,12 @@ impl MemoryState {
             capacity,
             allows_growth,
             resident: AtomicUsize::new(0),
+            resident_min: AtomicUsize::new(usize::MAX),
+            resident_peak: AtomicUsize::new(0),
+            freed_peak: AtomicUsize::new(0),
+            fragmented: AtomicUsize::new(0),
+            working_percent: AtomicUsize::new(100),
+            claimed_bytes: Mutex::new(0),
             cluster_capacity: AtomicUsize::new(capacity.unwrap_or(usize::MAX)),
             smallest_voter: Mutex::new(me),
         }
@@ -64,7 +91,38 @@ impl MemoryState {
     }
 
     pub(crate) fn set_resident_bytes(&self, bytes: usize) {
-        self.resident.store(bytes, Ordering::Relaxed);
+        let before = self.resident.swap(bytes, Ordering::Relaxed);
+        if before / MEASURE_STEP_BYTES != bytes / MEASURE_STEP_BYTES {
+            self.resident_min.fetch_min(bytes, Ordering::Relaxed);
+            self.measure();
+        }
+    }
+
+    /// Updates the fragmentation and [`Self::working_percent`].
+    pub(crate) fn measure(&self) {
+        let bytes = self.resident_bytes();
+        let freed = self.resident_peak.fetch_max(bytes, Ordering::Relaxed).saturating_sub(bytes);
+        let freed = self.freed_peak.fetch_max(freed, Ordering::Relaxed).max(freed);
+        let Some((capacity, limit)) = self.capacity.zip(self.limit.bytes()) else { return };
+        if limit < MEASURED_LIMIT_BYTES_MIN {
+            return;
+        }
+        let used = (freed > MEASURE_STEP_BYTES).then(|| self.gauge.used_fraction()).flatten().unwrap_or(0.0);
+        let usual = bytes + (limit as usize - capacity) / 100 * USUAL_PERCENT;
+        let fragmented = ((used * limit as f64) as usize).saturating_sub(usual).min(freed);
+        self.fragmented.store(fragmented, Ordering::Relaxed);
+        self.working_percent.store(working_percent(bytes + fragmented, capacity), Ordering::Relaxed);
+    }
+
+    /// The percentage of their memory that queues may use. Their full sizes fit only beside few keys.
+    pub(crate) fn working_percent(&self) -> usize {
+        self.working_percent.load(Ordering::Relaxed)
+    }
+
+    /// The fragmented bytes, if they fill this member's capacity together with the resident ones.
+    pub(crate) fn excess_fragmentation(&self) -> Option<usize> {
+        let bytes = self.fragmented.load(Ordering::Relaxed);
+        (bytes > 0 && self.resident_bytes() + bytes >= self.capacity?).then_some(bytes)
     }
 
     /// Whether growth is refused.
@@ -91,12 +149,17 @@ impl MemoryState {
         self.capacity.is_some_and(|capacity| self.resident_bytes() >= capacity) && !self.is_full()
     }
 
-    /// Whether the state of a snapshot, which has `new_bytes`, can be loaded while this one is in use. It is also true if this
-    /// one is too small to matter.
-    pub(crate) fn fits_second_state(&self, new_bytes: usize) -> bool {
-        let bytes = self.resident_bytes();
-        capacity_bytes(self.limit, 0)
-            .is_none_or(|capacity| bytes + new_bytes <= capacity || bytes <= capacity / 16)
+    /// The resident bytes above which loading a snapshot would get this member killed.
+    pub(crate) fn loadable_bytes_max(&self) -> Option<usize> {
+        let limit =
+            self.limit.bytes().filter(|bytes| !self.allows_growth && *bytes >= MEASURED_LIMIT_BYTES_MIN)?;
+        Some(limit as usize - BASE_BYTES)
+    }
+
+    /// Whether the state of a snapshot can be loaded while this one is in use.
+    pub(crate) fn fits_second_state(&self) -> bool {
+        let bytes = self.resident_peak.load(Ordering::Relaxed).max(self.resident_bytes());
+        capacity_bytes(self.limit, 0).is_none_or(|capacity| bytes <= capacity / SECOND_STATE_DIVISOR)
     }
 
     /// Whether rows that a full disk keeps in memory have helped to use more than `fraction` of the limit.
@@ -117,10 +180,25 @@ impl MemoryState {
             tracing::error!(
                 "the disk and the memory are full: this member applies no more entries; free some space, and it continues"
             );
-            while self.is_exhausted(store) && !shared.is_stopping() {
-                // Reason to sleep: nothing announces free disk space.
-                std::thread::sleep(DISK_POLL_INTERVAL);
-            }
+            wait_while(shared, || self.is_exhausted(store));
+        }
+    }
+
+    /// Like [`Self::wait_until_rows_fit`] for keys that the others accepted while this member was away, or a learner. Keys that it
+    /// had at its start never block it, so that it can apply their deletion.
+    pub(crate) fn wait_until_keys_fit(&self, shared: &SharedStatus) {
+        let (bytes, min) = (self.resident_bytes(), self.resident_min.load(Ordering::Relaxed));
+        let is_outgrown = |capacity| bytes > capacity / 4 * 5 && bytes.saturating_sub(min) > capacity / 16;
+        let is_scarce = || self.gauge.used_fraction().is_some_and(|used| used > EXHAUSTED_FRACTION);
+        if self.capacity.is_some_and(is_outgrown)
+            && self.limit.bytes() >= Some(MEASURED_LIMIT_BYTES_MIN)
+            && is_scarce()
+        {
+            tracing::error!(
+                bytes,
+                "the cluster's keys do not fit: this member applies no more entries; raise its memory limit"
+            );
+            wait_while(shared, is_scarce);
         }
     }
 
@@ -140,6 +218,13 @@ impl MemoryState {
     }
 }
 
+fn wait_while(shared: &SharedStatus, condition: impl Fn() -> bool) {
+    while condition() && !shared.is_stopping() {
+        // Reason to sleep: nothing announces free disk space or memory.
+        std::thread::sleep(POLL_INTERVAL);
+    }
+}
+
 fn spill_bytes_of_test() -> Option<usize> {
     fail::fail_point!("spill-bytes", |bytes| bytes?.parse().ok());
     None
@@ -148,6 +233,12 @@ fn spill_bytes_of_test() -> Option<usize> {
 fn test_flushes_spills() -> bool {
     fail::fail_point!("flush-spills", |_| true);
     false
+}
+
+fn working_percent(used_bytes: usize, capacity: usize) -> usize {
+    let step =
+        capacity.saturating_sub(used_bytes) / (capacity.min(WORKING_BYTES_MAX) / WORKING_PERCENTS.len());
+    WORKING_PERCENTS.get(step).copied().unwrap_or(100)
 }
 
 /// The resident bytes that fit into `limit`, beside caches that cannot shrink.
@@ -163,12 +254,21 @@ mod tests {
     use super::*;
 
     #[test]
+    fn queues_shrink_only_as_keys_take_their_memory() {
+        assert_eq!(
+            [0, 8, 32, 64, 80].map(|mib| working_percent(mib << 20, 64 << 20)),
+            [100, 100, 50, 12, 12]
+        );
+        assert_eq!(working_percent(6 << 30, 7 << 30), 100);
+    }
+
+    #[test]
     fn capacity_is_a_growing_share_of_the_limit() {
         let mib = |limit: u64, cache: usize| {
             capacity_bytes(MemoryLimit::new(limit << 20), cache << 20).map(|bytes| bytes >> 20)
         };
-        assert_eq!([64, 128, 256, 1024, 2048].map(|limit| mib(limit, 0)), [28, 68, 164, 740, 1636].map(Some));
-        assert_eq!(mib(1024, 400), Some(596));
+        assert_eq!([64, 128, 256, 1024, 2048].map(|limit| mib(limit, 0)), [28, 64, 160, 736, 1632].map(Some));
+        assert_eq!(mib(1024, 400), Some(592));
         assert_eq!(capacity_bytes(MemoryLimit::default(), 0), None);
     }
 }

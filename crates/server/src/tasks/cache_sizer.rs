@@ -34,7 +34,8 @@ impl CacheSizer {
         Self { gauge: MemoryGauge::new(limit), percent: 100, checked: Instant::now() }
     }
 
-    pub(crate) fn resize_if_due(&mut self, mvcc: &Mvcc) {
+    /// The caches keep twice the `working_percent` of queues, at most.
+    pub(crate) fn resize_if_due(&mut self, mvcc: &Mvcc, working_percent: usize) {
         if self.checked.elapsed() < CHECK_INTERVAL {
             return;
         }
@@ -49,7 +50,7 @@ impl CacheSizer {
             );
         }
         // Also without a change, because a snapshot brings a database with caches of the full size.
-        mvcc.resize_caches(percent);
+        mvcc.resize_caches(percent.min(2 * working_percent));
         self.percent = percent;
     }
 }

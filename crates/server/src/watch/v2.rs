@@ -30,7 +30,7 @@ const EVENTS_WAITING_MAX: usize = 100;
 /// The same for events from the history.
 const EVENTS_READ_MAX: usize = 1024;
 /// The same limits in bytes of values. A single event may be larger.
-const BYTES_WAITING_MAX: usize = 4 << 20;
+const BYTES_WAITING_MAX: usize = 1 << 20;
 
 /// All v2 watches of a member.
 pub(crate) struct V2Watches {

@@ -7,7 +7,7 @@ use ::tests::{Client, Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 use serde_json::json;
 
-use super::{TIMEOUT, call, count_keys, expect_error, prefix, put_keys, wait_for_level};
+use super::{TIMEOUT, call, count_keys, expect_error, prefix, put_keys, wait_for_level, wait_for_metric};
 
 /// A cluster whose first member is in a container, and has time for long requests.
 fn prepare_cluster(size: usize) -> anyhow::Result<Cluster> {
@@ -91,4 +91,81 @@ fn lists_that_fit_only_alone_wait_for_each_other_needs_root() -> anyhow::Result<
         lists.into_iter().try_for_each(|list| list.join().expect("it does not panic"))
     })?;
     finish(cluster)
+}
+
+#[test]
+#[ignore = "make test-full: needs root and cgroups"]
+fn long_keys_that_fill_the_container_can_be_deleted_needs_root() -> anyhow::Result<()> {
+    let mut cluster = prepare_cluster(1)?;
+    cluster.start_all()?;
+    let address = cluster.member(0).address();
+    wait_for_level(address)?;
+    for key_bytes in [3000, 30_000] {
+        expect_error(
+            put_keys(address, &format!("k/{}", "-".repeat(key_bytes)), 100_000, 0, 0),
+            "not enough memory",
+        )?;
+        call(address, "kv/deleterange", &prefix("k"))?;
+    }
+    finish(cluster)
+}
+
+#[test]
+#[ignore = "make test-full: needs root and cgroups"]
+fn gaps_between_small_values_count_against_larger_ones_needs_root() -> anyhow::Result<()> {
+    let mut cluster = prepare_cluster(1)?;
+    cluster.start_all()?;
+    let mut v2 = V2Client::new(&[cluster.member(0).address()], TIMEOUT);
+    for (value_bytes, reason) in [(8000, "has room for"), (40_000, "cannot reuse")] {
+        let value = "v".repeat(value_bytes);
+        for path in ["/kept", "/gaps", "/gaps", "/gaps"].into_iter().cycle() {
+            let answer = v2.request("POST", path, &[("value", &value)])?;
+            if answer.status != 201 {
+                ensure!(answer.body.to_string().contains(reason), "{answer:?}");
+                break;
+            }
+        }
+        ensure!(v2.request("DELETE", "/gaps?recursive=true", &[])?.status == 200);
+    }
+    finish(cluster)
+}
+
+#[test]
+#[ignore = "make test-full: needs root and cgroups"]
+fn full_container_serves_pages_and_large_values_to_many_clients_needs_root() -> anyhow::Result<()> {
+    let mut cluster = prepare_cluster(1)?;
+    cluster.start_all()?;
+    let address = cluster.member(0).address();
+    put_keys(address, "v/", 4, 0, 0)?;
+    expect_error(put_keys(address, "k/", 1_000_000, 16, 0), "not enough memory for more keys")?;
+    let mut page = prefix("k");
+    page["limit"] = 500_000.into();
+    let client = || {
+        ensure!(call(address, "kv/range", &page)?["more"] == true);
+        expect_error(call(address, "kv/range", &prefix("k")), "no memory for its large response")?;
+        put_keys(address, "v/", 4, 1 << 20, 0)
+    };
+    std::thread::scope(|scope| {
+        let clients = [(); 8].map(|()| scope.spawn(client));
+        clients.into_iter().try_for_each(|client| client.join().expect("it does not panic"))
+    })?;
+    finish(cluster)
+}
+
+#[test]
+#[ignore = "make test-full: needs root and cgroups"]
+fn member_that_the_keys_outgrew_in_its_absence_is_not_killed_needs_root() -> anyhow::Result<()> {
+    let mut cluster = prepare_cluster(3)?;
+    cluster.start_all()?;
+    cluster.member_mut(0).terminate()?;
+    let address = cluster.member(1).address();
+    wait_for_metric(address, "kvorum_memory_capacity_bytes", 0)?;
+    let lease = Client::with_timeout(address, TIMEOUT)?.grant_lease(3600)?;
+    put_keys(address, "k/", 500_000, 0, lease)?;
+    cluster.member_mut(0).spawn()?;
+    cluster.member(0).wait_log_text(&["keys do not fit"])?;
+    wait_for_metric(address, "kvorum_memory_capacity_bytes", 64 << 20)?;
+    expect_error(put_keys(address, "l/", 1, 0, 0), "not enough memory for more keys")?;
+    ensure!(cluster.member(0).machine().oom_kills()? == 0);
+    cluster.mark_passed()
 }

@@ -42,7 +42,7 @@ fn put_keys(
     lease: i64,
 ) -> anyhow::Result<()> {
     let mut client = KvClient::new(lazy_channel(address, TIMEOUT)?);
-    let step = (500_000 / (value_bytes + 1)).clamp(1, 128);
+    let step = (500_000 / (prefix.len() + value_bytes)).clamp(1, 128);
     for first in (0..count).step_by(step) {
         let put = |number| {
             let (key, value) = (format!("{prefix}{number:078}").into(), vec![b'v'; value_bytes].into());
