@@ -20,7 +20,7 @@ SHELL := bash
 .ONESHELL:
 .SILENT:
 .DEFAULT_GOAL := help
-.PHONY: help build run cluster demo test-unit test test-interop test-full lint book doc fuzz bench torture failover sim sim-faults dist deb
+.PHONY: help build run cluster demo test-unit test test-interop test-full lint book doc fuzz bench torture soak failover sim sim-faults dist deb
 
 KVORUM_DATA ?= ./kvorum-data
 FLAGS ?=
@@ -46,6 +46,7 @@ help:
 	echo 'make sim           run the cluster simulator with SEEDS=$(SEEDS) seeds (make test runs 200)'
 	echo 'make sim-faults    plant known faults in the simulator, and show which seed finds each'
 	echo 'make torture       run clusters under random faults for some minutes, and check every answer'
+	echo 'make soak          repeat random cycles of requests, and report those whose cost keeps growing'
 	echo 'make fuzz          search for inputs that break a decoder: TARGET=$(TARGET) SECONDS=$(SECONDS)'
 	echo 'make bench         compare Kvorum with etcd under the same load'
 	echo 'make failover      measure how long writes stop when the leader fails, compared with etcd'
@@ -188,6 +189,11 @@ torture:
 	  .ci/test all --profile endless --test stress --no-capture torture::cluster::proxies::
 	TORTURE_STORAGE_OPERATIONS="$${TORTURE_STORAGE_OPERATIONS:-1000000}" \
 	  .ci/test all --profile endless --test stress --no-capture stored_data_survives_every_failpoint
+
+# SOAK_SEED is the first seed, SOAK_CYCLES the number of seeds, and SOAK_ROUNDS the rounds of a cycle's first stage.
+soak:
+	SOAK_CYCLES="$${SOAK_CYCLES:-200}" SOAK_CPU_TIME="$${SOAK_CPU_TIME:-1}" \
+	  .ci/test all --profile endless --test stress --no-capture cycles_cause_no_growth_at_length
 
 failover:
 	settings="$$(.ci/prepare test)"; eval "$$settings"

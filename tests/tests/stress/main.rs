@@ -6,5 +6,6 @@ mod list_watch;
 mod mirror;
 mod overload;
 mod recovery;
+mod soak;
 mod torture;
 mod upgrade;
