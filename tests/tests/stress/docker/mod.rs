@@ -12,6 +12,7 @@ mod engine;
 mod lost_volume;
 #[path = "../../e2e/procedures/page.rs"]
 mod page;
+mod small_memory;
 
 use std::net::{Ipv4Addr, SocketAddr, TcpListener};
 use std::path::Path;
@@ -82,13 +83,18 @@ fn compose_cluster_survives_leader_kill_and_restart_needs_root() -> anyhow::Resu
 
 /// Builds the image, and starts the cluster as the README says.
 fn start_compose_cluster() -> anyhow::Result<Engine> {
+    start_compose_cluster_with(&[])
+}
+
+/// The same with options of Compose itself.
+fn start_compose_cluster_with(options: &[&str]) -> anyhow::Result<Engine> {
     let engine = Engine::find_or_start()?;
     for (_, port) in MEMBERS {
         let free = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port));
         free.with_context(|| format!("port {port}, which compose.yaml publishes, is taken"))?;
     }
     engine.build_base_images(&ServerBinary::kvorum()?.path)?;
-    engine.run_compose(&["up", "-d", "--build"])?;
+    engine.run_compose(&[options, &["up", "-d", "--build"]].concat())?;
     for (name, _) in MEMBERS {
         wait_healthy(&engine, name)?;
     }
