@@ -28,19 +28,21 @@ use self::member::SoakedMember;
 /// Unless `SOAK_ROUNDS` is set, N rounds have about this many requests.
 const FIRST_STAGE_REQUESTS: u64 = 700;
 
+/// The first cycle deletes directories with fresh names, and then their parent. If each is a range deletion, RocksDB needs
+/// quadratic memory. After a change of the generator, choose such a seed again.
 #[test]
 fn v2_cycles_cause_no_growth() -> anyhow::Result<()> {
-    check_seeds([0, 3], None, &Cost::COUNTS)
+    check_seeds([18, 33], None, &Cost::COUNTS)
 }
 
 #[test]
 fn bridged_cycles_cause_no_growth() -> anyhow::Result<()> {
-    check_seeds([1, 4], None, &Cost::COUNTS)
+    check_seeds([7, 19], None, &Cost::COUNTS)
 }
 
 #[test]
 fn v3_cycles_cause_no_growth() -> anyhow::Result<()> {
-    check_seeds([2, 5], None, &Cost::COUNTS)
+    check_seeds([8, 38], None, &Cost::COUNTS)
 }
 
 /// `make soak` asks for more cycles, and for CPU times, because no other test runs beside it.
