@@ -168,6 +168,11 @@ impl LineStream {
         read_reply(&mut self.reader, false)
     }
 
+    /// Ends the connection with a reset, which a server cannot take for a half-close.
+    pub fn reset(self) -> io::Result<()> {
+        socket2::SockRef::from(self.reader.get_ref()).set_linger(Some(Duration::ZERO))
+    }
+
     /// Waits for the first byte of the response, and reads nothing.
     pub fn wait_first_byte(&self, time: Duration) -> io::Result<()> {
         let stream = self.reader.get_ref();

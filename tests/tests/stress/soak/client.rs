@@ -59,6 +59,8 @@ impl Client {
             line = stream.receive()?.context("the stream has ended")?;
             ensure!(line.starts_with(r#"{"result""#) && !line.contains(r#""canceled""#), "refused: {line}");
         }
+        // A member keeps a half-closed connection for a second, so its memory would depend on the client's speed.
+        stream.reset()?;
         Ok(line)
     }
 

@@ -2,10 +2,12 @@
 
 use std::fmt;
 
-use anyhow::bail;
+use anyhow::{bail, ensure};
 
 /// The rounds of the later stages, in multiples of N.
 const STAGE_FACTORS: [u64; 2] = [10, 40];
+/// The budgets of the database, the cached log and a snapshot. No cache explains a larger rise of the peak, even if it ends.
+const PEAK_RISE_KIB_MAX: u64 = (16 + 2 + 6) << 10;
 /// The database has more tables just before it merges them.
 pub(super) const OPEN_FILES_TOLERANCE: u64 = 32;
 
@@ -83,7 +85,7 @@ impl fmt::Display for Sample {
     }
 }
 
-/// Fails if one of `costs` grows from each stage to the next. `run_stage` gets a multiple of N.
+/// Fails if one of `costs` grows from each stage to the next, or if the peak jumps. `run_stage` gets a multiple of N.
 pub(super) fn check_stages(
     mut run_stage: impl FnMut(u64) -> anyhow::Result<Sample>,
     costs: &[Cost],
@@ -92,6 +94,11 @@ pub(super) fn check_stages(
     let mut before = run_stage(1)?;
     for factor in STAGE_FACTORS {
         let after = run_stage(factor)?;
+        let rise = after.peak_memory.saturating_sub(before.peak_memory);
+        ensure!(
+            rise <= PEAK_RISE_KIB_MAX,
+            "the peak memory has risen by {rise} KiB, more than all caches hold"
+        );
         growing.retain(|cost| cost.has_grown(&before, &after));
         if growing.is_empty() {
             return Ok(());
@@ -111,14 +118,20 @@ mod tests {
 
     #[test]
     fn linear_and_quadratic_growth_is_reported() {
-        let sample = |n| Sample { peak_memory: 9000 + 200 * n * n, disk: 20 + 8 * n, ..Sample::default() };
-        assert_eq!(finding(&Cost::COUNTS, sample).as_deref(), Some("this keeps growing: peak memory, disk"));
+        let sample = |n| Sample { memory: 9000 + 200 * n * n, disk: 20 + 8 * n, ..Sample::default() };
+        assert_eq!(finding(&Cost::COUNTS, sample).as_deref(), Some("this keeps growing: memory, disk"));
     }
 
     #[test]
     fn cache_that_fills_is_not_reported() {
         let sample = |n: u64| Sample { memory: 9000 + 1000 * n.min(8), ..Sample::default() };
         assert_eq!(finding(&Cost::COUNTS, sample), None);
+    }
+
+    #[test]
+    fn peak_that_levels_off_above_the_caches_is_reported() {
+        let sample = |n: u64| Sample { peak_memory: 9000 + 500 * n.min(8).pow(2), ..Sample::default() };
+        assert!(finding(&Cost::COUNTS, sample).is_some_and(|text| text.contains("risen by 31500 KiB")));
     }
 
     #[test]

@@ -80,7 +80,7 @@ impl<'a> SoakedMember<'a> {
         let mut sample = Sample::default();
         let files_max = self.process.open_files()? + OPEN_FILES_TOLERANCE;
         self.measure_rounds(&mut sample)?;
-        // The connection of an abandoned wait stays open for a second. What stays longer is left to the judge.
+        // The member may still be closing abandoned streams. What stays open is left to the judge.
         until(TIMEOUT, || self.process.open_files().map_or(true, |files| files < files_max).then_some(()));
         sample.open_files = self.process.open_files()?;
         self.live_data.wait_unchanged(&mut self.client)?;
