@@ -13,6 +13,9 @@ use stdx::LocalWaker;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::watch;
 
+/// The allocator keeps what an idle thread has allocated until that thread ends, even if another one has freed it.
+const IDLE_THREAD_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(100);
+
 /// The time that a stop waits for blocking work, such as a name lookup or reading a large snapshot. Longer, systemd or
 /// Kubernetes would kill the process.
 const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,6 +40,7 @@ impl Workers {
             let runtime = Builder::new_current_thread()
                 .enable_all()
                 .global_queue_interval(1)
+                .thread_keep_alive(IDLE_THREAD_TIMEOUT)
                 .on_thread_start(lower_thread_priority)
                 .build()?;
             let mut stop = workers.stop.subscribe();
