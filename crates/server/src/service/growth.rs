@@ -2,6 +2,8 @@
 //!
 //! This happens before the log, because applying must not depend on a member's memory.
 
+use std::sync::atomic::Ordering;
+
 use api::ApiError;
 use bridge::Layout;
 use bytes::Bytes;
@@ -19,6 +21,11 @@ const REPLACEMENT_BYTES: usize = 256;
 const RESERVE_DIVISOR: usize = 8;
 /// The memory of a v2 directory that a write creates, besides its path.
 const DIRECTORY_BYTES: usize = 1 << 10;
+/// A longer key exceeds a block of RocksDB, which then holds it in the indexes and bounds of all files that it merges.
+const LONG_KEY_BYTES: usize = 8 << 10;
+/// That was measured to need this many times its length, but at most this many times the length of all such keys.
+const LONG_KEY_FACTOR: usize = 400;
+const LONG_KEYS_FACTOR: usize = 10;
 
 /// What a write adds to the memory of every member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -31,6 +38,24 @@ enum Growth {
 }
 
 impl Member {
+    /// Fails if the command writes a very long key, and the database would lack the memory to merge its files.
+    pub(crate) fn check_key_lengths(&self, command: &Command) -> Result<(), ApiError> {
+        let (memory, bytes) = (&self.node.memory, longest_written_key(command));
+        if bytes <= LONG_KEY_BYTES {
+            return Ok(());
+        }
+        let total = memory.long_keys_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
+        let needed = (bytes * LONG_KEY_FACTOR).min(total * LONG_KEYS_FACTOR);
+        if memory.has_room_for(needed) {
+            return Ok(());
+        }
+        self.metrics.growth_refused.increment(1);
+        Err(ApiError::Broken(format!(
+            "kvorum: not enough memory for more keys of {bytes} bytes; nothing was written; use shorter keys, delete keys and compact, \
+             or raise the memory limit"
+        )))
+    }
+
     /// Fails if the encoded command would add to the memory of a full voter.
     pub(crate) fn check_growth(&self, data: &Bytes) -> Result<(), ApiError> {
         let memory = &self.node.memory;
@@ -80,6 +105,26 @@ pub(crate) fn hidden_v2_bytes(state: &ReplicatedState, command: &Command) -> usi
         Write::Set { path, .. } | Write::Create { path, .. } => {
             path.as_str().match_indices('/').map(|(parent_bytes, _)| parent_bytes + DIRECTORY_BYTES).sum()
         }
+        _ => 0,
+    }
+}
+
+fn longest_written_key(command: &Command) -> usize {
+    fn of_txn(txn: &Txn) -> usize {
+        let of_op = |op: &TxnOp| match op {
+            TxnOp::Put(put) => put.key.as_bytes().len(),
+            TxnOp::Txn(txn) => of_txn(txn),
+            TxnOp::Range(_) | TxnOp::Delete(_) => 0,
+        };
+        txn.success.iter().chain(&txn.failure).map(of_op).max().unwrap_or(0)
+    }
+    match command {
+        Command::Put(put) => put.key.as_bytes().len(),
+        Command::Txn(txn) => of_txn(txn),
+        Command::V2 { write, .. } | Command::BridgedV2 { write, .. } => match write {
+            Write::Set { path, refresh: false, .. } | Write::Create { path, .. } => path.as_str().len(),
+            _ => 0,
+        },
         _ => 0,
     }
 }

@@ -40,6 +40,7 @@ impl Member {
         self.reject_if_corrupt(true)?;
         self.check_space_quota(&command).await?;
         memory_guard::check_deletion_fits(&self.node, &command)?;
+        self.check_key_lengths(&command)?;
         let hidden_bytes = hidden_v2_bytes(&self.node.state.load(), &command);
         self.propose(command.encode_with_weight(hidden_bytes), ProposalKind::Normal).await
     }
@@ -70,6 +71,7 @@ impl Member {
         let mut author = self.authorize_write(caller, author, &command).await?;
         set_request_key_prefix(first_command_key(&command));
         memory_guard::check_deletion_fits(&self.node, &command)?;
+        self.check_key_lengths(&command)?;
         self.reserve_write_response(&command).await?;
         let mut attempts = 1..AUTH_ATTEMPTS_MAX;
         let outcome = loop {

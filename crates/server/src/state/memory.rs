@@ -57,6 +57,8 @@ pub(crate) struct MemoryState {
     /// The memory of deleted keys that the allocator can neither return nor reuse, because it lies between other keys.
     fragmented: AtomicUsize,
     working_percent: AtomicUsize,
+    /// The sum of the very long keys that clients have sent since the start.
+    pub(crate) long_keys_bytes: AtomicUsize,
     /// The memory for the large responses that are being built.
     pub(crate) claimed_bytes: Mutex<usize>,
     /// The lowest capacity of a voter, and that voter.
@@ -80,6 +82,7 @@ impl MemoryState {
             freed_peak: AtomicUsize::new(0),
             fragmented: AtomicUsize::new(0),
             working_percent: AtomicUsize::new(100),
+            long_keys_bytes: AtomicUsize::new(0),
             claimed_bytes: Mutex::new(0),
             cluster_capacity: AtomicUsize::new(capacity.unwrap_or(usize::MAX)),
             smallest_voter: Mutex::new(me),
@@ -123,6 +126,13 @@ impl MemoryState {
     pub(crate) fn excess_fragmentation(&self) -> Option<usize> {
         let bytes = self.fragmented.load(Ordering::Relaxed);
         (bytes > 0 && self.resident_bytes() + bytes >= self.capacity?).then_some(bytes)
+    }
+
+    /// Whether so many more bytes fit the smallest voter, and beside all that this member uses.
+    pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
+        let is_free = |(used, limit): (f64, u64)| used + bytes as f64 / limit as f64 <= EXHAUSTED_FRACTION;
+        self.resident_bytes() + bytes < self.cluster_capacity.load(Ordering::Relaxed)
+            && (self.allows_growth || self.gauge.used_fraction().zip(self.limit.bytes()).is_none_or(is_free))
     }
 
     /// Whether growth is refused.

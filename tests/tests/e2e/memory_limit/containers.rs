@@ -100,7 +100,7 @@ fn long_keys_that_fill_the_container_can_be_deleted_needs_root() -> anyhow::Resu
     cluster.start_all()?;
     let address = cluster.member(0).address();
     wait_for_level(address)?;
-    for key_bytes in [3000, 30_000] {
+    for key_bytes in [3000, 30_000, 100_000] {
         expect_error(
             put_keys(address, &format!("k/{}", "-".repeat(key_bytes)), 100_000, 0, 0),
             "not enough memory",
