@@ -124,6 +124,10 @@ impl Options {
         options.set_enable_write_thread_adaptive_yield(false);
         options.set_paranoid_checks(true);
         options.set_max_open_files(512);
+        if self.memory_bytes < DEFAULT_MEMORY_BYTES {
+            // Each thread reads the whole index of a file at once.
+            options.set_max_file_opening_threads(1);
+        }
         options.set_keep_log_file_num(2);
         options.set_max_log_file_size(4 << 20);
         options.set_stats_dump_period_sec(0);
