@@ -204,12 +204,15 @@ fn write_auth<W: Write>(store: &Store, file: &mut Writer<W>) -> Result<(), Expor
 
 fn write_leases<W: Write>(store: &Store, file: &mut Writer<W>) -> Result<(), ExportError> {
     file.bucket(buckets::LEASE)?;
-    let mut leases = lease::Leases::open(store)?.list();
     // etcd orders leases by their bytes, that is, as unsigned numbers.
-    leases.sort_by_key(|(id, _)| id.0 as u64);
-    for (id, terms) in leases {
-        let message = messages::Lease { id: id.0, ttl: terms.ttl, remaining: terms.remaining };
-        file.put(&id.0.to_be_bytes(), &message.encode_to_vec())?;
+    for is_negative in [false, true] {
+        lease::Leases::for_each_stored(store, |id, terms| {
+            if id.0.is_negative() == is_negative {
+                let message = messages::Lease { id: id.0, ttl: terms.ttl, remaining: terms.remaining };
+                file.put(&id.0.to_be_bytes(), &message.encode_to_vec())?;
+            }
+            Ok::<_, ExportError>(())
+        })?;
     }
     Ok(())
 }

@@ -130,16 +130,27 @@ impl Leases {
     /// Reads the grants. Then the keyspace adds the attached keys with [`Leases::attach_recovered_key`].
     pub fn open(store: &Store) -> Result<Self, OpenError> {
         let mut table = BTreeMap::new();
+        Self::for_each_stored(store, |id, info| {
+            table.insert(id, Lease { info, ..Lease::default() });
+            Ok::<_, OpenError>(())
+        })?;
+        Ok(Self { table: RwLock::new(table), ..Self::default() })
+    }
+
+    /// Reads the grants one by one, in the order of their ids.
+    pub fn for_each_stored<E: From<OpenError>>(
+        store: &Store,
+        mut visit: impl FnMut(LeaseId, LeaseInfo) -> Result<(), E>,
+    ) -> Result<(), E> {
         let span = Span { lower: Some(row::PREFIX.to_vec()), upper: Some(row::END.to_vec()) };
         let mut cursor = store.scan(Family::Meta, &span, Direction::Forward);
         while let Some((key, row)) = cursor.row() {
             let damaged = || OpenError::Damaged { key: key.escape_ascii().to_string() };
             let (id, info) = row::decode(key, row).ok_or_else(damaged)?;
-            table.insert(id, Lease { info, ..Lease::default() });
+            visit(id, info)?;
             cursor.step();
         }
-        cursor.finish()?;
-        Ok(Self { table: RwLock::new(table), ..Self::default() })
+        Ok(cursor.finish().map_err(OpenError::from)?)
     }
 
     /// Attaches a key to the lease that it names, while the keyspace is opened.
