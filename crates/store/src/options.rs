@@ -104,6 +104,11 @@ impl Options {
         MemoryBudget { cache, cache_bytes, buffers, value_cache_bytes }
     }
 
+    /// There is nothing to save if the files themselves are in memory.
+    fn is_small(&self) -> bool {
+        self.memory_bytes < DEFAULT_MEMORY_BYTES && self.env.is_none()
+    }
+
     pub(crate) fn memtables_bytes(&self) -> usize {
         (self.memory_bytes / MEMTABLES_DIVISOR).min(MEMTABLES_BYTES_MAX)
     }
@@ -124,7 +129,7 @@ impl Options {
         options.set_enable_write_thread_adaptive_yield(false);
         options.set_paranoid_checks(true);
         options.set_max_open_files(512);
-        if self.memory_bytes < DEFAULT_MEMORY_BYTES {
+        if self.is_small() {
             // Each thread reads the whole index of a file at once.
             options.set_max_file_opening_threads(1);
         }
@@ -160,8 +165,7 @@ impl Options {
         table.set_index_type(BlockBasedIndexType::TwoLevelIndexSearch);
         table.set_partition_filters(true);
         table.set_metadata_block_size(PARTITION_BYTES);
-        // There is nothing to save if the files themselves are in memory.
-        if self.memory_bytes < DEFAULT_MEMORY_BYTES && self.env.is_none() {
+        if self.is_small() {
             table.set_top_level_index_pinning_tier(BlockBasedTablePinningTier::None);
             options.set_target_file_size_base(self.memtables_bytes() as u64);
         } else {
@@ -193,8 +197,10 @@ impl Options {
             // Each merge of the newest files rewrites most of the next level. Reads skip these files by their filters.
             options.set_level_zero_file_num_compaction_trigger(8);
             // From 20 files on, writes are slowed down. One merge in a large database can take a minute, in which even
-            // slowed writes reach the default of 36 files, where they stop completely.
-            options.set_level_zero_stop_writes_trigger(128);
+            // slowed writes reach the default of 36 files, where they stop completely. But a merge or a scan can need
+            // a mebibyte for each file, if keys or values are large.
+            let files_max = if self.is_small() { (self.memory_bytes >> 20).max(24) } else { 128 };
+            options.set_level_zero_stop_writes_trigger(files_max as i32);
         }
         options.set_level_compaction_dynamic_level_bytes(true);
         Ok(options)

@@ -19,8 +19,8 @@ use v2store::V2Store;
 
 use crate::{CancelFlag, CheckDepth, Component, DAMAGES_MAX, VerifyError, VerifyReport, relative_path};
 
-/// Memory for reading the database, in bytes.
-const MEMORY_BYTES: usize = 64 << 20;
+/// Memory for reading the database, in bytes. The start of the smallest member does that too, and reads ahead in each file.
+const MEMORY_BYTES: usize = 8 << 20;
 /// After damaged data, reading continues at the next of at most this many known keys.
 const RESUME_KEYS_MAX: usize = 4096;
 /// A start checks every block of a database up to this size, in bytes. That takes some tenths of a second.
@@ -52,7 +52,8 @@ pub(crate) fn is_fresh_database(live: &Generation) -> bool {
     let files = std::fs::read_dir(&live.path).into_iter().flatten().flatten();
     let has_tables =
         files.map(|file| file.path()).any(|path| path.extension().is_some_and(|ending| ending == "sst"));
-    let applied = || Position::load(&Store::open_read_only(&live.path, &Options::default()).ok()?).ok()?;
+    let options = Options { memory_bytes: MEMORY_BYTES, ..Options::default() };
+    let applied = || Position::load(&Store::open_read_only(&live.path, &options).ok()?).ok()?;
     live.snapshot.is_none()
         && (!has_tables || applied().is_some_and(|applied| applied.index.0 <= consensus::BOOTSTRAP_INDEX))
 }

@@ -12,6 +12,8 @@ use crate::storage::key_index_cache;
 
 /// The maximum number of threads that read the database.
 const READERS_MAX: usize = 4;
+/// Each holds blocks of all new files, so there is one for this much memory of the database.
+const READER_BYTES: usize = 16 << 20;
 /// Reading a database of this many bytes takes long enough to say so.
 const SLOW_READ_BYTES_MIN: u64 = 1 << 30;
 
@@ -23,7 +25,8 @@ pub(crate) fn open_state_machine(store: Arc<Store>, dir: Option<&Path>) -> Resul
     if inventory.is_none() && store.size_bytes() >= SLOW_READ_BYTES_MIN {
         tracing::info!(bytes = store.size_bytes(), "reading the whole database to find its keys");
     }
-    let parts_max = thread::available_parallelism().map_or(1, usize::from).min(READERS_MAX);
+    let readers_max = (store.memory_bytes() / READER_BYTES).clamp(1, READERS_MAX);
+    let parts_max = thread::available_parallelism().map_or(1, usize::from).min(readers_max);
     StateMachine::open_with_index_loader(store, inventory, parts_max, |parts| {
         thread::scope(|scope| {
             let mut parts = parts.into_iter();
