@@ -79,7 +79,9 @@ pub(crate) struct MemoryBudget {
     /// The current capacity of `cache`, which RocksDB's binding does not tell.
     pub(crate) cache_bytes: Arc<AtomicUsize>,
     /// What it may have beyond its share of [`Options::memory_bytes`].
-    extra_cache_bytes: Arc<AtomicUsize>,
+    extra_block_bytes: Arc<AtomicUsize>,
+    /// The same for the caller's cache of values.
+    pub(crate) extra_value_bytes: Arc<AtomicUsize>,
     pub(crate) buffers: WriteBufferManager,
     /// The current [`Options::memory_bytes`].
     pub(crate) bytes: Arc<AtomicUsize>,
@@ -104,9 +106,10 @@ impl crate::Store {
         Options { memory_bytes: self.memory_bytes(), ..self.options.clone() }
     }
 
-    /// Lets the block cache exceed [`Options::memory_bytes`] by `bytes`, from the next [`Self::resize_block_cache`] on.
-    pub fn set_extra_cache_bytes(&self, bytes: usize) {
-        self.budget.extra_cache_bytes.store(bytes, Ordering::Relaxed);
+    /// Lets the caches of blocks and of values exceed [`Options::memory_bytes`] by this much, once they are resized.
+    pub fn set_extra_cache_bytes(&self, blocks: usize, values: usize) {
+        self.budget.extra_block_bytes.store(blocks, Ordering::Relaxed);
+        self.budget.extra_value_bytes.store(values, Ordering::Relaxed);
     }
 
     /// Sets the block cache to `percent` of its full size. The memory for memtables stays the same.
@@ -115,7 +118,7 @@ impl crate::Store {
         let (full, memtables) =
             (options.memory_bytes - options.value_cache_bytes(), options.memtables_bytes());
         let bytes = full - (full - memtables) / 100 * 100_usize.saturating_sub(percent)
-            + self.budget.extra_cache_bytes.load(Ordering::Relaxed);
+            + self.budget.extra_block_bytes.load(Ordering::Relaxed);
         if self.budget.cache_bytes.swap(bytes, Ordering::Relaxed) != bytes {
             self.budget.cache.clone().set_capacity(bytes);
         }
@@ -140,7 +143,8 @@ impl Options {
         MemoryBudget {
             cache,
             cache_bytes,
-            extra_cache_bytes: Arc::default(),
+            extra_block_bytes: Arc::default(),
+            extra_value_bytes: Arc::default(),
             buffers,
             bytes: Arc::new(AtomicUsize::new(self.memory_bytes)),
         }

@@ -99,9 +99,11 @@ impl Store {
         self.budget.bytes.load(std::sync::atomic::Ordering::Relaxed)
     }
 
-    /// The part of [`crate::Options::memory_bytes`] that is left for a cache of values above the store.
+    /// The part of [`crate::Options::memory_bytes`] that is left for a cache of values above the store, and what
+    /// [`Self::set_extra_cache_bytes`] has added.
     pub fn value_cache_bytes(&self) -> usize {
         self.current_options().value_cache_bytes()
+            + self.budget.extra_value_bytes.load(std::sync::atomic::Ordering::Relaxed)
     }
 
     /// The memory used by the database.

@@ -15,8 +15,13 @@ const GROW_BELOW: f64 = 0.75;
 /// The smallest size of the caches, and the step in which they grow, in percent of their full size.
 const PERCENT_MIN: usize = 10;
 const GROWTH_PERCENT: usize = 5;
-/// One part in this many of the machine's spare memory may cache blocks.
+/// One part in this many of the machine's spare memory may serve as a cache.
 const SPARE_DIVISOR: u64 = 8;
+/// With this many bytes of the database for each key, that memory caches values, whose hits need no search and no copy.
+/// Otherwise it caches blocks, each of which brings many values at once.
+const LARGE_VALUE_BYTES_MIN: u64 = 1 << 10;
+/// Values are not compressed, and old versions stay until they are evicted. They get this multiple of the database, at most.
+const VALUES_FACTOR_MAX: u64 = 3;
 
 pub(crate) struct CacheSizer {
     gauge: MemoryGauge,
@@ -33,9 +38,19 @@ fn next_percent(percent: usize, used: f64) -> usize {
     }
 }
 
-/// What the block cache gets in addition. It fills only with what is read.
-fn extra_cache_bytes(database_bytes: u64, memory_bytes: usize, spare_bytes: u64) -> usize {
-    if database_bytes > memory_bytes as u64 { (spare_bytes / SPARE_DIVISOR) as usize } else { 0 }
+/// What the caches of blocks and of values get in addition. They fill only with what is read.
+fn extra_cache_bytes(
+    database_bytes: u64,
+    keys: u64,
+    memory_bytes: usize,
+    spare_bytes: u64,
+) -> (usize, usize) {
+    let bytes = if database_bytes > memory_bytes as u64 { spare_bytes / SPARE_DIVISOR } else { 0 };
+    if database_bytes / LARGE_VALUE_BYTES_MIN < keys {
+        (bytes as usize, 0)
+    } else {
+        (0, bytes.min(database_bytes * VALUES_FACTOR_MAX) as usize)
+    }
 }
 
 impl CacheSizer {
@@ -63,7 +78,9 @@ impl CacheSizer {
             );
         }
         let spare = self.gauge.spare_machine_bytes();
-        store.set_extra_cache_bytes(extra_cache_bytes(store.size_bytes(), store.memory_bytes(), spare));
+        let (blocks, values) =
+            extra_cache_bytes(store.size_bytes(), mvcc.key_count(), store.memory_bytes(), spare);
+        store.set_extra_cache_bytes(blocks, values);
         // Also without a change, because a snapshot brings a database with caches of the full size.
         mvcc.resize_caches(percent.min(2 * working_percent));
         self.percent = percent;
@@ -76,8 +93,10 @@ mod tests {
 
     #[test]
     fn only_a_large_database_without_a_limit_gets_spare_memory() {
-        assert_eq!(extra_cache_bytes(100 << 20, 128 << 20, 8 << 30), 0);
-        assert_eq!(extra_cache_bytes(200 << 20, 128 << 20, 8 << 30), 1 << 30);
+        let extra = |mebibytes: u64, keys| extra_cache_bytes(mebibytes << 20, keys, 128 << 20, 8 << 30);
+        assert_eq!([extra(100, 0), extra(100, 1_000_000)], [(0, 0); 2]);
+        assert_eq!(extra(200, 1_000_000), (1 << 30, 0));
+        assert_eq!([extra(200, 10_000), extra(2000, 10_000)], [(0, 600 << 20), (0, 1 << 30)]);
         assert_eq!(MemoryGauge::new(MemoryLimit::new(1 << 40)).spare_machine_bytes(), 0);
     }
 
