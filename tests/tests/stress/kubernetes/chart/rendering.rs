@@ -82,6 +82,17 @@ fn check_restore_job_names(release: &Release) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn check_held_level(release: &Release) -> anyhow::Result<()> {
+    for (values, expected) in [("replicas=3", None), ("maxLevel=null", None), ("maxLevel=6", Some("6"))] {
+        let objects = release.template(&format!("kv chart --set={values}"))?;
+        let set = objects.iter().find(|one| one["kind"] == "StatefulSet").context("a StatefulSet")?;
+        let found = items(&set["spec"]["template"]["spec"]["containers"][0]["env"])
+            .find(|one| one["name"] == "ETCD_MAX_LEVEL");
+        ensure!(found.map(|one| text(&one["value"])) == expected, "{values}: {found:?}");
+    }
+    Ok(())
+}
+
 fn check_compaction(release: &Release) -> anyhow::Result<()> {
     let flags = |words: &str| {
         let objects = release.template(&format!("kv chart {words}"))?;
@@ -117,6 +128,7 @@ fn chart_renders_valid_names_flags_and_monitoring() -> anyhow::Result<()> {
         check_monitoring(release)?;
         check_release_names(release)?;
         check_restore_job_names(release)?;
+        check_held_level(release)?;
         check_compaction(release)
     })
 }
