@@ -10,6 +10,8 @@ const v2 = async (path, body, headers) => {
 };
 await v2("auth/users/root", JSON.stringify({ user: "root", password: "sä:cret" }));
 await v2("auth/enable");
+// The script runs with both values of --require-v2-root.
+const isRootRequired = !(await fetch(`${follower.url}/v3/admission/usage`, { method: "POST", body: "{}" })).ok;
 
 /** Announces a large request, and sends only its beginning. */
 function upload() {
@@ -27,8 +29,12 @@ await inBrowser(async ({ page, open, click, see, logIn }) => {
   await see("No request waits.");
   await setOld();
   await put(Buffer.from("<img src=x>\xff\x1b/b/key", "latin1"), "v".repeat(1_000_000));
-  await row("Heaviest clients", /127\.0\.0\.1\s*address/);
-  await row("Heaviest prefixes", "<img src=x>\\xff\\x1b/b/");
+  if (isRootRequired) {
+    await see("Only a root of v2 can see them.");
+  } else {
+    await row("Heaviest clients", /127\.0\.0\.1\s*address/);
+    await row("Heaviest prefixes", "<img src=x>\\xff\\x1b/b/");
+  }
   assert.doesNotMatch(await page.innerText("main"), /old\/plans|v2 user/);
 
   const uploads = Array.from({ length: 50 }, upload);

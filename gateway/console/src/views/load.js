@@ -28,6 +28,8 @@ function fetchUsage(signal) {
   return v3("admission/usage", name ? { v2_user: btoa(name), v2_password: btoa(password) } : {}, signal);
 }
 
+const v2Login = () => link("Log in", "access", { api: "v2" });
+
 /** @param {any} answer */
 function heaviest({ period_micros: micros = 0, clients = [], prefixes = [], v2_hidden: isV2Hidden }) {
   const seconds = Math.max(1, micros / 1e6);
@@ -47,8 +49,7 @@ function heaviest({ period_micros: micros = 0, clients = [], prefixes = [], v2_h
   const list = (/** @type {string} */ title, /** @type {any[]} */ rows) =>
     rows.length ? tableOf([title, ...TITLES], rows.slice(0, ROWS_SHOWN)) : muted("None.");
   const period = muted(`In the last ${Math.round(seconds)} s.`);
-  const logIn = link("Log in", "access", { api: "v2" });
-  const hidden = isV2Hidden && muted("Only a root of v2 can see its users and prefixes. ", logIn);
+  const hidden = isV2Hidden && muted("Only a root of v2 can see its users and prefixes. ", v2Login());
   return [
     card("Heaviest clients", list("Client", clients.map(client)), period, hidden),
     card("Heaviest prefixes", list("Prefix", prefixes.map(prefix))),
@@ -61,9 +62,11 @@ export function load(signal) {
   let isDenied = false;
   const explain = (/** @type {unknown} */ error) => {
     const status = error instanceof ApiError && error.status;
-    isDenied = error instanceof ApiError && error.isDenied;
+    const needsV2Root = error instanceof ApiError && error.api === "v2";
+    isDenied = needsV2Root || (error instanceof ApiError && error.isDenied);
+    const denial = needsV2Root ? ["Only a root of v2 can see them. ", v2Login()] : "Only the role root can see them.";
     const reason = status === 404 ? "This member's version does not count them." : messageOf(error);
-    return card("Heaviest clients and prefixes", muted(isDenied ? "Only the role root can see them." : reason));
+    return card("Heaviest clients and prefixes", muted(isDenied ? denial : reason));
   };
   const update = async () => {
     fill(waiting, monitor.metrics.size > 0 && card("Queues", queues()));

@@ -69,7 +69,8 @@ fn live_view_updates_through_failover_at_length() -> anyhow::Result<()> {
 #[test]
 #[ignore = "make test-full PART=monitoring: takes long"]
 fn load_page_shows_queues_and_heaviest_clients_at_length() -> anyhow::Result<()> {
-    run_browser_test("load.js", &[])
+    run_browser_test("load.js", &[])?;
+    run_browser_test("load.js", &["--require-v2-root=false"])
 }
 
 #[test]
