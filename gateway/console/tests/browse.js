@@ -50,7 +50,8 @@ await inBrowser(async ({ page, open, click, confirm, see, type, downloaded }) =>
   await open("maintenance");
   const file = await downloaded(() => click("Download a snapshot"));
   assert.deepEqual(createHash("sha256").update(file.subarray(0, -32)).digest(), file.subarray(-32));
-  const cut = async (route) => route.fulfill({ body: (await (await route.fetch()).text()).replace(/.*\n$/, "") });
+  const withoutLastLine = (text) => text.slice(0, text.lastIndexOf("\n", text.length - 2) + 1);
+  const cut = async (route) => route.fulfill({ body: withoutLastLine(await (await route.fetch()).text()) });
   await page.route("**/maintenance/snapshot", cut);
   await click("Download a snapshot");
   await see("The snapshot has ended too early");

@@ -252,7 +252,7 @@ fn fill_quota() -> anyhow::Result<AlertSet> {
     let client = cluster.member(0).client()?;
     let random = |length| rand::rng().sample_iter(rand::distr::Alphanumeric).take(length).map(char::from);
     let fired = expect_alerts(&prometheus, QUOTA, || {
-        drop(client.put(&random(8).collect::<String>(), &random(10_000).collect::<String>()));
+        drop(client.put(&random(8).collect::<String>(), &random(50_000).collect::<String>()));
     })?;
     cluster.mark_passed().map(|()| fired)
 }
@@ -329,9 +329,11 @@ fn trigger_maintenance_alerts() -> anyhow::Result<AlertSet> {
         "--archive-dir=archive",
         "--snapshot-every=1s",
         "--log-outputs=stderr,/dev/full",
-        "--audit-log-path=/dev/full",
+        "--audit-log-path=audit.log",
     ]))?;
     let dir = cluster.member(0).dir().to_owned();
+    // The two logs must have different paths.
+    std::os::unix::fs::symlink("/dev/full", dir.join("audit.log"))?;
     let request = "req -x509 -newkey ec -pkeyopt ec_paramgen_curve:P-256 -nodes -subj /CN=member -days 5 \
                    -keyout key.pem -out cert.pem";
     ensure!(
