@@ -137,11 +137,12 @@ fn run_queue(jobs: usize) -> anyhow::Result<()> {
         let consumers: Vec<_> = (0..CONSUMERS)
             .map(|number| scope.spawn(move || consume_jobs(addresses, number, counts)))
             .collect();
-        let half =
-            until(Duration::from_mins(5), || (counts.taken.load(Ordering::Relaxed) > jobs / 2).then_some(()));
+        let half = (0..=jobs / 2).try_for_each(|job| {
+            until(Duration::from_mins(1), || (counts.taken.load(Ordering::Relaxed) > job).then_some(()))
+        });
         cluster.member_mut(leader).kill()?;
         let mut history = JobHistory::default();
-        let mut failed = half.is_none().then(|| anyhow::anyhow!("half of the jobs were not taken in time"));
+        let mut failed = half.is_none().then(|| anyhow::anyhow!("no job was taken for a minute"));
         for producer in producers {
             match producer.join().expect("a producer does not panic") {
                 Ok(of_one) => {
