@@ -110,7 +110,7 @@ pub(crate) fn check_deletion_fits(node: &Node, command: &Command) -> Result<(), 
     match (bytes > GUARDED_BYTES_MIN && !can_spill()).then(free_bytes).flatten() {
         Some(free) if bytes > free => Err(ApiError::Broken(format!(
             "kvorum: too many keys to delete at once: that needs {} MiB of memory, and {} MiB are free; nothing was deleted; \
-             delete smaller ranges, or raise the memory limit; after the upgrade of all members, free disk space is enough",
+             delete smaller ranges, or raise the memory limit; once all members are upgraded and have no --max-level, free disk space is enough",
             bytes >> 20,
             free >> 20
         ))),

@@ -75,7 +75,7 @@ pub(super) fn consequences(
         let _ = writeln!(
             text,
             "\nThe recovered cluster has level {}, also with --max-level, so older versions cannot open its data. To keep a rollback\n\
-             possible, recover with the older version.",
+             possible, first roll this member back to the older version, and then recover with that.",
             types::LEVEL
         );
     }

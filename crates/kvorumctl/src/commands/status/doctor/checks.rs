@@ -360,12 +360,13 @@ impl Findings<'_> {
                 text = format!("{text}, which lacks {lacked}");
             }
             let announced = metrics.sum("kvorum_announced_level").unwrap_or(supported);
+            let is_held = announced < supported && announced <= cluster;
             if announced < cluster {
                 text += ". --max-level cannot lower it, so a rollback needs a snapshot";
-            } else if announced < supported {
+            } else if is_held {
                 text += ". --max-level holds it";
             }
-            let (level, hint) = if announced < supported {
+            let (level, hint) = if is_held {
                 (Severity::Note, "remove --max-level from all members when you no longer need a rollback")
             } else if cluster < supported {
                 (
