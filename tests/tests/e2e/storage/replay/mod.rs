@@ -37,8 +37,9 @@ fn restart_member(cluster: &mut Cluster) -> anyhow::Result<JsonClient> {
 
 /// Starts Kvorum on a copy of the stopped member's directory.
 fn start_kvorum_on_copy(etcd: &Cluster) -> anyhow::Result<(Cluster, JsonClient)> {
-    let mut kvorum =
-        Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_timing(10, 100))?;
+    let config = ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_timing(10, 100);
+    // The dump enables v3's authentication as etcd allows it, without a user of v2.
+    let mut kvorum = Cluster::new_unstarted(&config.with_flags(&["--require-v2-root=false"]))?;
     copy_dir(&etcd.member(0).data_dir(), &kvorum.member(0).data_dir())?;
     let api = restart_member(&mut kvorum)?;
     Ok((kvorum, api))
@@ -96,6 +97,7 @@ fn check_conversion_for_seeds(seeds: Range<u64>) -> anyhow::Result<()> {
         check_conversion_for_seed(seed)
             .err()
             .map(|error| format!("REPLAY_SEEDS={seed}..{}: {error:#}", seed + 1))
+            .inspect(|failure| eprintln!("{failure}"))
     };
     let failures: Vec<_> = seeds.filter_map(failure).collect();
     ensure!(failures.is_empty(), "{}", failures.join("\n\n"));
