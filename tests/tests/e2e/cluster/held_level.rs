@@ -29,7 +29,7 @@ fn doctor_does_not_blame_a_hold_that_is_not_reached() -> anyhow::Result<()> {
     wait_level(&cluster, 5)?;
     let doctor = run_doctor(&cluster);
     ensure!(doctor.matches("--max-level holds").count() == 1, "{doctor}");
-    ensure!(doctor.contains("the level rises when all members run"), "{doctor}");
+    ensure!(doctor.contains("It rises when all members run"), "{doctor}");
     cluster.mark_passed()
 }
 

@@ -365,6 +365,8 @@ impl Findings<'_> {
                 text += ". --max-level cannot lower it, so a rollback needs a snapshot";
             } else if is_held {
                 text += ". --max-level holds it";
+            } else if cluster < announced {
+                text += ". It rises when all members run and allow that";
             }
             let (level, hint) = if is_held {
                 (Severity::Note, "remove --max-level from all members when you no longer need a rollback")
