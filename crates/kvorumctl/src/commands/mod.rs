@@ -79,7 +79,7 @@ pub(crate) enum CliCommand {
     Import(transfer::import::ImportArgs),
     /// Copy a v2 tree into v3 keys.
     Migrate(migrate::MigrateArgs),
-    /// Prepare an etcd cluster for an older version; Kvorum has --max-level instead.
+    /// Prepare etcd for an older version; Kvorum has --max-level.
     #[command(subcommand)]
     Downgrade(downgrade::DowngradeCommand),
     /// Turn authentication on or off.
