@@ -1,6 +1,7 @@
 //! Noisy clients without faults: no request of theirs fails, no lease is lost, and no election takes place. Requests
 //! must really wait, and all memory is returned afterwards.
 
+use std::sync::atomic::Ordering;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -75,8 +76,7 @@ fn run_round(torture: &mut TortureRun, leader: usize) -> anyhow::Result<()> {
     let (history, values, seed) = (&torture.history, &torture.values, torture.rng.random());
     let clients = LoadClients::start(&run.route, history, values, seed, false)?;
     let noisy = NoisyClients::start(&run.members, history, values, seed, LOAD)?;
-    let began = Instant::now();
-    let is_complete = || {
+    let is_complete = |began: Instant| {
         let counts = noisy.stats();
         // In a shorter round, a lease would survive without its keep-alives.
         began.elapsed() > TTL * 3 / 2
@@ -89,7 +89,10 @@ fn run_round(torture: &mut TortureRun, leader: usize) -> anyhow::Result<()> {
         // Like etcd's client, the holders renew after a third of the TTL.
         let hold = |member| scope.spawn(move || lease_holders::run_keep_alive_loop(run, member, TTL * 2 / 3));
         let holders: Vec<_> = (0..run.members.len()).map(hold).collect();
-        let completed = until(ROUND_TIMEOUT, || (noisy.stats().errors > 0 || is_complete()).then_some(()));
+        let have_leases = || (run.holders.load(Ordering::Relaxed) == holders.len()).then(Instant::now);
+        let completed = until(ROUND_TIMEOUT, have_leases).and_then(|began| {
+            until(ROUND_TIMEOUT, || (noisy.stats().errors > 0 || is_complete(began)).then_some(()))
+        });
         run.signal_stop();
         let renewed = holders.into_iter().map(|holder| holder.join().expect("no panic"));
         (completed, renewed.collect::<anyhow::Result<Vec<_>>>())
