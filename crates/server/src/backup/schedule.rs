@@ -36,8 +36,8 @@ const RETRY_INTERVAL_MAX: Duration = Duration::from_mins(5);
 pub(crate) const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 /// The snapshots are listed ten times between two of them, and at least this often: others can delete them.
 const LISTING_INTERVAL_MAX: Duration = Duration::from_mins(1);
-/// How long a single member waits for its history's id, which takes moments, rather than write its first snapshot twice.
-const HISTORY_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a member waits to be ready, and a single one for its history's id, rather than write its first snapshot twice.
+const START_WAIT_MAX: Duration = Duration::from_secs(10);
 /// Where the database files are linked to meanwhile, next to those of snapshots for operators.
 const CHECKPOINT_DIR: &str = "by-itself.operator";
 
@@ -128,6 +128,8 @@ struct LastSnapshot {
     history: Option<HistoryId>,
     /// When it was last seen or written.
     seen_at: Option<Instant>,
+    /// It was taken before the member was ready, so it may lack writes from before the start.
+    may_be_stale: bool,
     /// Older ones still have to be deleted.
     needs_pruning: bool,
     health: HealthCheck,
@@ -177,7 +179,10 @@ impl SnapshotWriter {
         }
         let owner = self.load_backup_identity()?;
         let is_alone = self.node.state.load().members.list().len() == 1;
-        if owner.history.is_provisional() && is_alone && shared.uptime() < HISTORY_WAIT_MAX {
+        // Until it is ready, a member replays its log or catches up. One without a quorum still saves what it has.
+        let is_ready = shared.is_ready.load(Ordering::Acquire);
+        let is_starting = !is_ready || (owner.history.is_provisional() && is_alone);
+        if is_starting && shared.uptime() < START_WAIT_MAX {
             return Ok(());
         }
         // A cluster that has never come together leaves nothing in a bucket, where it would count as a backup.
@@ -191,7 +196,7 @@ impl SnapshotWriter {
         }
         let now = self.clock.now();
         self.update_due_time(last, now)?;
-        let is_due = last.due_at.is_some_and(|at| now >= at);
+        let is_due = last.due_at.is_some_and(|at| now >= at) || (last.may_be_stale && is_ready);
         // If another snapshot is requested while this one is written, it is written next.
         let base_wanted = self.signals.base_wanted.swap(false, Ordering::AcqRel);
         if !is_due && !base_wanted {
@@ -201,6 +206,7 @@ impl SnapshotWriter {
             self.signals.base_wanted.fetch_or(base_wanted, Ordering::AcqRel);
         })?;
         (last.due_at, last.seen_at) = (now.checked_add(self.backups.every), Some(now));
+        last.may_be_stale = !is_ready;
         last.needs_pruning = true;
         self.signals.saved.fetch_add(1, Ordering::Relaxed);
         last.health.due_at = None;

@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 use crate::snapshots::state::{latest_revision_and_hash, run_kvorumctl};
 
-const TIMEOUT: Duration = Duration::from_mins(1);
+pub(super) const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) fn start_member_with_archive(dir: &TempDir, flags: &[&str]) -> anyhow::Result<Cluster> {
     let place = format!("--archive-dir={}", dir.path().join("kept").display());

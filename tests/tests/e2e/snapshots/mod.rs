@@ -1,6 +1,7 @@
 //! Disaster recovery with `kvorumctl snapshot save`, `status` and `restore`, on members that are real processes. The
 //! data after a restore is compared with the data at the time of the snapshot.
 
+mod after_start;
 mod automatic;
 mod bucket;
 mod disaster_recovery;
