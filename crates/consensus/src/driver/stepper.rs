@@ -4,8 +4,8 @@
 //! more. So a thread with an event steps the replica itself, unless another thread is already doing so: that thread
 //! then also processes the new event.
 //!
-//! INVARIANT: no thread waits for a step. Queued events are processed by the thread that is stepping, or by the caller
-//! that was told to step.
+//! INVARIANT: no thread with an event waits for a step. Queued events are processed by the thread that is stepping, or
+//! by the caller that was told to step.
 //! INVARIANT: a step does no disk or network I/O, so that raft's clock continues while a disk stalls.
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -45,7 +45,6 @@ pub(crate) enum ReplicaInput<W, R> {
     DiskFull(bool),
     FullDiskAllowance(usize),
     Persisted(u64),
-    Failed(DriverError),
 }
 
 /// The replica and the queue of its events. `W` and `R` are the tickets of writes and reads.
@@ -221,11 +220,12 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaStepper<W, R> {
         status
     }
 
-    /// Reports that the WAL has failed, and accepts no more jobs for it.
-    pub(crate) fn step_after_failure(&self, error: DriverError) {
-        // First report the failure, then close the mailbox: a step that finds it closed does not ask for the reason.
-        self.queue_without_step(ReplicaInput::Failed(error));
-        self.step_until_idle();
+    /// Reports that the WAL has failed, and accepts no more events or jobs.
+    pub(crate) fn close_after_failure(&self, error: DriverError) {
+        let mut step_state = self.step_state.lock();
+        // This comes first: the owner of a dropped ticket asks whether the member has failed.
+        self.sink.failed(error);
+        self.close_locked(&mut step_state);
         self.jobs.close();
     }
 
@@ -256,17 +256,20 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaStepper<W, R> {
 
     /// Stops accepting events. Drops all tickets, because there will be no results.
     pub(crate) fn close(&self) {
+        self.close_locked(&mut self.step_state.lock());
+    }
+
+    fn close_locked(&self, step_state: &mut StepState<W, R>) {
         let mut input_queue = self.input_queue.lock();
         input_queue.closed = true;
         let unprocessed = std::mem::take(&mut input_queue.inputs);
         drop(input_queue);
-        for input in unprocessed {
-            // The step that closes this may have found the WAL closed without having seen why.
-            if let ReplicaInput::Failed(error) = input {
-                self.sink.failed(error);
-            }
-        }
-        self.step_state.lock().replica.drop_pending_requests();
+        drop(unprocessed);
+        // A step that has failed leaves its requests in these buffers.
+        step_state.inputs.clear();
+        step_state.proposals.clear();
+        step_state.reads.clear();
+        step_state.replica.drop_pending_requests();
     }
 
     /// Steps the replica, and wakes the threads that have to continue.
@@ -313,11 +316,12 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaStepper<W, R> {
                 (input_queue.batch_threshold_bytes, input_queue.is_single_voter) =
                     (threshold, is_single_voter);
             }
-            drop(step_state);
             if !is_running {
-                self.close();
+                // Under the lock, so that no other thread steps a replica that has failed.
+                self.close_locked(&mut step_state);
                 return result;
             }
+            drop(step_state);
             let mut input_queue = self.input_queue.lock();
             if !input_queue.needs_step() {
                 // A step that was asked for during this one did nothing, so the next caller owes a new one.
@@ -387,10 +391,6 @@ impl<W: 'static, R: 'static> StepState<W, R> {
                 ReplicaInput::DiskFull(full) => self.replica.set_disk_full(full),
                 ReplicaInput::FullDiskAllowance(bytes) => self.replica.set_full_disk_allowance(bytes),
                 ReplicaInput::Persisted(number) => self.replica.report_persisted(number),
-                ReplicaInput::Failed(error) => {
-                    self.sink.failed(error);
-                    return false;
-                }
             }
         }
         if let Some(error) = self.replica.fatal_error() {
@@ -427,7 +427,7 @@ impl<W: 'static, R: 'static> StepState<W, R> {
         if let Some(append) = output.append
             && self.queue_append(append).is_err()
         {
-            // The WAL has failed and reported it, or the member is stopping.
+            // The member is stopping.
             return false;
         }
         if !output.refused.is_empty() {

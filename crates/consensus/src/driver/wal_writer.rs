@@ -55,7 +55,7 @@ pub(crate) fn run<W: Send + 'static, R: Send + 'static>(
                 }
             }
             Ok(None) => {}
-            Err(error) => return stepper.step_after_failure(error),
+            Err(error) => return stepper.close_after_failure(error),
         }
     }
     // With an extra record, the next start can distinguish damage in the last acknowledged record from a torn write.

@@ -73,10 +73,15 @@ impl Sink<Ticket, Ticket> for DeferredApplySink {
 }
 
 /// Starts the member `id`. The first one campaigns.
-fn start_member(id: u64, voters: u64, sink: DeferredApplySink) -> Driver<Ticket, Ticket> {
+fn start_member<T: Send + 'static>(
+    id: u64,
+    voters: u64,
+    disk: SimDisk,
+    sink: impl Sink<T, T>,
+) -> Driver<T, T> {
     let identity = Identity { cluster: 1, member: id, salt: 3 };
     let wal_config = wal::Config { background: false, segment_bytes: 8192, ..wal::Config::new(identity) };
-    let (mut wal, _) = Wal::open(Arc::new(SimDisk::default()), &wal_config).expect("the WAL opens");
+    let (mut wal, _) = Wal::open(Arc::new(disk), &wal_config).expect("the WAL opens");
     let hard_state = HardState { term: BOOTSTRAP_TERM, vote: 0, commit: BOOTSTRAP_INDEX };
     wal.reset_to_snapshot(BOOTSTRAP_INDEX, BOOTSTRAP_TERM, Some(hard_state)).expect("the disk works");
     let voter_ids = (1..=voters).map(MemberId).collect();
@@ -117,7 +122,8 @@ fn check_requests_are_answered(voters: u64, runs: usize) {
     explore_interleavings(runs, move || {
         let inboxes = Arc::<[Mailbox<Envelope>; 3]>::default();
         let sink = || DeferredApplySink { inboxes: Arc::clone(&inboxes), unapplied: Mailbox::new() };
-        let drivers: Vec<_> = (1..=voters).map(|id| start_member(id, voters, sink())).collect();
+        let drivers: Vec<_> =
+            (1..=voters).map(|id| start_member(id, voters, SimDisk::default(), sink())).collect();
         thread::scope(|scope| {
             for (driver, inbox) in drivers.iter().zip(inboxes.iter()) {
                 scope.spawn(move || {
@@ -154,4 +160,71 @@ fn single_voter_loses_no_wake_up() {
 #[test]
 fn three_voters_lose_no_wake_up() {
     check_requests_are_answered(3, 300);
+}
+
+/// Notes the driver's failure, and drops all tickets that it gets.
+struct FailureSink(Arc<Mailbox<DriverError>>);
+
+impl<T> Sink<T, T> for FailureSink {
+    fn messages(&self, _messages: Vec<Envelope>) {}
+    fn committed(&self, _entries: Vec<CommittedEntry<T>>) {}
+    fn readable(&self, _reads: Vec<ConfirmedReads<T>>) {}
+    fn wake_applier(&self) {}
+    fn apply_here(&self) {}
+    fn refused(&self, _tickets: Vec<(T, ProposeError)>) {}
+    fn offer(&self, _offer: SnapshotOffer) {}
+
+    fn install(&self, _snapshot: &SnapshotMeta) -> Result<(), String> {
+        Err("there are no snapshots".to_owned())
+    }
+
+    fn failed(&self, error: DriverError) {
+        self.0.put(error).expect("open");
+    }
+}
+
+/// Tells its client when it is dropped, and whether the failure was known by then.
+struct ReportingTicket {
+    failures: Arc<Mailbox<DriverError>>,
+    dropped: Arc<Mailbox<bool>>,
+}
+
+impl Drop for ReportingTicket {
+    fn drop(&mut self) {
+        if !std::thread::panicking() {
+            self.dropped.put(!self.failures.is_empty()).expect("open");
+        }
+    }
+}
+
+#[test]
+fn wal_failure_ends_every_request_after_it_is_reported() {
+    explore_interleavings(1000, || {
+        let (disk, failures) = (SimDisk::default(), Arc::<Mailbox<DriverError>>::default());
+        let driver = start_member(1, 1, disk.clone(), FailureSink(Arc::clone(&failures)));
+        let ends_after_failure = |is_read: bool| {
+            let dropped = Arc::<Mailbox<bool>>::default();
+            let ticket = ReportingTicket { failures: Arc::clone(&failures), dropped: Arc::clone(&dropped) };
+            let must_step = if is_read {
+                driver.queue_read(ticket)
+            } else {
+                driver.queue_proposal(Bytes::from_static(b"put"), ProposalKind::Normal, ticket)
+            };
+            if must_step == Ok(true) {
+                driver.step();
+            }
+            let mut was_known = Vec::new();
+            dropped.take(&mut was_known, None);
+            was_known == [true]
+        };
+        assert!(!ends_after_failure(false));
+        disk.fail_sync(disk.writes_and_syncs().1);
+        let ends_after_failure = &ends_after_failure;
+        thread::scope(|scope| {
+            for is_read in [false, false, false, true] {
+                // A read can be answered before the failure.
+                scope.spawn(move || assert!(ends_after_failure(is_read) || is_read));
+            }
+        });
+    });
 }
