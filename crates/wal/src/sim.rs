@@ -36,6 +36,8 @@ enum InjectedFault {
     Write(u64),
     /// Only the sync with this number fails.
     Sync(u64),
+    /// Only the next sync of the file with this number fails.
+    FileSync(u64),
 }
 
 /// The simulated disk. Clones share its state.
@@ -137,6 +139,14 @@ impl SimDisk {
     /// The `fdatasync` number `sync` (the first is 0) fails.
     pub fn fail_sync(&self, sync: u64) {
         self.state.lock().fault = Some(InjectedFault::Sync(sync));
+    }
+
+    /// The next sync of the existing file `name` fails. Unlike [`Self::fail_sync`], it is not affected by other threads'
+    /// syncs of other files.
+    pub fn fail_next_sync_of(&self, name: &str) -> io::Result<()> {
+        let mut state = self.state.lock();
+        state.fault = Some(InjectedFault::FileSync(*state.names.get(name).ok_or(io::ErrorKind::NotFound)?));
+        Ok(())
     }
 
     /// Returns the disk as it is after a power loss. `self` is not changed, so that other losses can be tried.
@@ -375,7 +385,8 @@ impl File for SimFile {
         if state.count_change_and_check_power()? {
             return Err(power_off_error());
         }
-        let fails = state.fault == Some(InjectedFault::Sync(state.syncs));
+        let fails = state.fault == Some(InjectedFault::Sync(state.syncs))
+            || state.fault.take_if(|fault| *fault == InjectedFault::FileSync(self.file)).is_some();
         state.syncs += 1;
         let ours = |change: &UnsyncedChange| matches!(change, UnsyncedChange::Sector { file, .. } if *file == self.file);
         if fails {
