@@ -8,8 +8,8 @@ mod maintenance;
 mod range_stream;
 mod watches;
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
 
 use ::auth::tokens::{SimpleTokens, Tokens};
@@ -207,7 +207,7 @@ async fn wal_failure_stops_member_and_keeps_acknowledged_writes() {
     let disks = TestDisks::new();
     let member = disks.start_member(&single_member_config()).await;
     member.put(put_request("a", "kept")).await.expect("written");
-    disks.wal.fail_sync(disks.wal.writes_and_syncs().1);
+    disks.wal.fail_next_sync_of("00000001.seg").expect("the first segment");
     assert_eq!(member.put(put_request("a", "unknown")).await.err(), Some(ApiError::Stopped), "not a timeout");
     let reason = member.wait_stop_reason().await.to_string();
     assert!(reason.starts_with("cannot sync 00000001.seg in the log directory"), "{reason}");
@@ -229,6 +229,8 @@ async fn wal_failure_stops_member_and_keeps_acknowledged_writes() {
 struct FaultyClock {
     broken: AtomicBool,
     fails_on: fn(&str) -> bool,
+    /// A thread that is about to panic waits here twice: once to announce it, and once for the test's signal.
+    pause: Option<Barrier>,
 }
 
 impl Clock for FaultyClock {
@@ -238,7 +240,14 @@ impl Clock for FaultyClock {
 
     fn now(&self) -> Instant {
         let fails = (self.fails_on)(std::thread::current().name().unwrap_or_default());
-        assert!(!(fails && self.broken.load(Ordering::SeqCst)), "the clock is broken");
+        if fails && self.broken.load(Ordering::SeqCst) {
+            if let Some(pause) = &self.pause {
+                pause.wait();
+                self.broken.store(false, Ordering::SeqCst);
+                pause.wait();
+            }
+            panic!("the clock is broken");
+        }
         Instant::now()
     }
 }
@@ -251,7 +260,7 @@ async fn thread_panic_stops_the_member() {
         (of_leases as fn(&str) -> bool, "the thread 'leases' has panicked: the clock is broken"),
         (of_others, "applying an entry has panicked: the clock is broken"),
     ] {
-        let clock = Arc::new(FaultyClock { broken: AtomicBool::new(false), fails_on });
+        let clock = Arc::new(FaultyClock { broken: AtomicBool::new(false), fails_on, pause: None });
         let config = Config { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..single_member_config() };
         let member = TestDisks::new().start_member(&config).await;
         member.put(put_request("a", "kept")).await.expect("written");
@@ -261,6 +270,31 @@ async fn thread_panic_stops_the_member() {
         assert_eq!(member.wait_stop_reason().await.to_string(), reason);
         assert_eq!(member.put(put_request("a", "late")).await.err(), Some(ApiError::Stopped));
     }
+}
+
+#[tokio::test]
+async fn read_behind_a_failing_entry_is_not_released() {
+    let fails_on = |thread: &str| ["wal", "apply"].contains(&thread);
+    let clock =
+        Arc::new(FaultyClock { broken: AtomicBool::new(false), fails_on, pause: Some(Barrier::new(2)) });
+    let config = Config { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..single_member_config() };
+    let member = TestDisks::new().start_member(&config).await;
+    let meet_applier = || {
+        let clock = Arc::clone(&clock);
+        tokio::task::spawn_blocking(move || clock.pause.as_ref().map(Barrier::wait))
+    };
+    clock.broken.store(true, Ordering::SeqCst);
+    let read = async {
+        meet_applier().await.expect("no panic");
+        let (release, released) = tokio::sync::oneshot::channel();
+        member.node.driver.queue_read(crate::state::ticket::ReadTicket(release)).expect("queued");
+        member.node.driver.step();
+        meet_applier().await.expect("no panic");
+        released.await
+    };
+    let (granted, released) = tokio::join!(member.lease_grant(LeaseId(7), 60), read);
+    assert!(granted.is_err());
+    assert!(released.is_err(), "the state may be half changed");
 }
 
 fn v2_set(path: &str, expiry: Expiry) -> Write {

@@ -237,7 +237,8 @@ impl Applier {
             if let Some(failure) = failure {
                 self.context.shared.stop_with_failure(failure);
                 self.deliveries.close();
-                // Dropping the tickets notifies their owners.
+                // What has arrived meanwhile must not use this state. Dropping the tickets notifies their owners.
+                self.deliveries.try_take(&mut taken);
                 apply_state.waiting.clear();
                 return false;
             }
