@@ -229,6 +229,8 @@ async fn serve_member(
 ) -> Result<Option<i32>, Box<dyn Error>> {
     let config = &member_config.base;
     let mut signals = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
+    // With a handler, a write beyond `ulimit -f` fails with an error, instead of ending the process without a message.
+    let _file_too_large = signal(SignalKind::from_raw(signal_hook::consts::SIGXFSZ))?;
     info!(
         { "server-version" } = api::version::SERVER, { "kvorum-version" } = help::VERSION, name = config.name,
         { "data-dir" } = %config.data_dir.display(), { "max-request-bytes" } = config.limits.request_bytes_max,

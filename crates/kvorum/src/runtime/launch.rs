@@ -243,7 +243,20 @@ impl RunningMember {
     /// Finishes open requests, stops the member, and releases the data directory.
     pub async fn stop(mut self) {
         self.member.drain();
-        self.ports.close().await;
+        let stop_member = || {
+            let member = Arc::clone(&self.member);
+            tokio::task::spawn_blocking(move || member.stop())
+        };
+        let mut closing = std::pin::pin!(self.ports.close());
+        let stopping = tokio::select! {
+            () = &mut closing => None,
+            // It cannot finish its requests. Stopping ends them, and lets its peers elect a leader meanwhile.
+            _ = self.member.wait_stop_reason() => {
+                let stopping = stop_member();
+                closing.await;
+                Some(stopping)
+            }
+        };
         self.tasks.abort_all();
         for file in &self.socket_files {
             // The file may already be gone.
@@ -253,8 +266,7 @@ impl RunningMember {
             // This fails only if the task panics.
             drop(tokio::task::spawn_blocking(move || tracer.stop()).await);
         }
-        let member = Arc::clone(&self.member);
-        if let Err(error) = tokio::task::spawn_blocking(move || member.stop()).await {
+        if let Err(error) = stopping.unwrap_or_else(stop_member).await {
             tracing::error!(%error, "the member did not shut down cleanly; the next start replays the log");
         }
     }

@@ -137,6 +137,8 @@ impl Applier {
                 MutexGuard::bump(&mut apply_state);
             }
         }
+        // The entries that these reads wait for will not arrive. Dropping the tickets notifies their owners.
+        self.apply_state.lock().waiting.clear();
     }
 
     /// Accepts no more entries. Those in the queue are still applied.
@@ -239,7 +241,6 @@ impl Applier {
                 self.deliveries.close();
                 // What has arrived meanwhile must not use this state. Dropping the tickets notifies their owners.
                 self.deliveries.try_take(&mut taken);
-                apply_state.waiting.clear();
                 return false;
             }
         }

@@ -3,9 +3,10 @@
 
 use std::time::Duration;
 
-use ::tests::cluster::{BackgroundWriter, ClusterConfig, LagInjector};
-use ::tests::{Cluster, json};
-use anyhow::ensure;
+use ::tests::cluster::{BackgroundWriter, ClusterConfig, LagInjector, LagKind};
+use ::tests::{Client, Cluster, json, until};
+use anyhow::{Context as _, ensure};
+use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
 use crate::support::make_leader;
 
@@ -65,4 +66,41 @@ fn slow_follower_disk_delays_no_write_needs_cc() -> anyhow::Result<()> {
 #[test]
 fn slow_leader_disk_delays_no_write_needs_cc() -> anyhow::Result<()> {
     check_writes_skip_slow_disk(2)
+}
+
+#[test]
+fn reads_that_wait_for_a_slow_disk_end_when_it_fails_needs_cc() -> anyhow::Result<()> {
+    // Below the end of the WAL, and above the size of the log output.
+    const FILE_BYTES_MAX: u64 = 512 << 10;
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&::tests::ServerBinary::kvorum()?, 3))?;
+    LagInjector::compile_library(cluster.dir())?.set_ld_preload(&mut cluster.member_mut(2).setup);
+    cluster.start_all()?;
+    make_leader(&mut cluster, 0)?;
+    cluster.member(2).client()?.put("large", &"v".repeat(1 << 20))?;
+    cluster.member(2).inject_lag(LagKind::SyncLag, SYNC_DELAY)?;
+    let writer = BackgroundWriter::start(cluster.member(0).address(), "k", TIMEOUT)?;
+    let client = Client::with_timeout(cluster.member(2).address(), TIMEOUT)?;
+    let before = sync_count(&cluster)?;
+    until(TIMEOUT, || sync_count(&cluster).ok().filter(|count| *count >= before + 2))
+        .context("no more syncs")?;
+    let pid =
+        Pid::from_raw(cluster.member(2).pid().context("it runs")?.try_into()?).context("a process id")?;
+    prlimit(
+        Some(pid),
+        Resource::Fsize,
+        Rlimit { current: Some(FILE_BYTES_MAX), maximum: Some(FILE_BYTES_MAX) },
+    )?;
+
+    // The member is still in a sync, and will fail to write these entries.
+    writer.wait_more_writes(2)?;
+    ensure!(client.get("absent").is_err(), "it has answered without the latest writes");
+    let status = cluster.member_mut(2).wait_exit()?;
+    let log = cluster.member(2).log();
+    ensure!(status.code() == Some(1) && log.contains("File too large"), "{status}: {log}");
+    ensure!(!log.contains("requests did not finish in time"), "{log}");
+    let report = writer.finish()?;
+    cluster.member(2).inject_lag(LagKind::SyncLag, Duration::ZERO)?;
+    cluster.restart(2)?;
+    report.check_no_lost_writes(&cluster.member(2).client()?)?;
+    cluster.mark_passed()
 }
