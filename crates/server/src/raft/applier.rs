@@ -35,7 +35,7 @@ use crate::raft::snapshot_recv::SnapshotFetcher;
 use crate::state::memory::MemoryState;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 use crate::state::space::SpaceBudget;
-use crate::state::status::{SNAPSHOT_RESTART_REASON, SharedStatus};
+use crate::state::status::{SharedStatus, StopCause};
 use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::DatabaseGenerations;
 use crate::watch::dispatcher::WatchDispatcher;
@@ -194,8 +194,8 @@ impl Applier {
             tracing::warn!(
                 "restarting in order to load a snapshot, because its keys do not fit into memory beside the old ones"
             );
-            self.context.shared.stop_for_recovery(SNAPSHOT_RESTART_REASON.to_owned());
-            return Err(SNAPSHOT_RESTART_REASON.to_owned());
+            self.context.shared.stop(StopCause::Snapshot);
+            return Err(StopCause::Snapshot.reason().to_string());
         };
         // Everything that was read from the old state is committed, so the new state contains it.
         let replicated = ReplicatedState::new(&machine);

@@ -26,8 +26,33 @@ pub enum StopReason {
     Removed,
 }
 
-/// Why a member stops that has installed a snapshot without loading it.
-pub(crate) const SNAPSHOT_RESTART_REASON: &str = "the next start loads the snapshot";
+/// Why a member has stopped. The public [`StopReason`] has only a text for most of these.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) enum StopCause {
+    Failure(String),
+    /// It has installed a snapshot without loading it.
+    Snapshot,
+    /// It has written the plan of a recovery.
+    Recovery,
+    /// It was removed, or must not use its data again.
+    Fenced(Verdict),
+    /// Its next start waits to join a recovered cluster.
+    Superseded(Verdict),
+    LostDirectory,
+}
+
+impl StopCause {
+    pub(crate) fn reason(&self) -> StopReason {
+        StopReason::Failed(match self {
+            Self::Failure(reason) => reason.clone(),
+            Self::Snapshot => "the next start loads the snapshot".to_owned(),
+            Self::Recovery => "the next start recovers the cluster".to_owned(),
+            Self::Fenced(Verdict::Removed | Verdict::Replaced) => return StopReason::Removed,
+            Self::Fenced(verdict) | Self::Superseded(verdict) => RefuseReason::Fenced(*verdict).to_string(),
+            Self::LostDirectory => "the data directory is gone".to_owned(),
+        })
+    }
+}
 
 /// etcd's message for a removed member.
 pub(crate) const REMOVED_MESSAGE: &str = "the member has been permanently removed from the cluster";
@@ -71,7 +96,7 @@ pub(crate) struct SharedStatus {
     archived_index: AtomicU64,
     /// Bytes of WAL applied since the start that are certainly in the archive.
     archived_bytes: AtomicU64,
-    stop_with_reason: watch::Sender<Option<StopReason>>,
+    stop_cause: watch::Sender<Option<StopCause>>,
     wait_stopping: watch::Sender<bool>,
     // The same as `leader`, for tasks that wait for a change.
     leader_watch: watch::Sender<MemberId>,
@@ -103,7 +128,7 @@ impl SharedStatus {
             wal_released_index: AtomicU64::new(0),
             archived_index: AtomicU64::new(u64::MAX),
             archived_bytes: AtomicU64::new(0),
-            stop_with_reason: watch::Sender::new(None),
+            stop_cause: watch::Sender::new(None),
             wait_stopping: watch::Sender::new(false),
             leader_watch: watch::Sender::new(MemberId(0)),
             wait_physical_compaction: watch::Sender::new(Revision::default()),
@@ -127,14 +152,14 @@ impl SharedStatus {
 
     /// Stops the member, because `path` is gone.
     pub(crate) fn stop_for_lost_directory(&self, path: &Path) {
-        let reason = self.lost_directory.get_or_init(|| {
+        self.lost_directory.get_or_init(|| {
             let reason = "kvorum: the data of this member was deleted or replaced on its disk, so it serves no clients; do not \
                           restart it before you have run `kvorumctl snapshot save` at it, because it may have the last copy; see \
                           A deleted data directory in docs/operations/failures.md";
             tracing::error!(path = %path.display(), reason, "the data directory is gone");
             reason.to_owned()
         });
-        self.stop_for_recovery(reason.clone());
+        self.stop(StopCause::LostDirectory);
     }
 
     /// Whether it has failed or was removed, and what it has in memory must not be read any more.
@@ -282,10 +307,7 @@ impl SharedStatus {
     /// Stops the member, and keeps it from starting again.
     pub(crate) fn fence(&self, verdict: Verdict) {
         self.record_verdict(verdict);
-        self.stop_with_reason(match verdict {
-            Verdict::Removed | Verdict::Replaced => StopReason::Removed,
-            _ => StopReason::Failed(RefuseReason::Fenced(verdict).to_string()),
-        });
+        self.stop(StopCause::Fenced(verdict));
     }
 
     /// Stops the member, whose next start waits to join `successor`.
@@ -295,16 +317,11 @@ impl SharedStatus {
         drop(self.member_dir().map(|dir| RecoveryFile::Successor.write(dir, &json)));
         self.record_verdict(verdict);
         tracing::warn!(cause = %verdict, "this member stops serving its history");
-        self.stop_for_recovery(RefuseReason::Fenced(verdict).to_string());
-    }
-
-    /// Stops the member without an error, because its next start goes on with a recovery or a snapshot.
-    pub(crate) fn stop_for_recovery(&self, reason: String) {
-        self.stop_with_reason.send_modify(|end| *end = end.take().or(Some(StopReason::Failed(reason))));
+        self.stop(StopCause::Superseded(verdict));
     }
 
     pub(crate) fn has_stopped_for_snapshot(&self) -> bool {
-        matches!(&*self.stop_with_reason.borrow(), Some(StopReason::Failed(reason)) if reason == SNAPSHOT_RESTART_REASON)
+        *self.stop_cause.borrow() == Some(StopCause::Snapshot)
     }
 
     fn record_verdict(&self, verdict: Verdict) {
@@ -327,30 +344,30 @@ impl SharedStatus {
 
     /// Stops the member because of a failure.
     pub(crate) fn stop_with_failure(&self, reason: String) {
-        self.stop_with_reason(StopReason::Failed(reason));
+        self.stop(StopCause::Failure(reason));
     }
 
-    /// Stops the member. Only the first reason counts.
-    pub(crate) fn stop_with_reason(&self, reason: StopReason) {
-        self.stop_with_reason.send_if_modified(|end| {
+    /// Stops the member. Only the first cause counts. A failure or fencing is logged here, and the others by the caller.
+    pub(crate) fn stop(&self, cause: StopCause) {
+        self.stop_cause.send_if_modified(|end| {
             let first = end.is_none();
-            if first {
-                match &reason {
+            if first && matches!(cause, StopCause::Failure(_) | StopCause::Fenced(_)) {
+                match cause.reason() {
                     StopReason::Failed(reason) => tracing::error!(
                         reason,
                         "the member has failed and stops; no acknowledged write is lost"
                     ),
                     StopReason::Removed => tracing::error!(error = REMOVED_MESSAGE, "server error"),
                 }
-                *end = Some(reason);
             }
+            end.get_or_insert(cause);
             first
         });
     }
 
     /// Whether the member has failed or was removed.
     pub(crate) fn has_failed_or_was_removed(&self) -> bool {
-        self.stop_with_reason.borrow().is_some()
+        self.stop_cause.borrow().is_some()
     }
 
     /// From now on, there is no point in waiting for other members.
@@ -372,14 +389,14 @@ impl SharedStatus {
 
     /// Whether the member has failed, so that its files may be inconsistent.
     pub(crate) fn has_failed(&self) -> bool {
-        matches!(*self.stop_with_reason.borrow(), Some(StopReason::Failed(_)))
+        self.stop_cause.borrow().as_ref().is_some_and(|cause| cause.reason() != StopReason::Removed)
     }
 
     /// Waits until the member fails or is removed, and returns the reason.
     pub(crate) async fn wait_stop_reason(&self) -> StopReason {
-        let mut end = self.stop_with_reason.subscribe();
+        let mut end = self.stop_cause.subscribe();
         match end.wait_for(Option::is_some).await {
-            Ok(reason) => reason.clone().unwrap_or(StopReason::Removed),
+            Ok(cause) => cause.as_ref().map_or(StopReason::Removed, StopCause::reason),
             // The sender lives as long as `self`.
             Err(_) => StopReason::Removed,
         }

@@ -17,7 +17,7 @@ use types::{MemberId, MemberRecord, Revision};
 use crate::node::Node;
 use crate::raft::background_job::BackgroundJob;
 use crate::state::events::Observation;
-use crate::state::status::StopReason;
+use crate::state::status::StopCause;
 use crate::state::stop_signal::StopSignal;
 use crate::state::ticket::WriteTicket;
 use crate::tasks::corrupt_check::HASH_LEVEL;
@@ -291,7 +291,7 @@ impl PeriodicTasks<'_> {
         if self.node.shared.is_removed()
             && self.removed_at.get_or_insert_with(Instant::now).elapsed() > REMOVAL_GRACE
         {
-            self.node.shared.stop_with_reason(StopReason::Removed);
+            self.node.shared.stop(StopCause::Fenced(bootstrap::decision::Verdict::Removed));
         }
     }
 }

@@ -12,6 +12,7 @@ use folder::RecoveryFile;
 use types::HistoryId;
 
 use crate::node::Node;
+use crate::state::status::StopCause;
 use crate::storage::log_members::members_at_log_end;
 
 pub(super) type RequestError = Box<dyn Error + Send + Sync>;
@@ -37,7 +38,7 @@ pub(super) fn recover(
     if RecoveryFile::Plan.exists(dir) {
         fail::fail_point!("after-recovery-plan");
         tracing::warn!(lost = join_names(&roster.lost), "restarting in order to recover the cluster");
-        node.shared.stop_for_recovery("the next start recovers the cluster".to_owned());
+        node.shared.stop(StopCause::Recovery);
     }
     replied
 }
