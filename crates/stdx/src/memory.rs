@@ -43,12 +43,7 @@ impl MemoryLimit {
     /// cannot be read, the value stays.
     pub fn refresh() -> Self {
         let has_failed = Cell::new(false);
-        let note = |error: &std::io::Error| {
-            let is_lasting = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied);
-            has_failed.set(has_failed.get() || !is_lasting);
-        };
-        let read =
-            |path: &Path| Some(String::from_utf8_lossy(&fs::read(path).inspect_err(note).ok()?).into_owned());
+        let read = |path: &Path| read_or_note_failure(path, &has_failed);
         let cgroups = find_limited_cgroups(&read);
         let bytes = lowest_limit(&cgroups, &read).unwrap_or(0);
         if !has_failed.get() || PROCESS_BYTES.load(Ordering::Relaxed) == 0 {
@@ -98,10 +93,9 @@ impl MemoryGauge {
         self.measure(&CGROUPS.read().unwrap_or_else(PoisonError::into_inner), &read_file)
     }
 
-    /// The memory that the machine has available beyond what the default sizes are made for. Zero if there is a limit.
+    /// The memory that the machine has available beyond what the default sizes are made for. Zero if there may be a limit.
     pub fn spare_machine_bytes(&self) -> u64 {
-        let meminfo = self.limit.bytes().is_none().then(|| read_file("/proc/meminfo".as_ref())).flatten();
-        let available = meminfo.and_then(|text| field(&text, "MemAvailable:")).unwrap_or(0) << 10;
+        let available = self.limit.bytes().is_none().then(available_machine_bytes).flatten().unwrap_or(0);
         available.saturating_sub(DEFAULT_BUDGETS_BYTES)
     }
 
@@ -117,6 +111,20 @@ impl MemoryGauge {
     }
 }
 
+/// The memory that the machine has available, if this process can see that neither its cgroup nor any parent has a limit.
+///
+/// In a container with cgroup v2, the parents are usually hidden, so the result is `None`. Each call reads several files.
+pub fn available_machine_bytes() -> Option<u64> {
+    let has_failed = Cell::new(false);
+    available_without_limit(&|path| read_or_note_failure(path, &has_failed)).filter(|_| !has_failed.get())
+}
+
+fn available_without_limit(read: ReadFile<'_>) -> Option<u64> {
+    let (limited, sees_all_parents) = scan_cgroups(read);
+    let bytes = field(&read("/proc/meminfo".as_ref())?, "MemAvailable:")? << 10;
+    (limited.is_empty() && sees_all_parents).then_some(bytes)
+}
+
 /// A cgroup around this process that has a limit.
 #[derive(Debug)]
 struct LimitedCgroup {
@@ -128,6 +136,15 @@ struct LimitedCgroup {
 
 fn read_file(path: &Path) -> Option<String> {
     fs::read_to_string(path).ok()
+}
+
+/// Sets `has_failed` after an error that can pass, such as a lack of file descriptors.
+fn read_or_note_failure(path: &Path, has_failed: &Cell<bool>) -> Option<String> {
+    let note = |error: &std::io::Error| {
+        let is_lasting = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied);
+        has_failed.set(has_failed.get() || !is_lasting);
+    };
+    Some(String::from_utf8_lossy(&fs::read(path).inspect_err(note).ok()?).into_owned())
 }
 
 /// The number that follows `name` at the start of a line.
@@ -151,10 +168,16 @@ fn lowest_limit(cgroups: &[LimitedCgroup], read: ReadFile<'_>) -> Option<u64> {
 }
 
 fn find_limited_cgroups(read: ReadFile<'_>) -> Vec<LimitedCgroup> {
+    scan_cgroups(read).0
+}
+
+/// The cgroups around this process that have a limit, and whether it is certain that there are no others.
+fn scan_cgroups(read: ReadFile<'_>) -> (Vec<LimitedCgroup>, bool) {
     let [groups, mounts] =
         ["/proc/self/cgroup", "/proc/self/mountinfo"].map(|path| read(path.as_ref()).unwrap_or_default());
     let has_memory = |list: &str| list.split(',').any(|name| name == "memory");
-    let mut found = Vec::new();
+    let uses_v1 = groups.lines().filter_map(|line| line.split(':').nth(1)).any(has_memory);
+    let (mut found, mut sees_all_parents) = (Vec::new(), false);
     for mount in mounts.lines() {
         let fields: Vec<&str> = mount.split(' ').collect();
         let [_, _, _, root, point, .., kind, _, options] = fields[..] else { continue };
@@ -175,13 +198,17 @@ fn find_limited_cgroups(read: ReadFile<'_>) -> Vec<LimitedCgroup> {
                 let limits = ["memory.max", "memory.high"].map(|name| file(name).trim().parse::<u64>().ok());
                 (limits.into_iter().flatten().min(), &["anon", "shmem", "sock", "slab_unreclaimable"][..])
             };
+            // The top of a cgroup namespace looks like the root, but only the real root has no `cgroup.events`.
+            let is_root =
+                || read(&dir.join("cgroup.controllers")).is_some() && file("cgroup.events").is_empty();
+            sees_all_parents |= if kind == "cgroup" { limit.is_some() } else { !uses_v1 && is_root() };
             found.extend(limit.map(|limit| LimitedCgroup { limit, dir, usage_fields }));
         }
     }
     // A limit above the machine's memory limits nothing. cgroup v1 shows a number near 2^63 if there is none.
     let bytes_max = machine_bytes(read).unwrap_or(1 << 60);
     found.retain(|cgroup| cgroup.limit < bytes_max);
-    found
+    (found, sees_all_parents)
 }
 
 #[cfg(test)]
@@ -267,6 +294,27 @@ mod tests {
             assert_eq!(percent(10_000, "0::/pod/c", V2, &files), Some(expected));
         }
         assert_eq!(percent(2048, "", "", &[]), Some(50));
+    }
+
+    #[test]
+    fn machine_memory_is_available_only_if_no_parent_can_have_a_limit() {
+        let available = |groups, mounts, files: &[(&str, &str)]| {
+            let files = [files, &[("/proc/meminfo", "MemTotal: 8 kB\nMemAvailable: 4 kB\n")]].concat();
+            with_files(groups, mounts, &files, available_without_limit)
+        };
+        let top = ("/cg/cgroup.controllers", "cpu memory\n");
+        assert_eq!(available("0::/slice/unit", V2, &[top]), Some(4096));
+        assert_eq!(available("0::/slice/unit", V2, &[top, ("/cg/slice/memory.high", "700")]), None);
+        let namespace = [top, ("/cg/cgroup.events", "populated 1\n"), ("/cg/memory.max", "max\n")];
+        assert_eq!(available("0::/", V2, &namespace), None);
+        assert_eq!((available("0::/", V2, &[]), available("0::/", "", &[top])), (None, None));
+
+        let v1 = |stats| {
+            let files = [("/cg/memory/memory.stat", stats), ("/cg/unified/cgroup.controllers", "")];
+            available("4:memory:/docker/c\n0::/", V1, &files)
+        };
+        assert_eq!(v1("hierarchical_memory_limit 9223372036854771712\n"), Some(4096));
+        assert_eq!((v1("hierarchical_memory_limit 700\n"), v1("")), (None, None));
     }
 
     #[test]
