@@ -3,13 +3,16 @@
 //! The history is stored, so it survives restarts and is in snapshots. No outcome and no hash depends on it. So a member with
 //! little memory can drop events with large values earlier than the others.
 //!
+//! An event shares the value that it wrote with the tree. That value takes memory of the history only when it has left the tree:
+//! as the previous value of a later event, or together with its directory.
+//!
 //! Rows are written once per batch: most writes arrive in groups, and one row for all events costs a tenth of one row
 //! per event.
 //!
 //! INVARIANT: it holds every event from `oldest` on, without gaps.
 //! INVARIANT: between batches, every event in memory is in a row, and the values of all events in rows can be found.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use types::v2::{Action, Event, Node as V2Node, Watch};
@@ -24,8 +27,8 @@ pub const HISTORY_EVENTS_MAX: u64 = 1000;
 
 /// The maximum size of keys and values in the history, in bytes. Above it, the oldest events are dropped.
 pub const HISTORY_BYTES_MAX: usize = 64 << 20;
-/// The history may use this fraction of the memory limit,
-const HISTORY_DIVISOR: usize = 8;
+/// Besides what it shares with the tree, the history may use this fraction of the memory limit,
+const HISTORY_DIVISOR: usize = 16;
 /// and one row this fraction, because RocksDB copies it several times.
 const ROW_DIVISOR: usize = 32;
 /// With any limit, both can hold a few of the largest values.
@@ -35,7 +38,12 @@ const BYTES_MIN: usize = 4 << 20;
 #[derive(Debug)]
 pub(crate) struct History {
     events: VecDeque<Arc<Event>>,
-    memory_bytes: usize,
+    /// The size of all keys and values in the events.
+    total_bytes: usize,
+    /// The part of it that only the history keeps in memory.
+    unshared_bytes: usize,
+    /// The lengths of the values that were removed with their directory, by the index of the event that wrote them.
+    removed_lengths: BTreeMap<u64, usize>,
     /// The memory limit of the process.
     limit_bytes: usize,
     /// The lowest index covered by the history; with no events, the index of the next event.
@@ -77,7 +85,9 @@ impl History {
     pub(crate) fn new(index: u64) -> Self {
         Self {
             events: VecDeque::new(),
-            memory_bytes: 0,
+            total_bytes: 0,
+            unshared_bytes: 0,
+            removed_lengths: BTreeMap::new(),
             limit_bytes: usize::MAX,
             oldest_index: 1,
             rows: VecDeque::new(),
@@ -108,9 +118,9 @@ impl History {
         }
     }
 
-    /// The approximate memory use of the events, in bytes.
+    /// The approximate memory use of the events, in bytes, without the values that are in the tree.
     pub(crate) fn memory_bytes(&self) -> usize {
-        self.memory_bytes + self.events.len() * size_of::<Event>()
+        self.unshared_bytes + self.events.len() * size_of::<Event>()
     }
 
     pub(crate) fn oldest_index(&self) -> u64 {
@@ -126,7 +136,8 @@ impl History {
     /// Appends an event.
     pub(crate) fn push(&mut self, event: Arc<Event>) {
         self.oldest_index = self.oldest_index.max((event.index + 1).saturating_sub(HISTORY_EVENTS_MAX));
-        self.memory_bytes += event_bytes(&event);
+        self.total_bytes += event_bytes(&event);
+        self.unshared_bytes += unshared_bytes(&event);
         self.events.push_back(event);
         self.fit_to_memory_limit(self.limit_bytes);
     }
@@ -134,7 +145,8 @@ impl History {
     /// Sets the memory limit of the process, and drops the oldest events that are too many for it.
     pub(crate) fn fit_to_memory_limit(&mut self, limit_bytes: usize) {
         self.limit_bytes = limit_bytes;
-        while self.memory_bytes > (limit_bytes / HISTORY_DIVISOR).clamp(BYTES_MIN, HISTORY_BYTES_MAX)
+        let unshared_max = (limit_bytes / HISTORY_DIVISOR).max(BYTES_MIN);
+        while (self.total_bytes > HISTORY_BYTES_MAX || self.unshared_bytes > unshared_max)
             && let Some(first) = self.events.front()
         {
             self.oldest_index = self.oldest_index.max(first.index + 1);
@@ -177,10 +189,18 @@ impl History {
             match &child.content {
                 Content::File(value) if child.modified_index >= first => {
                     self.kept.push((child.modified_index, value.clone()));
+                    self.count_removed_value(child.modified_index, value.len());
                 }
                 Content::File(_) => {}
                 Content::Directory(_) => self.save_values_modified_since(first, child),
             }
+        }
+    }
+
+    /// Notes that the value of the event at `index` has left the tree with its directory.
+    pub(crate) fn count_removed_value(&mut self, index: u64, bytes: usize) {
+        if index >= self.oldest_index && self.removed_lengths.insert(index, bytes).is_none() {
+            self.unshared_bytes += bytes;
         }
     }
 
@@ -237,7 +257,9 @@ impl History {
 
     fn drop_evicted_events(&mut self) {
         while let Some(first) = self.events.front().filter(|first| first.index < self.oldest_index) {
-            self.memory_bytes = self.memory_bytes.saturating_sub(event_bytes(first));
+            self.total_bytes -= event_bytes(first);
+            self.unshared_bytes -=
+                unshared_bytes(first) + self.removed_lengths.remove(&first.index).unwrap_or(0);
             self.events.pop_front();
         }
     }
@@ -280,9 +302,14 @@ fn has_hidden_component(rest: &str) -> bool {
     rest.contains("/_")
 }
 
-/// The approximate memory use of an event, in bytes.
+/// The size of the keys and values of an event.
 fn event_bytes(event: &Event) -> usize {
     node_bytes(&event.node) + event.prev_node.as_ref().map_or(0, node_bytes)
+}
+
+/// The same without the value that it wrote. The previous value of a refresh counts, because it is a copy after a restart.
+fn unshared_bytes(event: &Event) -> usize {
+    event.node.key.len() + event.prev_node.as_ref().map_or(0, node_bytes)
 }
 
 fn node_bytes(node: &V2Node) -> usize {

@@ -44,9 +44,9 @@ impl Keyspace {
         }
     }
 
-    /// The approximate memory use of the tree and the history, in bytes.
-    pub(crate) fn memory_bytes(&self) -> usize {
-        self.bytes + self.expiries.memory_bytes() + self.history.memory_bytes()
+    /// The approximate memory use of the tree and its expirations, in bytes.
+    pub(crate) fn tree_bytes(&self) -> usize {
+        self.bytes + self.expiries.memory_bytes()
     }
 
     pub(crate) fn node_bytes(&self) -> usize {

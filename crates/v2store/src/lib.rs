@@ -71,7 +71,17 @@ impl V2Store {
 
     /// The approximate memory use of the tree and the event history, in bytes.
     pub fn memory_bytes(&self) -> usize {
-        self.keyspace.read().memory_bytes()
+        self.tree_bytes() + self.history_bytes()
+    }
+
+    /// The approximate memory use of the tree, which is the same on all members, in bytes.
+    pub fn tree_bytes(&self) -> usize {
+        self.keyspace.read().tree_bytes()
+    }
+
+    /// What the event history uses in addition, in bytes. [`Self::limit_history`] bounds it.
+    pub fn history_bytes(&self) -> usize {
+        self.keyspace.read().history().memory_bytes()
     }
 
     /// The approximate size of all nodes, in bytes.

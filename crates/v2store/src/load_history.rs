@@ -46,6 +46,9 @@ pub(crate) fn load_history(store: &Store, keyspace: &Keyspace) -> Result<History
     for (row, events) in stored.rows {
         history.restore_row(row, events);
     }
+    for (index, value) in stored.kept {
+        history.count_removed_value(index, value.len());
+    }
     Ok(history)
 }
 
