@@ -159,10 +159,10 @@ impl StateMachine {
         self.budget = budget;
     }
 
-    /// The approximate size of what always stays in memory: the index of keys, the leases with their keys, and the v2 tree
-    /// with its history. Cheap.
+    /// The approximate size of what always stays in memory: the index of keys, the leases with their keys, and the v2 tree.
+    /// The history of v2 has its own bound, and is left out, so that every deletion lowers the result. Cheap.
     pub fn resident_bytes(&self) -> usize {
-        self.mvcc.index_bytes() + self.leases.memory_bytes() + self.v2.memory_bytes()
+        self.mvcc.index_bytes() + self.leases.memory_bytes() + self.v2.tree_bytes()
     }
 
     /// Initializes the state of a new cluster with its members and `position`. Repeating this is harmless.
