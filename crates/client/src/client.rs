@@ -358,9 +358,9 @@ impl Client {
         let request =
             AuthenticateRequest { name: credentials.name.clone(), password: credentials.password.clone() };
         let mut request = Request::new(request);
-        if self.targets.len() > 1 {
-            request.metadata_mut().insert(HAS_LEADER, MetadataValue::from_static("true"));
-        }
+        // A member that has lost its directory gives tokens that are valid only there.
+        let scope = if self.targets.len() > 1 { HAS_LEADER } else { "kvorum-sole-endpoint" };
+        request.metadata_mut().insert(scope, MetadataValue::from_static("true"));
         let path = PathAndQuery::from_static(AuthenticateRequest::PATH);
         let codec = ProstCodec::<AuthenticateRequest, AuthenticateResponse>::default();
         grpc.ready().await.map_err(|lost| AttemptError::NotSent(lost.to_string()))?;

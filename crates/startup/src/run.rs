@@ -1,7 +1,6 @@
 //! Gives [`Starting`] its events, and carries out its actions.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use bootstrap::decision::{Answer, BackupState, Decision, DirectoryState, RefuseReason, StartFlags, decide};
@@ -40,7 +39,8 @@ pub struct Startup {
     directory: Option<DirectoryState>,
     process: u64,
     audit: Option<Arc<audit::AuditLog>>,
-    is_called_by_cluster: Arc<AtomicBool>,
+    /// When a running member of its cluster has last looked for a peer here.
+    called_at: watch::Sender<Option<Instant>>,
     status: watch::Sender<MemberStatus>,
     conversion: watch::Sender<Option<PeerPortContent>>,
     condition: watch::Sender<MemberCondition>,
@@ -71,7 +71,7 @@ impl Startup {
             directory: None,
             process: rand::random(),
             audit: None,
-            is_called_by_cluster: Arc::default(),
+            called_at: watch::Sender::default(),
             status: watch::Sender::default(),
             conversion: watch::Sender::default(),
             condition: watch::Sender::default(),
@@ -96,13 +96,15 @@ impl Startup {
     pub fn routes(&self) -> RouteHandler {
         let (status, conversion) =
             (self.status.subscribe(), conversion::route_handler(self.conversion.subscribe()));
-        let is_called = Arc::clone(&self.is_called_by_cluster);
+        let called_at = self.called_at.clone();
         let planned = bootstrap::config_from_flags(&self.settings.params).cluster;
         Arc::new(move |path| {
             let status = status.borrow().clone();
             let cluster = status.cluster;
             let is_from = |cluster| path == bootstrap::status_path_from_member_of(cluster);
-            is_called.fetch_or(is_from(planned) || is_from(cluster), Ordering::Relaxed);
+            if is_from(planned) || is_from(cluster) {
+                called_at.send_replace(Some(Instant::now()));
+            }
             let body = match path.split('?').next()? {
                 STATUS_PATH => serde_json::to_vec(&status),
                 JOIN_PATH => serde_json::to_vec(&JoinStatus::from(status)),
@@ -201,8 +203,10 @@ impl Startup {
                 }
                 _ => {}
             }
-            let called = self.is_called_by_cluster.load(Ordering::Relaxed).then_some(StartEvent::Called);
-            let events = [outcome.take(), called, Some(StartEvent::Tick(answers, flags.aliases.clone()))];
+            if let Some(at) = *self.called_at.borrow() {
+                machine.step(at, StartEvent::Called);
+            }
+            let events = [outcome.take(), Some(StartEvent::Tick(answers, flags.aliases.clone()))];
             let actions: Vec<_> =
                 events.into_iter().flatten().flat_map(|event| machine.step(Instant::now(), event)).collect();
             self.status.send_replace(machine.status());

@@ -5,6 +5,7 @@
 //!
 //! INVARIANT: silence never counts as an answer, and an answer counts only for the member that gave it.
 
+mod lost_directory;
 mod reason;
 #[cfg(test)]
 mod tests;
@@ -16,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use types::{ClusterId, MemberId, MemberRecord};
 
+pub use lost_directory::LostDirectory;
 pub use reason::{RefuseReason, Verdict, WaitReason};
 pub(crate) use with_data::describe_member;
 pub use with_data::{forked_members, refused_forces};

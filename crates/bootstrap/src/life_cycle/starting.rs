@@ -22,6 +22,8 @@ const REFUSAL_NOTICE: Duration = Duration::from_millis(1500);
 /// A member that lists only itself can ask nobody. If its cluster has grown, the others usually find it within this time, and
 /// otherwise stop it later.
 const SOLE_MEMBER_PAUSE: Duration = Duration::from_millis(400);
+/// The members of a cluster call a missing peer twice per second. After this time without a call, they count as silent.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A reason that stays the same is logged again after this time.
 const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
@@ -31,7 +33,7 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 pub enum StartEvent {
     /// Time has passed. It has the latest answers, and their [`StartFlags::aliases`].
     Tick(Vec<Answer>, BTreeMap<String, String>),
-    /// A running member of its cluster has looked for a peer at this process.
+    /// A running member of its cluster has looked for a peer at this process, at the time of this event.
     Called,
     /// The outcome of [`StartAction::ListBackups`].
     Listed(BackupState),
@@ -75,6 +77,8 @@ pub struct Starting {
     listing: Option<(BackupState, Instant)>,
     answers: Vec<Answer>,
     began: Instant,
+    /// The time of the last [`StartEvent::Called`].
+    called_at: Instant,
     /// Nothing is decided before this time.
     paused_until: Instant,
     /// The refusal of a forced start, while the others are told of it.
@@ -100,6 +104,7 @@ impl Starting {
             listing: None,
             answers: Vec::new(),
             began,
+            called_at: now,
             paused_until: began,
             refusal: None,
             logged: (String::new(), now),
@@ -140,13 +145,13 @@ impl Starting {
                 return self.tick(now, answers);
             }
             StartEvent::Tick(..) => {}
-            StartEvent::Called => self.flags.is_called_by_cluster = true,
+            StartEvent::Called => (self.flags.is_called_by_cluster, self.called_at) = (true, now),
             StartEvent::Listed(backups) => self.listing = Some((backups, now)),
             StartEvent::IdentityRefused(reason) => {
                 self.paused_until = now + REJOIN_INTERVAL;
                 let condition =
                     MemberState::Waiting.because(&reason, super::advice::step_after_denial(&reason));
-                return vec![self.wait(now, reason, self.advise(condition))];
+                return vec![self.wait(now, &reason, &reason, self.advise(condition))];
             }
         }
         Vec::new()
@@ -201,6 +206,17 @@ impl Starting {
             Decision::MoveAside => return Some(StartAction::MoveAside),
             Decision::Wait(WaitReason::FirstAnswers) => return None,
             Decision::Wait(WaitReason::BackupListing) => return Some(StartAction::ListBackups),
+            Decision::Wait(WaitReason::ClusterHasGrown) if now - self.called_at >= CALL_TIMEOUT => {
+                let age = stdx::format_duration(Duration::from_secs((now - self.called_at).as_secs()));
+                let reason = format!(
+                    "this member has already been bootstrapped: its cluster has grown, and was last heard {age} ago. That cluster \
+                     may be down or cut off, or may have removed this member. Mount its volume, or replace it, with all members in \
+                     --initial-cluster and --initial-cluster-state=existing. To bootstrap a new, empty cluster on purpose, stop the \
+                     old members for good, and restart this member"
+                );
+                let condition = MemberState::Waiting.because(&reason, NextStep::ReplaceMember);
+                return Some(self.wait(now, "silent cluster", &reason, condition));
+            }
             Decision::Wait(reason) => reason,
             Decision::Refuse(reason)
                 if is_empty && self.flags.must_exist && now - self.began < JOIN_TIMEOUT =>
@@ -216,7 +232,8 @@ impl Starting {
         };
         let is_fenced = matches!(self.directory, DirectoryState::Fenced(..));
         let condition = reason.condition(if is_fenced { MemberState::Fenced } else { MemberState::Waiting });
-        Some(self.wait(now, reason.to_string(), self.advise(condition)))
+        let reason = reason.to_string();
+        Some(self.wait(now, &reason, &reason, self.advise(condition)))
     }
 
     /// The listed members, and its own recorded URLs. A forced start asks all that its cluster has recorded.
@@ -233,15 +250,16 @@ impl Starting {
         flags.other_urls().chain(recorded).chain(itself.flat_map(|member| member.peer_urls.clone())).collect()
     }
 
-    fn wait(&mut self, now: Instant, reason: String, condition: MemberCondition) -> StartAction {
-        if reason != self.logged.0 || now - self.logged.1 >= LOG_INTERVAL {
+    /// Reasons with the same `key` count as repetitions in the log.
+    fn wait(&mut self, now: Instant, key: &str, reason: &str, condition: MemberCondition) -> StartAction {
+        if key != self.logged.0 || now - self.logged.1 >= LOG_INTERVAL {
             let (state, next) = (condition.state.name(), condition.next_step.name());
             if matches!(self.directory, DirectoryState::Empty) {
                 warn!(state, reason, next, "this member has no data, and waits");
             } else {
                 warn!(state, reason, next, "this member waits, and has not changed its data");
             }
-            self.logged = (reason, now);
+            self.logged = (key.to_owned(), now);
         }
         StartAction::Report(condition)
     }

@@ -38,6 +38,7 @@ use crate::flags::settings::{Notice, Settings};
 use crate::proxy::flags::ProxyCommand;
 use crate::proxy::v2::{self, ProcessRole};
 use crate::runtime::launch::RunningMember;
+use crate::runtime::lost_directory::wait_for_removal;
 use crate::runtime::systemd::Manager;
 use crate::runtime::{allocator, condition, rlimit};
 
@@ -285,10 +286,14 @@ async fn serve_member(
     {
         running.serve_clients();
         manager.notify_ready(reason);
-        state.send_replace(types::MemberState::Fenced.because(reason, types::NextStep::SaveSnapshot));
-        let signal = wait_for_signal(&mut signals).await;
+        state.send_replace(types::MemberState::Fenced.because(reason, types::NextStep::None));
+        let (own, tls) = (member.peer_status(), running.peer_tls.clone());
+        let signal = tokio::select! {
+            signal = wait_for_signal(&mut signals) => Some(signal),
+            () = wait_for_removal(own, &member_config.startup, tls, &state) => None,
+        };
         running.stop().await;
-        return Ok(Some(signal));
+        return Ok(signal);
     }
     if ended.is_err() && (member.needs_restart() || member_config.startup.would_continue_recovery()) {
         // Open requests would wait for a quorum, or read the old history. For the data, this is the same as a crash.

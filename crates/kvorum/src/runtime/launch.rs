@@ -112,6 +112,7 @@ fn start_error_hint(error: &StartError) -> &'static str {
 pub struct RunningMember {
     member: Arc<Member>,
     ports: ClientPorts,
+    pub(crate) peer_tls: Option<Arc<tls::Client>>,
     /// Unix socket files, which are removed at the end.
     socket_files: Vec<PathBuf>,
     tracer: Option<Tracer>,
@@ -222,6 +223,7 @@ impl RunningMember {
         Ok(Self {
             member,
             ports: client_ports,
+            peer_tls: tls_configs.peer_client,
             socket_files: socket_files(config),
             tracer,
             tasks,

@@ -13,13 +13,24 @@ use types::{Index, MemberId};
 use crate::member::Member;
 
 impl Member {
+    /// What this member tells its peers about itself.
+    pub fn peer_status(&self) -> bootstrap::MemberStatus {
+        self.node.peers.status()
+    }
+
+    /// If its directory is gone, the latest advice about that.
+    fn lost_directory_advice(&self) -> Option<String> {
+        let (first, latest) = (self.node.shared.lost_directory()?, self.node.peers.condition.borrow());
+        Some(if latest.state == types::MemberState::Fenced { &latest.reason } else { first }.to_owned())
+    }
+
     /// See [`api::Member::status`].
     pub(crate) fn collect_status(&self) -> Reply<Status> {
         let shared = &self.node.shared;
         let leader = shared.leader();
         let mut errors = Vec::new();
-        if let Some(reason) = shared.lost_directory() {
-            errors.push(reason.to_owned());
+        if let Some(reason) = self.lost_directory_advice() {
+            errors.push(reason);
         } else if leader == MemberId(0) {
             errors.push(ApiError::NoLeader.text().to_owned());
         }
@@ -51,7 +62,7 @@ impl Member {
     /// See [`api::Member::health`].
     pub(crate) async fn check_health(&self, consistency: Consistency) -> Result<(), String> {
         if consistency == Consistency::Linearizable && self.node.shared.leader() == MemberId(0) {
-            return Err(self.node.shared.lost_directory().unwrap_or("RAFT NO LEADER").to_owned());
+            return Err(self.lost_directory_advice().unwrap_or_else(|| "RAFT NO LEADER".to_owned()));
         }
         // A restart, which follows a failed liveness probe, does not help a member with the CORRUPT alarm.
         let ready = match consistency {

@@ -1,0 +1,43 @@
+//! Asks the other members on behalf of one whose directory is gone, and reports what [`LostDirectory`] makes of their answers.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use bootstrap::decision::{LostDirectory, Reply};
+use bootstrap::{MemberStatus, StatusPoller};
+use startup::StartupSettings;
+use tokio::sync::watch;
+use types::{MemberCondition, NextStep};
+
+/// The pause between two requests to one peer.
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// Returns when the member `own` was removed, and may exit.
+pub(crate) async fn wait_for_removal(
+    own: MemberStatus,
+    settings: &StartupSettings,
+    tls: Option<Arc<tls::Client>>,
+    condition: &watch::Sender<MemberCondition>,
+) {
+    let (mut lost, mut poller) = (LostDirectory::default(), StatusPoller::new(tls, POLL_INTERVAL));
+    poller.ask_as_member_of(own.cluster);
+    (lost.own, lost.must_exist) = (own, settings.params.joins);
+    lost.listed_urls = bootstrap::other_peer_urls(&settings.params).await;
+    loop {
+        let urls = lost.urls_to_ask(&poller.answers());
+        poller.ask(urls);
+        lost.would_force = settings.force_new_cluster && folder::has_wal(&settings.data_dir);
+        let answers = poller.answers();
+        let Some(advice) = lost.reason_to_stay(&answers) else {
+            return tracing::warn!(
+                "this member has lost its data directory and was removed from its cluster, so it exits"
+            );
+        };
+        // That step admits logins whose tokens no other member knows, so the others first get their time to answer.
+        let is_pending = answers.iter().any(|answer| matches!(answer.reply, Reply::Pending));
+        if !is_pending || advice.next_step != NextStep::SaveSnapshot {
+            condition.send_replace(advice);
+        }
+        poller.changed().await;
+    }
+}
