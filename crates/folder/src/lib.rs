@@ -83,8 +83,8 @@ pub struct DataDir {
 pub enum DataDirError {
     /// Another process has locked it.
     #[error(
-        "the data directory {} is in use by another Kvorum process{holder}: stop that process, or use another \
-         --data-dir", path.display()
+        "the data directory {} is in use by another Kvorum process{holder}: stop that process, or, if this is \
+         another member, give it its own --data-dir", path.display()
     )]
     Locked {
         /// The directory.
@@ -111,8 +111,8 @@ pub enum DataDirError {
     },
     /// It contains unknown files.
     #[error(
-        "the data directory {} contains {entry}, which Kvorum did not create: use an empty directory for --data-dir; \
-         nothing was changed", path.display()
+        "the data directory {} contains {entry}, which Kvorum did not create: check --data-dir. If a member has run \
+         there, its file member/format is lost: put that back, replace the member, or restore a backup; nothing was changed", path.display()
     )]
     Foreign {
         /// The directory.
@@ -154,7 +154,7 @@ pub enum DataDirError {
     },
     /// The directory for a new WAL is not empty.
     #[error("the directory {} of --wal-dir is not empty, but this member has no log yet: use an empty \
-        directory", path.display())]
+        directory for --wal-dir", path.display())]
     LogInTheWay {
         /// The directory.
         path: PathBuf,

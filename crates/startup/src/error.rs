@@ -21,7 +21,8 @@ pub enum StartupError {
     #[error("cannot start with the data directory {}: {}", .0.display(), .1)]
     Refused(PathBuf, RefuseReason),
     /// Only the volume of `--wal-dir` is there.
-    #[error("--wal-dir is not empty, but {} has no data: mount that volume, or move the log aside to start without data", .0.display())]
+    #[error("--wal-dir is not empty, but {} has no data: mount that volume. If it is lost, stop the service, move the log aside, \
+        and replace the member or restore a backup", .0.display())]
     WalWithoutData(PathBuf),
     /// etcd's data in this directory was not converted.
     #[error("cannot convert etcd's data directory {}: {}; etcd's files are unchanged", .0.display(), error_chain(&**.1))]

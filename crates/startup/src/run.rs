@@ -3,7 +3,9 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bootstrap::decision::{Answer, BackupState, Decision, DirectoryState, RefuseReason, StartFlags, decide};
+use bootstrap::decision::{
+    Answer, BackupState, Decision, DirectoryState, RefuseReason, StartFlags, StartKind, WaitReason, decide,
+};
 use bootstrap::life_cycle::{StartAction, StartEvent, Starting};
 use bootstrap::{BootstrapConfig, BootstrapParams, InitialClusterSource, MemberStatus, StatusPoller};
 use folder::DataDirError;
@@ -144,16 +146,25 @@ impl Startup {
                     }
                     return Ok((mode, self.settings.params));
                 }
+                if matches!(directory, DirectoryState::Fenced(..)) {
+                    self.settings.kind = StartKind::Continued;
+                }
                 self.publish_opening();
             }
         })
     }
 
     /// Otherwise an empty cluster could take the place of the restored one. Its peers wait too meanwhile.
+    /// Only data ends the wait, because `restore.tmp` also disappears when a restore fails, or is about to be repeated.
     async fn wait_for_restore(&self) {
-        while self.settings.is_being_restored() {
-            let reason = "a restore into its data directory is running, or was killed; in that case, stop this member, delete \
-                          restore.tmp there, and repeat the restore";
+        let has_begun = self.settings.is_being_restored();
+        while has_begun && !self.settings.has_data() {
+            let reason = if self.settings.is_being_restored() {
+                "a restore into its data directory is running, or was killed; in that case, stop this member, delete \
+                 restore.tmp there, and repeat the restore"
+            } else {
+                &WaitReason::DataIsGone.to_string()
+            };
             self.condition.send_replace(MemberState::Waiting.because(reason, NextStep::Restore));
             tokio::time::sleep(POLL_INTERVAL).await;
         }
@@ -317,6 +328,7 @@ fn start_flags(settings: &StartupSettings, planned: BootstrapConfig, process: u6
     let mut flags = StartFlags::new(&settings.params, planned);
     (flags.rejoins, flags.forces, flags.process) = (settings.rejoins, settings.force_new_cluster, process);
     (flags.successor, flags.has_site) = (settings.successor(), settings.site.is_some());
+    flags.kind = settings.kind;
     flags
 }
 

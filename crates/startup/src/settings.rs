@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bootstrap::decision::Verdict;
+use bootstrap::decision::{StartKind, Verdict};
 use bootstrap::{BootstrapParams, Successor};
 use folder::RecoveryFile;
 
@@ -19,6 +19,8 @@ pub struct StartupSettings {
     pub wal_dir: Option<PathBuf>,
     /// `--force-new-cluster`.
     pub force_new_cluster: bool,
+    /// Whether this is a restart in place.
+    pub kind: StartKind,
     /// `--auto-rejoin` or `--auto-replace`.
     pub rejoins: bool,
     /// `--site`.
@@ -64,6 +66,7 @@ impl StartupSettings {
             data_dir,
             wal_dir: None,
             force_new_cluster: false,
+            kind: StartKind::Requested,
             rejoins: false,
             site: None,
             snapshot_dir: None,

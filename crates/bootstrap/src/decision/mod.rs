@@ -54,6 +54,8 @@ pub struct StartFlags {
     pub has_site: bool,
     /// `--force-new-cluster`.
     pub forces: bool,
+    /// Whether this process has had the member's data before.
+    pub kind: StartKind,
     /// See [`MemberStatus::process`].
     pub process: u64,
     /// The only cluster that it may join, if a recovery has replaced its data.
@@ -62,6 +64,24 @@ pub struct StartFlags {
     pub(crate) contacts: BTreeMap<MemberId, ContactAges>,
     /// Whether the operator has decided that this sole member serves beside the cluster that knows it by another directory.
     pub(crate) is_overruled: bool,
+}
+
+/// Whether the flags may begin a new cluster. That is the operator's decision, and it holds for one start.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum StartKind {
+    /// An operator or a supervisor has started the process.
+    #[default]
+    Requested,
+    /// The process goes on by itself, as in a restart in place. It neither forces nor bootstraps a new cluster.
+    Continued,
+}
+
+impl StartKind {
+    /// Whether this start forces a new cluster, with `flag` as the value of `--force-new-cluster`.
+    pub fn forces(self, flag: bool) -> bool {
+        flag && self == Self::Requested
+    }
 }
 
 /// How long ago a peer was last seen in these ways, by this member's monotonic clock.

@@ -83,8 +83,8 @@ pub enum RefuseReason {
     Damaged(String),
     /// There is a verdict, which a running member has to record.
     #[error(
-        "this member is fenced: {0}. Its data is kept. Move the data directory aside, and replace the member; to undo a \
-         mistake instead, see Fenced members in docs/operations/startup.md"
+        "this member is fenced: {0}. Its data is kept. Set --initial-cluster-state=existing, move the data directory aside, and \
+         replace the member; to undo a mistake instead, see Fenced members in docs/operations/startup.md"
     )]
     Fenced(Verdict),
     /// It would bootstrap an empty cluster beside the backups of one.
@@ -125,7 +125,7 @@ pub enum RefuseReason {
     OtherMember(String),
     /// The original answers at this URL.
     #[error(
-        "this member already runs at {0}, so this data directory is a copy: move it aside, or start it with \
+        "this member already runs at {0}, so this data directory is a copy: leave it stopped, or start it with \
          --force-new-cluster as a cluster of its own"
     )]
     RunsTwice(String),
@@ -201,7 +201,7 @@ pub enum WaitReason {
     NoLeader(String),
     /// Nobody has data.
     #[error(
-        "no member has data, and --initial-cluster-state is existing: restore a backup, or set it to new"
+        "no member has data, and --initial-cluster-state is existing: restore a backup, or set it to new if you want an empty cluster"
     )]
     NoCluster,
     /// A URL that knows a leader.
@@ -263,4 +263,10 @@ pub enum WaitReason {
          shows what is missing"
     )]
     NoActiveSite,
+    /// This process has seen data, or a restore, in the directory that is now empty.
+    #[error(
+        "the member's data, or an unfinished restore, was removed from its data directory. Put the data back, or restore a backup. \
+         Do not restart this member before that, unless you want it to begin without data"
+    )]
+    DataIsGone,
 }

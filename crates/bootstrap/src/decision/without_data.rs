@@ -201,6 +201,7 @@ fn decide_bootstrap(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState)
         // The member that should be there may run, at an address that its name does not resolve to yet.
         Some(reason @ WaitReason::OtherName(..)) => Decision::Wait(reason),
         Some(reason) if flags.rejoins || !has_majority => Decision::Wait(reason),
+        _ if flags.kind == super::StartKind::Continued => Decision::Wait(WaitReason::DataIsGone),
         _ => Decision::Bootstrap(flags.new_cluster()),
     }
 }

@@ -54,7 +54,7 @@ impl WaitReason {
             Self::ClusterHasGrown | Self::ListedByOtherCluster(_) => NextStep::ReplaceMember,
             Self::AlreadyAdded(_) => NextStep::SetStateExisting,
             Self::TwoHistories(..) | Self::SuccessorGivenUp => NextStep::ChooseHistory,
-            Self::NoCluster => NextStep::Restore,
+            Self::NoCluster | Self::DataIsGone => NextStep::Restore,
             Self::LeaderReported(_) => NextStep::RemoveForceFlag,
             Self::Superseded => NextStep::Rejoin,
             Self::NotAdded(..) | Self::SiteMemberNotAdded(..) => NextStep::AddMember,

@@ -109,12 +109,20 @@ fn emptied_first_member_is_fenced_by_a_late_contact_unless_that_is_overruled() -
 
 #[test]
 fn killed_restore_prevents_an_empty_bootstrap() -> anyhow::Result<()> {
-    let mut cluster = Cluster::new_unstarted(&ClusterConfig { size: 1, ..config()? })?;
+    let mut cluster = Cluster::start(&ClusterConfig { size: 1, ..config()? })?;
+    write(&cluster, &[0], "first")?;
+    let snapshot = ::tests::operator_actions::save_snapshot(&cluster, 0)?;
+    super::lose_volumes(&mut cluster, &[0])?;
     let leftover = cluster.member(0).data_dir().join("restore.tmp");
     fs::create_dir_all(leftover.join("member"))?;
     cluster.spawn_member(0)?;
     expect_condition(cluster.member(0), "waiting", "restore.tmp", "restore")?;
+    let restore = || ::tests::operator_actions::restore_snapshot(&cluster, 0, &snapshot, "tests");
+    let refusal = format!("{:?}", restore());
+    assert!(refusal.contains("stop the member"), "{refusal}");
     fs::remove_dir_all(leftover)?;
-    write(&cluster, &[0], "first")?;
+    expect_condition(cluster.member(0), "waiting", "was removed from its data directory", "restore")?;
+    restore()?;
+    expect_value(&cluster, &[0], "first")?;
     cluster.mark_passed()
 }

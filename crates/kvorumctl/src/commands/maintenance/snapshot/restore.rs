@@ -210,7 +210,8 @@ impl RestoreArgs {
             RecoveryError::Restore(RestoreError::Taken(_) | RestoreError::LogTaken(_)) => {
                 failure.details.extend(restore::unfinished_restore(&plan.data_dir).map(|path| {
                     format!(
-                        "another restore is running, or was killed; in that case, delete {}",
+                        "another restore is running, or was killed; in that case, stop the member, delete {}, and repeat the \
+                         restore before you start the member again",
                         path.display()
                     )
                 }));
