@@ -10,6 +10,7 @@ mod ready_summary;
 mod recover;
 mod rehearse;
 pub(crate) mod reload;
+mod restart;
 pub mod verify;
 
 use std::error::Error;
@@ -30,6 +31,7 @@ use crate::commands::process::{
     CLIENT_NAMES, exit_by_signal, log_fatal, log_to_stderr, print_stdout, wait_for_signal,
     write_ignoring_errors,
 };
+use crate::commands::restart::RestartState;
 use crate::config::Config;
 use crate::config::member::MemberConfig;
 use crate::flags::help;
@@ -107,11 +109,12 @@ pub fn run(mut invocation: Invocation) -> ExitCode {
             write_ignoring_errors(&mut std::io::stdout(), &help::version(&invocation.name));
             ExitCode::SUCCESS
         }
-        Ok(ParsedArgs::Run(mut settings)) => match settings.read_file() {
-            Ok(()) => run_member(settings, invocation),
+        Ok(ParsedArgs::Run(mut settings)) => match RestartState::load(&mut settings, &invocation.environment)
+        {
+            Ok(restart) => run_member(settings, invocation, &restart),
             Err(refused) => {
                 log_to_stderr();
-                log_fatal("failed to verify flags", &refused)
+                log_fatal("failed to verify flags", refused.as_ref())
             }
         },
         Err(CommandLineError::Usage { text, advice }) => {
@@ -133,14 +136,16 @@ fn print_output(answer: &CommandOutput) -> ExitCode {
     ExitCode::from(answer.status)
 }
 
-fn run_member(mut settings: Settings, invocation: Invocation) -> ExitCode {
-    let (role, member_config) = match config::read_role_and_config(&mut settings, &invocation.environment) {
+fn run_member(mut settings: Settings, invocation: Invocation, restart: &RestartState) -> ExitCode {
+    let (role, mut member_config) = match config::read_role_and_config(&mut settings, &invocation.environment)
+    {
         Ok(read) => read,
         Err(error) => {
             log_to_stderr();
             return log_fatal("failed to verify flags", error.as_ref());
         }
     };
+    restart.ignore_one_time_flags(&mut member_config);
     let config = &member_config.base;
     // Before any thread or log file exists. If root lacks the right to do that, it runs as itself.
     drop(folder::create_files_as_owner_of(&config.data_dir.join("member")));
@@ -182,9 +187,9 @@ fn run_member(mut settings: Settings, invocation: Invocation) -> ExitCode {
         Err(error) => return log_fatal("failed to start", &error),
     };
     let manager = Manager::from_env(&invocation.environment);
-    runtime.spawn(reload::reload_on_sighup(invocation, settings, log));
+    runtime.spawn(reload::reload_on_sighup(invocation, settings, log, restart.reloaded.clone()));
     let serving = AssertUnwindSafe(|| {
-        runtime.block_on(serve_member_or_proxy(&role, &member_config, has_summary, &manager))
+        runtime.block_on(serve_member_or_proxy(&role, &member_config, has_summary, &manager, restart))
     });
     let ending = catch_unwind(serving).unwrap_or_else(|panic| Err(stdx::panic_text(&*panic).into()));
     // The member is already stopped, so the remaining tasks do not affect the data.
@@ -205,10 +210,11 @@ async fn serve_member_or_proxy(
     member_config: &MemberConfig,
     has_summary: bool,
     manager: &Manager,
+    restart: &RestartState,
 ) -> Result<Option<i32>, Box<dyn Error>> {
     let proxy_options = match role {
         ProcessRole::Proxy(options) => options,
-        role => match (serve_member(member_config, has_summary, manager).await, role) {
+        role => match (serve_member(member_config, has_summary, manager, restart).await, role) {
             (Err(error), ProcessRole::Fallback(options)) if v2::is_cluster_full(error.as_ref()) => {
                 warn!("discovery cluster is full, falling back to proxy");
                 options
@@ -227,6 +233,7 @@ async fn serve_member(
     member_config: &MemberConfig,
     has_summary: bool,
     manager: &Manager,
+    restart: &RestartState,
 ) -> Result<Option<i32>, Box<dyn Error>> {
     let config = &member_config.base;
     let mut signals = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
@@ -297,7 +304,7 @@ async fn serve_member(
     }
     if ended.is_err() && (member.needs_restart() || member_config.startup.would_continue_recovery()) {
         // Open requests would wait for a quorum, or read the old history. For the data, this is the same as a crash.
-        let error = process::restart();
+        let Err(error) = restart.exec();
         warn!(%error, "cannot restart in order to go on with the recovery; start this member again");
     }
     drop(reporters);
@@ -324,7 +331,7 @@ async fn serve_member(
     }
     if rejoins {
         // A new process has no file of the old data open, and takes the same path as after a supervisor's restart.
-        let error = process::restart();
+        let Err(error) = restart.exec();
         warn!(%error, "cannot restart in order to rejoin; start this member again");
     }
     if ended.is_ok() {
@@ -349,7 +356,7 @@ async fn wait_for_member_stop(
             }
             StopReason::Removed => {
                 // Operators search for etcd's words.
-                warn!(advice = "move it aside, and keep it until the cluster is healthy", "data-dir used by this member must be removed");
+                warn!(advice = "set --initial-cluster-state=existing, move the directory aside, and keep it until the cluster is healthy", "data-dir used by this member must be removed");
                 Ok(None)
             }
         },

@@ -2,8 +2,7 @@
 
 use std::error::Error;
 use std::io::{IsTerminal, Write};
-use std::os::unix::process::CommandExt as _;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 
 use telemetry::{FATAL, LogSettings, flush_log, init_log};
 use tokio::signal::unix::{Signal, SignalKind};
@@ -72,16 +71,6 @@ pub(super) fn exit_by_signal(signal: i32) -> ExitCode {
         drop(signal_hook::low_level::emulate_default_handler(signal));
     }
     ExitCode::SUCCESS
-}
-
-/// Replaces this process by a new start of the same program, with the same arguments. Returns only if that fails.
-pub(super) fn restart() -> std::io::Error {
-    flush_log();
-    let mut words = std::env::args_os();
-    // A package upgrade may have replaced the file. The link still leads to it, but would give the process another name.
-    let program =
-        std::env::current_exe().ok().filter(|path| path.exists()).unwrap_or_else(|| "/proc/self/exe".into());
-    Command::new(program).arg0(words.next().unwrap_or_default()).args(words).exec()
 }
 
 pub(super) fn print_stdout(text: &str) -> ExitCode {

@@ -2,8 +2,11 @@
 //!
 //! Certificates, keys and CRLs are not included, because they are reloaded automatically when their files change.
 
+use std::collections::BTreeMap;
+
 use telemetry::Log;
 use tokio::signal::unix::{SignalKind, signal};
+use tokio::sync::watch;
 use tracing::{error, info, warn};
 
 use crate::commands::process::Invocation;
@@ -16,7 +19,13 @@ use crate::flags::{Effect, Flag};
 const RELOADABLE_FLAGS: [&str; 2] = ["log-level", "debug"];
 
 /// Waits for SIGHUP forever. `invocation` is the input of the process, and `known` are the current settings.
-pub(crate) async fn reload_on_sighup(invocation: Invocation, mut known: Settings, log: Log) {
+/// `reloaded` gets the values that take effect.
+pub(crate) async fn reload_on_sighup(
+    invocation: Invocation,
+    mut known: Settings,
+    log: Log,
+    reloaded: watch::Sender<BTreeMap<String, String>>,
+) {
     let mut hangup = match signal(SignalKind::hangup()) {
         Ok(hangup) => hangup,
         Err(error) => return error!(%error, "cannot handle SIGHUP; the configuration will not be reloaded"),
@@ -29,6 +38,9 @@ pub(crate) async fn reload_on_sighup(invocation: Invocation, mut known: Settings
         match read_config(&invocation) {
             Ok((settings, config)) => {
                 log.set_level(config.log.level);
+                reloaded.send_replace(
+                    RELOADABLE_FLAGS.map(|name| (name.to_owned(), settings.value(name).to_owned())).into(),
+                );
                 log_changes(&known, &settings);
                 known = settings;
             }

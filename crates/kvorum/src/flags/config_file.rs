@@ -133,9 +133,19 @@ impl Settings {
     /// Reads the file of `--config-file`, if there is one. Existing settings override its values, except for
     /// variables that would weaken its security or hide its data.
     pub fn read_file(&mut self) -> Result<(), FileError> {
+        self.apply_file_text(self.file_text()?.as_deref())
+    }
+
+    pub(crate) fn apply_file_text(&mut self, text: Option<&str>) -> Result<(), FileError> {
+        let path = self.value("config-file").to_owned();
+        text.map_or(Ok(()), |text| self.apply_file(&path, text))
+    }
+
+    /// The content of `--config-file`, if that is set.
+    pub(crate) fn file_text(&self) -> Result<Option<String>, FileError> {
         let path = self.value("config-file").to_owned();
         if path.is_empty() {
-            return Ok(());
+            return Ok(None);
         }
         let refused =
             |error: std::io::Error| FileError::Open { path: path.clone(), reason: go_error_text(&error) };
@@ -143,8 +153,7 @@ impl Settings {
         if length > FILE_BYTES_MAX {
             return Err(FileError::TooLarge(path));
         }
-        let text = stdx::decode_text(&std::fs::read(&path).map_err(refused)?).map_err(refused)?;
-        self.apply_file(&path, &text)
+        stdx::decode_text(&std::fs::read(&path).map_err(refused)?).map(Some).map_err(refused)
     }
 
     /// Like [`Self::read_file`], with the text of the file.
