@@ -7,7 +7,7 @@ use clap::Args;
 use restore::{Progress, RestoreError, RestorePlan, data_dir_owner, is_kvorum_dir, restore_data_dir};
 use stdx::error_chain;
 
-use crate::commands::support::blocking::run_with_progress_bar;
+use crate::commands::support::blocking::{run_with_progress_bar, warn_of_root_files};
 use crate::error::{CliError, CliResult};
 use crate::output::eprint_line;
 
@@ -50,7 +50,7 @@ impl BackupArgs {
         let target_wal = Some(PathBuf::from(&self.target_log))
             .filter(|log| !self.target_log.is_empty() && *log != target.join("member/wal"));
         let wal_dir = self.wal_dir;
-        restore::create_data_dir_as_owner(&target).map_err(|error| CliError::general(error.to_string()))?;
+        restore::create_data_dir_as_owner(&target).unwrap_or_else(warn_of_root_files);
         let done = run_with_progress_bar(0, Progress::default(), move || {
             let (name, urls) = member_name_and_peer_urls(&source, wal_dir.as_deref())?;
             let initial_cluster: Vec<String> = urls.iter().map(|url| format!("{name}={url}")).collect();

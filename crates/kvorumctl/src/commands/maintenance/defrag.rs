@@ -11,7 +11,7 @@ use restore::{Progress, defragment};
 use stdx::error_chain;
 
 use crate::commands::status::endpoint::select_endpoints;
-use crate::commands::support::blocking::run_with_progress_bar;
+use crate::commands::support::blocking::{run_with_progress_bar, warn_of_root_files};
 use crate::commands::support::signal::run_until_signal;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
@@ -62,8 +62,7 @@ impl DefragArgs {
 pub(crate) async fn run_offline(dir: PathBuf) -> CliResult {
     let (progress, name) = (Progress::default(), dir.display().to_string());
     let shared = progress.clone();
-    restore::create_files_as_owner_of(&dir.join("member"))
-        .map_err(|error| CliError::general(error.to_string()))?;
+    restore::create_files_as_owner_of(&dir.join("member")).unwrap_or_else(warn_of_root_files);
     let done = run_with_progress_bar(0, progress, move || defragment(&dir, &shared)).await?;
     let done = done.map_err(|error| {
         CliError::general(format!("Failed to defragment etcd data[{name}] ({})", error_chain(&error)))

@@ -10,6 +10,14 @@ use stdx::error_chain;
 use crate::commands::support::progress::{self, DRAW_INTERVAL};
 use crate::commands::support::signal::StopSignal;
 use crate::error::{CliError, exit};
+use crate::output::eprint_line;
+
+/// For a command that goes on as root, because it cannot act as the owner of its directory.
+pub(crate) fn warn_of_root_files(error: impl Error) {
+    eprint_line(&format!(
+        "warning: {error}; the new files belong to root, so use `chown -R` on them if the member runs as another user"
+    ));
+}
 
 /// Runs `work`, which reads `bytes` in total (0 if that is not known yet) and reports its progress in `progress`. A signal cancels it,
 /// and then this function waits until `work` has cleaned up.

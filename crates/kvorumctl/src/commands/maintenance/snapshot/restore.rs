@@ -18,7 +18,7 @@ use types::{Index, Revision};
 
 use super::location::{IdentityArgs, format_time, off_thread};
 use super::recovery::{Recovery, format_time_ns};
-use crate::commands::support::blocking::run_with_progress_bar;
+use crate::commands::support::blocking::{run_with_progress_bar, warn_of_root_files};
 use crate::error::{CliError, CliResult, exit};
 use crate::output::{eprint_line, etcdctl_compat, print_line};
 
@@ -106,8 +106,7 @@ impl RestoreArgs {
         if let Some(scratch) = &scratch {
             (plan.data_dir, plan.log) = (scratch.path().join("data"), None);
         }
-        restore::create_data_dir_as_owner(&plan.data_dir)
-            .map_err(|error| CliError::general(error.to_string()))?;
+        restore::create_data_dir_as_owner(&plan.data_dir).unwrap_or_else(warn_of_root_files);
         let (source, restored) = match (&self.from_data_dir, self.args.as_slice()) {
             (Some(dir), []) => (dir.clone(), self.restore_dir(dir, &plan).await?),
             (None, names @ ([] | [_])) => self.restore_backups(names.first(), &plan, environment).await?,
