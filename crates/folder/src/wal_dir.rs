@@ -7,10 +7,20 @@ use std::io;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use wal::Disk as _;
+
 use crate::{
-    CONVERTED_WAL, ControlData, DataDirError, WAL_MARKER, create_dir, create_dir_synced, io_error,
-    is_empty_dir,
+    CONVERTED_WAL, ControlData, DataDirError, ETCD_GUARD, WAL_MARKER, create_dir, create_dir_synced,
+    io_error, is_empty_dir, sync,
 };
+
+/// A file that is being copied into `--wal-dir`.
+const TEMP_COPY: &str = "copy.tmp";
+
+/// Whether `member` comes from a restore, and has never run.
+fn is_newly_restored(member: &Path) -> bool {
+    member.join(crate::generation::CURRENT_FILE).exists() && !member.join(WAL_MARKER).exists()
+}
 
 /// `wanted`, or the directory below it that a conversion has created. The link `at` has its name.
 fn converted_wal_dir(at: &Path, wanted: &Path) -> PathBuf {
@@ -29,13 +39,11 @@ pub(crate) fn find_wal_dir(member: &Path, wanted: Option<&Path>) -> PathBuf {
     let at = member.join("wal");
     let has_moved = |wanted: &PathBuf| {
         let is_own_folder = !at.is_symlink() && !is_empty_dir(&at).unwrap_or(true);
-        let is_restored =
-            member.join(crate::generation::CURRENT_FILE).exists() && !member.join(WAL_MARKER).exists();
         let identity = wal::read_identity(wanted);
         let is_ours = match ControlData::read(member) {
             Ok(Some(control)) => identity == Some(control.identity),
             // The check before a start still compares the WAL with the database.
-            _ => identity.is_some() && if at.is_symlink() { !at.exists() } else { is_restored },
+            _ => identity.is_some() && if at.is_symlink() { !at.exists() } else { is_newly_restored(member) },
         };
         is_ours && !is_own_folder && !is_same_file(&at, wanted)
     };
@@ -44,6 +52,11 @@ pub(crate) fn find_wal_dir(member: &Path, wanted: Option<&Path>) -> PathBuf {
 
 /// Creates or links the directory of the WAL, and locks it.
 pub(crate) fn open(path: &Path, member: &Path, wanted: Option<&Path>) -> Result<File, DataDirError> {
+    if let Some(wanted) =
+        wanted.filter(|_| is_newly_restored(member) && matches!(ControlData::read(member), Ok(None)))
+    {
+        move_restored_wal(member, wanted)?;
+    }
     let (at, wal_dir) = (member.join("wal"), find_wal_dir(member, wanted));
     refuse_copied_data_dir(path, member, &wal_dir)?;
     let had_wal = member.join(WAL_MARKER).exists();
@@ -67,6 +80,43 @@ pub(crate) fn open(path: &Path, member: &Path, wanted: Option<&Path>) -> Result<
     if had_wal && is_empty_dir(&at).map_err(io_error("read the directory", &at))? {
         return Err(DataDirError::LogGone { path: at.canonicalize().unwrap_or(at) });
     }
+    lock_dir(at)
+}
+
+/// Moves the WAL that a restore has written to `wanted`, where [`find_wal_dir`] then finds it. That may be another disk, so the
+/// files are copied. The original counts until the copy is durable, and an interrupted copy is repeated.
+fn move_restored_wal(member: &Path, wanted: &Path) -> Result<(), DataDirError> {
+    let (at, old) = (member.join("wal"), member.join("wal.old"));
+    let Some(identity) = wal::read_identity(&at) else { return Ok(()) };
+    let failed = io_error("move the restored log to", wanted);
+    create_dir_synced(wanted)?;
+    let wanted = converted_wal_dir(&at, wanted).canonicalize().map_err(&failed)?;
+    if wanted.ancestors().any(|dir| is_same_file(dir, &at)) {
+        return Ok(());
+    }
+    let (_lock, disk, temp) = (lock_dir(wanted.clone())?, wal::OsDisk::new(&wanted), wanted.join(TEMP_COPY));
+    // It exists only after a crash.
+    drop(fs::remove_file(&temp));
+    // If a copy of this data directory has run on that WAL, it has the same identity, but also the guard file.
+    let is_interrupted = wal::read_identity(&wanted) == Some(identity) && !wanted.join(ETCD_GUARD).exists();
+    if !is_interrupted && !is_empty_dir(&wanted).map_err(&failed)? {
+        return Err(DataDirError::LogInTheWay { path: wanted });
+    }
+    let mut names = wal::OsDisk::new(&at).list().map_err(&failed)?;
+    // The file with the identity comes first.
+    names.sort_by_key(|name| name != "meta");
+    for name in names.iter().filter(|name| at.join(name).is_file()) {
+        // `create` gives the file the attributes that a WAL needs.
+        disk.create(TEMP_COPY).and_then(|_| fs::copy(at.join(name), &temp)).map_err(&failed)?;
+        stdx::sync_path(&temp).and_then(|()| disk.rename(TEMP_COPY, name)).map_err(&failed)?;
+        sync(&wanted)?;
+    }
+    fs::rename(&at, &old).map_err(&failed)?;
+    sync(member)?;
+    fs::remove_dir_all(old).map_err(failed)
+}
+
+fn lock_dir(at: PathBuf) -> Result<File, DataDirError> {
     let lock = File::open(&at).map_err(io_error("open the directory", &at))?;
     match lock.try_lock() {
         Err(TryLockError::WouldBlock) => {
