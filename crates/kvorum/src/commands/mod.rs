@@ -187,7 +187,7 @@ fn run_member(mut settings: Settings, invocation: Invocation, restart: &RestartS
         Err(error) => return log_fatal("failed to start", &error),
     };
     let manager = Manager::from_env(&invocation.environment);
-    runtime.spawn(reload::reload_on_sighup(invocation, settings, log, restart.reloaded.clone()));
+    runtime.spawn(reload::reload_on_sighup(invocation, settings, log, restart.log_level.clone()));
     let serving = AssertUnwindSafe(|| {
         runtime.block_on(serve_member_or_proxy(&role, &member_config, has_summary, &manager, restart))
     });

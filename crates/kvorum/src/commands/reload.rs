@@ -2,9 +2,7 @@
 //!
 //! Certificates, keys and CRLs are not included, because they are reloaded automatically when their files change.
 
-use std::collections::BTreeMap;
-
-use telemetry::Log;
+use telemetry::{Log, LogLevel};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
 use tracing::{error, info, warn};
@@ -19,12 +17,12 @@ use crate::flags::{Effect, Flag};
 const RELOADABLE_FLAGS: [&str; 2] = ["log-level", "debug"];
 
 /// Waits for SIGHUP forever. `invocation` is the input of the process, and `known` are the current settings.
-/// `reloaded` gets the values that take effect.
+/// `log_level` gets each level that takes effect.
 pub(crate) async fn reload_on_sighup(
     invocation: Invocation,
     mut known: Settings,
     log: Log,
-    reloaded: watch::Sender<BTreeMap<String, String>>,
+    log_level: watch::Sender<Option<String>>,
 ) {
     let mut hangup = match signal(SignalKind::hangup()) {
         Ok(hangup) => hangup,
@@ -38,9 +36,9 @@ pub(crate) async fn reload_on_sighup(
         match read_config(&invocation) {
             Ok((settings, config)) => {
                 log.set_level(config.log.level);
-                reloaded.send_replace(
-                    RELOADABLE_FLAGS.map(|name| (name.to_owned(), settings.value(name).to_owned())).into(),
-                );
+                let level =
+                    if config.log.level == LogLevel::Debug { "debug" } else { settings.value("log-level") };
+                log_level.send_replace(Some(level.to_owned()));
                 log_changes(&known, &settings);
                 known = settings;
             }

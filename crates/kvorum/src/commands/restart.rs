@@ -5,7 +5,6 @@
 //!
 //! INVARIANT: the new program has the settings and the rights of the old one, and does not act on one-time flags again.
 
-use std::collections::BTreeMap;
 use std::convert::Infallible;
 use std::error::Error;
 use std::fs::File;
@@ -32,8 +31,8 @@ pub(super) struct RestartState {
     kind: StartKind,
     /// The text of `--config-file` at the first start.
     file_text: Option<String>,
-    /// The values that SIGHUP has put into effect since then, by flag.
-    pub(super) reloaded: watch::Sender<BTreeMap<String, String>>,
+    /// The `--log-level` that SIGHUP has put into effect since then.
+    pub(super) log_level: watch::Sender<Option<String>>,
 }
 
 impl RestartState {
@@ -42,18 +41,16 @@ impl RestartState {
         settings: &mut Settings,
         environment: &[(String, String)],
     ) -> Result<Self, Box<dyn Error>> {
-        let (kind, (file_text, reloaded)) =
+        let (kind, (file_text, log_level)) =
             if environment.contains(&(MARKER.to_owned(), std::process::id().to_string())) {
                 (StartKind::Continued, serde_json::from_reader(io::stdin().lock())?)
             } else {
-                (StartKind::Requested, (settings.file_text()?, BTreeMap::new()))
+                (StartKind::Requested, (settings.file_text()?, None))
             };
-        let state = Self { kind, file_text, reloaded: watch::Sender::new(reloaded) };
+        let state = Self { kind, file_text, log_level: watch::Sender::new(log_level) };
         settings.apply_file_text(state.file_text.as_deref())?;
-        for flag in Flag::all() {
-            if let Some(value) = state.reloaded.borrow().get(flag.name) {
-                settings.set(flag, value.clone(), Origin::Flag);
-            }
+        if let Some((flag, level)) = Flag::named("log-level").zip(state.log_level.borrow().clone()) {
+            settings.set(flag, level, Origin::Flag);
         }
         Ok(state)
     }
@@ -68,7 +65,7 @@ impl RestartState {
     pub(super) fn exec(&self) -> io::Result<Infallible> {
         telemetry::flush_log();
         let state = File::from(memfd_create("kvorum-restart", MemfdFlags::CLOEXEC)?);
-        state.write_all_at(&serde_json::to_vec(&(&self.file_text, &*self.reloaded.borrow()))?, 0)?;
+        state.write_all_at(&serde_json::to_vec(&(&self.file_text, &*self.log_level.borrow()))?, 0)?;
         // Root may be acting as the owner of the data. The kernel would then start the program without root's capabilities.
         if getuid().is_root() && !geteuid().is_root() {
             set_thread_res_uid(None, getuid(), None)?;
