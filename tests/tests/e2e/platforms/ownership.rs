@@ -1,12 +1,12 @@
 //! Commands that root runs leave the data directory to the service's user.
 
 use std::fs;
-use std::os::unix::fs::{PermissionsExt as _, chown};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, chown};
 use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::Command;
 
-use ::tests::etcdctl::kvorumctl;
+use ::tests::etcdctl::{kvorumctl, kvorumctl_path};
 use ::tests::operator_actions::save_snapshot;
 use ::tests::{Cluster, ServerBinary};
 use anyhow::ensure;
@@ -60,6 +60,30 @@ fn files_of_roots_commands_belong_to_the_service_and_no_other_is_called_damaged_
             ensure!(output.contains("chown -R") && !output.contains("damage"), "{name}: {output}");
         }
         fs::set_permissions(&path, mode)?;
+    }
+    cluster.mark_passed()
+}
+
+#[test]
+#[ignore = "make test-interop: needs root"]
+fn root_without_capabilities_warns_and_writes_as_itself_needs_root() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&config(1)?)?;
+    let snapshot = save_snapshot(&cluster, 0)?.display().to_string();
+    cluster.member_mut(0).terminate()?;
+    for rights in ["-all", "-setuid", "-all,+setuid,+setgid"] {
+        let volume = tempfile::tempdir()?;
+        chown(&volume, Some(NOBODY), Some(NOBODY))?;
+        fs::set_permissions(&volume, fs::Permissions::from_mode(0o777))?;
+        let output = Command::new("setpriv")
+            .args([&format!("--bounding-set={rights}"), "--inh-caps=-all"])
+            .arg(kvorumctl_path()?)
+            .args(["snapshot", "restore", &snapshot, "--data-dir=data"])
+            .current_dir(&volume)
+            .output()?;
+        let warns = String::from_utf8_lossy(&output.stderr).contains("warning: cannot act as the owner");
+        ensure!(output.status.success() && warns, "{rights}: {output:?}");
+        let created = volume.path().join("data/member").metadata()?;
+        assert_eq!((created.uid(), created.gid()), (0, 0), "{rights}");
     }
     cluster.mark_passed()
 }

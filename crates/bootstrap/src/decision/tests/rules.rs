@@ -86,6 +86,8 @@ fn bootstrap_needs_a_majority_or_with_rejoin_all_members() {
     check(&flags(1, false), &DirectoryState::Empty, &answers, "Wait(FirstAnswers");
     let existing = StartFlags { must_exist: true, ..flags(1, true) };
     check(&existing, &DirectoryState::Empty, &[answer(2, empty(2)), answer(3, empty(3))], "Wait(NoCluster");
+    let continued = StartFlags { kind: crate::decision::StartKind::Continued, ..flags(1, false) };
+    check(&continued, &DirectoryState::Empty, &[answer(2, empty(2)), answer(3, empty(3))], "Wait(DataIsGone");
 }
 
 #[test]

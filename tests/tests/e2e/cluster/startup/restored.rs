@@ -1,15 +1,17 @@
 //! Members that start while a cluster is restored from a snapshot.
 
+use std::fs;
 use std::path::PathBuf;
 
+use ::tests::files::{copy_dir, ensure_unchanged};
 use ::tests::object_store::{ObjectStore, PREFIX};
 use ::tests::operator_actions::{restore_snapshot, save_snapshot};
 use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
 
 use super::{
-    ALL, TIMEOUT, config, expect_log, expect_value, expect_waiting, lose_volumes, start, wait_raft_started,
-    write,
+    ALL, TIMEOUT, config, expect_exit, expect_log, expect_value, expect_waiting, lose_volumes, start,
+    wait_raft_started, write,
 };
 
 /// Three stopped members without data, and a snapshot of what they had.
@@ -75,5 +77,46 @@ fn member_restored_a_second_time_does_not_elect_a_lagging_one() -> anyhow::Resul
     cluster.spawn_member(1)?;
     expect_value(&cluster, &[2, 1], "second")?;
     ensure!(!cluster.member(0).is_healthy(), "it serves under its old id");
+    cluster.mark_passed()
+}
+
+#[test]
+fn first_start_moves_the_restored_log_to_wal_dir_and_overwrites_no_other() -> anyhow::Result<()> {
+    let (mut cluster, snapshot) = lose_cluster()?;
+    for number in ALL {
+        restore_snapshot(&cluster, number, &snapshot, "tests")?;
+        cluster.member_mut(number).setup.flags.push("--wal-dir=log-disk".to_owned());
+    }
+    let restored = ALL.map(|number| cluster.member(number).data_dir().join("member/wal"));
+    let wanted = ALL.map(|number| cluster.member(number).dir().join("log-disk"));
+    let unused = cluster.dir().join("unused");
+    copy_dir(&cluster.member(0).data_dir(), &unused)?;
+    // The second member has crashed during the copy, and the third before it made the link.
+    fs::create_dir(&wanted[1])?;
+    fs::copy(restored[1].join("meta"), wanted[1].join("meta"))?;
+    fs::write(wanted[1].join("copy.tmp"), "torn")?;
+    copy_dir(&restored[2], &wanted[2])?;
+    fs::rename(&restored[2], restored[2].with_extension("old"))?;
+    cluster.start_all()?;
+    expect_value(&cluster, &ALL, "first")?;
+    write(&cluster, &ALL, "second")?;
+    cluster.kill_members(&ALL)?;
+    cluster.start_all()?;
+    expect_value(&cluster, &ALL, "second")?;
+    for number in ALL {
+        assert_eq!(fs::read_link(&restored[number])?, wanted[number].canonicalize()?);
+    }
+
+    // The used log has the same identity as the first of these directories, and another one than the second.
+    lose_volumes(&mut cluster, &[0, 1])?;
+    cluster.member(0).replace_data(&unused)?;
+    restore_snapshot(&cluster, 1, &snapshot, "tests")?;
+    cluster.kill_members(&[2])?;
+    for number in [0, 1] {
+        ensure_unchanged(&wanted[number], || {
+            cluster.spawn_member(number)?;
+            expect_exit(cluster.member_mut(number), &["use an empty directory for --wal-dir"])
+        })?;
+    }
     cluster.mark_passed()
 }

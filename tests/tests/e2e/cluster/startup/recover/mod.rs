@@ -9,6 +9,7 @@ mod growth;
 mod interruptions;
 mod old_site;
 mod refusals;
+mod restart_in_place;
 mod survivors;
 
 use std::fs;
