@@ -120,11 +120,33 @@ async fn poll_url(
             }
             // A request can get lost while the member takes over the port from the process that has started it.
             Err(_) if was_opening.is_some_and(|at| at.elapsed() < PEER_TIMEOUT) => {}
-            Err(error) => report(Reply::Silent(error_chain(&error))),
+            Err(error) => report(Reply::Silent(describe_failure(&url, &error))),
         }
         let is_quick = is_closed || (1..=QUICK_RETRIES_MAX).contains(&failures);
         sleep(if is_quick { CLOSED_PORT_INTERVAL } else { interval }).await;
         result = Box::pin(fetch_status_at(&url, &path, tls.as_deref())).await;
+    }
+}
+
+/// The cause of a failed request, without its URL. A peer that closes the connection does not say why, so the usual reason is added.
+fn describe_failure(url: &str, error: &FetchError) -> String {
+    let FetchError::Dial { source, .. } = error else { return error_chain(error) };
+    let cause = error_chain(source);
+    let is_closed = ["connection closed", "close_notify", "reset by peer", "Broken pipe"]
+        .iter()
+        .any(|text| cause.contains(text));
+    if cause.contains("InvalidContentType") {
+        "tls: this port does not use TLS, so compare the scheme with its --listen-peer-urls".to_owned()
+    } else if cause.contains("remote error: tls") && cause.contains("certificate") {
+        format!("the caller's certificate is rejected: {cause}")
+    } else if !is_closed || cause.contains("handshake") {
+        cause
+    } else if url.starts_with("https") || url.starts_with("unixs") {
+        "the connection is closed after the handshake, as when the caller's certificate lacks its address"
+            .to_owned()
+    } else {
+        "the connection is closed without a response, as by a TLS port that expects the scheme https"
+            .to_owned()
     }
 }
 

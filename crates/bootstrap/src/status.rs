@@ -129,6 +129,8 @@ pub struct MemberStatus {
     pub(crate) is_rejoining: bool,
     /// Whether the operator has confirmed a recovery beside it. Version 0.4 does not say.
     pub(crate) is_recovering: Option<bool>,
+    /// See [`types::MemberCondition::peer_failures`]. Versions before 0.6 do not say.
+    pub(crate) peer_failures: Vec<String>,
     /// Whether it has the CORRUPT alarm.
     pub is_corrupt: bool,
     /// Identifies the data that it was restored from; zero if it was not restored, and `None` before it has any.

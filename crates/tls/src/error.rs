@@ -84,3 +84,9 @@ pub enum TlsError {
     #[error("tls: {0}")]
     Setup(#[from] rustls::Error),
 }
+
+/// Whether the cause of a failed connection is that one side has rejected the other's certificate or protocol. It takes a text,
+/// because the cause may come from another process. Each marker has a space, so no host name matches.
+pub fn is_rejection(cause: &str) -> bool {
+    [" tls: ", " certificate ", " TLS for peer "].iter().any(|marker| cause.contains(marker))
+}

@@ -42,7 +42,7 @@ mod tests;
 pub use client::{Client, ClientStream, ConnectError};
 #[doc(hidden)]
 pub use deprecated::*;
-pub use error::TlsError;
+pub use error::{TlsError, is_rejection};
 pub use expiry::not_after;
 pub use generate::{CertFiles, CertRequest, GeneratedCertPair, generate_certs};
 pub use host_check::lacks_host;

@@ -52,6 +52,8 @@ pub enum NextStep {
     Restore,
     /// Save its snapshot before it is restarted.
     SaveSnapshot,
+    /// Correct the certificate, the trusted CAs or the scheme that the reason names.
+    CheckTls,
 }
 
 /// What the log, `/health`, the metrics, systemd and the tools say about a member.
@@ -64,6 +66,8 @@ pub struct MemberCondition {
     pub reason: String,
     /// What to do.
     pub next_step: NextStep,
+    /// One sentence for each peer URL that this running member cannot reach, with the cause.
+    pub peer_failures: Vec<String>,
 }
 
 impl MemberState {
@@ -85,7 +89,7 @@ impl MemberState {
 
     /// This state with a reason and a next step.
     pub fn because(self, reason: impl Into<String>, next_step: NextStep) -> MemberCondition {
-        MemberCondition { state: self, reason: reason.into(), next_step }
+        MemberCondition { state: self, reason: reason.into(), next_step, peer_failures: Vec::new() }
     }
 }
 
@@ -105,6 +109,7 @@ impl NextStep {
             Self::ChooseHistory => "choose-history",
             Self::Restore => "restore",
             Self::SaveSnapshot => "save-snapshot",
+            Self::CheckTls => "check-tls",
         }
     }
 }

@@ -51,7 +51,7 @@ pub(crate) fn handle_while_starting<B>(shared: &GatewayState, request: &Request<
         }
         Some(MonitoringEndpoint::Health) => {
             let reason = if condition.state == MemberState::Fenced { "FENCED" } else { "STARTING" };
-            text::error_response(StatusCode::SERVICE_UNAVAILABLE, &health_body(shared, reason))
+            text::error_response(StatusCode::SERVICE_UNAVAILABLE, &health_body(shared, reason, false))
         }
         _ => super::rejection::not_serving(request, &condition),
     }
@@ -64,7 +64,7 @@ pub(crate) fn is_probe(path: &str) -> bool {
 }
 
 /// etcd's fields, and the state of a member that has something to say. Without a `reason`, it is healthy.
-fn health_body(shared: &GatewayState, reason: &str) -> String {
+fn health_body(shared: &GatewayState, reason: &str, lists_peers: bool) -> String {
     let mut body = serde_json::json!({"health": reason.is_empty().to_string(), "reason": reason});
     let is_shown = |condition: &MemberCondition| {
         !condition.reason.is_empty() && reason.is_empty() == (condition.state == MemberState::Serving)
@@ -73,6 +73,9 @@ fn health_body(shared: &GatewayState, reason: &str) -> String {
         body["state"] = condition.state.name().into();
         body["detail"] = condition.reason.into();
         body["next_step"] = condition.next_step.name().into();
+    }
+    if lists_peers {
+        body["peer_failures"] = shared.condition().unwrap_or_default().peer_failures.into();
     }
     body.to_string()
 }
@@ -123,14 +126,15 @@ async fn health_response(shared: &GatewayState, query: &Form) -> Response<Body> 
         Some(reason) => Err(reason),
         None => shared.member.health(consistency).await,
     };
+    let lists_peers = query.get_first("peers").is_some_and(|value| value == "true");
     match result {
         Ok(()) => {
             shared.metrics.health_success.increment(1);
-            text::ok_response(TEXT_PLAIN, health_body(shared, ""))
+            text::ok_response(TEXT_PLAIN, health_body(shared, "", lists_peers))
         }
         Err(reason) => {
             shared.metrics.health_failures.increment(1);
-            let body = health_body(shared, &reason);
+            let body = health_body(shared, &reason, lists_peers);
             warn!({ "output" } = body, { "status-code" } = 503, "/health error");
             text::error_response(StatusCode::SERVICE_UNAVAILABLE, &body)
         }

@@ -2,7 +2,9 @@
 
 use types::{MemberCondition, MemberState, NextStep};
 
+use super::Observation;
 use crate::decision::{Answer, RefuseReason, Reply, StartFlags, WaitReason};
+use crate::recovery::join_names;
 use crate::{BootstrapError, MemberStatus};
 
 /// The state says this.
@@ -145,9 +147,13 @@ pub(super) fn explain_missing_leader(
 ) -> Option<MemberCondition> {
     let peers = || answers.iter().filter_map(Answer::status).filter(|peer| !own.conflicts_with(peer));
     let url = &at_own_urls(own, answers).next()?.url;
-    let (reason, step) = if at_own_urls(own, answers).all(|answer| matches!(answer.reply, Reply::Silent(_))) {
+    let own_failures: Option<Vec<_>> = at_own_urls(own, answers).map(describe_failure).collect();
+    let (reason, step) = if let Some(failures) = own_failures {
         (
-            format!("it has no leader, and cannot reach itself at its recorded peer URL {url}"),
+            format!(
+                "it has no leader, and cannot reach itself at its recorded peer URL {}",
+                failures.join("; ")
+            ),
             NextStep::CheckPeerUrl,
         )
     } else if !has_quorum {
@@ -170,6 +176,46 @@ pub(super) fn explain_missing_leader(
         )
     };
     Some(MemberState::Waiting.because(reason, step))
+}
+
+/// `URL: CAUSE`, if the request has failed.
+pub(super) fn describe_failure(answer: &Answer) -> Option<String> {
+    let Reply::Silent(cause) = &answer.reply else { return None };
+    Some(format!("{}: {cause}", answer.url))
+}
+
+/// Adds why a running member does not reach its peers, and why they do not reach it.
+pub(super) fn with_peer_failures(
+    mut condition: MemberCondition,
+    Observation { own, answers, connected, .. }: &Observation,
+) -> MemberCondition {
+    let describe = |answer: &Answer| {
+        let peer =
+            own.member_at(std::slice::from_ref(&answer.url)).filter(|peer| !connected.contains(&peer.id))?;
+        Some(format!(
+            "{} cannot reach {} at {}",
+            own.name.as_ref()?,
+            join_names([peer]),
+            describe_failure(answer)?
+        ))
+    };
+    let outgoing: Vec<_> = answers.iter().filter_map(describe).collect();
+    if condition.state != MemberState::Serving && condition.next_step != NextStep::ChooseHistory {
+        let reported = answers.iter().filter_map(Answer::status).flat_map(|peer| &peer.peer_failures);
+        let incoming = reported
+            .filter(|text| at_own_urls(own, answers).any(|to| text.contains(&format!(" at {}: ", to.url))));
+        add_causes(&mut condition, outgoing.iter().chain(incoming).cloned());
+    }
+    condition.peer_failures = outgoing;
+    condition
+}
+
+/// Appends the causes of failed connections. If TLS has rejected one, that port is open, so neither a start nor a new URL helps.
+pub(super) fn add_causes(condition: &mut MemberCondition, causes: impl Iterator<Item = String>) {
+    condition.reason.extend(causes.flat_map(|cause| ["; ".to_owned(), cause]));
+    if condition.next_step != NextStep::None && tls::is_rejection(&condition.reason) {
+        condition.next_step = NextStep::CheckTls;
+    }
 }
 
 fn at_own_urls<'a>(own: &'a MemberStatus, answers: &'a [Answer]) -> impl Iterator<Item = &'a Answer> {

@@ -62,6 +62,7 @@ pub struct Running {
     /// The other side of that split brain, if one of the two was recovered. For a member without entries, the cluster that lacks it.
     sibling: Option<Successor>,
     no_leader_since: Option<Instant>,
+    peer_failures: Vec<String>,
     logged: (String, Instant),
 }
 
@@ -88,6 +89,7 @@ impl Running {
             split_brain_seen_at: None,
             sibling: None,
             no_leader_since: None,
+            peer_failures: Vec::new(),
             logged: (String::new(), now),
         }
     }
@@ -102,6 +104,7 @@ impl Running {
         own.handshake.records.clone_from(&self.records);
         own.handshake.quorum_age = self.quorum.age(now);
         own.is_recovering = Some(self.requests.is_recovering());
+        own.peer_failures.clone_from(&self.peer_failures);
         own.fork_age = self.forked_at.map(|at| now - at);
     }
 
@@ -209,7 +212,9 @@ impl Running {
             _ => {}
         }
         actions.extend(self.find_rivals(now, &seen, &forked));
-        actions.push(RunAction::Report(self.condition(now, &seen, &decision)));
+        let condition = super::advice::with_peer_failures(self.condition(now, &seen, &decision), &seen);
+        self.peer_failures.clone_from(&condition.peer_failures);
+        actions.push(RunAction::Report(condition));
         let is_cut_off =
             self.no_leader_since.is_some_and(|since| now - since >= CUT_OFF_ELECTIONS * seen.election);
         actions.push(RunAction::SetCutOff(is_cut_off && seen.own.sites.is_standby(self.member)));

@@ -1,6 +1,9 @@
 //! What a member says in `/health` about its state. That needs no gRPC, quorum or login.
 
+use std::collections::BTreeSet;
 use std::time::Duration;
+
+use tokio::task::JoinSet;
 
 /// `STATE: REASON (next step: STEP)`. `None` for a member that has nothing to say, and for etcd.
 pub(super) async fn fetch_condition(client: &client::Client, timeout: Option<Duration>) -> Option<String> {
@@ -8,6 +11,20 @@ pub(super) async fn fetch_condition(client: &client::Client, timeout: Option<Dur
         serde_json::from_slice(&client.http_get("/health", None, timeout).await.ok()?.body).ok()?;
     let [state, detail, next] = ["state", "detail", "next_step"].map(|field| health[field].as_str());
     Some(format!("{}: {} (next step: {})", state?, detail?, next?).replace(char::is_control, " "))
+}
+
+/// Why the members at these clients do not reach their peers. etcd, and versions before 0.6, do not say.
+pub(super) async fn fetch_peer_failures(
+    clients: Vec<client::Client>,
+    timeout: Option<Duration>,
+) -> BTreeSet<String> {
+    let fetch = |client: client::Client| async move {
+        let page = client.http_get("/health?serializable=true&peers=true", None, timeout).await.ok()?;
+        let health: serde_json::Value = serde_json::from_slice(&page.body).ok()?;
+        serde_json::from_value::<Vec<String>>(health["peer_failures"].clone()).ok()
+    };
+    let lists = clients.into_iter().map(fetch).collect::<JoinSet<_>>().join_all().await;
+    lists.into_iter().flatten().flatten().map(|text| text.replace(char::is_control, " ")).collect()
 }
 
 /// The state and the rest, if `reason` comes from [`fetch_condition`].

@@ -6,14 +6,14 @@ use clap::Args;
 use proto::kvorumpb::SiteListResponse;
 
 use crate::commands::cluster::site::{describe_failover_loss, failover_sites, format_lag, site_role};
-use crate::commands::status::condition::{fetch_condition, split_condition};
+use crate::commands::status::condition::{fetch_condition, fetch_peer_failures, split_condition};
 use crate::commands::status::limits::near_limits;
 use crate::commands::status::topology::{self, MemberEndpoint, PeerState};
 use crate::commands::support::metrics;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::print_line;
 use crate::output::rows::Rows;
+use crate::output::{eprint_line, print_line};
 use crate::session::Session;
 
 const TITLES: [&str; 7] = ["member", "id", "state", "endpoint", "size", "revision", "problem"];
@@ -72,6 +72,10 @@ impl StatusArgs {
         match topology::fetch_sites(session, &targets).await {
             list if list.sites.is_empty() => session.show(&Rows::new(TITLES, rows))?,
             list => show_with_sites(session, &list, rows)?,
+        }
+        let clients = targets.iter().map(|target| session.client.for_endpoint(&target.endpoint)).collect();
+        for failure in fetch_peer_failures(clients, Some(topology::GRACE_MIN)).await {
+            eprint_line(&format!("warning: member {failure}"));
         }
         let is_unhealthy = |target: &MemberEndpoint| match &target.status {
             Ok(_) if limits_of(target.member.id).any(|near| near.is_reached) => true,

@@ -65,8 +65,14 @@ pub(super) fn run_checks(facts: &ClusterFacts, session: &Session) -> Vec<Finding
     }
     findings.all.extend(sites::check_sites(&facts.sites));
     findings.check_split_brain();
-    findings.check_alarms();
     findings.check_clocks();
+    // The checks so far speak for all members.
+    findings
+        .all
+        .iter_mut()
+        .filter(|finding| finding.member.is_empty())
+        .for_each(|finding| finding.note_unchecked(facts));
+    findings.check_alarms();
     findings.check_local_certs();
     findings.check_encryption(session);
     for member in &facts.probed {
@@ -84,6 +90,7 @@ pub(super) fn run_checks(facts: &ClusterFacts, session: &Session) -> Vec<Finding
             findings.check_audit_log(member, metrics);
         }
     }
+    findings.check_peer_failures();
     findings.all
 }
 
@@ -380,6 +387,29 @@ impl Findings<'_> {
                 (Severity::Fine, "")
             };
             self.add(level, "version", Some(member), text, hint);
+        }
+    }
+
+    fn check_peer_failures(&mut self) {
+        for failure in &self.facts.peer_failures {
+            let (level, area, hint) = if tls::is_rejection(failure) {
+                (
+                    Severity::Bad,
+                    "tls",
+                    "correct the certificate, the trusted CAs, the clock or the scheme; files are loaded without a restart",
+                )
+            } else {
+                (
+                    Severity::Warning,
+                    "network",
+                    "check that the member runs, and that its peer URL leads to it",
+                )
+            };
+            // An expiry date or a round trip does not show that connections work.
+            self.all.retain(|other| {
+                other.level != Severity::Fine || other.area != area || other.member.is_empty()
+            });
+            self.add(level, area, None, failure.clone(), hint);
         }
     }
 
@@ -684,8 +714,7 @@ impl Findings<'_> {
     }
 
     fn check_backups(&mut self, member: &MemberFacts, metrics: &Metrics) {
-        const HINT: &str =
-            "the member's log has the reason; the member catches up by itself when the cause is removed";
+        const HINT: &str = "a backup counts only while the member has a leader; its log has any other reason, and it catches up by itself when the cause is removed";
         for (labels, failing) in metrics.values_with_labels("kvorum_backup_failing") {
             let what = if labels.contains("archive") {
                 "write the archive"

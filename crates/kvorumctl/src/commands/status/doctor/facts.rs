@@ -1,5 +1,6 @@
 //! Collects facts from all members in parallel.
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::{Duration, Instant, SystemTime};
 
@@ -12,13 +13,15 @@ use time::PrimitiveDateTime;
 use time::macros::format_description;
 use tokio::task::JoinSet;
 
-use crate::commands::status::condition::fetch_condition;
+use crate::commands::status::condition::{fetch_condition, fetch_peer_failures};
 use crate::commands::status::topology::{self, MemberEndpoint, PeerState};
 use crate::commands::support::metrics::{self, Metrics};
 use crate::session::Session;
 
 /// The number of requests for measuring the round trip.
 const RTT_SAMPLES: usize = 5;
+/// The time limit for the failed connections of a member. Those that have not answered before are asked too.
+const PEER_FAILURES_TIMEOUT: Duration = Duration::from_secs(2);
 /// Part of the error for a request without a user while authentication is on.
 pub(super) const NO_USER: &str = "user name is empty";
 
@@ -59,6 +62,8 @@ pub(super) struct MemberFacts {
 pub(super) struct ClusterFacts {
     pub(super) members: Vec<Member>,
     pub(super) probed: Vec<MemberFacts>,
+    /// Why members do not reach each other.
+    pub(super) peer_failures: BTreeSet<String>,
     /// The active alarms by member ID; `None` if they could not be read.
     pub(super) alarms: Option<Vec<(u64, String)>>,
     /// Whether v3 requires authentication; `None` if no member has said.
@@ -92,6 +97,7 @@ impl ClusterFacts {
                 fetch_v3_auth_enabled(&client, session.timeout())
             );
         }
+        let clients = targets.iter().map(|target| session.client.for_endpoint(&target.endpoint)).collect();
         let mut tasks = JoinSet::new();
         for target in targets {
             let secure = target.endpoint.is_secure(session.client.prefers_tls());
@@ -102,6 +108,7 @@ impl ClusterFacts {
                 session.timeout(),
             ));
         }
+        facts.peer_failures = fetch_peer_failures(clients, Some(PEER_FAILURES_TIMEOUT)).await;
         facts.probed = tasks.join_all().await;
         facts.probed.sort_by(|one, other| one.name.cmp(&other.name));
         facts
@@ -110,6 +117,20 @@ impl ClusterFacts {
     /// Whether some members are in a distant site, so that slow round trips are expected.
     pub(super) fn has_standby(&self) -> bool {
         !self.sites.active.is_empty() && self.sites.sites.len() > 1
+    }
+
+    /// The members whose facts for the checks of `area` are missing.
+    pub(super) fn unchecked_members(&self, area: &str) -> Vec<String> {
+        let needs_metrics = !["members", "leader", "reach"].contains(&area);
+        let is_checked =
+            |facts: &MemberFacts| facts.error.is_none() && (facts.metrics.is_some() || !needs_metrics);
+        let probed = self.probed.iter().filter(|facts| !is_checked(facts)).map(|facts| facts.name.clone());
+        let others =
+            self.members.iter().filter(|member| self.probed.iter().all(|facts| facts.id != member.id));
+        let name = |member: &Member| {
+            if member.name.is_empty() { format!("{:x}", member.id) } else { member.name.clone() }
+        };
+        probed.chain(others.map(name)).collect()
     }
 
     /// What the others know about a member that does not answer.

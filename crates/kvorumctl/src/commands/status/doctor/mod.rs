@@ -1,6 +1,7 @@
 //! `doctor`: checks everything that a client can observe and reports problems.
 //!
 //! INVARIANT: the report contains no keys, values, passwords or tokens, and nothing is changed.
+//! INVARIANT: a line that stands for all members is `ok` only if all of them were checked.
 
 mod checklist;
 mod checks;
@@ -105,6 +106,15 @@ impl Finding {
         Self { level, area, member: String::new(), text, hint: hint.map(str::to_owned), measure: 0.0 }
     }
 
+    /// Turns a fine finding that stands for all members into a note, unless all of them were checked.
+    fn note_unchecked(&mut self, facts: &ClusterFacts) {
+        let unchecked = facts.unchecked_members(self.area);
+        if self.level == Severity::Fine && !unchecked.is_empty() {
+            self.level = Severity::Note;
+            self.text = format!("{}; not checked: {}", self.text, unchecked.join(", "));
+        }
+    }
+
     /// The finding for a cluster that could not be reached.
     fn from_error(failure: CliError) -> Self {
         let hint = failure.details.iter().find_map(|line| line.strip_prefix("hint: ")).map(str::to_owned);
@@ -134,8 +144,11 @@ impl Diagnosis {
 impl Printable for Diagnosis {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let mut text = String::new();
-        let shown =
-            if self.shows_all { self.findings.clone() } else { summary::merge_fine_findings(&self.findings) };
+        let shown = if self.shows_all {
+            self.findings.clone()
+        } else {
+            summary::merge_fine_findings(&self.findings, &self.facts)
+        };
         let count = |level| shown.iter().filter(|finding| finding.level == level).count();
         for Finding { level, area, member, text: what, hint, .. } in &shown {
             let member = if member.is_empty() { String::new() } else { format!("{member}: ") };

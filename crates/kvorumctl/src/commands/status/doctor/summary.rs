@@ -2,13 +2,22 @@
 //!
 //! INVARIANT: notes, warnings and bad findings are never merged.
 
-use super::{Finding, Severity};
+use super::{ClusterFacts, Finding, Severity};
 
 /// Merges the fine findings of members by area. `findings` are sorted by level and area.
-pub(super) fn merge_fine_findings(findings: &[Finding]) -> Vec<Finding> {
+pub(super) fn merge_fine_findings(findings: &[Finding], facts: &ClusterFacts) -> Vec<Finding> {
     let can_merge = |finding: &Finding| finding.level == Severity::Fine && !finding.member.is_empty();
     let groups = findings.chunk_by(|one, next| can_merge(one) && can_merge(next) && one.area == next.area);
-    groups.filter_map(merge_group).collect()
+    let merge = |group: &[Finding]| {
+        let mut merged = merge_group(group)?;
+        if group.iter().all(can_merge) {
+            merged.note_unchecked(facts);
+        }
+        Some(merged)
+    };
+    let mut lines: Vec<_> = groups.filter_map(merge).collect();
+    lines.sort_by_key(|line| std::cmp::Reverse(line.level));
+    lines
 }
 
 /// The finding that is closest to a warning stands for its group.
@@ -53,7 +62,7 @@ mod tests {
         });
         let line = |finding: &Finding| format!("{}|{}", finding.member, finding.text);
         assert_eq!(
-            merge_fine_findings(&findings).iter().map(line).collect::<Vec<_>>(),
+            merge_fine_findings(&findings, &ClusterFacts::default()).iter().map(line).collect::<Vec<_>>(),
             [
                 "a|40 ms",
                 "b|40 ms",
