@@ -231,7 +231,10 @@ impl ArchiveState<'_> {
             node.shared.set_archived_bytes(bytes);
             let seconds = (wall_ns / 1_000_000_000) as f64;
             metrics.last.set(seconds);
-            if signals.restorable.load(Ordering::Acquire) >= self.start.0.max(1) {
+            // Without a leader, the others may have writes that this member lacks.
+            let is_following =
+                node.shared.is_ready.load(Ordering::Acquire) && node.shared.leader() != MemberId(0);
+            if is_following && signals.restorable.load(Ordering::Acquire) >= self.start.0.max(1) {
                 metrics.restorable.set(seconds);
             }
         }

@@ -3,6 +3,10 @@
 //! Each member with this setting does this for itself, on its own thread. It blocks the state machine no longer than
 //! a snapshot for an operator does. Failures are logged and counted, and it tries again.
 //!
+//! A member without a quorum saves what it has, but that snapshot is *unconfirmed*: it may lack writes of the others, so it does not
+//! count as a fresh backup. No file records that. Nothing is committed without a quorum, so after a restart, a snapshot is
+//! unconfirmed if the member has committed nothing since.
+//!
 //! INVARIANT: a snapshot with its final name is complete and durable.
 
 use std::fs;
@@ -38,6 +42,10 @@ pub(crate) const STORE_RETRY_TIMEOUT: Duration = Duration::from_secs(15);
 const LISTING_INTERVAL_MAX: Duration = Duration::from_mins(1);
 /// How long a member waits to be ready, and a single one for its history's id, rather than write its first snapshot twice.
 const START_WAIT_MAX: Duration = Duration::from_secs(10);
+/// How long a snapshot waits for a quorum to confirm that the member is current.
+const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
+/// So much of the WAL is read to find out whether only elections have followed a snapshot, in bytes.
+const ELECTIONS_BYTES_MAX: u64 = 64 << 10;
 /// Where the database files are linked to meanwhile, next to those of snapshots for operators.
 const CHECKPOINT_DIR: &str = "by-itself.operator";
 
@@ -59,6 +67,10 @@ pub(crate) struct SnapshotArchiveSignals {
 /// Writes automatic snapshots.
 pub(crate) struct SnapshotWriter {
     pub(crate) node: Arc<Node>,
+    pub(crate) wal: wal::WalReader,
+    pub(crate) runtime: tokio::runtime::Handle,
+    /// The commit index before the member has heard from any peer.
+    pub(crate) commit_at_start: Index,
     /// The directory to which files can be linked.
     pub(crate) snap_dir: PathBuf,
     pub(crate) backups: BackupConfig,
@@ -128,8 +140,10 @@ struct LastSnapshot {
     history: Option<HistoryId>,
     /// When it was last seen or written.
     seen_at: Option<Instant>,
-    /// It was taken before the member was ready, so it may lack writes from before the start.
-    may_be_stale: bool,
+    /// Its last entry, or an earlier one.
+    index: Index,
+    /// The snapshots from this entry on are unconfirmed.
+    unconfirmed_from: Option<Index>,
     /// Older ones still have to be deleted.
     needs_pruning: bool,
     health: HealthCheck,
@@ -191,26 +205,60 @@ impl SnapshotWriter {
         }
         if last.history != Some(owner.history.id) {
             *last = LastSnapshot { history: Some(owner.history.id), ..LastSnapshot::default() };
+            last.unconfirmed_from = (!is_alone).then_some(self.commit_at_start);
             self.remove_partial_files(owner);
             self.warn_about_foreign_snapshots(owner);
         }
         let now = self.clock.now();
         self.update_due_time(last, now)?;
-        let is_due = last.due_at.is_some_and(|at| now >= at) || (last.may_be_stale && is_ready);
+        let is_due = last.due_at.is_some_and(|at| now >= at);
         // If another snapshot is requested while this one is written, it is written next.
         let base_wanted = self.signals.base_wanted.swap(false, Ordering::AcqRel);
-        if !is_due && !base_wanted {
+        let is_current =
+            (is_due || base_wanted || last.unconfirmed_from.is_some()) && is_ready && self.is_current();
+        let applied = shared.applied_index();
+        if is_current && !is_due && !base_wanted && self.has_only_elections(last.index, applied) {
+            // The next listing counts the snapshot.
+            (last.unconfirmed_from, last.seen_at) = (None, None);
+            return Ok(());
+        }
+        // Without a quorum, copies of the same state would only push the older snapshots out.
+        if !(is_current || base_wanted || is_due && applied > last.index) {
             return self.check_health_if_due(&mut last.health);
         }
-        self.save_snapshot(stop).inspect_err(|_| {
+        self.save_snapshot(stop, is_current).inspect_err(|_| {
             self.signals.base_wanted.fetch_or(base_wanted, Ordering::AcqRel);
         })?;
-        (last.due_at, last.seen_at) = (now.checked_add(self.backups.every), Some(now));
-        last.may_be_stale = !is_ready;
+        (last.due_at, last.seen_at, last.index) = (now.checked_add(self.backups.every), Some(now), applied);
+        last.unconfirmed_from = last.unconfirmed_from.or(Some(applied)).filter(|_| !is_current);
         last.needs_pruning = true;
         self.signals.saved.fetch_add(1, Ordering::Relaxed);
         last.health.due_at = None;
         self.check_health_if_due(&mut last.health)
+    }
+
+    /// Whether a quorum confirms in time that this member has applied all acknowledged writes.
+    fn is_current(&self) -> bool {
+        let (node, (sender, confirmed)) = (Arc::clone(&self.node), std::sync::mpsc::sync_channel(1));
+        let read = self.runtime.spawn(async move {
+            tokio::select! {
+                index = node.read_index() => sender.send(matches!(index, Ok(Some(_)))),
+                () = node.shared.wait_stopping() => Ok(()),
+            }
+        });
+        let is_current = confirmed.recv_timeout(CONFIRM_TIMEOUT) == Ok(true);
+        read.abort();
+        is_current
+    }
+
+    /// Whether the entries after `saved`, up to `applied`, are known to have no commands.
+    fn has_only_elections(&self, saved: Index, applied: Index) -> bool {
+        saved == applied
+            || saved < applied
+                && self.wal.entries(saved.0 + 1, applied.0 + 1, ELECTIONS_BYTES_MAX).is_ok_and(|entries| {
+                    entries.last().is_some_and(|entry| entry.index == applied.0)
+                        && entries.into_iter().all(|entry| consensus::entry_commands(entry).is_empty())
+                })
     }
 
     /// Finds out when the first snapshot is due. Later, makes one due at once if they are all gone.
@@ -227,7 +275,12 @@ impl SnapshotWriter {
             file.history_id() == last.history && is_encrypted(file) != self.location.suffix().is_empty()
         });
         let newest = own.iter().rfind(|file| !is_dated_in_future(file, wall_s));
-        self.show_newest_snapshot(newest.map_or(0, |file| file.seconds));
+        last.index = newest.map_or(Index(0), |file| file.index);
+        last.unconfirmed_from.take_if(|from| last.index < *from);
+        let counts = |file: &&SnapshotFile| {
+            !is_dated_in_future(file, wall_s) && last.unconfirmed_from.is_none_or(|from| file.index < from)
+        };
+        self.show_newest_snapshot(own.iter().rfind(counts).map_or(0, |file| file.seconds));
         if last.seen_at.replace(now).is_none() {
             let age =
                 newest.map_or(Duration::MAX, |file| Duration::from_secs(wall_s.saturating_sub(file.seconds)));
@@ -273,7 +326,7 @@ impl SnapshotWriter {
     }
 
     /// Gives up when the member stops: a large snapshot takes longer than a service manager waits.
-    fn save_snapshot(&self, stop: &StopSignal) -> Result<(), BackupError> {
+    fn save_snapshot(&self, stop: &StopSignal, is_confirmed: bool) -> Result<(), BackupError> {
         let began = Instant::now();
         let copy = self.snap_dir.join(CHECKPOINT_DIR);
         // Left over from a failed attempt.
@@ -306,12 +359,14 @@ impl SnapshotWriter {
         let bytes = written?;
         self.has_pruned_for_space.store(false, Ordering::Relaxed);
         self.metrics.saved.increment(1);
-        self.show_newest_snapshot(seconds);
+        if is_confirmed {
+            self.show_newest_snapshot(seconds);
+        }
         self.metrics.bytes.set(bytes as f64);
         self.metrics.seconds.record(began.elapsed());
         tracing::info!(
             path = %path.display(), { "snapshot-index" } = copy.head.id.index.0, revision = copy.head.revision.0,
-            bytes, took = ?began.elapsed(),
+            bytes, confirmed = is_confirmed, took = ?began.elapsed(),
             "wrote an automatic snapshot"
         );
         Ok(())

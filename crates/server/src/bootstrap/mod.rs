@@ -548,7 +548,7 @@ impl Member {
             self.node.shared.set_archived_index(Index(0));
             let archiver = Archiver {
                 node: Arc::clone(&self.node),
-                wal,
+                wal: wal.clone(),
                 location: location.clone(),
                 cluster: self.cluster,
                 member: self.id,
@@ -562,6 +562,9 @@ impl Member {
         }
         let snapshot_writer = SnapshotWriter {
             node: Arc::clone(&self.node),
+            wal,
+            runtime: self.peers.clone(),
+            commit_at_start: self.node.driver.status().commit,
             snap_dir: snap.to_owned(),
             backups: backups.clone(),
             location: open(&backups.snapshots, schedule::STORE_RETRY_TIMEOUT)?,
