@@ -13,7 +13,7 @@ use crate::{Family, Span, Store, StoreError};
 /// upper level completely, because the newest rows are spread over all keys. So smaller steps would write much more.
 const STEP_BYTES: usize = 1 << 30;
 /// What one step, or one of RocksDB's own compactions, writes at most: the step and its upper levels.
-const OUTPUT_BYTES_MAX: u64 = STEP_BYTES as u64 * 3 / 2;
+pub(crate) const OUTPUT_BYTES_MAX: u64 = STEP_BYTES as u64 * 3 / 2;
 
 impl Store {
     /// Whether every compaction of a family fits into `free_bytes`.

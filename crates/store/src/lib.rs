@@ -95,9 +95,17 @@ type OpenDatabaseFn = fn(&rocksdb::Options, &Path, Vec<ColumnFamilyDescriptor>) 
 impl Store {
     /// Opens or creates the database in `path`.
     pub fn open(path: &Path, options: &Options) -> Result<Self, StoreError> {
-        Self::open_with_fn(path, options, |options, path, families| {
-            DB::open_cf_descriptors(options, path, families)
-        })
+        Self::open_with_free_space(path, options, u64::MAX)
+    }
+
+    /// Like [`Self::open`]. If a compaction may not fit into `free_bytes`, none runs until [`Self::limit_compactions`] allows it.
+    pub fn open_with_free_space(path: &Path, options: &Options, free_bytes: u64) -> Result<Self, StoreError> {
+        Self::open_with_fn(
+            path,
+            options,
+            free_bytes < compaction::OUTPUT_BYTES_MAX,
+            |options, path, families| DB::open_cf_descriptors(options, path, families),
+        )
     }
 
     /// For tests: opens or creates the database among the files of [`Options::in_memory`].
@@ -107,28 +115,36 @@ impl Store {
 
     /// Opens the database in `path` read-only. Its files are not changed.
     pub fn open_read_only(path: &Path, options: &Options) -> Result<Self, StoreError> {
-        Self::open_with_fn(path, options, |options, path, families| {
+        Self::open_with_fn(path, options, false, |options, path, families| {
             let mut options = options.clone();
             options.set_max_open_files(options::OPEN_FILES_MAX);
             DB::open_cf_descriptors_read_only(&options, path, families, false)
         })
     }
 
-    fn open_with_fn(path: &Path, options: &Options, open: OpenDatabaseFn) -> Result<Self, StoreError> {
+    fn open_with_fn(
+        path: &Path,
+        options: &Options,
+        pauses_compactions: bool,
+        open: OpenDatabaseFn,
+    ) -> Result<Self, StoreError> {
         let budget = options.memory_budget();
         let refused = |source| StoreError::Open { path: path.to_owned(), source };
         let db_options = options.db_options(&budget).map_err(refused)?;
         let descriptor = |family: &Family| {
-            options
-                .cf_options(*family, &budget)
-                .map(|family_options| ColumnFamilyDescriptor::new(family.name(), family_options))
+            options.cf_options(*family, &budget).map(|mut family_options| {
+                family_options.set_disable_auto_compactions(pauses_compactions);
+                ColumnFamilyDescriptor::new(family.name(), family_options)
+            })
         };
         let families = Family::ALL.iter().map(descriptor).collect::<Result<_, _>>().map_err(refused)?;
         let db = open(&db_options, path, families).map_err(refused)?;
         for family in Family::ALL {
             db.cf_handle(family.name()).ok_or(StoreError::MissingFamily(family.name()))?;
         }
-        Ok(Self::from_db(Arc::new(db), options.clone(), budget))
+        let mut store = Self::from_db(Arc::new(db), options.clone(), budget);
+        store.compactions_paused.fill_with(|| pauses_compactions.into());
+        Ok(store)
     }
 
     fn from_db(db: Arc<DB>, options: Options, budget: options::MemoryBudget) -> Self {

@@ -49,6 +49,9 @@ pub(crate) const OPEN_FILES_MAX: i32 = 512;
 /// Flushes and compactions write this much at a time, so that a sync of the caller's WAL never waits behind more.
 const WRITE_PIECE_BYTES: u64 = 256 << 10;
 
+/// The manifest reserves space in steps of this size. RocksDB's 4 MiB would take all that is left of an almost full disk.
+const MANIFEST_STEP_BYTES: usize = 64 << 10;
+
 /// The options of a store.
 #[derive(Clone)]
 pub struct Options {
@@ -208,6 +211,7 @@ impl Options {
             // Each thread reads the whole index of a file at once.
             options.set_max_file_opening_threads(1);
         }
+        options.set_manifest_preallocation_size(MANIFEST_STEP_BYTES);
         options.set_keep_log_file_num(2);
         options.set_max_log_file_size(4 << 20);
         options.set_stats_dump_period_sec(0);

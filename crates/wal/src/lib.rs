@@ -40,4 +40,4 @@ pub use inspect::{InspectionReport, inspect, inspect_with_end_position};
 pub use log::{Config, Durability, Observer, Wal, WalEnd};
 pub use reader::{Entry, ReadError, WalReader};
 pub use record::HardState;
-pub use recover::{RecoveredState, TornTail};
+pub use recover::{RecoveredState, TornTail, remove_unused_segment};

@@ -98,6 +98,26 @@ pub(crate) fn recover(disk: &dyn Disk, config: &Config) -> Result<RecoveredWal, 
     ))
 }
 
+/// Removes one file that has no entries, if there is any. The WAL must not be open. It prefers a prepared segment, which
+/// opening the WAL would remove anyway.
+pub fn remove_unused_segment(disk: &dyn Disk) -> Result<(), OpenError> {
+    let names = disk.list().context("list", "the files")?;
+    if !names.iter().any(|name| name == META) {
+        return Ok(());
+    }
+    let mut ids: Vec<u32> = names.iter().filter_map(|name| segment_id(name)).collect();
+    ids.sort_unstable();
+    let used_count =
+        SegmentScan::new(disk, CrcSeed::new(&Identity::read(disk)?)).count_used_segments(&ids)?;
+    let prepared = ids.into_iter().skip(used_count).next_back().map(segment_name);
+    if let Some(name) =
+        prepared.or_else(|| names.into_iter().find(|name| name == SEGMENT_NEW || is_spare_segment_name(name)))
+    {
+        disk.remove(&name).context("remove", &name)?;
+    }
+    Ok(disk.sync_dir().context("sync", "the directory")?)
+}
+
 /// Creates the first segment, and then the identity, whose existence implies that the segment exists.
 fn create_empty_wal(disk: &dyn Disk, config: &Config, names: &[String]) -> Result<(), OpenError> {
     // An interrupted creation leaves `meta.new` behind: its directory entry is durable before that of the segment.

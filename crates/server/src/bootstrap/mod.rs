@@ -162,7 +162,7 @@ impl Member {
             store::Options { memory_bytes: config.database_memory_bytes, ..store::Options::default() };
         let generations = data_dir.generations();
         let live = generations.remove_stale_databases()?;
-        let store = Store::open(&live.path, &options)?;
+        let store = open::open_database(&live.path, &options, &data_dir.wal())?;
         let databases = DatabaseGenerations::new(generations, options, live.path);
         let disk = Arc::new(wal::OsDisk::new(data_dir.wal()));
         let member = Self::start_with_storage(config, start, store, Some((databases, live.snapshot)), disk)?;

@@ -21,6 +21,22 @@ use crate::config::{Config, InitialClusterState};
 use crate::metrics::Metrics;
 use crate::metrics::wal_sync::{RecentSyncs, SyncRecord};
 
+/// With less free space than this, in bytes, the WAL makes room for the small files that RocksDB writes whenever it is opened.
+const OPEN_BYTES_MIN: u64 = 8 << 20;
+
+/// Opens the database at `path`, also on a full disk.
+pub(super) fn open_database(
+    path: &Path,
+    options: &store::Options,
+    wal_dir: &Path,
+) -> Result<store::Store, StartError> {
+    let free_bytes = |dir: &Path| wal::OsDisk::new(dir).free_bytes().unwrap_or(u64::MAX);
+    if free_bytes(path).max(free_bytes(wal_dir)) < OPEN_BYTES_MIN {
+        wal::remove_unused_segment(&wal::OsDisk::new(wal_dir))?;
+    }
+    Ok(store::Store::open_with_free_space(path, options, free_bytes(path))?)
+}
+
 /// The state and the WAL that belongs to it.
 pub(crate) struct OpenedStorage {
     pub(crate) machine: StateMachine,
