@@ -184,6 +184,11 @@ impl Starting {
             }
             condition.next_step = step;
         }
+        if condition.next_step == NextStep::StartMembers {
+            let said = condition.reason.clone();
+            let others = self.answers.iter().filter(|answer| !said.contains(&answer.url));
+            super::advice::add_causes(&mut condition, others.filter_map(super::advice::describe_failure));
+        }
         condition
     }
 

@@ -244,7 +244,7 @@ impl Survey {
             || self.answers.iter().flatten().filter(|answer| member.peer_urls.contains(&answer.url));
         let Some(peer) = answers().filter_map(Answer::status).find(|peer| peer.member != own.member) else {
             let why = answers().find_map(|answer| match &answer.reply {
-                Reply::Silent(why) => Some(why.clone()),
+                Reply::Silent(why) => Some(format!("cannot reach {}: {why}", answer.url)),
                 _ => None,
             });
             let why = why.unwrap_or_else(|| "its peer URL leads to this member".to_owned());
