@@ -25,6 +25,7 @@ mod deprecated;
 mod fence;
 mod generation;
 mod nested_data_dir;
+mod os_error;
 mod owner;
 mod peers;
 mod read_only;
@@ -43,6 +44,7 @@ pub use deprecated::*;
 pub use fence::{last_moved_aside, move_fenced_aside, read_fence, write_fence};
 pub use generation::{Generation, Generations};
 pub use nested_data_dir::{NESTED, is_link_or_mount, link_inner_data_dir, member_dir};
+pub use os_error::find_os_error;
 pub use owner::{check_readable, create_data_dir_as_owner, create_files_as_owner_of};
 pub use peers::{read_peers, write_peers};
 pub use read_only::{ReadOnlyDataDir, open_read_only};
@@ -189,7 +191,7 @@ pub enum DataDirError {
         path: PathBuf,
     },
     /// A file system operation failed.
-    #[error("cannot {act} {}: {source}{}", path.display(), permission_hint(source))]
+    #[error("cannot {act} {}: {source}{}", path.display(), find_os_error(&source.to_string()).unwrap_or_default().1)]
     Io {
         /// The operation.
         act: &'static str,
@@ -199,16 +201,6 @@ pub enum DataDirError {
         #[source]
         source: io::Error,
     },
-}
-
-fn permission_hint(error: &io::Error) -> &'static str {
-    match error.kind() {
-        io::ErrorKind::PermissionDenied => {
-            "; the directory must belong to the user of this process (check with `ls -ld` and `id`), with all \
-             its files; `chown -R` corrects that"
-        }
-        _ => "",
-    }
 }
 
 /// Locks the data directory at `path`. Creates it if it does not exist.

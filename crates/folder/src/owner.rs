@@ -58,11 +58,11 @@ pub fn create_data_dir_as_owner(path: &Path) -> Result<(), DataDirError> {
     }
 }
 
-/// Fails if this process may not read `path`, or something at most `depth` levels below it.
+/// Fails if this process cannot open `path`, or something at most `depth` levels below it.
 pub fn check_readable(path: &Path, depth: usize) -> Result<(), DataDirError> {
     let opened = fs::metadata(path)
         .and_then(|found| (found.is_file() || found.is_dir()).then(|| fs::File::open(path)).transpose());
-    if let Some(error) = opened.err().filter(|error| error.kind() == io::ErrorKind::PermissionDenied) {
+    if let Some(error) = opened.err().filter(|error| crate::find_os_error(&error.to_string()).is_some()) {
         return Err(io_error("read", path)(error));
     }
     let entries = fs::read_dir(path).into_iter().flatten().flatten();

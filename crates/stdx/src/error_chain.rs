@@ -2,13 +2,15 @@
 
 use std::error::Error;
 
-/// `error` and its causes in one line, for logs and messages.
+/// `error` and its causes in one line, for logs and messages. A cause that the text already has is not repeated.
 pub fn error_chain(error: &dyn Error) -> String {
     let mut text = error.to_string();
     let mut cause = error.source();
     while let Some(error) = cause {
-        text.push_str(": ");
-        text.push_str(&error.to_string());
+        let part = format!(": {error}");
+        if !text.contains(&part) {
+            text.push_str(&part);
+        }
         cause = error.source();
     }
     text

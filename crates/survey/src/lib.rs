@@ -159,6 +159,17 @@ fn verify_data_dir(
         folder::check_readable(data_dir.member_dir(), 2)?;
         folder::check_readable(&log, 1)?;
     }
+    let unread = found
+        .damages
+        .iter()
+        .find_map(|damage| Some((path.join(&damage.file), folder::find_os_error(&damage.what)?)));
+    if let Some((path, (cause, hint))) = unread {
+        if depth == CheckDepth::Start {
+            return Err(DataDirError::Io { act: "read", path, source: std::io::Error::other(cause) }.into());
+        }
+        // If the error stays, the remedies are needed.
+        found.notes.push(format!("cannot read {}: {cause}{hint}", path.display()));
+    }
     Ok(found)
 }
 

@@ -94,13 +94,9 @@ impl<E: Into<LaunchError>> From<E> for LaunchFailure {
 /// The next step if the data cannot be opened.
 fn start_error_hint(error: &StartError) -> &'static str {
     match error {
-        // RocksDB only reports this as text.
-        _ if error_chain(error).contains("No space left on device") => {
-            "; free some space on the disk, and start again"
-        }
-        _ if error_chain(error).contains("Permission denied") => {
-            "; all files of the data directory must belong to the user of this process: correct that with `chown -R`"
-        }
+        // It has the hint already.
+        StartError::DataFolder(_) => "",
+        _ if let Some((_, hint)) = folder::find_os_error(&error_chain(error)) => hint,
         StartError::Log(_) | StartError::Store(_) | StartError::State(_) | StartError::Mixed(_) => {
             "; run `kvorum verify --data-dir` with this directory to see what is damaged and how to repair it"
         }
