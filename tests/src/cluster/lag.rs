@@ -1,5 +1,6 @@
 //! A small preloaded library that delays syncs, reads, lookups and writes to stderr, and sets the wall clock ahead by
-//! `TESTS_CLOCK_AHEAD_S`. It is compiled with `cc`, which the build needs too.
+//! `TESTS_CLOCK_AHEAD_S`. Reads and syncs of paths that contain `TESTS_FAILED_READS` or `TESTS_FAILED_SYNCS` fail with EIO.
+//! It is compiled with `cc`, which the build needs too.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,10 +14,12 @@ use super::MemberConfig;
 const SOURCE: &str = r#"
 #define _GNU_SOURCE
 #include <dlfcn.h>
+#include <errno.h>
 #include <fcntl.h>
 #include <netdb.h>
 #include <stdio.h>
 #include <stdlib.h>
+#include <string.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -42,12 +45,24 @@ static void lag(const char *name, long ms) {
     if (file >= 0) syscall(SYS_write, file, "x", 1), close(file);
 }
 
-int fsync(int file) { lag("SyncLag", variable("TESTS_SYNC_LAG_MS")); return (int) syscall(SYS_fsync, file); }
-int fdatasync(int file) { lag("SyncLag", variable("TESTS_SYNC_LAG_MS")); return (int) syscall(SYS_fdatasync, file); }
+static int fails(const char *name, int file) {
+    char link[32], path[1024] = { 0 };
+    const char *part = getenv(name);
+    if (!part) return 0;
+    snprintf(link, sizeof link, "/proc/self/fd/%d", file);
+    return readlink(link, path, sizeof path - 1) > 0 && strstr(path, part) && (errno = EIO);
+}
+
+ssize_t pread64(int file, void *bytes, size_t length, off64_t offset) {
+    return fails("TESTS_FAILED_READS", file) ? -1 : syscall(SYS_pread64, file, bytes, length, offset);
+}
+
+int fsync(int file) { lag("SyncLag", variable("TESTS_SYNC_LAG_MS")); return fails("TESTS_FAILED_SYNCS", file) ? -1 : (int) syscall(SYS_fsync, file); }
+int fdatasync(int file) { lag("SyncLag", variable("TESTS_SYNC_LAG_MS")); return fails("TESTS_FAILED_SYNCS", file) ? -1 : (int) syscall(SYS_fdatasync, file); }
 
 ssize_t pread(int file, void *bytes, size_t length, off_t offset) {
     lag("ReadLag", 0);
-    return syscall(SYS_pread64, file, bytes, length, offset);
+    return pread64(file, bytes, length, offset);
 }
 
 ssize_t write(int file, const void *bytes, size_t length) {

@@ -31,12 +31,21 @@ fn doctor_distinguishes_unreachable_down_and_no_quorum() -> anyhow::Result<()> {
     let healthy = wait_for_output_text(&url, &["doctor"], "0 down; 1 more can fail")?;
     ensure!(healthy.contains("m3: is connected to the cluster, but not reachable from here"), "{healthy}");
     ensure!(!healthy.contains("no quorum"), "{healthy}");
+    // Alarms are replicated, so one member knows all of them.
+    ensure!(
+        healthy.contains("not checked: m2, m3") && !healthy.replace(" ok alarms", "").contains(" ok "),
+        "{healthy}"
+    );
     wait_for_output_text(&url, &["top", "--once"], "m2 unreachable")?;
 
     cluster.member_mut(2).kill()?;
     let degraded = wait_for_output_text(&url, &["doctor"], "m3: is down or cut off")?;
     ensure!(degraded.contains("1 down; 0 more can fail") && !degraded.contains("no quorum"), "{degraded}");
     wait_for_output_text(&url, &["top", "--once"], "m3 down")?;
+    let cause = format!("m1 cannot reach m3 at {}: Connection refused", cluster.member(2).setup.peer_url());
+    for command in ["status", "doctor"] {
+        wait_for_output_text(&url, &[command], &cause)?;
+    }
     cluster.member_mut(1).kill()?;
     wait_for_output_text(&url, &["status"], "no leader")?;
     wait_for_output_text(&url, &["--command-timeout=2s", "doctor"], "have no quorum")?;

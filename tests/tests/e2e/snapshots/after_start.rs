@@ -1,4 +1,4 @@
-//! An automatic snapshot that is due at a start has the writes from before that start.
+//! An automatic snapshot that is due at a start has the writes from before that start, and one without a quorum is not fresh.
 
 use std::path::{Path, PathBuf};
 
@@ -8,7 +8,9 @@ use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::automatic::{TIMEOUT, files_with_extension};
+use super::automatic::{TIMEOUT, files_with_extension, read_metric};
+
+const RESTORABLE: &str = "kvorum_backup_restorable_timestamp_seconds";
 
 /// Sets `--snapshot-dir` for the next start of the first member.
 fn enable_snapshots(cluster: &mut Cluster) -> PathBuf {
@@ -50,6 +52,15 @@ fn first_snapshot_after_a_kill_has_the_replayed_log() -> anyhow::Result<()> {
 
 #[test]
 fn member_without_a_quorum_saves_a_snapshot_and_another_after_catching_up() -> anyhow::Result<()> {
+    check_snapshot_without_quorum(false)
+}
+
+#[test]
+fn snapshot_without_a_quorum_is_repeated_also_after_a_restart() -> anyhow::Result<()> {
+    check_snapshot_without_quorum(true)
+}
+
+fn check_snapshot_without_quorum(restarts: bool) -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
     cluster.member(0).wait_history_id()?;
     let known = write_keys(&cluster, 0, 10)?;
@@ -60,7 +71,39 @@ fn member_without_a_quorum_saves_a_snapshot_and_another_after_catching_up() -> a
     let dir = enable_snapshots(&mut cluster);
     cluster.spawn_member(0)?;
     ensure!(wait_snapshot_revision(&dir, 0)? == known);
+    cluster.member(0).wait_log_text(&["wrote an automatic snapshot"])?;
+    assert_eq!(read_metric(&cluster, RESTORABLE), Some(0.0));
+    if restarts {
+        cluster.kill_members(&[0])?;
+    }
     cluster.start_all()?;
     ensure!(wait_snapshot_revision(&dir, 1)? == missed);
+    let wait_counted =
+        |cluster: &Cluster| until(TIMEOUT, || read_metric(cluster, RESTORABLE).filter(|time| *time > 0.0));
+    wait_counted(&cluster).context("the new snapshot does not count")?;
+    // An election is no reason for another one.
+    cluster.kill_members(&[0, 1, 2])?;
+    cluster.start_all()?;
+    wait_counted(&cluster).context("no snapshot counts after a restart")?;
+    ensure!(files_with_extension(&dir, ".db")?.len() == 2);
+    cluster.mark_passed()
+}
+
+#[test]
+fn backups_of_a_running_member_age_when_it_loses_its_quorum() -> anyhow::Result<()> {
+    let config = ClusterConfig::new(&ServerBinary::kvorum()?, 3)
+        .with_flags(&["--archive-dir=kept", "--snapshot-every=1s"]);
+    let mut cluster = Cluster::start(&config)?;
+    until(TIMEOUT, || read_metric(&cluster, RESTORABLE).filter(|time| *time > 0.0)).context("no backup")?;
+    cluster.kill_members(&[1, 2])?;
+    for name in [RESTORABLE, "kvorum_snapshot_last_timestamp_seconds"] {
+        let age = || {
+            Some(
+                read_metric(&cluster, "kvorum_archive_last_timestamp_seconds")?
+                    - read_metric(&cluster, name)?,
+            )
+        };
+        until(TIMEOUT, || age().filter(|age| *age > 8.0)).with_context(|| format!("{name} advances"))?;
+    }
     cluster.mark_passed()
 }

@@ -6,6 +6,7 @@ mod conversion_members;
 mod corrupt_check;
 mod damage;
 mod directories;
+mod disk_errors;
 mod fixtures;
 mod rehearsal;
 mod replay;

@@ -13,6 +13,7 @@ mod listeners;
 mod member;
 mod mirror;
 mod open_ports;
+mod peer_failures;
 mod peers;
 mod pki;
 mod reconfiguration;
