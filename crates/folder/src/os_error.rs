@@ -11,7 +11,8 @@ const HINTS: [(&str, &str); 13] = [
     ("No space left on device", FREE_SPACE),
     ("Disk quota exceeded", FREE_SPACE),
     ("Permission denied", CHANGE_OWNER),
-    ("Operation not permitted", CHANGE_OWNER),
+    // It has too many causes for a hint.
+    ("Operation not permitted", ""),
     ("Input/output error", CHECK_DISK),
     ("Read-only file system", "; mount it for writing, and repair it first if the kernel's log shows errors"),
     ("Structure needs cleaning", CHECK_DISK),
