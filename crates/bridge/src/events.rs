@@ -160,15 +160,16 @@ impl EventBuilder<'_> {
             ))
         };
         match read() {
-            Err(ReadError::Compacted) => {
-                let cause = format!(
-                    "the requested history has been cleared [{}/{since}]",
-                    self.mvcc.compacted_revision().0
-                );
-                Ok(Err(V2Error { code: code::HISTORY_CLEARED, cause, index }))
-            }
+            Err(ReadError::Compacted) => Ok(Err(self.cleared_history_error(since))),
             read => read.map(Ok),
         }
+    }
+
+    /// Error 401, for a wait from an index that is compacted.
+    pub fn cleared_history_error(&self, since: u64) -> V2Error {
+        let cause =
+            format!("the requested history has been cleared [{}/{since}]", self.mvcc.compacted_revision().0);
+        V2Error { code: code::HISTORY_CLEARED, cause, index: self.mvcc.revision().0 }
     }
 
     fn read_changes(

@@ -207,7 +207,7 @@ impl Mvcc {
         bytes_max: usize,
         may_stop: fn(&Change) -> bool,
     ) -> Result<(HistoryChunk, u32), ReadError> {
-        let view = self.view();
+        let view = self.history_view();
         if from < view.compacted.unwrap_or_default() {
             return Err(ReadError::Compacted);
         }
@@ -277,7 +277,7 @@ impl Mvcc {
             Some(StoredVersion { meta, value }) => {
                 Ok(Change { key: change.key.clone(), meta, value, ..*change })
             }
-            None if change.revision() <= self.compacted_revision() => Err(ReadError::Compacted),
+            None if change.revision() <= self.history_start() => Err(ReadError::Compacted),
             None => Err(Damage::missing_row(Family::Keys, &change.key).into()),
         }
     }
@@ -293,7 +293,7 @@ impl Mvcc {
         changes: &[&Change],
         bytes_max: usize,
     ) -> Result<Vec<Option<KeyValue>>, ReadError> {
-        let (compacted, budget) = (self.compacted_revision(), ResponseBudget::new(bytes_max));
+        let (compacted, budget) = (self.history_start(), ResponseBudget::new(bytes_max));
         let is_replaced_version = |change: &Change| {
             !change.is_creation()
                 && change.prev_revision() < change.revision()
@@ -322,8 +322,11 @@ impl Mvcc {
         }
         let range = KeyRange { start: Bytes::copy_from_slice(&change.key), end: RangeEnd::Single };
         let at = Some(Revision(change.revision().0 - 1));
-        match self.range(&RangeQuery { at, ..RangeQuery::new(range) }) {
-            Ok((_, mut reply)) => Ok(reply.kvs.pop()),
+        match self
+            .history_view()
+            .range(&RangeQuery { at, ..RangeQuery::new(range) }, &ResponseBudget::unlimited())
+        {
+            Ok(mut reply) => Ok(reply.kvs.pop()),
             Err(ReadError::Compacted) => Ok(None),
             Err(error) => Err(error),
         }
@@ -332,7 +335,7 @@ impl Mvcc {
     /// The state of the key before a change. `None` if it did not exist, or if the previous revision has been
     /// compacted.
     pub fn prev_kv(&self, change: &Change) -> Result<Option<KeyValue>, ReadError> {
-        if change.kind == ChangeKind::Created || change.revision() <= self.compacted_revision() {
+        if change.kind == ChangeKind::Created || change.revision() <= self.history_start() {
             return Ok(None);
         }
         self.to_prev_kv(change, self.read_version(None, &change.key, change.prev_revision)?)
@@ -348,7 +351,7 @@ impl Mvcc {
                 RangeEntry { key: Bytes::copy_from_slice(&change.key), meta, value: Some(value) }.into_kv(),
             )),
             // A concurrent sweep removed the row.
-            None if change.revision() <= self.compacted_revision() => Ok(None),
+            None if change.revision() <= self.history_start() => Ok(None),
             None => Err(Damage::missing_row(Family::Keys, &change.key).into()),
         }
     }

@@ -39,6 +39,8 @@ pub struct Mvcc {
     compacted_revision: AtomicU64,
     key_count: AtomicU64,
     pub(crate) published_changes: AtomicU64,
+    /// The upper bound of [`Self::history_start`].
+    released_revision: AtomicU64,
 }
 
 /// A range of keys whose part of the index can be read separately.
@@ -93,8 +95,9 @@ impl Mvcc {
     #[must_use]
     pub fn pin_history(&self) -> Self {
         let state = self.state.read();
-        let pinned = PublishedState { index: Index::new(), ..*state };
-        Self::from_state(ValueCache::new(0), Arc::new(self.store.read_only_view()), pinned)
+        let store = Arc::new(self.store.read_only_view());
+        let pinned = PublishedState { index: Index::new(), compacted: Some(self.history_start()), ..*state };
+        Self::from_state(ValueCache::new(0), store, pinned)
     }
 
     fn from_state(cache: ValueCache, store: Arc<Store>, state: PublishedState) -> Self {
@@ -107,6 +110,7 @@ impl Mvcc {
             compacted_revision: AtomicU64::new(0),
             key_count: AtomicU64::new(0),
             published_changes: AtomicU64::new(0),
+            released_revision: AtomicU64::new(u64::MAX),
             state: RwLock::new(state),
             writer_lock: Mutex::new(()),
             sweep_state: Mutex::default(),
@@ -123,6 +127,31 @@ impl Mvcc {
     /// The compacted revision; 0 before the first compaction.
     pub fn compacted_revision(&self) -> Revision {
         Revision(self.compacted_revision.load(Ordering::Acquire))
+    }
+
+    /// The compacted revision for the methods that read changes. It never decreases, and no sweep passes it. It is the same as
+    /// [`Self::compacted_revision`], unless [`Self::retain_history`] was called.
+    pub fn history_start(&self) -> Revision {
+        self.compacted_revision().min(Revision(self.released_revision.load(Ordering::Acquire)))
+    }
+
+    /// Keeps the changes that later compactions cover readable until [`Self::release_history`]. No writer may exist during this
+    /// call. The results of requests do not depend on it.
+    pub fn retain_history(&self) {
+        self.released_revision.store(self.history_start().0, Ordering::Release);
+    }
+
+    /// Lets [`Self::history_start`] advance up to `revision`.
+    pub fn release_history(&self, revision: Revision) {
+        self.released_revision.fetch_max(revision.0, Ordering::AcqRel);
+    }
+
+    /// Like [`Self::view`], back to [`Self::history_start`].
+    pub(crate) fn history_view(&self) -> KeyspaceView<'_> {
+        let mut view = self.view();
+        // Read after the snapshot, which therefore has all rows from there on.
+        view.compacted = view.compacted.min(Some(self.history_start()));
+        view
     }
 
     /// The number of keys.

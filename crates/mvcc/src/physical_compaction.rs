@@ -24,7 +24,7 @@ const STEP_BYTES_MAX: usize = 1 << 20;
 /// The result of one step of a sweep.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct CompactionStepResult {
-    /// Whether nothing is left to delete for the current compaction.
+    /// Whether nothing is left to delete for the current compaction, as far as [`Mvcc::history_start`] allows.
     pub done: bool,
     /// The number of changes checked.
     pub changes: usize,
@@ -71,7 +71,9 @@ impl Mvcc {
         let PhysicalCompactionState { unflushed, hash } = &mut *self.sweep_state.lock();
         let swept_revision = self.state.read().compacted.unwrap_or_default();
         let before = self.read_compaction_progress()?;
-        let end = ChangePosition::new(swept_revision.next().0, 0);
+        let start = self.history_start();
+        let end =
+            ChangePosition::new(if start < swept_revision { start } else { swept_revision.next() }.0, 0);
         let mut progress = CompactionCursor { swept_revision, next: before.next };
         if before.swept_revision != swept_revision {
             if !self.step_pre_compaction_hash(hash, swept_revision)? {
@@ -79,10 +81,10 @@ impl Mvcc {
             }
             // Deletions at the old target were kept. They are now before the new target.
             progress.next = progress.next.min(ChangePosition::new(before.swept_revision.0, 0));
-        }
-        if progress.next >= end {
+        } else if progress.next >= end {
             return Ok(CompactionStepResult { done: true, ..CompactionStepResult::default() });
         }
+        let end = end.max(progress.next);
         let mut swept = CompactionStepResult::default();
         let mut removal = DeleteBatch { batch: self.store.batch(), row_key: Vec::new(), versions: 0 };
         let span =

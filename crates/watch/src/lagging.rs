@@ -43,6 +43,10 @@ pub(crate) struct UnsyncedGroups {
 }
 
 impl UnsyncedGroups {
+    pub(crate) fn oldest_needed_revision(&self) -> Option<Revision> {
+        self.by_next.keys().next().copied()
+    }
+
     /// The watches that need `next` now.
     pub(crate) fn members_at(&self, next: Revision) -> &[u32] {
         self.by_next.get(&next).map_or(&[], |at| &self.all[*at as usize].members)
@@ -100,7 +104,7 @@ impl HistoryChunk {
             .load_needed_values(mvcc, limits.piece_bytes_max, revision_bytes_max)?
             .unwrap_or(self.until);
         // Previous values may be missing after a compaction in between.
-        if self.from < mvcc.compacted_revision() { Err(ReadError::Compacted) } else { Ok(self) }
+        if self.from < mvcc.history_start() { Err(ReadError::Compacted) } else { Ok(self) }
     }
 }
 
@@ -363,9 +367,9 @@ impl Hub {
 
     /// Cancels all watches that need compacted revisions.
     fn cancel_compacted_groups(&mut self) {
-        let compacted = self.mvcc.compacted_revision();
+        let (start, compacted) = (self.mvcc.history_start(), self.mvcc.compacted_revision());
         while let Some((&next, &at)) = self.cohorts.by_next.first_key_value()
-            && next < compacted
+            && next < start
         {
             self.cohorts.by_next.remove(&next);
             let members = std::mem::take(&mut self.cohorts.all[at as usize].members);

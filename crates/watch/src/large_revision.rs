@@ -82,7 +82,7 @@ pub struct StoredEvents {
     pinned: Weak<Mvcc>,
     /// The compacted revision of the pinned history.
     compacted: Revision,
-    revision: Revision,
+    pub(crate) revision: Revision,
     range: KeyRange,
     filter: EventFilter,
     /// The numbers of the changes that are left.
@@ -111,7 +111,7 @@ impl StoredEvents {
                 loaded => loaded?,
             };
             // A compaction at the revision itself takes the previous values away.
-            if mvcc.compacted_revision() >= self.revision && mvcc.compacted_revision() != self.compacted {
+            if mvcc.history_start() >= self.revision && mvcc.history_start() != self.compacted {
                 return Err(ReadError::Compacted);
             }
             if bytes < bytes_max / 2 {

@@ -22,6 +22,7 @@ mod deliver;
 mod lagging;
 mod large_revision;
 mod progress;
+mod retention;
 
 mod arena;
 mod batch;
@@ -42,3 +43,4 @@ pub use lagging::{FetchedHistory, HistoryFetch};
 pub use large_revision::StoredEvents;
 pub use limits::Limits;
 pub use outbox::{Body, CloseReason, Outbox, Reply, TakeResult};
+pub use retention::StallTimer;

@@ -7,12 +7,13 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::task::{Context, Poll, Waker};
+use std::time::Instant;
 
 use parking_lot::Mutex;
 use stdx::LocalWaker;
 use types::{Revision, SharedEvent, WatchId};
 
-use crate::{Limits, StoredEvents};
+use crate::{Limits, StallTimer, StoredEvents};
 
 /// The size of a reply without its events.
 const REPLY_BYTES: usize = size_of::<Reply>();
@@ -121,6 +122,9 @@ struct State {
     replies: VecDeque<Reply>,
     // For the replies without their events, also those that the reader has taken.
     stored: VecDeque<StoredEvents>,
+    // The revision of those that the reader is sending.
+    stored_revision: Option<Revision>,
+    stall_timer: StallTimer,
     // Replies with events, and their size.
     events: usize,
     bytes: usize,
@@ -196,6 +200,8 @@ impl Outbox {
             return Poll::Ready(TakeResult::Ended(end));
         }
         state.memory.mark_taken_by_reader();
+        state.stall_timer.reset();
+        state.stored_revision = None;
         if state.replies.is_empty() && !state.has_blocked {
             // An existing waker usually wakes the same task; `clone_from` is cheap then.
             match &mut state.waker {
@@ -215,7 +221,24 @@ impl Outbox {
     /// If they were taken before.
     pub fn take_stored_events(&self, reply: &Reply) -> Option<StoredEvents> {
         let lacks_events = matches!(&reply.body, Body::Events { events, .. } if events.is_empty());
-        lacks_events.then(|| self.state.lock().stored.pop_front().expect("they were queued with the reply"))
+        lacks_events.then(|| {
+            let mut state = self.state.lock();
+            state.stored_revision = Some(reply.revision);
+            state.stored.pop_front().expect("they were queued with the reply")
+        })
+    }
+
+    /// The reader has sent a piece of its stored events, so its client has not stalled.
+    pub fn record_progress(&self) {
+        self.state.lock().stall_timer.reset();
+    }
+
+    /// The oldest revision of the stored events and of the `blocked` watches, unless the client has stalled.
+    pub(crate) fn oldest_needed_revision(&self, blocked: Option<Revision>, now: Instant) -> Option<Revision> {
+        let mut state = self.state.lock();
+        let stored = state.stored.iter().map(|stored| stored.revision).chain(state.stored_revision);
+        let needed = stored.chain(blocked).min()?;
+        (!state.stall_timer.has_expired(now)).then_some(needed)
     }
 
     /// The number of waiting events and their size in bytes.

@@ -278,13 +278,6 @@ impl Member {
         let member_dir = base.outgoing_snapshots.dir().and_then(|snap| snap.parent()).map(PathBuf::from);
         let shared = Arc::new(SharedStatus::new(machine.position().index).with_member_dir(member_dir));
         let state = Arc::new(ReplicatedStateCell::new(ReplicatedState::new(&machine)));
-        let watch_queue = Arc::new(WatchDispatcher::new(
-            watch::Limits { progress_every: config.watch_progress_every, ..watch::Limits::default() },
-            machine.mvcc(),
-            &shared,
-            config.election,
-            options.memory_limit,
-        ));
         let leader_leases = build_leader_leases(config);
         let wal_reader = wal.reader();
         let wal_retention =
@@ -293,6 +286,14 @@ impl Member {
             Arc::new(V2Bridge::new(config.v2_bridge_prefix.as_deref(), Arc::clone(&config.clock)));
         v2_bridge.log_startup_notice(&state.load());
         let v2_watches = Arc::new(V2Watches::new(Arc::clone(&v2_bridge)));
+        let watch_queue = Arc::new(WatchDispatcher::new(
+            watch::Limits { progress_every: config.watch_progress_every, ..watch::Limits::default() },
+            machine.mvcc(),
+            &shared,
+            Arc::clone(&v2_watches),
+            config.election,
+            options.memory_limit,
+        ));
         let write_space = Arc::new(SpaceBudget::new(config.quota_bytes));
         write_space.measure_v3_size(machine.store());
         let authenticator =

@@ -38,7 +38,7 @@ use crate::state::space::SpaceBudget;
 use crate::state::status::{SharedStatus, StopCause};
 use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::DatabaseGenerations;
-use crate::watch::dispatcher::WatchDispatcher;
+use crate::watch::dispatcher::{DispatcherMessage, WatchDispatcher};
 use crate::watch::v2::V2Watches;
 use crate::watch::v2_bridge::V2Bridge;
 
@@ -314,6 +314,7 @@ impl Applier {
     ) -> Result<(), ApplyError> {
         let began = Instant::now();
         let entries: Vec<Entry> = batch.iter().map(to_apply_entry).collect();
+        let compacted_before = machine.mvcc().compacted_revision();
         fail::fail_point!("before-apply");
         let applied = machine.apply(&entries)?;
         fail::fail_point!("after-apply");
@@ -345,6 +346,10 @@ impl Applier {
         self.context.shared.set_applied_index(machine.position().index, bytes);
         self.notify_v2_watches(&changed);
         self.context.watch_queue.queue_changes(changed);
+        let compacted = machine.mvcc().compacted_revision();
+        if compacted > compacted_before {
+            self.context.watch_queue.enqueue_message(DispatcherMessage::Compacted(compacted));
+        }
         let took = began.elapsed();
         self.context.work.record_apply(began, took, entries.len());
         self.context.work.durations.record_apply_durations(machine.command_labels(), &outcomes, took);
@@ -437,10 +442,7 @@ impl Applier {
             &|event| watches.is_watched(event),
             &mut |events| watches.notify(events),
         );
-        if let Err(ReadError::Compacted) = notified {
-            // The same run has compacted what it spilled. Clients that wait again get error 401.
-            watches.cancel_all();
-        } else if let Err(error) = notified {
+        if let Err(error) = notified {
             self.context.shared.stop_with_failure(format!(
                 "cannot read the history for a v2 wait: {}; check the disk, remove this member, move its data \
                  directory aside and add it as a new member",

@@ -173,6 +173,7 @@ impl WatchStream for MemberWatchStream {
         Some(Box::new(StoredEventsReader {
             rest: start.clone(),
             start,
+            client: Arc::clone(&self.client),
             node: Arc::clone(&self.node),
             threads: Arc::clone(&self.watch_queue.stored_reads),
             operations: Some(Arc::clone(&self.operations)),
@@ -195,6 +196,7 @@ impl Drop for MemberWatchStream {
 struct StoredEventsReader {
     start: StoredEvents,
     rest: StoredEvents,
+    client: Arc<WatchStreamHandle>,
     node: Arc<Node>,
     threads: Arc<Semaphore>,
     /// Counts the events of the first pass.
@@ -204,6 +206,7 @@ struct StoredEventsReader {
 #[async_trait::async_trait]
 impl api::StoredEvents for StoredEventsReader {
     async fn next(&mut self) -> Result<Option<Arc<[Arc<SharedEvent>]>>, ApiError> {
+        self.client.outbox.record_progress();
         let thread = Arc::clone(&self.threads).acquire_owned().await;
         let (mut rest, state) = (self.rest.clone(), self.node.state.load_full());
         let reading = tokio::task::spawn_blocking(move || {

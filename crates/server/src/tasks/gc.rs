@@ -219,8 +219,12 @@ impl GarbageCollector<'_> {
         if is_swept || self.node.memory.is_exhausted(&replicated.store) {
             return Ok(POLL_INTERVAL);
         }
+        let is_retained = replicated.mvcc.history_start() < compacted;
         if !self.run_compaction_steps(&replicated.mvcc)? {
             return Ok(SWEEP_PAUSE);
+        }
+        if is_retained {
+            return Ok(POLL_INTERVAL);
         }
         if let Some(began) = self.sweeping.take() {
             self.components

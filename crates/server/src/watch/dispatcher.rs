@@ -17,10 +17,11 @@ use consensus::Mailbox;
 use mvcc::{Change, Changes, Mvcc, ReadError};
 use parking_lot::Mutex;
 use stdx::error_chain;
-use types::{MemberId, WatchId, WatchSpec};
+use types::{MemberId, Revision, WatchId, WatchSpec};
 use watch::{CloseReason, FetchedHistory, HistoryFetch, Hub, HubCounts, Limits, Outbox, StreamId};
 
 use crate::state::status::SharedStatus;
+use crate::watch::v2::V2Watches;
 
 /// Queued changes, in bytes. If there are more, they are dropped, and watches get them from the history.
 const CHANGES_BYTES_MAX: usize = 32 << 20;
@@ -66,7 +67,10 @@ pub(crate) struct WatchStreamHandle {
 
 /// An item in the hub's queue.
 pub(crate) enum DispatcherMessage {
-    Open { client: Arc<WatchStreamHandle>, requires_leader: bool },
+    Open {
+        client: Arc<WatchStreamHandle>,
+        requires_leader: bool,
+    },
     Create(Arc<WatchStreamHandle>, Box<WatchSpec>),
     Cancel(Arc<WatchStreamHandle>, WatchId),
     Progress(Arc<WatchStreamHandle>),
@@ -74,6 +78,8 @@ pub(crate) enum DispatcherMessage {
     Close(StreamId),
     Changes(Changes, usize),
     Lost,
+    /// Follows the changes up to this revision, which v2's watches have got too.
+    Compacted(Revision),
     Replaced(Arc<Mvcc>),
     Wake,
     Fetched(FetchedHistory),
@@ -96,6 +102,7 @@ pub(crate) struct WatchDispatcher {
     // The last batch was short.
     was_fast: AtomicBool,
     shared: Arc<SharedStatus>,
+    v2_watches: Arc<V2Watches>,
     election: Duration,
 }
 
@@ -114,13 +121,21 @@ impl WatchDispatcher {
         limits: Limits,
         mvcc: &Arc<Mvcc>,
         shared: &Arc<SharedStatus>,
+        v2_watches: Arc<V2Watches>,
         election: Duration,
         memory_limit: stdx::MemoryLimit,
     ) -> Self {
         let now = Instant::now();
+        mvcc.retain_history();
         let mut hub = Hub::new(Arc::clone(mvcc), limits).with_memory_limit(memory_limit);
         fit_to_memory(&mut hub, limits, memory_limit);
-        let hub_state = DispatcherState { hub, messages: Vec::new(), last_check: now, last_leader: now };
+        let hub_state = DispatcherState {
+            hub,
+            messages: Vec::new(),
+            last_check: now,
+            last_leader: now,
+            unreleased: None,
+        };
         Self {
             messages: Mailbox::new(),
             fetches: Mailbox::new(),
@@ -128,6 +143,7 @@ impl WatchDispatcher {
             hub_state: Mutex::new(hub_state),
             was_fast: AtomicBool::new(true),
             shared: Arc::clone(shared),
+            v2_watches,
             election,
             streams: AtomicUsize::new(0),
             next: AtomicU64::new(0),
@@ -222,6 +238,7 @@ impl WatchDispatcher {
 
     /// A snapshot was installed.
     pub(crate) fn replace_mvcc(&self, mvcc: &Arc<Mvcc>) {
+        mvcc.retain_history();
         self.enqueue_message(DispatcherMessage::Replaced(Arc::clone(mvcc)));
     }
 
@@ -303,6 +320,8 @@ struct DispatcherState {
     last_check: Instant,
     // When there was last a leader.
     last_leader: Instant,
+    // The compacted revision, while watches need history before it.
+    unreleased: Option<Revision>,
 }
 
 impl DispatcherState {
@@ -316,7 +335,7 @@ impl DispatcherState {
             DispatcherMessage::Open { client, requires_leader } => {
                 if self.hub.counts().streams == 0 {
                     // There were no checks while there were no streams.
-                    (self.last_check, self.last_leader) = (Instant::now(), Instant::now());
+                    self.last_leader = Instant::now();
                 }
                 self.hub.open(client.id, Arc::clone(&client.outbox), requires_leader);
             }
@@ -343,11 +362,21 @@ impl DispatcherState {
                 watch_queue.lost.store(false, Ordering::SeqCst);
                 self.hub.on_changes_dropped();
             }
+            DispatcherMessage::Compacted(revision) => {
+                self.unreleased = Some(revision);
+                self.release_history(watch_queue, Instant::now());
+            }
             DispatcherMessage::Replaced(mvcc) => self.hub.replace_mvcc(mvcc),
             DispatcherMessage::Wake => self.hub.wake_readers(),
             DispatcherMessage::Fetched(fetched) => self.hub.on_history_fetched(fetched)?,
         }
         Ok(())
+    }
+
+    fn release_history(&mut self, watch_queue: &WatchDispatcher, now: Instant) {
+        self.unreleased.take_if(|compacted| {
+            self.hub.release_history(*compacted, watch_queue.v2_watches.oldest_needed_revision(now), now)
+        });
     }
 
     /// The work after each batch, some of it only from time to time.
@@ -375,6 +404,7 @@ impl DispatcherState {
             return now;
         }
         self.last_check = now;
+        self.release_history(watch_queue, now);
         fit_to_memory(&mut self.hub, watch_queue.limits, watch_queue.memory_limit);
         if watch_queue.shared.has_failed_or_was_removed() || watch_queue.shared.is_cut_off() {
             self.hub.end_streams(CloseReason::Stopped, true);
@@ -388,7 +418,7 @@ impl DispatcherState {
 
     fn next_deadline(&self, election: Duration) -> Option<Instant> {
         let streams = self.hub.counts().streams;
-        let deadline = (streams > 0).then(|| Instant::now() + election / 4);
+        let deadline = (streams > 0 || self.unreleased.is_some()).then(|| Instant::now() + election / 4);
         deadline.into_iter().chain(self.hub.next_tick()).min()
     }
 }

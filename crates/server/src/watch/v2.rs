@@ -12,6 +12,7 @@ use std::future::poll_fn;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
+use std::time::Instant;
 
 use api::{V2Events, V2SharedEvent};
 use async_trait::async_trait;
@@ -19,8 +20,10 @@ use bridge::EventHistoryChunk;
 use mvcc::ReadError;
 use parking_lot::Mutex;
 use stdx::{LocalWaker, WakeBatch, error_chain};
+use types::Revision;
 use types::v2::{Event, V2Error, Watch};
 use v2store::{ancestor_paths, matches_watch, removes_directory};
+use watch::StallTimer;
 
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 use crate::watch::v2_bridge::V2Bridge;
@@ -69,6 +72,7 @@ struct WatchState {
     first: u32,
     /// The queue was full at `next`: the rest is in the history.
     behind: bool,
+    stall_timer: StallTimer,
     /// No more events will be queued.
     ended: bool,
     /// The task to wake when there is something new.
@@ -149,6 +153,17 @@ impl V2Watches {
             .any(|watcher| matches_watch(&watcher.watch, event) && !watcher.state.lock().behind)
     }
 
+    /// The oldest v3 revision that a watch has to read from the history, for a client that has not stalled.
+    pub(crate) fn oldest_needed_revision(&self, now: Instant) -> Option<Revision> {
+        self.bridge.key_layout()?;
+        let needed = |watcher: &Arc<V2Watch>| {
+            let mut state = watcher.state.lock();
+            (state.behind && !state.ended && !state.stall_timer.has_expired(now))
+                .then_some(Revision(state.next))
+        };
+        self.registry.lock().by_path.values().flat_map(BTreeMap::values).filter_map(needed).min()
+    }
+
     /// After another keyspace was installed, delivers what happened in between.
     pub(crate) fn resume_after_snapshot_install(&self, old: &ReplicatedState, new: &ReplicatedState) {
         if self.count() == 0 {
@@ -197,6 +212,12 @@ impl V2Watches {
             let index = self.current_v2_index(replicated);
             return Ok(Ok((index, WatchState { next: index + 1, ..WatchState::default() })));
         };
+        // The history that is retained for running watches is not for new ones.
+        if let Some(bridge) = self.bridge.event_builder(replicated)
+            && since < replicated.mvcc.compacted_revision().0
+        {
+            return Ok(Err(bridge.cleared_history_error(since)));
+        }
         let mut state = WatchState { next: since, ..WatchState::default() };
         Ok(self.read_history(watch, &state, replicated)?.map(|missed| {
             let index = missed.0.index;
@@ -291,6 +312,7 @@ fn to_shared_event(event: Arc<Event>) -> Arc<V2SharedEvent> {
 impl V2Watch {
     fn poll_event(&self, context: &mut Context<'_>) -> Poll<WatchPollResult> {
         let mut state = self.state.lock();
+        state.stall_timer.reset();
         Poll::Ready(match state.queue.pop_front() {
             Some(shared) => {
                 state.bytes -= shared.event.value_bytes();

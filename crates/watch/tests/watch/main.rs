@@ -2,3 +2,4 @@
 
 mod cost;
 mod histories;
+mod retention;

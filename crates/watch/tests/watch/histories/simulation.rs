@@ -18,6 +18,7 @@ use crate::histories::check::{ModelHistory, ReplyCounts, StreamChecker};
 enum HubInput {
     Changes(Changes),
     Lost,
+    Compacted(Revision),
     Replaced(Arc<Mvcc>),
     Fetched(FetchedHistory),
     Create(StreamId, WatchSpec),
@@ -45,6 +46,7 @@ pub(crate) struct Simulation {
     clients: Vec<Client>,
     model: ModelHistory,
     now: Instant,
+    unreleased: Option<Revision>,
     streams: u64,
     pub(crate) counts: ReplyCounts,
     pub(crate) lagged: usize,
@@ -85,6 +87,7 @@ impl Simulation {
             clients: Vec::new(),
             model: ModelHistory::default(),
             now: Instant::now(),
+            unreleased: None,
             streams: 0,
             counts: ReplyCounts::default(),
             lagged: 0,
@@ -96,7 +99,11 @@ impl Simulation {
     pub(crate) fn step(&mut self) {
         match self.rng.random_range(0..100) {
             0..35 => self.write_and_queue_changes(),
-            35..37 => self.compact(),
+            35..37 => {
+                self.compact();
+                self.in_flight.push_back(HubInput::Compacted(self.mvcc.compacted_revision()));
+            }
+            37..40 => drop(self.mvcc.physical_compaction_step(100).expect("swept")),
             40..50 => self.request_random_watch(),
             50..53 => self.request_cancel(),
             53..57 => self.request_progress(),
@@ -142,6 +149,7 @@ impl Simulation {
                 }
             }
         }
+        assert_eq!(self.mvcc.history_start(), self.mvcc.compacted_revision(), "history stays retained");
         let counts = self.hub.counts();
         let revision = self.mvcc.revision().0;
         let early =
@@ -160,6 +168,7 @@ impl Simulation {
         match self.in_flight.pop_front() {
             Some(HubInput::Changes(changes)) => self.hub.apply(changes).expect("undamaged"),
             Some(HubInput::Lost) => self.hub.on_changes_dropped(),
+            Some(HubInput::Compacted(revision)) => self.unreleased = Some(revision),
             Some(HubInput::Replaced(mvcc)) => self.hub.replace_mvcc(mvcc),
             Some(HubInput::Fetched(fetched)) => self.hub.on_history_fetched(fetched).expect("undamaged"),
             Some(HubInput::Create(stream, spec)) => self.hub.create(stream, &spec, self.now),
@@ -168,6 +177,7 @@ impl Simulation {
             Some(HubInput::Unblock(stream)) => self.hub.unblock(stream),
             None => {}
         }
+        self.unreleased.take_if(|compacted| self.hub.release_history(*compacted, None, self.now));
         self.hub.tick(self.now);
         self.hub.flush_progress();
         if self.fetch.is_none() {
@@ -389,7 +399,10 @@ impl Simulation {
     }
 }
 
-/// Every second one leaves most revisions with several changes in the history.
+/// Every second one leaves most revisions with several changes in the history, and every second one retains it.
 fn random_hub(mvcc: &Arc<Mvcc>, limits: Limits, rng: &mut StdRng) -> Hub {
+    if rng.random() {
+        mvcc.retain_history();
+    }
     Hub::new(Arc::clone(mvcc), limits).with_revision_bytes_max(if rng.random() { 1 } else { usize::MAX })
 }
