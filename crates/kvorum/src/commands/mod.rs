@@ -297,7 +297,7 @@ async fn serve_member(
         let (own, tls) = (member.peer_status(), running.peer_tls.clone());
         let signal = tokio::select! {
             signal = wait_for_signal(&mut signals) => Some(signal),
-            () = wait_for_removal(own, &member_config.startup, tls, &state) => None,
+            () = wait_for_removal(own, member_config, tls, &state) => None,
         };
         running.stop().await;
         return Ok(signal);

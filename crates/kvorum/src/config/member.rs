@@ -29,6 +29,8 @@ pub(crate) struct MemberConfig {
     pub(crate) has_console: bool,
     /// `--standby-stale-reads=false`.
     pub(crate) refuses_stale_reads: bool,
+    /// `--force-new-cluster` as the next start will find it, even if a restart in place has ignored it.
+    pub(crate) has_force_flag: bool,
     pub(crate) audit: Option<audit::AuditSettings>,
     pub(crate) compact_hash_check: Option<Duration>,
     /// The limit that the budgets of `base` were fitted to.
@@ -65,6 +67,7 @@ impl From<Config> for MemberConfig {
                 (Some(backups.snapshots.clone()), backups.archive.clone());
         }
         Self {
+            has_force_flag: base.force_new_cluster,
             base,
             startup,
             admits_new_names: false,

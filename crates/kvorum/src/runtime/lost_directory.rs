@@ -5,9 +5,10 @@ use std::time::Duration;
 
 use bootstrap::decision::{LostDirectory, Reply};
 use bootstrap::{MemberStatus, StatusPoller};
-use startup::StartupSettings;
 use tokio::sync::watch;
 use types::{MemberCondition, NextStep};
+
+use crate::config::member::MemberConfig;
 
 /// The pause between two requests to one peer.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -15,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Returns when the member `own` was removed, and may exit.
 pub(crate) async fn wait_for_removal(
     own: MemberStatus,
-    settings: &StartupSettings,
+    MemberConfig { startup: settings, has_force_flag, .. }: &MemberConfig,
     tls: Option<Arc<tls::Client>>,
     condition: &watch::Sender<MemberCondition>,
 ) {
@@ -26,7 +27,7 @@ pub(crate) async fn wait_for_removal(
     loop {
         let urls = lost.urls_to_ask(&poller.answers());
         poller.ask(urls);
-        lost.would_force = settings.force_new_cluster && folder::has_wal(&settings.data_dir);
+        lost.would_force = *has_force_flag && folder::has_wal(&settings.data_dir);
         let answers = poller.answers();
         let Some(advice) = lost.reason_to_stay(&answers) else {
             return tracing::warn!(
