@@ -65,11 +65,12 @@ fn fenced_member_does_not_bootstrap_when_its_directory_is_moved() -> anyhow::Res
     cluster.spawn_member(1)?;
     expect_superseded(cluster.member_mut(1))?;
     lose_volumes(&mut cluster, &[0])?;
-    // The first process has restarted in place, and the second was fenced from its start.
-    for _ in 0..2 {
+    // The first process has restarted in place, and the second was fenced from its start. Only the first may have been
+    // called by its cluster, which is another reason to wait.
+    for reason in ["", "was removed from its data directory"] {
         let (member, aside) = (cluster.member(1).data_dir(), cluster.dir().join("aside"));
         fs::rename(&member, &aside)?;
-        expect_waiting(cluster.member_mut(1), "")?;
+        expect_waiting(cluster.member_mut(1), reason)?;
         cluster.kill_members(&[1])?;
         fs::rename(aside, member)?;
         cluster.spawn_member(1)?;
