@@ -70,6 +70,8 @@ pub struct Gateway {
     shared: Arc<GatewayState>,
     /// Created when the first listener is served, after it is known of which kind they are.
     connection_limit: Arc<OnceLock<Arc<ConnectionLimit>>>,
+    /// The connections that the limit of open files allows.
+    files_max: usize,
     /// The settings for the next connection.
     server: Arc<Mutex<auto::Builder<TokioExecutor>>>,
     send_budget: Arc<SendBudget>,
@@ -128,6 +130,7 @@ impl Gateway {
             send_budget: SendBudget::new(MemoryLimit::default(), shared.metrics.limits.evicted.clone()),
             shared: Arc::new(shared),
             connection_limit: Arc::default(),
+            files_max: usize::MAX,
             server: Arc::new(Mutex::new(connection_builder(&limits))),
             workers: workers.into(),
             is_monitor: false,
@@ -156,6 +159,12 @@ impl Gateway {
     #[must_use]
     pub fn with_socket_buffer_limit(self, limit: MemoryLimit) -> Self {
         Self { send_budget: SendBudget::new(limit, self.shared.metrics.limits.evicted.clone()), ..self }
+    }
+
+    /// Accepts no more than `connections`, because the process may not open more files. Must come before a listener is served.
+    #[must_use]
+    pub fn with_open_files_limit(self, connections: usize) -> Self {
+        Self { files_max: connections, ..self }
     }
 
     /// Sends spans of requests to a trace collector.
@@ -289,7 +298,13 @@ impl Gateway {
             } else {
                 ("client", limits.connections_max)
             };
-            ConnectionLimit::new(registry, kind, connections_max, metrics.limits.connections.clone())
+            ConnectionLimit::new(
+                registry,
+                kind,
+                connections_max,
+                self.files_max,
+                metrics.limits.connections.clone(),
+            )
         })
     }
 
@@ -449,9 +464,10 @@ impl Gateway {
         let service = service_fn(|request: Request<Incoming>| {
             let (shared, shutdown) = (Arc::clone(&self.shared), requests_shutdown.clone());
             let call = activity.begin_call(request_head_size(&request));
-            let crowded = self.connection_limit.get().filter(|limit| limit.is_nearly_reached());
-            let refusing = crowded.filter(|_| router::rejection::holds_connection(&request));
-            let is_refused_wait = refusing.inspect(|limit| limit.report_refused_wait()).is_some();
+            let wait_refusal = self.connection_limit.get().and_then(|limit| {
+                let advice = limit.shortage().filter(|_| router::rejection::holds_connection(&request));
+                advice.inspect(|advice| limit.report_refused_wait(advice))
+            });
             let needs_broken_connection = router::rejection::needs_broken_connection(&request);
             let connection = connection.clone();
             let tracer = if connection.is_monitor { None } else { self.tracer.clone() };
@@ -460,8 +476,8 @@ impl Gateway {
                 let mut response = if call.is_over_limit() {
                     shared.metrics.limits.calls.increment(1);
                     router::rejection::too_many_requests(&request)
-                } else if is_refused_wait {
-                    router::rejection::too_many_waits(&request)
+                } else if let Some(advice) = wait_refusal {
+                    router::rejection::too_many_waits(&request, advice)
                 } else if let Some(tracer) = &tracer {
                     Box::pin(dispatch_traced(tracer, &shared, request, &connection, &shutdown)).await
                 } else {

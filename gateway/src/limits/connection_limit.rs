@@ -8,16 +8,24 @@ use parking_lot::Mutex;
 use telemetry::{Counter, Gauge, Registry};
 use tokio::sync::Notify;
 
+use crate::limits::Limits;
+
 /// The minimum time between two warnings.
 const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 
 /// A quarter of the slots, and at most this many, are kept for requests that end by themselves.
 const RESERVED_MAX: usize = 1024;
+/// Of the slots that the limit of open files allows, only this many are kept: a wait needs more memory than an idle
+/// connection, but no more files.
+const RESERVED_FILES_MAX: usize = 16;
 
 /// The limit for all listeners of one kind.
 pub(crate) struct ConnectionLimit {
     taken: AtomicUsize,
+    /// The connections that [`Limits`] allow, which follow the memory limit.
     connections_max: AtomicUsize,
+    /// The connections that the limit of open files allows.
+    files_max: usize,
     released: Notify,
     listener: &'static str,
     open: Gauge,
@@ -37,12 +45,14 @@ impl ConnectionLimit {
         registry: &Registry,
         listener: &'static str,
         connections_max: usize,
+        files_max: usize,
         reached: Counter,
     ) -> Arc<Self> {
         let gauge = |name, help| registry.gauge(name, help, &[("listener", listener)]);
         let limit = Self {
             taken: AtomicUsize::new(0),
             connections_max: AtomicUsize::new(0),
+            files_max,
             released: Notify::new(),
             listener,
             shown_max: gauge(
@@ -60,20 +70,34 @@ impl ConnectionLimit {
     /// Connections beyond it stay open.
     pub(crate) fn set_max(&self, connections: usize) {
         self.connections_max.store(connections, Ordering::Relaxed);
-        self.shown_max.set(connections as f64);
+        self.shown_max.set(self.slots() as f64);
         self.released.notify_waiters();
     }
 
-    /// Whether only the reserved slots are left.
-    pub(crate) fn is_nearly_reached(&self) -> bool {
-        let connections_max = self.connections_max.load(Ordering::Relaxed);
-        self.taken.load(Ordering::Relaxed) > connections_max - (connections_max / 4).min(RESERVED_MAX)
+    fn slots(&self) -> usize {
+        self.connections_max.load(Ordering::Relaxed).min(self.files_max)
+    }
+
+    /// If only the reserved slots are left: the limit that causes it, and what helps.
+    pub(crate) fn shortage(&self) -> Option<&'static str> {
+        let (taken, connections_max) =
+            (self.taken.load(Ordering::Relaxed), self.connections_max.load(Ordering::Relaxed));
+        let is_near = |slots: usize, reserved_max| taken > slots - (slots / 4).min(reserved_max);
+        if is_near(self.files_max, RESERVED_FILES_MAX) {
+            Some("raise this one's limit of open files (LimitNOFILE= or 'ulimit -n')")
+        } else if !is_near(connections_max, RESERVED_MAX) {
+            None
+        } else if connections_max < Limits::default().connections_max {
+            Some("raise this one's memory limit")
+        } else {
+            Some("use HTTP/2, because this one is near the fixed maximum of connections")
+        }
     }
 
     /// Waits until another connection may be accepted.
     pub(crate) async fn acquire(self: &Arc<Self>) -> ConnectionSlot {
         loop {
-            let (released, limit) = (self.released.notified(), self.connections_max.load(Ordering::Relaxed));
+            let (released, limit) = (self.released.notified(), self.slots());
             let one_more = |taken| (taken < limit).then_some(taken + 1);
             if self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_ok() {
                 return ConnectionSlot { limit: Arc::clone(self), is_open: false };
@@ -82,6 +106,7 @@ impl ConnectionLimit {
                 tracing::warn!(
                     listener = self.listener,
                     limit,
+                    advice = self.shortage().filter(|_| self.listener == "client"),
                     "reached the limit of connections; new ones wait until others are closed"
                 );
             }
@@ -89,12 +114,12 @@ impl ConnectionLimit {
         }
     }
 
-    pub(crate) fn report_refused_wait(&self) {
+    pub(crate) fn report_refused_wait(&self, advice: &str) {
         if self.count_and_is_warning_due() {
             tracing::warn!(
-                limit = self.connections_max.load(Ordering::Relaxed),
-                "the limit of connections is near, so new waits and watches over HTTP/1 are refused; raise the memory limit, \
-                 or spread the clients over the members"
+                limit = self.slots(),
+                "the limit of connections is near, so new waits and watches over HTTP/1 are refused; use another member, \
+                 or {advice}"
             );
         }
     }
@@ -124,5 +149,28 @@ impl Drop for ConnectionSlot {
         self.limit.open.decrement(f64::from(u8::from(self.is_open)));
         self.limit.taken.fetch_sub(1, Ordering::Relaxed);
         self.limit.released.notify_waiters();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn shortage_names_the_limit_that_is_reached_first() {
+        for (connections, files, served, cause) in [
+            (20_000, 480, 464, "open files"),
+            (4096, 480, 464, "open files"),
+            (4096, 4000, 3072, "memory limit"),
+            (20_000, usize::MAX, 18_976, "fixed maximum"),
+        ] {
+            let registry = Registry::new();
+            let reached = registry.counter("reached_total", "Refusals.", &[]);
+            let limit = ConnectionLimit::new(&registry, "client", connections, files, reached);
+            limit.taken.store(served, Ordering::Relaxed);
+            assert_eq!(limit.shortage(), None);
+            limit.taken.store(served + 1, Ordering::Relaxed);
+            assert!(limit.shortage().is_some_and(|advice| advice.contains(cause)), "{cause}");
+        }
     }
 }

@@ -63,9 +63,8 @@ pub(crate) fn holds_connection<B>(request: &Request<B>) -> bool {
 }
 
 /// The response to such a request if the remaining connections are reserved.
-pub(crate) fn too_many_waits<B>(request: &Request<B>) -> Response<Body> {
-    let text =
-        "kvorum: too many connections for another wait; use another member, or raise this one's memory limit";
+pub(crate) fn too_many_waits<B>(request: &Request<B>, advice: &str) -> Response<Body> {
+    let text = format!("kvorum: too many connections for another wait; use another member, or {advice}");
     closing(request, respond(request, &RpcError::new(Code::Unavailable, text)))
 }
 

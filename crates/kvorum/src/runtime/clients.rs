@@ -43,7 +43,9 @@ impl ClientPorts {
         let workers =
             thread::available_parallelism().map_or(2, usize::from).min(fitting.clamp(2, WORKERS_MAX));
         let workers = Workers::start((0..workers).map(|number| format!("worker-{number}")))?;
-        let (limits, is_open) = (client_limits(&config.gateway_limits), watch::Sender::new(false));
+        let (limits, is_open) = (config.gateway_limits, watch::Sender::new(false));
+        let files = rlimit::client_connections_max();
+        let monitor_files = gateway::Limits { connections_max: files, ..limits }.metrics_connections_max();
         let gateway = || {
             Gateway::without_member(
                 config.limits.request_bytes_max,
@@ -55,6 +57,7 @@ impl ClientPorts {
             .with_condition(options.condition.clone())
         };
         let clients = gateway()
+            .with_open_files_limit(files.saturating_sub(monitor_files).max(1))
             .with_socket_buffer_limit(memory_limit)
             .with_tracer(tracer)
             .with_audit_log(options.audit.clone())
@@ -63,7 +66,8 @@ impl ClientPorts {
         let clients = if has_console { clients.with_console() } else { clients };
         let clients =
             if member_config.refuses_stale_reads { clients.without_stale_standby_reads() } else { clients };
-        let monitors = gateway().for_metrics().with_client_queue_metrics(&clients);
+        let monitors =
+            gateway().for_metrics().with_open_files_limit(monitor_files).with_client_queue_metrics(&clients);
         let gateways = [clients, monitors];
         Ok(Self {
             gateways,
@@ -120,12 +124,4 @@ impl ClientPorts {
         self.stop.send_replace(true);
         while self.listeners.join_next().await.is_some() {}
     }
-}
-
-/// The limits for clients, which also depend on the limit of open files.
-pub(super) fn client_limits(limits: &gateway::Limits) -> gateway::Limits {
-    let descriptors = rlimit::client_connections_max();
-    let monitors_max = gateway::Limits { connections_max: descriptors, ..*limits }.metrics_connections_max();
-    let connections_max = limits.connections_max.min(descriptors.saturating_sub(monitors_max).max(1));
-    gateway::Limits { connections_max, ..*limits }
 }

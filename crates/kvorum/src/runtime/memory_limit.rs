@@ -9,7 +9,7 @@ use stdx::MemoryLimit;
 use tokio::task::spawn_blocking;
 
 use crate::config::memory::MemoryBudgets;
-use crate::runtime::{allocator, clients};
+use crate::runtime::allocator;
 
 /// The kernel announces no change of a limit.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -31,12 +31,14 @@ pub(super) async fn follow(
             allocator::fit_to_limit(limit);
             let (database_bytes, queues) = budgets.fit(limit);
             member.fit_memory(database_bytes);
+            // The allocator has no timer: an idle member would keep what its caches have freed.
+            mimalloc::collect(false);
             (database_bytes, queues)
         };
         let Ok((database_bytes, queues)) = spawn_blocking(refit).await else { return };
         if fitted != (database_bytes, queues) {
             fitted = (database_bytes, queues);
-            gateway.set_memory_limits(clients::client_limits(&queues));
+            gateway.set_memory_limits(queues);
             // What was freed under the old limit would otherwise wait for its delay.
             mimalloc::collect(true);
             log_budgets(limit.bytes().unwrap_or(0), database_bytes, &queues);
