@@ -38,8 +38,9 @@ pub enum Code {
 /// The beginning of the refusals for lack of memory, whose texts have figures.
 const NO_MEMORY_PREFIX: &str = "kvorum: not enough memory";
 
-const V2_ROOT_REQUIRED: &str = "kvorum: permission denied: only v2 has users, so this call needs a root of v2; use `kvorumctl --user`, or start \
-                                the members with --require-v2-root=false";
+const V2_ROOT_REQUIRED: &str = "kvorum: permission denied: only v2 has users, so this call needs a root of v2; use `kvorumctl --user`; \
+                                etcdctl cannot send a v2 password, and needs a client certificate with the common name of a root of v2; \
+                                --require-v2-root=false on the members admits everybody to this call, and so to all v2 data";
 
 macro_rules! api_errors {
     ($($(#[$doc:meta])* $name:ident = $code:ident, $text:literal;)*) => {

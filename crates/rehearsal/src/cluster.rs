@@ -129,8 +129,8 @@ impl EtcdCluster {
     pub(crate) async fn check_v2_users(&self, report: &mut CheckReport) {
         let page = self.source.client.http_get("/v2/auth/enable", None, Some(CALL_TIMEOUT)).await;
         if page.is_ok_and(|page| page.body.starts_with(br#"{"enabled":true"#)) {
-            let text = "v2 has users, and Kvorum's snapshots have its data. Unless v3 has users too, give backup jobs a root of v2, or set \
-                        --require-v2-root=false";
+            let text = "v2 has users, and Kvorum's snapshots have its data. Unless v3 has users too, give backup jobs a root of v2: \
+                        with `kvorumctl --user`, or for etcdctl as a client certificate. --require-v2-root=false admits everybody";
             report.add(CheckOutcome::Warning, "users", text);
         }
     }

@@ -280,7 +280,9 @@ fn every_route_has_a_row() {
 fn backups_without_credentials_need_the_flag_or_the_members_schedule() -> anyhow::Result<()> {
     let mut cluster = start(true, false, &[])?;
     let refused = ctl(&cluster, "snapshot save DIR/s.db").err().context("it is saved")?;
-    ensure!(format!("{refused:#}").contains("--require-v2-root=false"), "{refused:#}");
+    for advice in ["kvorumctl --user", "client certificate", "--require-v2-root=false", "admits everybody"] {
+        ensure!(format!("{refused:#}").contains(advice), "{refused:#}");
+    }
     cluster.kill_members(&[0])?;
     cluster.member_mut(0).setup.flags.push("--snapshot-dir=backups".to_owned());
     cluster.restart(0)?;
