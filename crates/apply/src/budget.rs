@@ -32,6 +32,8 @@ pub struct MemoryBudget {
     pub old_level_spill_bytes: usize,
     /// Called after rows were written early. It may block.
     pub on_spill: SpillHook,
+    /// Called when changes reach the size for a spill. They are still held up to the size that it returns.
+    pub measure_spill_threshold: Arc<dyn Fn() -> usize + Send + Sync>,
     pub(crate) limit_bytes: usize,
 }
 
@@ -46,7 +48,13 @@ impl MemoryBudget {
     pub fn for_member(limit: Option<u64>) -> Self {
         let limit_bytes = limit.and_then(|bytes| bytes.try_into().ok()).unwrap_or(usize::MAX);
         let old_level_spill_bytes = (limit_bytes / OLD_LEVEL_SPILL_DIVISOR).max(SPILL_BYTES);
-        Self { spill_bytes: SPILL_BYTES, old_level_spill_bytes, on_spill: Arc::new(|_| {}), limit_bytes }
+        Self {
+            spill_bytes: SPILL_BYTES,
+            old_level_spill_bytes,
+            on_spill: Arc::new(|_| {}),
+            measure_spill_threshold: Arc::new(|| 0),
+            limit_bytes,
+        }
     }
 
     /// For a database that is discarded after a crash, so that its level does not matter.

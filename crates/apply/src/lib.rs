@@ -310,6 +310,7 @@ impl StateMachine {
         let mut writer = self.mvcc.begin_write();
         let MemoryBudget { spill_bytes, old_level_spill_bytes, .. } = self.budget;
         writer.spill_above(if level < SPILL_LEVEL { old_level_spill_bytes } else { spill_bytes }, &on_spill);
+        writer.defer_spill(&*self.budget.measure_spill_threshold);
         let mut position = self.position;
         let mut outcomes = Vec::new();
         let mut fingerprint = self.fingerprint;

@@ -84,7 +84,7 @@ impl Mvcc {
         read: impl FnOnce(Vec<IndexPart<'_>>) -> Vec<Result<LoadedIndexPart, OpenError>>,
         leased: &mut dyn FnMut(LeaseId, &[u8]),
     ) -> Result<Self, OpenError> {
-        uncommitted::remove_rows(&store)?;
+        uncommitted::remove_uncommitted_rows(&store, &|_| {})?;
         let state = load_state(&store, index_cache, parts_max, read)?;
         key_index_cache::for_each_leased_key(&state.index, leased);
         Ok(Self::from_state(ValueCache::new(store.value_cache_bytes()), store, state))

@@ -64,6 +64,7 @@ pub use page::{Page, PageLimits};
 pub use physical_compaction::CompactionStepResult;
 pub use prefix_sample::{PrefixSample, SpaceUsage};
 pub use row::ChangeTag;
+pub use uncommitted::remove_uncommitted_rows;
 pub use unordered_import::Importer;
 pub use version::{RevisionState, Version, VersionData, read_revision_state, stored_revision};
 pub use writer::{KeyEdit, LeaseMove, Writer};

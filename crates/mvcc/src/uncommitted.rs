@@ -33,8 +33,9 @@ pub(crate) fn read_revision(snapshot: &ReadSnapshot<'_>) -> Result<(Revision, bo
     Ok((Revision(revision), false))
 }
 
-/// Removes the rows of a writer that a crash has interrupted. The log has its entries.
-pub(crate) fn remove_rows(store: &Store) -> Result<(), OpenError> {
+/// Removes the rows of a writer that a crash has interrupted. The log has its entries. Opening the keyspace does that too,
+/// but here `on_write` is called after each batch, and may block.
+pub fn remove_uncommitted_rows(store: &Store, on_write: &dyn Fn(&Store)) -> Result<(), OpenError> {
     let snapshot = store.snapshot();
     let (revision, true) = read_revision(&snapshot)? else { return Ok(()) };
     let (mut changes, mut batch, mut version) =
@@ -46,6 +47,7 @@ pub(crate) fn remove_rows(store: &Store) -> Result<(), OpenError> {
         batch.delete(Family::Revisions, row_key);
         if batch.size_bytes() >= BATCH_BYTES {
             store.write(std::mem::replace(&mut batch, store.batch()))?;
+            on_write(store);
         }
         changes.step();
     }

@@ -283,12 +283,15 @@ impl Member {
     }
 
     fn flush_on_shutdown(&self, replicated: &ReplicatedState) {
-        match replicated.store.flush() {
+        // The last free space of a disk is for reclaiming, and the log has everything.
+        let (free, _) = replicated.store.disk_space();
+        match replicated.store.flush_if_fits(free / 4 * 3) {
+            Ok(false) => tracing::info!("the disk is short of space, so the next start replays the log"),
             Err(error) => tracing::error!(
                 error = error_chain(&error),
                 "the database was not flushed; the next start replays the log"
             ),
-            Ok(()) => match &self.databases {
+            Ok(true) => match &self.databases {
                 Some(databases) if replicated.store.size_bytes() >= self.settings.inventory_bytes_min => {
                     key_index_cache::write_on_shutdown(databases.live_dir(), replicated);
                 }

@@ -99,6 +99,11 @@ impl MemoryGauge {
         available.saturating_sub(DEFAULT_BUDGETS_BYTES)
     }
 
+    /// The memory that the machine has available. The limit of a hidden parent cgroup may be lower.
+    pub fn available_bytes_max() -> Option<u64> {
+        Some(field(&read_file("/proc/meminfo".as_ref())?, "MemAvailable:")? << 10)
+    }
+
     fn measure(&self, cgroups: &[LimitedCgroup], read: ReadFile<'_>) -> Option<f64> {
         let limit = cgroups.iter().map(|cgroup| cgroup.limit).fold(self.limit.bytes()?, u64::min) as f64;
         let own = read("/proc/self/status".as_ref()).and_then(|status| field(&status, "RssAnon:"));

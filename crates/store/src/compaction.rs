@@ -15,14 +15,21 @@ const STEP_BYTES: usize = 1 << 30;
 /// What one step, or one of RocksDB's own compactions, writes at most: the step and its upper levels.
 pub(crate) const OUTPUT_BYTES_MAX: u64 = STEP_BYTES as u64 * 3 / 2;
 
+/// Files that overlap each other, and no other file.
+struct FileGroup {
+    span: Span,
+    bytes: u64,
+    /// Whether they have anything to merge or to drop.
+    gains: bool,
+}
+
 impl Store {
     /// Whether every compaction of a family fits into `free_bytes`.
     pub fn has_space_to_compact(&self, family: Family, free_bytes: u64) -> bool {
         self.family_bytes(family).min(OUTPUT_BYTES_MAX) <= free_bytes
     }
 
-    /// Pauses RocksDB's own compactions of the families for which `free_bytes` may be too little, and resumes the others.
-    pub fn limit_compactions(&self, free_bytes: u64) {
+    pub(crate) fn pause_compactions_above(&self, free_bytes: u64) {
         for (family, paused) in Family::ALL.into_iter().zip(&self.compactions_paused) {
             let was_paused = paused.load(Ordering::Relaxed);
             // Resuming needs some more space, so that this does not change constantly.
@@ -42,23 +49,50 @@ impl Store {
     /// The smallest spans that can be compacted apart from each other, because no file has rows of two. Spans in which
     /// nothing can be gained are left out.
     pub fn smallest_compaction_steps(&self, family: Family) -> Result<Vec<Span>, StoreError> {
+        Ok(self
+            .file_groups(family)?
+            .into_iter()
+            .filter(|group| group.gains)
+            .map(|group| group.span)
+            .collect())
+    }
+
+    fn file_groups(&self, family: Family) -> Result<Vec<FileGroup>, StoreError> {
         let mut files = self.database().live_files().map_err(StoreError::Read)?;
         files.retain(|file| file.column_family_name == family.name());
         files.sort_by(|one, other| one.start_key.cmp(&other.start_key));
-        // Each span with whether it has anything to merge or to drop.
-        let mut steps: Vec<(Span, bool)> = Vec::new();
-        for LiveFile { start_key, end_key, num_deletions, .. } in files {
+        let mut groups: Vec<FileGroup> = Vec::new();
+        for LiveFile { start_key, end_key, num_deletions, size, .. } in files {
             // The smallest possible key after the file's last key.
-            let upper = end_key.map(|end| [&end[..], &[0]].concat());
-            match steps.last_mut() {
-                Some((span, gains)) if start_key < span.upper => {
-                    span.upper = span.upper.take().max(upper);
-                    *gains = true;
+            let (upper, bytes) = (end_key.map(|end| [&end[..], &[0]].concat()), size as u64);
+            match groups.last_mut() {
+                Some(group) if start_key < group.span.upper => {
+                    group.span.upper = group.span.upper.take().max(upper);
+                    (group.bytes, group.gains) = (group.bytes + bytes, true);
                 }
-                _ => steps.push((Span { lower: start_key, upper }, num_deletions > 0)),
+                _ => groups.push(FileGroup {
+                    span: Span { lower: start_key, upper },
+                    bytes,
+                    gains: num_deletions > 0,
+                }),
             }
         }
-        Ok(steps.into_iter().filter_map(|(span, gains)| gains.then_some(span)).collect())
+        Ok(groups)
+    }
+
+    /// What the cheapest compaction writes that frees at least `gain_min` bytes of a family. `None` if that exceeds `bytes_max`.
+    pub fn cheapest_compaction_bytes(
+        &self,
+        family: Family,
+        gain_min: u64,
+        bytes_max: u64,
+    ) -> Result<Option<u64>, StoreError> {
+        let mut cheapest = None;
+        for group in self.file_groups(family)?.iter().filter(|group| group.bytes >= gain_min) {
+            let bytes_max = cheapest.unwrap_or(bytes_max).min(group.bytes - gain_min);
+            cheapest = self.live_bytes(family, &group.span, bytes_max)?.or(cheapest);
+        }
+        Ok(cheapest)
     }
 
     /// Whether the live rows of a span, which a compaction writes again, fit into `free_bytes` without compression.
@@ -69,17 +103,27 @@ impl Store {
         span: &Span,
         free_bytes: u64,
     ) -> Result<bool, StoreError> {
+        Ok(self.live_bytes(family, span, free_bytes)?.is_some())
+    }
+
+    /// `None` if they exceed `bytes_max`.
+    fn live_bytes(&self, family: Family, span: &Span, bytes_max: u64) -> Result<Option<u64>, StoreError> {
         const ROW_OVERHEAD_BYTES: usize = 16;
         let snapshot = self.snapshot();
         let (mut cursor, mut bytes) = (snapshot.scan_bulk(family, span), 0);
         while let Some((key, value)) = cursor.row() {
             bytes += (key.len() + value.len() + ROW_OVERHEAD_BYTES) as u64;
-            if bytes > free_bytes {
-                return Ok(false);
+            if bytes > bytes_max {
+                return Ok(None);
             }
             cursor.step();
         }
-        cursor.finish().map(|()| true)
+        cursor.finish().map(|()| Some(bytes))
+    }
+
+    /// Whether a [`Self::read_only_view`] exists, for which a compaction also writes removed rows again.
+    pub fn has_read_only_view(&self) -> bool {
+        std::sync::Arc::strong_count(&self.db) > 1
     }
 
     /// How many flushes and compactions have failed. [`Self::compact`] itself does not report that.

@@ -1,16 +1,25 @@
-//! Flushes on a disk that is almost full. After a flush has failed, RocksDB refuses all writes, so none may start that
-//! does not fit. The rows stay in memory meanwhile, and the caller's WAL has them.
+//! The size of a flush, for a disk that is almost full.
+//!
+//! Removing a row writes a tombstone with its key, and no space is freed before that is flushed. For small values, the
+//! tombstones are about as large as the rows. But a flush drops those that a range tombstone covers.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use rocksdb::perf::{PerfContext, PerfMetric};
 use rocksdb::{ReadOptions, ReadTier};
 
-use crate::options::PAUSED_MEMTABLES_BYTES;
-use crate::{Cursor, Direction, Family, Span, Store, StoreError};
+use crate::{Cursor, Direction, Family, ReadStats, Span, Store, StoreError};
 
 /// What a row takes in a file beside its key and value, at most: lengths, sequence number, and its share of the filter,
 /// the index and the block's trailer.
 const ROW_OVERHEAD_BYTES: u64 = 20;
+/// A range tombstone replaces at least this many tombstones, because many of them make reads slow.
+const COVERED_TOMBSTONES_MIN: u64 = 512;
+/// The families of the v3 history. They have no other range tombstones.
+const COVERED_FAMILIES: [Family; 2] = [Family::Keys, Family::Revisions];
+
+/// The first key of a range, and the key after its end.
+type Bounds = (Vec<u8>, Vec<u8>);
 
 /// The longest key that a batch removes, for each family.
 #[derive(Clone, Copy, Default)]
@@ -32,17 +41,42 @@ impl DeletedKeyLengths {
 }
 
 impl Store {
-    /// Pauses RocksDB's own flushes and [`Self::start_background_flush`] while full memtables may not fit into `free_bytes`, and
-    /// resumes them otherwise. During a pause the memtables outgrow their limit, so the caller must limit its writes.
-    pub fn pause_flushes_if_disk_low(&self, free_bytes: u64) {
-        let limit = self.current_options().memtables_bytes();
-        let fits = self.unflushed_bytes().max(limit as u64) <= free_bytes;
-        self.budget.buffers.set_buffer_size(if fits { limit } else { PAUSED_MEMTABLES_BYTES });
+    /// Covers long runs of tombstones in the v3 history with range tombstones. This reads all its rows, and changes none.
+    pub fn coalesce_tombstones(&self) -> Result<(), StoreError> {
+        for family in COVERED_FAMILIES {
+            for (lower, upper) in ReadStats::measure(|| self.find_tombstone_runs(family)).0? {
+                let mut batch = self.batch();
+                batch.delete_range(family, &lower, &upper);
+                // A row may have been written there since the search.
+                let _writing = self.check_space();
+                let rows =
+                    self.scan(family, &Span { lower: Some(lower), upper: Some(upper) }, Direction::Forward);
+                rows.finish()?;
+                if rows.key().is_none() {
+                    self.db.write_opt(batch.into_inner(), &self.write_options).map_err(StoreError::Write)?;
+                }
+            }
+        }
+        Ok(())
     }
 
-    /// Whether [`Self::pause_flushes_if_disk_low`] has paused flushes.
-    pub fn are_flushes_paused(&self) -> bool {
-        self.budget.buffers.get_buffer_size() == PAUSED_MEMTABLES_BYTES
+    /// The gaps between two rows that have many tombstones.
+    fn find_tombstone_runs(&self, family: Family) -> Result<Vec<Bounds>, StoreError> {
+        let (snapshot, counters) = (self.snapshot(), PerfContext::default());
+        let mut cursor = snapshot.scan_bulk(family, &Span::default());
+        let (mut runs, mut lower, mut skipped) = (Vec::new(), Vec::new(), 0);
+        loop {
+            let before =
+                std::mem::replace(&mut skipped, counters.metric(PerfMetric::InternalDeleteSkippedCount));
+            if skipped - before >= COVERED_TOMBSTONES_MIN {
+                let upper = cursor.key().map_or_else(|| vec![u8::MAX; lower.len() + 1], <[u8]>::to_vec);
+                runs.push((lower.clone(), upper));
+            }
+            let Some(key) = cursor.key() else { return cursor.finish().map(|()| runs) };
+            key.clone_into(&mut lower);
+            lower.push(0);
+            cursor.step();
+        }
     }
 
     /// An upper bound for what a flush writes. It is much less than [`Self::unflushed_bytes`] if rows were removed or
@@ -55,25 +89,30 @@ impl Store {
         }
         let mut bytes = 0;
         for (family, longest) in Family::ALL.into_iter().zip(&self.deleted_key_bytes_max) {
-            let mut read = ReadOptions::default();
-            read.set_read_tier(ReadTier::Memtable);
-            let mut cursor = Cursor::new(
-                self.database(),
-                self.cf_handle(family),
-                &Span::default(),
-                Direction::Forward,
-                read,
-            );
-            while let Some((key, value)) = cursor.row() {
-                bytes += (key.len() + value.len()) as u64 + ROW_OVERHEAD_BYTES;
-                cursor.step();
-            }
-            cursor.finish()?;
-            let removals = self.int_property(family, "rocksdb.num-deletes-active-mem-table")
+            let (row_bytes, uncovered) = ReadStats::measure(|| self.measure_memtables(family)).0?;
+            let mut removals = self.int_property(family, "rocksdb.num-deletes-active-mem-table")
                 + self.int_property(family, "rocksdb.num-deletes-imm-mem-tables");
-            bytes += removals * (longest.load(Ordering::Relaxed) + ROW_OVERHEAD_BYTES);
+            if COVERED_FAMILIES.contains(&family) {
+                // A range tombstone has two keys.
+                removals = removals.min(uncovered + 2 * removals.div_ceil(COVERED_TOMBSTONES_MIN));
+            }
+            bytes += row_bytes + removals * (longest.load(Ordering::Relaxed) + ROW_OVERHEAD_BYTES);
         }
         Ok(bytes.min(unflushed))
+    }
+
+    /// The bytes of the live rows in the memtables, and the number of tombstones that no range tombstone covers.
+    fn measure_memtables(&self, family: Family) -> Result<(u64, u64), StoreError> {
+        let (mut read, mut bytes) = (ReadOptions::default(), 0);
+        read.set_read_tier(ReadTier::Memtable);
+        let mut cursor =
+            Cursor::new(self.database(), self.cf_handle(family), &Span::default(), Direction::Forward, read);
+        while let Some((key, value)) = cursor.row() {
+            bytes += (key.len() + value.len()) as u64 + ROW_OVERHEAD_BYTES;
+            cursor.step();
+        }
+        cursor.finish()?;
+        Ok((bytes, PerfContext::default().metric(PerfMetric::InternalDeleteSkippedCount)))
     }
 }
 
@@ -82,6 +121,30 @@ mod tests {
 
     use super::*;
     use crate::Options;
+
+    #[test]
+    fn coalesced_tombstones_take_no_space_and_remove_no_live_row() {
+        let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
+        store.pause_flushes_if_disk_low(0);
+        store.limit_compactions(0);
+        let key = |row: u32| [&row.to_be_bytes()[..], &[7; 100]].concat();
+        let kept = [1000, 1001, 1010, 15_000];
+        let mut batch = store.batch();
+        (0..20_000).for_each(|row| batch.put(Family::Keys, &key(row), b"v"));
+        store.write(batch).expect("written");
+        store.flush().expect("flushed");
+        let (before, mut batch) = (store.size_bytes(), store.batch());
+        (0..20_000).filter(|row| !kept.contains(row)).for_each(|row| batch.delete(Family::Keys, &key(row)));
+        store.write(batch).expect("written");
+        assert!(store.flush_bytes_max().expect("readable") > 2_000_000);
+
+        store.coalesce_tombstones().expect("covered");
+        let bound = store.flush_bytes_max().expect("readable");
+        store.flush().expect("flushed");
+        assert!(bound < 20_000 && store.size_bytes() - before <= bound, "{bound}");
+        let rows = (0..20_000).filter(|row| store.get(Family::Keys, &key(*row)).expect("readable").is_some());
+        assert_eq!(rows.collect::<Vec<_>>(), kept);
+    }
 
     #[test]
     fn paused_flushes_write_nothing_and_flush_estimate_excludes_deleted_rows() {

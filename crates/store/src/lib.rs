@@ -13,6 +13,7 @@ mod compaction;
 mod cursor;
 #[doc(hidden)]
 mod deprecated;
+mod disk_space;
 mod family;
 mod flush;
 mod ingest;
@@ -85,27 +86,28 @@ pub struct Store {
     deleted_key_bytes_max: [AtomicU64; Family::ALL.len()],
     // For each family, whether RocksDB's own compactions are paused.
     compactions_paused: [AtomicBool; Family::ALL.len()],
+    respects_free_space: bool,
+    space: Mutex<disk_space::SpaceState>,
     // Must live as long as the database, which uses it.
     budget: options::MemoryBudget,
 }
 
 /// A function that opens the database in a directory with the given families.
 type OpenDatabaseFn = fn(&rocksdb::Options, &Path, Vec<ColumnFamilyDescriptor>) -> Result<DB, rocksdb::Error>;
+const OPEN_WRITABLE: OpenDatabaseFn =
+    |options, path, families| DB::open_cf_descriptors(options, path, families);
 
 impl Store {
     /// Opens or creates the database in `path`.
     pub fn open(path: &Path, options: &Options) -> Result<Self, StoreError> {
-        Self::open_with_free_space(path, options, u64::MAX)
+        Self::open_with_fn(path, options, false, OPEN_WRITABLE)
     }
 
-    /// Like [`Self::open`]. If a compaction may not fit into `free_bytes`, none runs until [`Self::limit_compactions`] allows it.
-    pub fn open_with_free_space(path: &Path, options: &Options, free_bytes: u64) -> Result<Self, StoreError> {
-        Self::open_with_fn(
-            path,
-            options,
-            free_bytes < compaction::OUTPUT_BYTES_MAX,
-            |options, path, families| DB::open_cf_descriptors(options, path, families),
-        )
+    /// Like [`Self::open`], for a caller that has its own WAL. Flushes and compactions that may not fit on the disk are paused,
+    /// until [`Self::pause_flushes_if_disk_low`] and [`Self::limit_compactions`] find room for them.
+    pub fn open_within_free_space(path: &Path, options: &Options) -> Result<Self, StoreError> {
+        let is_short = disk_space::measure(path).0 < compaction::OUTPUT_BYTES_MAX;
+        Ok(Self { respects_free_space: true, ..Self::open_with_fn(path, options, is_short, OPEN_WRITABLE)? })
     }
 
     /// For tests: opens or creates the database among the files of [`Options::in_memory`].
@@ -160,6 +162,8 @@ impl Store {
             deleted_key_bytes_max: Default::default(),
             quota_state: Mutex::default(),
             compactions_paused: Default::default(),
+            respects_free_space: false,
+            space: Mutex::default(),
             budget,
         }
     }
@@ -189,6 +193,7 @@ impl Store {
     /// If the store is the result of [`Store::read_only_view`].
     pub fn write(&self, batch: Batch<'_>) -> Result<(), StoreError> {
         assert!(self.frozen.is_none(), "a frozen store is read-only");
+        let _writing = self.check_space();
         batch.deleted.merge_into_maxima(&self.deleted_key_bytes_max);
         self.written.fetch_add(batch.size_bytes() as u64, Ordering::Relaxed);
         let put_bytes = batch.put_bytes;
@@ -241,6 +246,7 @@ impl Store {
     /// Starts writing all data in memory to files in the background. Does not guarantee durability when it returns.
     /// Does nothing while flushes are paused.
     pub fn start_background_flush(&self) -> Result<(), StoreError> {
+        drop(self.check_space());
         if self.are_flushes_paused() { Ok(()) } else { self.flush_families(false) }
     }
 

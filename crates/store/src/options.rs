@@ -20,8 +20,8 @@ const DELETION_RATIO: f64 = 0.5;
 /// memtable.
 const MEMTABLES_DIVISOR: usize = 4;
 const MEMTABLES_BYTES_MAX: usize = 64 << 20;
-/// The limit of the memtables while the disk has no space for them.
-pub(crate) const PAUSED_MEMTABLES_BYTES: usize = 1 << 30;
+/// The limit of the memtables while the disk has no space for them. It is the most that RocksDB accepts.
+pub(crate) const PAUSED_MEMTABLES_BYTES: usize = 64 << 30;
 /// Memtables grow in steps of an eighth of their limit, but of at most this many bytes.
 const ARENA_BLOCK_BYTES_MAX: usize = 1 << 20;
 

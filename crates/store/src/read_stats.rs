@@ -16,8 +16,8 @@ pub struct ReadStats {
 }
 
 impl ReadStats {
-    /// Runs `work` and counts its cost. Counting is per thread and slows reads down slightly, so use it only in tests
-    /// and experiments. Calls must not be nested.
+    /// Runs `work` and counts its cost. Counting is per thread and slows reads down slightly, so do not use it
+    /// for requests. Calls must not be nested.
     pub fn measure<T>(work: impl FnOnce() -> T) -> (T, Self) {
         let mut context = PerfContext::default();
         set_perf_stats(PerfStatsLevel::EnableCount);

@@ -35,6 +35,9 @@ type OnSpill<'a> = &'a (dyn Fn(Vec<LeaseMove>) + Sync);
 #[derive(Default)]
 pub(super) struct Spill<'a> {
     budget: Option<(usize, OnSpill<'a>)>,
+    /// Asked once, when the budget is reached, for the size from which the first spill is really needed.
+    measure_threshold: Option<&'a (dyn Fn() -> usize + Sync)>,
+    threshold: usize,
     /// Held from the first spill on.
     lock: Option<RwLockWriteGuard<'a, ()>>,
     /// The published keys that were deleted since then, and are not in the overlay.
@@ -48,6 +51,12 @@ impl<'a> Writer<'a> {
     /// moves so far, and may block. A writer that has spilled must be published, or the keyspace opened again.
     pub fn spill_above(&mut self, bytes_max: usize, on_spill: OnSpill<'a>) {
         self.spill.budget = Some((bytes_max, on_spill));
+    }
+
+    /// Puts the first spill off until [`Self::unstaged_bytes`] also reaches the result of `measure_threshold`, which is only
+    /// called when the writer would spill otherwise.
+    pub fn defer_spill(&mut self, measure_threshold: &'a (dyn Fn() -> usize + Sync)) {
+        self.spill.measure_threshold = Some(measure_threshold);
     }
 
     /// The memory for the changes that are not in a batch yet, and for their rows.
@@ -82,6 +91,12 @@ impl<'a> Writer<'a> {
             return Ok(());
         }
         if !self.has_spilled() {
+            if let Some(measure) = self.spill.measure_threshold.take() {
+                self.spill.threshold = measure();
+            }
+            if self.unstaged_bytes < self.spill.threshold {
+                return Ok(());
+            }
             self.spill.lock = Some(self.mvcc.spill_lock.write());
             let (key, record) = uncommitted::open_revision_row(self.base);
             let mut batch = self.mvcc.store.batch();

@@ -158,16 +158,15 @@ pub(crate) fn copy_database(
     (cluster, member, provisional): (ClusterId, MemberId, HistoryId),
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<DbCopy, BackupError> {
-    // The last check of the disk can be too old: a flush that fails stops the member.
-    let spare = dir.parent().and_then(|parent| backup_free_bytes(parent).ok()).unwrap_or(0);
-    let cannot_write = node.write_space.is_disk_low() || node.shared.lost_directory().is_some();
-    let (store, files) = if cannot_write || spare < replicated.store.unflushed_bytes() {
-        (replicated.mvcc.without_uncommitted_rows(|| replicated.store.read_only_view()), None)
-    } else {
-        let (store, files) =
-            replicated.mvcc.without_uncommitted_rows(|| open_checkpoint(&replicated.store, dir))?;
-        (store, Some(files))
-    };
+    let (store, files) = replicated.mvcc.without_uncommitted_rows(|| {
+        // The last check of the disk can be too old: a flush that fails stops the member.
+        let spare = dir.parent().and_then(|parent| backup_free_bytes(parent).ok()).unwrap_or(0);
+        let cannot_write = node.write_space.is_disk_low() || node.shared.lost_directory().is_some();
+        if cannot_write || spare < replicated.store.unflushed_bytes() {
+            return Ok((replicated.store.read_only_view(), None));
+        }
+        open_checkpoint(&replicated.store, dir).map(|(store, files)| (store, Some(files)))
+    })?;
     fail::fail_point!("before-snapshot-measured");
     let position = Position::load(&store)?.unwrap_or_default();
     let revision = mvcc::stored_revision(&store)?;

@@ -47,7 +47,7 @@ use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::service::join::JoinHandler;
 use crate::service::peer::PeerApiHandler;
 use crate::state::lock_service::LockServiceState;
-use crate::state::memory::MemoryState;
+use crate::state::memory::{MemoryState, wait_until_rows_fit_at_start};
 use crate::state::peer_registry::PeerRegistry;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 use crate::state::space::SpaceBudget;
@@ -203,11 +203,15 @@ impl Member {
             databases.map(|(databases, snapshot)| (Arc::new(databases), snapshot)).unzip();
         let snapshot = snapshot.flatten();
         let metrics = Metrics::new(config.registry.clone(), config.slow_apply);
+        let limit = options.memory_limit;
+        let mut budget = apply::MemoryBudget::for_member(limit.bytes());
+        budget.on_spill = Arc::new(move |store| wait_until_rows_fit_at_start(store, limit));
+        mvcc::remove_uncommitted_rows(&store, &*budget.on_spill).map_err(apply::OpenError::Mvcc)?;
         let machine = load::open_state_machine(
             Arc::new(store),
             databases.as_ref().map(|databases| databases.live_dir()).as_deref(),
         )?
-        .with_memory_budget(apply::MemoryBudget::for_member(options.memory_limit.bytes()));
+        .with_memory_budget(budget);
         let snap = databases.as_deref().map(DatabaseGenerations::snap_dir);
         let member_dir = snap.as_deref().and_then(Path::parent);
         let opened = open_storage(config, machine, snapshot, member_dir, disk, &metrics)?;

@@ -34,7 +34,7 @@ pub(super) fn open_database(
     if free_bytes(path).max(free_bytes(wal_dir)) < OPEN_BYTES_MIN {
         wal::remove_unused_segment(&wal::OsDisk::new(wal_dir))?;
     }
-    Ok(store::Store::open_with_free_space(path, options, free_bytes(path))?)
+    Ok(store::Store::open_within_free_space(path, options)?)
 }
 
 /// The state and the WAL that belongs to it.

@@ -32,7 +32,7 @@ use crate::raft::background_job::BackgroundJob;
 use crate::raft::content_hash::ContentHashes;
 use crate::raft::messages::RaftSender;
 use crate::raft::snapshot_recv::SnapshotFetcher;
-use crate::state::memory::MemoryState;
+use crate::state::memory::{ApplyCanceled, MemoryState};
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 use crate::state::space::SpaceBudget;
 use crate::state::status::{SharedStatus, StopCause};
@@ -160,10 +160,14 @@ impl Applier {
     }
 
     /// Copies the files of the database to `path`, between two batches.
-    pub(crate) fn checkpoint(&self, path: &Path) -> Result<CheckpointMetadata, store::StoreError> {
+    pub(crate) fn checkpoint(&self, path: &Path) -> Result<CheckpointMetadata, String> {
         let apply_state = self.apply_state.lock();
         let machine = &apply_state.machine;
-        let copied = machine.store().checkpoint(path);
+        let copied = self
+            .context
+            .write_space
+            .check_flush_fits_disk(machine.store())
+            .and_then(|()| machine.store().checkpoint(path).map_err(|error| error_chain(&error)));
         let (voters, learners) = (machine.members().voters(), machine.members().learners());
         let checkpoint = CheckpointMetadata { position: machine.position(), voters, learners };
         drop(apply_state);
@@ -232,19 +236,18 @@ impl Applier {
             // A panic must stop the member, whichever thread it happens on: the entries are lost, and the state may be
             // half changed.
             let applied = catch_unwind(AssertUnwindSafe(|| self.apply_in_batches(apply_state, entries)));
-            let failure = match applied {
-                Ok(applied) => applied.err().map(|error| error_chain(&error)),
-                Err(panic) => Some(format!("applying an entry has panicked: {}", panic_text(&*panic))),
-            };
-            if let Some(failure) = failure {
-                self.context.shared.stop_with_failure(failure);
-                self.deliveries.close();
-                // What has arrived meanwhile must not use this state. Dropping the tickets notifies their owners.
-                self.deliveries.try_take(&mut taken);
-                return false;
+            let fail = |reason| self.context.shared.stop_with_failure(reason);
+            match applied {
+                Ok(Ok(())) => return true,
+                Ok(Err(error)) => fail(error_chain(&error)),
+                Err(panic) if panic.is::<ApplyCanceled>() => {}
+                Err(panic) => fail(format!("applying an entry has panicked: {}", panic_text(&*panic))),
             }
+            self.deliveries.close();
+            // What has arrived meanwhile must not use this state. Dropping the tickets notifies their owners.
+            self.deliveries.try_take(&mut taken);
         }
-        is_open
+        false
     }
 
     /// Gives the state machine the budget for the current memory limit, if that has changed.

@@ -129,12 +129,12 @@ impl OutgoingSnapshots {
         // Flushed first, so that little is left to write while the state machine is blocked.
         let store = Arc::clone(&state.load_full().store);
         applier.context().write_space.check_flush_fits_disk(&store)?;
-        store.flush().map_err(|error| stdx::error_chain(&error))?;
+        store.flush_if_fits(store::Store::FLUSH_MARGIN_BYTES).map_err(|error| stdx::error_chain(&error))?;
         let draft = dir.join("draft");
         if draft.exists() {
             fs::remove_dir_all(&draft).map_err(|error| error.to_string())?;
         }
-        let taken = applier.checkpoint(&draft).map_err(|error| stdx::error_chain(&error))?;
+        let taken = applier.checkpoint(&draft)?;
         let applied_bytes = applier.context().shared.applied_wal_bytes();
         let id = SnapshotId { index: taken.position.index, term: taken.position.term };
         let path = dir.join(id.send_folder());

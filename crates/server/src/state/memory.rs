@@ -36,6 +36,10 @@ const USUAL_PERCENT: usize = 60;
 const SECOND_STATE_DIVISOR: usize = 8;
 /// While rows cannot be flushed, or keys far exceed the capacity, nothing is applied from this fraction of the limit on.
 const EXHAUSTED_FRACTION: f64 = 0.85;
+/// Before that, from this fraction on, no more rows are accepted that cannot be flushed.
+const UNFLUSHED_FRACTION_MAX: f64 = 0.7;
+/// The changes of an entry are held in this fraction of the free memory. With their rows, they need about twice as much.
+const SPILL_DIVISOR: u64 = 8;
 /// With fewer unflushed bytes, waiting for a flush would not help.
 const UNFLUSHED_BYTES_MIN: u64 = 8 << 20;
 /// A lower limit cannot be one that the kernel enforces, so the measured memory says nothing.
@@ -177,24 +181,48 @@ impl MemoryState {
         capacity_bytes(self.limit, 0).is_none_or(|capacity| bytes <= capacity / SECOND_STATE_DIVISOR)
     }
 
-    /// Whether rows that a full disk keeps in memory have helped to use more than `fraction` of the limit.
-    pub(crate) fn is_filled_by_unflushed(&self, store: &Store, fraction: f64) -> bool {
-        store.are_flushes_paused()
-            && store.unflushed_bytes() >= UNFLUSHED_BYTES_MIN
-            && self.gauge.used_fraction().is_some_and(|used| used > fraction)
+    /// The bytes that are left below `fraction` of the limit. Without a limit, the `unflushed` rows may have that fraction
+    /// of what the machine can give them. `None` if that cannot be measured.
+    fn bytes_left(&self, fraction: f64, unflushed: u64) -> Option<u64> {
+        Some(match self.limit.bytes() {
+            Some(limit) => (fraction - self.gauge.used_fraction()?) * limit as f64,
+            None => fraction * (MemoryGauge::available_bytes_max()? + unflushed) as f64 - unflushed as f64,
+        } as u64)
+    }
+
+    /// The memory for more rows that the disk has no space for.
+    pub(crate) fn room_for_rows(&self, store: &Store) -> u64 {
+        self.bytes_left(UNFLUSHED_FRACTION_MAX, store.unflushed_bytes()).unwrap_or(0)
+    }
+
+    /// Whether rows that a full disk keeps in memory have used up [`Self::room_for_rows`].
+    pub(crate) fn is_filled_by_unflushed(&self, store: &Store) -> bool {
+        self.unflushed_rows_reach(store, UNFLUSHED_FRACTION_MAX)
     }
 
     /// Whether more rows fit neither the disk nor the memory.
     pub(crate) fn is_exhausted(&self, store: &Store) -> bool {
-        self.is_filled_by_unflushed(store, EXHAUSTED_FRACTION)
+        self.unflushed_rows_reach(store, EXHAUSTED_FRACTION)
+    }
+
+    fn unflushed_rows_reach(&self, store: &Store, fraction: f64) -> bool {
+        let bytes = if store.are_flushes_paused() { store.unflushed_bytes() } else { 0 };
+        bytes >= UNFLUSHED_BYTES_MIN && self.bytes_left(fraction, bytes) == Some(0)
+    }
+
+    /// How large the changes of one entry may get in the memory that is known to be free.
+    fn spill_threshold(&self) -> usize {
+        let free = match self.limit.bytes() {
+            Some(_) => self.bytes_left(UNFLUSHED_FRACTION_MAX, 0).min(MemoryGauge::available_bytes_max()),
+            None => stdx::available_machine_bytes(),
+        };
+        (free.unwrap_or(0) / SPILL_DIVISOR) as usize
     }
 
     /// Blocks while [`Self::is_exhausted`]. Going on would get the member killed, and again at each start.
     pub(crate) fn wait_until_rows_fit(&self, store: &Store, shared: &SharedStatus) {
         if self.is_exhausted(store) {
-            tracing::error!(
-                "the disk and the memory are full: this member applies no more entries; free some space, and it continues"
-            );
+            log_rows_do_not_fit();
             wait_while(shared, || self.is_exhausted(store));
         }
     }
@@ -221,7 +249,12 @@ impl MemoryState {
     pub(crate) fn apply_budget(self: &Arc<Self>, shared: &Arc<SharedStatus>) -> MemoryBudget {
         let (memory, shared) = (Arc::clone(self), Arc::clone(shared));
         let mut budget = MemoryBudget::for_member(self.limit.bytes());
-        budget.spill_bytes = spill_bytes_of_test().unwrap_or(budget.spill_bytes);
+        if let Some(bytes) = spill_bytes_of_test() {
+            budget.spill_bytes = bytes;
+        } else {
+            let memory = Arc::clone(self);
+            budget.measure_spill_threshold = Arc::new(move || memory.spill_threshold());
+        }
         budget.on_spill = Arc::new(move |store| {
             if test_flushes_spills() {
                 store.flush().expect("the disk of the test works");
@@ -233,8 +266,36 @@ impl MemoryState {
     }
 }
 
+/// Like [`MemoryState::wait_until_rows_fit`] during a start. The keys may not be loaded yet, so the rows get a fixed share.
+pub(crate) fn wait_until_rows_fit_at_start(store: &Store, limit: MemoryLimit) {
+    let bytes_max = || limit.bytes().map_or(u64::MAX, |bytes| bytes / WORKING_DIVISOR as u64);
+    let is_exhausted = || {
+        store.pause_flushes_if_disk_low(u64::MAX);
+        store.are_flushes_paused() && store.unflushed_bytes() > bytes_max()
+    };
+    if is_exhausted() {
+        log_rows_do_not_fit();
+        while is_exhausted() {
+            // Reason to sleep: nothing announces free disk space.
+            std::thread::sleep(POLL_INTERVAL);
+        }
+    }
+}
+
+fn log_rows_do_not_fit() {
+    tracing::error!(
+        "the disk and the memory are full: this member applies no more entries; free some space, and it continues"
+    );
+}
+
+/// Unwinds the applying thread if the member stops while an entry waits for memory. The next start repeats that entry.
+pub(crate) struct ApplyCanceled;
+
 fn wait_while(shared: &SharedStatus, condition: impl Fn() -> bool) {
-    while condition() && !shared.is_stopping() {
+    while condition() {
+        if shared.is_stopping() {
+            std::panic::resume_unwind(Box::new(ApplyCanceled));
+        }
         // Reason to sleep: nothing announces free disk space or memory.
         std::thread::sleep(POLL_INTERVAL);
     }

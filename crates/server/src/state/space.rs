@@ -19,10 +19,7 @@ use types::v2::Write;
 
 use crate::state::replicated::ReplicatedState;
 
-/// What a flush needs beyond the data itself, in bytes.
-const FLUSH_BYTES: u64 = 8 << 20;
-/// The same for a flush that frees space, which may use the last of it.
-const RECLAIM_FLUSH_BYTES: u64 = 256 << 10;
+pub(crate) const DISK_LOW_MESSAGE: &str = "the disk is almost full: free some space first";
 /// v2 data from etcd raises the budget by at most this many bytes, however often the member is restarted.
 const IMPORTED_V2_BYTES_MAX: u64 = 8 << 30;
 /// A disk is being filled if it has lost this many bytes of free space between two checks.
@@ -111,21 +108,12 @@ impl SpaceBudget {
 
     /// Fails if the data that is only in memory may not fit on the disk: a flush that fails would stop the member.
     pub(crate) fn check_flush_fits_disk(&self, store: &Store) -> Result<(), String> {
-        check_fits_budget(store.unflushed_bytes(), self.flush_budget_bytes())
-    }
-
-    /// Like [`Self::check_flush_fits_disk`] with a closer estimate and almost no margin, for the flush before a defragmentation.
-    /// Until the next check of the disk, the space counts as used.
-    pub(crate) fn reserve_flush(&self, store: &Store) -> Result<(), String> {
-        let bytes = if self.check_flush_fits_disk(store).is_ok() {
-            store.unflushed_bytes()
+        let now = store.disk_space().0.saturating_sub(Store::FLUSH_MARGIN_BYTES);
+        if store.unflushed_bytes() < self.flush_budget_bytes().min(now) {
+            Ok(())
         } else {
-            store.flush_bytes_max().map_err(|error| stdx::error_chain(&error))?
-        };
-        check_fits_budget(bytes.saturating_add(RECLAIM_FLUSH_BYTES), self.disk_free.load(Ordering::Relaxed))?;
-        self.maintenance_budget_bytes
-            .store(self.maintenance_budget_bytes().saturating_sub(bytes), Ordering::Relaxed);
-        Ok(())
+            Err(DISK_LOW_MESSAGE.to_owned())
+        }
     }
 
     /// How many bytes a flush may write that can also wait. None while the last free space is still vanishing.
@@ -133,7 +121,7 @@ impl SpaceBudget {
         if self.is_disk_filling() {
             return 0;
         }
-        self.disk_free.load(Ordering::Relaxed).saturating_sub(FLUSH_BYTES)
+        self.disk_free.load(Ordering::Relaxed).saturating_sub(Store::FLUSH_MARGIN_BYTES)
     }
 
     /// Records the free space of the disk, and whether it is too little.
@@ -206,10 +194,6 @@ impl SpaceBudget {
         self.over_quota.store(store.keyspace_logical_bytes_written() >= written_max, Ordering::Relaxed);
         size
     }
-}
-
-fn check_fits_budget(bytes: u64, budget: u64) -> Result<(), String> {
-    if bytes < budget { Ok(()) } else { Err("the disk is almost full: free some space first".to_owned()) }
 }
 
 /// The size that counts towards the budget of v2. Its files can be smaller than its nodes, by compression, and larger,

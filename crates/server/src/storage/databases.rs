@@ -80,7 +80,8 @@ impl DatabaseGenerations {
         let path =
             self.generations.move_in_snapshot_db(received, id.index).map_err(|error| error_chain(&error))?;
         let options = self.options.lock().clone();
-        let store = Arc::new(Store::open(&path, &options).map_err(|error| error_chain(&error))?);
+        let store =
+            Arc::new(Store::open_within_free_space(&path, &options).map_err(|error| error_chain(&error))?);
         let found = Position::load(&store).map_err(|error| error_chain(&error))?.unwrap_or_default();
         if found != (Position { index: id.index, term: id.term }) {
             return Err(format!("it contains the state after index {}", found.index));

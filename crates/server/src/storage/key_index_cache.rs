@@ -170,7 +170,9 @@ impl PartialFile {
     fn finish(self, replicated: &ReplicatedState) -> io::Result<()> {
         let header = Header { after: self.after, until: replicated.mvcc.revision(), chunks: self.chunks };
         // A failed flush makes the database unusable, and the next write reports that.
-        replicated.store.flush().map_err(io::Error::other)?;
+        if !replicated.store.flush_if_fits(Store::FLUSH_MARGIN_BYTES).map_err(io::Error::other)? {
+            return Err(ErrorKind::StorageFull.into());
+        }
         self.file.write_all_at(&header.encode(), 0)?;
         self.file.sync_all()?;
         fs::rename(self.dir.join(TEMP_FILE_NAME), self.dir.join(FILE_NAME))?;

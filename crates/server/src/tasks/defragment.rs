@@ -10,18 +10,26 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 use stdx::error_chain;
-use store::{Family, Store, StoreError};
+use store::{Family, Span, Store, StoreError};
 use telemetry::Histogram;
 use tokio::sync::watch;
 use wal::WalReader;
 
 use crate::node::Node;
+use crate::state::space::DISK_LOW_MESSAGE;
+use crate::tasks::disk_monitor::defers_flushes;
 use crate::tasks::quota;
 
 /// The polling interval while compacted history is being removed.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Removed rows of fewer bytes are not worth reclaiming, nor worth the last free space of a disk.
 pub(crate) const DEAD_BYTES_MIN: u64 = 1 << 20;
+/// A flush that frees space may use all of it but this many bytes.
+const FLUSH_MARGIN_BYTES: u64 = 256 << 10;
+/// Space is short for a flush if it is less than this many times the unflushed rows.
+const AMPLE_SPACE_FACTOR: u64 = 8;
+const NO_ROOM_MESSAGE: &str =
+    "the disk has no room for a copy of the remaining keys: free some space, or delete and compact more";
 
 /// Runs defragmentations, and knows whether one is running.
 pub(crate) struct Defragmenter {
@@ -39,6 +47,11 @@ impl Defragmenter {
     /// Whether a defragmentation is running.
     pub(crate) fn is_running(&self) -> bool {
         self.result.borrow().is_none()
+    }
+
+    /// Whether the last defragmentation did not finish.
+    pub(crate) fn has_failed(&self) -> bool {
+        matches!(*self.result.borrow(), Some(Err(_)))
     }
 
     /// Starts a defragmentation. If one is already running, it serves both callers.
@@ -96,17 +109,26 @@ fn run(node: &Node, wal: &WalReader) -> Result<(), String> {
         // Reason to sleep: the next check of the disk finds the space. Without it, less is done.
         thread::sleep(2 * quota::POLL_INTERVAL);
     }
-    node.write_space.reserve_flush(&store)?;
-    let errors = store.background_errors();
-    if let Err(error) = store.flush() {
-        // A stopping member flushes by itself, and then cancels this.
-        if !is_over() {
-            node.shared.stop_with_failure(error_chain(&error));
-        }
-        return Err(error_chain(&error));
+    let is_short = store.unflushed_bytes() > DEAD_BYTES_MIN.max(store.disk_space().0 / AMPLE_SPACE_FACTOR);
+    let mut kept = 0;
+    if is_short {
+        kept = space_to_keep(node, &store).map_err(|error| error_chain(&error))?.ok_or(NO_ROOM_MESSAGE)?;
+        store.coalesce_tombstones().map_err(|error| error_chain(&error))?;
     }
-    if node.write_space.is_disk_low() {
-        // Reason to sleep: the next check of the disk finds what the flush really took, which is less than reserved.
+    let errors = store.background_errors();
+    match store.flush_if_fits(kept + FLUSH_MARGIN_BYTES) {
+        Ok(true) => {}
+        Ok(false) => return Err(if kept > 0 { NO_ROOM_MESSAGE } else { DISK_LOW_MESSAGE }.to_owned()),
+        Err(error) => {
+            // A stopping member flushes by itself, and then cancels this.
+            if !is_over() {
+                node.shared.stop_with_failure(error_chain(&error));
+            }
+            return Err(error_chain(&error));
+        }
+    }
+    if is_short || node.write_space.is_disk_low() {
+        // Reason to sleep: the next check of the disk finds what the flush has taken.
         thread::sleep(2 * quota::POLL_INTERVAL);
     }
     let mut is_complete = true;
@@ -121,8 +143,7 @@ fn run(node: &Node, wal: &WalReader) -> Result<(), String> {
         return Err("the database could not rewrite its files: check the disk".to_owned());
     }
     if !is_complete {
-        return Err("the disk has no room for a copy of the remaining keys: free some space, or delete and compact more"
-            .to_owned());
+        return Err(NO_ROOM_MESSAGE.to_owned());
     }
     let after = node.write_space.measure_v3_size(&store);
     tracing::info!(
@@ -132,6 +153,21 @@ fn run(node: &Node, wal: &WalReader) -> Result<(), String> {
     Ok(())
 }
 
+/// The free space that the flush has to leave for the first compaction. `None` if no compaction could follow it.
+fn space_to_keep(node: &Node, store: &Store) -> Result<Option<u64>, StoreError> {
+    let budget = node.write_space.maintenance_budget_bytes();
+    if !defers_flushes(node, store)
+        || store.live_rows_fit_on_disk(Family::Keys, &Span::default(), budget / 4)?
+    {
+        return Ok(Some(0));
+    }
+    let [keys, v2] = [Family::Keys, Family::V2]
+        .map(|family| store.cheapest_compaction_bytes(family, DEAD_BYTES_MIN, budget));
+    let unusable = store.disk_space().0.saturating_sub(budget);
+    // A compaction may use half of the free space in any case.
+    Ok(keys?.into_iter().chain(v2?).min().map(|bytes| bytes + bytes.min(unusable)))
+}
+
 /// Compacts a family step by step. Returns `false` if there was no space for some step.
 fn compact_column_family(
     node: &Node,
@@ -139,7 +175,10 @@ fn compact_column_family(
     family: Family,
     is_over: impl Fn() -> bool,
 ) -> Result<bool, StoreError> {
-    let has_space = || store.has_space_to_compact(family, node.write_space.maintenance_budget_bytes());
+    // A step begins with a flush of what was written since the last one.
+    let room = || store.disk_space().0.saturating_sub(store.unflushed_bytes() + FLUSH_MARGIN_BYTES);
+    let budget = || node.write_space.maintenance_budget_bytes().min(room());
+    let has_space = || store.has_space_to_compact(family, budget());
     let had_space = has_space();
     let steps =
         if had_space { store.compaction_steps(family) } else { store.smallest_compaction_steps(family)? };
@@ -147,7 +186,9 @@ fn compact_column_family(
     for step in steps.iter().take_while(|_| !is_over()) {
         if has_space()
             || !had_space
-                && store.live_rows_fit_on_disk(family, step, node.write_space.maintenance_budget_bytes())?
+                && !store.has_read_only_view()
+                && store.live_rows_fit_on_disk(family, step, budget())?
+                && room() > 0
         {
             store.compact(family, step);
             fail::fail_point!("amid-defragmentation");

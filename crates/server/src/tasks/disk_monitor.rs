@@ -22,10 +22,10 @@ const RESERVE_BYTES_MAX: u64 = 64 << 20;
 const RESERVE_DIVISOR: u64 = 4;
 /// With less free space than the reserve divided by this, the disk counts as full.
 const FULL_DIVISOR: u64 = 4;
-/// It also does when this many bytes are in memory that cannot be flushed. Then no entries are accepted at all.
+/// It also does when rows that cannot be flushed fill the memory, or exceed this many bytes. Then no entries are accepted at all.
 const UNFLUSHED_BYTES_MAX: u64 = 128 << 20;
-/// The same if they have helped to use this fraction of the memory limit.
-const MEMORY_FRACTION_MAX: f64 = 0.7;
+/// A deletion can exceed that by itself. So this many bytes of entries may still follow, such as its compaction.
+const EXCESS_WAL_BYTES_MAX: u64 = 4 << 20;
 /// The entries that a full disk accepts between two checks, in bytes.
 const ALLOWANCE_BYTES_MAX: u64 = 4 << 20;
 /// Preallocated WAL that is kept for votes and for the entries of a leader, in bytes.
@@ -46,6 +46,13 @@ pub(crate) fn backup_free_bytes(dir: &Path) -> io::Result<u64> {
         return Ok(u64::MAX);
     }
     Ok(free.saturating_sub(BACKUP_RESERVE_BYTES_MAX.min(size / 2)))
+}
+
+/// Whether only those flushes are made that free space. The rows of deletions would otherwise take the last space, which is
+/// needed to reclaim any. In memory, they vanish with the next compaction, which needs about as much memory again.
+pub(crate) fn defers_flushes(node: &Node, store: &Store) -> bool {
+    node.write_space.is_disk_low()
+        && node.memory.room_for_rows(store) > store.unflushed_bytes() + RESERVE_BYTES_MAX
 }
 
 /// How much space is left.
@@ -88,19 +95,25 @@ pub(crate) struct DiskMonitor {
     wal: WalReader,
     level: SpaceLevel,
     last_transfer: Option<Instant>,
+    /// The applied bytes of the WAL when the unflushed rows were last within their limit.
+    applied_bytes_within_limit: u64,
 }
 
 impl DiskMonitor {
     /// Watches the disks that contain these directories.
     pub(crate) fn new(dirs: Vec<PathBuf>, wal: WalReader) -> Self {
-        Self { dirs, wal, level: SpaceLevel::Fine, last_transfer: None }
+        Self { dirs, wal, level: SpaceLevel::Fine, last_transfer: None, applied_bytes_within_limit: 0 }
     }
 
     /// Checks the disks, and reacts if necessary.
     pub(crate) fn check_disks(&mut self, node: &Node, store: &Store, member: MemberId) {
+        let applied_bytes = node.shared.applied_wal_bytes();
+        if !store.are_flushes_paused() || store.unflushed_bytes() < UNFLUSHED_BYTES_MAX {
+            self.applied_bytes_within_limit = applied_bytes;
+        }
         let Some(disk) = self.fullest_disk() else { return };
-        let is_memory_full = store.are_flushes_paused() && store.unflushed_bytes() >= UNFLUSHED_BYTES_MAX
-            || node.memory.is_filled_by_unflushed(store, MEMORY_FRACTION_MAX);
+        let is_memory_full = applied_bytes - self.applied_bytes_within_limit > EXCESS_WAL_BYTES_MAX
+            || node.memory.is_filled_by_unflushed(store);
         let level = if is_memory_full {
             SpaceLevel::Full
         } else {
@@ -112,7 +125,9 @@ impl DiskMonitor {
             SpaceLevel::Full => disk.free / 2,
         };
         node.write_space.record_disk_space(disk.free, budget, level > SpaceLevel::Fine);
-        store.pause_flushes_if_disk_low(node.write_space.flush_budget_bytes());
+        let flush_budget =
+            if defers_flushes(node, store) { 0 } else { node.write_space.flush_budget_bytes() };
+        store.pause_flushes_if_disk_low(flush_budget);
         // Even a tiny compaction that fails makes the next flush fail.
         store.limit_compactions(if node.write_space.is_disk_filling() { 0 } else { budget });
         log_level_change(&disk, self.level, level);
@@ -139,7 +154,7 @@ impl DiskMonitor {
     fn fullest_disk(&self) -> Option<DiskSpace<'_>> {
         let measure = |dir| {
             // If a disk cannot be checked, the next write to it reports the error.
-            let disk = rustix::fs::statvfs(dir).ok()?;
+            let disk = rustix::fs::statvfs(dir).ok().filter(|disk| disk.f_blocks > 0)?;
             let size = disk.f_blocks.saturating_mul(disk.f_frsize);
             let free = disk.f_bavail.saturating_mul(disk.f_frsize);
             Some(DiskSpace { free, reserve: RESERVE_BYTES_MAX.min(size / RESERVE_DIVISOR), dir })

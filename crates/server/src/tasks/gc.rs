@@ -18,6 +18,7 @@ use crate::state::stop_signal::StopSignal;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::tasks::cache_sizer::CacheSizer;
 use crate::tasks::defragment::{DEAD_BYTES_MIN, Defragmenter};
+use crate::tasks::disk_monitor::defers_flushes;
 use crate::tasks::quota::SpaceMonitor;
 use crate::tasks::wal_retention::{WalRetention, WalState};
 
@@ -48,6 +49,8 @@ const IDLE_FLUSH_BYTES: u64 = 4 << 20;
 const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// While the disk is almost full, a defragmentation is tried this often, if anything has changed.
 const DEFRAG_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// One that has failed is also tried again without a change, because a reader may have been in its way.
+const FAILED_DEFRAG_RETRY_INTERVAL: Duration = Duration::from_mins(1);
 
 /// The pause between two chunks of a key index cache.
 const INVENTORY_PAUSE: Duration = Duration::from_millis(5);
@@ -125,8 +128,8 @@ struct GarbageCollector<'a> {
     sweeping: Option<Instant>,
     // The applied index, and since when it has not changed.
     active: (Index, Instant),
-    // The applied index and the time of the last defragmentation for an almost full disk.
-    reclaimed: Option<(Index, Instant)>,
+    // The applied index, the size of the database and the time at the last defragmentation for an almost full disk.
+    reclaimed: Option<(Index, u64, Instant)>,
     components: GcComponents,
 }
 
@@ -146,16 +149,20 @@ impl GarbageCollector<'_> {
         let is_idle = self.active.1.elapsed() > IDLE_AFTER;
         // RocksDB's own flushes wait for space for full memtables. Smaller ones may still fit.
         let is_early = is_idle || replicated.store.are_flushes_paused();
-        let is_due = applied_bytes - self.flushed_bytes > self.replay_bytes_max
-            || is_early && replicated.store.unflushed_bytes() >= IDLE_FLUSH_BYTES;
+        let replay_bytes = applied_bytes - self.flushed_bytes;
+        let is_due = replay_bytes > self.replay_bytes_max
+            || is_early
+                && replicated.store.unflushed_bytes() >= IDLE_FLUSH_BYTES
+                && (replay_bytes >= IDLE_FLUSH_BYTES || !defers_flushes(self.node, &replicated.store));
         // A flush that fails for lack of space would stop the member. Meanwhile, the WAL contains everything.
         if is_due && self.node.write_space.check_flush_fits_disk(&replicated.store).is_ok() {
             fail::fail_point!("before-flush");
             let began = Instant::now();
-            replicated.store.flush()?;
-            self.components.sweeps.work.backend_commit.record(began.elapsed());
-            fail::fail_point!("after-flush");
-            self.flushed_bytes = applied_bytes;
+            if replicated.store.flush_if_fits(Store::FLUSH_MARGIN_BYTES)? {
+                self.components.sweeps.work.backend_commit.record(began.elapsed());
+                fail::fail_point!("after-flush");
+                self.flushed_bytes = applied_bytes;
+            }
         }
         let (database_bytes, is_disk_low) =
             (replicated.store.size_bytes(), self.node.write_space.is_disk_low());
@@ -180,16 +187,21 @@ impl GarbageCollector<'_> {
                 self.node.shared.set_wal_released_index(end);
             }
         }
-        let is_tried =
-            |(index, at): (Index, Instant)| index == applied || at.elapsed() < DEFRAG_RETRY_INTERVAL;
+        let defragmenter = &self.components.defragmenter;
+        let is_tried = |(index, bytes, at): (Index, u64, Instant)| {
+            let is_unchanged = index == applied && database_bytes + DEAD_BYTES_MIN > bytes;
+            at.elapsed() < DEFRAG_RETRY_INTERVAL
+                || is_unchanged && !(defragmenter.has_failed() && at.elapsed() > FAILED_DEFRAG_RETRY_INTERVAL)
+        };
         if self.node.write_space.may_reclaim_disk_space()
+            && !defragmenter.is_running()
             && database_bytes + (applied_bytes - self.flushed_bytes) >= DEAD_BYTES_MIN
             && !self.reclaimed.is_some_and(is_tried)
             // The last free space is only spent on a flush that frees more.
             && (self.node.write_space.check_flush_fits_disk(&replicated.store).is_ok()
                 || replicated.store.usage().reclaimable_bytes() >= DEAD_BYTES_MIN)
         {
-            self.reclaimed = Some((applied, Instant::now()));
+            self.reclaimed = Some((applied, database_bytes, Instant::now()));
             self.defragment();
         }
         if self.components.inventory_writer.write_if_due(&replicated, &self.node.write_space) {

@@ -1,0 +1,105 @@
+//! Refuses a deletion before it is proposed, if this member could not apply it. Once it is committed, all writes wait for it.
+//!
+//! A deletion frees nothing by itself: it writes two rows for each key. If the disk has no space for them, they stay in memory.
+
+use api::ApiError;
+use command::Command;
+use mvcc::Mvcc;
+use store::Store;
+use types::v2::Write;
+use types::{KeyRange, RangeQuery, SPILL_LEVEL, Txn, TxnOp};
+
+use crate::node::Node;
+use crate::service::memory_guard::{GUARDED_BYTES_MIN, free_bytes};
+use crate::state::replicated::ReplicatedState;
+
+/// What each of the two rows takes besides its key.
+const ROW_BYTES: u64 = 64;
+/// About half of that is already in the memory that a lease counts for a key.
+const LEASED_ROW_BYTES: u64 = ROW_BYTES / 2;
+/// Deletions with fewer bytes of rows are never refused.
+const GUARDED_ROWS_BYTES_MIN: u64 = 1 << 20;
+/// A database fills its disk if it has this fraction of it, because the log and the reserve take much of a small one.
+const FILLED_DISK_DIVISOR: u64 = 4;
+
+/// Fails if `command` would delete more keys at once than there is room for.
+pub(crate) fn check_deletion_fits(node: &Node, command: &Command) -> Result<(), ApiError> {
+    if matches!(command, Command::Put(_) | Command::V2 { .. }) {
+        return Ok(());
+    }
+    let state = node.state.load();
+    let rows = command_rows_bytes(&state, command);
+    if rows < GUARDED_ROWS_BYTES_MIN {
+        return Ok(());
+    }
+    // A member of an older version cannot spill: it also holds the changes and their batch. The end of a lease comes anyway.
+    let held = rows as usize / 2 * 5;
+    if held > GUARDED_BYTES_MIN
+        && state.level() < SPILL_LEVEL
+        && !matches!(command, Command::RevokeLeases(_))
+        && let Some(free) = free_bytes().filter(|free| held > *free)
+    {
+        return Err(ApiError::Broken(format!(
+            "kvorum: too many keys to delete at once: that needs {} MiB of memory, and {} MiB are free; nothing was deleted; \
+             delete smaller ranges, or raise the memory limit; once all members are upgraded and have no --max-level, free disk space is enough",
+            held >> 20,
+            free >> 20
+        )));
+    }
+    let room = room_for_deletion(node, &state.store);
+    if rows > room {
+        return Err(ApiError::Broken(format!(
+            "kvorum: too many keys to delete at once: the disk is short of space; recording the deletion takes {} MiB, and there \
+             is room for {} MiB; nothing was deleted; delete smaller ranges and compact after each, or free some space",
+            rows.div_ceil(1 << 20),
+            room >> 20
+        )));
+    }
+    Ok(())
+}
+
+/// The bytes of rows that a deletion may have. Its compaction writes about as much again.
+fn room_for_deletion(node: &Node, store: &Store) -> u64 {
+    let ((free, size), unflushed) = (store.disk_space(), store.unflushed_bytes());
+    let on_disk = free.saturating_sub(unflushed + Store::FLUSH_MARGIN_BYTES);
+    let mut room = on_disk.max(node.memory.room_for_rows(store).saturating_sub(unflushed) / 2);
+    // Here only deleting leads out. No compaction removes the rows of the latest revision, so those must fit on the disk twice.
+    if store.size_bytes().saturating_sub(unflushed) >= size / FILLED_DISK_DIVISOR {
+        room = room.min(Store::FLUSH_MARGIN_BYTES.max(free / 2));
+    }
+    room.max(GUARDED_ROWS_BYTES_MIN)
+}
+
+fn command_rows_bytes(ReplicatedState { mvcc, leases, .. }: &ReplicatedState, command: &Command) -> u64 {
+    match command {
+        Command::BridgedV2 { prefix, write: Write::Delete { path, recursive: true, .. }, .. } => {
+            range_rows_bytes(mvcc, &bridge::Layout::new(prefix.clone()).directory_range(path))
+        }
+        Command::DeleteRange(delete) => range_rows_bytes(mvcc, &delete.range),
+        Command::Txn(txn) => txn_rows_bytes(mvcc, txn),
+        Command::RevokeLeases(revoked) => {
+            let bytes =
+                |id| leases.keys_memory_bytes(id) as u64 + leases.key_count(id) as u64 * LEASED_ROW_BYTES;
+            revoked.iter().map(|lease| 2 * bytes(lease.id)).sum()
+        }
+        _ => 0,
+    }
+}
+
+fn txn_rows_bytes(mvcc: &Mvcc, txn: &Txn) -> u64 {
+    let bytes = |op: &TxnOp| match op {
+        TxnOp::Delete(delete) => range_rows_bytes(mvcc, &delete.range),
+        TxnOp::Txn(txn) => txn_rows_bytes(mvcc, txn),
+        TxnOp::Range(_) | TxnOp::Put(_) => 0,
+    };
+    let of_branch = |ops: &[TxnOp]| ops.iter().map(bytes).fold(0, u64::saturating_add);
+    of_branch(&txn.success).max(of_branch(&txn.failure))
+}
+
+fn range_rows_bytes(mvcc: &Mvcc, range: &KeyRange) -> u64 {
+    if range.as_single().is_some() {
+        return 0;
+    }
+    let keys = mvcc.estimate_range_cost(&RangeQuery { keys_only: true, ..RangeQuery::new(range.clone()) });
+    keys.pairs.saturating_mul(2 * (keys.pair_bytes as u64 + ROW_BYTES))
+}

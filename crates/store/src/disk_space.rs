@@ -1,0 +1,124 @@
+//! Keeps flushes and compactions within the free space. After one has failed, RocksDB refuses all writes, so none may start
+//! that does not fit. The rows stay in memory meanwhile, and the caller's WAL has them.
+//!
+//! RocksDB starts its own flushes at the beginning of a write, and one large entry can write more than the disk has left. So
+//! the writes measure the free space themselves. They only pause flushes; the caller resumes them.
+
+use std::sync::{MutexGuard, PoisonError};
+
+use crate::compaction::OUTPUT_BYTES_MAX;
+use crate::options::PAUSED_MEMTABLES_BYTES;
+use crate::usage::SST_FILES_SIZE;
+use crate::{Family, Store, StoreError};
+
+/// The free space is measured again when this much was written.
+const CHECK_INTERVAL_BYTES: u64 = 1 << 20;
+
+/// Locked during each write, so that no decision misses the rows of one.
+#[derive(Default)]
+pub(crate) struct SpaceState {
+    /// [`Store::written_bytes`] at the last check.
+    checked_at: u64,
+    /// What the caller lets a compaction write. `None` until it has said so.
+    compaction_bytes_max: Option<u64>,
+    /// The size of all files that still leaves room for the output of the running compaction.
+    file_bytes_max: u64,
+}
+
+impl Store {
+    /// The free space that an ordinary flush leaves, in bytes.
+    pub const FLUSH_MARGIN_BYTES: u64 = 8 << 20;
+
+    /// Pauses RocksDB's own flushes and [`Self::start_background_flush`] while full memtables may not fit into `free_bytes`, and
+    /// resumes them otherwise. During a pause the memtables outgrow their limit, so the caller must limit its writes.
+    pub fn pause_flushes_if_disk_low(&self, free_bytes: u64) {
+        self.limit_flushes(&mut self.lock_writes(), free_bytes);
+    }
+
+    /// Whether flushes are paused for lack of space.
+    pub fn are_flushes_paused(&self) -> bool {
+        self.budget.buffers.get_buffer_size() == PAUSED_MEMTABLES_BYTES
+    }
+
+    /// Pauses RocksDB's own compactions of the families for which `free_bytes` may be too little, and resumes the others.
+    pub fn limit_compactions(&self, free_bytes: u64) {
+        let mut state = self.lock_writes();
+        state.compaction_bytes_max = Some(free_bytes);
+        self.check_compactions(&state);
+    }
+
+    /// Like [`Self::flush`], unless that may leave less than `kept_bytes` free. Returns whether it has flushed. If space is
+    /// short, this reads the memtables, and writes wait for it.
+    pub fn flush_if_fits(&self, kept_bytes: u64) -> Result<bool, StoreError> {
+        let mut state = self.lock_writes();
+        self.check_compactions(&state);
+        let room = self.flush_room(&mut state).saturating_sub(kept_bytes);
+        if self.unflushed_bytes() + Self::FLUSH_MARGIN_BYTES <= room {
+            drop(state);
+        } else if self.flush_bytes_max()? >= room {
+            return Ok(false);
+        }
+        self.flush().map(|()| true)
+    }
+
+    /// The free bytes and the size of the disk. Both are unlimited if they are unknown, or if the store was not
+    /// [opened to respect them](Self::open_within_free_space).
+    pub fn disk_space(&self) -> (u64, u64) {
+        if self.respects_free_space { measure(self.db.path()) } else { (u64::MAX, u64::MAX) }
+    }
+
+    pub(crate) fn lock_writes(&self) -> MutexGuard<'_, SpaceState> {
+        self.space.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Like [`Self::lock_writes`], and pauses what no longer fits.
+    pub(crate) fn check_space(&self) -> MutexGuard<'_, SpaceState> {
+        let mut state = self.lock_writes();
+        if self.respects_free_space && self.written_bytes() - state.checked_at >= CHECK_INTERVAL_BYTES {
+            state.checked_at = self.written_bytes();
+            self.check_compactions(&state);
+            if !self.are_flushes_paused() {
+                self.limit_flushes(&mut state, u64::MAX);
+            }
+        }
+        state
+    }
+
+    fn limit_flushes(&self, state: &mut SpaceState, bytes_max: u64) {
+        let room = self.flush_room(state).saturating_sub(Self::FLUSH_MARGIN_BYTES).min(bytes_max);
+        let limit = self.current_options().memtables_bytes();
+        let fits = self.unflushed_bytes().max(limit as u64) <= room;
+        self.budget.buffers.set_buffer_size(if fits { limit } else { PAUSED_MEMTABLES_BYTES });
+    }
+
+    fn check_compactions(&self, state: &SpaceState) {
+        let room = self.disk_space().0.saturating_sub(self.unflushed_bytes() + Self::FLUSH_MARGIN_BYTES);
+        // Without the caller's limit, they stay as they were opened, until the space gets short.
+        if state.compaction_bytes_max.is_some() || room < OUTPUT_BYTES_MAX {
+            self.pause_compactions_above(room.min(state.compaction_bytes_max.unwrap_or(0)));
+        }
+    }
+
+    /// The free space, less what a running compaction may still write.
+    fn flush_room(&self, state: &mut SpaceState) -> u64 {
+        let sizes = Family::ALL.map(|family| self.int_property(family, SST_FILES_SIZE));
+        let (files, free) = (sizes.iter().sum::<u64>(), self.disk_space().0);
+        let output = sizes.into_iter().max().unwrap_or(0).min(OUTPUT_BYTES_MAX);
+        let beside = |output| files.saturating_add(free.saturating_sub(output));
+        if self.int_property(Family::Meta, "rocksdb.num-running-compactions") == 0 {
+            state.file_bytes_max = beside(output.min(state.compaction_bytes_max.unwrap_or(output)));
+            return free;
+        }
+        // `free` already lacks what the compaction has written, so the figure from before its start is usually better.
+        state.file_bytes_max = state.file_bytes_max.max(beside(output));
+        free.min(state.file_bytes_max - files)
+    }
+}
+
+/// See [`Store::disk_space`]. Some network file systems report a size of zero.
+pub(crate) fn measure(path: &std::path::Path) -> (u64, u64) {
+    let disk = rustix::fs::statvfs(path).ok().filter(|disk| disk.f_blocks > 0);
+    disk.map_or((u64::MAX, u64::MAX), |disk| {
+        (disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize))
+    })
+}
