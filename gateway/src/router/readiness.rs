@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use http::{Request, Response};
+use types::{MemberState, NextStep};
 
 use super::{probes, rejection};
 use crate::body::Body;
@@ -52,7 +53,10 @@ pub(crate) fn intercept<B>(
     if is_starting(shared, connection) && !probes::is_probe(request.uri().path()) {
         Some(rejection::not_serving(request, &shared.condition().unwrap_or_default()))
     } else if let Some(reason) = member.unavailable_reason() {
-        rejection::unavailable(request, reason)
+        let condition = shared.condition();
+        let may_be_last_copy = condition.as_ref().is_none_or(|now| now.next_step == NextStep::SaveSnapshot);
+        let advice = condition.as_ref().filter(|now| now.state == MemberState::Fenced);
+        rejection::unavailable(request, advice.map_or(reason, |now| &now.reason), may_be_last_copy)
     } else if member.is_cut_off() {
         rejection::cut_off(request, !connection.refuses_stale_reads)
     } else {
