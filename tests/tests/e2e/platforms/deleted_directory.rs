@@ -1,13 +1,16 @@
 //! A member whose files are deleted stops taking part, and still gives the snapshot that may be the last copy.
+//! It exits when its cluster has removed it.
 
 use std::fs;
 use std::process::Command;
 
 use ::tests::cluster::{BackgroundWriter, Member};
 use ::tests::http1::{Reply, encode_request, send_on_new_connection};
-use ::tests::operator_actions::{restore_snapshot, save_snapshot};
+use ::tests::operator_actions::{
+    add_member, etcdctl_with_retry, remove_member, restore_snapshot, save_snapshot,
+};
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, etcdctl, files, until};
+use ::tests::{Cluster, etcdctl, files, grpc, until};
 use anyhow::{Context as _, ensure};
 
 use super::{TIMEOUT, config};
@@ -48,6 +51,26 @@ fn expect_only_alive(member: &Member) -> anyhow::Result<()> {
     }
     ensure!(member.client()?.put("late", "write").is_err());
     Ok(())
+}
+
+/// Waits for this next step. Only one of them may speak of the last copy, in any response.
+fn expect_step(member: &Member, step: &str) -> anyhow::Result<()> {
+    let field = format!(r#""next_step":"{step}""#);
+    until(TIMEOUT, || get(member, "/health").ok().filter(|reply| reply.body_text().contains(&field)))
+        .context(field.clone())?;
+    let errors = [get(member, "/health")?.body_text(), get(member, "/v2/keys/")?.body_text()];
+    ensure!(errors.iter().all(|text| text.contains("last copy") == (step == "save-snapshot")), "{errors:?}");
+    Ok(())
+}
+
+/// Logs in as root over gRPC. Returns the error, if there is one.
+fn login_error(member: &Member, requires_leader: bool) -> anyhow::Result<Option<String>> {
+    let method = grpc::method_by_name("Auth/Authenticate").context("the method")?;
+    let message = grpc::encode(method.input(), r#"{"name":"root","password":"secret"}"#)?;
+    let metadata = [("hasleader".to_owned(), requires_leader.to_string())];
+    let reply = grpc::call(member.address(), &grpc::method_path(&method), &metadata, &message, TIMEOUT)?;
+    let mut fields = reply.headers.into_iter().chain(reply.trailers);
+    Ok(fields.find(|(name, text)| name == "grpc-message" && !text.is_empty()).map(|(_, text)| text))
 }
 
 fn restore_and_start(cluster: &mut Cluster, file: &std::path::Path) -> anyhow::Result<()> {
@@ -162,5 +185,63 @@ fn leader_without_its_directory_is_replaced_and_counts_for_no_quorum() -> anyhow
     ensure!(String::from_utf8_lossy(&status.stdout).contains("deleted or replaced"), "{status:?}");
     cluster.member_mut(others[1]).kill()?;
     cluster.member(others[0]).wait_no_leader()?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn member_stays_while_the_others_are_silent_and_exits_after_its_removal() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&config(3)?)?;
+    cluster.member(2).client()?.put("key", "kept")?;
+    let id = cluster.member(2).client()?.member_id()?;
+    delete(cluster.member(2))?;
+    expect_step(cluster.member(2), "replace-member")?;
+    cluster.kill_members(&[0, 1])?;
+    expect_step(cluster.member(2), "save-snapshot")?;
+    cluster.start_members(&[0, 1])?;
+    expect_step(cluster.member(2), "replace-member")?;
+
+    remove_member(&cluster, &[0, 1], id)?;
+    ensure!(cluster.member_mut(2).wait_exit()?.success());
+    ensure!(!cluster.member(2).data_dir().exists(), "it has created files");
+    let peer_urls = format!("--peer-urls={}", cluster.member(2).setup.peer_url());
+    etcdctl_with_retry(&cluster, &[0, 1], &["member", "add", "m3", &peer_urls])?;
+    cluster.restart(2)?;
+    assert_eq!(cluster.member(2).client()?.get("key")?.as_deref(), Some("kept"));
+    cluster.mark_passed()
+}
+
+#[test]
+fn removed_member_stays_if_its_flags_list_only_itself() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&config(1)?.with_flags(&["--strict-reconfig-check=false"]))?;
+    add_member(&mut cluster, &[0])?;
+    add_member(&mut cluster, &[0])?;
+    let id = cluster.member(0).client()?.member_id()?;
+    delete(cluster.member(0))?;
+    expect_step(cluster.member(0), "replace-member")?;
+    cluster.wait_leader_among(&[1, 2])?;
+    remove_member(&cluster, &[1, 2], id)?;
+    expect_step(cluster.member(0), "correct-flags")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn logins_go_to_the_others_unless_the_member_may_have_the_last_copy() -> anyhow::Result<()> {
+    // etcd's client repeats any call at another member after this error.
+    const NOT_SENT: Option<&str> = Some("there is no connection available");
+    let mut cluster = Cluster::start(&config(3)?.with_flags(&["--bcrypt-cost=4"]))?;
+    etcdctl::create_users(|words| cluster.etcdctl(&[2], words).map(drop))?;
+    delete(cluster.member(2))?;
+    expect_step(cluster.member(2), "replace-member")?;
+    for requires_leader in [false, true] {
+        assert_eq!(login_error(cluster.member(2), requires_leader)?.as_deref(), NOT_SENT);
+    }
+    let (endpoint, file) =
+        (format!("--endpoints={}", cluster.member(2).address()), cluster.dir().join("copy.db"));
+    etcdctl::kvorumctl(&[&endpoint, "--user=root:secret", "snapshot", "save", &file.to_string_lossy()])?;
+
+    cluster.kill_members(&[0])?;
+    expect_step(cluster.member(2), "save-snapshot")?;
+    assert_eq!(login_error(cluster.member(2), false)?, None);
+    assert_eq!(login_error(cluster.member(2), true)?.as_deref(), NOT_SENT);
     cluster.mark_passed()
 }

@@ -1,6 +1,7 @@
 //! Tests of the decision, for a cluster of the members 1, 2 and 3.
 
 mod enumeration;
+mod lost_directory;
 mod recovery;
 mod rules;
 mod windows;

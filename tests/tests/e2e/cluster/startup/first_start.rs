@@ -88,6 +88,12 @@ fn emptied_first_member_of_a_grown_cluster_does_not_serve_alone() -> anyhow::Res
     add_member(&mut cluster, &[0])?;
     lose_volumes(&mut cluster, &[0])?;
     cluster.spawn_member(0)?;
-    expect_waiting(cluster.member_mut(0), "its cluster has grown")?;
+    expect_waiting(cluster.member_mut(0), "its cluster has grown, and still runs")?;
+    cluster.kill_members(&[1])?;
+    expect_waiting(cluster.member_mut(0), "its cluster has grown, and was last heard")?;
+    // As that message says.
+    cluster.kill_members(&[0])?;
+    cluster.restart(0)?;
+    assert_eq!(cluster.member(0).client()?.members()?.len(), 1);
     cluster.mark_passed()
 }
