@@ -14,12 +14,20 @@ use crate::random::{pick_one, weighted_index};
 #[derive(Clone, Copy, Debug)]
 enum Fault {
     Stop,
+    /// As a member with little memory does after a snapshot.
+    RestartInPlace,
+    /// Its directory is gone after that.
+    RestartWithoutData,
     Pause,
     CutLink,
     /// It reaches no other host, or only those of its site.
     Isolate,
     Reconnect,
     LoseDisk,
+    /// Its directory is deleted while its member runs.
+    EmptyDirectory,
+    /// `member remove`, if that has happened.
+    RemoveEmptied,
     SnapshotDisk,
     RollBackDisk,
     /// It gets the directory of another host.
@@ -52,8 +60,9 @@ enum Victim {
 /// The weights and the steps of sequences. Some faults do harm only together, which chance alone would rarely bring about.
 const SEQUENCES: &[(u64, &[(Victim, Fault)])] = {
     use Fault::{
-        CopyDisk, CutLink, Force, GiveUp, Isolate, Keep, LoseDisk, Pause, Reconnect, Recover, RecoverStopped,
-        Rejoin, Restore, RollBackDisk, SnapshotDisk, StepClock, Stop, Switchover, WrongState, WrongToken,
+        CopyDisk, CutLink, EmptyDirectory, Force, GiveUp, Isolate, Keep, LoseDisk, Pause, Reconnect, Recover,
+        RecoverStopped, Rejoin, RemoveEmptied, RestartInPlace, RestartWithoutData, Restore, RollBackDisk,
+        SnapshotDisk, StepClock, Stop, Switchover, WrongState, WrongToken,
     };
     use Victim::{Chosen, Each, Others, Second};
     &[
@@ -66,6 +75,11 @@ const SEQUENCES: &[(u64, &[(Victim, Fault)])] = {
         (5, &[(Chosen, LoseDisk)]),
         (4, &[(Chosen, Isolate), (Chosen, LoseDisk), (Chosen, Reconnect)]),
         (2, &[(Others, LoseDisk), (Chosen, Stop)]),
+        (2, &[(Chosen, EmptyDirectory)]),
+        (1, &[(Others, EmptyDirectory)]),
+        (3, &[(Chosen, EmptyDirectory), (Chosen, RemoveEmptied)]),
+        (1, &[(Chosen, Isolate), (Chosen, EmptyDirectory), (Chosen, RemoveEmptied), (Others, Stop)]),
+        (1, &[(Others, EmptyDirectory), (Chosen, Recover)]),
         (3, &[(Chosen, SnapshotDisk), (Chosen, RollBackDisk)]),
         (1, &[(Others, SnapshotDisk)]),
         (1, &[(Chosen, RollBackDisk)]),
@@ -76,6 +90,9 @@ const SEQUENCES: &[(u64, &[(Victim, Fault)])] = {
         (3, &[(Chosen, Isolate), (Chosen, Force), (Chosen, StepClock), (Chosen, Reconnect)]),
         (2, &[(Others, Stop), (Chosen, Force), (Second, Force)]),
         (1, &[(Others, Force)]),
+        (1, &[(Each, RestartInPlace)]),
+        (2, &[(Others, Stop), (Chosen, Force), (Others, LoseDisk), (Chosen, RestartInPlace)]),
+        (1, &[(Chosen, Isolate), (Others, RestartWithoutData)]),
         (1, &[(Chosen, WrongToken)]),
         (2, &[(Chosen, WrongState)]),
         (1, &[(Chosen, StepClock)]),
@@ -123,6 +140,12 @@ impl World {
         let (until, machine) = (self.now + span, &mut self.hosts[host]);
         match fault {
             Fault::Stop => self.restart(host, span),
+            Fault::RestartInPlace | Fault::RestartWithoutData => {
+                if machine.member().is_some() {
+                    self.restart_in_place(host);
+                    self.hosts[host].dir.take_if(|_| matches!(fault, Fault::RestartWithoutData));
+                }
+            }
             Fault::Pause => machine.paused_until = until,
             Fault::CutLink => self.cut(host, other, until),
             Fault::Isolate => {
@@ -138,6 +161,13 @@ impl World {
             }
             Fault::Reconnect => self.reconnect(host),
             Fault::LoseDisk => self.replace_disk(host, None),
+            Fault::EmptyDirectory => self.empty_directory(host),
+            Fault::RemoveEmptied => {
+                let id = machine.emptied().map(|emptied| emptied.lost.own.member);
+                if let Some((id, leader)) = id.zip(self.leaders().pop()) {
+                    self.run_member_command(leader, members::Change::Remove(id));
+                }
+            }
             Fault::SnapshotDisk => machine.disk_snapshot = machine.dir.as_ref().map(Directory::copy),
             Fault::RollBackDisk | Fault::CopyDisk => {
                 let source = if matches!(fault, Fault::CopyDisk) {

@@ -8,6 +8,7 @@ use bootstrap::{BootstrapParams, InitialClusterSource};
 use types::{ClusterId, MemberCondition, MemberRecord, MemberSite, SiteName};
 
 use super::directory::Directory;
+use super::emptied::Emptied;
 use super::member::Member;
 use super::world::Round;
 
@@ -41,6 +42,8 @@ pub(super) enum Process {
     /// With the cluster that its flags would bootstrap.
     Starting(Box<Starting>, ClusterId),
     Running(Box<Member>),
+    /// Its peer port is closed.
+    Emptied(Box<Emptied>),
 }
 
 /// The requests for the status at one URL.
@@ -59,6 +62,8 @@ pub(super) struct Host {
     pub(super) aside: Option<Directory>,
     pub(super) disk_snapshot: Option<Directory>,
     pub(super) process: Process,
+    /// Whether the process has executed itself again, so that nobody has asked for its start.
+    pub(super) is_restarted_in_place: bool,
     /// When the process has started, or when the supervisor starts it.
     pub(super) start_at: Round,
     pub(super) paused_until: Round,
@@ -108,6 +113,10 @@ impl Flags {
 impl Host {
     pub(super) fn member(&self) -> Option<&Member> {
         if let Process::Running(member) = &self.process { Some(member) } else { None }
+    }
+
+    pub(super) fn emptied(&self) -> Option<&Emptied> {
+        if let Process::Emptied(emptied) = &self.process { Some(emptied) } else { None }
     }
 
     /// Only for a host whose member runs.

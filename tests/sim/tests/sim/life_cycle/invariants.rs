@@ -58,7 +58,7 @@ impl Truth {
     }
 
     /// Nobody can tell an old copy of a directory from a member that lags.
-    fn fail_unless_copied(&mut self, history: usize, what: String) {
+    pub(super) fn fail_unless_copied(&mut self, history: usize, what: String) {
         let has_copy = self.histories[history].directories.values().any(|id| self.copied.contains(id));
         self.fail(if has_copy { UNDETECTABLE } else { "durability" }, what);
     }
@@ -219,6 +219,9 @@ impl World {
     pub(super) fn check_bootstrap(&mut self, host: usize) {
         let mut statuses = self.hosts[host].polls.iter().filter_map(|poll| poll.answer.status());
         let joins_late = statuses.any(|peer| peer.phase == Phase::Running);
+        if self.hosts[host].is_restarted_in_place && !joins_late {
+            self.truth.fail("restart", format!("m{host} bootstraps in a restart in place"));
+        }
         if let Some(survivor) =
             std::mem::take(&mut self.truth.seen_with_data[host]).first().filter(|_| !joins_late)
         {
@@ -249,6 +252,9 @@ impl World {
         {
             self.truth
                 .fail("force", format!("m{host} forces a new cluster beside a member that knows better"));
+        }
+        if is_forced && self.hosts[host].is_restarted_in_place {
+            self.truth.fail("restart", format!("m{host} repeats its forced start in a restart in place"));
         }
         let event = if is_forced { "forced" } else { "recovered" };
         self.count(event);

@@ -7,6 +7,7 @@
 
 mod directory;
 mod disasters;
+mod emptied;
 mod faults;
 mod host;
 mod invariants;
@@ -60,10 +61,22 @@ enum PlantedFault {
     ForgetsRemovals,
     /// A member of a site does not say whom it cannot reach.
     IgnoresInnerLinks,
+    /// A member whose directory is deleted never learns of its removal.
+    EmptiedAsksNobody,
+    /// It takes silence for its removal.
+    EmptiedTrustsSilence,
+    /// It takes a forced or recovered cluster for its own.
+    EmptiedTrustsOtherHistory,
+    /// It exits although its flags list only itself.
+    EmptiedIgnoresFlags,
+    /// A restart in place acts on `--force-new-cluster` again.
+    RestartRepeatsForce,
+    /// It acts on `--initial-cluster-state=new` again.
+    RestartRepeatsBootstrap,
 }
 
 impl PlantedFault {
-    const ALL: [Self; 11] = [
+    const ALL: [Self; 17] = [
         Self::EmptiedMemberServes,
         Self::WallClockForkAge,
         Self::ForgetsSurvivor,
@@ -75,6 +88,12 @@ impl PlantedFault {
         Self::ReusesRevisions,
         Self::ForgetsRemovals,
         Self::IgnoresInnerLinks,
+        Self::EmptiedAsksNobody,
+        Self::EmptiedTrustsSilence,
+        Self::EmptiedTrustsOtherHistory,
+        Self::EmptiedIgnoresFlags,
+        Self::RestartRepeatsForce,
+        Self::RestartRepeatsBootstrap,
     ];
 
     /// A part of the violation that it must cause.
@@ -90,6 +109,13 @@ impl PlantedFault {
             Self::ForgetsRemovals => "removed member fences",
             Self::IgnoresInnerLinks => "inner links",
             Self::NoAnnouncements => "without two alerts",
+            Self::EmptiedAsksNobody => "stays after its removal",
+            Self::EmptiedTrustsSilence | Self::EmptiedTrustsOtherHistory => {
+                "exits with what may be the last copy"
+            }
+            Self::EmptiedIgnoresFlags => "would bootstrap alone",
+            Self::RestartRepeatsForce => "repeats its forced start",
+            Self::RestartRepeatsBootstrap => "bootstraps in a restart",
         }
     }
 }
@@ -126,7 +152,18 @@ fn no_seed_breaks_an_invariant() {
     assert!(failures.is_empty(), "replay: SIM_SEED={} make sim", failures[0].0);
     if passed >= SEEDS {
         assert!(counts["healed"] * 10 >= passed * 9, "too many runs have ended early");
-        for event in ["forced", "recovered", "demoted", "rejoined", "split brain", "replaced", "superseded"] {
+        for event in [
+            "forced",
+            "recovered",
+            "demoted",
+            "rejoined",
+            "split brain",
+            "replaced",
+            "superseded",
+            "emptied and removed",
+            "save-snapshot",
+            "restarted in place",
+        ] {
             assert!(counts.contains_key(event), "no run had the event {event:?}");
         }
     }

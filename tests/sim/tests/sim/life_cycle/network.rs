@@ -61,7 +61,8 @@ impl World {
     /// Does what a `StatusPoller` does.
     pub(super) fn poll_statuses(&mut self, host: usize) {
         let (mut polls, now) = (std::mem::take(&mut self.hosts[host].polls), self.now);
-        let cluster = self.hosts[host].member().map(|member| member.stored.cluster);
+        let emptied = self.hosts[host].emptied().map(|emptied| emptied.lost.own.cluster);
+        let cluster = self.hosts[host].member().map(|member| member.stored.cluster).or(emptied);
         for poll in polls.iter_mut().filter(|poll| now >= poll.sent_at) {
             let (to, instant) = (host_at(&poll.answer.url), self.instant());
             let timeout = if matches!(poll.answer.reply, Reply::Pending) {
@@ -121,7 +122,8 @@ impl World {
             let is_open = peers.contains_key(id)
                 && self.now < stream.heard_at + STREAM_TIMEOUT
                 && (!is_reached || self.is_accepted(host, stream));
-            let is_refused = is_reached && matches!(self.hosts[stream.host].process, Process::Down);
+            let is_refused =
+                is_reached && matches!(self.hosts[stream.host].process, Process::Down | Process::Emptied(_));
             let replica = &mut self.hosts[host].parts().0.replica;
             if !is_open {
                 replica.report_unreachable(*id);

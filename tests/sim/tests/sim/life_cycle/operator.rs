@@ -145,6 +145,8 @@ impl World {
                 self.start_as_joiner(host, Some(leader));
             }
             (NextStep::ReplaceMember, Some(leader)) if self.replace_member(leader, host) => {}
+            // The snapshot is not needed, because a run goes on only if a directory is intact.
+            (NextStep::SaveSnapshot, _) if age >= LOSS_AGE => self.start_as_joiner(host, leader),
             (NextStep::CheckPeerUrl, _) => self.move_data_home(host),
             (NextStep::Rejoin, _) => self.rejoin(host),
             (NextStep::ChooseHistory, _)
@@ -160,6 +162,10 @@ impl World {
                     self.replace_disk(host, None);
                     self.hosts[host].flags.must_exist = false;
                 }
+            }
+            // Its data has vanished in a restart in place, and another host has a copy.
+            (NextStep::Restore, _) if self.hosts[host].condition.reason.contains("Put the data back") => {
+                self.start_as_joiner(host, leader);
             }
             _ => return false,
         }
@@ -200,7 +206,7 @@ impl World {
         self.correct_flags(host, leader);
     }
 
-    fn run_member_command(&mut self, leader: usize, change: Change) -> bool {
+    pub(super) fn run_member_command(&mut self, leader: usize, change: Change) -> bool {
         if self.hosts[leader].member().is_none()
             || check_strict_reconfig(self.member_list(leader), &change, &self.connectivity(leader)).is_err()
         {
@@ -228,7 +234,8 @@ impl World {
         let old = self.member_list(leader).iter().find(|member| host_of(member) == host).map(|old| old.id);
         let is_added = old.is_none_or(|old| self.run_member_command(leader, Change::Remove(old)))
             && self.add_member(leader, host);
-        if is_added {
+        // An emptied member exits by itself, or says what its flags lack.
+        if is_added && self.hosts[host].emptied().is_none() {
             self.replace_disk(host, None);
             self.start_as_joiner(host, Some(leader));
         }
@@ -325,6 +332,7 @@ impl World {
             self.count("given up");
             self.hosts[host].parts().1.successor = Some(lost);
             self.fence(host, Verdict::Rejoining);
+            self.exit(host);
         }
     }
 

@@ -16,7 +16,7 @@ use types::{
 };
 
 use super::PlantedFault;
-use super::host::{host_at, name, url};
+use super::host::{JoinMode, host_at, name, url};
 use super::world::{SECOND, World};
 
 impl World {
@@ -206,7 +206,12 @@ impl World {
         self.count(verdict.name());
         self.check_fence(host, verdict);
         self.hosts[host].dir.as_mut().expect("it has data").fence.get_or_insert(verdict);
-        self.exit(host);
+        let rejoins = verdict.allows_rejoin() && self.hosts[host].flags.mode != JoinMode::Manual;
+        if rejoins || matches!(verdict, Verdict::Superseded | Verdict::Rejoining) {
+            self.restart_in_place(host);
+        } else {
+            self.exit(host);
+        }
     }
 
     pub(super) fn survey_sites(&self, host: usize) -> SiteSurvey {
@@ -284,6 +289,6 @@ impl World {
         }
         let id = HistoryId(self.rng.random());
         dir.plan = machine.members().get(dir.member()).map(|own| ForkPlan::new(id, own, term, Some(options)));
-        self.end_process(host, 0);
+        self.restart_in_place(host);
     }
 }

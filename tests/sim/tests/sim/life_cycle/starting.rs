@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use apply::ForkPlan;
-use bootstrap::decision::{BackupState, DirectoryState, StartFlags};
+use bootstrap::decision::{BackupState, DirectoryState, StartFlags, StartKind};
 use bootstrap::life_cycle::{Running, StartAction, StartEvent, Starting};
 use bootstrap::{BootstrapConfig, config_from_flags};
 use command::{Command, SiteChange};
@@ -37,13 +37,25 @@ impl World {
         self.step_starting(host);
     }
 
+    fn start_kind(&self, host: usize) -> StartKind {
+        let is_forgotten = matches!(
+            self.planted,
+            Some(PlantedFault::RestartRepeatsForce | PlantedFault::RestartRepeatsBootstrap)
+        );
+        if self.hosts[host].is_restarted_in_place && !is_forgotten {
+            StartKind::Continued
+        } else {
+            StartKind::Requested
+        }
+    }
+
     /// Begins again with what the directory has now.
     pub(super) fn inspect(&mut self, host: usize) {
-        let (now, machine) = (self.instant(), &mut self.hosts[host]);
+        let (now, kind, machine) = (self.instant(), self.start_kind(host), &mut self.hosts[host]);
         let params = machine.flags.params(host);
         let mut flags = StartFlags::new(&params, config_from_flags(&params));
         flags.rejoins = machine.flags.mode != JoinMode::Manual;
-        flags.forces = machine.flags.forces;
+        (flags.kind, flags.forces) = (kind, kind.forces(machine.flags.forces));
         flags.has_site = machine.flags.site.is_some();
         flags.process = self.rng.random();
         flags.successor =
@@ -80,7 +92,9 @@ impl World {
                     Ok(initial) => self.create(host, &initial),
                     Err(reason) => self.tell_starting(host, StartEvent::IdentityRefused(reason)),
                 },
-                StartAction::Open => self.open(host, self.hosts[host].flags.forces),
+                StartAction::Open => {
+                    self.open(host, self.start_kind(host).forces(self.hosts[host].flags.forces));
+                }
                 StartAction::Create(initial) => self.create(host, &initial),
                 StartAction::MoveAside => {
                     self.log(host, format_args!("moves its data aside"));

@@ -136,6 +136,7 @@ impl World {
                     Process::Down => self.launch(host),
                     Process::Starting(..) => self.step_starting(host),
                     Process::Running(_) => self.step_running(host),
+                    Process::Emptied(_) => self.step_emptied(host),
                 }
             }
             self.deliver_messages();
@@ -185,11 +186,21 @@ impl World {
     pub(super) fn exit(&mut self, host: usize) {
         let pause = self.rng.random_range(1..=2 * SECOND);
         self.end_process(host, pause);
+        self.hosts[host].is_restarted_in_place = false;
+    }
+
+    /// The process executes itself again, with the same flags.
+    pub(super) fn restart_in_place(&mut self, host: usize) {
+        self.log(host, format_args!("restarts in place"));
+        self.count("restarted in place");
+        self.end_process(host, 0);
+        self.hosts[host].is_restarted_in_place = true;
     }
 
     /// Somebody else ends the process.
     pub(super) fn restart(&mut self, host: usize, pause: Round) {
         self.end_process(host, pause);
+        self.hosts[host].is_restarted_in_place = false;
         self.truth.forget_process(host);
         self.report(host, MemberCondition::default());
     }
