@@ -47,6 +47,10 @@ const ELECTIONS_WARNING: f64 = 3.0;
 const ARCHIVE_AGE_WARNING: f64 = 30.0;
 const ARCHIVE_AGE_BAD: f64 = 300.0;
 
+/// For connections between members that TLS rejects.
+const TLS_HINT: &str =
+    "correct the certificate, the trusted CAs, the clock or the scheme; files are loaded without a restart";
+
 /// The findings collected so far.
 struct Findings<'a> {
     facts: &'a ClusterFacts,
@@ -143,6 +147,7 @@ impl Findings<'_> {
             return;
         }
         let down = self.facts.voters_down();
+        let is_rejected = self.facts.peer_failures.iter().any(|failure| tls::is_rejection(failure));
         let spare = voters.saturating_sub(1) / 2;
         let (level, hint) = match voters {
             1 => (
@@ -153,6 +158,7 @@ impl Findings<'_> {
                 Severity::Warning,
                 "an even number of members survives no more failures than one member fewer: add or remove one",
             ),
+            _ if down > 0 && is_rejected => (Severity::Warning, TLS_HINT),
             _ if down > 0 => (Severity::Warning, "start the members that are down, or replace them"),
             _ => (Severity::Fine, ""),
         };
@@ -169,7 +175,9 @@ impl Findings<'_> {
                 "the members that answer have no quorum, because they have no connection to {down} of {voters} voters; \
                  writes through them fail"
             );
-            let hint = if self.facts.has_standby() {
+            let hint = if is_rejected {
+                TLS_HINT
+            } else if self.facts.has_standby() {
                 "start the missing members; to fail over instead, keep clients away from their site, and run `kvorum recover \
                  --lost=SITE` at the standby (docs/operations/standby.md)"
             } else {
@@ -393,11 +401,7 @@ impl Findings<'_> {
     fn check_peer_failures(&mut self) {
         for failure in &self.facts.peer_failures {
             let (level, area, hint) = if tls::is_rejection(failure) {
-                (
-                    Severity::Bad,
-                    "tls",
-                    "correct the certificate, the trusted CAs, the clock or the scheme; files are loaded without a restart",
-                )
+                (Severity::Bad, "tls", TLS_HINT)
             } else {
                 (
                     Severity::Warning,
