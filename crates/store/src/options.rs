@@ -115,6 +115,13 @@ impl crate::Store {
         self.budget.extra_value_bytes.store(values, Ordering::Relaxed);
     }
 
+    /// Evicts all blocks that are not in use. The size of the cache stays the same.
+    pub fn clear_block_cache(&self) {
+        let mut cache = self.budget.cache.clone();
+        cache.set_capacity(0);
+        cache.set_capacity(self.budget.cache_bytes.load(Ordering::Relaxed));
+    }
+
     /// Sets the block cache to `percent` of its full size. The memory for memtables stays the same.
     pub fn resize_block_cache(&self, percent: usize) {
         let options = self.current_options();

@@ -22,11 +22,16 @@ const SPARE_DIVISOR: u64 = 8;
 const LARGE_VALUE_BYTES_MIN: u64 = 1 << 10;
 /// Values are not compressed, and old versions stay until they are evicted. They get this multiple of the database, at most.
 const VALUES_FACTOR_MAX: u64 = 3;
+/// Returning less than this is not worth emptying the caches.
+const RETURNED_BYTES_MIN: usize = 32 << 20;
 
 pub(crate) struct CacheSizer {
     gauge: MemoryGauge,
     percent: usize,
     checked: Instant,
+    /// What the caches may borrow from the machine, and the most that they have used of it since they were last emptied.
+    extra_bytes: usize,
+    borrowed_peak: usize,
 }
 
 /// The next size of the caches, if this fraction of the limit is used.
@@ -55,7 +60,22 @@ fn extra_cache_bytes(
 
 impl CacheSizer {
     pub(crate) fn new(limit: MemoryLimit) -> Self {
-        Self { gauge: MemoryGauge::new(limit), percent: 100, checked: Instant::now() }
+        Self {
+            gauge: MemoryGauge::new(limit),
+            percent: 100,
+            checked: Instant::now(),
+            extra_bytes: 0,
+            borrowed_peak: 0,
+        }
+    }
+
+    /// Notes what the caches hold beyond their own memory, and what they may borrow from now on. Returns whether they have to
+    /// be emptied: the entries that survive an eviction are spread over all pages, which the allocator then cannot return.
+    fn update_borrowed(&mut self, excess_bytes: usize, extra_bytes: usize) -> bool {
+        let peak = self.borrowed_peak.max(excess_bytes.min(self.extra_bytes));
+        let must_empty = peak > 2 * extra_bytes + RETURNED_BYTES_MIN;
+        (self.extra_bytes, self.borrowed_peak) = (extra_bytes, if must_empty { 0 } else { peak });
+        must_empty
     }
 
     /// The caches keep twice the `working_percent` of queues, at most.
@@ -80,6 +100,11 @@ impl CacheSizer {
         let spare = self.gauge.spare_machine_bytes();
         let (blocks, values) =
             extra_cache_bytes(store.size_bytes(), mvcc.key_count(), store.memory_bytes(), spare);
+        let cached = (mvcc.cache_bytes() + store.memory_usage().block_cache) as usize;
+        if self.update_borrowed(cached.saturating_sub(store.memory_bytes()), blocks + values) {
+            store.clear_block_cache();
+            mvcc.resize_caches(0);
+        }
         store.set_extra_cache_bytes(blocks, values);
         // Also without a change, because a snapshot brings a database with caches of the full size.
         mvcc.resize_caches(percent.min(2 * working_percent));
@@ -98,6 +123,20 @@ mod tests {
         assert_eq!(extra(200, 1_000_000), (1 << 30, 0));
         assert_eq!([extra(200, 10_000), extra(2000, 10_000)], [(0, 600 << 20), (0, 1 << 30)]);
         assert_eq!(MemoryGauge::new(MemoryLimit::new(1 << 40)).spare_machine_bytes(), 0);
+    }
+
+    #[test]
+    fn caches_are_emptied_once_when_half_of_what_they_borrowed_is_needed() {
+        let emptied_at = |steps: &[(usize, usize)]| {
+            let mut sizer = CacheSizer::new(MemoryLimit::default());
+            let emptying =
+                steps.iter().filter(|(excess, extra)| sizer.update_borrowed(excess << 20, extra << 20));
+            emptying.map(|(_, extra)| *extra).collect::<Vec<_>>()
+        };
+        assert_eq!(emptied_at(&[(0, 900), (800, 0), (0, 0)]), [0]);
+        assert_eq!(emptied_at(&[(0, 900), (800, 700), (700, 500), (500, 300), (300, 290)]), [300]);
+        assert!(emptied_at(&[(0, 900), (100, 200)]).is_empty(), "what is borrowed still fits");
+        assert!(emptied_at(&[(100, 0), (100, 0)]).is_empty(), "nothing is borrowed");
     }
 
     #[test]
