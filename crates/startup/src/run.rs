@@ -165,7 +165,10 @@ impl Startup {
             } else {
                 &WaitReason::DataIsGone.to_string()
             };
-            self.condition.send_replace(MemberState::Waiting.because(reason, NextStep::Restore));
+            let (state, next) = (MemberState::Waiting, NextStep::Restore);
+            if self.condition.send_replace(state.because(reason, next)).reason != reason {
+                warn!(state = state.name(), reason, next = next.name(), "this member has no data, and waits");
+            }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
     }
