@@ -183,6 +183,9 @@ fn leader_without_its_directory_is_replaced_and_counts_for_no_quorum() -> anyhow
     let endpoint = format!("--endpoints={}", cluster.member(others[0]).address());
     let status = etcdctl::kvorumctl_command()?.args([&endpoint, "status"]).output()?;
     ensure!(String::from_utf8_lossy(&status.stdout).contains("deleted or replaced"), "{status:?}");
+    expect_step(cluster.member(lost), "replace-member")?;
+    let doctor = etcdctl::kvorumctl_command()?.args([&endpoint, "doctor"]).output()?;
+    ensure!(String::from_utf8_lossy(&doctor.stdout).contains("is the leader"), "{doctor:?}");
     cluster.member_mut(others[1]).kill()?;
     cluster.member(others[0]).wait_no_leader()?;
     cluster.mark_passed()
