@@ -18,7 +18,7 @@ use super::{TIMEOUT, file_checksums, prepare_single_member, try_start_member};
 /// The fixtures that have only the first kinds of data and directories.
 const SMALL_FIXTURES: [&str; 2] = ["format-1", "format-2"];
 /// Those with all kinds of data, and with directories of every origin.
-const FULL_FIXTURES: [&str; 8] = [
+const FULL_FIXTURES: [&str; 9] = [
     "format-2-ac9e4cb",
     "format-3",
     "format-3-d0a6047",
@@ -27,16 +27,26 @@ const FULL_FIXTURES: [&str; 8] = [
     "format-6",
     "format-6-40c203f",
     "format-7",
+    "format-7-334a548",
 ];
 /// Those that also have encrypted backups and a cluster of three.
-const CLUSTER_FIXTURES: [&str; 6] =
-    ["format-3-d0a6047", "format-4", "format-5", "format-6", "format-6-40c203f", "format-7"];
+const CLUSTER_FIXTURES: [&str; 7] = [
+    "format-3-d0a6047",
+    "format-4",
+    "format-5",
+    "format-6",
+    "format-6-40c203f",
+    "format-7",
+    "format-7-334a548",
+];
 /// Those that also have the files `member/peers` and `member/fenced`.
-const FENCING_FIXTURES: [&str; 5] = ["format-4", "format-5", "format-6", "format-6-40c203f", "format-7"];
+const FENCING_FIXTURES: [&str; 6] =
+    ["format-4", "format-5", "format-6", "format-6-40c203f", "format-7", "format-7-334a548"];
 /// Those that also have the files and rows of a recovery from a lost quorum.
-const RECOVERY_FIXTURES: [&str; 4] = ["format-5", "format-6", "format-6-40c203f", "format-7"];
+const RECOVERY_FIXTURES: [&str; 5] =
+    ["format-5", "format-6", "format-6-40c203f", "format-7", "format-7-334a548"];
 /// Those that also have a cluster with sites.
-const SITE_FIXTURES: [&str; 3] = ["format-6", "format-6-40c203f", "format-7"];
+const SITE_FIXTURES: [&str; 4] = ["format-6", "format-6-40c203f", "format-7", "format-7-334a548"];
 /// Where the conversions have ended.
 const CONVERSION_STEPS: [&str; 4] = ["converted", "amid-conversion", "before-exchange", "after-exchange"];
 
@@ -515,7 +525,11 @@ fn snapshot_of_a_newer_format_is_refused() -> anyhow::Result<()> {
 
 #[test]
 fn entry_that_was_partly_spilled_is_applied_whole() -> anyhow::Result<()> {
-    let mut cluster = prepare_fixture("format-7")?;
+    ["format-7", "format-7-334a548"].into_iter().try_for_each(check_spilled_entry)
+}
+
+fn check_spilled_entry(fixture: &str) -> anyhow::Result<()> {
+    let mut cluster = prepare_fixture(fixture)?;
     start_and_check_fixture_data(&mut cluster, &["--data-dir=spilled"], Some("write"))?;
     let found = cluster.member(0).client()?.get_prefix("large/")?;
     let before = format!("--rev={}", found.header.context("a header")?.revision - 1);
