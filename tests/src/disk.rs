@@ -56,6 +56,13 @@ impl TmpfsDisk {
         Ok(())
     }
 
+    /// Fills the disk at once, except for this many bytes.
+    pub fn fill_except(&self, bytes: u64) -> anyhow::Result<()> {
+        let (ballast, space) = (fs::File::create(self.filler_path())?, rustix::fs::statvfs(&self.dir)?);
+        let size = (space.f_bavail * space.f_frsize).checked_sub(bytes).context("the disk is too full")?;
+        Ok(rustix::fs::fallocate(ballast, rustix::fs::FallocateFlags::empty(), 0, size)?)
+    }
+
     /// Frees the space again.
     pub fn remove_filler(&self) -> anyhow::Result<()> {
         Ok(fs::remove_file(self.filler_path())?)
