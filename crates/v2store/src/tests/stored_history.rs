@@ -171,7 +171,7 @@ fn history_and_its_rows_follow_the_memory_limit() {
             };
             fixture.apply_all(&[0, 1, 2].map(set), now);
         }
-        assert_eq!(fixture.history().1.len(), 83);
+        assert!(fixture.history().1.len() >= 120, "values in the tree evict nothing");
         let written = fixture.store().written_bytes();
         fixture.apply(&removal, now).expect("removed");
         assert!(fixture.store().written_bytes() - written < 4_500_000);
@@ -179,4 +179,33 @@ fn history_and_its_rows_follow_the_memory_limit() {
         fixture.reload();
         assert!(events.len() > 40 && fixture.history().1.ends_with(&events));
     }
+}
+
+#[test]
+fn history_counts_a_value_once_after_it_has_left_the_tree() {
+    const VALUE_BYTES: usize = 1_000_000;
+    let mut fixture = Fixture::new();
+    let set = |path| Write::Set {
+        path: Path::clean(path),
+        value: vec![0; VALUE_BYTES].into(),
+        dir: false,
+        expiry: Expiry::Never,
+        refresh: false,
+    };
+    let delete = |path| Write::Delete { path: Path::clean(path), dir: true, recursive: true };
+    for (write, values) in [
+        (set("/d/a"), 0),
+        (set("/d/e/b"), 0),
+        (set("/c"), 0),
+        (set("/d/a"), 1),
+        (delete("/c"), 2),
+        (delete("/d"), 4),
+    ] {
+        fixture.apply(&write, timestamp_at_ms(0)).expect("applied");
+        let bytes = fixture.v2.history_bytes();
+        fixture.reload();
+        assert_eq!((bytes / VALUE_BYTES, fixture.v2.history_bytes()), (values, bytes));
+    }
+    fixture.v2.skip_indexes(HISTORY_EVENTS_MAX);
+    assert!(fixture.v2.history_bytes() < VALUE_BYTES);
 }

@@ -215,6 +215,6 @@ fn container_serves_all_waits_that_it_accepts_needs_root() -> anyhow::Result<()>
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
     let mut cluster = prepare_cluster(1)?;
     cluster.start_all()?;
-    super::connections::check_waits_up_to_the_limit(cluster.member(0).address(), 3000)?;
+    super::connections::check_waits_up_to_the_limit(cluster.member(0).address(), 3000, "memory limit")?;
     finish(cluster)
 }

@@ -94,3 +94,30 @@ fn member_restarts_itself_for_a_snapshot_that_does_not_fit_beside_its_keys() -> 
     ensure!(call(cluster.member(2).address(), "kv/deleterange", &prefix("k"))?["deleted"] == "10000");
     cluster.mark_passed()
 }
+
+#[test]
+fn v2_values_fill_the_whole_capacity_and_each_deletion_makes_room() -> anyhow::Result<()> {
+    let server = StandaloneServer::start(&ServerBinary::kvorum()?, &[SMALL_LIMIT])?;
+    let (mut v2, value) = (V2Client::new(&[server.address()], TIMEOUT), "v".repeat(64 << 10));
+    let mut send = |method, number: usize| {
+        anyhow::Ok(
+            v2.request(
+                method,
+                &format!("/{number}"),
+                &[("value", if method == "PUT" { value.as_str() } else { "" })],
+            )?
+            .error_code(),
+        )
+    };
+    let fitting = (SMALL_CAPACITY as usize).div_ceil(value.len());
+    for number in 0..fitting {
+        for _ in 0..4 {
+            ensure!(send("PUT", number)? == 0, "value {number} of {fitting} is refused");
+        }
+    }
+    ensure!(send("PUT", fitting)? == 300);
+    ensure!(send("DELETE", 0)? == 0 && send("PUT", fitting)? == 0);
+    let history = ::tests::json::metric_sum(server.address(), "kvorum_memory_bytes", "v2_history")?;
+    ensure!((4e6..4.3e6).contains(&history), "the history has {history} bytes");
+    Ok(())
+}

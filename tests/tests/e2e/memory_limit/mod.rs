@@ -1,11 +1,15 @@
 //! A member fits its budgets to its memory limit.
 
+mod borrowing;
 mod connections;
 mod containers;
 mod growth;
 mod large_entries;
 
+use std::fs;
 use std::net::SocketAddr;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
 use std::time::Duration;
 
 use ::tests::client::{lazy_channel, runtime};
@@ -21,6 +25,14 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 
 fn call(address: SocketAddr, path: &str, body: &Value) -> anyhow::Result<Value> {
     json::call_v3_with_timeout(address, path, body, TIMEOUT)
+}
+
+/// A script in `dir` that passes Kvorum and its flags to the shell command `wrapper`.
+fn wrap_kvorum(dir: &Path, wrapper: &str) -> anyhow::Result<ServerBinary> {
+    let (program, path) = (ServerBinary::kvorum()?, dir.join("wrapper"));
+    fs::write(&path, format!("#!/bin/sh\n{wrapper} '{}' \"$@\"\n", program.path.display()))?;
+    fs::set_permissions(&path, fs::Permissions::from_mode(0o755))?;
+    Ok(ServerBinary { path, ..program })
 }
 
 /// The range of the keys that begin with `directory` and a slash.

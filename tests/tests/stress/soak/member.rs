@@ -158,7 +158,7 @@ impl<'a> SoakedMember<'a> {
                 "block_cache" | "value_cache" | "table_readers" | "log" => caches += kib,
                 // The block cache includes them.
                 "memtables" => {}
-                "v2_tree" => v2 += kib,
+                "v2_tree" | "v2_history" => v2 += kib,
                 _ => others += kib,
             }
         }
