@@ -137,6 +137,7 @@ fn print_output(answer: &CommandOutput) -> ExitCode {
 }
 
 fn run_member(mut settings: Settings, invocation: Invocation, restart: &RestartState) -> ExitCode {
+    restart::block_sigpipe();
     let (role, mut member_config) = match config::read_role_and_config(&mut settings, &invocation.environment)
     {
         Ok(read) => read,

@@ -26,6 +26,13 @@ use crate::flags::settings::{Origin, Settings};
 /// The variable that marks a restart in place. It has the process id, so that a copy of the environment has no effect.
 const MARKER: &str = "KVORUM_RESTARTED_PID";
 
+/// To be called before any thread exists, so that all inherit it. `Command::exec` stops ignoring SIGPIPE while the other threads
+/// still run, and a write to a closed connection in that moment would end the process.
+pub(super) fn block_sigpipe() {
+    // This fails only if the signal is blocked already.
+    let _ = vmm_sys_util::signal::block_signal(signal_hook::consts::SIGPIPE);
+}
+
 /// What a process keeps for its restart in place.
 pub(super) struct RestartState {
     kind: StartKind,

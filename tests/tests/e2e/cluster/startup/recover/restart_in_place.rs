@@ -36,6 +36,20 @@ fn force_new_cluster_is_not_repeated_from_any_source() -> anyhow::Result<()> {
     cluster.mark_passed()
 }
 
+/// The signal is not ignored for a moment before the restart, and no test can aim a write at that moment.
+#[test]
+fn every_thread_blocks_sigpipe() -> anyhow::Result<()> {
+    let cluster = ::tests::Cluster::start(&ClusterConfig { size: 1, ..config()? })?;
+    cluster.member(0).pause()?;
+    for thread in fs::read_dir(format!("/proc/{}/task", cluster.member(0).pid().context("it runs")?))? {
+        let status = fs::read_to_string(thread?.path().join("status"))?;
+        let mask = status.lines().find_map(|line| line.strip_prefix("SigBlk:")).context("a signal mask")?;
+        ensure!(u64::from_str_radix(mask.trim(), 16)? & (1 << (Signal::PIPE.as_raw() - 1)) != 0, "{status}");
+    }
+    cluster.member(0).resume()?;
+    cluster.mark_passed()
+}
+
 #[test]
 fn changed_config_file_has_no_effect_except_for_a_reloaded_log_level() -> anyhow::Result<()> {
     for change in [None, Some("[broken"), Some("max-request-bytes: 2000000")] {
