@@ -92,8 +92,8 @@ pub struct Hub {
     /// The size from which a revision is large, and the histories from which streams read such revisions.
     pub(crate) revision_bytes_max: usize,
     pub(crate) pinned: Vec<crate::large_revision::PinnedHistory>,
-    /// Since when compacted history has been retained without a break.
-    pub(crate) retained_since: Option<Instant>,
+    /// The oldest compaction whose history is retained, and since when.
+    pub(crate) oldest_retained: Option<(Revision, Instant)>,
     /// The revision up to which the synced watches have received everything.
     pub(crate) synced_revision: Revision,
     pub(crate) watchers: Arena<Watcher>,
@@ -122,7 +122,7 @@ impl Hub {
             limits,
             revision_bytes_max: usize::MAX,
             pinned: Vec::new(),
-            retained_since: None,
+            oldest_retained: None,
             watchers: Arena::default(),
             synced: WatcherIndex::default(),
             lagging: WatcherIndex::default(),

@@ -124,6 +124,7 @@ struct State {
     stored: VecDeque<StoredEvents>,
     // The revision of those that the reader is sending.
     stored_revision: Option<Revision>,
+    is_reading_history: bool,
     stall_timer: StallTimer,
     // Replies with events, and their size.
     events: usize,
@@ -228,9 +229,11 @@ impl Outbox {
         })
     }
 
-    /// The reader has sent a piece of its stored events, so its client has not stalled.
-    pub fn record_progress(&self) {
-        self.state.lock().stall_timer.reset();
+    /// Tells whether the reader waits for the next piece of its stored events. That time is no stall of its client.
+    pub fn set_reading_history(&self, is_reading: bool) {
+        let mut state = self.state.lock();
+        state.is_reading_history = is_reading;
+        state.stall_timer.reset();
     }
 
     /// The oldest revision of the stored events and of the `blocked` watches, unless the client has stalled.
@@ -238,7 +241,7 @@ impl Outbox {
         let mut state = self.state.lock();
         let stored = state.stored.iter().map(|stored| stored.revision).chain(state.stored_revision);
         let needed = stored.chain(blocked).min()?;
-        (!state.stall_timer.has_expired(now)).then_some(needed)
+        (state.is_reading_history || !state.stall_timer.has_expired(now)).then_some(needed)
     }
 
     /// The number of waiting events and their size in bytes.

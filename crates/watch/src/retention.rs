@@ -14,7 +14,7 @@ use crate::Hub;
 
 /// A client that takes nothing for so long retains no history. A physical compaction waits for that, and etcdctl gives it 5 s.
 const STALL_TIMEOUT: Duration = Duration::from_secs(3);
-/// Nor does any client after this time, because it may be slower than the writers for ever.
+/// Nor does any client for longer than this after a compaction, because it may be slower than the writers for ever.
 const CLIENT_RETENTION_MAX: Duration = Duration::from_mins(2);
 
 /// Measures for how long a client has not taken the events that wait for it.
@@ -43,18 +43,20 @@ impl Hub {
         also_needed: Option<Revision>,
         now: Instant,
     ) -> bool {
-        let synced = (self.synced.len() > 0).then(|| self.synced_revision.next());
-        let mut needed = synced.into_iter().chain(self.cohorts.oldest_needed_revision()).min();
-        if now.duration_since(*self.retained_since.get_or_insert(now)) < CLIENT_RETENTION_MAX {
-            let of_streams = self.streams.iter().filter_map(|(_, stream)| {
-                let blocked = stream.blocked.iter().map(|slot| self.watchers[*slot as usize].from).min();
-                stream.outbox.oldest_needed_revision(blocked, now)
-            });
-            needed = of_streams.chain(also_needed).chain(needed).min();
-        }
         // The revision before has the previous values.
-        let unneeded = needed.map_or(compacted, |needed| Revision(needed.0.saturating_sub(1)));
-        self.mvcc.release_history(unneeded.min(compacted));
-        self.retained_since.take_if(|_| self.mvcc.history_start() >= compacted).is_some()
+        let before = |needed: Revision| Revision(needed.0.saturating_sub(1));
+        let synced = (self.synced.len() > 0).then(|| self.synced_revision.next());
+        let for_member = synced.into_iter().chain(self.cohorts.oldest_needed_revision()).map(before);
+        let (oldest, since) = *self.oldest_retained.get_or_insert((compacted, now));
+        let expired = if now.duration_since(since) >= CLIENT_RETENTION_MAX { oldest } else { Revision(0) };
+        let of_streams = self.streams.iter().filter_map(|(_, stream)| {
+            let blocked = stream.blocked.iter().map(|slot| self.watchers[*slot as usize].from).min();
+            stream.outbox.oldest_needed_revision(blocked, now)
+        });
+        let for_clients = of_streams.chain(also_needed).map(|needed| before(needed).max(expired));
+        self.mvcc.release_history(for_member.chain(for_clients).fold(compacted, Revision::min));
+        let start = self.mvcc.history_start();
+        self.oldest_retained.take_if(|_| start >= oldest);
+        start >= compacted
     }
 }

@@ -206,7 +206,7 @@ struct StoredEventsReader {
 #[async_trait::async_trait]
 impl api::StoredEvents for StoredEventsReader {
     async fn next(&mut self) -> Result<Option<Arc<[Arc<SharedEvent>]>>, ApiError> {
-        self.client.outbox.record_progress();
+        self.client.outbox.set_reading_history(true);
         let thread = Arc::clone(&self.threads).acquire_owned().await;
         let (mut rest, state) = (self.rest.clone(), self.node.state.load_full());
         let reading = tokio::task::spawn_blocking(move || {
@@ -215,6 +215,7 @@ impl api::StoredEvents for StoredEventsReader {
         });
         let read;
         (read, self.rest) = reading.await.map_err(|_| ApiError::Stopped)?;
+        self.client.outbox.set_reading_history(false);
         if let (Ok(Some(events)), Some(operations)) = (&read, &self.operations) {
             operations.count_events(events.len());
         }
