@@ -19,7 +19,7 @@ use tokio::sync::{mpsc, oneshot};
 use crate::grpc::watch::entry::FeedEntry;
 use crate::grpc::watch::hub::WatchKey;
 
-/// Maximum size of a log that is kept for its slower readers.
+/// Maximum size of a log that is kept for its slower readers, besides its oldest entry.
 const LOG_BYTES_MAX: usize = 16 << 20;
 /// A feed is paused while its fastest reader is this far behind.
 const UNREAD_BYTES_MAX: u64 = 1 << 20;
@@ -185,6 +185,12 @@ impl FeedState {
         unread > UNREAD_BYTES_MAX || unread > 0 && totals.is_full()
     }
 
+    /// Like [`Self::is_paused`] without the first unread entry, which may be a large revision that has just arrived.
+    fn has_backlog(&self, totals: &FeedStats) -> bool {
+        let first_unread = self.log.get(self.log.partition_point(|(_, written)| *written <= self.read));
+        first_unread.is_some_and(|(_, written)| self.written - written > UNREAD_BYTES_MAX || totals.is_full())
+    }
+
     /// The first reader joins before the feed has a source.
     fn is_abandoned(&self) -> bool {
         self.readers.is_empty() && self.source.is_some()
@@ -215,7 +221,7 @@ impl FeedState {
         self.behind = self.readers.len();
         let lowest = self.notify_readers(wakes);
         while let Some(&(_, written)) = self.log.front() {
-            let is_too_large = self.bytes > LOG_BYTES_MAX || totals.is_full();
+            let is_too_large = self.written - written > LOG_BYTES_MAX as u64 || totals.is_full();
             if self.first >= lowest && !(is_too_large && written <= self.read) {
                 break;
             }
@@ -344,12 +350,12 @@ impl WatchFeed {
         state.checks.drain(..count).for_each(|check| drop(check.send(result.clone())));
     }
 
-    /// Returns whether the feed is behind: it was paused already, or reads a long history.
+    /// Returns whether the feed is behind: it had a backlog already, or reads a long history.
     pub(super) fn push(&self, entry: FeedEntry, header: ResponseHeader) -> bool {
         // Declared first, so that the last tasks are woken after the lock is released.
         let mut wakes = WakeBatch::default();
         let mut state = self.state.lock();
-        let was_paused = state.is_paused(&self.totals);
+        let had_backlog = state.has_backlog(&self.totals);
         match &entry {
             FeedEntry::Events(batch) => {
                 state.next = state.next.max(batch.last_revision() + 1);
@@ -369,7 +375,7 @@ impl WatchFeed {
         }
         state.header = Some(header);
         state.append(entry, &self.totals, &mut wakes);
-        was_paused || state.has_long_history()
+        had_backlog || state.has_long_history()
     }
 
     /// The stream to the member has failed. Checks that are not answered are dropped, and their watches join again.
