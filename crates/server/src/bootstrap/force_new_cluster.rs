@@ -7,15 +7,20 @@
 //! INVARIANT: a plan can be repeated safely, even after a crash in the middle.
 
 use std::path::Path;
+use std::time::Duration;
 
 use apply::{ApplyError, Entry, ForceNewClusterError, ForkPlan, StateMachine};
 use consensus::entry_commands;
 use folder::{DataDirError, RecoveryFile};
+use store::{Store, StoreError};
 use types::{HistoryId, Index, Term};
 use wal::{AppendError, Batch, Durability, HardState, ReadError, Wal};
 
 /// Entries are applied in batches of up to this many bytes of WAL.
 const BATCH_BYTES_MAX: u64 = 4 << 20;
+/// The free space for the flush of the fork itself.
+const FORK_BYTES: u64 = 256 << 10;
+const DISK_POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Why a new cluster could not be forced.
 #[derive(Debug, thiserror::Error)]
@@ -65,6 +70,7 @@ pub(crate) fn force_new_cluster(
             .collect();
         machine.replay(&entries, None)?;
     }
+    flush_when_it_fits(machine.store()).map_err(ApplyError::from)?;
     fail::fail_point!("before-fork");
     machine.fork(plan, provisional)?;
     fail::fail_point!("after-fork");
@@ -89,4 +95,19 @@ pub(crate) fn force_new_cluster(
         );
     }
     Ok(hard_state)
+}
+
+/// The fork is in no log, so all rows have to be flushed. A flush that failed would fail again at each start.
+fn flush_when_it_fits(store: &Store) -> Result<(), StoreError> {
+    if !store.flush_if_fits(FORK_BYTES)? {
+        tracing::error!(
+            { "needed-bytes" } = store.unflushed_bytes(),
+            "the disk has no room to store the new cluster: free some space, and this member continues"
+        );
+        while !store.flush_if_fits(FORK_BYTES)? {
+            // Reason to sleep: nothing announces free disk space.
+            std::thread::sleep(DISK_POLL_INTERVAL);
+        }
+    }
+    Ok(())
 }

@@ -98,11 +98,23 @@ impl Member {
     }
 
     async fn check_space_quota(&self, command: &Command) -> Result<(), ApiError> {
-        if self.node.write_space.is_full() && is_refused_under_nospace(command) {
+        if self.node.write_space.is_full()
+            && is_refused_under_nospace(command)
+            && !self.unblocks_compaction(command)
+        {
             Err(self.raise_no_space_error().await)
         } else {
             Ok(())
         }
+    }
+
+    /// The rows of a deletion are only removed by a compaction at a later revision. So that there can be one, a low disk
+    /// admits a put without a value while everything else is compacted.
+    fn unblocks_compaction(&self, command: &Command) -> bool {
+        let mvcc = &self.node.state.load().mvcc;
+        matches!(command, Command::Put(put) if put.value.is_empty() && !put.ignore_value)
+            && self.node.write_space.is_disk_low()
+            && mvcc.compacted_revision() == mvcc.revision()
     }
 
     /// Refuses what applying would refuse, so that unauthorized clients cannot fill the log. Returns the author for the command.

@@ -192,7 +192,11 @@ impl MemoryState {
 
     /// The memory for more rows that the disk has no space for.
     pub(crate) fn room_for_rows(&self, store: &Store) -> u64 {
-        self.bytes_left(UNFLUSHED_FRACTION_MAX, store.unflushed_bytes()).unwrap_or(0)
+        let unflushed = store.unflushed_bytes();
+        let room = self.bytes_left(UNFLUSHED_FRACTION_MAX, unflushed).unwrap_or(0);
+        let is_known = self.limit.bytes().is_some() || stdx::available_machine_bytes().is_some();
+        // A hidden parent cgroup may have a limit. Like the default sizes, this then counts on 1 GiB.
+        if is_known { room } else { room.min((WORKING_BYTES_MAX as u64).saturating_sub(unflushed)) }
     }
 
     /// Whether rows that a full disk keeps in memory have used up [`Self::room_for_rows`].

@@ -19,7 +19,6 @@ use types::v2::Write;
 
 use crate::state::replicated::ReplicatedState;
 
-pub(crate) const DISK_LOW_MESSAGE: &str = "the disk is almost full: free some space first";
 /// v2 data from etcd raises the budget by at most this many bytes, however often the member is restarted.
 const IMPORTED_V2_BYTES_MAX: u64 = 8 << 30;
 /// A disk is being filled if it has lost this many bytes of free space between two checks.
@@ -112,7 +111,7 @@ impl SpaceBudget {
         if store.unflushed_bytes() < self.flush_budget_bytes().min(now) {
             Ok(())
         } else {
-            Err(DISK_LOW_MESSAGE.to_owned())
+            Err("the disk is almost full: free some space first".to_owned())
         }
     }
 

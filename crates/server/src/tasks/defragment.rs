@@ -16,7 +16,6 @@ use tokio::sync::watch;
 use wal::WalReader;
 
 use crate::node::Node;
-use crate::state::space::DISK_LOW_MESSAGE;
 use crate::tasks::disk_monitor::defers_flushes;
 use crate::tasks::quota;
 
@@ -28,8 +27,9 @@ pub(crate) const DEAD_BYTES_MIN: u64 = 1 << 20;
 const FLUSH_MARGIN_BYTES: u64 = 256 << 10;
 /// Space is short for a flush if it is less than this many times the unflushed rows.
 const AMPLE_SPACE_FACTOR: u64 = 8;
-const NO_ROOM_MESSAGE: &str =
-    "the disk has no room for a copy of the remaining keys: free some space, or delete and compact more";
+const NO_ROOM_MESSAGE: &str = "the disk has no room for a copy of the remaining keys: free some space, or delete and compact more; \
+     the keys of the last deletion also remain until a later revision is compacted, so put any key with an empty value, \
+     and compact again";
 
 /// Runs defragmentations, and knows whether one is running.
 pub(crate) struct Defragmenter {
@@ -118,7 +118,7 @@ fn run(node: &Node, wal: &WalReader) -> Result<(), String> {
     let errors = store.background_errors();
     match store.flush_if_fits(kept + FLUSH_MARGIN_BYTES) {
         Ok(true) => {}
-        Ok(false) => return Err(if kept > 0 { NO_ROOM_MESSAGE } else { DISK_LOW_MESSAGE }.to_owned()),
+        Ok(false) => return Err(NO_ROOM_MESSAGE.to_owned()),
         Err(error) => {
             // A stopping member flushes by itself, and then cancels this.
             if !is_over() {

@@ -22,12 +22,14 @@ const RESERVE_BYTES_MAX: u64 = 64 << 20;
 const RESERVE_DIVISOR: u64 = 4;
 /// With less free space than the reserve divided by this, the disk counts as full.
 const FULL_DIVISOR: u64 = 4;
-/// It also does when rows that cannot be flushed fill the memory, or exceed this many bytes. Then no entries are accepted at all.
+/// It also does when rows that cannot be flushed fill the memory, or exceed this many bytes.
 const UNFLUSHED_BYTES_MAX: u64 = 128 << 20;
 /// A deletion can exceed that by itself. So this many bytes of entries may still follow, such as its compaction.
 const EXCESS_WAL_BYTES_MAX: u64 = 4 << 20;
 /// The entries that a full disk accepts between two checks, in bytes.
 const ALLOWANCE_BYTES_MAX: u64 = 4 << 20;
+/// The same while rows fill the memory, so that their compaction can still be committed.
+const ALLOWANCE_BYTES_MIN: u64 = 4 << 10;
 /// Preallocated WAL that is kept for votes and for the entries of a leader, in bytes.
 const WAL_RESERVE_BYTES: u64 = 1 << 20;
 /// When a failed leadership transfer is tried again. During a transfer, no write is accepted.
@@ -112,8 +114,8 @@ impl DiskMonitor {
             self.applied_bytes_within_limit = applied_bytes;
         }
         let Some(disk) = self.fullest_disk() else { return };
-        let is_memory_full = applied_bytes - self.applied_bytes_within_limit > EXCESS_WAL_BYTES_MAX
-            || node.memory.is_filled_by_unflushed(store);
+        let is_over_limit = applied_bytes - self.applied_bytes_within_limit > EXCESS_WAL_BYTES_MAX;
+        let is_memory_full = is_over_limit || node.memory.is_filled_by_unflushed(store);
         let level = if is_memory_full {
             SpaceLevel::Full
         } else {
@@ -137,7 +139,11 @@ impl DiskMonitor {
         if level == SpaceLevel::Full {
             // Half, because a write that does not fit into the rest of a segment leaves that unused.
             let fits = self.wal.preallocated_bytes().saturating_sub(WAL_RESERVE_BYTES) / 2;
-            let allowance = if is_memory_full { 0 } else { fits.min(ALLOWANCE_BYTES_MAX) };
+            let allowance = if is_over_limit || node.memory.is_exhausted(store) {
+                0
+            } else {
+                fits.min(if is_memory_full { ALLOWANCE_BYTES_MIN } else { ALLOWANCE_BYTES_MAX })
+            };
             node.driver.set_full_disk_allowance(allowance as usize);
         }
         self.level = level;

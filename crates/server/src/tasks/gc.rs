@@ -199,6 +199,7 @@ impl GarbageCollector<'_> {
             && !self.reclaimed.is_some_and(is_tried)
             // The last free space is only spent on a flush that frees more.
             && (self.node.write_space.check_flush_fits_disk(&replicated.store).is_ok()
+                || defragmenter.has_failed() && replicated.store.unflushed_bytes() < DEAD_BYTES_MIN
                 || replicated.store.usage().reclaimable_bytes() >= DEAD_BYTES_MIN)
         {
             self.reclaimed = Some((applied, database_bytes, Instant::now()));

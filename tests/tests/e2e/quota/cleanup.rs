@@ -1,9 +1,10 @@
 //! Deleting many keys and compacting cancels no watch, and stops no member, also on a disk that is almost full.
 
+use std::net::SocketAddr;
 use std::thread::{self, JoinHandle};
 
 use ::tests::client::{lazy_channel, runtime};
-use ::tests::cluster::{ClusterConfig, Member};
+use ::tests::cluster::{ClusterConfig, Member, Proxy, ProxyKind};
 use ::tests::disk::TmpfsDisk;
 use ::tests::http1::{LineStream, encode_request};
 use ::tests::json::{self, base64};
@@ -74,6 +75,12 @@ fn compact(member: &Member) -> anyhow::Result<()> {
     client.compact(client.status()?.header.context("a header")?.revision)
 }
 
+fn wait_for_space(member: &Member) -> anyhow::Result<()> {
+    let free = || json::metric_sum(member.address(), "kvorum_disk_free_bytes", "").ok();
+    until(TIMEOUT, || free().filter(|free| *free > 1.5e8)).context("the disk stays full")?;
+    member.client()?.put("new", "v").map(drop)
+}
+
 /// Writes keys in random order. They begin with `old/` and a hexadecimal digit, and do not compress.
 fn put_old_keys(member: &Member, count: usize, lease: i64, random: &mut StdRng) -> anyhow::Result<()> {
     let mut client = KvClient::new(lazy_channel(member.address(), TIMEOUT)?);
@@ -93,12 +100,12 @@ fn put_old_keys(member: &Member, count: usize, lease: i64, random: &mut StdRng) 
 }
 
 /// Reads the deletions below `prefix` up to that of the key `end`, and returns their number.
-fn watch_deletions(member: &Member, prefix: &str) -> anyhow::Result<JoinHandle<anyhow::Result<usize>>> {
+fn watch_deletions(address: SocketAddr, prefix: &str) -> anyhow::Result<JoinHandle<anyhow::Result<usize>>> {
     let (key, range_end) = (format!("{prefix}\0").into(), format!("{prefix}~").into());
     let create = WatchCreateRequest { key, range_end, prev_kv: true, fragment: true, ..Default::default() };
     let request = WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let requests = tokio_stream::once(request).chain(tokio_stream::pending());
-    let mut client = WatchClient::new(lazy_channel(member.address(), TIMEOUT)?);
+    let mut client = WatchClient::new(lazy_channel(address, TIMEOUT)?);
     let mut stream = runtime().block_on(client.watch(requests))?.into_inner();
     runtime().block_on(stream.message())?;
     Ok(thread::spawn(move || {
@@ -123,8 +130,8 @@ fn check_cleanups(cluster: &mut Cluster, disk: Option<&TmpfsDisk>) -> anyhow::Re
     let mut deletions = [Deletion::Range, Deletion::Txn, Deletion::Revoke, Deletion::Expiry];
     deletions.shuffle(random);
     for (round, deletion) in deletions.into_iter().enumerate() {
-        let spill = ("KVORUM_FAULT".to_owned(), "spill-bytes=1000000".to_owned());
-        cluster.member_mut(0).setup.environment = if round % 2 == 1 { vec![spill] } else { Vec::new() };
+        let spill = format!("spill-bytes={}", [u64::MAX, 1_000_000][round % 2]);
+        cluster.member_mut(0).setup.environment = vec![("KVORUM_FAULT".to_owned(), spill)];
         cluster.restart(0)?;
         let member = cluster.member(0);
         let client = Client::with_timeout(member.address(), TIMEOUT)?;
@@ -135,9 +142,14 @@ fn check_cleanups(cluster: &mut Cluster, disk: Option<&TmpfsDisk>) -> anyhow::Re
         client.put("end", "")?;
         let lease = client.grant_lease(if deletion == Deletion::Expiry { 15 } else { 3600 })?;
         put_old_keys(member, count, lease, random)?;
-        let watches = [watch_deletions(member, "e")?, watch_deletions(member, "")?];
+        let watches = [watch_deletions(member.address(), "e")?, watch_deletions(member.address(), "")?];
         if let Some(disk) = disk {
-            leave_space(member, disk, random.random_range(42..60))?;
+            let mib = random.random_range(42..60);
+            thread::scope(|scope| {
+                let filling = scope.spawn(|| leave_space(member, disk, mib));
+                until(TIMEOUT, || renew(member, lease).ok().filter(|_| filling.is_finished()));
+                filling.join().expect("it does not panic")
+            })?;
         }
         match deletion {
             Deletion::Range => drop(call(member, "kv/deleterange", &range("old/"))?),
@@ -162,7 +174,7 @@ fn check_cleanups(cluster: &mut Cluster, disk: Option<&TmpfsDisk>) -> anyhow::Re
         cluster.restart(0)?;
         let client = Client::with_timeout(cluster.member(0).address(), TIMEOUT)?;
         ensure!(count_old_keys(cluster.member(0))? == 0 && client.get("end")?.is_none());
-        until(TIMEOUT, || client.put("new", "").ok()).context("writes stay refused")?;
+        until(TIMEOUT, || client.put("new", "v").ok()).context("writes stay refused")?;
         ensure!(received.into_iter().collect::<anyhow::Result<Vec<_>>>()? == [1, count + 2]);
         disk.map(TmpfsDisk::remove_filler).transpose()?;
         cluster.member_mut(0).terminate()?;
@@ -183,6 +195,47 @@ fn cleanups_on_a_low_disk_stop_no_member_needs_root() -> anyhow::Result<()> {
     let mut cluster = prepare_cluster(1)?;
     let disk = mount_large_disk(cluster.member(0))?;
     check_cleanups(&mut cluster, Some(&disk))?;
+    drop(disk);
+    cluster.mark_passed()
+}
+
+#[test]
+fn cleanup_cancels_no_watch_at_the_grpc_proxy() -> anyhow::Result<()> {
+    const COUNT: usize = 10_000;
+    const LATER: [&str; 4] = ["a", "b", "c", "end"];
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_links())?;
+    let proxy = Proxy::start_with_cluster(&mut cluster, ProxyKind::Grpc)?;
+    let (member, client) = (cluster.member(0), cluster.member(0).client()?);
+    put_old_keys(member, COUNT, 0, &mut StdRng::seed_from_u64(1))?;
+    LATER.iter().try_for_each(|key| client.put(key, "").map(drop))?;
+    let watches = [watch_deletions(proxy.address, "")?, watch_deletions(proxy.address, "")?];
+    call(member, "kv/deleterange", &range("old/"))?;
+    LATER.iter().try_for_each(|key| client.delete(key).map(drop))?;
+    compact(member)?;
+    for watch in watches {
+        ensure!(watch.join().expect("it does not panic")? == COUNT + LATER.len());
+    }
+    cluster.mark_passed()
+}
+
+#[test]
+#[ignore = "make test-interop: needs root"]
+fn disk_that_an_expired_lease_has_filled_is_freed_as_defrag_advises_needs_root() -> anyhow::Result<()> {
+    let mut cluster = prepare_cluster(1)?;
+    let disk = TmpfsDisk::mount(&cluster.member(0).dir().join("disk"), 300 << 20)?;
+    cluster.start_all()?;
+    let member = cluster.member(0);
+    let client = Client::with_timeout(member.address(), TIMEOUT)?;
+    let full = put_old_keys(member, 1_000_000, client.grant_lease(15)?, &mut StdRng::seed_from_u64(1));
+    ensure!(format!("{full:?}").contains("database space exceeded"), "{full:?}");
+    until(TIMEOUT, || count_old_keys(member).ok().filter(|left| *left == 0))
+        .context("the lease does not end")?;
+    compact(member)?;
+    let advice = call(member, "maintenance/defragment", &json!({}));
+    ensure!(format!("{advice:?}").contains("put any key with an empty value"), "{advice:?}");
+    client.put("any", "")?;
+    compact(member)?;
+    wait_for_space(member)?;
     drop(disk);
     cluster.mark_passed()
 }
@@ -228,9 +281,7 @@ fn disk_that_clients_have_filled_is_freed_by_smaller_deletions_needs_root() -> a
         call(member, "kv/deleterange", &range(&format!("old/{digits:02x}")))?;
     }
     compact(member)?;
-    let free = || json::metric_sum(member.address(), "kvorum_disk_free_bytes", "").ok();
-    until(TIMEOUT, || free().filter(|free| *free > 2e8)).context("the disk stays full")?;
-    client.put("new", "")?;
+    wait_for_space(member)?;
     drop(disk);
     cluster.mark_passed()
 }
@@ -257,6 +308,13 @@ fn member_with_uncommitted_rows_starts_on_a_full_disk_needs_root() -> anyhow::Re
         ensure!(count_old_keys(cluster.member(0))? == 0);
         cluster.member_mut(0).terminate()?;
     }
+
+    cluster.member_mut(0).setup.flags.push("--force-new-cluster".to_owned());
+    cluster.spawn_member(0)?;
+    cluster.member(0).wait_log_text(&["the disk has no room to store the new cluster"])?;
+    disk.remove_filler()?;
+    cluster.member_mut(0).wait_ready()?;
+    ensure!(count_old_keys(cluster.member(0))? == 0);
     drop(disk);
     cluster.mark_passed()
 }
