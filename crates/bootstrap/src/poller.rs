@@ -128,7 +128,8 @@ async fn poll_url(
     }
 }
 
-/// The cause of a failed request, without its URL. A peer that closes the connection does not say why, so the usual reason is added.
+/// The cause of a failed request, without its URL. A peer that closes the connection does not say why, so a guess is appended.
+/// A guess must not match [`tls::is_rejection`].
 fn describe_failure(url: &str, error: &FetchError) -> String {
     let FetchError::Dial { source, .. } = error else { return error_chain(error) };
     let cause = error_chain(source);
@@ -142,11 +143,11 @@ fn describe_failure(url: &str, error: &FetchError) -> String {
     } else if !is_closed || cause.contains("handshake") {
         cause
     } else if url.starts_with("https") || url.starts_with("unixs") {
-        "the connection is closed after the handshake, as when the caller's certificate lacks its address"
-            .to_owned()
+        format!(
+            "{cause} (perhaps the peer has stopped, or the caller's address is not in the caller's certificate)"
+        )
     } else {
-        "the connection is closed without a response, as by a TLS port that expects the scheme https"
-            .to_owned()
+        format!("{cause} (perhaps the peer has stopped, or expects the scheme https)")
     }
 }
 

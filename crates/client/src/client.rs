@@ -1,8 +1,8 @@
 //! The client itself: choice of endpoints, retries and authentication.
 
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -61,6 +61,9 @@ struct EndpointConnection {
     endpoint: Endpoint,
     origin: Uri,
     connection: tokio::sync::Mutex<Option<Connection>>,
+    /// Set once it has refused a login because it serves no clients. A member that has lost its directory still gives a token on
+    /// request, which is valid only there, and so must not replace the shared one.
+    local_token: OnceLock<SharedAuthToken>,
 }
 
 impl Client {
@@ -96,6 +99,15 @@ impl Client {
 
     pub(crate) fn config(&self) -> &Config {
         &self.config
+    }
+
+    pub(crate) fn token(&self) -> &SharedAuthToken {
+        self.local_token().unwrap_or(&self.token)
+    }
+
+    fn local_token(&self) -> Option<&SharedAuthToken> {
+        let [target] = &*self.targets else { return None };
+        target.local_token.get()
     }
 
     /// A client for a single endpoint of the same cluster. Shares existing connections.
@@ -166,7 +178,7 @@ impl Client {
     {
         if self.config.credentials.is_some() {
             // The current token may have expired, which some members report only after the stream was opened.
-            self.token.set(TokenState::Missing);
+            self.token().set(TokenState::Missing);
         }
         self.with_retries(timeout, true, |mut grpc, _left| {
             // `timeout` only applies to opening the stream, so do not send it to the member as a timeout.
@@ -265,7 +277,7 @@ impl Client {
                 let is_time = retries.reauthenticated_at.is_none_or(|at| at.elapsed() > REAUTH_INTERVAL_MIN);
                 if is_time && self.should_renew_token(&status) {
                     retries.reauthenticated_at = Some(Instant::now());
-                    self.token.set(TokenState::Missing);
+                    self.token().set(TokenState::Missing);
                     return Ok(());
                 }
                 let passes = repeatable && status.code() == Code::Unavailable;
@@ -331,7 +343,7 @@ impl Client {
         if let Some(left) = left {
             request.set_timeout(left);
         }
-        let token = match self.token.state() {
+        let token = match self.token().state() {
             TokenState::Valid(token) => Some(token),
             TokenState::AuthDisabled => {
                 self.config.credentials.as_ref().and_then(|user| token::for_v2_root(path, user))
@@ -347,20 +359,24 @@ impl Client {
     /// Authenticates, if there are credentials and no token yet.
     async fn authenticate(&self, mut grpc: Grpc<Connection>) -> Result<(), AttemptError> {
         let Some(credentials) = &self.config.credentials else { return Ok(()) };
-        let is_unproven = || matches!(self.token.state(), TokenState::Missing);
+        let local = self.local_token();
+        let slot = local.unwrap_or(&self.token);
+        let is_unproven = || matches!(slot.state(), TokenState::Missing);
         if !is_unproven() {
             return Ok(());
         }
-        let _one_at_a_time = self.token.request_lock.lock().await;
+        let _one_at_a_time = slot.request_lock.lock().await;
         if !is_unproven() {
             return Ok(());
         }
         let request =
             AuthenticateRequest { name: credentials.name.clone(), password: credentials.password.clone() };
         let mut request = Request::new(request);
-        // A member that has lost its directory gives tokens that are valid only there.
-        let scope = if self.targets.len() > 1 { HAS_LEADER } else { "kvorum-sole-endpoint" };
-        request.metadata_mut().insert(scope, MetadataValue::from_static("true"));
+        if self.targets.len() > 1 {
+            request.metadata_mut().insert(HAS_LEADER, MetadataValue::from_static("true"));
+        } else if local.is_some() {
+            request.metadata_mut().insert("kvorum-sole-endpoint", MetadataValue::from_static("true"));
+        }
         let path = PathAndQuery::from_static(AuthenticateRequest::PATH);
         let codec = ProstCodec::<AuthenticateRequest, AuthenticateResponse>::default();
         grpc.ready().await.map_err(|lost| AttemptError::NotSent(lost.to_string()))?;
@@ -369,15 +385,18 @@ impl Client {
                 let token = reply.into_inner().token.parse().map_err(|_| {
                     AttemptError::Credentials(Status::internal("the member returned an invalid token"))
                 })?;
-                self.token.set(TokenState::Valid(token));
+                slot.set(TokenState::Valid(token));
                 Ok(())
             }
             Err(AttemptError::Refused(status)) if token::is_auth_disabled(&status) => {
-                self.token.set(TokenState::AuthDisabled);
+                slot.set(TokenState::AuthDisabled);
                 Ok(())
             }
             // The request itself was not sent yet, so another member can be asked.
             Err(AttemptError::Refused(status)) if status.code() == Code::Unavailable => {
+                if let ([target], NOT_SERVING) = (&*self.targets, status.message()) {
+                    target.local_token.get_or_init(SharedAuthToken::default);
+                }
                 let reason = status.metadata().get(REASON).and_then(|reason| reason.to_str().ok());
                 Err(AttemptError::NotSent(reason.unwrap_or(status.message()).to_owned()))
             }
@@ -392,7 +411,12 @@ impl EndpointConnection {
     fn new(endpoint: Endpoint) -> Self {
         let authority = endpoint.authority().to_owned();
         let origin = Uri::builder().scheme("http").authority(authority).path_and_query("/").build();
-        Self { endpoint, origin: origin.unwrap_or_default(), connection: tokio::sync::Mutex::new(None) }
+        Self {
+            endpoint,
+            origin: origin.unwrap_or_default(),
+            connection: tokio::sync::Mutex::new(None),
+            local_token: OnceLock::new(),
+        }
     }
 
     /// Returns the connection, reconnecting if necessary.

@@ -82,6 +82,18 @@ impl Client {
         self.http_request(&request, timeout).await
     }
 
+    /// Like [`Self::http_get`], with the token of an earlier call, if there is one. It does not log in.
+    pub async fn http_get_with_token(
+        &self,
+        path: &str,
+        timeout: Option<Duration>,
+    ) -> Result<HttpResponse, ClientError> {
+        match self.token().state() {
+            crate::token::TokenState::Valid(token) => self.http_get(path, token.to_str().ok(), timeout).await,
+            _ => self.http_get(path, None, timeout).await,
+        }
+    }
+
     /// Sends a request, trying each endpoint once until one responds. If it responds to a `GET` with a server error, the others
     /// are tried as well. A request other than `GET` is not repeated if it
     /// may have been received.

@@ -155,13 +155,21 @@ impl Startup {
     }
 
     /// Otherwise an empty cluster could take the place of the restored one. Its peers wait too meanwhile.
-    /// Only data ends the wait, because `restore.tmp` also disappears when a restore fails, or is about to be repeated.
-    async fn wait_for_restore(&self) {
-        let has_begun = self.settings.is_being_restored();
-        while has_begun && !self.settings.has_data() {
+    /// Only data or a serving cluster ends the wait, because `restore.tmp` also disappears when a restore fails, or is about to
+    /// be repeated.
+    async fn wait_for_restore(&mut self) {
+        if !self.settings.is_being_restored() {
+            return;
+        }
+        let mut poller = StatusPoller::new(self.settings.params.tls.clone(), POLL_INTERVAL);
+        poller.ask(bootstrap::other_peer_urls(&self.settings.params).await);
+        while !self.settings.has_data() {
             let reason = if self.settings.is_being_restored() {
                 "a restore into its data directory is running, or was killed; in that case, stop this member, delete \
                  restore.tmp there, and repeat the restore"
+            } else if poller.answers().iter().filter_map(Answer::status).any(MemberStatus::has_leader) {
+                self.settings.kind = StartKind::Continued;
+                return;
             } else {
                 &WaitReason::DataIsGone.to_string()
             };

@@ -156,8 +156,16 @@ fn verify_data_dir(
     wal_check::check_wal_continues_database(&mut found, reader.as_ref());
     if !found.damages.is_empty() {
         // What cannot be read looks missing or broken.
-        folder::check_readable(data_dir.member_dir(), 2)?;
-        folder::check_readable(&log, 1)?;
+        match folder::check_readable(data_dir.member_dir(), 2).and_then(|()| folder::check_readable(&log, 1))
+        {
+            Err(DataDirError::Io { path, source, .. })
+                if depth != CheckDepth::Start && source.kind() != std::io::ErrorKind::PermissionDenied =>
+            {
+                found.notes.push(DataDirError::Io { act: "read", path, source }.to_string());
+                return Ok(found);
+            }
+            result => result?,
+        }
     }
     let unread = found
         .damages

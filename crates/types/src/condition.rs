@@ -68,6 +68,8 @@ pub struct MemberCondition {
     pub next_step: NextStep,
     /// One sentence for each peer URL that this running member cannot reach, with the cause.
     pub peer_failures: Vec<String>,
+    /// Whether a member that has lost its directory accepts the logins of all clients, although its tokens are valid nowhere else.
+    pub accepts_local_logins: bool,
 }
 
 impl MemberState {
@@ -89,7 +91,7 @@ impl MemberState {
 
     /// This state with a reason and a next step.
     pub fn because(self, reason: impl Into<String>, next_step: NextStep) -> MemberCondition {
-        MemberCondition { state: self, reason: reason.into(), next_step, peer_failures: Vec::new() }
+        MemberCondition { state: self, reason: reason.into(), next_step, ..MemberCondition::default() }
     }
 }
 

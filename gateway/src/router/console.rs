@@ -89,7 +89,7 @@ pub(super) async fn handle(
     let response = match path.strip_prefix("/ui/api").filter(|rest| rest.starts_with('/')) {
         Some("/session") => session_info(shared, connection, unlisted),
         // A proxy may pass on nothing but `/ui/`.
-        Some("/metrics") => super::probes::handle(shared, "/metrics", &request).await,
+        Some("/metrics") => super::probes::handle(shared, "/metrics", &request, connection).await,
         Some(path) if path.starts_with("/v2/") => {
             super::route_v2(shared, path, request, upload, connection, shutdown).await
         }

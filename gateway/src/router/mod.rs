@@ -126,7 +126,11 @@ async fn route(
         let is_served = ["/metrics", "/health", "/livez", "/readyz"].iter().any(|known| {
             path.strip_prefix(known).is_some_and(|rest| rest.is_empty() || rest.starts_with('/'))
         });
-        return if is_served { probes::handle(shared, path, &request).await } else { not_found() };
+        return if is_served {
+            probes::handle(shared, path, &request, connection).await
+        } else {
+            not_found()
+        };
     }
     if connection.has_console && console::is_console_request(path, &request) {
         return Box::pin(console::handle(shared, path, request, upload, connection, shutdown)).await;
@@ -161,7 +165,7 @@ async fn route(
     match path {
         "/v3" => redirect(&request, b"/v3/"),
         _ if path.starts_with("/v2/") => route_v2(shared, path, request, upload, connection, shutdown).await,
-        _ => probes::handle(shared, path, &request).await,
+        _ => probes::handle(shared, path, &request, connection).await,
     }
 }
 

@@ -10,7 +10,8 @@ use types::{MemberCondition, MemberState};
 
 use crate::body::text::{JSON, TEXT_PLAIN};
 use crate::body::{Body, text};
-use crate::context::GatewayState;
+use crate::codec::metadata::Metadata;
+use crate::context::{Connection, GatewayState};
 use crate::json::openapi;
 use crate::router::expvar;
 use crate::v2::form::Form;
@@ -18,7 +19,12 @@ use crate::v2::form::Form;
 const HEALTHY: &str = r#"{"health":"true","reason":""}"#;
 
 /// Answers a request whose path belongs to no API.
-pub(crate) async fn handle(shared: &GatewayState, path: &str, request: &Request<()>) -> Response<Body> {
+pub(crate) async fn handle(
+    shared: &GatewayState,
+    path: &str,
+    request: &Request<()>,
+    connection: &Connection,
+) -> Response<Body> {
     let Some(endpoint) = MonitoringEndpoint::find(path) else { return text::not_found() };
     if request.method() != Method::GET && !matches!(endpoint, MonitoringEndpoint::Metrics) {
         return text::method_not_allowed("GET");
@@ -31,7 +37,11 @@ pub(crate) async fn handle(shared: &GatewayState, path: &str, request: &Request<
         }
         MonitoringEndpoint::Version => version_response(),
         MonitoringEndpoint::DebugVars => expvar::handle(shared.member.as_ref()),
-        MonitoringEndpoint::Health => health_response(shared, &query).await,
+        MonitoringEndpoint::Health => {
+            let lists_peers = query.get_first("peers").is_some_and(|value| value == "true")
+                && may_list_members(shared, request, connection).await;
+            health_response(shared, &query, lists_peers).await
+        }
         MonitoringEndpoint::ApiSpec(spec) => text::ok_response(JSON, Bytes::clone(spec)),
         MonitoringEndpoint::Probe(probe) => probe.handle(shared, &query).await,
     }
@@ -80,6 +90,13 @@ fn health_body(shared: &GatewayState, reason: &str, lists_peers: bool) -> String
     body.to_string()
 }
 
+/// Whether the JSON API would give this caller the member list. As there, a certificate is no user, because it may be a proxy's.
+async fn may_list_members(shared: &GatewayState, request: &Request<()>, connection: &Connection) -> bool {
+    let Ok(metadata) = Metadata::from_json(request.headers()) else { return false };
+    let member = shared.authenticated_member(metadata.caller(None, connection.address));
+    !connection.is_monitor && member.members(Consistency::Serializable).await.is_ok()
+}
+
 fn is_serializable(query: &Form) -> bool {
     query.get_first("serializable").is_some_and(|value| value == "true")
 }
@@ -119,14 +136,13 @@ fn version_response() -> Response<Body> {
 }
 
 /// `/health`: checks the alarms that the query does not exclude, then the member itself.
-async fn health_response(shared: &GatewayState, query: &Form) -> Response<Body> {
+async fn health_response(shared: &GatewayState, query: &Form, lists_peers: bool) -> Response<Body> {
     let consistency =
         if is_serializable(query) { Consistency::Serializable } else { Consistency::Linearizable };
     let result = match first_active_alarm(shared.member.as_ref(), query).await {
         Some(reason) => Err(reason),
         None => shared.member.health(consistency).await,
     };
-    let lists_peers = query.get_first("peers").is_some_and(|value| value == "true");
     match result {
         Ok(()) => {
             shared.metrics.health_success.increment(1);

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use http::{Request, Response};
-use types::{MemberState, NextStep};
+use types::MemberState;
 
 use super::{probes, rejection};
 use crate::body::Body;
@@ -54,9 +54,9 @@ pub(crate) fn intercept<B>(
         Some(rejection::not_serving(request, &shared.condition().unwrap_or_default()))
     } else if let Some(reason) = member.unavailable_reason() {
         let condition = shared.condition();
-        let may_be_last_copy = condition.as_ref().is_none_or(|now| now.next_step == NextStep::SaveSnapshot);
+        let accepts_logins = condition.as_ref().is_none_or(|now| now.accepts_local_logins);
         let advice = condition.as_ref().filter(|now| now.state == MemberState::Fenced);
-        rejection::unavailable(request, advice.map_or(reason, |now| &now.reason), may_be_last_copy)
+        rejection::unavailable(request, advice.map_or(reason, |now| &now.reason), accepts_logins)
     } else if member.is_cut_off() {
         rejection::cut_off(request, !connection.refuses_stale_reads)
     } else {

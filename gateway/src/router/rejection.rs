@@ -72,14 +72,14 @@ pub(crate) fn too_many_waits<B>(request: &Request<B>, advice: &str) -> Response<
 pub(crate) fn unavailable<B>(
     request: &Request<B>,
     reason: &str,
-    may_be_last_copy: bool,
+    accepts_logins: bool,
 ) -> Option<Response<Body>> {
     let is_set = |name| request.headers().get(name).is_some_and(|value| value == "true");
     let is_served = match requested_rpc(request) {
         // The answer would be "no leader", which clients take to be true of the cluster.
         Some(_) if is_set("hasleader") || is_set("grpc-metadata-hasleader") => false,
         // No other member knows the token, so it fails a client that goes on elsewhere.
-        Some(Rpc::Authenticate) => may_be_last_copy || is_set("kvorum-sole-endpoint"),
+        Some(Rpc::Authenticate) => accepts_logins || is_set("kvorum-sole-endpoint"),
         Some(rpc) => {
             matches!(rpc, Rpc::Snapshot | Rpc::Status | Rpc::MemberList | Rpc::HealthCheck | Rpc::HealthWatch)
         }

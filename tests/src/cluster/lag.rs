@@ -1,6 +1,6 @@
 //! A small preloaded library that delays syncs, reads, lookups and writes to stderr, and sets the wall clock ahead by
 //! `TESTS_CLOCK_AHEAD_S`. Reads and syncs of paths that contain `TESTS_FAILED_READS` or `TESTS_FAILED_SYNCS` fail with EIO.
-//! It is compiled with `cc`, which the build needs too.
+//! So do Rust's calls to open paths that contain `TESTS_FAILED_OPENS`. It is compiled with `cc`, which the build needs too.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -17,6 +17,7 @@ const SOURCE: &str = r#"
 #include <errno.h>
 #include <fcntl.h>
 #include <netdb.h>
+#include <stdarg.h>
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
@@ -51,6 +52,15 @@ static int fails(const char *name, int file) {
     if (!part) return 0;
     snprintf(link, sizeof link, "/proc/self/fd/%d", file);
     return readlink(link, path, sizeof path - 1) > 0 && strstr(path, part) && (errno = EIO);
+}
+
+int open64(const char *path, int flags, ...) {
+    const char *part = getenv("TESTS_FAILED_OPENS");
+    va_list rest;
+    va_start(rest, flags);
+    int mode = (flags & O_CREAT) || (flags & O_TMPFILE) == O_TMPFILE ? va_arg(rest, int) : 0;
+    va_end(rest);
+    return part && strstr(path, part) && (errno = EIO) ? -1 : openat64(AT_FDCWD, path, flags, mode);
 }
 
 ssize_t pread64(int file, void *bytes, size_t length, off64_t offset) {

@@ -34,12 +34,17 @@ impl LostDirectory {
 
     /// Why it stays, and what its operator should do. `None` if it exits.
     pub fn reason_to_stay(&self, answers: &[Answer]) -> Option<MemberCondition> {
-        let (advice, step) = self.advise(Peers { answers, process: self.own.process.unwrap_or_default() })?;
+        let peers = Peers { answers, process: self.own.process.unwrap_or_default() };
+        let (advice, step) = self.advise(peers)?;
         let reason = format!(
             "kvorum: the data of this member was deleted or replaced on its disk, so it serves no clients; {advice}; see A deleted \
              data directory in docs/operations/failures.md"
         );
-        Some(MemberState::Fenced.because(reason, step))
+        let mut condition = MemberState::Fenced.because(reason, step);
+        // A cluster of any history would serve the clients that list this member, and would reject its tokens.
+        let may_serve = peers.is_pending() || peers.statuses().any(|(_, peer)| peer.has_leader());
+        condition.accepts_local_logins = step == NextStep::SaveSnapshot && !may_serve;
+        Some(condition)
     }
 
     fn advise(&self, peers: Peers<'_>) -> Option<(&'static str, NextStep)> {

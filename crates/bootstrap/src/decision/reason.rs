@@ -266,7 +266,8 @@ pub enum WaitReason {
     /// This process has seen data, or a restore, in the directory that is now empty.
     #[error(
         "the member's data, or an unfinished restore, was removed from its data directory. Put the data back, or restore a backup. \
-         Do not restart this member before that, unless you want it to begin without data"
+         This member also goes on when a member in --initial-cluster has a leader. Until one of these happens, restart it only \
+         if you want it to begin without data"
     )]
     DataIsGone,
 }

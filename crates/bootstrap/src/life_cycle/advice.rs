@@ -192,28 +192,34 @@ pub(super) fn with_peer_failures(
     let describe = |answer: &Answer| {
         let peer =
             own.member_at(std::slice::from_ref(&answer.url)).filter(|peer| !connected.contains(&peer.id))?;
-        Some(format!(
-            "{} cannot reach {} at {}",
-            own.name.as_ref()?,
-            join_names([peer]),
-            describe_failure(answer)?
-        ))
+        let (name, cause) = (own.name.as_ref()?, describe_failure(answer)?);
+        Some((format!("{name} cannot reach {} at {cause}", join_names([peer])), !peer.learner))
     };
     let outgoing: Vec<_> = answers.iter().filter_map(describe).collect();
     if condition.state != MemberState::Serving && condition.next_step != NextStep::ChooseHistory {
-        let reported = answers.iter().filter_map(Answer::status).flat_map(|peer| &peer.peer_failures);
-        let incoming = reported
-            .filter(|text| at_own_urls(own, answers).any(|to| text.contains(&format!(" at {}: ", to.url))));
-        add_causes(&mut condition, outgoing.iter().chain(incoming).cloned());
+        let incoming = answers
+            .iter()
+            .filter_map(Answer::status)
+            .flat_map(|peer| peer.peer_failures.iter().map(|text| (text.clone(), !peer.is_learner())))
+            .filter(|(text, _)| {
+                at_own_urls(own, answers).any(|to| text.contains(&format!(" at {}: ", to.url)))
+            });
+        add_causes(&mut condition, outgoing.iter().cloned().chain(incoming));
     }
-    condition.peer_failures = outgoing;
+    condition.peer_failures = outgoing.into_iter().map(|(text, _)| text).collect();
     condition
 }
 
-/// Appends the causes of failed connections. If TLS has rejected one, that port is open, so neither a start nor a new URL helps.
-pub(super) fn add_causes(condition: &mut MemberCondition, causes: impl Iterator<Item = String>) {
-    condition.reason.extend(causes.flat_map(|cause| ["; ".to_owned(), cause]));
-    if condition.next_step != NextStep::None && tls::is_rejection(&condition.reason) {
+/// Appends the causes of failed connections, each with whether the peer may be a voter. A voter that TLS rejects is running, so
+/// TLS is the first thing to correct. A learner adds nothing to a quorum.
+pub(super) fn add_causes(condition: &mut MemberCondition, causes: impl Iterator<Item = (String, bool)>) {
+    let mut is_rejected = tls::is_rejection(&condition.reason);
+    for (cause, is_voter) in causes {
+        is_rejected |= is_voter && tls::is_rejection(&cause);
+        condition.reason.extend(["; ", &cause]);
+    }
+    if is_rejected && condition.next_step != NextStep::None {
+        condition.reason += "; correct TLS, and start any member that is down";
         condition.next_step = NextStep::CheckTls;
     }
 }

@@ -187,7 +187,15 @@ impl Starting {
         if condition.next_step == NextStep::StartMembers {
             let said = condition.reason.clone();
             let others = self.answers.iter().filter(|answer| !said.contains(&answer.url));
-            super::advice::add_causes(&mut condition, others.filter_map(super::advice::describe_failure));
+            let own = self.status();
+            let known = || {
+                self.answers.iter().filter_map(Answer::status).chain([&own]).flat_map(|peer| &peer.members)
+            };
+            let is_learner = |url| known().any(|member| member.learner && member.peer_urls.contains(url));
+            let causes = others.filter_map(|answer| {
+                Some((super::advice::describe_failure(answer)?, !is_learner(&answer.url)))
+            });
+            super::advice::add_causes(&mut condition, causes);
         }
         condition
     }

@@ -3,10 +3,10 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use bootstrap::decision::{LostDirectory, Reply};
+use bootstrap::decision::LostDirectory;
 use bootstrap::{MemberStatus, StatusPoller};
 use tokio::sync::watch;
-use types::{MemberCondition, NextStep};
+use types::MemberCondition;
 
 use crate::config::member::MemberConfig;
 
@@ -28,17 +28,12 @@ pub(crate) async fn wait_for_removal(
         let urls = lost.urls_to_ask(&poller.answers());
         poller.ask(urls);
         lost.would_force = *has_force_flag && folder::has_wal(&settings.data_dir);
-        let answers = poller.answers();
-        let Some(advice) = lost.reason_to_stay(&answers) else {
+        let Some(advice) = lost.reason_to_stay(&poller.answers()) else {
             return tracing::warn!(
                 "this member has lost its data directory and was removed from its cluster, so it exits"
             );
         };
-        // That step admits logins whose tokens no other member knows, so the others first get their time to answer.
-        let is_pending = answers.iter().any(|answer| matches!(answer.reply, Reply::Pending));
-        if !is_pending || advice.next_step != NextStep::SaveSnapshot {
-            condition.send_replace(advice);
-        }
+        condition.send_replace(advice);
         poller.changed().await;
     }
 }

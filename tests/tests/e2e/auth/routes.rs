@@ -335,3 +335,36 @@ fn restore_ends_a_token_from_after_its_snapshot() -> anyhow::Result<()> {
     }
     cluster.mark_passed()
 }
+
+#[test]
+fn peer_failures_are_only_for_callers_who_may_list_the_members() -> anyhow::Result<()> {
+    const TARGET: &str = "/health?serializable=true&peers=true";
+    let mut cluster =
+        Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_flags(&["--bcrypt-cost=4"]))?;
+    cluster.kill_members(&[0, 2])?;
+    // The third member stays down, so its port is free.
+    let (address, metrics) = (cluster.member(0).address(), cluster.member(2).address());
+    cluster.member_mut(0).setup.flags.push(format!("--listen-metrics-urls=http://{metrics}"));
+    cluster.restart(0)?;
+    let lists = |address, token: &str| {
+        send(address, token, "GET", TARGET, "").map(|body| body.contains("cannot reach m3"))
+    };
+    ::tests::until(TIMEOUT, || lists(address, "").ok()?.then_some(())).context("no failure is listed")?;
+    ensure!(!lists(metrics, "")?);
+
+    for words in ["user add root:three", "user add app:three", "auth enable"] {
+        ctl(&cluster, words)?;
+    }
+    let token = log_in(address, "app")?;
+    ensure!(
+        lists(address, &token)?
+            && !lists(address, "")?
+            && !lists(address, "wrong")?
+            && !lists(metrics, &token)?
+    );
+    let status = ::tests::etcdctl::kvorumctl_command()?
+        .args([&format!("--endpoints={address}"), "--user=app:three", "status"])
+        .output()?;
+    ensure!(String::from_utf8_lossy(&status.stderr).contains("cannot reach m3"), "{status:?}");
+    cluster.mark_passed()
+}

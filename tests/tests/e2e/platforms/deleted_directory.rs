@@ -242,9 +242,34 @@ fn logins_go_to_the_others_unless_the_member_may_have_the_last_copy() -> anyhow:
         (format!("--endpoints={}", cluster.member(2).address()), cluster.dir().join("copy.db"));
     etcdctl::kvorumctl(&[&endpoint, "--user=root:secret", "snapshot", "save", &file.to_string_lossy()])?;
 
-    cluster.kill_members(&[0])?;
+    for number in [0, 2] {
+        let endpoint = format!("--endpoints={}", cluster.member(number).address());
+        let doctor =
+            etcdctl::kvorumctl_command()?.args([&endpoint, "--user=root:secret", "doctor"]).output()?;
+        let report = String::from_utf8_lossy(&doctor.stdout);
+        ensure!(report.contains("is the leader") && !report.contains("auth token"), "{doctor:?}");
+    }
+
+    // A restored cluster has another history, and serves.
+    cluster.kill_members(&[0, 1])?;
+    for number in [0, 1] {
+        fs::remove_dir_all(cluster.member(number).data_dir())?;
+        restore_snapshot(&cluster, number, &file, "tests")?;
+    }
     expect_step(cluster.member(2), "save-snapshot")?;
-    assert_eq!(login_error(cluster.member(2), false)?, None);
+    let wait_login = |member: &Member, error: Option<&str>| {
+        until(TIMEOUT, || login_error(member, false).ok().filter(|found| found.as_deref() == error))
+            .with_context(|| format!("no login ends with {error:?}"))
+    };
+    wait_login(cluster.member(2), None)?;
+    cluster.start_members(&[0, 1])?;
+    wait_login(cluster.member(2), NOT_SENT)?;
+    expect_step(cluster.member(2), "save-snapshot")?;
+    etcdctl::kvorumctl(&[&endpoint, "--user=root:secret", "endpoint", "status"])?;
+
+    delete(cluster.member(0))?;
+    delete(cluster.member(1))?;
+    wait_login(cluster.member(2), None)?;
     assert_eq!(login_error(cluster.member(2), true)?.as_deref(), NOT_SENT);
     cluster.mark_passed()
 }

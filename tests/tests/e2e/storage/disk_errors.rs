@@ -17,6 +17,7 @@ fn io_error_at_the_start_is_not_called_damage() -> anyhow::Result<()> {
     cluster.member_mut(0).terminate()?;
     LagInjector::compile_library(cluster.dir())?.set_ld_preload(&mut cluster.member_mut(0).setup);
     for (call, path) in [
+        ("OPENS", ".seg"),
         ("READS", ".seg"),
         ("READS", "wal/meta"),
         ("READS", ".sst"),
@@ -29,6 +30,16 @@ fn io_error_at_the_start_is_not_called_damage() -> anyhow::Result<()> {
             try_start_member(&mut cluster, &[])?.with_context(|| format!("{call} of {path}: it serves"))?;
         ensure!(line.matches("Input/output error").count() == 1 && line.contains("kernel's log"), "{line}");
         ensure!(!line.contains("damaged") && !line.contains("orrupt"), "{line}");
+        if call != "SYNCS" {
+            let mut verify = std::process::Command::new(::tests::ServerBinary::kvorum()?.path);
+            verify.args(["verify", "--data-dir"]).arg(cluster.member(0).data_dir());
+            let output = verify.envs(cluster.member(0).setup.environment.clone()).output()?;
+            let report = String::from_utf8_lossy(&output.stdout);
+            ensure!(
+                !output.status.success() && report.contains("kernel's log") && report.contains("restore"),
+                "{output:?}"
+            );
+        }
         cluster.member_mut(0).setup.environment.pop();
     }
     cluster.start_all()?;

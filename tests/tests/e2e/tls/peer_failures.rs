@@ -65,14 +65,16 @@ fn tools_name_the_cause_of_a_rejected_peer_connection() -> anyhow::Result<()> {
         (pair("peer", "doomed"), "a cannot reach c", "revoked"),
         (vec![plain], "a cannot reach c", "does not use TLS"),
         (pair("peer-client", "old"), "c cannot reach a", "expired"),
-        (pair("peer-client", "moved"), "c cannot reach a", "lacks its address"),
+        (pair("peer-client", "moved"), "c cannot reach a", "(perhaps"),
         (pair("peer", "old"), "a cannot reach c", "expired"),
     ] {
         last.kill()?;
         last.flags = [flags.clone(), more].concat();
         last.spawn()?;
         wait_line(first, "status", &[link, cause])?;
-        let report = wait_line(first, "doctor", &["bad      tls", link, cause])?;
+        // A closed connection proves nothing about TLS.
+        let finding = if cause == "(perhaps" { "warning  network" } else { "bad      tls" };
+        let report = wait_line(first, "doctor", &[finding, link, cause])?;
         ensure!(!report.contains("ok       tls"), "{report}");
     }
     wait_line(last, "status", &["no leader", "expired", "check-tls"])?;

@@ -4,7 +4,7 @@ use types::{HistoryId, HistoryState, Index, NextStep};
 
 use super::{HISTORY, answer, record, running, url};
 use crate::MemberStatus;
-use crate::decision::LostDirectory;
+use crate::decision::{Answer, LostDirectory, Reply};
 
 fn lost() -> LostDirectory {
     LostDirectory { own: running(1, 30), listed_urls: vec![url(2), url(3)], ..LostDirectory::default() }
@@ -63,4 +63,13 @@ fn removed_member_stays_if_its_flags_could_begin_another_cluster() {
 #[test]
 fn members_that_were_added_later_are_asked() {
     assert!(lost().urls_to_ask(&[answer(2, after_removal())]).contains(&url(4)));
+}
+
+#[test]
+fn logins_are_accepted_only_while_no_history_has_a_leader() {
+    let accepts = |answer| lost().reason_to_stay(&[answer]).is_some_and(|now| now.accepts_local_logins);
+    let history = Some(HistoryState::Named(HistoryId(0xb), Index(20)));
+    assert!(accepts(answer(2, None)) && accepts(answer(2, running(2, 30))));
+    assert!(!accepts(answer(2, MemberStatus { history, ..with_leader(2, 40) })));
+    assert!(!accepts(Answer::new(&url(2), Reply::Pending)));
 }

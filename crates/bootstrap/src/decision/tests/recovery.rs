@@ -54,7 +54,11 @@ fn recovery_is_refused_for_each_doubt_about_another_member() {
         (Some(empty(2)), false, Ok(())),
         (Some(bootstrapped(2)), false, Ok(())),
         (Some(MemberStatus { phase: Phase::Fenced, ..empty(2) }), true, Ok(())),
-        (None, false, Err(RecoveryRefusal::Silent(name(), "refused".to_owned()))),
+        (
+            None,
+            false,
+            Err(RecoveryRefusal::Silent(name(), "cannot reach http://m2:2380: refused".to_owned())),
+        ),
         (Some(running(2, 20)), true, Err(RecoveryRefusal::NotLost(name()))),
         (Some(running(2, 20)), false, Err(RecoveryRefusal::QuorumExists("m1, m2".to_owned()))),
         (

@@ -19,7 +19,7 @@ pub(super) async fn fetch_peer_failures(
     timeout: Option<Duration>,
 ) -> BTreeSet<String> {
     let fetch = |client: client::Client| async move {
-        let page = client.http_get("/health?serializable=true&peers=true", None, timeout).await.ok()?;
+        let page = client.http_get_with_token("/health?serializable=true&peers=true", timeout).await.ok()?;
         let health: serde_json::Value = serde_json::from_slice(&page.body).ok()?;
         serde_json::from_value::<Vec<String>>(health["peer_failures"].clone()).ok()
     };

@@ -5,6 +5,8 @@ use crate::go;
 
 const USED_WARNING: f64 = 0.8;
 const CONNECTIONS_WARNING: f64 = 0.7;
+/// A member keeps up to a quarter of its connections for short requests. Its metrics do not say how many.
+const WAITS_SHARE_MIN: f64 = 0.75;
 const DISK_FREE_BYTES_WARNING: u64 = 1 << 30;
 /// The labels of `kvorum_limit_used_ratio`, each with its name and with what it refuses.
 const LIMITS: [(&str, &str, &str); 5] = [
@@ -42,7 +44,9 @@ pub(super) fn near_limits(metrics: &Metrics) -> Vec<NearLimit> {
     let of_clients = |name| metrics.sum(&format!("{name}{{listener=\"client\"}}")).unwrap_or(0.0);
     let (open, max) = (of_clients("kvorum_connections"), of_clients("kvorum_connections_max"));
     if open > max * CONNECTIONS_WARNING {
-        add("connections", open >= max, format!("{open} of {max} connections are open"), "new waits");
+        let risk =
+            if (max * WAITS_SHARE_MIN..max).contains(&open) { ", so new waits may be refused" } else { "" };
+        add("connections", open >= max, format!("{open} of {max} connections are open{risk}"), "new waits");
     }
     near
 }
@@ -74,6 +78,17 @@ mod tests {
         let near: Vec<_> = near_limits(&metrics).iter().map(|near| (near.label, near.is_reached)).collect();
         assert_eq!(near, [("memory", true), ("watches", false), ("disk", true), ("connections", false)]);
         assert!(near_limits(&Metrics::default()).is_empty(), "etcd has none of these metrics");
+    }
+
+    #[test]
+    fn refused_waits_are_mentioned_before_all_connections_are_open() {
+        for (open, end) in [(74, "are open"), (75, "may be refused"), (100, "open, so new waits are refused")]
+        {
+            let page = format!(
+                "kvorum_connections{{listener=\"client\"}} {open}\nkvorum_connections_max{{listener=\"client\"}} 100\n"
+            );
+            assert!(near_limits(&Metrics::parse(&page))[0].text.ends_with(end), "{open}");
+        }
     }
 
     #[test]

@@ -126,3 +126,38 @@ fn killed_restore_prevents_an_empty_bootstrap() -> anyhow::Result<()> {
     expect_value(&cluster, &[0], "first")?;
     cluster.mark_passed()
 }
+
+#[test]
+fn member_rejoins_its_serving_cluster_after_an_abandoned_restore() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&config()?.with_flags(&["--auto-replace"]))?;
+    write(&cluster, &ALL, "first")?;
+    cluster.kill_members(&[1, 2])?;
+    lose_volumes(&mut cluster, &[0])?;
+    let leftover = cluster.member(0).data_dir().join("restore.tmp");
+    fs::create_dir_all(leftover.join("member"))?;
+    cluster.spawn_member(0)?;
+    expect_log(cluster.member(0), &["restore.tmp"])?;
+    fs::remove_dir_all(leftover)?;
+    expect_log(cluster.member(0), &["was removed from its data directory"])?;
+    cluster.start_members(&[1, 2])?;
+    expect_value(&cluster, &ALL, "first")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn rejected_learner_does_not_hide_that_voters_are_down() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&config()?.with_flags(&["--strict-reconfig-check=false"]))?;
+    // That port is open, and has no TLS.
+    let url = format!("https://{}", cluster.member(0).address());
+    cluster.etcdctl(&[0], &["member", "add", "m4", "--learner", "--peer-urls", &url])?;
+    cluster.kill_members(&[1, 2])?;
+    let health = until(TIMEOUT, || {
+        Some(get(cluster.member(0), "/health").ok()?.body_text())
+            .filter(|text| text.contains("no quorum") && text.contains("TLS"))
+    });
+    ensure!(health.as_ref().is_some_and(|text| text.contains("start-members")), "{health:?}");
+    let report =
+        format!("{:?}", kvorumctl(&["doctor", "--endpoints", &cluster.member(0).setup.client_url()]));
+    ensure!(report.contains("start the missing members") && report.contains("TLS rejects"), "{report}");
+    cluster.mark_passed()
+}

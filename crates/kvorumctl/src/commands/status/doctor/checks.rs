@@ -148,6 +148,11 @@ impl Findings<'_> {
         }
         let down = self.facts.voters_down();
         let is_rejected = self.facts.peer_failures.iter().any(|failure| tls::is_rejection(failure));
+        let tls = if down > 0 && is_rejected {
+            "; TLS rejects some connections, so also see the findings for tls"
+        } else {
+            ""
+        };
         let spare = voters.saturating_sub(1) / 2;
         let (level, hint) = match voters {
             1 => (
@@ -158,12 +163,11 @@ impl Findings<'_> {
                 Severity::Warning,
                 "an even number of members survives no more failures than one member fewer: add or remove one",
             ),
-            _ if down > 0 && is_rejected => (Severity::Warning, TLS_HINT),
             _ if down > 0 => (Severity::Warning, "start the members that are down, or replace them"),
             _ => (Severity::Fine, ""),
         };
         let text = format!(
-            "{}, {}; {down} down; {} more can fail",
+            "{}, {}; {down} down; {} more can fail{tls}",
             pluralize(voters as u64, "voter"),
             pluralize(learners as u64, "learner"),
             spare.saturating_sub(down)
@@ -173,11 +177,9 @@ impl Findings<'_> {
         if down > spare && self.facts.probed.iter().all(|probed| probed.read_latency.is_none()) {
             let text = format!(
                 "the members that answer have no quorum, because they have no connection to {down} of {voters} voters; \
-                 writes through them fail"
+                 writes through them fail{tls}"
             );
-            let hint = if is_rejected {
-                TLS_HINT
-            } else if self.facts.has_standby() {
+            let hint = if self.facts.has_standby() {
                 "start the missing members; to fail over instead, keep clients away from their site, and run `kvorum recover \
                  --lost=SITE` at the standby (docs/operations/standby.md)"
             } else {
