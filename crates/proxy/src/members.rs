@@ -25,6 +25,8 @@ pub(crate) enum Health {
     Healthy,
     /// Its first probe has not ended.
     Unknown,
+    /// It names a leader, but its linearizable reads wait: it applies a large entry, or was cut off a moment ago.
+    Slow,
     /// It answers, but reaches no leader.
     NoLeader,
     /// It refuses connections, or does not answer.
@@ -239,7 +241,7 @@ impl<C: Default> Members<C> {
         loop {
             // The sender lives as long as `self`.
             while !is_left() && changes.changed().await.is_ok() {}
-            if member.health() != Health::NoLeader {
+            if !matches!(member.health(), Health::Slow | Health::NoLeader) {
                 return;
             }
             tokio::time::sleep(ELECTION_GRACE).await;

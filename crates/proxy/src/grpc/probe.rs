@@ -44,7 +44,7 @@ pub(super) async fn probe_member(upstream: &Upstream, member: &Arc<Member<Pool>>
         return probed;
     }
     if is_reachable {
-        return Err((Health::NoLeader, "it does not answer linearizable reads".to_owned()));
+        return Err((Health::Slow, "it does not answer linearizable reads".to_owned()));
     }
     // If its machine comes back, TCP would take long to notice on these.
     member.connections.retire_all();

@@ -340,6 +340,33 @@ fn revoked_user_can_neither_join_nor_resume_a_watch_at_etcd() -> anyhow::Result<
 }
 
 #[test]
+fn entry_that_takes_long_to_apply_ends_no_leader_requiring_watch() -> anyhow::Result<()> {
+    use ::tests::cluster::{ClusterConfig, LagInjector, LagKind};
+    let mut cluster =
+        ::tests::Cluster::new_unstarted(&ClusterConfig::new(&::tests::ServerBinary::kvorum()?, 1))?;
+    LagInjector::compile_library(cluster.dir())?.set_ld_preload(&mut cluster.member_mut(0).setup);
+    cluster.start_all()?;
+    let (member, client) = (cluster.member(0), cluster.member(0).client()?);
+    client.put("cold", &"v".repeat(20_000))?;
+    cluster.etcdctl(&[0], &["defrag"])?;
+    let proxy = Proxy::start(ProxyKind::Grpc, &[member.setup.client_url()], &[])?;
+    let mut strict = WatchStream::open(&proxy, &[("hasleader", "true")])?;
+    strict.create_watch(WatchCreateRequest { key: "cold".into(), ..Default::default() })?;
+    // Applying the deletion reads the value, which takes longer than the proxy tolerates a member without a leader.
+    member.inject_lag(LagKind::ReadLag, std::time::Duration::from_secs(6))?;
+    let delete = serde_json::json!({"key": ::tests::json::base64("cold"), "prev_kv": true});
+    let _call = ::tests::json::start_v3_call(member.address(), "kv/deleterange", &delete)?;
+    proxy.process.wait_for_output("it does not answer linearizable reads")?;
+    ensure!(
+        ::tests::until(TIMEOUT, || (member.injected_delay_count(LagKind::ReadLag) > 0).then_some(()))
+            .is_some()
+    );
+    member.inject_lag(LagKind::ReadLag, std::time::Duration::ZERO)?;
+    ensure!(strict.receive()?.events.len() == 1);
+    cluster.mark_passed()
+}
+
+#[test]
 fn outage_fails_only_new_and_leader_requiring_watches() -> anyhow::Result<()> {
     let mut node = start_node()?;
     let proxy = Proxy::start_for_node(ProxyKind::Grpc, &node, &[])?;

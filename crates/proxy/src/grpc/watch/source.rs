@@ -174,7 +174,7 @@ impl WatchSource {
             tokio::select! {
                 biased;
                 _ = checks.tick() => {
-                    if member.health() <= Health::Unknown {
+                    if member.health() <= Health::Slow {
                         healthy = Instant::now();
                     }
                     let was_lost = std::mem::replace(&mut is_lost, healthy.elapsed() >= OUTAGE_TIME_MAX);
