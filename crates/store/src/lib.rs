@@ -119,7 +119,7 @@ impl Store {
     pub fn open_read_only(path: &Path, options: &Options) -> Result<Self, StoreError> {
         Self::open_with_fn(path, options, false, |options, path, families| {
             let mut options = options.clone();
-            options.set_max_open_files(options::OPEN_FILES_MAX);
+            options.set_max_open_files(options::open_files_max());
             DB::open_cf_descriptors_read_only(&options, path, families, false)
         })
     }

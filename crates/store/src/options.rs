@@ -43,8 +43,10 @@ const FILE_BYTES: usize = 64 << 20;
 
 /// A process that may open this many files keeps all those of its database open. So it can still read them if they are deleted.
 const AMPLE_OPEN_FILES: u64 = 16_384;
-/// The limit for any other process, and for read-only copies.
-pub(crate) const OPEN_FILES_MAX: i32 = 512;
+/// The limit for any other process, and for read-only copies,
+const OPEN_FILES_MAX: u64 = 512;
+/// unless that is more than this fraction of what the process may open.
+const OPEN_FILES_DIVISOR: u64 = 6;
 
 /// Flushes and compactions write this much at a time, so that a sync of the caller's WAL never waits behind more.
 const WRITE_PIECE_BYTES: u64 = 256 << 10;
@@ -208,12 +210,7 @@ impl Options {
         options.set_allow_concurrent_memtable_write(false);
         options.set_enable_write_thread_adaptive_yield(false);
         options.set_paranoid_checks(true);
-        let allowed = rustix::process::getrlimit(rustix::process::Resource::Nofile).current;
-        options.set_max_open_files(if allowed.is_none_or(|files| files >= AMPLE_OPEN_FILES) {
-            -1
-        } else {
-            OPEN_FILES_MAX
-        });
+        options.set_max_open_files(if allowed_files() >= AMPLE_OPEN_FILES { -1 } else { open_files_max() });
         if self.is_small() {
             // Each thread reads the whole index of a file at once.
             options.set_max_file_opening_threads(1);
@@ -299,4 +296,12 @@ fn insert_hint_prefix_len(family: Family) -> Option<usize> {
         Family::Meta => Some(4),
         Family::Keys | Family::V2 | Family::Members => None,
     }
+}
+
+fn allowed_files() -> u64 {
+    rustix::process::getrlimit(rustix::process::Resource::Nofile).current.unwrap_or(u64::MAX)
+}
+
+pub(crate) fn open_files_max() -> i32 {
+    OPEN_FILES_MAX.min(allowed_files() / OPEN_FILES_DIVISOR) as i32
 }

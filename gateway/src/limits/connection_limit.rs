@@ -17,7 +17,7 @@ const WARNING_INTERVAL: Duration = Duration::from_mins(1);
 const RESERVED_MAX: usize = 1024;
 /// Of the slots that the limit of open files allows, only this many are kept: a wait needs more memory than an idle
 /// connection, but no more files.
-const RESERVED_FILES_MAX: usize = 16;
+const RESERVED_FILES_MAX: usize = 128;
 
 /// The limit for all listeners of one kind.
 pub(crate) struct ConnectionLimit {
@@ -159,8 +159,8 @@ mod tests {
     #[test]
     fn shortage_names_the_limit_that_is_reached_first() {
         for (connections, files, served, cause) in [
-            (20_000, 480, 464, "open files"),
-            (4096, 480, 464, "open files"),
+            (20_000, 596, 468, "open files"),
+            (4096, 596, 468, "open files"),
             (4096, 4000, 3072, "memory limit"),
             (20_000, usize::MAX, 18_976, "fixed maximum"),
         ] {

@@ -8,12 +8,15 @@ const OPEN_FILES_MIN: u64 = 1024;
 
 /// The files that the member needs for itself: databases, WALs, snapshots, and connections to other members.
 const RESERVED_FILES: u64 = 1000;
+/// Under a low limit, it needs a third of that for two databases, and this many more.
+const BASE_FILES: u64 = 48;
 
 /// How many connections the client and metrics ports may have, so that the member can still open its own files.
 /// At least half of the limit.
 pub(crate) fn client_connections_max() -> usize {
     let limit = getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX);
-    usize::try_from(limit.saturating_sub(RESERVED_FILES).max(limit / 2)).unwrap_or(usize::MAX)
+    let reserved = RESERVED_FILES.min(limit / 3 + BASE_FILES).min(limit / 2);
+    usize::try_from(limit - reserved).unwrap_or(usize::MAX)
 }
 
 /// Raises the soft limit to the hard limit, and warns if that is still low.

@@ -27,6 +27,8 @@ pub(super) fn check_waits_up_to_the_limit(
     };
     ensure!(refusal.status == 503 && waits.len() >= least, "{} after {} waits", refusal.status, waits.len());
     ensure!(text.contains(cause), "{text}");
+    let _other_clients =
+        (0..100).map(|_| std::net::TcpStream::connect(address)).collect::<Result<Vec<_>, _>>()?;
     assert_eq!(
         send_on_new_connection(address, &encode_request("GET", "/readyz", &[], None), TIMEOUT)?.status,
         200
