@@ -38,7 +38,7 @@ pub enum Code {
 /// The beginning of the refusals for lack of memory, whose texts have figures.
 const NO_MEMORY_PREFIX: &str = "kvorum: not enough memory";
 
-const V2_ROOT_REQUIRED: &str = "kvorum: permission denied: only v2 has users, so this call needs a root of v2; use `kvorumctl --user`; \
+const V2_ROOT_REQUIRED: &str = "kvorum: permission denied: only v2 has users, so this call needs a root of v2; use `kvorumctl --user` with its correct password; \
                                 etcdctl cannot send a v2 password, and needs a client certificate with the common name of a root of v2; \
                                 --require-v2-root=false on the members admits everybody to this call, and so to all v2 data";
 

@@ -158,7 +158,8 @@ fn hint_for_error(error: &ClientError, text: &str) -> Option<&'static str> {
         (
             "database space exceeded",
             "the database is full: compact old revisions (`compact REVISION`), then `defrag` and `alarm disarm`. Without an \
-             alarm, only this member has a full disk or too small a quota",
+             alarm, only this member has a full disk or too small a quota. To free the space of the last deletion too, \
+             put any key with an empty value after these steps, and repeat them",
         ),
         (
             "required revision has been compacted",

@@ -41,8 +41,8 @@ pub(crate) fn check_deletion_fits(node: &Node, command: &Command) -> Result<(), 
     {
         return Err(ApiError::Broken(format!(
             "kvorum: too many keys to delete at once: that needs {} MiB of memory, and {} MiB are free; nothing was deleted; \
-             delete smaller ranges, or raise the memory limit; once all members are upgraded and have no --max-level, free disk space is enough",
-            held >> 20,
+             delete smaller ranges, or raise the memory limit; once all members have run 0.5 or later at the same time and without --max-level, free disk space is enough",
+            held.div_ceil(1 << 20),
             free >> 20
         )));
     }

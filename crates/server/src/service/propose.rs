@@ -108,12 +108,11 @@ impl Member {
         }
     }
 
-    /// The rows of a deletion are only removed by a compaction at a later revision. So that there can be one, a low disk
-    /// admits a put without a value while everything else is compacted.
+    /// The rows of a deletion are only removed by a compaction at a later revision. So that there can be one, a member
+    /// without space admits a put without a value while everything else is compacted.
     fn unblocks_compaction(&self, command: &Command) -> bool {
         let mvcc = &self.node.state.load().mvcc;
         matches!(command, Command::Put(put) if put.value.is_empty() && !put.ignore_value)
-            && self.node.write_space.is_disk_low()
             && mvcc.compacted_revision() == mvcc.revision()
     }
 

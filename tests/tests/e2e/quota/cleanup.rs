@@ -144,7 +144,7 @@ fn check_cleanups(cluster: &mut Cluster, disk: Option<&TmpfsDisk>) -> anyhow::Re
         put_old_keys(member, count, lease, random)?;
         let watches = [watch_deletions(member.address(), "e")?, watch_deletions(member.address(), "")?];
         if let Some(disk) = disk {
-            let mib = random.random_range(42..60);
+            let mib = random.random_range(42..90);
             thread::scope(|scope| {
                 let filling = scope.spawn(|| leave_space(member, disk, mib));
                 until(TIMEOUT, || renew(member, lease).ok().filter(|_| filling.is_finished()));
@@ -166,12 +166,15 @@ fn check_cleanups(cluster: &mut Cluster, disk: Option<&TmpfsDisk>) -> anyhow::Re
         client.delete("end")?;
         let received = watches.map(|watch| watch.join().expect("it does not panic"));
 
-        if random.random() {
-            cluster.member_mut(0).kill()?;
-        } else {
-            cluster.member_mut(0).terminate()?;
+        // The second start finds what the replay of the first has written.
+        for _ in 0..2 {
+            if random.random() {
+                cluster.member_mut(0).kill()?;
+            } else {
+                cluster.member_mut(0).terminate()?;
+            }
+            cluster.restart(0)?;
         }
-        cluster.restart(0)?;
         let client = Client::with_timeout(cluster.member(0).address(), TIMEOUT)?;
         ensure!(count_old_keys(cluster.member(0))? == 0 && client.get("end")?.is_none());
         until(TIMEOUT, || client.put("new", "v").ok()).context("writes stay refused")?;
@@ -237,6 +240,24 @@ fn disk_that_an_expired_lease_has_filled_is_freed_as_defrag_advises_needs_root()
     compact(member)?;
     wait_for_space(member)?;
     drop(disk);
+    cluster.mark_passed()
+}
+
+#[test]
+fn quota_that_names_have_filled_is_freed_after_an_empty_put() -> anyhow::Result<()> {
+    let mut cluster = prepare_cluster(1)?;
+    cluster.member_mut(0).setup.flags.push("--quota-backend-bytes=4MiB".to_owned());
+    cluster.start_all()?;
+    let (member, client) = (cluster.member(0), cluster.member(0).client()?);
+    ensure!(put_old_keys(member, 100_000, 0, &mut StdRng::seed_from_u64(1)).is_err());
+    call(member, "kv/deleterange", &range("old/"))?;
+    for value in ["", "v"] {
+        compact(member)?;
+        call(member, "maintenance/defragment", &json!({}))?;
+        cluster.etcdctl(&[0], &["alarm", "disarm"])?;
+        client.put("any", value)?;
+    }
+    ensure!(client.status()?.db_size < 1 << 20);
     cluster.mark_passed()
 }
 
