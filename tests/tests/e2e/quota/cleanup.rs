@@ -135,8 +135,9 @@ fn check_cleanups(cluster: &mut Cluster, disk: Option<&TmpfsDisk>) -> anyhow::Re
         cluster.restart(0)?;
         let member = cluster.member(0);
         let client = Client::with_timeout(member.address(), TIMEOUT)?;
-        // Too many for the queue of the watches, and for the disk.
-        let count = random.random_range(280..360) * KEYS_PER_TXN;
+        // The keys are too many for the queue of the watches, and for the free space. At first, that has room for some flushes.
+        let mib = if disk.is_some() && round < 2 { 96 } else { 44 } + random.random_range(0..8);
+        let count = mib as usize * 6 * KEYS_PER_TXN;
         eprintln!("seed {seed}, round {round}: {deletion:?} of {count} keys");
         client.put("done", "")?;
         client.put("end", "")?;
@@ -144,7 +145,6 @@ fn check_cleanups(cluster: &mut Cluster, disk: Option<&TmpfsDisk>) -> anyhow::Re
         put_old_keys(member, count, lease, random)?;
         let watches = [watch_deletions(member.address(), "e")?, watch_deletions(member.address(), "")?];
         if let Some(disk) = disk {
-            let mib = random.random_range(42..90);
             thread::scope(|scope| {
                 let filling = scope.spawn(|| leave_space(member, disk, mib));
                 until(TIMEOUT, || renew(member, lease).ok().filter(|_| filling.is_finished()));
