@@ -132,6 +132,11 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaHandle<W, R> {
         self.submit_input(ReplicaInput::ConfChanged(change));
     }
 
+    /// The state machine has applied a part of a large entry, so its disk does not hang.
+    pub fn report_apply_progress(&self) {
+        self.submit_input(ReplicaInput::ApplyProgress);
+    }
+
     /// An offered snapshot has been fetched completely.
     pub fn snapshot_fetched(&self, offer: SnapshotOffer) {
         self.submit_input(ReplicaInput::SnapshotFetched(offer));

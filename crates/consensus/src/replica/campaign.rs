@@ -6,8 +6,8 @@ use crate::replica::Replica;
 
 /// The number of election timeouts after which a disk that completes no write counts as hanging.
 const DISK_HANG_ELECTIONS: u64 = 3;
-/// The number of election timeouts after which a state machine that applies nothing counts as hanging. This is longer than
-/// any single command should take, because all members execute the same one at about the same time.
+/// The number of election timeouts after which a state machine that applies nothing counts as hanging. A command that takes
+/// longer reports its progress: all members execute it at about the same time, so another leader would not help.
 const APPLY_HANG_ELECTIONS: u64 = 10;
 
 impl<W, R> Replica<W, R> {
@@ -77,6 +77,10 @@ impl<W, R> Replica<W, R> {
 
     fn is_disk_stalled(&self) -> bool {
         self.disk_stall_ticks() > DISK_HANG_ELECTIONS * self.election_ticks
+    }
+
+    pub(crate) fn report_apply_progress(&mut self) {
+        self.applied_at = self.now;
     }
 
     fn is_apply_stalled(&self) -> bool {

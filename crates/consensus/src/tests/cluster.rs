@@ -105,6 +105,9 @@ fn leader_steps_down_when_state_machine_hangs() {
     sim.propose(1, "a");
     sim.tick(95);
     assert!(sim.replica(1).is_leader(), "the command may just take long");
+    sim.replica(1).report_apply_progress();
+    sim.tick(95);
+    assert!(sim.replica(1).is_leader(), "the command has made progress");
     sim.tick(60);
     assert!(!sim.replica(1).is_leader(), "it still leads");
     sim.propose(2, "b");
