@@ -20,7 +20,7 @@ pub(crate) const ENTRY_ROWS_BYTES_MAX: usize = 2 * ROWS_BYTES_MAX;
 /// With any limit, they can hold a few of the largest values.
 const ENTRY_ROWS_BYTES_MIN: usize = 8 << 20;
 
-type SpillHook = Arc<dyn Fn(&Store) + Send + Sync>;
+type SpillHook<T = ()> = Arc<dyn Fn(&Store) -> T + Send + Sync>;
 
 /// How much memory a state machine may use. By default, it holds all changes of an entry at once.
 #[derive(Clone)]
@@ -33,7 +33,7 @@ pub struct MemoryBudget {
     /// Called after rows were written early. It may block.
     pub on_spill: SpillHook,
     /// Called when changes reach the size for a spill. They are still held up to the size that it returns.
-    pub measure_spill_threshold: Arc<dyn Fn() -> usize + Send + Sync>,
+    pub measure_spill_threshold: SpillHook<usize>,
     pub(crate) limit_bytes: usize,
 }
 
@@ -52,7 +52,7 @@ impl MemoryBudget {
             spill_bytes: SPILL_BYTES,
             old_level_spill_bytes,
             on_spill: Arc::new(|_| {}),
-            measure_spill_threshold: Arc::new(|| 0),
+            measure_spill_threshold: Arc::new(|_| 0),
             limit_bytes,
         }
     }

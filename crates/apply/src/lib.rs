@@ -302,6 +302,7 @@ impl StateMachine {
     ) -> Result<AppliedBatch, ApplyError> {
         let level = self.level.map_or_else(|| cluster_level(&self.store), Ok)?;
         let response_memory = self.budget.response_memory_bytes(self.resident_bytes());
+        let measure_threshold = || (self.budget.measure_spill_threshold)(&self.store);
         let on_spill = |moves| {
             move_leased_keys(&self.leases, moves);
             (self.budget.on_spill)(&self.store);
@@ -310,7 +311,7 @@ impl StateMachine {
         let mut writer = self.mvcc.begin_write();
         let MemoryBudget { spill_bytes, old_level_spill_bytes, .. } = self.budget;
         writer.spill_above(if level < SPILL_LEVEL { old_level_spill_bytes } else { spill_bytes }, &on_spill);
-        writer.defer_spill(&*self.budget.measure_spill_threshold);
+        writer.defer_spill(&measure_threshold);
         let mut position = self.position;
         let mut outcomes = Vec::new();
         let mut fingerprint = self.fingerprint;

@@ -401,6 +401,7 @@ impl<'a> Writer<'a> {
         while let Some(range) = rest {
             let page;
             (page, rest) = range_query::next_page(&self.latest_view(), range, false)?;
+            self.spill.next_ranks = self.consecutive_ranks(&page).unwrap_or_default();
             for entry in page {
                 reply.deleted += 1;
                 self.push_tombstone(entry.key, &entry.meta, ChangeTag::default());
@@ -455,7 +456,13 @@ impl<'a> Writer<'a> {
     fn push(&mut self, change: Change) {
         self.unstaged_bytes += CHANGE_BYTES + change.key.len() + change.value.len() + rows_bytes(&change);
         if self.has_spilled() && change.kind == ChangeKind::Deleted && change.prev_revision() <= self.base {
-            self.spill.deleted.insert(self.mvcc.state.read().index.rank(&change.key), change.revision());
+            let rank = self
+                .spill
+                .next_ranks
+                .next()
+                .unwrap_or_else(|| self.mvcc.state.read().index.rank(&change.key));
+            debug_assert_eq!(rank, self.mvcc.state.read().index.rank(&change.key));
+            self.spill.deleted.insert(rank, change.revision());
             self.spill.unstaged.push(change);
         } else {
             self.overlay.push(change);

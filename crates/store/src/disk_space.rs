@@ -4,6 +4,7 @@
 //! RocksDB starts its own flushes at the beginning of a write, and one large entry can write more than the disk has left. So
 //! the writes measure the free space themselves. They only pause flushes; the caller resumes them.
 
+use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
 
 use crate::compaction::OUTPUT_BYTES_MAX;
@@ -33,6 +34,16 @@ impl Store {
     /// resumes them otherwise. During a pause the memtables outgrow their limit, so the caller must limit its writes.
     pub fn pause_flushes_if_disk_low(&self, free_bytes: u64) {
         self.limit_flushes(&mut self.lock_writes(), free_bytes);
+    }
+
+    /// Lets the memtables exceed their limit by this much, from the next check of the space on.
+    pub fn set_extra_memtable_bytes(&self, bytes: usize) {
+        self.extra_memtable_bytes.store(bytes, Ordering::Relaxed);
+    }
+
+    /// See [`Self::set_extra_memtable_bytes`].
+    pub fn extra_memtable_bytes(&self) -> usize {
+        self.extra_memtable_bytes.load(Ordering::Relaxed)
     }
 
     /// Whether flushes are paused for lack of space.
@@ -88,6 +99,7 @@ impl Store {
         let room = self.flush_room(state).saturating_sub(Self::FLUSH_MARGIN_BYTES).min(bytes_max);
         let limit = self.current_options().memtables_bytes();
         let fits = self.unflushed_bytes().max(limit as u64) <= room;
+        let limit = (limit + self.extra_memtable_bytes()).min(PAUSED_MEMTABLES_BYTES / 2);
         self.budget.buffers.set_buffer_size(if fits { limit } else { PAUSED_MEMTABLES_BYTES });
     }
 

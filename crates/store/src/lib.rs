@@ -25,7 +25,7 @@ mod snapshot;
 mod usage;
 
 use std::path::{Path, PathBuf};
-use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
 use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, FlushOptions, ReadOptions, ReadTier, WriteOptions};
@@ -86,6 +86,7 @@ pub struct Store {
     deleted_key_bytes_max: [AtomicU64; Family::ALL.len()],
     // For each family, whether RocksDB's own compactions are paused.
     compactions_paused: [AtomicBool; Family::ALL.len()],
+    extra_memtable_bytes: AtomicUsize,
     respects_free_space: bool,
     space: Mutex<disk_space::SpaceState>,
     // Must live as long as the database, which uses it.
@@ -162,6 +163,7 @@ impl Store {
             deleted_key_bytes_max: Default::default(),
             quota_state: Mutex::default(),
             compactions_paused: Default::default(),
+            extra_memtable_bytes: AtomicUsize::new(0),
             respects_free_space: false,
             space: Mutex::default(),
             budget,

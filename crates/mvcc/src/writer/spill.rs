@@ -20,6 +20,7 @@ use types::Revision;
 use super::{LeaseMove, Writer, stage_changes};
 use crate::events::Change;
 use crate::index::Index;
+use crate::range_query::RangeEntry;
 use crate::{WriteError, uncommitted};
 
 /// After its first spill, a writer has this fraction of its budget, because the changes before it stay in memory.
@@ -42,6 +43,8 @@ pub(super) struct Spill<'a> {
     lock: Option<RwLockWriteGuard<'a, ()>>,
     /// The published keys that were deleted since then, and are not in the overlay.
     pub(super) deleted: DeletedRanks,
+    /// The ranks of the keys that are deleted next, if they are known.
+    pub(super) next_ranks: Range<u64>,
     /// Those of their changes that have no rows yet.
     pub(super) unstaged: Vec<Change>,
 }
@@ -82,6 +85,16 @@ impl<'a> Writer<'a> {
         let changes = self.overlay.changes();
         changes[changes.partition_point(|change| change.revision() <= revision)..].iter().for_each(visit);
         Ok(())
+    }
+
+    /// The ranks of the keys of a page, if all will be deleted by their rank, and they are neighbours in the index.
+    pub(super) fn consecutive_ranks(&self, page: &[RangeEntry]) -> Option<Range<u64>> {
+        if !self.has_spilled() || page.iter().any(|entry| entry.meta.modified.revision() > self.base) {
+            return None;
+        }
+        let index = &self.mvcc.state.read().index;
+        let ranks = index.rank(&page.first()?.key)..index.rank(&page.last()?.key) + 1;
+        (ranks.end - ranks.start == page.len() as u64).then_some(ranks)
     }
 
     pub(super) fn spill_if_full(&mut self) -> Result<(), WriteError> {

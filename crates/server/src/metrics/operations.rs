@@ -159,7 +159,13 @@ impl OperationCounters {
     }
 
     /// Counts a batch of applied entries.
-    pub(crate) fn count_applied_batch(&self, applied: &AppliedBatch, mvcc: &Mvcc) -> Result<(), ReadError> {
+    /// `before` has the keyspace's numbers of keys and of published changes from before the batch.
+    pub(crate) fn count_applied_batch(
+        &self,
+        applied: &AppliedBatch,
+        mvcc: &Mvcc,
+        before: (u64, u64),
+    ) -> Result<(), ReadError> {
         let mut removed = 0;
         for Outcome { result, .. } in applied.outcomes.iter().flatten() {
             let ops = match result {
@@ -183,10 +189,16 @@ impl OperationCounters {
         }
         let (mut put_bytes, mut gone) = (0, 0);
         let changes = &applied.changes;
-        mvcc.for_each_change(changes, changes.after, changes.until, &mut |change| match change.kind() {
-            EventKind::Put => put_bytes += (change.key().len() + change.value().len()) as u64,
-            EventKind::Delete => gone += 1,
-        })?;
+        let count = mvcc.published_changes() - before.1;
+        // If each change has removed a key, there is no need to read spilled ones again.
+        if mvcc.key_count() + count == before.0 {
+            gone = count;
+        } else {
+            mvcc.for_each_change(changes, changes.after, changes.until, &mut |change| match change.kind() {
+                EventKind::Put => put_bytes += (change.key().len() + change.value().len()) as u64,
+                EventKind::Delete => gone += 1,
+            })?;
+        }
         self.put_bytes.fetch_add(put_bytes, Ordering::Relaxed);
         // Keys that no request deleted were deleted with their lease.
         self.deletes.add(u64::saturating_sub(gone, removed));

@@ -87,9 +87,14 @@ pub(crate) struct ApplyContext {
 }
 
 impl ApplyContext {
+    fn apply_budget(&self) -> apply::MemoryBudget {
+        let replica = self.replica_handle.clone();
+        self.memory.apply_budget(&self.shared, move || replica.report_apply_progress())
+    }
+
     /// Gives a new state machine its budget, and counts its memory.
     fn fit_to_memory(&self, machine: StateMachine) -> StateMachine {
-        let machine = machine.with_memory_budget(self.memory.apply_budget(&self.shared));
+        let machine = machine.with_memory_budget(self.apply_budget());
         self.memory.set_resident_bytes(machine.resident_bytes());
         machine
     }
@@ -252,10 +257,9 @@ impl Applier {
 
     /// Gives the state machine the budget for the current memory limit, if that has changed.
     fn follow_memory_limit(&self, apply_state: &mut ApplyState) {
-        let ApplyContext { memory, shared, .. } = &self.context;
-        let limit = memory.limit.bytes();
+        let limit = self.context.memory.limit.bytes();
         if std::mem::replace(&mut apply_state.memory_limit, limit) != limit {
-            apply_state.machine.set_memory_budget(memory.apply_budget(shared));
+            apply_state.machine.set_memory_budget(self.context.apply_budget());
         }
     }
 
@@ -317,9 +321,11 @@ impl Applier {
     ) -> Result<(), ApplyError> {
         let began = Instant::now();
         let entries: Vec<Entry> = batch.iter().map(to_apply_entry).collect();
+        let counts_before = (machine.mvcc().key_count(), machine.mvcc().published_changes());
         let compacted_before = machine.mvcc().compacted_revision();
         fail::fail_point!("before-apply");
         let applied = machine.apply(&entries)?;
+        machine.store().set_extra_memtable_bytes(0);
         fail::fail_point!("after-apply");
         if applied.changes.are_spilled() && self.context.state.load().level() < types::SPILL_LEVEL {
             // The files may have a part of the entry, with which an older version could not start.
@@ -341,7 +347,10 @@ impl Applier {
         self.context.memory.set_resident_bytes(machine.resident_bytes());
         let unreadable =
             |error: ReadError| ApplyError::Mvcc { index: machine.position().index, source: error.into() };
-        self.context.operations.count_applied_batch(&applied, machine.mvcc()).map_err(unreadable)?;
+        self.context
+            .operations
+            .count_applied_batch(&applied, machine.mvcc(), counts_before)
+            .map_err(unreadable)?;
         let AppliedBatch { outcomes, changes: changed } = applied;
         super::audit::record_outcomes(&tickets, &outcomes, &changed, machine.mvcc()).map_err(unreadable)?;
         self.notify_outcomes(&changes, &outcomes);

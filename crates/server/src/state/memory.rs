@@ -38,8 +38,11 @@ const SECOND_STATE_DIVISOR: usize = 8;
 const EXHAUSTED_FRACTION: f64 = 0.85;
 /// Before that, from this fraction on, no more rows are accepted that cannot be flushed.
 const UNFLUSHED_FRACTION_MAX: f64 = 0.7;
-/// The changes of an entry are held in this fraction of the free memory. With their rows, they need about twice as much.
+/// The changes and the rows of an entry may have this fraction of the free memory. Flushes and compactions in the
+/// middle of an entry would take twice as much CPU time as the entry itself.
 const SPILL_DIVISOR: u64 = 8;
+/// More changes than this are spilled into the memtables in any case. Getting fresh memory for them costs more than it saves.
+const SPILL_THRESHOLD_MAX: usize = 64 << 20;
 /// With fewer unflushed bytes, waiting for a flush would not help.
 const UNFLUSHED_BYTES_MIN: u64 = 8 << 20;
 /// A lower limit cannot be one that the kernel enforces, so the measured memory says nothing.
@@ -214,13 +217,15 @@ impl MemoryState {
         bytes >= UNFLUSHED_BYTES_MIN && self.bytes_left(fraction, bytes) == Some(0)
     }
 
-    /// How large the changes of one entry may get in the memory that is known to be free.
-    fn spill_threshold(&self) -> usize {
+    /// Gives a large entry its share of the memory that is known to be free, and returns its threshold for a spill.
+    fn allot_to_large_entry(&self, store: &Store) -> usize {
         let free = match self.limit.bytes() {
             Some(_) => self.bytes_left(UNFLUSHED_FRACTION_MAX, 0).min(MemoryGauge::available_bytes_max()),
             None => stdx::available_machine_bytes(),
         };
-        (free.unwrap_or(0) / SPILL_DIVISOR) as usize
+        let share = (free.unwrap_or(0) / SPILL_DIVISOR) as usize;
+        store.set_extra_memtable_bytes(share.saturating_sub(SPILL_THRESHOLD_MAX));
+        share.min(SPILL_THRESHOLD_MAX)
     }
 
     /// Blocks while [`Self::is_exhausted`]. Going on would get the member killed, and again at each start.
@@ -250,20 +255,25 @@ impl MemoryState {
     }
 
     /// The budget of the state machine of a running member.
-    pub(crate) fn apply_budget(self: &Arc<Self>, shared: &Arc<SharedStatus>) -> MemoryBudget {
+    pub(crate) fn apply_budget(
+        self: &Arc<Self>,
+        shared: &Arc<SharedStatus>,
+        on_progress: impl Fn() + Send + Sync + 'static,
+    ) -> MemoryBudget {
         let (memory, shared) = (Arc::clone(self), Arc::clone(shared));
         let mut budget = MemoryBudget::for_member(self.limit.bytes());
         if let Some(bytes) = spill_bytes_of_test() {
             budget.spill_bytes = bytes;
         } else {
             let memory = Arc::clone(self);
-            budget.measure_spill_threshold = Arc::new(move || memory.spill_threshold());
+            budget.measure_spill_threshold = Arc::new(move |store| memory.allot_to_large_entry(store));
         }
         budget.on_spill = Arc::new(move |store| {
             if test_flushes_spills() {
                 store.flush().expect("the disk of the test works");
             }
             fail::fail_point!("after-spill");
+            on_progress();
             memory.wait_until_rows_fit(store, &shared);
         });
         budget

@@ -138,7 +138,8 @@ impl GarbageCollector<'_> {
         let replicated = self.node.state.load_full();
         let (applied, applied_bytes) =
             (self.node.shared.applied_index(), self.node.shared.applied_wal_bytes());
-        if self.active.0 != applied {
+        let is_amid_large_entry = replicated.store.extra_memtable_bytes() > 0;
+        if self.active.0 != applied || is_amid_large_entry {
             self.active = (applied, Instant::now());
         }
         if let Some(sizer) = &mut self.components.cache_sizer {
