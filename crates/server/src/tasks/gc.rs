@@ -164,6 +164,8 @@ impl GarbageCollector<'_> {
                 fail::fail_point!("after-flush");
                 self.flushed_bytes = applied_bytes;
             }
+            // How much log may be kept depends on the space that the flush, and the writes during it, have left.
+            self.components.space_monitor.check_if_due(self.node, &replicated);
         }
         let (database_bytes, is_disk_low) =
             (replicated.store.size_bytes(), self.node.write_space.is_disk_low());

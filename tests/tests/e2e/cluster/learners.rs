@@ -287,7 +287,14 @@ fn stalled_snapshot_is_abandoned_before_the_disk_of_the_leader_is_low_needs_root
     for _ in 0..DISK_BYTES / LARGE_BYTES as u64 + 50 {
         let revision = client.put("large", &large)?;
         if revision % 10 == 0 {
-            client.compact(revision)?;
+            // Otherwise the history that is not removed yet fills much of this disk, at the speed of memory.
+            let compact = serde_json::json!({"revision": revision, "physical": true});
+            ::tests::json::call_v3_with_timeout(
+                cluster.member(0).address(),
+                "kv/compaction",
+                &compact,
+                TIMEOUT,
+            )?;
         }
     }
     let log = cluster.member(0).log();
