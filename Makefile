@@ -116,7 +116,7 @@ lint:
 	echo 'lint: format'
 	cargo fmt --all --check
 	echo 'lint: scripts'
-	shellcheck .ci/{book,build,dist,kubernetes,package,packaging,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions,write-range-deletions} tests/kubernetes/{node,volumes} \
+	shellcheck .ci/{book,build,dist,jobs,kubernetes,package,packaging,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions,write-range-deletions} tests/kubernetes/{node,volumes} \
 	  tests/systemd/{guest,run,steps}
 	if type -P ruff > /dev/null; then
 	  ruff check --no-cache --quiet --target-version py311 tests/systemd

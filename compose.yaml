@@ -63,8 +63,8 @@ services:
       context: .
       dockerfile: docker/Dockerfile
       args:
-        BUILDER_IMAGE: "${BUILDER_IMAGE:-rust:1.95-bookworm}"
-        RUNTIME_IMAGE: "${RUNTIME_IMAGE:-gcr.io/distroless/cc-debian12}"
+        BUILDER_IMAGE: "${BUILDER_IMAGE:-docker.io/library/rust:1.95-bookworm}"
+        RUNTIME_IMAGE: "${RUNTIME_IMAGE:-gcr.io/distroless/cc-debian13}"
     environment:
       <<: *cluster
       ETCD_NAME: infra0

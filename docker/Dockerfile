@@ -4,8 +4,8 @@
 #
 # BUILDER_IMAGE must be Debian 12 with a Rust toolchain, RUNTIME_IMAGE any image with glibc and libstdc++. Without
 # access to an image registry, docker/stand-ins builds images with these names from Debian packages.
-ARG BUILDER_IMAGE=rust:1.95-bookworm
-ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian12
+ARG BUILDER_IMAGE=docker.io/library/rust:1.95-bookworm
+ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian13
 
 # The workspace with empty sources. It changes only with the manifests, or when a program, library or test is added.
 FROM ${BUILDER_IMAGE} AS manifests
@@ -15,13 +15,13 @@ RUN mkdir /manifests \
  && find . \( -name Cargo.toml -o -name lib.rs -o -name main.rs -o -name build.rs -o -path '*/src/bin/*.rs' \
       -o -path './tests/rust-client/*.rs' \) -exec cp --parents --target-directory /manifests {} + \
  && echo '#![allow(warnings)] fn main() {}' | tee $(find /manifests -name '*.rs') \
- && cp --parents Cargo.lock .cargo/config.toml .ci/dist .ci/prepare .ci/rocksdb /manifests
+ && cp --parents Cargo.lock .cargo/config.toml .ci/dist .ci/jobs .ci/prepare .ci/rocksdb /manifests
 
 FROM ${BUILDER_IMAGE} AS builder
 # Compiling RocksDB takes minutes, so it has its own layer, which depends only on the manifest and
 # Cargo.lock. The temporary package contains just enough for `.ci/prepare` to compile RocksDB and cache the library.
 WORKDIR /rocksdb
-COPY .ci/prepare .ci/rocksdb .ci/
+COPY .ci/jobs .ci/prepare .ci/rocksdb .ci/
 COPY Cargo.toml Cargo.lock ./
 RUN guest="$(grep '^rocksdb = ' Cargo.toml)" \
  && printf '[package]\nname = "rocksdb-alone"\nversion = "0.0.0"\nedition = "2024"\n[lib]\npath = "lib.rs"\n[dependencies]\n%s\n' "$guest" > Cargo.toml \

@@ -65,7 +65,7 @@ impl Engine {
     pub(crate) fn build_prometheus_image(&self, program: &Path) -> anyhow::Result<()> {
         let dir = tempfile::tempdir().context("make a directory")?;
         std::fs::copy(program, dir.path().join("prometheus")).context("copy prometheus")?;
-        let base = if self.host.is_some() { "gcr.io/distroless/cc-debian12" } else { RUNTIME_IMAGE };
+        let base = if self.host.is_some() { "gcr.io/distroless/cc-debian13" } else { RUNTIME_IMAGE };
         let text = format!(
             "FROM {base}\nCOPY prometheus /bin/prometheus\nWORKDIR /prometheus\nENTRYPOINT [\"/bin/prometheus\"]\n"
         );
