@@ -1,4 +1,5 @@
-# A cluster of three members. Start it with `docker compose up -d --build`, then check it:
+# A cluster of three members. Start it with `docker compose up -d --build`. For later starts, leave out `--build`,
+# because a new image restarts all members at once. Check it with:
 #
 #   etcdctl --endpoints=http://127.0.0.1:2379,http://127.0.0.1:22379,http://127.0.0.1:32379 endpoint status -w table
 #
@@ -15,7 +16,8 @@
 x-member: &member
   image: "${KVORUM_IMAGE:-kvorum}"
   restart: unless-stopped
-  # The member writes only to its volume, and needs no root privileges.
+  # The member writes only to its volumes, and needs no root privileges. The one at /tmp is for the tools, which
+  # unpack snapshots there. Those may be larger than the memory, so it is no tmpfs.
   read_only: true
   cap_drop: ["ALL"]
   security_opt: ["no-new-privileges:true"]
@@ -58,7 +60,8 @@ x-cluster: &cluster
 services:
   infra0:
     <<: *member
-    # Only here: several builds of the same image at the same time would collide.
+    # This service builds or pulls the image for all three. Several builds of it at the same time would collide, and a
+    # pull by the others would fail before the first build.
     build:
       context: .
       dockerfile: docker/Dockerfile
@@ -73,11 +76,12 @@ services:
       ETCD_ADVERTISE_CLIENT_URLS: "http://${KVORUM_ADVERTISE_HOST:-172.30.79.10}:2379"
     networks: {default: {ipv4_address: "172.30.79.10"}}
     ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:2379:2379"]
-    volumes: ["infra0:/var/lib/kvorum"]
+    volumes: ["infra0:/var/lib/kvorum", "infra0-tmp:/tmp"]
 
   infra1:
     <<: *member
     depends_on: [infra0]
+    pull_policy: never
     environment:
       <<: *cluster
       ETCD_NAME: infra1
@@ -86,11 +90,12 @@ services:
       ETCD_ADVERTISE_CLIENT_URLS: "http://${KVORUM_ADVERTISE_HOST:-172.30.79.11}:22379"
     networks: {default: {ipv4_address: "172.30.79.11"}}
     ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:22379:2379"]
-    volumes: ["infra1:/var/lib/kvorum"]
+    volumes: ["infra1:/var/lib/kvorum", "infra1-tmp:/tmp"]
 
   infra2:
     <<: *member
     depends_on: [infra0]
+    pull_policy: never
     environment:
       <<: *cluster
       ETCD_NAME: infra2
@@ -99,26 +104,32 @@ services:
       ETCD_ADVERTISE_CLIENT_URLS: "http://${KVORUM_ADVERTISE_HOST:-172.30.79.12}:32379"
     networks: {default: {ipv4_address: "172.30.79.12"}}
     ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:32379:2379"]
-    volumes: ["infra2:/var/lib/kvorum"]
+    volumes: ["infra2:/var/lib/kvorum", "infra2-tmp:/tmp"]
 
   # `docker compose --profile monitoring up -d` also starts Prometheus with etcd's alerts (port 9090) and Grafana with
-  # the dashboard (port 3000).
+  # the dashboard (port 3000). The option `z` labels their files for SELinux, and has no effect elsewhere.
   prometheus:
-    image: "${PROMETHEUS_IMAGE:-prom/prometheus:v3.5.0}"
+    image: "${PROMETHEUS_IMAGE:-docker.io/prom/prometheus:v3.5.0}"
     profiles: ["monitoring"]
+    restart: unless-stopped
     command: ["--config.file=/etc/prometheus/prometheus.yaml"]
     ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:9090:9090"]
-    volumes: ["./docker/prometheus:/etc/prometheus:ro"]
+    volumes: ["./docker/prometheus:/etc/prometheus:ro,z", "prometheus:/prometheus"]
 
   grafana:
-    image: "${GRAFANA_IMAGE:-grafana/grafana:12.1.0}"
+    image: "${GRAFANA_IMAGE:-docker.io/grafana/grafana:12.1.0}"
     profiles: ["monitoring"]
+    restart: unless-stopped
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
+      GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /var/lib/grafana/dashboards/kvorum.json
     ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:3000:3000"]
     volumes:
-      - "./docker/grafana/provisioning:/etc/grafana/provisioning:ro"
-      - "./docker/grafana/dashboards:/var/lib/grafana/dashboards:ro"
+      - "grafana:/var/lib/grafana"
+      - "./docker/grafana/dashboards:/var/lib/grafana/dashboards:ro,z"
+      # A mount of the whole folder would hide its other subfolders, and Grafana logs an error for each missing one.
+      - "./docker/grafana/provisioning/dashboards:/etc/grafana/provisioning/dashboards:ro,z"
+      - "./docker/grafana/provisioning/datasources:/etc/grafana/provisioning/datasources:ro,z"
 
 networks:
   default:
@@ -130,3 +141,8 @@ volumes:
   infra0:
   infra1:
   infra2:
+  infra0-tmp:
+  infra1-tmp:
+  infra2-tmp:
+  prometheus:
+  grafana:

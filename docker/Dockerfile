@@ -55,4 +55,6 @@ VOLUME /var/lib/kvorum
 EXPOSE 2379 2380
 # Unlike ETCD_DATA_DIR, this does not override a configuration file.
 ENV KVORUM_DEFAULT_DATA_DIR=/var/lib/kvorum/data
+# `kvorum rehearse` would choose /var/tmp, for which a read-only container has no mount.
+ENV TMPDIR=/tmp
 ENTRYPOINT ["/usr/local/bin/kvorum"]

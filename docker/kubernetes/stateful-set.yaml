@@ -53,6 +53,7 @@ spec:
     metadata:
       labels: {app: kvorum}
       annotations:
+        cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes: tmp
         prometheus.io/scrape: "true"
         prometheus.io/port: "2381"
     spec:
@@ -121,6 +122,10 @@ spec:
             capabilities: {drop: [ALL]}
           volumeMounts:
             - {name: data, mountPath: /var/lib/kvorum}
+            - {name: tmp, mountPath: /tmp}
+      volumes:
+        # The tools unpack snapshots in /tmp, which may be larger than the memory.
+        - {name: tmp, emptyDir: {}}
   volumeClaimTemplates:
     - metadata:
         name: data

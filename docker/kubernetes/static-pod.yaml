@@ -74,8 +74,11 @@ spec:
         capabilities: {drop: [ALL]}
       volumeMounts:
         - {name: data, mountPath: /var/lib/kvorum}
+        - {name: tmp, mountPath: /tmp}
         - {name: certificates, mountPath: /etc/kubernetes/pki/etcd, readOnly: true}
   volumes:
+    # The tools unpack snapshots in /tmp, which may be larger than the memory.
+    - {name: tmp, emptyDir: {}}
     - name: data
       # Not that of the Debian package, which belongs to another user.
       hostPath: {path: /var/lib/kvorum-pod, type: DirectoryOrCreate}

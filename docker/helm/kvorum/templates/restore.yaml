@@ -47,6 +47,7 @@
           volumeMounts:
             - {name: job, mountPath: /job/{{ $id }}, readOnly: true}
             - {name: data, mountPath: /var/lib/kvorum}
+            - {name: tmp, mountPath: /tmp}
             {{- if $.Values.backup.caSecret }}
             - {name: s3, mountPath: /etc/kvorum/s3, readOnly: true}
             {{- end }}
@@ -55,6 +56,7 @@
             {{- end }}
       volumes:
         - {name: job, emptyDir: {}}
+        - {name: tmp, emptyDir: {}}
         - name: data
           persistentVolumeClaim: {claimName: data-{{ $member }}}
         {{- with $.Values.backup.caSecret }}

@@ -49,7 +49,9 @@ spec:
   template:
     metadata:
       labels: {{ merge (include "kvorum.selector" . | fromYaml) .Values.podLabels | toJson }}
-      annotations: {{ toJson .Values.podAnnotations }}
+      {{- /* Otherwise the autoscaler would keep the node because of the emptyDir. */}}
+      {{- $evictable := dict "cluster-autoscaler.kubernetes.io/safe-to-evict-local-volumes" "tmp" }}
+      annotations: {{ merge (dict) (default (dict) .Values.podAnnotations) $evictable | toJson }}
     spec:
       {{- include "kvorum.pod" . | nindent 6 }}
       # Time for a leader to hand over leadership.
@@ -173,6 +175,7 @@ spec:
           resources: {{ toJson .Values.resources }}
           volumeMounts:
             - {name: data, mountPath: /var/lib/kvorum}
+            - {name: tmp, mountPath: /tmp}
             {{- if .Values.backup.caSecret }}
             - {name: s3, mountPath: /etc/kvorum/s3, readOnly: true}
             {{- end }}
@@ -181,6 +184,8 @@ spec:
             - {name: peer, mountPath: /etc/kvorum/peer, readOnly: true}
             {{- end }}
       volumes:
+        # The tools unpack snapshots in /tmp, which may be larger than the memory.
+        - {name: tmp, emptyDir: {}}
         {{- with .Values.backup.caSecret }}
         - name: s3
           secret: {secretName: {{ quote . }}}
