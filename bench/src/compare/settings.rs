@@ -24,6 +24,8 @@ pub(crate) enum BenchSuite {
     Kubernetes,
     /// Large operations at two sizes.
     Growth,
+    /// Large queues of v2.
+    Queue,
     /// Noisy clients beside a quiet one.
     Overload,
     /// Every operation whose cost grows with the data, on one large cluster.
@@ -36,7 +38,8 @@ pub(crate) enum BenchSuite {
 
 impl BenchSuite {
     /// The suites of `compare --suite`.
-    pub(crate) const ALL: [Self; 4] = [Self::Headline, Self::Regression, Self::Kubernetes, Self::Growth];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Headline, Self::Regression, Self::Kubernetes, Self::Growth, Self::Queue];
 
     /// Its name on the command line, and that of its result files.
     pub(crate) fn name(self) -> &'static str {
@@ -45,6 +48,7 @@ impl BenchSuite {
             Self::Regression => "regression",
             Self::Kubernetes => "kubernetes",
             Self::Growth => "growth",
+            Self::Queue => "queue",
             Self::Overload => "overload",
             Self::Size => "size",
             Self::Machines => "machines",

@@ -33,6 +33,11 @@ impl HttpConnection {
         })
     }
 
+    /// The beginning of the last response's body.
+    pub(crate) fn response_body(&self) -> &[u8] {
+        self.codec.response_body(0)
+    }
+
     /// Sends a request, and waits for the whole response.
     pub(crate) async fn send(&mut self, method: &str, target: &str) -> Result<CallResult> {
         let request = format!("{method} {target} HTTP/1.1\r\nHost: {}\r\n\r\n", self.host);

@@ -2,6 +2,8 @@
 
 use std::fmt;
 
+use crate::RefusalKind;
+
 /// The gRPC status codes used by [`ApiError`], with their numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
@@ -35,20 +37,13 @@ pub enum Code {
     Unauthenticated = 16,
 }
 
-/// The beginning of the refusals for lack of memory, whose texts have figures.
-const NO_MEMORY_PREFIX: &str = "kvorum: not enough memory";
-
-const V2_ROOT_REQUIRED: &str = "kvorum: permission denied: only v2 has users, so this call needs a root of v2; use `kvorumctl --user` with its correct password; \
-                                etcdctl cannot send a v2 password, and needs a client certificate with the common name of a root of v2; \
-                                --require-v2-root=false on the members admits everybody to this call, and so to all v2 data";
-
 macro_rules! api_errors {
     ($($(#[$doc:meta])* $name:ident = $code:ident, $text:literal;)*) => {
         /// Every error that a member can return to a client.
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum ApiError {
             $($(#[$doc])* $name,)*
-            /// An internal error of this member, described by the text, which is logged and sent to the caller.
+            /// A [`RefusalKind`], or an internal error of this member, described by the text, which is logged and sent to the caller.
             Broken(String),
         }
 
@@ -57,10 +52,7 @@ macro_rules! api_errors {
             pub fn code(&self) -> Code {
                 match self {
                     $(Self::$name => Code::$code,)*
-                    Self::Broken(text) if text.starts_with(NO_MEMORY_PREFIX) => Code::ResourceExhausted,
-                    Self::Broken(text) if text == Self::CUT_OFF => Code::Unavailable,
-                    Self::Broken(text) if text == V2_ROOT_REQUIRED => Code::PermissionDenied,
-                    Self::Broken(_) => Code::Unknown,
+                    Self::Broken(_) => RefusalKind::of(self).map_or(Code::Unknown, RefusalKind::code),
                 }
             }
 
@@ -236,12 +228,12 @@ impl ApiError {
 
     /// The refusal of a standby member that has lost the active site.
     pub fn cut_off() -> Self {
-        Self::Broken(Self::CUT_OFF.to_owned())
+        RefusalKind::CutOff.without_details()
     }
 
     /// See [`crate::Member::requires_v2_root`].
     pub fn v2_root_required() -> Self {
-        Self::Broken(V2_ROOT_REQUIRED.to_owned())
+        RefusalKind::V2RootRequired.without_details()
     }
 
     /// Whether the caller has not proven a user who may do this. It goes by the text, which locks and elections pass on without its code.
@@ -255,7 +247,7 @@ impl ApiError {
         ]
         .iter()
         .any(|denial| denial.text() == self.text())
-            || self.text() == V2_ROOT_REQUIRED
+            || RefusalKind::of(self) == Some(RefusalKind::V2RootRequired)
     }
 }
 

@@ -8,6 +8,7 @@ mod error;
 mod events;
 mod lease;
 mod maintenance;
+mod refusal;
 mod stats;
 mod v2;
 mod v2auth;
@@ -21,6 +22,7 @@ pub use error::{ApiError, Code};
 pub use events::{ClusterEvent, ClusterEventKind};
 pub use lease::{GrantedLease, LeaseStatus};
 pub use maintenance::{Downgrade, RangeStream, SnapshotChunk, SnapshotStream};
+pub use refusal::RefusalKind;
 pub use stats::{
     AppendRates, KeyspaceStats, Latency, MemberVersionReport, OpCounts, PeerStats, Progress, ProgressState,
     RaftRole, RaftStats, StageLatencies, Stats,
@@ -34,7 +36,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use async_trait::async_trait;
-use types::v2::{Get, V2Error, Watch, Write};
+use types::v2::{Get, Page, V2Error, Watch, Write};
 use types::{
     Alarm, AlarmKind, ClusterId, DeleteRange, DeleteReply, HistoryId, Index, LeaseId, Limits, MemberId,
     MemberRecord, MemberUrl, PrefixStatsPage, PrefixStatsQuery, Put, PutReply, RangeQuery, RangeReply,
@@ -168,6 +170,11 @@ pub trait Member: Send + Sync + 'static {
     /// The percentage of their memory that queues may use now. It falls as keys fill the memory limit.
     fn working_memory_percent(&self) -> usize {
         100
+    }
+
+    /// The memory for keys that is not in use, in bytes; `None` without a memory limit.
+    fn spare_key_memory_bytes(&self) -> Option<usize> {
+        None
     }
 
     /// Whether the v2 API is enabled.
@@ -366,6 +373,22 @@ pub trait Member: Send + Sync + 'static {
 
     /// Reads the v2 keyspace; `Linearizable` is v2's `quorum=true`.
     async fn v2_get(&self, get: Get, consistency: Consistency) -> Result<V2Reply, ApiError>;
+
+    /// Like [`Self::v2_get`] for a page of a directory, and tells whether children follow it.
+    async fn v2_get_page(
+        &self,
+        get: Get,
+        page: Page,
+        consistency: Consistency,
+    ) -> Result<(V2Reply, bool), ApiError> {
+        let _ = (get, page, consistency);
+        Err(ApiError::Unserved)
+    }
+
+    /// Whether a v2 listing may exceed the gateway's memory for responses, because it shares its values with the keyspace.
+    fn allows_large_v2_listings(&self) -> bool {
+        false
+    }
 
     /// Writes to the v2 keyspace. The expiry in `write` is replaced by `ttl`, based on the member's clock.
     async fn v2_write(&self, write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError>;

@@ -14,6 +14,7 @@ mod event_hint;
 mod events;
 mod expire;
 mod layout;
+mod page;
 mod read;
 mod tree;
 
@@ -26,7 +27,7 @@ pub use deprecated::*;
 pub use events::{EventBuilder, EventHistoryChunk, SEEK_CHANGES_MAX};
 pub use expire::expire;
 pub use layout::Layout;
-pub use read::{get, get_file, is_empty};
+pub use read::{get, get_file, get_page, is_empty};
 
 /// A lease that a write granted for the TTL of its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,7 +4,7 @@ use std::cell::Cell;
 
 use lease::Leases;
 use mvcc::{Mvcc, ReadError};
-use types::v2::{Action, Event, Get, Path, Timestamp, V2Error};
+use types::v2::{Action, Event, Get, Page, Path, Timestamp, V2Error};
 use types::{KeyRange, KeyValue, RangeQuery, Revision};
 
 use crate::layout::Layout;
@@ -14,7 +14,7 @@ use crate::tree::{KeySource, Node, TreeError, V2TreeView, file_node};
 const TRIES_MAX: usize = 8;
 
 /// The published state at one revision.
-struct PublishedKeySource<'a> {
+pub(crate) struct PublishedKeySource<'a> {
     mvcc: &'a Mvcc,
     at: Revision,
     /// The bytes that may still be read with values. Lookups of keys alone keep nothing.
@@ -24,6 +24,12 @@ struct PublishedKeySource<'a> {
 impl<'a> PublishedKeySource<'a> {
     fn new(mvcc: &'a Mvcc, bytes_max: usize) -> Self {
         Self { mvcc, at: mvcc.revision(), bytes_left: Cell::new(bytes_max) }
+    }
+
+    /// Counts memory that is kept of a lookup without values.
+    pub(crate) fn charge(&self, bytes: usize) -> Result<(), ReadError> {
+        self.bytes_left.set(self.bytes_left.get().checked_sub(bytes).ok_or(ReadError::TooLarge)?);
+        Ok(())
     }
 }
 
@@ -84,13 +90,26 @@ pub fn get(
     now: Timestamp,
     bytes_max: usize,
 ) -> Result<Result<Event, V2Error>, ReadError> {
+    Ok(get_page(layout, mvcc, leases, get, &Page::ALL, now, bytes_max)?.map(|(event, _)| event))
+}
+
+/// Like [`get`] for a page, and tells whether children follow it.
+pub fn get_page(
+    layout: &Layout,
+    mvcc: &Mvcc,
+    leases: &Leases,
+    get: &Get,
+    page: &Page,
+    now: Timestamp,
+    bytes_max: usize,
+) -> Result<Result<(Event, bool), V2Error>, ReadError> {
     let mut tries = 1;
     loop {
         let source = PublishedKeySource::new(mvcc, bytes_max);
         let tree = V2TreeView::new(layout, &source, leases, now);
-        match get_from_tree(&tree, get) {
+        match get_from_tree(&tree, get, page) {
             Ok(_) if tree.is_outdated.get() && tries < TRIES_MAX => tries += 1,
-            Ok(event) => return Ok(Ok(event)),
+            Ok(found) => return Ok(Ok(found)),
             Err(TreeError::Refused(refusal)) => return Ok(Err(refusal)),
             Err(TreeError::Failed(ReadError::Compacted)) if tries < TRIES_MAX => tries += 1,
             Err(TreeError::Failed(error)) => return Err(error),
@@ -98,13 +117,22 @@ pub fn get(
     }
 }
 
-fn get_from_tree<S: KeySource>(tree: &V2TreeView<'_, S>, get: &Get) -> Result<Event, TreeError<S::Error>> {
+fn get_from_tree(
+    tree: &V2TreeView<'_, PublishedKeySource<'_>>,
+    get: &Get,
+    page: &Page,
+) -> Result<(Event, bool), TreeError<ReadError>> {
     let node = tree.require_node(&get.path)?;
-    let mut response = tree.response_node(&get.path, &node);
-    if matches!(node, Node::Directory(_)) {
-        response.nodes = tree.list_directory(&get.path, get.recursive).map_err(TreeError::Failed)?;
-    }
-    Ok(event_for_get(response, tree.source.revision()))
+    let listed = match node {
+        Node::File(_) => Ok((Vec::new(), false)),
+        Node::Directory(_) if *page == Page::ALL => {
+            tree.list_directory(&get.path, get.recursive).map(|nodes| (nodes, false))
+        }
+        Node::Directory(_) => tree.list_page(get, page),
+    };
+    let (nodes, has_more) = listed.map_err(TreeError::Failed)?;
+    let response = types::v2::Node { nodes, ..tree.response_node(&get.path, &node) };
+    Ok((event_for_get(response, tree.source.revision()), has_more))
 }
 
 fn event_for_get(node: types::v2::Node, index: Revision) -> Event {

@@ -195,7 +195,7 @@ impl<'a, S: KeySource> V2TreeView<'a, S> {
     }
 
     /// The directory at a path, if there is one. Reads only its first keys.
-    fn find_directory(&self, path: &Path) -> Result<Option<Directory>, S::Error> {
+    pub(crate) fn find_directory(&self, path: &Path) -> Result<Option<Directory>, S::Error> {
         if path.is_root() {
             let has_children = self.has_matching_node(&self.layout.directory_range(path), &mut |_| true)?;
             return Ok(Some(Directory { has_children, ..Directory::default() }));
@@ -258,7 +258,7 @@ impl<'a, S: KeySource> V2TreeView<'a, S> {
     }
 
     /// Visits the nodes of a range in the order of their keys. Returns whether the end of the range was reached.
-    fn visit_nodes(
+    pub(crate) fn visit_nodes(
         &self,
         range: &KeyRange,
         keys_only: bool,
@@ -390,6 +390,6 @@ fn relative_components<'a>(path: &'a Path, above: &Path) -> Vec<&'a str> {
 }
 
 /// The first possible key after `key`.
-fn successor_key(key: &[u8]) -> Bytes {
+pub(crate) fn successor_key(key: &[u8]) -> Bytes {
     [key, &[0]].concat().into()
 }

@@ -65,6 +65,8 @@ pub struct StartOptions {
     pub condition: tokio::sync::watch::Sender<types::MemberCondition>,
     /// Whether the caches of the database shrink while that limit is nearly reached.
     pub shrinks_caches: bool,
+    /// Whether a v2 listing may exceed the maximum size of a response.
+    pub allows_large_v2_listings: bool,
     /// Whether keys and leases may grow beyond what fits into the memory of this member and of the voters.
     pub allows_growth: bool,
 }

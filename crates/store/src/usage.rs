@@ -126,6 +126,14 @@ impl Store {
         self.int_property(family, MEMTABLES_SIZE) + self.int_property(family, SST_FILES_SIZE)
     }
 
+    /// The approximate bytes in files of the rows before the key `end`, including removed ones. May read their indexes.
+    pub fn file_bytes_before(&self, family: Family, end: &[u8]) -> u64 {
+        self.database()
+            .get_approximate_sizes_cf(self.cf_handle(family), &[rocksdb::Range::new(&[], end)])
+            .iter()
+            .sum()
+    }
+
     fn row_counts(&self, family: Family, bytes: u64, files: &[LiveFile]) -> RowCounts {
         let mut files: Vec<_> =
             files.iter().filter(|file| file.column_family_name == family.name()).collect();

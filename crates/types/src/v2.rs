@@ -140,6 +140,26 @@ pub struct Get {
     pub sorted: bool,
 }
 
+/// Which children of a directory are listed. With `recursive`, each comes with its whole subtree.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Page {
+    /// Only children with a greater name. It need not exist, and is empty for the first page.
+    pub after: String,
+    /// The maximum number of children.
+    pub limit: usize,
+}
+
+impl Page {
+    /// All children.
+    pub const ALL: Self = Self::new(String::new(), usize::MAX);
+
+    /// At most `limit` children, which follow the name `after`.
+    pub const fn new(after: String, limit: usize) -> Self {
+        Self { after, limit }
+    }
+}
+
 /// A watch on a node, or on all nodes below it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Watch {

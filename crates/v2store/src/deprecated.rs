@@ -1,9 +1,9 @@
 //! Names of earlier releases.
 
 use types::v2::Timestamp;
-use types::v2::{Event, V2Error, Watch};
+use types::v2::{Event, Get, Page, V2Error, Watch};
 
-use crate::{EventHistoryChunk, V2Store};
+use crate::{EventHistoryChunk, ListingSize, V2Store};
 
 #[deprecated(note = "use `matches_watch`")]
 pub fn concerns(watch: &Watch, event: &Event) -> bool {
@@ -25,6 +25,21 @@ pub type Missed = crate::EventHistoryChunk;
 
 #[doc(hidden)]
 impl V2Store {
+    #[deprecated(note = "use `get_page`")]
+    pub fn get_with_byte_limit(
+        &self,
+        get: &Get,
+        now: Timestamp,
+        bytes_max: usize,
+    ) -> Option<Result<Event, V2Error>> {
+        Some(self.get_page(get, &Page::ALL, now, ListingSize::at_most(bytes_max))?.map(|(event, _)| event))
+    }
+
+    #[deprecated(note = "use `page_size`")]
+    pub fn response_bytes(&self, get: &Get, bytes_max: usize) -> Option<usize> {
+        Some(self.page_size(get, &Page::ALL, ListingSize::at_most(bytes_max))?.total_bytes)
+    }
+
     #[deprecated(note = "use `skip_indexes`")]
     pub fn pass(&self, indexes: u64) {
         self.skip_indexes(indexes);

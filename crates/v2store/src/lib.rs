@@ -23,6 +23,7 @@ mod export_import;
 mod history;
 mod keyspace;
 mod legacy_events;
+mod listing;
 mod load;
 mod load_history;
 mod node;
@@ -33,19 +34,25 @@ use std::sync::Arc;
 
 use parking_lot::RwLock;
 use store::{Batch, Store};
-use types::v2::{Event, Get, Path, Timestamp, V2Error, Watch, Write, code};
+use types::v2::{Event, Get, Page, Path, Timestamp, V2Error, Watch, Write, code};
 
 #[doc(hidden)]
 pub use deprecated::*;
 pub use export_import::{for_each_node, stage_index, stage_node};
 pub use history::{HISTORY_BYTES_MAX, HISTORY_EVENTS_MAX, ancestor_paths, matches_watch, removes_directory};
 use keyspace::Keyspace;
+pub use listing::ListingSize;
 pub use load::OpenError;
 pub use row::Damage;
 use row::RowWriter;
 
 /// The index of an empty keyspace. A new single-member etcd uses up three indexes internally before it serves clients.
 pub const INDEX_FIRST: u64 = 3;
+
+/// The approximate bytes that the event history has in the files of the database.
+pub fn history_file_bytes(store: &Store) -> u64 {
+    store.file_bytes_before(store::Family::V2, &event_row::END)
+}
 
 /// The v2 keyspace of one member. Any thread may read; a single thread applies writes.
 pub struct V2Store {
@@ -116,22 +123,24 @@ impl V2Store {
     /// `now` is only used to compute the remaining TTL; an expired node stays visible until [`Write::Expire`] removes
     /// it.
     pub fn get(&self, get: &Get, now: Timestamp) -> Result<Event, V2Error> {
-        self.keyspace.read().get(get, now)
+        self.keyspace.read().get(get, &Page::ALL, now).map(|(event, _)| event)
     }
 
-    /// Like [`Self::get`]; `None` if a listing would need more than `bytes_max` of memory.
-    pub fn get_with_byte_limit(
+    /// Like [`Self::get`] for a page, and tells whether children follow it. `None` if the children need more memory than `max`.
+    pub fn get_page(
         &self,
         get: &Get,
+        page: &Page,
         now: Timestamp,
-        bytes_max: usize,
-    ) -> Option<Result<Event, V2Error>> {
-        self.keyspace.read().get_with_byte_limit(get, now, bytes_max)
+        max: ListingSize,
+    ) -> Option<Result<(Event, bool), V2Error>> {
+        let keyspace = self.keyspace.read();
+        keyspace.page_size(get, page, max).map(|_| keyspace.get(get, page, now))
     }
 
-    /// The memory of the response to a read; `None` as soon as a listing exceeds `bytes_max`.
-    pub fn response_bytes(&self, get: &Get, bytes_max: usize) -> Option<usize> {
-        self.keyspace.read().response_bytes(get, bytes_max)
+    /// The memory of the response to a read; `None` as soon as the children exceed `max`.
+    pub fn page_size(&self, get: &Get, page: &Page, max: ListingSize) -> Option<ListingSize> {
+        self.keyspace.read().page_size(get, page, max)
     }
 
     /// The earliest expiration time of all nodes, if any node expires.

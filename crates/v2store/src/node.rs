@@ -1,6 +1,7 @@
 //! A node of the tree: a file or a directory. A node does not store its own name.
 
 use std::collections::BTreeMap;
+use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use bytes::Bytes;
 use types::v2::{Expiry, Timestamp};
@@ -13,6 +14,9 @@ pub(crate) type Children = BTreeMap<Box<str>, Node>;
 const NODE_BYTES: usize = 2 * size_of::<(Box<str>, Node)>() + 32;
 /// The first node of the B-tree of a directory.
 const DIRECTORY_BYTES: usize = 9 * size_of::<(Box<str>, Node)>();
+
+/// The names that begin with an underscore. Listings omit such a node, but it can be read by its own path.
+const HIDDEN_NAMES: std::ops::Range<&str> = "_".."`";
 
 /// A file or a directory, with its indexes.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -50,6 +54,20 @@ impl Node {
             Content::File(_) => None,
             Content::Directory(children) => Some(children),
         }
+    }
+
+    /// The children that a listing shows after the name `after`. Hidden names are adjacent, so none of them is visited.
+    pub(crate) fn visible_children<'a>(
+        &'a self,
+        after: &str,
+    ) -> impl Iterator<Item = (&'a str, &'a Node)> + Clone + use<'a> {
+        let range =
+            |bounds| self.children().map(|children| children.range::<str, _>(bounds)).unwrap_or_default();
+        let before_hidden = range((Included(after.min(HIDDEN_NAMES.start)), Excluded(HIDDEN_NAMES.start)));
+        let after_hidden = range((Included(after.max(HIDDEN_NAMES.end)), Unbounded));
+        let mut children = before_hidden.chain(after_hidden).map(|(name, child)| (&**name, child)).peekable();
+        children.next_if(|(name, _)| *name == after);
+        children
     }
 
     pub(crate) fn children_mut(&mut self) -> Option<&mut Children> {
@@ -94,11 +112,6 @@ impl Content {
     pub(crate) fn file(value: &Bytes) -> Self {
         Self::File(Bytes::copy_from_slice(value))
     }
-}
-
-/// Whether the node is omitted from listings of its parent. It can still be read by its own path.
-pub(crate) fn is_hidden(name: &str) -> bool {
-    name.starts_with('_')
 }
 
 /// The size of the block for `bytes`. Allocators have four sizes for each power of two.

@@ -1,61 +1,8 @@
-//! Conversion of nodes into responses: reads, and the nodes in events.
+//! Conversion of single nodes into those of responses and events.
 
-use types::v2::{Action, Event, Get, Node as V2Node, Path, Timestamp, V2Error};
+use types::v2::{Node as V2Node, Path, Timestamp};
 
-use crate::keyspace::Keyspace;
-use crate::node::{Content, Node, is_hidden};
-
-impl Keyspace {
-    /// Reads a file or lists a directory.
-    pub(crate) fn get(&self, get: &Get, now: Timestamp) -> Result<Event, V2Error> {
-        Ok(self.build_get_event(get, self.require_node(&get.path)?, now))
-    }
-
-    /// See [`crate::V2Store::get_with_byte_limit`].
-    pub(crate) fn get_with_byte_limit(
-        &self,
-        get: &Get,
-        now: Timestamp,
-        bytes_max: usize,
-    ) -> Option<Result<Event, V2Error>> {
-        match self.require_node(&get.path) {
-            Ok(node) => listing_bytes(get.path.as_str().len(), node, get.recursive, bytes_max)
-                .map(|_| Ok(self.build_get_event(get, node, now))),
-            Err(refusal) => Some(Err(refusal)),
-        }
-    }
-
-    /// See [`crate::V2Store::response_bytes`].
-    pub(crate) fn response_bytes(&self, get: &Get, bytes_max: usize) -> Option<usize> {
-        let Ok(node) = self.require_node(&get.path) else { return Some(0) };
-        let key_bytes = get.path.as_str().len();
-        Some(node_bytes(key_bytes, node) + listing_bytes(key_bytes, node, get.recursive, bytes_max)?)
-    }
-
-    fn build_get_event(&self, get: &Get, node: &Node, now: Timestamp) -> Event {
-        let mut response = response_node(&get.path, node, now);
-        response.nodes = list_children(&response.key, node, get.recursive, now);
-        Event { action: Action::Get, node: response, prev_node: None, index: self.index(), refresh: false }
-    }
-}
-
-/// The memory of what [`list_children`] returns, unless it exceeds `bytes_max`.
-fn listing_bytes(key_bytes: usize, node: &Node, recursive: bool, bytes_max: usize) -> Option<usize> {
-    let mut left = bytes_max;
-    for (name, child) in node.children().into_iter().flatten().filter(|(name, _)| !is_hidden(name)) {
-        let key_bytes = key_bytes + 1 + name.len();
-        left = left.checked_sub(node_bytes(key_bytes, child))?;
-        if recursive {
-            left -= listing_bytes(key_bytes, child, recursive, left)?;
-        }
-    }
-    Some(bytes_max - left)
-}
-
-fn node_bytes(key_bytes: usize, node: &Node) -> usize {
-    let value_bytes = if let Content::File(value) = &node.content { value.len() } else { 0 };
-    size_of::<V2Node>() + key_bytes + value_bytes
-}
+use crate::node::{Content, Node};
 
 /// A node without its children.
 pub(crate) fn response_node(path: &Path, node: &Node, now: Timestamp) -> V2Node {
@@ -85,21 +32,7 @@ pub(crate) fn removal_event_nodes(path: Path, node: Node, index: u64, now: Times
     (response, before)
 }
 
-/// The visible children; with `recursive`, the whole visible subtree.
-fn list_children(key: &str, node: &Node, recursive: bool, now: Timestamp) -> Vec<V2Node> {
-    let children = node.children().into_iter().flatten();
-    let seen = children.filter(|(name, _)| !is_hidden(name));
-    seen.map(|(name, child)| {
-        let mut response = response_node_for_key(format!("{key}/{name}"), child, now);
-        if recursive {
-            response.nodes = list_children(&response.key, child, recursive, now);
-        }
-        response
-    })
-    .collect()
-}
-
-fn response_node_for_key(key: String, node: &Node, now: Timestamp) -> V2Node {
+pub(crate) fn response_node_for_key(key: String, node: &Node, now: Timestamp) -> V2Node {
     V2Node {
         key,
         value: match &node.content {

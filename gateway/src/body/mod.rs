@@ -113,6 +113,13 @@ impl Body {
         }))
     }
 
+    /// See [`ResponseTransfer::abort_when_keys_need_memory`].
+    pub(crate) fn abort_when_keys_need_memory(&self, shared: &GatewayState) {
+        if let Self::Large(large) = self {
+            large.transfer.abort_when_keys_need_memory(shared);
+        }
+    }
+
     /// Counts a complete body as the response of `request`, which must be the current one.
     pub(crate) fn charge_response_to_request(&mut self, shared: &GatewayState, request: &Request) {
         let Self::Complete { data: Some(data), ok_follows, .. } = self else { return };

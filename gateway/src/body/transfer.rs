@@ -6,8 +6,10 @@
 //! INVARIANT: what the permit does not cover is backlog.
 
 use std::sync::Arc;
+use std::time::{Duration, Instant};
 
 use admission::{MemoryCharge, Permit, Request};
+use api::Member;
 use bytes::Bytes;
 use parking_lot::Mutex;
 
@@ -17,10 +19,21 @@ use crate::context::GatewayState;
 /// The size of a chunk, roughly. Smaller responses are encoded at once.
 pub(crate) const CHUNK_BYTES: usize = 64 * 1024;
 
+/// A response may keep this much more memory than the keys leave free.
+const OVERDRAFT_BYTES_MAX: usize = 8 << 20;
+/// How often that is checked. A long check is followed by a pause that is this many times as long.
+const OVERDRAFT_INTERVAL: Duration = Duration::from_millis(50);
+const OVERDRAFT_PAUSE_FACTOR: u32 = 20;
+
 /// The encoded form of a response, which is produced on demand.
 pub(crate) trait ChunkSource: Iterator<Item = Bytes> + Send + 'static {
     /// The memory of what is left.
     fn memory_bytes(&self) -> usize;
+
+    /// The part of that which dropping it would free. This may visit all that is left.
+    fn unshared_bytes(&self) -> usize {
+        self.memory_bytes()
+    }
 
     /// Whether nothing is left.
     fn is_empty(&self) -> bool;
@@ -122,6 +135,36 @@ impl ResponseTransfer {
         Ok(Some(Bytes::from_owner(TrackedChunk { data, transfer: Arc::clone(&self.0) })))
     }
 
+    /// For a response that shares its values with the keyspace. Those that are deleted stay in memory, while the member accepts
+    /// new keys in their place. If both do not fit, the response is dropped, so that no write has to wait for its client.
+    pub(crate) fn abort_when_keys_need_memory(&self, shared: &GatewayState) {
+        if self.0.lock().memory_bytes() <= OVERDRAFT_BYTES_MAX {
+            return;
+        }
+        let (state, aborted) = (Arc::downgrade(&self.0), shared.metrics.limits.evicted.clone());
+        let member: std::sync::Weak<dyn Member> = Arc::downgrade(&*shared.member);
+        // What it has at first was found to fit when it was built.
+        let allowed = self.0.lock().overdraft_bytes(shared.member.as_ref()) + OVERDRAFT_BYTES_MAX;
+        tokio::spawn(async move {
+            let mut pause = OVERDRAFT_INTERVAL;
+            loop {
+                tokio::time::sleep(pause).await;
+                let Some((state, member)) = state.upgrade().zip(member.upgrade()) else { return };
+                let (mut state, began) = (state.lock(), Instant::now());
+                if state.overdraft_bytes(member.as_ref()) > allowed {
+                    (state.rest, state.is_truncated) = (None, true);
+                    state.release_unused_memory();
+                    aborted.increment(1);
+                    tracing::warn!(
+                        "ended a v2 listing that its client reads slowly, because new keys need its memory"
+                    );
+                    return;
+                }
+                pause = OVERDRAFT_INTERVAL.max(began.elapsed() * OVERDRAFT_PAUSE_FACTOR);
+            }
+        });
+    }
+
     /// Whether all of the response was taken.
     pub(crate) fn is_done(&self) -> bool {
         let state = self.0.lock();
@@ -132,6 +175,16 @@ impl ResponseTransfer {
 impl TransferState {
     fn memory_bytes(&self) -> usize {
         self.taken_bytes + self.rest.as_ref().map_or(0, |rest| rest.memory_bytes())
+    }
+
+    /// By how much the memory that only this response keeps exceeds what the keys leave free.
+    fn overdraft_bytes(&self, member: &dyn Member) -> usize {
+        match (&self.rest, member.spare_key_memory_bytes()) {
+            (Some(rest), Some(spare)) if rest.memory_bytes() > spare => {
+                rest.unshared_bytes().saturating_sub(spare)
+            }
+            _ => 0,
+        }
     }
 
     fn record_progress(&mut self) {

@@ -333,7 +333,9 @@ impl V2Metrics {
                 buckets,
             );
             // A rate misses the failures with which a series begins.
-            Self::failures(registry, method, http::StatusCode::INTERNAL_SERVER_ERROR).increment(0);
+            for status in [http::StatusCode::INTERNAL_SERVER_ERROR, http::StatusCode::INSUFFICIENT_STORAGE] {
+                Self::failures(registry, method, status).increment(0);
+            }
             (method, V2MethodMetrics { received, seconds })
         };
         let bytes = |name, help| registry.counter(name, help, &[]);

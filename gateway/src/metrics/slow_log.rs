@@ -13,7 +13,9 @@ const LINES_MAX: u32 = 20;
 /// Calls that take long by design.
 const LONG_RUNNING_METHODS: [&str; 3] = ["Lock", "Campaign", "Defragment"];
 /// Calls that can read any number of keys.
-const READ_METHODS: [&str; 4] = ["Range", "Txn", "Hash", "HashKV"];
+const READ_METHODS: [&str; 5] = ["Range", "Txn", "Hash", "HashKV", "QGET"];
+/// The reads of v2 that need neither the log nor a peer.
+const LOCAL_V2_METHODS: [&str; 2] = ["GET", "HEAD"];
 
 /// A log of slow requests with a rate limit.
 #[derive(Default)]
@@ -86,6 +88,9 @@ fn delay_cause_hint(
 ) -> &'static str {
     if queued * 2 >= took {
         "it waited for other large requests: `kvorumctl top` shows the queue and who uses it"
+    } else if LOCAL_V2_METHODS.contains(&what) {
+        "it may have listed many keys or large values: read a large directory in pages, with the parameters limit and after; \
+         if not, check for large deletions and the load of this machine"
     } else if log_sync * 2 >= took {
         "the disk with this member's log is slow: use a faster disk, or a separate one with --wal-dir"
     } else if apply * 2 >= took {
@@ -115,6 +120,8 @@ mod tests {
     #[test]
     fn hint_names_slowest_stage() {
         let ms = Duration::from_millis;
+        assert!(delay_cause_hint("GET", ms(412), ms(0), ms(398), ms(3)).starts_with("it may have listed"));
+        assert!(delay_cause_hint("QGET", ms(412), ms(0), ms(3), ms(3)).starts_with("it may have read"));
         assert!(
             delay_cause_hint("Put", ms(412), ms(0), ms(398), ms(3))
                 .starts_with("the disk with this member's log")

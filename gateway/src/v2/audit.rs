@@ -57,7 +57,9 @@ pub(crate) fn record_answer(status: StatusCode, error: &'static str) {
         entry.answer(match status {
             StatusCode::UNAUTHORIZED => Verdict::Denied(error.into()),
             _ if status.is_success() => Verdict::Ok,
-            _ if status.is_server_error() => Verdict::Unknown(error.into()),
+            _ if status.is_server_error() && status != StatusCode::INSUFFICIENT_STORAGE => {
+                Verdict::Unknown(error.into())
+            }
             _ => Verdict::Failed(error.into()),
         });
     });

@@ -26,11 +26,10 @@ impl HttpError {
             audit::with_current(|entry| entry.answer(audit::Verdict::Denied(fault.text().to_owned().into())));
         }
         let message = match fault {
-            ApiError::RequestTooLarge => return Self::new(StatusCode::BAD_REQUEST, fault.text()),
-            ApiError::TooManyRequests => fault.text(),
+            ApiError::RequestTooLarge | ApiError::TooManyRequests => fault.text(),
             _ => "Internal Server Error",
         };
-        Self::new(StatusCode::INTERNAL_SERVER_ERROR, message)
+        Self::new(status_of(fault, true), message)
     }
 
     pub(super) fn into_response(self) -> Response<Body> {
@@ -38,6 +37,11 @@ impl HttpError {
         write_string(&mut text, self.message.as_bytes());
         json_response(self.status, text + "}")
     }
+}
+
+/// See [`ApiError::v2_status`].
+pub(super) fn status_of(error: &ApiError, is_write: bool) -> StatusCode {
+    StatusCode::from_u16(error.v2_status(is_write)).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR)
 }
 
 /// A response with this JSON body.

@@ -5,6 +5,7 @@ pub(crate) mod auth_json;
 pub(crate) mod basic_auth;
 pub(crate) mod error;
 pub(crate) mod form;
+mod listing;
 pub(crate) mod members;
 pub(crate) mod params;
 pub(crate) mod response;
@@ -14,10 +15,10 @@ pub(crate) mod watch;
 
 use std::sync::Arc;
 
-use api::{ApiError, Consistency, V2Reply, V2Ttl};
+use api::{ApiError, Consistency, V2Ttl};
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, request};
-use types::v2::{V2Error, Watch};
+use types::v2::{Get, Page, V2Error, Watch};
 use types::v2auth::Access;
 
 use crate::body::receive::BodyError;
@@ -83,6 +84,9 @@ pub(crate) async fn handle_keys(
         access: AccessCheck::new(&head.headers, connection, access()),
         record: ::audit::current(),
     };
+    if !params::is_wait(&form) {
+        shared.metrics.v2.count_received_request(operation.metric_label(method));
+    }
     execute_key_operation(shared, method, operation, reader, shutdown).await
 }
 
@@ -143,37 +147,47 @@ async fn execute_key_operation(
     shutdown: &Shutdown,
 ) -> Response<Body> {
     let name = operation.metric_label(method);
-    shared.metrics.v2.count_received_request(name);
     let measured;
-    let (result, quiet) = match operation {
+    let response = match operation {
         KeyOperation::Watch(watch) => return start_watch(shared, watch, reader(), shutdown).await,
-        KeyOperation::Get { get, quorum } => {
+        KeyOperation::Get { get, page, quorum } => {
             measured = MeasuredV2Call::start(shared, name);
             let consistency = if quorum { Consistency::Linearizable } else { Consistency::Serializable };
-            (shared.member.v2_get(get, consistency).await, false)
+            read(shared, get, page, consistency)
+                .await
+                .map_err(|error| listing::explain_refusal(shared, error))
         }
         KeyOperation::Write { write, ttl, quiet } => {
             measured = MeasuredV2Call::start(shared, name);
-            (shared.member.v2_write(write, ttl).await, quiet)
+            match shared.member.v2_write(write, ttl).await {
+                Ok(reply) => response::event_response(shared, reply, quiet, None).await,
+                Err(error) => Err(error),
+            }
         }
     };
-    let response = result_to_response(shared, result, quiet).await;
+    let response = response.unwrap_or_else(|error| {
+        response::api_error_response(shared.member.header().cluster, &error, !method.is_safe())
+    });
     measured.end(response.status());
     shared.metrics.v2.sent_bytes.increment(response.body().len() as u64);
     response
 }
 
-async fn result_to_response(
+async fn read(
     shared: &GatewayState,
-    result: Result<V2Reply, ApiError>,
-    quiet: bool,
-) -> Response<Body> {
-    let response = async { response::event_response(shared, result?, quiet).await };
-    response.await.unwrap_or_else(|error| {
-        // Clients repeat a request with code 300 on other members, which cannot help one that is too large.
-        let code = if error == ApiError::RequestTooLarge { 210 } else { 300 };
-        error_response(shared, RequestError::new(code, error.text()))
-    })
+    get: Get,
+    page: Option<Page>,
+    consistency: Consistency,
+) -> Result<Response<Body>, ApiError> {
+    let (reply, has_more) = match page {
+        None => (shared.member.v2_get(get, consistency).await?, None),
+        Some(page) => shared
+            .member
+            .v2_get_page(get, page, consistency)
+            .await
+            .map(|(reply, more)| (reply, Some(more)))?,
+    };
+    response::event_response(shared, reply, false, has_more).await
 }
 
 fn error_response(shared: &GatewayState, RequestError { code, cause }: RequestError) -> Response<Body> {
@@ -188,12 +202,14 @@ async fn start_watch(
 ) -> Response<Body> {
     let cluster = shared.member.header().cluster;
     let is_stream = watch.stream;
-    match shared.member.v2_watch(watch).await {
+    let failure = match shared.member.v2_watch(watch).await {
         Ok(Ok(watching)) => {
             ::audit::with_current(::audit::Entry::report_start);
-            watch::watch_response(cluster, watching, is_stream, reader, shutdown)
+            return watch::watch_response(cluster, watching, is_stream, reader, shutdown);
         }
         Ok(Err(error)) => response::error_response(cluster, &error),
-        Err(api_error) => error_response(shared, RequestError::new(300, api_error.text())),
-    }
+        Err(error) => response::api_error_response(cluster, &error, false),
+    };
+    shared.metrics.v2.count_failure("GET", failure.status());
+    failure
 }

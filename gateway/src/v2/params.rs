@@ -3,7 +3,7 @@
 use api::V2Ttl;
 use bytes::Bytes;
 use http::Method;
-use types::v2::{Condition, Expiry, Get, Path, Watch, Write};
+use types::v2::{Condition, Expiry, Get, Page, Path, Watch, Write};
 
 use crate::v2::form::Form;
 
@@ -24,7 +24,7 @@ impl RequestError {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum KeyOperation {
     /// A read; it is linearizable if `quorum` is set.
-    Get { get: Get, quorum: bool },
+    Get { get: Get, page: Option<Page>, quorum: bool },
     /// A watch.
     Watch(Watch),
     /// A write.
@@ -79,7 +79,7 @@ pub(crate) fn parse(method: &Method, key: &str, form: &Form) -> Result<KeyOperat
                 return Ok(KeyOperation::Watch(Watch { path, recursive, stream, since }));
             }
             let get = Get { path, recursive: params.recursive, sorted: params.sorted };
-            KeyOperation::Get { get, quorum }
+            KeyOperation::Get { page: parse_page(&get.path, form)?, get, quorum }
         }
     })
 }
@@ -141,9 +141,34 @@ fn validate(method: &Method, form: &Form) -> Result<Params, RequestError> {
     })
 }
 
+/// `limit` and `after`, which etcd does not have. An empty `after` asks for the first page.
+fn parse_page(directory: &Path, form: &Form) -> Result<Option<Page>, RequestError> {
+    let (limit, after) = (parse_number(form, "limit", 209)?, form.get_first("after"));
+    let limit = match limit {
+        None if after.is_none() => return Ok(None),
+        Some(0) => return Err(RequestError::new(209, "invalid value for \"limit\"")),
+        limit => limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX),
+    };
+    let name = after.filter(|key| !key.is_empty()).map_or(Some(""), |key| child_name(directory, key));
+    let name = name.ok_or_else(|| {
+        RequestError::new(209, "\"after\" must be the full key of a child of this directory")
+    })?;
+    Ok(Some(Page::new(name.to_owned(), limit)))
+}
+
+fn child_name<'a>(directory: &Path, key: &'a [u8]) -> Option<&'a str> {
+    let (parent, name) = std::str::from_utf8(key).ok()?.rsplit_once('/')?;
+    (Path::clean(parent) == *directory).then_some(name)
+}
+
 /// Whether a valid request includes everything below its key.
 pub(crate) fn is_recursive(form: &Form) -> bool {
     parse_flag(form, "recursive").unwrap_or(false)
+}
+
+/// Whether a valid request asks to wait, even if `quorum` makes it a read.
+pub(crate) fn is_wait(form: &Form) -> bool {
+    parse_flag(form, "wait").unwrap_or(false)
 }
 
 fn parse_number(form: &Form, name: &str, code: u16) -> Result<Option<u64>, RequestError> {

@@ -1,7 +1,7 @@
 //! Responses of the v2 API: events and errors in the format of Go's encoder, with their status codes and headers.
 
 use std::fmt::Write as _;
-use std::sync::Arc;
+use std::sync::LazyLock;
 
 use api::{ApiError, V2Reply};
 use bytes::Bytes;
@@ -12,11 +12,9 @@ use time::format_description::well_known::Rfc3339;
 use types::v2::{Action, Event, Node, Timestamp, V2Error};
 use types::{ClusterId, Index, Term};
 
-use crate::body::{Body, offload};
+use crate::body::Body;
 use crate::context::GatewayState;
-
-/// Larger listings are encoded on another thread.
-const LARGE_BYTES_MIN: usize = 256 * 1024;
+use crate::v2::listing::listing_body;
 
 /// The capacity for the headers of a response, including those of CORS and HTTP.
 const HEADERS_CAPACITY: usize = 12;
@@ -32,36 +30,26 @@ pub(crate) async fn event_response(
     shared: &GatewayState,
     reply: V2Reply,
     quiet: bool,
+    has_more: Option<bool>,
 ) -> Result<Response<Body>, ApiError> {
     let cluster = shared.member.header().cluster;
     let event = match reply.result {
         Ok(event) => event,
         Err(refused) => return Ok(error_response(cluster, &refused)),
     };
-    let text = if event.node.nodes.is_empty() {
-        encode_event(&event, quiet)
+    let (index, is_created) = (event.index, event_created_node(&event));
+    let mut response = Response::new(if event.node.nodes.is_empty() && has_more.is_none() {
+        Body::from_bytes(encode_event(&event, quiet))
     } else {
-        encode_listing(shared, Arc::clone(&event)).await?
-    };
-    let mut response = Response::new(Body::from_bytes(text));
+        // Boxed, so that other requests need no memory for it.
+        Box::pin(listing_body(shared, event, has_more)).await?
+    });
     *response.headers_mut() = HeaderMap::with_capacity(HEADERS_CAPACITY);
-    if event_created_node(&event) {
+    if is_created {
         *response.status_mut() = StatusCode::CREATED;
     }
-    add_success_headers(response.headers_mut(), cluster, event.index, reply.raft_index, reply.raft_term);
+    add_success_headers(response.headers_mut(), cluster, index, reply.raft_index, reply.raft_term);
     Ok(response)
-}
-
-/// Encodes a directory with its children. Escapes can make it six times as large as its data.
-async fn encode_listing(shared: &GatewayState, event: Arc<Event>) -> Result<String, ApiError> {
-    let (bytes, bytes_max) = (event.node.memory_bytes(), shared.limits.leaving_bytes_max);
-    let encoding = offload::offload_if_large(bytes, LARGE_BYTES_MIN, move || {
-        Some(encode_event_with_limit(&event, false, bytes_max)).filter(|text| text.len() <= bytes_max)
-    });
-    encoding.await.map_err(|_| ApiError::Unsent)?.ok_or_else(|| {
-        shared.metrics.limits.response_bytes.increment(1);
-        ApiError::Unsent
-    })
 }
 
 /// The headers of all responses of the keyspace except errors.
@@ -79,6 +67,18 @@ pub(crate) fn add_success_headers(
 
 /// An error response, of the keyspace or of the gateway.
 pub(crate) fn error_response(cluster: ClusterId, error: &V2Error) -> Response<Body> {
+    error_response_with_status(cluster, error, http_status(error.code))
+}
+
+/// The response to a request that the member has refused, or could not complete.
+pub(crate) fn api_error_response(cluster: ClusterId, error: &ApiError, is_write: bool) -> Response<Body> {
+    // Clients repeat a request with code 300 on other members, which cannot help one that is too large.
+    let code = if *error == ApiError::RequestTooLarge { 210 } else { 300 };
+    let status = crate::v2::error::status_of(error, is_write);
+    error_response_with_status(cluster, &V2Error { code, cause: error.text().to_owned(), index: 0 }, status)
+}
+
+fn error_response_with_status(cluster: ClusterId, error: &V2Error, status: StatusCode) -> Response<Body> {
     let mut body = format!(r#"{{"errorCode":{},"message":"{}""#, error.code, error_message(error.code));
     if !error.cause.is_empty() {
         body.push_str(",\"cause\":");
@@ -87,7 +87,7 @@ pub(crate) fn error_response(cluster: ClusterId, error: &V2Error) -> Response<Bo
     let _ = write!(body, ",\"index\":{}}}", error.index);
     body.push('\n');
     let mut response = Response::new(Body::from_bytes(body));
-    *response.status_mut() = http_status(error.code);
+    *response.status_mut() = status;
     crate::v2::audit::record_answer(response.status(), error_message(error.code));
     add_common_headers(response.headers_mut(), cluster, error.index);
     response
@@ -122,11 +122,6 @@ fn estimate_node_json_length(node: &Node) -> usize {
 
 /// Encodes an event as JSON; `quiet` omits what the writer already knows.
 pub(crate) fn encode_event(event: &Event, quiet: bool) -> String {
-    encode_event_with_limit(event, quiet, usize::MAX)
-}
-
-/// Gives up after `bytes_max`, so a longer result is incomplete.
-fn encode_event_with_limit(event: &Event, quiet: bool, bytes_max: usize) -> String {
     let mut out = String::with_capacity(
         NODE_OVERHEAD_BYTES
             + estimate_node_json_length(&event.node)
@@ -137,10 +132,10 @@ fn encode_event_with_limit(event: &Event, quiet: bool, bytes_max: usize) -> Stri
     out.push('"');
     if !quiet || matches!(event.action, Action::Get | Action::Delete | Action::CompareAndDelete) {
         out.push_str(",\"node\":");
-        write_node(&mut out, &event.node, bytes_max);
+        write_node(&mut out, &event.node);
         if let Some(before) = &event.prev_node {
             out.push_str(",\"prevNode\":");
-            write_node(&mut out, before, bytes_max);
+            write_node(&mut out, before);
         }
     }
     out.push_str("}\n");
@@ -148,12 +143,24 @@ fn encode_event_with_limit(event: &Event, quiet: bool, bytes_max: usize) -> Stri
 }
 
 /// Fields are in etcd's order, without zeros. The recursion is limited, because the depth of the tree is.
-fn write_node(out: &mut String, node: &Node, bytes_max: usize) {
+pub(super) fn write_node(out: &mut String, node: &Node) {
+    write_node_start(out, node, node.value.as_deref());
+    for (at, child) in node.nodes.iter().enumerate() {
+        if at > 0 {
+            out.push(',');
+        }
+        write_node(out, child);
+    }
+    write_node_end(out, node, !node.nodes.is_empty());
+}
+
+/// What comes before the children of a node, with `value` in place of its own.
+pub(super) fn write_node_start(out: &mut String, node: &Node, value: Option<&[u8]>) {
     let mut fields = JsonObjectWriter::open(out);
     if !node.key.is_empty() {
         write_string(fields.begin_field("key"), node.key.as_bytes());
     }
-    if let Some(value) = &node.value {
+    if let Some(value) = value {
         write_string(fields.begin_field("value"), value);
     }
     if node.dir {
@@ -164,22 +171,19 @@ fn write_node(out: &mut String, node: &Node, bytes_max: usize) {
     }
     fields.write_nonzero_number("ttl", node.ttl);
     if !node.nodes.is_empty() {
-        write_nodes(fields.begin_field("nodes"), &node.nodes, bytes_max);
+        fields.begin_field("nodes").push('[');
     }
+}
+
+/// What comes after the children of a node.
+pub(super) fn write_node_end(out: &mut String, node: &Node, has_children: bool) {
+    if has_children {
+        out.push(']');
+    }
+    let mut fields = JsonObjectWriter { empty: out.ends_with('{'), out };
     fields.write_nonzero_number("modifiedIndex", node.modified_index);
     fields.write_nonzero_number("createdIndex", node.created_index);
     out.push('}');
-}
-
-fn write_nodes(out: &mut String, nodes: &[Node], bytes_max: usize) {
-    for (at, child) in nodes.iter().enumerate() {
-        out.push(if at == 0 { '[' } else { ',' });
-        write_node(out, child, bytes_max);
-        if out.len() > bytes_max {
-            break;
-        }
-    }
-    out.push(']');
 }
 
 /// Writes a JSON object.
@@ -247,6 +251,25 @@ pub(crate) fn write_string(out: &mut String, text: &[u8]) {
         }
     }
     out.push('"');
+}
+
+/// The length of what [`write_string`] writes between the quotes.
+pub(super) fn escaped_length(text: &[u8]) -> usize {
+    static ASCII_LENGTHS: LazyLock<[usize; 256]> =
+        LazyLock::new(|| std::array::from_fn(|byte| written_length(&[byte as u8])));
+
+    fn written_length(text: &[u8]) -> usize {
+        let mut out = String::with_capacity(text.len() + 2);
+        write_string(&mut out, text);
+        out.len() - 2
+    }
+
+    let lengths = &*ASCII_LENGTHS;
+    if text.is_ascii() {
+        text.iter().map(|byte| lengths[usize::from(*byte)]).sum()
+    } else {
+        written_length(text)
+    }
 }
 
 /// Most text needs no escapes, and is copied as it is.

@@ -9,6 +9,7 @@ mod kubernetes;
 mod machines;
 mod objects;
 mod overload;
+mod queue;
 mod regression;
 pub(super) mod sites;
 pub(super) mod size;
@@ -37,6 +38,7 @@ pub(super) async fn measure_suite(
             BenchSuite::Kubernetes => kubernetes::measure_suite(settings, systems, results).await,
             BenchSuite::Regression => regression::measure_suite(settings, systems, results).await,
             BenchSuite::Growth => growth::measure_suite(settings, systems, results).await,
+            BenchSuite::Queue => queue::measure_suite(settings, systems, results).await,
             BenchSuite::Overload => overload::measure_suite(settings, systems, results).await,
             BenchSuite::Size => {
                 size::measure_systems(settings, systems, settings.storage_medium(), results).await;
@@ -59,6 +61,7 @@ pub(super) fn render_tables(results: &ComparisonResults, out: &mut String) {
         }
         Some(BenchSuite::Regression) => regression::render(results, out),
         Some(BenchSuite::Growth) => growth::render(results, out),
+        Some(BenchSuite::Queue) => streams::render_table(results, "Queues of v2, one member", out),
         Some(BenchSuite::Overload) => overload::render(results, out),
         Some(BenchSuite::Machines) => machines::render(results, out),
         Some(BenchSuite::Size | BenchSuite::Train) => {}

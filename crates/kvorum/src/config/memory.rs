@@ -33,7 +33,7 @@ pub(crate) struct MemoryBudgets {
     queues: gateway::Limits,
     request_bytes: usize,
     is_database_fixed: bool,
-    are_responses_fixed: bool,
+    pub(crate) are_responses_fixed: bool,
 }
 
 impl MemoryBudgets {

@@ -207,7 +207,9 @@ implement_calls! {
     // v2 has its own users, and health, statistics and metrics are public.
     unchecked {
         async fn v2_get(get: v2::Get, consistency: Consistency) -> Result<V2Reply, ApiError> =
-            member.handle_v2_get(get, consistency).await;
+            member.handle_v2_get(get, v2::Page::ALL, consistency).await.map(|(reply, _)| reply);
+        async fn v2_get_page(get: v2::Get, page: v2::Page, consistency: Consistency) -> Result<(V2Reply, bool), ApiError> =
+            member.handle_v2_get(get, page, consistency).await;
         async fn v2_write(write: v2::Write, ttl: V2Ttl) -> Result<V2Reply, ApiError> =
             member.handle_v2_write(write, ttl).await;
         async fn v2_watch(watch: v2::Watch) -> Result<Result<V2Watcher, v2::V2Error>, ApiError> =
@@ -221,6 +223,8 @@ implement_calls! {
     unchecked {
         fn header() -> Header = member.response_header(member.revision());
         fn limits() -> Limits = member.settings.limits;
+        fn allows_large_v2_listings() -> bool = member.node.memory.allows_large_v2_listings;
+        fn spare_key_memory_bytes() -> Option<usize> = member.node.memory.spare_bytes();
         fn working_memory_percent() -> usize = member.node.memory.working_percent();
         fn unavailable_reason() -> Option<&str> = member.node.shared.lost_directory();
         fn is_cut_off() -> bool = member.node.shared.is_cut_off();

@@ -5,32 +5,40 @@ use std::sync::Arc;
 use admission::QueueKind;
 use api::{ApiError, Consistency, V2Reply, V2Ttl, V2Watcher};
 use command::{Command, Effect};
-use mvcc::ReadError;
-use types::v2::{Event, Expiry, Get, Timestamp, V2Error, Watch, Write};
+use types::v2::{Event, Expiry, Get, Page, V2Error, Watch, Write};
+use v2store::{ListingSize, V2Store};
 
 use crate::member::Member;
-use crate::metrics::operations;
-use crate::service::admission_control::{INLINE_BYTES_MAX, read_blocking, try_reserve_response_memory};
+use crate::service::admission_control::{
+    INLINE_BYTES_MAX, read_blocking, reserve_response_memory, try_reserve_response_memory,
+};
 use crate::service::error::{map_command_error, unexpected_outcome};
 use crate::service::growth::grows_v2_tree;
+use crate::service::memory_guard::claim_response_memory;
 use crate::service::read_cost::ReadCost;
-use crate::state::replicated::ReplicatedState;
+
+/// What a read has found, and whether children follow its page.
+pub(crate) type V2ReadResult = Result<(Event, bool), V2Error>;
 
 impl Member {
-    /// Answers a v2 read, from v3 keys if the bridge is enabled.
+    /// Answers a v2 read, from v3 keys if the bridge is enabled, and tells whether children follow the page.
     pub(crate) async fn handle_v2_get(
         &self,
         get: Get,
+        page: Page,
         consistency: Consistency,
-    ) -> Result<V2Reply, ApiError> {
-        if self.node.v2_bridge.key_layout().is_some() {
-            return self.bridged_get(get, consistency).await;
-        }
+    ) -> Result<(V2Reply, bool), ApiError> {
         self.wait_for_consistency(consistency).await?;
-        let result = self.v2_read(&get).await?.map(Arc::new);
+        let recursive = get.recursive;
+        let result = if self.node.v2_bridge.key_layout().is_some() {
+            self.bridged_get(get, page).await?
+        } else {
+            self.v2_read(get, page).await?
+        };
         self.node.shared.v2_stats.count_read(result.is_ok());
-        self.metrics.operations.count_v2_read(get.recursive, result.is_ok());
-        Ok(self.build_v2_reply(result))
+        self.metrics.operations.count_v2_read(recursive, result.is_ok());
+        let has_more = matches!(result, Ok((_, true)));
+        Ok((self.build_v2_reply(result.map(|(event, _)| Arc::new(event))), has_more))
     }
 
     /// Executes a v2 write, on v3 keys if the bridge is enabled.
@@ -53,17 +61,12 @@ impl Member {
         if self.node.write_space.rejects_v2_write(&write, || grows_v2_tree(&self.node.state.load(), &write)) {
             return Err(ApiError::NoSpace);
         }
-        let action = operations::v2_write_action(&write);
         let outcome = self.write_v2(Command::V2 { write, now }).await?;
         match map_command_error(outcome.result)? {
             Effect::V2(Ok(events)) => {
                 Ok(self.build_v2_reply(Ok(events.into_iter().next().ok_or_else(unexpected_outcome)?)))
             }
-            Effect::V2(Err(error)) => {
-                self.metrics.operations.count_v2_rejected(action);
-                self.node.shared.v2_stats.count_rejected_write(action);
-                Ok(self.build_v2_reply(Err(error)))
-            }
+            Effect::V2(Err(error)) => Ok(self.build_v2_reply(Err(error))),
             _ => Err(unexpected_outcome()),
         }
     }
@@ -89,36 +92,79 @@ impl Member {
     }
 
     /// Reads a file or lists a directory.
-    async fn v2_read(&self, get: &Get) -> Result<Result<Event, V2Error>, ApiError> {
-        let small = self.node.state.load().v2.get_with_byte_limit(get, self.wall_time(), INLINE_BYTES_MAX);
+    async fn v2_read(&self, get: Get, page: Page) -> Result<V2ReadResult, ApiError> {
+        let small = self.node.state.load().v2.get_page(
+            &get,
+            &page,
+            self.wall_time(),
+            ListingSize::at_most(INLINE_BYTES_MAX),
+        );
         match small.filter(|found| try_reserve_response_memory(v2_response_bytes(found))) {
             Some(found) => Ok(found),
             // Boxed, so that small reads need no memory for it.
-            None => Box::pin(self.read_large_v2_response(get.clone())).await,
+            None => Box::pin(self.read_large_v2_response(get, page)).await,
         }
     }
 
-    async fn read_large_v2_response(&self, get: Get) -> Result<Result<Event, V2Error>, ApiError> {
-        let mut bytes = self.node.state.load().v2.response_bytes(&get, INLINE_BYTES_MAX);
+    /// The values count in the queue for responses, but only the copy of the nodes has to fit into the free memory.
+    async fn read_large_v2_response(&self, get: Get, page: Page) -> Result<V2ReadResult, ApiError> {
+        // The directory may grow while this waits. Each attempt allows for more of that.
+        let mut margin_eighths = 1;
+        loop {
+            let size = self.measure_v2_response(&get, &page).await?;
+            let mut max = size;
+            max.total_bytes += size.total_bytes / 8 * margin_eighths;
+            max.copied_bytes += size.copied_bytes / 8 * margin_eighths;
+            reserve_response_memory(max.total_bytes).await?;
+            let claim = claim_response_memory(
+                &self.node.memory,
+                ReadCost { bytes: max.copied_bytes, ..ReadCost::default() },
+            );
+            if let Some(claim) = &claim {
+                max.copied_bytes = max.copied_bytes.min(claim.response_bytes_max);
+            }
+            if size.copied_bytes > max.copied_bytes {
+                return Err(ApiError::Unsent);
+            }
+            let (get, page, now) = (get.clone(), page.clone(), self.wall_time());
+            if let Some(found) =
+                self.visit_v2_tree(max, move |tree| tree.get_page(&get, &page, now, max)).await?
+            {
+                return Ok(found);
+            }
+            margin_eighths *= 4;
+        }
+    }
+
+    async fn measure_v2_response(&self, get: &Get, page: &Page) -> Result<ListingSize, ApiError> {
+        // Each key repeats the path of its directory, so a copy can be far larger than the tree.
+        let copied_max = self.settings.limits.response_bytes_max.max(self.node.state.load().v2.tree_bytes());
         // Each step costs less than the read that it admits.
-        for bytes_max in [QueueKind::MEDIUM_RESPONSE_BYTES_MAX, usize::MAX] {
-            if bytes.is_none() {
-                let get = get.clone();
-                let measure = move |state: &ReplicatedState| state.v2.response_bytes(&get, bytes_max);
-                bytes = read_blocking(&self.node, QueueKind::for_blocking_work(bytes_max), measure).await?;
+        for bytes_max in [INLINE_BYTES_MAX, QueueKind::MEDIUM_RESPONSE_BYTES_MAX, usize::MAX] {
+            let (get, page, mut max) = (get.clone(), page.clone(), ListingSize::at_most(bytes_max));
+            max.copied_bytes = copied_max;
+            if let Some(size) = self.visit_v2_tree(max, move |tree| tree.page_size(&get, &page, max)).await? {
+                return Ok(size);
             }
         }
-        let bytes = bytes.unwrap_or(usize::MAX);
-        let cost = ReadCost { bytes: bytes.saturating_add(bytes / 8), ..ReadCost::default() };
-        let read = |state: &ReplicatedState, (get, now): &(Get, Timestamp), bytes_max| {
-            state.v2.get_with_byte_limit(get, *now, bytes_max).ok_or(ReadError::TooLarge)
-        };
-        let found = self.read_with_admission(&(get, self.wall_time()), cost, read, v2_response_bytes).await?;
-        found.map_err(|error| self.handle_read_error(error))
+        Err(ApiError::Unsent)
+    }
+
+    /// Runs `visit`, which stops at `max`, on a thread that fits this size.
+    async fn visit_v2_tree<T: Send + 'static>(
+        &self,
+        max: ListingSize,
+        visit: impl FnOnce(&V2Store) -> T + Send + 'static,
+    ) -> Result<T, ApiError> {
+        if max.total_bytes <= INLINE_BYTES_MAX {
+            return Ok(visit(&self.node.state.load().v2));
+        }
+        read_blocking(&self.node, QueueKind::for_blocking_work(max.total_bytes), |state| visit(&state.v2))
+            .await
     }
 }
 
 /// The memory of a response.
-pub(crate) fn v2_response_bytes(result: &Result<Event, V2Error>) -> usize {
-    result.as_ref().map_or(0, |event| event.node.memory_bytes())
+pub(crate) fn v2_response_bytes(result: &V2ReadResult) -> usize {
+    result.as_ref().map_or(0, |(event, _)| event.node.memory_bytes())
 }

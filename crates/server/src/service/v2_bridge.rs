@@ -2,25 +2,23 @@
 
 use std::sync::Arc;
 
-use api::{ApiError, Consistency, V2Reply};
-use bridge::{get, get_file};
+use api::{ApiError, V2Reply};
+use bridge::{get_file, get_page};
 use command::{Command, Effect, V2BridgeWriteResult};
-use types::v2::{Get, Timestamp, Write};
+use types::v2::{Get, Page, Timestamp, Write};
 
 use crate::member::Member;
-use crate::metrics::operations;
 use crate::service::admission_control::try_reserve_response_memory;
 use crate::service::error::{map_command_error, unexpected_outcome};
 use crate::service::lease::random_lease_id;
 use crate::service::read_cost::ReadCost;
-use crate::service::v2::v2_response_bytes;
+use crate::service::v2::{V2ReadResult, v2_response_bytes};
 use crate::state::replicated::ReplicatedState;
 use crate::watch::v2_bridge::V2Bridge;
 
 impl Member {
     /// Executes a v2 read on v3 keys.
-    pub(crate) async fn bridged_get(&self, get: Get, consistency: Consistency) -> Result<V2Reply, ApiError> {
-        self.wait_for_consistency(consistency).await?;
+    pub(crate) async fn bridged_get(&self, get: Get, page: Page) -> Result<V2ReadResult, ApiError> {
         let now = self.wall_time();
         let v2_bridge = Arc::clone(&self.node.v2_bridge);
         let layout = v2_bridge.key_layout().ok_or_else(unexpected_outcome)?;
@@ -28,44 +26,32 @@ impl Member {
             let replicated = self.node.state.load();
             get_file(layout, &replicated.mvcc, &replicated.leases, &get.path, now)
         });
-        let recursive = get.recursive;
         let file = file.unwrap_or(Ok(None)).map_err(|error| self.handle_read_error(error))?;
-        let result = if let Some(event) =
-            file.filter(|event| try_reserve_response_memory(event.node.memory_bytes()))
-        {
-            Ok(event)
-        } else {
-            // A directory has any size, and a file that is not cached needs the disk.
-            let cost = ReadCost { is_uncertain: true, ..ReadCost::default() };
-            let read = |state: &ReplicatedState,
-                        (v2_bridge, get, now): &(Arc<V2Bridge>, Get, Timestamp),
-                        bytes_max| {
-                let layout = v2_bridge.key_layout().expect("the layout does not change");
-                self::get(layout, &state.mvcc, &state.leases, get, *now, bytes_max)
-            };
-            let found =
-                self.read_with_admission(&(v2_bridge, get, now), cost, read, v2_response_bytes).await?;
-            found.map_err(|error| self.handle_read_error(error))?
+        if let Some(event) = file.filter(|event| try_reserve_response_memory(event.node.memory_bytes())) {
+            return Ok(Ok((event, false)));
+        }
+        // A directory has any size, and a file that is not cached needs the disk.
+        let cost = ReadCost { is_uncertain: true, ..ReadCost::default() };
+        let read = |state: &ReplicatedState,
+                    (v2_bridge, get, page, now): &(Arc<V2Bridge>, Get, Page, Timestamp),
+                    bytes_max| {
+            let layout = v2_bridge.key_layout().expect("the layout does not change");
+            get_page(layout, &state.mvcc, &state.leases, get, page, *now, bytes_max)
         };
-        self.node.shared.v2_stats.count_read(result.is_ok());
-        self.metrics.operations.count_v2_read(recursive, result.is_ok());
-        Ok(self.build_v2_reply(result.map(Arc::new)))
+        let found =
+            self.read_with_admission(&(v2_bridge, get, page, now), cost, read, v2_response_bytes).await?;
+        found.map_err(|error| self.handle_read_error(error))
     }
 
     /// Executes a v2 write on v3 keys; its expiry is absolute.
     pub(crate) async fn bridged_write(&self, write: Write, now: Timestamp) -> Result<V2Reply, ApiError> {
         let layout = self.node.v2_bridge.key_layout().ok_or_else(unexpected_outcome)?;
-        let action = operations::v2_write_action(&write);
         let command =
             Command::BridgedV2 { prefix: layout.prefix().clone(), write, now, lease: random_lease_id() };
         let outcome = self.write_v2(command).await?;
         let Effect::Bridged(V2BridgeWriteResult { result, .. }) = map_command_error(outcome.result)? else {
             return Err(unexpected_outcome());
         };
-        if result.is_err() {
-            self.metrics.operations.count_v2_rejected(action);
-            self.node.shared.v2_stats.count_rejected_write(action);
-        }
         Ok(self.build_v2_reply(result))
     }
 }

@@ -55,6 +55,7 @@ pub(crate) struct MemoryState {
     /// The memory of the caches, if they cannot shrink.
     fixed_cache_bytes: usize,
     pub(crate) allows_growth: bool,
+    pub(crate) allows_large_v2_listings: bool,
     /// [`apply::StateMachine::resident_bytes`] after the last batch.
     resident: AtomicUsize,
     /// Its minimum, its maximum, and the most by which it has been below that.
@@ -83,6 +84,7 @@ impl MemoryState {
             gauge: MemoryGauge::new(limit),
             fixed_cache_bytes,
             allows_growth,
+            allows_large_v2_listings: options.allows_large_v2_listings,
             resident: AtomicUsize::new(0),
             resident_min: AtomicUsize::new(usize::MAX),
             resident_peak: AtomicUsize::new(0),
@@ -99,6 +101,11 @@ impl MemoryState {
     /// How many resident bytes this member can hold. `None` if it has no limit, or allows any growth.
     pub(crate) fn capacity(&self) -> Option<usize> {
         capacity_bytes(self.limit, self.fixed_cache_bytes).filter(|_| !self.allows_growth)
+    }
+
+    /// What the resident bytes leave of the capacity, also if any growth is allowed. `None` without a limit.
+    pub(crate) fn spare_bytes(&self) -> Option<usize> {
+        Some(capacity_bytes(self.limit, self.fixed_cache_bytes)?.saturating_sub(self.resident_bytes()))
     }
 
     pub(crate) fn resident_bytes(&self) -> usize {

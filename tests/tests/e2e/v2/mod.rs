@@ -3,6 +3,7 @@
 mod bridge;
 mod debug_vars;
 mod expiry;
+mod listing;
 mod migrate;
 mod queue;
 mod subnets;
