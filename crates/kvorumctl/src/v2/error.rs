@@ -34,7 +34,11 @@ pub(super) fn keys_api_error(body: &Value) -> CliError {
     let number = |field: &str| body[field].as_u64().unwrap_or_default();
     let sentence =
         format!(" {}: {} ({}) [{}]", number("errorCode"), text("message"), text("cause"), number("index"));
-    CliError::new(EXIT_SERVER, sentence)
+    let mut error = CliError::new(EXIT_SERVER, sentence);
+    if number("errorCode") == 300 && text("cause").ends_with("database space exceeded") {
+        error.details.push("hint: without ETCDCTL_API=2, `kvorumctl status` shows which limit is reached, and `kvorumctl keys stat` where the keys are".to_owned());
+    }
+    error
 }
 
 /// No endpoint responded; lists the failure of each.

@@ -5,8 +5,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use apply::AppliedBatch;
-use command::{Effect, Outcome, V2BridgeWriteResult};
+use apply::{AppliedBatch, Entry};
+use command::{Command, Effect, EntryItem, Outcome, V2BridgeWriteResult, decode_entry_items};
 use mvcc::{Mvcc, ReadError};
 use telemetry::{Counter, Gauge, Registry};
 use types::v2::{self, Action};
@@ -31,7 +31,7 @@ pub(crate) struct OperationCounters {
     put_bytes: AtomicU64,
     put_bytes_gauge: Gauge,
     writes: Vec<(Action, Counter, Counter)>,
-    /// Reads of one node, and recursive reads: successful and failed.
+    /// Reads of one node, and recursive reads: all, and the failed ones.
     reads: [(Counter, Counter); 2],
     expires: Counter,
     count_events: Counter,
@@ -105,14 +105,22 @@ impl OperationCounters {
         let count = |help, names: &[&'static str]| AliasedCounter::new(registry, help, names);
         let labelled = |name, help, action: &str| registry.counter(name, help, &[("action", action)]);
         let reads = |action| {
-            let done = labelled("etcd_debugging_store_reads_total", "v2 reads that found something.", action);
+            let done = labelled(
+                "etcd_debugging_store_reads_total",
+                "v2 reads, including those that found nothing.",
+                action,
+            );
             let help = "v2 reads that found nothing.";
             (done, labelled("etcd_debugging_store_reads_failed_total", help, action))
         };
         let writes = V2_WRITE_ACTIONS.map(|action| {
             let label = action.as_str();
-            let done = labelled("etcd_debugging_store_writes_total", "v2 writes that were applied.", label);
-            let help = "v2 writes that this member received and rejected.";
+            let done = labelled(
+                "etcd_debugging_store_writes_total",
+                "v2 writes that were applied, including failed ones.",
+                label,
+            );
+            let help = "v2 writes that failed when they were applied.";
             (action, done, labelled("etcd_debugging_store_writes_failed_total", help, label))
         });
         Self {
@@ -218,12 +226,16 @@ impl OperationCounters {
     /// Counts a v2 read.
     pub(crate) fn count_v2_read(&self, recursive: bool, found: bool) {
         let (done, failed) = &self.reads[usize::from(recursive)];
-        if found { done } else { failed }.increment(1);
+        done.increment(1);
+        if !found {
+            failed.increment(1);
+        }
     }
 
     /// Counts a v2 write that was rejected.
     pub(crate) fn count_v2_rejected(&self, write: Action) {
-        if let Some((_, _, failed)) = self.writes.iter().find(|(action, ..)| *action == write) {
+        if let Some((_, done, failed)) = self.writes.iter().find(|(action, ..)| *action == write) {
+            done.increment(1);
             failed.increment(1);
         }
     }
@@ -257,8 +269,27 @@ impl OperationCounters {
     }
 }
 
+/// The actions of the v2 writes that have failed in an entry. An error does not name its action, so such an entry is decoded again.
+pub(crate) fn rejected_v2_actions(entry: &Entry, outcomes: &[Outcome]) -> impl Iterator<Item = Action> {
+    let is_rejected = |outcome: &Outcome| {
+        matches!(
+            outcome.result,
+            Ok(Effect::V2(Err(_)) | Effect::Bridged(V2BridgeWriteResult { result: Err(_), .. }))
+        )
+    };
+    let items =
+        outcomes.iter().any(is_rejected).then(|| decode_entry_items(entry.data.clone()).unwrap_or_default());
+    items.into_iter().flatten().zip(outcomes).filter_map(move |(item, outcome)| {
+        let EntryItem::Command(item) = item else { return None };
+        let (Command::V2 { write, .. } | Command::BridgedV2 { write, .. }) = &item.command else {
+            return None;
+        };
+        is_rejected(outcome).then(|| v2_write_action(write))
+    })
+}
+
 /// The action of a write.
-pub(crate) fn v2_write_action(write: &v2::Write) -> Action {
+fn v2_write_action(write: &v2::Write) -> Action {
     match write {
         v2::Write::Set { .. } => Action::Set,
         v2::Write::Create { .. } => Action::Create,

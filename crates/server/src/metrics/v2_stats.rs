@@ -116,7 +116,7 @@ impl V2StatsCounters {
         }
     }
 
-    /// Counts a write that this member received and the keyspace rejected.
+    /// Counts a write that the keyspace rejected, whichever member received the request.
     pub(crate) fn count_rejected_write(&self, write: Action) {
         let mut keyspace = self.keyspace_stats.lock();
         let tally = match write {

@@ -27,7 +27,7 @@ use types::{Alarm, AlarmKind, AuthOutcome, MemberId};
 use crate::auth::authenticator::Authenticator;
 use crate::lease::lessor::LeaderLeases;
 use crate::metrics::maintenance::MaintenanceMetrics;
-use crate::metrics::operations::OperationCounters;
+use crate::metrics::operations::{OperationCounters, rejected_v2_actions};
 use crate::raft::background_job::BackgroundJob;
 use crate::raft::content_hash::ContentHashes;
 use crate::raft::messages::RaftSender;
@@ -352,6 +352,11 @@ impl Applier {
             .count_applied_batch(&applied, machine.mvcc(), counts_before)
             .map_err(unreadable)?;
         let AppliedBatch { outcomes, changes: changed } = applied;
+        for action in entries.iter().zip(&outcomes).flat_map(|(entry, done)| rejected_v2_actions(entry, done))
+        {
+            self.context.operations.count_v2_rejected(action);
+            self.context.shared.v2_stats.count_rejected_write(action);
+        }
         super::audit::record_outcomes(&tickets, &outcomes, &changed, machine.mvcc()).map_err(unreadable)?;
         self.notify_outcomes(&changes, &outcomes);
         self.context.leader_leases.on_applied(&outcomes);

@@ -2,7 +2,7 @@
 //!
 //! A deletion frees nothing by itself: it writes two rows for each key. If the disk has no space for them, they stay in memory.
 
-use api::ApiError;
+use api::{ApiError, RefusalKind};
 use command::Command;
 use mvcc::Mvcc;
 use store::Store;
@@ -39,8 +39,8 @@ pub(crate) fn check_deletion_fits(node: &Node, command: &Command) -> Result<(), 
         && !matches!(command, Command::RevokeLeases(_))
         && let Some(free) = free_bytes().filter(|free| held > *free)
     {
-        return Err(ApiError::Broken(format!(
-            "kvorum: too many keys to delete at once: that needs {} MiB of memory, and {} MiB are free; nothing was deleted; \
+        return Err(RefusalKind::DeletionTooLarge.error(format!(
+            "that needs {} MiB of memory, and {} MiB are free; nothing was deleted; \
              delete smaller ranges, or raise the memory limit; once all members have run 0.5 or later at the same time and without --max-level, free disk space is enough",
             held.div_ceil(1 << 20),
             free >> 20
@@ -48,8 +48,8 @@ pub(crate) fn check_deletion_fits(node: &Node, command: &Command) -> Result<(), 
     }
     let room = room_for_deletion(node, &state.store);
     if rows > room {
-        return Err(ApiError::Broken(format!(
-            "kvorum: too many keys to delete at once: the disk is short of space; recording the deletion takes {} MiB, and there \
+        return Err(RefusalKind::DeletionTooLarge.error(format!(
+            "the disk is short of space; recording the deletion takes {} MiB, and there \
              is room for {} MiB; nothing was deleted; delete smaller ranges and compact after each, or free some space",
             rows.div_ceil(1 << 20),
             room >> 20

@@ -4,7 +4,7 @@
 
 use std::sync::atomic::Ordering;
 
-use api::ApiError;
+use api::{ApiError, RefusalKind};
 use bridge::Layout;
 use bytes::Bytes;
 use command::{Command, EntryItem, decode_entry_items};
@@ -52,8 +52,8 @@ impl Member {
             return Ok(());
         }
         self.metrics.growth_refused.increment(1);
-        Err(ApiError::Broken(format!(
-            "kvorum: not enough memory for more keys of {bytes} bytes; nothing was written; use shorter keys, delete keys and compact, \
+        Err(RefusalKind::NoMemory.error(format!(
+            "for more keys of {bytes} bytes; nothing was written; use shorter keys, delete keys and compact, \
              or raise the memory limit"
         )))
     }
@@ -81,15 +81,15 @@ impl Member {
         let name =
             state.members.list().into_iter().find(|member| member.id == voter).map(|member| member.name);
         let (name, used) = (name.unwrap_or_default(), bytes >> 20);
-        Err(ApiError::Broken(match fragmented {
+        Err(RefusalKind::NoMemory.error(match fragmented {
             None => format!(
-                "kvorum: not enough memory for more keys: keys and leases use {used} MiB, and member {name} ({voter}) has room for {} MiB; \
-                 nothing was written; delete keys, or raise the memory limit of that member",
+                "for more keys: keys and leases use {used} MiB, and member {name} ({voter}) has room for {} MiB; \
+                 nothing was written; delete keys, or raise the memory limit of that member; `kvorumctl keys stat` shows where the keys are",
                 capacity >> 20
             ),
             Some(bytes) => format!(
-                "kvorum: not enough memory for more keys: keys and leases use {used} MiB, and member {name} ({voter}) cannot reuse {} MiB \
-                 of deleted ones; nothing was written; delete keys, or restart that member",
+                "for more keys: keys and leases use {used} MiB, and member {name} ({voter}) cannot reuse {} MiB \
+                 of deleted ones; nothing was written; delete keys, or restart that member; `kvorumctl keys stat` shows where the keys are",
                 bytes >> 20
             ),
         }))

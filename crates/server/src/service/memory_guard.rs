@@ -1,7 +1,7 @@
 //! Refuses a single request that needs more memory than the cgroup has free, because the kernel would kill the member.
 
 use admission::QueueKind;
-use api::ApiError;
+use api::{ApiError, RefusalKind};
 use stdx::{MemoryGauge, MemoryLimit};
 
 use crate::node::Node;
@@ -63,8 +63,8 @@ pub(crate) fn check_previous_values_fit(node: &Node, cost: ReadCost) -> Result<(
     let bytes = cost.bytes.saturating_add((cost.keys as usize).saturating_mul(LISTED_KEY_BYTES));
     let budget = apply::MemoryBudget::for_member(node.memory.limit.bytes());
     match budget.response_memory_bytes(node.memory.resident_bytes()) {
-        Some(free) if bytes > free => Err(ApiError::Broken(format!(
-            "kvorum: not enough memory for the previous values: they need {} MiB, and {} MiB are free; nothing was deleted; \
+        Some(free) if bytes > free => Err(RefusalKind::NoMemory.error(format!(
+            "for the previous values: they need {} MiB, and {} MiB are free; nothing was deleted; \
              delete smaller ranges or without prev_kv, or raise the memory limit",
             bytes >> 20,
             free >> 20

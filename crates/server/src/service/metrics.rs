@@ -6,7 +6,6 @@ use types::MemberId;
 
 use crate::member::Member;
 use crate::metrics::Metrics;
-use crate::state::space::v2_quota_usage_bytes;
 
 /// Reads all values, when the metrics are requested.
 pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
@@ -59,7 +58,7 @@ pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
     gauge(
         "kvorum_v2_size_bytes",
         "Size of the v2 keyspace that counts towards its budget, in bytes.",
-        v2_quota_usage_bytes(&replicated) as f64,
+        member.node.write_space.v2_size(&replicated).counted_bytes() as f64,
     );
     gauge(
         "kvorum_database_removed_bytes",
@@ -97,7 +96,7 @@ fn update_limit_gauges(registry: &Registry, member: &Member) {
         let help = "Size of the v2 keyspace at which its growth is refused, in bytes.";
         registry.gauge("kvorum_v2_budget_bytes", help, &[]).set(budget as f64);
         set("quota", state.store.db_size_bytes() as f64 / quota as f64);
-        set("v2-budget", v2_quota_usage_bytes(&state) as f64 / budget as f64);
+        set("v2-budget", space.v2_size(&state).counted_bytes() as f64 / budget as f64);
     }
     let bytes = memory.resident_bytes() + memory.excess_fragmentation().unwrap_or(0);
     set("memory", memory.smallest_voter().map_or(0.0, |(capacity, _)| bytes as f64 / capacity as f64));

@@ -35,6 +35,8 @@ pub(crate) struct SpaceBudget {
     written_max: AtomicU64,
     over_quota: AtomicBool,
     v2_full: AtomicBool,
+    // What the event history of v2 had in files at the last measurement, which may read the disk.
+    v2_history_bytes: AtomicU64,
     disk_low: AtomicBool,
     // Checks of the disk since it was last being filled.
     steady_checks: AtomicU64,
@@ -69,6 +71,7 @@ impl SpaceBudget {
             steady_checks: AtomicU64::new(0),
             disk_free: AtomicU64::new(u64::MAX),
             v2_full: AtomicBool::new(false),
+            v2_history_bytes: AtomicU64::new(0),
             maintenance_budget_bytes: AtomicU64::new(u64::MAX),
             raising: AtomicBool::new(false),
         }
@@ -169,15 +172,25 @@ impl SpaceBudget {
         Some(self.quota_bytes?.saturating_add(replicated.imported_v2_bytes.min(IMPORTED_V2_BYTES_MAX)))
     }
 
+    /// The size of the v2 keyspace. Reads only a few counters.
+    pub(crate) fn v2_size(&self, replicated: &ReplicatedState) -> V2Size {
+        let history = self.v2_history_bytes.load(Ordering::Relaxed);
+        V2Size {
+            node_bytes: replicated.v2.node_bytes() as u64,
+            stored_bytes: replicated.store.family_bytes(Family::V2).saturating_sub(history),
+        }
+    }
+
     /// Measures the size of the v2 keyspace.
     pub(crate) fn measure_v2_size(&self, replicated: &ReplicatedState) {
-        let size = v2_quota_usage_bytes(replicated);
+        self.v2_history_bytes.store(v2store::history_file_bytes(&replicated.store), Ordering::Relaxed);
+        let size = self.v2_size(replicated).counted_bytes();
         let is_full = self.v2_budget_bytes(replicated).is_some_and(|budget| size >= budget);
         if !self.v2_full.swap(is_full, Ordering::Relaxed) && is_full {
             tracing::error!(
                 { "v2-size-bytes" } = size,
                 "the v2 keyspace is as large as --quota-backend-bytes: this member rejects new v2 keys and longer \
-                 values until it is smaller; v3 is not affected"
+                 values until it is smaller; v3 is not affected; `kvorumctl keys stat` shows where the keys are"
             );
         }
     }
@@ -195,10 +208,19 @@ impl SpaceBudget {
     }
 }
 
-/// The size that counts towards the budget of v2. Its files can be smaller than its nodes, by compression, and larger,
-/// by overwritten rows.
-pub(crate) fn v2_quota_usage_bytes(replicated: &ReplicatedState) -> u64 {
-    replicated.store.family_bytes(Family::V2).min(replicated.v2.node_bytes() as u64)
+/// The two sizes of the v2 keyspace.
+#[derive(Clone, Copy)]
+pub(crate) struct V2Size {
+    pub(crate) node_bytes: u64,
+    /// Memtables and files. The event history in the files is left out, because a deleted value moves there.
+    pub(crate) stored_bytes: u64,
+}
+
+impl V2Size {
+    /// What counts towards the budget. The rows can be smaller than the nodes, by compression, and larger, by overwrites.
+    pub(crate) fn counted_bytes(self) -> u64 {
+        self.node_bytes.min(self.stored_bytes)
+    }
 }
 
 /// Returns the command that raises an alarm.

@@ -1,5 +1,5 @@
 //! Defragmentation: returns unused space to the file system, on request or after a large compaction. It runs in the
-//! background, at most once at a time.
+//! background, at most once at a time. The compaction for the budget of v2 takes turns with it.
 //!
 //! INVARIANT: a step runs only if what it writes fits on the disk.
 
@@ -36,12 +36,18 @@ pub(crate) struct Defragmenter {
     /// The result of the last run, or `None` during a run.
     result: watch::Sender<Option<Result<(), String>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
+    v2_thread: Mutex<Option<JoinHandle<()>>>,
     wal: WalReader,
 }
 
 impl Defragmenter {
     pub(crate) fn new(wal: WalReader) -> Self {
-        Self { result: watch::Sender::new(Some(Ok(()))), thread: Mutex::default(), wal }
+        Self {
+            result: watch::Sender::new(Some(Ok(()))),
+            thread: Mutex::default(),
+            v2_thread: Mutex::default(),
+            wal,
+        }
     }
 
     /// Whether a defragmentation is running.
@@ -62,6 +68,7 @@ impl Defragmenter {
         }
         let (node, this) = (Arc::clone(node), Arc::clone(self));
         let spawned = Builder::new().name("defragment".to_owned()).spawn(move || {
+            join_thread(&this.v2_thread);
             let began = Instant::now();
             let result = run(&node, &this.wal);
             if let Err(reason) = &result {
@@ -77,6 +84,35 @@ impl Defragmenter {
         Ok(())
     }
 
+    /// Whether neither a defragmentation nor a compaction of v2 is running.
+    pub(crate) fn is_idle(&self) -> bool {
+        !self.is_running() && self.v2_thread.lock().as_ref().is_none_or(JoinHandle::is_finished)
+    }
+
+    /// Starts to compact the files of v2, if nothing else runs and the disk has room. Returns whether it has.
+    pub(crate) fn start_v2_compaction(&self, node: &Arc<Node>) -> std::io::Result<bool> {
+        let (space, store) = (&node.write_space, Arc::clone(&node.state.load().store));
+        let room = space.maintenance_budget_bytes().saturating_sub(store.unflushed_bytes());
+        let fits = !space.is_disk_low()
+            && space.check_flush_fits_disk(&store).is_ok()
+            && store.has_space_to_compact(Family::V2, room);
+        let _starting = self.thread.lock();
+        if !fits || node.shared.is_stopping() || !self.is_idle() {
+            return Ok(false);
+        }
+        let node = Arc::clone(node);
+        let thread = Builder::new().name("compact-v2".to_owned()).spawn(move || {
+            // A stopping member cancels the flush.
+            if let Err(error) = compact_v2(&node, &store)
+                && !is_over(&node)
+            {
+                node.shared.stop_with_failure(error_chain(&error));
+            }
+        })?;
+        *self.v2_thread.lock() = Some(thread);
+        Ok(true)
+    }
+
     /// Waits until no defragmentation is running, and returns the result of the last one.
     pub(crate) async fn wait(&self) -> Result<(), String> {
         // The sender lives as long as `self`.
@@ -84,23 +120,42 @@ impl Defragmenter {
         result.wait_for(Option::is_some).await.ok().and_then(|result| result.clone()).unwrap_or(Ok(()))
     }
 
-    /// Waits for the thread. When the member stops, the thread ends after its current step.
+    /// Waits for the threads. When the member stops, they end after their current step.
     pub(crate) fn join(&self) {
-        if let Some(thread) = self.thread.lock().take() {
-            // A panic was reported by its thread, and there is no result to keep.
-            let _ = thread.join();
-        }
+        join_thread(&self.thread);
+        join_thread(&self.v2_thread);
     }
 }
 
+fn join_thread(slot: &Mutex<Option<JoinHandle<()>>>) {
+    let thread = slot.lock().take();
+    // A panic was reported by its thread, and there is no result to keep.
+    drop(thread.map(JoinHandle::join));
+}
+
+fn is_over(node: &Node) -> bool {
+    node.shared.is_stopping() || node.shared.has_failed_or_was_removed()
+}
+
+fn compact_v2(node: &Node, store: &Store) -> Result<(), StoreError> {
+    let (began, before) = (Instant::now(), store.family_bytes(Family::V2));
+    // All families are flushed together, or a crash would leave v2 ahead of the applied index.
+    if store.flush_if_fits(Store::FLUSH_MARGIN_BYTES)? && compact_column_family(node, store, Family::V2)? {
+        tracing::info!(
+            { "bytes-before" } = before, bytes = store.family_bytes(Family::V2), took = ?began.elapsed(),
+            "compacted the files of v2"
+        );
+    }
+    Ok(())
+}
+
 fn run(node: &Node, wal: &WalReader) -> Result<(), String> {
-    let is_over = || node.shared.is_stopping() || node.shared.has_failed_or_was_removed();
     let store = Arc::clone(&node.state.load().store);
     let (began, before) = (Instant::now(), store.db_size_bytes());
     tracing::info!({ "current-db-size-bytes" } = before, "defragmenting");
     // As in etcd, history that was compacted earlier must be gone afterwards.
     let compacted = node.state.load().mvcc.compacted_revision();
-    while node.shared.physically_compacted_revision() < compacted && !is_over() {
+    while node.shared.physically_compacted_revision() < compacted && !is_over(node) {
         // Reason to sleep: the pause between two checks of another thread's progress.
         thread::sleep(POLL_INTERVAL);
     }
@@ -121,7 +176,7 @@ fn run(node: &Node, wal: &WalReader) -> Result<(), String> {
         Ok(false) => return Err(NO_ROOM_MESSAGE.to_owned()),
         Err(error) => {
             // A stopping member flushes by itself, and then cancels this.
-            if !is_over() {
+            if !is_over(node) {
                 node.shared.stop_with_failure(error_chain(&error));
             }
             return Err(error_chain(&error));
@@ -133,10 +188,9 @@ fn run(node: &Node, wal: &WalReader) -> Result<(), String> {
     }
     let mut is_complete = true;
     for family in Family::ALL {
-        is_complete &=
-            compact_column_family(node, &store, family, is_over).map_err(|error| error_chain(&error))?;
+        is_complete &= compact_column_family(node, &store, family).map_err(|error| error_chain(&error))?;
     }
-    if is_over() {
+    if is_over(node) {
         return Err("the member is stopping".to_owned());
     }
     if store.background_errors() > errors {
@@ -169,12 +223,7 @@ fn space_to_keep(node: &Node, store: &Store) -> Result<Option<u64>, StoreError> 
 }
 
 /// Compacts a family step by step. Returns `false` if there was no space for some step.
-fn compact_column_family(
-    node: &Node,
-    store: &Store,
-    family: Family,
-    is_over: impl Fn() -> bool,
-) -> Result<bool, StoreError> {
+fn compact_column_family(node: &Node, store: &Store, family: Family) -> Result<bool, StoreError> {
     // A step begins with a flush of what was written since the last one.
     let room = || store.disk_space().0.saturating_sub(store.unflushed_bytes() + FLUSH_MARGIN_BYTES);
     let budget = || node.write_space.maintenance_budget_bytes().min(room());
@@ -183,7 +232,7 @@ fn compact_column_family(
     let steps =
         if had_space { store.compaction_steps(family) } else { store.smallest_compaction_steps(family)? };
     let mut is_complete = true;
-    for step in steps.iter().take_while(|_| !is_over()) {
+    for step in steps.iter().take_while(|_| !is_over(node)) {
         if has_space()
             || !had_space
                 && !store.has_read_only_view()

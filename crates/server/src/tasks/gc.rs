@@ -14,12 +14,14 @@ use types::{Index, Revision};
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::node::Node;
 use crate::raft::snapshot_send::OutgoingSnapshots;
+use crate::state::replicated::ReplicatedState;
 use crate::state::stop_signal::StopSignal;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::tasks::cache_sizer::CacheSizer;
 use crate::tasks::defragment::{DEAD_BYTES_MIN, Defragmenter};
 use crate::tasks::disk_monitor::defers_flushes;
 use crate::tasks::quota::SpaceMonitor;
+use crate::tasks::v2_compaction::V2CompactionSchedule;
 use crate::tasks::wal_retention::{WalRetention, WalState};
 
 /// The interval between two rounds if there is no history to remove.
@@ -91,6 +93,7 @@ pub(crate) fn run(
         sweeping: None,
         active: (Index(0), Instant::now()),
         reclaimed: None,
+        v2_compaction: V2CompactionSchedule::default(),
         components,
     };
     let mut next = Instant::now();
@@ -130,6 +133,7 @@ struct GarbageCollector<'a> {
     active: (Index, Instant),
     // The applied index, the size of the database and the time at the last defragmentation for an almost full disk.
     reclaimed: Option<(Index, u64, Instant)>,
+    v2_compaction: V2CompactionSchedule,
     components: GcComponents,
 }
 
@@ -208,12 +212,30 @@ impl GarbageCollector<'_> {
             self.reclaimed = Some((applied, database_bytes, Instant::now()));
             self.defragment();
         }
+        self.compact_v2_if_due(&replicated);
         if self.components.inventory_writer.write_if_due(&replicated, &self.node.write_space) {
             // Removing history has to wait, because a start needs it to update the key index cache.
             return Ok(INVENTORY_PAUSE);
         }
         drop(replicated);
         self.run_physical_compaction()
+    }
+
+    fn compact_v2_if_due(&mut self, replicated: &ReplicatedState) {
+        let (space, defragmenter) = (&self.node.write_space, &self.components.defragmenter);
+        let Some(budget) = space.v2_budget_bytes(replicated).filter(|_| defragmenter.is_idle()) else {
+            return;
+        };
+        let (now, size) = (Instant::now(), space.v2_size(replicated));
+        if self.v2_compaction.is_due(now, size, budget) {
+            match defragmenter.start_v2_compaction(self.node) {
+                Ok(true) => self.v2_compaction.record_start(now, size),
+                Ok(false) => {}
+                Err(error) => {
+                    tracing::warn!(%error, "cannot start a thread for the automatic defragmentation");
+                }
+            }
+        }
     }
 
     /// The last log entry that other members do not need: those that lag continue from the WAL unless they are too

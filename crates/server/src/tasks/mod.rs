@@ -15,4 +15,5 @@ pub(crate) mod quota;
 pub(crate) mod recovery;
 pub(crate) mod sites;
 pub(crate) mod upgrade;
+pub(crate) mod v2_compaction;
 pub(crate) mod wal_retention;

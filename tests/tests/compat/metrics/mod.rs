@@ -5,6 +5,7 @@
 //! check that the list is complete.
 
 mod exposition;
+mod v2_counters;
 mod workload;
 
 use std::collections::BTreeSet;

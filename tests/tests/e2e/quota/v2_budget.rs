@@ -2,6 +2,7 @@
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
+use ::tests::json::metric_sum;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, StandaloneServer, until};
 use anyhow::{Context as _, ensure};
@@ -50,7 +51,8 @@ fn v2_lock_is_renewed_while_the_budget_or_the_memory_is_full() -> anyhow::Result
                 ensure!(answer.error_code() == code, "{flag} {form:?}: {answer:?}");
             }
         }
-        ensure!(v2.request("PUT", "/new", &[("value", "")])?.error_code() == 300);
+        let answer = v2.request("PUT", "/new", &[("value", "")])?;
+        ensure!((answer.status, answer.error_code()) == (507, 300), "{answer:?}");
         cluster.mark_passed()?;
     }
     Ok(())
@@ -69,6 +71,7 @@ fn status_top_and_doctor_report_the_v2_budget_before_and_while_it_is_full() -> a
         ensure!(reports[0].is_err() == is_full, "{reports:?}");
         let [status, top, doctor] = reports.map(|report| report.unwrap_or_else(|error| error.to_string()));
         ensure!(top.contains(keys), "{top}");
+        ensure!(doctor.contains("keys stat"), "{doctor}");
         for (report, word) in [(status, "leader"), (top, ": "), (doctor, level)] {
             let line =
                 report.lines().find(|line| line.contains("of the v2 budget")).context(report.clone())?;
@@ -77,5 +80,44 @@ fn status_top_and_doctor_report_the_v2_budget_before_and_while_it_is_full() -> a
     }
     v2.request("DELETE", "/queue?recursive=true", &[])?;
     ensure!(!run(&["status"])?.contains("budget"));
+    Ok(())
+}
+
+/// All deleted values stay in the event history, and the nodes stay far above the budget.
+#[test]
+fn removing_compressed_values_frees_the_budget_while_a_client_writes() -> anyhow::Result<()> {
+    const COMPACTED: &str = "compacted the files of v2";
+    for (method, path) in [
+        ("DELETE", "/0?recursive=true"),
+        ("DELETE", "/0/job"),
+        ("PUT", "/0/job"),
+        ("PUT", "/0?dir=true&prevExist=true&ttl=1"),
+    ] {
+        let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
+        let address = cluster.member(0).address();
+        let mut v2 = V2Client::new(&[address], TIMEOUT);
+        for number in 0..4 {
+            let value = Alphanumeric.sample_string(&mut rand::rng(), 300_000) + &"x".repeat(600_000);
+            ensure!(v2.request("PUT", &format!("/{number}/job"), &[("value", &value)])?.status == 201);
+        }
+        ensure!(v2.request("PUT", "/leader", &[("value", "one")])?.status == 201);
+        cluster.member_mut(0).terminate()?;
+        cluster.member_mut(0).setup.flags.push(SMALL_BUDGET.to_owned());
+        cluster.restart(0)?;
+        cluster.member(0).wait_log_text(&[COMPACTED])?;
+        let mut v2 = V2Client::new(&[address], TIMEOUT);
+        ensure!(v2.request("POST", "/new", &[])?.status == 507);
+
+        ensure!(v2.request(method, path, &[])?.status == 200);
+        let accepted = until(TIMEOUT, || {
+            v2.request("PUT", "/leader", &[("value", "one")]).ok()?;
+            v2.request("POST", "/new", &[]).ok().filter(|answer| answer.status == 201)
+        });
+        let size = metric_sum(address, "kvorum_v2_size_bytes", "")?;
+        ensure!(accepted.is_some(), "after {method} {path}, the size is {size}");
+        let log = cluster.member(0).log();
+        ensure!(log.matches(COMPACTED).count() <= 2 && !log.contains("defragmenting"), "{log}");
+        cluster.mark_passed()?;
+    }
     Ok(())
 }

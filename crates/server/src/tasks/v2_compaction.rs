@@ -1,0 +1,98 @@
+//! Decides when the files of v2 are compacted, so that removed values stop counting towards its budget.
+//!
+//! The budget counts the smaller of the nodes and their stored rows. If only compression makes the data fit, a deletion frees
+//! nothing by itself: the old row stays in its file, and the event history writes the value once more.
+//!
+//! INVARIANT: except after a start, each compaction needs new removals. While compacting does not help, only deletions count.
+
+use std::time::{Duration, Instant};
+
+use crate::state::space::V2Size;
+use crate::tasks::defragment::DEAD_BYTES_MIN;
+
+/// Nothing is compacted below this percentage of the budget.
+const NEAR_BUDGET_PERCENT: u64 = 80;
+/// From there on, deleted and overwritten rows may have this fraction of the budget.
+const DEAD_DIVISOR: u64 = 10;
+/// While the budget is full, deleting this fraction of it is enough.
+const DELETED_DIVISOR: u64 = 100;
+/// The pause after a compaction is this many times its duration, and at least [`PAUSE_MIN`].
+const PAUSE_FACTOR: u32 = 2;
+const PAUSE_MIN: Duration = Duration::from_secs(1);
+
+/// What has happened to the v2 keyspace since its last compaction.
+#[derive(Default)]
+pub(crate) struct V2CompactionSchedule {
+    /// The largest size of the nodes since that compaction began. `None` before the first measurement.
+    node_bytes_max: Option<u64>,
+    /// The least by which the rows have exceeded the nodes since it ended. What they have gained on that is dead.
+    overhead_min: Option<i128>,
+    /// The budget has been full ever since it ended.
+    has_stayed_full: bool,
+    running_since: Option<Instant>,
+    paused_until: Option<Instant>,
+}
+
+impl V2CompactionSchedule {
+    /// Takes a measurement from a time when no compaction runs, and returns whether to start one.
+    pub(crate) fn is_due(&mut self, now: Instant, size: V2Size, budget: u64) -> bool {
+        if let Some(began) = self.running_since.take() {
+            self.paused_until = Some(now + PAUSE_MIN.max((now - began) * PAUSE_FACTOR));
+            (self.overhead_min, self.has_stayed_full) = (None, true);
+        }
+        let is_full = size.counted_bytes() >= budget;
+        self.has_stayed_full &= is_full;
+        // Any amount may have been deleted before the start.
+        let peak = self.node_bytes_max.unwrap_or(if is_full { u64::MAX } else { 0 }).max(size.node_bytes);
+        let overhead = i128::from(size.stored_bytes) - i128::from(size.node_bytes);
+        let overhead_min = self.overhead_min.unwrap_or(overhead).min(overhead);
+        (self.node_bytes_max, self.overhead_min) = (Some(peak), Some(overhead_min));
+
+        let is_near = size.node_bytes >= budget && size.stored_bytes >= budget / 100 * NEAR_BUDGET_PERCENT;
+        let has_deleted = peak - size.node_bytes > budget / DELETED_DIVISOR;
+        let has_dead_rows = overhead - overhead_min > DEAD_BYTES_MIN.max(budget / DEAD_DIVISOR).into();
+        (is_full && has_deleted || is_near && has_dead_rows && !self.has_stayed_full)
+            && self.paused_until.is_none_or(|end| now >= end)
+    }
+
+    pub(crate) fn record_start(&mut self, now: Instant, size: V2Size) {
+        (self.running_since, self.node_bytes_max) = (Some(now), Some(size.node_bytes));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+
+    use super::*;
+
+    /// The seconds in which compactions start, given the MiB of nodes and of rows in each, and a budget of 100 MiB.
+    fn starts(sizes: &[(u64, u64)]) -> Vec<u64> {
+        let (mut schedule, zero, mut seconds) = (V2CompactionSchedule::default(), Instant::now(), Vec::new());
+        for (second, (nodes, rows)) in (0..).zip(sizes) {
+            let size = V2Size { node_bytes: nodes << 20, stored_bytes: rows << 20 };
+            let now = zero + Duration::from_secs(second);
+            if schedule.is_due(now, size, 100 << 20) {
+                schedule.record_start(now, size);
+                seconds.push(second);
+            }
+        }
+        seconds
+    }
+
+    #[test]
+    fn growth_and_data_that_fits_are_not_compacted() {
+        assert!(starts(&[(0, 0), (90, 90), (120, 120), (120, 121)]).is_empty());
+        assert!(starts(&[(300, 50), (250, 70), (90, 200)]).is_empty());
+    }
+
+    #[test]
+    fn deletions_during_a_compaction_cause_another_after_a_pause() {
+        assert_eq!(starts(&[(280, 90), (300, 110), (298, 112), (296, 111), (296, 111), (296, 111)]), [2, 5]);
+    }
+
+    #[test]
+    fn overwrites_are_compacted_only_while_that_helps() {
+        assert_eq!(starts(&[(300, 70), (300, 85), (300, 70), (300, 75), (300, 85)]), [1, 4]);
+        assert_eq!(starts(&[(300, 110), (300, 110), (300, 130), (300, 150), (300, 170)]), [0]);
+    }
+}
