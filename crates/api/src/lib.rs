@@ -400,6 +400,16 @@ pub trait Member: Send + Sync + 'static {
         Err(ApiError::Unserved)
     }
 
+    /// The largest v2 directories, as applied by this member. `None` if v2 has no tree of its own, as with the bridge.
+    async fn v2_sizes(&self, _query: types::V2SizesQuery) -> Result<Option<types::V2Sizes>, ApiError> {
+        Ok(None)
+    }
+
+    /// The index of v2, and the events after an index that its history still has. `None` as for [`Member::v2_sizes`].
+    fn v2_recent_events(&self, _after: u64) -> Option<(u64, Vec<Arc<types::v2::Event>>)> {
+        None
+    }
+
     /// The users and roles of v2; `None` if there are none, so that every request is allowed.
     fn v2_auth(&self) -> Option<&dyn V2Auth> {
         None

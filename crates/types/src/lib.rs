@@ -21,6 +21,7 @@ mod secret;
 mod site;
 mod url;
 pub mod v2;
+mod v2_sizes;
 pub mod v2auth;
 mod watch;
 
@@ -45,4 +46,5 @@ pub use revision::{FORCED_TERMS, Index, Revision, Term};
 pub use secret::Secret;
 pub use site::{MemberHealth, MemberSite, SITES_LEVEL, SiteName, SiteNameError, SiteSurvey, Sites};
 pub use url::{MemberUrl, Scheme, UrlError, parse_urls};
+pub use v2_sizes::{V2Size, V2Sizes, V2SizesQuery};
 pub use watch::{SharedEvent, WatchId, WatchSpec};

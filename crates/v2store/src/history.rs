@@ -133,6 +133,10 @@ impl History {
         self.events.iter().map(AsRef::as_ref)
     }
 
+    pub(crate) fn events_after(&self, index: u64) -> Vec<Arc<Event>> {
+        self.events.iter().filter(|event| event.index > index).cloned().collect()
+    }
+
     /// Appends an event.
     pub(crate) fn push(&mut self, event: Arc<Event>) {
         self.oldest_index = self.oldest_index.max((event.index + 1).saturating_sub(HISTORY_EVENTS_MAX));

@@ -29,6 +29,7 @@ mod load_history;
 mod node;
 mod response;
 mod row;
+mod stats;
 
 use std::sync::Arc;
 

@@ -114,6 +114,10 @@ impl Content {
     }
 }
 
+pub(crate) fn is_hidden(name: &str) -> bool {
+    name.starts_with(HIDDEN_NAMES.start)
+}
+
 /// The size of the block for `bytes`. Allocators have four sizes for each power of two.
 fn allocated_bytes(bytes: usize) -> usize {
     bytes.next_multiple_of((bytes.next_power_of_two() / 8).max(8))

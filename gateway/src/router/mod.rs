@@ -203,7 +203,13 @@ async fn route_v2_by_path(
         return v2::users::handle(shared, rest, request, upload, connection).await;
     }
     if let Some(which) = path.strip_prefix("/v2/stats/") {
-        return v2::stats::handle(shared, which, request.method());
+        let statistic = match which {
+            "sizes" => v2::key_stats::Statistic::Sizes,
+            "changes" => v2::key_stats::Statistic::Changes,
+            _ => return v2::stats::handle(shared, which, request.method()),
+        };
+        // Boxed, so that other requests need no memory for it.
+        return Box::pin(v2::key_stats::handle(shared, statistic, &request, connection)).await;
     }
     match path {
         "/v2/machines" => v2::members::handle_machines(shared, request.method()).await,

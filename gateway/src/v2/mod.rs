@@ -5,6 +5,7 @@ pub(crate) mod auth_json;
 pub(crate) mod basic_auth;
 pub(crate) mod error;
 pub(crate) mod form;
+pub(crate) mod key_stats;
 mod listing;
 pub(crate) mod members;
 pub(crate) mod params;

@@ -171,7 +171,7 @@ pub(crate) fn is_wait(form: &Form) -> bool {
     parse_flag(form, "wait").unwrap_or(false)
 }
 
-fn parse_number(form: &Form, name: &str, code: u16) -> Result<Option<u64>, RequestError> {
+pub(super) fn parse_number(form: &Form, name: &str, code: u16) -> Result<Option<u64>, RequestError> {
     let Some(text) = form.get_first(name) else { return Ok(None) };
     // Go accepts no sign here, but Rust accepts a plus.
     let digits = std::str::from_utf8(text).ok().filter(|text| text.bytes().all(|byte| byte.is_ascii_digit()));

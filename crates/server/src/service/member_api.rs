@@ -214,6 +214,8 @@ implement_calls! {
             member.handle_v2_write(write, ttl).await;
         async fn v2_watch(watch: v2::Watch) -> Result<Result<V2Watcher, v2::V2Error>, ApiError> =
             member.handle_v2_watch(watch);
+        async fn v2_sizes(query: types::V2SizesQuery) -> Result<Option<types::V2Sizes>, ApiError> =
+            member.measure_v2_tree(query).await;
         async fn health(consistency: Consistency) -> Result<(), String> =
             member.check_health(consistency).await;
         async fn reports() -> Vec<MemberVersionReport> = member_reports::collect_member_reports(&member.node, member.id).await;
@@ -237,6 +239,8 @@ implement_calls! {
         // Invalid credentials are reported when the request is executed.
         fn identify_caller(caller: &Caller) -> () = drop(member.node.identify_caller(caller));
         fn v2_enabled() -> bool = member.settings.v2_enabled;
+        fn v2_recent_events(after: u64) -> Option<(u64, Vec<Arc<v2::Event>>)> =
+            member.node.v2_bridge.key_layout().is_none().then(|| member.node.state.load().v2.recent_events(after));
         fn v2_auth() -> Option<&dyn V2Auth> = Some(member);
         fn report_owner(written: Revision) -> () = member.lock_calls.report_lock_owner(written);
         fn has_reported_owner(written: Revision) -> bool = member.lock_calls.has_reported_lock_owner(written);

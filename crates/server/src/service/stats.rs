@@ -8,11 +8,27 @@ use api::{
 };
 use consensus::{PeerState, Role};
 use types::v2::Timestamp;
-use types::{Index, MemberId};
+use types::{Index, MemberId, V2Sizes, V2SizesQuery};
 
 use crate::member::Member;
+use crate::service::read_cost::ReadCost;
+use crate::state::replicated::ReplicatedState;
 
 impl Member {
+    /// The largest v2 directories. The keys of the bridge are measured as v3 keys.
+    pub(crate) async fn measure_v2_tree(&self, query: V2SizesQuery) -> Result<Option<V2Sizes>, ApiError> {
+        if self.node.v2_bridge.key_layout().is_some() {
+            return Ok(None);
+        }
+        self.wait_for_consistency(Consistency::Serializable).await?;
+        let scan = ReadCost { keys: u64::MAX, ..ReadCost::default() };
+        let read = |state: &ReplicatedState, query: &V2SizesQuery, bytes_max| {
+            state.v2.sizes(query, bytes_max).ok_or(mvcc::ReadError::TooLarge)
+        };
+        let sizes = self.read_with_admission(&query, scan, read, V2Sizes::memory_bytes).await?;
+        sizes.map(Some).map_err(|error| self.handle_read_error(error))
+    }
+
     /// What this member tells its peers about itself.
     pub fn peer_status(&self) -> bootstrap::MemberStatus {
         self.node.peers.status()
