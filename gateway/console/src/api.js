@@ -105,6 +105,18 @@ async function requestV2(path, options) {
 /** @param {string} path With its query. @param {Options} [options] */
 export const v2 = async (path, options = {}) => jsonOf(await requestV2(path, options));
 
+/** @typedef {{prefix: string, keys: number, directories: number, keyBytes: number, valueBytes: number}} V2Size */
+
+/**
+ * The `limit` largest directories below `prefix`. There is no answer if v2 shows the keys of v3.
+ * @param {Bytes} prefix @param {number} limit @param {AbortSignal} [signal]
+ * @returns {Promise<{all: V2Size, groups: V2Size[], includesHidden: boolean} | undefined>}
+ */
+export const v2Sizes = (prefix, limit, signal) =>
+  v2(`stats/sizes?prefix=${toUrl(prefix)}&limit=${limit}`, { signal }).catch((error) =>
+    error.status === 404 ? undefined : Promise.reject(error),
+  );
+
 /** The path is cleaned here, because the member would redirect, and `..` would lead the browser to another route. @param {Bytes} key */
 export function v2Path(key) {
   /** @type {string[]} */

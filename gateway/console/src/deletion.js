@@ -8,13 +8,15 @@ import { counted } from "./format.js";
 export const MANY_KEYS = 100;
 
 /**
- * @param {number} count @param {import("./bytes.js").Bytes} name Of the prefix, the directory or the lease.
+ * @param {number | undefined} count If it is known.
+ * @param {import("./bytes.js").Bytes} name Of the prefix, the directory or the lease.
  * @param {import("./dom.js").Child[]} content @param {string} action @param {() => unknown} work
  */
 export function confirmDeletion(count, name, content, action, work) {
-  const typed = count >= MANY_KEYS && Object.assign(textInput("", ""), { autocomplete: "off" });
+  const typed = (count ?? Infinity) >= MANY_KEYS && Object.assign(textInput("", ""), { autocomplete: "off" });
   const request = typed && [h("p", {}, "Type ", code(name), " to confirm."), field("Confirmation", typed)];
-  dialog(`Delete ${counted(count, "key")}?`, [...content, ...(request || [])], action, () => {
+  const title = count === undefined ? "Delete all its keys?" : `Delete ${counted(count, "key")}?`;
+  dialog(title, [...content, ...(request || [])], action, () => {
     if (typed && unescape(typed.value) !== name) throw new Error(`Nothing was deleted: type “${escape(name)}” first.`);
     return work();
   });

@@ -63,10 +63,10 @@ export async function* pages(prefix, { from = prefix, hasValues = true, isConsis
 }
 
 /** Links to all folders above `key`. @param {Bytes} key @param {string} view @param {string} root */
-export function breadcrumbs(key, view, root = "All keys") {
+export function breadcrumbs(key, view, root = "All keys", name = "prefix") {
   const parts = key.match(/[^/]*\/|[^/]+/g) ?? [];
   const crumb = (/** @type {Bytes} */ part, /** @type {number} */ at) =>
-    at === parts.length - 1 ? code(part) : link(code(part), view, { prefix: parts.slice(0, at + 1).join("") });
+    at === parts.length - 1 ? code(part) : link(code(part), view, { [name]: parts.slice(0, at + 1).join("") });
   return h("nav", { className: "crumbs", ariaLabel: "Path" }, link(root, view), parts.map(crumb));
 }
 

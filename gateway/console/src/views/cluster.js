@@ -50,7 +50,10 @@ function limitNotices() {
   return [
     ...LIMITS.map(([label, name, refused]) => {
       const used = gauge(`kvorum_limit_used_ratio{limit="${label}"}`);
-      return used >= USED_WARNING && near(used >= 1, `uses ${Math.round(used * 100)} % of ${name}`, refused);
+      if (used < USED_WARNING) return false;
+      const warning = near(used >= 1, `uses ${Math.round(used * 100)} % of ${name}`, refused);
+      if (!["watches", "leases"].includes(label)) warning.append(" ", link("See what uses the space.", "maintenance"));
+      return warning;
     }),
     free < DISK_FREE_WARNING && near(gauge("kvorum_disk_low") > 0, `has ${size(free)} of free disk space`, "writes"),
     open > max * CONNECTIONS_WARNING && near(open >= max, `has ${open} of ${max} connections`, "new waits"),
@@ -147,6 +150,7 @@ function memberTable({ status, members, reports }, { active, sites = [] }) {
 /** @param {import("../dom.js").Context} context */
 export async function cluster({ signal, reload }) {
   const [stats, siteStats, members, charts] = [box("stats"), box("stats"), h("div"), box("charts")];
+  const [quorum, notices] = [h("div"), box("stack")];
   const [causes, recent] = [load(signal), events(signal)];
   /** @type {SiteList} */
   let sites = {};
@@ -162,7 +166,9 @@ export async function cluster({ signal, reload }) {
     // Replacing a link would take the keyboard's focus from it.
     if (!stats.contains(document.activeElement)) fill(stats, summary(facts));
     fill(siteStats, siteSummary(sites));
-    fill(members, quorumNotice(facts), limitNotices(), memberTable(facts, sites));
+    if (!notices.contains(document.activeElement)) fill(notices, limitNotices());
+    fill(quorum, quorumNotice(facts));
+    fill(members, memberTable(facts, sites));
   };
   const plot = () => {
     const values = (/** @type {keyof import("../monitor.js").Sample} */ name) =>
@@ -206,6 +212,6 @@ export async function cluster({ signal, reload }) {
   monitor.events.addEventListener("update", update, { signal });
   const curl = curlButton(v3Command("maintenance/status", {}));
   const title = h("h2", {}, "Load of this member");
-  const overview = [stats, siteStats, card("Members", members)];
+  const overview = [stats, siteStats, card("Members", quorum, notices, members)];
   return [heading("Cluster", curl), ...overview, recent.card, title, charts, ...causes.cards];
 }

@@ -7,7 +7,7 @@ import { box, button, card, dialog, download, field, fill, form, h, heading, lin
 import { submit } from "../dom.js";
 import { counted, size } from "../format.js";
 import { alarmsOf, clusterFacts, nameOf } from "./cluster.js";
-import { space } from "./space.js";
+import { space, v2Space } from "./space.js";
 
 /** @typedef {import("../dom.js").Context} Context */
 
@@ -133,6 +133,7 @@ export async function maintenance(context) {
       notice("bad", "CORRUPT: a member's data differs. “kvorumctl alarm list” names it; replace that member."),
     alarms.includes("NOSPACE") && recovery(facts.status, reload),
     box("pair", compaction(facts.status, reload), snapshot(signal), leadership(facts, reload)),
+    context.session.v2 && v2Space(context),
     space(context),
   ];
 }

@@ -1,9 +1,11 @@
-// The part of the maintenance page that shows what uses the space. The member adds it up, page by page.
+// The part of the maintenance page that shows what uses the space. The member adds it up, for v3 page by page.
 
-import { ApiError, prefixRange, range, v3 } from "../api.js";
+import { ApiError, prefixRange, range, v2Sizes, v3 } from "../api.js";
+import { fromText } from "../bytes.js";
 import { box, button, card, code, fill, h, link, messageOf, muted, notice, state, tableOf } from "../dom.js";
 import { counted, size } from "../format.js";
-import { breadcrumbs, PAGE_ENTRIES } from "../tree.js";
+import { loginDialog } from "../login.js";
+import { breadcrumbs, PAGE_ENTRIES, search } from "../tree.js";
 import { ownPermissions } from "./access.js";
 
 /** @typedef {{name: string, isKey: boolean, keys: number, live: number, history: number}} Group */
@@ -41,7 +43,7 @@ async function measure(prefix, signal, report) {
 
 /** @param {{groups: Group[], all: Group}} measured */
 function sizes({ groups, all }) {
-  if (!groups.length) return [state("No keys", "Nothing here uses space.")];
+  if (!groups.length) return [state("No v3 keys", "v3 has no keys and no history here.")];
   const others = { ...all };
   for (const group of groups)
     for (const sum of /** @type {const} */ (["keys", "live", "history"])) others[sum] -= group[sum];
@@ -106,4 +108,62 @@ export function space(context) {
   };
   run();
   return card("Space by prefix", breadcrumbs(prefix, "maintenance"), content);
+}
+
+/** @param {import("../api.js").V2Size} all @param {import("../api.js").V2Size[]} groups */
+function directorySizes(all, groups) {
+  if (!groups.length) return [state("No v2 keys", "v2 has no keys here.")];
+  const bytes = (/** @type {typeof all} */ group) => group.keyBytes + group.valueBytes;
+  const rows = groups.map((group) => {
+    const prefix = fromText(group.prefix);
+    return [
+      group.prefix === all.prefix
+        ? h("span", {}, "Directly in ", code(prefix))
+        : link(code(prefix), "maintenance", { v2: prefix }, "folder"),
+      link(counted(group.keys, "key"), "v2", { prefix }),
+      size(bytes(group)),
+      h("progress", { max: bytes(all), value: bytes(group), ariaLabel: "Share of the space" }),
+    ];
+  });
+  return [
+    h("p", {}, `${counted(all.keys, "key")}: ${size(bytes(all))} before compression.`),
+    tableOf(["Directory", "Keys", "Size", ""], rows),
+  ];
+}
+
+/** It stays hidden while v2 has no keys, unless a directory was asked for. @param {import("../dom.js").Context} context */
+export function v2Space({ params, signal, reload }) {
+  const [prefix, content] = [params.v2 ?? "", box("stack", muted("Measuring"))];
+  const crumbs = breadcrumbs(prefix.replace(/^\//, ""), "maintenance", "Root", "v2");
+  const element = Object.assign(card("Largest v2 directories", crumbs, content), { hidden: !prefix });
+  const login = box(
+    "actions",
+    button("Log in to v2", async () => (await loginDialog("v2")) && reload()),
+  );
+  const run = async () => {
+    try {
+      const sizes = await v2Sizes(prefix, PAGE_ENTRIES, signal);
+      if (!sizes) return fill(content, muted("v2 shows keys of v3 here, so they are counted below."));
+      const { all, groups, includesHidden } = sizes;
+      fill(
+        content,
+        directorySizes(all, groups),
+        !includesHidden && [muted("Hidden keys are counted only for a root of v2."), login],
+      );
+      if (includesHidden && !groups.length) return;
+    } catch (error) {
+      if (error instanceof ApiError && (error.isDenied || error.needsLogin)) {
+        const choice = search("Directory", "maintenance", "v2", params, "Measure");
+        fill(
+          content,
+          muted("You may not read all v2 keys here. Type a directory that you may read, or log in."),
+          choice,
+          login,
+        );
+      } else fill(content, notice("bad", `The sizes are not known: ${messageOf(error)}`));
+    }
+    element.hidden = false;
+  };
+  run();
+  return element;
 }

@@ -1,7 +1,7 @@
-// A directory or a file of the v2 tree. The v2 API has no pages: a directory arrives whole, and is shown in parts.
+// A directory or a file of the v2 tree. No request reads more than a page of a directory.
 
-import { ApiError, v2, v2Path } from "../api.js";
-import { escape, fromText, toText, unescape } from "../bytes.js";
+import { ApiError, v2, v2Path, v2Sizes } from "../api.js";
+import { escape, fromText, toText, toUrl, unescape } from "../bytes.js";
 import { curlButton, v2Command } from "../curl.js";
 import { confirmDeletion } from "../deletion.js";
 import { box, button, card, code, field, fill, h, heading, href, link, muted, pager } from "../dom.js";
@@ -17,12 +17,16 @@ import { preview, viewer } from "../value.js";
 /** The error codes for a missing key, a failed comparison and an existing key. */
 const CONFLICTS = [100, 101, 105];
 
-/** @param {string} path @param {AbortSignal} [signal] @returns {Promise<Item | undefined>} */
-async function read(path, query = "sorted=true", signal = undefined) {
+/** @typedef {{node?: Item, more?: boolean}} Page It has no node if the path does not exist. */
+
+/** @param {string} path @param {string} query @param {AbortSignal} [signal] @returns {Promise<Page>} */
+async function read(path, query, signal, limit = PAGE_ENTRIES) {
   try {
-    return (await v2(`${v2Path(path)}?${query}`, { signal })).node;
+    return await v2(`${v2Path(path)}?limit=${limit}&${query}`, { signal });
   } catch (error) {
-    if (error instanceof ApiError && error.code === 100) return undefined;
+    if (error instanceof ApiError && error.code === 100) return {};
+    // The member has no memory for so many large values.
+    if (error instanceof ApiError && error.status === 507 && limit > 1) return read(path, query, signal, limit >> 1);
     throw error;
   }
 }
@@ -44,17 +48,15 @@ async function write(path, bytes, modified, ttl) {
     return { succeeded: true };
   } catch (error) {
     if (!(error instanceof ApiError && CONFLICTS.includes(error.code ?? 0))) throw error;
-    const current = await read(path, "quorum=true");
+    const { node: current } = await read(path, "quorum=true");
     return { succeeded: false, current: current && versionOf(current) };
   }
 }
 
-/** @param {Item | undefined} node @returns {number} */
-const filesIn = (node) => (node?.dir ? (node.nodes ?? []).reduce((sum, one) => sum + filesIn(one), 0) : node ? 1 : 0);
-
 /** @param {string} path @param {Item} node */
 async function remove(path, node) {
-  const count = node.dir ? filesIn(await read(path, "recursive=true")) : 1;
+  const sizes = node.dir ? await v2Sizes(`${path}/`, 0) : undefined;
+  const count = node.dir ? sizes?.all.keys : 1;
   const hidden = node.dir && muted("Hidden keys, and keys that are written meanwhile, are deleted too.");
   confirmDeletion(count, path, [h("p", {}, code(path)), hidden], "Delete", async () => {
     await v2(`${v2Path(path)}?${node.dir ? "recursive=true" : `prevIndex=${node.modifiedIndex}`}`, {
@@ -65,14 +67,18 @@ async function remove(path, node) {
 }
 
 /** The time to live of the version that is replaced, which a key keeps unless the user has changed it. @param {string} path */
-const currentTtl = async (path) => `${(await read(path, "quorum=true"))?.ttl ?? ""}`;
+const currentTtl = async (path) => `${(await read(path, "quorum=true")).node?.ttl ?? ""}`;
 
-/** @param {Item[]} nodes */
-async function listing(nodes) {
-  if (!nodes.length) return [state("No keys", "Create one with “New key”.")];
+/** The children of `folder` whose keys begin with `prefix`.
+ * @param {string} folder @param {string} prefix @param {Page} first @param {AbortSignal} signal */
+async function listing(folder, prefix, first, signal) {
   const { element, body, row } = table(["Name", "Content", "Time to live"]);
+  let after = "";
   const more = await pager("Show more", async () => {
-    for (const { key = "", dir, value = "", ttl } of nodes.slice(body.childElementCount).slice(0, PAGE_ENTRIES)) {
+    const page = after ? await read(folder, `after=${toUrl(after)}`, signal) : first;
+    for (const { key = "", dir, value = "", ttl } of page.node?.nodes ?? []) {
+      after = fromText(key);
+      if (!after.startsWith(prefix)) return false;
       const [path, slash] = [fromText(key), dir ? "/" : ""];
       const name = link(
         code(path.replace(/.*\//s, "") + slash),
@@ -84,9 +90,9 @@ async function listing(nodes) {
         row(name, dir ? "directory" : preview(path, fromText(value)), ttl === undefined ? "" : duration(ttl)),
       );
     }
-    return body.childElementCount < nodes.length;
+    return Boolean(page.more);
   });
-  return [element, more];
+  return body.childElementCount ? [element, more] : [state("No keys", "Create one with “New key”.")];
 }
 
 /** @param {import("../dom.js").Context} context */
@@ -94,10 +100,10 @@ export async function v2Keys({ params, signal, reload }) {
   const path = `/${(params.prefix ?? "").replace(/^\//, "")}`;
   const folder = path.replace(/[^/]*$/, "");
   const top = [breadcrumbs(path.slice(1), "v2", "Root"), search("Path or prefix", "v2", "prefix", params, "Show")];
-  /** @type {Item | undefined} */
-  let node;
+  /** @type {Page} */
+  let page;
   try {
-    node = await read(path, undefined, signal);
+    page = await read(path, "sorted=true", signal);
   } catch (error) {
     if (!(error instanceof ApiError && error.isDenied)) throw error;
     const denied = state(
@@ -106,8 +112,9 @@ export async function v2Keys({ params, signal, reload }) {
     );
     return [heading("v2 keys"), ...top, card(null, denied)];
   }
+  const { node } = page;
   const content = card(null);
-  const curl = curlButton(v2Command(v2Path(path)));
+  const curl = curlButton(v2Command(v2Path(path) + (page.more ? `?limit=${PAGE_ENTRIES}` : "")));
   const removal = node && path !== "/" && button("Delete", () => remove(path, node), "danger");
   if (node && !node.dir) {
     const [version, ttl] = [versionOf(node), ttlInput(node.ttl)];
@@ -140,11 +147,13 @@ export async function v2Keys({ params, signal, reload }) {
     );
     name.focus();
   };
-  const similar = async () =>
-    (
-      await read(folder, undefined, signal).catch((error) => (error.isDenied ? undefined : Promise.reject(error)))
-    )?.nodes?.filter((one) => fromText(one.key ?? "").startsWith(path));
-  fill(content, await listing((node ? node.nodes : await similar()) ?? []));
+  if (!node && path !== folder) {
+    page = await read(folder, `after=${toUrl(path)}`, signal).catch((error) =>
+      error.isDenied ? {} : Promise.reject(error),
+    );
+  }
+  fill(content, await (node ? listing(path, "", page, signal) : listing(folder, path, page, signal)));
+  const sizes = link("Sizes", "maintenance", { v2: node ? path.replace(/\/?$/, "/") : path }, "button");
   const watch = link("Watch", "live", { api: "v2", prefix: path }, "button");
-  return [heading("v2 keys", button("New key", create, "primary"), watch, curl, removal), ...top, content];
+  return [heading("v2 keys", button("New key", create, "primary"), watch, sizes, curl, removal), ...top, content];
 }

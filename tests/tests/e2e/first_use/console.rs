@@ -55,6 +55,12 @@ fn events_are_listed_and_leases_and_history_removed() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs Chromium"]
+fn hidden_v2_queue_is_found_paged_and_deleted() -> anyhow::Result<()> {
+    run_browser_test("queue.js", &[])
+}
+
+#[test]
 #[ignore = "make test-full PART=monitoring: takes long"]
 fn pages_show_v2_locks_snapshot_and_leader_at_length() -> anyhow::Result<()> {
     run_browser_test("browse.js", &[])
