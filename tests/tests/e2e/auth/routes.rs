@@ -99,6 +99,7 @@ const PAGES: &[(Need, &str, &str)] = &[
         "GET",
         "/v2/keys/k /v2/keys/?recursive=true /v2/keys/k?wait=true&waitIndex=1 /v2/auth/users /v2/auth/roles /ui/api/v2/keys/k",
     ),
+    (V2Root, "GET", "/v2/stats/sizes /v2/stats/changes?afterIndex=0 /ui/api/v2/stats/sizes"),
     (V2Root, "PUT", "/v2/keys/x"),
     (
         V3User,

@@ -11,6 +11,7 @@ mod help;
 mod inspection;
 mod interruptions;
 mod srv;
+mod v2_keys;
 
 use std::ffi::OsStr;
 use std::process::{Command, Output, Stdio};

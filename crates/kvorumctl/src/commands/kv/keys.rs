@@ -1,4 +1,5 @@
-//! `keys stat`: the number of keys, their size, their history and their number of writes, grouped by prefix.
+//! `keys stat`: the number of keys, their size, their history and their number of writes, grouped by prefix; and the
+//! largest directories of v2.
 
 use std::cmp::Reverse;
 use std::fmt::Write as _;
@@ -6,6 +7,7 @@ use std::fmt::Write as _;
 use bytes::Bytes;
 use clap::{Args, Subcommand};
 use indicatif::ProgressBar;
+use percent_encoding::{NON_ALPHANUMERIC, percent_encode};
 use proto::kvorumpb::{self as pb, PrefixStatsRequest};
 use serde_json::{Value, json};
 use types::{KeyGroups, KeyStats, PrefixStatsQuery, Revision};
@@ -14,9 +16,10 @@ use crate::commands::support::common::key_range;
 use crate::commands::support::pages::RangePager;
 use crate::commands::support::progress;
 use crate::commands::support::signal::run_until_signal;
+use crate::commands::support::v2_stats::V2Stats;
 use crate::error::{CliError, CliResult};
 use crate::go;
-use crate::output::{Fields, Format, Output, Printable, Table, eprint_line};
+use crate::output::{Fields, Format, Output, Printable, Table, eprint_line, print_line};
 use crate::session::Session;
 
 /// The number of groups that people see by default.
@@ -36,7 +39,9 @@ pub(crate) enum KeysCommand {
 #[derive(Debug, Args)]
 #[command(
     after_help = "The member computes the sizes, all at the same revision. Sizes are before compression. The history is what a \
-                  compaction would remove: old versions and deleted keys.\n\nExamples:\n  kvorumctl keys stat\n  \
+                  compaction would remove: old versions and deleted keys.\n\n\
+                  If v2 has keys, a second table shows its largest directories, including hidden ones. --rev leaves it out.\n\n\
+                  Examples:\n  kvorumctl keys stat\n  \
                   kvorumctl keys stat --prefix /registry/ --depth 2 --limit 20"
 )]
 pub(crate) struct StatCommand {
@@ -55,6 +60,9 @@ pub(crate) struct StatCommand {
     /// Read the state at this revision; 0 means the latest.
     #[arg(long, default_value = "0", value_parser = go::parse_int, value_name = "REVISION")]
     rev: i64,
+    /// User for reading v2. Default: that of --user. Hidden keys need a root of v2.
+    #[arg(long, value_name = "NAME:PASSWORD")]
+    v2_user: Option<String>,
 }
 
 struct Report {
@@ -62,7 +70,11 @@ struct Report {
     has_history: bool,
     all: KeyStats,
     groups: Vec<(Bytes, KeyStats)>,
+    v2: Option<V2Report>,
 }
+
+/// The answer of `/v2/stats/sizes`.
+struct V2Report(Value);
 
 impl KeysCommand {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
@@ -106,7 +118,23 @@ impl StatCommand {
         if given.is_none() && others != KeyStats::default() {
             groups.push((OVERFLOW_GROUP.into(), others));
         }
-        session.show(&Report { revision, has_history, all, groups })
+        let mut stats = V2Stats::new(session, self.v2_user.as_deref());
+        // v2 has no revisions.
+        let v2 = if self.rev > 0 { None } else { V2Report::fetch(&mut stats, &query).await };
+        let report = Report { revision, has_history, all, groups, v2 };
+        session.show(&report)?;
+        match (&report.v2, session.output.format) {
+            (Some(v2), Format::Simple | Format::Table) => print_line("").and_then(|()| session.show(v2))?,
+            // Scripts take each of their records for v3's.
+            (Some(_), Format::JsonLines | Format::Fields) => {
+                eprint_line("note: v2 keys are left out of this format; use -w json");
+            }
+            _ => {}
+        }
+        if let Some(note) = &stats.note {
+            eprint_line(note);
+        }
+        Ok(())
     }
 }
 
@@ -216,26 +244,16 @@ impl Report {
 
 impl Printable for Report {
     fn simple(&self, output: Output) -> Vec<u8> {
-        let rows = self.table_rows(output);
-        let titles = TITLES.map(str::to_owned).to_vec();
-        let width = |at: usize| {
-            let cells = rows.iter().chain([&titles]).filter_map(|row| row.get(at));
-            cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
-        };
-        let widths: Vec<usize> = (0..TITLES.len()).map(width).collect();
-        let mut text = String::new();
-        for row in std::iter::once(&titles).chain(&rows) {
-            for (at, (cell, width)) in row.iter().zip(&widths).enumerate() {
-                let _ =
-                    if at == 0 { write!(text, "{cell:<width$}") } else { write!(text, "  {cell:>width$}") };
-            }
-            text.push('\n');
-        }
-        text.into_bytes()
+        aligned_columns(&TITLES, &self.table_rows(output))
     }
 
     fn json(&self, output: Output) -> Value {
-        json!({"revision": self.revision, "all": stats_json(&self.all, self.has_history), "groups": self.json_lines(output)})
+        let all = stats_json(&self.all, self.has_history);
+        let mut report = json!({"revision": self.revision, "all": all, "groups": self.json_lines(output)});
+        if let Some(v2) = &self.v2 {
+            report["v2"] = v2.json(output);
+        }
+        report
     }
 
     fn json_lines(&self, output: Output) -> Vec<Value> {
@@ -268,4 +286,69 @@ impl Printable for Report {
         self.table_rows(output).into_iter().for_each(|row| table.push_row(row));
         Some(table)
     }
+}
+
+const V2_TITLES: [&str; 5] = ["v2 directory", "keys", "key bytes", "value bytes", "directories"];
+
+impl V2Report {
+    /// `None` if there is nothing to show.
+    async fn fetch(stats: &mut V2Stats, query: &PrefixStatsQuery) -> Option<Self> {
+        let prefix = percent_encode(&query.prefix, NON_ALPHANUMERIC);
+        let route = format!("sizes?prefix={prefix}&depth={}&limit={}", query.depth, query.limit);
+        stats.fetch(&route).await.filter(|sizes| sizes["all"]["keyBytes"] != 0).map(Self)
+    }
+
+    fn table_rows(&self) -> Vec<Vec<String>> {
+        let row = |name: &str, size: &Value| {
+            let bytes = |field: &str| go::format_size(size[field].as_u64().unwrap_or(0));
+            let name = name.escape_debug().to_string();
+            vec![
+                name,
+                size["keys"].to_string(),
+                bytes("keyBytes"),
+                bytes("valueBytes"),
+                size["directories"].to_string(),
+            ]
+        };
+        let groups = self.0["groups"].as_array().into_iter().flatten();
+        let groups = groups.map(|group| row(group["prefix"].as_str().unwrap_or_default(), group));
+        groups.chain([row("(all of v2)", &self.0["all"])]).collect()
+    }
+}
+
+impl Printable for V2Report {
+    fn simple(&self, _output: Output) -> Vec<u8> {
+        aligned_columns(&V2_TITLES, &self.table_rows())
+    }
+
+    fn json(&self, _output: Output) -> Value {
+        self.0.clone()
+    }
+
+    fn fields(&self, _output: Output) -> Fields {
+        Fields::default()
+    }
+
+    fn table(&self, _output: Output) -> Option<Table> {
+        let mut table = Table::new(&V2_TITLES);
+        self.table_rows().into_iter().for_each(|row| table.push_row(row));
+        Some(table)
+    }
+}
+
+fn aligned_columns(titles: &[&str], rows: &[Vec<String>]) -> Vec<u8> {
+    let titles = titles.iter().map(ToString::to_string).collect::<Vec<_>>();
+    let width = |at: usize| {
+        let cells = rows.iter().chain([&titles]).filter_map(|row| row.get(at));
+        cells.map(|cell| cell.chars().count()).max().unwrap_or(0)
+    };
+    let widths: Vec<usize> = (0..titles.len()).map(width).collect();
+    let mut text = String::new();
+    for row in std::iter::once(&titles).chain(rows) {
+        for (at, (cell, width)) in row.iter().zip(&widths).enumerate() {
+            let _ = if at == 0 { write!(text, "{cell:<width$}") } else { write!(text, "  {cell:>width$}") };
+        }
+        text.push('\n');
+    }
+    text.into_bytes()
 }

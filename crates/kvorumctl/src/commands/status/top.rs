@@ -1,7 +1,8 @@
 //! `top`: shows the members and their load, and updates periodically.
 //!
 //! On a terminal it redraws the screen; otherwise it appends lines. It only reads values that members provide anyway,
-//! so the overhead is negligible. `--hot` watches all keys and costs more.
+//! so the overhead is negligible. `--hot` watches all v3 keys and costs more. For v2, it has a member count the events
+//! in its history, because no wait gets those of hidden keys.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -22,6 +23,7 @@ use crate::commands::status::topology::{self, MemberEndpoint, PeerState};
 use crate::commands::support::keyboard;
 use crate::commands::support::metrics::{self, Metrics, format_seconds};
 use crate::commands::support::signal::StopSignal;
+use crate::commands::support::v2_stats::V2Stats;
 use crate::error::{CliError, CliResult};
 use crate::flags::parse_duration;
 use crate::go;
@@ -55,12 +57,15 @@ pub(crate) struct TopArgs {
     /// Interval between updates.
     #[arg(long, default_value = "2s", value_parser = parse_duration, value_name = "TIME")]
     every: Duration,
-    /// Show the prefixes with the most changes. This watches all keys, so members have to send every change.
+    /// Show the prefixes with the most changes, in v3 and v2. This watches all v3 keys, so members have to send every change.
     #[arg(long)]
     hot: bool,
     /// Number of key parts, separated by /, that make a hot prefix.
     #[arg(long, default_value_t = 2, value_name = "PARTS")]
     depth: usize,
+    /// User for the hot prefixes of v2. Default: that of --user. Hidden keys need a root of v2.
+    #[arg(long, requires = "hot", value_name = "NAME:PASSWORD")]
+    v2_user: Option<String>,
 }
 
 /// The values read from one member.
@@ -105,6 +110,16 @@ struct TopScreen {
     rows: Vec<MemberRow>,
     load: ClusterLoad,
     hot: Option<Vec<(String, f64)>>,
+    v2_hot: Option<Vec<(String, f64)>>,
+    v2_hot_note: Option<String>,
+}
+
+/// Asks for the changes of v2 since the last update.
+struct V2Changes {
+    stats: V2Stats,
+    depth: usize,
+    /// The index and the time of the last answer.
+    last: Option<(u64, Instant)>,
 }
 
 /// The number of changes by prefix since the last update.
@@ -123,6 +138,11 @@ impl TopArgs {
 
     async fn refresh_loop(&self, session: &Session) -> CliResult {
         let (_, targets) = topology::locate_members(session).await?;
+        let mut v2 = V2Changes {
+            stats: V2Stats::new(session, self.v2_user.as_deref()),
+            depth: self.depth,
+            last: None,
+        };
         let mut before = sample_members(session, &targets).await;
         let mut since = Instant::now();
         let mut watch = self.hot.then(|| {
@@ -132,6 +152,9 @@ impl TopArgs {
             Watch::open(&session.client, create)
         });
         let mut counts = PrefixCounts::default();
+        if self.hot {
+            v2.take_top_prefixes(&targets, &before).await;
+        }
         let mut ticks =
             interval(if self.once { ONCE_INTERVAL } else { self.every.max(Duration::from_millis(100)) });
         // If an update takes too long, do not catch up with several updates in a row.
@@ -151,6 +174,8 @@ impl TopArgs {
             let mut screen = build_screen(session, &targets, &before, &now, since.elapsed()).await;
             if self.hot {
                 screen.hot = Some(counts.take_top_prefixes(since.elapsed()));
+                screen.v2_hot = v2.take_top_prefixes(&targets, &now).await;
+                screen.v2_hot_note = v2.stats.note.take();
             }
             (before, since) = (now, Instant::now());
             if !self.once && io::stdout().is_terminal() {
@@ -171,6 +196,33 @@ async fn next_watch_response(
     match watch {
         Some(watch) => Some(watch.next().await?.map_err(CliError::from)),
         None => std::future::pending().await,
+    }
+}
+
+impl V2Changes {
+    /// The prefixes with the most changes per second, from a member that has just answered.
+    async fn take_top_prefixes(
+        &mut self,
+        targets: &[MemberEndpoint],
+        samples: &[MemberSample],
+    ) -> Option<Vec<(String, f64)>> {
+        let answered = targets
+            .iter()
+            .zip(samples)
+            .filter_map(|(target, sample)| Some((target, sample.status.as_ref()?)));
+        // Behind a proxy, none may have.
+        if let Some((target, _)) = answered.min_by_key(|(_, status)| status.leader == 0) {
+            self.stats.client = self.stats.client.for_endpoint(&target.endpoint);
+        }
+        let (after, since) = self.last.unwrap_or((u64::MAX, Instant::now()));
+        let route = format!("changes?afterIndex={after}&depth={}&limit={PREFIXES_SHOWN}", self.depth);
+        let changes = self.stats.fetch(&route).await?;
+        self.last = Some((changes["index"].as_u64()?, Instant::now()));
+        let seconds = since.elapsed().as_secs_f64().max(0.001);
+        let rate = |group: &Value| {
+            Some((go::quote(group["prefix"].as_str()?.as_bytes()), group["changes"].as_f64()? / seconds))
+        };
+        changes["groups"].as_array()?.iter().map(rate).collect()
     }
 }
 
@@ -280,7 +332,7 @@ async fn build_screen(
         alarms,
         rows: rows.collect(),
         load,
-        hot: None,
+        ..TopScreen::default()
     }
 }
 
@@ -314,8 +366,7 @@ fn member_row(
         puts: rate(&["etcd_mvcc_put_total", "etcd_mvcc_delete_total"]),
         reads: rate(&["etcd_mvcc_range_total"]),
         txns: rate(&["etcd_mvcc_txn_total"]),
-        v2: rate(&["etcd_debugging_store_reads_total", "etcd_debugging_store_writes_total"])
-            + rate(&["etcd_http_failed_total"]),
+        v2: rate(&["etcd_debugging_store_reads_total", "etcd_debugging_store_writes_total"]),
         watchers: all.sum("etcd_debugging_mvcc_watcher_total").unwrap_or(0.0)
             + all.sum("etcd_debugging_store_watchers").unwrap_or(0.0),
         sync: new.quantile("etcd_disk_wal_fsync_duration_seconds", 0.99),
@@ -395,6 +446,10 @@ impl Printable for TopScreen {
         for (prefix, rate) in self.hot.iter().flatten() {
             let _ = writeln!(text, "{rate:>8.1} changes/s  {prefix}");
         }
+        for (prefix, rate) in self.v2_hot.iter().flatten() {
+            let _ = writeln!(text, "{rate:>8.1} changes/s  {prefix} (v2)");
+        }
+        text.extend(self.v2_hot_note.iter().map(|note| format!("{note}\n")));
         self.load.write_tables(&mut text);
         text.into_bytes()
     }
@@ -429,6 +484,7 @@ impl Printable for TopScreen {
             "alarms": self.alarms,
             "members": self.rows.iter().map(row).collect::<Value>(),
             "hot": self.hot.as_ref().map(|all| all.iter().map(hot).collect::<Value>()),
+            "v2Hot": self.v2_hot.as_ref().map(|all| all.iter().map(hot).collect::<Value>()),
         });
         self.load.append_to_json(&mut top);
         top

@@ -7,3 +7,4 @@ pub(crate) mod metrics;
 pub(crate) mod pages;
 pub(crate) mod progress;
 pub(crate) mod signal;
+pub(crate) mod v2_stats;

@@ -7,19 +7,18 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use client::Client;
 use proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest, request_op,
+    LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest, request_op,
 };
 use proto::mvccpb::KeyValue;
 
 use super::source::V3Entry;
 use crate::commands::support::common::{key_range, unchanged_txn_compare};
+use crate::commands::support::pages::RangePager;
 use crate::error::CliError;
 
 /// The limits of one transaction, in keys and bytes. etcd's default limit is 128 operations and 1.5 MiB.
 const TXN_KEYS_MAX: usize = 64;
 const TXN_BYTES_MAX: usize = 512 << 10;
-/// The number of keys per read.
-const PAGE_KEYS: i64 = 1000;
 
 /// The destination.
 pub(crate) struct V3Destination<'a> {
@@ -146,29 +145,13 @@ impl V3Destination<'_> {
 
     /// All keys with the prefix.
     async fn read_keys(&self) -> Result<BTreeMap<Bytes, KeyValue>, CliError> {
-        let (mut key, range_end) = key_range(self.prefix.clone().into(), true, false);
+        let range = key_range(self.prefix.clone().into(), true, false);
+        let mut pages = RangePager::new(self.client, range, 0, self.timeout);
         let mut keys = BTreeMap::new();
-        let mut revision = 0;
-        loop {
-            let request = RangeRequest {
-                key: key.clone(),
-                range_end: range_end.clone(),
-                limit: PAGE_KEYS,
-                revision,
-                ..RangeRequest::default()
-            };
-            let reply = self.client.call(request, self.timeout).await?;
-            if revision == 0 {
-                revision = reply.header.map_or(0, |header| header.revision);
-            }
-            if let Some(last) = reply.kvs.last() {
-                key = [&last.key[..], b"\0"].concat().into();
-            }
-            keys.extend(reply.kvs.into_iter().map(|kv| (kv.key.clone(), kv)));
-            if !reply.more {
-                return Ok(keys);
-            }
+        while let Some(page) = pages.next().await? {
+            keys.extend(page.into_iter().map(|kv| (kv.key.clone(), kv)));
         }
+        Ok(keys)
     }
 }
 

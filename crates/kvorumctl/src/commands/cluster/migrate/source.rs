@@ -1,10 +1,15 @@
 //! Reads the v2 tree and converts it into keys.
+//!
+//! A path is read with one request, and so at one index. Only if the source has no memory for that is it read in pages.
 
-use base64::Engine as _;
+use std::time::Duration;
+
 use bytes::Bytes;
+use client::HttpResponse;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
+use crate::commands::support::v2_stats::basic_authorization;
 use crate::error::{CliError, exit};
 use crate::session::Session;
 
@@ -13,6 +18,12 @@ const PATH_ESCAPES: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 /// The replacement for invalid UTF-8, which v2's JSON cannot represent.
 const REPLACEMENT_CHAR: char = '\u{fffd}';
+/// The default timeout of a listing, which may have hundreds of megabytes.
+const LISTING_TIMEOUT: Duration = Duration::from_mins(1);
+const PAGE_NODES_MAX: usize = 4096;
+/// A refused page is asked for again with this fraction of its nodes.
+const PAGE_DIVISOR: usize = 8;
+const STATUS_NO_MEMORY: u16 = 507;
 
 /// The nodes that were read.
 #[derive(Debug)]
@@ -50,10 +61,16 @@ pub(crate) async fn read_tree(
 ) -> Result<V2Tree, CliError> {
     let mut tree = V2Tree { index: 0, nodes: Vec::new() };
     for path in paths {
-        let (index, event) =
-            get_v2_path(session, path, "?recursive=true&sorted=true&quorum=true", user).await?;
+        let mut page = get_v2_path(session, path, "recursive=true", user).await?;
+        let is_paged = page.status == STATUS_NO_MEMORY;
+        if is_paged {
+            page = get_v2_path(session, path, "limit=1", user).await?;
+        }
+        let Listing { index, mut node, .. } = parse_listing(path, page)?;
         tree.index = if tree.index == 0 { index } else { tree.index };
-        let node = event.get("node").and_then(parse_node).ok_or_else(|| not_a_node_error(path))?;
+        if is_paged {
+            node.nodes = read_in_pages(session, path, user).await?;
+        }
         if node.path == "/" || node.path.is_empty() {
             tree.nodes.extend(node.nodes);
         } else {
@@ -70,7 +87,37 @@ pub(crate) async fn current_v2_index(
     user: Option<&str>,
 ) -> Result<u64, CliError> {
     let path = paths.first().map_or("/", String::as_str);
-    Ok(get_v2_path(session, path, "?quorum=true", user).await?.0)
+    Ok(parse_listing(path, get_v2_path(session, path, "limit=1", user).await?)?.index)
+}
+
+/// The children of a directory with their descendants.
+async fn read_in_pages(session: &Session, path: &str, user: Option<&str>) -> Result<Vec<V2Node>, CliError> {
+    let (mut nodes, mut limit) = (Vec::<V2Node>::new(), PAGE_NODES_MAX);
+    loop {
+        // If even one child is too large, it is read without its descendants, and then in pages itself.
+        let recursive = limit > 0;
+        let after =
+            nodes.last().map(|last| format!("&after={}", utf8_percent_encode(&last.path, PATH_ESCAPES)));
+        let query = format!("recursive={recursive}&limit={}{}", limit.max(1), after.unwrap_or_default());
+        let page = get_v2_path(session, path, &query, user).await?;
+        if page.status == STATUS_NO_MEMORY && recursive {
+            limit /= PAGE_DIVISOR;
+            continue;
+        }
+        let Listing { mut node, more, .. } = parse_listing(path, page)?;
+        if more.is_none() {
+            // An older member has answered, with all children.
+            nodes.clear();
+        }
+        for child in node.nodes.iter_mut().filter(|child| !recursive && child.value.is_none()) {
+            child.nodes = Box::pin(read_in_pages(session, &child.path, user)).await?;
+        }
+        nodes.append(&mut node.nodes);
+        if more != Some(true) {
+            return Ok(nodes);
+        }
+        limit = (2 * limit).clamp(1, PAGE_NODES_MAX);
+    }
 }
 
 async fn get_v2_path(
@@ -78,15 +125,33 @@ async fn get_v2_path(
     path: &str,
     query: &str,
     user: Option<&str>,
-) -> Result<(u64, Value), CliError> {
+) -> Result<HttpResponse, CliError> {
+    let path = utf8_percent_encode(path.trim_start_matches('/'), PATH_ESCAPES);
+    let target = format!("/v2/keys/{path}?sorted=true&quorum=true&{query}");
+    let timeout =
+        if session.globals.command_timeout.is_some() { session.timeout() } else { Some(LISTING_TIMEOUT) };
+    Ok(session.client.http_get(&target, user.map(basic_authorization).as_deref(), timeout).await?)
+}
+
+/// One answer of the source.
+struct Listing {
+    index: u64,
+    node: V2Node,
+    /// Whether more children remain; `None` if the answer is not a page.
+    more: Option<bool>,
+}
+
+fn parse_listing(path: &str, page: HttpResponse) -> Result<Listing, CliError> {
     let path = path.trim_start_matches('/');
-    let target = format!("/v2/keys/{}{query}", utf8_percent_encode(path, PATH_ESCAPES));
-    let basic = user.map(|user| format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(user)));
-    let page = session.client.http_get(&target, basic.as_deref(), session.timeout()).await?;
     let index = page.headers.get("x-etcd-index").and_then(|index| index.to_str().ok()?.parse().ok());
     let body: Option<Value> = serde_json::from_slice(&page.body).ok();
+    // It is as large as the nodes that are built next.
+    drop(page.body);
     match (page.status, index, body) {
-        (200, Some(index), Some(body)) => Ok((index, body)),
+        (200, Some(index), Some(body)) => {
+            let node = body.get("node").and_then(parse_node).ok_or_else(|| not_a_node_error(path))?;
+            Ok(Listing { index, node, more: body["more"].as_bool() })
+        }
         (status, _, Some(body)) if body["errorCode"].is_number() => {
             let json = |field: &str| body[field].as_str().unwrap_or_default().to_owned();
             Err(CliError::general(format!("/{path}: {} ({status}): {}", json("message"), json("cause"))))
@@ -101,7 +166,7 @@ async fn get_v2_path(
 }
 
 fn not_a_node_error(path: &str) -> CliError {
-    CliError::general(format!("{path}: the source did not answer with a v2 node"))
+    CliError::general(format!("/{path}: the source did not answer with a v2 node"))
 }
 
 /// Recursive, as deep as the response.

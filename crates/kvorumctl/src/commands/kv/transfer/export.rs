@@ -15,6 +15,7 @@ use crate::commands::support::common::key_range;
 use crate::commands::support::pages::RangePager;
 use crate::commands::support::progress;
 use crate::commands::support::signal::run_until_signal;
+use crate::commands::support::v2_stats::has_v2_keys;
 use crate::error::{CliError, CliResult};
 use crate::go;
 use crate::output::{eprint_line, print};
@@ -93,6 +94,12 @@ impl ExportArgs {
             bar.inc(page.len() as u64);
         }
         bar.finish_and_clear();
+        if has_v2_keys(&session.client, session.timeout()).await {
+            eprint_line(
+                "note: v2 keys are left out of an export; `kvorumctl snapshot save` keeps those of Kvorum, and \
+                 `kvorumctl migrate` copies them to v3",
+            );
+        }
         sink.write(&json_line(&trailer_line(keys, &to_hex(&sum.finalize()))))?;
         sink.finish(self.file.as_deref())?;
         eprint_line(&format!("exported {keys} keys at revision {}", pages.revision));

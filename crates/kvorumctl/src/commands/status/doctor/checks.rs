@@ -620,7 +620,9 @@ impl Findings<'_> {
             let hint = match near.label {
                 // It has its own check, which also works with etcd.
                 "quota" => continue,
-                "v2-budget" => "delete v2 keys, or raise --quota-backend-bytes",
+                "v2-budget" => {
+                    "delete v2 keys, or raise --quota-backend-bytes; `keys stat` shows the largest directories"
+                }
                 "disk" => "free some space on it",
                 _ => "see Which limit is near in docs/operations/limits.md",
             };

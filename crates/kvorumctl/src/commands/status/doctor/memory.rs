@@ -31,7 +31,7 @@ pub(super) fn check_live_keys(member: &str, metrics: &Metrics) -> Option<Finding
         mib(limit),
         measure * 100.0
     );
-    let hint = "raise the memory limit, or delete keys; `keys stat` shows where those of v3 are";
+    let hint = "raise the memory limit, or delete keys; `keys stat` shows where they are";
     Some(Finding {
         member: member.to_owned(),
         measure,
