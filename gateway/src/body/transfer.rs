@@ -179,12 +179,13 @@ impl TransferState {
 
     /// By how much the memory that only this response keeps exceeds what the keys leave free.
     fn overdraft_bytes(&self, member: &dyn Member) -> usize {
-        match (&self.rest, member.spare_key_memory_bytes()) {
-            (Some(rest), Some(spare)) if rest.memory_bytes() > spare => {
-                rest.unshared_bytes().saturating_sub(spare)
-            }
-            _ => 0,
-        }
+        // The keys are counted after `bytes`, or a value that is deleted in between would count twice.
+        let excess =
+            |bytes: usize| member.spare_key_memory_bytes().map_or(0, |spare| bytes.saturating_sub(spare));
+        self.rest
+            .as_ref()
+            .filter(|rest| excess(rest.memory_bytes()) > 0)
+            .map_or(0, |rest| excess(rest.unshared_bytes()))
     }
 
     fn record_progress(&mut self) {

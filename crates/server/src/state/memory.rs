@@ -14,6 +14,7 @@ use store::Store;
 use types::MemberId;
 
 use crate::config::StartOptions;
+use crate::state::replicated::ReplicatedState;
 use crate::state::status::SharedStatus;
 
 /// The memory for the program's code, its threads, and what does not shrink with the limit.
@@ -103,9 +104,15 @@ impl MemoryState {
         capacity_bytes(self.limit, self.fixed_cache_bytes).filter(|_| !self.allows_growth)
     }
 
-    /// What the resident bytes leave of the capacity, also if any growth is allowed. `None` without a limit.
-    pub(crate) fn spare_bytes(&self) -> Option<usize> {
-        Some(capacity_bytes(self.limit, self.fixed_cache_bytes)?.saturating_sub(self.resident_bytes()))
+    /// What `state` leaves of the capacity, also if any growth is allowed. `None` without a limit.
+    pub(crate) fn spare_bytes(&self, state: &ReplicatedState) -> Option<usize> {
+        let capacity = capacity_bytes(self.limit, self.fixed_cache_bytes)?;
+        // The resident bytes would show a deletion only at the end of its batch.
+        Some(
+            capacity.saturating_sub(
+                state.mvcc.index_bytes() + state.leases.memory_bytes() + state.v2.tree_bytes(),
+            ),
+        )
     }
 
     pub(crate) fn resident_bytes(&self) -> usize {

@@ -134,6 +134,7 @@ fn only_an_explicit_response_memory_caps_a_listing() -> anyhow::Result<()> {
     let head = http1::encode_request("HEAD", "/v2/keys/jobs", &[], None);
     ensure!(http1::send_on_new_connection(server.address(), &head, TIMEOUT)?.status == 200);
     server.flags.push("--response-memory=256MiB".to_owned());
+    server.kill()?;
     server.restart()?;
     client.switch_to_next_member();
     let refused = client.request("GET", "/jobs?quorum=true", &[])?;
