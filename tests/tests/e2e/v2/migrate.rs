@@ -162,3 +162,26 @@ fn bridge_serves_the_tree_migrated_within_a_cluster() -> anyhow::Result<()> {
     ensure!(before == after, "{after}");
     cluster.mark_passed()
 }
+
+#[test]
+#[ignore = "make test-full PART=migration: takes long"]
+fn migrate_reads_a_tree_in_pages_if_its_listing_is_refused_at_length() -> anyhow::Result<()> {
+    let source = StandaloneServer::start(&ServerBinary::kvorum()?, &["--response-memory=256MiB"])?;
+    let target = StandaloneServer::start(&ServerBinary::kvorum()?, &[])?;
+    // Each of these characters takes six bytes in JSON.
+    let (mut client, job) = (write_v2_tree(source.address())?, "<".repeat(1_000_000));
+    for number in 0..45 {
+        client.request("PUT", &format!("/app/jobs/a%2B%26{number}"), &[("value", &job)])?;
+    }
+    ensure!(client.request("GET", "/app/jobs", &[])?.status == 507);
+    let to_target = format!("--dest-endpoints={}", target.address());
+    let printed = run_migrate_command(source.address(), &[PREFIX, &to_target, "--command-timeout=60s"])?;
+    ensure!(
+        printed.status == 0 && printed.out.contains("read 200 files and 5 dir"),
+        "{}{}",
+        printed.out,
+        printed.err
+    );
+    ensure!(Client::new(target.address())?.get("/v2/app/jobs/a+&44")? == Some(job));
+    Ok(())
+}
