@@ -21,6 +21,8 @@ use crate::state::replicated::ReplicatedState;
 
 /// v2 data from etcd raises the budget by at most this many bytes, however often the member is restarted.
 const IMPORTED_V2_BYTES_MAX: u64 = 8 << 30;
+/// A memtable grows in blocks of this size. After a compaction, the first few writes would fill a small budget again with one.
+const MEMTABLE_BLOCK_BYTES: u64 = 1 << 20;
 /// A disk is being filled if it has lost this many bytes of free space between two checks.
 const FILLING_BYTES_MIN: u64 = 1 << 20;
 /// The program that fills it may pause, so reclaiming waits for this many checks without such a loss.
@@ -35,8 +37,9 @@ pub(crate) struct SpaceBudget {
     written_max: AtomicU64,
     over_quota: AtomicBool,
     v2_full: AtomicBool,
-    // What the event history of v2 had in files at the last measurement, which may read the disk.
-    v2_history_bytes: AtomicU64,
+    v2_was_compacted: AtomicBool,
+    // The part of the v2 family that did not count at the last measurement, which may read the disk.
+    v2_uncounted_bytes: AtomicU64,
     disk_low: AtomicBool,
     // Checks of the disk since it was last being filled.
     steady_checks: AtomicU64,
@@ -71,7 +74,8 @@ impl SpaceBudget {
             steady_checks: AtomicU64::new(0),
             disk_free: AtomicU64::new(u64::MAX),
             v2_full: AtomicBool::new(false),
-            v2_history_bytes: AtomicU64::new(0),
+            v2_was_compacted: AtomicBool::new(false),
+            v2_uncounted_bytes: AtomicU64::new(0),
             maintenance_budget_bytes: AtomicU64::new(u64::MAX),
             raising: AtomicBool::new(false),
         }
@@ -174,16 +178,29 @@ impl SpaceBudget {
 
     /// The size of the v2 keyspace. Reads only a few counters.
     pub(crate) fn v2_size(&self, replicated: &ReplicatedState) -> V2Size {
-        let history = self.v2_history_bytes.load(Ordering::Relaxed);
+        let uncounted = self.v2_uncounted_bytes.load(Ordering::Relaxed);
         V2Size {
             node_bytes: replicated.v2.node_bytes() as u64,
-            stored_bytes: replicated.store.family_bytes(Family::V2).saturating_sub(history),
+            stored_bytes: replicated.store.family_bytes(Family::V2).saturating_sub(uncounted),
         }
+    }
+
+    /// From now on, [`MEMTABLE_BLOCK_BYTES`] of the memtables of v2 do not count.
+    pub(crate) fn record_v2_compaction(&self, replicated: &ReplicatedState) {
+        self.v2_was_compacted.store(true, Ordering::Relaxed);
+        self.measure_v2_size(replicated);
     }
 
     /// Measures the size of the v2 keyspace.
     pub(crate) fn measure_v2_size(&self, replicated: &ReplicatedState) {
-        self.v2_history_bytes.store(v2store::history_file_bytes(&replicated.store), Ordering::Relaxed);
+        let store = &replicated.store;
+        let mut uncounted = v2store::history_file_bytes(store);
+        if self.v2_was_compacted.load(Ordering::Relaxed) {
+            // No row of v2 begins with this byte.
+            let files = store.file_bytes_before(Family::V2, &[u8::MAX]);
+            uncounted += store.family_bytes(Family::V2).saturating_sub(files).min(MEMTABLE_BLOCK_BYTES);
+        }
+        self.v2_uncounted_bytes.store(uncounted, Ordering::Relaxed);
         let size = self.v2_size(replicated).counted_bytes();
         let is_full = self.v2_budget_bytes(replicated).is_some_and(|budget| size >= budget);
         if !self.v2_full.swap(is_full, Ordering::Relaxed) && is_full {

@@ -141,6 +141,7 @@ fn compact_v2(node: &Node, store: &Store) -> Result<(), StoreError> {
     let (began, before) = (Instant::now(), store.family_bytes(Family::V2));
     // All families are flushed together, or a crash would leave v2 ahead of the applied index.
     if store.flush_if_fits(Store::FLUSH_MARGIN_BYTES)? && compact_column_family(node, store, Family::V2)? {
+        node.write_space.record_v2_compaction(&node.state.load());
         tracing::info!(
             { "bytes-before" } = before, bytes = store.family_bytes(Family::V2), took = ?began.elapsed(),
             "compacted the files of v2"

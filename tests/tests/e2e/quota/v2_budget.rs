@@ -113,6 +113,16 @@ fn removing_compressed_values_frees_the_budget_while_a_client_writes() -> anyhow
             v2.request("PUT", "/leader", &[("value", "one")]).ok()?;
             v2.request("POST", "/new", &[]).ok().filter(|answer| answer.status == 201)
         });
+        // These writes begin a block of the memtable, which is as large as the budget.
+        for _ in 0..100 {
+            ensure!(v2.request("PUT", "/leader", &[("value", "one")])?.status == 200);
+        }
+        let is_free = |used: &f64| *used < 1.0;
+        let accepted = accepted.and_then(|_| {
+            until(TIMEOUT, || {
+                metric_sum(address, "kvorum_limit_used_ratio", "v2-budget").ok().filter(is_free)
+            })
+        });
         let size = metric_sum(address, "kvorum_v2_size_bytes", "")?;
         ensure!(accepted.is_some(), "after {method} {path}, the size is {size}");
         let log = cluster.member(0).log();
