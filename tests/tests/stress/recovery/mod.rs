@@ -1,12 +1,13 @@
 //! Clients keep running across a recovery that loses acknowledged writes, and end up agreeing with the store.
 //!
 //! In each test the first member is cut off, the other two accept writes and are lost, and the first one is recovered.
-//! `sites` has the same clients at a cluster with a standby site.
+//! `sites` has the same clients at a cluster with a standby site, and `v2_queue` recovers from a queue that fills the memory.
 
 mod api_server;
 mod locks;
 mod patroni;
 mod sites;
+mod v2_queue;
 mod v2_waiter;
 
 use std::net::SocketAddr;

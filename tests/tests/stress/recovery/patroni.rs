@@ -113,7 +113,9 @@ impl Node {
     pub(super) fn error_count(&self) -> usize {
         fs::read_to_string(self.dir.join(format!("{}.log", self.name)))
             .unwrap_or_default()
-            .matches(" ERROR: ")
+            .lines()
+            // PostgreSQL writes to the same file, with its process id in brackets.
+            .filter(|line| line.contains(" ERROR: ") && !line.contains("] ERROR: "))
             .count()
     }
 
