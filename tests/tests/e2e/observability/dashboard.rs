@@ -85,6 +85,8 @@ fn check_panels(
         let query = queries[panel].replace("rate(", "last_over_time(").replace("[1m]", "[1h]");
         format!("(sum({query}) or vector(0))")
     };
+    // Grafana shows this panel's series by name, so it would be blank without one.
+    wait_for(&queries["Active site: {{site}}"]).context("the active site of a cluster without sites")?;
     let mut conditions = Vec::new();
     for (panel, growth) in busy.iter().cloned().chain(idle.iter().map(|(panel, _)| (*panel, 0..=0))) {
         let before = wait_for(&total(panel)).context(panel)?;

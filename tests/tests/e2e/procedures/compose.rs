@@ -41,6 +41,18 @@ fn tutorial_names_panels_of_the_dashboard() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// A query over a range ends at its last step, which is minutes ago if the range is a week.
+#[test]
+fn single_figures_of_the_dashboard_are_instant_queries() -> anyhow::Result<()> {
+    let text = fs::read_to_string(repository_root().join("docker/grafana/dashboards/kvorum.json"))?;
+    let dashboard: serde_json::Value = serde_json::from_str(&text)?;
+    let figures =
+        dashboard["panels"].as_array().into_iter().flatten().filter(|panel| panel["type"] == "stat");
+    let queries: Vec<_> = figures.filter_map(|panel| panel["targets"].as_array()).flatten().collect();
+    ensure!(queries.len() >= 6 && queries.iter().all(|query| query["instant"] == true), "{queries:?}");
+    Ok(())
+}
+
 fn lose_volumes(site: &mut Site, members: &[usize]) -> anyhow::Result<()> {
     site.cluster.kill_members(members)?;
     members.iter().try_for_each(|number| site.cluster.member(*number).wipe())

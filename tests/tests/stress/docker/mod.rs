@@ -10,17 +10,17 @@
 
 mod engine;
 mod lost_volume;
+mod monitoring;
 #[path = "../../e2e/procedures/page.rs"]
 mod page;
 mod small_memory;
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
-use std::path::Path;
+use std::net::{Ipv4Addr, TcpListener};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail, ensure};
 use serde_json::Value;
-use tests::{ServerBinary, http1, until};
+use tests::{ServerBinary, until};
 
 use crate::docker::engine::Engine;
 
@@ -45,7 +45,7 @@ fn compose_cluster_survives_leader_kill_and_restart_needs_root() -> anyhow::Resu
     }
     check_etcdctl_tables()?;
     check_advertised_urls(&engine)?;
-    check_prometheus(&engine)?;
+    monitoring::check_prometheus(&engine)?;
 
     put(&all_member_ports(), "before", "1")?;
     let leader = leader_index()?;
@@ -120,7 +120,8 @@ fn check_options(engine: &Engine) -> anyhow::Result<()> {
     wait_output(
         &["exec", &container, "kvorumctl", "snapshot", "list", "/var/lib/kvorum/backups"],
         "snapshot-",
-    )
+    )?;
+    check_snapshot_tools(engine, &container)
 }
 
 fn all_member_ports() -> Vec<u16> {
@@ -262,28 +263,21 @@ fn check_unprivileged(engine: &Engine, container: &str) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// The profile `monitoring`: Prometheus, as started by compose.yaml, scrapes all members and has loaded the rules.
-/// Its image is built from Debian's program. Grafana is not tested, because Debian has no package for it.
-fn check_prometheus(engine: &Engine) -> anyhow::Result<()> {
-    let program = Path::new("/usr/bin/prometheus");
-    TcpListener::bind((Ipv4Addr::UNSPECIFIED, 9090))
-        .context("port 9090, which compose.yaml publishes, is taken")?;
-    engine.build_prometheus_image(program)?;
-    engine.run_compose(&["--profile", "monitoring", "up", "-d", "--no-build", "prometheus"])?;
-    let address = SocketAddr::from((Ipv4Addr::LOCALHOST, 9090));
-    let get = |path: &str| -> Option<Value> {
-        let reply =
-            http1::send_on_new_connection(address, &http1::encode_request("GET", path, &[], None), GAP_MAX)
-                .ok()?;
-        serde_json::from_str(&reply.body_text()).ok()
-    };
-    let up = until(TIMEOUT, || {
-        let answer = get("/api/v1/query?query=sum(up%7Bjob=%22etcd%22%7D)")?;
-        (answer["data"]["result"][0]["value"][1] == "3").then_some(())
-    });
-    up.context("Prometheus does not scrape all members")?;
-    let rules = get("/api/v1/rules").context("Prometheus lists its rules")?.to_string();
-    ensure!(rules.contains("\"etcdNoLeader\""), "{rules}");
+/// The commands that unpack a snapshot find a temporary directory, which is a volume of its own.
+fn check_snapshot_tools(engine: &Engine, container: &str) -> anyhow::Result<()> {
+    let run = |words: &[&str]| engine.run_docker(&[&["exec", container, "kvorumctl"], words].concat());
+    run(&["snapshot", "save", "/tmp/saved.db"])?;
+    for (words, expected) in [
+        (&["snapshot", "status", "-w", "json", "/tmp/saved.db"][..], "\"totalKey\""),
+        (&["hashkv", "-w", "json", "/tmp/saved.db"], "\"hash\""),
+        (&["snapshot", "restore", "--dry-run", "--archive-dir=/var/lib/kvorum/backups"], "reached revision"),
+    ] {
+        let printed = run(words)?;
+        ensure!(printed.contains(expected), "{words:?} prints {printed}");
+    }
+    let format = "{{range .Mounts}}{{.Name}} at {{.Destination}};{{end}}";
+    let mounts = engine.run_docker(&["inspect", "--format", format, container])?;
+    ensure!(mounts.contains("-tmp at /tmp;"), "{mounts}");
     Ok(())
 }
 
