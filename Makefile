@@ -92,7 +92,7 @@ test-e2e:
 test-interop:
 	.ci/test interop $(FLAGS)
 
-PARTS := models storage faults recovery sites standby overload memory soak proxies migration upgrades clients monitoring \
+PARTS := models storage faults recovery sites standby overload queues memory soak proxies migration upgrades clients monitoring \
   kubernetes kubelet compose compose-memory systemd
 
 test-parts:
@@ -100,7 +100,7 @@ test-parts:
 
 test-full:
 	$(if $(or $(word 2,$(PART)),$(filter-out $(PARTS),$(PART))),$(error PART must be one of: $(PARTS)))
-	$(if $(filter clients,$(or $(PART),$(PARTS))),.ci/prepare patroni)
+	$(if $(filter clients queues,$(or $(PART),$(PARTS))),.ci/prepare patroni)
 	$(if $(filter systemd,$(or $(PART),$(PARTS))),.ci/prepare systemd)
 	$(if $(filter upgrades,$(or $(PART),$(PARTS))),.ci/released)
 	.ci/test $(if $(PART),part $(PART),all) --profile full $(FLAGS)

@@ -265,13 +265,13 @@ fn check_full_queue(job_bytes: usize) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "make test-full PART=clients: needs Patroni, root and cgroups"]
+#[ignore = "make test-full PART=queues: needs Patroni, root and cgroups"]
 fn full_queue_of_small_jobs_is_found_and_drained_needs_root() -> anyhow::Result<()> {
     check_full_queue(100)
 }
 
 #[test]
-#[ignore = "make test-full PART=clients: needs Patroni, root and cgroups"]
+#[ignore = "make test-full PART=queues: needs Patroni, root and cgroups"]
 fn full_queue_of_large_jobs_is_found_and_drained_needs_root() -> anyhow::Result<()> {
     check_full_queue(5000)
 }
