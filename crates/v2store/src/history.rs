@@ -9,8 +9,11 @@
 //! Rows are written once per batch: most writes arrive in groups, and one row for all events costs a tenth of one row
 //! per event.
 //!
+//! Deleting a file thus writes its value again. On an almost full disk, that would take the space that is needed to reclaim any,
+//! so a large history then has no rows.
+//!
 //! INVARIANT: it holds every event from `oldest` on, without gaps.
-//! INVARIANT: between batches, every event in memory is in a row, and the values of all events in rows can be found.
+//! INVARIANT: between batches, any rows reach to the last event without gaps, and the values of all their events can be found.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -33,6 +36,8 @@ const HISTORY_DIVISOR: usize = 16;
 const ROW_DIVISOR: usize = 32;
 /// With any limit, both can hold a few of the largest values.
 const BYTES_MIN: usize = 4 << 20;
+/// An almost full disk stores no history that is larger than this.
+const LOW_DISK_BYTES_MAX: usize = 1 << 20;
 
 /// The event history; see the module documentation.
 #[derive(Debug)]
@@ -46,6 +51,7 @@ pub(crate) struct History {
     removed_lengths: BTreeMap<u64, usize>,
     /// The memory limit of the process.
     limit_bytes: usize,
+    pub(crate) is_disk_low: bool,
     /// The lowest index covered by the history; with no events, the index of the next event.
     oldest_index: u64,
     /// The rows that hold the events, in order.
@@ -89,6 +95,7 @@ impl History {
             unshared_bytes: 0,
             removed_lengths: BTreeMap::new(),
             limit_bytes: usize::MAX,
+            is_disk_low: false,
             oldest_index: 1,
             rows: VecDeque::new(),
             staged: index,
@@ -185,7 +192,7 @@ impl History {
     /// Keeps the values of files below a removed node, if the events that wrote them are still in the history.
     pub(crate) fn save_removed_subtree_values(&mut self, removed: &Node) {
         let first = self.rows.front().map_or(self.staged + 1, |row| row.first_index());
-        self.save_values_modified_since(first, removed);
+        self.save_values_modified_since(first.min(self.oldest_index), removed);
     }
 
     fn save_values_modified_since(&mut self, first: u64, removed: &Node) {
@@ -216,6 +223,11 @@ impl History {
         }
         rows.put_index(index);
         let mut kept = std::mem::take(&mut self.kept);
+        if self.is_disk_low && self.unshared_bytes > LOW_DISK_BYTES_MAX {
+            self.rows.drain(..).for_each(|row| row.remove(rows));
+            self.staged = index;
+            return;
+        }
         self.evict_until_row_fits(&mut kept);
         // A row ends where the next one begins.
         let end = |next: Option<&EventRowLocation>| next.map_or(self.staged + 1, |next| next.first_index());

@@ -107,6 +107,14 @@ impl V2Store {
         self.keyspace.write().history_mut().fit_to_memory_limit(limit_bytes);
     }
 
+    /// While the disk is almost full, a large event history is kept only in memory, so a restart loses it.
+    pub fn set_disk_low(&self, is_disk_low: bool) {
+        // A writer would wait for listings, and make all other reads wait.
+        if self.keyspace.read().history().is_disk_low != is_disk_low {
+            self.keyspace.write().history_mut().is_disk_low = is_disk_low;
+        }
+    }
+
     /// The length of the value at `path`, which is 0 for a directory. `None` if there is no such node.
     pub fn value_len(&self, path: &Path) -> Option<usize> {
         Some(match &self.keyspace.read().find(path).ok()?.content {

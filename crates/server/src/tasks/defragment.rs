@@ -36,7 +36,8 @@ pub(crate) struct Defragmenter {
     /// The result of the last run, or `None` during a run.
     result: watch::Sender<Option<Result<(), String>>>,
     thread: Mutex<Option<JoinHandle<()>>>,
-    v2_thread: Mutex<Option<JoinHandle<()>>>,
+    /// Returns whether it has compacted all files.
+    v2_thread: Mutex<Option<JoinHandle<bool>>>,
     wal: WalReader,
 }
 
@@ -89,6 +90,11 @@ impl Defragmenter {
         !self.is_running() && self.v2_thread.lock().as_ref().is_none_or(JoinHandle::is_finished)
     }
 
+    /// Whether the last compaction of v2 has run out of space. Each is reported once. Call it while [`Self::is_idle`].
+    pub(crate) fn take_incomplete_v2_compaction(&self) -> bool {
+        join_thread(&self.v2_thread) == Some(false)
+    }
+
     /// Starts to compact the files of v2, if nothing else runs and the disk has room. Returns whether it has.
     pub(crate) fn start_v2_compaction(&self, node: &Arc<Node>) -> std::io::Result<bool> {
         let (space, store) = (&node.write_space, Arc::clone(&node.state.load().store));
@@ -102,12 +108,13 @@ impl Defragmenter {
         }
         let node = Arc::clone(node);
         let thread = Builder::new().name("compact-v2".to_owned()).spawn(move || {
-            // A stopping member cancels the flush.
-            if let Err(error) = compact_v2(&node, &store)
-                && !is_over(&node)
-            {
-                node.shared.stop_with_failure(error_chain(&error));
-            }
+            compact_v2(&node, &store).unwrap_or_else(|error| {
+                // A stopping member cancels the flush.
+                if !is_over(&node) {
+                    node.shared.stop_with_failure(error_chain(&error));
+                }
+                false
+            })
         })?;
         *self.v2_thread.lock() = Some(thread);
         Ok(true)
@@ -127,27 +134,29 @@ impl Defragmenter {
     }
 }
 
-fn join_thread(slot: &Mutex<Option<JoinHandle<()>>>) {
+fn join_thread<T>(slot: &Mutex<Option<JoinHandle<T>>>) -> Option<T> {
     let thread = slot.lock().take();
-    // A panic was reported by its thread, and there is no result to keep.
-    drop(thread.map(JoinHandle::join));
+    // A panic was reported by its thread.
+    thread?.join().ok()
 }
 
 fn is_over(node: &Node) -> bool {
     node.shared.is_stopping() || node.shared.has_failed_or_was_removed()
 }
 
-fn compact_v2(node: &Node, store: &Store) -> Result<(), StoreError> {
+fn compact_v2(node: &Node, store: &Store) -> Result<bool, StoreError> {
     let (began, before) = (Instant::now(), store.family_bytes(Family::V2));
     // All families are flushed together, or a crash would leave v2 ahead of the applied index.
-    if store.flush_if_fits(Store::FLUSH_MARGIN_BYTES)? && compact_column_family(node, store, Family::V2)? {
+    let is_complete =
+        store.flush_if_fits(Store::FLUSH_MARGIN_BYTES)? && compact_column_family(node, store, Family::V2)?;
+    if is_complete {
         node.write_space.record_v2_compaction(&node.state.load());
         tracing::info!(
             { "bytes-before" } = before, bytes = store.family_bytes(Family::V2), took = ?began.elapsed(),
             "compacted the files of v2"
         );
     }
-    Ok(())
+    Ok(is_complete)
 }
 
 fn run(node: &Node, wal: &WalReader) -> Result<(), String> {

@@ -94,6 +94,7 @@ pub(crate) fn run(
         active: (Index(0), Instant::now()),
         reclaimed: None,
         v2_compaction: V2CompactionSchedule::default(),
+        v2_store: Weak::new(),
         components,
     };
     let mut next = Instant::now();
@@ -134,6 +135,8 @@ struct GarbageCollector<'a> {
     // The applied index, the size of the database and the time at the last defragmentation for an almost full disk.
     reclaimed: Option<(Index, u64, Instant)>,
     v2_compaction: V2CompactionSchedule,
+    // The database that it has measured, which a snapshot replaces.
+    v2_store: Weak<Store>,
     components: GcComponents,
 }
 
@@ -173,6 +176,7 @@ impl GarbageCollector<'_> {
         }
         let (database_bytes, is_disk_low) =
             (replicated.store.size_bytes(), self.node.write_space.is_disk_low());
+        replicated.v2.set_disk_low(is_disk_low);
         let spare_bytes = if is_disk_low { 0 } else { self.node.write_space.maintenance_budget_bytes() };
         let releasable = self.releasable_index(WalState {
             applied,
@@ -226,6 +230,10 @@ impl GarbageCollector<'_> {
         let Some(budget) = space.v2_budget_bytes(replicated).filter(|_| defragmenter.is_idle()) else {
             return;
         };
+        let measured = std::mem::replace(&mut self.v2_store, Arc::downgrade(&replicated.store));
+        if defragmenter.take_incomplete_v2_compaction() || !measured.ptr_eq(&self.v2_store) {
+            self.v2_compaction.forget_measurements();
+        }
         let (now, size) = (Instant::now(), space.v2_size(replicated));
         if self.v2_compaction.is_due(now, size, budget) {
             match defragmenter.start_v2_compaction(self.node) {

@@ -3,7 +3,7 @@
 //! The budget counts the smaller of the nodes and their stored rows. If only compression makes the data fit, a deletion frees
 //! nothing by itself: the old row stays in its file, and the event history writes the value once more.
 //!
-//! INVARIANT: except after a start, each compaction needs new removals. While compacting does not help, only deletions count.
+//! INVARIANT: after a complete compaction of a database, the next one needs new removals. While compacting does not help, only deletions count.
 
 use std::time::{Duration, Instant};
 
@@ -42,8 +42,9 @@ impl V2CompactionSchedule {
         }
         let is_full = size.counted_bytes() >= budget;
         self.has_stayed_full &= is_full;
-        // Any amount may have been deleted before the start.
-        let peak = self.node_bytes_max.unwrap_or(if is_full { u64::MAX } else { 0 }).max(size.node_bytes);
+        // Any of the rows that the first measurement finds may be dead.
+        let first_peak = if size.stored_bytes > budget / DELETED_DIVISOR { u64::MAX } else { 0 };
+        let peak = self.node_bytes_max.unwrap_or(first_peak).max(size.node_bytes);
         let overhead = i128::from(size.stored_bytes) - i128::from(size.node_bytes);
         let overhead_min = self.overhead_min.unwrap_or(overhead).min(overhead);
         (self.node_bytes_max, self.overhead_min) = (Some(peak), Some(overhead_min));
@@ -53,6 +54,11 @@ impl V2CompactionSchedule {
         let has_dead_rows = overhead - overhead_min > DEAD_BYTES_MIN.max(budget / DEAD_DIVISOR).into();
         (is_full && has_deleted || is_near && has_dead_rows && !self.has_stayed_full)
             && self.paused_until.is_none_or(|end| now >= end)
+    }
+
+    /// The files may have dead rows that no measurement has shown.
+    pub(crate) fn forget_measurements(&mut self) {
+        self.node_bytes_max = None;
     }
 
     pub(crate) fn record_start(&mut self, now: Instant, size: V2Size) {
@@ -87,7 +93,12 @@ mod tests {
 
     #[test]
     fn deletions_during_a_compaction_cause_another_after_a_pause() {
-        assert_eq!(starts(&[(280, 90), (300, 110), (298, 112), (296, 111), (296, 111), (296, 111)]), [2, 5]);
+        assert_eq!(starts(&[(0, 0), (300, 110), (298, 112), (296, 111), (296, 111), (296, 111)]), [2, 5]);
+    }
+
+    #[test]
+    fn rows_from_before_the_start_are_compacted_once_when_the_budget_fills() {
+        assert_eq!(starts(&[(100, 70), (200, 101), (200, 101), (200, 101), (200, 101)]), [1]);
     }
 
     #[test]

@@ -182,6 +182,36 @@ fn history_and_its_rows_follow_the_memory_limit() {
 }
 
 #[test]
+fn almost_full_disk_stores_no_deleted_values_and_later_events_are_stored_again() {
+    for recovers in [false, true] {
+        let (mut fixture, now) = (Fixture::new(), timestamp_at_ms(0));
+        let path = |number: u8| Path::clean(&format!("/d/{number}"));
+        for number in 0..60 {
+            let value = vec![number; 100_000].into();
+            let set =
+                Write::Set { path: path(number), value, dir: false, expiry: Expiry::Never, refresh: false };
+            fixture.apply(&set, now).expect("set");
+        }
+        fixture.v2.set_disk_low(true);
+        let written = fixture.store().written_bytes();
+        for number in 0..50 {
+            fixture
+                .apply(&Write::Delete { path: path(number), dir: false, recursive: false }, now)
+                .expect("deleted");
+        }
+        assert!(fixture.store().written_bytes() - written < 1_100_000);
+        fixture.v2.set_disk_low(!recovers);
+        fixture
+            .apply(&Write::Delete { path: Path::clean("/d"), dir: true, recursive: true }, now)
+            .expect("deleted");
+        let (_, events) = fixture.history();
+        assert!(events.len() == 111 && fixture.v2.history_bytes() > 6_000_000);
+        fixture.reload();
+        assert!(fixture.history().1 == events[111 - usize::from(recovers)..]);
+    }
+}
+
+#[test]
 fn history_counts_a_value_once_after_it_has_left_the_tree() {
     const VALUE_BYTES: usize = 1_000_000;
     let mut fixture = Fixture::new();
