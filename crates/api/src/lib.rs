@@ -172,9 +172,14 @@ pub trait Member: Send + Sync + 'static {
         100
     }
 
-    /// The memory for keys that is not in use, in bytes; `None` without a memory limit.
-    fn spare_key_memory_bytes(&self) -> Option<usize> {
+    /// The memory for keys that is not in use, in bytes. It is negative above the capacity, and `None` without a memory limit.
+    fn spare_key_memory_bytes(&self) -> Option<isize> {
         None
+    }
+
+    /// The part of that which deleted keys were measured to occupy still. When it is all, the member refuses new keys.
+    fn unreleased_key_memory_bytes(&self) -> usize {
+        0
     }
 
     /// Whether the v2 API is enabled.

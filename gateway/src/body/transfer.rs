@@ -141,6 +141,7 @@ impl ResponseTransfer {
         if self.0.lock().memory_bytes() <= OVERDRAFT_BYTES_MAX {
             return;
         }
+        let Some(mut spare_max) = shared.member.spare_key_memory_bytes() else { return };
         let (state, aborted) = (Arc::downgrade(&self.0), shared.metrics.limits.evicted.clone());
         let member: std::sync::Weak<dyn Member> = Arc::downgrade(&*shared.member);
         // What it has at first was found to fit when it was built.
@@ -151,7 +152,13 @@ impl ResponseTransfer {
                 tokio::time::sleep(pause).await;
                 let Some((state, member)) = state.upgrade().zip(member.upgrade()) else { return };
                 let (mut state, began) = (state.lock(), Instant::now());
-                if state.overdraft_bytes(member.as_ref()) > allowed {
+                let spare = member.spare_key_memory_bytes().unwrap_or(spare_max);
+                spare_max = spare_max.max(spare);
+                // Values that several responses keep count for none of them, but the member measures that they were not released.
+                let is_blocking_growth = state.memory_bytes() > OVERDRAFT_BYTES_MAX
+                    && spare_max.abs_diff(spare) > OVERDRAFT_BYTES_MAX
+                    && leaves_no_room(member.unreleased_key_memory_bytes(), spare);
+                if is_blocking_growth || state.overdraft_bytes(member.as_ref()) > allowed {
                     (state.rest, state.is_truncated) = (None, true);
                     state.release_unused_memory();
                     aborted.increment(1);
@@ -172,6 +179,11 @@ impl ResponseTransfer {
     }
 }
 
+/// Whether much memory of deleted keys is `unreleased`, and takes nearly all that is `spare` for new ones.
+fn leaves_no_room(unreleased: usize, spare: isize) -> bool {
+    unreleased > OVERDRAFT_BYTES_MAX && (unreleased + OVERDRAFT_BYTES_MAX).saturating_sub_signed(spare) > 0
+}
+
 impl TransferState {
     fn memory_bytes(&self) -> usize {
         self.taken_bytes + self.rest.as_ref().map_or(0, |rest| rest.memory_bytes())
@@ -180,8 +192,9 @@ impl TransferState {
     /// By how much the memory that only this response keeps exceeds what the keys leave free.
     fn overdraft_bytes(&self, member: &dyn Member) -> usize {
         // The keys are counted after `bytes`, or a value that is deleted in between would count twice.
-        let excess =
-            |bytes: usize| member.spare_key_memory_bytes().map_or(0, |spare| bytes.saturating_sub(spare));
+        let excess = |bytes: usize| {
+            member.spare_key_memory_bytes().map_or(0, |spare| bytes.saturating_sub_signed(spare))
+        };
         self.rest
             .as_ref()
             .filter(|rest| excess(rest.memory_bytes()) > 0)

@@ -46,7 +46,7 @@ pub(crate) fn claim_response_memory(memory: &MemoryState, cost: ReadCost) -> Opt
     let mut claimed = memory.claimed_bytes.lock();
     let free = free.saturating_sub(*claimed).max(unguarded);
     let pair_bytes = cost.pair_bytes + ENCODED_PAIR_BYTES;
-    // A response without v3 keys is copied when it is encoded.
+    // Other responses need more than is counted: the allocator rounds up each key of a v2 listing, and the rest is copied when it is encoded.
     let fitting =
         if cost.keys == 0 { free / 3 * 2 } else { free / (pair_bytes + LISTED_KEY_BYTES) * pair_bytes };
     let bytes = cost.bytes.min(free);

@@ -105,13 +105,11 @@ impl MemoryState {
     }
 
     /// What `state` leaves of the capacity, also if any growth is allowed. `None` without a limit.
-    pub(crate) fn spare_bytes(&self, state: &ReplicatedState) -> Option<usize> {
+    pub(crate) fn spare_bytes(&self, state: &ReplicatedState) -> Option<isize> {
         let capacity = capacity_bytes(self.limit, self.fixed_cache_bytes)?;
         // The resident bytes would show a deletion only at the end of its batch.
-        Some(
-            capacity.saturating_sub(
-                state.mvcc.index_bytes() + state.leases.memory_bytes() + state.v2.tree_bytes(),
-            ),
+        capacity.checked_signed_diff(
+            state.mvcc.index_bytes() + state.leases.memory_bytes() + state.v2.tree_bytes(),
         )
     }
 
@@ -148,9 +146,13 @@ impl MemoryState {
         self.working_percent.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn fragmented_bytes(&self) -> usize {
+        self.fragmented.load(Ordering::Relaxed)
+    }
+
     /// The fragmented bytes, if they fill this member's capacity together with the resident ones.
     pub(crate) fn excess_fragmentation(&self) -> Option<usize> {
-        let bytes = self.fragmented.load(Ordering::Relaxed);
+        let bytes = self.fragmented_bytes();
         (bytes > 0 && self.resident_bytes() + bytes >= self.capacity()?).then_some(bytes)
     }
 

@@ -1,6 +1,7 @@
 //! Members in cgroups of 128 MiB are not killed.
 
 use ::tests::cluster::ClusterConfig;
+use ::tests::http1::{self, LineStream};
 use ::tests::small_machine::MachineLimits;
 use ::tests::v2::V2Client;
 use ::tests::{Client, Cluster, ServerBinary, until};
@@ -55,6 +56,36 @@ fn v2_queue_that_fills_the_container_can_be_deleted_needs_root() -> anyhow::Resu
         ensure!(stored > 1000, "{stored} values");
         ensure!(v2.request("DELETE", "/queue?recursive=true", &[])?.status == 200);
     }
+    finish(cluster)
+}
+
+#[test]
+#[ignore = "make test-full PART=memory: needs root and cgroups"]
+fn stalled_listings_of_the_same_values_make_room_for_new_keys_needs_root() -> anyhow::Result<()> {
+    let mut cluster = prepare_cluster(1)?;
+    // Nothing waits in the queue for responses, which would end them too.
+    cluster.member_mut(0).setup.flags.push("--response-memory=2GiB".to_owned());
+    cluster.start_all()?;
+    let address = cluster.member(0).address();
+    let (mut v2, value) = (V2Client::new(&[address], TIMEOUT), "v".repeat(100_000));
+    let fill = |v2: &mut V2Client| {
+        (0..500).try_for_each(|job| {
+            let post = || {
+                v2.request("POST", "/queue", &[("value", &value)]).ok().filter(|answer| answer.status == 201)
+            };
+            until(TIMEOUT, post).map(drop).with_context(|| format!("job {job} stays refused"))
+        })
+    };
+    fill(&mut v2)?;
+    let request = http1::encode_request("GET", "/v2/keys/queue", &[], None);
+    let readers =
+        [LineStream::open(address, &request, TIMEOUT)?, LineStream::open(address, &request, TIMEOUT)?];
+    for reader in &readers {
+        reader.wait_first_byte(TIMEOUT)?;
+    }
+    ensure!(v2.request("DELETE", "/queue?recursive=true", &[])?.status == 200);
+    fill(&mut v2)?;
+    cluster.member(0).wait_log_text(&["ended a v2 listing"])?;
     finish(cluster)
 }
 
