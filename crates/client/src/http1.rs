@@ -132,7 +132,10 @@ impl Client {
                     if page.status >= 500
                         && (request.method == Method::GET || page.headers.contains_key(REASON)) =>
                 {
-                    broken.get_or_insert(page);
+                    // 507 says that a smaller request would work. Older members answer 500 for every cause.
+                    if broken.is_none() || page.status == 507 {
+                        broken = Some(page);
+                    }
                 }
                 Ok(page) => return Ok(page),
                 Err(error) => {

@@ -53,10 +53,18 @@ async function write(path, bytes, modified, ttl) {
   }
 }
 
+/** The bridge reports no sizes, so there the number is known only if one page shows all files. @param {string} path */
+async function countFiles(path) {
+  const sizes = await v2Sizes(`${path}/`, 0);
+  if (sizes) return sizes.all.keys;
+  const { node, more } = await read(path, "quorum=true");
+  const children = node?.nodes ?? [];
+  return more || children.some((child) => child.dir) ? undefined : children.length;
+}
+
 /** @param {string} path @param {Item} node */
 async function remove(path, node) {
-  const sizes = node.dir ? await v2Sizes(`${path}/`, 0) : undefined;
-  const count = node.dir ? sizes?.all.keys : 1;
+  const count = node.dir ? await countFiles(path) : 1;
   const hidden = node.dir && muted("Hidden keys, and keys that are written meanwhile, are deleted too.");
   confirmDeletion(count, path, [h("p", {}, code(path)), hidden], "Delete", async () => {
     await v2(`${v2Path(path)}?${node.dir ? "recursive=true" : `prevIndex=${node.modifiedIndex}`}`, {

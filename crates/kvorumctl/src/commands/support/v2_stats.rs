@@ -76,10 +76,10 @@ impl V2Stats {
         self.note = match &answer {
             Ok(body) if body["includesHidden"] == true => None,
             Ok(_) => Some("note: hidden v2 keys are left out; pass a root of v2 with --v2-user".to_owned()),
+            Err(_) if !has_v2_keys(&self.client, self.timeout).await => None,
             Err(StatsError::Denied) => Some(
                 "note: v2 keys are left out; pass a user who may read them all with --v2-user".to_owned(),
             ),
-            Err(_) if !has_v2_keys(&self.client, self.timeout).await => None,
             Err(StatsError::Unserved) => {
                 Some("note: v2 keys are left out, because this endpoint does not report them".to_owned())
             }
