@@ -24,9 +24,9 @@ const V2_PANELS: &[Expected] = &[
     ("Keys and history: v2 keys", 30..=30),
     ("Watches and waits: v2 waits", 3..=3),
     ("Expirations: v2 keys", 3..=3),
-    ("Calls: v2", 42..=42),
+    ("Calls: v2", 39..=39),
     ("Calls: v2 failed", 0..=0),
-    ("v2 requests: {{method}}", 42..=42),
+    ("v2 requests: {{method}}", 39..=39),
     ("v2 size: {{instance}}", 90_000..=130_000),
     ("Client traffic in: {{instance}} v2", 30_000..=32_000),
     ("Client traffic out: {{instance}} v2", 30_000..=36_000),
@@ -42,7 +42,7 @@ const V3_PANELS: &[Expected] = &[
     ("Client traffic out: {{instance}} v3", 3_000..=6_000),
 ];
 
-/// Fourteen requests, which leave ten keys and a wait.
+/// Thirteen requests, which leave ten keys, and a wait. As in etcd, that is not counted as a request.
 fn run_v2_load(address: SocketAddr) -> anyhow::Result<LineStream> {
     let (mut v2, dir) = (V2Client::new(&[address], TIMEOUT), address.port());
     let request = http1::encode_request("GET", "/v2/keys/quiet?wait=true", &[], None);
