@@ -59,6 +59,8 @@ fn rehearsal_leaves_etcd_unchanged_and_its_private_copy_starts() -> anyhow::Resu
         let (member, client) = (cluster.member(1), cluster.member(1).client()?);
         client.put_with_lease("leased", client.grant_lease(600)?)?;
         let (revision, hash) = cluster.wait_equal_hashes(&[0, 1, 2])?;
+        // etcd may apply an entry while it still writes it to its log. A linearizable read is answered only after that.
+        ensure!(client.get("leased")?.is_some());
         // etcd itself commits to its database before it sends a snapshot.
         let files = || {
             let mut files = file_checksums(&member.data_dir())?;
@@ -80,7 +82,8 @@ fn rehearsal_leaves_etcd_unchanged_and_its_private_copy_starts() -> anyhow::Resu
         expected.extend(passed.iter().map(String::as_str));
         let report = run_and_check_report(&mut rehearse_command(&cluster, 1)?, 0, &expected)?;
         ensure!(client.status()?.raft_index == index, "something has entered etcd's log");
-        ensure!(files()? == before, "etcd's files have changed");
+        let after = files()?;
+        ensure!(after == before, "etcd's files have changed from {before:?} to {after:?}");
         let [dir] = &list_dir(&scratch_dir(&cluster))?[..] else { panic!("not one directory") };
         ensure!(dir.metadata()?.permissions().mode() & 0o777 == 0o700);
         ensure!(list_dir(dir)? == [dir.join("data")], "{:?}", list_dir(dir));
