@@ -112,7 +112,7 @@ services:
     image: "${PROMETHEUS_IMAGE:-docker.io/prom/prometheus:v3.5.0}"
     profiles: ["monitoring"]
     restart: unless-stopped
-    command: ["--config.file=/etc/prometheus/prometheus.yaml"]
+    command: ["--config.file=/etc/prometheus/prometheus.yaml", "--storage.tsdb.path=/prometheus/data"]
     ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:9090:9090"]
     volumes: ["./docker/prometheus:/etc/prometheus:ro,z", "prometheus:/prometheus"]
 
