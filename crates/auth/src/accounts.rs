@@ -1,6 +1,7 @@
 //! The users and roles in memory, and the rules for changes.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::OnceLock;
 
 use types::{Access, AuthOpError, Key, KeyRange, Permission, ROOT, RangeEnd};
 
@@ -17,9 +18,22 @@ pub(crate) struct User {
 }
 
 /// The permissions of a role, sorted by key. Permissions with equal keys are in the order in which they were granted.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Debug, Default)]
 pub(crate) struct Role {
     pub(crate) permissions: Vec<Permission>,
+    /// The readable and the writable keys, if a user has needed them since the permissions changed.
+    pub(crate) merged: OnceLock<[Ranges; 2]>,
+}
+
+impl Role {
+    fn ranges(&self) -> &[Ranges; 2] {
+        let merge = |without: Access| {
+            let allowed = self.permissions.iter().filter(|permission| permission.access != without);
+            let allowed: Vec<KeyRange> = allowed.filter_map(permission_range).collect();
+            Ranges::new(allowed.iter())
+        };
+        self.merged.get_or_init(|| [Access::Write, Access::Read].map(merge))
+    }
 }
 
 /// All users and roles.
@@ -134,6 +148,7 @@ impl Accounts {
             return Err(AuthOpError::InvalidManagement);
         }
         let role = self.roles.get_mut(role).ok_or(AuthOpError::RoleNotFound)?;
+        role.merged.take();
         let is_same = |old: &&mut Permission| old.key == new.key && old.range_end == new.range_end;
         if let Some(old) = role.permissions.iter_mut().find(is_same) {
             old.access = new.access;
@@ -154,6 +169,7 @@ impl Accounts {
         range_end: &[u8],
     ) -> Result<(), AuthOpError> {
         let role = self.roles.get_mut(role).ok_or(AuthOpError::RoleNotFound)?;
+        role.merged.take();
         let before = role.permissions.len();
         role.permissions.retain(|old| old.key != key || old.range_end != range_end);
         if role.permissions.len() == before { Err(AuthOpError::PermissionNotGranted) } else { Ok(()) }
@@ -161,14 +177,9 @@ impl Accounts {
 
     /// The combined rights of all roles of a user.
     pub(crate) fn merged_permissions(&self, user: &User) -> Rights {
-        let permissions =
-            || user.roles.iter().filter_map(|role| self.roles.get(role)).flat_map(|role| &role.permissions);
-        let ranges = |without: Access| -> Ranges {
-            let allowed = permissions().filter(|permission| permission.access != without);
-            let allowed: Vec<KeyRange> = allowed.filter_map(permission_range).collect();
-            Ranges::new(allowed.iter())
-        };
-        let (read, write) = (ranges(Access::Write), ranges(Access::Read));
+        let roles = || user.roles.iter().filter_map(|role| self.roles.get(role)).map(Role::ranges);
+        let read = Ranges::union(roles().map(|[read, _]| read));
+        let write = Ranges::union(roles().map(|[_, write]| write));
         Rights { is_root: user.is_root(), since: user.since, read, write }
     }
 }

@@ -64,7 +64,7 @@ pub fn stage_role(role: RoleRecord, batch: &mut Batch<'_>) {
     let key = row::row_key(row::ROLES, &role.name);
     let mut permissions = role.permissions;
     permissions.sort_by(|one, other| one.key.cmp(&other.key));
-    batch.put(Family::Meta, &key, &row::encode_role(&key, &Role { permissions }));
+    batch.put(Family::Meta, &key, &row::encode_role(&key, &Role { permissions, ..Role::default() }));
 }
 
 /// Stages whether authentication is enabled, and the auth revision. The same restriction applies as for [`stage_user`].

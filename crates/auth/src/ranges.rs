@@ -1,13 +1,26 @@
-//! Sets of keys, stored as sorted ranges that do not overlap or touch.
+//! Sets of keys, stored as lists of sorted ranges. A union shares the lists of its parts, so users need no copy of their roles.
 //!
-//! INVARIANT: there are keys between the end of a range and the start of the next one.
+//! INVARIANT: within a list, there are keys between the end of a range and the start of the next one.
+
+use std::sync::Arc;
 
 use bytes::Bytes;
 use types::{KeyRange, RangeEnd};
 
 /// A set of keys, stored as ranges. Lookups are binary searches.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Ranges(Vec<KeyInterval>);
+#[derive(Clone, Debug, Default, Eq)]
+pub struct Ranges(Vec<Arc<[KeyInterval]>>);
+
+impl PartialEq for Ranges {
+    fn eq(&self, other: &Self) -> bool {
+        [(self, other), (other, self)].iter().all(|(all, part)| {
+            part.0
+                .iter()
+                .flat_map(|list| list.iter())
+                .all(|span| all.cover_interval(&span.start, span.end.as_deref()))
+        })
+    }
+}
 
 /// From `start` to `end`, exclusive. `None` means no end.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -31,20 +44,36 @@ impl Ranges {
                 _ => merged.push(span),
             }
         }
-        Self(merged)
+        Self(vec![merged.into()])
+    }
+
+    pub(crate) fn union<'a>(parts: impl Iterator<Item = &'a Self>) -> Self {
+        Self(parts.flat_map(|part| &part.0).filter(|list| !list.is_empty()).cloned().collect())
+    }
+
+    /// Its memory, with its share of each list. The keys belong to the roles.
+    pub(crate) fn memory_bytes(&self) -> usize {
+        self.0.iter().map(|list| size_of_val(list) + size_of_val(&**list) / Arc::strong_count(list)).sum()
     }
 
     /// Whether it contains every key of `range`. If `range` is empty, it must contain the first key.
     pub fn cover(&self, range: &KeyRange) -> bool {
         let start = normalize_start_key(&range.start);
-        let after = self.0.partition_point(|span| span.start.as_ref() <= start);
-        let Some(span) = after.checked_sub(1).and_then(|at| self.0.get(at)) else { return false };
-        let Some(end) = &span.end else { return true };
         match &range.end {
-            RangeEnd::Unbounded => false,
-            RangeEnd::Single => start < end.as_ref(),
-            RangeEnd::Before(wanted) => start < end.as_ref() && wanted <= end,
+            RangeEnd::Unbounded => self.cover_interval(start, None),
+            RangeEnd::Single => self.contains(start),
+            RangeEnd::Before(end) => self.cover_interval(start, Some(end)),
         }
+    }
+
+    fn cover_interval<'a>(&'a self, mut start: &'a [u8], end: Option<&[u8]>) -> bool {
+        while let Some(span) = self.interval_of(start) {
+            match span.end.as_deref() {
+                Some(next) if end.is_none_or(|end| next < end) => start = next,
+                _ => return true,
+            }
+        }
+        false
     }
 
     /// Whether it contains a key.
@@ -65,9 +94,11 @@ impl Ranges {
     }
 
     fn interval_of(&self, key: &[u8]) -> Option<&KeyInterval> {
-        let after = self.0.partition_point(|span| span.start.as_ref() <= key);
-        let span = self.0.get(after.checked_sub(1)?)?;
-        span.end.as_ref().is_none_or(|end| key < end.as_ref()).then_some(span)
+        self.0.iter().find_map(|list| {
+            let after = list.partition_point(|span| span.start.as_ref() <= key);
+            let span = list.get(after.checked_sub(1)?)?;
+            span.end.as_ref().is_none_or(|end| key < end.as_ref()).then_some(span)
+        })
     }
 }
 
@@ -97,6 +128,21 @@ mod tests {
     use std::cell::Cell;
 
     use super::*;
+
+    #[test]
+    fn union_covers_what_its_merged_ranges_cover() {
+        let key = |byte: u8| Bytes::from(vec![byte]);
+        let ends = || (1..5).map(key).map(RangeEnd::Before).chain([RangeEnd::Single, RangeEnd::Unbounded]);
+        let all: Vec<_> =
+            (1..4).flat_map(|start| ends().map(move |end| KeyRange { start: key(start), end })).collect();
+        for number in 0..all.len().pow(3) {
+            let chosen = [0, 1, 2].map(|digit| &all[number / all.len().pow(digit) % all.len()]);
+            let union = Ranges::union(chosen.map(|range| Ranges::new([range].into_iter())).iter());
+            let merged = Ranges::new(chosen.into_iter());
+            assert_eq!(union, merged);
+            assert!(all.iter().all(|range| union.cover(range) == merged.cover(range)), "{chosen:?}");
+        }
+    }
 
     #[test]
     fn contains_all_agrees_with_contains_and_seeks_once_per_range() {

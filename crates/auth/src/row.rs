@@ -86,7 +86,7 @@ pub(crate) fn decode_role(key: &[u8], row: &[u8]) -> Option<Role> {
         Some(Permission { access, key: take_length_prefixed(body)?, range_end: take_length_prefixed(body)? })
     };
     let permissions = (0..count).map(|_| permission(&mut body)).collect::<Option<_>>()?;
-    body.is_empty().then_some(Role { permissions })
+    body.is_empty().then_some(Role { permissions, ..Role::default() })
 }
 
 fn put_length_prefixed(row: &mut Vec<u8>, bytes: &[u8]) {

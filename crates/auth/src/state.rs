@@ -10,7 +10,7 @@ use types::{AuthChange, AuthOpError, AuthOutcome, Author, Identity, Index, Permi
 
 use crate::accounts::{Accounts, Role};
 use crate::rights::{Permissions, Rights};
-use crate::row;
+use crate::{Ranges, row};
 
 /// The initial revision, as in etcd.
 const FIRST_REVISION: u64 = 1;
@@ -159,6 +159,15 @@ impl Auth {
         let rights = Arc::new(accounts.merged_permissions(accounts.users.get(user)?));
         self.rights.write().insert(user.to_owned(), Arc::clone(&rights));
         Some(rights)
+    }
+
+    /// The memory of the merged permissions of roles and users.
+    pub fn rights_bytes(&self) -> usize {
+        let (accounts, rights) = (self.accounts.read(), self.rights.read());
+        let of_roles = accounts.roles.values().filter_map(|role| role.merged.get()).flatten();
+        let of_users = rights.values().flat_map(|rights| [&rights.read, &rights.write]);
+        of_roles.chain(of_users).map(Ranges::memory_bytes).sum::<usize>()
+            + rights.len() * size_of::<(String, Rights)>()
     }
 
     /// The roles of a user, sorted.
