@@ -223,6 +223,12 @@ impl Member {
         let cost = Box::pin(read_cached_or_blocking(&self.node, &rows, ReadCost::for_queries)).await?;
         if matches!(command, Command::DeleteRange(_)) {
             memory_guard::check_previous_values_fit(&self.node, cost)?;
+        } else if let Command::Txn(txn) = command
+            && self.node.memory.limit.bytes().is_some()
+        {
+            let cost =
+                Box::pin(read_cached_or_blocking(&self.node, txn, ReadCost::for_deleting_branches)).await?;
+            memory_guard::check_previous_values_fit(&self.node, cost)?;
         }
         Box::pin(reserve_response_memory(cost.bytes.min(apply::ROWS_BYTES_MAX))).await
     }

@@ -50,6 +50,27 @@ impl ReadCost {
         cost
     }
 
+    /// The size of the largest response that has previous values of deleted keys. They are lost if the whole does not fit.
+    pub(crate) fn for_deleting_branches(mvcc: &Mvcc, txn: &Txn) -> Self {
+        let branches = [&txn.success, &txn.failure].into_iter();
+        Self::for_largest_branch(mvcc, branches.filter(|ops| ops.iter().any(deletes_with_prev_kv)))
+    }
+
+    /// Estimates every operation, because a sample could miss the only large one.
+    fn for_largest_branch<'a>(mvcc: &Mvcc, branches: impl IntoIterator<Item = &'a Vec<TxnOp>>) -> Self {
+        let add = |sum: Self, op: &TxnOp| {
+            let cost = match op {
+                TxnOp::Txn(txn) => Self::for_largest_branch(mvcc, [&txn.success, &txn.failure]),
+                op => Self::for_queries(mvcc, &RequestRangeQueries::from_ops(std::slice::from_ref(op))),
+            };
+            // A sorted or filtered range visits more keys than it returns.
+            let keys = cost.keys.min((cost.bytes / (cost.pair_bytes + PAIR_BYTES)) as u64);
+            Self { keys: sum.keys + keys, bytes: sum.bytes.saturating_add(cost.bytes), ..sum }
+        };
+        let costs = branches.into_iter().map(|ops| ops.iter().fold(Self::default(), add));
+        costs.max_by_key(|cost| cost.bytes).unwrap_or_default()
+    }
+
     pub(crate) fn for_queries(mvcc: &Mvcc, rows: &RequestRangeQueries) -> Self {
         let step = rows.0.len().div_ceil(RANGES_MAX).max(1);
         rows.0.iter().step_by(step).map(|query| Self::for_range(mvcc, query)).fold(
@@ -61,6 +82,14 @@ impl ReadCost {
                 is_uncertain: sum.is_uncertain || cost.is_uncertain,
             },
         )
+    }
+}
+
+fn deletes_with_prev_kv(op: &TxnOp) -> bool {
+    match op {
+        TxnOp::Delete(delete) => delete.prev_kv,
+        TxnOp::Txn(txn) => txn.success.iter().chain(&txn.failure).any(deletes_with_prev_kv),
+        TxnOp::Range(_) | TxnOp::Put(_) => false,
     }
 }
 
