@@ -11,7 +11,7 @@ const PAIR_MEMORY_BYTES: usize = 192;
 pub(crate) struct ResponseBudget {
     remaining_bytes: Cell<usize>,
     /// A range with a limit may return fewer pairs instead of an error.
-    may_truncate: bool,
+    pub(crate) may_truncate: bool,
     /// What each pair counts besides its size in the response.
     pair_bytes: usize,
 }

@@ -299,24 +299,53 @@ fn sorted_range(
     query: &RangeQuery,
     budget: &ResponseBudget,
 ) -> Result<RangeReply, ReadError> {
-    let limit = query_limit(query);
-    // One entry more than the limit shows whether there is more.
-    let enough = limit.saturating_add(1);
-    let mut entries = if query.target == SortTarget::Key {
-        first_in_key_order(source, query, enough, budget)?
-    } else {
-        first_in_sort_order(source, query, enough, budget)?
+    let may_truncate = budget.may_truncate && query.limit > 0;
+    let first = if query.target == SortTarget::Key { first_in_key_order } else { first_in_sort_order };
+    let mut limit = query_limit(query);
+    let mut entries = loop {
+        // One entry more than the limit shows whether there is more.
+        match first(source, query, limit.saturating_add(1), budget) {
+            Err(ReadError::TooLarge) if may_truncate && limit > 1 => {
+                limit = (limit.min(source.count(&query.range)? as usize) / 2).max(1);
+            }
+            entries => break entries?,
+        }
     };
-    let more = entries.len() > limit;
+    let found = entries.len();
     entries.truncate(limit);
     if query.keys_only {
         for entry in &mut entries {
             entry.value = Some(Bytes::new());
         }
     }
-    fill_values(source, &mut entries, budget)?;
+    if may_truncate {
+        fill_or_truncate(source, &mut entries, budget)?;
+    } else {
+        fill_values(source, &mut entries, budget)?;
+    }
+    let more = found > entries.len();
     let kvs = entries.into_iter().map(RangeEntry::into_kv).collect();
     Ok(RangeReply { kvs, more, count: source.count(&query.range)? })
+}
+
+/// Fetches the values of the first entries until the budget is used up, and drops the other entries. At least one stays.
+fn fill_or_truncate(
+    source: &dyn KeySource,
+    entries: &mut Vec<RangeEntry>,
+    budget: &ResponseBudget,
+) -> Result<(), ReadError> {
+    let mut filled = 0;
+    while filled < entries.len() && !budget.is_used_up() {
+        // A chunk is fetched in key order, so the last one may have gaps. Growing chunks lose at most half of the page to them.
+        let end = entries.len().min(filled + filled.clamp(1, PAGE_KEYS_MAX));
+        let chunk = entries.get_mut(filled..end).unwrap_or_default();
+        let listed_bytes = chunk.iter().map(RangeEntry::response_bytes).sum();
+        fetch_missing_values(source, chunk, budget)?;
+        budget.consume(listed_bytes);
+        filled += chunk.iter().take_while(|entry| entry.value.is_some()).count();
+    }
+    entries.truncate(filled);
+    Ok(())
 }
 
 /// The first `enough` entries in the order of their keys, ascending or descending, that pass the filters.
@@ -344,7 +373,7 @@ fn first_in_key_order(
 }
 
 /// The first `enough` entries in another order. Every key must be visited, but not kept. Without a direction and without
-/// filters, etcd sorts only the first `enough` keys.
+/// filters, etcd sorts only the first keys: one more than the limit.
 fn first_in_sort_order(
     source: &dyn KeySource,
     query: &RangeQuery,
@@ -359,8 +388,11 @@ fn first_in_sort_order(
     // Sorting costs no more than visiting if much was added since the last time.
     let next_sort_at = |kept: usize| kept + budget.remaining_bytes().min(kept.max(UNSORTED_BYTES_MIN));
     let mut sort_at_bytes = next_sort_at(0);
-    let mut keys_left =
-        if query.order == SortOrder::None && !has_revision_filter(query) { enough } else { usize::MAX };
+    let mut keys_left = if query.order == SortOrder::None && !has_revision_filter(query) {
+        query_limit(query).saturating_add(1)
+    } else {
+        usize::MAX
+    };
     for_each_kv(source, &query.range, by_value, &mut |entry| {
         let Some(left) = keys_left.checked_sub(1) else { return ControlFlow::Break(()) };
         keys_left = left;

@@ -10,7 +10,7 @@ use consensus::ProposalKind;
 use mvcc::ReadError;
 use types::{
     Alarm, DeleteRange, DeleteReply, KeyRange, PrefixStatsPage, PrefixStatsQuery, Put, PutReply, RangeQuery,
-    RangeReply, Revision, Txn, TxnReply,
+    RangeReply, Revision, SortOrder, SortTarget, Txn, TxnReply,
 };
 
 use crate::auth::authenticator::{AUTH_ATTEMPTS_MAX, auth_error};
@@ -61,7 +61,12 @@ impl Member {
         let page_bytes =
             (self.node.memory.limit.scale(2 * PAGE_BYTES_MAX) * self.node.memory.working_percent() / 100)
                 .clamp(PAGE_BYTES_MIN, PAGE_BYTES_MAX);
-        let mut paged = (query, page_bytes);
+        // The client of a sorted or filtered range may not ask for the rest, so its page is only shortened if it does not fit.
+        let is_plain = query.target == SortTarget::Key
+            && query.order != SortOrder::Descend
+            && !query.mod_bounds.is_bounded()
+            && !query.create_bounds.is_bounded();
+        let mut paged = (query, if is_plain { page_bytes } else { self.settings.limits.response_bytes_max });
         for _ in 0..AUTH_ATTEMPTS_MAX {
             let authorization = self.node.authorize(caller)?;
             authorization.permissions.check_read(&paged.0.range).map_err(auth_error)?;
@@ -73,7 +78,7 @@ impl Member {
                     .await?
                 {
                     Err(ReadError::TooLarge) if paged.0.limit > 0 && paged.1 > SHORT_PAGE_BYTES => {
-                        paged.1 = SHORT_PAGE_BYTES;
+                        paged.1 = if paged.1 > page_bytes { page_bytes } else { SHORT_PAGE_BYTES };
                     }
                     found => break found,
                 }
@@ -95,7 +100,11 @@ impl Member {
             return Ok(ReadCost::default());
         }
         let cost = read_cached_or_blocking(&self.node, query, ReadCost::for_range).await?;
-        Ok(if query.limit > 0 { ReadCost { bytes: cost.bytes.min(page_bytes + 1), ..cost } } else { cost })
+        Ok(if query.limit > 0 {
+            ReadCost { bytes: cost.bytes.min(page_bytes.saturating_add(1)), ..cost }
+        } else {
+            cost
+        })
     }
 
     /// Reads one page of the sizes below a prefix, with the permissions that reading all its keys needs.
