@@ -242,6 +242,23 @@ fn oversized_page_is_truncated() {
 }
 
 #[test]
+fn truncated_sorted_page_is_the_beginning_of_the_whole() {
+    let keyspace = Keyspace::new();
+    keyspace.put_all((0..500).rev().map(key_name), &vec![b'v'; 100].into());
+    for target in [types::SortTarget::Key, types::SortTarget::Mod, types::SortTarget::Value] {
+        for order in [SortOrder::None, SortOrder::Descend] {
+            for (keys_only, bytes_max) in [(true, 3_000), (false, 30_000)] {
+                let query =
+                    RangeQuery { target, order, keys_only, limit: 400, ..RangeQuery::new(KeyRange::all()) };
+                let (_, part) = keyspace.mvcc.range_or_truncate(&query, bytes_max).expect("it is cut");
+                assert!(part.more && part.count == 500 && (10..300).contains(&part.kvs.len()), "{query:?}");
+                assert!(keyspace.range(&query).0.kvs.starts_with(&part.kvs), "{query:?}");
+            }
+        }
+    }
+}
+
+#[test]
 fn page_of_few_large_values_is_truncated() {
     let keyspace = Keyspace::new();
     keyspace.put_all((0..500).map(key_name), &vec![b'v'; 4_000].into());

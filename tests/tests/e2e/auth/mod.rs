@@ -10,5 +10,6 @@ mod model;
 mod model_v2;
 mod permissions;
 mod routes;
+mod shared_roles;
 mod user_client;
 mod watch_order;

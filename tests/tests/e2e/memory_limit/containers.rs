@@ -249,3 +249,19 @@ fn container_serves_all_waits_that_it_accepts_needs_root() -> anyhow::Result<()>
     super::connections::check_waits_up_to_the_limit(cluster.member(0).address(), 3000, "memory limit")?;
     finish(cluster)
 }
+
+#[test]
+#[ignore = "make test-full PART=memory: needs root and cgroups"]
+fn filtered_or_sorted_page_that_does_not_fit_is_shortened_needs_root() -> anyhow::Result<()> {
+    let mut cluster = prepare_cluster(1)?;
+    cluster.start_all()?;
+    let address = cluster.member(0).address();
+    put_keys(address, "k/", 1400, 100_000, 0)?;
+    for (field, value) in [("min_mod_revision", "1"), ("sort_order", "DESCEND"), ("sort_target", "MOD")] {
+        let mut query = prefix("k");
+        (query["limit"], query[field]) = (2000.into(), value.into());
+        let page = call(address, "kv/range", &query).context(field)?;
+        ensure!(page["kvs"][0].is_object() && page["more"] == true && page["count"] == "1400", "{field}");
+    }
+    finish(cluster)
+}

@@ -5,6 +5,7 @@ mod connections;
 mod containers;
 mod growth;
 mod large_entries;
+mod responses;
 
 use std::fs;
 use std::net::SocketAddr;
