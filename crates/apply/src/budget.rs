@@ -5,6 +5,7 @@
 use std::sync::Arc;
 
 use command::{Effect, Outcome, V2BridgeWriteResult};
+use stdx::{MemoryFlags, MemoryPlan};
 use store::Store;
 use types::v2;
 
@@ -12,13 +13,8 @@ use crate::ROWS_BYTES_MAX;
 
 /// Changes are spilled above this size. A full run and an ordinary entry stay below it.
 const SPILL_BYTES: usize = 6 << 20;
-/// Below [`types::SPILL_LEVEL`], they are spilled only above this fraction of the memory limit. An older version cannot
-/// open the database after a crash in such an entry, but without spilling, the member might never get past it.
-const OLD_LEVEL_SPILL_DIVISOR: usize = 4;
 /// The rows in all outcomes of an entry. A member admits less than this at once, unless its estimates were far too low.
 pub(crate) const ENTRY_ROWS_BYTES_MAX: usize = 2 * ROWS_BYTES_MAX;
-/// With any limit, they can hold a few of the largest values.
-const ENTRY_ROWS_BYTES_MIN: usize = 8 << 20;
 
 type SpillHook<T = ()> = Arc<dyn Fn(&Store) -> T + Send + Sync>;
 
@@ -28,7 +24,8 @@ type SpillHook<T = ()> = Arc<dyn Fn(&Store) -> T + Send + Sync>;
 pub struct MemoryBudget {
     /// The size of changes above which their rows are written early.
     pub spill_bytes: usize,
-    /// The same below [`types::SPILL_LEVEL`].
+    /// The same below [`types::SPILL_LEVEL`]. An older version cannot open the database after a crash in an entry that
+    /// has spilled, but without spilling, the member might never get past it.
     pub old_level_spill_bytes: usize,
     /// Called after rows were written early. It may block.
     pub on_spill: SpillHook,
@@ -47,7 +44,7 @@ impl MemoryBudget {
     /// For a member with this memory limit, in bytes.
     pub fn for_member(limit: Option<u64>) -> Self {
         let limit_bytes = limit.and_then(|bytes| bytes.try_into().ok()).unwrap_or(usize::MAX);
-        let old_level_spill_bytes = (limit_bytes / OLD_LEVEL_SPILL_DIVISOR).max(SPILL_BYTES);
+        let old_level_spill_bytes = MemoryPlan::for_limit(limit).unwritten_rows.max(SPILL_BYTES);
         Self {
             spill_bytes: SPILL_BYTES,
             old_level_spill_bytes,
@@ -65,8 +62,7 @@ impl MemoryBudget {
     /// The memory for the rows in the outcomes of an entry, beside [`crate::StateMachine::resident_bytes`]. `None` if there
     /// is enough for the largest responses.
     pub fn response_memory_bytes(&self, resident_bytes: usize) -> Option<usize> {
-        let (limit, free) = (self.limit_bytes, (self.limit_bytes / 8 * 5).saturating_sub(resident_bytes));
-        Some(free.clamp(limit / 16, limit / 2).max(ENTRY_ROWS_BYTES_MIN))
+        Some(MemoryPlan::new(Some(self.limit_bytes as u64), MemoryFlags::default(), resident_bytes).outcomes)
             .filter(|bytes| *bytes <= ENTRY_ROWS_BYTES_MAX)
     }
 }

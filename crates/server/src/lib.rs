@@ -13,6 +13,8 @@ mod metrics;
 
 mod state;
 
+mod memory;
+
 mod storage;
 
 mod auth;

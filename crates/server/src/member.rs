@@ -90,7 +90,8 @@ impl Member {
     /// themselves. It is cheap if nothing has changed, and may otherwise wait for the disk.
     pub fn fit_memory(&self, database_bytes: usize) {
         let node = &self.node;
-        node.transport.set_queue_bytes_max(node.memory.limit.scale(transport::Config::QUEUE_BYTES_MAX));
+        node.memory.measure();
+        node.transport.set_queue_bytes_max(node.memory.limit.plan().peer_queue);
         if let Some(databases) = self.databases.as_ref().filter(|_| !node.shared.has_failed()) {
             databases.set_memory_bytes(database_bytes);
             node.state.load_full().store.set_memory_bytes(database_bytes);

@@ -1,6 +1,6 @@
 //! Small additions to the standard library: a replaceable clock, errors with their causes, messages of panics, Go's
 //! duration format, durable and paced file writes, text in any Unicode encoding, batched wakeups of tasks, and the
-//! memory limit of a container.
+//! memory limit of a container, with the plan that divides it.
 //!
 //! Code that reads the time gets an `Arc<dyn Clock>`, so that tests can control it.
 
@@ -27,6 +27,7 @@ pub use error_chain::error_chain;
 pub use fs::{sync_path, write_atomic};
 pub use future::BoxFuture;
 pub use local_waker::LocalWaker;
+pub use memory::plan::{MemoryFlags, MemoryPlan};
 pub use memory::{MemoryGauge, MemoryLimit, available_machine_bytes};
 pub use panic::panic_text;
 pub use shell::shell_quote;

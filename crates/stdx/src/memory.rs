@@ -1,5 +1,7 @@
 //! The memory limit of this process, as set by a container or by systemd, and how much of it is in use.
 
+pub(crate) mod plan;
+
 use std::cell::Cell;
 use std::fs;
 use std::io::ErrorKind;
@@ -7,8 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock};
 
-/// The default sizes of caches and queues are made for this much memory.
-const DEFAULT_BUDGETS_BYTES: u64 = 1 << 30;
+use plan::{DEFAULT_LIMIT_BYTES, MemoryPlan};
 
 type ReadFile<'a> = &'a dyn Fn(&Path) -> Option<String>;
 
@@ -62,15 +63,21 @@ impl MemoryLimit {
         }
     }
 
+    /// [`MemoryPlan::for_limit`] for its current value.
+    #[inline]
+    pub fn plan(self) -> MemoryPlan {
+        MemoryPlan::for_limit(self.bytes())
+    }
+
     /// The size of a cache or queue whose default is `bytes`. Below 1 GiB, it shrinks in proportion to the limit.
     pub fn scale(self, bytes: usize) -> usize {
-        let limit = self.bytes().unwrap_or(u64::MAX).min(DEFAULT_BUDGETS_BYTES);
-        (bytes as u128 * u128::from(limit) / u128::from(DEFAULT_BUDGETS_BYTES)) as usize
+        let limit = self.bytes().unwrap_or(u64::MAX).min(DEFAULT_LIMIT_BYTES as u64);
+        (bytes as u128 * u128::from(limit) / DEFAULT_LIMIT_BYTES as u128) as usize
     }
 
     /// What the limit has beyond the memory that the default sizes are made for, in bytes.
     pub fn surplus_bytes(self) -> u64 {
-        self.bytes().unwrap_or(0).saturating_sub(DEFAULT_BUDGETS_BYTES)
+        self.bytes().unwrap_or(0).saturating_sub(DEFAULT_LIMIT_BYTES as u64)
     }
 }
 
@@ -96,7 +103,7 @@ impl MemoryGauge {
     /// The memory that the machine has available beyond what the default sizes are made for. Zero if there may be a limit.
     pub fn spare_machine_bytes(&self) -> u64 {
         let available = self.limit.bytes().is_none().then(available_machine_bytes).flatten().unwrap_or(0);
-        available.saturating_sub(DEFAULT_BUDGETS_BYTES)
+        available.saturating_sub(DEFAULT_LIMIT_BYTES as u64)
     }
 
     /// The memory that the machine has available. The limit of a hidden parent cgroup may be lower.
@@ -168,7 +175,7 @@ fn detect_limit(read: ReadFile<'_>) -> MemoryLimit {
 
 fn lowest_limit(cgroups: &[LimitedCgroup], read: ReadFile<'_>) -> Option<u64> {
     // A larger machine is shared with programs that nothing is known about.
-    let small_machine = || machine_bytes(read).filter(|bytes| *bytes < DEFAULT_BUDGETS_BYTES);
+    let small_machine = || machine_bytes(read).filter(|bytes| *bytes < DEFAULT_LIMIT_BYTES as u64);
     cgroups.iter().map(|cgroup| cgroup.limit).min().or_else(small_machine)
 }
 

@@ -30,12 +30,6 @@ pub const HISTORY_EVENTS_MAX: u64 = 1000;
 
 /// The maximum size of keys and values in the history, in bytes. Above it, the oldest events are dropped.
 pub const HISTORY_BYTES_MAX: usize = 64 << 20;
-/// Besides what it shares with the tree, the history may use this fraction of the memory limit,
-const HISTORY_DIVISOR: usize = 16;
-/// and one row this fraction, because RocksDB copies it several times.
-const ROW_DIVISOR: usize = 32;
-/// With any limit, both can hold a few of the largest values.
-const BYTES_MIN: usize = 4 << 20;
 /// An almost full disk stores no history that is larger than this.
 const LOW_DISK_BYTES_MAX: usize = 1 << 20;
 
@@ -49,8 +43,7 @@ pub(crate) struct History {
     unshared_bytes: usize,
     /// The lengths of the values that were removed with their directory, by the index of the event that wrote them.
     removed_lengths: BTreeMap<u64, usize>,
-    /// The memory limit of the process.
-    limit_bytes: usize,
+    pub(crate) plan: stdx::MemoryPlan,
     pub(crate) is_disk_low: bool,
     /// The lowest index covered by the history; with no events, the index of the next event.
     oldest_index: u64,
@@ -94,7 +87,7 @@ impl History {
             total_bytes: 0,
             unshared_bytes: 0,
             removed_lengths: BTreeMap::new(),
-            limit_bytes: usize::MAX,
+            plan: stdx::MemoryPlan::default(),
             is_disk_low: false,
             oldest_index: 1,
             rows: VecDeque::new(),
@@ -110,7 +103,7 @@ impl History {
 
     /// Removes all events and their rows. The next event follows `index`.
     pub(crate) fn clear(&mut self, index: u64, rows: &mut RowWriter<'_, '_>) {
-        let empty = Self { limit_bytes: self.limit_bytes, ..Self::without_events_up_to_index(index) };
+        let empty = Self { plan: self.plan, ..Self::without_events_up_to_index(index) };
         for row in std::mem::replace(self, empty).rows {
             row.remove(rows);
         }
@@ -150,14 +143,12 @@ impl History {
         self.total_bytes += event_bytes(&event);
         self.unshared_bytes += unshared_bytes(&event);
         self.events.push_back(event);
-        self.fit_to_memory_limit(self.limit_bytes);
+        self.fit_to_plan();
     }
 
     /// Sets the memory limit of the process, and drops the oldest events that are too many for it.
-    pub(crate) fn fit_to_memory_limit(&mut self, limit_bytes: usize) {
-        self.limit_bytes = limit_bytes;
-        let unshared_max = (limit_bytes / HISTORY_DIVISOR).max(BYTES_MIN);
-        while (self.total_bytes > HISTORY_BYTES_MAX || self.unshared_bytes > unshared_max)
+    pub(crate) fn fit_to_plan(&mut self) {
+        while (self.total_bytes > HISTORY_BYTES_MAX || self.unshared_bytes > self.plan.v2_history)
             && let Some(first) = self.events.front()
         {
             self.oldest_index = self.oldest_index.max(first.index + 1);
@@ -251,7 +242,7 @@ impl History {
 
     /// Drops the oldest events, if the values that the next row has to store for them are too large.
     fn evict_until_row_fits(&mut self, kept: &mut [RemovedFileValue]) {
-        let mut bytes_left = (self.limit_bytes / ROW_DIVISOR).max(BYTES_MIN);
+        let mut bytes_left = self.plan.v2_history_row;
         kept.sort_unstable_by_key(|(index, _)| *index);
         let mut kept = kept.iter().rev().peekable();
         for event in self.events.iter().rev() {

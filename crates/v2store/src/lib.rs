@@ -104,7 +104,9 @@ impl V2Store {
 
     /// Fits the event history to a process that may use `limit_bytes` of memory. It then keeps fewer events with large values.
     pub fn limit_history(&self, limit_bytes: usize) {
-        self.keyspace.write().history_mut().fit_to_memory_limit(limit_bytes);
+        let mut keyspace = self.keyspace.write();
+        keyspace.history_mut().plan = stdx::MemoryPlan::for_limit(Some(limit_bytes as u64));
+        keyspace.history_mut().fit_to_plan();
     }
 
     /// While the disk is almost full, a large event history is kept only in memory, so a restart loses it.

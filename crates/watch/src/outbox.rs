@@ -18,9 +18,7 @@ use crate::{Limits, StallTimer, StoredEvents};
 /// The size of a reply without its events.
 const REPLY_BYTES: usize = size_of::<Reply>();
 
-/// While all streams together hold this many bytes of events, each gets more only below [`FAIR_SHARE_BYTES`].
-const TOTAL_BYTES_MAX: usize = 64 << 20;
-/// A stream that holds less is not added to the total, which all threads share.
+/// A stream that holds less always gets more. It is not added to the total, which all threads share.
 const FAIR_SHARE_BYTES: usize = 256 << 10;
 
 /// The bytes of events that all streams hold.
@@ -149,7 +147,7 @@ struct MemoryUsage {
 impl MemoryUsage {
     fn exceeds_fair_share(&self, total: &SharedByteCounter) -> bool {
         self.waiting + self.taken >= FAIR_SHARE_BYTES
-            && total.bytes.load(Ordering::Relaxed) >= total.limit.scale(TOTAL_BYTES_MAX)
+            && total.bytes.load(Ordering::Relaxed) >= total.limit.plan().watch_outboxes
     }
 
     fn add(&mut self, bytes: usize, total: &SharedByteCounter) {

@@ -26,8 +26,6 @@ use tokio::time::{Instant, Sleep, sleep};
 const UNSENT_BYTES_MAX: usize = 256 << 10;
 /// It checks that only between segments of up to this size.
 const SEGMENT_BYTES: usize = 64 << 10;
-/// The budget is this fraction of the memory limit.
-const BUDGET_DIVISOR: u64 = 16;
 /// What any socket may write at once.
 const FREE_BYTES: usize = 4 << 10;
 /// What a blocked socket may hold besides its loan. The kernel calls it writable while less than half of its limit is unsent.
@@ -66,13 +64,12 @@ impl SendBudget {
         Arc::new(Self { limit, sockets: AtomicUsize::new(0), used_bytes: AtomicUsize::new(0), stalled })
     }
 
-    /// The encrypted bytes that may wait for one socket: the default of rustls, or in a small container one record.
     pub(crate) fn tls_buffer_bytes(&self) -> usize {
-        self.limit.scale(64 << 10).max(16 << 10)
+        self.limit.plan().tls_buffer
     }
 
     fn bytes(&self) -> usize {
-        (self.limit.bytes().unwrap_or(u64::MAX) / BUDGET_DIVISOR) as usize
+        self.limit.plan().socket_buffers
     }
 }
 
@@ -276,10 +273,7 @@ mod tests {
     }
 
     fn budget_of(bytes: u64) -> Arc<SendBudget> {
-        SendBudget::new(
-            MemoryLimit::new(bytes * BUDGET_DIVISOR),
-            telemetry::Registry::new().counter("stalled", "", &[]),
-        )
+        SendBudget::new(MemoryLimit::new(bytes * 16), telemetry::Registry::new().counter("stalled", "", &[]))
     }
 
     #[tokio::test(start_paused = true)]

@@ -4,16 +4,8 @@
 use std::collections::VecDeque;
 
 use raft::eraftpb::Entry;
-use stdx::MemoryLimit;
+use stdx::{MemoryLimit, MemoryPlan};
 
-/// A member accepts no more entries while this many bytes of committed entries are not applied, so that its memory
-/// use is bounded even if the other members are faster.
-const UNAPPLIED_BYTES_MAX: usize = 64 << 20;
-/// A follower accepts no more entries while this many bytes wait for its disk. The leader's window does not limit them,
-/// because each response to a heartbeat opens it for another message.
-const UNPERSISTED_BYTES_MAX: usize = 24 << 20;
-/// With little memory, both still hold what a leader has not committed, so that a follower that keeps up rejects nothing.
-const PENDING_BYTES_MIN: usize = 4 << 20;
 /// What an entry takes in the WAL beside its content, at most.
 const ENTRY_OVERHEAD_BYTES: usize = 128;
 
@@ -30,10 +22,6 @@ impl PendingBatches {
         let bytes = entries.iter().map(|entry| entry.data.len() + entry.context.len()).sum();
         self.batches.push_back((number, bytes));
         self.bytes += bytes;
-    }
-
-    fn exceeds(&self, default_bytes: usize, limit: MemoryLimit) -> bool {
-        self.bytes > PENDING_BYTES_MIN && self.bytes > limit.scale(default_bytes)
     }
 
     fn remove_up_to(&mut self, done: u64) {
@@ -55,6 +43,7 @@ pub(crate) struct Backpressure {
     // Bytes of entries that are accepted although it is.
     allowance: usize,
     pub(crate) memory_limit: MemoryLimit,
+    pub(crate) plan: MemoryPlan,
 }
 
 impl Backpressure {
@@ -101,7 +90,8 @@ impl Backpressure {
 
     /// Whether a message with these entries from the leader is accepted. On a full disk, they use up the allowance.
     pub(crate) fn admit_entries(&mut self, entries: &[Entry]) -> bool {
-        if self.is_apply_lagging() || self.unpersisted.exceeds(UNPERSISTED_BYTES_MAX, self.memory_limit) {
+        // The leader's window does not limit what waits for the disk, because each response to a heartbeat opens it again.
+        if self.is_apply_lagging() || self.unpersisted.bytes > self.plan.unpersisted_entries {
             return false;
         }
         if self.disk_full {
@@ -115,7 +105,7 @@ impl Backpressure {
 
     /// Whether too much is committed and not applied.
     pub(crate) fn is_apply_lagging(&self) -> bool {
-        self.unapplied.exceeds(UNAPPLIED_BYTES_MAX, self.memory_limit)
+        self.unapplied.bytes > self.plan.unapplied_entries
     }
 
     /// Whether this member should not be the leader if another one can.

@@ -40,14 +40,8 @@ use crate::snapshot::{SnapshotMeta, SnapshotOffer, SnapshotSource, conf_state};
 use crate::status::Role;
 use crate::storage::{LogError, RaftStorage, wal_entry_kind};
 
-/// The maximum size of the committed entries in one output.
-const COMMITTED_BYTES_MAX: u64 = 8 << 20;
-/// The maximum size of a message with entries (unless a single entry is larger).
-const MESSAGE_BYTES_MAX: u64 = 512 << 10;
 /// The maximum number of messages with entries in flight per follower: with the size above, 16 MiB.
 const MESSAGES_IN_FLIGHT_MAX: usize = 32;
-/// A leader accepts no more proposals while this many bytes of its entries are not committed.
-pub(crate) const UNCOMMITTED_BYTES_MAX: usize = 32 << 20;
 /// Requests that have waited for this many election timeouts are dropped: their clients have given up.
 const REQUEST_TIMEOUT_ELECTIONS: u64 = 10;
 
@@ -251,10 +245,10 @@ impl<W, R> Replica<W, R> {
 
     /// Scales the entries that are kept in memory, and those that may wait for the disk, a majority or the state machine.
     pub fn set_memory_limit(&mut self, limit: stdx::MemoryLimit) {
-        self.backpressure.memory_limit = limit;
-        let scale = |bytes: u64| limit.scale(bytes as usize) as u64;
-        self.node.raft.max_msg_size = scale(MESSAGE_BYTES_MAX);
-        self.node.raft.set_max_committed_size_per_ready(scale(COMMITTED_BYTES_MAX));
+        let plan = limit.plan();
+        (self.backpressure.memory_limit, self.backpressure.plan) = (limit, plan);
+        self.node.raft.max_msg_size = plan.peer_message as u64;
+        self.node.raft.set_max_committed_size_per_ready(plan.committed_batch as u64);
     }
 
     /// A tick has passed.
@@ -429,7 +423,11 @@ impl<W, R> Replica<W, R> {
         self.backpressure.record_applied(index);
         self.resume_pending_transfer();
         let has_no_peers = self.node.raft.prs().iter().nth(1).is_none();
-        self.node.mut_store().trim_cache(index.min(on_disk), has_no_peers, self.backpressure.memory_limit);
+        self.node.mut_store().trim_cache(
+            index.min(on_disk),
+            has_no_peers,
+            self.backpressure.plan.cached_entries,
+        );
     }
 
     /// The state machine has accepted a membership change, which now takes effect.
@@ -672,15 +670,15 @@ fn raft_config(config: &ReplicaConfig) -> Config {
         min_election_tick: NEVER_TICKS,
         max_election_tick: NEVER_TICKS + 1,
         applied: config.applied.0,
-        max_size_per_msg: MESSAGE_BYTES_MAX,
+        max_size_per_msg: stdx::MemoryPlan::default().peer_message as u64,
         max_inflight_msgs: MESSAGES_IN_FLIGHT_MAX,
         check_quorum: true,
         pre_vote: true,
         read_only_option: ReadOnlyOption::Safe,
         // Batching would join everything that a lagging member is sent in one step, up to 16 MiB, into one message.
         batch_append: false,
-        max_uncommitted_size: UNCOMMITTED_BYTES_MAX as u64,
-        max_committed_size_per_ready: COMMITTED_BYTES_MAX,
+        max_uncommitted_size: stdx::MemoryPlan::default().uncommitted_entries as u64,
+        max_committed_size_per_ready: stdx::MemoryPlan::default().committed_batch as u64,
         ..Config::default()
     }
 }

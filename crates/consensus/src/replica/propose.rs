@@ -9,8 +9,8 @@ use crate::entry_context;
 use crate::entry_context::ForwardedProposalRange;
 use crate::message::{Envelope, ForwardedProposals, MessageBody, ProposalRefusal, to_member_change};
 use crate::proposal::{MemberChange, Proposal, ProposalKind, ProposeError};
+use crate::replica::Replica;
 use crate::replica::proposal_queue::{EntryBuilder, PendingProposal, Proposer, forward_rejection_messages};
-use crate::replica::{Replica, UNCOMMITTED_BYTES_MAX};
 
 /// The maximum size of an entry with several proposals, and of its effect, so that a large batch blocks neither the log
 /// nor the state machine.
@@ -67,7 +67,7 @@ impl<W, R> Replica<W, R> {
 
     fn fits_uncommitted_limit(&self, bytes: usize) -> bool {
         let uncommitted = self.node.raft.uncommitted_size();
-        uncommitted == 0 || uncommitted + bytes <= self.backpressure.memory_limit.scale(UNCOMMITTED_BYTES_MAX)
+        uncommitted == 0 || uncommitted + bytes <= self.backpressure.plan.uncommitted_entries
     }
 
     fn propose_pending(&mut self) {

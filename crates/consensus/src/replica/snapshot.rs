@@ -164,8 +164,11 @@ impl<W, R> Replica<W, R> {
 
     /// Accepts the result of a read.
     pub fn on_entries_fetched(&mut self, fetched: FetchedEntries) {
-        let (error, waiting) =
-            self.node.mut_store().async_reads.store_fetched_entries(fetched, self.backpressure.memory_limit);
+        let (error, waiting) = self
+            .node
+            .mut_store()
+            .async_reads
+            .store_fetched_entries(fetched, self.backpressure.plan.cached_log_reads);
         if let Some(error) = error {
             self.set_fatal_error(error);
         }

@@ -12,10 +12,6 @@ use crate::storage::{LogError, entry_from_wal, limit_entries_by_size};
 
 /// The maximum size of one read: enough for a few messages.
 const FETCH_BYTES_MAX: u64 = 2 << 20;
-/// The number of reads that are cached. Several lagging members can be at different positions in the log.
-const BLOCKS_MAX: usize = 6;
-/// The same with the smallest memory limit.
-const BLOCKS_MIN: usize = 2;
 /// The maximum number of requests that wait for the same read. Others are repeated with the next heartbeat.
 const WAITERS_MAX: usize = 8;
 
@@ -79,13 +75,13 @@ impl AsyncLogReads {
     pub(crate) fn store_fetched_entries(
         &mut self,
         fetched: FetchedEntries,
-        limit: stdx::MemoryLimit,
+        reads_max: usize,
     ) -> (Option<LogError>, Vec<GetEntriesContext>) {
         let FetchedEntries { low, generation, entries } = fetched;
         let error = match entries {
             Ok(entries) if generation == self.generation => {
                 self.fetched_batches.push_front(entries);
-                self.fetched_batches.truncate(limit.scale(BLOCKS_MAX).max(BLOCKS_MIN));
+                self.fetched_batches.truncate(reads_max);
                 None
             }
             // Replaced or released in the meantime: raft requests them again, and gets the appropriate error.

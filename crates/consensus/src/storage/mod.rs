@@ -15,9 +15,7 @@ use wal::{ReadError, WalReader};
 use crate::snapshot::SnapshotSource;
 use crate::storage::fetch::AsyncLogReads;
 
-/// The maximum size of applied entries that stay in memory, because raft may need them for peers that are behind.
-const CACHE_BYTES_MAX: usize = 16 << 20;
-/// The same without any peers.
+/// The maximum size of applied entries that stay in memory if no peer can need them.
 const CACHE_BYTES_MAX_NO_PEERS: usize = 256 << 10;
 
 /// The WAL and the database do not fit together, or cannot be read.
@@ -139,8 +137,8 @@ impl RaftStorage {
     }
 
     /// Removes applied entries that are on disk from memory, oldest first, down to the limit.
-    pub(crate) fn trim_cache(&mut self, applied: u64, has_no_peers: bool, limit: stdx::MemoryLimit) {
-        let bytes_max = if has_no_peers { CACHE_BYTES_MAX_NO_PEERS } else { limit.scale(CACHE_BYTES_MAX) };
+    pub(crate) fn trim_cache(&mut self, applied: u64, has_no_peers: bool, bytes_max: usize) {
+        let bytes_max = if has_no_peers { CACHE_BYTES_MAX_NO_PEERS } else { bytes_max };
         while self.cache_bytes > bytes_max && self.cache.front().is_some_and(|entry| entry.index <= applied) {
             if let Some(entry) = self.cache.pop_front() {
                 self.cache_bytes -= entry_memory_bytes(&entry);

@@ -15,11 +15,6 @@ use crate::runtime::listen::Port;
 use crate::runtime::rlimit;
 use crate::runtime::workers::Workers;
 
-/// Maximum number of threads for client connections. There is one per core.
-const WORKERS_MAX: usize = 8;
-/// Each has its own pages of the allocator, so a member gets more than two only with this much of its memory limit for each.
-const WORKER_BYTES: u64 = 64 << 20;
-
 /// See the module documentation.
 pub(crate) struct ClientPorts {
     /// The one for clients, and one for monitors, so that clients cannot use up their memory for responses.
@@ -39,9 +34,7 @@ impl ClientPorts {
         options: &server::StartOptions,
     ) -> std::io::Result<Self> {
         let &MemberConfig { base: ref config, has_console, memory_limit, .. } = member_config;
-        let fitting = memory_limit.bytes().map_or(WORKERS_MAX, |bytes| (bytes / WORKER_BYTES) as usize);
-        let workers =
-            thread::available_parallelism().map_or(2, usize::from).min(fitting.clamp(2, WORKERS_MAX));
+        let workers = thread::available_parallelism().map_or(2, usize::from).min(memory_limit.plan().workers);
         let workers = Workers::start((0..workers).map(|number| format!("worker-{number}")))?;
         let (limits, is_open) = (config.gateway_limits, watch::Sender::new(false));
         let files = rlimit::client_connections_max();

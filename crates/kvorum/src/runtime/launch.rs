@@ -349,7 +349,8 @@ fn start_options(config: &MemberConfig) -> Result<server::StartOptions, LaunchFa
     options.backup_access = config.startup.backup_access.clone();
     (options.auto_rejoin, options.auto_replace) = (config.admits_new_names, config.startup.rejoins);
     (options.memory_limit, options.shrinks_caches) = (config.memory_limit, config.shrinks_caches);
-    options.allows_large_v2_listings = config.budgets.is_some_and(|budgets| !budgets.are_responses_fixed);
+    options.allows_large_v2_listings =
+        config.budgets.is_some_and(|budgets| budgets.flags.responses.is_none());
     options.level_max = config.level_max;
     options.waives_v2_root = config.waives_v2_root;
     options.allows_growth = config.allows_growth;

@@ -36,6 +36,8 @@ use crate::config::{Config, StartOptions};
 use crate::lease::forward::LeaseForwarder;
 use crate::lease::lessor::LeaderLeases;
 use crate::member::Member;
+use crate::memory::cache_sizer::CacheSizer;
+use crate::memory::{MemoryState, wait_until_rows_fit_at_start};
 use crate::metrics::{LeaseMetrics, Metrics, set_info_gauges};
 use crate::node::Node;
 use crate::raft::applier::{Applier, ApplyContext};
@@ -47,7 +49,6 @@ use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::service::join::JoinHandler;
 use crate::service::peer::PeerApiHandler;
 use crate::state::lock_service::LockServiceState;
-use crate::state::memory::{MemoryState, wait_until_rows_fit_at_start};
 use crate::state::peer_registry::PeerRegistry;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 use crate::state::space::SpaceBudget;
@@ -57,7 +58,6 @@ use crate::storage::databases::DatabaseGenerations;
 use crate::storage::directory_guard::DirectoryGuard;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::storage::load;
-use crate::tasks::cache_sizer::CacheSizer;
 use crate::tasks::defragment::Defragmenter;
 use crate::tasks::disk_monitor::DiskMonitor;
 use crate::tasks::gc::{CompactionMetrics, GcComponents};
@@ -649,7 +649,7 @@ fn peer_config(
         version: api::version::SERVER.to_owned(),
         peer_urls: machine.members().get(id).map(|member| member.peer_urls).unwrap_or_default(),
         heartbeat: config.heartbeat,
-        queue_bytes_max: options.memory_limit.scale(transport::Config::QUEUE_BYTES_MAX),
+        queue_bytes_max: options.memory_limit.plan().peer_queue,
         tls: config.peer_tls.clone(),
     }
 }

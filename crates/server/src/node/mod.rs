@@ -18,10 +18,10 @@ use types::{Author, MemberHealth, MemberId, MemberSite, MembershipError, SiteSur
 use crate::auth::authenticator::Authenticator;
 use crate::lease::forward::LeaseForwarder;
 use crate::lease::lessor::LeaderLeases;
+use crate::memory::MemoryState;
 use crate::raft::content_hash::ContentHashes;
 use crate::state::events::EventLog;
 use crate::state::in_flight::InFlightRequests;
-use crate::state::memory::MemoryState;
 use crate::state::peer_registry::PeerRegistry;
 use crate::state::read_batch::ReadBatcher;
 use crate::state::replicated::ReplicatedStateCell;

@@ -26,13 +26,13 @@ use types::{Alarm, AlarmKind, AuthOutcome, MemberId};
 
 use crate::auth::authenticator::Authenticator;
 use crate::lease::lessor::LeaderLeases;
+use crate::memory::{ApplyCanceled, MemoryState};
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::metrics::operations::{OperationCounters, rejected_v2_actions};
 use crate::raft::background_job::BackgroundJob;
 use crate::raft::content_hash::ContentHashes;
 use crate::raft::messages::RaftSender;
 use crate::raft::snapshot_recv::SnapshotFetcher;
-use crate::state::memory::{ApplyCanceled, MemoryState};
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 use crate::state::space::SpaceBudget;
 use crate::state::status::{SharedStatus, StopCause};

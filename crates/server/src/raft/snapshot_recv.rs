@@ -18,9 +18,9 @@ use tokio::sync::watch;
 use transport::Transport;
 use types::{ClusterId, Index};
 
+use crate::memory::MemoryState;
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::raft::peer_version::query_peer_version;
-use crate::state::memory::MemoryState;
 use crate::state::status::SharedStatus;
 use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::{DatabaseGenerations, PreparedDatabase};

@@ -13,9 +13,9 @@ use mvcc::{Mvcc, ReadError};
 use types::{MemberId, Txn, TxnOp};
 
 use crate::member::Member;
+use crate::memory::read_cost::{ReadCost, RequestRangeQueries};
+use crate::memory::responses;
 use crate::node::Node;
-use crate::service::memory_guard;
-use crate::service::read_cost::{ReadCost, RequestRangeQueries};
 use crate::state::replicated::ReplicatedState;
 
 /// Reads of at most this many keys and bytes run on the caller's thread, if they need no disk. Others would delay its
@@ -28,8 +28,7 @@ const READ_KEYS_MAX: u64 = 4096;
 const RETRY_GROWTH_FACTOR: usize = 4;
 /// A write counts for at least this many bytes, which limits their number.
 const WRITE_BYTES_MIN: usize = 1 << 10;
-/// While the backlog is below this fraction of its limit, it has capacity for this many bytes of responses to writes.
-const UNRESERVED_BYTES_MAX: usize = 160 << 20;
+/// While the backlog is below this fraction of its limit, it has capacity for the responses to writes of a single key.
 const UNRESERVED_BACKLOG_FRACTION: usize = 8;
 
 /// A read whose last argument limits its response, in bytes.
@@ -173,7 +172,7 @@ impl Member {
             if reserves {
                 Box::pin(reserve_response_memory(bytes_max)).await?;
                 // Only now, because the responses that it has waited for have returned their memory.
-                claim = memory_guard::claim_response_memory(&self.node.memory, cost);
+                claim = responses::claim_response_memory(&self.node.memory, cost);
             }
             if let Some(claim) = &claim {
                 response_max = response_max.min(claim.response_bytes_max);
@@ -213,8 +212,7 @@ impl Member {
         // Kubernetes sends every update with a read for the case that it fails. An estimate would read that value too.
         let has_capacity = |request: &Request| {
             self.node.in_flight.write_count()
-                < self.node.memory.limit.scale(UNRESERVED_BYTES_MAX)
-                    / self.settings.limits.request_bytes_max.max(1)
+                < self.node.memory.plan().unreserved_responses / self.settings.limits.request_bytes_max.max(1)
                 && !request.scheduler().is_backlog_above(UNRESERVED_BACKLOG_FRACTION)
         };
         if rows.is_empty() || rows.is_single_key() && Request::with_current(has_capacity) != Some(false) {
@@ -222,13 +220,13 @@ impl Member {
         }
         let cost = Box::pin(read_cached_or_blocking(&self.node, &rows, ReadCost::for_queries)).await?;
         if matches!(command, Command::DeleteRange(_)) {
-            memory_guard::check_previous_values_fit(&self.node, cost)?;
+            responses::check_previous_values_fit(&self.node.memory, cost)?;
         } else if let Command::Txn(txn) = command
             && self.node.memory.limit.bytes().is_some()
         {
             let cost =
                 Box::pin(read_cached_or_blocking(&self.node, txn, ReadCost::for_deleting_branches)).await?;
-            memory_guard::check_previous_values_fit(&self.node, cost)?;
+            responses::check_previous_values_fit(&self.node.memory, cost)?;
         }
         Box::pin(reserve_response_memory(cost.bytes.min(apply::ROWS_BYTES_MAX))).await
     }

@@ -9,8 +9,8 @@ use store::Store;
 use types::v2::Write;
 use types::{KeyRange, RangeQuery, SPILL_LEVEL, Txn, TxnOp};
 
+use crate::memory::responses::{GUARDED_BYTES_MIN, free_bytes};
 use crate::node::Node;
-use crate::service::memory_guard::{GUARDED_BYTES_MIN, free_bytes};
 use crate::state::replicated::ReplicatedState;
 
 /// What each of the two rows takes besides its key.

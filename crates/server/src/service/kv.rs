@@ -15,19 +15,14 @@ use types::{
 
 use crate::auth::authenticator::{AUTH_ATTEMPTS_MAX, auth_error};
 use crate::member::Member;
+use crate::memory::read_cost::{ReadCost, range_reply_bytes, txn_reply_bytes};
 use crate::service::admission_control::{
     first_txn_key, read_blocking, read_cached_or_blocking, set_request_key_prefix,
 };
 use crate::service::error::{map_command_error, unexpected_outcome};
-use crate::service::read_cost::{ReadCost, range_reply_bytes, txn_reply_bytes};
 use crate::state::replicated::ReplicatedState;
 
-/// A range with a limit returns fewer pairs than that, if they have more bytes than this. Kubernetes reads all objects of a
-/// kind in pages of 10,000, and could never load them if a page was refused.
-const PAGE_BYTES_MAX: usize = 128 << 20;
-/// With a memory limit, a page is no larger than the queue for the largest responses, down to this size.
-const PAGE_BYTES_MIN: usize = 4 << 20;
-/// The size of a page if even that is not free.
+/// The size of a page if that of the memory plan is not free.
 const SHORT_PAGE_BYTES: usize = 1 << 20;
 
 fn read_range(
@@ -58,9 +53,8 @@ impl Member {
         self.metrics.operations.count_range();
         let began =
             if consistency == Consistency::Serializable { timer.start_time() } else { Instant::now() };
-        let page_bytes =
-            (self.node.memory.limit.scale(2 * PAGE_BYTES_MAX) * self.node.memory.working_percent() / 100)
-                .clamp(PAGE_BYTES_MIN, PAGE_BYTES_MAX);
+        // Kubernetes reads all objects of a kind in pages of 10,000, and could never load them if a page was refused.
+        let page_bytes = self.node.memory.plan().page;
         // The client of a sorted or filtered range may not ask for the rest, so its page is only shortened if it does not fit.
         let is_plain = query.target == SortTarget::Key
             && query.order != SortOrder::Descend

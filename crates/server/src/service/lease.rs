@@ -12,11 +12,11 @@ use types::{LeaseId, MemberId};
 use crate::lease::forward::FORWARDED_IDS_MAX;
 use crate::lease::lessor::{LeaseQuery, MISSING, RETRY};
 use crate::member::Member;
+use crate::memory::read_cost::ReadCost;
+use crate::memory::responses;
 use crate::node::lease::answer_as_leader;
 use crate::service::admission_control::reserve_response_memory;
 use crate::service::error::{map_command_error, unexpected_outcome};
-use crate::service::memory_guard;
-use crate::service::read_cost::ReadCost;
 
 /// The pause before asking again if the leader had no answer yet.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -124,7 +124,7 @@ impl Member {
         let bytes = 2 * self.node.state.load().leases.keys_memory_bytes(id);
         reserve_response_memory(bytes).await?;
         let claim =
-            memory_guard::claim_response_memory(&self.node.memory, ReadCost { bytes, ..ReadCost::default() });
+            responses::claim_response_memory(&self.node.memory, ReadCost { bytes, ..ReadCost::default() });
         if claim.as_ref().is_some_and(|claim| bytes > claim.response_bytes_max) {
             return Err(ApiError::Unsent);
         }

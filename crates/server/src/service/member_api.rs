@@ -228,7 +228,7 @@ implement_calls! {
         fn allows_large_v2_listings() -> bool = member.node.memory.allows_large_v2_listings;
         fn spare_key_memory_bytes() -> Option<isize> = member.node.memory.spare_bytes(&member.node.state.load());
         fn unreleased_key_memory_bytes() -> usize = member.node.memory.fragmented_bytes();
-        fn working_memory_percent() -> usize = member.node.memory.working_percent();
+        fn working_memory_percent() -> usize = member.node.memory.plan().queue_percent;
         fn unavailable_reason() -> Option<&str> = member.node.shared.lost_directory();
         fn is_cut_off() -> bool = member.node.shared.is_cut_off();
         fn requires_v2_root() -> bool = member.node.requires_v2_root();

@@ -13,11 +13,11 @@ use types::{KeyRange, KeyValue, RangeQuery, RangeReply, Revision, SortOrder, Sor
 
 use crate::auth::authenticator::auth_error;
 use crate::member::Member;
+use crate::memory::read_cost::ReadCost;
 use crate::node::Node;
 use crate::service::admission_control::{
     blocking_read_queue, queue_full_error, read_blocking, read_cached_or_blocking, set_request_key_prefix,
 };
-use crate::service::read_cost::ReadCost;
 
 /// A chunk ends with the pair that reaches this size, in bytes.
 const CHUNK_BYTES_MAX: usize = 512 << 10;

@@ -11,7 +11,7 @@ use types::v2::Timestamp;
 use types::{Index, MemberId, V2Sizes, V2SizesQuery};
 
 use crate::member::Member;
-use crate::service::read_cost::ReadCost;
+use crate::memory::read_cost::ReadCost;
 use crate::state::replicated::ReplicatedState;
 
 impl Member {

@@ -9,13 +9,13 @@ use types::v2::{Event, Expiry, Get, Page, V2Error, Watch, Write};
 use v2store::{ListingSize, V2Store};
 
 use crate::member::Member;
+use crate::memory::read_cost::ReadCost;
+use crate::memory::responses::claim_response_memory;
 use crate::service::admission_control::{
     INLINE_BYTES_MAX, read_blocking, reserve_response_memory, try_reserve_response_memory,
 };
 use crate::service::error::{map_command_error, unexpected_outcome};
 use crate::service::growth::grows_v2_tree;
-use crate::service::memory_guard::claim_response_memory;
-use crate::service::read_cost::ReadCost;
 
 /// What a read has found, and whether children follow its page.
 pub(crate) type V2ReadResult = Result<(Event, bool), V2Error>;

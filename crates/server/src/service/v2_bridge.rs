@@ -8,10 +8,10 @@ use command::{Command, Effect, V2BridgeWriteResult};
 use types::v2::{Get, Page, Timestamp, Write};
 
 use crate::member::Member;
+use crate::memory::read_cost::ReadCost;
 use crate::service::admission_control::try_reserve_response_memory;
 use crate::service::error::{map_command_error, unexpected_outcome};
 use crate::service::lease::random_lease_id;
-use crate::service::read_cost::ReadCost;
 use crate::service::v2::{V2ReadResult, v2_response_bytes};
 use crate::state::replicated::ReplicatedState;
 use crate::watch::v2_bridge::V2Bridge;

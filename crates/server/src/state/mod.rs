@@ -3,7 +3,6 @@
 pub(crate) mod events;
 pub(crate) mod in_flight;
 pub(crate) mod lock_service;
-pub(crate) mod memory;
 pub(crate) mod peer_registry;
 pub(crate) mod read_batch;
 pub(crate) mod replicated;

@@ -11,13 +11,13 @@ use store::Store;
 use telemetry::Histogram;
 use types::{Index, Revision};
 
+use crate::memory::cache_sizer::CacheSizer;
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::node::Node;
 use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::state::replicated::ReplicatedState;
 use crate::state::stop_signal::StopSignal;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
-use crate::tasks::cache_sizer::CacheSizer;
 use crate::tasks::defragment::{DEAD_BYTES_MIN, Defragmenter};
 use crate::tasks::disk_monitor::defers_flushes;
 use crate::tasks::quota::SpaceMonitor;
@@ -150,7 +150,7 @@ impl GarbageCollector<'_> {
             self.active = (applied, Instant::now());
         }
         if let Some(sizer) = &mut self.components.cache_sizer {
-            sizer.resize_if_due(&replicated, self.node.memory.working_percent());
+            sizer.resize_if_due(&replicated, self.node.memory.plan().cache_percent);
         }
         // Whether a flush fits depends on it.
         self.components.space_monitor.check_if_due(self.node, &replicated);

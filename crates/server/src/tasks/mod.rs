@@ -1,7 +1,6 @@
 //! The background threads of a member.
 
 pub(crate) mod background;
-pub(crate) mod cache_sizer;
 pub(crate) mod control_file;
 pub(crate) mod corrupt_check;
 pub(crate) mod defragment;

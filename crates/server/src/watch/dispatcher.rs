@@ -23,8 +23,6 @@ use watch::{CloseReason, FetchedHistory, HistoryFetch, Hub, HubCounts, Limits, O
 use crate::state::status::SharedStatus;
 use crate::watch::v2::V2Watches;
 
-/// Queued changes, in bytes. If there are more, they are dropped, and watches get them from the history.
-const CHANGES_BYTES_MAX: usize = 32 << 20;
 /// Streams of all clients; more are rejected as too many requests. The gateway's limit for calls is lower, and also limits
 /// what one connection can take.
 const STREAMS_MAX: usize = 131_072;
@@ -40,21 +38,14 @@ const INLINE_DELIVERY_MAX: usize = 8;
 /// And only if the last batch took no longer than this.
 const INLINE_TIME_MAX: Duration = Duration::from_micros(40);
 
-/// The events of a revision are held at once, and shared by all streams, up to this size,
-const REVISION_BYTES_MAX: u64 = 64 << 20;
-/// and up to this fraction of the memory limit.
-const REVISION_DIVISOR: u64 = 128;
-/// So many streams read a piece of a larger revision at the same time.
+/// So many streams read a piece of a large revision at the same time.
 const STORED_READS_MAX: usize = 4;
 
 /// Gives the hub `limits`, scaled by the current memory limit.
 fn fit_to_memory(hub: &mut Hub, limits: Limits, memory: stdx::MemoryLimit) {
-    const PIECE_BYTES_MIN: usize = 64 << 10;
-    let [bytes_max, piece_bytes_max] =
-        [limits.bytes_max, limits.piece_bytes_max].map(|bytes| memory.scale(bytes).max(PIECE_BYTES_MIN));
-    let revision_bytes_max = REVISION_BYTES_MAX.min(memory.bytes().unwrap_or(u64::MAX) / REVISION_DIVISOR);
-    let watches_max = memory.scale(limits.watches_max);
-    hub.set_limits(Limits { bytes_max, piece_bytes_max, watches_max, ..limits }, revision_bytes_max as usize);
+    let plan = memory.plan();
+    let (bytes_max, piece_bytes_max, watches_max) = (plan.watch_outbox, plan.watch_piece, plan.watches);
+    hub.set_limits(Limits { bytes_max, piece_bytes_max, watches_max, ..limits }, plan.watch_revision);
 }
 
 /// A client's stream.
@@ -200,13 +191,14 @@ impl WatchDispatcher {
         let weight = |change: &Change| size_of::<Change>() + change.key().len() + change.value().len();
         let bytes = changes.list.iter().map(weight).sum();
         if self.changes_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes
-            <= self.memory_limit.scale(CHANGES_BYTES_MAX)
+            <= self.memory_limit.plan().watch_changes
             && !changes.are_spilled()
         {
             // The queue is closed when the member stops, and then all streams end.
             let _ = self.messages.push_no_wake(DispatcherMessage::Changes(changes, bytes));
             return;
         }
+        // Watches get these from the history.
         self.changes_bytes.fetch_sub(bytes, Ordering::Relaxed);
         if !self.lost.swap(true, Ordering::SeqCst) {
             let _ = self.messages.push_no_wake(DispatcherMessage::Lost);
@@ -256,7 +248,7 @@ impl WatchDispatcher {
 
     /// The used part of the allowed watches, or of the allowed streams if that is more.
     pub(crate) fn used_ratio(&self) -> f64 {
-        let (counts, watches_max) = (self.stats().counts, self.memory_limit.scale(self.limits.watches_max));
+        let (counts, watches_max) = (self.stats().counts, self.memory_limit.plan().watches);
         (counts.watches as f64 / watches_max as f64).max(counts.streams as f64 / STREAMS_MAX as f64)
     }
 

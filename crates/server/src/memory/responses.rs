@@ -4,12 +4,11 @@ use admission::QueueKind;
 use api::{ApiError, RefusalKind};
 use stdx::{MemoryGauge, MemoryLimit};
 
-use crate::node::Node;
-use crate::service::read_cost::ReadCost;
-use crate::state::memory::MemoryState;
+use crate::memory::MemoryState;
+use crate::memory::read_cost::ReadCost;
 
 /// Smaller requests are never refused, and the free memory is not read for them.
-pub(super) const GUARDED_BYTES_MIN: usize = 16 << 20;
+pub(crate) const GUARDED_BYTES_MIN: usize = 16 << 20;
 /// This much stays free for other requests and for the program's code.
 const RESERVE_BYTES: u64 = 16 << 20;
 /// What a key of a list needs while the response is built, besides its part of the response.
@@ -18,7 +17,7 @@ const LISTED_KEY_BYTES: usize = 200;
 const ENCODED_PAIR_BYTES: usize = 24;
 
 /// What the cgroup has free, less the reserve; `None` without a limit.
-pub(super) fn free_bytes() -> Option<usize> {
+pub(crate) fn free_bytes() -> Option<usize> {
     let limit = MemoryLimit::detect();
     let free = limit.bytes()? as f64 * (1.0 - MemoryGauge::new(limit).used_fraction()?);
     Some((free as u64).saturating_sub(RESERVE_BYTES) as usize)
@@ -41,7 +40,7 @@ impl Drop for ResponseClaim<'_> {
 /// `None` if the response needs no further limit.
 pub(crate) fn claim_response_memory(memory: &MemoryState, cost: ReadCost) -> Option<ResponseClaim<'_>> {
     let unguarded =
-        (GUARDED_BYTES_MIN * memory.working_percent() / 100).max(QueueKind::MEDIUM_RESPONSE_BYTES_MAX);
+        (GUARDED_BYTES_MIN * memory.plan().queue_percent / 100).max(QueueKind::MEDIUM_RESPONSE_BYTES_MAX);
     let free = (cost.bytes > unguarded).then(free_bytes).flatten()?;
     let mut claimed = memory.claimed_bytes.lock();
     let free = free.saturating_sub(*claimed).max(unguarded);
@@ -59,10 +58,10 @@ pub(crate) fn claim_response_memory(memory: &MemoryState, cost: ReadCost) -> Opt
 }
 
 /// Fails if the previous values of a deletion will not fit. Its caller would otherwise lose them.
-pub(crate) fn check_previous_values_fit(node: &Node, cost: ReadCost) -> Result<(), ApiError> {
+pub(crate) fn check_previous_values_fit(memory: &MemoryState, cost: ReadCost) -> Result<(), ApiError> {
     let bytes = cost.bytes.saturating_add((cost.keys as usize).saturating_mul(LISTED_KEY_BYTES));
-    let budget = apply::MemoryBudget::for_member(node.memory.limit.bytes());
-    match budget.response_memory_bytes(node.memory.resident_bytes()) {
+    let budget = apply::MemoryBudget::for_member(memory.limit.bytes());
+    match budget.response_memory_bytes(memory.resident_bytes()) {
         Some(free) if bytes > free => Err(RefusalKind::NoMemory.error(format!(
             "for the previous values: they need {} MiB, and {} MiB are free; nothing was deleted; \
              delete smaller ranges or without prev_kv, or raise the memory limit",

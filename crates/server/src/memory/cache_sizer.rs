@@ -78,11 +78,10 @@ impl CacheSizer {
         must_empty
     }
 
-    /// The caches keep twice the `working_percent` of queues, at most.
     pub(crate) fn resize_if_due(
         &mut self,
         ReplicatedState { mvcc, store, .. }: &ReplicatedState,
-        working_percent: usize,
+        percent_max: usize,
     ) {
         if self.checked.elapsed() < CHECK_INTERVAL {
             return;
@@ -107,7 +106,7 @@ impl CacheSizer {
         }
         store.set_extra_cache_bytes(blocks, values);
         // Also without a change, because a snapshot brings a database with caches of the full size.
-        mvcc.resize_caches(percent.min(2 * working_percent));
+        mvcc.resize_caches(percent.min(percent_max));
         self.percent = percent;
     }
 }

@@ -3,13 +3,18 @@
 //! All members have the same keys, leases and v2 nodes in memory. So each compares its own count with the capacity of the
 //! smallest voter, and needs no fresh figure from it.
 
+pub(crate) mod cache_sizer;
+pub(crate) mod read_cost;
+pub(crate) mod responses;
+
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use apply::MemoryBudget;
+use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
-use stdx::{MemoryGauge, MemoryLimit};
+use stdx::{MemoryFlags, MemoryGauge, MemoryLimit, MemoryPlan};
 use store::Store;
 use types::MemberId;
 
@@ -17,24 +22,8 @@ use crate::config::StartOptions;
 use crate::state::replicated::ReplicatedState;
 use crate::state::status::SharedStatus;
 
-/// The memory for the program's code, its threads, and what does not shrink with the limit.
-const BASE_BYTES: usize = 32 << 20;
-/// This fraction of the limit is kept for caches, queues and requests,
-const WORKING_DIVISOR: usize = 4;
-/// and this fraction of what it has beyond the size up to which those grow.
-const SURPLUS_DIVISOR: usize = 8;
-/// The capacity is at least this percentage of the limit, so that the warning always comes first.
-const CAPACITY_PERCENT_MIN: usize = 45;
-/// The percentage of their memory that queues keep, by the share of the capacity that is free.
-const WORKING_PERCENTS: [usize; 8] = [12, 12, 25, 37, 50, 62, 75, 100];
-/// Queues never need more free capacity than that of a limit of 1 GiB.
-const WORKING_BYTES_MAX: usize = 736 << 20;
 /// Fragmentation is measured again when the resident bytes pass a multiple of this.
 const MEASURE_STEP_BYTES: usize = 1 << 20;
-/// What is in use besides the resident bytes may be fragmentation above this percentage of the memory beyond the capacity.
-const USUAL_PERCENT: usize = 60;
-/// A snapshot is loaded beside a state that has never had more than this fraction of the capacity.
-const SECOND_STATE_DIVISOR: usize = 8;
 /// While rows cannot be flushed, or keys far exceed the capacity, nothing is applied from this fraction of the limit on.
 const EXHAUSTED_FRACTION: f64 = 0.85;
 /// Before that, from this fraction on, no more rows are accepted that cannot be flushed.
@@ -46,15 +35,13 @@ const SPILL_DIVISOR: u64 = 8;
 const SPILL_THRESHOLD_MAX: usize = 64 << 20;
 /// With fewer unflushed bytes, waiting for a flush would not help.
 const UNFLUSHED_BYTES_MIN: u64 = 8 << 20;
-/// A lower limit cannot be one that the kernel enforces, so the measured memory says nothing.
-const MEASURED_LIMIT_BYTES_MIN: u64 = 64 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub(crate) struct MemoryState {
     pub(crate) limit: MemoryLimit,
     gauge: MemoryGauge,
-    /// The memory of the caches, if they cannot shrink.
-    fixed_cache_bytes: usize,
+    flags: MemoryFlags,
+    plan: ArcSwap<MemoryPlan>,
     pub(crate) allows_growth: bool,
     pub(crate) allows_large_v2_listings: bool,
     /// [`apply::StateMachine::resident_bytes`] after the last batch.
@@ -65,7 +52,6 @@ pub(crate) struct MemoryState {
     freed_peak: AtomicUsize,
     /// The memory of deleted keys that the allocator can neither return nor reuse, because it lies between other keys.
     fragmented: AtomicUsize,
-    working_percent: AtomicUsize,
     /// The sum of the very long keys that clients have sent since the start.
     pub(crate) long_keys_bytes: AtomicUsize,
     /// The memory for the large responses that are being built.
@@ -78,12 +64,15 @@ pub(crate) struct MemoryState {
 impl MemoryState {
     pub(crate) fn new(options: &StartOptions, database_bytes: usize, me: MemberId) -> Self {
         let (limit, allows_growth) = (options.memory_limit, options.allows_growth);
-        let fixed_cache_bytes = if options.shrinks_caches { 0 } else { database_bytes };
-        let capacity = capacity_bytes(limit, fixed_cache_bytes).filter(|_| !allows_growth);
+        let mut flags = MemoryFlags::default();
+        flags.database = (!options.shrinks_caches).then_some(database_bytes);
+        let plan = MemoryPlan::new(limit.bytes(), flags, 0);
+        let capacity = plan.keys.filter(|_| !allows_growth);
         Self {
             limit,
             gauge: MemoryGauge::new(limit),
-            fixed_cache_bytes,
+            flags,
+            plan: ArcSwap::from_pointee(plan),
             allows_growth,
             allows_large_v2_listings: options.allows_large_v2_listings,
             resident: AtomicUsize::new(0),
@@ -91,7 +80,6 @@ impl MemoryState {
             resident_peak: AtomicUsize::new(0),
             freed_peak: AtomicUsize::new(0),
             fragmented: AtomicUsize::new(0),
-            working_percent: AtomicUsize::new(100),
             long_keys_bytes: AtomicUsize::new(0),
             claimed_bytes: Mutex::new(0),
             cluster_capacity: AtomicUsize::new(capacity.unwrap_or(usize::MAX)),
@@ -101,12 +89,12 @@ impl MemoryState {
 
     /// How many resident bytes this member can hold. `None` if it has no limit, or allows any growth.
     pub(crate) fn capacity(&self) -> Option<usize> {
-        capacity_bytes(self.limit, self.fixed_cache_bytes).filter(|_| !self.allows_growth)
+        self.plan().keys.filter(|_| !self.allows_growth)
     }
 
     /// What `state` leaves of the capacity, also if any growth is allowed. `None` without a limit.
     pub(crate) fn spare_bytes(&self, state: &ReplicatedState) -> Option<isize> {
-        let capacity = capacity_bytes(self.limit, self.fixed_cache_bytes)?;
+        let capacity = self.plan().keys?;
         // The resident bytes would show a deletion only at the end of its batch.
         capacity.checked_signed_diff(
             state.mvcc.index_bytes() + state.leases.memory_bytes() + state.v2.tree_bytes(),
@@ -125,25 +113,24 @@ impl MemoryState {
         }
     }
 
-    /// Updates the fragmentation and [`Self::working_percent`].
+    /// Updates the fragmentation and the plan.
     pub(crate) fn measure(&self) {
         let bytes = self.resident_bytes();
         let freed = self.resident_peak.fetch_max(bytes, Ordering::Relaxed).saturating_sub(bytes);
         let freed = self.freed_peak.fetch_max(freed, Ordering::Relaxed).max(freed);
-        let measured = self.limit.bytes().filter(|limit| *limit >= MEASURED_LIMIT_BYTES_MIN);
-        let Some((capacity, limit)) = self.capacity().zip(measured) else {
-            return self.working_percent.store(100, Ordering::Relaxed);
-        };
-        let used = (freed > MEASURE_STEP_BYTES).then(|| self.gauge.used_fraction()).flatten().unwrap_or(0.0);
-        let usual = bytes + (limit as usize).saturating_sub(capacity) / 100 * USUAL_PERCENT;
-        let fragmented = ((used * limit as f64) as usize).saturating_sub(usual).min(freed);
+        let limit = self.limit.bytes();
+        let plan_for = |bytes| MemoryPlan::new(limit, self.flags, if self.allows_growth { 0 } else { bytes });
+        let may_have_gaps = freed > MEASURE_STEP_BYTES && self.loadable_bytes_max().is_some();
+        let used = may_have_gaps.then(|| self.gauge.used_fraction()).flatten().unwrap_or(0.0)
+            * limit.unwrap_or(0) as f64;
+        let fragmented = (used as usize).saturating_sub(plan_for(bytes).usual_use).min(freed);
         self.fragmented.store(fragmented, Ordering::Relaxed);
-        self.working_percent.store(working_percent(bytes + fragmented, capacity), Ordering::Relaxed);
+        self.plan.store(Arc::new(plan_for(bytes + fragmented)));
     }
 
-    /// The percentage of their memory that queues may use. Their full sizes fit only beside few keys.
-    pub(crate) fn working_percent(&self) -> usize {
-        self.working_percent.load(Ordering::Relaxed)
+    /// The plan for the limit and the keys of the last measurement.
+    pub(crate) fn plan(&self) -> Guard<Arc<MemoryPlan>> {
+        self.plan.load()
     }
 
     pub(crate) fn fragmented_bytes(&self) -> usize {
@@ -189,15 +176,13 @@ impl MemoryState {
 
     /// The resident bytes above which loading a snapshot would get this member killed.
     pub(crate) fn loadable_bytes_max(&self) -> Option<usize> {
-        let limit =
-            self.limit.bytes().filter(|bytes| !self.allows_growth && *bytes >= MEASURED_LIMIT_BYTES_MIN)?;
-        Some(limit as usize - BASE_BYTES)
+        self.plan().loadable_keys.filter(|_| !self.allows_growth)
     }
 
     /// Whether the state of a snapshot can be loaded while this one is in use.
     pub(crate) fn fits_second_state(&self) -> bool {
         let bytes = self.resident_peak.load(Ordering::Relaxed).max(self.resident_bytes());
-        capacity_bytes(self.limit, 0).is_none_or(|capacity| bytes <= capacity / SECOND_STATE_DIVISOR)
+        bytes <= self.plan().keys_beside_snapshot
     }
 
     /// The bytes that are left below `fraction` of the limit. Without a limit, the `unflushed` rows may have that fraction
@@ -215,7 +200,8 @@ impl MemoryState {
         let room = self.bytes_left(UNFLUSHED_FRACTION_MAX, unflushed).unwrap_or(0);
         let is_known = self.limit.bytes().is_some() || stdx::available_machine_bytes().is_some();
         // A hidden parent cgroup may have a limit. Like the default sizes, this then counts on 1 GiB.
-        if is_known { room } else { room.min((WORKING_BYTES_MAX as u64).saturating_sub(unflushed)) }
+        let assumed = MemoryPlan::for_limit((!is_known).then_some(1 << 30)).keys;
+        assumed.map_or(room, |bytes| room.min((bytes as u64).saturating_sub(unflushed)))
     }
 
     /// Whether rows that a full disk keeps in memory have used up [`Self::room_for_rows`].
@@ -258,10 +244,7 @@ impl MemoryState {
         let (bytes, min) = (self.resident_bytes(), self.resident_min.load(Ordering::Relaxed));
         let is_outgrown = |capacity| bytes > capacity / 4 * 5 && bytes.saturating_sub(min) > capacity / 16;
         let is_scarce = || self.gauge.used_fraction().is_some_and(|used| used > EXHAUSTED_FRACTION);
-        if self.capacity().is_some_and(is_outgrown)
-            && self.limit.bytes() >= Some(MEASURED_LIMIT_BYTES_MIN)
-            && is_scarce()
-        {
+        if self.capacity().is_some_and(is_outgrown) && self.loadable_bytes_max().is_some() && is_scarce() {
             tracing::error!(
                 bytes,
                 "the cluster's keys do not fit: this member applies no more entries; raise its memory limit"
@@ -298,10 +281,9 @@ impl MemoryState {
 
 /// Like [`MemoryState::wait_until_rows_fit`] during a start. The keys may not be loaded yet, so the rows get a fixed share.
 pub(crate) fn wait_until_rows_fit_at_start(store: &Store, limit: MemoryLimit) {
-    let bytes_max = || limit.bytes().map_or(u64::MAX, |bytes| bytes / WORKING_DIVISOR as u64);
     let is_exhausted = || {
         store.pause_flushes_if_disk_low(u64::MAX);
-        store.are_flushes_paused() && store.unflushed_bytes() > bytes_max()
+        store.are_flushes_paused() && store.unflushed_bytes() > limit.plan().unwritten_rows as u64
     };
     if is_exhausted() {
         log_rows_do_not_fit();
@@ -339,43 +321,4 @@ fn spill_bytes_of_test() -> Option<usize> {
 fn test_flushes_spills() -> bool {
     fail::fail_point!("flush-spills", |_| true);
     false
-}
-
-fn working_percent(used_bytes: usize, capacity: usize) -> usize {
-    let step =
-        capacity.saturating_sub(used_bytes) / (capacity.min(WORKING_BYTES_MAX) / WORKING_PERCENTS.len());
-    WORKING_PERCENTS.get(step).copied().unwrap_or(100)
-}
-
-/// The resident bytes that fit into `limit`, beside caches that cannot shrink.
-fn capacity_bytes(limit: MemoryLimit, fixed_cache_bytes: usize) -> Option<usize> {
-    let limit = limit.bytes()?;
-    let (bytes, surplus) =
-        (usize::try_from(limit).ok()?, usize::try_from(MemoryLimit::new(limit).surplus_bytes()).ok()?);
-    let working = ((bytes - surplus) / WORKING_DIVISOR + surplus / SURPLUS_DIVISOR).max(fixed_cache_bytes);
-    Some(bytes.saturating_sub(BASE_BYTES + working).max(bytes / 100 * CAPACITY_PERCENT_MIN))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn queues_shrink_only_as_keys_take_their_memory() {
-        assert_eq!(
-            [0, 8, 32, 64, 80].map(|mib| working_percent(mib << 20, 64 << 20)),
-            [100, 100, 50, 12, 12]
-        );
-        assert_eq!(working_percent(6 << 30, 7 << 30), 100);
-    }
-
-    #[test]
-    fn capacity_is_a_growing_share_of_the_limit() {
-        let mib = |limit: u64, cache: usize| {
-            capacity_bytes(MemoryLimit::new(limit << 20), cache << 20).map(|bytes| bytes >> 20)
-        };
-        assert_eq!([64, 128, 256, 1024, 2048].map(|limit| mib(limit, 0)), [28, 64, 160, 736, 1632].map(Some));
-        assert_eq!(mib(1024, 400), Some(592));
-        assert_eq!(capacity_bytes(MemoryLimit::default(), 0), None);
-    }
 }

@@ -1,0 +1,204 @@
+//! Divides a member's memory. Every size that depends on the memory limit is decided here, by a pure function.
+//!
+//! The default sizes are made for a limit of 1 GiB. Below that, they shrink in proportion. Above it, keys and the database get the rest.
+//!
+//! INVARIANT: a flag that is given wins.
+//! INVARIANT: the largest request stays the same, because a queue admits any request while it is empty.
+
+const KIB: usize = 1 << 10;
+const MIB: usize = 1 << 20;
+/// The default sizes are made for this limit.
+pub(super) const DEFAULT_LIMIT_BYTES: usize = 1 << 30;
+/// The memory for the program's code, its threads, and what else does not shrink with the limit.
+const PROGRAM_BYTES: usize = 32 * MIB;
+/// Queues keep at least this percentage of their sizes.
+const QUEUE_PERCENT_MIN: usize = 12;
+
+/// The sizes that the operator has fixed, in bytes.
+#[derive(Clone, Copy, Debug, Default)]
+#[non_exhaustive]
+pub struct MemoryFlags {
+    /// `--database-memory`
+    pub database: Option<usize>,
+    /// `--response-memory`
+    pub responses: Option<usize>,
+    /// `--max-request-bytes`
+    pub request: usize,
+}
+
+/// The sizes for one limit and one amount of keys. They are bytes, unless their description says otherwise.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct MemoryPlan {
+    /// The capacity: what keys, leases and the v2 tree may use. `None` without a limit.
+    pub keys: Option<usize>,
+    /// The most of them that a snapshot may bring. `None` also for a limit so low that no kernel can be enforcing it.
+    pub loadable_keys: Option<usize>,
+    /// The most of them beside which a snapshot is loaded.
+    pub keys_beside_snapshot: usize,
+    /// What a busy member uses with its keys. More than that may be gaps that deleted keys have left.
+    pub usual_use: usize,
+    /// The caches and the recent writes of the database.
+    pub database: usize,
+    /// The percentage of their size that those caches keep beside the keys.
+    pub cache_percent: usize,
+    /// The same for the queues of uploads and responses.
+    pub queue_percent: usize,
+
+    /// Applied log entries that are kept for peers which are behind.
+    pub cached_entries: usize,
+    /// The number of reads of older entries that are kept. Each such peer can be at another position.
+    pub cached_log_reads: usize,
+    /// Entries of a leader that wait for a majority.
+    pub uncommitted_entries: usize,
+    /// Entries of a follower that wait for its disk.
+    pub unpersisted_entries: usize,
+    /// Committed entries that wait to be applied.
+    pub unapplied_entries: usize,
+    /// Those that Raft hands over at once.
+    pub committed_batch: usize,
+    /// The entries in one message, unless a single one is larger.
+    pub peer_message: usize,
+    /// Messages that wait for one peer.
+    pub peer_queue: usize,
+
+    /// Rows that cannot be written yet, where the free memory is not measured: during a start, and before an upgrade is finished.
+    pub unwritten_rows: usize,
+    /// The keys and values in the outcomes of one entry.
+    pub outcomes: usize,
+    /// What the events of v2 do not share with the tree.
+    pub v2_history: usize,
+    /// One row of them, which RocksDB copies several times.
+    pub v2_history_row: usize,
+
+    /// The number of watches.
+    pub watches: usize,
+    /// Changes that wait to be matched to them.
+    pub watch_changes: usize,
+    /// Events that wait for one stream.
+    pub watch_outbox: usize,
+    /// Those of all streams, above which each gets only a few more.
+    pub watch_outboxes: usize,
+    /// One read of the history.
+    pub watch_piece: usize,
+    /// The largest revision whose events are held at once.
+    pub watch_revision: usize,
+
+    /// The number of client connections.
+    pub connections: usize,
+    /// The number of threads for them, if there are that many cores. Each has its own pages of the allocator.
+    pub workers: usize,
+    /// What their sockets may borrow for unsent data, which cgroup v2 charges to the limit.
+    pub socket_buffers: usize,
+    /// The encrypted data that waits for one socket: the default of rustls, or in a small container one record.
+    pub tls_buffer: usize,
+    /// The window of an HTTP/2 stream.
+    pub stream_window: usize,
+    /// The window of an HTTP/2 connection.
+    pub connection_window: usize,
+    /// The queue for large request bodies.
+    pub uploads: usize,
+    /// The queue for the largest responses.
+    pub responses: usize,
+    /// What is buffered for clients outside the queues.
+    pub backlog: usize,
+    /// The responses to writes of a single key that need no reservation.
+    pub unreserved_responses: usize,
+    /// One page of a range with a limit.
+    pub page: usize,
+    /// How long the allocator keeps freed memory, in milliseconds. A shorter time costs more page faults.
+    pub purge_delay_ms: u16,
+}
+
+impl Default for MemoryPlan {
+    fn default() -> Self {
+        Self::for_limit(None)
+    }
+}
+
+impl MemoryPlan {
+    /// The plan for the default flags and no keys.
+    #[inline]
+    pub fn for_limit(limit: Option<u64>) -> Self {
+        Self::new(limit, MemoryFlags::default(), 0)
+    }
+
+    /// The plan for a member whose keys, leases and v2 tree use `key_bytes`.
+    #[inline]
+    pub fn new(limit: Option<u64>, flags: MemoryFlags, key_bytes: usize) -> Self {
+        let bytes = limit.and_then(|bytes| bytes.try_into().ok()).unwrap_or(usize::MAX);
+        let scaled = bytes.min(DEFAULT_LIMIT_BYTES);
+        let surplus = limit.map_or(0, |_| bytes - scaled);
+        let scale = |default: usize| (default as u64 * scaled as u64 / DEFAULT_LIMIT_BYTES as u64) as usize;
+        let queue = |default: usize| scale(default).max(flags.request).min(default);
+        let is_enforced = limit.is_some() && bytes >= 2 * PROGRAM_BYTES;
+
+        // The minimum is above the 40 % of the limit at which the alert warns.
+        let capacity = |fixed_caches: usize| {
+            let working = (scaled / 4 + surplus / 8).max(fixed_caches);
+            bytes.saturating_sub(PROGRAM_BYTES.saturating_add(working)).max(bytes / 100 * 45)
+        };
+        let keys = capacity(flags.database.unwrap_or(0));
+        // Queues never need more free capacity than the default limit has.
+        let eighth = keys.min(DEFAULT_LIMIT_BYTES / 4 * 3 - PROGRAM_BYTES) / 8;
+        let queue_percent = match keys.saturating_sub(key_bytes) / eighth.max(1) {
+            free @ 0..7 if is_enforced => (free * 100 / 8).max(QUEUE_PERCENT_MIN),
+            _ => 100,
+        };
+        // With less than the minimum, the database would flush all the time.
+        let database = flags.database.unwrap_or(scale(128 * MIB).max(16 * MIB).max(surplus / 3));
+        let responses = flags.responses.unwrap_or(queue(256 * MIB));
+        Self {
+            keys: limit.map(|_| keys),
+            loadable_keys: is_enforced.then(|| bytes - PROGRAM_BYTES),
+            keys_beside_snapshot: capacity(0) / 8,
+            usual_use: key_bytes.saturating_add((bytes - keys) / 5 * 3),
+            database,
+            cache_percent: (2 * queue_percent).min(100),
+            queue_percent,
+
+            cached_entries: scale(16 * MIB),
+            cached_log_reads: scale(6).max(2),
+            uncommitted_entries: scale(32 * MIB),
+            // Both hold what a small leader has not committed, so that a follower that keeps up rejects nothing.
+            unpersisted_entries: scale(24 * MIB).max(4 * MIB),
+            unapplied_entries: scale(64 * MIB).max(4 * MIB),
+            committed_batch: scale(8 * MIB),
+            peer_message: scale(512 * KIB),
+            peer_queue: scale(64 * MIB),
+
+            unwritten_rows: bytes / 4,
+            // With any limit, these three hold a few of the largest values.
+            outcomes: (bytes / 8 * 5).saturating_sub(key_bytes).clamp(bytes / 16, bytes / 2).max(8 * MIB),
+            v2_history: (bytes / 16).max(4 * MIB),
+            v2_history_row: (bytes / 32).max(4 * MIB),
+
+            watches: scale(2_000_000),
+            watch_changes: scale(32 * MIB),
+            watch_outbox: scale(4 * MIB).max(64 * KIB),
+            watch_outboxes: scale(64 * MIB),
+            watch_piece: scale(MIB).max(64 * KIB),
+            watch_revision: (bytes / 128).min(64 * MIB),
+
+            connections: (bytes / (32 * KIB)).clamp(1, 20_000),
+            workers: (bytes / (64 * MIB)).clamp(2, 8),
+            socket_buffers: bytes / 16,
+            tls_buffer: scale(64 * KIB).max(16 * KIB),
+            stream_window: scale(512 * KIB).max(128 * KIB),
+            connection_window: scale(384 * MIB).max(48 * MIB),
+            uploads: queue(64 * MIB),
+            responses,
+            backlog: flags.responses.unwrap_or(responses.min(128 * MIB) * 2),
+            unreserved_responses: scale(160 * MIB),
+            page: (scale(256 * MIB) * queue_percent / 100).clamp(4 * MIB, 128 * MIB),
+            purge_delay_ms: match bytes / MIB {
+                0..512 => 0,
+                512..1024 => 10,
+                _ => 1000,
+            },
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,48 @@
+//! Tests of the memory plan.
+
+use super::*;
+
+fn plan(limit_mib: u64, keys_mib: usize) -> MemoryPlan {
+    MemoryPlan::new(Some(limit_mib << 20), MemoryFlags::default(), keys_mib * MIB)
+}
+
+#[test]
+fn sizes_at_five_limits_are_stable() {
+    let row = |unit: usize, size: fn(MemoryPlan) -> usize| {
+        [128, 256, 512, 1024, 4096].map(|limit| size(plan(limit, 0)) / unit)
+    };
+    assert_eq!(row(MIB, |plan| plan.keys.unwrap_or(0)), [64, 160, 352, 736, 3424]);
+    assert_eq!(row(MIB, |plan| plan.database), [16, 32, 64, 128, 1024]);
+    assert_eq!(row(MIB, |plan| plan.cached_entries), [2, 4, 8, 16, 16]);
+    assert_eq!(row(MIB, |plan| plan.uncommitted_entries), [4, 8, 16, 32, 32]);
+    assert_eq!(row(MIB, |plan| plan.unpersisted_entries), [4, 6, 12, 24, 24]);
+    assert_eq!(row(MIB, |plan| plan.unapplied_entries), [8, 16, 32, 64, 64]);
+    assert_eq!(row(MIB, |plan| plan.peer_queue), [8, 16, 32, 64, 64]);
+    assert_eq!(row(MIB, |plan| plan.outcomes), [64, 128, 256, 512, 2048]);
+    assert_eq!(row(MIB, |plan| plan.v2_history), [8, 16, 32, 64, 256]);
+    assert_eq!(row(1000, |plan| plan.watches), [250, 500, 1000, 2000, 2000]);
+    assert_eq!(row(KIB, |plan| plan.watch_outbox), [512, 1024, 2048, 4096, 4096]);
+    assert_eq!(row(MIB, |plan| plan.watch_revision), [1, 2, 4, 8, 32]);
+    assert_eq!(row(1, |plan| plan.connections), [4096, 8192, 16_384, 20_000, 20_000]);
+    assert_eq!(row(KIB, |plan| plan.stream_window), [128, 128, 256, 512, 512]);
+    assert_eq!(row(MIB, |plan| plan.uploads), [8, 16, 32, 64, 64]);
+    assert_eq!(row(MIB, |plan| plan.responses), [32, 64, 128, 256, 256]);
+    assert_eq!(row(MIB, |plan| plan.backlog), [64, 128, 256, 256, 256]);
+    assert_eq!(row(MIB, |plan| plan.page), [32, 64, 128, 128, 128]);
+}
+
+#[test]
+fn queues_shrink_only_as_keys_take_their_memory() {
+    assert_eq!([0, 8, 32, 64, 80].map(|keys| plan(128, keys).queue_percent), [100, 100, 50, 12, 12]);
+    assert_eq!(plan(8192, 6144).queue_percent, 100);
+    assert_eq!(MemoryPlan::new(None, MemoryFlags::default(), 1 << 40).queue_percent, 100);
+}
+
+#[test]
+fn fixed_caches_lower_the_capacity() {
+    let flags = MemoryFlags { database: Some(400 * MIB), ..MemoryFlags::default() };
+    assert_eq!(
+        [Some(1 << 30), None].map(|limit| MemoryPlan::new(limit, flags, 0).keys),
+        [Some(592 * MIB), None]
+    );
+}
