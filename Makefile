@@ -49,7 +49,7 @@ help:
 	echo 'make sim           run the cluster simulator with SEEDS=$(SEEDS) seeds (make test runs 200)'
 	echo 'make sim-faults    plant known faults in the simulator, and show which seed finds each'
 	echo 'make torture       run clusters under random faults for some minutes, and check every answer'
-	echo 'make soak          repeat random cycles of requests, and report those whose cost keeps growing'
+	echo 'make soak          search for cycles of requests whose cost keeps growing, and for crowds that kill a member'
 	echo 'make fuzz          search for inputs that break a decoder: TARGET=$(TARGET) SECONDS=$(SECONDS)'
 	echo 'make bench         compare Kvorum with etcd under the same load'
 	echo 'make failover      measure how long writes stop when the leader fails, compared with etcd'
@@ -205,9 +205,12 @@ torture:
 	  .ci/test all --profile endless --test stress --no-capture stored_data_survives_every_failpoint
 
 # SOAK_SEED is the first seed, SOAK_CYCLES the number of seeds, and SOAK_ROUNDS the rounds of a cycle's first stage.
+# SOAK_CROWDS is the number of seeds for crowds, which need root. SOAK_CONTROL names a program to compare them with.
 soak:
-	SOAK_CYCLES="$${SOAK_CYCLES:-200}" SOAK_CPU_TIME="$${SOAK_CPU_TIME:-1}" \
-	  .ci/test all --profile endless --test stress --no-capture cycles_cause_no_growth_at_length
+	export SOAK_CYCLES="$${SOAK_CYCLES:-200}" SOAK_CPU_TIME="$${SOAK_CPU_TIME:-1}" SOAK_CROWDS="$${SOAK_CROWDS:-$$((EUID ? 0 : 50))}"
+	tests=(cycles_cause_no_growth_at_length)
+	if ((SOAK_CROWDS)); then tests+=(crowds_kill_no_member); elif ((EUID)); then echo 'soak: crowds are NOT run: they need root'; fi
+	.ci/test all --profile endless --test stress --no-capture "$${tests[@]}"
 
 failover:
 	settings="$$(.ci/prepare test)"; eval "$$settings"

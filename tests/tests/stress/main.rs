@@ -1,5 +1,6 @@
 //! Members under load and random faults. The `ignore` attribute of a long test names its part of `make test-full`.
 
+mod crowds;
 mod docker;
 mod kubernetes;
 mod list_watch;

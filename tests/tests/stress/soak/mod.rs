@@ -60,7 +60,7 @@ fn cycles_cause_no_growth_at_length() -> anyhow::Result<()> {
     check_seeds(first..first.saturating_add(cycles), rounds, &costs)
 }
 
-fn number_from_env(name: &str) -> anyhow::Result<Option<u64>> {
+pub(crate) fn number_from_env(name: &str) -> anyhow::Result<Option<u64>> {
     let parse = |text: String| text.parse().with_context(|| format!("{name} must be a number"));
     env::var(name).ok().map(parse).transpose()
 }
@@ -85,7 +85,7 @@ fn check_seeds(
         if let Err(error) = check_stages(run_stage, costs) {
             eprintln!("FOUND with seed {seed}: {error:#}");
             eprintln!(
-                "Repeat it with `make soak SOAK_SEED={seed} SOAK_CYCLES=1 SOAK_ROUNDS={rounds}`, or in bash:"
+                "Repeat it with `make soak SOAK_SEED={seed} SOAK_CYCLES=1 SOAK_CROWDS=0 SOAK_ROUNDS={rounds}`, or in bash:"
             );
             eprintln!("\n{}\n", script::render(&cycle, member.stage_rounds()));
             failed.push(seed);

@@ -1,0 +1,100 @@
+//! Searches for crowds of clients that kill a member with a memory limit, or that it does not recover from.
+//!
+//! A seed gives a mix of clients, whose number rises in steps. At some step the member pushes back: it refuses, closes connections
+//! or makes clients wait. That is no failure, unless a control program has served that step.
+
+mod client;
+mod codec;
+mod crowd;
+mod http2;
+mod member;
+mod mix;
+mod request;
+
+use std::env;
+use std::time::Duration;
+
+use anyhow::ensure;
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
+use tests::ServerBinary;
+
+use self::crowd::Crowd;
+use self::member::LimitedMember;
+use self::mix::{Mix, STEPS};
+use crate::soak::number_from_env;
+
+const OPEN_FILES_MIN: u64 = 16_384;
+/// Clients count as waiting if no byte has moved for this long.
+const WAITING_TIMEOUT: Duration = Duration::from_millis(700);
+/// The same where waiting is a failure.
+const TIMEOUT: Duration = Duration::from_secs(15);
+
+#[test]
+#[ignore = "make test-full PART=memory: needs root and cgroups"]
+fn crowds_kill_no_member_needs_root() -> anyhow::Result<()> {
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    ensure!(maximum.is_none_or(|files| files >= OPEN_FILES_MIN), "crowds need {OPEN_FILES_MIN} open files");
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })?;
+    let program = ServerBinary::kvorum()?;
+    let control = env::var_os("SOAK_CONTROL").map(|path| ServerBinary { path: path.into(), ..program });
+    let first = number_from_env("SOAK_SEED")?.unwrap_or(0);
+    let mut failed = Vec::new();
+    for seed in first..first.saturating_add(number_from_env("SOAK_CROWDS")?.unwrap_or(8)) {
+        let mix = Mix::generate(seed);
+        eprintln!("seed {seed}: {mix}");
+        let required = control.as_ref().map_or(Ok(0), |control| count_served_steps(control, &mix));
+        if let Err(error) = required.and_then(|required| check_crowd(&program, &mix, required)) {
+            eprintln!("FOUND with seed {seed}: {error:#}");
+            eprintln!("Repeat it with `make soak SOAK_SEED={seed} SOAK_CYCLES=0 SOAK_CROWDS=1`.");
+            failed.push(seed);
+        }
+    }
+    ensure!(failed.is_empty(), "the crowds of these seeds have failed: {failed:?}");
+    Ok(())
+}
+
+/// The number of steps that `control` serves within three quarters of its limit.
+fn count_served_steps(control: &ServerBinary, mix: &Mix) -> anyhow::Result<usize> {
+    let member = LimitedMember::start(control, mix)?;
+    let mut crowd = Crowd::new(&member, mix)?;
+    let mut served = 0;
+    while served < STEPS
+        && crowd.run_step(served + 1, WAITING_TIMEOUT)?
+        && member.peak_bytes() <= mix.limit / 4 * 3
+    {
+        served += 1;
+    }
+    eprintln!("  the control has served {served} steps within three quarters of its limit");
+    Ok(served)
+}
+
+fn check_crowd(program: &ServerBinary, mix: &Mix, required_steps: usize) -> anyhow::Result<()> {
+    let member = LimitedMember::start(program, mix)?;
+    let result = raise_crowd(&member, mix, required_steps);
+    // A dead member explains any other error.
+    member.check_alive()?;
+    let served = result?;
+    ensure!(served >= required_steps, "the member served {served} steps, and the control {required_steps}");
+    Ok(())
+}
+
+/// Returns the number of steps before the first push-back.
+fn raise_crowd(member: &LimitedMember, mix: &Mix, required_steps: usize) -> anyhow::Result<usize> {
+    let mut crowd = Crowd::new(member, mix)?;
+    let mut served = 0;
+    for step in 1..=STEPS {
+        let has_pushed_back = served + 1 < step;
+        // Steps in which clients wait take long, so every second one is left out.
+        if crowd.is_blocked || (has_pushed_back && step % 2 != STEPS % 2) {
+            continue;
+        }
+        let timeout = if !has_pushed_back && step <= required_steps { TIMEOUT } else { WAITING_TIMEOUT };
+        if crowd.run_step(step, timeout)? && !has_pushed_back {
+            served = step;
+        }
+        member.check_alive()?;
+    }
+    crowd.check_events_and_leave()?;
+    member.wait_serving()?;
+    Ok(served)
+}
