@@ -324,6 +324,8 @@ fn sorted_range(
         fill_values(source, &mut entries, budget)?;
     }
     let more = found > entries.len();
+    // The reply reuses this allocation, which had room for all candidates. Each waiter for a lock keeps such a reply.
+    entries.shrink_to_fit();
     let kvs = entries.into_iter().map(RangeEntry::into_kv).collect();
     Ok(RangeReply { kvs, more, count: source.count(&query.range)? })
 }

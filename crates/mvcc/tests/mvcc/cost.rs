@@ -259,6 +259,19 @@ fn truncated_sorted_page_is_the_beginning_of_the_whole() {
 }
 
 #[test]
+fn sorted_reply_keeps_no_memory_for_the_keys_that_it_left_out() {
+    let keyspace = Keyspace::new();
+    keyspace.put_all((0..500).map(key_name), &vec![b'v'].into());
+    let oldest = RangeQuery {
+        target: types::SortTarget::Create,
+        order: SortOrder::Ascend,
+        limit: 1,
+        ..RangeQuery::new(KeyRange::all())
+    };
+    assert!(keyspace.range(&oldest).0.kvs.capacity() < 10);
+}
+
+#[test]
 fn page_of_few_large_values_is_truncated() {
     let keyspace = Keyspace::new();
     keyspace.put_all((0..500).map(key_name), &vec![b'v'; 4_000].into());
