@@ -40,6 +40,7 @@ use crate::grpc;
 use crate::limits::Limits;
 use crate::limits::call_limit::CallLimit;
 use crate::limits::connection_limit::{ConnectionLimit, ConnectionSlot};
+use crate::limits::memory::{CONNECTION_BYTES, ConnectionReserve};
 use crate::metrics::Metrics;
 use crate::metrics::slow_log::SlowLog;
 use crate::router::{self, readiness};
@@ -125,6 +126,7 @@ impl Gateway {
             audit: OnceLock::new(),
             condition: OnceLock::new(),
             call_limit: Arc::new(CallLimit::new(limits.calls_max)),
+            connection_reserve: ConnectionReserve::new(),
         };
         Self {
             send_budget: SendBudget::new(MemoryLimit::default(), shared.metrics.limits.evicted.clone()),
@@ -153,6 +155,11 @@ impl Gateway {
         self.shared.scheduler.set_config(limits.scheduler_config());
         *self.server.lock() = connection_builder(&limits);
         self.connection_limit().set_max(limits.connections_max);
+    }
+
+    /// Its queues and the pool of its clients, which the member fits to the free memory.
+    pub fn scheduler(&self) -> Arc<Scheduler> {
+        Arc::clone(&self.shared.scheduler)
     }
 
     /// Keeps what waits in the kernel for its clients within a part of `limit`.
@@ -332,7 +339,16 @@ impl Gateway {
         slot: ConnectionSlot,
         shutdown: Shutdown,
     ) -> BoxFuture<'static, ()> {
-        Box::pin(self.serve_socket(stream, tls, slot, shutdown))
+        let shared = Arc::clone(&self.shared);
+        // Each part is boxed, so that a connection needs memory only for the one that runs.
+        let serve = Box::new(move || Box::pin(self.serve_socket(stream, tls, slot, shutdown)));
+        Box::pin(async move {
+            let admitted =
+                Box::pin(shared.connection_reserve.run(shared.scheduler.client_pool(), serve)).await;
+            if let Some(connection) = admitted {
+                connection.await;
+            }
+        })
     }
 
     async fn serve_socket(
@@ -409,7 +425,13 @@ impl Gateway {
     ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
-        let session = shutdown.cancellation_token().run_until_cancelled(handshake).await.flatten();
+        let account = self.shared.scheduler.open_memory_account(plain.address);
+        let charge = account.hold(2 * CONNECTION_BYTES);
+        let session = tokio::select! {
+            session = shutdown.cancellation_token().run_until_cancelled(handshake) => session.flatten(),
+            () = account.wait_closed() => None,
+        };
+        drop((charge, account));
         let Some(Session { mut stream, peer_name }) = session else { return };
         stream.get_mut().1.set_buffer_limit(Some(self.send_budget.tls_buffer_bytes()));
         let revoked = tls.wait_revoked(&stream);
@@ -463,7 +485,8 @@ impl Gateway {
         )));
         let service = service_fn(|request: Request<Incoming>| {
             let (shared, shutdown) = (Arc::clone(&self.shared), requests_shutdown.clone());
-            let call = activity.begin_call(request_head_size(&request));
+            let is_http1 = request.version() != Version::HTTP_2;
+            let mut call = activity.begin_call(request_head_size(&request));
             let wait_refusal = self.connection_limit.get().and_then(|limit| {
                 let advice = limit.shortage().filter(|_| router::rejection::holds_connection(&request));
                 advice.inspect(|advice| limit.report_refused_wait(advice))
@@ -478,6 +501,9 @@ impl Gateway {
                     router::rejection::too_many_requests(&request)
                 } else if let Some(advice) = wait_refusal {
                     router::rejection::too_many_waits(&request, advice)
+                } else if !call.admit(|| router::rejection::reserved_calls(&request)) {
+                    shared.metrics.limits.client_memory.increment(1);
+                    router::rejection::no_memory(&request)
                 } else if let Some(tracer) = &tracer {
                     Box::pin(dispatch_traced(tracer, &shared, request, &connection, &shutdown)).await
                 } else {
@@ -485,6 +511,12 @@ impl Gateway {
                 };
                 if needs_broken_connection && readiness::is_refusal(&shared, &response) {
                     return Err("the client has to use another member");
+                }
+                if is_http1 && call.has_oversized_buffers() {
+                    response
+                        .headers_mut()
+                        .entry(http::header::CONNECTION)
+                        .or_insert(http::HeaderValue::from_static("close"));
                 }
                 response.body_mut().charge_response_to_request(&shared, &scheduled);
                 response.body_mut().attach_call_guard(call);
@@ -519,7 +551,7 @@ impl Gateway {
                 },
                 () = activity.account.wait_closed() => {
                     self.shared.metrics.limits.evicted.increment(1);
-                    debug!("closing a connection that does not receive its responses, because others need the memory");
+                    debug!("closing a connection, because others need its memory");
                 }
                 () = shutdown.wait_for_shutdown(), if !is_draining => {
                     is_draining = true;

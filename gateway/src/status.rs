@@ -4,6 +4,10 @@ use std::borrow::Cow;
 
 use api::{ApiError, Code};
 
+/// The text of a refusal by the pool of the clients.
+pub(crate) const NO_MEMORY: &str = "kvorum: clients use all free memory of this member, so the request was not executed; \
+     use another member, close unused watches and connections, or raise the memory limit";
+
 /// The code and text of an error, as sent over gRPC and JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
@@ -34,6 +38,11 @@ impl RpcError {
     /// A limit for all clients together is reached.
     pub(crate) fn too_many_requests() -> Self {
         Self::new(Code::ResourceExhausted, ApiError::TooManyRequests.text())
+    }
+
+    /// The pool of the clients is used up. After this code, etcd's clients repeat reads and watches at another member.
+    pub(crate) fn no_memory() -> Self {
+        Self::new(Code::Unavailable, NO_MEMORY)
     }
 
     /// The caller's timeout has expired, or a message did not arrive in time.

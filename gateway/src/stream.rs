@@ -14,7 +14,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
-use admission::{MemoryCharge, Request};
+use admission::{MemoryCharge, Request, UnsentEvents};
 use api::{ApiError, Code, Member};
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue};
@@ -40,7 +40,7 @@ use crate::status::RpcError;
 pub(crate) const BATCH_BYTES_MAX: usize = 16 * 1024;
 
 /// Chunks of at least this many bytes are sent without copying them. Smaller ones are copied together.
-const ZERO_COPY_BYTES_MIN: usize = 4 * 1024;
+pub(crate) const ZERO_COPY_BYTES_MIN: usize = 4 * 1024;
 
 /// A running call. It reads requests and writes responses until it is done or fails.
 pub(crate) type CallFuture = Pin<Box<dyn Future<Output = Result<(), RpcError>> + Send>>;
@@ -103,7 +103,9 @@ pub(crate) struct ResponseWriter {
     format: ResponseFormat,
     /// The account for responses that the client has not received yet.
     charge: MemoryCharge,
-    request: Option<Arc<Request>>,
+    pub(crate) request: Option<Arc<Request>>,
+    /// The events that are being written.
+    unsent: Option<UnsentEvents>,
     buffer: BytesMut,
     chunks: VecDeque<Bytes>,
     /// Bytes in `chunks`.
@@ -132,6 +134,7 @@ impl ResponseWriter {
             format,
             charge,
             request: Request::current(),
+            unsent: None,
             buffer,
             chunks,
             chunks_bytes: 0,
@@ -144,6 +147,31 @@ impl ResponseWriter {
     fn count_response(&mut self, bytes: usize) {
         self.uncounted.0 += 1;
         self.uncounted.1 += bytes as u64;
+    }
+
+    /// Waits until there is memory to write events of this size; see [`Request::admit_events`]. [`Self::flush_events`] must follow.
+    pub(crate) async fn admit_events(&mut self, size: impl FnOnce() -> usize, on_disk: bool) {
+        let Some(request) =
+            self.request.as_ref().filter(|_| self.shared.scheduler.client_pool().is_limited())
+        else {
+            return;
+        };
+        let bytes = size();
+        if !on_disk && !request.must_wait_to_send(bytes) {
+            return self.unsent.get_or_insert_with(|| request.count_events(0)).add(bytes);
+        }
+        let request = Arc::clone(request);
+        // It must hold no memory of the queue while it waits for more.
+        self.flush_events().await;
+        self.flush_count += 1;
+        // Boxed, so that streams which do not wait need no memory for it.
+        self.unsent = Some(Box::pin(request.admit_events(bytes, on_disk)).await);
+    }
+
+    /// Like [`Self::flush`], after the last of the admitted events.
+    pub(crate) async fn flush_events(&mut self) {
+        self.flush().await;
+        self.unsent = None;
     }
 
     /// Writes a response.
@@ -279,7 +307,7 @@ impl ResponseWriter {
         self.buffer.len() + self.chunks_bytes >= BATCH_BYTES_MAX
     }
 
-    /// How often data was sent so far.
+    /// How often it has sent data or waited so far.
     pub(crate) fn flush_count(&self) -> u64 {
         self.flush_count
     }
@@ -287,8 +315,9 @@ impl ResponseWriter {
     /// Sends the collected data, and waits until the connection has taken it.
     pub(crate) async fn flush(&mut self) {
         self.finish_chunk();
-        if self.chunks.is_empty() {
-            return;
+        let Some(last) = self.chunks.back_mut() else { return };
+        if let Some(unsent) = &self.unsent {
+            *last = unsent.attach_to(mem::take(last));
         }
         let (answers, bytes) = mem::take(&mut self.uncounted);
         self.shared.metrics.count_sent_responses(self.shared.metrics.for_rpc(self.rpc), answers, bytes);

@@ -4,6 +4,8 @@
 //! Each connection has an [`MemoryAccount`]. If all of them together exceed the limit, the connection that holds most is
 //! closed. Clients reconnect and resume their streams by themselves, and those that hold little are not affected.
 //!
+//! An account also estimates what else its connection holds. That is limited only by the [`ClientPool`].
+//!
 //! INVARIANT: open connections hold at most the limit together, plus less than [`STEP_BYTES`] each.
 
 use std::collections::BTreeMap;
@@ -11,6 +13,7 @@ use std::future::poll_fn;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Weak};
 use std::task::{Poll, Waker};
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use parking_lot::Mutex;
@@ -18,6 +21,7 @@ use telemetry::Counter;
 
 use crate::call_order::CallOrder;
 use crate::client::ClientIdentity;
+use crate::client_pool::ClientPool;
 use crate::scheduler::Scheduler;
 
 /// Accounts are recorded in whole steps, so that ordinary traffic rarely takes the lock that all connections share.
@@ -57,7 +61,12 @@ pub struct MemoryAccount {
     pub(crate) address: ClientIdentity,
     pub(crate) number: u64,
     pub(crate) calls: CallOrder,
-    bytes: AtomicUsize,
+    /// Its key in the pool.
+    slot: usize,
+    /// By [`ChargeKind`].
+    bytes: [AtomicUsize; 3],
+    /// When the pool first found that it takes none of its events.
+    stalled_since: Mutex<Option<Instant>>,
     /// Its steps in the ledger; only used under the ledger's lock.
     booked: AtomicUsize,
     is_closed: AtomicBool,
@@ -68,8 +77,19 @@ pub struct MemoryAccount {
 /// Bytes on an account, until this is dropped. The default belongs to no account, and counts nothing.
 #[derive(Debug, Default)]
 pub struct MemoryCharge {
-    account: Option<Arc<MemoryAccount>>,
-    bytes: usize,
+    pub(crate) account: Option<Arc<MemoryAccount>>,
+    pub(crate) bytes: usize,
+    kind: ChargeKind,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum ChargeKind {
+    #[default]
+    Backlog,
+    /// The state of the connection, and of its calls and watches.
+    State,
+    /// Unsent events. Most of them are backlog too.
+    Events,
 }
 
 impl MemoryBacklog {
@@ -95,7 +115,7 @@ impl MemoryBacklog {
     /// Records the current size of an account, and closes the largest ones until the others fit.
     fn update_account(&self, account: &Arc<MemoryAccount>) {
         let mut ledger = self.ledger.lock();
-        let steps = account.bytes.load(Ordering::Relaxed) / STEP_BYTES;
+        let steps = account.bytes_of(ChargeKind::Backlog) / STEP_BYTES;
         let before = account.booked.swap(steps, Ordering::Relaxed);
         if ledger.accounts.remove(&(before, account.number)).is_some() {
             ledger.steps -= before;
@@ -125,21 +145,70 @@ impl MemoryBacklog {
 
 impl MemoryAccount {
     pub(crate) fn new(scheduler: Arc<Scheduler>, address: ClientIdentity) -> Arc<Self> {
-        Arc::new(Self {
-            number: scheduler.backlog.next_number.fetch_add(1, Ordering::Relaxed),
-            scheduler,
-            address,
-            calls: CallOrder::default(),
-            bytes: AtomicUsize::default(),
-            booked: AtomicUsize::default(),
-            is_closed: AtomicBool::default(),
-            waker: Mutex::default(),
+        Arc::new_cyclic(|account| {
+            let slot = scheduler.clients.accounts.lock().insert(Weak::clone(account));
+            Self {
+                slot,
+                number: scheduler.backlog.next_number.fetch_add(1, Ordering::Relaxed),
+                scheduler,
+                address,
+                calls: CallOrder::default(),
+                bytes: Default::default(),
+                stalled_since: Mutex::default(),
+                booked: AtomicUsize::default(),
+                is_closed: AtomicBool::default(),
+                waker: Mutex::default(),
+            }
         })
     }
 
     /// An empty charge.
     pub fn new_charge(self: &Arc<Self>) -> MemoryCharge {
-        MemoryCharge { account: Some(Arc::clone(self)), bytes: 0 }
+        self.charge(ChargeKind::Backlog, 0)
+    }
+
+    /// A charge for an estimate of its state, which is no backlog.
+    pub fn hold(self: &Arc<Self>, bytes: usize) -> MemoryCharge {
+        self.charge(ChargeKind::State, bytes)
+    }
+
+    pub(crate) fn charge(self: &Arc<Self>, kind: ChargeKind, bytes: usize) -> MemoryCharge {
+        let mut charge = MemoryCharge { account: Some(Arc::clone(self)), bytes: 0, kind };
+        charge.resize(bytes);
+        charge
+    }
+
+    pub(crate) fn bytes_of(&self, kind: ChargeKind) -> usize {
+        self.bytes[kind as usize].load(Ordering::Relaxed)
+    }
+
+    /// An estimate of all that it holds outside the queues for responses.
+    pub fn total_bytes(&self) -> usize {
+        self.bytes_of(ChargeKind::State)
+            + self.bytes_of(ChargeKind::Backlog).max(self.bytes_of(ChargeKind::Events))
+    }
+
+    /// The pool of all connections.
+    pub fn pool(&self) -> &ClientPool {
+        &self.scheduler.clients
+    }
+
+    /// Whether it may begin something that stays, such as a watch.
+    pub fn has_room(&self) -> bool {
+        self.pool().has_room_for(self)
+    }
+
+    /// Notes that its client has taken data.
+    pub fn record_progress(&self) {
+        *self.stalled_since.lock() = None;
+    }
+
+    pub(crate) fn stalled_for(&self, now: Instant) -> Duration {
+        if self.bytes_of(ChargeKind::Events) == 0 {
+            Duration::ZERO
+        } else {
+            now - *self.stalled_since.lock().get_or_insert(now)
+        }
     }
 
     /// Ready when the connection must be closed, because others need the memory that it holds. Only for one task.
@@ -157,14 +226,20 @@ impl MemoryAccount {
         .await;
     }
 
-    fn is_closed(&self) -> bool {
+    pub(crate) fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Relaxed)
     }
 
-    fn close(&self) {
+    pub(crate) fn close(&self) {
         self.is_closed.store(true, Ordering::Relaxed);
         let task = self.waker.lock().take();
         task.into_iter().for_each(Waker::wake);
+    }
+}
+
+impl Drop for MemoryAccount {
+    fn drop(&mut self) {
+        self.pool().accounts.lock().remove(self.slot);
     }
 }
 
@@ -181,10 +256,15 @@ impl MemoryCharge {
     /// events than that, however often it was resumed.
     pub fn resize(&mut self, bytes: usize) {
         let Some(account) = self.account.as_ref().filter(|_| bytes != self.bytes) else { return };
-        let bytes = bytes.min(account.scheduler.backlog.bytes_max() / 2);
+        let is_backlog = self.kind == ChargeKind::Backlog;
+        let bytes = if is_backlog { bytes.min(account.scheduler.backlog.bytes_max() / 2) } else { bytes };
+        let growth = bytes.saturating_sub(self.bytes);
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
-        let before = account.bytes.fetch_add(change, Ordering::Relaxed);
-        if before / STEP_BYTES != before.wrapping_add(change) / STEP_BYTES {
+        let before = account.bytes[self.kind as usize].fetch_add(change, Ordering::Relaxed);
+        if growth > 0 {
+            account.pool().record_allocation(growth);
+        }
+        if is_backlog && before / STEP_BYTES != before.wrapping_add(change) / STEP_BYTES {
             account.scheduler.backlog.update_account(account);
         }
     }
@@ -192,7 +272,7 @@ impl MemoryCharge {
     /// A further charge on the same account.
     #[must_use]
     pub fn new_on_same_account(&self, bytes: usize) -> Self {
-        let mut another = Self { account: self.account.clone(), bytes: 0 };
+        let mut another = Self { account: self.account.clone(), bytes: 0, kind: self.kind };
         another.resize(bytes);
         another
     }
@@ -218,7 +298,7 @@ impl MemoryCharge {
     /// Whether its connection holds half of the limit, so that it should refuse what it still can.
     pub fn holds_half_of_limit(&self) -> bool {
         let is_excessive = |account: &Arc<MemoryAccount>| {
-            account.bytes.load(Ordering::Relaxed) > account.scheduler.backlog.bytes_max() / 2
+            account.bytes_of(ChargeKind::Backlog) > account.scheduler.backlog.bytes_max() / 2
         };
         self.account.as_ref().is_some_and(is_excessive)
     }
@@ -243,12 +323,12 @@ impl Drop for MemoryCharge {
 }
 
 /// A connection takes a chunk long before the client has received it, so the chunk carries its charge.
-struct ChargedChunk {
-    chunk: Bytes,
-    _charge: MemoryCharge,
+pub(crate) struct ChargedChunk<C> {
+    pub(crate) chunk: Bytes,
+    pub(crate) _charge: C,
 }
 
-impl AsRef<[u8]> for ChargedChunk {
+impl<C> AsRef<[u8]> for ChargedChunk<C> {
     fn as_ref(&self) -> &[u8] {
         &self.chunk
     }

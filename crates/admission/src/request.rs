@@ -28,7 +28,7 @@ tokio::task_local! {
 
 /// A call in progress. Its usage is recorded when it is dropped.
 pub struct Request {
-    account: Arc<MemoryAccount>,
+    pub(crate) account: Arc<MemoryAccount>,
     /// Its position among the calls of its connection.
     position: u64,
     state: Mutex<RequestState>,
@@ -84,6 +84,11 @@ impl Request {
     /// An empty charge on the account of its connection.
     pub fn new_memory_charge(&self) -> MemoryCharge {
         self.account.new_charge()
+    }
+
+    /// The account of its connection.
+    pub fn account(&self) -> &Arc<MemoryAccount> {
+        &self.account
     }
 
     /// Its user if one is known, and otherwise its address.

@@ -3,13 +3,15 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use stdx::{MemoryPlan, MemoryPressure};
 use telemetry::{Buckets, Counter, Registry};
 
 use crate::backlog::{MemoryAccount, MemoryBacklog};
 use crate::client::ClientIdentity;
+use crate::client_pool::ClientPool;
 use crate::fair_queue::FairQueue;
 use crate::pool::PermitPool;
 use crate::usage::{TopUsage, UsageTable};
@@ -52,6 +54,8 @@ pub enum QueueKind {
     LargeWrites,
     /// Snapshots that are being sent.
     Snapshots,
+    /// Bytes of watch events, until the client has them. They wait only under a memory limit.
+    Events,
 }
 
 impl QueueKind {
@@ -64,7 +68,7 @@ impl QueueKind {
     const LARGE_RESPONSE_BYTES_MAX: usize = 32 << 20;
 
     /// In the order of their numbers, with the value of the label `queue`.
-    const ALL: [(Self, &str); 10] = [
+    const ALL: [(Self, &str); 11] = [
         (Self::Uploads, "uploads"),
         (Self::SmallResponses, "small-responses"),
         (Self::MediumResponses, "medium-responses"),
@@ -75,6 +79,7 @@ impl QueueKind {
         (Self::SmallWrites, "small-writes"),
         (Self::LargeWrites, "large-writes"),
         (Self::Snapshots, "snapshots"),
+        (Self::Events, "events"),
     ];
 
     /// The queue for a response of this size, if it needs one.
@@ -155,6 +160,7 @@ pub fn rejection_counter(registry: &Registry, limit: &str) -> Counter {
 pub struct Scheduler {
     pools: [Arc<PermitPool>; QueueKind::ALL.len()],
     pub(crate) backlog: MemoryBacklog,
+    pub(crate) clients: ClientPool,
     pub(crate) usage: UsageTable,
     /// Locked while a new `memory_percent` takes effect.
     config: Mutex<Config>,
@@ -172,11 +178,15 @@ impl Scheduler {
                 QueueKind::SmallWrites => (SMALL_WRITES_BYTES, "calls"),
                 QueueKind::LargeWrites => (write_window::WINDOW_BYTES_MIN, "calls"),
                 QueueKind::Snapshots => (SNAPSHOTS_MAX, "calls"),
+                QueueKind::Events => (MemoryPlan::default().step, "leaving-bytes"),
                 QueueKind::Uploads => (config.upload_bytes, "arriving-bytes"),
                 _ => (config.response_queue_bytes(queue), "leaving-bytes"),
             };
-            let queued_max =
-                if queue == QueueKind::Uploads { config.upload_queued_bytes } else { QUEUED_BYTES_MAX };
+            let queued_max = match queue {
+                QueueKind::Uploads => config.upload_queued_bytes,
+                QueueKind::Events => usize::MAX,
+                _ => QUEUED_BYTES_MAX,
+            };
             let help = "How long requests have waited in a queue, without those that did not have to wait.";
             let buckets = Buckets::exponential(0.001, 4.0, 9);
             let waits = registry.histogram("kvorum_queue_wait_seconds", help, &[("queue", name)], buckets);
@@ -192,6 +202,7 @@ impl Scheduler {
         Arc::new(Self {
             pools,
             backlog,
+            clients: ClientPool::default(),
             usage: UsageTable::new(),
             config: Mutex::new(config),
             memory_percent: AtomicUsize::new(100),
@@ -204,11 +215,42 @@ impl Scheduler {
         MemoryAccount::new(Arc::clone(self), address.map_or(ClientIdentity::Local, ClientIdentity::Address))
     }
 
-    /// Gives uploads, responses and the backlog this percentage of their configured memory.
+    /// Gives uploads, responses and the backlog this percentage of their configured memory. Under a memory limit, the
+    /// queues may get less, and the [`ClientPool`] limits the backlog instead.
     pub fn set_memory_percent(&self, percent: usize) {
+        let percent = percent.min(self.clients.queue_percent());
         if self.memory_percent.load(Ordering::Relaxed) != percent {
             self.resize(&self.config.lock(), percent);
         }
+    }
+
+    /// The memory that all its connections share.
+    pub fn client_pool(&self) -> &ClientPool {
+        &self.clients
+    }
+
+    /// Measures the free memory, acts on it, and returns it. It has to be called regularly, because nobody reports what is freed.
+    pub fn check_memory(&self) -> Option<usize> {
+        let free = self.clients.measure();
+        if self.clients.is_limited() {
+            self.permit_pool(QueueKind::Events)
+                .update_capacity(|_, _| self.clients.step.load(Ordering::Relaxed));
+        }
+        self.clients.relieve(self.are_events_waiting(), Instant::now());
+        free
+    }
+
+    /// Whether the memory of the clients is used up, and several connections have not sent the events that they have.
+    pub fn are_events_congested(&self) -> bool {
+        self.clients.pressure() >= MemoryPressure::Refuse && {
+            let queue = self.permit_pool(QueueKind::Events).stats();
+            queue.length > 0 && queue.used > queue.capacity / 2
+        }
+    }
+
+    /// Whether watches wait for memory to send their events.
+    pub fn are_events_waiting(&self) -> bool {
+        self.permit_pool(QueueKind::Events).stats().length > 0
     }
 
     /// Replaces the capacities. Requests keep what they hold.
@@ -229,6 +271,7 @@ impl Scheduler {
         }
         let uploads = self.permit_pool(QueueKind::Uploads);
         uploads.update_capacity(|_, _| scale(config.upload_bytes));
+        let scale = |bytes| if self.clients.is_limited() { bytes } else { scale(bytes) };
         uploads.set_queued_max(scale(config.upload_queued_bytes));
         self.backlog.set_bytes_max(scale(config.backlog_bytes));
     }
@@ -243,9 +286,10 @@ impl Scheduler {
         });
     }
 
-    /// Whether the backlog of all connections has reached `1 / fraction` of its limit.
+    /// Whether the backlog of all connections has reached `1 / fraction` of its limit, or their memory is short.
     pub fn is_backlog_above(&self, fraction: usize) -> bool {
         self.backlog.used_bytes() > self.backlog.bytes_max() / fraction
+            || self.clients.pressure() >= MemoryPressure::Wait
     }
 
     /// The clients and key prefixes that have caused most work lately, at most `rows_max` of each.
@@ -273,6 +317,12 @@ impl Scheduler {
 
     pub(crate) fn permit_pool(&self, queue: QueueKind) -> &Arc<PermitPool> {
         &self.pools[queue as usize]
+    }
+}
+
+impl std::fmt::Debug for Scheduler {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("Scheduler").finish_non_exhaustive()
     }
 }
 

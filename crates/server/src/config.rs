@@ -61,6 +61,8 @@ pub struct StartOptions {
     pub audit: Option<Arc<audit::AuditLog>>,
     /// Scales the queues of Raft, of the peers and of watches.
     pub memory_limit: stdx::MemoryLimit,
+    /// That of the gateway, whose clients then get the memory that this limit leaves.
+    pub scheduler: Option<Arc<admission::Scheduler>>,
     /// Where the member reports its state.
     pub condition: tokio::sync::watch::Sender<types::MemberCondition>,
     /// Whether the caches of the database shrink while that limit is nearly reached.

@@ -27,7 +27,7 @@ pub use error_chain::error_chain;
 pub use fs::{sync_path, write_atomic};
 pub use future::BoxFuture;
 pub use local_waker::LocalWaker;
-pub use memory::plan::{MemoryFlags, MemoryPlan};
+pub use memory::plan::{MemoryFlags, MemoryPlan, MemoryPressure};
 pub use memory::{MemoryGauge, MemoryLimit, available_machine_bytes};
 pub use panic::panic_text;
 pub use shell::shell_quote;

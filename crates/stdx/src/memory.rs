@@ -100,6 +100,24 @@ impl MemoryGauge {
         self.measure(&CGROUPS.read().unwrap_or_else(PoisonError::into_inner), &read_file)
     }
 
+    /// What [`Self::used_fraction`] leaves, in bytes.
+    pub fn free_bytes(&self) -> Option<usize> {
+        let cgroups = CGROUPS.read().unwrap_or_else(PoisonError::into_inner);
+        Some(((1.0 - self.measure(&cgroups, &read_file)?) * self.effective_limit(&cgroups)?) as usize)
+    }
+
+    /// The program's code in memory, if no cgroup makes the kernel evict it at the limit.
+    pub fn resident_code_bytes(&self) -> Option<usize> {
+        let enforced =
+            CGROUPS.read().unwrap_or_else(PoisonError::into_inner).iter().map(|cgroup| cgroup.limit).min();
+        self.limit.bytes().filter(|bytes| *bytes < enforced.unwrap_or(u64::MAX))?;
+        Some((field(&read_file("/proc/self/status".as_ref())?, "RssFile:")? << 10) as usize)
+    }
+
+    fn effective_limit(&self, cgroups: &[LimitedCgroup]) -> Option<f64> {
+        Some(cgroups.iter().map(|cgroup| cgroup.limit).fold(self.limit.bytes()?, u64::min) as f64)
+    }
+
     /// The memory that the machine has available beyond what the default sizes are made for. Zero if there may be a limit.
     pub fn spare_machine_bytes(&self) -> u64 {
         let available = self.limit.bytes().is_none().then(available_machine_bytes).flatten().unwrap_or(0);
@@ -112,7 +130,7 @@ impl MemoryGauge {
     }
 
     fn measure(&self, cgroups: &[LimitedCgroup], read: ReadFile<'_>) -> Option<f64> {
-        let limit = cgroups.iter().map(|cgroup| cgroup.limit).fold(self.limit.bytes()?, u64::min) as f64;
+        let limit = self.effective_limit(cgroups)?;
         let own = read("/proc/self/status".as_ref()).and_then(|status| field(&status, "RssAnon:"));
         let shared = cgroups.iter().filter_map(|cgroup| {
             let stats = read(&cgroup.dir.join("memory.stat"))?;

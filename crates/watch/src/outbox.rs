@@ -234,6 +234,10 @@ impl Outbox {
         state.stall_timer.reset();
     }
 
+    pub(crate) fn reset_stall_timer(&self) {
+        self.state.lock().stall_timer.reset();
+    }
+
     /// The oldest revision of the stored events and of the `blocked` watches, unless the client has stalled.
     pub(crate) fn oldest_needed_revision(&self, blocked: Option<Revision>, now: Instant) -> Option<Revision> {
         let mut state = self.state.lock();

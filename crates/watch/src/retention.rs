@@ -35,6 +35,11 @@ impl StallTimer {
 }
 
 impl Hub {
+    /// Lets no client count as stalled so far.
+    pub fn reset_stall_timers(&self) {
+        self.streams.iter().for_each(|(_, stream)| stream.outbox.reset_stall_timer());
+    }
+
     /// Releases the [retained history](mvcc::Mvcc::retain_history) up to `compacted`, as far as no watch needs it. `also_needed`
     /// is the oldest revision that clients outside the hub need. Returns whether all of it is released.
     pub fn release_history(

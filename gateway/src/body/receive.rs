@@ -12,12 +12,13 @@ use std::time::Duration;
 use admission::{MemoryCharge, Permit, QueueKind, Request};
 use bytes::Bytes;
 use hyper::body::Body as HttpBody;
+use stdx::MemoryPressure;
 use tokio::time::{Instant, timeout_at};
 
 use crate::context::GatewayState;
+use crate::limits::STEP_BYTES;
+use crate::limits::memory::REQUEST_COPIES;
 
-/// A body of up to this size never waits. It is also what counts as progress.
-pub(crate) const STEP_BYTES: usize = 64 * 1024;
 /// How often a stalled upload checks whether others wait.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
@@ -30,6 +31,8 @@ pub(crate) enum BodyError {
     TooSlow,
     /// Its part of the queue is full, or it has stalled while others were waiting.
     TooMany,
+    /// Clients use all free memory.
+    NoMemory,
     /// The client disconnected, or the body is invalid.
     Broken,
 }
@@ -39,6 +42,9 @@ pub(crate) enum BodyError {
 pub(crate) struct BodyReceiver {
     received: usize,
     backlog: Option<MemoryCharge>,
+    /// What it counts for in the pool of the clients, unless it is small.
+    held: Option<MemoryCharge>,
+    is_memory_short: bool,
     permit: Option<Permit>,
     /// When it began to wait for the current step, and what it had received by then.
     step: Option<(Instant, usize)>,
@@ -47,7 +53,7 @@ pub(crate) struct BodyReceiver {
 impl BodyReceiver {
     /// Whether [`Self::reserve_memory`] must be called before more is read.
     pub(crate) fn needs_permit(&self) -> bool {
-        self.received > STEP_BYTES && self.permit.is_none()
+        (self.received > STEP_BYTES || self.is_memory_short) && self.permit.is_none()
     }
 
     pub(crate) fn has_permit(&self) -> bool {
@@ -84,6 +90,16 @@ impl BodyReceiver {
             Poll::Pending => Box::pin(self.wait_for_data(shared, body)).await?,
         };
         self.received += data.as_ref().map_or(0, Bytes::len);
+        let pool = shared.scheduler.client_pool();
+        if self.received > QueueKind::UNQUEUED_RESPONSE_BYTES_MAX && pool.is_limited() {
+            let charge = || Request::with_current(|request| request.account().hold(0)).unwrap_or_default();
+            self.held.get_or_insert_with(charge).resize(REQUEST_COPIES * self.received);
+            self.is_memory_short = pool.pressure() >= MemoryPressure::Wait;
+            if pool.pressure() >= MemoryPressure::Refuse && self.permit.is_none() {
+                shared.metrics.limits.client_memory.increment(1);
+                return Err(BodyError::NoMemory);
+            }
+        }
         Ok(data)
     }
 

@@ -139,7 +139,7 @@ impl RequestBody {
         if collected == Err(BodyError::TooLarge) {
             shared.metrics.limits.large_body.increment(1);
         }
-        if matches!(collected, Err(BodyError::TooLarge | BodyError::TooMany)) {
+        if matches!(collected, Err(BodyError::TooLarge | BodyError::TooMany | BodyError::NoMemory)) {
             self.restore_stream(incoming);
         }
         collected

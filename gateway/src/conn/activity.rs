@@ -20,14 +20,13 @@ use crate::conn::request_target::RequestLine;
 use crate::conn::upgrade::WebSocketUpgrade;
 use crate::limits::Limits;
 use crate::limits::call_limit::CallLimit;
+use crate::limits::memory::{CALL_BYTES, CONNECTION_BYTES, REQUEST_COPIES, ReadMeter};
 
 /// The start of every HTTP/2 connection.
 const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// This much of a head is enough for ordinary calls with a token. The number of calls limits it.
 const UNCOUNTED_HEAD_BYTES: usize = 2 * 1024;
-/// A large head was measured to need almost this many times its size in memory.
-const HEAD_COPIES: usize = 3;
 
 /// Why a connection is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,6 +46,8 @@ pub(crate) struct ConnectionActivity {
     http2: AtomicBool,
     /// Requests that have arrived and are not answered yet.
     in_flight: AtomicU32,
+    /// Those that use the reserve of the memory.
+    reserved: AtomicU32,
     /// There was traffic since the last tick.
     had_traffic: AtomicBool,
     /// Bytes have arrived since the last request started or ended, so they belong to the next request's head.
@@ -67,6 +68,7 @@ impl ConnectionActivity {
             call_limit,
             http2: no(),
             in_flight: AtomicU32::default(),
+            reserved: AtomicU32::default(),
             had_traffic: no(),
             head_open: no(),
             unanswered: no(),
@@ -88,8 +90,14 @@ impl ConnectionActivity {
             false => CallLimitStatus::Denied,
         };
         let mut head = self.account.new_charge();
-        head.resize(head_bytes.saturating_sub(UNCOUNTED_HEAD_BYTES) * HEAD_COPIES);
-        CallGuard { activity: Arc::clone(self), slot, head }
+        head.resize(head_bytes.saturating_sub(UNCOUNTED_HEAD_BYTES) * REQUEST_COPIES);
+        CallGuard {
+            activity: Arc::clone(self),
+            slot,
+            head,
+            state: self.account.hold(CALL_BYTES / 2),
+            is_reserved: false,
+        }
     }
 
     /// Turns the connection into a WebSocket after the response.
@@ -143,6 +151,8 @@ pub(crate) struct CallGuard {
     activity: Arc<ConnectionActivity>,
     slot: CallLimitStatus,
     head: MemoryCharge,
+    state: MemoryCharge,
+    is_reserved: bool,
 }
 
 /// How a call counts towards the limit for all calls.
@@ -173,6 +183,25 @@ impl CallGuard {
         self.head.track_event(event)
     }
 
+    /// Whether there is memory to run the call. If not, up to `reserved_calls` use the reserve.
+    pub(crate) fn admit(&mut self, reserved_calls: impl FnOnce() -> u32) -> bool {
+        self.state.resize(CALL_BYTES);
+        if self.activity.account.has_room() {
+            return true;
+        }
+        // All calls of a connection run on one thread.
+        self.is_reserved = self.activity.reserved.load(Ordering::Relaxed) < reserved_calls();
+        self.activity.reserved.fetch_add(self.is_reserved.into(), Ordering::Relaxed);
+        self.is_reserved
+    }
+
+    /// Whether memory is short, and its connection has large buffers, which only its end would free.
+    pub(crate) fn has_oversized_buffers(&self) -> bool {
+        let account = &self.activity.account;
+        account.pool().pressure() >= stdx::MemoryPressure::Wait
+            && account.total_bytes() > 2 * CONNECTION_BYTES
+    }
+
     /// Whether the call must be rejected because too many others are in progress.
     pub(crate) fn is_over_limit(&self) -> bool {
         self.slot == CallLimitStatus::Denied
@@ -183,6 +212,9 @@ impl Drop for CallGuard {
     fn drop(&mut self) {
         if self.slot == CallLimitStatus::Counted {
             self.activity.call_limit.release();
+        }
+        if self.is_reserved {
+            self.activity.reserved.fetch_sub(1, Ordering::Relaxed);
         }
         self.activity.in_flight.fetch_sub(1, Ordering::Relaxed);
         // The bytes received in the meantime were this request's body.
@@ -205,6 +237,7 @@ const PROBE_TIMES_MS: [u64; RESPONSE_START.len()] = [0, 0, 1, 5, 20, 80, 320];
 #[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub(crate) struct MonitoredSocket<S> {
     socket: S,
+    meter: ReadMeter,
     /// What was read ahead, and is still to be delivered.
     ahead: BytesMut,
     activity: Arc<ConnectionActivity>,
@@ -235,6 +268,7 @@ impl<S> MonitoredSocket<S> {
     ) -> Self {
         Self {
             socket,
+            meter: ReadMeter::new(activity.account.hold(CONNECTION_BYTES)),
             ahead,
             activity,
             preface_left: Some(PREFACE),
@@ -252,6 +286,10 @@ impl<S> MonitoredSocket<S> {
     /// Records the result of a write. After the end of an HTTP/2 connection, h2 still waits to send its last frame. The
     /// system of a client that has left may refuse that for minutes, in which the frame would keep its memory.
     fn finish_write(&mut self, written: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
+        // An answer to a ping says nothing about whether the client reads its events.
+        if let Poll::Ready(Ok(256..)) = written {
+            self.activity.account.record_progress();
+        }
         match written {
             Poll::Ready(Ok(_)) => self.record_write(),
             Poll::Pending if self.has_http2_ended => {
@@ -264,6 +302,7 @@ impl<S> MonitoredSocket<S> {
 
     fn record_write(&mut self) {
         self.wrote = true;
+        self.meter.unanswered_bytes = 0;
         self.half_closed = None;
         self.activity.unanswered.store(false, Ordering::Relaxed);
         self.activity.had_traffic.store(true, Ordering::Relaxed);
@@ -275,6 +314,7 @@ impl<S> MonitoredSocket<S> {
             return None;
         }
         let activity = &self.activity;
+        self.meter.record_read(bytes.len(), activity.account.pool());
         if self.line == RequestLine::Past
             && !activity.http2.load(Ordering::Relaxed)
             && activity.in_flight.load(Ordering::Relaxed) == 0
@@ -355,6 +395,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> MonitoredSocket<S> {
             if read.filled().is_empty() {
                 return self.probe_half_closed(cx);
             }
+            self.activity.account.pool().record_allocation(read.filled().len());
             self.ahead.extend_from_slice(read.filled());
         }
         Ok(())
@@ -370,7 +411,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for MonitoredSocket<S> {
         if self.escaped.is_empty() {
             let before = buf.filled().len();
             if self.ahead.is_empty() {
-                let read = Pin::new(&mut self.socket).poll_read(cx, buf);
+                let Self { meter, activity, socket, .. } = &mut *self;
+                let is_ready = meter
+                    .poll_ready(cx, activity.account.pool(), activity.http2.load(Ordering::Relaxed))
+                    .is_ready();
+                let read = if is_ready { Pin::new(socket).poll_read(cx, buf) } else { Poll::Pending };
                 self.is_awaited = read.is_pending();
                 ready!(read)?;
                 let has_ended = buf.filled().len() == before && buf.remaining() > 0;

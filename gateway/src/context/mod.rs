@@ -84,6 +84,7 @@ pub(crate) struct GatewayState {
     pub(crate) condition: OnceLock<tokio::sync::watch::Sender<types::MemberCondition>>,
     /// Limits the number of calls in progress.
     pub(crate) call_limit: Arc<CallLimit>,
+    pub(crate) connection_reserve: crate::limits::memory::ConnectionReserve,
 }
 
 impl GatewayState {

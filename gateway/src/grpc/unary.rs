@@ -9,7 +9,7 @@ use http::Response;
 use hyper::body::{Body as _, Incoming};
 use prost::Message;
 
-use crate::body::receive::{BodyError, BodyReceiver, STEP_BYTES};
+use crate::body::receive::{BodyError, BodyReceiver};
 use crate::body::transfer::CHUNK_BYTES;
 use crate::body::{Body, offload};
 use crate::codec::chunked::{self, ChunkedResponse};
@@ -18,7 +18,7 @@ use crate::codec::metadata::Metadata;
 use crate::context::measured_call::MeasuredCall;
 use crate::context::{Connection, GatewayState};
 use crate::grpc::{error_response, ok_response};
-use crate::limits::txn_size;
+use crate::limits::{STEP_BYTES, txn_size};
 use crate::metrics::CallMetrics;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
@@ -171,6 +171,7 @@ fn body_error(error: BodyError) -> RpcError {
     match error {
         BodyError::TooSlow => RpcError::deadline_exceeded(),
         BodyError::TooLarge | BodyError::TooMany => RpcError::too_many_requests(),
+        BodyError::NoMemory => RpcError::no_memory(),
         BodyError::Broken => RpcError::canceled(),
     }
 }

@@ -3,10 +3,13 @@
 
 pub(crate) mod call_limit;
 pub(crate) mod connection_limit;
+pub(crate) mod memory;
 pub(crate) mod txn_size;
 
 use std::time::Duration;
 
+/// A body of up to this size waits only while memory is short. It is also what counts as progress.
+pub(crate) const STEP_BYTES: usize = 64 * 1024;
 /// A stream reuses smaller buffers. Larger ones are released with their data, because idle buffers are not counted.
 pub(crate) const REUSED_BYTES_MAX: usize = 4 * 1024;
 

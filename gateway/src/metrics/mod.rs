@@ -78,6 +78,7 @@ pub(crate) struct LimitMetrics {
     pub(crate) response_bytes: Counter,
     pub(crate) watches: Counter,
     pub(crate) http2: Counter,
+    pub(crate) client_memory: Counter,
 }
 
 impl LimitMetrics {
@@ -95,6 +96,7 @@ impl LimitMetrics {
             response_bytes: counter("leaving-bytes"),
             watches: counter("watches"),
             http2: counter("http2"),
+            client_memory: counter("client-memory"),
         }
     }
 }

@@ -8,6 +8,7 @@ use http::{HeaderValue, Request, Response, StatusCode, Version};
 
 use crate::body::{Body, text};
 use crate::codec::grpc_status::{NOT_SENT, REASON};
+use crate::limits::memory::RESERVED_SLOTS;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
 use crate::v2::form::Form;
@@ -47,6 +48,21 @@ fn closing<B>(request: &Request<B>, mut response: Response<Body>) -> Response<Bo
 /// The response if too many calls are in progress.
 pub(crate) fn too_many_requests<B>(request: &Request<B>) -> Response<Body> {
     respond(request, &RpcError::too_many_requests())
+}
+
+/// The response if clients use all free memory.
+pub(crate) fn no_memory<B>(request: &Request<B>) -> Response<Body> {
+    closing(request, respond(request, &RpcError::no_memory()))
+}
+
+/// How many calls of a connection may use the reserve of the memory, with this one. None may wait for other clients in it.
+pub(crate) fn reserved_calls<B>(request: &Request<B>) -> u32 {
+    match requested_rpc(request) {
+        Some(Rpc::Watch | Rpc::Observe | Rpc::Lock | Rpc::Campaign) => 0,
+        Some(rpc) if rpc.is_streaming() => RESERVED_SLOTS / 2,
+        None if has_v2_option(request, "wait") => 0,
+        _ => RESERVED_SLOTS,
+    }
 }
 
 fn has_v2_option<B>(request: &Request<B>, name: &str) -> bool {

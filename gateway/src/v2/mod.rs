@@ -57,8 +57,10 @@ pub(crate) async fn handle_keys(
     shared.metrics.v2.received_bytes.increment((key.len() + head.uri.query().map_or(0, str::len)) as u64);
     // Errors in the request are reported before missing permissions.
     let parsed = match read_form(shared, &head, upload).await {
-        Ok(form) => params::parse(method, key, &form).map(|operation| (operation, form)),
-        Err(invalid) => Err(invalid),
+        Some(form) => form.and_then(|form| Ok((params::parse(method, key, &form)?, form))),
+        None => {
+            return text::error_response(http::StatusCode::SERVICE_UNAVAILABLE, crate::status::NO_MEMORY);
+        }
     };
     let (operation, form) = match parsed {
         Ok(parsed) => parsed,
@@ -84,6 +86,7 @@ pub(crate) async fn handle_keys(
         shared: Arc::clone(shared),
         access: AccessCheck::new(&head.headers, connection, access()),
         record: ::audit::current(),
+        request: admission::Request::current(),
     };
     if !params::is_wait(&form) {
         shared.metrics.v2.count_received_request(operation.metric_label(method));
@@ -100,43 +103,41 @@ pub(crate) fn handle_non_utf8_path(shared: &GatewayState, path: &[u8]) -> Respon
     }
 }
 
-/// The parameters: those in the body, if the method has one, before those in the query.
+/// The parameters: those in the body, if the method has one, before those in the query. `None` if there is no memory for them.
 async fn read_form(
     shared: &GatewayState,
     head: &request::Parts,
     upload: &mut RequestBody,
-) -> Result<Form, RequestError> {
+) -> Option<Result<Form, RequestError>> {
     let (mut form, mut error) = (Form::default(), None);
     if matches!(head.method, Method::PUT | Method::POST) {
         let header = head.headers.get(CONTENT_TYPE).map(http::HeaderValue::as_bytes);
         let (media_type, bad_type) = MediaType::parse(header);
         error = bad_type.map(str::to_owned);
         if media_type == MediaType::Form {
-            let (of_body, bad_body) = read_body(shared, upload).await;
+            let (of_body, bad_body) = read_body(shared, upload).await?;
             form = of_body;
             error = error.or(bad_body);
         }
     }
     let (of_query, bad_query) = Form::parse(head.uri.query().unwrap_or_default().as_bytes());
     form.append(of_query);
-    match error.or(bad_query) {
-        Some(cause) => Err(RequestError::new(210, cause)),
-        None => Ok(form),
-    }
+    Some(error.or(bad_query).map_or(Ok(form), |cause| Err(RequestError::new(210, cause))))
 }
 
-async fn read_body(shared: &GatewayState, upload: &mut RequestBody) -> (Form, Option<String>) {
+async fn read_body(shared: &GatewayState, upload: &mut RequestBody) -> Option<(Form, Option<String>)> {
     let cause = match upload.collect(shared.limits.body_bytes_max, shared, || ()).await {
         Ok(body) => {
             shared.metrics.v2.received_bytes.increment(body.len() as u64);
-            return Form::parse(&body);
+            return Some(Form::parse(&body));
         }
         Err(BodyError::TooLarge) => "http: POST too large",
         Err(BodyError::TooSlow) => "the body did not arrive in time",
         Err(BodyError::TooMany) => ApiError::TooManyRequests.text(),
+        Err(BodyError::NoMemory) => return None,
         Err(BodyError::Broken) => "unexpected EOF",
     };
-    (Form::default(), Some(cause.to_owned()))
+    Some((Form::default(), Some(cause.to_owned())))
 }
 
 /// `reader` is only called for watches.

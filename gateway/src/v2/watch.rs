@@ -9,6 +9,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
+use admission::{QueueKind, Request, UnsentEvents};
 use api::{V2Events, V2SharedEvent, V2Watcher};
 use bytes::Bytes;
 use http::Response;
@@ -23,13 +24,15 @@ use crate::shutdown::{Shutdown, ShutdownSignal};
 use crate::v2::basic_auth::AccessCheck;
 use crate::v2::response;
 
-type NextEventFuture = Pin<Box<dyn Future<Output = (Option<Arc<V2SharedEvent>>, Box<dyn V2Events>)> + Send>>;
+type AdmittedEvent = (Arc<V2SharedEvent>, Option<UnsentEvents>);
+type NextEventFuture = Pin<Box<dyn Future<Output = (Option<AdmittedEvent>, Box<dyn V2Events>)> + Send>>;
 
 /// The client of a watch, whose permission is checked for each event.
 pub(crate) struct Watcher {
     pub(crate) shared: Arc<GatewayState>,
     pub(crate) access: AccessCheck,
     pub(crate) record: Option<Arc<audit::Record>>,
+    pub(crate) request: Option<Arc<Request>>,
 }
 
 /// The body of a watch's response. Dropping it ends the watch.
@@ -77,11 +80,20 @@ pub(crate) fn watch_response(
 fn next_permitted_event(mut events: Box<dyn V2Events>, reader: Arc<Watcher>) -> NextEventFuture {
     Box::pin(async move {
         let event = events.next().await;
+        let mut unsent = None;
+        if let (Some(event), Some(request)) = (&event, &reader.request)
+            && request.scheduler().client_pool().is_limited()
+        {
+            // One that is encoded already is not copied.
+            let shared = event.wire.get().map(|json| json.len().min(QueueKind::UNQUEUED_RESPONSE_BYTES_MAX));
+            let bytes = shared.unwrap_or_else(|| size_of::<types::v2::Event>() + event.event.value_bytes());
+            unsent = Some(Box::pin(request.admit_events(bytes, false)).await);
+        }
         let may = event.is_some() && reader.access.is_allowed(&reader.shared).await;
         if let Some(record) = reader.record.as_ref().filter(|_| event.is_some() && !may) {
             record.entry().deny_running_stream("the permission has ended");
         }
-        (event.filter(|_| may), events)
+        (event.filter(|_| may).map(|event| (event, unsent)), events)
     })
 }
 
@@ -103,7 +115,7 @@ impl BodyStream for WatchBody {
             }
             Poll::Pending => ready!(self.shutdown.poll(cx).map(|()| None)),
         };
-        let Some(event) = event else {
+        let Some((event, unsent)) = event else {
             // The connection drops what it has not sent when it gets the error, so it gets a turn first.
             self.is_truncated = true;
             cx.waker().wake_by_ref();
@@ -114,6 +126,7 @@ impl BodyStream for WatchBody {
             _ => event_json(&event),
         };
         self.watcher.shared.metrics.v2.sent_bytes.increment(json.len() as u64);
+        let json = if let Some(unsent) = unsent { unsent.attach_to(json) } else { json };
         Poll::Ready(Some(Ok(Frame::data(json))))
     }
 

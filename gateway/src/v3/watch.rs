@@ -10,6 +10,7 @@ use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
 
+use admission::MemoryAccount;
 use api::{ApiError, SharedEvent, WatchBody, WatchId, WatchReply, WatchSpec, WatchStream};
 use bytes::Bytes;
 use prost::Message as _;
@@ -18,8 +19,9 @@ use proto::{etcdserverpb as pb, mvccpb};
 use types::{Event, EventKind, Key, KeyRange, Revision};
 
 use crate::context::GatewayState;
-use crate::status::RpcError;
-use crate::stream::{ResponseWriter, StreamCall};
+use crate::limits::memory::WATCH_BYTES;
+use crate::status::{NO_MEMORY, RpcError};
+use crate::stream::{ResponseWriter, StreamCall, ZERO_COPY_BYTES_MIN};
 use crate::v3::convert;
 
 /// The field number of the events in a response.
@@ -48,8 +50,16 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
     let StreamCall { mut requests, mut responses, .. } = call;
     // A client that sends no more requests still gets events.
     let mut is_open = true;
-    let mut counts =
-        WatchCounts { pending: 0, active: 0, active_max: shared.limits.watches_max, rejected: None };
+    let account = responses.request.as_ref().map(|request| Arc::clone(request.account()));
+    let mut charge = account.as_ref().map(|account| account.hold(0)).unwrap_or_default();
+    let mut counts = WatchCounts {
+        pending: 0,
+        active: 0,
+        active_max: shared.limits.watches_max,
+        rejected: None,
+        bytes: 0,
+        account,
+    };
     // The number of responses since the last check for requests.
     let mut replies_since_poll = 0;
     loop {
@@ -87,7 +97,7 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
                         reply = watches.next_buffered();
                     }
                 }
-                responses.flush().await;
+                responses.flush_events().await;
             }
         }
         // Process requests that arrived together, and check for requests even if there are always events.
@@ -100,6 +110,7 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
                 None => break,
             }
         }
+        charge.resize(counts.bytes);
         // Clients match answers to requests by their order.
         if let Some(error) = counts.rejected.take_if(|_| counts.pending == 0) {
             reject_create(&shared, &mut responses, error)?;
@@ -115,6 +126,9 @@ struct WatchCounts {
     /// Created and still active.
     active: usize,
     active_max: usize,
+    /// An estimate of their memory.
+    bytes: usize,
+    account: Option<Arc<MemoryAccount>>,
     /// The last request is refused, and not answered yet.
     rejected: Option<CreateError>,
 }
@@ -123,6 +137,7 @@ struct WatchCounts {
 #[derive(Clone, Copy)]
 enum CreateError {
     TooMany,
+    NoMemory,
     NegativeRevision,
 }
 
@@ -132,6 +147,9 @@ impl WatchCounts {
     }
 
     fn update_from_reply(&mut self, body: &WatchBody) {
+        if matches!(body, WatchBody::Refused { .. } | WatchBody::Canceled { .. }) {
+            self.bytes -= self.bytes / (self.pending + self.active).max(1);
+        }
         match body {
             WatchBody::Created => {
                 self.pending = self.pending.saturating_sub(1);
@@ -176,7 +194,15 @@ fn handle_request(
         Some(Wish::CreateRequest(create)) if create.start_revision < 0 => {
             counts.rejected = Some(CreateError::NegativeRevision);
         }
+        // The first ones were admitted with their stream: a client that resumes them would not ask again.
+        Some(Wish::CreateRequest(_))
+            if counts.bytes > 64 * WATCH_BYTES
+                && counts.account.as_ref().is_some_and(|account| !account.has_room()) =>
+        {
+            counts.rejected = Some(CreateError::NoMemory);
+        }
         Some(Wish::CreateRequest(create)) => {
+            counts.bytes += WATCH_BYTES + create.key.len() + create.range_end.len();
             counts.pending += 1;
             watches.create(watch_spec(&create));
         }
@@ -197,6 +223,10 @@ fn reject_create(
         CreateError::TooMany => {
             shared.metrics.limits.watches.increment(1);
             "kvorum: too many watches on this stream"
+        }
+        CreateError::NoMemory => {
+            shared.metrics.limits.client_memory.increment(1);
+            NO_MEMORY
         }
         CreateError::NegativeRevision => ApiError::Compacted.text(),
     };
@@ -276,6 +306,10 @@ async fn write_events(
     mut events: &[Arc<SharedEvent>],
     fragment_bytes: Option<usize>,
 ) -> Result<(), RpcError> {
+    let accepts_chunks = responses.accepts_chunks();
+    responses
+        .admit_events(|| events.iter().map(|event| copied_bytes(event, accepts_chunks)).sum(), false)
+        .await;
     let is_shared = events.first().is_some_and(|event| event.wire.get().is_some());
     loop {
         head.fragment = true;
@@ -293,6 +327,15 @@ async fn write_events(
             return Ok(());
         }
         responses.flush().await;
+    }
+}
+
+/// About how much memory a stream needs to send an event.
+fn copied_bytes(event: &SharedEvent, accepts_chunks: bool) -> usize {
+    let pairs = [&event.event.kv].into_iter().chain(&event.event.prev);
+    match event.wire.get() {
+        Some(encoded) if accepts_chunks => encoded.len().min(ZERO_COPY_BYTES_MIN),
+        _ => pairs.map(|kv| size_of_val(kv) + (kv.key.len() + kv.value.len()) / 3 * 4).sum(),
     }
 }
 

@@ -121,7 +121,7 @@ fn kvorumctl_reference_is_the_output_of_help() -> anyhow::Result<()> {
     check_generated_page("KVORUMCTL.md", &page)
 }
 
-fn check_generated_page(name: &str, page: &str) -> anyhow::Result<()> {
+pub(crate) fn check_generated_page(name: &str, page: &str) -> anyhow::Result<()> {
     let path = repository_root().join("docs").join(name);
     if std::env::var_os("UPDATE_DOCS").is_some() {
         fs::write(&path, page)?;

@@ -39,7 +39,6 @@ impl MemoryBudgets {
             stream_window_bytes: plan.stream_window as u32,
             connection_window_bytes: plan.connection_window as u32,
             leaving_bytes_max: plan.responses,
-            backlog_bytes_max: plan.backlog,
             ..self.gateway
         };
         (plan.database, limits)

@@ -158,6 +158,7 @@ impl RunningMember {
         tasks.spawn(reload_tls(tls_configs.clone()));
         tasks.spawn(follow_peer_port(member_config, Arc::clone(&options.is_peer_port_open), &registry));
         let mut client_ports = ClientPorts::new(member_config, &registry, tracer.clone(), &options)?;
+        options.scheduler = Some(client_ports.client_gateway().scheduler());
         let clients = ports(clients, tls_configs.clients.as_ref()).into_iter().zip(also_plain);
         client_ports.start_accepting(clients, ports(monitors, tls_configs.clients.as_ref()));
         let peers = ports(peers, tls_configs.peers.as_ref());

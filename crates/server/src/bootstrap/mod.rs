@@ -36,8 +36,7 @@ use crate::config::{Config, StartOptions};
 use crate::lease::forward::LeaseForwarder;
 use crate::lease::lessor::LeaderLeases;
 use crate::member::Member;
-use crate::memory::cache_sizer::CacheSizer;
-use crate::memory::{MemoryState, wait_until_rows_fit_at_start};
+use crate::memory::{MemoryState, monitor, wait_until_rows_fit_at_start};
 use crate::metrics::{LeaseMetrics, Metrics, set_info_gauges};
 use crate::node::Node;
 use crate::raft::applier::{Applier, ApplyContext};
@@ -290,13 +289,14 @@ impl Member {
             Arc::new(V2Bridge::new(config.v2_bridge_prefix.as_deref(), Arc::clone(&config.clock)));
         v2_bridge.log_startup_notice(&state.load());
         let v2_watches = Arc::new(V2Watches::new(Arc::clone(&v2_bridge)));
+        let memory = Arc::new(MemoryState::new(options, config.database_memory_bytes, id));
         let watch_queue = Arc::new(WatchDispatcher::new(
             watch::Limits { progress_every: config.watch_progress_every, ..watch::Limits::default() },
             machine.mvcc(),
             &shared,
             Arc::clone(&v2_watches),
             config.election,
-            options.memory_limit,
+            Arc::clone(&memory),
         ));
         let write_space = Arc::new(SpaceBudget::new(config.quota_bytes));
         write_space.measure_v3_size(machine.store());
@@ -329,7 +329,7 @@ impl Member {
                     member: id,
                     shared: Arc::clone(&shared),
                     write_space,
-                    memory: Arc::new(MemoryState::new(options, config.database_memory_bytes, id)),
+                    memory,
                     leader_leases,
                     state,
                     watch_queue: Arc::clone(&watch_queue),
@@ -451,6 +451,11 @@ impl Member {
         threads.push(self.start_thread("peer-monitor", move || {
             peer_monitor::run(&node, tls, monitored, election);
         })?);
+        let watches = Arc::clone(&self.watch_queue);
+        let (node, stop) = (Arc::clone(&self.node), Arc::clone(&self.stop_signal));
+        threads.push(self.start_thread("memory", move || {
+            monitor::run(&node.memory, &node.state, || watches.memory_bytes_with_v2(), &stop);
+        })?);
         let applier = Arc::clone(&self.applier);
         threads.push(self.start_thread("apply", move || applier.run())?);
         let watch_queue = Arc::clone(&self.watch_queue);
@@ -462,7 +467,6 @@ impl Member {
             (Arc::clone(&self.node), Arc::clone(&self.stop_signal), Arc::clone(&self.outgoing_snapshots));
         let components = GcComponents {
             sweeps: CompactionMetrics { work: self.metrics.work.clone(), clock: Arc::clone(&self.clock) },
-            cache_sizer: options.shrinks_caches.then(|| CacheSizer::new(options.memory_limit)),
             defragmenter: Arc::clone(&self.defragmenter),
             defrag_seconds: self.metrics.backend_defragment.clone(),
             inventory_writer: KeyIndexCacheWriter::new(

@@ -3,18 +3,10 @@
 
 use std::time::{Duration, Instant};
 
-use stdx::{MemoryGauge, MemoryLimit};
+use stdx::MemoryPlan;
 
 use crate::state::replicated::ReplicatedState;
 
-/// The allocator needs about this long to return freed memory, so an earlier check would not see the last change.
-const CHECK_INTERVAL: Duration = Duration::from_secs(1);
-/// The caches shrink above the first of these fractions of the limit, and grow below the second.
-const SHRINK_ABOVE: f64 = 0.875;
-const GROW_BELOW: f64 = 0.75;
-/// The smallest size of the caches, and the step in which they grow, in percent of their full size.
-const PERCENT_MIN: usize = 10;
-const GROWTH_PERCENT: usize = 5;
 /// One part in this many of the machine's spare memory may serve as a cache.
 const SPARE_DIVISOR: u64 = 8;
 /// With this many bytes of the database for each key, that memory caches values, whose hits need no search and no copy.
@@ -25,22 +17,14 @@ const VALUES_FACTOR_MAX: u64 = 3;
 /// Returning less than this is not worth emptying the caches.
 const RETURNED_BYTES_MIN: usize = 32 << 20;
 
-pub(crate) struct CacheSizer {
-    gauge: MemoryGauge,
-    percent: usize,
-    checked: Instant,
+#[derive(Default)]
+pub(super) struct CacheSizer {
+    /// The percentage that the caches have given up, and when they last did.
+    shrunk_percent: usize,
+    shrunk_at: Option<Instant>,
     /// What the caches may borrow from the machine, and the most that they have used of it since they were last emptied.
     extra_bytes: usize,
     borrowed_peak: usize,
-}
-
-/// The next size of the caches, if this fraction of the limit is used.
-fn next_percent(percent: usize, used: f64) -> usize {
-    match used {
-        used if used > SHRINK_ABOVE => (percent / 2).max(PERCENT_MIN),
-        used if used < GROW_BELOW => (percent + GROWTH_PERCENT).min(100),
-        _ => percent,
-    }
 }
 
 /// What the caches of blocks and of values get in addition. They fill only with what is read.
@@ -59,16 +43,6 @@ fn extra_cache_bytes(
 }
 
 impl CacheSizer {
-    pub(crate) fn new(limit: MemoryLimit) -> Self {
-        Self {
-            gauge: MemoryGauge::new(limit),
-            percent: 100,
-            checked: Instant::now(),
-            extra_bytes: 0,
-            borrowed_peak: 0,
-        }
-    }
-
     /// Notes what the caches hold beyond their own memory, and what they may borrow from now on. Returns whether they have to
     /// be emptied: the entries that survive an eviction are spread over all pages, which the allocator then cannot return.
     fn update_borrowed(&mut self, excess_bytes: usize, extra_bytes: usize) -> bool {
@@ -78,25 +52,28 @@ impl CacheSizer {
         must_empty
     }
 
-    pub(crate) fn resize_if_due(
+    /// `free` is what the limit leaves, and `spare` what a machine without one can lend.
+    pub(super) fn resize(
         &mut self,
         ReplicatedState { mvcc, store, .. }: &ReplicatedState,
-        percent_max: usize,
+        plan: &MemoryPlan,
+        free: Option<usize>,
+        spare: u64,
     ) {
-        if self.checked.elapsed() < CHECK_INTERVAL {
-            return;
-        }
-        self.checked = Instant::now();
-        let used = self.gauge.used_fraction().unwrap_or(0.0);
-        let percent = next_percent(self.percent, used);
-        if percent < self.percent {
+        let before = 100 - self.shrunk_percent;
+        // A measurement shows the last change only when the allocator has returned that memory.
+        let is_outdated =
+            self.shrunk_at.is_some_and(|at| at.elapsed() < Duration::from_millis(plan.purge_delay_ms.into()));
+        let percent =
+            if is_outdated { before } else { plan.next_cache_percent(before, free.unwrap_or(usize::MAX)) };
+        if percent < before {
+            self.shrunk_at = Some(Instant::now());
             tracing::warn!(
-                { "used-percent" } = (used * 100.0) as u64,
+                { "free-bytes" } = free,
                 { "cache-percent" } = percent,
                 "the memory limit is nearly reached; shrinking the caches"
             );
         }
-        let spare = self.gauge.spare_machine_bytes();
         let (blocks, values) =
             extra_cache_bytes(store.size_bytes(), mvcc.key_count(), store.memory_bytes(), spare);
         let cached = (mvcc.cache_bytes() + store.memory_usage().block_cache) as usize;
@@ -106,8 +83,8 @@ impl CacheSizer {
         }
         store.set_extra_cache_bytes(blocks, values);
         // Also without a change, because a snapshot brings a database with caches of the full size.
-        mvcc.resize_caches(percent.min(percent_max));
-        self.percent = percent;
+        mvcc.resize_caches(percent.min(plan.cache_percent));
+        self.shrunk_percent = 100 - percent;
     }
 }
 
@@ -121,13 +98,13 @@ mod tests {
         assert_eq!([extra(100, 0), extra(100, 1_000_000)], [(0, 0); 2]);
         assert_eq!(extra(200, 1_000_000), (1 << 30, 0));
         assert_eq!([extra(200, 10_000), extra(2000, 10_000)], [(0, 600 << 20), (0, 1 << 30)]);
-        assert_eq!(MemoryGauge::new(MemoryLimit::new(1 << 40)).spare_machine_bytes(), 0);
+        assert_eq!(stdx::MemoryGauge::new(stdx::MemoryLimit::new(1 << 40)).spare_machine_bytes(), 0);
     }
 
     #[test]
     fn caches_are_emptied_once_when_half_of_what_they_borrowed_is_needed() {
         let emptied_at = |steps: &[(usize, usize)]| {
-            let mut sizer = CacheSizer::new(MemoryLimit::default());
+            let mut sizer = CacheSizer::default();
             let emptying =
                 steps.iter().filter(|(excess, extra)| sizer.update_borrowed(excess << 20, extra << 20));
             emptying.map(|(_, extra)| *extra).collect::<Vec<_>>()
@@ -136,16 +113,5 @@ mod tests {
         assert_eq!(emptied_at(&[(0, 900), (800, 700), (700, 500), (500, 300), (300, 290)]), [300]);
         assert!(emptied_at(&[(0, 900), (100, 200)]).is_empty(), "what is borrowed still fits");
         assert!(emptied_at(&[(100, 0), (100, 0)]).is_empty(), "nothing is borrowed");
-    }
-
-    #[test]
-    fn caches_shrink_fast_and_grow_back_slowly() {
-        let sizes = |start, used| {
-            let next = |percent: &usize| Some(next_percent(*percent, used)).filter(|next| next != percent);
-            std::iter::successors(Some(start), next).collect::<Vec<_>>()
-        };
-        assert_eq!(sizes(100, 0.9), [100, 50, 25, 12, 10]);
-        assert_eq!(sizes(50, 0.8), [50]);
-        assert_eq!(sizes(87, 0.5), [87, 92, 97, 100]);
     }
 }

@@ -3,7 +3,8 @@
 //! All members have the same keys, leases and v2 nodes in memory. So each compares its own count with the capacity of the
 //! smallest voter, and needs no fresh figure from it.
 
-pub(crate) mod cache_sizer;
+mod cache_sizer;
+pub(crate) mod monitor;
 pub(crate) mod read_cost;
 pub(crate) mod responses;
 
@@ -11,6 +12,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
+use admission::Scheduler;
 use apply::MemoryBudget;
 use arc_swap::{ArcSwap, Guard};
 use parking_lot::Mutex;
@@ -24,9 +26,7 @@ use crate::state::status::SharedStatus;
 
 /// Fragmentation is measured again when the resident bytes pass a multiple of this.
 const MEASURE_STEP_BYTES: usize = 1 << 20;
-/// While rows cannot be flushed, or keys far exceed the capacity, nothing is applied from this fraction of the limit on.
-const EXHAUSTED_FRACTION: f64 = 0.85;
-/// Before that, from this fraction on, no more rows are accepted that cannot be flushed.
+/// From this fraction of the limit on, no more rows are accepted that cannot be flushed.
 const UNFLUSHED_FRACTION_MAX: f64 = 0.7;
 /// The changes and the rows of an entry may have this fraction of the free memory. Flushes and compactions in the
 /// middle of an entry would take twice as much CPU time as the entry itself.
@@ -40,6 +40,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 pub(crate) struct MemoryState {
     pub(crate) limit: MemoryLimit,
     gauge: MemoryGauge,
+    pub(crate) scheduler: Arc<Scheduler>,
     flags: MemoryFlags,
     plan: ArcSwap<MemoryPlan>,
     pub(crate) allows_growth: bool,
@@ -68,7 +69,12 @@ impl MemoryState {
         flags.database = (!options.shrinks_caches).then_some(database_bytes);
         let plan = MemoryPlan::new(limit.bytes(), flags, 0);
         let capacity = plan.keys.filter(|_| !allows_growth);
+        let without_clients = || Scheduler::new(admission::Config::default(), &telemetry::Registry::new());
+        let (scheduler, gauge) =
+            (options.scheduler.clone().unwrap_or_else(without_clients), MemoryGauge::new(limit));
+        scheduler.client_pool().set_gauge(move || (limit.plan(), gauge.free_bytes()));
         Self {
+            scheduler,
             limit,
             gauge: MemoryGauge::new(limit),
             flags,
@@ -145,9 +151,21 @@ impl MemoryState {
 
     /// Whether so many more bytes fit the smallest voter, and beside all that this member uses.
     pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
-        let is_free = |(used, limit): (f64, u64)| used + bytes as f64 / limit as f64 <= EXHAUSTED_FRACTION;
         self.resident_bytes() + bytes < self.cluster_capacity.load(Ordering::Relaxed)
-            && (self.allows_growth || self.gauge.used_fraction().zip(self.limit.bytes()).is_none_or(is_free))
+            && (self.allows_growth || self.can_spare(bytes))
+    }
+
+    /// Whether so many more bytes leave the reserve of the plan free.
+    fn can_spare(&self, bytes: usize) -> bool {
+        self.gauge.free_bytes().is_none_or(|free| free >= bytes + self.plan().growth_reserve)
+    }
+
+    /// What a single request may use now; `None` without a limit.
+    pub(crate) fn free_for_request(&self) -> Option<usize> {
+        let (free, plan) = (self.gauge.free_bytes()?, self.plan());
+        Some(free.saturating_sub(
+            plan.request_reserve.max(self.gauge.resident_code_bytes().unwrap_or(0) + plan.step),
+        ))
     }
 
     /// Whether growth is refused.
@@ -211,7 +229,9 @@ impl MemoryState {
 
     /// Whether more rows fit neither the disk nor the memory.
     pub(crate) fn is_exhausted(&self, store: &Store) -> bool {
-        self.unflushed_rows_reach(store, EXHAUSTED_FRACTION)
+        // Without a limit, the machine keeps half of what it kept when rows were first refused.
+        let reserve = self.limit.bytes().map(|limit| self.plan().growth_reserve as f64 / limit as f64);
+        self.unflushed_rows_reach(store, 1.0 - reserve.unwrap_or((1.0 - UNFLUSHED_FRACTION_MAX) / 2.0))
     }
 
     fn unflushed_rows_reach(&self, store: &Store, fraction: f64) -> bool {
@@ -243,7 +263,7 @@ impl MemoryState {
     pub(crate) fn wait_until_keys_fit(&self, shared: &SharedStatus) {
         let (bytes, min) = (self.resident_bytes(), self.resident_min.load(Ordering::Relaxed));
         let is_outgrown = |capacity| bytes > capacity / 4 * 5 && bytes.saturating_sub(min) > capacity / 16;
-        let is_scarce = || self.gauge.used_fraction().is_some_and(|used| used > EXHAUSTED_FRACTION);
+        let is_scarce = || !self.can_spare(0);
         if self.capacity().is_some_and(is_outgrown) && self.loadable_bytes_max().is_some() && is_scarce() {
             tracing::error!(
                 bytes,

@@ -1,27 +1,17 @@
-//! Refuses a single request that needs more memory than the cgroup has free, because the kernel would kill the member.
+//! Refuses a single request that needs more memory than the limit leaves, because the kernel would kill the member.
 
 use admission::QueueKind;
 use api::{ApiError, RefusalKind};
-use stdx::{MemoryGauge, MemoryLimit};
 
 use crate::memory::MemoryState;
 use crate::memory::read_cost::ReadCost;
 
-/// Smaller requests are never refused, and the free memory is not read for them.
+/// Smaller requests are not refused while the queues have their full size.
 pub(crate) const GUARDED_BYTES_MIN: usize = 16 << 20;
-/// This much stays free for other requests and for the program's code.
-const RESERVE_BYTES: u64 = 16 << 20;
 /// What a key of a list needs while the response is built, besides its part of the response.
 const LISTED_KEY_BYTES: usize = 200;
 /// The part of the response that a key has besides its name and value.
 const ENCODED_PAIR_BYTES: usize = 24;
-
-/// What the cgroup has free, less the reserve; `None` without a limit.
-pub(crate) fn free_bytes() -> Option<usize> {
-    let limit = MemoryLimit::detect();
-    let free = limit.bytes()? as f64 * (1.0 - MemoryGauge::new(limit).used_fraction()?);
-    Some((free as u64).saturating_sub(RESERVE_BYTES) as usize)
-}
 
 /// Free memory that other reads must not count on, until this is dropped.
 pub(crate) struct ResponseClaim<'a> {
@@ -39,9 +29,14 @@ impl Drop for ResponseClaim<'_> {
 
 /// `None` if the response needs no further limit.
 pub(crate) fn claim_response_memory(memory: &MemoryState, cost: ReadCost) -> Option<ResponseClaim<'_>> {
+    let free =
+        (cost.bytes > QueueKind::MEDIUM_RESPONSE_BYTES_MAX).then(|| memory.free_for_request()).flatten()?;
+    let plan = memory.plan();
     let unguarded =
-        (GUARDED_BYTES_MIN * memory.plan().queue_percent / 100).max(QueueKind::MEDIUM_RESPONSE_BYTES_MAX);
-    let free = (cost.bytes > unguarded).then(free_bytes).flatten()?;
+        GUARDED_BYTES_MIN * plan.queue_percent.min(plan.queue_percent_at(free + plan.request_reserve)) / 100;
+    if cost.bytes <= unguarded {
+        return None;
+    }
     let mut claimed = memory.claimed_bytes.lock();
     let free = free.saturating_sub(*claimed).max(unguarded);
     let pair_bytes = cost.pair_bytes + ENCODED_PAIR_BYTES;
@@ -60,8 +55,11 @@ pub(crate) fn claim_response_memory(memory: &MemoryState, cost: ReadCost) -> Opt
 /// Fails if the previous values of a deletion will not fit. Its caller would otherwise lose them.
 pub(crate) fn check_previous_values_fit(memory: &MemoryState, cost: ReadCost) -> Result<(), ApiError> {
     let bytes = cost.bytes.saturating_add((cost.keys as usize).saturating_mul(LISTED_KEY_BYTES));
-    let budget = apply::MemoryBudget::for_member(memory.limit.bytes());
-    match budget.response_memory_bytes(memory.resident_bytes()) {
+    let outcomes = |limit| stdx::MemoryPlan::new(Some(limit), memory.flags, memory.resident_bytes()).outcomes;
+    // No limit allows more than the largest response. That is compared without the margin of the estimate.
+    let bytes_max =
+        if cost.bytes / 5 * 4 > apply::ROWS_BYTES_MAX { apply::ROWS_BYTES_MAX } else { usize::MAX };
+    match memory.limit.bytes().map(|limit| outcomes(limit).min(bytes_max)) {
         Some(free) if bytes > free => Err(RefusalKind::NoMemory.error(format!(
             "for the previous values: they need {} MiB, and {} MiB are free; nothing was deleted; \
              delete smaller ranges or without prev_kv, or raise the memory limit",

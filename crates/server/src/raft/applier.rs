@@ -279,6 +279,8 @@ impl Applier {
                 bytes = 0;
             }
             bytes += entry.data.len();
+            // Watches may keep its values.
+            self.context.memory.scheduler.client_pool().record_allocation(entry.data.len());
             batch.push(entry);
         }
         self.apply_batch(&mut apply_state.machine, &mut batch)?;

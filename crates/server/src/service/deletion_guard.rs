@@ -9,7 +9,7 @@ use store::Store;
 use types::v2::Write;
 use types::{KeyRange, RangeQuery, SPILL_LEVEL, Txn, TxnOp};
 
-use crate::memory::responses::{GUARDED_BYTES_MIN, free_bytes};
+use crate::memory::responses::GUARDED_BYTES_MIN;
 use crate::node::Node;
 use crate::state::replicated::ReplicatedState;
 
@@ -37,7 +37,7 @@ pub(crate) fn check_deletion_fits(node: &Node, command: &Command) -> Result<(), 
     if held > GUARDED_BYTES_MIN
         && state.level() < SPILL_LEVEL
         && !matches!(command, Command::RevokeLeases(_))
-        && let Some(free) = free_bytes().filter(|free| held > *free)
+        && let Some(free) = node.memory.free_for_request().filter(|free| held > *free)
     {
         return Err(RefusalKind::DeletionTooLarge.error(format!(
             "that needs {} MiB of memory, and {} MiB are free; nothing was deleted; \

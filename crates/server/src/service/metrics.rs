@@ -101,6 +101,7 @@ fn update_limit_gauges(registry: &Registry, member: &Member) {
     }
     let bytes = memory.resident_bytes() + memory.excess_fragmentation().unwrap_or(0);
     set("memory", memory.smallest_voter().map_or(0.0, |(capacity, _)| bytes as f64 / capacity as f64));
+    set("clients", memory.scheduler.client_pool().used_ratio());
     set("watches", member.watch_queue.used_ratio());
     set("leases", state.leases.len() as f64 / lease::LEASES_MAX as f64);
 }

@@ -78,6 +78,9 @@ impl Member {
         if shared.is_corrupt() {
             return Err(ApiError::Corrupt);
         }
+        if watch.stream && watch.since.is_some() {
+            self.node.memory.scheduler.client_pool().record_allocation(self.node.memory.plan().watch_outbox);
+        }
         let started = self
             .node
             .v2_watches

@@ -11,7 +11,6 @@ use store::Store;
 use telemetry::Histogram;
 use types::{Index, Revision};
 
-use crate::memory::cache_sizer::CacheSizer;
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::node::Node;
 use crate::raft::snapshot_send::OutgoingSnapshots;
@@ -66,7 +65,6 @@ pub(crate) struct CompactionMetrics {
 /// The components that the thread `gc` drives.
 pub(crate) struct GcComponents {
     pub(crate) sweeps: CompactionMetrics,
-    pub(crate) cache_sizer: Option<CacheSizer>,
     pub(crate) defragmenter: Arc<Defragmenter>,
     pub(crate) defrag_seconds: Histogram,
     pub(crate) space_monitor: SpaceMonitor,
@@ -148,9 +146,6 @@ impl GarbageCollector<'_> {
         let is_amid_large_entry = replicated.store.extra_memtable_bytes() > 0;
         if self.active.0 != applied || is_amid_large_entry {
             self.active = (applied, Instant::now());
-        }
-        if let Some(sizer) = &mut self.components.cache_sizer {
-            sizer.resize_if_due(&replicated, self.node.memory.plan().cache_percent);
         }
         // Whether a flush fits depends on it.
         self.components.space_monitor.check_if_due(self.node, &replicated);

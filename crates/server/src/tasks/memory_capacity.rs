@@ -41,7 +41,6 @@ pub(crate) async fn run(node: &Node) {
         let voters = node.state.load().members.voters();
         let smallest = voters.into_iter().filter_map(|voter| Some((capacity(voter)?, voter))).min();
         memory.set_smallest_voter(smallest);
-        memory.measure();
         let (bytes, is_full) = (memory.resident_bytes(), memory.is_full());
         let logged = &mut logged[usize::from(is_full)];
         if let Some((capacity, voter)) = smallest

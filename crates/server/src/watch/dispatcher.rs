@@ -16,10 +16,11 @@ use api::ApiError;
 use consensus::Mailbox;
 use mvcc::{Change, Changes, Mvcc, ReadError};
 use parking_lot::Mutex;
-use stdx::error_chain;
+use stdx::{MemoryPressure, error_chain};
 use types::{MemberId, Revision, WatchId, WatchSpec};
 use watch::{CloseReason, FetchedHistory, HistoryFetch, Hub, HubCounts, Limits, Outbox, StreamId};
 
+use crate::memory::MemoryState;
 use crate::state::status::SharedStatus;
 use crate::watch::v2::V2Watches;
 
@@ -41,11 +42,16 @@ const INLINE_TIME_MAX: Duration = Duration::from_micros(40);
 /// So many streams read a piece of a large revision at the same time.
 const STORED_READS_MAX: usize = 4;
 
-/// Gives the hub `limits`, scaled by the current memory limit.
-fn fit_to_memory(hub: &mut Hub, limits: Limits, memory: stdx::MemoryLimit) {
+/// Gives the hub `limits`, with the sizes of the current plan. While memory is short, each stream gets only a little at a time.
+fn fit_to_memory(hub: &mut Hub, limits: Limits, memory: &MemoryState) {
     let plan = memory.plan();
-    let (bytes_max, piece_bytes_max, watches_max) = (plan.watch_outbox, plan.watch_piece, plan.watches);
-    hub.set_limits(Limits { bytes_max, piece_bytes_max, watches_max, ..limits }, plan.watch_revision);
+    let is_short = memory.scheduler.client_pool().pressure() >= MemoryPressure::Wait;
+    let [bytes_max, piece_bytes_max] =
+        if is_short { [plan.watch_piece / 8; 2] } else { [plan.watch_outbox, plan.watch_piece] };
+    hub.set_limits(
+        Limits { bytes_max, piece_bytes_max, watches_max: plan.watches, ..limits },
+        plan.watch_revision,
+    );
 }
 
 /// A client's stream.
@@ -86,7 +92,7 @@ pub(crate) struct WatchDispatcher {
     next: AtomicU64,
     changes_bytes: AtomicUsize,
     limits: Limits,
-    memory_limit: stdx::MemoryLimit,
+    memory: Arc<MemoryState>,
     lost: AtomicBool,
     stats: Mutex<DispatcherStats>,
     hub_state: Mutex<DispatcherState>,
@@ -114,12 +120,11 @@ impl WatchDispatcher {
         shared: &Arc<SharedStatus>,
         v2_watches: Arc<V2Watches>,
         election: Duration,
-        memory_limit: stdx::MemoryLimit,
+        memory: Arc<MemoryState>,
     ) -> Self {
         let now = Instant::now();
         mvcc.retain_history();
-        let mut hub = Hub::new(Arc::clone(mvcc), limits).with_memory_limit(memory_limit);
-        fit_to_memory(&mut hub, limits, memory_limit);
+        let hub = Hub::new(Arc::clone(mvcc), limits).with_memory_limit(memory.limit);
         let hub_state = DispatcherState {
             hub,
             messages: Vec::new(),
@@ -140,7 +145,7 @@ impl WatchDispatcher {
             next: AtomicU64::new(0),
             changes_bytes: AtomicUsize::new(0),
             limits,
-            memory_limit,
+            memory,
             lost: AtomicBool::new(false),
             stats: Mutex::default(),
         }
@@ -190,9 +195,10 @@ impl WatchDispatcher {
         }
         let weight = |change: &Change| size_of::<Change>() + change.key().len() + change.value().len();
         let bytes = changes.list.iter().map(weight).sum();
-        if self.changes_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes
-            <= self.memory_limit.plan().watch_changes
+        if self.changes_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes <= self.memory.plan().watch_changes
             && !changes.are_spilled()
+            && (bytes <= admission::QueueKind::UNQUEUED_RESPONSE_BYTES_MAX
+                || !self.memory.scheduler.are_events_congested())
         {
             // The queue is closed when the member stops, and then all streams end.
             let _ = self.messages.push_no_wake(DispatcherMessage::Changes(changes, bytes));
@@ -248,13 +254,18 @@ impl WatchDispatcher {
 
     /// The used part of the allowed watches, or of the allowed streams if that is more.
     pub(crate) fn used_ratio(&self) -> f64 {
-        let (counts, watches_max) = (self.stats().counts, self.memory_limit.plan().watches);
+        let (counts, watches_max) = (self.stats().counts, self.memory.plan().watches);
         (counts.watches as f64 / watches_max as f64).max(counts.streams as f64 / STREAMS_MAX as f64)
     }
 
     /// The approximate memory of watches and their pending events, in bytes.
     pub(crate) fn memory_bytes(&self) -> usize {
         self.stats().bytes + self.changes_bytes.load(Ordering::Relaxed)
+    }
+
+    /// The same with the events of v2, for which it visits all waits.
+    pub(crate) fn memory_bytes_with_v2(&self) -> usize {
+        self.memory_bytes() + self.v2_watches.queued_bytes()
     }
 
     /// Ends the threads and all streams.
@@ -269,6 +280,7 @@ impl WatchDispatcher {
         while self.fetches.take(&mut fetches, None) {
             for fetch in fetches.drain(..) {
                 self.enqueue_message(DispatcherMessage::Fetched(fetch.run()));
+                self.memory.scheduler.client_pool().record_allocation(self.memory.plan().watch_piece);
             }
         }
     }
@@ -288,6 +300,7 @@ impl WatchDispatcher {
     /// Passes a batch to the hub.
     fn process_batch(&self, hub_state: &mut DispatcherState) {
         let began = Instant::now();
+        fit_to_memory(&mut hub_state.hub, self.limits, &self.memory);
         let mut messages = std::mem::take(&mut hub_state.messages);
         let taken = messages.drain(..).try_for_each(|message| hub_state.handle_message(self, message));
         if messages.capacity() <= MESSAGES_KEPT_MAX {
@@ -367,6 +380,11 @@ impl DispatcherState {
 
     fn release_history(&mut self, watch_queue: &WatchDispatcher, now: Instant) {
         self.unreleased.take_if(|compacted| {
+            // A stream that waits for memory must not be taken for one whose client has stalled.
+            if watch_queue.memory.scheduler.are_events_waiting() {
+                self.hub.reset_stall_timers();
+                watch_queue.v2_watches.reset_stall_timers();
+            }
             self.hub.release_history(*compacted, watch_queue.v2_watches.oldest_needed_revision(now), now)
         });
     }
@@ -376,12 +394,15 @@ impl DispatcherState {
         let now = Instant::now();
         self.hub.tick(now);
         self.hub.flush_progress();
-        if let Some(fetch) = self.hub.next_fetch() {
+        let is_time = now.duration_since(self.last_check) >= watch_queue.election / 4;
+        // During congestion, more events would only pile up.
+        if (is_time || !watch_queue.memory.scheduler.are_events_congested())
+            && let Some(fetch) = self.hub.next_fetch()
+        {
             // The queue is closed when the member stops.
             let _ = watch_queue.fetches.put(fetch);
         }
         let counts = self.hub.counts();
-        let is_time = now.duration_since(self.last_check) >= watch_queue.election / 4;
         let mut numbers = watch_queue.stats.lock();
         numbers.counts = counts;
         if is_time || counts.streams == 0 {
@@ -397,7 +418,6 @@ impl DispatcherState {
         }
         self.last_check = now;
         self.release_history(watch_queue, now);
-        fit_to_memory(&mut self.hub, watch_queue.limits, watch_queue.memory_limit);
         if watch_queue.shared.has_failed_or_was_removed() || watch_queue.shared.is_cut_off() {
             self.hub.end_streams(CloseReason::Stopped, true);
         } else if watch_queue.shared.is_corrupt() {

@@ -164,6 +164,26 @@ impl V2Watches {
         self.registry.lock().by_path.values().flat_map(BTreeMap::values).filter_map(needed).min()
     }
 
+    pub(crate) fn reset_stall_timers(&self) {
+        self.registry
+            .lock()
+            .by_path
+            .values()
+            .flat_map(BTreeMap::values)
+            .for_each(|watcher| watcher.state.lock().stall_timer.reset());
+    }
+
+    /// The values in all queues. Those that several share count for each.
+    pub(crate) fn queued_bytes(&self) -> usize {
+        self.registry
+            .lock()
+            .by_path
+            .values()
+            .flat_map(BTreeMap::values)
+            .map(|watcher| watcher.state.lock().bytes)
+            .sum()
+    }
+
     /// After another keyspace was installed, delivers what happened in between.
     pub(crate) fn resume_after_snapshot_install(&self, old: &ReplicatedState, new: &ReplicatedState) {
         if self.count() == 0 {

@@ -2,6 +2,14 @@
 //!
 //! The default sizes are made for a limit of 1 GiB. Below that, they shrink in proportion. Above it, keys and the database get the rest.
 //!
+//! The program, the keys, the database and the log have *budgets*, and clients get what those leave. The other sizes are ceilings
+//! of queues that are nearly empty most of the time. What they hold is measured, and is missing from the pool of the clients.
+//!
+//! "Nearly full" has one scale, in [`MemoryPlan::step`]s of free memory: caches shrink below six, senders wait below five, new work
+//! is refused below four, and connections are closed below three.
+//!
+//! INVARIANT: from 128 MiB on and with the default flags, the budgets fit into the limit beside any keys within the capacity.
+//! INVARIANT: no client waits for the pool, or is refused, while a quarter of the limit is free.
 //! INVARIANT: a flag that is given wins.
 //! INVARIANT: the largest request stays the same, because a queue admits any request while it is empty.
 
@@ -13,6 +21,8 @@ pub(super) const DEFAULT_LIMIT_BYTES: usize = 1 << 30;
 const PROGRAM_BYTES: usize = 32 * MIB;
 /// Queues keep at least this percentage of their sizes.
 const QUEUE_PERCENT_MIN: usize = 12;
+/// The same for caches.
+const CACHE_PERCENT_MIN: usize = 10;
 
 /// The sizes that the operator has fixed, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -24,6 +34,32 @@ pub struct MemoryFlags {
     pub responses: Option<usize>,
     /// `--max-request-bytes`
     pub request: usize,
+}
+
+/// What a member does about the memory of its clients. Each level includes those before it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum MemoryPressure {
+    /// Nothing.
+    None,
+    /// Events and request bodies take turns.
+    Wait,
+    /// Only small requests are accepted.
+    Refuse,
+    /// The connections that hold most are closed.
+    Close,
+}
+
+impl MemoryPressure {
+    /// The level at which `room` is left of the pool; see [`MemoryPlan::client_room`].
+    pub fn at(room: isize, step: usize) -> Self {
+        match room {
+            _ if room >= step.cast_signed() => Self::None,
+            0.. => Self::Wait,
+            _ if room.unsigned_abs() <= step => Self::Refuse,
+            _ => Self::Close,
+        }
+    }
 }
 
 /// The sizes for one limit and one amount of keys. They are bytes, unless their description says otherwise.
@@ -44,6 +80,16 @@ pub struct MemoryPlan {
     pub cache_percent: usize,
     /// The same for the queues of uploads and responses.
     pub queue_percent: usize,
+    /// The pool that clients get even if no memory is free, because refusing them would free too little.
+    pub clients_min: usize,
+    /// The distance between two levels of [`MemoryPressure`].
+    pub step: usize,
+    /// Caches shrink while less than this is free.
+    pub cache_reserve: usize,
+    /// A single large request leaves this much free, mostly for the program's code.
+    pub request_reserve: usize,
+    /// With less free than this, nothing is added that could stay.
+    pub growth_reserve: usize,
 
     /// Applied log entries that are kept for peers which are behind.
     pub cached_entries: usize,
@@ -100,8 +146,6 @@ pub struct MemoryPlan {
     pub uploads: usize,
     /// The queue for the largest responses.
     pub responses: usize,
-    /// What is buffered for clients outside the queues.
-    pub backlog: usize,
     /// The responses to writes of a single key that need no reservation.
     pub unreserved_responses: usize,
     /// One page of a range with a limit.
@@ -147,8 +191,8 @@ impl MemoryPlan {
         };
         // With less than the minimum, the database would flush all the time.
         let database = flags.database.unwrap_or(scale(128 * MIB).max(16 * MIB).max(surplus / 3));
-        let responses = flags.responses.unwrap_or(queue(256 * MIB));
-        Self {
+        let step = (3 * MIB + bytes.min(2 * DEFAULT_LIMIT_BYTES) / 64).min(bytes / 24).max(1);
+        let mut plan = Self {
             keys: limit.map(|_| keys),
             loadable_keys: is_enforced.then(|| bytes - PROGRAM_BYTES),
             keys_beside_snapshot: capacity(0) / 8,
@@ -156,6 +200,11 @@ impl MemoryPlan {
             database,
             cache_percent: (2 * queue_percent).min(100),
             queue_percent,
+            clients_min: 2 * if is_enforced { step } else { PROGRAM_BYTES },
+            step,
+            cache_reserve: (6 * step).max(bytes / 8),
+            request_reserve: 3 * step,
+            growth_reserve: 4 * step,
 
             cached_entries: scale(16 * MIB),
             cached_log_reads: scale(6).max(2),
@@ -187,8 +236,7 @@ impl MemoryPlan {
             stream_window: scale(512 * KIB).max(128 * KIB),
             connection_window: scale(384 * MIB).max(48 * MIB),
             uploads: queue(64 * MIB),
-            responses,
-            backlog: flags.responses.unwrap_or(responses.min(128 * MIB) * 2),
+            responses: flags.responses.unwrap_or(queue(256 * MIB)),
             unreserved_responses: scale(160 * MIB),
             page: (scale(256 * MIB) * queue_percent / 100).clamp(4 * MIB, 128 * MIB),
             purge_delay_ms: match bytes / MIB {
@@ -196,6 +244,46 @@ impl MemoryPlan {
                 512..1024 => 10,
                 _ => 1000,
             },
+        };
+        if is_enforced {
+            let [program, _, log] = plan.budgets();
+            let left = bytes.saturating_sub(program + key_bytes + log + plan.clients_min + plan.memtables());
+            let fitting = left / (database - plan.memtables()).div_ceil(100).max(1);
+            plan.cache_percent = plan.cache_percent.min(fitting).max(CACHE_PERCENT_MIN);
+        }
+        plan
+    }
+
+    /// The budgets of the program, of the database and of the log.
+    pub fn budgets(&self) -> [usize; 3] {
+        let caches = (self.database - self.memtables()) / 100 * self.cache_percent;
+        let pending = self.uncommitted_entries.max(self.unpersisted_entries) + self.unapplied_entries;
+        [PROGRAM_BYTES, self.memtables() + caches, self.cached_entries + pending]
+    }
+
+    /// The part of the database that cannot shrink.
+    fn memtables(&self) -> usize {
+        (self.database / 4).min(64 * MIB)
+    }
+
+    /// What is left of the pool of the clients, who hold `held` while `free` is measured. It is negative if they have too much.
+    pub fn client_room(&self, free: usize, held: usize) -> isize {
+        let left = |all: usize, used: usize| all.cast_signed() - used.cast_signed();
+        left(free, self.growth_reserve).max(left(self.clients_min, held))
+    }
+
+    /// Like [`Self::queue_percent`] for the measured memory. A queue admits requests before they allocate, so it shrinks early.
+    pub fn queue_percent_at(&self, free: usize) -> usize {
+        let steps = self.loadable_keys.map_or(8, |_| free / self.step).clamp(4, 8);
+        ((steps - 4) * 25).max(QUEUE_PERCENT_MIN)
+    }
+
+    /// The percentage of their size that caches get after `percent`. They shrink fast, and grow slowly.
+    pub fn next_cache_percent(&self, percent: usize, free: usize) -> usize {
+        match free / self.cache_reserve {
+            0 => (percent / 2).max(CACHE_PERCENT_MIN),
+            1 if free - self.cache_reserve < 2 * self.step => percent,
+            _ => (percent + 1).min(100),
         }
     }
 }

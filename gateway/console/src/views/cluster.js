@@ -35,6 +35,7 @@ const LIMITS = [
   ["quota", "the quota", "v3 writes"],
   ["v2-budget", "the v2 budget", "new v2 keys and longer values"],
   ["memory", "the memory for keys", "new keys and leases"],
+  ["clients", "the memory for clients", "new watches and large requests"],
   ["watches", "the limit of watches", "new watches"],
   ["leases", "the limit of leases", "new leases"],
 ];
@@ -52,7 +53,8 @@ function limitNotices() {
       const used = gauge(`kvorum_limit_used_ratio{limit="${label}"}`);
       if (used < USED_WARNING) return false;
       const warning = near(used >= 1, `uses ${Math.round(used * 100)} % of ${name}`, refused);
-      if (!["watches", "leases"].includes(label)) warning.append(" ", link("See what uses the space.", "maintenance"));
+      if (!["clients", "watches", "leases"].includes(label))
+        warning.append(" ", link("See what uses the space.", "maintenance"));
       return warning;
     }),
     free < DISK_FREE_WARNING && near(gauge("kvorum_disk_low") > 0, `has ${size(free)} of free disk space`, "writes"),

@@ -22,7 +22,7 @@ pub(super) async fn write(
     mut events: Box<dyn StoredEvents>,
 ) -> Result<(), RpcError> {
     // Earlier responses do not wait for the disk.
-    responses.flush().await;
+    responses.flush_events().await;
     let (head, events) = (response_head(reply), events.as_mut());
     match reply.body {
         WatchBody::Events { fragment: true, .. } => write_fragments(responses, head, events).await,
@@ -39,14 +39,24 @@ async fn next_piece(events: &mut dyn StoredEvents) -> Result<Option<WatchRespons
     }))
 }
 
+/// Like [`next_piece`], for one that is going to be sent. Its size is not known before it is read.
+async fn admit_piece(
+    responses: &mut ResponseWriter,
+    events: &mut dyn StoredEvents,
+) -> Result<Option<WatchResponse>, ApiError> {
+    responses.admit_events(|| super::BATCH_BYTES_MAX / 4, true).await;
+    next_piece(events).await
+}
+
 async fn write_fragments(
     responses: &mut ResponseWriter,
     head: WatchResponse,
     events: &mut dyn StoredEvents,
 ) -> Result<(), RpcError> {
-    let mut next = next_piece(events).await?;
+    let mut next = admit_piece(responses, events).await?;
     while let Some(piece) = next {
-        next = next_piece(events).await?;
+        let _held = responses.request.as_ref().map(|request| request.account().hold(piece.encoded_len()));
+        next = admit_piece(responses, events).await?;
         responses.write(&WatchResponse { events: piece.events, fragment: next.is_some(), ..head.clone() })?;
         responses.flush().await;
     }
@@ -72,7 +82,7 @@ async fn write_message(
     responses.begin_message(head.encoded_len() + bytes);
     head.encode_raw(responses.buffer());
     events.rewind();
-    while let Some(piece) = next_piece(events).await? {
+    while let Some(piece) = admit_piece(responses, events).await? {
         piece.encode_raw(responses.buffer());
         drop(piece);
         responses.flush().await;
@@ -85,13 +95,13 @@ async fn write_line(
     head: WatchResponse,
     events: &mut dyn StoredEvents,
 ) -> Result<(), RpcError> {
-    let Some(first) = next_piece(events).await? else { return Ok(()) };
+    let Some(first) = admit_piece(responses, events).await? else { return Ok(()) };
     responses.write_part_of_line(&WatchResponse { events: first.events, ..head }, b"", JSON_END)?;
     loop {
         if responses.is_full() {
             responses.flush().await;
         }
-        match next_piece(events).await {
+        match admit_piece(responses, events).await {
             Ok(Some(piece)) => {
                 responses.buffer().extend_from_slice(b",");
                 responses.write_part_of_line(&piece, JSON_START, JSON_END)?;

@@ -1,10 +1,12 @@
 //! A member fits its budgets to its memory limit.
 
 mod borrowing;
+mod client_pool;
 mod connections;
 mod containers;
 mod growth;
 mod large_entries;
+mod plan_table;
 mod responses;
 
 use std::fs;
@@ -89,7 +91,7 @@ fn wait_for_level(address: SocketAddr) -> anyhow::Result<()> {
 #[test]
 fn budgets_follow_the_limit_unless_a_flag_sets_them() -> anyhow::Result<()> {
     for (flags, expected_mib) in [
-        (&["--memory-limit=128MiB"][..], [16, 8, 32, 64]),
+        (&["--memory-limit=128MiB"][..], [16, 8, 32, 256]),
         (&["--memory-limit=512MiB"], [64, 32, 128, 256]),
         (&["--memory-limit=1GiB"], [128, 64, 256, 256]),
         (&["--memory-limit=4GiB"], [1024, 64, 256, 256]),

@@ -9,10 +9,11 @@ const CONNECTIONS_WARNING: f64 = 0.7;
 const WAITS_SHARE_MIN: f64 = 0.75;
 const DISK_FREE_BYTES_WARNING: u64 = 1 << 30;
 /// The labels of `kvorum_limit_used_ratio`, each with its name and with what it refuses.
-const LIMITS: [(&str, &str, &str); 5] = [
+const LIMITS: [(&str, &str, &str); 6] = [
     ("quota", "the quota", "v3 writes"),
     ("v2-budget", "the v2 budget", "new v2 keys and longer values"),
     ("memory", "the memory for keys", "new keys and leases"),
+    ("clients", "the memory for clients", "new watches and large requests"),
     ("watches", "the limit of watches", "new watches"),
     ("leases", "the limit of leases", "new leases"),
 ];

@@ -1,5 +1,7 @@
 //! Tests of the memory plan.
 
+use proptest::prelude::*;
+
 use super::*;
 
 fn plan(limit_mib: u64, keys_mib: usize) -> MemoryPlan {
@@ -27,7 +29,6 @@ fn sizes_at_five_limits_are_stable() {
     assert_eq!(row(KIB, |plan| plan.stream_window), [128, 128, 256, 512, 512]);
     assert_eq!(row(MIB, |plan| plan.uploads), [8, 16, 32, 64, 64]);
     assert_eq!(row(MIB, |plan| plan.responses), [32, 64, 128, 256, 256]);
-    assert_eq!(row(MIB, |plan| plan.backlog), [64, 128, 256, 256, 256]);
     assert_eq!(row(MIB, |plan| plan.page), [32, 64, 128, 128, 128]);
 }
 
@@ -45,4 +46,44 @@ fn fixed_caches_lower_the_capacity() {
         [Some(1 << 30), None].map(|limit| MemoryPlan::new(limit, flags, 0).keys),
         [Some(592 * MIB), None]
     );
+}
+
+#[test]
+fn caches_shrink_fast_and_grow_back_slowly() {
+    let next = |(percent, free)| plan(128, 0).next_cache_percent(percent, free * MIB);
+    assert_eq!([(100, 29), (12, 29), (50, 35), (50, 45), (100, 90)].map(next), [50, 10, 50, 51, 100]);
+}
+
+#[test]
+fn pressure_rises_only_if_clients_hold_memory_that_is_missing() {
+    use MemoryPressure::{Close, None, Refuse, Wait};
+    let plan = plan(128, 0);
+    let levels = |held| {
+        [26, 24, 19, 14].map(|free| MemoryPressure::at(plan.client_room(free * MIB, held * MIB), plan.step))
+    };
+    assert_eq!([levels(50), levels(4)], [[None, Wait, Refuse, Close], [None; 4]]);
+}
+
+/// From 128 MiB to 1 TiB, evenly by their logarithm.
+fn limits() -> impl Strategy<Value = usize> {
+    (27..40, prop_oneof![Just(0), 0..1_usize << 27])
+        .prop_map(|(bits, rest)| ((1 << 27) + rest) << (bits - 27))
+}
+
+proptest! {
+    #[test]
+    fn budgets_fit_into_the_limit(limit in limits()) {
+        let capacity = MemoryPlan::for_limit(Some(limit as u64)).keys.expect("there is a limit");
+        for keys in (0..=256).map(|part| capacity * part / 256) {
+            let plan = MemoryPlan::new(Some(limit as u64), MemoryFlags::default(), keys);
+            let sum = keys + plan.budgets().iter().sum::<usize>() + plan.clients_min;
+            prop_assert!(sum <= limit, "{sum} with {keys} of keys: {plan:?}");
+        }
+    }
+
+    #[test]
+    fn clients_may_fill_three_quarters_of_the_limit(limit in limits()) {
+        let plan = MemoryPlan::for_limit(Some(limit as u64));
+        prop_assert_eq!(MemoryPressure::at(plan.client_room(limit / 4, limit), plan.step), MemoryPressure::None);
+    }
 }

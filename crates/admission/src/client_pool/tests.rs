@@ -1,0 +1,68 @@
+//! Tests of the pool, with a gauge that they set.
+
+use std::pin::pin;
+
+use tokio::time::timeout;
+
+use super::*;
+use crate::{Config, MemoryCharge, Request, Scheduler};
+
+const MIB: usize = 1 << 20;
+
+/// A member of 128 MiB, and a function that sets its free MiB.
+fn small_member() -> (Arc<Scheduler>, impl Fn(usize)) {
+    let scheduler = Scheduler::new(Config::default(), &telemetry::Registry::new());
+    let free = Arc::new(AtomicUsize::new(100));
+    let measured = Arc::clone(&free);
+    scheduler
+        .clients
+        .set_gauge(move || (MemoryPlan::for_limit(Some(128 << 20)), Some(measured.load(Relaxed) * MIB)));
+    (scheduler, move |mib| free.store(mib, Relaxed))
+}
+
+#[test]
+fn allocations_cause_a_measurement_and_the_heaviest_is_refused_first() {
+    let (scheduler, set_free) = small_member();
+    let [light, heavy] = [None; 2].map(|address| scheduler.open_memory_account(address));
+    set_free(21);
+    let held = [light.hold(1000), heavy.hold(30 * MIB)];
+    assert_eq!([light.has_room(), heavy.has_room()], [true, false]);
+    assert!(scheduler.clients.used_ratio() > 1.0);
+    drop(held);
+    set_free(0);
+    scheduler.check_memory();
+    assert!(heavy.has_room(), "it is not the clients that hold the memory");
+}
+
+#[test]
+fn only_as_many_connections_are_closed_as_free_the_missing_memory() {
+    let (scheduler, set_free) = small_member();
+    let held = [9, 20, 10].map(|mib| scheduler.open_memory_account(None).hold(mib * MIB));
+    for (free, is_closed) in [(16, false), (14, true), (14, true)] {
+        set_free(free);
+        scheduler.check_memory();
+        assert_eq!(held.each_ref().map(MemoryCharge::is_closed), [false, is_closed, false]);
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn senders_take_turns_and_only_a_stalled_reader_is_closed() {
+    let (scheduler, set_free) = small_member();
+    let accounts = [None; 3].map(|address| scheduler.open_memory_account(address));
+    let [stalled, reading, waiting] = accounts.clone().map(Request::new);
+    let _unread = stalled.admit_events(10 * MIB, false).await;
+    set_free(24);
+    scheduler.check_memory();
+    let _sending = reading.admit_events(3 * MIB, false).await;
+    assert!(!waiting.must_wait_to_send(100));
+    let mut admitted = pin!(waiting.admit_events(3 * MIB, false));
+    assert!(timeout(STALL_TIMEOUT, &mut admitted).await.is_err());
+    for passed in [Duration::ZERO, STALL_TIMEOUT] {
+        accounts[1].record_progress();
+        scheduler.clients.relieve(true, Instant::now() + passed);
+    }
+    assert_eq!(accounts.map(|account| account.is_closed()), [true, false, false]);
+    set_free(34);
+    scheduler.check_memory();
+    assert!(timeout(STALL_TIMEOUT, admitted).await.is_ok());
+}

@@ -1,0 +1,58 @@
+//! Generates the table of the memory plan in the manual.
+
+use anyhow::Context as _;
+use stdx::{MemoryFlags, MemoryPlan};
+
+fn size(bytes: usize) -> String {
+    if bytes < 1 << 20 {
+        format!("{} KiB", bytes >> 10)
+    } else {
+        format!("{:.0} MiB", bytes as f64 / f64::from(1 << 20))
+    }
+}
+
+fn column(limit: usize) -> Vec<(&'static str, String)> {
+    let plan = MemoryPlan::for_limit(Some(limit as u64));
+    let keys = plan.keys.expect("there is a limit");
+    let [program, database, log] = plan.budgets();
+    let [_, shrunk, _] = MemoryPlan::new(Some(limit as u64), MemoryFlags::default(), keys).budgets();
+    let rest = limit - program - log;
+    vec![
+        ("memory limit", size(limit)),
+        ("---", "---".to_owned()),
+        ("**program**", size(program)),
+        ("**log** entries in memory", size(log)),
+        ("**keys** at most: the capacity", size(keys)),
+        ("**database** without keys", size(database)),
+        ("database at the capacity", size(shrunk)),
+        ("**clients** without keys", size(rest - database)),
+        ("clients at the capacity", size(rest - shrunk - keys)),
+        ("the smallest pool for clients", size(plan.clients_min)),
+        ("free memory below which caches shrink", size(plan.cache_reserve)),
+        ("free memory below which senders wait", size(plan.growth_reserve + plan.step)),
+        ("free memory below which new work is refused", size(plan.growth_reserve)),
+        ("free memory below which connections are closed", size(plan.growth_reserve - plan.step)),
+        ("client connections", plan.connections.to_string()),
+        ("watches", plan.watches.to_string()),
+        ("one page of a range request with a `limit`", size(plan.page)),
+        ("the queue `uploads`", size(plan.uploads)),
+        ("the queue `huge-responses`", size(plan.responses)),
+        ("events that wait for one watch stream", size(plan.watch_outbox)),
+        ("messages that wait for one peer", size(plan.peer_queue)),
+        ("previous values in the events of v2", size(plan.v2_history.min(64 << 20))),
+    ]
+}
+
+#[test]
+fn manual_has_the_current_plan() -> anyhow::Result<()> {
+    let columns = [128, 256, 512, 1024, 4096].map(|mib| column(mib << 20));
+    let rows = columns[0].iter().enumerate().map(|(row, (name, _))| {
+        format!("| {name} | {} |", columns.each_ref().map(|column| column[row].1.as_str()).join(" | "))
+    });
+    let (name, start) = ("operations/limits.md", "<!-- memory plan -->");
+    let mut page = std::fs::read_to_string(::tests::repository_root().join("docs").join(name))?;
+    let (from, to) =
+        page.find(start).zip(page.find("<!-- end of memory plan -->")).context("the marks are missing")?;
+    page.replace_range(from..to, &format!("{start}\n\n{}\n\n", rows.collect::<Vec<_>>().join("\n")));
+    crate::manual::check_generated_page(name, &page)
+}
