@@ -100,10 +100,14 @@ impl LimitedMember {
         // From here on, the v2 value does not grow.
         self.write_events(1, mix.event_bytes)?;
         (0..SPARE_WRITES).try_for_each(|number| self.add_keys(Store::FullOfV3, number))?;
-        let filled =
-            (SPARE_WRITES..mix.limit / FILL_BYTES).try_for_each(|number| self.add_keys(mix.store, number));
-        let error = filled.err().context("the member accepts more keys than its limit holds")?;
-        ensure!(error.to_string().contains("not enough memory for more keys"), error);
+        for number in SPARE_WRITES..mix.fill_writes.get() {
+            ensure!(number < mix.limit / FILL_BYTES, "the member accepts more keys than its limit holds");
+            if let Err(error) = self.add_keys(mix.store, number) {
+                ensure!(error.to_string().contains("not enough memory for more keys"), error);
+                mix.fill_writes.set(number);
+                break;
+            }
+        }
         let spare = json!({"key": json::base64("fill/"), "range_end": json::base64(&format!("fill/{SPARE_WRITES:04}"))});
         json::call_v3(self.address, "kv/deleterange", &spare).map(drop)
     }

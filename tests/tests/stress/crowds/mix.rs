@@ -2,6 +2,7 @@
 //!
 //! INVARIANT: the size of a step depends only on the seed, so that two programs can be compared.
 
+use std::cell::Cell;
 use std::fmt;
 
 use rand::rngs::Xoshiro256PlusPlus;
@@ -65,6 +66,8 @@ pub(super) struct Group {
 pub(super) struct Mix {
     pub(super) limit: usize,
     pub(super) store: Store,
+    /// The writes that have filled the store. A program gets no more than its control, so that both have the same data.
+    pub(super) fill_writes: Cell<usize>,
     pub(super) has_tls: bool,
     /// Whether the member is without a quorum when the writes of a step arrive.
     pub(super) loses_quorum: bool,
@@ -89,6 +92,7 @@ impl Mix {
         let mut mix = Self {
             limit: pick(rng, &[128 << 20, 256 << 20]),
             store: pick(rng, &[Store::Empty, Store::Empty, Store::FullOfV2, Store::FullOfV3]),
+            fill_writes: Cell::new(usize::MAX),
             has_tls: rng.random_ratio(1, 3),
             loses_quorum: rng.random_ratio(1, 2) && kinds.contains(&Kind::Write),
             addresses: pick(rng, &[1, 8, 200]),
