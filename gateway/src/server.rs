@@ -496,6 +496,7 @@ impl Gateway {
             let tracer = if connection.is_monitor { None } else { self.tracer.clone() };
             let scheduled = admission::Request::new(Arc::clone(&activity.account));
             Arc::clone(&scheduled).scope(async move {
+                call.mark_started();
                 let mut response = if call.is_over_limit() {
                     shared.metrics.limits.calls.increment(1);
                     router::rejection::too_many_requests(&request)

@@ -226,7 +226,8 @@ impl MemoryAccount {
         .await;
     }
 
-    pub(crate) fn is_closed(&self) -> bool {
+    /// See [`MemoryCharge::is_closed`].
+    pub fn is_closed(&self) -> bool {
         self.is_closed.load(Ordering::Relaxed)
     }
 

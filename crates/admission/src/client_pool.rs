@@ -81,7 +81,7 @@ impl ClientPool {
     }
 
     /// An estimate of what all connections hold, in bytes.
-    fn held_bytes(&self) -> usize {
+    pub fn held_bytes(&self) -> usize {
         self.open_accounts().iter().map(|account| account.total_bytes()).sum()
     }
 

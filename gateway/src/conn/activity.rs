@@ -89,6 +89,10 @@ impl ConnectionActivity {
             }
             false => CallLimitStatus::Denied,
         };
+        let is_unstarted = others > 0 && self.account.pool().is_limited();
+        if is_unstarted {
+            self.call_limit.unstarted.fetch_add(1, Ordering::Relaxed);
+        }
         let mut head = self.account.new_charge();
         head.resize(head_bytes.saturating_sub(UNCOUNTED_HEAD_BYTES) * REQUEST_COPIES);
         CallGuard {
@@ -97,6 +101,7 @@ impl ConnectionActivity {
             head,
             state: self.account.hold(CALL_BYTES / 2),
             is_reserved: false,
+            is_unstarted,
         }
     }
 
@@ -153,6 +158,7 @@ pub(crate) struct CallGuard {
     head: MemoryCharge,
     state: MemoryCharge,
     is_reserved: bool,
+    is_unstarted: bool,
 }
 
 /// How a call counts towards the limit for all calls.
@@ -183,14 +189,22 @@ impl CallGuard {
         self.head.track_event(event)
     }
 
+    pub(crate) fn mark_started(&mut self) {
+        if std::mem::take(&mut self.is_unstarted) {
+            self.activity.call_limit.unstarted.fetch_sub(1, Ordering::Relaxed);
+        }
+    }
+
     /// Whether there is memory to run the call. If not, up to `reserved_calls` use the reserve.
     pub(crate) fn admit(&mut self, reserved_calls: impl FnOnce() -> u32) -> bool {
         self.state.resize(CALL_BYTES);
         if self.activity.account.has_room() {
             return true;
         }
+        let is_closing = self.activity.account.pool().pressure() == stdx::MemoryPressure::Close;
+        let calls_max = reserved_calls().min(if is_closing { 1 } else { u32::MAX });
         // All calls of a connection run on one thread.
-        self.is_reserved = self.activity.reserved.load(Ordering::Relaxed) < reserved_calls();
+        self.is_reserved = self.activity.reserved.load(Ordering::Relaxed) < calls_max;
         self.activity.reserved.fetch_add(self.is_reserved.into(), Ordering::Relaxed);
         self.is_reserved
     }
@@ -213,6 +227,7 @@ impl Drop for CallGuard {
         if self.slot == CallLimitStatus::Counted {
             self.activity.call_limit.release();
         }
+        self.mark_started();
         if self.is_reserved {
             self.activity.reserved.fetch_sub(1, Ordering::Relaxed);
         }
@@ -412,9 +427,11 @@ impl<S: AsyncRead + Unpin> AsyncRead for MonitoredSocket<S> {
             let before = buf.filled().len();
             if self.ahead.is_empty() {
                 let Self { meter, activity, socket, .. } = &mut *self;
-                let is_ready = meter
-                    .poll_ready(cx, activity.account.pool(), activity.http2.load(Ordering::Relaxed))
-                    .is_ready();
+                let unstarted = activity
+                    .http2
+                    .load(Ordering::Relaxed)
+                    .then(|| activity.call_limit.unstarted.load(Ordering::Relaxed));
+                let is_ready = meter.poll_ready(cx, activity.account.pool(), unstarted).is_ready();
                 let read = if is_ready { Pin::new(socket).poll_read(cx, buf) } else { Poll::Pending };
                 self.is_awaited = read.is_pending();
                 ready!(read)?;

@@ -22,6 +22,9 @@ pub(crate) const WATCH_BYTES: usize = 256;
 /// What a client sends is in memory about this often: as it arrived, decoded, and encoded for the log.
 pub(crate) const REQUEST_COPIES: usize = 3;
 
+/// See [`ReadMeter::poll_ready`].
+const UNSTARTED_CALLS_MAX: usize = 512;
+
 /// The calls of one connection, and the new connections, that may use the reserve.
 pub(crate) const RESERVED_SLOTS: u32 = 64;
 /// Such a connection has this long for its requests if others wait for its slot, and less if very many do.
@@ -77,7 +80,13 @@ impl ReadMeter {
     }
 
     /// Pending while connections are being closed. That frees their memory only when their tasks run.
-    pub(crate) fn poll_ready(&mut self, cx: &mut Context<'_>, pool: &ClientPool, is_http2: bool) -> Poll<()> {
+    /// An HTTP/2 connection also lets the `unstarted` calls of all connections run first, if they are many.
+    pub(crate) fn poll_ready(
+        &mut self,
+        cx: &mut Context<'_>,
+        pool: &ClientPool,
+        unstarted: Option<usize>,
+    ) -> Poll<()> {
         while pool.pressure() == MemoryPressure::Close {
             ready!(
                 self.pause
@@ -87,8 +96,10 @@ impl ReadMeter {
             );
             self.pause = None;
         }
-        // h2 would otherwise open all streams that have arrived before the first of them is refused.
-        if is_http2 && self.burst_bytes >= STEP_BYTES && pool.is_limited() {
+        // h2 would otherwise open all streams that have arrived before the first is refused, and even a refusal needs memory.
+        if pool.is_limited()
+            && unstarted.is_some_and(|calls| calls > UNSTARTED_CALLS_MAX || self.burst_bytes >= STEP_BYTES)
+        {
             self.burst_bytes = 0;
             cx.waker().wake_by_ref();
             return Poll::Pending;

@@ -129,7 +129,12 @@ impl MemoryState {
         let may_have_gaps = freed > MEASURE_STEP_BYTES && self.loadable_bytes_max().is_some();
         let used = may_have_gaps.then(|| self.gauge.used_fraction()).flatten().unwrap_or(0.0)
             * limit.unwrap_or(0) as f64;
-        let fragmented = (used as usize).saturating_sub(plan_for(bytes).usual_use).min(freed);
+        let excess = (used as usize).saturating_sub(plan_for(bytes).usual_use);
+        let fragmented = if excess > 0 {
+            excess.saturating_sub(self.scheduler.client_pool().held_bytes()).min(freed)
+        } else {
+            0
+        };
         self.fragmented.store(fragmented, Ordering::Relaxed);
         self.plan.store(Arc::new(plan_for(bytes + fragmented)));
     }

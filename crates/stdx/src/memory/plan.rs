@@ -269,7 +269,8 @@ impl MemoryPlan {
     /// What is left of the pool of the clients, who hold `held` while `free` is measured. It is negative if they have too much.
     pub fn client_room(&self, free: usize, held: usize) -> isize {
         let left = |all: usize, used: usize| all.cast_signed() - used.cast_signed();
-        left(free, self.growth_reserve).max(left(self.clients_min, held))
+        // What they hold is an estimate, without the gaps that the allocator leaves.
+        left(free, self.growth_reserve).max(left(self.clients_min, 2 * held))
     }
 
     /// Like [`Self::queue_percent`] for the measured memory. A queue admits requests before they allocate, so it shrinks early.

@@ -61,7 +61,7 @@ fn pressure_rises_only_if_clients_hold_memory_that_is_missing() {
     let levels = |held| {
         [26, 24, 19, 14].map(|free| MemoryPressure::at(plan.client_room(free * MIB, held * MIB), plan.step))
     };
-    assert_eq!([levels(50), levels(4)], [[None, Wait, Refuse, Close], [None; 4]]);
+    assert_eq!([levels(50), levels(2)], [[None, Wait, Refuse, Close], [None; 4]]);
 }
 
 /// From 128 MiB to 1 TiB, evenly by their logarithm.
