@@ -13,7 +13,7 @@ const LIMITS: [(&str, &str, &str); 6] = [
     ("quota", "the quota", "v3 writes"),
     ("v2-budget", "the v2 budget", "new v2 keys and longer values"),
     ("memory", "the memory for keys", "new keys and leases"),
-    ("clients", "the memory for clients", "new watches and large requests"),
+    ("clients", "the memory for clients", "new watches of the heaviest clients"),
     ("watches", "the limit of watches", "new watches"),
     ("leases", "the limit of leases", "new leases"),
 ];
