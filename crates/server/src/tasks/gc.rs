@@ -19,6 +19,7 @@ use crate::state::stop_signal::StopSignal;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::tasks::defragment::{DEAD_BYTES_MIN, Defragmenter};
 use crate::tasks::disk_monitor::defers_flushes;
+use crate::tasks::gc_schedule::{FlushState, GcSchedule, is_defragmentation_worthwhile, wal_release_end};
 use crate::tasks::quota::SpaceMonitor;
 use crate::tasks::v2_compaction::V2CompactionSchedule;
 use crate::tasks::wal_retention::{WalRetention, WalState};
@@ -36,23 +37,6 @@ const SWEEP_REMOVED_MAX_IDLE: usize = 500;
 const SWEEP_CHANGES_MAX: usize = 4000;
 /// Steps that follow each other without the rest of a round, which costs more than a step.
 const SWEEP_STEPS_MAX: usize = 64;
-/// The database is defragmented automatically if removed rows take up one part in this many of it,
-const DEAD_DIVISOR: u64 = 4;
-/// or one part in this many if the quota is nearly reached,
-const DEAD_DIVISOR_NEAR_QUOTA: u64 = 20;
-/// which means from this percentage on.
-const NEAR_QUOTA_PERCENT: u128 = 80;
-
-/// An idle member flushes if this many bytes are only in memory: once the disk is full, there may be no space for that,
-/// and nothing can be freed without a flush.
-const IDLE_FLUSH_BYTES: u64 = 4 << 20;
-/// A member is idle after this time without a write.
-const IDLE_AFTER: Duration = Duration::from_secs(2);
-/// While the disk is almost full, a defragmentation is tried this often, if anything has changed.
-const DEFRAG_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// One that has failed is also tried again without a change, because a reader may have been in its way.
-const FAILED_DEFRAG_RETRY_INTERVAL: Duration = Duration::from_mins(1);
-
 /// The pause between two chunks of a key index cache.
 const INVENTORY_PAUSE: Duration = Duration::from_millis(5);
 
@@ -83,14 +67,12 @@ pub(crate) fn run(
     let mut gc = GarbageCollector {
         node,
         outgoing_snapshots,
-        replay_bytes_max,
+        schedule: GcSchedule::new(Instant::now(), replay_bytes_max),
         wal_retention,
         released: Index(0),
         flushed_bytes: 0,
         swept: None,
         sweeping: None,
-        active: (Index(0), Instant::now()),
-        reclaimed: None,
         v2_compaction: V2CompactionSchedule::default(),
         v2_store: Weak::new(),
         components,
@@ -118,8 +100,7 @@ enum GcError {
 struct GarbageCollector<'a> {
     node: &'a Arc<Node>,
     outgoing_snapshots: &'a OutgoingSnapshots,
-    // The database is flushed when this many bytes of WAL would have to be replayed.
-    replay_bytes_max: u64,
+    schedule: GcSchedule,
     wal_retention: WalRetention,
     released: Index,
     // Bytes of WAL that had been applied at the last flush of the database.
@@ -128,10 +109,6 @@ struct GarbageCollector<'a> {
     swept: Option<(Revision, Weak<Store>)>,
     // The start of the current removal.
     sweeping: Option<Instant>,
-    // The applied index, and since when it has not changed.
-    active: (Index, Instant),
-    // The applied index, the size of the database and the time at the last defragmentation for an almost full disk.
-    reclaimed: Option<(Index, u64, Instant)>,
     v2_compaction: V2CompactionSchedule,
     // The database that it has measured, which a snapshot replaces.
     v2_store: Weak<Store>,
@@ -143,20 +120,40 @@ impl GarbageCollector<'_> {
         let replicated = self.node.state.load_full();
         let (applied, applied_bytes) =
             (self.node.shared.applied_index(), self.node.shared.applied_wal_bytes());
-        let is_amid_large_entry = replicated.store.extra_memtable_bytes() > 0;
-        if self.active.0 != applied || is_amid_large_entry {
-            self.active = (applied, Instant::now());
+        self.flush_if_due(&replicated, applied, applied_bytes)?;
+        let (database_bytes, is_disk_low) =
+            (replicated.store.size_bytes(), self.node.write_space.is_disk_low());
+        replicated.v2.set_disk_low(is_disk_low);
+        let spare_bytes = if is_disk_low { 0 } else { self.node.write_space.maintenance_budget_bytes() };
+        let state = WalState { applied, applied_bytes, database_bytes, spare_bytes, is_disk_low };
+        self.release_wal(&replicated, state)?;
+        self.reclaim_disk_space_if_due(&replicated.store, state);
+        self.compact_v2_if_due(&replicated);
+        if self.components.inventory_writer.write_if_due(&replicated, &self.node.write_space) {
+            // Removing history has to wait, because a start needs it to update the key index cache.
+            return Ok(INVENTORY_PAUSE);
         }
+        drop(replicated);
+        self.run_physical_compaction()
+    }
+
+    fn flush_if_due(
+        &mut self,
+        replicated: &Arc<ReplicatedState>,
+        applied: Index,
+        applied_bytes: u64,
+    ) -> Result<(), GcError> {
         // Whether a flush fits depends on it.
-        self.components.space_monitor.check_if_due(self.node, &replicated);
-        let is_idle = self.active.1.elapsed() > IDLE_AFTER;
-        // RocksDB's own flushes wait for space for full memtables. Smaller ones may still fit.
-        let is_early = is_idle || replicated.store.are_flushes_paused();
-        let replay_bytes = applied_bytes - self.flushed_bytes;
-        let is_due = replay_bytes > self.replay_bytes_max
-            || is_early
-                && replicated.store.unflushed_bytes() >= IDLE_FLUSH_BYTES
-                && (replay_bytes >= IDLE_FLUSH_BYTES || !defers_flushes(self.node, &replicated.store));
+        self.components.space_monitor.check_if_due(self.node, replicated);
+        let state = FlushState {
+            applied,
+            replay_bytes: applied_bytes - self.flushed_bytes,
+            unflushed_bytes: replicated.store.unflushed_bytes(),
+            is_amid_large_entry: replicated.store.extra_memtable_bytes() > 0,
+            are_flushes_paused: replicated.store.are_flushes_paused(),
+            defers_flushes: defers_flushes(self.node, &replicated.store),
+        };
+        let is_due = self.schedule.is_flush_due(Instant::now(), state);
         // A flush that fails for lack of space would stop the member. Meanwhile, the WAL contains everything.
         if is_due && self.node.write_space.check_flush_fits_disk(&replicated.store).is_ok() {
             fail::fail_point!("before-flush");
@@ -167,57 +164,40 @@ impl GarbageCollector<'_> {
                 self.flushed_bytes = applied_bytes;
             }
             // How much log may be kept depends on the space that the flush, and the writes during it, have left.
-            self.components.space_monitor.check_if_due(self.node, &replicated);
+            self.components.space_monitor.check_if_due(self.node, replicated);
         }
-        let (database_bytes, is_disk_low) =
-            (replicated.store.size_bytes(), self.node.write_space.is_disk_low());
-        replicated.v2.set_disk_low(is_disk_low);
-        let spare_bytes = if is_disk_low { 0 } else { self.node.write_space.maintenance_budget_bytes() };
-        let releasable = self.releasable_index(WalState {
-            applied,
-            applied_bytes,
-            database_bytes,
-            spare_bytes,
-            is_disk_low,
-        });
+        Ok(())
+    }
+
+    fn release_wal(&mut self, replicated: &ReplicatedState, state: WalState) -> Result<(), GcError> {
+        let releasable = self.releasable_index(state);
         // RocksDB also flushes on its own when its memtables are full.
-        let flushed = Position::load_flushed(&replicated.store)?;
-        if let Some(position) = flushed {
-            let is_alone = replicated.members.list().len() == 1;
-            let end = if is_alone { position.index } else { position.index.min(releasable) };
-            // A backup must not fill the disk. The archive then gets a gap, and a new snapshot.
-            let end = if is_disk_low { end } else { end.min(self.node.shared.archived_index()) };
-            if end > self.released {
-                self.released = end;
-                self.node.driver.release_wal_entries(end);
-                self.node.shared.set_wal_released_index(end);
-            }
+        let Some(flushed) = Position::load_flushed(&replicated.store)? else { return Ok(()) };
+        let releasable = (replicated.members.list().len() != 1).then_some(releasable);
+        let end =
+            wal_release_end(flushed.index, releasable, self.node.shared.archived_index(), state.is_disk_low);
+        if end > self.released {
+            self.released = end;
+            self.node.driver.release_wal_entries(end);
+            self.node.shared.set_wal_released_index(end);
         }
+        Ok(())
+    }
+
+    fn reclaim_disk_space_if_due(&mut self, store: &Store, state: WalState) {
         let defragmenter = &self.components.defragmenter;
-        let is_tried = |(index, bytes, at): (Index, u64, Instant)| {
-            let is_unchanged = index == applied && database_bytes + DEAD_BYTES_MIN > bytes;
-            at.elapsed() < DEFRAG_RETRY_INTERVAL
-                || is_unchanged && !(defragmenter.has_failed() && at.elapsed() > FAILED_DEFRAG_RETRY_INTERVAL)
-        };
         if self.node.write_space.may_reclaim_disk_space()
             && !defragmenter.is_running()
-            && database_bytes + (applied_bytes - self.flushed_bytes) >= DEAD_BYTES_MIN
-            && !self.reclaimed.is_some_and(is_tried)
+            && state.database_bytes + (state.applied_bytes - self.flushed_bytes) >= DEAD_BYTES_MIN
+            && self.schedule.is_reclaim_due(Instant::now(), state, defragmenter.has_failed())
             // The last free space is only spent on a flush that frees more.
-            && (self.node.write_space.check_flush_fits_disk(&replicated.store).is_ok()
-                || defragmenter.has_failed() && replicated.store.unflushed_bytes() < DEAD_BYTES_MIN
-                || replicated.store.usage().reclaimable_bytes() >= DEAD_BYTES_MIN)
+            && (self.node.write_space.check_flush_fits_disk(store).is_ok()
+                || defragmenter.has_failed() && store.unflushed_bytes() < DEAD_BYTES_MIN
+                || store.usage().reclaimable_bytes() >= DEAD_BYTES_MIN)
         {
-            self.reclaimed = Some((applied, database_bytes, Instant::now()));
+            self.schedule.record_reclaim(Instant::now(), state);
             self.defragment();
         }
-        self.compact_v2_if_due(&replicated);
-        if self.components.inventory_writer.write_if_due(&replicated, &self.node.write_space) {
-            // Removing history has to wait, because a start needs it to update the key index cache.
-            return Ok(INVENTORY_PAUSE);
-        }
-        drop(replicated);
-        self.run_physical_compaction()
     }
 
     fn compact_v2_if_due(&mut self, replicated: &ReplicatedState) {
@@ -275,7 +255,11 @@ impl GarbageCollector<'_> {
         }
         self.swept = Some((compacted, Arc::downgrade(&replicated.store)));
         self.node.shared.set_physically_compacted(compacted);
-        self.defragment_if_worthwhile(&replicated.store);
+        let (usage, counted) = (replicated.store.usage(), replicated.store.db_size_bytes());
+        let quota = self.node.write_space.quota_bytes();
+        if is_defragmentation_worthwhile(usage.reclaimable_bytes(), usage.total, counted, quota) {
+            self.defragment();
+        }
         Ok(POLL_INTERVAL)
     }
 
@@ -299,18 +283,6 @@ impl GarbageCollector<'_> {
             std::thread::sleep(SWEEP_PAUSE);
         }
         Ok(false)
-    }
-
-    /// Removed history takes up space until files are merged, which is not worthwhile for small amounts.
-    fn defragment_if_worthwhile(&self, store: &Store) {
-        let usage = store.usage();
-        let is_near_quota = self.node.write_space.quota_bytes().is_some_and(|quota| {
-            u128::from(store.db_size_bytes()) * 100 >= u128::from(quota) * NEAR_QUOTA_PERCENT
-        });
-        let divisor = if is_near_quota { DEAD_DIVISOR_NEAR_QUOTA } else { DEAD_DIVISOR };
-        if usage.reclaimable_bytes() >= DEAD_BYTES_MIN && usage.reclaimable_bytes() >= usage.total / divisor {
-            self.defragment();
-        }
     }
 
     fn defragment(&self) {

@@ -6,6 +6,7 @@ pub(crate) mod corrupt_check;
 pub(crate) mod defragment;
 pub(crate) mod disk_monitor;
 pub(crate) mod gc;
+pub(crate) mod gc_schedule;
 pub(crate) mod lease_expiry;
 pub(crate) mod memory_capacity;
 pub(crate) mod peer_monitor;

@@ -1,0 +1,191 @@
+//! Decides when the thread `gc` flushes the database, releases the WAL, and defragments. It reads no clock and no disk.
+//!
+//! INVARIANT: the WAL is never released beyond the flushed index.
+
+use std::time::{Duration, Instant};
+
+use types::Index;
+
+use crate::tasks::defragment::DEAD_BYTES_MIN;
+use crate::tasks::wal_retention::WalState;
+
+/// The database is defragmented automatically if removed rows take up one part in this many of it,
+const DEAD_DIVISOR: u64 = 4;
+/// or one part in this many if the quota is nearly reached,
+const DEAD_DIVISOR_NEAR_QUOTA: u64 = 20;
+/// which means from this percentage on.
+const NEAR_QUOTA_PERCENT: u128 = 80;
+
+/// An idle member flushes if this many bytes are only in memory: once the disk is full, there may be no space for that,
+/// and nothing can be freed without a flush.
+const IDLE_FLUSH_BYTES: u64 = 4 << 20;
+/// A member is idle after this time without a write.
+const IDLE_AFTER: Duration = Duration::from_secs(2);
+/// While the disk is almost full, a defragmentation is tried this often, if anything has changed.
+const DEFRAG_RETRY_INTERVAL: Duration = Duration::from_secs(5);
+/// One that has failed is also tried again without a change, because a reader may have been in its way.
+const FAILED_DEFRAG_RETRY_INTERVAL: Duration = Duration::from_mins(1);
+
+/// What the decision to flush depends on.
+#[derive(Clone, Copy, Default)]
+pub(super) struct FlushState {
+    pub(super) applied: Index,
+    /// The bytes of WAL that were applied since the last flush.
+    pub(super) replay_bytes: u64,
+    pub(super) unflushed_bytes: u64,
+    pub(super) is_amid_large_entry: bool,
+    /// RocksDB's own flushes wait for space for full memtables. Smaller ones may still fit.
+    pub(super) are_flushes_paused: bool,
+    /// See [`crate::tasks::disk_monitor::defers_flushes`].
+    pub(super) defers_flushes: bool,
+}
+
+pub(super) struct GcSchedule {
+    /// The database is flushed when this many bytes of WAL would have to be replayed.
+    replay_bytes_max: u64,
+    /// The applied index, and since when it has not changed.
+    active: (Index, Instant),
+    /// The state and the time at the last defragmentation for an almost full disk.
+    reclaimed: Option<(WalState, Instant)>,
+}
+
+impl GcSchedule {
+    pub(super) fn new(now: Instant, replay_bytes_max: u64) -> Self {
+        Self { replay_bytes_max, active: (Index(0), now), reclaimed: None }
+    }
+
+    pub(super) fn is_flush_due(&mut self, now: Instant, state: FlushState) -> bool {
+        if self.active.0 != state.applied || state.is_amid_large_entry {
+            self.active = (state.applied, now);
+        }
+        state.replay_bytes > self.replay_bytes_max
+            || (now - self.active.1 > IDLE_AFTER || state.are_flushes_paused)
+                && state.unflushed_bytes >= IDLE_FLUSH_BYTES
+                && (state.replay_bytes >= IDLE_FLUSH_BYTES || !state.defers_flushes)
+    }
+
+    /// Whether to try another defragmentation for an almost full disk. `has_failed` is about the last one.
+    pub(super) fn is_reclaim_due(&self, now: Instant, state: WalState, has_failed: bool) -> bool {
+        let Some((before, at)) = self.reclaimed else { return true };
+        let has_changed =
+            before.applied != state.applied || state.database_bytes + DEAD_BYTES_MIN <= before.database_bytes;
+        has_changed && now - at >= DEFRAG_RETRY_INTERVAL
+            || has_failed && now - at > FAILED_DEFRAG_RETRY_INTERVAL
+    }
+
+    pub(super) fn record_reclaim(&mut self, now: Instant, state: WalState) {
+        self.reclaimed = Some((state, now));
+    }
+}
+
+/// The last entry to delete from the WAL. `releasable` is the last that other members do not need, if there are any.
+pub(super) fn wal_release_end(
+    flushed: Index,
+    releasable: Option<Index>,
+    archived: Index,
+    is_disk_low: bool,
+) -> Index {
+    let end = flushed.min(releasable.unwrap_or(flushed));
+    // A backup must not fill the disk. The archive then gets a gap, and a new snapshot.
+    if is_disk_low { end } else { end.min(archived) }
+}
+
+/// Removed history takes up space until files are merged, which is not worthwhile for small amounts. Of the database's
+/// `total` bytes, `dead` can be reclaimed, and `counted` count towards the quota.
+pub(super) fn is_defragmentation_worthwhile(dead: u64, total: u64, counted: u64, quota: Option<u64>) -> bool {
+    let is_near_quota =
+        quota.is_some_and(|quota| u128::from(counted) * 100 >= u128::from(quota) * NEAR_QUOTA_PERCENT);
+    dead >= DEAD_BYTES_MIN.max(total / if is_near_quota { DEAD_DIVISOR_NEAR_QUOTA } else { DEAD_DIVISOR })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MIB: u64 = 1 << 20;
+
+    fn written(replay_mib: u64, unflushed_mib: u64) -> FlushState {
+        FlushState {
+            replay_bytes: replay_mib * MIB,
+            unflushed_bytes: unflushed_mib * MIB,
+            ..FlushState::default()
+        }
+    }
+
+    /// The first second in which a flush is due, if the writes go on for ten seconds.
+    fn flush_second(state: FlushState) -> Option<u64> {
+        let start = Instant::now();
+        let mut schedule = GcSchedule::new(start, 64 * MIB);
+        (0..100).find(|&second| {
+            schedule.is_flush_due(
+                start + Duration::from_secs(second),
+                FlushState { applied: Index(second.min(10)), ..state },
+            )
+        })
+    }
+
+    #[test]
+    fn flush_waits_for_idleness_unless_the_replay_is_long() {
+        assert_eq!(
+            [written(65, 0), written(64, 4), written(64, 3)].map(flush_second),
+            [Some(0), Some(13), None]
+        );
+        assert_eq!(flush_second(FlushState { is_amid_large_entry: true, ..written(64, 4) }), None);
+    }
+
+    #[test]
+    fn almost_full_disk_flushes_at_once_but_defers_rows_that_free_little_wal() {
+        let paused = |replay_mib, defers_flushes| {
+            flush_second(FlushState { are_flushes_paused: true, defers_flushes, ..written(replay_mib, 4) })
+        };
+        assert_eq!([paused(3, false), paused(3, true), paused(4, true)], [Some(0), None, Some(0)]);
+    }
+
+    #[test]
+    fn wal_is_kept_for_the_replay_and_the_peers_and_for_the_archive_while_there_is_space() {
+        // The flushed index is 50. The results are for a disk with space, and for an almost full one.
+        for (releasable, archived, ends) in [
+            (None, 90, [50, 50]),
+            (Some(70), 90, [50, 50]),
+            (Some(30), 90, [30, 30]),
+            (Some(30), 10, [10, 30]),
+            (None, 10, [10, 50]),
+        ] {
+            let end = |is_low| wal_release_end(Index(50), releasable.map(Index), Index(archived), is_low).0;
+            assert_eq!([false, true].map(end), ends, "{releasable:?}, {archived}");
+        }
+    }
+
+    #[test]
+    fn defragmentation_needs_a_quarter_of_dead_rows_or_a_twentieth_near_the_quota() {
+        let least_mib =
+            |quota| (0..80).find(|dead| is_defragmentation_worthwhile(dead * MIB, 80 * MIB, 80 * MIB, quota));
+        assert_eq!([None, Some(101 * MIB), Some(100 * MIB)].map(least_mib), [20, 20, 4].map(Some));
+        assert!(!is_defragmentation_worthwhile(MIB - 1, MIB, MIB, Some(MIB)));
+    }
+
+    #[test]
+    fn almost_full_disk_is_defragmented_again_only_after_a_change_or_a_failure() {
+        let state = |applied, mib: u64| WalState {
+            applied: Index(applied),
+            applied_bytes: 0,
+            database_bytes: mib * MIB,
+            spare_bytes: 0,
+            is_disk_low: true,
+        };
+        let start = Instant::now();
+        let mut schedule = GcSchedule::new(start, u64::MAX);
+        assert!(schedule.is_reclaim_due(start, state(7, 50), false));
+        schedule.record_reclaim(start, state(7, 50));
+        let retry_second = |state, has_failed| {
+            (0..1000).find(|&second| {
+                schedule.is_reclaim_due(start + Duration::from_secs(second), state, has_failed)
+            })
+        };
+        assert_eq!(
+            [state(7, 50), state(8, 50), state(7, 49)].map(|state| retry_second(state, false)),
+            [None, Some(5), Some(5)]
+        );
+        assert_eq!(retry_second(state(7, 50), true), Some(61));
+    }
+}
