@@ -242,6 +242,7 @@ impl Member {
     /// this is done.
     pub fn stop(&self) {
         self.stop_signal.stop();
+        self.node.shared.wake_lease_thread();
         self.background_jobs.close();
         self.watch_queue.stop();
         self.node.shared.set_stopping();

@@ -281,7 +281,7 @@ impl Member {
         let member_dir = base.outgoing_snapshots.dir().and_then(|snap| snap.parent()).map(PathBuf::from);
         let shared = Arc::new(SharedStatus::new(machine.position().index).with_member_dir(member_dir));
         let state = Arc::new(ReplicatedStateCell::new(ReplicatedState::new(&machine)));
-        let leader_leases = build_leader_leases(config);
+        let leader_leases = build_leader_leases(config, Arc::clone(&shared));
         let wal_reader = wal.reader();
         let wal_retention =
             WalRetention::measure(&wal_reader, machine.position().index, config.log_bytes_kept);
@@ -635,9 +635,9 @@ fn build_snapshot_fetcher(
     ))
 }
 
-fn build_leader_leases(config: &Config) -> Arc<LeaderLeases> {
+fn build_leader_leases(config: &Config, shared: Arc<SharedStatus>) -> Arc<LeaderLeases> {
     let metrics = LeaseMetrics::new(&config.registry);
-    Arc::new(LeaderLeases::new(Arc::clone(&config.clock), config.lease_checkpoint_every, metrics))
+    Arc::new(LeaderLeases::new(Arc::clone(&config.clock), config.lease_checkpoint_every, metrics, shared))
 }
 
 fn peer_config(

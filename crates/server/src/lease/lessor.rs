@@ -11,6 +11,7 @@ use types::v2::Timestamp;
 use types::{LeaseId, Term};
 
 use crate::metrics::LeaseMetrics;
+use crate::state::status::SharedStatus;
 
 /// A query to the leader about leases. The answer is a number for each lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -34,6 +35,7 @@ pub(crate) struct LeaderLeases {
     pub(crate) clock: Arc<dyn Clock>,
     started: Instant,
     pub(crate) metrics: LeaseMetrics,
+    shared: Arc<SharedStatus>,
 }
 
 impl LeaderLeases {
@@ -41,10 +43,11 @@ impl LeaderLeases {
         clock: Arc<dyn Clock>,
         checkpoint_every: Option<Duration>,
         metrics: LeaseMetrics,
+        shared: Arc<SharedStatus>,
     ) -> Self {
         let started = clock.now();
         let lessor = Lessor::new(checkpoint_every.map(|every| every.as_millis() as u64));
-        Self { lessor: Mutex::new(lessor), arrivals: Mutex::default(), clock, started, metrics }
+        Self { lessor: Mutex::new(lessor), arrivals: Mutex::default(), clock, started, metrics, shared }
     }
 
     /// Receives the outcomes of applied commands, before anything else does.
@@ -61,6 +64,9 @@ impl LeaderLeases {
         let now_ms = self.now_ms();
         let mut lessor = self.lessor.lock();
         lessor.set_wall_clock(now_ms, Timestamp(self.clock.wall_ns()));
+        if lessor.term().is_some() {
+            self.shared.wake_lease_thread();
+        }
         for effect in effects() {
             match effect {
                 Effect::Granted { id, ttl, born } => {

@@ -32,9 +32,9 @@ fn extra_cache_bytes(
     database_bytes: u64,
     keys: u64,
     memory_bytes: usize,
-    spare_bytes: u64,
+    spare_bytes: impl FnOnce() -> u64,
 ) -> (usize, usize) {
-    let bytes = if database_bytes > memory_bytes as u64 { spare_bytes / SPARE_DIVISOR } else { 0 };
+    let bytes = if database_bytes > memory_bytes as u64 { spare_bytes() / SPARE_DIVISOR } else { 0 };
     if database_bytes / LARGE_VALUE_BYTES_MIN < keys {
         (bytes as usize, 0)
     } else {
@@ -52,13 +52,13 @@ impl CacheSizer {
         must_empty
     }
 
-    /// `free` is what the limit leaves, and `spare` what a machine without one can lend.
+    /// `free` is what the limit leaves, and `spare` measures what a machine without one can lend, which is costly.
     pub(super) fn resize(
         &mut self,
         ReplicatedState { mvcc, store, .. }: &ReplicatedState,
         plan: &MemoryPlan,
         free: Option<usize>,
-        spare: u64,
+        spare: impl FnOnce() -> u64,
     ) {
         let before = 100 - self.shrunk_percent;
         // A measurement shows the last change only when the allocator has returned that memory.
@@ -94,7 +94,7 @@ mod tests {
 
     #[test]
     fn only_a_large_database_without_a_limit_gets_spare_memory() {
-        let extra = |mebibytes: u64, keys| extra_cache_bytes(mebibytes << 20, keys, 128 << 20, 8 << 30);
+        let extra = |mebibytes: u64, keys| extra_cache_bytes(mebibytes << 20, keys, 128 << 20, || 8 << 30);
         assert_eq!([extra(100, 0), extra(100, 1_000_000)], [(0, 0); 2]);
         assert_eq!(extra(200, 1_000_000), (1 << 30, 0));
         assert_eq!([extra(200, 10_000), extra(2000, 10_000)], [(0, 600 << 20), (0, 1 << 30)]);

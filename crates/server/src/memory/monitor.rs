@@ -20,7 +20,7 @@ pub(crate) fn run(
         let (plan, free) = (**memory.plan(), memory.scheduler.check_memory());
         memory.scheduler.set_memory_percent(plan.queue_percent);
         if memory.flags.database.is_none() {
-            caches.resize(&state.load_full(), &plan, free, memory.gauge.spare_machine_bytes());
+            caches.resize(&state.load_full(), &plan, free, || memory.gauge.spare_machine_bytes());
         }
         let is_near = free.is_some_and(|free| free < 2 * plan.cache_reserve);
         memory.scheduler.client_pool().set_queued_events(if is_near { queued_events() } else { 0 });

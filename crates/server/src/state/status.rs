@@ -79,6 +79,8 @@ pub(crate) struct SharedStatus {
     commit_index: AtomicU64,
     is_leader: AtomicBool,
     is_confirmed_leader: AtomicBool,
+    /// See [`Self::wake_lease_thread`].
+    pub(crate) lease_thread: OnceLock<std::thread::Thread>,
     /// Whether it has begun to serve clients.
     pub(crate) is_ready: AtomicBool,
     /// See [`Self::is_cut_off`].
@@ -116,6 +118,7 @@ impl SharedStatus {
             commit_index: AtomicU64::new(applied.0),
             is_leader: AtomicBool::new(false),
             is_confirmed_leader: AtomicBool::new(false),
+            lease_thread: OnceLock::new(),
             is_ready: AtomicBool::new(false),
             cut_off: watch::Sender::new(false),
             corrupt: AtomicBool::new(false),
@@ -229,11 +232,21 @@ impl SharedStatus {
             self.leader_changes.fetch_add(1, Ordering::Relaxed);
             self.elected_ms.store(self.started.elapsed().as_millis() as u64, Ordering::Relaxed);
         }
-        self.term.store(raft_state.term.0, Ordering::Relaxed);
+        let term = self.term.swap(raft_state.term.0, Ordering::Relaxed);
         self.commit_index.store(raft_state.commit.0, Ordering::Relaxed);
         self.is_leader.store(raft_state.role == Role::Leader, Ordering::Relaxed);
-        self.is_confirmed_leader.store(raft_state.confirmed, Ordering::Release);
+        let was_confirmed = self.is_confirmed_leader.swap(raft_state.confirmed, Ordering::Release);
+        if (term, was_confirmed) != (raft_state.term.0, raft_state.confirmed) {
+            self.wake_lease_thread();
+        }
         MemberId(before)
+    }
+
+    /// The thread `leases` is parked while no lease can expire. Call this after a grant, a change of leadership, or the stop.
+    pub(crate) fn wake_lease_thread(&self) {
+        if let Some(thread) = self.lease_thread.get() {
+            thread.unpark();
+        }
     }
 
     pub(crate) fn term(&self) -> Term {

@@ -8,6 +8,7 @@
 //! write waits for the command that is being applied, so the commands are small if the WAL is fast ([`ExpiryRate`]).
 
 use std::sync::Arc;
+use std::thread;
 use std::time::{Duration, Instant};
 
 use command::{Checkpoint, Command, Effect, Outcome, Revocation};
@@ -24,6 +25,9 @@ use crate::state::ticket::WriteTicket;
 
 /// The interval between two rounds.
 const IDLE_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The longest additional sleep while no lease can expire. The lessor does not take it for a stall.
+const PARK_TIMEOUT: Duration = Duration::from_millis(STALL_MS * 4 / 5);
 
 /// The interval while a command is in flight.
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -74,7 +78,15 @@ pub(crate) fn run(node: &Node, stop: &StopSignal) {
         not_before: Instant::now(),
     };
     let mut next = Instant::now();
+    node.shared.lease_thread.get_or_init(thread::current);
     while stop.sleep_until(next) {
+        if expirer.is_idle() {
+            // A wake-up since the check makes this return at once.
+            thread::park_timeout(PARK_TIMEOUT);
+            if stop.is_stopped() {
+                return;
+            }
+        }
         let is_busy = expirer.run_once();
         next = Instant::now() + if is_busy { POLL_INTERVAL } else { IDLE_INTERVAL };
     }
@@ -124,6 +136,16 @@ enum ProposalStatus {
 }
 
 impl LeaseExpirer<'_> {
+    /// Whether a round would do nothing until a lease is granted or the leadership changes.
+    fn is_idle(&self) -> bool {
+        let node = self.node;
+        let leads = node.shared.is_confirmed_leader().then(|| node.shared.term());
+        self.in_flight.is_none()
+            && self.barrier.is_none()
+            && (leads.is_none() || node.state.load().leases.is_empty())
+            && node.leader_leases.lessor.lock().term() == leads
+    }
+
     /// Checks the time, and proposes what is due. Returns whether a command is in flight.
     fn run_once(&mut self) -> bool {
         let leader_leases = &self.node.leader_leases;

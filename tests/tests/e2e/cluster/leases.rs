@@ -31,6 +31,24 @@ fn leases_survive_while_keep_alives_wait_for_paused_followers() -> anyhow::Resul
 }
 
 #[test]
+fn only_lease_of_an_idle_cluster_expires_also_if_its_leader_is_paused() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3).with_timing(50, 500))?;
+    for is_paused in [false, true] {
+        let leader = cluster.wait_leader()?;
+        let client = cluster.member(cluster.other_members(leader)[0]).client()?;
+        client.put_with_lease("owner", client.grant_lease(3)?)?;
+        if is_paused {
+            cluster.member(leader).pause()?;
+        }
+        // These reads do not reach the leader.
+        let is_gone = || client.get_serializable("owner").ok()?.is_none().then_some(());
+        until(Duration::from_mins(1), is_gone).context("the lease lives on")?;
+        cluster.member(leader).resume()?;
+    }
+    cluster.mark_passed()
+}
+
+#[test]
 fn lease_expires_despite_repeated_disk_stalls_needs_cc() -> anyhow::Result<()> {
     let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&program_under_test()?, 1))?;
     LagInjector::compile_library(cluster.dir())?.set_ld_preload(&mut cluster.member_mut(0).setup);
