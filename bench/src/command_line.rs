@@ -329,7 +329,7 @@ fn compare_command() -> Command {
                 .value_parser(value_parser!(u64).range(1..=99))
                 .help("Number of repetitions; the table shows medians [default: 3, quick 1]"),
         )
-        .arg(seconds_arg("duration", "Duration of each measurement [default: 5; quick and headline 2, regression 0.7, kubernetes 12]"))
+        .arg(seconds_arg("duration", "Duration of each measurement [default: 5; quick and headline 2, regression 0.7, cold-reads 4, kubernetes 12]"))
         .arg(
             number_arg("megabytes", "200,2000", "Data sizes of the kubernetes suite, in MB")
                 .value_delimiter(',')
@@ -368,6 +368,7 @@ fn parse_compare_args(matches: &ArgMatches) -> Result<Settings> {
     let seconds = match (quick, suite) {
         (_, Some(BenchSuite::Regression)) => 0.7,
         (true, _) | (_, Some(BenchSuite::Headline)) => 2.0,
+        (_, Some(BenchSuite::ColdReads)) => 4.0,
         (_, Some(BenchSuite::Kubernetes)) => 12.0,
         _ => 5.0,
     };

@@ -20,6 +20,10 @@ pub(crate) enum BenchSuite {
     Headline,
     /// The same for two builds, in short turns.
     Regression,
+    /// A few requests per second.
+    Everyday,
+    /// Reads of a large database, right after it was written and later.
+    ColdReads,
     /// A mix of requests like that of Kubernetes.
     Kubernetes,
     /// Large operations at two sizes.
@@ -38,8 +42,15 @@ pub(crate) enum BenchSuite {
 
 impl BenchSuite {
     /// The suites of `compare --suite`.
-    pub(crate) const ALL: [Self; 5] =
-        [Self::Headline, Self::Regression, Self::Kubernetes, Self::Growth, Self::Queue];
+    pub(crate) const ALL: [Self; 7] = [
+        Self::Headline,
+        Self::Regression,
+        Self::Everyday,
+        Self::ColdReads,
+        Self::Kubernetes,
+        Self::Growth,
+        Self::Queue,
+    ];
 
     /// Its name on the command line, and that of its result files.
     pub(crate) fn name(self) -> &'static str {
@@ -47,6 +58,8 @@ impl BenchSuite {
             Self::Headline => "headline",
             Self::Regression => "regression",
             Self::Kubernetes => "kubernetes",
+            Self::Everyday => "everyday",
+            Self::ColdReads => "cold-reads",
             Self::Growth => "growth",
             Self::Queue => "queue",
             Self::Overload => "overload",

@@ -3,7 +3,9 @@
 //! A suite records its figures as `ScenarioRun`s. If a system fails, the error is recorded, and the others are still measured.
 
 mod client;
+mod cold_reads;
 mod common_requests;
+mod everyday;
 mod growth;
 mod kubernetes;
 mod machines;
@@ -37,6 +39,8 @@ pub(super) async fn measure_suite(
             BenchSuite::Headline => common_requests::measure_suite(settings, systems, results).await,
             BenchSuite::Kubernetes => kubernetes::measure_suite(settings, systems, results).await,
             BenchSuite::Regression => regression::measure_suite(settings, systems, results).await,
+            BenchSuite::Everyday => everyday::measure_suite(settings, systems, results).await,
+            BenchSuite::ColdReads => cold_reads::measure_suite(settings, systems, results).await,
             BenchSuite::Growth => growth::measure_suite(settings, systems, results).await,
             BenchSuite::Queue => queue::measure_suite(settings, systems, results).await,
             BenchSuite::Overload => overload::measure_suite(settings, systems, results).await,
@@ -60,6 +64,8 @@ pub(super) fn render_tables(results: &ComparisonResults, out: &mut String) {
             streams::render_table(results, "Kubernetes-shaped load, three TLS members", out);
         }
         Some(BenchSuite::Regression) => regression::render(results, out),
+        Some(BenchSuite::Everyday) => everyday::render(results, everyday::CPU, out),
+        Some(BenchSuite::ColdReads) => everyday::render(results, common_requests::CPU, out),
         Some(BenchSuite::Growth) => growth::render(results, out),
         Some(BenchSuite::Queue) => streams::render_table(results, "Queues of v2, one member", out),
         Some(BenchSuite::Overload) => overload::render(results, out),

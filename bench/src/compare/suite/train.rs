@@ -1,4 +1,4 @@
-//! The training run for profile-guided optimization: short versions of the headline, Kubernetes and growth suites.
+//! The training run for profile-guided optimization: short versions of the headline, everyday, Kubernetes and growth suites.
 //!
 //! INVARIANT: in a run without failures, every member is stopped with SIGTERM and waited for, because an instrumented
 //! program writes its profile when it exits.
@@ -6,7 +6,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::{common_requests, growth, kubernetes};
+use super::{common_requests, everyday, growth, kubernetes};
 use crate::compare::settings::{BenchSuite, Settings};
 use crate::compare::systems::ServerProgram;
 use crate::compare::table::ComparisonResults;
@@ -39,6 +39,7 @@ pub(crate) fn training_settings(kvorum: Option<PathBuf>) -> Settings {
 pub(super) async fn run(settings: &Settings, systems: &[ServerProgram], results: &mut ComparisonResults) {
     common_requests::measure_suite(settings, systems, results).await;
     measure_audited_requests(settings, systems, results).await;
+    everyday::measure_suite(settings, systems, results).await;
     let longer = Settings { duration: KUBERNETES_DURATION, ..settings.clone() };
     kubernetes::measure_suite(&longer, systems, results).await;
     for system in systems {
