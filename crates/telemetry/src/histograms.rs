@@ -4,32 +4,21 @@
 //!
 //! INVARIANT: reported counts never decrease, and the counts within one scrape are consistent.
 
-use std::array;
-use std::collections::BTreeMap;
+use std::fmt::{self, Write as _};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
-use std::sync::{Arc, OnceLock};
 
-use metrics::{Histogram, HistogramFn, Key};
-use metrics_exporter_prometheus::LabelSet;
-use metrics_exporter_prometheus::formatting::{write_help_line, write_metric_line, write_type_line};
+use metrics::HistogramFn;
 
 use crate::registry::Buckets;
 use crate::stripes::{STRIPES, current_thread_stripe};
 
-/// All histograms of a registry, by family name.
-#[derive(Default)]
-pub(crate) struct Histograms(BTreeMap<&'static str, HistogramFamily>);
-
-struct HistogramFamily {
-    help: &'static str,
-    buckets: Buckets,
-    /// In the order of registration.
-    series: Vec<(Key, Arc<StripedHistogram>)>,
-}
-
 /// One histogram.
-struct StripedHistogram {
+pub(crate) struct StripedHistogram {
+    pub(crate) buckets: Buckets,
     bounds: Vec<f64>,
+    /// The values of the label `le`.
+    bound_texts: Vec<String>,
     /// Created when a thread records its first sample: most histograms are used by few threads, many by none.
     stripes: [OnceLock<HistogramStripe>; STRIPES],
 }
@@ -41,67 +30,27 @@ struct HistogramStripe {
     sum: AtomicU64,
 }
 
-impl Histograms {
-    /// Returns the histogram with this key, and creates it if necessary.
-    ///
-    /// # Panics
-    /// If the family is already registered with other buckets, which is a bug.
-    pub(crate) fn histogram(
-        &mut self,
-        name: &'static str,
-        help: &'static str,
-        key: Key,
-        buckets: Buckets,
-    ) -> Histogram {
-        let family =
-            self.0.entry(name).or_insert_with(|| HistogramFamily { help, buckets, series: Vec::new() });
-        let first = family.buckets;
-        assert!(first == buckets, "{name} is registered with different buckets: {first:?} and {buckets:?}");
-        if let Some((_, known)) = family.series.iter().find(|(known, _)| *known == key) {
-            return Histogram::from_arc(Arc::clone(known));
-        }
-        let fresh = Arc::new(StripedHistogram {
-            bounds: buckets.bounds(),
-            stripes: array::from_fn(|_| OnceLock::new()),
-        });
-        family.series.push((key, Arc::clone(&fresh)));
-        Histogram::from_arc(fresh)
-    }
-
-    /// All histograms in Prometheus text format 0.0.4, with an empty line after each family.
-    pub(crate) fn render(&self) -> String {
-        let mut out = String::new();
-        for (name, family) in &self.0 {
-            write_help_line(&mut out, name, None, None, family.help);
-            write_type_line(&mut out, name, None, None, "histogram");
-            for (key, striped) in &family.series {
-                #[allow(
-                    clippy::default_trait_access,
-                    reason = "the type is from a crate that is not a direct dependency"
-                )]
-                let labels = LabelSet::from_key_and_global(key, &Default::default());
-                striped.render(&mut out, name, &labels);
-            }
-            out.push('\n');
-        }
-        out
-    }
-}
-
 impl StripedHistogram {
-    fn render(&self, out: &mut String, name: &str, labels: &LabelSet) {
+    pub(crate) fn new(buckets: Buckets) -> Self {
+        let bounds = buckets.bounds();
+        let bound_texts = bounds.iter().map(ToString::to_string).chain(["+Inf".to_owned()]).collect();
+        Self { buckets, bounds, bound_texts, stripes: [const { OnceLock::new() }; STRIPES] }
+    }
+
+    /// Appends its lines. `labels` is empty, or in braces.
+    pub(crate) fn render(&self, out: &mut String, name: &str, labels: &str) -> fmt::Result {
         let stripes = || self.stripes.iter().filter_map(OnceLock::get);
+        let (others, separator) = labels.strip_suffix('}').map_or(("", "{"), |others| (others, ","));
+        let prefix = [name, "_bucket", others, separator, "le=\""].concat();
         let mut count = 0;
-        for (at, bound) in self.bounds.iter().map(Some).chain([None]).enumerate() {
+        for (at, bound) in self.bound_texts.iter().enumerate() {
             let here = stripes().filter_map(|stripe| stripe.counts.get(at));
             count += here.map(|number| number.load(Ordering::Relaxed)).sum::<u64>();
-            let bound = bound.map_or_else(|| "+Inf".to_owned(), ToString::to_string);
-            write_metric_line(out, name, Some("bucket"), labels, Some(("le", bound)), count, None);
+            writeln!(out, "{prefix}{bound}\"}} {count}")?;
         }
         let sum: f64 = stripes().map(|stripe| f64::from_bits(stripe.sum.load(Ordering::Relaxed))).sum();
         // An empty sum of floats is -0, so 0 is added.
-        write_metric_line::<&str, f64>(out, name, Some("sum"), labels, None, sum + 0.0, None);
-        write_metric_line::<&str, u64>(out, name, Some("count"), labels, None, count, None);
+        writeln!(out, "{name}_sum{labels} {}\n{name}_count{labels} {count}", sum + 0.0)
     }
 }
 

@@ -2,8 +2,7 @@
 
 use std::fs;
 
-use metrics::{Gauge, Key, KeyName, Level, Metadata, Recorder, SharedString};
-use metrics_process::Collector;
+use crate::registry::Registry;
 
 /// Statistics of this process at one moment. A value is zero if it is unknown.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -39,49 +38,34 @@ impl ProcessStats {
     }
 }
 
-/// Metrics that are updated on each scrape.
-pub(crate) struct ProcessMetrics {
-    collector: Collector,
-    fd_used: Gauge,
-    fd_limit: Gauge,
-}
-
-const METADATA: Metadata<'static> = Metadata::new("process", Level::INFO, None);
-const CPU_METRIC: &str = "process_cpu_seconds_total";
-
-impl ProcessMetrics {
-    pub(crate) fn register(recorder: &dyn Recorder) -> Self {
-        let collector = Collector::default();
-        metrics::with_local_recorder(recorder, || collector.describe());
-        let gauge = |name: &'static str, help: &'static str| {
-            recorder.describe_gauge(KeyName::from_const_str(name), None, SharedString::const_str(help));
-            recorder.register_gauge(&Key::from_static_name(name), &METADATA)
-        };
-        let fd_used = gauge("os_fd_used", "The number of used file descriptors.");
-        let fd_limit = gauge("os_fd_limit", "The file descriptor limit.");
-        Self { collector, fd_used, fd_limit }
+/// Reads the metrics of the process for a scrape. Those that /proc does not provide keep their last value.
+pub(crate) fn update_process_metrics(registry: &Registry) {
+    let now = metrics_process::collector::collect();
+    if let Some(seconds) = now.cpu_seconds_total {
+        let help = "Total user and system CPU time spent in seconds.";
+        registry.float("counter", "process_cpu_seconds_total", help, &[]).set(seconds);
     }
-
-    pub(crate) fn update(&self, recorder: &dyn Recorder) {
-        metrics::with_local_recorder(recorder, || self.collector.collect());
-        // If /proc cannot be read, the gauges stay at zero.
-        if let Ok(entries) = fs::read_dir("/proc/self/fd") {
-            self.fd_used.set(entries.count() as f64);
-        }
-        if let Some(limit) =
-            fs::read_to_string("/proc/self/limits").ok().as_deref().and_then(open_files_limit)
-        {
-            self.fd_limit.set(limit);
-        }
-    }
-
-    /// The collector reports CPU seconds as a gauge, because counters of the `metrics` crate are integers. This
-    /// corrects the type to counter.
-    pub(crate) fn mark_cpu_metric_as_counter(name: &str, heads: &mut [&str]) {
-        if name == CPU_METRIC
-            && let Some(last) = heads.last_mut()
-        {
-            *last = "# TYPE process_cpu_seconds_total counter";
+    for (name, help, value) in [
+        ("os_fd_limit", "The file descriptor limit.", now.max_fds),
+        ("os_fd_used", "The number of used file descriptors.", now.open_fds),
+        ("process_max_fds", "Maximum number of open file descriptors.", now.max_fds),
+        ("process_open_fds", "Number of open file descriptors.", now.open_fds),
+        ("process_resident_memory_bytes", "Resident memory size in bytes.", now.resident_memory_bytes),
+        (
+            "process_start_time_seconds",
+            "Start time of the process since unix epoch in seconds.",
+            now.start_time_seconds,
+        ),
+        ("process_threads", "Number of OS threads in the process.", now.threads),
+        ("process_virtual_memory_bytes", "Virtual memory size in bytes.", now.virtual_memory_bytes),
+        (
+            "process_virtual_memory_max_bytes",
+            "Maximum amount of virtual memory available in bytes.",
+            now.virtual_memory_max_bytes,
+        ),
+    ] {
+        if let Some(value) = value {
+            registry.gauge(name, help, &[]).set(value as f64);
         }
     }
 }

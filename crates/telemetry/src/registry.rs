@@ -1,20 +1,24 @@
 //! The metrics of one member, in Prometheus text format as Go programs write it.
 //!
 //! Families are sorted, each with HELP and TYPE and without empty lines between them. The process-wide recorder of the
-//! `metrics` crate is never used.
+//! `metrics` crate is never used. Names and labels are formatted once, at registration, so a scrape only adds the numbers.
 //!
 //! INVARIANT: a family has a single type and a single set of buckets.
 
-use std::collections::{BTreeMap, HashSet};
+use std::collections::BTreeMap;
+use std::fmt::Write as _;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
-use metrics::{Counter, Gauge, Histogram, Key, KeyName, Label, Level, Metadata, Recorder, SharedString};
-use metrics_exporter_prometheus::{PrometheusBuilder, PrometheusRecorder};
+use metrics::{Counter, Gauge, Histogram};
+use metrics_exporter_prometheus::formatting::{
+    sanitize_label_key, sanitize_label_value, sanitize_metric_name, write_help_line, write_type_line,
+};
 use parking_lot::Mutex;
 
-use crate::histograms::Histograms;
-use crate::process::ProcessMetrics;
-use crate::stripes::StripedCounters;
+use crate::histograms::StripedHistogram;
+use crate::process::update_process_metrics;
+use crate::stripes::{CounterAllocator, StripedCounter};
 
 /// The upper bounds of a histogram's buckets: `count` bounds from `start` on, each `factor` times the previous one.
 /// Larger samples are counted under `+Inf`.
@@ -56,34 +60,36 @@ impl Buckets {
 }
 
 /// The metrics of one member. Clones share the same metrics.
-#[derive(Clone)]
-pub struct Registry(Arc<RegistryState>);
+#[derive(Clone, Default)]
+pub struct Registry(Arc<Mutex<RegistryState>>);
 
+#[derive(Default)]
 struct RegistryState {
-    /// Counters and gauges.
-    recorder: PrometheusRecorder,
-    stripes: StripedCounters,
-    process: ProcessMetrics,
-    histograms: Mutex<Histograms>,
-    /// Families that already have a help text. The recorder stores repeated descriptions until the next scrape, which
-    /// may never happen.
-    described: Mutex<HashSet<&'static str>>,
+    families: BTreeMap<&'static str, Family>,
+    counters: CounterAllocator,
+    last_scrape_bytes: usize,
 }
 
-impl Default for Registry {
-    fn default() -> Self {
-        Self::new()
-    }
+struct Family {
+    name: String,
+    /// The lines HELP and TYPE.
+    head: String,
+    /// Each series with its formatted labels. The key has them sorted, because their order does not identify a series.
+    series: BTreeMap<String, (String, Series)>,
+}
+
+#[derive(Clone)]
+enum Series {
+    Counter(Arc<StripedCounter>),
+    /// The bits of an `f64`.
+    Float(Arc<AtomicU64>),
+    Histogram(Arc<StripedHistogram>),
 }
 
 impl Registry {
     /// Creates a registry with only the `process_*` and `os_fd_*` families.
     pub fn new() -> Self {
-        let recorder = PrometheusBuilder::new().build_recorder();
-        let process = ProcessMetrics::register(&recorder);
-        let (stripes, histograms, described) =
-            (StripedCounters::default(), Mutex::default(), Mutex::default());
-        Self(Arc::new(RegistryState { recorder, stripes, process, histograms, described }))
+        Self::default()
     }
 
     /// Returns the counter with this name and these labels, and creates it if necessary.
@@ -93,26 +99,24 @@ impl Registry {
         help: &'static str,
         labels: &[(&'static str, &str)],
     ) -> Counter {
-        let key = metric_key(name, labels);
-        self.0.stripes.counter(&key, || {
-            if self.0.described.lock().insert(name) {
-                let help = SharedString::const_str(help);
-                self.0.recorder.describe_counter(KeyName::from_const_str(name), None, help);
-            }
-            self.0.recorder.register_counter(&key, &METADATA)
-        })
+        match self.register("counter", name, help, labels, |counters, _| Series::Counter(counters.allocate()))
+        {
+            Series::Counter(counter) => Counter::from_arc(counter),
+            _ => Counter::noop(),
+        }
     }
 
     /// Returns the gauge with this name and these labels, and creates it if necessary.
     pub fn gauge(&self, name: &'static str, help: &'static str, labels: &[(&'static str, &str)]) -> Gauge {
-        if self.0.described.lock().insert(name) {
-            self.0.recorder.describe_gauge(
-                KeyName::from_const_str(name),
-                None,
-                SharedString::const_str(help),
-            );
+        self.float("gauge", name, help, labels)
+    }
+
+    /// A series of the type `kind` that can have fractions, which a [`Counter`] cannot.
+    pub(crate) fn float(&self, kind: &str, name: &'static str, help: &str, labels: &[(&str, &str)]) -> Gauge {
+        match self.register(kind, name, help, labels, |_, _| Series::Float(Arc::default())) {
+            Series::Float(bits) => Gauge::from_arc(bits),
+            _ => Gauge::noop(),
         }
-        self.0.recorder.register_gauge(&metric_key(name, labels), &METADATA)
     }
 
     /// Returns the histogram with this name and these labels, and creates it if necessary. Samples take no memory.
@@ -126,56 +130,69 @@ impl Registry {
         labels: &[(&'static str, &str)],
         buckets: Buckets,
     ) -> Histogram {
-        self.0.histograms.lock().histogram(name, help, metric_key(name, labels), buckets)
+        let series = self.register("histogram", name, help, labels, |_, sibling| {
+            let first =
+                if let Some(Series::Histogram(sibling)) = sibling { sibling.buckets } else { buckets };
+            Series::Histogram(Arc::new(StripedHistogram::new(first)))
+        });
+        let Series::Histogram(histogram) = series else { return Histogram::noop() };
+        let first = histogram.buckets;
+        assert!(first == buckets, "{name} is registered with different buckets: {first:?} and {buckets:?}");
+        Histogram::from_arc(histogram)
+    }
+
+    /// Finds a series, or adds the result of `create`, which gets another series of the family.
+    fn register(
+        &self,
+        kind: &str,
+        name: &'static str,
+        help: &str,
+        labels: &[(&str, &str)],
+        create: impl FnOnce(&mut CounterAllocator, Option<&Series>) -> Series,
+    ) -> Series {
+        let mut pairs: Vec<String> = labels
+            .iter()
+            .map(|(key, value)| format!("{}=\"{}\"", sanitize_label_key(key), sanitize_label_value(value)))
+            .collect();
+        let text = if pairs.is_empty() { String::new() } else { ["{", &pairs.join(","), "}"].concat() };
+        pairs.sort_unstable();
+        let RegistryState { families, counters, .. } = &mut *self.0.lock();
+        let family = families.entry(name).or_insert_with(|| {
+            let (name, mut head) = (sanitize_metric_name(name), String::new());
+            write_help_line(&mut head, &name, None, None, help);
+            write_type_line(&mut head, &name, None, None, kind);
+            Family { name, head, series: BTreeMap::new() }
+        });
+        let sibling = family.series.values().next().map(|(_, series)| series.clone());
+        family
+            .series
+            .entry(pairs.concat())
+            .or_insert_with(|| (text, create(counters, sibling.as_ref())))
+            .1
+            .clone()
     }
 
     /// All metrics in Prometheus text format 0.0.4.
     pub fn render(&self) -> String {
-        self.0.process.update(&self.0.recorder);
-        self.0.stripes.publish_to_registry();
-        merge_families(&[self.0.recorder.handle().render(), self.0.histograms.lock().render()])
-    }
-}
-
-const METADATA: Metadata<'static> = Metadata::new("kvorum", Level::INFO, None);
-
-fn metric_key(name: &'static str, labels: &[(&'static str, &str)]) -> Key {
-    let labels: Vec<Label> =
-        labels.iter().map(|(name, value)| Label::new(*name, (*value).to_owned())).collect();
-    Key::from_parts(name, labels)
-}
-
-/// Merges the families of several texts, sorted by name. The exporter puts an empty line after each family and escapes
-/// line breaks in values, so empty lines only separate families.
-fn merge_families(texts: &[String]) -> String {
-    let mut families = BTreeMap::new();
-    for family in texts.iter().flat_map(|text| text.split("\n\n")).map(|family| family.trim_end_matches('\n'))
-    {
-        // "# HELP name ..." or "# TYPE name ..."
-        if let Some(name) = family.split(' ').nth(2) {
-            families.insert(name, family);
+        update_process_metrics(self);
+        let mut state = self.0.lock();
+        // Numbers get longer.
+        let mut out = String::with_capacity(state.last_scrape_bytes + 1024);
+        for Family { name, head, series } in state.families.values() {
+            out.push_str(head);
+            for (labels, series) in series.values() {
+                let _infallible = match series {
+                    Series::Counter(counter) => writeln!(out, "{name}{labels} {}", counter.value()),
+                    Series::Float(bits) => {
+                        writeln!(out, "{name}{labels} {}", f64::from_bits(bits.load(Ordering::Relaxed)))
+                    }
+                    Series::Histogram(histogram) => histogram.render(&mut out, name, labels),
+                };
+            }
         }
+        state.last_scrape_bytes = out.len();
+        out
     }
-    let mut out = String::with_capacity(texts.iter().map(String::len).sum());
-    for (name, family) in families {
-        for line in sorted_family_lines(name, family) {
-            out.push_str(line);
-            out.push('\n');
-        }
-    }
-    out
-}
-
-/// The lines of a family, in a stable order. Those of a histogram stay as they are, because buckets must be in order.
-fn sorted_family_lines<'a>(name: &str, family: &'a str) -> Vec<&'a str> {
-    let mut lines: Vec<&str> = family.lines().collect();
-    let heads = lines.iter().take_while(|line| line.starts_with('#')).count();
-    let histogram = lines.iter().take(heads).any(|line| line.ends_with(" histogram"));
-    if !histogram {
-        lines[heads..].sort_unstable();
-    }
-    ProcessMetrics::mark_cpu_metric_as_counter(name, &mut lines[..heads]);
-    lines
 }
 
 #[cfg(test)]
@@ -200,6 +217,14 @@ mod tests {
             render_family(&registry, "b_total"),
             "# HELP b_total Counts b.\n# TYPE b_total counter\nb_total{type=\"x\\n\\\"\"} 1\nb_total{type=\"y\"} 5\n"
         );
+    }
+
+    #[test]
+    fn order_of_labels_does_not_make_another_series() {
+        let registry = Registry::new();
+        registry.counter("b_total", "Counts b.", &[("y", "1"), ("x", "2")]).increment(1);
+        registry.counter("b_total", "Counts b.", &[("x", "2"), ("y", "1")]).increment(1);
+        assert!(render_family(&registry, "b_total").ends_with("counter\nb_total{y=\"1\",x=\"2\"} 2\n"));
     }
 
     #[test]

@@ -3,12 +3,10 @@
 //!
 //! INVARIANT: reported values never decrease.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 
-use metrics::{Counter, CounterFn, Key};
-use parking_lot::Mutex;
+use metrics::CounterFn;
 
 /// The number of stripes. If there are more threads, they share them.
 pub(crate) const STRIPES: usize = 8;
@@ -30,21 +28,19 @@ pub(crate) fn current_thread_stripe() -> usize {
 type CounterBlock = [[AtomicU64; BLOCK_COUNTERS]; STRIPES];
 
 /// One counter.
-struct StripedCounter {
+pub(crate) struct StripedCounter {
     block: Arc<CounterBlock>,
     /// The index in the block, below [`BLOCK_COUNTERS`].
     at: usize,
     /// The minimum that was set by `absolute`.
     minimum: AtomicU64,
-    /// The exporter's counter, which is updated on a scrape.
-    exported: Counter,
 }
 
 impl StripedCounter {
-    fn publish_to_registry(&self) {
+    pub(crate) fn value(&self) -> u64 {
         let counted = self.block.iter().filter_map(|stripe| stripe.get(self.at));
         let counted: u64 = counted.map(|number| number.load(Ordering::Relaxed)).sum();
-        self.exported.absolute(counted.max(self.minimum.load(Ordering::Relaxed)));
+        counted.max(self.minimum.load(Ordering::Relaxed))
     }
 }
 
@@ -60,39 +56,24 @@ impl CounterFn for StripedCounter {
     }
 }
 
-/// All counters of a registry.
+/// Gives each counter of a registry its slot in a block.
 #[derive(Default)]
-pub(crate) struct StripedCounters(Mutex<CounterTable>);
-
-#[derive(Default)]
-struct CounterTable {
-    by_key: HashMap<Key, Arc<StripedCounter>>,
+pub(crate) struct CounterAllocator {
+    next_slot: usize,
     /// The block with free slots.
     block: Option<Arc<CounterBlock>>,
 }
 
-impl StripedCounters {
-    /// Returns the counter with this key, and creates it if necessary. `exported` creates the exporter's counter.
-    pub(crate) fn counter(&self, key: &Key, exported: impl FnOnce() -> Counter) -> Counter {
-        let CounterTable { by_key, block } = &mut *self.0.lock();
-        if let Some(known) = by_key.get(key) {
-            return Counter::from_arc(Arc::clone(known));
-        }
-        let at = by_key.len() % BLOCK_COUNTERS;
+impl CounterAllocator {
+    pub(crate) fn allocate(&mut self) -> Arc<StripedCounter> {
+        let at = self.next_slot;
+        self.next_slot = (at + 1) % BLOCK_COUNTERS;
         if at == 0 {
-            *block = None;
+            self.block = None;
         }
         let fresh = || Arc::new(std::array::from_fn(|_| std::array::from_fn(|_| AtomicU64::new(0))));
-        let block = Arc::clone(block.get_or_insert_with(fresh));
-        let striped =
-            Arc::new(StripedCounter { block, at, minimum: AtomicU64::new(0), exported: exported() });
-        by_key.insert(key.clone(), Arc::clone(&striped));
-        Counter::from_arc(striped)
-    }
-
-    /// Updates the exporter's counters.
-    pub(crate) fn publish_to_registry(&self) {
-        self.0.lock().by_key.values().for_each(|striped| striped.publish_to_registry());
+        let block = Arc::clone(self.block.get_or_insert_with(fresh));
+        Arc::new(StripedCounter { block, at, minimum: AtomicU64::new(0) })
     }
 }
 
