@@ -15,6 +15,7 @@ use super::*;
 use crate::driver::QueueError;
 
 mod cluster;
+mod idle_ticks;
 mod interleavings;
 mod lagging_follower;
 mod peer_logs;

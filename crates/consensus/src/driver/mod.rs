@@ -348,11 +348,13 @@ fn run_ticker<W: Send + 'static, R: Send + 'static>(
         wakeups.clear();
         let now = Instant::now();
         if now < next {
+            next = stepper.resume_ticks().unwrap_or(next);
             stepper.step_and_wake_threads();
             continue;
         }
         next = (next + tick).max(now);
         stepper.tick();
+        next = stepper.defer_ticks(next, tick);
     }
     stepper.close();
 }

@@ -4,13 +4,18 @@
 //! more. So a thread with an event steps the replica itself, unless another thread is already doing so: that thread
 //! then also processes the new event.
 //!
+//! Most ticks of an idle replica only count time. The tick thread sleeps through those, and the next step executes the
+//! ones that have passed before its events. So the replica sees the same order of ticks and events.
+//!
 //! INVARIANT: no thread with an event waits for a step. Queued events are processed by the thread that is stepping, or
 //! by the caller that was told to step.
 //! INVARIANT: a step does no disk or network I/O, so that raft's clock continues while a disk stalls.
 
+use std::collections::VecDeque;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
+use std::time::{Duration, Instant};
 
 use stdx::panic_text;
 use types::{Index, MemberId};
@@ -66,6 +71,8 @@ const RECEIVED_BYTES_MAX: usize = 64 << 20;
 /// The maximum number of steps that one thread does when other threads keep adding events. Lower in this crate's
 /// tests, so that their interleavings reach it.
 const STEPS_MAX: usize = if cfg!(test) { 2 } else { 8 };
+/// Ticks are deferred only after so many without work, so that frequent requests do not each wake the tick thread.
+const IDLE_AFTER_TICKS: usize = 3;
 
 /// The remaining work after some steps.
 #[derive(Default)]
@@ -139,6 +146,8 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaStepper<W, R> {
             inputs: Vec::new(),
             proposals: Vec::new(),
             reads: Vec::new(),
+            deferred_ticks: VecDeque::new(),
+            ticks_since_work: 0,
         };
         Self {
             input_queue: Mutex::new(input_queue),
@@ -213,12 +222,34 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaStepper<W, R> {
     }
 
     pub(crate) fn inspect<T>(&self, read: impl FnOnce(&Replica<W, R>) -> T) -> T {
-        let status = read(&self.step_state.lock().replica);
+        self.with_step_state(|state| read(&state.replica))
+    }
+
+    /// Leaves the idle ticks from `next` on to later steps. Returns the time of the first tick that is not deferred.
+    pub(crate) fn defer_ticks(&self, mut next: Instant, tick: Duration) -> Instant {
+        self.with_step_state(|state| {
+            if state.ticks_since_work >= IDLE_AFTER_TICKS && state.deferred_ticks.is_empty() {
+                for _ in 0..state.replica.idle_ticks().unwrap_or(0) {
+                    state.deferred_ticks.push_back(next);
+                    next += tick;
+                }
+            }
+            next
+        })
+    }
+
+    /// Takes back the deferred ticks that no step has executed, and returns the time of the first.
+    pub(crate) fn resume_ticks(&self) -> Option<Instant> {
+        self.with_step_state(|state| state.deferred_ticks.drain(..).next())
+    }
+
+    fn with_step_state<T>(&self, access: impl FnOnce(&mut StepState<W, R>) -> T) -> T {
+        let result = access(&mut self.step_state.lock());
         // Another thread may have queued an event in the meantime, assuming that this one would process it.
         if self.input_queue.lock().needs_step() {
             self.step_and_wake_threads();
         }
-        status
+        result
     }
 
     /// Reports that the WAL has failed, and accepts no more events or jobs.
@@ -322,7 +353,15 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaStepper<W, R> {
                 self.close_locked(&mut step_state);
                 return result;
             }
+            let idle_ticks = step_state.replica.idle_ticks();
+            if idle_ticks.is_none() {
+                step_state.ticks_since_work = 0;
+            }
+            let needs_ticks = idle_ticks.unwrap_or(0) < step_state.deferred_ticks.len();
             drop(step_state);
+            if needs_ticks {
+                let _closed_at_stop = self.tick_wakeups.put(());
+            }
             let mut input_queue = self.input_queue.lock();
             if !input_queue.needs_step() {
                 // A step that was asked for during this one did nothing, so the next caller owes a new one.
@@ -345,6 +384,9 @@ struct StepState<W, R> {
     raft_state: RaftState,
     // Accumulated since it was last taken.
     result: StepResult,
+    // The times of the ticks that the tick thread sleeps through.
+    deferred_ticks: VecDeque<Instant>,
+    ticks_since_work: usize,
     // Reused buffers.
     inputs: Vec<ReplicaInput<W, R>>,
     proposals: Vec<Proposal<W>>,
@@ -366,7 +408,11 @@ impl<W: 'static, R: 'static> StepState<W, R> {
     }
 
     fn step_or_panic(&mut self, is_tick_due: bool, applied: Index) -> bool {
+        while self.deferred_ticks.pop_front_if(|due| *due <= Instant::now()).is_some() {
+            self.replica.tick();
+        }
         if is_tick_due {
+            self.ticks_since_work += 1;
             self.replica.tick();
         }
         for input in self.inputs.drain(..) {

@@ -273,6 +273,27 @@ impl<W, R> Replica<W, R> {
         }
     }
 
+    /// How many of the next ticks only count time if no event arrives; less than a heartbeat interval. `None` while there
+    /// is unfinished work, or no leader.
+    pub(crate) fn idle_ticks(&self) -> Option<usize> {
+        let raft = &self.node.raft;
+        let is_idle = raft.leader_id != raft::INVALID_ID
+            && raft.raft_log.applied == raft.raft_log.last_index()
+            && self.writes.last_persisted >= self.writes.last_append
+            && self.pending_transfer.is_none()
+            && self.snapshots.offered.is_empty()
+            && self.queue.is_empty()
+            && self.reads.is_empty();
+        // Deferred ticks also count if the process was paused. That must not bring a follower close to an election.
+        let (since_heartbeat, timeout) = if self.is_leader() {
+            (raft.heartbeat_elapsed(), raft.election_timeout())
+        } else {
+            (0, raft.election_timeout() / 2)
+        };
+        let until_heartbeat = raft.heartbeat_timeout().saturating_sub(since_heartbeat);
+        is_idle.then(|| until_heartbeat.min(timeout.saturating_sub(raft.election_elapsed)).saturating_sub(1))
+    }
+
     /// Processes a message from another member.
     pub fn receive(&mut self, envelope: Envelope) {
         if envelope.to != self.id {

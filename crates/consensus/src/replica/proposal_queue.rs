@@ -120,6 +120,11 @@ impl<W> ProposalQueue<W> {
         has_space
     }
 
+    /// Whether no proposal waits to be sent, or for the leader.
+    pub(crate) fn is_empty(&self) -> bool {
+        self.pending.is_empty() && self.forwarded.is_empty()
+    }
+
     fn is_full(&self) -> bool {
         self.pending.len() >= PENDING_MAX || self.pending_bytes >= PENDING_BYTES_MAX
     }

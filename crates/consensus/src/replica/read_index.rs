@@ -46,6 +46,10 @@ impl<R> Default for ReadQueue<R> {
 }
 
 impl<R> ReadQueue<R> {
+    pub(crate) fn is_empty(&self) -> bool {
+        self.pending.is_empty() && self.in_flight.is_empty()
+    }
+
     pub(crate) fn clear(&mut self) {
         self.pending.clear();
         self.in_flight.clear();

@@ -99,6 +99,8 @@ pub(crate) struct SimNode {
 
 /// The simulated cluster.
 pub(crate) struct SimCluster {
+    /// For members that start from now on.
+    pub(crate) heartbeat_ticks: usize,
     pub(crate) nodes: BTreeMap<u64, SimNode>,
     pub(crate) in_flight: VecDeque<Envelope>,
     /// Connections that lose all messages, in one direction.
@@ -120,6 +122,7 @@ impl SimCluster {
     /// Creates a cluster of the members 1 to `voters`.
     pub(crate) fn new(voters: u64) -> Self {
         let mut sim = Self {
+            heartbeat_ticks: 1,
             nodes: BTreeMap::new(),
             in_flight: VecDeque::new(),
             cut: BTreeSet::new(),
@@ -196,8 +199,8 @@ impl SimCluster {
             member: MemberId(id),
             voters: node.machine.voters.clone(),
             learners: node.machine.learners.clone(),
-            election_ticks: 10,
-            heartbeat_ticks: 1,
+            election_ticks: 10 * self.heartbeat_ticks,
+            heartbeat_ticks: self.heartbeat_ticks,
             applied: Index(index),
             boot_nonce: node.starts * 1000 + id,
             seed: id,
