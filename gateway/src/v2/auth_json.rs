@@ -73,7 +73,7 @@ pub(crate) fn write_user(out: &mut String, user: &User) {
 }
 
 /// Encodes a user with the permissions of the roles.
-pub(crate) fn write_user_with_roles(out: &mut String, name: &str, roles: &[Role]) {
+pub(crate) fn write_user_with_roles(out: &mut String, name: &str, roles: &[&Role]) {
     out.push_str("{\"user\":");
     write_string(out, name.as_bytes());
     for (at, role) in roles.iter().enumerate() {

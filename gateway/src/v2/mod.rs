@@ -11,6 +11,7 @@ pub(crate) mod members;
 pub(crate) mod params;
 pub(crate) mod response;
 pub(crate) mod stats;
+mod user_list;
 pub(crate) mod users;
 pub(crate) mod watch;
 

@@ -3,14 +3,14 @@
 use api::V2Auth;
 use http::{Method, Request, Response, StatusCode};
 use types::Secret;
-use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
+use types::v2auth::{Access, Change, ChangeResult, Role, V2AuthError};
 
 use crate::body::request::RequestBody;
 use crate::body::{Body, text};
 use crate::context::{Connection, GatewayState};
 use crate::v2::auth_json::{RoleRequest, UserRequest, write_role, write_user, write_user_with_roles};
 use crate::v2::error::{HttpError, json_response};
-use crate::v2::{JSON_BYTES_MAX, basic_auth, response};
+use crate::v2::{JSON_BYTES_MAX, basic_auth, response, user_list};
 
 /// The subject of a request.
 enum AuthResource {
@@ -56,7 +56,7 @@ pub(crate) async fn handle(
         }
     }
     let done = match *method {
-        Method::GET => handle_get(auth, &subject),
+        Method::GET => handle_get(shared, auth, &subject),
         Method::PUT => handle_put(shared, auth, subject, upload).await,
         _ => handle_delete(auth, subject).await,
     };
@@ -88,7 +88,11 @@ fn parse_resource(rest: &str) -> Option<AuthResource> {
     })
 }
 
-fn handle_get(auth: &dyn V2Auth, subject: &AuthResource) -> Result<Response<Body>, HttpError> {
+fn handle_get(
+    shared: &GatewayState,
+    auth: &dyn V2Auth,
+    subject: &AuthResource,
+) -> Result<Response<Body>, HttpError> {
     let missing = |what: &str, name: &str| {
         HttpError::new(StatusCode::NOT_FOUND, format!("auth: {what} {name} does not exist."))
     };
@@ -96,18 +100,14 @@ fn handle_get(auth: &dyn V2Auth, subject: &AuthResource) -> Result<Response<Body
     match subject {
         AuthResource::Enabled => text = format!("{{\"enabled\":{}}}", auth.is_enabled()),
         AuthResource::Users => {
-            text.push_str("{\"users\":");
-            write_list(&mut text, &auth.users(), |out, user| write_user_with_existing_roles(out, auth, user));
-            text.push('}');
+            let none = json_response(StatusCode::OK, "{\"users\":null}\n".to_owned());
+            return Ok(none.map(|none| user_list::body(shared, auth).unwrap_or(none)));
         }
         AuthResource::User(name) => {
             let user = auth.user(name).ok_or_else(|| missing("User", name))?;
-            // For a single user, all roles must exist. In the list of users, missing roles are omitted.
-            let gone = user.roles.iter().flatten().find(|role| auth.role(role).is_none());
-            if let Some(role) = gone {
-                return Err(missing("Role", role));
-            }
-            write_user_with_existing_roles(&mut text, auth, &user);
+            let find = |role: &String| auth.role(role).ok_or_else(|| missing("Role", role));
+            let roles: Vec<Role> = user.roles.iter().flatten().map(find).collect::<Result<_, _>>()?;
+            write_user_with_roles(&mut text, &user.name, &roles.iter().collect::<Vec<_>>());
         }
         AuthResource::Roles => {
             text.push_str("{\"roles\":");
@@ -229,11 +229,6 @@ fn http_status(error: &V2AuthError) -> StatusCode {
 }
 
 /// Encodes a user with the permissions of those roles that exist.
-fn write_user_with_existing_roles(out: &mut String, auth: &dyn V2Auth, user: &User) {
-    let roles: Vec<Role> = user.roles.iter().flatten().filter_map(|role| auth.role(role)).collect();
-    write_user_with_roles(out, &user.name, &roles);
-}
-
 /// Go encodes an empty list as `null`.
 fn write_list<T>(out: &mut String, items: &[T], write: impl Fn(&mut String, &T)) {
     if items.is_empty() {

@@ -42,3 +42,26 @@ fn users_with_a_role_of_their_own_do_not_copy_a_shared_role() -> anyhow::Result<
     ensure!(bytes[0] > 10_000.0 && bytes[2] < bytes[0] + 1000.0, "{bytes:?}");
     Ok(())
 }
+
+#[test]
+fn long_list_of_v2_users_has_the_roles_of_each() -> anyhow::Result<()> {
+    use ::tests::http1::{encode_request, send_on_new_connection};
+    let server = StandaloneServer::start(&ServerBinary::kvorum()?, &["--bcrypt-cost=4", "--enable-v2"])?;
+    let call = |method: &str, path: &str, body: &Value| -> anyhow::Result<Value> {
+        let request =
+            encode_request(method, &format!("/v2/auth/{path}"), &[], Some(body.to_string().as_bytes()));
+        let reply = send_on_new_connection(server.address(), &request, std::time::Duration::from_mins(1))?;
+        ensure!(reply.status < 300, reply.body_text());
+        Ok(serde_json::from_str(&reply.body_text())?)
+    };
+    let keys: Vec<_> = (0..1000).map(|number| format!("/apps/{number:020}")).collect();
+    call("PUT", "roles/shared", &json!({"role": "shared", "permissions": {"kv": {"read": keys}}}))?;
+    let mut users = Vec::new();
+    for name in ["a", "b", "c", "d", "e"] {
+        let path = format!("users/{name}");
+        call("PUT", &path, &json!({"user": name, "password": "word", "roles": ["root", "shared"]}))?;
+        users.push(call("GET", &path, &Value::Null)?);
+    }
+    ensure!(call("GET", "users", &Value::Null)? == json!({"users": users}));
+    Ok(())
+}
