@@ -6,7 +6,7 @@
 use std::io;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -28,6 +28,11 @@ const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 /// This much of a head is enough for ordinary calls with a token. The number of calls limits it.
 const UNCOUNTED_HEAD_BYTES: usize = 2 * 1024;
 
+thread_local! {
+    /// Under a memory limit, the calls of this worker that have not begun to run, without the first of each connection.
+    static UNSTARTED: Arc<AtomicUsize> = Arc::default();
+}
+
 /// Why a connection is closed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum CloseReason {
@@ -48,6 +53,8 @@ pub(crate) struct ConnectionActivity {
     in_flight: AtomicU32,
     /// Those that use the reserve of the memory.
     reserved: AtomicU32,
+    /// [`UNSTARTED`] of its thread.
+    unstarted: Arc<AtomicUsize>,
     /// There was traffic since the last tick.
     had_traffic: AtomicBool,
     /// Bytes have arrived since the last request started or ended, so they belong to the next request's head.
@@ -69,6 +76,7 @@ impl ConnectionActivity {
             http2: no(),
             in_flight: AtomicU32::default(),
             reserved: AtomicU32::default(),
+            unstarted: UNSTARTED.with(Arc::clone),
             had_traffic: no(),
             head_open: no(),
             unanswered: no(),
@@ -91,7 +99,7 @@ impl ConnectionActivity {
         };
         let is_unstarted = others > 0 && self.account.pool().is_limited();
         if is_unstarted {
-            self.call_limit.unstarted.fetch_add(1, Ordering::Relaxed);
+            self.unstarted.fetch_add(1, Ordering::Relaxed);
         }
         let mut head = self.account.new_charge();
         head.resize(head_bytes.saturating_sub(UNCOUNTED_HEAD_BYTES) * REQUEST_COPIES);
@@ -191,7 +199,7 @@ impl CallGuard {
 
     pub(crate) fn mark_started(&mut self) {
         if std::mem::take(&mut self.is_unstarted) {
-            self.activity.call_limit.unstarted.fetch_sub(1, Ordering::Relaxed);
+            self.activity.unstarted.fetch_sub(1, Ordering::Relaxed);
         }
     }
 
@@ -430,7 +438,7 @@ impl<S: AsyncRead + Unpin> AsyncRead for MonitoredSocket<S> {
                 let unstarted = activity
                     .http2
                     .load(Ordering::Relaxed)
-                    .then(|| activity.call_limit.unstarted.load(Ordering::Relaxed));
+                    .then(|| activity.unstarted.load(Ordering::Relaxed));
                 let is_ready = meter.poll_ready(cx, activity.account.pool(), unstarted).is_ready();
                 let read = if is_ready { Pin::new(socket).poll_read(cx, buf) } else { Poll::Pending };
                 self.is_awaited = read.is_pending();

@@ -24,8 +24,6 @@ pub(crate) struct CallLimit {
     /// The reserved but unused slots of each stripe.
     spare: [PaddedCounter; STRIPES],
     batch: i64,
-    /// Under a memory limit, the counted calls that have not begun to run.
-    pub(crate) unstarted: AtomicUsize,
 }
 
 /// Has a cache line of its own, which avoids false sharing.
@@ -46,12 +44,7 @@ impl CallLimit {
         let calls_max = i64::try_from(calls_max).unwrap_or(i64::MAX);
         // Stripes reserve at most an eighth of all slots without using them.
         let batch = (calls_max / (8 * 2 * STRIPES as i64)).clamp(1, BATCH_MAX);
-        Self {
-            left: AtomicI64::new(calls_max),
-            spare: Default::default(),
-            batch,
-            unstarted: AtomicUsize::new(0),
-        }
+        Self { left: AtomicI64::new(calls_max), spare: Default::default(), batch }
     }
 
     /// Whether more calls are free than one connection has already. So it never takes the last ones from the others.

@@ -23,7 +23,7 @@ pub(crate) const WATCH_BYTES: usize = 256;
 pub(crate) const REQUEST_COPIES: usize = 3;
 
 /// See [`ReadMeter::poll_ready`].
-const UNSTARTED_CALLS_MAX: usize = 512;
+const UNSTARTED_CALLS_MAX: usize = 256;
 
 /// The calls of one connection, and the new connections, that may use the reserve.
 pub(crate) const RESERVED_SLOTS: u32 = 64;
@@ -80,7 +80,7 @@ impl ReadMeter {
     }
 
     /// Pending while connections are being closed. That frees their memory only when their tasks run.
-    /// An HTTP/2 connection also lets the `unstarted` calls of all connections run first, if they are many.
+    /// An HTTP/2 connection also lets the `unstarted` calls of its worker run first, if they are many.
     pub(crate) fn poll_ready(
         &mut self,
         cx: &mut Context<'_>,
