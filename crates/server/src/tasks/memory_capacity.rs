@@ -8,6 +8,7 @@ use types::MemberId;
 use crate::node::Node;
 use crate::tasks::upgrade::query_peer_versions;
 
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A voter counts for this long after its connection has ended, so that the data does not outgrow it while it restarts.
 const ABSENCE_MAX: Duration = Duration::from_secs(10);
 /// The percentage of the capacity from which the member warns.
@@ -27,13 +28,12 @@ struct PeerCapacity {
 }
 
 /// Runs until it is dropped.
-pub(crate) async fn run(node: &Node, mut ticks: tokio::time::Interval) {
+pub(crate) async fn run(node: &Node) {
     let (memory, mut peers, mut logged) = (&node.memory, BTreeMap::new(), [None::<Instant>; 2]);
     if memory.allows_growth {
         return std::future::pending().await;
     }
     loop {
-        ticks.tick().await;
         update_peers(node, &mut peers).await;
         let capacity = |voter| {
             if voter == node.peers.identity.member { memory.capacity() } else { peers.get(&voter)?.bytes }
@@ -50,6 +50,7 @@ pub(crate) async fn run(node: &Node, mut ticks: tokio::time::Interval) {
             *logged = Some(Instant::now());
             log_usage(is_full, bytes, capacity, voter);
         }
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 

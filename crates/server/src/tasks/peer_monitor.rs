@@ -10,7 +10,7 @@ use bootstrap::{StatusPoller, announce_status};
 use folder::RecoveryFile;
 use stdx::error_chain;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, Interval, MissedTickBehavior, interval_at, sleep, timeout};
+use tokio::time::{sleep, timeout};
 
 use crate::config::StartOptions;
 use crate::node::Node;
@@ -64,15 +64,9 @@ pub(crate) fn run(
         is_promoting: false,
     };
     runtime.block_on(async {
-        // Both timers stay in phase, so that they wake the thread together.
-        let [ticks, capacity_ticks] = [Instant::now(); 2].map(|start| {
-            let mut ticks = interval_at(start, TICK_INTERVAL);
-            ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
-            ticks
-        });
         tokio::select! {
-            () = monitor.watch(ticks) => {}
-            () = super::memory_capacity::run(node, capacity_ticks) => {}
+            () = monitor.watch() => {}
+            () = super::memory_capacity::run(node) => {}
             () = node.shared.wait_stopping() => {}
         }
     });
@@ -81,11 +75,15 @@ pub(crate) fn run(
 }
 
 impl PeerMonitor<'_> {
-    async fn watch(&mut self, mut ticks: Interval) {
+    async fn watch(&mut self) {
         let (node, mut outcome) = (self.node, None);
+        let mut ticks = tokio::time::interval(TICK_INTERVAL);
+        ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while !node.shared.has_failed_or_was_removed() {
             let event = outcome.unwrap_or_else(|| RunEvent::Tick(Box::new(self.observe())));
-            let has_stepped = matches!(event, RunEvent::StepTaken(true));
+            if matches!(event, RunEvent::StepTaken(true)) {
+                ticks.reset_immediately();
+            }
             for action in node.peers.step(event) {
                 self.execute(action);
             }
@@ -95,7 +93,6 @@ impl PeerMonitor<'_> {
                 Some(outcome) = self.outcomes.join_next() => Some(outcome.expect("an action does not panic")),
                 () = self.poller.changed() => None,
                 () = node.peers.changed.notified() => None,
-                () = std::future::ready(()), if has_stepped => None,
                 _ = ticks.tick() => None,
             };
         }
