@@ -1,8 +1,14 @@
 //! The ticks that the tick thread may sleep through.
 
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
 use types::MemberId;
 
+use super::interleavings::FailureSink;
 use super::sim_cluster::SimCluster;
+use crate::Mailbox;
+use crate::driver::stepper::{ReplicaInput, ReplicaStepper};
 
 fn idle_cluster() -> SimCluster {
     let mut sim = SimCluster::new(3);
@@ -52,4 +58,26 @@ fn requests_and_a_lost_leader_need_every_tick() {
         sim.run();
         assert_eq!(sim.replica(2).idle_ticks(), None);
     }
+}
+
+#[test]
+fn lost_leader_wakes_the_tick_thread_and_returns_its_ticks() {
+    let (mut sim, wakeups) = (idle_cluster(), Arc::<Mailbox<()>>::default());
+    let (replica, sink) = (sim.take_replica(2), Arc::new(FailureSink(Arc::default())));
+    let stepper = ReplicaStepper::new(
+        replica,
+        sink,
+        Arc::default(),
+        Arc::default(),
+        Arc::default(),
+        Arc::clone(&wakeups),
+        16,
+    );
+    (0..3).for_each(|_| stepper.tick());
+    let tick = Duration::from_hours(1);
+    let next = Instant::now() + tick;
+    assert!(stepper.defer_ticks(next, tick) > next && wakeups.is_empty());
+    stepper.queue_and_step(ReplicaInput::PeerDown(MemberId(1)));
+    assert!(!wakeups.is_empty());
+    assert_eq!(stepper.resume_ticks(), Some(next));
 }

@@ -163,7 +163,7 @@ fn three_voters_lose_no_wake_up() {
 }
 
 /// Notes the driver's failure, and drops all tickets that it gets.
-struct FailureSink(Arc<Mailbox<DriverError>>);
+pub(super) struct FailureSink(pub(super) Arc<Mailbox<DriverError>>);
 
 impl<T> Sink<T, T> for FailureSink {
     fn messages(&self, _messages: Vec<Envelope>) {}

@@ -240,6 +240,10 @@ impl SimCluster {
         self.nodes.get_mut(&id).and_then(|node| node.replica.as_mut()).expect("a running member")
     }
 
+    pub(crate) fn take_replica(&mut self, id: u64) -> SimReplica {
+        self.nodes.get_mut(&id).and_then(|node| node.replica.take()).expect("a running member")
+    }
+
     pub(crate) fn replica_if_running(&mut self, id: u64, act: impl FnOnce(&mut SimReplica)) {
         if let Some(replica) = self.nodes.get_mut(&id).and_then(|node| node.replica.as_mut()) {
             act(replica);
