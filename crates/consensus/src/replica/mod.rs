@@ -345,9 +345,22 @@ impl<W, R> Replica<W, R> {
                     return self.set_fatal_error(LogError::Forgotten { commit, last });
                 }
             }
+            MessageType::MsgAppendResponse if self.has_missed_commit(&message) => self.broadcast_heartbeat(),
             _ => {}
         }
         self.step_raft(message);
+    }
+
+    /// A follower ignores the commit index of an append that begins among its committed entries. If it has all the entries, no
+    /// other append follows, and its clients would wait for the next heartbeat.
+    fn has_missed_commit(&self, response: &Message) -> bool {
+        let raft = &self.node.raft;
+        !response.reject
+            && response.index == response.commit
+            && raft
+                .prs()
+                .get(response.from)
+                .is_some_and(|peer| response.commit < peer.matched.min(raft.raft_log.committed))
     }
 
     pub(crate) fn step_raft(&mut self, message: Message) {
