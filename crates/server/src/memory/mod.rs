@@ -169,7 +169,7 @@ impl MemoryState {
     pub(crate) fn free_for_request(&self) -> Option<usize> {
         let (free, plan) = (self.gauge.free_bytes()?, self.plan());
         Some(free.saturating_sub(
-            plan.request_reserve.max(self.gauge.resident_code_bytes().unwrap_or(0) + plan.step),
+            plan.request_reserve.max(self.gauge.resident_code_bytes().unwrap_or(0) + 2 * plan.step),
         ))
     }
 
