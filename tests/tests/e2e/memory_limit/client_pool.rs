@@ -19,8 +19,7 @@ fn leaked_streams_are_refused_while_small_requests_go_on() -> anyhow::Result<()>
     ensure!(v2.request("PUT", "/lock", &[("ttl", "600")])?.status == 201);
 
     let (mut leaking, mut leaked) = (WatchClient::new(lazy_channel(address, TIMEOUT)?), Vec::new());
-    let leak =
-        |_| runtime().block_on(leaking.watch(tokio_stream::empty())).map(|stream| leaked.push(stream));
+    let leak = |_| runtime().block_on(leaking.watch(tokio_stream::empty())).map(|stream| leaked.push(stream));
     let refusal = (0..20_000).try_for_each(leak).err().context("no stream was refused")?;
     ensure!(
         refusal.code() == tonic::Code::Unavailable
