@@ -7,12 +7,14 @@
 //! INVARIANT: where silence is taken as an answer, a later contact corrects the result, or raises an alert on both sides.
 
 mod advice;
+mod condition;
 mod events;
 mod joins;
 mod lag;
 mod quorum;
 mod requests;
 mod running;
+mod split_brain;
 mod starting;
 mod votes;
 

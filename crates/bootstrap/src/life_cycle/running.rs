@@ -7,34 +7,30 @@ use std::collections::BTreeSet;
 use std::slice;
 use std::time::{Duration, Instant};
 
-use types::{MemberCondition, MemberId, MemberState, NextStep};
+use types::MemberId;
 
+use super::condition::ConditionReporter;
 use super::lag::LagSampler;
 use super::quorum::QuorumTracker;
 use super::requests::RecoveryRequests;
+use super::split_brain::{SplitBrain, SplitCause};
 use super::votes::VoteMover;
 use super::{Observation, RunAction, RunEvent};
 use crate::decision::{
-    Answer, BackupState, Decision, DirectoryState, RefuseReason, Reply, StartFlags, Verdict, WaitReason,
-    decide, forked_members, refused_forces,
+    Answer, BackupState, Decision, DirectoryState, RefuseReason, Reply, StartFlags, Verdict, decide,
+    forked_members, refused_forces,
 };
-use crate::recovery::{RecoveryAction, join_names};
-use crate::{DirectoryMismatch, MemberStatus, PeerRecords, Successor};
+use crate::recovery::RecoveryAction;
+use crate::{DirectoryMismatch, MemberStatus, PeerRecords};
 
 /// The peers are asked for this long after all are connected, so that streams that keep breaking do not cancel each request.
 const ASK_LINGER: Duration = Duration::from_millis(500);
-/// A missing leader is explained after this time, and until then a member that has served says that it does.
-const NO_LEADER_DELAY: Duration = Duration::from_secs(10);
 /// A standby member counts as cut off after so many election timeouts without a leader.
 const CUT_OFF_ELECTIONS: u32 = 2;
-/// A reason for waiting is logged again after this time.
-const LOG_INTERVAL: Duration = Duration::from_mins(1);
 /// With more directories than this, those of former members are forgotten. They all travel in one header.
 const DIRECTORIES_MAX: usize = 64;
 /// The maximum number of statuses that wait for the next tick. Their senders repeat them.
 const ANNOUNCEMENTS_MAX: usize = 16;
-/// A split brain counts as ended if the other side is not seen for this long.
-const SPLIT_BRAIN_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The life cycle after the data is opened.
 #[non_exhaustive]
@@ -52,18 +48,13 @@ pub struct Running {
     removed_by: BTreeSet<MemberId>,
     /// The URLs that are being asked, and `removed_by` when that began.
     asked: (Vec<String>, BTreeSet<MemberId>),
-    announced: Vec<String>,
     announcements: Vec<MemberStatus>,
     /// When a peer was last seen without a connection.
     incomplete_at: Option<Instant>,
-    /// The forks that count as split off if the quorum is confirmed, which is under way.
-    unconfirmed_forks: Vec<MemberId>,
-    split_brain_seen_at: Option<Instant>,
-    /// The other side of that split brain, if one of the two was recovered. For a member without entries, the cluster that lacks it.
-    sibling: Option<Successor>,
+    split_brain: SplitBrain,
     no_leader_since: Option<Instant>,
     peer_failures: Vec<String>,
-    logged: (String, Instant),
+    reporter: ConditionReporter,
 }
 
 impl Running {
@@ -82,15 +73,12 @@ impl Running {
             lag: LagSampler::default(),
             removed_by: BTreeSet::new(),
             asked: Default::default(),
-            announced: Vec::new(),
             announcements: Vec::new(),
             incomplete_at: None,
-            unconfirmed_forks: Vec::new(),
-            split_brain_seen_at: None,
-            sibling: None,
+            split_brain: SplitBrain::default(),
             no_leader_since: None,
             peer_failures: Vec::new(),
-            logged: (String::new(), now),
+            reporter: ConditionReporter::new(now),
         }
     }
 
@@ -115,7 +103,7 @@ impl Running {
 
     /// Whether another history of its cluster serves too.
     pub fn has_split_brain(&self, now: Instant) -> bool {
-        self.records.is_ahead || self.split_brain_seen_at.is_some_and(|at| now - at < SPLIT_BRAIN_TIMEOUT)
+        self.split_brain.is_active(now, &self.records)
     }
 
     /// Decides whether Raft messages may be exchanged with `peer`, and if so, learns what it knows.
@@ -143,8 +131,8 @@ impl Running {
         match event {
             RunEvent::Tick(seen) => return self.tick(now, *seen),
             RunEvent::Surveyed(mut survey) => {
-                survey.has_sibling =
-                    self.sibling.is_some() && (self.has_split_brain(now) || survey.own.is_empty_joiner());
+                survey.has_sibling = self.split_brain.sibling.is_some()
+                    && (self.has_split_brain(now) || survey.own.is_empty_joiner());
                 return self.requests.finish_survey(now, survey);
             }
             RunEvent::SitesSurveyed(survey) => {
@@ -156,7 +144,7 @@ impl Running {
             RunEvent::RemovalReported(peer) => self.removed_by.extend([peer]),
             RunEvent::RemovedPeerConnected(peer, theirs) => {
                 if theirs.quorum_age.is_some() && theirs.records.split_off.contains(&self.member) {
-                    self.report_forced_split(now, peer);
+                    self.split_brain.report(now, &self.records, peer, SplitCause::Force);
                 }
             }
             RunEvent::Announcement(status) => {
@@ -166,10 +154,7 @@ impl Running {
             // A slow disk is no pause of the process.
             RunEvent::RecordsSaved(records) => (self.saved, self.quorum.observed_at) = (records, now),
             RunEvent::QuorumChecked(is_confirmed) => {
-                for fork in std::mem::take(&mut self.unconfirmed_forks).into_iter().filter(|_| is_confirmed) {
-                    self.records.split_off.insert(fork);
-                    self.report_forced_split(now, fork);
-                }
+                self.split_brain.finish_quorum_check(now, &mut self.records, is_confirmed);
             }
         }
         Vec::new()
@@ -204,24 +189,22 @@ impl Running {
                     successor,
                 )];
             }
-            // Connections and a leader can outlast the quorum by a moment, and the record stays.
-            Decision::Restart if !forked.is_empty() && self.unconfirmed_forks.is_empty() => {
-                self.unconfirmed_forks.clone_from(&forked);
-                actions.push(RunAction::ConfirmQuorum);
-            }
+            Decision::Restart => actions.extend(self.split_brain.start_quorum_check(&forked)),
             _ => {}
         }
-        actions.extend(self.find_rivals(now, &seen, &forked));
-        let condition = super::advice::with_peer_failures(self.condition(now, &seen, &decision), &seen);
+        actions.extend(self.split_brain.find_rivals(now, &seen, &self.records, &forked));
+        let leaderless_for = self.no_leader_since.map(|since| now - since);
+        let condition =
+            self.reporter.condition(now, &seen, &decision, leaderless_for, self.has_split_brain(now));
+        let condition = super::advice::with_peer_failures(condition, &seen);
         self.peer_failures.clone_from(&condition.peer_failures);
         actions.push(RunAction::Report(condition));
-        let is_cut_off =
-            self.no_leader_since.is_some_and(|since| now - since >= CUT_OFF_ELECTIONS * seen.election);
+        let is_cut_off = leaderless_for.is_some_and(|time| time >= CUT_OFF_ELECTIONS * seen.election);
         actions.push(RunAction::SetCutOff(is_cut_off && seen.own.sites.is_standby(self.member)));
         actions.extend(self.records.is_ahead.then_some(RunAction::StopReplication));
         actions.extend(self.lag.tick(now, &seen.own));
         actions.extend(self.votes.tick(now, &seen));
-        actions.extend(self.requests.tick(now, &seen, &mut self.sibling));
+        actions.extend(self.requests.tick(now, &seen, &mut self.split_brain.sibling));
         actions
     }
 
@@ -279,139 +262,5 @@ impl Running {
             ..StartFlags::default()
         };
         (decide(&flags, &DirectoryState::Intact(Box::new(own.clone())), answers, &BackupState::None), forked)
-    }
-
-    /// Alerts if another history of this cluster serves. Announces this one to it, and to the members that a recovery has
-    /// removed, because neither may ask this member.
-    fn find_rivals(
-        &mut self,
-        now: Instant,
-        Observation { own, answers, .. }: &Observation,
-        forked: &[MemberId],
-    ) -> Option<RunAction> {
-        let mut urls: Vec<_> =
-            own.former_members().iter().flat_map(|member| member.peer_urls.clone()).collect();
-        for (answer, peer) in answers.iter().filter_map(|answer| Some((answer, answer.status()?))) {
-            let listed = own.member_at(slice::from_ref(&answer.url));
-            if own.is_stranded_beside(peer) {
-                self.sibling = Some(Successor::new(own, peer));
-                continue;
-            } else if own.is_sibling_of(peer) {
-                self.sibling = Some(Successor::new(own, peer));
-                if self.is_new_split_brain(now) {
-                    tracing::error!(
-                        { "remote-peer-id" } = %peer.member,
-                        "split brain: two histories of this cluster accept writes after a recovery. Choose one to keep, and run \
-                         `kvorum recover --rejoin` only beside the members of the other"
-                    );
-                }
-            } else if !own.has_leader()
-                || !own.is_rival_of(peer)
-                || listed.is_some_and(|member| {
-                    forked.contains(&member.id) && !self.records.split_off.contains(&member.id)
-                })
-            {
-                continue;
-            } else if own.parent.or(peer.parent).is_some() && own.shares_origin_with(peer) {
-                self.report_forced_split(now, peer.member);
-            } else if self.is_new_split_brain(now) {
-                tracing::error!(
-                    { "remote-peer-id" } = %peer.member,
-                    "split brain: this cluster was bootstrapped or restored again beside its old members, and both accept \
-                     writes. Choose one to keep, stop the members of the other, move their data aside, and replace them"
-                );
-            }
-            urls.extend(listed.map(|_| answer.url.clone()));
-        }
-        (self.announced != urls).then(|| {
-            self.announced.clone_from(&urls);
-            RunAction::Announce(urls)
-        })
-    }
-
-    fn report_forced_split(&mut self, now: Instant, peer: MemberId) {
-        if self.is_new_split_brain(now) {
-            tracing::error!(
-                { "remote-peer-id" } = %peer,
-                "split brain: a member was started with --force-new-cluster while its cluster had a quorum, and both accept \
-                 writes. Stop the forced member, move its data directory aside, and replace it"
-            );
-        }
-    }
-
-    /// Records that the other side was seen.
-    fn is_new_split_brain(&mut self, now: Instant) -> bool {
-        let is_new = !self.has_split_brain(now);
-        self.split_brain_seen_at = Some(now);
-        is_new
-    }
-
-    fn is_log_due(&mut self, now: Instant, reason: &str) -> bool {
-        let is_due = self.logged.0 != reason || now - self.logged.1 >= LOG_INTERVAL;
-        if is_due {
-            self.logged = (reason.to_owned(), now);
-        }
-        is_due
-    }
-
-    /// Also logs why the member waits.
-    fn condition(&mut self, now: Instant, seen: &Observation, decision: &Decision) -> MemberCondition {
-        let conflict = match decision {
-            _ if self.records.is_ahead => Some(MemberState::Waiting.because(
-                "it has committed entries that its leader lacks, as after the voters' disks were set back, so it takes no more. To \
-                 keep its data, stop the voters and run `kvorum recover` beside it; otherwise replace it",
-                NextStep::ChooseHistory,
-            )),
-            Decision::Wait(reason @ WaitReason::Blocked(_)) => Some(MemberState::Waiting.because(
-                format!("{reason}. If a restore goes host by host, finish it instead"),
-                NextStep::ChooseHistory,
-            )),
-            _ if seen.own.has_leader() => None,
-            _ => super::advice::find_displacement(&seen.own, &seen.answers),
-        };
-        if let Some(condition) = conflict {
-            if self.is_log_due(now, &condition.reason) {
-                tracing::warn!(reason = condition.reason, "this member waits, and has not changed its data");
-            }
-            return condition;
-        }
-        let is_lasting = self.no_leader_since.is_some_and(|since| now - since >= NO_LEADER_DELAY);
-        let has_quorum = self.quorum.age(now).is_some();
-        let cause = is_lasting
-            .then(|| super::advice::explain_missing_leader(&seen.own, &seen.answers, has_quorum))
-            .flatten();
-        if !has_quorum && (is_lasting || !seen.is_ready) {
-            let unreachable =
-                join_names(seen.own.voters().filter(|voter| !seen.connected.contains(&voter.id)));
-            if is_lasting && self.is_log_due(now, "no quorum") {
-                tracing::warn!(
-                    unreachable,
-                    "this member has no quorum: start the unreachable members, or repair the network. Only if their data is lost \
-                     for good, run `kvorum recover --lost=NAMES` beside this member"
-                );
-            }
-            let reason =
-                format!("it has no leader and no quorum, because it has no connection to {unreachable}");
-            return cause.unwrap_or(MemberState::Waiting.because(reason, NextStep::StartMembers));
-        } else if let Some(cause) = cause {
-            return cause;
-        }
-        self.logged.0.clear();
-        match (seen.is_ready, self.has_split_brain(now)) {
-            (false, _) if seen.own.has_leader() => {
-                MemberState::Joining.because("it catches up with the leader", NextStep::None)
-            }
-            (false, _) => {
-                MemberState::Joining.because("it reaches a quorum, which has no leader yet", NextStep::None)
-            }
-            (true, _) if seen.own.is_given_up() => MemberState::Serving.because(
-                "its recovery was given up on another member, so it stops when it meets the lost members. Stop it, and run \
-                 `kvorum recover` with --rejoin to confirm that, or with --keep to undo it",
-                NextStep::ChooseHistory,
-            ),
-            (true, true) => MemberState::Serving
-                .because("split brain: another history serves too", NextStep::ChooseHistory),
-            (true, false) => MemberState::Serving.because("", NextStep::None),
-        }
     }
 }
