@@ -1,5 +1,16 @@
-//! Whether a recovered history counts, or the one that it was made from. Members pass these choices on with their status,
-//! because neither side may have a quorum when one is made.
+//! Whether a recovered history counts, or the one that it was made from. [`crate::relation`] explains the terms, and says what
+//! members do in each case.
+//!
+//! ```text
+//!                     `recover --rejoin` on its side, or `recover --keep` on the old side
+//! fences the old side ──────────────────────────────────────────────────────────────────► given up
+//!          │          ◄──────────────────────────────────────────────────────────────────
+//!          │                             `recover --keep` on its side
+//!          └── the old side had removed the recovered member ──► void, for ever
+//! ```
+//!
+//! Neither side may have a quorum when the operator chooses, so a choice cannot go through Raft. Members pass it on with their
+//! status instead. Each change of sides raises a counter, and the higher counter wins, so no clock has to say which came last.
 //!
 //! INVARIANT: merging is monotonic, so members agree in whatever order they hear of the choices.
 
@@ -148,6 +159,7 @@ impl Successor {
     pub(crate) fn reversed_by(&self, peer: &MemberStatus) -> Option<Self> {
         let old = self.choice.filter(|_| peer.history.is_some() && peer.history_id() == self.replaced)?;
         let new = old.merge(peer.records().choice_about(old.history));
+        // The choice is about either the member's own history or the other one. Its own counts if the other is given up.
         let is_kept =
             new.reversals > old.reversals && new.is_given_up() != (Some(old.history) == self.replaced);
         let is_void = new.is_void && old.fences() && Some(old.history) != self.replaced && peer.has_leader();

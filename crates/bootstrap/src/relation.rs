@@ -1,4 +1,66 @@
-//! How the history of a peer is related to that of this member.
+//! How the history of a peer is related to that of this member. This decides which data survives when the two meet.
+//!
+//! # The model
+//!
+//! A *history* is one Raft log with a random id. `kvorum recover` and `--force-new-cluster` begin a new history from the data of
+//! one member. The cluster id stays, and the other members may still run, so several histories can answer under one cluster id:
+//!
+//! ```text
+//! bootstrap ── A ──┬── A goes on at the members that were thought lost
+//!                  ├── recover ── B ── recover ── C
+//!                  ├── recover ── D
+//!                  └── --force-new-cluster ── F
+//! bootstrap again, with the same flags ── X
+//! ```
+//!
+//! A recovery is the operator's confirmed decision, so it *fences* its ancestors: their members stop serving. B fences A, and C
+//! fences both. The flag can be a mistake, so F fences A only if A has lost its quorum. In all other cases, no member can know
+//! which writes matter, and the operator has to choose.
+//!
+//! - A *survivor* is a member of A that answered during the recovery, and had no entry that B lacks. The other members are *lost*.
+//! - A recovery is *given up* if the operator has chosen the old history after all. It is *void* if the old history had removed the
+//!   member that was recovered, whose data was therefore outdated. In both cases it fences nobody: see [`crate::choice`].
+//! - *Rivals* are two histories of one cluster that both serve, because neither fences the other. That is a split brain.
+//! - *Siblings* are rivals of which at least one began with a recovery. `kvorum recover --rejoin` can move a member between them.
+//! - A member is *stranded* if it was added to a history that has never reached it, while another one serves without it.
+//!
+//! # The rules
+//!
+//! A side that has more than its bootstrap has a leader, unless the row says otherwise. The last column is for a member that
+//! keeps running: it says whether `kvorum recover --rejoin` makes it join the peer. A fenced member accepts that command too.
+//! `decision::tests::relations` reads this table, and runs each row through the life cycle.
+//!
+//! | this member has                     | the peer has       | relation       | this member           | `--rejoin` |
+//! |-------------------------------------|--------------------|----------------|-----------------------|------------|
+//! | A                                   | A                  | `Same`         | goes on               | no         |
+//! | only its bootstrap                  | only its bootstrap | `Unproven`     | goes on               | no         |
+//! | A                                   | another cluster id | `OtherCluster` | goes on               | no         |
+//! | A, as a survivor                    | B                  | `Recovery`     | rejoins by itself     |            |
+//! | A                                   | B                  | `Recovery`     | is fenced             |            |
+//! | A, as a survivor                    | C                  | `Recovery`     | is fenced             |            |
+//! | B                                   | C                  | `Recovery`     | is fenced             |            |
+//! | B                                   | A                  | `Superseded`   | goes on               | no         |
+//! | B                                   | D                  | `Rival`        | reports a split brain | yes        |
+//! | B                                   | X                  | `Rival`        | reports a split brain | yes        |
+//! | A                                   | X                  | `Rival`        | reports a split brain | no         |
+//! | A, without quorum                   | X                  | `Rival`        | waits                 | no         |
+//! | A, which had removed the peer       | B                  | `Rival`        | reports a split brain | yes        |
+//! | B, void                             | A                  | `Rival`        | reports a split brain | yes        |
+//! | A                                   | B, given up        | `Rival`        | reports a split brain | yes        |
+//! | A                                   | C, with B given up | `Rival`        | reports a split brain | yes        |
+//! | B, given up                         | A                  | `Kept`         | is fenced             |            |
+//! | B, given up                         | A, without quorum  | `Rival`        | goes on               | no         |
+//! | A                                   | B, kept after all  | `Recovery`     | is fenced             |            |
+//! | A, without quorum                   | F                  | `Fork`         | is fenced             |            |
+//! | A, with a quorum only since F began | F                  | `Fork`         | is fenced             |            |
+//! | A                                   | F                  | `Fork`         | reports a split brain | no         |
+//! | F                                   | A                  | `Rival`        | reports a split brain | no         |
+//! | no entry: it is stranded            | A                  | `Unproven`     | waits                 | yes        |
+//!
+//! `decision::with_data` turns a relation into a verdict, and `life_cycle::split_brain` reports rivals.
+//!
+//! INVARIANT: no action deletes data. A fenced member keeps it in place, and one that rejoins moves it aside.
+//! INVARIANT: only a status that a peer has sent leads to a relation. Silence leads to none.
 
 use types::{HistoryState, Index, MemberId};
 
@@ -7,6 +69,7 @@ use crate::MemberStatus;
 /// What a peer has, seen from this member. The first that applies counts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Relation {
+    /// Another cluster id.
     OtherCluster,
     /// The history that a recovery has made out of this member's, directly or not.
     Recovery,
@@ -45,7 +108,7 @@ impl MemberStatus {
         }
     }
 
-    /// Whether all recoveries between this history and that of `peer` count.
+    /// Whether no recovery between this history and that of `peer` is given up or void, as far as either member knows.
     fn is_fenced_by(&self, peer: &Self) -> bool {
         let ancestors = peer.recovery.iter().flat_map(|record| record.ancestors.iter().rev().copied());
         let mut later =
@@ -53,6 +116,7 @@ impl MemberStatus {
         later.all(|id| self.records().choice_about(id).merge(peer.records().choice_about(id)).fences())
     }
 
+    /// Whether this recovery is given up, and `peer` serves with a member that the recovery took for lost.
     fn is_given_up_for(&self, peer: &Self) -> bool {
         // Members that were replaced long ago must not stop this history.
         let is_lost = |former: &types::MemberRecord| peer.member_at(&former.peer_urls).is_some();
@@ -64,6 +128,7 @@ impl MemberStatus {
             && !self.has_history_id_of(peer)
     }
 
+    /// Whether the history of `peer` was made from this one. [`Self::relation_of`] has already ruled out a recovery of it.
     fn is_forked_by(&self, peer: &Self) -> bool {
         // If this history is a fork too, the other one may be its parent or its sibling.
         let is_descendant = self.parent.is_none()
@@ -81,6 +146,7 @@ impl MemberStatus {
             && self.parent != peer.history_id()
     }
 
+    /// Whether recoveries lead from this history to that of `peer`, even if they fence nobody.
     fn is_superseded_by(&self, peer: &Self) -> bool {
         let Some(record) = peer.recovery.as_ref().filter(|_| !self.has_history_id_of(peer)) else {
             return false;

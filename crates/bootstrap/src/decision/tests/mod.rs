@@ -3,6 +3,7 @@
 mod enumeration;
 mod lost_directory;
 mod recovery;
+mod relations;
 mod rules;
 mod windows;
 

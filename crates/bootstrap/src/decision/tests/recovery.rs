@@ -10,7 +10,12 @@ use crate::status::{MemberStatus, Phase, Successor};
 const NEW: HistoryId = HistoryId(0xb);
 
 /// The member `number` after the recovery that has begun `history`.
-fn recovered(number: u64, history: HistoryId, ancestors: &[HistoryId], survivors: &[u64]) -> MemberStatus {
+pub(super) fn recovered(
+    number: u64,
+    history: HistoryId,
+    ancestors: &[HistoryId],
+    survivors: &[u64],
+) -> MemberStatus {
     let mut recovery = RecoveryRecord::default();
     (recovery.history, recovery.ancestors) = (history, ancestors.to_vec());
     recovery.former_members =
@@ -26,7 +31,7 @@ fn recovered(number: u64, history: HistoryId, ancestors: &[HistoryId], survivors
     }
 }
 
-fn with_leader(status: MemberStatus) -> MemberStatus {
+pub(super) fn with_leader(status: MemberStatus) -> MemberStatus {
     MemberStatus { leader_urls: vec![url(2)], ..status }
 }
 
