@@ -10,11 +10,11 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
-use proto::etcdserverpb::{Compare, RangeRequest, TxnRequest};
+use proto::etcdserverpb::{Compare, DeleteRangeRequest, RangeRequest, TxnRequest};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
 
-use crate::compare::suite::client::{Client, prefix_range_request, put_op};
+use crate::compare::suite::client::{Client, prefix_range, prefix_range_request, put_op};
 use crate::compare::suite::objects::ObjectGenerator;
 use crate::workload::{Rng, TXN_OPS};
 
@@ -38,6 +38,8 @@ pub(super) struct Dataset {
     pub(super) txn_puts: u64,
     /// Number of writes that have started.
     writes: Cell<u64>,
+    /// The objects below this number are deleted.
+    deleted: Cell<u64>,
     /// Number of transactions that failed and were repeated.
     pub(super) retries: Cell<u64>,
 }
@@ -49,6 +51,7 @@ impl Dataset {
             stride: scattering_stride(keys),
             txn_puts: (TXN_BYTES_MAX / (KEY_BYTES + value_bytes)).clamp(1, TXN_OPS),
             writes: Cell::new(0),
+            deleted: Cell::new(0),
             retries: Cell::new(0),
         }
     }
@@ -139,6 +142,22 @@ impl Dataset {
         .await
     }
 
+    /// Deletes one collection after the other, until half of the keys are gone; returns their number.
+    pub(super) async fn delete_half(&self, client: &Client) -> Result<u64> {
+        while self.deleted.get() < self.objects.count / 2 {
+            let numbers = self.objects.collection_range(self.deleted.get());
+            let (key, range_end) = prefix_range(&self.objects.collection_prefix(numbers.start));
+            let request = DeleteRangeRequest { key, range_end, prev_kv: false };
+            let deleted = client.kv_client().delete_range(request).await?.into_inner().deleted;
+            ensure!(
+                deleted as u64 == numbers.end - numbers.start,
+                "{deleted} keys of {numbers:?} were deleted"
+            );
+            self.deleted.set(numbers.end);
+        }
+        Ok(self.deleted.get())
+    }
+
     /// Checks the value of the write that is `age` writes before the last one. `age` is below the number of keys.
     pub(super) async fn check_recent_write(
         &self,
@@ -149,6 +168,10 @@ impl Dataset {
         let (number, version) = self.write_target(self.writes.get() - 1 - age);
         let request = RangeRequest { key: self.objects.key(number), serializable, ..RangeRequest::default() };
         let response = client.range(request).await?;
+        if number < self.deleted.get() {
+            ensure!(response.kvs.is_empty(), "object {number} is not deleted");
+            return Ok(());
+        }
         let pair = response.kvs.first().with_context(|| format!("object {number} is missing"))?;
         ensure!(
             self.objects.check_value(pair)? == number && pair.version == version,
@@ -160,12 +183,12 @@ impl Dataset {
 
     /// Checks a member's number of keys, and values of all ages.
     pub(super) async fn check_member(&self, client: &Client) -> Result<()> {
-        let keys = self.objects.count;
+        let keys = self.objects.count - self.deleted.get();
         let found =
             client.range(RangeRequest { count_only: true, ..prefix_range_request("/registry") }).await?.count;
         ensure!(found as u64 == keys, "a member has {found} keys, not {keys}");
         for sample in 0..SAMPLES {
-            self.check_recent_write(client, sample * keys / SAMPLES, false).await?;
+            self.check_recent_write(client, sample * self.objects.count / SAMPLES, false).await?;
         }
         Ok(())
     }

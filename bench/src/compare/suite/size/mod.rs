@@ -24,7 +24,7 @@ use crate::output;
 use crate::stream::Measurement;
 
 /// The phases in their order, with their titles.
-const PHASES: [(Phase, &str); 11] = [
+const PHASES: [(Phase, &str); 13] = [
     (Phase::Load, "load"),
     (Phase::Get, "random gets"),
     (Phase::List, "paged lists"),
@@ -36,6 +36,8 @@ const PHASES: [(Phase, &str); 11] = [
     (Phase::Snapshot, "snapshot"),
     (Phase::Restore, "restore"),
     (Phase::StartRestored, "start after the restore"),
+    (Phase::DeleteHalf, "deletion of half of the keys"),
+    (Phase::Reclaim, "compaction and defragmentation after it"),
 ];
 /// The default of `--snapshot-count` in etcd 3.4 and 3.5, which keep that many log entries in memory.
 const ETCD_SNAPSHOT_COUNT: u64 = 100_000;
@@ -114,8 +116,15 @@ async fn measure_system(
                 // If a member has exited, its log explains the error better than the broken connection.
                 let alive = run.cluster.servers_mut().iter_mut().try_for_each(ServerProcess::check_alive);
                 alive.context("the later phases lack a member")?;
-                let is_required =
-                    matches!(phase, Phase::Load | Phase::Overwrite | Phase::Snapshot | Phase::Restore);
+                let is_required = matches!(
+                    phase,
+                    Phase::Load
+                        | Phase::Overwrite
+                        | Phase::Snapshot
+                        | Phase::Restore
+                        | Phase::StartRestored
+                        | Phase::DeleteHalf
+                );
                 anyhow::ensure!(!is_required, "the later phases depend on the phase {title}");
             }
         }

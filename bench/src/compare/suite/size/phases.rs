@@ -7,7 +7,7 @@ use std::rc::Rc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
-use proto::etcdserverpb::{HashKvRequest, PutRequest, SnapshotRequest};
+use proto::etcdserverpb::{DefragmentRequest, HashKvRequest, PutRequest, SnapshotRequest};
 use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
 use tokio::task::JoinSet;
 use tokio::time::sleep;
@@ -42,6 +42,8 @@ pub(super) enum Phase {
     Snapshot,
     Restore,
     StartRestored,
+    DeleteHalf,
+    Reclaim,
 }
 
 /// A cluster with its data.
@@ -66,6 +68,8 @@ impl SizeRun<'_> {
             Phase::Snapshot => self.save_snapshot().await,
             Phase::Restore => self.restore_snapshot().await,
             Phase::StartRestored => self.start_restored_member().await,
+            Phase::DeleteHalf => self.delete_half().await,
+            Phase::Reclaim => self.reclaim_space().await,
         }?;
         let sizes = self.cluster.servers().iter().map(ServerProcess::disk_bytes);
         if let Some(bytes) = sizes.collect::<Result<Vec<u64>>>()?.into_iter().max() {
@@ -262,6 +266,29 @@ impl SizeRun<'_> {
         let report = meter::measure(pids, None, self.dir, work).await?;
         self.data.check_member(&connect(&server.client_address()).await?).await?;
         self.cluster.servers_mut().push(server);
+        Ok(report)
+    }
+
+    async fn delete_half(&self) -> Result<PhaseReport> {
+        std::fs::remove_file(self.snapshot_path())?;
+        let (leader, _) = self.leader_and_follower().await?;
+        let client = connect(&leader.authority).await?;
+        let work = async { self.data.delete_half(&client).await.map(Some) };
+        let report = meter::measure(self.cluster.pids(), Some(leader), self.dir, work).await?;
+        self.data.check_member(&client).await?;
+        Ok(report)
+    }
+
+    async fn reclaim_space(&self) -> Result<PhaseReport> {
+        let (leader, _) = self.leader_and_follower().await?;
+        let client = connect(&leader.authority).await?;
+        let work = async {
+            client.compact(client.current_revision().await?, true).await?;
+            client.maintenance_client().defragment(DefragmentRequest {}).await?;
+            Ok(None)
+        };
+        let report = meter::measure(self.cluster.pids(), Some(leader), self.dir, work).await?;
+        self.data.check_member(&client).await?;
         Ok(report)
     }
 }
