@@ -145,6 +145,14 @@ fn check_rolling_upgrade(commit: &str, old_format: &str) -> anyhow::Result<()> {
     }
     cluster.restart(2)?;
     load.wait_more_operations(OPERATIONS)?;
+    if old_format == new_format {
+        for number in [1, 0] {
+            cluster.member_mut(number).terminate()?;
+            cluster.member_mut(number).set_program(&old);
+            cluster.restart(number)?;
+            load.wait_more_operations(OPERATIONS)?;
+        }
+    }
     load.finish()?;
     cluster.mark_passed()
 }
