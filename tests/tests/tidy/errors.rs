@@ -1,5 +1,7 @@
 //! docs/ERRORS.md must list the errors and warnings in the code, and nothing else.
 //!
+//! With `UPDATE_DOCS=1`, the test generates the messages. Their explanations and their order are written by hand.
+//!
 //! The search finds error types, log lines, and texts that are passed directly to a constructor of errors. It does not
 //! find usage errors, or texts that are put together elsewhere; the page may list those too.
 //!
@@ -11,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::source_tree::{LintFinding, SourceFile};
 
 const DOCUMENT: &str = "docs/ERRORS.md";
+const UPDATE_ADVICE: &str = "run this test with UPDATE_DOCS=1";
 /// Stands for a placeholder.
 const PLACEHOLDER: char = '…';
 /// Minimum number of texts, to detect that the search no longer works.
@@ -23,35 +26,84 @@ const STRING_ERROR_MARKERS: [&str; 3] = ["CliError::general(", "CliError::io(", 
 /// The start of a warning of kvorumctl.
 const WARNING_START: &str = "\"warning: ";
 
-/// Finds texts that are not listed, and listed texts that are not in the code.
+/// What the product's code says.
+struct Messages {
+    /// The messages that the search has found, each with the path of a file that has it.
+    found: BTreeMap<String, String>,
+    /// All code, in which to look up a listed message that the search does not find.
+    code: String,
+}
+
+impl Messages {
+    fn extract(sources: &[SourceFile]) -> Self {
+        let (mut found, mut code) = (BTreeMap::new(), String::new());
+        for SourceFile { path, text } in sources.iter().filter(|source| is_product_source(&source.path)) {
+            let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
+            for message in messages_in_source(path, text) {
+                found.entry(message).or_insert_with(|| path.clone());
+            }
+            code.push_str(&replace_placeholders(text).replace("\\\"", "\""));
+        }
+        Self { found, code }
+    }
+
+    fn contains(&self, message: &str) -> bool {
+        let longest = message.split(PLACEHOLDER).max_by_key(|part| part.len()).unwrap_or_default();
+        self.found.contains_key(message) || self.code.contains(longest)
+    }
+
+    /// The messages that the document lacks, with their paths.
+    fn missing_in(&self, document: &str) -> Vec<(&String, &String)> {
+        let rows = document.lines().filter_map(parse_row);
+        let listed: BTreeSet<&str> = rows.flat_map(|(cell, _)| messages_in_cell(cell)).collect();
+        self.found.iter().filter(|(text, _)| !listed.contains(text.as_str())).collect()
+    }
+}
+
+/// Drops the messages that are no longer in the code, and appends a row without an explanation for each new one.
+///
+/// A row stays even if it loses all its messages, because a reworded message usually needs the same explanation.
+pub(crate) fn update_messages(document: &str, sources: &[SourceFile]) -> String {
+    let messages = Messages::extract(sources);
+    let update_line = |line: &str| {
+        let Some((cell, explanation)) = parse_row(line) else { return line.to_owned() };
+        let mut entries: Vec<&str> = cell.split("<br>").collect();
+        entries.retain(|entry| messages_in_cell(entry).all(|text| messages.contains(text)));
+        format!("| {} | {explanation} |", entries.join("<br>"))
+    };
+    let mut lines: Vec<String> = document.trim_end().lines().map(update_line).collect();
+    let missing = messages.missing_in(&lines.join("\n"));
+    lines.extend(missing.into_iter().map(|(text, _)| format!("| `{text}` |  |")));
+    lines.join("\n") + "\n"
+}
+
+/// Finds texts that are not listed, listed texts that are not in the code, and rows with an empty cell.
 pub(crate) fn find_message_mismatches(
     document: &str,
     sources: &[SourceFile],
     texts_min: usize,
 ) -> Vec<LintFinding> {
-    let mut said = BTreeMap::new();
-    let mut everything = String::new();
-    for SourceFile { path, text } in sources.iter().filter(|source| is_product_source(&source.path)) {
-        let text = text.split("#[cfg(test)]\nmod tests {").next().unwrap_or_default();
-        for found in messages_in_source(path, text) {
-            said.entry(found).or_insert_with(|| path.clone());
-        }
-        everything.push_str(&replace_placeholders(text).replace("\\\"", "\""));
-    }
-    let listed = documented_messages(document);
+    let messages = Messages::extract(sources);
     let mut findings = Vec::new();
-    if said.len() < texts_min {
-        let what = format!("only {} texts were found in the sources", said.len());
+    if messages.found.len() < texts_min {
+        let what = format!("only {} texts were found in the sources", messages.found.len());
         findings.push(LintFinding::new(DOCUMENT, 0, what));
     }
-    let unlisted = said.iter().filter(|(text, _)| !listed.contains(*text));
-    findings.extend(unlisted.map(|(text, path)| {
-        LintFinding::new(path, 0, format!("contains the message {text:?}, which is missing in {DOCUMENT}"))
-    }));
-    for text in listed.iter().filter(|text| !said.contains_key(*text)) {
-        let longest = text.split(PLACEHOLDER).max_by_key(|part| part.len()).unwrap_or_default();
-        if !everything.contains(longest) {
-            findings.push(LintFinding::new(DOCUMENT, 0, format!("lists {text:?}, which is not in the code")));
+    for (text, path) in messages.missing_in(document) {
+        let what = format!("contains the message {text:?}, which is missing in {DOCUMENT}; {UPDATE_ADVICE}");
+        findings.push(LintFinding::new(path, 0, what));
+    }
+    for (index, line) in document.lines().enumerate() {
+        let Some((cell, explanation)) = parse_row(line) else { continue };
+        let mut report = |what: String| findings.push(LintFinding::new(DOCUMENT, index + 1, what));
+        for text in messages_in_cell(cell).filter(|text| !messages.contains(text)) {
+            report(format!("lists {text:?}, which is not in the code; {UPDATE_ADVICE}"));
+        }
+        if cell.is_empty() {
+            report("has no message; move the reworded message here, or delete the row".to_owned());
+        }
+        if explanation.is_empty() {
+            report("has no explanation; write one, and move the row to its section".to_owned());
         }
     }
     findings
@@ -63,11 +115,14 @@ fn is_product_source(path: &str) -> bool {
     !is_test && (path.starts_with("gateway/src/") || path.starts_with("crates/") && path.contains("/src/"))
 }
 
-/// The messages in the first cells of all tables.
-fn documented_messages(document: &str) -> BTreeSet<String> {
-    let rows = document.lines().filter_map(|line| line.strip_prefix("| "));
-    let cells = rows.filter_map(|row| row.split(" | ").next());
-    cells.flat_map(|cell| cell.split('`').skip(1).step_by(2)).map(str::to_owned).collect()
+/// The two cells of a table's row: its messages, and their explanation.
+fn parse_row(line: &str) -> Option<(&str, &str)> {
+    let (cell, rest) = line.trim_end().strip_prefix('|')?.split_once(" |")?;
+    Some((cell.trim(), rest.strip_suffix('|').unwrap_or(rest).trim()))
+}
+
+fn messages_in_cell(cell: &str) -> impl Iterator<Item = &str> {
+    cell.split('`').skip(1).step_by(2)
 }
 
 /// The messages in a file.
@@ -212,4 +267,20 @@ fn errors_made_from_strings_are_found() {
         "call(\"not a message\"); eprint_line(\"warning: three\");"
     );
     assert_eq!(messages_in_source("crates/a/src/lib.rs", text), ["one", "two: …", "warning: three"]);
+}
+
+#[test]
+fn update_keeps_explanations_and_incomplete_rows_are_reported() {
+    let text = "warn!(\"kept\"); warn!(\"added {count}\"); call(\"indirect\");".to_owned();
+    let sources = [SourceFile { path: "crates/a/src/lib.rs".to_owned(), text }];
+    let page = |rows: &str| format!("A `word`.\n\n| message | cause and fix |\n|---|---|\n{rows}\n");
+    let outdated = page("| `kept` (1)<br>`gone` (2)<br>`indirect` | Use `x` |\n| `reworded` | y |");
+
+    let updated = update_messages(&outdated, &sources);
+    assert_eq!(updated, page("| `kept` (1)<br>`indirect` | Use `x` |\n|  | y |\n| `added …` |  |"));
+    assert_eq!(update_messages(&updated, &sources), updated);
+
+    let findings = find_message_mismatches(&updated, &sources, 2);
+    let causes: Vec<&str> = findings.iter().filter_map(|finding| finding.what.split(';').next()).collect();
+    assert_eq!(causes, ["has no message", "has no explanation"]);
 }

@@ -53,9 +53,13 @@ fn every_advisory_names_existing_tests() {
 
 #[test]
 fn every_message_is_in_the_list_of_errors() {
-    let document =
-        std::fs::read_to_string(::tests::repository_root().join("docs/ERRORS.md")).expect("it can be read");
-    assert_no_findings(&errors::find_message_mismatches(&document, &read_tree().sources, errors::TEXTS_MIN));
+    let (path, sources) = (::tests::repository_root().join("docs/ERRORS.md"), read_tree().sources);
+    let mut document = std::fs::read_to_string(&path).expect("it can be read");
+    if std::env::var_os("UPDATE_DOCS").is_some() {
+        document = errors::update_messages(&document, &sources);
+        std::fs::write(&path, &document).expect("it can be written");
+    }
+    assert_no_findings(&errors::find_message_mismatches(&document, &sources, errors::TEXTS_MIN));
 }
 
 #[test]
