@@ -563,7 +563,16 @@ impl Findings<'_> {
                 );
             }
         }
-        for error in &status.errors {
+        // Every member repeats all alarms here, which have their own finding.
+        let is_listed = |error: &str| {
+            self.facts
+                .alarms
+                .iter()
+                .flatten()
+                .any(|(id, kind)| error.trim() == format!("memberID:{id} alarm:{kind}"))
+        };
+        let errors: Vec<_> = status.errors.iter().filter(|error| !is_listed(error)).collect();
+        for error in errors {
             self.add(Severity::Bad, "raft", Some(member), error.clone(), "");
         }
     }
