@@ -98,6 +98,7 @@ pub(super) fn next_steps<'a>(members: impl Iterator<Item = &'a MemberRecord>, su
     if grows_back == Some(true) {
         return text;
     }
+    text.push_str("Start a member that has no data with --initial-cluster-state=existing.\n");
     text.push_str("Use only this member as the endpoint, and repeat a command until it succeeds. ");
     text.push_str(if has_sites {
         "The members of this site\nget their votes by themselves.\n\n"
