@@ -7,6 +7,7 @@ use chronicle::{CursorError, EntryCursor, Plan, Target};
 use types::{Index, Revision};
 
 use crate::create::open_machine;
+use crate::defragment::remove_compacted_history;
 use crate::{Backups, Origin, RecoveryError, RestoreError, SnapshotSource, SourceError};
 
 const SECOND_NS: i64 = 1_000_000_000;
@@ -169,6 +170,7 @@ impl Backups {
         crate::bump::check(&self.catalog().extents(), member, reached, machine.position().term)?;
         cursor.passed_over().for_each(|problem| self.note_problem(problem));
         machine.store().flush().map_err(RestoreError::from)?;
+        remove_compacted_history(&machine, &member.data_dir, &source.progress)?;
         Ok(Origin::Replayed(head, ReplayReport { position: machine.position(), wall_ns, is_end }))
     }
 }

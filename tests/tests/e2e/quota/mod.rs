@@ -14,6 +14,7 @@ use std::time::Duration;
 
 use ::tests::Cluster;
 use ::tests::cluster::{ClusterConfig, program_under_test};
+use ::tests::etcdctl::kvorumctl;
 use ::tests::until;
 use anyhow::{Context, ensure};
 
@@ -56,5 +57,55 @@ fn auto_disarm_clears_nospace_after_compaction() -> anyhow::Result<()> {
     ensure!(is_back.is_some(), "writes do not work again:\n{}", cluster.member(0).log_tail());
     ensure!(cluster.etcdctl(&[0], &["alarm", "list"])?.is_empty(), "the alarm is still active");
     cluster.member(0).wait_log_text(&["disarming this member's NOSPACE alarm"])?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn restore_from_an_archive_does_not_bring_compacted_history_back_into_the_quota() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let archive = format!("--archive-dir={}", dir.path().join("archive").display());
+    let settings =
+        ClusterConfig::new(&::tests::ServerBinary::kvorum()?, 1).with_flags(&[nospace::QUOTA, &archive]);
+    let mut cluster = Cluster::start(&settings)?;
+    let snapshot = dir.path().join("first.db").display().to_string();
+    cluster.member(0).client()?.put("first", "1")?;
+    cluster.etcdctl(&[0], &["snapshot", "save", &snapshot])?;
+    for _ in 0..2 {
+        nospace::fill_quota(&cluster, 0)?;
+        cluster.etcdctl(
+            &[0],
+            &["--command-timeout=1m", "compact", "--physical", &nospace::current_revision(&cluster)?],
+        )?;
+        cluster.etcdctl(&[0], &["--command-timeout=1m", "defrag"])?;
+        cluster.etcdctl(&[0], &["alarm", "disarm"])?;
+    }
+    let last = format!("--to-revision={}", cluster.member(0).client()?.put("last", "2")?);
+    let keys = cluster.etcdctl(&[0], &["get", "--prefix", ""])?;
+    let target = format!("--data-dir={}", dir.path().join("restored").display());
+    let url = cluster.member(0).setup.peer_url();
+    let (list, own) =
+        (format!("--initial-cluster=default={url}"), format!("--initial-advertise-peer-urls={url}"));
+    let restore = || kvorumctl(&["snapshot", "restore", &snapshot, &archive, &last, &target, &list, &own]);
+    // The archive gets the last write within a second.
+    until(TIMEOUT, || restore().ok()).map_or_else(restore, Ok)?;
+
+    let member = cluster.member_mut(0);
+    member.terminate()?;
+    member.setup.flags = vec![nospace::QUOTA.to_owned(), target];
+    cluster.restart(0)?;
+    ensure!(cluster.etcdctl(&[0], &["get", "--prefix", ""])? == keys, "the keys differ");
+    cluster.member(0).client()?.put("again", "3")?;
+    ensure!(cluster.etcdctl(&[0], &["alarm", "list"])?.is_empty(), "an alarm is active");
+    cluster.mark_passed()
+}
+
+#[test]
+fn doctor_reports_an_alarm_once() -> anyhow::Result<()> {
+    let settings = ClusterConfig::new(&::tests::ServerBinary::kvorum()?, 1).with_flags(&[nospace::QUOTA]);
+    let cluster = Cluster::start(&settings)?;
+    nospace::fill_quota(&cluster, 0)?;
+    let doctor = kvorumctl(&["--endpoints", &cluster.member(0).setup.client_url(), "doctor"]);
+    let report = doctor.err().context("the doctor finds nothing")?.to_string();
+    ensure!(report.contains("NOSPACE on member") && !report.contains("alarm:NOSPACE"), "{report}");
     cluster.mark_passed()
 }
