@@ -15,7 +15,8 @@ fn column(limit: usize) -> Vec<(&'static str, String)> {
     let plan = MemoryPlan::for_limit(Some(limit as u64));
     let keys = plan.keys.expect("there is a limit");
     let [program, database, log] = plan.budgets();
-    let [_, shrunk, _] = MemoryPlan::new(Some(limit as u64), MemoryFlags::default(), keys).budgets();
+    let full = MemoryPlan::new(Some(limit as u64), MemoryFlags::default(), keys);
+    let [_, shrunk, _] = full.budgets();
     let rest = limit - program - log;
     vec![
         ("memory limit", size(limit)),
@@ -23,6 +24,7 @@ fn column(limit: usize) -> Vec<(&'static str, String)> {
         ("**program**", size(program)),
         ("**log** entries in memory", size(log)),
         ("**keys** at most: the capacity", size(keys)),
+        ("keys above which a member restarts to load a snapshot", size(plan.keys_beside_snapshot)),
         ("**database** without keys", size(database)),
         ("database at the capacity", size(shrunk)),
         ("**clients** without keys", size(rest - database)),
@@ -35,11 +37,17 @@ fn column(limit: usize) -> Vec<(&'static str, String)> {
         ("client connections", plan.connections.to_string()),
         ("watches", plan.watches.to_string()),
         ("one page of a range request with a `limit`", size(plan.page)),
+        ("that page at the capacity", size(full.page)),
+        ("the response to a write", size(plan.outcomes.min(256 << 20))),
+        ("that response at the capacity", size(full.outcomes.min(256 << 20))),
+        ("the flow control window of a request", size(plan.stream_window)),
         ("the queue `uploads`", size(plan.uploads)),
         ("the queue `huge-responses`", size(plan.responses)),
+        ("what these two queues keep at the capacity", format!("{} %", full.queue_percent)),
         ("events that wait for one watch stream", size(plan.watch_outbox)),
         ("messages that wait for one peer", size(plan.peer_queue)),
         ("previous values in the events of v2", size(plan.v2_history.min(64 << 20))),
+        ("those from a single write", size(plan.v2_history_row.min(64 << 20))),
     ]
 }
 
