@@ -6,13 +6,15 @@
 //! fences the old side ──────────────────────────────────────────────────────────────────► given up
 //!          │          ◄──────────────────────────────────────────────────────────────────
 //!          │                             `recover --keep` on its side
-//!          └── the old side had removed the recovered member ──► void, for ever
+//!          └── the old side had removed the recovered member ──► void, which no command undoes
 //! ```
 //!
-//! Neither side may have a quorum when the operator chooses, so a choice cannot go through Raft. Members pass it on with their
+//! `--keep` is for a member that a recovery has fenced, or that is stopped and whose recovery is given up.
+//!
+//! Both sides may lack a quorum when the operator chooses, so a choice cannot go through Raft. Members pass it on with their
 //! status instead. Each change of sides raises a counter, and the higher counter wins, so no clock has to say which came last.
 //!
-//! INVARIANT: merging is monotonic, so members agree in whatever order they hear of the choices.
+//! INVARIANT: merging is monotonic, so members agree in whatever order they hear of the choices that they still remember.
 
 use serde::{Deserialize, Serialize};
 use types::{HistoryId, MemberId, Term};

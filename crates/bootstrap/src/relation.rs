@@ -14,21 +14,24 @@
 //! ```
 //!
 //! A recovery is the operator's confirmed decision, so it *fences* its ancestors: their members stop serving. B fences A, and C
-//! fences both. The flag can be a mistake, so F fences A only if A has lost its quorum. In all other cases, no member can know
-//! which writes matter, and the operator has to choose.
+//! fences both. The flag can be a mistake, so F does not fence A if A has had its quorum since before F began. A then records F as
+//! split off, so that a later loss of its quorum changes nothing. In all other cases, no member can know which writes matter, and
+//! the operator has to choose.
 //!
-//! - A *survivor* is a member of A that answered during the recovery, and had no entry that B lacks. The other members are *lost*.
+//! - A *survivor* is a member that answered with the data of A during the recovery. It had no entry that B lacks, unless it had the
+//!   alarm CORRUPT. The other members are *lost*.
 //! - A recovery is *given up* if the operator has chosen the old history after all. It is *void* if the old history had removed the
 //!   member that was recovered, whose data was therefore outdated. In both cases it fences nobody: see [`crate::choice`].
-//! - *Rivals* are two histories of one cluster that both serve, because neither fences the other. That is a split brain.
+//! - *Rivals* are two histories of one cluster of which neither fences the other. If both serve, that is a split brain.
 //! - *Siblings* are rivals of which at least one began with a recovery. `kvorum recover --rejoin` can move a member between them.
-//! - A member is *stranded* if it was added to a history that has never reached it, while another one serves without it.
+//! - A member is *stranded* if it has neither an entry nor a leader, and a serving peer does not list it. Either the history that
+//!   added it is gone, or that peer lags.
 //!
 //! # The rules
 //!
-//! A side that has more than its bootstrap has a leader, unless the row says otherwise. The last column is for a member that
-//! keeps running: it says whether `kvorum recover --rejoin` makes it join the peer. A fenced member accepts that command too.
-//! `decision::tests::relations` reads this table, and runs each row through the life cycle.
+//! Each side has a leader, unless it is without quorum, is stranded, or has only its bootstrap, which is the first member list.
+//! The last column is for a member that keeps running: it says whether `kvorum recover --rejoin` makes it join the peer. A member
+//! that these rules fence accepts that command too. `decision::tests::relations` runs each row of this table through the life cycle.
 //!
 //! | this member has                     | the peer has       | relation       | this member           | `--rejoin` |
 //! |-------------------------------------|--------------------|----------------|-----------------------|------------|
@@ -56,6 +59,9 @@
 //! | A                                   | F                  | `Fork`         | reports a split brain | no         |
 //! | F                                   | A                  | `Rival`        | reports a split brain | no         |
 //! | no entry: it is stranded            | A                  | `Unproven`     | waits                 | yes        |
+//!
+//! A member rejoins by itself only if it has applied nothing, or is a survivor of the peer's latest recovery. Any other member may
+//! have the only copy of some writes. `Kept` needs A to list a lost member that has not joined B since.
 //!
 //! `decision::with_data` turns a relation into a verdict, and `life_cycle::split_brain` reports rivals.
 //!
