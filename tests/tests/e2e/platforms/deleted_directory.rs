@@ -185,7 +185,8 @@ fn leader_without_its_directory_is_replaced_and_counts_for_no_quorum() -> anyhow
     ensure!(String::from_utf8_lossy(&status.stdout).contains("deleted or replaced"), "{status:?}");
     expect_step(cluster.member(lost), "replace-member")?;
     let doctor = etcdctl::kvorumctl_command()?.args([&endpoint, "doctor"]).output()?;
-    ensure!(String::from_utf8_lossy(&doctor.stdout).contains("is the leader"), "{doctor:?}");
+    let report = String::from_utf8_lossy(&doctor.stdout);
+    ensure!(report.contains("is the leader") && report.contains("1 down; 0 more can fail"), "{doctor:?}");
     cluster.member_mut(others[1]).kill()?;
     cluster.member(others[0]).wait_no_leader()?;
     cluster.mark_passed()

@@ -234,12 +234,13 @@ impl Findings<'_> {
     }
 
     fn check_leader(&mut self) {
-        // A fenced member takes part in no election.
-        let is_in_raft = |member: &&MemberFacts| {
-            !matches!(member.condition.as_deref().and_then(split_condition), Some(("fenced", _)))
+        let statuses = || {
+            self.facts
+                .probed
+                .iter()
+                .filter(|probed| !probed.is_fenced())
+                .filter_map(|probed| probed.status.as_ref())
         };
-        let statuses =
-            || self.facts.probed.iter().filter(is_in_raft).filter_map(|probed| probed.status.as_ref());
         let leaders: BTreeSet<u64> = statuses().map(|status| status.leader).collect();
         let terms: BTreeSet<u64> = statuses().map(|status| status.raft_term).collect();
         match (leaders.len(), leaders.first()) {

@@ -13,7 +13,7 @@ use time::PrimitiveDateTime;
 use time::macros::format_description;
 use tokio::task::JoinSet;
 
-use crate::commands::status::condition::{fetch_condition, fetch_peer_failures};
+use crate::commands::status::condition::{fetch_condition, fetch_peer_failures, split_condition};
 use crate::commands::status::topology::{self, MemberEndpoint, PeerState};
 use crate::commands::support::metrics::{self, Metrics};
 use crate::session::Session;
@@ -55,6 +55,13 @@ pub(super) struct MemberFacts {
     pub(super) clock_offset: Option<f64>,
     /// Only asked of members whose metrics do not say whether an API is left open, such as those of etcd.
     pub(super) v2_access: Option<V2Access>,
+}
+
+impl MemberFacts {
+    /// A fenced member may still answer, but takes no part in Raft.
+    pub(super) fn is_fenced(&self) -> bool {
+        matches!(self.condition.as_deref().and_then(split_condition), Some(("fenced", _)))
+    }
 }
 
 /// All collected facts.
@@ -138,11 +145,16 @@ impl ClusterFacts {
         PeerState::from_metrics(member, self.probed.iter().filter_map(|facts| facts.metrics.as_ref()))
     }
 
-    /// The number of voters that neither answer nor are connected to one that does.
+    /// The number of voters that are fenced, or neither answer nor are connected to one that does.
     pub(super) fn voters_down(&self) -> usize {
         let replies = |id| self.probed.iter().any(|facts| facts.id == id && facts.error.is_none());
         let voters = self.members.iter().filter(|member| !member.is_learner);
-        voters.filter(|member| !replies(member.id) && self.peer_state(member.id) == PeerState::Down).count()
+        let is_fenced = |id| self.probed.iter().any(|facts| facts.id == id && facts.is_fenced());
+        voters
+            .filter(|member| {
+                is_fenced(member.id) || !replies(member.id) && self.peer_state(member.id) == PeerState::Down
+            })
+            .count()
     }
 
     pub(super) fn json(&self) -> Value {
