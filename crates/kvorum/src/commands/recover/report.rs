@@ -48,7 +48,7 @@ pub(super) fn consequences(
             "Leases stay valid, so a lock whose key is lost can have two holders.".to_owned()
         }
         Some(facts) => format!(
-            "Leases cannot be renewed, and end after one TTL. That deletes their keys, now {}.",
+            "Leases cannot be renewed, and end after one TTL. That deletes their keys, of which the cluster has {}.",
             facts.leased_keys
         ),
         None => "Leases cannot be renewed, and end after one TTL. That deletes their keys.".to_owned(),

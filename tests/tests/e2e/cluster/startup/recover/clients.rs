@@ -152,7 +152,7 @@ fn old_lease_keeps_its_key_and_is_renewed_by_no_later_leader() -> anyhow::Result
     assert_eq!(renew(cluster.member(0), old)?, LONG_TTL);
     lose_volumes(&mut cluster, &[1, 2])?;
     let printed = recover(cluster.member(0), &[LOST])?;
-    ensure!(printed.contains("That deletes their keys, now 1."), "{printed}");
+    ensure!(printed.contains("That deletes their keys, of which the cluster has 1."), "{printed}");
     let new = cluster.member(0).client()?.grant_lease(LONG_TTL)?;
     let check = |member: &Member| {
         assert_eq!((renew(member, old)?, renew(member, new)?), (0, LONG_TTL));
