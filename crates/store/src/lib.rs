@@ -195,6 +195,12 @@ impl Store {
     /// If the store is the result of [`Store::read_only_view`].
     pub fn write(&self, batch: Batch<'_>) -> Result<(), StoreError> {
         assert!(self.frozen.is_none(), "a frozen store is read-only");
+        // A write that has to wait for a flush never returns if the disk is full, but a flush reports that.
+        if !self.respects_free_space
+            && self.immutable_memtables().iter().any(|count| count + 1 >= options::MEMTABLES_MAX.into())
+        {
+            self.finish_started_flushes()?;
+        }
         let _writing = self.check_space();
         batch.deleted.merge_into_maxima(&self.deleted_key_bytes_max);
         self.written.fetch_add(batch.size_bytes() as u64, Ordering::Relaxed);
@@ -242,7 +248,22 @@ impl Store {
 
     /// Writes all data in memory to files, at the same point for all families, and waits until that is done.
     pub fn flush(&self) -> Result<(), StoreError> {
+        self.finish_started_flushes()?;
         self.flush_families(true)
+    }
+
+    /// RocksDB can take the end of an earlier flush for the end of the one that it waits for: `AtomicFlushMemTables` pairs the
+    /// families with memtable ids in the order of a hash map. After this call that does no harm, because every flush that can
+    /// still end has all rows that were written before the call.
+    fn finish_started_flushes(&self) -> Result<(), StoreError> {
+        let waiting = || self.immutable_memtables().into_iter().sum::<u64>();
+        // Each round writes at least the oldest memtable. Those that other threads add meanwhile do not count.
+        (0..waiting()).take_while(|_| waiting() > 0).try_for_each(|_| self.flush_families(true))
+    }
+
+    /// For each family, how many memtables wait for a flush that has been started.
+    fn immutable_memtables(&self) -> [u64; Family::ALL.len()] {
+        Family::ALL.map(|family| self.int_property(family, "rocksdb.num-immutable-mem-table"))
     }
 
     /// Starts writing all data in memory to files in the background. Does not guarantee durability when it returns.
@@ -261,6 +282,7 @@ impl Store {
 
     /// Creates a copy of the database in `path`, which must not exist yet. Uses hard links where possible.
     pub fn checkpoint(&self, path: &Path) -> Result<(), StoreError> {
+        self.finish_started_flushes()?;
         let checkpoint = rocksdb::checkpoint::Checkpoint::new(&self.db).map_err(StoreError::Write)?;
         checkpoint.create_checkpoint(path).map_err(StoreError::Write)
     }

@@ -22,6 +22,8 @@ const MEMTABLES_DIVISOR: usize = 4;
 const MEMTABLES_BYTES_MAX: usize = 64 << 20;
 /// The limit of the memtables while the disk has no space for them. It is the most that RocksDB accepts.
 pub(crate) const PAUSED_MEMTABLES_BYTES: usize = 64 << 30;
+/// Writes stop while this many memtables of a family wait for their flush.
+pub(crate) const MEMTABLES_MAX: u8 = 3;
 /// Memtables grow in steps of an eighth of their limit, but of at most this many bytes.
 const ARENA_BLOCK_BYTES_MAX: usize = 1 << 20;
 
@@ -274,7 +276,7 @@ impl Options {
         );
         // Flushes are started by the common limit of all families, which can be changed without writing a file.
         options.set_write_buffer_size(PAUSED_MEMTABLES_BYTES);
-        options.set_max_write_buffer_number(3);
+        options.set_max_write_buffer_number(MEMTABLES_MAX.into());
         if family == Family::Keys {
             // Each merge of the newest files rewrites most of the next level. Reads skip these files by their filters.
             options.set_level_zero_file_num_compaction_trigger(8);

@@ -294,3 +294,33 @@ fn index_of_long_keys_is_not_read_again_for_each_lookup() {
     assert!(bytes_read() < 100_000);
     assert_eq!(bytes_read(), 0);
 }
+
+/// The second flush has only rows of the family with the most memtables so far, and waits behind one of the others.
+#[test]
+fn flush_and_checkpoint_have_the_last_write_while_an_earlier_flush_runs() {
+    for (last, is_checkpoint) in Family::ALL.into_iter().flat_map(|family| [(family, false), (family, true)])
+    {
+        let dir = tempfile::tempdir().expect("created");
+        let (live, copy) = (dir.path().join("live"), dir.path().join("copy"));
+        let store = Store::open(&live, &Options::default()).expect("opens");
+        let write = |families: &[Family], rows: u32, value: &[u8]| {
+            let mut batch = store.batch();
+            for family in families {
+                (0..rows).for_each(|row| batch.put(*family, &row.to_be_bytes(), value));
+            }
+            store.write(batch).expect("written");
+        };
+        write(&[last], 1, b"old");
+        store.flush().expect("flushed");
+        let others: Vec<_> = Family::ALL.into_iter().filter(|family| *family != last).collect();
+        write(&others, 10_000, b"old");
+        store.start_background_flush().expect("started");
+        write(&[last], 1, b"new");
+        if is_checkpoint { store.checkpoint(&copy) } else { store.flush() }.expect("flushed");
+        store.close();
+        let store =
+            Store::open(if is_checkpoint { &copy } else { &live }, &Options::default()).expect("opens");
+        let value = store.get(last, &0_u32.to_be_bytes()).expect("readable");
+        assert_eq!(value.as_deref(), Some(&b"new"[..]), "{last:?}, checkpoint: {is_checkpoint}");
+    }
+}

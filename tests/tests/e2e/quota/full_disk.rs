@@ -142,3 +142,29 @@ fn three_full_disks_are_freed_by_deleting_and_compacting_needs_root() -> anyhow:
     drop(disks);
     cluster.mark_passed()
 }
+
+/// A restore writes like this: faster than the flushes, and without a WAL that would let it pause them.
+#[test]
+#[ignore = "make test-interop: needs root"]
+fn database_of_a_restore_reports_a_full_disk_instead_of_waiting_needs_root() -> anyhow::Result<()> {
+    use rand::{RngExt as _, SeedableRng as _};
+
+    let mut value = vec![0_u8; 2 << 20];
+    rand::rngs::StdRng::seed_from_u64(1).fill(&mut value[..]);
+    for mib in [5, 9, 13, 17, 21] {
+        let dir = tempfile::tempdir()?;
+        let disk = TmpfsDisk::mount(&dir.path().join("disk"), mib << 20)?;
+        let store = store::Store::open(
+            disk.dir(),
+            &store::Options { memory_bytes: 8 << 20, ..store::Options::default() },
+        )?;
+        let written = (0..100).try_for_each(|key| {
+            let mut batch = store.batch();
+            batch.put(store::Family::Keys, &[key], &value);
+            store.write(batch)
+        });
+        let error = anyhow::Error::from(written.err().context("all writes are accepted")?);
+        ensure!(format!("{error:#}").contains("No space left on device"), "{error:#}");
+    }
+    Ok(())
+}
