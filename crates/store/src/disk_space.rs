@@ -61,6 +61,10 @@ impl Store {
     /// Like [`Self::flush`], unless that may leave less than `kept_bytes` free. Returns whether it has flushed. If space is
     /// short, this reads the memtables, and writes wait for it.
     pub fn flush_if_fits(&self, kept_bytes: u64) -> Result<bool, StoreError> {
+        self.repeat_until_flushed(|| self.flush_once_if_fits(kept_bytes))
+    }
+
+    fn flush_once_if_fits(&self, kept_bytes: u64) -> Result<bool, StoreError> {
         let mut state = self.lock_writes();
         self.check_compactions(&state);
         let room = self.flush_room(&mut state).saturating_sub(kept_bytes);
@@ -69,7 +73,7 @@ impl Store {
         } else if self.flush_bytes_max()? >= room {
             return Ok(false);
         }
-        self.flush().map(|()| true)
+        self.flush_families(true).map(|()| true)
     }
 
     /// The free bytes and the size of the disk. Both are unlimited if they are unknown, or if the store was not

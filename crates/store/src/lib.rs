@@ -23,6 +23,7 @@ mod read_only_view;
 mod read_stats;
 mod snapshot;
 mod usage;
+mod write_stall;
 
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
@@ -107,8 +108,7 @@ impl Store {
     /// Like [`Self::open`], for a caller that has its own WAL. Flushes and compactions that may not fit on the disk are paused,
     /// until [`Self::pause_flushes_if_disk_low`] and [`Self::limit_compactions`] find room for them.
     pub fn open_within_free_space(path: &Path, options: &Options) -> Result<Self, StoreError> {
-        let is_short = disk_space::measure(path).0 < compaction::OUTPUT_BYTES_MAX;
-        Ok(Self { respects_free_space: true, ..Self::open_with_fn(path, options, is_short, OPEN_WRITABLE)? })
+        Self::open_with_fn(path, options, true, OPEN_WRITABLE)
     }
 
     /// For tests: opens or creates the database among the files of [`Options::in_memory`].
@@ -128,15 +128,20 @@ impl Store {
     fn open_with_fn(
         path: &Path,
         options: &Options,
-        pauses_compactions: bool,
+        respects_free_space: bool,
         open: OpenDatabaseFn,
     ) -> Result<Self, StoreError> {
+        let pauses_compactions =
+            respects_free_space && disk_space::measure(path).0 < compaction::OUTPUT_BYTES_MAX;
         let budget = options.memory_budget();
         let refused = |source| StoreError::Open { path: path.to_owned(), source };
         let db_options = options.db_options(&budget).map_err(refused)?;
         let descriptor = |family: &Family| {
             options.cf_options(*family, &budget).map(|mut family_options| {
                 family_options.set_disable_auto_compactions(pauses_compactions);
+                if !respects_free_space {
+                    write_stall::disable_compaction_stalls(&mut family_options);
+                }
                 ColumnFamilyDescriptor::new(family.name(), family_options)
             })
         };
@@ -147,7 +152,7 @@ impl Store {
         }
         let mut store = Self::from_db(Arc::new(db), options.clone(), budget);
         store.compactions_paused.fill_with(|| pauses_compactions.into());
-        Ok(store)
+        Ok(Self { respects_free_space, ..store })
     }
 
     fn from_db(db: Arc<DB>, options: Options, budget: options::MemoryBudget) -> Self {
@@ -195,11 +200,8 @@ impl Store {
     /// If the store is the result of [`Store::read_only_view`].
     pub fn write(&self, batch: Batch<'_>) -> Result<(), StoreError> {
         assert!(self.frozen.is_none(), "a frozen store is read-only");
-        // A write that has to wait for a flush never returns if the disk is full, but a flush reports that.
-        if !self.respects_free_space
-            && self.immutable_memtables().iter().any(|count| count + 1 >= options::MEMTABLES_MAX.into())
-        {
-            self.finish_started_flushes()?;
+        if !self.respects_free_space {
+            self.wait_for_background_work()?;
         }
         let _writing = self.check_space();
         batch.deleted.merge_into_maxima(&self.deleted_key_bytes_max);
@@ -248,17 +250,25 @@ impl Store {
 
     /// Writes all data in memory to files, at the same point for all families, and waits until that is done.
     pub fn flush(&self) -> Result<(), StoreError> {
-        self.finish_started_flushes()?;
-        self.flush_families(true)
+        self.repeat_until_flushed(|| self.flush_families(true).map(|()| true)).map(drop)
     }
 
-    /// RocksDB can take the end of an earlier flush for the end of the one that it waits for: `AtomicFlushMemTables` pairs the
-    /// families with memtable ids in the order of a hash map. After this call that does no harm, because every flush that can
-    /// still end has all rows that were written before the call.
-    fn finish_started_flushes(&self) -> Result<(), StoreError> {
+    /// Calls `flush` until all rows that were written before are in files. Returns `false` as soon as `flush` does.
+    ///
+    /// One call is not always enough, because RocksDB can take the end of an earlier flush for the end of the one that it waits
+    /// for: `AtomicFlushMemTables` pairs the families with memtable ids in the order of a hash map.
+    fn repeat_until_flushed(&self, flush: impl Fn() -> Result<bool, StoreError>) -> Result<bool, StoreError> {
         let waiting = || self.immutable_memtables().into_iter().sum::<u64>();
         // Each round writes at least the oldest memtable. Those that other threads add meanwhile do not count.
-        (0..waiting()).take_while(|_| waiting() > 0).try_for_each(|_| self.flush_families(true))
+        for _ in 0..=waiting() {
+            if !flush()? {
+                return Ok(false);
+            }
+            if waiting() == 0 {
+                break;
+            }
+        }
+        Ok(true)
     }
 
     /// For each family, how many memtables wait for a flush that has been started.
@@ -282,7 +292,10 @@ impl Store {
 
     /// Creates a copy of the database in `path`, which must not exist yet. Uses hard links where possible.
     pub fn checkpoint(&self, path: &Path) -> Result<(), StoreError> {
-        self.finish_started_flushes()?;
+        // The checkpoint flushes only once, which is enough unless an earlier flush runs.
+        if self.immutable_memtables().iter().any(|count| *count > 0) {
+            self.flush()?;
+        }
         let checkpoint = rocksdb::checkpoint::Checkpoint::new(&self.db).map_err(StoreError::Write)?;
         checkpoint.create_checkpoint(path).map_err(StoreError::Write)
     }

@@ -149,18 +149,19 @@ fn three_full_disks_are_freed_by_deleting_and_compacting_needs_root() -> anyhow:
 fn database_of_a_restore_reports_a_full_disk_instead_of_waiting_needs_root() -> anyhow::Result<()> {
     use rand::{RngExt as _, SeedableRng as _};
 
+    let mut random = rand::rngs::StdRng::seed_from_u64(1);
     let mut value = vec![0_u8; 2 << 20];
-    rand::rngs::StdRng::seed_from_u64(1).fill(&mut value[..]);
-    for mib in [5, 9, 13, 17, 21] {
+    random.fill(&mut value[..]);
+    let flush_fails_first = [5, 9, 13, 17, 21].map(|mib| (mib, 8 << 20, &value[..]));
+    let compaction_fails_first = [16, 32].map(|mib| (mib, 1 << 20, &value[..16 << 10]));
+    for (mib, memory_bytes, value) in flush_fails_first.into_iter().chain(compaction_fails_first) {
         let dir = tempfile::tempdir()?;
         let disk = TmpfsDisk::mount(&dir.path().join("disk"), mib << 20)?;
-        let store = store::Store::open(
-            disk.dir(),
-            &store::Options { memory_bytes: 8 << 20, ..store::Options::default() },
-        )?;
-        let written = (0..100).try_for_each(|key| {
+        let store =
+            store::Store::open(disk.dir(), &store::Options { memory_bytes, ..store::Options::default() })?;
+        let written = (0..(200 << 20) / value.len()).try_for_each(|_| {
             let mut batch = store.batch();
-            batch.put(store::Family::Keys, &[key], &value);
+            batch.put(store::Family::Keys, &random.random::<[u8; 8]>(), value);
             store.write(batch)
         });
         let error = anyhow::Error::from(written.err().context("all writes are accepted")?);
