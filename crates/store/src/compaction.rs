@@ -5,7 +5,7 @@
 
 use std::sync::atomic::Ordering;
 
-use rocksdb::{CompactOptions, LiveFile};
+use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 
 use crate::{Family, Span, Store, StoreError};
 
@@ -134,11 +134,7 @@ impl Store {
     /// Spans that together cover all rows of a family. Compacting them one by one, instead of everything at once, lets
     /// RocksDB do its regular work in between, so that writes are not delayed.
     pub fn compaction_steps(&self, family: Family) -> Vec<Span> {
-        // If the list of files cannot be read, the next read of a row reports the error.
-        let mut files = self.database().live_files().unwrap_or_default();
-        files.retain(|file| file.column_family_name == family.name());
-        let lowest = files.iter().map(|file| file.level).max().unwrap_or_default();
-        files.retain(|file| file.level == lowest);
+        let mut files = self.lowest_files(family);
         files.sort_by(|one, other| one.end_key.cmp(&other.end_key));
         let (mut steps, mut lower, mut bytes) = (Vec::new(), None, 0);
         for file in files {
@@ -158,7 +154,30 @@ impl Store {
     pub fn compact(&self, family: Family, span: &Span) {
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
+        if self.has_tombstones_on_lowest_level(family, span) {
+            options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
+        }
         let (from, to) = (span.lower.as_deref(), span.upper.as_deref());
         self.database().compact_range_cf_opt(self.cf_handle(family), from, to, &options);
+    }
+
+    /// Tombstones stay there, with their rows, if a snapshot could see those rows during the last merge. By default, a
+    /// compaction rewrites only those files of that level into which it merges others.
+    fn has_tombstones_on_lowest_level(&self, family: Family, span: &Span) -> bool {
+        self.lowest_files(family).iter().any(|file| {
+            file.level > 0
+                && file.num_deletions > 0
+                && file.end_key >= span.lower
+                && (span.upper.is_none() || file.start_key <= span.upper)
+        })
+    }
+
+    fn lowest_files(&self, family: Family) -> Vec<LiveFile> {
+        // If the list of files cannot be read, the next read of a row reports the error.
+        let mut files = self.database().live_files().unwrap_or_default();
+        files.retain(|file| file.column_family_name == family.name());
+        let lowest = files.iter().map(|file| file.level).max().unwrap_or_default();
+        files.retain(|file| file.level == lowest);
+        files
     }
 }

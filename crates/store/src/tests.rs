@@ -324,3 +324,22 @@ fn flush_and_checkpoint_have_the_last_write_while_an_earlier_flush_runs() {
         assert_eq!(value.as_deref(), Some(&b"new"[..]), "{last:?}, checkpoint: {is_checkpoint}");
     }
 }
+
+#[test]
+fn compaction_drops_deleted_rows_that_an_earlier_one_kept_for_a_snapshot() {
+    for family in [Family::Keys, Family::V2] {
+        let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
+        store.limit_compactions(0);
+        let mut batch = store.batch();
+        (0..1000_u32).for_each(|row| batch.put(family, &row.to_be_bytes(), b"value"));
+        store.write(batch).expect("written");
+        let (snapshot, mut batch) = (store.snapshot(), store.batch());
+        (0..1000_u32).for_each(|row| batch.delete(family, &row.to_be_bytes()));
+        store.write(batch).expect("written");
+        store.compact(family, &Span::default());
+        assert_eq!(store.table_files().len(), 1);
+        drop(snapshot);
+        store.compact(family, &Span::default());
+        assert_eq!(store.table_files().len(), 0, "{family:?}");
+    }
+}

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
@@ -31,6 +31,10 @@ pub(crate) struct ContentHashes {
     background_jobs: Arc<Mailbox<BackgroundJob>>,
     /// The index of the newest request. A hash for another one is given up.
     wanted: AtomicU64,
+    /// Locked while a hash has its snapshot.
+    hashing: Mutex<()>,
+    /// Whether a defragmentation waits for the hash.
+    is_awaited: AtomicBool,
     state: Mutex<ContentHashState>,
     thread: Mutex<Option<JoinHandle<()>>>,
 }
@@ -58,8 +62,17 @@ impl ContentHashes {
             compacted: Revision(0),
             after_compactions: None,
         };
-        let (wanted, thread) = Default::default();
-        Self { shared, write_space, background_jobs, wanted, state: Mutex::new(state), thread }
+        let (wanted, hashing, is_awaited, thread) = Default::default();
+        Self {
+            shared,
+            write_space,
+            background_jobs,
+            wanted,
+            hashing,
+            is_awaited,
+            state: Mutex::new(state),
+            thread,
+        }
     }
 
     /// Starts to hash `store`, which has the state after entry `index`. Returns when entries may be applied again.
@@ -72,6 +85,7 @@ impl ContentHashes {
         let (this, store) = (Arc::clone(self), Arc::clone(store));
         let (taken, is_taken) = std::sync::mpsc::sync_channel::<()>(0);
         let started = thread::Builder::new().name("content-hash".to_owned()).spawn(move || {
+            let _hashing = this.hashing.lock();
             let snapshot = store.snapshot();
             drop(taken);
             match apply::content_hash(&snapshot, &mut || this.throttle(index)) {
@@ -92,10 +106,20 @@ impl ContentHashes {
 
     /// Returns whether to go on. The snapshot keeps deleted rows on the disk, so it ends if that is almost full.
     fn throttle(&self, index: Index) -> bool {
-        thread::sleep(Duration::from_secs(HASH_STEP_BYTES as u64) / BYTES_PER_SECOND);
+        if !self.is_awaited.load(Ordering::Relaxed) {
+            thread::sleep(Duration::from_secs(HASH_STEP_BYTES as u64) / BYTES_PER_SECOND);
+        }
         self.wanted.load(Ordering::Relaxed) == index.0
             && !self.shared.is_stopping()
             && !self.write_space.is_disk_low()
+    }
+
+    /// Lets a running hash finish at full speed, and waits until its snapshot keeps no deleted rows any more. Giving it up
+    /// instead would let frequent defragmentations prevent every check.
+    pub(crate) fn finish_running_hash(&self) {
+        self.is_awaited.store(true, Ordering::Relaxed);
+        drop(self.hashing.lock());
+        self.is_awaited.store(false, Ordering::Relaxed);
     }
 
     fn record_hash(&self, index: Index, hash: Option<u32>) {

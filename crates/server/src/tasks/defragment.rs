@@ -169,6 +169,7 @@ fn run(node: &Node, wal: &WalReader) -> Result<(), String> {
         // Reason to sleep: the pause between two checks of another thread's progress.
         thread::sleep(POLL_INTERVAL);
     }
+    node.content_hashes.finish_running_hash();
     if node.write_space.is_disk_low() && store.usage().reclaimable_bytes() >= DEAD_BYTES_MIN {
         wal.remove_spare_segments();
         // Reason to sleep: the next check of the disk finds the space. Without it, less is done.

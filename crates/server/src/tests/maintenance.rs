@@ -157,6 +157,29 @@ async fn defragment_frees_space_while_serving() {
 }
 
 #[tokio::test]
+async fn defragment_frees_rows_that_the_corruption_check_reads() {
+    let parent = tempfile::tempdir().expect("a folder for the test");
+    let (member, _data_dir) = start_member_in(&parent).await;
+    let (store, hashes) = (Arc::clone(&member.node.state.load().store), &member.node.content_hashes);
+    super::cluster::wait_until("the first check is over", || hashes.newest_hash_index().is_some()).await;
+    for number in 0..200 {
+        let key: &str = number.to_string().leak();
+        member.put(put_request(key, vec![7; 1 << 20])).await.expect("written");
+        member.put(put_request(key, "")).await.expect("written");
+    }
+    member.defragment().await.expect("accepted");
+    let (before, first) = (store.db_size_bytes(), hashes.wanted_index());
+    member.node.propose_encoded_entry(command::encode_hash_check());
+    super::cluster::wait_until("the check has begun", || hashes.wanted_index() > first).await;
+    let revision = member.header().revision;
+    member.compact(super::Compact { revision: revision.to_wire(), physical: true }).await.expect("compacted");
+    member.defragment().await.expect("accepted");
+    let after = store.db_size_bytes();
+    assert!(after < before / 10, "{after} of {before} bytes remain");
+    assert_eq!(hashes.newest_hash_index(), Some(hashes.wanted_index()), "the check is not given up");
+}
+
+#[tokio::test]
 async fn auto_compaction_follows_revision_and_time_retention() {
     use std::time::Duration;
     let compacted = |member: &Member| member.node.state.load().mvcc.compacted_revision();
