@@ -154,7 +154,7 @@ impl Store {
     pub fn compact(&self, family: Family, span: &Span) {
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
-        if self.has_tombstones_on_lowest_level(family, span) {
+        if !self.has_read_only_view() && self.has_tombstones_on_lowest_level(family, span) {
             options.set_bottommost_level_compaction(BottommostLevelCompaction::ForceOptimized);
         }
         let (from, to) = (span.lower.as_deref(), span.upper.as_deref());

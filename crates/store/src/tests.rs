@@ -326,19 +326,22 @@ fn flush_and_checkpoint_have_the_last_write_while_an_earlier_flush_runs() {
 }
 
 #[test]
-fn compaction_drops_deleted_rows_that_an_earlier_one_kept_for_a_snapshot() {
+fn compaction_drops_deleted_rows_once_no_view_reads_them() {
     for family in [Family::Keys, Family::V2] {
-        let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
+        let store = Arc::new(Store::open_in_memory(&Options::in_memory()).expect("opens"));
         store.limit_compactions(0);
         let mut batch = store.batch();
         (0..1000_u32).for_each(|row| batch.put(family, &row.to_be_bytes(), b"value"));
         store.write(batch).expect("written");
-        let (snapshot, mut batch) = (store.snapshot(), store.batch());
+        let (view, mut batch) = (store.read_only_view(), store.batch());
         (0..1000_u32).for_each(|row| batch.delete(family, &row.to_be_bytes()));
         store.write(batch).expect("written");
         store.compact(family, &Span::default());
-        assert_eq!(store.table_files().len(), 1);
-        drop(snapshot);
+        let kept = store.table_files();
+        assert_eq!(kept.len(), 1);
+        store.compact(family, &Span::default());
+        assert_eq!(store.table_files(), kept, "a rewrite would free nothing");
+        drop(view);
         store.compact(family, &Span::default());
         assert_eq!(store.table_files().len(), 0, "{family:?}");
     }

@@ -146,6 +146,7 @@ fn is_over(node: &Node) -> bool {
 
 fn compact_v2(node: &Node, store: &Store) -> Result<bool, StoreError> {
     let (began, before) = (Instant::now(), store.family_bytes(Family::V2));
+    node.content_hashes.finish_running_hash();
     // All families are flushed together, or a crash would leave v2 ahead of the applied index.
     let is_complete =
         store.flush_if_fits(Store::FLUSH_MARGIN_BYTES)? && compact_column_family(node, store, Family::V2)?;
