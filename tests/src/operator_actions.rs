@@ -52,7 +52,8 @@ pub fn replace_member(cluster: &mut Cluster, number: usize) -> anyhow::Result<()
 /// Runs `snapshot save` at this member, and returns the file.
 pub fn save_snapshot(cluster: &Cluster, number: usize) -> anyhow::Result<PathBuf> {
     let file = cluster.dir().join("snapshot.db");
-    cluster.etcdctl(&[number], &["snapshot", "save", &file.to_string_lossy()])?;
+    // For users, this command has no time limit. That of a single request would time the transfer.
+    cluster.etcdctl(&[number], &["--command-timeout=2m", "snapshot", "save", &file.to_string_lossy()])?;
     Ok(file)
 }
 
