@@ -21,6 +21,7 @@ use super::{TIMEOUT, copy_dir, file_checksums, replace_bytes};
 const NEWEST: EtcdRelease = EtcdRelease::V3_5;
 const READY: &str = "Verdict: READY";
 const LIKE_ETCD: &str = "like etcd's HashKV";
+const ETCD_SEGMENT_BYTES: u64 = 64_000_000;
 
 /// No election on a busy machine, which would add to etcd's log.
 fn etcd_cluster_config(release: EtcdRelease, size: usize) -> anyhow::Result<ClusterConfig> {
@@ -61,6 +62,10 @@ fn rehearsal_leaves_etcd_unchanged_and_its_private_copy_starts() -> anyhow::Resu
         let (revision, hash) = cluster.wait_equal_hashes(&[0, 1, 2])?;
         // etcd may apply an entry while it still writes it to its log. A linearizable read is answered only after that.
         ensure!(client.get("leased")?.is_some());
+        // etcd allocates the next segment of its log in the background, while it already serves.
+        let next_segment = member.data_dir().join("member/wal/0.tmp");
+        until(TIMEOUT, || next_segment.metadata().ok().filter(|file| file.len() == ETCD_SEGMENT_BYTES))
+            .context("etcd has not allocated its next segment")?;
         // etcd itself commits to its database before it sends a snapshot.
         let files = || {
             let mut files = file_checksums(&member.data_dir())?;
