@@ -75,7 +75,7 @@ pub struct Lessor {
     /// When each lease has to be checked, which is never after its end.
     expiries: ExpiryQueue,
     /// The same for checkpoints. Empty if they are disabled.
-    take_due_checkpoints: ExpiryQueue,
+    checkpoints: ExpiryQueue,
     checkpoint_every_ms: Option<u64>,
     renewal_cutoff: Option<Index>,
     last_tick_ms: u64,
@@ -121,7 +121,7 @@ impl TrackedLease {
 impl Lessor {
     /// Starts without leadership. Longer leases are checkpointed at the given interval, if there is one.
     pub fn new(checkpoint_every_ms: Option<u64>) -> Self {
-        Self { checkpoint_every_ms, ..Self::default() }
+        Self { checkpoint_every_ms: checkpoint_every_ms.map(|ms| ms.max(1)), ..Self::default() }
     }
 
     /// Advances the time. Must be called a few times per second, with the term in which this member is the confirmed
@@ -287,10 +287,10 @@ impl Lessor {
         let Some(every_ms) = self.checkpoint_every_ms else { return Vec::new() };
         let mut checkpoints = Vec::new();
         while checkpoints.len() < count_max
-            && let Some(Reverse((at, id, born))) = self.take_due_checkpoints.peek().copied()
+            && let Some(Reverse((at, id, born))) = self.checkpoints.peek().copied()
             && at <= now_ms
         {
-            self.take_due_checkpoints.pop();
+            self.checkpoints.pop();
             let lease = LeaseRef { id, born };
             let Some(entry) = self.tracked_lease_mut(lease).filter(|entry| !entry.is_revoke_pending()) else {
                 continue;
@@ -302,8 +302,10 @@ impl Lessor {
                 entry.pending = Some(PendingProposal::Checkpoint);
                 checkpoints.push(Checkpoint { lease, remaining });
             }
-            let again = entry.refreshed_ms + every_ms;
-            self.take_due_checkpoints.push(Reverse((again, id, born)));
+            // An expired lease needs no checkpoint. It stays in the queue, because a renewal may still arrive before its end.
+            let again = every_ms + if entry.ends_ms > now_ms { entry.refreshed_ms } else { now_ms };
+            debug_assert!(again > now_ms, "lease {id} would be due for a checkpoint for ever");
+            self.checkpoints.push(Reverse((again, id, born)));
         }
         checkpoints
     }
@@ -319,13 +321,13 @@ impl Lessor {
             TrackedLease { born, ttl, ends_ms, refreshed_ms: now_ms, pending: None, checkpointed, deadline };
         self.leases.insert(id, entry);
         prune_revoked(&mut self.expiries, &self.leases);
-        prune_revoked(&mut self.take_due_checkpoints, &self.leases);
+        prune_revoked(&mut self.checkpoints, &self.leases);
         self.expiries.push(Reverse((ends_ms, id, born)));
         if let Some(every_ms) = self.checkpoint_every_ms
             && expiry_ms(0, ttl) > every_ms
             && deadline.is_none()
         {
-            self.take_due_checkpoints.push(Reverse((now_ms + every_ms, id, born)));
+            self.checkpoints.push(Reverse((now_ms + every_ms, id, born)));
         }
     }
 
@@ -348,7 +350,7 @@ impl Lessor {
     fn clear(&mut self) {
         self.leases.clear();
         self.expiries.clear();
-        self.take_due_checkpoints.clear();
+        self.checkpoints.clear();
     }
 }
 

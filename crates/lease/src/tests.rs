@@ -258,3 +258,11 @@ fn fixed_deadline_survives_leader_change_and_stall_until_renewal() {
     assert_eq!(lessor.renew(LeaseId(1), 83_001), RenewalResult::Renewed(10));
     assert!(lessor.take_expired(83_002, LIMIT, |_| 1).is_empty());
 }
+
+#[test]
+fn expired_lease_gets_no_checkpoint_until_it_is_renewed() {
+    let mut lessor = leader_lessor(Some(300_000), &[lease_info(600, 1)]);
+    assert_eq!(lessor.take_due_checkpoints(600_000, 10), []);
+    assert_eq!(lessor.renew(LeaseId(1), 600_000), RenewalResult::Renewed(600));
+    assert_eq!(lessor.take_due_checkpoints(900_000, 10).len(), 1);
+}

@@ -2,7 +2,7 @@
 //!
 //! If none of its watches lags, a stream has received everything that was delivered to synced watches.
 
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use types::{Revision, WatchId};
 
@@ -76,7 +76,8 @@ impl Hub {
 
     /// Schedules the progress notifications of a stream, if not scheduled yet. The streams are spread over time.
     pub(crate) fn schedule_progress(&mut self, at: u32, now: Instant) {
-        let every = self.limits.progress_every;
+        // Without any interval, `tick` would find the stream due again and again.
+        let every = self.limits.progress_every.max(Duration::from_nanos(1));
         let stream = &mut self.streams[at as usize];
         if stream.due.is_none() {
             let part = u32::try_from(stream.id.0 % 64).unwrap_or(0);
