@@ -14,6 +14,7 @@
 
 use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashMap};
+use std::sync::Arc;
 
 use types::v2::Timestamp;
 use types::{Index, LeaseId, Term};
@@ -78,6 +79,8 @@ pub struct Lessor {
     checkpoints: ExpiryQueue,
     checkpoint_every_ms: Option<u64>,
     renewal_cutoff: Option<Index>,
+    /// Shared by the queries that have arrived since the expirer last took it, and that wait for a confirmation.
+    pub(crate) queries: Arc<()>,
     last_tick_ms: u64,
     is_lagging: bool,
     /// The length of the current stall so far.
@@ -206,6 +209,11 @@ impl Lessor {
             }
             entry.deadline = entry.deadline.filter(|_| entry.checkpointed);
         }
+    }
+
+    /// A query has arrived, behind which renewals may be queued. No lease that expires later is ended before the result is dropped.
+    pub fn register_query(&self) -> Arc<()> {
+        Arc::clone(&self.queries)
     }
 
     /// A renewal has arrived, and waits for the confirmation of this leader. The lease does not expire meanwhile.

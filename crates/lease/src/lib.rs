@@ -2,13 +2,14 @@
 //!
 //! [`Leases`] is the replicated table, which is the same on every member after the same entry. It has no clock, and
 //! never decides that a lease has expired. [`Lessor`] does this for the leader, which passes in the time. It is not
-//! replicated, and starts anew with every leader.
+//! replicated, and starts anew with every leader. [`Expirer`] turns what is due into commands for the log.
 //!
 //! INVARIANT: the rows and the table in memory always agree.
 //! INVARIANT: a key is attached to a lease if and only if the live version of the key names the lease.
 
 #[doc(hidden)]
 mod deprecated;
+mod expirer;
 mod lessor;
 mod row;
 mod table;
@@ -18,5 +19,6 @@ mod tests;
 
 #[doc(hidden)]
 pub use deprecated::*;
+pub use expirer::{Expirer, ExpiryCommand, ExpiryObservation};
 pub use lessor::{Checkpoint, ExpiryBatchLimit, LeaseRef, Lessor, RenewalResult, STALL_MS};
 pub use table::{LEASES_MAX, LeaseError, LeaseInfo, Leases, OpenError, TTL_MAX_SECONDS};

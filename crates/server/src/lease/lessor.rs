@@ -30,8 +30,6 @@ pub(crate) const RETRY: i64 = -2;
 /// What the leader knows about leases, shared by the threads that renew leases, apply entries and check the time.
 pub(crate) struct LeaderLeases {
     pub(crate) lessor: Mutex<Lessor>,
-    /// Shared by the queries that have arrived since the last `KeepAliveBarrier` and wait for a confirmation.
-    pub(crate) arrivals: Mutex<Arc<()>>,
     pub(crate) clock: Arc<dyn Clock>,
     started: Instant,
     pub(crate) metrics: LeaseMetrics,
@@ -47,7 +45,7 @@ impl LeaderLeases {
     ) -> Self {
         let started = clock.now();
         let lessor = Lessor::new(checkpoint_every.map(|every| every.as_millis() as u64));
-        Self { lessor: Mutex::new(lessor), arrivals: Mutex::default(), clock, started, metrics, shared }
+        Self { lessor: Mutex::new(lessor), clock, started, metrics, shared }
     }
 
     /// Receives the outcomes of applied commands, before anything else does.
@@ -110,14 +108,14 @@ impl LeaderLeases {
 
     /// Renews leases as their query arrives. No lease that expires later is ended before the result is dropped.
     pub(crate) fn register_query(&self, query: LeaseQuery, ids: &[LeaseId]) -> Arc<()> {
+        let now_ms = self.now_ms();
+        let mut lessor = self.lessor.lock();
         if query == LeaseQuery::KeepAlive {
-            let now_ms = self.now_ms();
-            let mut lessor = self.lessor.lock();
             for id in ids {
                 lessor.renewal_arrived(*id, now_ms);
             }
         }
-        Arc::clone(&self.arrivals.lock())
+        lessor.register_query()
     }
 
     /// Answers as the leader of `term`, confirmed after the query arrived. `None` if it does not lead in that
@@ -162,7 +160,12 @@ impl LeaderLeases {
         }
     }
 
-    pub(crate) fn now_ms(&self) -> u64 {
-        self.clock.now().saturating_duration_since(self.started).as_millis() as u64
+    /// The time by the clock of the lessor.
+    pub(crate) fn now(&self) -> Duration {
+        self.clock.now().saturating_duration_since(self.started)
+    }
+
+    fn now_ms(&self) -> u64 {
+        self.now().as_millis() as u64
     }
 }

@@ -283,6 +283,12 @@ impl SharedStatus {
         self.is_confirmed_leader.load(Ordering::Acquire)
     }
 
+    /// The term in which [`Self::is_confirmed_leader`] holds.
+    pub(crate) fn confirmed_term(&self) -> Option<Term> {
+        let term = self.term();
+        (self.is_confirmed_leader() && self.term() == term).then_some(term)
+    }
+
     pub(crate) fn leader_changes(&self) -> u64 {
         self.leader_changes.load(Ordering::Relaxed)
     }

@@ -3,9 +3,11 @@
 use std::sync::Arc;
 
 use audit::{Record, Verdict};
-use command::Outcome;
+use command::{CommandError, Effect, Outcome};
 use consensus::ProposeError;
+use stdx::ProposalStatus;
 use tokio::sync::oneshot;
+use tokio::sync::oneshot::error::TryRecvError;
 use types::{MemberId, Term};
 
 use crate::metrics::write_stages::RequestTimings;
@@ -98,6 +100,29 @@ impl WriteTicket {
         if let Some(reply) = self.reply {
             // The client may be gone.
             let _ = reply.send(result);
+        }
+    }
+}
+
+/// Gets the outcome of the last command of a timed job.
+#[derive(Default)]
+pub(crate) struct OutcomeReceiver(Option<oneshot::Receiver<Result<Outcome, ProposeError>>>);
+
+impl OutcomeReceiver {
+    /// The ticket for the next command.
+    pub(crate) fn new_ticket(&mut self) -> WriteTicket {
+        let (reply, outcome) = oneshot::channel();
+        self.0 = Some(outcome);
+        WriteTicket::with_reply(reply)
+    }
+
+    /// The status of the command, and its result if it was applied. An outcome is reported only once.
+    pub(crate) fn poll(&mut self) -> (ProposalStatus, Option<Result<Effect, CommandError>>) {
+        match self.0.as_mut().map(oneshot::Receiver::try_recv) {
+            Some(Ok(Ok(outcome))) => (ProposalStatus::Applied, Some(outcome.result)),
+            Some(Ok(Err(_))) => (ProposalStatus::Rejected, None),
+            Some(Err(TryRecvError::Empty)) => (ProposalStatus::Pending, None),
+            Some(Err(TryRecvError::Closed)) | None => (ProposalStatus::Unknown, None),
         }
     }
 }

@@ -1,14 +1,17 @@
 //! Leases: clients grant them, attach keys, and keep them alive through any member for a while, or revoke them. Each
-//! member has a lessor, which ends expired leases while the member leads, like the real program's thread.
+//! member runs the real lessor and expirer, in every second seed with checkpoints.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
 
-use command::{Command, Effect, Revocation};
+use command::{Checkpoint, Command, Effect, Revocation};
 use consensus::{Proposal, ProposalKind};
-use lease::{ExpiryBatchLimit, LeaseInfo, LeaseRef, Lessor, RenewalResult};
+use lease::{Expirer, ExpiryCommand, ExpiryObservation, LeaseInfo, LeaseRef, Lessor, RenewalResult};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use types::{Index, LeaseId, MemberId, Term};
+use stdx::ProposalStatus;
+use types::{LeaseId, MemberId, Term};
 
 use crate::history::{Request, Response};
 use crate::invariants::CheckResult;
@@ -25,19 +28,26 @@ pub(crate) const LEASE_TICKETS: u64 = 1 << 62;
 const HELD_MAX: usize = 4;
 /// How long a client waits for a response.
 const TIMEOUT: Micros = 60 * TICK;
-const BATCH_LIMIT: ExpiryBatchLimit = ExpiryBatchLimit { leases_max: 2, keys_max: 100 };
+/// The intervals of checkpoints that seeds choose from. Leases of 1 s and 2 s expire just when one is due.
+const CHECKPOINT_INTERVALS_MS: [Option<u64>; 4] = [None, Some(500), None, Some(1000)];
 
-/// A member's lessor and its pending proposal.
+/// A member's lessor, and what the real program's thread `leases` keeps.
+#[derive(Default)]
 pub(crate) struct LessorState {
     lessor: Lessor,
-    /// The term in which the member was confirmed, and the commit index at that time.
-    candidate: Option<(Term, Index)>,
+    expirer: Expirer,
+    deadline: Duration,
+    /// The ticket of the last command, its term, and the leases that it ends.
     in_flight: Option<(u64, Term, Vec<LeaseRef>)>,
+    status: ProposalStatus,
+    /// The renewals that wait for a confirmation, by ticket.
+    queries: BTreeMap<u64, Arc<()>>,
 }
 
 impl LessorState {
-    pub(crate) fn new() -> Self {
-        Self { lessor: Lessor::new(None), candidate: None, in_flight: None }
+    pub(crate) fn new(seed: u64) -> Self {
+        let interval = CHECKPOINT_INTERVALS_MS[seed as usize % CHECKPOINT_INTERVALS_MS.len()];
+        Self { lessor: Lessor::new(interval), ..Self::default() }
     }
 }
 
@@ -78,6 +88,7 @@ impl World {
     /// A client grants, renews or revokes a lease.
     pub(crate) fn lease_client_step(&mut self) -> CheckResult {
         if self.clients_stopped {
+            self.leasing.renewals.clear();
             return Ok(());
         }
         let delay = self.leasing.rng.random_range(TICK..=4 * TICK);
@@ -163,7 +174,12 @@ impl World {
 
     /// A renewal has arrived at a member.
     pub(crate) fn handle_lease_renewal(&mut self, node: usize, ticket: u64) -> CheckResult {
+        let now_ms = self.lease_clock_ms(node);
         let Some(process) = &mut self.members[node].process else { return Ok(()) };
+        let Some((id, _)) = self.leasing.renewals.get(&ticket) else { return Ok(()) };
+        let LessorState { lessor, queries, .. } = &mut process.lessor_state;
+        lessor.renewal_arrived(*id, now_ms);
+        queries.insert(ticket, lessor.register_query());
         process.replica.read(&mut vec![ticket]);
         self.handle_ready(node)
     }
@@ -175,6 +191,9 @@ impl World {
         ticket: u64,
         leader: (Term, MemberId),
     ) -> CheckResult {
+        if let Some(process) = &mut self.members[node].process {
+            process.lessor_state.queries.remove(&ticket);
+        }
         if leader.1 != self.members[node].id {
             return Ok(());
         }
@@ -204,7 +223,17 @@ impl World {
                 self.leasing.held.retain(|held| *held != id);
                 Ok(())
             }
-            RenewalResult::Pending | RenewalResult::Checkpointed(_) => Ok(()),
+            RenewalResult::Pending | RenewalResult::Checkpointed(_) => {
+                if let RenewalResult::Checkpointed(LeaseRef { id, born }) = renewal {
+                    let data =
+                        Command::CheckpointLeases(vec![Checkpoint { id, born, remaining: 0 }]).encode();
+                    let (ticket, kind) = (self.leasing.new_ticket(), ProposalKind::Chore(term));
+                    process.replica.propose(&mut vec![Proposal { data, ticket, kind }]);
+                }
+                self.leasing.renewals.insert(ticket, (id, sent));
+                self.schedule(2 * TICK, SimEvent::Renew { node, ticket });
+                Ok(())
+            }
         }
     }
 
@@ -232,6 +261,13 @@ impl World {
                         process.lessor_state.lessor.on_lease_revoked(LeaseRef { id: *id, born: *born });
                     }
                 }
+                Ok(Effect::Checkpointed(checkpoints)) => {
+                    for &Checkpoint { id, born, remaining } in checkpoints {
+                        let checkpoint = lease::Checkpoint { lease: LeaseRef { id, born }, remaining };
+                        process.lessor_state.lessor.on_checkpoint_applied(&checkpoint);
+                        self.stats.lease_checkpoints += 1;
+                    }
+                }
                 _ => {}
             }
         }
@@ -245,48 +281,50 @@ impl World {
         else {
             return;
         };
+        process.lessor_state.status = if taken { ProposalStatus::Applied } else { ProposalStatus::Rejected };
         if !taken {
-            process.lessor_state.lessor.requeue(&endings);
             self.checks.leases.record_rejection(term, &endings);
         }
     }
 
-    /// A member's lessor checks its clock.
-    pub(crate) fn tick_lessor(&mut self, node: usize) {
-        let (planted, now_ms, now) = (self.planted, self.lease_clock_ms(node), self.now);
+    /// Steps a member's expirer if that is due, and proposes its command.
+    pub(crate) fn step_expirer(&mut self, node: usize) {
+        let ahead_ms = if self.planted == Some(PlantedBug::EndLeaseByWrongClock) { 700 } else { 0 };
+        let now = Duration::from_millis(self.lease_clock_ms(node) + ahead_ms);
         let Some(process) = &mut self.members[node].process else { return };
-        let raft_state = process.replica.raft_state();
-        let lessor_state = &mut process.lessor_state;
-        let led_term = confirmed_leader_term(lessor_state, &raft_state, process.machine.position().index);
-        let leads = match planted {
+        let (state, raft_state) = (&mut process.lessor_state, process.replica.raft_state());
+        if now < state.deadline {
+            return;
+        }
+        state.queries.retain(|ticket, _| self.leasing.renewals.contains_key(ticket));
+        if state.in_flight.take_if(|(_, term, _)| *term != raft_state.term).is_some() {
+            state.status = ProposalStatus::Unknown;
+        }
+        let mut seen = ExpiryObservation::default();
+        let confirmed_term = raft_state.confirmed.then_some(raft_state.term);
+        seen.confirmed_term = match self.planted {
             // It never restarts its counting, so it ignores renewals at other leaders.
             Some(PlantedBug::LeaseTimeKept) => Some(Term(0)),
             // After it has led once, it continues as if it were still the leader.
-            Some(PlantedBug::EndLeaseWithoutLead) => led_term.or(lessor_state.lessor.term()),
-            _ => led_term,
+            Some(PlantedBug::EndLeaseWithoutLead) => confirmed_term.or(state.lessor.term()),
+            _ => confirmed_term,
         };
-        let leases = process.machine.leases();
-        lessor_state.lessor.tick(now_ms, leads, false, || leases.list());
-        let skips_check = planted == Some(PlantedBug::EndLeaseWithoutLead);
-        if lessor_state.in_flight.as_ref().is_some_and(|(_, term, _)| *term != raft_state.term) {
-            lessor_state.in_flight = None;
-        }
-        if leads.is_none() || (led_term.is_none() && !skips_check) || lessor_state.in_flight.is_some() {
-            return;
-        }
-        let ahead_ms = if planted == Some(PlantedBug::EndLeaseByWrongClock) { 700 } else { 0 };
-        let endings = lessor_state.lessor.take_expired(now_ms + ahead_ms, BATCH_LIMIT, |_| 1);
-        if endings.is_empty() {
-            return;
-        }
-        self.checks.leases.record_proposal(node, &raft_state, &endings, now);
-        let ticket = self.leasing.new_ticket();
-        self.trace.log(now, || format!("{node}    proposes to end {endings:?}"));
-        let revocations = endings.iter().map(|lease| Revocation { id: lease.id, born: Some(lease.born) });
-        let command = Command::RevokeLeases(revocations.collect());
-        let kind = if skips_check { ProposalKind::Normal } else { ProposalKind::Chore(raft_state.term) };
-        lessor_state.in_flight = Some((ticket, raft_state.term, endings));
-        process.replica.propose(&mut vec![Proposal { data: command.encode(), ticket, kind }]);
+        (seen.last, seen.committed) = (process.replica.status().last, raft_state.commit);
+        (seen.applied, seen.proposal) = (process.machine.position().index, state.status);
+        let due;
+        (due, state.deadline) = state.expirer.step(now, &seen, &mut state.lessor, process.machine.leases());
+        let Some(due) = due else { return };
+        let kind = match self.planted {
+            Some(PlantedBug::EndLeaseWithoutLead) => ProposalKind::Normal,
+            Some(PlantedBug::LeaseTimeKept) => ProposalKind::Chore(raft_state.term),
+            _ => ProposalKind::Chore(due.term),
+        };
+        self.checks.leases.record_proposal(node, &raft_state, &due.expired, self.now);
+        self.trace.log(self.now, || format!("{node}    proposes {due:?}"));
+        let (ticket, data) = (self.leasing.new_ticket(), to_log_command(&due).encode());
+        (state.in_flight, state.status) =
+            (Some((ticket, raft_state.term, due.expired)), ProposalStatus::Pending);
+        process.replica.propose(&mut vec![Proposal { data, ticket, kind }]);
     }
 
     /// A member's monotonic clock for leases.
@@ -295,20 +333,16 @@ impl World {
     }
 }
 
-/// The term in which the member may end leases, determined as in the real program's thread.
-fn confirmed_leader_term(
-    lessor_state: &mut LessorState,
-    raft_state: &consensus::RaftState,
-    applied: Index,
-) -> Option<Term> {
-    if !raft_state.confirmed {
-        lessor_state.candidate = None;
-        return None;
+fn to_log_command(due: &ExpiryCommand) -> Command {
+    if due.expired.is_empty() {
+        let convert = |&lease::Checkpoint { lease: LeaseRef { id, born }, remaining }| Checkpoint {
+            id,
+            born,
+            remaining,
+        };
+        return Command::CheckpointLeases(due.checkpoints.iter().map(convert).collect());
     }
-    let committed = match lessor_state.candidate {
-        Some((term, committed)) if term == raft_state.term => committed,
-        _ => raft_state.commit,
-    };
-    lessor_state.candidate = Some((raft_state.term, committed));
-    (applied >= committed).then_some(raft_state.term)
+    Command::RevokeLeases(
+        due.expired.iter().map(|lease| Revocation { id: lease.id, born: Some(lease.born) }).collect(),
+    )
 }

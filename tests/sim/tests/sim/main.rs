@@ -75,6 +75,7 @@ fn no_seed_breaks_an_invariant() {
     );
     let Some((first, violation)) = summary.failures.first() else {
         assert!(summary.counts.flushed_spills > 0, "no database was flushed in the middle of an entry");
+        assert!(summary.counts.lease_checkpoints > 0, "no lease has got a checkpoint");
         return;
     };
     for (seed, violation) in &summary.failures {

@@ -292,7 +292,7 @@ impl Member {
             released: wal.first_index().saturating_sub(1),
             wal,
             watches: SimWatchHub::new(machine.mvcc()),
-            lessor_state: LessorState::new(),
+            lessor_state: LessorState::new(seed),
             machine,
             db,
             replica,

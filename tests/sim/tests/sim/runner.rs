@@ -122,6 +122,7 @@ impl RunStats {
         self.terms += other.terms;
         self.expired += other.expired;
         self.leases_ended += other.leases_ended;
+        self.lease_checkpoints += other.lease_checkpoints;
         self.renewed += other.renewed;
         self.reads += other.reads;
         self.watch_replies += other.watch_replies;

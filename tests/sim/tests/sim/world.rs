@@ -123,6 +123,8 @@ pub(crate) struct RunStats {
     pub(crate) terms: u64,
     /// Leases that ended.
     pub(crate) leases_ended: u64,
+    /// Checkpoints of leases that members have applied.
+    pub(crate) lease_checkpoints: u64,
     /// Renewals that were acknowledged.
     pub(crate) renewed: u64,
     /// v2 nodes that expired.
@@ -311,7 +313,7 @@ impl World {
             self.make_snapshot(node)?;
             self.expire_v2_nodes(node);
         }
-        self.tick_lessor(node);
+        self.step_expirer(node);
         if self.members[node].leaving {
             self.stop_member_if_removed(node);
         }
