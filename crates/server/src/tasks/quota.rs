@@ -12,7 +12,7 @@ use command::Command;
 use consensus::ProposalKind;
 use mvcc::PrefixSample;
 use quota::{QuotaMonitor, Threshold};
-use stdx::error_chain;
+use stdx::{ProposalStatus, ProposalTracker, error_chain};
 use types::{Alarm, AlarmKind, MemberId};
 
 use crate::node::Node;
@@ -23,8 +23,6 @@ use crate::tasks::disk_monitor::DiskMonitor;
 
 /// How often the size is checked.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// An alarm is proposed again if it is not raised after this time.
-const PROPOSE_RETRY_INTERVAL: Duration = Duration::from_secs(2);
 /// How many rows are sampled to find out what uses the space.
 const SAMPLE_ROWS: usize = 50_000;
 /// The smallest share of a prefix, in percent, that is worth mentioning.
@@ -52,7 +50,7 @@ pub(crate) struct SpaceMonitor {
     // The quota was reached, and the alarm has to be raised.
     alarm_wanted: bool,
     was_raised: bool,
-    proposed: Option<Instant>,
+    proposal: ProposalTracker,
 }
 
 impl SpaceMonitor {
@@ -66,7 +64,7 @@ impl SpaceMonitor {
             next: Instant::now(),
             alarm_wanted: false,
             was_raised: false,
-            proposed: None,
+            proposal: ProposalTracker::default(),
         }
     }
 
@@ -105,7 +103,9 @@ impl SpaceMonitor {
         if is_raised || verdict.has_room {
             self.alarm_wanted = false;
         }
-        let is_free = self.proposed.is_none_or(|since| since.elapsed() > PROPOSE_RETRY_INTERVAL);
+        // The list of alarms shows the outcome. Waiting for the timeout in any case keeps the alarm from flapping.
+        self.proposal.finish(node.shared.uptime(), ProposalStatus::Pending);
+        let is_free = self.proposal.is_idle();
         if self.alarm_wanted && is_free && !is_learner {
             self.propose_command(node, &raise_alarm_command(alarm));
         } else if is_raised && verdict.has_room && self.options.auto_disarm && is_free {
@@ -121,7 +121,7 @@ impl SpaceMonitor {
     }
 
     fn propose_command(&mut self, node: &Node, command: &Command) {
-        self.proposed = Some(Instant::now());
+        self.proposal.start(node.shared.uptime(), ());
         node.propose_background(command, ProposalKind::Normal, WriteTicket::without_reply());
     }
 }

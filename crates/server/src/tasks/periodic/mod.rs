@@ -1,0 +1,232 @@
+//! Work that depends on the time. On the leader: removing expired v2 nodes, raising the cluster's level, comparing the
+//! members regularly, and compacting old history. On every member: publishing its name and URLs, comparing its data after the start,
+//! recording events, and stopping after it was removed.
+//!
+//! Each job is a function from the time and an observation to a command and a deadline. This file observes, and proposes.
+
+mod checks;
+mod compaction;
+mod membership;
+#[cfg(test)]
+mod tests;
+mod v2_expiry;
+
+use std::sync::Arc;
+use std::time::{Duration, Instant};
+
+use command::{Command, CommandError};
+use consensus::{Mailbox, ProposalKind};
+use quota::Retention;
+use stdx::{Clock, ProposalStatus};
+use types::v2::{Timestamp, Write};
+use types::{MemberId, MemberRecord};
+
+use self::checks::{Check, CheckObservation, CheckSchedule};
+use self::compaction::AutoCompaction;
+use self::membership::{Membership, MembershipAction, OwnRecord};
+use self::v2_expiry::{COUNTED_NODES_MAX, EXPIRY_ENTRIES_MAX, ExpiringNodes, V2Expirer};
+use crate::node::Node;
+use crate::raft::background_job::BackgroundJob;
+use crate::state::events::Observation;
+use crate::state::status::StopCause;
+use crate::state::stop_signal::StopSignal;
+use crate::state::ticket::OutcomeReceiver;
+use crate::tasks::corrupt_check::HASH_LEVEL;
+
+/// The interval between two rounds, unless a v2 node expires earlier. etcd checks v2 nodes twice a second.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The interval until this member is published, so that a start waits no longer than that.
+const FAST_POLL_INTERVAL: Duration = Duration::from_millis(10);
+
+/// The configuration of the periodic tasks.
+pub(crate) struct PeriodicConfig {
+    pub(crate) clock: Arc<dyn Clock>,
+    /// What is published about this member.
+    pub(crate) this_member: MemberRecord,
+    pub(crate) background_jobs: Arc<Mailbox<BackgroundJob>>,
+    /// How often the leader compares the members' fingerprints.
+    pub(crate) compare_every: Duration,
+    /// How often it has them compare their content.
+    pub(crate) hash_every: Duration,
+    /// See [`crate::StartOptions::founders`].
+    pub(crate) founders: Option<Vec<String>>,
+    /// How much history is kept.
+    pub(crate) retention: Retention,
+}
+
+/// Runs until the member stops.
+pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &StopSignal) {
+    let started = config.clock.now();
+    let mut tasks = PeriodicTasks {
+        node,
+        config,
+        membership: Default::default(),
+        v2_expiry: Default::default(),
+        compaction: (
+            AutoCompaction::new(config.retention, node.state.load().mvcc.revision()),
+            OutcomeReceiver::default(),
+        ),
+        checks: CheckSchedule::new(config.compare_every, config.hash_every),
+        has_short_list: false,
+    };
+    let mut next = Instant::now();
+    while stop.sleep_until(next) {
+        let (now, record) = (config.clock.now().saturating_duration_since(started), tasks.own_record());
+        let mut deadline =
+            tasks.publish_or_stop(now, record).min(tasks.expire_v2_nodes(now)).min(tasks.auto_compact(now));
+        tasks.record_events();
+        if record == OwnRecord::Published {
+            tasks.check_founders();
+            deadline = deadline.min(tasks.start_checks(now));
+        }
+        debug_assert!(deadline > now, "no job is due again at once");
+        next = Instant::now() + deadline.saturating_sub(now).min(POLL_INTERVAL);
+    }
+}
+
+/// The jobs, with the receivers for their outcomes. A method that steps a job returns its deadline.
+struct PeriodicTasks<'a> {
+    node: &'a Node,
+    config: &'a PeriodicConfig,
+    membership: (Membership, OutcomeReceiver),
+    v2_expiry: (V2Expirer, [OutcomeReceiver; EXPIRY_ENTRIES_MAX]),
+    compaction: (AutoCompaction, OutcomeReceiver),
+    checks: CheckSchedule,
+    has_short_list: bool,
+}
+
+impl PeriodicTasks<'_> {
+    fn own_record(&self) -> OwnRecord {
+        let (replicated, own) = (self.node.state.load(), &self.config.this_member);
+        let is_published = |known: &MemberRecord| {
+            known.name == own.name
+                && known.client_urls == own.client_urls
+                && !apply::EtcdConversionRecord::is_member_unpublished(&replicated.store, own.id)
+        };
+        match replicated.members.get(own.id) {
+            _ if self.node.shared.is_removed() => OwnRecord::Removed,
+            Some(known) if is_published(&known) => OwnRecord::Published,
+            Some(_) => OwnRecord::Outdated,
+            None => OwnRecord::Missing,
+        }
+    }
+
+    fn publish_or_stop(&mut self, now: Duration, record: OwnRecord) -> Duration {
+        let (node, (job, outcome)) = (self.node, &mut self.membership);
+        let (action, deadline) = job.step(now, record, node.shared.leader() != MemberId(0), outcome.poll().0);
+        match action {
+            Some(MembershipAction::Publish) => {
+                let command = Command::SetMember(self.config.this_member.clone());
+                node.propose_background(&command, ProposalKind::Normal, outcome.new_ticket());
+            }
+            Some(MembershipAction::Stop) => {
+                node.shared.stop(StopCause::Fenced(bootstrap::decision::Verdict::Removed));
+            }
+            None => {}
+        }
+        deadline
+    }
+
+    fn check_founders(&mut self) {
+        let Some(founders) = &self.config.founders else { return };
+        let members = self.node.state.load().members.list();
+        // A member that has not started has no name yet.
+        let is_short =
+            members.iter().any(|member| !member.name.is_empty() && !founders.contains(&member.name));
+        if !std::mem::replace(&mut self.has_short_list, is_short) && is_short {
+            tracing::warn!(
+                "--initial-cluster does not list all members, so the listed ones could bootstrap a second cluster if they lost their \
+                 data; list them all, or set --initial-cluster-state=existing"
+            );
+        }
+    }
+
+    fn start_checks(&mut self, now: Duration) -> Duration {
+        let (node, config, replicated) = (self.node, self.config, self.node.state.load());
+        let level = replicated.level();
+        let seen = CheckObservation {
+            has_leader: node.shared.leader() != MemberId(0),
+            is_leader: node.shared.is_confirmed_leader(),
+            is_busy: !config.background_jobs.is_empty(),
+            may_raise_level: level < node.announced_level
+                && node.transport.peers().iter().all(|peer| peer.connected_since.is_some()),
+            is_hash_due: level >= HASH_LEVEL
+                && node.content_hashes.is_check_due(config.hash_every, replicated.mvcc.compacted_revision())
+                && replicated.members.list().len() > 1,
+        };
+        let (checks, deadline) = self.checks.step(now, seen);
+        let enqueue = |job| {
+            // The queue is closed only when the member stops.
+            let _ = config.background_jobs.put(job);
+        };
+        for check in checks {
+            match check {
+                Check::Level => enqueue(BackgroundJob::NegotiateLevel),
+                Check::ContentHash => node.propose_encoded_entry(command::encode_hash_check()),
+                Check::OwnFingerprint => enqueue(BackgroundJob::CompareSelf),
+                Check::AllFingerprints => enqueue(BackgroundJob::CompareAll),
+            }
+        }
+        deadline
+    }
+
+    fn expire_v2_nodes(&mut self, now: Duration) -> Duration {
+        let (node, (job, outcomes)) = (self.node, &mut self.v2_expiry);
+        let Some(term) = node.shared.confirmed_term() else {
+            *job = V2Expirer::default();
+            return Duration::MAX;
+        };
+        // Before the count, or the nodes of an entry that is applied in between would get another one.
+        let statuses = outcomes.each_mut().map(|outcome| outcome.poll().0);
+        let (wall, replicated) = (Timestamp(self.config.clock.wall_ns()), node.state.load());
+        let expired = replicated.v2.count_expired(wall, COUNTED_NODES_MAX);
+        let time_until =
+            |at: Timestamp| Duration::from_nanos(at.0.saturating_sub(wall.0).try_into().unwrap_or(0));
+        let nodes = ExpiringNodes {
+            expired,
+            longest_path_bytes: replicated.v2.longest_expired_path(wall, expired),
+            next_expiry_in: replicated.v2.next_expiry().map(time_until),
+        };
+        let (entries, deadline) = job.step(now, nodes, statuses);
+        for (nodes_max, outcome) in entries.into_iter().zip(outcomes) {
+            let Some(nodes_max) = nodes_max else { continue };
+            let write = Write::Expire { now: wall, nodes_max: nodes_max as u64 };
+            let ticket = outcome.new_ticket().with_audit_record(node.own_audit_record("KeyExpiry", "v2"));
+            // Dropped if this member is no longer the leader when it reaches the log: the next leader does the same.
+            node.propose_background(&Command::V2 { write, now: wall }, ProposalKind::Chore(term), ticket);
+        }
+        deadline
+    }
+
+    fn auto_compact(&mut self, now: Duration) -> Duration {
+        let (node, (job, outcome)) = (self.node, &mut self.compaction);
+        let status = match outcome.poll() {
+            (status, None | Some(Ok(_) | Err(CommandError::Compacted))) => status,
+            _ => ProposalStatus::Rejected,
+        };
+        let term = node.shared.confirmed_term();
+        let (target, deadline) = job.step(now, node.state.load().mvcc.revision(), term.is_some(), status);
+        if let Some((target, term)) = target.zip(term) {
+            node.propose_background(
+                &Command::Compact(target.to_wire()),
+                ProposalKind::Chore(term),
+                outcome.new_ticket(),
+            );
+        }
+        deadline
+    }
+
+    fn record_events(&self) {
+        let (node, replicated) = (self.node, self.node.state.load());
+        let peers = node.transport.peers().into_iter();
+        let now = Observation {
+            leader: node.shared.leader(),
+            term: node.shared.term(),
+            members: replicated.members.list(),
+            peers: peers.map(|peer| (peer.id, (peer.connected_since.is_some(), peer.losses))).collect(),
+            alarms: replicated.alarms.list(),
+            compacted: replicated.mvcc.compacted_revision(),
+        };
+        node.events.lock().observe(self.config.clock.wall_ns(), now);
+    }
+}
