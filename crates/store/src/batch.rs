@@ -2,7 +2,7 @@
 
 use rocksdb::WriteBatch;
 
-use crate::flush::DeletedKeyLengths;
+use crate::flush_size::DeletedKeyLengths;
 use crate::quota::WrittenRowBytes;
 use crate::{Family, Store};
 

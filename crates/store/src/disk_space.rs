@@ -10,7 +10,7 @@ use std::sync::{MutexGuard, PoisonError};
 use crate::compaction::OUTPUT_BYTES_MAX;
 use crate::options::PAUSED_MEMTABLES_BYTES;
 use crate::usage::SST_FILES_SIZE;
-use crate::{Family, Store, StoreError};
+use crate::{Family, Store};
 
 /// The free space is measured again when this much was written.
 const CHECK_INTERVAL_BYTES: u64 = 1 << 20;
@@ -58,24 +58,6 @@ impl Store {
         self.check_compactions(&state);
     }
 
-    /// Like [`Self::flush`], unless that may leave less than `kept_bytes` free. Returns whether it has flushed. If space is
-    /// short, this reads the memtables, and writes wait for it.
-    pub fn flush_if_fits(&self, kept_bytes: u64) -> Result<bool, StoreError> {
-        self.repeat_until_flushed(|| self.flush_once_if_fits(kept_bytes))
-    }
-
-    fn flush_once_if_fits(&self, kept_bytes: u64) -> Result<bool, StoreError> {
-        let mut state = self.lock_writes();
-        self.check_compactions(&state);
-        let room = self.flush_room(&mut state).saturating_sub(kept_bytes);
-        if self.unflushed_bytes() + Self::FLUSH_MARGIN_BYTES <= room {
-            drop(state);
-        } else if self.flush_bytes_max()? >= room {
-            return Ok(false);
-        }
-        self.flush_families(true).map(|()| true)
-    }
-
     /// The free bytes and the size of the disk. Both are unlimited if they are unknown, or if the store was not
     /// [opened to respect them](Self::open_within_free_space).
     pub fn disk_space(&self) -> (u64, u64) {
@@ -107,7 +89,7 @@ impl Store {
         self.budget.buffers.set_buffer_size(if fits { limit } else { PAUSED_MEMTABLES_BYTES });
     }
 
-    fn check_compactions(&self, state: &SpaceState) {
+    pub(crate) fn check_compactions(&self, state: &SpaceState) {
         let room = self.disk_space().0.saturating_sub(self.unflushed_bytes() + Self::FLUSH_MARGIN_BYTES);
         // Without the caller's limit, they stay as they were opened, until the space gets short.
         if state.compaction_bytes_max.is_some() || room < OUTPUT_BYTES_MAX {
@@ -116,7 +98,7 @@ impl Store {
     }
 
     /// The free space, less what a running compaction may still write.
-    fn flush_room(&self, state: &mut SpaceState) -> u64 {
+    pub(crate) fn flush_room(&self, state: &mut SpaceState) -> u64 {
         let sizes = Family::ALL.map(|family| self.int_property(family, SST_FILES_SIZE));
         let (files, free) = (sizes.iter().sum::<u64>(), self.disk_space().0);
         let output = sizes.into_iter().max().unwrap_or(0).min(OUTPUT_BYTES_MAX);

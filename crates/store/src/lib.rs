@@ -16,6 +16,7 @@ mod deprecated;
 mod disk_space;
 mod family;
 mod flush;
+mod flush_size;
 mod ingest;
 mod options;
 mod quota;
@@ -29,7 +30,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 
-use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, FlushOptions, ReadOptions, ReadTier, WriteOptions};
+use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, ReadOptions, ReadTier, WriteOptions};
 
 pub use batch::Batch;
 pub use cached_reads::without_disk_reads;
@@ -89,6 +90,10 @@ pub struct Store {
     compactions_paused: [AtomicBool; Family::ALL.len()],
     extra_memtable_bytes: AtomicUsize,
     respects_free_space: bool,
+    // The memory of the memtables when a write last found no stall.
+    unstalled_memtable_bytes: AtomicUsize,
+    is_flush_postponed: AtomicBool,
+    is_canceled: AtomicBool,
     space: Mutex<disk_space::SpaceState>,
     // Must live as long as the database, which uses it.
     budget: options::MemoryBudget,
@@ -139,9 +144,7 @@ impl Store {
         let descriptor = |family: &Family| {
             options.cf_options(*family, &budget).map(|mut family_options| {
                 family_options.set_disable_auto_compactions(pauses_compactions);
-                if !respects_free_space {
-                    write_stall::disable_compaction_stalls(&mut family_options);
-                }
+                write_stall::configure(&mut family_options, respects_free_space);
                 ColumnFamilyDescriptor::new(family.name(), family_options)
             })
         };
@@ -170,6 +173,9 @@ impl Store {
             compactions_paused: Default::default(),
             extra_memtable_bytes: AtomicUsize::new(0),
             respects_free_space: false,
+            unstalled_memtable_bytes: AtomicUsize::new(0),
+            is_flush_postponed: AtomicBool::new(false),
+            is_canceled: AtomicBool::new(false),
             space: Mutex::default(),
             budget,
         }
@@ -200,9 +206,7 @@ impl Store {
     /// If the store is the result of [`Store::read_only_view`].
     pub fn write(&self, batch: Batch<'_>) -> Result<(), StoreError> {
         assert!(self.frozen.is_none(), "a frozen store is read-only");
-        if !self.respects_free_space {
-            self.wait_for_background_work()?;
-        }
+        self.wait_until_writable()?;
         let _writing = self.check_space();
         batch.deleted.merge_into_maxima(&self.deleted_key_bytes_max);
         self.written.fetch_add(batch.size_bytes() as u64, Ordering::Relaxed);
@@ -248,58 +252,6 @@ impl Store {
         Ok(dividers)
     }
 
-    /// Writes all data in memory to files, at the same point for all families, and waits until that is done.
-    pub fn flush(&self) -> Result<(), StoreError> {
-        self.repeat_until_flushed(|| self.flush_families(true).map(|()| true)).map(drop)
-    }
-
-    /// Calls `flush` until all rows that were written before are in files. Returns `false` as soon as `flush` does.
-    ///
-    /// One call is not always enough, because RocksDB can take the end of an earlier flush for the end of the one that it waits
-    /// for: `AtomicFlushMemTables` pairs the families with memtable ids in the order of a hash map.
-    fn repeat_until_flushed(&self, flush: impl Fn() -> Result<bool, StoreError>) -> Result<bool, StoreError> {
-        let waiting = || self.immutable_memtables().into_iter().sum::<u64>();
-        // Each round writes at least the oldest memtable. Those that other threads add meanwhile do not count.
-        for _ in 0..=waiting() {
-            if !flush()? {
-                return Ok(false);
-            }
-            if waiting() == 0 {
-                break;
-            }
-        }
-        Ok(true)
-    }
-
-    /// For each family, how many memtables wait for a flush that has been started.
-    fn immutable_memtables(&self) -> [u64; Family::ALL.len()] {
-        Family::ALL.map(|family| self.int_property(family, "rocksdb.num-immutable-mem-table"))
-    }
-
-    /// Starts writing all data in memory to files in the background. Does not guarantee durability when it returns.
-    /// Does nothing while flushes are paused.
-    pub fn start_background_flush(&self) -> Result<(), StoreError> {
-        drop(self.check_space());
-        if self.are_flushes_paused() { Ok(()) } else { self.flush_families(false) }
-    }
-
-    fn flush_families(&self, wait: bool) -> Result<(), StoreError> {
-        let mut flush = FlushOptions::default();
-        flush.set_wait(wait);
-        let handles: Vec<&ColumnFamily> = Family::ALL.iter().map(|family| self.cf_handle(*family)).collect();
-        self.db.flush_cfs_opt(&handles, &flush).map_err(StoreError::Write)
-    }
-
-    /// Creates a copy of the database in `path`, which must not exist yet. Uses hard links where possible.
-    pub fn checkpoint(&self, path: &Path) -> Result<(), StoreError> {
-        // The checkpoint flushes only once, which is enough unless an earlier flush runs.
-        if self.immutable_memtables().iter().any(|count| *count > 0) {
-            self.flush()?;
-        }
-        let checkpoint = rocksdb::checkpoint::Checkpoint::new(&self.db).map_err(StoreError::Write)?;
-        checkpoint.create_checkpoint(path).map_err(StoreError::Write)
-    }
-
     /// Bytes of all batches written since the store was opened: an upper bound for how much the database has grown.
     pub fn written_bytes(&self) -> u64 {
         self.written.load(Ordering::Relaxed)
@@ -313,6 +265,7 @@ impl Store {
 
     /// Ends a running [`Store::compact`] early. This loses no data, but nothing can be flushed afterwards.
     pub fn cancel_background_work(&self) {
+        self.is_canceled.store(true, Ordering::Relaxed);
         self.db.cancel_all_background_work(false);
     }
 

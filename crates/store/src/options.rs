@@ -22,8 +22,6 @@ const MEMTABLES_DIVISOR: usize = 4;
 const MEMTABLES_BYTES_MAX: usize = 64 << 20;
 /// The limit of the memtables while the disk has no space for them. It is the most that RocksDB accepts.
 pub(crate) const PAUSED_MEMTABLES_BYTES: usize = 64 << 30;
-/// Writes stop while this many memtables of a family wait for their flush.
-pub(crate) const MEMTABLES_MAX: u8 = 3;
 /// Memtables grow in steps of an eighth of their limit, but of at most this many bytes.
 const ARENA_BLOCK_BYTES_MAX: usize = 1 << 20;
 
@@ -102,7 +100,7 @@ impl crate::Store {
             return;
         }
         for family in Family::ALL {
-            let settings = self.current_options().sized_settings(family);
+            let settings = self.current_options().sized_settings();
             let settings = settings.each_ref().map(|(name, value)| (*name, value.as_str()));
             // They take effect also if RocksDB cannot record them, as on a full disk.
             drop(self.db.set_options_cf(self.cf_handle(family), &settings));
@@ -168,20 +166,23 @@ impl Options {
         (self.memory_bytes / 8 * 3).min(VALUE_CACHE_BYTES_MAX)
     }
 
-    /// The options of a family that depend on the memory, and can change while it is open.
-    fn sized_settings(&self, family: Family) -> [(&'static str, String); 4] {
+    /// The writes of a member wait while a family has this many files on level 0.
+    pub(crate) fn level_0_files_max(&self, family: Family) -> u64 {
         // From 20 files on, writes are slowed down. One merge in a large database can take a minute, in which even
-        // slowed writes reach the default of 36 files, where they stop completely. But a merge or a scan can need
-        // a mebibyte for each file, if keys or values are large.
-        let files_max = match family {
-            Family::Keys if self.is_small() => (self.memory_bytes >> 20).max(24),
+        // slowed writes reach RocksDB's default of 36 files. But a merge or a scan can need a mebibyte for each file,
+        // if keys or values are large.
+        match family {
+            Family::Keys if self.is_small() => (self.memory_bytes as u64 >> 20).max(24),
             Family::Keys => 128,
             _ => 36,
-        };
+        }
+    }
+
+    /// The options of a family that depend on the memory, and can change while it is open.
+    fn sized_settings(&self) -> [(&'static str, String); 3] {
         let file_bytes = if self.is_small() { self.memtables_bytes() } else { FILE_BYTES };
         [
             ("arena_block_size", (self.memtables_bytes() / 8).min(ARENA_BLOCK_BYTES_MAX).to_string()),
-            ("level0_stop_writes_trigger", files_max.to_string()),
             ("target_file_size_base", file_bytes.to_string()),
             // A compaction holds the index of its file in memory. This counts it, uncompressed, towards the size of the file.
             ("target_file_size_is_upper_bound", true.to_string()),
@@ -237,7 +238,7 @@ impl Options {
     ) -> Result<RocksOptions, rocksdb::Error> {
         // The blocks of replaced files leave the cache, so that it follows the size of the data. RocksDB suggests this value.
         let mut options = RocksOptions::default().get_options_from_string("uncache_aggressiveness=300")?;
-        for (name, value) in self.sized_settings(family) {
+        for (name, value) in self.sized_settings() {
             options = options.get_options_from_string(format!("{name}={value}"))?;
         }
         if let Some(prefix) = insert_hint_prefix_len(family) {
@@ -276,7 +277,6 @@ impl Options {
         );
         // Flushes are started by the common limit of all families, which can be changed without writing a file.
         options.set_write_buffer_size(PAUSED_MEMTABLES_BYTES);
-        options.set_max_write_buffer_number(MEMTABLES_MAX.into());
         if family == Family::Keys {
             // Each merge of the newest files rewrites most of the next level. Reads skip these files by their filters.
             options.set_level_zero_file_num_compaction_trigger(8);

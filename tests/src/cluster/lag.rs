@@ -67,8 +67,15 @@ ssize_t pread64(int file, void *bytes, size_t length, off64_t offset) {
     return fails("TESTS_FAILED_READS", file) ? -1 : syscall(SYS_pread64, file, bytes, length, offset);
 }
 
+// The sync of a file that matches TESTS_HELD_SYNCS waits while the file `held` exists, and then fails if `full` does.
+static int hold_sync(int file) {
+    if (!fails("TESTS_HELD_SYNCS", file)) return 0;
+    while (!access("held", F_OK)) lag("held", 10);
+    return !access("full", F_OK) && (errno = ENOSPC);
+}
+
 int fsync(int file) { lag("SyncLag", variable("TESTS_SYNC_LAG_MS")); return fails("TESTS_FAILED_SYNCS", file) ? -1 : (int) syscall(SYS_fsync, file); }
-int fdatasync(int file) { lag("SyncLag", variable("TESTS_SYNC_LAG_MS")); return fails("TESTS_FAILED_SYNCS", file) ? -1 : (int) syscall(SYS_fdatasync, file); }
+int fdatasync(int file) { if (hold_sync(file)) return -1; lag("SyncLag", variable("TESTS_SYNC_LAG_MS")); return fails("TESTS_FAILED_SYNCS", file) ? -1 : (int) syscall(SYS_fdatasync, file); }
 
 ssize_t pread(int file, void *bytes, size_t length, off_t offset) {
     lag("ReadLag", 0);

@@ -145,6 +145,7 @@ impl GarbageCollector<'_> {
     ) -> Result<(), GcError> {
         // Whether a flush fits depends on it.
         self.components.space_monitor.check_if_due(self.node, replicated);
+        replicated.store.start_postponed_flush()?;
         let state = FlushState {
             applied,
             replay_bytes: applied_bytes - self.flushed_bytes,

@@ -10,6 +10,7 @@ mod disk_errors;
 mod fixtures;
 mod rehearsal;
 mod replay;
+mod write_stall;
 
 use std::collections::BTreeMap;
 use std::fs;
