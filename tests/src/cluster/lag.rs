@@ -67,10 +67,10 @@ ssize_t pread64(int file, void *bytes, size_t length, off64_t offset) {
     return fails("TESTS_FAILED_READS", file) ? -1 : syscall(SYS_pread64, file, bytes, length, offset);
 }
 
-// The sync of a file that matches TESTS_HELD_SYNCS waits while the file `held` exists, and then fails if `full` does.
+// The sync of a file that matches TESTS_HELD_SYNCS waits while the file `held` exists. Any sync then fails if `full` does.
 static int hold_sync(int file) {
-    if (!fails("TESTS_HELD_SYNCS", file)) return 0;
-    while (!access("held", F_OK)) lag("held", 10);
+    if (!getenv("TESTS_HELD_SYNCS")) return 0;
+    while (fails("TESTS_HELD_SYNCS", file) && !access("held", F_OK)) lag("held", 10);
     return !access("full", F_OK) && (errno = ENOSPC);
 }
 

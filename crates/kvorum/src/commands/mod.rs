@@ -3,6 +3,7 @@
 //! INVARIANT: a process that gets a signal stops gracefully, and then terminates by that signal.
 
 pub mod config;
+mod exit_deadline;
 pub mod health;
 mod process;
 mod proxy;
@@ -27,6 +28,7 @@ use tracing::{error, info, warn};
 pub use process::Invocation;
 
 use crate::commands::config::CommandOutput;
+use crate::commands::exit_deadline::ExitDeadline;
 use crate::commands::process::{
     CLIENT_NAMES, exit_by_signal, log_fatal, log_to_stderr, print_stdout, wait_for_signal,
     write_ignoring_errors,
@@ -266,6 +268,7 @@ async fn serve_member(
         signal = wait_for_signal(&mut signals) => return Ok(Some(signal)),
     };
     let member = running.member().clone();
+    let exit_deadline = ExitDeadline::after_failure_of(member.clone());
     if !has_summary {
         log_urls(config, &member);
     }
@@ -292,6 +295,7 @@ async fn serve_member(
     if ended.is_err()
         && let Some(reason) = member.keep_last_copy().await
     {
+        exit_deadline.cancel();
         running.serve_clients();
         manager.notify_ready(reason);
         state.send_replace(types::MemberState::Fenced.because(reason, types::NextStep::None));
