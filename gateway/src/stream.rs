@@ -106,6 +106,8 @@ pub(crate) struct ResponseWriter {
     pub(crate) request: Option<Arc<Request>>,
     /// The events that are being written.
     unsent: Option<UnsentEvents>,
+    /// See [`api::WatchStream::backpressure_listener`].
+    pub(crate) on_backpressure: Option<Box<dyn Fn(bool) + Send + Sync>>,
     buffer: BytesMut,
     chunks: VecDeque<Bytes>,
     /// Bytes in `chunks`.
@@ -135,6 +137,7 @@ impl ResponseWriter {
             charge,
             request: Request::current(),
             unsent: None,
+            on_backpressure: None,
             buffer,
             chunks,
             chunks_bytes: 0,
@@ -166,6 +169,10 @@ impl ResponseWriter {
         self.flush_count += 1;
         // Boxed, so that streams which do not wait need no memory for it.
         self.unsent = Some(Box::pin(request.admit_events(bytes, on_disk)).await);
+    }
+
+    fn report_backpressure(&self, is_waiting: bool) {
+        self.on_backpressure.iter().for_each(|listener| listener(is_waiting));
     }
 
     /// Like [`Self::flush`], after the last of the admitted events.
@@ -322,7 +329,11 @@ impl ResponseWriter {
         let (answers, bytes) = mem::take(&mut self.uncounted);
         self.shared.metrics.count_sent_responses(self.shared.metrics.for_rpc(self.rpc), answers, bytes);
         self.request.iter().for_each(|request| request.add_sent_bytes(bytes as usize));
-        self.chunks_bytes = 0;
+        // A stream that lags sends much at once. The others need not pay for reading the clock.
+        let is_timed = mem::take(&mut self.chunks_bytes) >= ZERO_COPY_BYTES_MIN;
+        if is_timed {
+            self.report_backpressure(true);
+        }
         self.flush_count += 1;
         if self.flush_count == 1 {
             audit::with_current(audit::Entry::report_start);
@@ -332,6 +343,9 @@ impl ResponseWriter {
         // The task that polls this call checks that output after each poll, and polls again when it is empty.
         let mut left = false;
         poll_fn(|_| if mem::replace(&mut left, true) { Poll::Ready(()) } else { Poll::Pending }).await;
+        if is_timed {
+            self.report_backpressure(false);
+        }
     }
 }
 

@@ -86,6 +86,11 @@ pub trait WatchStream: Send {
         None
     }
 
+    /// A function to call with `true` when the caller begins to wait for its client to take events, and with `false` afterwards.
+    fn backpressure_listener(&self) -> Option<Box<dyn Fn(bool) + Send + Sync>> {
+        None
+    }
+
     #[doc(hidden)]
     #[deprecated(note = "use `next_buffered`")]
     fn at_hand(&mut self) -> Option<WatchReply> {

@@ -94,6 +94,7 @@ pub struct Hub {
     pub(crate) pinned: Vec<crate::large_revision::PinnedHistory>,
     /// The oldest compaction whose history is retained, and since when.
     pub(crate) oldest_retained: Option<(Revision, Instant)>,
+    pub(crate) history_demand: crate::HistoryDemand,
     /// The revision up to which the synced watches have received everything.
     pub(crate) synced_revision: Revision,
     pub(crate) watchers: Arena<Watcher>,
@@ -123,6 +124,7 @@ impl Hub {
             revision_bytes_max: usize::MAX,
             pinned: Vec::new(),
             oldest_retained: None,
+            history_demand: crate::HistoryDemand::None,
             watchers: Arena::default(),
             synced: WatcherIndex::default(),
             lagging: WatcherIndex::default(),

@@ -43,8 +43,9 @@ pub(crate) struct UnsyncedGroups {
 }
 
 impl UnsyncedGroups {
-    pub(crate) fn oldest_needed_revision(&self) -> Option<Revision> {
-        self.by_next.keys().next().copied()
+    /// The oldest revision that a watch needs whose slot `counts`.
+    pub(crate) fn oldest_needed_revision(&self, counts: impl Fn(&u32) -> bool) -> Option<Revision> {
+        self.by_next.keys().copied().find(|next| self.members_at(*next).iter().any(&counts))
     }
 
     /// The watches that need `next` now.

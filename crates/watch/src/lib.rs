@@ -18,6 +18,7 @@ mod hub;
 mod limits;
 mod outbox;
 
+mod backpressure;
 mod deliver;
 mod lagging;
 mod large_revision;
@@ -36,6 +37,7 @@ mod watcher;
 #[cfg(test)]
 mod tests;
 
+pub use backpressure::Backpressure;
 #[doc(hidden)]
 pub use deprecated::*;
 pub use hub::{Hub, HubCounts, StreamId};
@@ -43,4 +45,4 @@ pub use lagging::{FetchedHistory, HistoryFetch};
 pub use large_revision::StoredEvents;
 pub use limits::Limits;
 pub use outbox::{Body, CloseReason, Outbox, Reply, TakeResult};
-pub use retention::StallTimer;
+pub use retention::{HistoryDemand, StallTimer};

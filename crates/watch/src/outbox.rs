@@ -13,7 +13,7 @@ use parking_lot::Mutex;
 use stdx::LocalWaker;
 use types::{Revision, SharedEvent, WatchId};
 
-use crate::{Limits, StallTimer, StoredEvents};
+use crate::{Backpressure, Limits, StallTimer, StoredEvents};
 
 /// The size of a reply without its events.
 const REPLY_BYTES: usize = size_of::<Reply>();
@@ -124,6 +124,7 @@ struct State {
     stored_revision: Option<Revision>,
     is_reading_history: bool,
     stall_timer: StallTimer,
+    backpressure: Backpressure,
     // Replies with events, and their size.
     events: usize,
     bytes: usize,
@@ -232,6 +233,15 @@ impl Outbox {
         let mut state = self.state.lock();
         state.is_reading_history = is_reading;
         state.stall_timer.reset();
+    }
+
+    /// Tells whether the reader waits for its client to take events.
+    pub fn set_waiting_for_client(&self, is_waiting: bool, now: Instant) {
+        self.state.lock().backpressure.set_waiting(is_waiting, now);
+    }
+
+    pub(crate) fn is_client_slow(&self, now: Instant) -> bool {
+        self.state.lock().backpressure.is_client_slow(now)
     }
 
     pub(crate) fn reset_stall_timer(&self) {

@@ -45,6 +45,7 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
     call.admit().await?;
     let mut watches = call.member.watch(requires_leader)?;
     watches.allow_stored_events();
+    call.responses.on_backpressure = watches.backpressure_listener();
     let message_bytes_max = call.shared.message_bytes_max;
     let shared = Arc::clone(&call.shared);
     let StreamCall { mut requests, mut responses, .. } = call;

@@ -416,7 +416,7 @@ impl Member {
     ) -> Self {
         Self {
             node: driver.node,
-            watch_queue: driver.watch_queue,
+            watch_queue: Arc::clone(&driver.watch_queue),
             cluster: base.cluster,
             id: base.id,
             settings: config.handler_settings(),
@@ -428,7 +428,7 @@ impl Member {
             directory_guard: std::sync::OnceLock::new(),
             exporter: SnapshotExporter::default(),
             lock_calls: LockServiceState::default(),
-            defragmenter: Arc::new(Defragmenter::new(wal_reader)),
+            defragmenter: Arc::new(Defragmenter::new(wal_reader, driver.watch_queue)),
             passwords: Arc::new(Passwords::new(passwords::THREADS_MAX, passwords::QUEUE_MAX)),
             background_jobs: base.background_jobs,
             stop_signal: Arc::default(),
@@ -468,6 +468,7 @@ impl Member {
         let components = GcComponents {
             sweeps: CompactionMetrics { work: self.metrics.work.clone(), clock: Arc::clone(&self.clock) },
             defragmenter: Arc::clone(&self.defragmenter),
+            watch_queue: Arc::clone(&self.watch_queue),
             defrag_seconds: self.metrics.backend_defragment.clone(),
             inventory_writer: KeyIndexCacheWriter::new(
                 self.databases.clone(),

@@ -192,6 +192,7 @@ impl Member {
         if compact.physical
             && let Some(revision) = Revision::from_wire(compact.revision)
         {
+            let _demand = self.watch_queue.history_demands.register_compaction();
             tokio::select! {
                 () = self.node.shared.wait_physical_compaction(revision) => {}
                 _ = self.node.shared.wait_stop_reason() => return Err(ApiError::Stopped),

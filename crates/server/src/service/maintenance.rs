@@ -12,6 +12,7 @@ impl Member {
         if shared.has_failed_or_was_removed() {
             return Err(ApiError::Stopped);
         }
+        let _demand = self.watch_queue.history_demands.register_defragmentation();
         // A run that is under way may have begun before the caller's last compaction.
         drop(self.defragmenter.wait().await);
         let started = self.defragmenter.start(&self.node, self.metrics.backend_defragment.clone());

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
+use std::time::Instant;
 
 use api::{ApiError, Caller, Header, WatchBody, WatchReply, WatchStream};
 use mvcc::ReadError;
@@ -178,6 +179,11 @@ impl WatchStream for MemberWatchStream {
             threads: Arc::clone(&self.watch_queue.stored_reads),
             operations: Some(Arc::clone(&self.operations)),
         }))
+    }
+
+    fn backpressure_listener(&self) -> Option<Box<dyn Fn(bool) + Send + Sync>> {
+        let outbox = Arc::clone(&self.client.outbox);
+        Some(Box::new(move |is_waiting| outbox.set_waiting_for_client(is_waiting, Instant::now())))
     }
 
     // For callers that use the deprecated name.

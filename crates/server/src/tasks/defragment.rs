@@ -18,6 +18,7 @@ use wal::WalReader;
 use crate::node::Node;
 use crate::tasks::disk_monitor::defers_flushes;
 use crate::tasks::quota;
+use crate::watch::dispatcher::WatchDispatcher;
 
 /// The polling interval while compacted history is being removed.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
@@ -39,15 +40,17 @@ pub(crate) struct Defragmenter {
     /// Returns whether it has compacted all files.
     v2_thread: Mutex<Option<JoinHandle<bool>>>,
     wal: WalReader,
+    watch_queue: Arc<WatchDispatcher>,
 }
 
 impl Defragmenter {
-    pub(crate) fn new(wal: WalReader) -> Self {
+    pub(crate) fn new(wal: WalReader, watch_queue: Arc<WatchDispatcher>) -> Self {
         Self {
             result: watch::Sender::new(Some(Ok(()))),
             thread: Mutex::default(),
             v2_thread: Mutex::default(),
             wal,
+            watch_queue,
         }
     }
 
@@ -71,7 +74,7 @@ impl Defragmenter {
         let spawned = Builder::new().name("defragment".to_owned()).spawn(move || {
             join_thread(&this.v2_thread);
             let began = Instant::now();
-            let result = run(&node, &this.wal);
+            let result = run(&node, &this.wal, &this.watch_queue);
             if let Err(reason) = &result {
                 tracing::warn!(reason, "the defragmentation did not finish");
             }
@@ -160,16 +163,11 @@ fn compact_v2(node: &Node, store: &Store) -> Result<bool, StoreError> {
     Ok(is_complete)
 }
 
-fn run(node: &Node, wal: &WalReader) -> Result<(), String> {
+fn run(node: &Node, wal: &WalReader, watch_queue: &WatchDispatcher) -> Result<(), String> {
     let store = Arc::clone(&node.state.load().store);
     let (began, before) = (Instant::now(), store.db_size_bytes());
     tracing::info!({ "current-db-size-bytes" } = before, "defragmenting");
-    // As in etcd, history that was compacted earlier must be gone afterwards.
-    let compacted = node.state.load().mvcc.compacted_revision();
-    while node.shared.physically_compacted_revision() < compacted && !is_over(node) {
-        // Reason to sleep: the pause between two checks of another thread's progress.
-        thread::sleep(POLL_INTERVAL);
-    }
+    wait_for_compacted_history(node, watch_queue);
     node.content_hashes.finish_running_hash();
     if node.write_space.is_disk_low() && store.usage().reclaimable_bytes() >= DEAD_BYTES_MIN {
         wal.remove_spare_segments();
@@ -217,6 +215,24 @@ fn run(node: &Node, wal: &WalReader) -> Result<(), String> {
         took = ?began.elapsed(), "finished defragmenting"
     );
     Ok(())
+}
+
+/// As in etcd, history that was compacted earlier must be gone after a defragmentation.
+fn wait_for_compacted_history(node: &Node, watch_queue: &WatchDispatcher) {
+    let compacted = node.state.load().mvcc.compacted_revision();
+    watch_queue.release_history();
+    if node.state.load().mvcc.history_start() < compacted {
+        tracing::info!(
+            { "compact-revision" } = compacted.0,
+            "the defragmentation waits for watches that still read compacted history"
+        );
+    }
+    while node.shared.physically_compacted_revision() < compacted && !is_over(node) {
+        // Reason to sleep: the pause between two checks of another thread's progress.
+        thread::sleep(POLL_INTERVAL);
+    }
+    // A revision may have been pinned meanwhile.
+    watch_queue.release_history();
 }
 
 /// The free space that the flush has to leave for the first compaction. `None` if no compaction could follow it.

@@ -23,6 +23,7 @@ use crate::tasks::gc_schedule::{FlushState, GcSchedule, is_defragmentation_worth
 use crate::tasks::quota::SpaceMonitor;
 use crate::tasks::v2_compaction::V2CompactionSchedule;
 use crate::tasks::wal_retention::{WalRetention, WalState};
+use crate::watch::dispatcher::WatchDispatcher;
 
 /// The interval between two rounds if there is no history to remove.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -50,6 +51,7 @@ pub(crate) struct CompactionMetrics {
 pub(crate) struct GcComponents {
     pub(crate) sweeps: CompactionMetrics,
     pub(crate) defragmenter: Arc<Defragmenter>,
+    pub(crate) watch_queue: Arc<WatchDispatcher>,
     pub(crate) defrag_seconds: Histogram,
     pub(crate) space_monitor: SpaceMonitor,
     pub(crate) inventory_writer: KeyIndexCacheWriter,
@@ -127,6 +129,7 @@ impl GarbageCollector<'_> {
         let spare_bytes = if is_disk_low { 0 } else { self.node.write_space.maintenance_budget_bytes() };
         let state = WalState { applied, applied_bytes, database_bytes, spare_bytes, is_disk_low };
         self.release_wal(&replicated, state)?;
+        self.report_space_to_watches(&replicated, state);
         self.reclaim_disk_space_if_due(&replicated.store, state);
         self.compact_v2_if_due(&replicated);
         if self.components.inventory_writer.write_if_due(&replicated, &self.node.write_space) {
@@ -183,6 +186,22 @@ impl GarbageCollector<'_> {
             self.node.shared.set_wal_released_index(end);
         }
         Ok(())
+    }
+
+    fn report_space_to_watches(
+        &mut self,
+        ReplicatedState { mvcc, store, .. }: &ReplicatedState,
+        state: WalState,
+    ) {
+        // A revision that is pinned for a watch is such a view.
+        let is_kept = mvcc.history_start() < mvcc.compacted_revision() || store.has_read_only_view();
+        let is_short = self.schedule.is_space_short(
+            state,
+            is_kept,
+            store.db_size_bytes(),
+            self.node.write_space.quota_bytes(),
+        );
+        self.components.watch_queue.history_demands.set_space_short(is_short);
     }
 
     fn reclaim_disk_space_if_due(&mut self, store: &Store, state: WalState) {

@@ -15,6 +15,9 @@ const DEAD_DIVISOR: u64 = 4;
 const DEAD_DIVISOR_NEAR_QUOTA: u64 = 20;
 /// which means from this percentage on.
 const NEAR_QUOTA_PERCENT: u128 = 80;
+/// While watches keep history, the database may grow by one part in this many of its free quota. The writes need the rest until
+/// that history is removed, and its files are rewritten.
+const RETAINED_GROWTH_DIVISOR: u64 = 8;
 
 /// An idle member flushes if this many bytes are only in memory: once the disk is full, there may be no space for that,
 /// and nothing can be freed without a flush.
@@ -47,11 +50,13 @@ pub(super) struct GcSchedule {
     active: (Index, Instant),
     /// The state and the time at the last defragmentation for an almost full disk.
     reclaimed: Option<(WalState, Instant)>,
+    /// The size that counted towards the quota when watches last kept no history.
+    unretained_bytes: u64,
 }
 
 impl GcSchedule {
     pub(super) fn new(now: Instant, replay_bytes_max: u64) -> Self {
-        Self { replay_bytes_max, active: (Index(0), now), reclaimed: None }
+        Self { replay_bytes_max, active: (Index(0), now), reclaimed: None, unretained_bytes: 0 }
     }
 
     pub(super) fn is_flush_due(&mut self, now: Instant, state: FlushState) -> bool {
@@ -71,6 +76,22 @@ impl GcSchedule {
             before.applied != state.applied || state.database_bytes + DEAD_BYTES_MIN <= before.database_bytes;
         has_changed && now - at >= DEFRAG_RETRY_INTERVAL
             || has_failed && now - at > FAILED_DEFRAG_RETRY_INTERVAL
+    }
+
+    /// Whether there is no space for the history of slow watchers. `counted` is the size that counts towards the `quota`.
+    pub(super) fn is_space_short(
+        &mut self,
+        state: WalState,
+        is_history_kept: bool,
+        counted: u64,
+        quota: Option<u64>,
+    ) -> bool {
+        self.unretained_bytes = if is_history_kept { self.unretained_bytes.min(counted) } else { counted };
+        let growth = counted - self.unretained_bytes;
+        state.spare_bytes <= state.database_bytes
+            || quota.is_some_and(|quota| {
+                is_near_quota(counted, quota) || growth > (quota - counted) / RETAINED_GROWTH_DIVISOR
+            })
     }
 
     pub(super) fn record_reclaim(&mut self, now: Instant, state: WalState) {
@@ -93,9 +114,12 @@ pub(super) fn wal_release_end(
 /// Removed history takes up space until files are merged, which is not worthwhile for small amounts. Of the database's
 /// `total` bytes, `dead` can be reclaimed, and `counted` count towards the quota.
 pub(super) fn is_defragmentation_worthwhile(dead: u64, total: u64, counted: u64, quota: Option<u64>) -> bool {
-    let is_near_quota =
-        quota.is_some_and(|quota| u128::from(counted) * 100 >= u128::from(quota) * NEAR_QUOTA_PERCENT);
+    let is_near_quota = quota.is_some_and(|quota| is_near_quota(counted, quota));
     dead >= DEAD_BYTES_MIN.max(total / if is_near_quota { DEAD_DIVISOR_NEAR_QUOTA } else { DEAD_DIVISOR })
+}
+
+fn is_near_quota(counted: u64, quota: u64) -> bool {
+    u128::from(counted) * 100 >= u128::from(quota) * NEAR_QUOTA_PERCENT
 }
 
 #[cfg(test)]
@@ -153,6 +177,28 @@ mod tests {
         ] {
             let end = |is_low| wal_release_end(Index(50), releasable.map(Index), Index(archived), is_low).0;
             assert_eq!([false, true].map(end), ends, "{releasable:?}, {archived}");
+        }
+    }
+
+    #[test]
+    fn space_is_short_near_the_quota_or_the_end_of_the_disk_and_if_kept_history_grows() {
+        let mut schedule = GcSchedule::new(Instant::now(), u64::MAX);
+        for (is_kept, size, spare_bytes, is_short) in [
+            (false, 60, 99, false),
+            (true, 64, 99, false),
+            (true, 65, 99, true),
+            (false, 79, 99, false),
+            (false, 80, 99, true),
+            (false, 9, 9, true),
+        ] {
+            let state = WalState {
+                applied: Index(0),
+                applied_bytes: 0,
+                database_bytes: size,
+                spare_bytes,
+                is_disk_low: false,
+            };
+            assert_eq!(schedule.is_space_short(state, is_kept, size, Some(100)), is_short, "{size}");
         }
     }
 

@@ -22,6 +22,7 @@ use watch::{CloseReason, FetchedHistory, HistoryFetch, Hub, HubCounts, Limits, O
 
 use crate::memory::MemoryState;
 use crate::state::status::SharedStatus;
+use crate::watch::history_demand::HistoryDemands;
 use crate::watch::v2::V2Watches;
 
 /// Streams of all clients; more are rejected as too many requests. The gateway's limit for calls is lower, and also limits
@@ -52,6 +53,11 @@ fn fit_to_memory(hub: &mut Hub, limits: Limits, memory: &MemoryState) {
         Limits { bytes_max, piece_bytes_max, watches_max: plan.watches, ..limits },
         plan.watch_revision,
     );
+}
+
+/// How often the leader and the retained history are checked. Maintenance may be waiting for the latter.
+fn check_interval(election: Duration) -> Duration {
+    election.min(Duration::from_secs(1)) / 4
 }
 
 /// A client's stream.
@@ -88,6 +94,7 @@ pub(crate) struct WatchDispatcher {
     messages: Mailbox<DispatcherMessage>,
     fetches: Mailbox<HistoryFetch>,
     pub(crate) stored_reads: Arc<tokio::sync::Semaphore>,
+    pub(crate) history_demands: HistoryDemands,
     streams: AtomicUsize,
     next: AtomicU64,
     changes_bytes: AtomicUsize,
@@ -141,6 +148,7 @@ impl WatchDispatcher {
             shared: Arc::clone(shared),
             v2_watches,
             election,
+            history_demands: HistoryDemands::default(),
             streams: AtomicUsize::new(0),
             next: AtomicU64::new(0),
             changes_bytes: AtomicUsize::new(0),
@@ -232,6 +240,11 @@ impl WatchDispatcher {
             self.process_batch(&mut hub_state);
         }
         self.messages.wake();
+    }
+
+    /// Releases the compacted history that no watch may retain, without waiting for the next check.
+    pub(crate) fn release_history(&self) {
+        self.hub_state.lock().release_history(self, Instant::now());
     }
 
     /// A snapshot was installed.
@@ -379,13 +392,19 @@ impl DispatcherState {
     }
 
     fn release_history(&mut self, watch_queue: &WatchDispatcher, now: Instant) {
+        let demand = watch_queue.history_demands.highest();
+        self.hub.set_history_demand(demand);
         self.unreleased.take_if(|compacted| {
             // A stream that waits for memory must not be taken for one whose client has stalled.
             if watch_queue.memory.scheduler.are_events_waiting() {
                 self.hub.reset_stall_timers();
                 watch_queue.v2_watches.reset_stall_timers();
             }
-            self.hub.release_history(*compacted, watch_queue.v2_watches.oldest_needed_revision(now), now)
+            self.hub.release_history(
+                *compacted,
+                watch_queue.v2_watches.oldest_needed_revision(demand, now),
+                now,
+            )
         });
     }
 
@@ -394,7 +413,7 @@ impl DispatcherState {
         let now = Instant::now();
         self.hub.tick(now);
         self.hub.flush_progress();
-        let is_time = now.duration_since(self.last_check) >= watch_queue.election / 4;
+        let is_time = now.duration_since(self.last_check) >= check_interval(watch_queue.election);
         // During congestion, more events would only pile up.
         if (is_time || !watch_queue.memory.scheduler.are_events_congested())
             && let Some(fetch) = self.hub.next_fetch()
@@ -430,7 +449,8 @@ impl DispatcherState {
 
     fn next_deadline(&self, election: Duration) -> Option<Instant> {
         let streams = self.hub.counts().streams;
-        let deadline = (streams > 0 || self.unreleased.is_some()).then(|| Instant::now() + election / 4);
+        let deadline =
+            (streams > 0 || self.unreleased.is_some()).then(|| Instant::now() + check_interval(election));
         deadline.into_iter().chain(self.hub.next_tick()).min()
     }
 }

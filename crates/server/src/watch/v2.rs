@@ -23,7 +23,7 @@ use stdx::{LocalWaker, WakeBatch, error_chain};
 use types::Revision;
 use types::v2::{Event, V2Error, Watch};
 use v2store::{ancestor_paths, matches_watch, removes_directory};
-use watch::StallTimer;
+use watch::{Backpressure, HistoryDemand, StallTimer};
 
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 use crate::watch::v2_bridge::V2Bridge;
@@ -73,6 +73,7 @@ struct WatchState {
     /// The queue was full at `next`: the rest is in the history.
     behind: bool,
     stall_timer: StallTimer,
+    backpressure: Backpressure,
     /// No more events will be queued.
     ended: bool,
     /// The task to wake when there is something new.
@@ -153,24 +154,25 @@ impl V2Watches {
             .any(|watcher| matches_watch(&watcher.watch, event) && !watcher.state.lock().behind)
     }
 
-    /// The oldest v3 revision that a watch has to read from the history, for a client that has not stalled.
-    pub(crate) fn oldest_needed_revision(&self, now: Instant) -> Option<Revision> {
+    /// The oldest v3 revision that a watch has to read from the history, for a client that may retain it.
+    pub(crate) fn oldest_needed_revision(&self, demand: HistoryDemand, now: Instant) -> Option<Revision> {
         self.bridge.key_layout()?;
         let needed = |watcher: &Arc<V2Watch>| {
             let mut state = watcher.state.lock();
-            (state.behind && !state.ended && !state.stall_timer.has_expired(now))
+            let retains = demand == HistoryDemand::None || !state.backpressure.is_client_slow(now);
+            (retains && state.behind && !state.ended && !state.stall_timer.has_expired(now))
                 .then_some(Revision(state.next))
         };
         self.registry.lock().by_path.values().flat_map(BTreeMap::values).filter_map(needed).min()
     }
 
+    /// Lets the current wait of each watch count as the member's, and not as its client's.
     pub(crate) fn reset_stall_timers(&self) {
-        self.registry
-            .lock()
-            .by_path
-            .values()
-            .flat_map(BTreeMap::values)
-            .for_each(|watcher| watcher.state.lock().stall_timer.reset());
+        for watcher in self.registry.lock().by_path.values().flat_map(BTreeMap::values) {
+            let mut state = watcher.state.lock();
+            state.stall_timer.reset();
+            state.backpressure = Backpressure::default();
+        }
     }
 
     /// The values in all queues. Those that several share count for each.
@@ -333,6 +335,11 @@ impl V2Watch {
     fn poll_event(&self, context: &mut Context<'_>) -> Poll<WatchPollResult> {
         let mut state = self.state.lock();
         state.stall_timer.reset();
+        // The connection asks for the next event as soon as it has taken this one.
+        let is_waiting = state.behind && !state.queue.is_empty();
+        if is_waiting || state.backpressure.is_waiting() {
+            state.backpressure.set_waiting(is_waiting, Instant::now());
+        }
         Poll::Ready(match state.queue.pop_front() {
             Some(shared) => {
                 state.bytes -= shared.event.value_bytes();
@@ -443,7 +450,7 @@ impl V2WatchStream {
         {
             return None;
         }
-        *state = WatchState { waker: state.waker.take(), ..ahead };
+        *state = WatchState { waker: state.waker.take(), backpressure: state.backpressure, ..ahead };
         Some(state.queue.is_empty() && !state.ended)
     }
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use mvcc::Mvcc;
 use store::{Options, Store};
 use types::{Key, KeyRange, LeaseId, Put, Revision, WatchSpec};
-use watch::{Body, Hub, Limits, Outbox, StreamId, TakeResult};
+use watch::{Body, HistoryDemand, Hub, Limits, Outbox, StreamId, TakeResult};
 
 const STREAM: StreamId = StreamId(1);
 const UPDATES: usize = 200;
@@ -73,6 +73,14 @@ impl LaggingWatch {
         is_released
     }
 
+    /// Like [`Self::release_after`], while the stream waits for its client.
+    fn release_after_waiting(&mut self, millis: u64) -> bool {
+        self.outbox.set_waiting_for_client(true, self.now);
+        self.now += Duration::from_millis(millis);
+        self.outbox.set_waiting_for_client(false, self.now);
+        self.release_after(0)
+    }
+
     /// The client takes its replies, and the hub fills the outbox again. Returns whether there were any.
     fn read(&mut self) -> bool {
         let mut replies = VecDeque::new();
@@ -133,4 +141,31 @@ fn slow_client_retains_history_for_a_limited_time() {
         watch.release_after(2);
     }
     assert_eq!((watch.events, watch.cancellations), (61, 1));
+}
+
+#[test]
+fn demand_takes_the_history_only_from_a_client_that_causes_the_lag() {
+    for (demand, member_millis, expected) in [
+        (HistoryDemand::None, 0, (UPDATES, 0)),
+        (HistoryDemand::Removal, 0, (10, 1)),
+        (HistoryDemand::Space, 0, (10, 1)),
+        (HistoryDemand::Space, 200, (UPDATES, 0)),
+    ] {
+        let mut watch = LaggingWatch::new();
+        watch.hub.set_history_demand(demand);
+        while watch.read() {
+            watch.release_after_waiting(200);
+            watch.now += Duration::from_millis(member_millis);
+        }
+        assert_eq!((watch.events, watch.cancellations), expected, "{demand:?}");
+    }
+}
+
+#[test]
+fn slow_client_retains_nothing_while_its_next_events_are_read() {
+    let mut watch = LaggingWatch::new();
+    watch.hub.on_changes_dropped();
+    assert!(!watch.release_after_waiting(2000));
+    watch.hub.set_history_demand(HistoryDemand::Removal);
+    assert!(watch.release_after(0));
 }

@@ -8,6 +8,7 @@ mod from_etcd;
 mod full_disk;
 mod nospace;
 mod reclaim;
+mod slow_watchers;
 pub(crate) mod v2_budget;
 
 use std::time::Duration;
