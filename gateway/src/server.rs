@@ -504,7 +504,7 @@ impl Gateway {
                     router::rejection::too_many_waits(&request, advice)
                 } else if !call.admit(|| router::rejection::reserved_calls(&request)) {
                     shared.metrics.limits.client_memory.increment(1);
-                    router::rejection::no_memory(&request)
+                    router::rejection::no_memory(&request, shared.scheduler.client_pool())
                 } else if let Some(tracer) = &tracer {
                     Box::pin(dispatch_traced(tracer, &shared, request, &connection, &shutdown)).await
                 } else {

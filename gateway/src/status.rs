@@ -2,11 +2,15 @@
 
 use std::borrow::Cow;
 
+use admission::ClientPool;
 use api::{ApiError, Code};
 
 /// The text of a refusal by the pool of the clients.
-pub(crate) const NO_MEMORY: &str = "kvorum: clients use all free memory of this member, so the request was not executed; \
+const NO_MEMORY: &str = "kvorum: clients use all free memory of this member, so the request was not executed; \
      use another member, close unused watches and connections, or raise the memory limit";
+/// The same if it is not the clients that have taken the memory.
+const NO_MEMORY_BESIDE_NEIGHBOURS: &str = "kvorum: other processes in the cgroup of this member use its free memory, so the request \
+     was not executed; use another member, limit those processes, or raise the memory limit";
 
 /// The code and text of an error, as sent over gRPC and JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -41,8 +45,11 @@ impl RpcError {
     }
 
     /// The pool of the clients is used up. After this code, etcd's clients repeat reads and watches at another member.
-    pub(crate) fn no_memory() -> Self {
-        Self::new(Code::Unavailable, NO_MEMORY)
+    pub(crate) fn no_memory(pool: &ClientPool) -> Self {
+        Self::new(
+            Code::Unavailable,
+            if pool.is_used_by_neighbours() { NO_MEMORY_BESIDE_NEIGHBOURS } else { NO_MEMORY },
+        )
     }
 
     /// The caller's timeout has expired, or a message did not arrive in time.

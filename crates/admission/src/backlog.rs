@@ -64,8 +64,8 @@ pub struct MemoryAccount {
     /// Its key in the pool.
     slot: usize,
     /// By [`ChargeKind`].
-    bytes: [AtomicUsize; 3],
-    /// When the pool first found that it takes none of its events.
+    bytes: [AtomicUsize; 5],
+    /// When the pool first found that it takes none of its events and responses.
     stalled_since: Mutex<Option<Instant>>,
     /// Its steps in the ledger; only used under the ledger's lock.
     booked: AtomicUsize,
@@ -90,6 +90,10 @@ pub(crate) enum ChargeKind {
     State,
     /// Unsent events. Most of them are backlog too.
     Events,
+    /// What a queue has reserved for responses that are being built.
+    Reserved,
+    /// The same for those that are being sent.
+    Responses,
 }
 
 impl MemoryBacklog {
@@ -188,6 +192,11 @@ impl MemoryAccount {
             + self.bytes_of(ChargeKind::Backlog).max(self.bytes_of(ChargeKind::Events))
     }
 
+    /// What it holds in the queues for responses.
+    pub(crate) fn response_bytes(&self) -> usize {
+        self.bytes_of(ChargeKind::Reserved) + self.bytes_of(ChargeKind::Responses)
+    }
+
     /// The pool of all connections.
     pub fn pool(&self) -> &ClientPool {
         &self.scheduler.clients
@@ -203,11 +212,23 @@ impl MemoryAccount {
         *self.stalled_since.lock() = None;
     }
 
+    fn has_unsent_data(&self) -> bool {
+        self.bytes_of(ChargeKind::Events) + self.bytes_of(ChargeKind::Responses) > 0
+    }
+
+    /// A charge for data that now waits for its client.
+    pub(crate) fn charge_unsent(self: &Arc<Self>, kind: ChargeKind, bytes: usize) -> MemoryCharge {
+        if !self.has_unsent_data() {
+            self.record_progress();
+        }
+        self.charge(kind, bytes)
+    }
+
     pub(crate) fn stalled_for(&self, now: Instant) -> Duration {
-        if self.bytes_of(ChargeKind::Events) == 0 {
-            Duration::ZERO
-        } else {
+        if self.has_unsent_data() {
             now - *self.stalled_since.lock().get_or_insert(now)
+        } else {
+            Duration::ZERO
         }
     }
 
@@ -262,7 +283,8 @@ impl MemoryCharge {
         let growth = bytes.saturating_sub(self.bytes);
         let change = bytes.wrapping_sub(std::mem::replace(&mut self.bytes, bytes));
         let before = account.bytes[self.kind as usize].fetch_add(change, Ordering::Relaxed);
-        if growth > 0 {
+        // The queues limit the responses, so those need no measurement.
+        if growth > 0 && !matches!(self.kind, ChargeKind::Reserved | ChargeKind::Responses) {
             account.pool().record_allocation(growth);
         }
         if is_backlog && before / STEP_BYTES != before.wrapping_add(change) / STEP_BYTES {

@@ -7,7 +7,9 @@
 //! INVARIANT: without a memory limit, nothing is measured, and there is no pressure.
 //! INVARIANT: the pressure ends when the clients have left, even if their memory has not returned.
 
-use std::sync::atomic::{AtomicIsize, AtomicUsize, Ordering::Relaxed};
+mod eviction;
+
+use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicUsize, Ordering::Relaxed};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
@@ -16,12 +18,11 @@ use slab::Slab;
 use stdx::{MemoryPlan, MemoryPressure};
 use tokio::sync::Notify;
 
-use crate::backlog::MemoryAccount;
+use self::eviction::{Candidate, Sample, Shortage};
+use crate::backlog::{ChargeKind, MemoryAccount};
 
-/// A connection has stalled if it has taken none of its events for so long.
+/// A connection has stalled if it has taken none of its events and responses for so long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(5);
-/// Connections that were closed get this long to end, before more are closed.
-const CLOSING_TIME: Duration = Duration::from_millis(100);
 /// The minimum time between two warnings.
 const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
@@ -43,8 +44,9 @@ pub struct ClientPool {
     unmeasured: AtomicIsize,
     /// The events that wait in the member, outside the accounts.
     queued_events: AtomicUsize,
-    /// When connections were last closed, and the room at that time.
-    closed: Mutex<Option<(Instant, isize)>>,
+    neighbour_gauge: Mutex<Option<Box<dyn Fn() -> usize + Send>>>,
+    is_used_by_neighbours: AtomicBool,
+    shortage: Mutex<Option<Shortage>>,
     /// Wakes the senders that wait, when the pressure has ended.
     pub(crate) relieved: Notify,
     logged: Mutex<Option<Instant>>,
@@ -55,6 +57,16 @@ impl ClientPool {
     pub fn set_gauge(&self, gauge: impl Fn() -> (MemoryPlan, Option<usize>) + Send + 'static) {
         *self.gauge.lock() = Some(Box::new(gauge));
         self.measure();
+    }
+
+    /// From now on, `gauge` gives the bytes of the limit that other processes use.
+    pub fn set_neighbour_gauge(&self, gauge: impl Fn() -> usize + Send + 'static) {
+        *self.neighbour_gauge.lock() = Some(Box::new(gauge));
+    }
+
+    /// Whether other processes held more than the clients, when memory was last short.
+    pub fn is_used_by_neighbours(&self) -> bool {
+        self.is_used_by_neighbours.load(Relaxed)
     }
 
     /// Whether the member has a memory limit.
@@ -119,29 +131,36 @@ impl ClientPool {
         let free = free?;
         let held =
             if free < plan.cache_reserve { self.held_bytes() + self.queued_events.load(Relaxed) } else { 0 };
-        self.room.store(plan.client_room(free, held), Relaxed);
         self.queue_percent.store(plan.queue_percent_at(free), Relaxed);
         self.step.store(plan.step, Relaxed);
-        if self.pressure() == MemoryPressure::Close {
-            self.evict(&plan);
+        let room = plan.client_room(free, held);
+        let pressure = MemoryPressure::at(room, plan.step);
+        let mut neighbours = 0;
+        if pressure > MemoryPressure::None {
+            neighbours = self.neighbour_gauge.lock().as_ref().map_or(0, |gauge| gauge());
+            self.is_used_by_neighbours.store(neighbours > held.max(plan.step), Relaxed);
+        }
+        if pressure == MemoryPressure::Close {
+            let has_other_cause = neighbours > plan.step
+                || self.open_accounts().iter().any(|account| account.response_bytes() > plan.step);
+            self.evict(&plan, Sample { free, held, has_other_cause }, room);
+        } else {
+            *self.shortage.lock() = None;
+            self.room.store(room, Relaxed);
         }
         Some(free)
     }
 
-    /// Closes connections, unless the measurement only lacks the effect of the last closing.
-    fn evict(&self, plan: &MemoryPlan) {
-        let (room, step, mut closed) = (self.room.load(Relaxed), plan.step.cast_signed(), self.closed.lock());
-        match closed.filter(|(_, then)| room > then - step / 4).map(|(at, _)| at.elapsed()) {
-            Some(passed) if passed < CLOSING_TIME => {}
-            // Their memory can be reused, although the allocator has not returned it yet.
-            Some(passed) if passed < CLOSING_TIME + 2 * Duration::from_millis(plan.purge_delay_ms.into()) => {
-                self.room.store(-step, Relaxed);
-            }
-            _ => {
-                *closed = Some((Instant::now(), room));
-                self.close_largest(-step / 2, |_| true);
-            }
+    /// Closes connections if that is due. The level [`MemoryPressure::Close`] stops all reads, so it lasts only until they have ended.
+    fn evict(&self, plan: &MemoryPlan, sample: Sample, room: isize) {
+        let (now, step, mut shortage) = (Instant::now(), plan.step.cast_signed(), self.shortage.lock());
+        let shortage = shortage.get_or_insert_with(|| Shortage::new(sample, plan));
+        if shortage.is_closing_due(now, sample, plan)
+            && self.close_largest(-step / 2 - room, plan.clients_min, |_| true)
+        {
+            shortage.record_closing(now);
         }
+        self.room.store(if shortage.is_closing(now) { room } else { -step }, Relaxed);
     }
 
     /// Closes stalled connections if others need their memory, and lets senders go on if there is room again.
@@ -150,40 +169,69 @@ impl ClientPool {
             return self.relieved.notify_waiters();
         }
         if are_senders_waiting || self.pressure() >= MemoryPressure::Refuse {
-            self.close_largest(4 * self.step.load(Relaxed).cast_signed(), |account| {
-                account.stalled_for(now) >= STALL_TIMEOUT
-            });
+            self.close_largest(
+                4 * self.step.load(Relaxed).cast_signed() - self.room.load(Relaxed),
+                0,
+                |account| account.stalled_for(now) >= STALL_TIMEOUT,
+            );
         }
         self.warn(now);
     }
 
-    /// Closes candidates until there will be `room`.
-    fn close_largest(&self, room: isize, is_candidate: impl Fn(&MemoryAccount) -> bool) {
-        let mut accounts = self.open_accounts();
-        accounts.retain(|account| account.is_closed() || is_candidate(account));
-        // Those that are closing already come first, because their memory is about to return.
-        accounts.sort_by_cached_key(|account| (account.is_closed(), account.total_bytes()));
-        let mut missing = room - self.room.load(Relaxed);
-        while let Some(account) = accounts.pop().filter(|_| missing > 0) {
-            missing -= account.total_bytes().cast_signed();
+    /// Closes candidates that hold the `missing` bytes; see [`eviction::choose`]. Returns whether any connection is closing.
+    fn close_largest(
+        &self,
+        missing: isize,
+        idle_bytes_min: usize,
+        is_candidate: impl Fn(&MemoryAccount) -> bool,
+    ) -> bool {
+        let (mut returning, mut candidates) = (0, Vec::new());
+        for account in self.open_accounts() {
+            let bytes = account.total_bytes() + account.response_bytes();
+            if account.is_closed() {
+                returning += bytes.cast_signed();
+            } else if is_candidate(&account) {
+                let in_flight_bytes = bytes.saturating_sub(account.bytes_of(ChargeKind::State));
+                candidates.push(Candidate {
+                    number: account.number,
+                    bytes,
+                    in_flight_bytes,
+                    connection: account,
+                });
+            }
+        }
+        let missing = (missing - returning).try_into().unwrap_or(0);
+        let chosen = eviction::choose(candidates, missing, idle_bytes_min);
+        for account in &chosen {
             self.warn(Instant::now());
             account.close();
         }
+        returning > 0 || !chosen.is_empty()
     }
 
     fn warn(&self, now: Instant) {
         let mut logged = self.logged.lock();
-        if logged.is_none_or(|at| now - at >= LOG_INTERVAL) {
-            *logged = Some(now);
-            let accounts = self.open_accounts();
-            let heaviest = accounts.iter().max_by_key(|account| account.total_bytes());
-            tracing::warn!(
-                connections = accounts.len(),
-                bytes = self.held_bytes(),
-                { "heaviest-client" } = heaviest.map(|account| account.address.to_string()),
-                "clients use nearly all free memory, so they may have to wait, be refused or be disconnected; raise the memory limit"
+        if logged.is_some_and(|at| now - at < LOG_INTERVAL) {
+            return;
+        }
+        *logged = Some(now);
+        if self.is_used_by_neighbours() {
+            return tracing::warn!(
+                "other processes in the cgroup use nearly all free memory, so clients may have to wait or be refused; limit those \
+                 processes, or raise the memory limit"
             );
         }
+        let accounts = self.open_accounts();
+        let bytes = |account: &Arc<MemoryAccount>| account.total_bytes() + account.response_bytes();
+        tracing::warn!(
+            connections = accounts.len(),
+            bytes = accounts.iter().map(bytes).sum::<usize>(),
+            { "heaviest-client" } = accounts
+                .iter()
+                .max_by_key(|account| bytes(account))
+                .map(|account| account.address.to_string()),
+            "clients use nearly all free memory, so they may have to wait, be refused or be disconnected; raise the memory limit"
+        );
     }
 
     /// They are collected, because dropping the last reference to one takes the lock.

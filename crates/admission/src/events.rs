@@ -23,10 +23,7 @@ impl Request {
 
     /// Counts events that need not wait.
     pub fn count_events(&self, bytes: usize) -> UnsentEvents {
-        if self.account.bytes_of(ChargeKind::Events) == 0 {
-            self.account.record_progress();
-        }
-        UnsentEvents(Arc::new(Mutex::new((self.account.charge(ChargeKind::Events, bytes), None))))
+        UnsentEvents(Arc::new(Mutex::new((self.account.charge_unsent(ChargeKind::Events, bytes), None))))
     }
 
     /// Waits until `bytes` of events may be encoded. Those that are still `on_disk` always take turns, because a measurement

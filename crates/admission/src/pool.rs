@@ -12,6 +12,7 @@ use telemetry::{Counter, Histogram};
 use tokio::sync::oneshot;
 use tokio::time::Instant;
 
+use crate::backlog::{ChargeKind, MemoryCharge};
 use crate::client::Flow;
 use crate::fair_queue::FairQueue;
 
@@ -70,6 +71,8 @@ pub struct Permit {
     waiter: Option<u64>,
     /// Its key in [`PermitPool::transfers`].
     record_progress: Option<(usize, Arc<TransferProgress>)>,
+    /// Counts the amount for its connection, if it is the memory of a response.
+    pub(crate) charge: MemoryCharge,
 }
 
 impl PoolState {
@@ -132,7 +135,18 @@ impl PermitPool {
     /// A permit, if that needs no waiting.
     pub(crate) fn try_acquire(self: &Arc<Self>, flow: Flow, amount: usize) -> Option<Permit> {
         let is_taken = self.state.lock().queue.try_acquire(&flow, amount);
-        is_taken.then(|| Permit { pool: Arc::clone(self), flow, amount, waiter: None, record_progress: None })
+        is_taken.then(|| self.new_permit(flow, amount, None))
+    }
+
+    fn new_permit(self: &Arc<Self>, flow: Flow, amount: usize, waiter: Option<u64>) -> Permit {
+        Permit {
+            pool: Arc::clone(self),
+            flow,
+            amount,
+            waiter,
+            record_progress: None,
+            charge: MemoryCharge::default(),
+        }
     }
 
     /// Waits for a permit, while the request holds `queued` bytes. Dropping the future leaves the queue.
@@ -144,8 +158,7 @@ impl PermitPool {
     ) -> Result<Permit, QueueFull> {
         let (granted, grant) = oneshot::channel();
         let waiter = self.enqueue(&flow, amount, queued, granted)?;
-        let mut permit =
-            Permit { pool: Arc::clone(self), flow, amount, waiter: Some(waiter), record_progress: None };
+        let mut permit = self.new_permit(flow, amount, Some(waiter));
         let since = Instant::now();
         grant.await.expect("a waiter is removed without a grant only by its own permit");
         permit.waiter = None;
@@ -241,6 +254,7 @@ impl Permit {
             state.queue.release(&self.flow, self.amount - amount);
             state.serve_waiters();
             self.amount = amount;
+            self.charge.resize(amount);
         }
     }
 
@@ -253,6 +267,9 @@ impl Permit {
     /// the stall timeout, `on_stall` is called again and again. It must cause this permit to be dropped.
     pub fn set_stall_handler(&mut self, on_stall: impl Fn() + Send + Sync + 'static) {
         debug_assert!(self.record_progress.is_none(), "a permit belongs to one transfer");
+        if let Some(account) = &self.charge.account {
+            self.charge = account.charge_unsent(ChargeKind::Responses, self.amount);
+        }
         let progress =
             Arc::new(TransferProgress { last: Mutex::new(Instant::now()), on_stall: Box::new(on_stall) });
         self.record_progress = Some((self.pool.transfers.lock().insert(Arc::clone(&progress)), progress));

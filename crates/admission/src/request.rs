@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
 
-use crate::backlog::{MemoryAccount, MemoryCharge};
+use crate::backlog::{ChargeKind, MemoryAccount, MemoryCharge};
 use crate::client::{ClientIdentity, Flow};
 use crate::pool::{Permit, QueueFull};
 use crate::scheduler::{QueueKind, Scheduler};
@@ -208,8 +208,15 @@ impl Request {
             Some(permit) => permit,
             None => self.acquire_permit(queue, bytes).await?,
         };
-        self.state.lock().response = Some(permit);
+        self.state.lock().response = Some(self.charge_response(permit));
         Ok(())
+    }
+
+    fn charge_response(&self, mut permit: Permit) -> Permit {
+        if self.account.pool().is_limited() {
+            permit.charge = self.account.charge(ChargeKind::Reserved, permit.amount());
+        }
+        permit
     }
 
     /// Waits until the earlier streams of its connection have asked for their memory. A stream that got it before them
@@ -236,7 +243,11 @@ impl Request {
         let flow = self.flow(queue);
         let mut state = self.state.lock();
         if state.response.is_none() && !state.is_blocking {
-            state.response = self.scheduler().permit_pool(queue).try_acquire(flow, bytes);
+            state.response = self
+                .scheduler()
+                .permit_pool(queue)
+                .try_acquire(flow, bytes)
+                .map(|permit| self.charge_response(permit));
         }
         state.response.is_some() || state.is_blocking
     }

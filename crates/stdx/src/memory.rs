@@ -106,6 +106,25 @@ impl MemoryGauge {
         Some(((1.0 - self.measure(&cgroups, &read_file)?) * self.effective_limit(&cgroups)?) as usize)
     }
 
+    /// The part of its limit that this process cannot get because other processes in a cgroup around it use it, in bytes.
+    pub fn neighbour_bytes(&self) -> usize {
+        self.measure_neighbours(&CGROUPS.read().unwrap_or_else(PoisonError::into_inner), &read_file)
+            .unwrap_or(0) as usize
+    }
+
+    fn measure_neighbours(&self, cgroups: &[LimitedCgroup], read: ReadFile<'_>) -> Option<u64> {
+        let limit = self.effective_limit(cgroups)? as u64;
+        let used = cgroups.iter().filter_map(|cgroup| {
+            // Sockets and the kernel's own memory may be those of this process.
+            Some(
+                cgroup
+                    .used_bytes(&cgroup.usage_fields[..2], read)?
+                    .saturating_sub(cgroup.limit.saturating_sub(limit)),
+            )
+        });
+        used.max()?.checked_sub(field(&read("/proc/self/status".as_ref())?, "RssAnon:")? << 10)
+    }
+
     /// The program's code in memory, if no cgroup makes the kernel evict it at the limit.
     pub fn resident_code_bytes(&self) -> Option<usize> {
         let enforced =
@@ -133,8 +152,7 @@ impl MemoryGauge {
         let limit = self.effective_limit(cgroups)?;
         let own = read("/proc/self/status".as_ref()).and_then(|status| field(&status, "RssAnon:"));
         let shared = cgroups.iter().filter_map(|cgroup| {
-            let stats = read(&cgroup.dir.join("memory.stat"))?;
-            let used: u64 = cgroup.usage_fields.iter().filter_map(|name| field(&stats, name)).sum();
+            let used = cgroup.used_bytes(cgroup.usage_fields, read)?;
             Some(1.0 - (cgroup.limit as f64 - used as f64) / limit)
         });
         own.map(|kib| (kib << 10) as f64 / limit).into_iter().chain(shared).reduce(f64::max)
@@ -160,8 +178,15 @@ fn available_without_limit(read: ReadFile<'_>) -> Option<u64> {
 struct LimitedCgroup {
     limit: u64,
     dir: PathBuf,
-    /// The lines of its `memory.stat` that count what the kernel cannot reclaim.
+    /// The lines of its `memory.stat` that count what the kernel cannot reclaim. The first two are the memory of processes.
     usage_fields: &'static [&'static str],
+}
+
+impl LimitedCgroup {
+    fn used_bytes(&self, fields: &[&str], read: ReadFile<'_>) -> Option<u64> {
+        let stats = read(&self.dir.join("memory.stat"))?;
+        Some(fields.iter().filter_map(|name| field(&stats, name)).sum())
+    }
 }
 
 fn read_file(path: &Path) -> Option<String> {
@@ -324,6 +349,22 @@ mod tests {
             assert_eq!(percent(10_000, "0::/pod/c", V2, &files), Some(expected));
         }
         assert_eq!(percent(2048, "", "", &[]), Some(50));
+    }
+
+    #[test]
+    fn neighbours_count_without_sockets_and_only_within_the_own_limit() {
+        let files = [
+            ("/cg/pod/memory.max", "10000"),
+            ("/cg/pod/memory.stat", "anon 7024\nsock 1000\n"),
+            ("/proc/self/status", "RssAnon: 1 kB\n"),
+        ];
+        let neighbours = |own_limit| {
+            let gauge = MemoryGauge { limit: MemoryLimit::new(own_limit) };
+            with_files("0::/pod/c", V2, &files, |read| {
+                gauge.measure_neighbours(&find_limited_cgroups(read), read)
+            })
+        };
+        assert_eq!([10_000, 5000, 2000].map(neighbours), [Some(6000), Some(1000), None]);
     }
 
     #[test]

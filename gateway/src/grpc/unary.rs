@@ -128,7 +128,11 @@ impl<'a> UnaryCall<'a> {
         let shared = self.shared;
         let mut reader = Reader::new(shared.message_bytes_max, encoding);
         let framed = loop {
-            let Some(chunk) = receiver.next_chunk(shared, &mut self.body).await.map_err(body_error)? else {
+            let Some(chunk) = receiver
+                .next_chunk(shared, &mut self.body)
+                .await
+                .map_err(|error| body_error(shared, error))?
+            else {
                 let text = if reader.has_partial_message() { "unexpected EOF" } else { "EOF" };
                 return Err(RpcError::new(Code::Internal, text));
             };
@@ -143,7 +147,12 @@ impl<'a> UnaryCall<'a> {
         };
         let is_ended = self.body.is_end_stream();
         if reader.has_partial_message()
-            || (!is_ended && receiver.next_chunk(shared, &mut self.body).await.map_err(body_error)?.is_some())
+            || (!is_ended
+                && receiver
+                    .next_chunk(shared, &mut self.body)
+                    .await
+                    .map_err(|error| body_error(shared, error))?
+                    .is_some())
         {
             return Err(RpcError::new(Code::Internal, "a unary call must have exactly one message"));
         }
@@ -163,15 +172,17 @@ impl<'a> UnaryCall<'a> {
             &self.metadata.caller(self.connection.peer_name.as_ref(), self.connection.address),
         );
         // Boxed, so that small requests do not need memory for it.
-        Box::pin(receiver.reserve_memory(self.shared, bytes)).await.map_err(body_error)
+        Box::pin(receiver.reserve_memory(self.shared, bytes))
+            .await
+            .map_err(|error| body_error(self.shared, error))
     }
 }
 
-fn body_error(error: BodyError) -> RpcError {
+fn body_error(shared: &GatewayState, error: BodyError) -> RpcError {
     match error {
         BodyError::TooSlow => RpcError::deadline_exceeded(),
         BodyError::TooLarge | BodyError::TooMany => RpcError::too_many_requests(),
-        BodyError::NoMemory => RpcError::no_memory(),
+        BodyError::NoMemory => RpcError::no_memory(shared.scheduler.client_pool()),
         BodyError::Broken => RpcError::canceled(),
     }
 }

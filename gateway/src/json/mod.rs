@@ -168,7 +168,7 @@ async fn read_body(
         }
         BodyError::TooSlow => RpcError::deadline_exceeded(),
         BodyError::TooMany => RpcError::too_many_requests(),
-        BodyError::NoMemory => RpcError::no_memory(),
+        BodyError::NoMemory => RpcError::no_memory(shared.scheduler.client_pool()),
         BodyError::Broken => RpcError::canceled(),
     })
 }

@@ -51,8 +51,8 @@ pub(crate) fn too_many_requests<B>(request: &Request<B>) -> Response<Body> {
 }
 
 /// The response if clients use all free memory.
-pub(crate) fn no_memory<B>(request: &Request<B>) -> Response<Body> {
-    closing(request, respond(request, &RpcError::no_memory()))
+pub(crate) fn no_memory<B>(request: &Request<B>, pool: &admission::ClientPool) -> Response<Body> {
+    closing(request, respond(request, &RpcError::no_memory(pool)))
 }
 
 /// How many calls of a connection may use the reserve of the memory, with this one. None may wait for other clients in it.
@@ -60,9 +60,13 @@ pub(crate) fn reserved_calls<B>(request: &Request<B>) -> u32 {
     match requested_rpc(request) {
         Some(Rpc::Watch | Rpc::Observe | Rpc::Lock | Rpc::Campaign) => 0,
         Some(rpc) if rpc.is_streaming() => RESERVED_SLOTS / 2,
-        None if has_v2_option(request, "wait") => 0,
+        None if is_v2_wait(request) => 0,
         _ => RESERVED_SLOTS,
     }
+}
+
+pub(crate) fn is_v2_wait<B>(request: &Request<B>) -> bool {
+    requested_rpc(request).is_none() && has_v2_option(request, "wait")
 }
 
 fn has_v2_option<B>(request: &Request<B>, name: &str) -> bool {

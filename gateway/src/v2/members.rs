@@ -169,7 +169,9 @@ async fn read_peer_urls(
             BodyError::TooLarge => "http: request body too large".to_owned(),
             BodyError::TooSlow => "the body did not arrive in time".to_owned(),
             BodyError::TooMany => ApiError::TooManyRequests.text().to_owned(),
-            BodyError::NoMemory => crate::status::NO_MEMORY.to_owned(),
+            BodyError::NoMemory => {
+                crate::status::RpcError::no_memory(shared.scheduler.client_pool()).text.into_owned()
+            }
             BodyError::Broken => "unexpected EOF".to_owned(),
         })
     })?;

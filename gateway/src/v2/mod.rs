@@ -57,12 +57,11 @@ pub(crate) async fn handle_keys(
     }
     shared.metrics.v2.received_bytes.increment((key.len() + head.uri.query().map_or(0, str::len)) as u64);
     // Errors in the request are reported before missing permissions.
-    let parsed = match read_form(shared, &head, upload).await {
-        Some(form) => form.and_then(|form| Ok((params::parse(method, key, &form)?, form))),
-        None => {
-            return text::error_response(http::StatusCode::SERVICE_UNAVAILABLE, crate::status::NO_MEMORY);
-        }
+    let Some(form) = read_form(shared, &head, upload).await else {
+        let refusal = crate::status::RpcError::no_memory(shared.scheduler.client_pool());
+        return text::error_response(http::StatusCode::SERVICE_UNAVAILABLE, &refusal.text);
     };
+    let parsed = form.and_then(|form| Ok((params::parse(method, key, &form)?, form)));
     let (operation, form) = match parsed {
         Ok(parsed) => parsed,
         Err(invalid) => return error_response(shared, invalid),

@@ -20,7 +20,7 @@ use types::{Event, EventKind, Key, KeyRange, Revision};
 
 use crate::context::GatewayState;
 use crate::limits::memory::WATCH_BYTES;
-use crate::status::{NO_MEMORY, RpcError};
+use crate::status::RpcError;
 use crate::stream::{ResponseWriter, StreamCall, ZERO_COPY_BYTES_MIN};
 use crate::v3::convert;
 
@@ -227,7 +227,7 @@ fn reject_create(
         }
         CreateError::NoMemory => {
             shared.metrics.limits.client_memory.increment(1);
-            NO_MEMORY
+            &RpcError::no_memory(shared.scheduler.client_pool()).text.into_owned()
         }
         CreateError::NegativeRevision => ApiError::Compacted.text(),
     };

@@ -73,6 +73,8 @@ impl MemoryState {
         let (scheduler, gauge) =
             (options.scheduler.clone().unwrap_or_else(without_clients), MemoryGauge::new(limit));
         scheduler.client_pool().set_gauge(move || (limit.plan(), gauge.free_bytes()));
+        let gauge = MemoryGauge::new(limit);
+        scheduler.client_pool().set_neighbour_gauge(move || gauge.neighbour_bytes());
         Self {
             scheduler,
             limit,

@@ -6,7 +6,7 @@
 //! of queues that are nearly empty most of the time. What they hold is measured, and is missing from the pool of the clients.
 //!
 //! "Nearly full" has one scale, in [`MemoryPlan::step`]s of free memory: caches shrink below six, senders wait below five, new work
-//! is refused below four, and connections are closed below three.
+//! is refused below four, and connections may be closed below three.
 //!
 //! INVARIANT: from 128 MiB on and with the default flags, the budgets fit into the limit beside any keys within the capacity.
 //! INVARIANT: no client waits for the pool, or is refused, while a quarter of the limit is free.
