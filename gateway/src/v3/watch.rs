@@ -3,6 +3,7 @@
 //!
 //! An event is encoded once and shared by all watchers: a response has a small head of its own, followed by events.
 
+mod delay;
 mod stored;
 
 use std::future::{Future, poll_fn};
@@ -15,9 +16,12 @@ use api::{ApiError, SharedEvent, WatchBody, WatchId, WatchReply, WatchSpec, Watc
 use bytes::Bytes;
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::{etcdserverpb as pb, mvccpb};
+use tokio::time::Instant;
 use types::{Event, EventKind, Key, KeyRange, Revision};
 
+use self::delay::DelayedRequests;
 use crate::context::GatewayState;
 use crate::limits::memory::WATCH_BYTES;
 use crate::status::RpcError;
@@ -36,6 +40,8 @@ const NO_WATCH: i64 = -1;
 /// The maximum number of unanswered creations. Then no requests are read until some are answered. This limits the
 /// memory for their keys: a stream should never need more memory than later, when it is idle.
 const PENDING_CREATES_MAX: usize = 256;
+/// So many bytes of watches were admitted with their stream, and never wait for memory.
+const ADMITTED_BYTES: usize = 64 * WATCH_BYTES;
 /// Revisions share a response only below this size: half of what gRPC clients accept by default.
 const BATCH_BYTES_MAX: usize = 2 << 20;
 
@@ -60,11 +66,19 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
         rejected: None,
         bytes: 0,
         account,
+        delayed: None,
+        opened: Instant::now(),
     };
     // The number of responses since the last check for requests.
     let mut replies_since_poll = 0;
     loop {
         let next = poll_fn(|cx| {
+            if counts.accepts_requests()
+                && let Some(Poll::Ready(request)) =
+                    counts.delayed.as_mut().map(|delayed| delayed.poll_next(cx))
+            {
+                return Poll::Ready(request.map(StreamInput::Delayed));
+            }
             // Responses first, so that requests cannot delay them; but see below.
             if let Poll::Ready(reply) = watches.poll_next(cx) {
                 replies_since_poll += 1;
@@ -80,7 +94,11 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
         match next.await? {
             StreamInput::Request(request) => {
                 has_request = true;
-                is_open = handle_request(watches.as_mut(), request, &mut counts);
+                is_open = handle_request(&shared, watches.as_mut(), request, &mut counts)?;
+            }
+            StreamInput::Delayed(request) => {
+                counts.delayed.take_if(|delayed| delayed.is_empty());
+                execute_request(watches.as_mut(), request, &mut counts);
             }
             StreamInput::Reply(reply) => {
                 let mut reply = Some(reply);
@@ -107,7 +125,7 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
                 break;
             }
             match poll_once(requests.next()).await {
-                Some(request) => is_open = handle_request(watches.as_mut(), request?, &mut counts),
+                Some(request) => is_open = handle_request(&shared, watches.as_mut(), request?, &mut counts)?,
                 None => break,
             }
         }
@@ -130,6 +148,9 @@ struct WatchCounts {
     /// An estimate of their memory.
     bytes: usize,
     account: Option<Arc<MemoryAccount>>,
+    /// Never empty. Boxed, so that other streams need no memory for it.
+    delayed: Option<Box<DelayedRequests>>,
+    opened: Instant,
     /// The last request is refused, and not answered yet.
     rejected: Option<CreateError>,
 }
@@ -138,7 +159,6 @@ struct WatchCounts {
 #[derive(Clone, Copy)]
 enum CreateError {
     TooMany,
-    NoMemory,
     NegativeRevision,
 }
 
@@ -166,6 +186,7 @@ impl WatchCounts {
 /// The next input of a stream.
 enum StreamInput {
     Reply(WatchReply),
+    Delayed(pb::WatchRequest),
     /// `None` after the last request.
     Request(Option<pb::WatchRequest>),
 }
@@ -180,38 +201,52 @@ async fn poll_once<T>(future: impl Future<Output = T>) -> Option<T> {
     .await
 }
 
-/// Executes a request. Returns `false` after the last one.
+/// Executes a request that has arrived, or delays it. Returns `false` after the last one.
 fn handle_request(
+    shared: &GatewayState,
     watches: &mut dyn WatchStream,
     request: Option<pb::WatchRequest>,
     counts: &mut WatchCounts,
-) -> bool {
-    use pb::watch_request::RequestUnion as Wish;
-    let Some(request) = request else { return false };
+) -> Result<bool, RpcError> {
+    let Some(request) = request else { return Ok(false) };
+    let is_creation = matches!(request.request_union, Some(RequestUnion::CreateRequest(_)));
+    if is_creation
+        && counts.delayed.is_none()
+        && counts.bytes > ADMITTED_BYTES
+        && let Some(account) = counts.account.as_ref().filter(|account| !account.has_room())
+    {
+        shared.metrics.limits.client_memory.increment(1);
+        counts.delayed = Some(Box::new(DelayedRequests::new(account, counts.opened)));
+    }
+    if let Some(delayed) = &mut counts.delayed
+        && !matches!(request.request_union, Some(RequestUnion::ProgressRequest(_)))
+    {
+        delayed.push(&request)?;
+    }
+    // The running watches go on. So a cancellation runs now, and again in its order, in case its watch is delayed.
+    if !is_creation || counts.delayed.is_none() {
+        execute_request(watches, request, counts);
+    }
+    Ok(true)
+}
+
+fn execute_request(watches: &mut dyn WatchStream, request: pb::WatchRequest, counts: &mut WatchCounts) {
     match request.request_union {
-        Some(Wish::CreateRequest(_)) if counts.pending + counts.active >= counts.active_max => {
+        Some(RequestUnion::CreateRequest(_)) if counts.pending + counts.active >= counts.active_max => {
             counts.rejected = Some(CreateError::TooMany);
         }
-        Some(Wish::CreateRequest(create)) if create.start_revision < 0 => {
+        Some(RequestUnion::CreateRequest(create)) if create.start_revision < 0 => {
             counts.rejected = Some(CreateError::NegativeRevision);
         }
-        // The first ones were admitted with their stream: a client that resumes them would not ask again.
-        Some(Wish::CreateRequest(_))
-            if counts.bytes > 64 * WATCH_BYTES
-                && counts.account.as_ref().is_some_and(|account| !account.has_room()) =>
-        {
-            counts.rejected = Some(CreateError::NoMemory);
-        }
-        Some(Wish::CreateRequest(create)) => {
+        Some(RequestUnion::CreateRequest(create)) => {
             counts.bytes += WATCH_BYTES + create.key.len() + create.range_end.len();
             counts.pending += 1;
             watches.create(watch_spec(&create));
         }
-        Some(Wish::CancelRequest(cancel)) => watches.cancel(WatchId(cancel.watch_id)),
-        Some(Wish::ProgressRequest(_)) => watches.progress(),
+        Some(RequestUnion::CancelRequest(cancel)) => watches.cancel(WatchId(cancel.watch_id)),
+        Some(RequestUnion::ProgressRequest(_)) => watches.progress(),
         None => {}
     }
-    true
 }
 
 /// Reports a refused watch, like other watches that cannot be created.
@@ -224,10 +259,6 @@ fn reject_create(
         CreateError::TooMany => {
             shared.metrics.limits.watches.increment(1);
             "kvorum: too many watches on this stream"
-        }
-        CreateError::NoMemory => {
-            shared.metrics.limits.client_memory.increment(1);
-            &RpcError::no_memory(shared.scheduler.client_pool()).text.into_owned()
         }
         CreateError::NegativeRevision => ApiError::Compacted.text(),
     };

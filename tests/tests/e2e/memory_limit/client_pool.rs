@@ -5,7 +5,10 @@ use ::tests::v2::V2Client;
 use ::tests::{Client, ServerBinary, StandaloneServer, json, until};
 use anyhow::{Context as _, ensure};
 use proto::etcdserverpb::watch_client::WatchClient;
+use proto::etcdserverpb::watch_request::RequestUnion;
+use proto::etcdserverpb::{WatchCancelRequest, WatchCreateRequest, WatchRequest};
 use serde_json::json;
+use tokio_stream::wrappers::ReceiverStream;
 
 use super::{TIMEOUT, call, expect_error, prefix, put_keys};
 use crate::support::{next_change, open_watch};
@@ -46,4 +49,39 @@ fn read_that_exceeds_the_flag_is_refused() -> anyhow::Result<()> {
     let server = StandaloneServer::start(&ServerBinary::kvorum()?, &["--memory-limit=64MiB"])?;
     put_keys(server.address(), "k/", 140, 500_000, 0)?;
     expect_error(call(server.address(), "kv/range", &prefix("k")), "no memory for its large response")
+}
+
+#[test]
+fn watches_on_an_open_stream_wait_for_memory_while_the_others_go_on() -> anyhow::Result<()> {
+    const COUNT: i64 = 3000;
+    let server = StandaloneServer::start(&ServerBinary::kvorum()?, &["--memory-limit=64MiB"])?;
+    let mut client = WatchClient::new(lazy_channel(server.address(), TIMEOUT)?);
+    let (requests, queued) = tokio::sync::mpsc::channel(2 * COUNT as usize);
+    let mut stream = runtime().block_on(client.watch(ReceiverStream::new(queued)))?.into_inner();
+    let mut next = || {
+        let response = runtime().block_on(async { tokio::time::timeout(TIMEOUT, stream.message()).await });
+        response??.map(|response| (response.watch_id, response.canceled)).context("the stream has ended")
+    };
+    let leaked: Vec<_> =
+        (0..20_000).map_while(|_| runtime().block_on(client.watch(tokio_stream::empty())).ok()).collect();
+
+    let send = |request| requests.try_send(WatchRequest { request_union: Some(request) });
+    (0..COUNT).try_for_each(|_| send(RequestUnion::CreateRequest(WatchCreateRequest::default())))?;
+    for watch_id in [0, COUNT - 1] {
+        send(RequestUnion::CancelRequest(WatchCancelRequest { watch_id }))?;
+    }
+    let mut created = 0;
+    while let response = next()?
+        && response != (0, true)
+    {
+        ensure!(response == (created, false), "{response:?}");
+        created += 1;
+    }
+    ensure!(created < COUNT, "no watch was delayed");
+    drop(leaked);
+    for id in created..COUNT {
+        ensure!(next()? == (id, false));
+    }
+    ensure!(next()? == (COUNT - 1, true));
+    Ok(())
 }
