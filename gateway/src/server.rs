@@ -487,8 +487,12 @@ impl Gateway {
             let (shared, shutdown) = (Arc::clone(&self.shared), requests_shutdown.clone());
             let is_http1 = request.version() != Version::HTTP_2;
             let mut call = activity.begin_call(request_head_size(&request));
+            // It needs nothing that its connection did not have before the last event.
+            let repeats_wait = call.follows_v2_wait() && router::rejection::is_v2_wait(&request);
             let wait_refusal = self.connection_limit.get().and_then(|limit| {
-                let advice = limit.shortage().filter(|_| router::rejection::holds_connection(&request));
+                let advice = limit
+                    .shortage()
+                    .filter(|_| !repeats_wait && router::rejection::holds_connection(&request));
                 advice.inspect(|advice| limit.report_refused_wait(advice))
             });
             let needs_broken_connection = router::rejection::needs_broken_connection(&request);
@@ -502,7 +506,7 @@ impl Gateway {
                     router::rejection::too_many_requests(&request)
                 } else if let Some(advice) = wait_refusal {
                     router::rejection::too_many_waits(&request, advice)
-                } else if !call.admit(|| router::rejection::reserved_calls(&request)) {
+                } else if !call.admit(|| router::rejection::reserved_calls(&request)) && !repeats_wait {
                     shared.metrics.limits.client_memory.increment(1);
                     router::rejection::no_memory(&request, shared.scheduler.client_pool())
                 } else if let Some(tracer) = &tracer {

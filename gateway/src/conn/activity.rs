@@ -53,6 +53,8 @@ pub(crate) struct ConnectionActivity {
     in_flight: AtomicU32,
     /// Those that use the reserve of the memory.
     reserved: AtomicU32,
+    /// A v2 wait was admitted on it.
+    has_waited: AtomicBool,
     /// [`UNSTARTED`] of its thread.
     unstarted: Arc<AtomicUsize>,
     /// There was traffic since the last tick.
@@ -77,6 +79,7 @@ impl ConnectionActivity {
             in_flight: AtomicU32::default(),
             reserved: AtomicU32::default(),
             unstarted: UNSTARTED.with(Arc::clone),
+            has_waited: no(),
             had_traffic: no(),
             head_open: no(),
             unanswered: no(),
@@ -201,6 +204,16 @@ impl CallGuard {
         if std::mem::take(&mut self.is_unstarted) {
             self.activity.unstarted.fetch_sub(1, Ordering::Relaxed);
         }
+    }
+
+    /// Notes that the call is a v2 wait, which its client sends again after each event.
+    pub(crate) fn mark_v2_wait(&self) {
+        self.activity.has_waited.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether it is the only call of a connection that has had a v2 wait.
+    pub(crate) fn follows_v2_wait(&self) -> bool {
+        self.slot == CallLimitStatus::Uncounted && self.activity.has_waited.load(Ordering::Relaxed)
     }
 
     /// Whether there is memory to run the call. If not, up to `reserved_calls` use the reserve.

@@ -135,6 +135,7 @@ impl BodyStream for WatchBody {
     }
 
     fn attach_call_guard(&mut self, guard: activity::CallGuard) {
+        guard.mark_v2_wait();
         self.guard = Some(guard);
     }
 }
