@@ -106,11 +106,27 @@ impl Connection {
 
     /// Sends `bytes` and reads one response.
     pub fn send_request(&mut self, bytes: &[u8]) -> io::Result<Reply> {
+        self.send_request_then(bytes, || ())
+    }
+
+    /// Whether the server has kept the connection open after the last response.
+    pub fn is_open(&self) -> bool {
+        self.reader.is_some()
+    }
+
+    /// Like [`Self::send_request`], and runs `action` as soon as the response has begun.
+    pub fn send_request_then(&mut self, bytes: &[u8], action: impl FnOnce()) -> io::Result<Reply> {
         let mut reader = match self.reader.take() {
             Some(reader) => reader,
             None => BufReader::new(connect(self.address, self.timeout)?),
         };
         reader.get_mut().write_all(bytes)?;
+        while let Err(error) = reader.fill_buf() {
+            if error.kind() != io::ErrorKind::Interrupted {
+                return Err(error);
+            }
+        }
+        action();
         let reply = read_reply(&mut reader, bytes.starts_with(b"HEAD "))?;
         if !reply.header("connection").is_some_and(|value| value.eq_ignore_ascii_case("close")) {
             self.reader = Some(reader);

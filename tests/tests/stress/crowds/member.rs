@@ -38,7 +38,7 @@ impl Drop for TemporaryCluster {
 
 pub(super) struct LimitedMember {
     cluster: RefCell<TemporaryCluster>,
-    address: SocketAddr,
+    pub(super) address: SocketAddr,
     /// The port for TLS, and the clients for HTTP/1 and HTTP/2.
     tls: Option<(u16, [Arc<tls::Client>; 2])>,
     /// These two connections are opened before the crowd takes all.
@@ -74,7 +74,7 @@ impl LimitedMember {
             let client = |name| tls::Client::new(settings(name), &Registry::new());
             anyhow::Ok((setup.client_port, [client("http/1.1")?, client("h2")?]))
         });
-        let member = Self {
+        Ok(Self {
             cluster: TemporaryCluster(Some(cluster)).into(),
             address,
             tls: tls.transpose()?,
@@ -82,13 +82,11 @@ impl LimitedMember {
             v3: Transport::grpc(address, TIMEOUT)?,
             events: Default::default(),
             lease: client.grant_lease(3600)?,
-        };
-        let prepared = member.prepare(mix);
-        member.check_alive().and(prepared).context("before the first step")?;
-        Ok(member)
+        })
     }
 
-    fn prepare(&self, mix: &Mix) -> anyhow::Result<()> {
+    /// Writes the keys that the crowd needs, and fills the store.
+    pub(super) fn prepare(&self, mix: &Mix) -> anyhow::Result<()> {
         self.put(Api::Grpc, &format!("{LOCK_NAME}/holder"), "")?;
         for group in &mix.groups {
             self.put(group.api, &group_key(group), &"v".repeat(group.bytes))?;
@@ -133,7 +131,7 @@ impl LimitedMember {
         Ok(runtime().block_on(KvClient::new(self.v3.clone()).txn(txn)).map(drop)?)
     }
 
-    fn put(&self, api: Api, key: &str, value: &str) -> anyhow::Result<()> {
+    pub(super) fn put(&self, api: Api, key: &str, value: &str) -> anyhow::Result<()> {
         if api != Api::V2 {
             return Client::from_transport(self.v3.clone()).put(key, value).map(drop);
         }
@@ -148,7 +146,7 @@ impl LimitedMember {
         Ok(())
     }
 
-    fn with_cluster<T>(&self, action: impl FnOnce(&mut Cluster) -> T) -> T {
+    pub(super) fn with_cluster<T>(&self, action: impl FnOnce(&mut Cluster) -> T) -> T {
         action(self.cluster.borrow_mut().0.as_mut().expect("it is kept until the drop"))
     }
 

@@ -63,7 +63,19 @@ pub(super) struct Group {
     connections_max: usize,
 }
 
+/// What fills the memory instead of a crowd.
+#[derive(Clone, Copy, Debug)]
+pub(super) enum SingleCause {
+    /// A v3 list whose values have this percentage of the limit.
+    List {
+        api: Api,
+        percent: usize,
+    },
+    Neighbour,
+}
+
 pub(super) struct Mix {
+    pub(super) single_cause: Option<SingleCause>,
     pub(super) limit: usize,
     pub(super) store: Store,
     /// The writes that have filled the store. A program gets no more than its control, so that both have the same data.
@@ -90,6 +102,7 @@ impl Mix {
         kinds.shuffle(rng);
         kinds.truncate(pick(rng, &[1, 1, 1, 2, 2, 2, 4, usize::MAX]));
         let mut mix = Self {
+            single_cause: None,
             limit: pick(rng, &[128 << 20, 256 << 20]),
             store: pick(rng, &[Store::Empty, Store::Empty, Store::FullOfV2, Store::FullOfV3]),
             fill_writes: Cell::new(usize::MAX),
@@ -100,7 +113,36 @@ impl Mix {
             groups: Vec::new(),
         };
         mix.groups = kinds.iter().map(|kind| mix.generate_group(rng, *kind, kinds.len())).collect();
-        mix
+        let list =
+            SingleCause::List { api: pick(rng, &[Api::Grpc, Api::Json]), percent: rng.random_range(60..100) };
+        match seed % 10 {
+            3 => mix.with_single_cause(list),
+            7 => mix.with_single_cause(SingleCause::Neighbour),
+            _ => mix,
+        }
+    }
+
+    /// Its clients are idle watchers, which hold more than the smallest pool.
+    fn with_single_cause(self, cause: SingleCause) -> Self {
+        let (kind, api, bytes) = (Kind::Watch, Api::Grpc, 100);
+        let groups = vec![Group {
+            kind,
+            api,
+            is_http2: true,
+            stalls: false,
+            calls: 1,
+            watches: 1,
+            bytes,
+            connections_max: 700,
+        }];
+        Self {
+            single_cause: Some(cause),
+            store: Store::Empty,
+            loses_quorum: false,
+            event_bytes: bytes,
+            groups,
+            ..self
+        }
     }
 
     fn generate_group(&self, rng: &mut Xoshiro256PlusPlus, kind: Kind, groups: usize) -> Group {
@@ -167,6 +209,7 @@ impl fmt::Display for Mix {
         let tls = if self.has_tls { ", TLS" } else { "" };
         let quorum = if self.loses_quorum { ", loses its quorum" } else { "" };
         write!(f, "{} MiB, {:?}{tls}{quorum}, {} addresses", self.limit >> 20, self.store, self.addresses)?;
+        self.single_cause.iter().try_for_each(|cause| write!(f, "; {cause:?}"))?;
         for group in &self.groups {
             write!(f, "; {group} up to {} connections", group.connections_max)?;
             let factors = [(group.calls, "calls"), (group.watches, "watches"), (group.bytes, "bytes")];

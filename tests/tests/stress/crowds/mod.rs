@@ -1,8 +1,9 @@
 //! Searches for crowds of clients that kill a member with a memory limit, or that it does not recover from.
 //!
 //! A seed gives a mix of clients, whose number rises in steps. At some step the member pushes back: it refuses, closes connections
-//! or makes clients wait. That is no failure, unless a control program has served that step.
+//! or makes clients wait. That is no failure, unless a control program has served that step, or a bystander is harmed.
 
+mod bystanders;
 mod client;
 mod codec;
 mod crowd;
@@ -10,14 +11,16 @@ mod http2;
 mod member;
 mod mix;
 mod request;
+mod single_cause;
 
 use std::env;
 use std::time::Duration;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tests::ServerBinary;
 
+use self::bystanders::Bystanders;
 use self::crowd::Crowd;
 use self::member::LimitedMember;
 use self::mix::{Mix, STEPS};
@@ -42,7 +45,10 @@ fn crowds_kill_no_member_needs_root() -> anyhow::Result<()> {
     for seed in first..first.saturating_add(number_from_env("SOAK_CROWDS")?.unwrap_or(8)) {
         let mix = Mix::generate(seed);
         eprintln!("seed {seed}: {mix}");
-        let required = control.as_ref().map_or(Ok(0), |control| count_served_steps(control, &mix));
+        let required = control
+            .as_ref()
+            .filter(|_| mix.single_cause.is_none())
+            .map_or(Ok(0), |control| count_served_steps(control, &mix));
         if let Err(error) = required.and_then(|required| check_crowd(&program, &mix, required)) {
             eprintln!("FOUND with seed {seed}: {error:#}");
             eprintln!("Repeat it with `make soak SOAK_SEED={seed} SOAK_CYCLES=0 SOAK_CROWDS=1`.");
@@ -56,6 +62,7 @@ fn crowds_kill_no_member_needs_root() -> anyhow::Result<()> {
 /// The number of steps that `control` serves within three quarters of its limit.
 fn count_served_steps(control: &ServerBinary, mix: &Mix) -> anyhow::Result<usize> {
     let member = LimitedMember::start(control, mix)?;
+    member.prepare(mix)?;
     let mut crowd = Crowd::new(&member, mix)?;
     let mut served = 0;
     while served < STEPS
@@ -70,12 +77,18 @@ fn count_served_steps(control: &ServerBinary, mix: &Mix) -> anyhow::Result<usize
 
 fn check_crowd(program: &ServerBinary, mix: &Mix, required_steps: usize) -> anyhow::Result<()> {
     let member = LimitedMember::start(program, mix)?;
-    let result = raise_crowd(&member, mix, required_steps);
+    let bystanders = Bystanders::start(member.address)?;
+    let result = member.prepare(mix).context("before the first step").and_then(|()| match mix.single_cause {
+        Some(cause) => {
+            single_cause::check(&member, mix, cause).and_then(|()| member.wait_serving()).map(|()| STEPS)
+        }
+        None => raise_crowd(&member, mix, required_steps),
+    });
     // A dead member explains any other error.
     member.check_alive()?;
     let served = result?;
     ensure!(served >= required_steps, "the member served {served} steps, and the control {required_steps}");
-    Ok(())
+    bystanders.finish()
 }
 
 /// Returns the number of steps before the first push-back.
