@@ -33,7 +33,7 @@ fn column(limit: usize) -> Vec<(&'static str, String)> {
         ("free memory below which caches shrink", size(plan.cache_reserve)),
         ("free memory below which senders wait", size(plan.growth_reserve + plan.step)),
         ("free memory below which new work is refused", size(plan.growth_reserve)),
-        ("free memory below which connections are closed", size(plan.growth_reserve - plan.step)),
+        ("free memory below which connections may be closed", size(plan.growth_reserve - plan.step)),
         ("client connections", plan.connections.to_string()),
         ("watches", plan.watches.to_string()),
         ("one page of a range request with a `limit`", size(plan.page)),
