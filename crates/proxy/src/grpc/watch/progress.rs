@@ -79,6 +79,12 @@ impl ProgressTracker {
         Some(NextProgressRequest::Progress)
     }
 
+    /// Counts a request for which no feed waits. Like a repetition, it may get a late answer.
+    pub(super) fn record_probe(&mut self, now: Instant) {
+        self.unanswered += 1;
+        self.repeated_at = Some(now);
+    }
+
     pub(super) fn set_revision(&mut self, revision: i64) {
         self.round.iter_mut().for_each(|round| round.revision = Some(revision));
     }

@@ -105,6 +105,12 @@ impl UpstreamWatchSession {
         !self.creations.is_empty()
     }
 
+    /// Asks for a response that a member also gives while it delays creations for lack of memory.
+    pub(super) fn probe(&mut self, now: Instant) {
+        self.progress.record_probe(now);
+        self.queue_request(RequestUnion::ProgressRequest(WatchProgressRequest {}));
+    }
+
     pub(super) fn awaits_progress(&self) -> bool {
         !self.progress.is_idle()
     }

@@ -35,6 +35,8 @@ const CHANGES_MAX: usize = 4 * FEEDS_MAX;
 const FRAMES_MAX: usize = 16;
 /// A member that is silent for this long while a creation is pending has failed.
 const CREATE_TIME_MAX: Duration = Duration::from_secs(5);
+/// After this part of that time it is probed, because giving up the stream would interrupt all its feeds.
+const PROBE_AFTER: Duration = Duration::from_secs(2);
 /// Without a member for this long, creations fail, and so do streams that require a leader. Longer than an election.
 const OUTAGE_TIME_MAX: Duration = Duration::from_secs(3);
 /// How often a stream checks whether its member has been without a leader for that long.
@@ -174,6 +176,9 @@ impl WatchSource {
             tokio::select! {
                 biased;
                 _ = checks.tick() => {
+                    if self.session.has_worked && self.session.awaits_creation() && active.elapsed() >= PROBE_AFTER {
+                        self.session.probe(Instant::now());
+                    }
                     if member.health() <= Health::Slow {
                         healthy = Instant::now();
                     }
