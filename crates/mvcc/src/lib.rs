@@ -49,6 +49,7 @@ mod version;
 mod view;
 mod writer;
 
+pub use budget::with_memory_check;
 pub use check::{CheckReport, check};
 #[doc(hidden)]
 pub use deprecated::*;

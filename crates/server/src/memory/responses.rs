@@ -1,5 +1,8 @@
 //! Refuses a single request that needs more memory than the limit leaves, because the kernel would kill the member.
 
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use admission::QueueKind;
 use api::{ApiError, RefusalKind};
 
@@ -15,10 +18,33 @@ const ENCODED_PAIR_BYTES: usize = 24;
 
 /// Free memory that other reads must not count on, until this is dropped.
 pub(crate) struct ResponseClaim<'a> {
-    memory: &'a MemoryState,
+    memory: &'a Arc<MemoryState>,
     bytes: usize,
     /// The size of the largest response that the read may build.
     pub(crate) response_bytes_max: usize,
+    /// What it may build even if no memory is free.
+    unguarded_bytes: usize,
+    has_run_out: Arc<AtomicBool>,
+}
+
+impl ResponseClaim<'_> {
+    /// For [`mvcc::with_memory_check`]. The claim rests on an estimate, and caches and other clients grow during a long read.
+    pub(crate) fn memory_check(&self) -> impl FnMut(usize) -> bool + Send + use<> {
+        let (memory, has_run_out) = (Arc::clone(self.memory), Arc::clone(&self.has_run_out));
+        let mut unguarded = self.unguarded_bytes.max(QueueKind::MEDIUM_RESPONSE_BYTES_MAX);
+        move |grown| {
+            unguarded = unguarded.saturating_sub(grown);
+            let fits = unguarded > 0
+                || memory.gauge.free_bytes().is_none_or(|free| free >= memory.plan().request_reserve_min);
+            has_run_out.fetch_or(!fits, Ordering::Relaxed);
+            fits
+        }
+    }
+
+    /// Whether that check has ended the read.
+    pub(crate) fn has_run_out(&self) -> bool {
+        self.has_run_out.load(Ordering::Relaxed)
+    }
 }
 
 impl Drop for ResponseClaim<'_> {
@@ -28,7 +54,7 @@ impl Drop for ResponseClaim<'_> {
 }
 
 /// `None` if the response needs no further limit.
-pub(crate) fn claim_response_memory(memory: &MemoryState, cost: ReadCost) -> Option<ResponseClaim<'_>> {
+pub(crate) fn claim_response_memory(memory: &Arc<MemoryState>, cost: ReadCost) -> Option<ResponseClaim<'_>> {
     let free =
         (cost.bytes > QueueKind::MEDIUM_RESPONSE_BYTES_MAX).then(|| memory.free_for_request()).flatten()?;
     let plan = memory.plan();
@@ -48,6 +74,8 @@ pub(crate) fn claim_response_memory(memory: &MemoryState, cost: ReadCost) -> Opt
     Some(ResponseClaim {
         memory,
         bytes,
+        unguarded_bytes: unguarded,
+        has_run_out: Arc::default(),
         response_bytes_max: fitting.max(QueueKind::MEDIUM_RESPONSE_BYTES_MAX),
     })
 }

@@ -14,7 +14,7 @@ use types::{MemberId, Txn, TxnOp};
 
 use crate::member::Member;
 use crate::memory::read_cost::{ReadCost, RequestRangeQueries};
-use crate::memory::responses;
+use crate::memory::responses::{self, ResponseClaim};
 use crate::node::Node;
 use crate::state::replicated::ReplicatedState;
 
@@ -184,8 +184,11 @@ impl Member {
             let found = if let Some(found) = is_small.then(inline).flatten() {
                 found
             } else {
-                let query = query.clone();
-                let work = move |state: &ReplicatedState| read(state, &query, bytes_max);
+                let (query, check) = (query.clone(), claim.as_ref().map(ResponseClaim::memory_check));
+                let work = move |state: &ReplicatedState| match check {
+                    Some(fits) => mvcc::with_memory_check(fits, || read(state, &query, bytes_max)),
+                    None => read(state, &query, bytes_max),
+                };
                 if is_small {
                     Box::pin(read_batched(&self.node, work)).await?
                 } else {
@@ -193,7 +196,10 @@ impl Member {
                 }
             };
             cost.bytes = match found {
-                Err(ReadError::TooLarge) if bytes_max < response_max => {
+                Err(ReadError::TooLarge)
+                    if bytes_max < response_max
+                        && !claim.as_ref().is_some_and(ResponseClaim::has_run_out) =>
+                {
                     bytes_max.saturating_mul(RETRY_GROWTH_FACTOR)
                 }
                 Ok(found) if !reserves => match size(&found) {

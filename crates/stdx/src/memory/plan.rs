@@ -88,6 +88,8 @@ pub struct MemoryPlan {
     pub cache_reserve: usize,
     /// A single large request leaves this much free, mostly for the program's code.
     pub request_reserve: usize,
+    /// If it takes more than was estimated, it is given up when only this much is free. That is before connections are closed for it.
+    pub request_reserve_min: usize,
     /// With less free than this, nothing is added that could stay.
     pub growth_reserve: usize,
 
@@ -204,6 +206,7 @@ impl MemoryPlan {
             step,
             cache_reserve: (6 * step).max(bytes / 8),
             request_reserve: 3 * step,
+            request_reserve_min: step + step.min(4 * MIB),
             growth_reserve: 4 * step,
 
             cached_entries: scale(16 * MIB),
