@@ -76,6 +76,7 @@ fn failed_member_exits_although_its_flush_hangs() -> anyhow::Result<()> {
     fs::write(dir.join("full"), "")?;
     ensure!(cluster.member(0).client()?.put("unsynced", "").is_err());
     until(TIMEOUT, || (!cluster.member_mut(0).is_running()).then_some(())).context("the member stays")?;
+    ensure!(cluster.member_mut(0).wait_exit()?.code() == Some(1));
     ensure!(cluster.member(0).log_since_start().contains("has not stopped in time"));
     ["held", "full"].iter().try_for_each(|name| fs::remove_file(dir.join(name)))?;
     cluster.restart(0)?;
