@@ -18,8 +18,11 @@ pub(crate) struct MoveLeaderArgs {
 }
 
 fn with_hint(error: client::ClientError) -> CliError {
+    // The leader has just answered, so a timeout is that of the transfer, whichever side notices it first.
+    let is_timeout = matches!(error, client::ClientError::Deadline { .. });
     let mut error = CliError::from(error);
-    if error.details.is_empty() {
+    if is_timeout || error.details.is_empty() {
+        error.details.retain(|line| !line.starts_with("hint:"));
         error
             .details
             .push("hint: the new leader must run, and be up to date: check it with `status`".to_owned());
