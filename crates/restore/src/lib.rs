@@ -9,6 +9,7 @@
 //! INVARIANT: the directory `member` is created by a rename, complete and durable, or not at all. Existing files are
 //! not changed. Only a [`Conversion`] takes the place of an existing `member`.
 
+mod backup_source;
 mod backups;
 mod bolt_file;
 mod bump;
@@ -21,11 +22,14 @@ mod digest;
 mod from_data_dir;
 mod hash;
 mod live_copy;
+mod locate;
 mod plan;
 mod rehearsal;
 mod replay;
 mod source;
+mod timestamp;
 
+pub use backup_source::BackupSource;
 pub use backups::{Backups, RecoveryError, RestorePoint};
 pub use convert::{
     Conversion, ConvertError, DirLayout, MemberIdentity, StagingDir, repair_wal_link, space_needed,
@@ -40,7 +44,9 @@ pub use digest::{Digest, DigestError, digest};
 pub use folder::{create_data_dir_as_owner, create_files_as_owner_of};
 pub use from_data_dir::{check_data_dir, data_dir_owner, is_kvorum_dir};
 pub use hash::{FileHash, HashError, hash_file};
+pub use locate::{LocateError, MANUAL_PREFIX};
 pub use plan::{PlanError, RestorePlan};
 pub use rehearsal::{EtcdSnapshot, RehearsalError, RehearsalReport};
 pub use replay::{ArchiveError, RecoveryTarget, ReplayReport, WalArchive};
 pub use source::{Progress, SnapshotSource, SourceError};
+pub use timestamp::{format_time, format_time_ns, parse_time};

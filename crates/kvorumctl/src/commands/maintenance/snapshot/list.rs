@@ -7,11 +7,9 @@ use bucket::Access;
 use chronicle::Target;
 use clap::Args;
 use restore::RestorePoint;
+use restore::format_time;
 
-use super::location::{
-    format_time, list_backups, location_error, off_thread, open_location, restorable_until,
-    warn_about_problems,
-};
+use super::location::{list_backups, location_error, off_thread, open_location, warn_about_problems};
 use crate::error::{CliError, CliResult};
 use crate::go;
 use crate::output::rows::Rows;
@@ -80,7 +78,7 @@ fn point_row(point: &RestorePoint) -> [String; 7] {
         point.history.map(|id| id.to_string()).unwrap_or_default(),
         point.revision.to_string(),
         format_time(point.seconds),
-        restorable_until(point),
+        point.restorable_until(),
         go::format_size(point.bytes),
         point.gap.map(|first| format!("the archive lacks entry {first}")).unwrap_or_default(),
         point.path.display().to_string(),

@@ -2,7 +2,6 @@
 
 mod list;
 pub(crate) mod location;
-mod recovery;
 pub(crate) mod restore;
 mod save;
 pub(crate) mod status;

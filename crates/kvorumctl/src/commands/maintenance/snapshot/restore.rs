@@ -5,19 +5,16 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use chronicle::{SnapshotFile, Target};
+use chronicle::Target;
 use clap::Args;
 use restore::{
-    Origin, Progress, RecoveryError, ReplayReport, RestoreError, RestorePlan, RestoreReport, SourceError,
-    check_data_dir, is_kvorum_dir, restore_data_dir,
+    BackupSource, Origin, Progress, RecoveryError, ReplayReport, RestoreError, RestorePlan, RestoreReport,
+    SourceError, check_data_dir, format_time_ns, is_kvorum_dir, parse_time, restore_data_dir,
 };
 use stdx::error_chain;
-use time::OffsetDateTime;
-use time::format_description::well_known::Rfc3339;
 use types::{Index, Revision};
 
-use super::location::{IdentityArgs, format_time, off_thread};
-use super::recovery::{Recovery, format_time_ns};
+use super::location::{IdentityArgs, off_thread};
 use crate::commands::support::blocking::{run_with_progress_bar, warn_of_root_files};
 use crate::error::{CliError, CliResult, exit};
 use crate::output::{eprint_line, etcdctl_compat, print_line};
@@ -113,7 +110,7 @@ impl RestoreArgs {
             _ => return Err(CliError::bad_arguments("snapshot restore requires exactly one argument")),
         };
         if self.dry_run {
-            return print_line(&dry_run_summary(&source, restored));
+            return print_line(&format!("dry run: {}", restored.summary(&source)));
         }
         let name = source.display();
         let origin = match restored.origin {
@@ -174,14 +171,14 @@ impl RestoreArgs {
     ) -> Result<(PathBuf, RestoreReport), CliError> {
         let (name, archive) = (name.map(PathBuf::from), self.archive_dir.clone());
         let (target, access) = (self.target(), self.identities.access(environment)?);
-        let mut recovery =
-            off_thread(move || Recovery::find(name, archive.as_deref(), target, access)).await?;
+        let mut recovery = off_thread(move || {
+            Ok(BackupSource::find(name, archive.as_deref(), target, access, eprint_line)?)
+        })
+        .await?;
         let (progress, member, dry_run) = (Progress::default(), plan.clone(), self.dry_run);
         let shared = progress.clone();
         let work = move || {
-            let done = recovery.run(&member, &shared, |path, source| {
-                // The file is read for its checksum, for its keys, and for its values.
-                shared.expect_bytes(3 * source.size_bytes());
+            let done = recovery.restore(&member, &shared, |path| {
                 if !dry_run {
                     log_step("restoring snapshot", path, &member);
                 }
@@ -190,7 +187,8 @@ impl RestoreArgs {
         };
         let (done, recovery) = run_with_progress_bar(0, progress, work).await?;
         let restored = done.map_err(|error| {
-            self.with_outcome(recovery.explain(&error, &self.member_flags()), &error, plan)
+            let details = recovery.alternatives(&error, "kvorumctl snapshot restore", &self.member_flags());
+            self.with_outcome(CliError { details, ..error_with_causes(&error) }, &error, plan)
         })?;
         Ok((recovery.snapshot().to_owned(), restored))
     }
@@ -291,23 +289,6 @@ fn scratch_dir() -> Result<tempfile::TempDir, CliError> {
     })
 }
 
-fn dry_run_summary(source: &Path, restored: RestoreReport) -> String {
-    let replayed = match restored.origin {
-        Origin::Replayed(_, replayed) => Some(replayed),
-        _ => None,
-    };
-    let taken = || SnapshotFile::parse(source).map(|file| format_time(file.seconds));
-    let time = replayed.and_then(|replayed| format_time_ns(replayed.wall_ns?)).or_else(taken);
-    format!(
-        "dry run: reached revision {} at {} (log index {}{}) from {}",
-        restored.revision,
-        time.as_deref().unwrap_or("an unknown time"),
-        restored.origin.position().index,
-        if replayed.is_some_and(|replayed| replayed.is_end) { ", the end of the archive" } else { "" },
-        source.display()
-    )
-}
-
 /// Writes one of etcdutl's log lines.
 fn log_step(message: &str, source: &Path, plan: &RestorePlan) {
     let wal_dir = plan.log.clone().unwrap_or_else(|| plan.data_dir.join("member/wal"));
@@ -328,19 +309,6 @@ fn replay_summary(replayed: ReplayReport) -> String {
         Some(when) => format!("replayed the archive up to log index {index}, archived at {when}{end}"),
         None => format!("the archive has nothing to replay after log index {index}{end}"),
     }
-}
-
-/// Parses a time into nanoseconds since 1970-01-01 UTC.
-fn parse_time(text: &str) -> Result<i64, String> {
-    // `date +%z` and many logs have no colon in the offset.
-    let with_colon = || {
-        let (start, minutes) = text.split_at_checked(text.len().saturating_sub(2)).unwrap_or_default();
-        format!("{start}:{minutes}")
-    };
-    let time = OffsetDateTime::parse(text, &Rfc3339)
-        .or_else(|_| OffsetDateTime::parse(&with_colon(), &Rfc3339))
-        .map_err(|_| "expected a time such as 2026-11-22T04:30:00Z".to_owned())?;
-    i64::try_from(time.unix_timestamp_nanos()).map_err(|_| "the time is out of range".to_owned())
 }
 
 /// An error with its causes.

@@ -13,13 +13,14 @@ use bytes::Bytes;
 use clap::Args;
 use client::ClientError;
 use proto::etcdserverpb::{SnapshotRequest, StatusRequest};
+use restore::MANUAL_PREFIX;
 use sha2::{Digest as _, Sha256};
 use time::OffsetDateTime;
 use time::macros::format_description;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
-use super::location::{MANUAL_PREFIX, location_error, off_thread, open_location};
+use super::location::{location_error, off_thread, open_location};
 use crate::commands::support::progress;
 use crate::commands::support::signal::StopSignal;
 use crate::error::{CliError, CliResult, exit};
