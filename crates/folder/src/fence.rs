@@ -9,6 +9,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use crate::nested_data_dir::default_wal_dir;
+use crate::replace::REPLACED_PREFIX;
+use crate::wal_dir::relink_wal_dir;
 use crate::{
     DataDirError, LOST_AND_FOUND, create_dir_synced, io_error, is_link_or_mount, is_same_file, member_dir,
     sync, take_lock,
@@ -77,18 +79,14 @@ fn move_wal_aside(log: &Path, name: &str, member: &Path) -> Result<(), DataDirEr
     create_dir_synced(&aside)?;
     for entry in fs::read_dir(log).and_then(Iterator::collect::<io::Result<Vec<_>>>).map_err(&failed)? {
         let file = entry.file_name();
-        if file != LOST_AND_FOUND && !file.to_string_lossy().starts_with(ASIDE_PREFIX) {
+        let is_aside =
+            [ASIDE_PREFIX, REPLACED_PREFIX].iter().any(|prefix| file.to_string_lossy().starts_with(prefix));
+        if file != LOST_AND_FOUND && !is_aside {
             fs::rename(entry.path(), aside.join(file)).map_err(&failed)?;
         }
     }
     [&aside, log].into_iter().try_for_each(sync)?;
-    let temp = member.join("wal.tmp");
-    // It exists only after a crash.
-    drop(fs::remove_file(&temp));
-    std::os::unix::fs::symlink(&aside, &temp)
-        .and_then(|()| fs::rename(&temp, member.join("wal")))
-        .map_err(&failed)?;
-    sync(member)
+    relink_wal_dir(member, &aside)
 }
 
 #[cfg(test)]

@@ -30,6 +30,7 @@ mod owner;
 mod peers;
 mod read_only;
 mod recovery;
+mod replace;
 mod wal_dir;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
@@ -47,8 +48,11 @@ pub use nested_data_dir::{NESTED, is_link_or_mount, link_inner_data_dir, member_
 pub use os_error::find_os_error;
 pub use owner::{check_readable, create_data_dir_as_owner, create_files_as_owner_of};
 pub use peers::{read_peers, write_peers};
-pub use read_only::{ReadOnlyDataDir, open_read_only};
+pub use read_only::{ReadOnlyDataDir, find_wal, open_read_only};
 pub use recovery::{RecoveryFile, lock_for_recovery, remove_fence};
+pub use replace::{
+    RESTORE_STAGING, ReplaceError, Replacement, is_being_replaced, remove_replaced, replaced_data_dirs,
+};
 pub use wal_dir::is_same_file;
 
 /// The highest format version that this version writes. Data with a higher number is rejected.
@@ -247,7 +251,7 @@ pub fn has_etcd_data(path: &Path, log: Option<&Path>) -> bool {
 pub fn is_empty_dir(path: &Path) -> io::Result<bool> {
     for entry in fs::read_dir(path)? {
         let name = entry?.file_name();
-        let is_aside = [ETCD_BACKUP, fence::ASIDE_PREFIX]
+        let is_aside = [ETCD_BACKUP, fence::ASIDE_PREFIX, replace::REPLACED_PREFIX]
             .iter()
             .any(|prefix| name.to_string_lossy().starts_with(prefix));
         if name != LOST_AND_FOUND && name != ETCD_GUARD && !is_aside {

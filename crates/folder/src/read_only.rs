@@ -104,3 +104,9 @@ fn lock_shared(path: &Path, member: &Path) -> Result<Option<File>, DataDirError>
         Err(TryLockError::Error(error)) => Err(io_error("lock the file", &at)(error)),
     }
 }
+
+/// Where the WAL of the data directory at `path` is, for a start with `wanted` as `--wal-dir`. Takes no lock.
+pub fn find_wal(path: &Path, wanted: Option<&Path>) -> PathBuf {
+    let default = crate::nested_data_dir::default_wal_dir(path);
+    crate::wal_dir::find_wal_dir(&crate::member_dir(path), wanted.or(default.as_deref()))
+}

@@ -23,7 +23,7 @@ fn is_newly_restored(member: &Path) -> bool {
 }
 
 /// `wanted`, or the directory below it that a conversion has created. The link `at` has its name.
-fn converted_wal_dir(at: &Path, wanted: &Path) -> PathBuf {
+pub(crate) fn converted_wal_dir(at: &Path, wanted: &Path) -> PathBuf {
     let target = fs::read_link(at).unwrap_or_default();
     let name = target.file_name().filter(|name| name.to_string_lossy().starts_with(CONVERTED_WAL));
     let below = wanted.join(name.unwrap_or(CONVERTED_WAL.as_ref()));
@@ -116,7 +116,18 @@ fn move_restored_wal(member: &Path, wanted: &Path) -> Result<(), DataDirError> {
     fs::remove_dir_all(old).map_err(failed)
 }
 
-fn lock_dir(at: PathBuf) -> Result<File, DataDirError> {
+/// Makes `member/wal` a link to `target`, atomically and durably.
+pub(crate) fn relink_wal_dir(member: &Path, target: &Path) -> Result<(), DataDirError> {
+    let temp = member.join("wal.tmp");
+    // It exists only after a crash.
+    drop(fs::remove_file(&temp));
+    std::os::unix::fs::symlink(target, &temp)
+        .and_then(|()| fs::rename(&temp, member.join("wal")))
+        .map_err(io_error("create the link", &temp))?;
+    sync(member)
+}
+
+pub(crate) fn lock_dir(at: PathBuf) -> Result<File, DataDirError> {
     let lock = File::open(&at).map_err(io_error("open the directory", &at))?;
     match lock.try_lock() {
         Err(TryLockError::WouldBlock) => {

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use apply::{Position, RestoreClusterError, StateMachine};
 use etcdfile::ImportError;
 use etcdfolder::EtcdDataDir;
-use folder::{DataDir, DataDirError};
+use folder::{DataDir, DataDirError, RESTORE_STAGING};
 use snap::SnapshotHeader;
 use store::{Options, Store, StoreError};
 use types::{ClusterId, FORCED_TERMS, Index, Revision, Term};
@@ -20,8 +20,6 @@ use crate::{
     WalArchive, from_data_dir,
 };
 
-/// The temporary directory inside the data directory in which the new files are prepared.
-const TEMP_DIR: &str = "restore.tmp";
 /// The temporary directory of the imported database, inside the directory for snapshots.
 const RECEIVED: &str = "restore.recv";
 /// The only entry of a data directory.
@@ -171,7 +169,9 @@ pub enum RestoreError {
 
 /// What a restore into `data_dir` has written so far, if one is running or was killed.
 pub fn unfinished_restore(data_dir: &Path) -> Option<PathBuf> {
-    Some(data_dir.join(TEMP_DIR)).filter(|path| path.exists())
+    [data_dir.join(RESTORE_STAGING), folder::member_dir(data_dir).with_file_name(RESTORE_STAGING)]
+        .into_iter()
+        .find(|path| path.exists())
 }
 
 /// Creates the data directory of `plan` from a snapshot, optionally continued with an archive.
@@ -245,7 +245,7 @@ fn create_data_dir_or_clean_up<E: From<RestoreError>>(
     plan: &RestorePlan,
     take: impl FnOnce(&Path) -> Result<Origin, E>,
 ) -> Result<RestoreReport, E> {
-    let temp_dir = plan.data_dir.join(TEMP_DIR);
+    let temp_dir = plan.data_dir.join(RESTORE_STAGING);
     let made = folder::open_with_wal(&temp_dir, plan.log.as_deref())
         .map_err(|error| RestoreError::from(error).into());
     let made = made.and_then(|folder| {
@@ -330,7 +330,7 @@ fn complete_data_dir(
     plan: &RestorePlan,
 ) -> Result<RestoreReport, RestoreError> {
     let on_disk = |source| RestoreError::Disk { path: plan.data_dir.clone(), source };
-    let (temp_dir, generations) = (plan.data_dir.join(TEMP_DIR), folder.generations());
+    let (temp_dir, generations) = (plan.data_dir.join(RESTORE_STAGING), folder.generations());
     let position = restored_position(origin.position().term, plan.leap);
     let database = generations.move_in_snapshot_db(received, position.index)?;
     let restored = reset_membership(&database, origin, position, plan)?;

@@ -68,7 +68,7 @@ impl Startup {
     /// Locks etcd's data, if the directory has any. This reads no data, so it is quick.
     pub fn new(settings: StartupSettings) -> Result<Self, StartupError> {
         let startup = Self {
-            staging: conversion::find_etcd_data(&settings)?,
+            staging: if settings.is_being_restored() { None } else { conversion::find_etcd_data(&settings)? },
             settings,
             directory: None,
             process: rand::random(),
@@ -118,7 +118,9 @@ impl Startup {
 
     /// Checks the data directory now, for a caller that has to write into it before [`Self::run`].
     pub async fn check_directory(&mut self) -> Result<(), StartupError> {
-        self.directory = Some(self.inspect().await?);
+        if !self.settings.is_being_restored() {
+            self.directory = Some(self.inspect().await?);
+        }
         Ok(())
     }
 
@@ -165,8 +167,8 @@ impl Startup {
         poller.ask(bootstrap::other_peer_urls(&self.settings.params).await);
         while !self.settings.has_data() {
             let reason = if self.settings.is_being_restored() {
-                "a restore into its data directory is running, or was killed; in that case, stop this member, delete \
-                 restore.tmp there, and repeat the restore"
+                "a restore into its data directory is running, or was killed; in that case, stop this member, and repeat \
+                 the restore. Only for `kvorumctl snapshot restore`, first delete restore.tmp there"
             } else if poller.answers().iter().filter_map(Answer::status).any(MemberStatus::has_leader) {
                 self.settings.kind = StartKind::Continued;
                 return;

@@ -109,11 +109,13 @@ impl StartupSettings {
     }
 
     pub(crate) fn is_being_restored(&self) -> bool {
-        restore::unfinished_restore(&self.data_dir).is_some() && !self.has_data()
+        folder::is_being_replaced(&self.data_dir)
+            || restore::unfinished_restore(&self.data_dir).is_some() && !self.has_data()
     }
 
     pub(crate) fn has_data(&self) -> bool {
-        folder::has_wal(&self.data_dir) || self.has_etcd_data()
+        (folder::has_wal(&self.data_dir) || self.has_etcd_data())
+            && !folder::is_being_replaced(&self.data_dir)
     }
 }
 
