@@ -10,7 +10,7 @@ use apply::Position;
 use bolt::{BoltError, ReadAt, Reader};
 use etcdfile::{ImportError, ImportReport};
 use sha2::Digest as _;
-use types::{Revision, Term};
+use types::{MemberId, MemberRecord, Revision, Term};
 
 use crate::create::{open_store, open_without_keys};
 use crate::source::FileFormat;
@@ -92,6 +92,23 @@ impl SnapshotSource {
         let position = Position { index, term: term.max(Term(1)) };
         open_without_keys(store)?.bootstrap(position, &[])?;
         Ok(Origin::Etcd(position))
+    }
+
+    /// The members that a file of etcd names, which are not imported.
+    pub(crate) fn etcd_members(&self) -> Result<Vec<MemberRecord>, BoltError> {
+        let (reader, mut members) = (Reader::open(self)?, Vec::new());
+        let Some(mut rows) = reader.bucket(b"members")? else { return Ok(members) };
+        while let Some(row) = rows.next_row()? {
+            let member: serde_json::Value = serde_json::from_slice(row.value).unwrap_or_default();
+            members.push(MemberRecord {
+                id: MemberId(member["id"].as_u64().unwrap_or_default()),
+                name: member["name"].as_str().unwrap_or_default().to_owned(),
+                peer_urls: serde_json::from_value(member["peerURLs"].clone()).unwrap_or_default(),
+                client_urls: Vec::new(),
+                learner: member["isLearner"] == true,
+            });
+        }
+        Ok(members)
     }
 
     fn has_checksum(&self) -> bool {

@@ -21,7 +21,7 @@ use crate::{
 };
 
 /// The temporary directory of the imported database, inside the directory for snapshots.
-const RECEIVED: &str = "restore.recv";
+pub(crate) const RECEIVED: &str = "restore.recv";
 /// The only entry of a data directory.
 const MEMBER: &str = "member";
 /// Memory for the database while it is changed, in bytes.
@@ -204,18 +204,30 @@ pub(crate) fn restore_snapshot<E: From<RestoreError>>(
     replay: impl FnOnce(&Path, Origin, &SnapshotSource) -> Result<Origin, E>,
 ) -> Result<RestoreReport, E> {
     let targets = TargetDirs::check_empty(plan)?;
-    let verified = match source.format() {
-        FileFormat::Archive => source.verify_archive(),
-        FileFormat::Bolt => source.verify_bolt_file(plan.skip_hash_check),
-    };
-    verified.map_err(RestoreError::from)?;
+    verify_snapshot(source, plan)?;
     create_data_dir_or_clean_up(targets, plan, |received| {
-        let origin = match source.format() {
-            FileFormat::Archive => import_snapshot_archive(source, received, plan)?,
-            FileFormat::Bolt => source.import_bolt_file(received)?,
-        };
+        let origin = import_snapshot(source, received, plan)?;
         replay(received, origin, source)
     })
+}
+
+pub(crate) fn verify_snapshot(source: &mut SnapshotSource, plan: &RestorePlan) -> Result<(), RestoreError> {
+    match source.format() {
+        FileFormat::Archive => Ok(source.verify_archive()?),
+        FileFormat::Bolt => Ok(source.verify_bolt_file(plan.skip_hash_check)?),
+    }
+}
+
+/// Creates a database in the directory `received`, which must not exist.
+pub(crate) fn import_snapshot(
+    source: &mut SnapshotSource,
+    received: &Path,
+    plan: &RestorePlan,
+) -> Result<Origin, RestoreError> {
+    match source.format() {
+        FileFormat::Archive => import_snapshot_archive(source, received, plan),
+        FileFormat::Bolt => source.import_bolt_file(received),
+    }
 }
 
 /// Creates the data directory of `plan` from that of a stopped Kvorum or etcd member. `log` is the directory of a
@@ -322,7 +334,23 @@ fn import_snapshot_archive(
     Ok(Origin::Kvorum(head))
 }
 
-/// Makes the database in `received` that of the new member, and moves `folder` into place.
+/// Makes the database in `received` that of the new member in `folder`, and creates its WAL.
+pub(crate) fn create_member(
+    folder: &DataDir,
+    received: &Path,
+    origin: Origin,
+    plan: &RestorePlan,
+) -> Result<RestoreReport, RestoreError> {
+    let generations = folder.generations();
+    let position = restored_position(origin.position().term, plan.leap);
+    let database = generations.move_in_snapshot_db(received, position.index)?;
+    let restored = reset_membership(&database, origin, position, plan)?;
+    generations.activate(position)?;
+    create_wal(folder.wal(), position, plan)?;
+    Ok(restored)
+}
+
+/// Creates the new member in `folder`, and moves that into place.
 fn complete_data_dir(
     folder: DataDir,
     received: &Path,
@@ -330,12 +358,8 @@ fn complete_data_dir(
     plan: &RestorePlan,
 ) -> Result<RestoreReport, RestoreError> {
     let on_disk = |source| RestoreError::Disk { path: plan.data_dir.clone(), source };
-    let (temp_dir, generations) = (plan.data_dir.join(RESTORE_STAGING), folder.generations());
-    let position = restored_position(origin.position().term, plan.leap);
-    let database = generations.move_in_snapshot_db(received, position.index)?;
-    let restored = reset_membership(&database, origin, position, plan)?;
-    generations.activate(position)?;
-    create_wal(folder.wal(), position, plan)?;
+    let temp_dir = plan.data_dir.join(RESTORE_STAGING);
+    let restored = create_member(&folder, received, origin, plan)?;
     drop(folder);
     fs::rename(temp_dir.join(MEMBER), plan.data_dir.join(MEMBER)).map_err(on_disk)?;
     folder::sync(&plan.data_dir)?;

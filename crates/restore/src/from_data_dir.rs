@@ -49,9 +49,12 @@ pub fn data_dir_owner(path: &Path, log: Option<&Path>) -> Result<Option<MemberRe
     }
 }
 
+pub(crate) fn open_read_only(database: &Path) -> Result<Store, store::StoreError> {
+    Store::open_read_only(database, &Options { memory_bytes: MEMORY_BYTES, ..Options::default() })
+}
+
 fn read_owner_record(member: &Path, log: Option<&Path>) -> Result<Option<MemberRecord>, RestoreError> {
-    let options = Options { memory_bytes: MEMORY_BYTES, ..Options::default() };
-    let store = Store::open_read_only(&Generations::new(member.to_owned()).current()?.path, &options)?;
+    let store = open_read_only(&Generations::new(member.to_owned()).current()?.path)?;
     let members =
         Members::open(&store).map_err(|error| RestoreError::State(apply::OpenError::Members(error)))?;
     let id = wal::read_identity(log.unwrap_or(&member.join("wal"))).map(|identity| identity.member);
@@ -120,7 +123,7 @@ fn replay_wal_onto_copy(
 }
 
 /// Applies the WAL to the database. Returns the cluster ID from the WAL.
-fn replay_wal(
+pub(crate) fn replay_wal(
     machine: &mut StateMachine,
     log: PathBuf,
     path: &Path,

@@ -7,7 +7,8 @@
 //!
 //! INVARIANT: the whole snapshot file is read and checked before anything is written.
 //! INVARIANT: the directory `member` is created by a rename, complete and durable, or not at all. Existing files are
-//! not changed. Only a [`Conversion`] takes the place of an existing `member`.
+//! not changed. Only a [`Conversion`] takes the place of an existing `member`, and the caller of
+//! [`MemberSpec::stage`] may do so with its result.
 
 mod backup_source;
 mod backups;
@@ -23,10 +24,12 @@ mod from_data_dir;
 mod hash;
 mod live_copy;
 mod locate;
+mod old_data;
 mod plan;
 mod rehearsal;
 mod replay;
 mod source;
+mod stage;
 mod timestamp;
 
 pub use backup_source::BackupSource;
@@ -45,8 +48,10 @@ pub use folder::{create_data_dir_as_owner, create_files_as_owner_of};
 pub use from_data_dir::{check_data_dir, data_dir_owner, is_kvorum_dir};
 pub use hash::{FileHash, HashError, hash_file};
 pub use locate::{LocateError, MANUAL_PREFIX};
+pub use old_data::OldData;
 pub use plan::{PlanError, RestorePlan};
 pub use rehearsal::{EtcdSnapshot, RehearsalError, RehearsalReport};
 pub use replay::{ArchiveError, RecoveryTarget, ReplayReport, WalArchive};
 pub use source::{Progress, SnapshotSource, SourceError};
+pub use stage::{MemberSpec, StageError, StagedRestore};
 pub use timestamp::{format_time, format_time_ns, parse_time};

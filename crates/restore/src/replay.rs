@@ -167,7 +167,7 @@ impl Backups {
         if let Some(wanted) = revision.filter(|wanted| reached < *wanted) {
             return Err(ArchiveError::Ends { end: reached, wanted }.into());
         }
-        crate::bump::check(&self.catalog().extents(), member, reached, machine.position().term)?;
+        crate::bump::check(&self.catalog().extents(), member, crate::bump::Counters::of(&machine))?;
         cursor.passed_over().for_each(|problem| self.note_problem(problem));
         machine.store().flush().map_err(RestoreError::from)?;
         remove_compacted_history(&machine, &member.data_dir, &source.progress)?;

@@ -1,0 +1,115 @@
+//! What the data that a restore replaces says about its cluster: the members, and the revisions that clients may have seen.
+//!
+//! The data of earlier restores counts too, because the current data may be a restore that has never served, or older data that
+//! was put back.
+//!
+//! INVARIANT: the old data is only read, and what cannot be read is reported instead of being an error.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use apply::StateMachine;
+use folder::Generations;
+use stdx::error_chain;
+use types::{MemberRecord, Term};
+
+use crate::RestoreError;
+use crate::bump::Counters;
+use crate::create::{open_machine, open_without_keys, restored_position};
+use crate::from_data_dir::{open_read_only, replay_wal};
+
+/// See the module documentation.
+#[derive(Debug, Default)]
+#[non_exhaustive]
+pub struct OldData {
+    /// The members of the most recent data that has served. Empty if they are not known.
+    pub members: Vec<MemberRecord>,
+    /// What could not be checked, and why.
+    pub unchecked: Vec<String>,
+    /// The most recent data directory that has served, or may have.
+    pub last_served: Option<PathBuf>,
+    pub(crate) counters: Vec<Counters>,
+}
+
+impl OldData {
+    /// Reads the data directory `path`, and the replaced ones in it. Their logs are applied to copies in `scratch`. Without that,
+    /// as beside a running member, only the databases are read.
+    pub fn read(path: &Path, wal_dir: Option<&Path>, scratch: Option<&Path>) -> Self {
+        let mut old = Self::default();
+        let has_files = ["format", "snap"].iter().any(|name| folder::member_dir(path).join(name).exists());
+        let replaced = folder::replaced_data_dirs(path).into_iter().map(|dir| (dir, None));
+        for (dir, wal_dir) in has_files.then(|| (path.to_owned(), wal_dir)).into_iter().chain(replaced) {
+            let problem = if folder::has_etcd_data(&dir, None) {
+                "etcd has written it".to_owned()
+            } else if let Err(error) = old.add(&dir, folder::find_wal(&dir, wal_dir), scratch) {
+                match error {
+                    RestoreError::OwnLog { .. }
+                    | RestoreError::NoLog(_)
+                    | RestoreError::Hole { .. }
+                    | RestoreError::OwnEntries(_) => "its log is damaged or missing".to_owned(),
+                    error => error_chain(&error),
+                }
+            } else {
+                continue;
+            };
+            old.unchecked.push(format!("the old data in {}: {problem}", dir.display()));
+            old.last_served.get_or_insert(dir);
+        }
+        if old.last_served.is_none() {
+            old.unchecked
+                .push("the old cluster: this member has no old data that has served clients".to_owned());
+        }
+        old
+    }
+
+    fn add(&mut self, dir: &Path, log: PathBuf, scratch: Option<&Path>) -> Result<(), RestoreError> {
+        let database = Generations::new(folder::member_dir(dir)).current()?.path;
+        let flushed = open_without_keys(open_read_only(&database)?)?;
+        let end = wal::inspect(log.clone()).ok().flatten().and_then(|log| log.found.ok());
+        let (applied, last) = (flushed.position().index.0, end.as_ref().map(|end| end.last_index));
+        let is_restored = apply::restored_data_hash(flushed.store())? != 0;
+        if is_restored && applied.max(last.unwrap_or(0)) <= restored_position(Term(0), None).index.0 {
+            return last.map(drop).ok_or_else(|| RestoreError::NoLog(dir.to_owned()));
+        }
+        let term = flushed.position().term.max(Term(end.map_or(0, |end| end.hard_state.term)));
+        let summarize =
+            |machine: StateMachine| (Counters { term, ..Counters::of(&machine) }, machine.members().list());
+        let (counters, mut members) = summarize(flushed);
+        self.counters.push(counters);
+        if last.is_none_or(|last| last > applied) {
+            members.clear();
+            if let Some(scratch) = scratch {
+                let failed = |source| RestoreError::Disk { path: scratch.to_owned(), source };
+                let copy = tempfile::tempdir_in(scratch).map_err(failed)?;
+                link_database(&database, copy.path()).map_err(failed)?;
+                let mut machine = open_machine(copy.path())?;
+                replay_wal(&mut machine, log, dir, false)?;
+                self.counters.pop();
+                let (counters, listed) = summarize(machine);
+                self.counters.push(counters);
+                members = listed;
+            } else {
+                self.unchecked
+                    .push(format!("the latest changes in {}: the member is running", dir.display()));
+            }
+        }
+        if self.last_served.is_none() {
+            (self.last_served, self.members) = (Some(dir.to_owned()), members);
+        }
+        Ok(())
+    }
+}
+
+/// Copies a database without its tables, which RocksDB never changes. Links stand for those, so that the copy needs little space.
+fn link_database(database: &Path, into: &Path) -> io::Result<()> {
+    for entry in fs::read_dir(database.canonicalize()?)? {
+        let entry = entry?;
+        let (source, target) = (entry.path(), into.join(entry.file_name()));
+        if source.extension().is_some_and(|extension| extension == "sst") {
+            std::os::unix::fs::symlink(source, target)?;
+        } else if source.is_file() && !entry.file_name().to_string_lossy().starts_with("LO") {
+            fs::copy(source, target)?;
+        }
+    }
+    Ok(())
+}

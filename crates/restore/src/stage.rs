@@ -1,0 +1,273 @@
+//! Builds the new data of a configured member, and checks it against what is known about the old cluster.
+//!
+//! INVARIANT: the new cluster follows only from the member list, the configured token, the restored content and the bump. The
+//! old data and the archives differ between machines, so they can only refuse.
+
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use stdx::{error_chain, shell_quote};
+use types::{MemberRecord, Revision, Term};
+
+use crate::bump::{Counters, served_histories};
+use crate::create::{
+    RECEIVED, create_member, import_snapshot, open_store, open_without_keys, restored_position,
+    verify_snapshot,
+};
+use crate::{
+    BackupSource, Backups, OldData, Origin, PlanError, Progress, RecoveryError, RestoreError, RestorePlan,
+    RestoreReport, SourceError,
+};
+
+/// A bucket that only serves as evidence must not hold up a restore from a file.
+const LISTING_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// The member to restore, as its configuration and the command line describe it.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct MemberSpec {
+    /// `--name`.
+    pub name: String,
+    /// `--initial-advertise-peer-urls`.
+    pub peer_urls: String,
+    /// `--initial-cluster`, or empty.
+    pub members: String,
+    /// Whether the operator has given that list for this restore, so that it may differ from the old one.
+    pub are_members_confirmed: bool,
+    /// `--initial-cluster-token`.
+    pub token: String,
+    /// Whether that is the token of the new cluster. Otherwise the new one is derived from it.
+    pub is_token_final: bool,
+    /// How far the revision and the index of v2 jump. With 0, the history is not compacted either.
+    pub bump: u64,
+    /// See [`RestorePlan::skip_hash_check`].
+    pub skip_hash_check: bool,
+    /// Where the member writes its backups.
+    pub backup_locations: Vec<PathBuf>,
+}
+
+/// A complete data directory on which no member has run.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct StagedRestore {
+    /// Its member and its cluster.
+    pub plan: RestorePlan,
+    /// Its content.
+    pub report: RestoreReport,
+    /// What could not be checked, and why.
+    pub unchecked: Vec<String>,
+}
+
+/// Why nothing was staged.
+#[derive(Debug, thiserror::Error)]
+#[non_exhaustive]
+pub enum StageError {
+    /// The member is not in its list.
+    #[error("{0}; check --name, --initial-advertise-peer-urls and --initial-cluster")]
+    Plan(PlanError),
+    /// The backups cannot be restored.
+    #[error(transparent)]
+    Recovery(#[from] RecoveryError),
+    /// The configuration has no list. The text is a likely one.
+    #[error(
+        "the configuration has no member list: add all members of the new cluster to this command, such as --initial-cluster={0}"
+    )]
+    NoMembers(String),
+    /// The configured list may be stale.
+    #[error(
+        "the configured member list may be out of date, because {place} has the members {found}. On every member, add the voters of \
+        the new cluster to this command. For the configured list, that is --initial-cluster={configured}"
+    )]
+    #[non_exhaustive]
+    OtherMembers {
+        /// The old data or the backup.
+        place: &'static str,
+        /// Its members.
+        found: String,
+        /// The configured list.
+        configured: String,
+    },
+    /// Clients may have seen the numbers that the restored cluster would use.
+    #[error(
+        "the revision, the index of v2 or the Raft term would go back, because {place} has reached about revision {revision} in \
+        term {term}. Repeat the restore with --bump-revision={bump} on every member, also on those that are already restored"
+    )]
+    #[non_exhaustive]
+    GoesBack {
+        /// The old data or the archive.
+        place: &'static str,
+        /// Of that history.
+        revision: Revision,
+        /// Of that history.
+        term: Term,
+        /// A jump that is enough for all known histories.
+        bump: u64,
+    },
+}
+
+impl From<RestoreError> for StageError {
+    fn from(error: RestoreError) -> Self {
+        Self::Recovery(error.into())
+    }
+}
+
+impl MemberSpec {
+    /// Makes the checks that need no backup.
+    pub fn check(&self, old: &OldData) -> Result<(), StageError> {
+        if self.members.is_empty() {
+            let mut voters = old.members.clone();
+            voters.retain(|member| !member.learner);
+            let own = || {
+                self.peer_urls
+                    .split(',')
+                    .map(|url| format!("{}={url}", self.name))
+                    .collect::<Vec<_>>()
+                    .join(",")
+            };
+            return Err(StageError::NoMembers(shell_quote(if voters.is_empty() {
+                own()
+            } else {
+                format_members(&voters)
+            })));
+        }
+        self.check_members("the old data", &old.members)
+    }
+
+    /// Creates the member's data in `data_dir` and `wal_dir`, which the caller removes after a failure.
+    pub fn stage(
+        &self,
+        source: &mut BackupSource,
+        old: &OldData,
+        (data_dir, wal_dir): (&Path, Option<&Path>),
+        progress: &Progress,
+    ) -> Result<StagedRestore, StageError> {
+        self.check(old)?;
+        // The bump is checked below, when the new cluster is known.
+        let draft = RestorePlan { leap: None, ..self.plan(data_dir, &self.token)? };
+        let folder = folder::open_with_wal(data_dir, wal_dir).map_err(RestoreError::from)?;
+        let received = folder.generations().snap_dir().join(RECEIVED);
+        let failed = |source| RestoreError::Disk { path: data_dir.to_owned(), source };
+        let (origin, mut members) = source.try_snapshots(data_dir, progress, |snapshot, archive| {
+            if received.exists() {
+                fs::remove_dir_all(&received).map_err(failed)?;
+            }
+            verify_snapshot(snapshot, &draft)?;
+            Ok(match (import_snapshot(snapshot, &received, &draft)?, archive) {
+                (origin, Some((backups, plan))) => {
+                    (backups.replay(plan, &draft, &received, origin, snapshot)?, Vec::new())
+                }
+                (origin @ Origin::Etcd(_), None) => {
+                    (origin, snapshot.etcd_members().map_err(|error| snapshot.bolt_error(error))?)
+                }
+                (origin, None) => (origin, Vec::new()),
+            })
+        })?;
+        fail::fail_point!("during-replace");
+
+        let machine = open_without_keys(open_store(&received).map_err(RestoreError::from)?)
+            .map_err(RestoreError::from)?;
+        members.extend(machine.members().list());
+        self.check_members("the backup", &members)?;
+        let target = Counters::of(&machine);
+        let hash = apply::content_hash(&machine.store().snapshot(), &mut || !progress.is_stopped())
+            .map_err(|error| failed(std::io::Error::other(error)))?
+            .ok_or(RestoreError::Source(SourceError::Stopped))?;
+        drop(machine);
+        let term = restored_position(target.term, Some(self.bump)).term;
+        let derived = format!("{}-restored-{hash:08x}-{}-{term}-{}", self.token, target.revision, self.bump);
+        let plan = self.plan(data_dir, if self.is_token_final { &self.token } else { &derived })?;
+
+        let mut unchecked = old.unchecked.clone();
+        let seen =
+            [old.counters.clone(), self.archived_counters(source, &plan, target, &mut unchecked)].concat();
+        if let Some((conflict, bump)) = target.find_conflict(&seen, self.bump) {
+            let place = if old.counters.contains(&conflict) { "the old data" } else { "the archive" };
+            return Err(StageError::GoesBack {
+                place,
+                revision: conflict.revision,
+                term: conflict.term,
+                bump,
+            });
+        }
+        let report = create_member(&folder, &received, origin, &plan)?;
+        Ok(StagedRestore { plan, report, unchecked })
+    }
+
+    fn plan(&self, data_dir: &Path, token: &str) -> Result<RestorePlan, StageError> {
+        let plan = RestorePlan::new(data_dir.to_owned(), &self.name, &self.members, &self.peer_urls, token)
+            .map_err(StageError::Plan)?;
+        Ok(RestorePlan {
+            leap: (self.bump > 0).then_some(self.bump),
+            skip_hash_check: self.skip_hash_check,
+            ..plan
+        })
+    }
+
+    /// A learner always counts as a difference, because a restore creates only voters.
+    fn check_members(&self, place: &'static str, found: &[MemberRecord]) -> Result<(), StageError> {
+        let configured = self.plan(Path::new(""), &self.token)?.members;
+        let urls = |member: &MemberRecord| member.peer_urls.iter().cloned().collect::<BTreeSet<_>>();
+        let is_listed = |old: &MemberRecord| {
+            !old.learner
+                && configured
+                    .iter()
+                    .any(|new| urls(new) == urls(old) && (old.name.is_empty() || old.name == new.name))
+        };
+        if self.are_members_confirmed
+            || found.is_empty()
+            || found.len() == configured.len() && found.iter().all(is_listed)
+        {
+            return Ok(());
+        }
+        Err(StageError::OtherMembers {
+            place,
+            found: format_members(found),
+            configured: shell_quote(&self.members),
+        })
+    }
+
+    /// How far the histories in the source and in the member's own backups have got.
+    fn archived_counters(
+        &self,
+        source: &mut BackupSource,
+        plan: &RestorePlan,
+        target: Counters,
+        unchecked: &mut Vec<String>,
+    ) -> Vec<Counters> {
+        let access = source.access.clone().with_retry_timeout(LISTING_RETRY_TIMEOUT);
+        let mut histories =
+            source.backups.as_mut().map(|backups| backups.catalog().extents()).unwrap_or_default();
+        let listed = source.backups.as_ref().map(Backups::path);
+        for path in self
+            .backup_locations
+            .iter()
+            .filter(|path| Some(path.as_path()) != listed && (bucket::is_url(path) || path.exists()))
+        {
+            match Backups::list_path(path, &access) {
+                Ok(mut backups) => histories.extend(backups.catalog().extents()),
+                Err(error) => unchecked.push(format!("this member's backups: {}", error_chain(&error))),
+            }
+        }
+        if self.bump == 0 && !histories.is_empty() {
+            // Its estimate is too high for a restore that continues exactly at the end.
+            unchecked.push("the revisions in the archive: they are only estimated".to_owned());
+            for history in &mut histories {
+                history.revision = target.revision;
+            }
+        }
+        served_histories(&histories, plan, target)
+    }
+}
+
+/// In the form of `--initial-cluster`, if all are voters.
+fn format_members(members: &[MemberRecord]) -> String {
+    let pairs = members.iter().flat_map(|member| {
+        let role = if member.learner { " (a learner)" } else { "" };
+        member.peer_urls.iter().map(move |url| format!("{}={url}{role}", member.name))
+    });
+    let mut pairs: Vec<_> = pairs.collect();
+    pairs.sort();
+    pairs.join(",").replace(char::is_control, " ")
+}
