@@ -136,7 +136,9 @@ async fn failed_join_reports_the_error_of_each_url() {
     let records = "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs; ";
     assert_eq!(
         error_text(try_join_from_list(&alone, "b=http://127.0.0.1:2").await),
-        format!("{records}--initial-cluster contains only this member: add the other members")
+        format!(
+            "{records}--initial-cluster contains only this member: add the other members. If all members have lost their data, run `kvorum restore` for each"
+        )
     );
     let text = error_text(try_join_from_list(&alone, "a=http://127.0.0.1:1,b=http://127.0.0.1:2").await);
     assert!(

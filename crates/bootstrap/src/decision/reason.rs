@@ -91,7 +91,8 @@ pub enum RefuseReason {
     #[error(
         "this member has no data, and no other member of its cluster runs, but {location} has backups, so no empty cluster is \
          bootstrapped. If other members still have their data, start them first. If all have lost it, run `{command}` for each \
-         member, and start them again; or choose another prefix to begin without that data"
+         member, and start them again; or choose another prefix to begin without that data. With the member's settings, \
+         `kvorum restore` needs none of these flags, and also raises the revision"
     )]
     BackupsExist {
         /// The bucket and the prefix.
@@ -201,7 +202,8 @@ pub enum WaitReason {
     NoLeader(String),
     /// Nobody has data.
     #[error(
-        "no member has data, and --initial-cluster-state is existing: restore a backup, or set it to new if you want an empty cluster"
+        "no member has data, and --initial-cluster-state is existing: restore a backup, or set it to new if you want an empty cluster. \
+         To restore, stop the members, and run `kvorum restore` for each, which uses their backups unless you name a snapshot"
     )]
     NoCluster,
     /// A URL that knows a leader.

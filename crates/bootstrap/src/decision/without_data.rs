@@ -168,7 +168,11 @@ fn decide_bootstrap(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState)
         if flags.rejoins {
             return Decision::Wait(absent.into_iter().next().unwrap_or(WaitReason::NoCluster));
         }
-        return Decision::Refuse(BootstrapError::NobodyAnswers { reasons: describe_silence(peers) }.into());
+        let reasons = format!(
+            "{}. If all members have lost their data, run `kvorum restore` for each",
+            describe_silence(peers)
+        );
+        return Decision::Refuse(BootstrapError::NobodyAnswers { reasons }.into());
     }
     // A cluster that began with this member alone has others only if this member has run.
     if flags.is_called_by_cluster && flags.members.len() == 1 {

@@ -12,6 +12,7 @@ mod recover;
 mod rehearse;
 pub(crate) mod reload;
 mod restart;
+mod restore;
 pub mod verify;
 
 use std::error::Error;
@@ -45,6 +46,11 @@ use crate::runtime::launch::RunningMember;
 use crate::runtime::lost_directory::wait_for_removal;
 use crate::runtime::systemd::Manager;
 use crate::runtime::{allocator, condition, rlimit};
+
+/// `--bump-revision` of `recover` and `restore`.
+const REVISION_BUMP_DEFAULT: u64 = 1_000_000_000;
+/// Clients that read JSON numbers as doubles would round revisions after a few larger jumps.
+const REVISION_BUMP_MAX: u64 = 1_000_000_000_000_000;
 
 /// Replaces this process by the command-line client.
 fn exec_cli_client(invocation: &Invocation, name: &str) -> ExitCode {
@@ -80,6 +86,7 @@ pub fn run(mut invocation: Invocation) -> ExitCode {
             return print_output(&verify::run(&invocation.arguments[1..], &invocation.environment));
         }
         Some("recover") => return recover::run(&invocation.arguments[1..], &invocation.environment),
+        Some("restore") => return restore::run(&invocation.arguments[1..], &invocation.environment),
         Some("rehearse") => {
             invocation.arguments.remove(0);
             return rehearse::run(invocation);

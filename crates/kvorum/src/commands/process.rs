@@ -73,6 +73,14 @@ pub(super) fn exit_by_signal(signal: i32) -> ExitCode {
     ExitCode::SUCCESS
 }
 
+/// Whether the operator answers yes on standard input.
+pub(super) fn ask(question: &str) -> bool {
+    write_ignoring_errors(&mut std::io::stdout(), &format!("\n{question} [yes/no] "));
+    let mut answer = String::new();
+    std::io::stdin().read_line(&mut answer).is_ok()
+        && ["yes", "y"].contains(&answer.trim().to_lowercase().as_str())
+}
+
 pub(super) fn print_stdout(text: &str) -> ExitCode {
     write_ignoring_errors(&mut std::io::stdout(), text);
     ExitCode::SUCCESS

@@ -58,6 +58,47 @@ pub(crate) const RECOVER_OPTIONS: [(&str, &str, &str); 8] = [
     ("keep", "", "On a fenced member: serve its history again, and give up the other side."),
 ];
 
+/// The options of `kvorum restore`, in the same form.
+pub(crate) const RESTORE_OPTIONS: [(&str, &str, &str); 13] = [
+    ("yes", "", "Do not ask for confirmation."),
+    (
+        "dry-run",
+        "",
+        "Make the checks, and test the restore in a temporary directory in TMPDIR. The member may run.",
+    ),
+    (
+        "identity",
+        "FILE",
+        "File with the secret key for encrypted backups, as age-keygen writes it. Can be repeated.",
+    ),
+    ("to-revision", "NUMBER", "Replay the archive up to this revision."),
+    ("to-time", "TIME", "Replay the archive up to this time, such as 2026-11-22T04:30:00Z."),
+    ("to-index", "NUMBER", "Replay the archive up to this log index."),
+    ("archive-dir", "DIR", "Replay this archive after the snapshot SOURCE. It can be s3://bucket/prefix."),
+    (
+        "initial-cluster",
+        "NAME=URL,...",
+        "Members of the new cluster. Needed if the configured list is missing, or differs from that of the old data or the backup.",
+    ),
+    (
+        "initial-cluster-token",
+        "TOKEN",
+        "Token of the new cluster. Default: derived from the configured token, the restored content and the bump.",
+    ),
+    (
+        "bump-revision",
+        "NUMBER",
+        "How far the v3 revision and the v2 index jump. Earlier revisions count as compacted, unless it is 0. Default: 1000000000.",
+    ),
+    ("skip-hash-check", "", "Accept a file of etcd without a checksum, such as a copy of member/snap/db."),
+    (
+        "put-back",
+        "NAME",
+        "Go back to the old data that a restore has moved to this directory. The current data is moved aside in turn.",
+    ),
+    ("remove-old", "", "Delete all old data that restores have moved aside. The member may run."),
+];
+
 /// The output of `--version`: four lines, of which tools read the first. If the program is called as `etcd`, the format
 /// is exactly etcd's.
 pub fn version(name: &str) -> String {
@@ -93,6 +134,8 @@ pub fn usage() -> String {
      Check the data of a stopped member and suggest repairs. Exit status 0: intact, 1: damaged, 2: not checked.\n\n  \
      kvorum recover [--data-dir DIR] --lost=NAME,... [--dry-run] [--yes]\n    \
      Recover from a quorum that is lost for good, beside a surviving member. --help lists its options.\n\n  \
+     kvorum restore [SOURCE] [--dry-run] [--yes]\n    \
+     Replace the data of a stopped member by a backup, and keep the old data. --help lists its options.\n\n  \
      kvorum rehearse [--scratch-dir DIR] [flags of etcd]\n    \
      Check whether Kvorum can take over the data of a running etcd, and estimate the pause. --help lists its options.\n\n  \
      kvorum gateway start [flags]\n    Forward TCP connections to the members. --help lists its flags.\n\n  \
@@ -180,7 +223,9 @@ pub fn manual() -> String {
             let _ = writeln!(page, ".TP\n.B {head}\n{}", escaped(&text));
         }
     }
-    for (command, options) in [("RECOVER", &RECOVER_OPTIONS[..]), ("REHEARSE", &REHEARSE_OPTIONS)] {
+    for (command, options) in
+        [("RECOVER", &RECOVER_OPTIONS[..]), ("RESTORE", &RESTORE_OPTIONS), ("REHEARSE", &REHEARSE_OPTIONS)]
+    {
         let _ = writeln!(page, ".SH OPTIONS OF {command}");
         for (name, value, help) in options {
             let _ = writeln!(page, ".TP\n.B {}\n{}", escaped(&format!("--{name} {value}")), escaped(help));
@@ -193,11 +238,13 @@ pub fn manual() -> String {
 
 /// The completion script for bash.
 pub fn completion() -> String {
-    let options = RECOVER_OPTIONS.iter().chain(&REHEARSE_OPTIONS).map(|(name, ..)| *name);
+    let options =
+        RECOVER_OPTIONS.iter().chain(&RESTORE_OPTIONS).chain(&REHEARSE_OPTIONS).map(|(name, ..)| *name);
+    let options = options.collect::<std::collections::BTreeSet<_>>().into_iter();
     let names = Flag::all().map(|flag| flag.name).chain(options.filter(|name| Flag::named(name).is_none()));
     let flags: Vec<String> = names.map(|name| format!("--{name}")).collect();
     format!(
-        "complete -o default -W 'demo version health config verify recover rehearse gateway grpc-proxy {} --version --help' kvorum\n",
+        "complete -o default -W 'demo version health config verify recover restore rehearse gateway grpc-proxy {} --version --help' kvorum\n",
         flags.join(" ")
     )
 }

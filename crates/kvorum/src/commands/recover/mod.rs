@@ -8,7 +8,7 @@ mod options;
 mod report;
 
 use std::error::Error;
-use std::io::{stderr, stdin, stdout};
+use std::io::{stderr, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
@@ -174,12 +174,9 @@ fn describe_pending_request(member: &LocalMember<'_>) -> String {
 }
 
 fn confirm(options: &RecoverOptions, question: &str) -> Result<(), RecoverError> {
-    if options.is_confirmed {
-        return Ok(());
+    if options.is_confirmed || super::process::ask(question) {
+        Ok(())
+    } else {
+        Err(RecoverError::NotConfirmed)
     }
-    write_ignoring_errors(&mut stdout(), &format!("\n{question} [yes/no] "));
-    let mut answer = String::new();
-    let is_yes = stdin().read_line(&mut answer).is_ok()
-        && ["yes", "y"].contains(&answer.trim().to_lowercase().as_str());
-    if is_yes { Ok(()) } else { Err(RecoverError::NotConfirmed) }
 }

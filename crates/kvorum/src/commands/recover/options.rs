@@ -4,12 +4,9 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use crate::commands::verify::data_dir_variable;
+use crate::commands::{REVISION_BUMP_DEFAULT, REVISION_BUMP_MAX};
 use crate::flags::arguments::{Argument, split_arguments};
 use crate::flags::help::RECOVER_OPTIONS;
-
-const REVISION_BUMP_DEFAULT: u64 = 1_000_000_000;
-/// Clients that read JSON numbers as doubles would round revisions after a few larger jumps.
-const REVISION_BUMP_MAX: u64 = 1_000_000_000_000_000;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent flags")]
