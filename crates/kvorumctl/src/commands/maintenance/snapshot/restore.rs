@@ -1,6 +1,6 @@
 //! `snapshot restore`: creates the data directory of a member of a new cluster from a snapshot. Works offline.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
@@ -27,9 +27,10 @@ const DEFAULT_PEER_URLS: &str = "http://localhost:2380";
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 #[command(
-    after_help = "Restore the same file on every member, each with its own name and URLs. They start as a new cluster.\n\n\
+    after_help = "Restore the same file on every member, each with its own name and URLs. They start as a new cluster.\n\
+    `kvorum restore` takes all that from the member's configuration.\n\n\
     Example:\n  \
-    kvorumctl snapshot restore backup.db --name a --data-dir /var/lib/kvorum \\\n      \
+    kvorumctl snapshot restore backup.db --name a --data-dir /var/lib/kvorum/data \\\n      \
     --initial-cluster a=http://h1:2380,b=http://h2:2380 \\\n      \
     --initial-advertise-peer-urls http://h1:2380"
 )]
@@ -43,12 +44,12 @@ pub(crate) struct RestoreArgs {
     /// Directory for the log, such as one on another disk. Default: in the data directory.
     #[arg(long, default_value = "", hide_default_value = true, value_name = "DIR")]
     wal_dir: String,
-    /// Name of this member.
-    #[arg(long, default_value = DEFAULT_NAME, value_name = "NAME")]
-    name: String,
-    /// Names and peer URLs of all members of the new cluster.
-    #[arg(long, default_value = DEFAULT_CLUSTER, value_name = "NAME=URL,...")]
-    initial_cluster: String,
+    /// Name of this member. Default: default.
+    #[arg(long, value_name = "NAME")]
+    name: Option<String>,
+    /// Names and peer URLs of all members of the new cluster. Default: one member with the default name and URL.
+    #[arg(long, value_name = "NAME=URL,...")]
+    initial_cluster: Option<String>,
     /// Token of the new cluster, the same on every member.
     #[arg(long, default_value = DEFAULT_TOKEN, value_name = "TOKEN")]
     initial_cluster_token: String,
@@ -102,6 +103,17 @@ impl RestoreArgs {
         let scratch = self.dry_run.then(scratch_dir).transpose()?;
         if let Some(scratch) = &scratch {
             (plan.data_dir, plan.log) = (scratch.path().join("data"), None);
+        }
+        if self.name.is_none()
+            && self.initial_cluster.is_none()
+            && belongs_to_larger_cluster(&plan.data_dir, environment)
+        {
+            return Err(CliError::general(format!(
+                "{} belongs to one of several members in ETCD_INITIAL_CLUSTER, but this command would create a separate cluster of one \
+                 member there. Use `kvorum restore`, which reads these variables, or add --name, --initial-cluster and \
+                 --initial-advertise-peer-urls",
+                plan.data_dir.display()
+            )));
         }
         restore::create_data_dir_as_owner(&plan.data_dir).unwrap_or_else(warn_of_root_files);
         let (source, restored) = match (&self.from_data_dir, self.args.as_slice()) {
@@ -229,8 +241,8 @@ impl RestoreArgs {
         let values = [
             ("data-dir", &self.data_dir, ""),
             ("wal-dir", &self.wal_dir, ""),
-            ("name", &self.name, DEFAULT_NAME),
-            ("initial-cluster", &self.initial_cluster, DEFAULT_CLUSTER),
+            ("name", &self.name.clone().unwrap_or_default(), ""),
+            ("initial-cluster", &self.initial_cluster.clone().unwrap_or_default(), ""),
             ("initial-cluster-token", &self.initial_cluster_token, DEFAULT_TOKEN),
             ("initial-advertise-peer-urls", &self.initial_advertise_peer_urls, DEFAULT_PEER_URLS),
         ];
@@ -260,22 +272,41 @@ impl RestoreArgs {
                 "if any flags in the group [bump-revision mark-compacted] are set they must all be set; missing [{missing}]"
             )));
         }
+        let name = self.name.as_deref().unwrap_or(DEFAULT_NAME);
         let data_dir = match self.data_dir.as_str() {
-            "" => PathBuf::from(format!("{}.etcd", self.name)),
+            "" => PathBuf::from(format!("{name}.etcd")),
             dir => PathBuf::from(dir),
         };
         let log = Some(PathBuf::from(&self.wal_dir))
             .filter(|log| !self.wal_dir.is_empty() && *log != data_dir.join("member/wal"));
         let plan = RestorePlan::new(
             data_dir,
-            &self.name,
-            &self.initial_cluster,
+            name,
+            self.initial_cluster.as_deref().unwrap_or(DEFAULT_CLUSTER),
             &self.initial_advertise_peer_urls,
             &self.initial_cluster_token,
         );
         let plan = plan.map_err(|error| error_with_causes(&error))?;
         Ok(RestorePlan { log, leap: self.bump_revision, skip_hash_check: self.skip_hash_check, ..plan })
     }
+}
+
+/// Whether a member that is started with these variables would use `data_dir`, and has peers.
+fn belongs_to_larger_cluster(data_dir: &Path, environment: &BTreeMap<String, String>) -> bool {
+    let setting = |name: &str| {
+        let values = ["ETCD", "KVORUM_DEFAULT"].map(|prefix| environment.get(&format!("{prefix}_{name}")));
+        values.into_iter().flatten().find(|value| !value.is_empty()).map(String::as_str)
+    };
+    // The directory itself may not exist yet.
+    let resolve = |path: &Path| {
+        let path = std::path::absolute(path).ok()?;
+        path.ancestors().find_map(|dir| Some(dir.canonicalize().ok()?.join(path.strip_prefix(dir).ok()?)))
+    };
+    let default = format!("{}.etcd", setting("NAME").unwrap_or(DEFAULT_NAME));
+    let pairs =
+        setting("INITIAL_CLUSTER").unwrap_or_default().split(',').filter_map(|pair| pair.split_once('='));
+    let names: BTreeSet<_> = pairs.map(|(name, _)| name.trim()).collect();
+    names.len() > 1 && resolve(setting("DATA_DIR").unwrap_or(&default).as_ref()) == resolve(data_dir)
 }
 
 /// Only for its owner, because it gets the decrypted data.
