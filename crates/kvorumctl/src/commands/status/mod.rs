@@ -3,6 +3,7 @@
 pub(crate) mod check;
 mod condition;
 pub(crate) mod doctor;
+mod duplicate_id;
 pub(crate) mod endpoint;
 mod limits;
 mod load;

@@ -13,6 +13,7 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 
 use crate::commands::status::condition::{fetch_condition, split_condition};
+use crate::commands::status::duplicate_id::describe_duplicate;
 use crate::commands::support::metrics::{self, Metrics};
 use crate::error::CliError;
 use crate::session::Session;
@@ -302,11 +303,15 @@ pub(super) async fn discover_topology(
     let mut targets: Vec<MemberEndpoint> = list.members.iter().filter_map(to_target).collect();
     targets.sort_by_key(MemberEndpoint::name);
     replies.retain(|(endpoint, _)| targets.iter().all(|target| target.endpoint != *endpoint));
-    targets.extend(
-        replies
-            .into_iter()
-            .filter_map(|(endpoint, status)| describe_unlisted(&list.members, endpoint, status)),
-    );
+    for (endpoint, status) in replies {
+        if let Ok(status) = &status
+            && let Some(problem) = describe_duplicate(session, &targets, &endpoint, status).await
+        {
+            targets.push(MemberEndpoint { member: Member::default(), endpoint, status: Err(problem) });
+        } else {
+            targets.extend(describe_unlisted(&list.members, endpoint, status));
+        }
+    }
     Ok(Topology::Members(list.members, targets))
 }
 
