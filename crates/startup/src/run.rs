@@ -342,6 +342,7 @@ fn start_flags(settings: &StartupSettings, planned: BootstrapConfig, process: u6
     (flags.rejoins, flags.forces, flags.process) = (settings.rejoins, settings.force_new_cluster, process);
     (flags.successor, flags.has_site) = (settings.successor(), settings.site.is_some());
     flags.kind = settings.kind;
+    flags.ignored_settings.clone_from(&settings.ignored_settings);
     flags
 }
 

@@ -35,6 +35,8 @@ pub struct StartupSettings {
     pub v3_discovery: Option<V3DiscoverySettings>,
     /// `--discovery-proxy`.
     pub discovery_proxy: Option<String>,
+    /// See [`bootstrap::decision::StartFlags::ignored_settings`].
+    pub ignored_settings: Option<String>,
 }
 
 /// A cluster in whose v3 keys the initial members register.
@@ -74,6 +76,7 @@ impl StartupSettings {
             backup_access: bucket::Access::default(),
             v3_discovery: None,
             discovery_proxy: None,
+            ignored_settings: None,
         }
     }
 

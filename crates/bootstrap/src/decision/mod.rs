@@ -60,6 +60,8 @@ pub struct StartFlags {
     pub process: u64,
     /// The only cluster that it may join, if a recovery has replaced its data.
     pub successor: Option<Successor>,
+    /// Settings by which the operator expects data or authentication that a new cluster would lack, with advice.
+    pub ignored_settings: Option<String>,
     /// What a running member remembers of its peers.
     pub(crate) contacts: BTreeMap<MemberId, ContactAges>,
     /// Whether the operator has decided that this sole member serves beside the cluster that knows it by another directory.

@@ -143,6 +143,9 @@ pub enum RefuseReason {
          --force-new-cluster. To keep theirs, move this data directory aside and replace this member"
     )]
     OtherHistory(String),
+    /// See [`super::StartFlags::ignored_settings`].
+    #[error("no new cluster is bootstrapped, because it would be empty and open to everybody: {0}")]
+    IgnoredSettings(String),
 }
 
 /// What a process waits for.

@@ -206,6 +206,9 @@ fn decide_bootstrap(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState)
         Some(reason @ WaitReason::OtherName(..)) => Decision::Wait(reason),
         Some(reason) if flags.rejoins || !has_majority => Decision::Wait(reason),
         _ if flags.kind == super::StartKind::Continued => Decision::Wait(WaitReason::DataIsGone),
+        _ if let Some(ignored) = &flags.ignored_settings => {
+            Decision::Refuse(RefuseReason::IgnoredSettings(ignored.clone()))
+        }
         _ => Decision::Bootstrap(flags.new_cluster()),
     }
 }

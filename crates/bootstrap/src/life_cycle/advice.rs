@@ -33,7 +33,7 @@ impl RefuseReason {
             Self::Bootstrap(BootstrapError::OtherCluster { .. })
             | Self::OtherRestore(_)
             | Self::OtherHistory(_) => NextStep::ChooseHistory,
-            Self::Bootstrap(_) => NextStep::CorrectFlags,
+            Self::Bootstrap(_) | Self::IgnoredSettings(_) => NextStep::CorrectFlags,
             Self::BackupsExist { .. } => NextStep::Restore,
             Self::QuorumExists(_) | Self::ForceRefusedBefore(_) | Self::OtherIsForced(_) => {
                 NextStep::RemoveForceFlag

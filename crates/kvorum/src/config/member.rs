@@ -8,7 +8,7 @@ use bootstrap::{BootstrapParams, InitialClusterSource};
 use bucket::{Access, Location};
 use startup::StartupSettings;
 
-use crate::config::{Config, InitialState, bool_flag, discovery, memory, traces, u64_flag};
+use crate::config::{Config, InitialState, bitnami, bool_flag, discovery, memory, traces, u64_flag};
 use crate::flags::feature_gates::compact_hash_check_interval;
 use crate::flags::precedence::find_ignored_etcd_data_dir;
 use crate::flags::settings::Settings;
@@ -100,6 +100,8 @@ impl MemberConfig {
             return Err(format!("the metrics URL {url} needs --cert-file and --key-file").into());
         }
         config.startup.backup_access = backup_access(settings, &config.base, environment)?;
+        config.startup.ignored_settings =
+            bitnami::ignored_settings(&config.base.data_dir, bitnami::DATA_DIR.as_ref(), environment);
         discovery::read_settings(settings, &mut config.startup)?;
         config.trusts_peer_network = bool_flag(settings, "peer-network-trusted");
         config.waives_v2_root = !bool_flag(settings, "require-v2-root");

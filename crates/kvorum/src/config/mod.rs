@@ -4,6 +4,7 @@
 //! directories.
 
 mod audit;
+mod bitnami;
 mod discovery;
 pub(crate) mod member;
 pub(crate) mod memory;
