@@ -2,8 +2,10 @@
 
 use std::fmt::Write as _;
 use std::net::IpAddr;
-use std::path::PathBuf;
+use std::os::unix::fs::{MetadataExt as _, fchown, lchown};
+use std::path::{Path, PathBuf};
 use std::time::Duration;
+use std::{fs, io};
 
 use clap::{Args, Subcommand};
 use stdx::shell_quote;
@@ -35,6 +37,9 @@ pub(crate) struct TlsInitArgs {
     /// Directory for the files.
     #[arg(long, default_value = "certs", value_name = "DIR")]
     dir: PathBuf,
+    /// Also copy the five files that members need into this existing directory, in place of older ones. If root runs the command, new files in both directories then belong to that directory's owner.
+    #[arg(long, value_name = "DIR")]
+    member_dir: Option<PathBuf>,
     /// Common name of the client certificate; with --client-cert-auth it is the user name.
     #[arg(long, default_value = "client", value_name = "NAME")]
     client: String,
@@ -79,6 +84,14 @@ impl TlsInitArgs {
             authority_validity: DAY * self.ca_days,
         };
         let files = generate_certs(&request).map_err(|error| CliError::io(error.to_string()))?;
+        if let Some(dir) = &self.member_dir {
+            install_member_files(&files, &request.folder, dir).map_err(|error| {
+                CliError::io(format!("cannot copy the members' certificates to {}: {error}", dir.display()))
+            })?;
+            return print(
+                format!("{}copied the members' files to {}\n", list_files(&files), dir.display()).as_bytes(),
+            );
+        }
         print(cert_usage_instructions(session.name, &request, &files).as_bytes())
     }
 }
@@ -87,14 +100,45 @@ fn is_ip_address(host: &str) -> bool {
     host.parse::<IpAddr>().is_ok()
 }
 
-/// The list of created files, and instructions for using them.
-fn cert_usage_instructions(program: &str, request: &CertRequest, files: &CertFiles) -> String {
-    let CertFiles { authority, server, peer, client } = files;
+/// Copies all but the CA's key and the client's files from `source` to `target`. Running members reload them.
+fn install_member_files(
+    CertFiles { authority, server, peer, client }: &CertFiles,
+    source: &Path,
+    target: &Path,
+) -> io::Result<()> {
+    let owner = |dir: &Path| {
+        let about = dir.metadata()?;
+        io::Result::Ok(rustix::process::geteuid().is_root().then_some((about.uid(), about.gid())).unzip())
+    };
+    let (user, group) = owner(source)?;
+    for made in [authority, server, peer, client].into_iter().filter(|made| !made.is_old) {
+        [&made.pair.cert, &made.pair.key].into_iter().try_for_each(|path| lchown(path, user, group))?;
+    }
+    let (user, group) = owner(target)?;
+    for path in [&authority.pair.cert, &server.pair.key, &server.pair.cert, &peer.pair.key, &peer.pair.cert] {
+        // Only its owner can read it.
+        let mut copy = tempfile::NamedTempFile::new_in(target)?;
+        io::copy(&mut fs::File::open(path)?, &mut copy)?;
+        fchown(&copy, user, group)?;
+        copy.as_file().sync_all()?;
+        copy.persist(target.join(path.file_name().unwrap_or_default()))?;
+    }
+    stdx::sync_path(target)
+}
+
+fn list_files(CertFiles { authority, server, peer, client }: &CertFiles) -> String {
     let mut text = String::new();
     for GeneratedCertPair { pair, is_old } in [authority, server, peer, client] {
         let done = if *is_old { "kept" } else { "made" };
         let _ = writeln!(text, "{done} {} {}", pair.cert.display(), pair.key.display());
     }
+    text
+}
+
+/// The list of created files, and instructions for using them.
+fn cert_usage_instructions(program: &str, request: &CertRequest, files: &CertFiles) -> String {
+    let CertFiles { authority, server, peer, client } = files;
+    let mut text = list_files(files);
     let ca = shell_quote(&authority.pair.cert);
     let _ = write!(
         text,
