@@ -103,6 +103,7 @@ test-full:
 	$(if $(filter clients queues,$(or $(PART),$(PARTS))),.ci/prepare patroni)
 	$(if $(filter systemd,$(or $(PART),$(PARTS))),.ci/prepare systemd)
 	$(if $(filter upgrades,$(or $(PART),$(PARTS))),.ci/released)
+	$(if $(filter compose,$(PART)),.ci/released 8cb1922)
 	.ci/test $(if $(PART),part $(PART),all) --profile full $(FLAGS)
 
 sim:
@@ -117,7 +118,7 @@ lint:
 	cargo fmt --all --check
 	echo 'lint: scripts'
 	shellcheck .ci/{book,build,dist,jobs,kubernetes,package,packaging,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions,write-range-deletions} tests/kubernetes/{node,volumes} \
-	  tests/systemd/{guest,run,steps}
+	  tests/systemd/{guest,run,steps} docker/rolling-restart
 	if type -P ruff > /dev/null; then
 	  ruff check --no-cache --quiet --target-version py311 tests/systemd
 	else

@@ -4,14 +4,14 @@
 #   etcdctl --endpoints=http://127.0.0.1:2379,http://127.0.0.1:22379,http://127.0.0.1:32379 endpoint status -w table
 #
 # The console is at http://127.0.0.1:2379/ui/. Members advertise their fixed addresses in the network of the containers,
-# which other containers and this machine can both reach. docs/operations/install.md#clients-of-the-compose-cluster says
+# which other containers and this machine can both reach. docs/operations/compose.md#connect-clients says
 # what to set with Docker Desktop or rootless Docker.
 #
 # The file works with Compose v2 and docker-compose 1.29. Set BUILDER_IMAGE and RUNTIME_IMAGE to use other base images.
 # To use an image that you already have, name it in KVORUM_IMAGE, and run `docker compose up -d --no-build`.
 #
 # The members have no TLS and no users, so all ports are published on loopback only. KVORUM_BIND_ADDRESS=0.0.0.0 opens
-# them to everybody who can reach this machine.
+# them to everybody who can reach this machine. docs/operations/compose.md has the steps for TLS, backups and upgrades.
 
 x-member: &member
   image: "${KVORUM_IMAGE:-kvorum}"
@@ -40,11 +40,13 @@ x-cluster: &cluster
   # A member that has lost its volume replaces itself, so the first start needs all three. KVORUM_AUTO_REJOIN=false turns
   # that off, and true also lets new names join.
   ETCD_AUTO_REPLACE: "${KVORUM_AUTO_REJOIN:-true}"
-  # These are off unless you set the variables: docs/operations/install.md#options-of-the-compose-cluster.
+  # These are off unless you set the variables: docs/operations/compose.md#change-an-option.
   # Without compaction, v3's history grows until the NOSPACE alarm. A value such as 8h deletes older revisions.
   ETCD_AUTO_COMPACTION_RETENTION: "${KVORUM_AUTO_COMPACTION_RETENTION:-}"
   ETCD_MAX_LEVEL: "${KVORUM_MAX_LEVEL:-}"
   ETCD_ARCHIVE_DIR: "${KVORUM_ARCHIVE_DIR:-}"
+  ETCD_SNAPSHOT_EVERY: "${KVORUM_SNAPSHOT_EVERY:-}"
+  ETCD_SNAPSHOT_KEEP: "${KVORUM_SNAPSHOT_KEEP:-}"
   ETCD_BACKUP_RECIPIENTS: "${KVORUM_BACKUP_RECIPIENTS:-}"
   ETCD_AUTO_REJOIN: "${KVORUM_AUTO_REJOIN:-}"
   # The peer ports are not published, but containers in this network can reach them.
@@ -76,7 +78,7 @@ services:
       ETCD_ADVERTISE_CLIENT_URLS: "http://${KVORUM_ADVERTISE_HOST:-172.30.79.10}:2379"
     networks: {default: {ipv4_address: "172.30.79.10"}}
     ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:2379:2379"]
-    volumes: ["infra0:/var/lib/kvorum", "infra0-tmp:/tmp"]
+    volumes: ["infra0:/var/lib/kvorum", "infra0-tmp:/tmp", "backups:/backups"]
 
   infra1:
     <<: *member
@@ -90,7 +92,7 @@ services:
       ETCD_ADVERTISE_CLIENT_URLS: "http://${KVORUM_ADVERTISE_HOST:-172.30.79.11}:22379"
     networks: {default: {ipv4_address: "172.30.79.11"}}
     ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:22379:2379"]
-    volumes: ["infra1:/var/lib/kvorum", "infra1-tmp:/tmp"]
+    volumes: ["infra1:/var/lib/kvorum", "infra1-tmp:/tmp", "backups:/backups"]
 
   infra2:
     <<: *member
@@ -104,7 +106,7 @@ services:
       ETCD_ADVERTISE_CLIENT_URLS: "http://${KVORUM_ADVERTISE_HOST:-172.30.79.12}:32379"
     networks: {default: {ipv4_address: "172.30.79.12"}}
     ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:32379:2379"]
-    volumes: ["infra2:/var/lib/kvorum", "infra2-tmp:/tmp"]
+    volumes: ["infra2:/var/lib/kvorum", "infra2-tmp:/tmp", "backups:/backups"]
 
   # `docker compose --profile monitoring up -d` also starts Prometheus with etcd's alerts (port 9090) and Grafana with
   # the dashboard (port 3000). The option `z` labels their files for SELinux, and has no effect elsewhere.
@@ -144,5 +146,6 @@ volumes:
   infra0-tmp:
   infra1-tmp:
   infra2-tmp:
+  backups:
   prometheus:
   grafana:

@@ -43,13 +43,14 @@ RUN settings="$(.ci/prepare build)" && eval "$settings" \
  && ln -s kvorum /image/usr/local/bin/etcd \
  && ln -s kvorumctl /image/usr/local/bin/etcdctl \
  && ln -s kvorumctl /image/usr/local/bin/etcdutl \
- && install -d -m 0700 /image/var/lib/kvorum
+ && install -d -m 0700 /image/var/lib/kvorum /image/backups
 
 FROM ${RUNTIME_IMAGE}
 # The programs are also available under etcd's names, so that existing manifests only need another image.
 COPY --from=builder /image/usr/local/bin/ /usr/local/bin/
-# A new volume that is mounted here gets this folder's owner.
+# A new volume that is mounted at one of these folders gets its owner.
 COPY --from=builder --chown=65532:65532 /image/var/lib/kvorum /var/lib/kvorum
+COPY --from=builder --chown=65532:65532 /image/backups /backups
 USER 65532:65532
 VOLUME /var/lib/kvorum
 EXPOSE 2379 2380
