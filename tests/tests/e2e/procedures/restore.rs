@@ -45,24 +45,24 @@ fn copy_to_other_machines(site: &Site, name: &str) -> anyhow::Result<()> {
 fn sources(site: &mut Site) -> anyhow::Result<[Step; 3]> {
     Ok([
         site.command(RESTORE, "backup.db")?,
-        site.command(RESTORE, " /backup")?,
+        site.command(RESTORE, "\"/backup")?,
         site.command(RESTORE, PREFIX)?,
     ])
 }
 
 fn restore(site: &mut Site, source: &Step) -> anyhow::Result<()> {
-    ALL.into_iter().try_for_each(|machine| site.run(machine, RESTORE, "mv ").map(drop))?;
+    ALL.into_iter().try_for_each(|machine| site.run(machine, RESTORE, "systemctl stop").map(drop))?;
     let mut results = BTreeSet::new();
     for machine in ALL {
         site.run_step(machine, source)?;
-        let printed = site.run(machine, RESTORE, "snapshot restore")?;
+        let printed = site.run(machine, RESTORE, "$FROM")?;
         results.extend(printed.lines().find_map(|line| Some(line.split_once("new cluster")?.1.to_owned())));
     }
     ensure!(results.len() == 1, "the machines print different clusters or revisions: {results:?}");
     ALL.into_iter().try_for_each(|machine| site.run(machine, RESTORE, "systemctl start").map(drop))?;
     site.wait_serving()?;
     ensure!(site.put("restored")? > 1_000_000_000, "the revision is not raised");
-    Ok(())
+    ALL.into_iter().try_for_each(|machine| site.run(machine, RESTORE, "--remove-old").map(drop))
 }
 
 #[test]

@@ -13,13 +13,18 @@ use anyhow::{Context as _, ensure};
 use crate::support::KillOnDrop;
 
 /// The variable with a member's name holds its client URL, and `NAME_data` its data directory. Files in the test's directories
-/// already have the right owner.
+/// already have the right owner. `kvorum restore` gets the settings that it would read from the unit.
 const STAND_INS: &str = r#"
 exec 3>&1 4<&0
 request() { echo "$*" >&3; read -r <&4; }
 systemctl() { request systemctl "$@"; }
 journalctl() { cat log; }
 chown() { test -d "${@: -1}"; }
+kvorum() (
+  [[ $1 == restore ]] || exec kvorum "$@"
+  set -a; . ./kvorum.conf
+  KVORUM_DEFAULT_DATA_DIR=data exec kvorum "$@" --yes
+)
 docker() {
   if [[ $2 != exec ]]; then request docker "${KVORUM_AUTO_REJOIN:-unset}" "$@"; return; fi
   if [[ $3 == -T ]]; then shift; fi

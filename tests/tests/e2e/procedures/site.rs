@@ -243,7 +243,10 @@ impl Site {
             }
         }
         let dir = self.cluster.member(machine).dir().to_string_lossy();
-        let archive = format!(" {}/backup", self.cluster.dir().display());
-        step.replace(" /backup", &archive).replace("/etc/kvorum", &dir).replace("/var/lib/kvorum", &dir)
+        let archive = format!("{}/backup", self.cluster.dir().display());
+        step.replace(" /backup", &format!(" {archive}"))
+            .replace("\"/backup", &format!("\"{archive}"))
+            .replace("/etc/kvorum", &dir)
+            .replace("/var/lib/kvorum", &dir)
     }
 }
