@@ -109,6 +109,20 @@ impl Member {
         Ok(self.command(&["config", "check"], &self.setup.all_flags(), &self.setup.environment).output()?)
     }
 
+    /// `kvorum restore` with the settings of its next start. They are variables, because flags would override its checks.
+    pub fn restore_command(&self, words: &[&str]) -> std::process::Command {
+        let variable = |flag: &String| {
+            let (name, value) = flag.split_once('=').unwrap_or((flag, "true"));
+            (
+                format!("ETCD_{}", name.trim_start_matches('-').to_uppercase().replace('-', "_")),
+                value.to_owned(),
+            )
+        };
+        let mut command = self.command(&["restore"], &[], &self.setup.environment);
+        command.args(words).envs(self.setup.all_flags().iter().map(variable));
+        command
+    }
+
     /// Starts the process and waits until it is ready.
     pub fn start(&mut self) -> anyhow::Result<()> {
         self.spawn()?;

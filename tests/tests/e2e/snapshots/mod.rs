@@ -8,6 +8,7 @@ mod disaster_recovery;
 mod history_ids;
 mod interrupted_save;
 mod live_backup;
+mod member_restore;
 mod mixed_sources;
 mod recovery;
 mod repeated;

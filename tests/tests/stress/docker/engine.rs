@@ -86,6 +86,21 @@ impl Engine {
         )
     }
 
+    /// Runs a script in `dir`. Its `docker compose` uses this engine and project, and needs no terminal.
+    pub(crate) fn shell(&self, dir: &Path, script: &str) -> Command {
+        let compose = self.run_compose.join(" ");
+        let prelude = format!(
+            r#"docker() {{ case "$1 $2" in
+              'compose exec') shift 2; [[ $1 != -T ]] || shift; command {compose} exec -T "$@" ;;
+              compose*) command {compose} "${{@:2}}" ;;
+              *) command docker "$@" ;;
+            esac; }}"#
+        );
+        let mut command = self.build_command(&["bash", "-ec", &format!("{prelude}\n{script}")]);
+        command.current_dir(dir).env("COMPOSE_PROJECT_NAME", &self.compose_project);
+        command
+    }
+
     /// The id of a service's container.
     pub(crate) fn container_id(&self, service: &str) -> anyhow::Result<String> {
         let found = self.run_docker(&[

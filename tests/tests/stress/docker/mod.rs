@@ -9,6 +9,7 @@
 //! compiles.
 
 mod engine;
+mod guide;
 mod lost_volume;
 mod monitoring;
 #[path = "../../e2e/procedures/page.rs"]

@@ -37,6 +37,20 @@ pub(super) fn check_prometheus(engine: &Engine) -> anyhow::Result<()> {
     MEMBERS.iter().try_for_each(|(name, _)| wait_healthy(engine, name))
 }
 
+/// Waits until Prometheus has scraped the usual three targets with https.
+pub(super) fn check_tls_targets() -> anyhow::Result<()> {
+    let are_up = || {
+        let targets = get("/api/v1/targets")?["data"]["activeTargets"].as_array()?.clone();
+        let is_up = |(name, _): &(&str, u16)| {
+            targets.iter().any(|target| {
+                target["scrapeUrl"] == format!("https://{name}:2379/metrics") && target["health"] == "up"
+            })
+        };
+        MEMBERS.iter().all(is_up).then_some(())
+    };
+    until(TIMEOUT, are_up).with_context(|| format!("the targets are {:?}", get("/api/v1/targets")))
+}
+
 /// The time and the value of a query's first series, which are null if there is none.
 fn sample(query: &str) -> Option<Value> {
     Some(get(query)?["data"]["result"][0]["value"].clone())

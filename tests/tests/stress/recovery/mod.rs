@@ -2,10 +2,12 @@
 //!
 //! In each test the first member is cut off, the other two accept writes and are lost, and the first one is recovered.
 //! `sites` has the same clients at a cluster with a standby site, and `v2_queue` recovers from a queue that fills the memory.
+//! `restore` goes back to a backup instead.
 
 mod api_server;
 mod locks;
 mod patroni;
+mod restore;
 mod sites;
 mod v2_queue;
 mod v2_waiter;

@@ -1,0 +1,233 @@
+//! Runs every command of the guide's page for Compose, in a copy of the checkout. The volumes are created by the last release.
+
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+
+use anyhow::{Context as _, ensure};
+use tempfile::TempDir;
+use tests::{ServerBinary, repository_root, until};
+
+use super::engine::{Engine, run_command};
+use super::page::{Step, read_steps};
+use super::{MEMBERS, TIMEOUT, monitoring, wait_healthy};
+
+const RESTORE: &str = "Restore a snapshot";
+const SCHEDULED: &str = "Restore a scheduled backup";
+const UPGRADE: &str = "Upgrade and roll back";
+
+struct Operator {
+    engine: Engine,
+    dir: TempDir,
+    /// The page's commands, each with whether it was run.
+    steps: Vec<(Step, bool)>,
+    /// The commands so far that define a variable or a function.
+    definitions: Vec<String>,
+}
+
+impl Operator {
+    fn shell(&self, command: &str) -> anyhow::Result<String> {
+        let script = format!("exec 2>&1\n{}\n{command}", self.definitions.join("\n"));
+        run_command(&mut self.engine.shell(self.dir.path(), &script))
+    }
+
+    fn run(&mut self, heading: &str, blocks: &[usize]) -> anyhow::Result<String> {
+        self.run_replacing(heading, blocks, ("", ""))
+    }
+
+    /// Runs the code blocks with these numbers below `heading`, and returns what they have printed.
+    fn run_replacing(
+        &mut self,
+        heading: &str,
+        blocks: &[usize],
+        (from, to): (&str, &str),
+    ) -> anyhow::Result<String> {
+        let (mut number, mut printed) = (0, String::new());
+        for at in 0..self.steps.len() {
+            let step = self.steps[at].0.clone().replace(from, to);
+            number += usize::from(step.heading == heading && step.position.1 == 0);
+            if step.heading != heading || !blocks.contains(&number) {
+                continue;
+            }
+            eprintln!("$ {}", step.command);
+            let repeated =
+                step.is_repeated().then(|| until(TIMEOUT, || self.shell(&step.command).ok())).flatten();
+            let output = repeated.map_or_else(|| self.shell(&step.command), Ok)?;
+            ensure!(step.accepts(true, &output), "`{}` prints\n{output}", step.command);
+            printed += &output;
+            self.steps[at].1 = true;
+            if step.command.split(' ').next().is_some_and(|word| word.contains(['=', '('])) {
+                self.definitions.push(step.command);
+            }
+        }
+        Ok(printed)
+    }
+
+    fn write(&self, value: &str) -> anyhow::Result<()> {
+        self.shell(&format!(
+            "etcdctl put key {value}; curl -fsS 127.0.0.1:2379/v2/keys/key -X PUT -d value={value}"
+        ))
+        .map(drop)
+    }
+
+    fn expect_value(&self, value: &str) -> anyhow::Result<()> {
+        for (name, port) in MEMBERS {
+            wait_healthy(&self.engine, name)?;
+            let printed = self.shell(&format!(
+                "etcdctl --endpoints=127.0.0.1:{port} get key; curl -fsS 127.0.0.1:{port}/v2/keys/key"
+            ))?;
+            ensure!(printed.matches(value).count() == 2, "{name} lacks {value}: {printed}");
+        }
+        Ok(())
+    }
+
+    fn lose_data_volumes(&self) -> anyhow::Result<()> {
+        self.shell("docker compose rm -sf infra{0,1,2}; docker volume rm ${COMPOSE_PROJECT_NAME}_infra{0,1,2}; docker compose up -d")?;
+        until(TIMEOUT, || self.shell("docker compose logs infra0 | grep 'kvorum restore'").ok())
+            .map(drop)
+            .context("the log names no command")
+    }
+}
+
+impl Drop for Operator {
+    fn drop(&mut self) {
+        // The engine knows neither this container nor the volume of the override file.
+        self.definitions.clear();
+        drop(self.shell("docker rm -fv $COMPOSE_PROJECT_NAME-s3 || true; docker compose --profile monitoring down -v -t 2"));
+    }
+}
+
+/// Runs `work`, and fails if two members are stopped at once meanwhile.
+fn with_quorum(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    let is_done = AtomicBool::new(false);
+    let is_down = |host: &u8| {
+        std::net::TcpStream::connect_timeout(
+            &([172, 30, 79, *host], 2379).into(),
+            std::time::Duration::from_millis(200),
+        )
+        .is_err()
+    };
+    std::thread::scope(|scope| {
+        let observer = scope.spawn(|| {
+            until(10 * TIMEOUT, || {
+                // One of them must be down before and after the other.
+                let has_lost_quorum =
+                    [[10, 11, 10], [10, 12, 10], [11, 12, 11]].iter().any(|hosts| hosts.iter().all(is_down));
+                (has_lost_quorum || is_done.load(Ordering::Relaxed)).then_some(has_lost_quorum)
+            })
+        });
+        let outcome = work();
+        is_done.store(true, Ordering::Relaxed);
+        outcome?;
+        ensure!(observer.join().ok().flatten() == Some(false), "two members were stopped at once");
+        Ok(())
+    })
+}
+
+fn change_options_and_upgrade(operator: &mut Operator) -> anyhow::Result<()> {
+    operator.shell("echo KVORUM_AUTO_COMPACTION_RETENTION=wrong >> .env")?;
+    let failure = operator.shell("docker/rolling-restart").err().context("a wrong option is accepted")?;
+    ensure!(failure.to_string().contains("infra0 does not serve"), "{failure}");
+    operator.run("Change an option", &[1])?;
+    for (block, version) in [(1, env!("CARGO_PKG_VERSION")), (2, "0.6.0"), (1, env!("CARGO_PKG_VERSION"))] {
+        operator.run(UPGRADE, &[block])?;
+        let versions =
+            operator.shell("curl -s 127.0.0.1:{2379,22379,32379}/metrics | grep ^kvorum_version")?;
+        ensure!(versions.matches(version).count() == MEMBERS.len(), "{versions}");
+        operator.expect_value("first")?;
+    }
+    Ok(())
+}
+
+fn restore_from_each_source(operator: &mut Operator) -> anyhow::Result<()> {
+    operator.run("Save a snapshot", &[1])?;
+    operator.write("second")?;
+    let printed = operator.run(RESTORE, &[1, 2])?;
+    operator.expect_value("first")?;
+    let name = printed
+        .split_whitespace()
+        .find_map(|word| word.strip_prefix("--put-back="))
+        .context("no way back")?;
+    operator.run_replacing(RESTORE, &[3], ("replaced-by-ID", name))?;
+    operator.expect_value("second")?;
+    operator.run(RESTORE, &[4])?;
+
+    operator.run("Turn on scheduled backups", &[1])?;
+    operator.write("archived")?;
+    operator.lose_data_volumes()?;
+    operator.run(SCHEDULED, &[1, 3])?;
+    operator.expect_value("archived")?;
+
+    operator.shell(
+        r#"mkdir -p s3/backups; age-keygen -o backup.key
+        docker run -d --name $COMPOSE_PROJECT_NAME-s3 --network ${COMPOSE_PROJECT_NAME}_default --ip 172.30.79.20 --user 0 \
+          -e MINIO_UPDATE=off -v "$MINIO:/minio:ro" -v "$PWD/s3:/s3" --entrypoint /minio kvorum server /s3
+        printf '%s\n' AWS_{ACCESS_KEY_ID,SECRET_ACCESS_KEY}=minioadmin AWS_REGION=us-east-1 AWS_ENDPOINT_URL=http://172.30.79.20:9000 \
+          KVORUM_ARCHIVE_DIR=s3://backups/prod KVORUM_BACKUP_RECIPIENTS=$(age-keygen -y backup.key) >> .env
+        docker/rolling-restart"#,
+    )?;
+    until(TIMEOUT, || operator.shell("ls s3/backups/prod/snapshot-*").ok())
+        .context("no snapshot is uploaded")?;
+    operator.write("uploaded")?;
+    operator.lose_data_volumes()?;
+    let failure = operator.run(SCHEDULED, &[1]).err().context("encrypted backups need no key")?;
+    ensure!(failure.to_string().contains("--identity"), "{failure}");
+    operator.run_replacing(SCHEDULED, &[2, 3], ("/backups/2", "/backups/3"))?;
+    operator.shell("docker rm -fv $COMPOSE_PROJECT_NAME-s3")?;
+    operator.expect_value("uploaded")
+}
+
+fn turn_on_tls_and_users(operator: &mut Operator) -> anyhow::Result<()> {
+    operator.engine.build_prometheus_image(Path::new("/usr/bin/prometheus"))?;
+    // As if a user other than root had created it.
+    operator.shell("install -d -o 1234 certs")?;
+    with_quorum(|| operator.run("Turn on TLS", &[1, 2, 3, 4, 5]).map(drop))?;
+    operator.run("Turn on users", &[1, 2])?;
+    operator.definitions.clear();
+    operator.shell("docker compose --profile monitoring down; docker compose up -d; docker compose --profile monitoring up -d prometheus")?;
+    MEMBERS.iter().try_for_each(|(name, _)| wait_healthy(&operator.engine, name))?;
+    monitoring::check_tls_targets()?;
+    operator.shell("docker compose exec infra1 kvorumctl --user root:change-me get key | grep uploaded")?;
+    for request in [
+        "http://127.0.0.1:2379/version",
+        "https://127.0.0.1:2379/v2/keys/key",
+        r#"https://127.0.0.1:2379/v3/kv/range -d '{"key":"a2V5"}'"#,
+    ] {
+        ensure!(
+            operator.shell(&format!("curl -fsS --cacert certs/ca.pem {request}")).is_err(),
+            "{request} is served"
+        );
+    }
+    let exposed = operator.shell(
+        "docker cp $(docker compose ps -q infra0):/certs copied > /dev/null 2>&1; test -s copied/peer-key.pem
+        find certs copied -name '*-key.pem' -perm /077; find certs ! -uid 1234; find copied -name ca-key.pem",
+    )?;
+    ensure!(exposed.is_empty(), "{exposed}");
+    Ok(())
+}
+
+#[test]
+#[ignore = "make test-full PART=compose: needs Docker"]
+fn every_command_of_the_compose_guide_works_needs_root() -> anyhow::Result<()> {
+    let steps = read_steps("operations/compose.md")?.into_iter().map(|step| (step, false)).collect();
+    let operator = &mut Operator {
+        engine: Engine::find_or_start()?,
+        dir: tempfile::tempdir()?,
+        steps,
+        definitions: Vec::new(),
+    };
+    let copy = r#"git ls-files -z | xargs -0 cp --parents -t "$0"; install -D "$(.ci/released 8cb1922)" "$0/target/kvorum""#;
+    run_command(operator.engine.shell(&repository_root(), copy).arg(operator.dir.path()))?;
+    operator.engine.build_base_images(&ServerBinary::kvorum()?.path)?;
+    operator.run("Start the cluster", &[1])?;
+    operator.shell(
+        r"docker compose down -v; printf 'FROM kvorum\nCOPY kvorum /usr/local/bin/\n' | docker build -t kvorum -f - target
+        docker/rolling-restart",
+    )?;
+    operator.write("first")?;
+    with_quorum(|| change_options_and_upgrade(operator))?;
+    restore_from_each_source(operator)?;
+    turn_on_tls_and_users(operator)?;
+    let left: Vec<_> = operator.steps.iter().filter(|(_, was_run)| !was_run).collect();
+    ensure!(left.is_empty(), "these commands were not run: {left:?}");
+    Ok(())
+}
