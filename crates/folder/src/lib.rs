@@ -227,6 +227,7 @@ pub fn open_with_wal(path: &Path, log: Option<&Path>) -> Result<DataDir, DataDir
         write_format(&member, types::FIRST_LEVEL)?;
     }
     let log_lock = wal_dir::open(path, &member, log)?;
+    replace::remove_stale_staging(&member);
     create_dir(&member.join("snap"))?;
     member.ancestors().take(2).try_for_each(sync)?;
     Ok(DataDir { member, fresh, _locks: [lock, log_lock] })

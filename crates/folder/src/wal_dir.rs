@@ -18,7 +18,7 @@ use crate::{
 const TEMP_COPY: &str = "copy.tmp";
 
 /// Whether `member` comes from a restore, and has never run.
-fn is_newly_restored(member: &Path) -> bool {
+pub(crate) fn is_newly_restored(member: &Path) -> bool {
     member.join(crate::generation::CURRENT_FILE).exists() && !member.join(WAL_MARKER).exists()
 }
 

@@ -11,7 +11,7 @@ use std::{fs, io};
 use apply::StateMachine;
 use folder::Generations;
 use stdx::error_chain;
-use types::{MemberRecord, Term};
+use types::{FORCED_TERMS, HistoryId, MemberRecord, Term};
 
 use crate::RestoreError;
 use crate::bump::Counters;
@@ -29,6 +29,7 @@ pub struct OldData {
     /// The most recent data directory that has served, or may have.
     pub last_served: Option<PathBuf>,
     pub(crate) counters: Vec<Counters>,
+    histories: Vec<HistoryId>,
 }
 
 impl OldData {
@@ -55,11 +56,25 @@ impl OldData {
             old.unchecked.push(format!("the old data in {}: {problem}", dir.display()));
             old.last_served.get_or_insert(dir);
         }
-        if old.last_served.is_none() {
-            old.unchecked
-                .push("the old cluster: this member has no old data that has served clients".to_owned());
-        }
         old
+    }
+
+    /// Whether any of it continues the `history` of a backup, or comes from a restore or recovery after it. A cluster that has
+    /// bootstrapped empty says nothing about the one before.
+    pub(crate) fn is_later_than(&self, backup: Counters, history: Option<HistoryId>) -> bool {
+        let is_same = history.is_none_or(|id| self.histories.contains(&id));
+        self.counters.iter().any(|old| {
+            old.revision >= backup.revision
+                && (is_same || old.term.0 / FORCED_TERMS > backup.term.0 / FORCED_TERMS)
+        })
+    }
+
+    /// Returns the members.
+    fn record(&mut self, machine: &StateMachine, term: Term) -> Result<Vec<MemberRecord>, RestoreError> {
+        // The later state of a directory comes first, so that a refusal names it.
+        self.counters.insert(0, Counters { term, ..Counters::of(machine) });
+        self.histories.extend(apply::load_cluster_history(machine.store())?.map(|history| history.id));
+        Ok(machine.members().list())
     }
 
     fn add(&mut self, dir: &Path, log: PathBuf, scratch: Option<&Path>) -> Result<(), RestoreError> {
@@ -72,10 +87,8 @@ impl OldData {
             return last.map(drop).ok_or_else(|| RestoreError::NoLog(dir.to_owned()));
         }
         let term = flushed.position().term.max(Term(end.map_or(0, |end| end.hard_state.term)));
-        let summarize =
-            |machine: StateMachine| (Counters { term, ..Counters::of(&machine) }, machine.members().list());
-        let (counters, mut members) = summarize(flushed);
-        self.counters.push(counters);
+        let mut members = self.record(&flushed, term)?;
+        drop(flushed);
         if last.is_none_or(|last| last > applied) {
             members.clear();
             if let Some(scratch) = scratch {
@@ -84,10 +97,7 @@ impl OldData {
                 link_database(&database, copy.path()).map_err(failed)?;
                 let mut machine = open_machine(copy.path())?;
                 replay_wal(&mut machine, log, dir, false)?;
-                self.counters.pop();
-                let (counters, listed) = summarize(machine);
-                self.counters.push(counters);
-                members = listed;
+                members = self.record(&machine, term)?;
             } else {
                 self.unchecked
                     .push(format!("the latest changes in {}: the member is running", dir.display()));

@@ -170,7 +170,14 @@ impl MemberSpec {
             .map_err(RestoreError::from)?;
         members.extend(machine.members().list());
         self.check_members("the backup", &members)?;
-        let target = Counters::of(&machine);
+        let (target, mut unchecked) = (Counters::of(&machine), old.unchecked.clone());
+        let history = apply::load_cluster_history(machine.store()).map_err(RestoreError::from)?;
+        if unchecked.is_empty() && !old.is_later_than(target, history.map(|history| history.id)) {
+            unchecked.push(
+                "the old cluster: this member has no data that shows what happened after this backup"
+                    .to_owned(),
+            );
+        }
         let hash = apply::content_hash(&machine.store().snapshot(), &mut || !progress.is_stopped())
             .map_err(|error| failed(std::io::Error::other(error)))?
             .ok_or(RestoreError::Source(SourceError::Stopped))?;
@@ -179,7 +186,6 @@ impl MemberSpec {
         let derived = format!("{}-restored-{hash:08x}-{}-{term}-{}", self.token, target.revision, self.bump);
         let plan = self.plan(data_dir, if self.is_token_final { &self.token } else { &derived })?;
 
-        let mut unchecked = old.unchecked.clone();
         let seen =
             [old.counters.clone(), self.archived_counters(source, &plan, target, &mut unchecked)].concat();
         if let Some((conflict, bump)) = target.find_conflict(&seen, self.bump) {

@@ -167,7 +167,7 @@ impl Startup {
         poller.ask(bootstrap::other_peer_urls(&self.settings.params).await);
         while !self.settings.has_data() {
             let reason = if self.settings.is_being_restored() {
-                "a restore into its data directory is running, or was killed; in that case, stop this member, and repeat \
+                "a restore into its data directory is running, or has failed or was killed; in that case, stop this member, and repeat \
                  the restore. Only for `kvorumctl snapshot restore`, first delete restore.tmp there"
             } else if poller.answers().iter().filter_map(Answer::status).any(MemberStatus::has_leader) {
                 self.settings.kind = StartKind::Continued;

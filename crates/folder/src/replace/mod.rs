@@ -19,7 +19,7 @@ use types::ClusterId;
 
 use self::journal::Journal;
 use crate::nested_data_dir::{default_wal_dir, prepare_inner_data_dir};
-use crate::wal_dir::{converted_wal_dir, lock_dir, refuse_copied_data_dir};
+use crate::wal_dir::{converted_wal_dir, is_newly_restored, lock_dir, refuse_copied_data_dir};
 use crate::{
     DataDirError, LOCK_FILE, create_dir_synced, has_etcd_data, has_wal, io_error, is_link_or_mount,
     is_same_file, member_dir, sync, take_lock,
@@ -75,7 +75,7 @@ pub struct Replacement {
     /// The parent of `member`.
     root: PathBuf,
     log: Option<PathBuf>,
-    /// Whether a restore was killed here. A member without data must go on waiting if this one fails.
+    /// Whether an earlier restore is unfinished.
     was_staging: bool,
     locks: Vec<File>,
 }
@@ -130,17 +130,18 @@ impl Replacement {
         Ok((self.root.join(RESTORE_STAGING), self.log.as_ref().map(|log| log.join(RESTORE_STAGING))))
     }
 
-    /// Removes what was staged.
-    pub fn discard(self) -> Result<(), DataDirError> {
+    /// Removes what was staged. A member without data goes on waiting for a restore, unless the operator `has_declined` this one.
+    /// Returns whether it does.
+    pub fn discard(self, has_declined: bool) -> Result<bool, DataDirError> {
         remove_if_unused(&self.root.join("member"))?;
-        let keeps_waiting = self.was_staging && !self.root.join("member").exists();
+        let keeps_waiting = (self.was_staging || !has_declined) && !self.root.join("member").exists();
         for dir in self.dirs_named(RESTORE_STAGING).filter(|dir| dir.exists()) {
             remove_content(&dir)?;
-            if !keeps_waiting {
+            if !keeps_waiting || dir.parent() != Some(&self.root) {
                 fs::remove_dir(&dir).map_err(io_error("remove the directory", &dir))?;
             }
         }
-        Ok(())
+        Ok(keeps_waiting)
     }
 
     /// Makes the staged data the member's. Returns the directories that have the old data, if there was any.
@@ -162,13 +163,16 @@ impl Replacement {
         let source = self.root.join(incoming);
         self.locks.extend(lock_member(&source, &source.join("member"))?);
         let cluster = ClusterId(wal::read_identity(&source.join("member/wal")).unwrap_or_default().cluster);
-        let (mut aside, mut number) = (format!("{REPLACED_PREFIX}{cluster}"), 1);
+        // Operators put the same name back on every member, which must not be an earlier attempt on some of them.
+        let suffix = if is_newly_restored(&self.root.join("member")) { "-unused" } else { "" };
+        let name = format!("{REPLACED_PREFIX}{cluster}{suffix}");
+        let (mut aside, mut number) = (name.clone(), 1);
         while self
             .dirs_named(&aside)
             .any(|dir| dir.read_dir().is_ok_and(|mut entries| entries.next().is_some()))
         {
             number += 1;
-            aside = format!("{REPLACED_PREFIX}{cluster}-{number}");
+            aside = format!("{name}-{number}");
         }
         // What needs space comes before the journal.
         self.dirs_named(&aside).try_for_each(|dir| create_dir_synced(&dir))?;
@@ -204,12 +208,15 @@ pub fn remove_replaced<E: From<ReplaceError>>(
 ) -> Result<(), E> {
     let root = root_dir(path);
     let _lock = lock_dir(root.clone()).map_err(ReplaceError::from)?;
-    if is_being_replaced(path) || !has_wal(path) {
+    if is_being_replaced(path) {
         return Err(ReplaceError::NoData.into());
     }
     let parents = [root].into_iter().chain(separate_log_dir(path, wal_dir)?);
     let dirs = parents.flat_map(|parent| replaced_entries(&parent).chain([parent.join(RESTORE_STAGING)]));
     let dirs: Vec<_> = dirs.filter(|dir| dir.is_dir() && !dir.is_symlink()).collect();
+    if !has_wal(path) && dirs.iter().any(|dir| !dir.ends_with(RESTORE_STAGING)) {
+        return Err(ReplaceError::NoData.into());
+    }
     confirm(&dirs)?;
     let remove = |dir: &PathBuf| {
         let (member, failed) = (dir.join("member"), io_error("remove the directory", dir));
@@ -222,6 +229,22 @@ pub fn remove_replaced<E: From<ReplaceError>>(
         fs::remove_dir_all(dir).map_err(failed)
     };
     Ok(dirs.iter().try_for_each(remove).map_err(ReplaceError::from)?)
+}
+
+/// Removes what a killed restore has staged beside the data in `member`, whose lock the caller holds. It would take space, and keep
+/// the member from rejoining later.
+pub(crate) fn remove_stale_staging(member: &Path) {
+    let staging = member.with_file_name(RESTORE_STAGING);
+    if staging.exists()
+        && member.join(crate::WAL_MARKER).exists()
+        && !member.parent().is_some_and(Journal::exists)
+    {
+        tracing::warn!(
+            "a restore was not finished; this member keeps its old data, and removes the files in restore.tmp"
+        );
+        // The member works without that.
+        drop([member.join("wal").join(RESTORE_STAGING), staging].map(fs::remove_dir_all));
+    }
 }
 
 fn root_dir(path: &Path) -> PathBuf {

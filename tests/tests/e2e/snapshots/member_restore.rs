@@ -118,7 +118,7 @@ fn stale_or_missing_member_list_is_refused_until_the_command_has_one() -> anyhow
     let mut cluster = save_and_kill(cluster)?;
     expect_refusal(cluster.member(0), &[SNAPSHOT], "the old data has the members")?;
     cluster.member(0).wipe()?;
-    fs::create_dir(cluster.member(0).data_dir())?;
+    expect(&mut cluster.member(0).restore_command(&[SNAPSHOT]), 1, "waits until a restore succeeds")?;
     expect_refusal(cluster.member(0), &[SNAPSHOT], "the backup has the members")?;
     cluster.member_mut(0).setup.initial_cluster.clear();
     expect_refusal(cluster.member(0), &[SNAPSHOT], "has no member list")?;
@@ -142,13 +142,14 @@ fn failed_restore_changes_nothing_and_unreadable_old_data_causes_no_refusal() ->
     expect_refusal(member, &["-"], "standard input has no snapshot")?;
     expect_refusal(member, &[], "name a snapshot")?;
     expect_refusal(member, &["--put-back=member"], "no old data with the name")?;
+    expect_refusal(member, &[SNAPSHOT, "--data-dir=other"], "add --wal-dir too")?;
     // The last write is only in the log.
     expect_refusal(member, &[SNAPSHOT, "--bump-revision=1"], "--bump-revision=1000000000")?;
     ensure_unchanged(member.dir(), || {
         expect(&mut member.restore_command(&[SNAPSHOT]), 1, "not confirmed")?;
         restore(member, &[SNAPSHOT, "--dry-run"])
     })?;
-    fs::write(live_database(member)?.join("CURRENT"), "damaged")?;
+    fs::write(member.data_dir().join("member/db/CURRENT"), "damaged")?;
     expect(
         &mut member.restore_command(&[SNAPSHOT, "--bump-revision=0", "--yes"]),
         0,
@@ -169,12 +170,9 @@ fn own_archive_is_the_default_source_and_shows_a_bump_that_is_too_small() -> any
         member.start()?;
         ensure!(member.client()?.get("key")?.as_deref() == Some("old"));
         member.wait_history_id()?;
-        let history = member.peer_status()?["history"].to_string();
-        let is_saved = |name: &String| {
-            name.strip_suffix(".db")
-                .and_then(|name| name.rsplit('-').next())
-                .is_some_and(|id| history.contains(id))
-        };
+        let history =
+            format!("{:x}.db", member.peer_status()?["history"]["Named"][0].as_u64().context("no history")?);
+        let is_saved = |name: &String| name.ends_with(&history);
         until(TIMEOUT, || file_names(&member.dir().join("snapshots")).ok()?.into_iter().find(is_saved))
             .context(history.clone())?;
         member.client()?.put("other", "1")?;
@@ -182,10 +180,30 @@ fn own_archive_is_the_default_source_and_shows_a_bump_that_is_too_small() -> any
         member.terminate()?;
         fs::remove_dir_all(member.data_dir().join("member"))?;
     }
-    expect_refusal(member, &[SNAPSHOT], "the archive has reached")?;
+    expect(&mut member.restore_command(&[SNAPSHOT]), 1, "the archive has reached")?;
     let choice = expect_refusal(member, &[SECOND_BUMP], "  kvorum restore ")?;
     restore(member, &choice.split(' ').collect::<Vec<_>>())?;
     expect_value(member, "old")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn empty_member_waits_after_a_failed_restore_and_an_empty_cluster_is_no_evidence() -> anyhow::Result<()> {
+    let mut cluster = prepare(1, &[WAL_DIR])?;
+    let member = cluster.member_mut(0);
+    ensure!(
+        !String::from_utf8(member.restore_command(&[SNAPSHOT]).output()?.stdout)?.contains("Could not check")
+    );
+    member.wipe()?;
+    fs::remove_dir_all(member.dir().join("wal"))?;
+    expect(&mut member.restore_command(&["missing.db"]), 1, "waits until a restore succeeds")?;
+    member.spawn()?;
+    member.wait_log_text(&["repeat the restore"])?;
+    member.kill()?;
+    expect(&mut member.restore_command(&["--remove-old", "--yes"]), 0, "No old data")?;
+    member.start()?;
+    member.kill()?;
+    expect(&mut member.restore_command(&[SNAPSHOT, "--yes"]), 0, "Could not check the old cluster")?;
     cluster.mark_passed()
 }
 
@@ -207,6 +225,7 @@ fn check_kill_at_every_step(flags: &[&str]) -> anyhow::Result<()> {
         until(TIMEOUT, || (is_waiting() || member.is_healthy()).then_some(()))
             .context("it neither waits nor serves")?;
         ensure!(is_waiting() || member.client()?.get("key")?.as_deref() == Some("old"), "step {step}");
+        ensure!(is_waiting() || !member.data_dir().join("restore.tmp").exists(), "step {step}");
         waits += usize::from(is_waiting());
         member.kill()?;
         expect(&mut member.restore_command(&[&restore_for_put_back(member)?, "--yes"]), 0, "put back")?;

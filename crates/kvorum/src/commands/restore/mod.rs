@@ -35,6 +35,9 @@ enum CommandError {
         "no setting names a data directory: give this command the member's variables, its --config-file, or its flags"
     )]
     NoDataDir,
+    #[error("the configured --wal-dir {} has a log, which may belong to another data directory than the one on the command line: \
+        add --wal-dir too", .0.display())]
+    OtherLog(PathBuf),
     #[error(
         "the member has no --archive-dir or --snapshot-dir: name a snapshot, an archive or a bucket as SOURCE"
     )]
@@ -122,6 +125,14 @@ impl RestoreCommand {
             return self.remove_old();
         }
         let was_interrupted = folder::is_being_replaced(data_dir);
+        let is_given = |flag| self.options.path_flags.iter().any(|word| word.starts_with(flag));
+        if let Some(log) =
+            wal_dir.filter(|log| log.join("meta").exists() && !old.exists() && !was_interrupted)
+            && is_given("--data-dir=")
+            && !is_given("--wal-dir=")
+        {
+            return Err(CommandError::OtherLog(log.to_owned()));
+        }
         let replacement = Replacement::lock(data_dir, wal_dir)?;
         if was_interrupted {
             say(
@@ -163,7 +174,13 @@ impl RestoreCommand {
         let (staged, old) = match prepare() {
             Ok(prepared) => prepared,
             Err(error) => {
-                replacement.discard().unwrap_or_else(|left| warn(&format!("kvorum: {left}")));
+                match replacement.discard(matches!(error, CommandError::NotConfirmed)) {
+                    Ok(true) => say(
+                        "This member has no data, and waits until a restore succeeds. To give that up, run `kvorum restore --remove-old`.",
+                    ),
+                    Ok(false) => {}
+                    Err(left) => warn(&format!("kvorum: {left}")),
+                }
                 return Err(error);
             }
         };
@@ -255,6 +272,14 @@ impl RestoreCommand {
             say(&format!(
                 "  To go back, stop the member, and run: kvorum restore --put-back={}{flags}",
                 shell_quote(name)
+            ));
+        }
+        if let Some(log) =
+            kept.first().filter(|dir| !dir.join("member").exists()).and_then(|dir| dir.parent())
+        {
+            say(&format!(
+                "  That is only a log. If its data directory returns, it needs these files back in {}",
+                log.display()
             ));
         }
         if !kept.is_empty() {
