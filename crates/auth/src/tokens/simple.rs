@@ -60,6 +60,14 @@ impl SimpleTokens {
         Some(Identity { user: String::from(&*found.user), revision: found.revision })
     }
 
+    /// Frees the memory of expired tokens. This visits all tokens.
+    pub fn remove_expired(&self, now: Instant) {
+        let mut tokens = self.tokens.lock();
+        tokens.retain(|_, token| token.expires > now);
+        let spare = 2 * tokens.len();
+        tokens.shrink_to(spare);
+    }
+
     /// Removes all tokens of a user.
     pub fn remove_user(&self, user: &str) {
         self.tokens.lock().retain(|_, token| *token.user != *user);
@@ -111,6 +119,16 @@ mod tests {
         assert_eq!(owner("b.4", after(19)), Some(user_identity("bob")));
         tokens.clear();
         assert_eq!(owner("b.4", after(19)), None);
+    }
+
+    #[test]
+    fn expired_tokens_give_their_memory_back() {
+        let (tokens, began) = (SimpleTokens::new(Duration::from_secs(10)), Instant::now());
+        (0..1000).for_each(|number| tokens.insert(format!("t.{number}"), user_identity("u"), began));
+        assert!(tokens.owner_of("t.7", began + Duration::from_secs(5)).is_some());
+        tokens.remove_expired(began + Duration::from_secs(10));
+        assert!(tokens.tokens.lock().capacity() < 10);
+        assert!(tokens.owner_of("t.7", began + Duration::from_secs(10)).is_some());
     }
 
     #[test]

@@ -91,6 +91,13 @@ impl Authenticator {
         }
     }
 
+    /// Frees the memory of expired simple tokens.
+    pub(crate) fn remove_expired_tokens(&self) {
+        if let Tokens::Simple(simple) = self.tokens() {
+            simple.remove_expired(self.clock.now());
+        }
+    }
+
     /// Invalidates all simple tokens.
     pub(crate) fn invalidate_tokens(&self) {
         if let Tokens::Simple(simple) = self.tokens() {

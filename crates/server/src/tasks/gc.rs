@@ -38,6 +38,8 @@ const SWEEP_REMOVED_MAX_IDLE: usize = 500;
 const SWEEP_CHANGES_MAX: usize = 4000;
 /// Steps that follow each other without the rest of a round, which costs more than a step.
 const SWEEP_STEPS_MAX: usize = 64;
+/// The interval between two searches for expired tokens, for which requests with a token wait.
+const TOKEN_SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause between two chunks of a key index cache.
 const INVENTORY_PAUSE: Duration = Duration::from_millis(5);
 
@@ -79,8 +81,12 @@ pub(crate) fn run(
         v2_store: Weak::new(),
         components,
     };
-    let mut next = Instant::now();
+    let (mut next, mut token_sweep) = (Instant::now(), Instant::now());
     while stop.sleep_until(next) {
+        if next >= token_sweep {
+            node.authenticator.remove_expired_tokens();
+            token_sweep = next + TOKEN_SWEEP_INTERVAL;
+        }
         match gc.run_once() {
             Ok(pause) => next = Instant::now() + pause,
             Err(error) => return node.shared.stop_with_failure(error_chain(&error)),
