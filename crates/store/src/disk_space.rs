@@ -24,6 +24,8 @@ pub(crate) struct SpaceState {
     compaction_bytes_max: Option<u64>,
     /// The size of all files that still leaves room for the output of the running compaction.
     file_bytes_max: u64,
+    /// The size of all files when the space for a new manifest was last computed.
+    manifest_measured_at: u64,
 }
 
 impl Store {
@@ -58,10 +60,12 @@ impl Store {
         self.check_compactions(&state);
     }
 
-    /// The free bytes and the size of the disk. Both are unlimited if they are unknown, or if the store was not
+    /// The free bytes, less those for a new manifest, and the size of the disk. Both are unlimited if they are unknown, or if the store was not
     /// [opened to respect them](Self::open_within_free_space).
     pub fn disk_space(&self) -> (u64, u64) {
-        if self.respects_free_space { measure(self.db.path()) } else { (u64::MAX, u64::MAX) }
+        let (free, size) =
+            if self.respects_free_space { measure(self.db.path()) } else { (u64::MAX, u64::MAX) };
+        (free.saturating_sub(self.manifest_reserve.load(Ordering::Relaxed)), size)
     }
 
     pub(crate) fn lock_writes(&self) -> MutexGuard<'_, SpaceState> {
@@ -100,7 +104,15 @@ impl Store {
     /// The free space, less what a running compaction may still write.
     pub(crate) fn flush_room(&self, state: &mut SpaceState) -> u64 {
         let sizes = Family::ALL.map(|family| self.int_property(family, SST_FILES_SIZE));
-        let (files, free) = (sizes.iter().sum::<u64>(), self.disk_space().0);
+        let (files, mut free) = (sizes.iter().sum::<u64>(), self.disk_space().0);
+        // This lists all files, which is not worth the time on a disk with room.
+        if free >= OUTPUT_BYTES_MAX {
+            state.manifest_measured_at = 0;
+            self.manifest_reserve.store(0, Ordering::Relaxed);
+        } else if std::mem::replace(&mut state.manifest_measured_at, files) != files {
+            self.manifest_reserve.store(self.next_manifest_bytes(), Ordering::Relaxed);
+            free = self.disk_space().0;
+        }
         let output = sizes.into_iter().max().unwrap_or(0).min(OUTPUT_BYTES_MAX);
         let beside = |output| files.saturating_add(free.saturating_sub(output));
         if self.int_property(Family::Meta, "rocksdb.num-running-compactions") == 0 {

@@ -18,6 +18,7 @@ mod family;
 mod flush;
 mod flush_size;
 mod ingest;
+mod manifest;
 mod options;
 mod quota;
 mod read_only_view;
@@ -89,6 +90,8 @@ pub struct Store {
     // For each family, whether RocksDB's own compactions are paused.
     compactions_paused: [AtomicBool; Family::ALL.len()],
     extra_memtable_bytes: AtomicUsize,
+    // The space that is kept for a new manifest.
+    manifest_reserve: AtomicU64,
     respects_free_space: bool,
     // The memory of the memtables when a write last found no stall.
     unstalled_memtable_bytes: AtomicUsize,
@@ -172,6 +175,7 @@ impl Store {
             quota_state: Mutex::default(),
             compactions_paused: Default::default(),
             extra_memtable_bytes: AtomicUsize::new(0),
+            manifest_reserve: AtomicU64::new(0),
             respects_free_space: false,
             unstalled_memtable_bytes: AtomicUsize::new(0),
             is_flush_postponed: AtomicBool::new(false),

@@ -9,6 +9,7 @@ use rocksdb::{
 };
 
 use crate::Family;
+use crate::manifest::{MANIFEST_BYTES_MAX, MANIFEST_STEP_BYTES};
 
 /// A file is compacted soon if half of this many consecutive rows are removals,
 const DELETION_WINDOW_ROWS: usize = 512;
@@ -50,9 +51,6 @@ const OPEN_FILES_DIVISOR: u64 = 6;
 
 /// Flushes and compactions write this much at a time, so that a sync of the caller's WAL never waits behind more.
 const WRITE_PIECE_BYTES: u64 = 256 << 10;
-
-/// The manifest reserves space in steps of this size. RocksDB's 4 MiB would take all that is left of an almost full disk.
-const MANIFEST_STEP_BYTES: usize = 64 << 10;
 
 /// The options of a store.
 #[derive(Clone)]
@@ -201,8 +199,9 @@ impl Options {
     pub(crate) fn db_options(&self, budget: &MemoryBudget) -> Result<RocksOptions, rocksdb::Error> {
         // Dropping a store leaves the same files as a crash: there is only one way to stop, and tests of other crates
         // can lose unflushed data. The Rust binding has no setters for these options.
-        let mut options = RocksOptions::default()
-            .get_options_from_string("avoid_flush_during_shutdown=true;strict_bytes_per_sync=true")?;
+        let mut options = RocksOptions::default().get_options_from_string(
+            "avoid_flush_during_shutdown=true;strict_bytes_per_sync=true;max_manifest_space_amp_pct=100",
+        )?;
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         // A batch can span families, and there is no RocksDB WAL that would keep them consistent after a crash.
@@ -219,6 +218,7 @@ impl Options {
             options.set_max_file_opening_threads(1);
         }
         options.set_manifest_preallocation_size(MANIFEST_STEP_BYTES);
+        options.set_max_manifest_file_size(MANIFEST_BYTES_MAX);
         options.set_keep_log_file_num(2);
         options.set_max_log_file_size(4 << 20);
         options.set_stats_dump_period_sec(0);
