@@ -69,6 +69,11 @@ impl Tls {
         Ok(Self { grpc: client("h2")?, http1: client("http/1.1")? })
     }
 
+    /// The configuration for gRPC. That for HTTP/1 has the same files.
+    pub fn grpc_client(&self) -> &Arc<tls::Client> {
+        &self.grpc
+    }
+
     /// Uses a configuration that offers no ALPN protocol, and is therefore only good for plain HTTP.
     pub fn from_client(client: Arc<tls::Client>) -> Self {
         Self { grpc: Arc::clone(&client), http1: client }

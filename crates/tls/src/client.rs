@@ -78,6 +78,11 @@ impl Client {
         Ok(Arc::new(Self { loaded, registry: registry.clone() }))
     }
 
+    /// Reloads changed files, and returns their certificates.
+    pub(crate) fn expiries(&self) -> Vec<CertExpiry> {
+        self.loaded.current().expiries.clone()
+    }
+
     /// Reloads files that have changed. Should be called every few seconds, because there may be no handshakes.
     pub fn reload(&self) {
         self.loaded.refresh();
@@ -86,7 +91,7 @@ impl Client {
     /// Updates the metric for the expiry of the client's certificate, unless a server uses the same certificate.
     pub fn update_expiry_metric(&self) {
         for expiry in &self.loaded.current().expiries {
-            expiry.update_metric(&self.registry, self.loaded.source().settings.side);
+            expiry.update_metric(&self.registry, self.loaded.source().settings.side.label());
         }
     }
 
@@ -154,6 +159,13 @@ impl FileSource for ClientConfigSource {
         let algorithms = provider.signature_verification_algorithms;
         let roots = if settings.trust == Trust::Blindly { None } else { Some(load_roots(&settings.trust)?) };
         let revoked = self.crl.as_deref().map(RevokedSerials::read).transpose()?;
+        let (own, chain) = settings.pair.as_ref().map(load_certified_key).transpose()?.unzip();
+        let chain = chain.unwrap_or_default();
+        let mut expiries: Vec<_> =
+            settings.pair.iter().map(|pair| CertExpiry::from_chain(&pair.cert, &chain)).collect();
+        if let (Trust::File(path), Some(roots)) = (&settings.trust, &roots) {
+            expiries.push(CertExpiry::from_roots(path, roots.certificates(), &chain));
+        }
         let builder = ClientConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(&settings.protocol.versions())?;
         let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(ServerVerifier {
@@ -163,14 +175,9 @@ impl FileSource for ClientConfigSource {
             host: settings.server_name.clone(),
             algorithms,
         }));
-        let mut expiries = Vec::new();
-        let mut config = match &settings.pair {
+        let mut config = match own {
             None => builder.with_no_client_auth(),
-            Some(pair) => {
-                let (own, chain) = load_certified_key(pair)?;
-                expiries.extend(CertExpiry::from_chain(&pair.cert, &chain));
-                builder.with_client_cert_resolver(own)
-            }
+            Some(own) => builder.with_client_cert_resolver(own),
         };
         config.alpn_protocols = settings.inside.iter().map(|name| name.as_bytes().to_vec()).collect();
         self.crls.set(revoked);

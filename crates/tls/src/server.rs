@@ -98,9 +98,14 @@ impl Server {
     pub fn check_expiry(&self) {
         let current = self.loaded.current();
         for expiry in &current.expiries {
-            expiry.update_metric(&self.registry, self.settings().side);
+            expiry.update_metric(&self.registry, self.settings().side.label());
             expiry.warn_if_expiring();
         }
+    }
+
+    /// Reloads changed files, and returns the label of the listener and its certificates.
+    pub(crate) fn expiries(&self) -> (&'static str, Vec<CertExpiry>) {
+        (self.settings().side.label(), self.current_config().expiries.clone())
     }
 
     /// Reloads files that have changed. Should be called every few seconds, because there may be no handshakes.
@@ -237,7 +242,7 @@ impl Server {
         let (ready, is_new) = self.loaded.refresh();
         if is_new {
             for expiry in &ready.expiries {
-                expiry.update_metric(&self.registry, self.settings().side);
+                expiry.update_metric(&self.registry, self.settings().side.label());
             }
         }
         ready
@@ -271,7 +276,8 @@ impl FileSource for ServerConfigSource {
         let algorithms = provider.signature_verification_algorithms;
         let builder = ServerConfig::builder_with_provider(provider);
         let builder = builder.with_protocol_versions(&settings.protocol.versions())?;
-        let mut expiries = Vec::new();
+        let (own, chain) = load_certified_key(&settings.pair)?;
+        let mut expiries = vec![CertExpiry::from_chain(&settings.pair.cert, &chain)];
         let crl = settings.rules.as_ref().and_then(|rules| rules.crl.as_deref());
         let revoked = crl.map(RevokedSerials::read).transpose()?;
         let builder = match &settings.rules {
@@ -279,7 +285,7 @@ impl FileSource for ServerConfigSource {
             Some(rules) => {
                 let roots = load_roots(&rules.trust)?;
                 if let Trust::File(path) = &rules.trust {
-                    expiries.extend(CertExpiry::from_roots(path, roots.certificates()));
+                    expiries.push(CertExpiry::from_roots(path, roots.certificates(), &chain));
                 }
                 builder.with_client_cert_verifier(Arc::new(ClientVerifier {
                     hints: roots.subjects(),
@@ -290,8 +296,6 @@ impl FileSource for ServerConfigSource {
                 }))
             }
         };
-        let (own, parsed) = load_certified_key(&settings.pair)?;
-        expiries.extend(CertExpiry::from_chain(&settings.pair.cert, &parsed));
         let mut config = builder.with_cert_resolver(own);
         config.alpn_protocols = settings.inside.iter().map(|name| name.as_bytes().to_vec()).collect();
         if settings.rules.is_some() {

@@ -27,6 +27,8 @@ pub(crate) struct MemberConfig {
     /// `--max-level`.
     pub(crate) level_max: Option<u32>,
     pub(crate) has_console: bool,
+    /// `AWS_CA_BUNDLE`, if backups go to a bucket.
+    pub(crate) bucket_ca: Option<PathBuf>,
     /// `--standby-stale-reads=false`.
     pub(crate) refuses_stale_reads: bool,
     /// `--force-new-cluster` as the next start will find it, even if a restart in place has ignored it.
@@ -75,6 +77,7 @@ impl From<Config> for MemberConfig {
             waives_v2_root: false,
             level_max: None,
             has_console: false,
+            bucket_ca: None,
             refuses_stale_reads: false,
             audit: None,
             compact_hash_check: None,
@@ -102,6 +105,16 @@ impl MemberConfig {
         config.startup.backup_access = backup_access(settings, &config.base, environment)?;
         config.startup.ignored_settings =
             bitnami::ignored_settings(&config.base.data_dir, bitnami::DATA_DIR.as_ref(), environment);
+        let has_bucket = config
+            .startup
+            .archive_dir
+            .iter()
+            .chain(&config.startup.snapshot_dir)
+            .any(|path| bucket::is_url(path));
+        config.bucket_ca = environment
+            .iter()
+            .find(|(name, _)| has_bucket && name == "AWS_CA_BUNDLE")
+            .map(|(_, path)| path.trim().into());
         discovery::read_settings(settings, &mut config.startup)?;
         config.trusts_peer_network = bool_flag(settings, "peer-network-trusted");
         config.waives_v2_root = !bool_flag(settings, "require-v2-root");

@@ -12,7 +12,7 @@ use tracing::{info, warn};
 
 use crate::config::tls::{SecurityError, TlsFlagError};
 use crate::proxy::flags::Options;
-use crate::proxy::{RunningProxy, StartError, cert_common_name, spawn_tls_reload};
+use crate::proxy::{RunningProxy, StartError, cert_common_name};
 
 /// The limits of TLS handshakes, as in a member.
 const HANDSHAKES_MAX: usize = 2048;
@@ -35,7 +35,10 @@ pub(crate) async fn start(options: &Options) -> Result<RunningProxy, StartError>
     proxy.advertised = url.map(|url| (host.trim().to_owned(), url.to_owned()));
     proxy.registration = resolver_registration(options)?;
     let tls = server_tls(options, &registry)?;
-    spawn_tls_reload(tls.as_ref());
+    let certificates = tls::CertMonitor::default()
+        .with_server(tls.as_ref())
+        .with_client("member", proxy.client.tls.as_ref().map(Tls::grpc_client));
+    tokio::spawn(certificates.run(registry.clone()));
     let defaults = gateway::Limits::default();
     let streams_max = u32::try_from(options.number_value("max-concurrent-streams")).unwrap_or(u32::MAX);
     let limits = gateway::Limits {

@@ -8,7 +8,6 @@ pub(crate) mod v2;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::Duration;
 use std::{io, thread};
 
 use ::proxy::{ClusterFileError, Endpoints, EndpointsError, Port, Server};
@@ -25,9 +24,6 @@ use crate::runtime::workers::Workers;
 
 /// Maximum number of threads that serve clients.
 const WORKERS_MAX: usize = 8;
-/// How often changed certificates are read without a handshake, and how often their expiry is checked.
-const RELOAD_INTERVAL: Duration = Duration::from_secs(5);
-const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_hours(24);
 
 /// Why a proxy does not start.
 #[derive(Debug, thiserror::Error)]
@@ -135,20 +131,4 @@ fn cert_common_name(file: &Path) -> Result<Option<String>, tls::TlsError> {
     let subject = tls::not_after(file)?.into_iter().next().map(|(subject, _)| subject).unwrap_or_default();
     let mut names = subject.split(", ").filter_map(|attribute| attribute.strip_prefix("CN="));
     Ok(names.find(|name| !name.is_empty()).map(str::to_owned))
-}
-
-/// Applies revocation lists to open connections, and warns before the certificate expires.
-fn spawn_tls_reload(tls: Option<&Arc<tls::Server>>) {
-    let Some(tls) = tls.cloned() else { return };
-    tokio::spawn(async move {
-        let mut inspected = tokio::time::Instant::now();
-        loop {
-            tokio::time::sleep(RELOAD_INTERVAL).await;
-            tls.reload();
-            if inspected.elapsed() >= EXPIRY_CHECK_INTERVAL {
-                inspected = tokio::time::Instant::now();
-                tls.check_expiry();
-            }
-        }
-    });
 }

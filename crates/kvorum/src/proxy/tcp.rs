@@ -28,6 +28,11 @@ pub(crate) async fn start(options: &Options) -> Result<RunningProxy, StartError>
             inside: Vec::new(),
         };
         endpoints.verifier = Some(tls::Client::new(settings, &registry)?);
+        tokio::spawn(
+            tls::CertMonitor::default()
+                .with_client("member", endpoints.verifier.as_ref())
+                .run(registry.clone()),
+        );
     }
     let running = RunningProxy::new(&registry, &gateway::Limits::default())?;
     let proxy = TcpProxy::new(endpoints, options.duration_value("retry-delay").unwrap_or_default());

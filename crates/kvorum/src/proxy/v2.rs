@@ -14,7 +14,7 @@ use tracing::{info, warn};
 use crate::config::{Config, bool_flag, duration_flag};
 use crate::flags::settings::{Notice, Origin, Settings};
 use crate::flags::{Effect, Flag};
-use crate::proxy::{RunningProxy, StartError, cert_common_name, spawn_tls_reload};
+use crate::proxy::{RunningProxy, StartError, cert_common_name};
 use crate::runtime::launch::LaunchFailure;
 use crate::runtime::listen::{listen_to_clients, ports};
 
@@ -161,7 +161,6 @@ pub(crate) async fn start(
     let all_urls = [&urls[..], &config.listen_metrics_urls].concat();
     config.client_security.warn_of_ignored_flags(&urls);
     let tls = config.client_security.server_tls(&all_urls, &folder, &registry)?;
-    spawn_tls_reload(tls.as_ref());
     let bind = async |urls, flag| {
         let listening = ports(listen_to_clients(urls, flag, config.reuse_port).await?, tls.as_ref());
         Ok::<_, StartError>(
@@ -192,6 +191,11 @@ pub(crate) async fn start(
     } else {
         config.client_security.client_tls(&all_urls, &folder, None, &registry)?
     };
+    let certificates = tls::CertMonitor::default()
+        .with_server(tls.as_ref())
+        .with_client("peer", proxy.peer_tls.as_ref())
+        .with_client("member", proxy.client_tls.as_ref());
+    tokio::spawn(certificates.run(registry.clone()));
     options.certificate.as_deref().map(warn_if_cert_has_common_name).transpose()?;
     let running = RunningProxy::new(&registry, &config.gateway_limits)?;
     proxy.start(&running.server, clients, monitors).await;

@@ -26,7 +26,7 @@ use crate::config::tls::SecurityError;
 use crate::flags::feature_gates::Gates;
 use crate::runtime::clients::ClientPorts;
 use crate::runtime::listen::{BoundListener, ListenError, Port, listen_to_clients, ports, socket_path};
-use crate::runtime::tls_configs::{TlsConfigs, follow_peer_port, reload_tls};
+use crate::runtime::tls_configs::{TlsConfigs, follow_peer_port};
 use crate::runtime::workers::Workers;
 use crate::runtime::{bootstrap_peer, memory_limit};
 
@@ -155,7 +155,7 @@ impl RunningMember {
         let mut options = start_options(member_config)?;
         options.condition = condition;
         let (startup, mut tasks) = (startup.with_audit_log(options.audit.clone()), JoinSet::new());
-        tasks.spawn(reload_tls(tls_configs.clone()));
+        tasks.spawn(tls_configs.monitor(member_config.bucket_ca.clone()).run(registry.clone()));
         tasks.spawn(follow_peer_port(member_config, Arc::clone(&options.is_peer_port_open), &registry));
         let mut client_ports = ClientPorts::new(member_config, &registry, tracer.clone(), &options)?;
         options.scheduler = Some(client_ports.client_gateway().scheduler());

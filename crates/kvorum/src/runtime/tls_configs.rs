@@ -1,8 +1,9 @@
 //! The TLS configurations of a member, and their reloading.
 
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bootstrap::InitialClusterSource;
 use telemetry::Registry;
@@ -12,9 +13,6 @@ use crate::config::tls::SecurityError;
 
 /// The interval at which TLS files are checked for changes.
 const RELOAD_INTERVAL: Duration = Duration::from_secs(2);
-
-/// The interval at which certificates are checked for expiry.
-const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_hours(24);
 
 /// The TLS configurations that result from the flags.
 #[derive(Clone)]
@@ -48,24 +46,18 @@ impl TlsConfigs {
             peer_client: of_peers.client_tls(&config.listen_peer_urls, folder, domain, registry)?,
         })
     }
-}
 
-/// Reloads changed TLS files, and warns once a day about certificates that expire soon.
-pub(super) async fn reload_tls(tls_configs: TlsConfigs) {
-    // The certificates were checked at the start.
-    let mut inspected = Instant::now();
-    loop {
-        tokio::time::sleep(RELOAD_INTERVAL).await;
-        let servers = || tls_configs.clients.iter().chain(&tls_configs.peers);
-        servers().for_each(|server| server.reload());
-        tls_configs.peer_client.iter().for_each(|client| client.reload());
-        let client = tls_configs.peer_client.iter().filter(|_| tls_configs.peers.is_none());
-        client.clone().for_each(|client| client.update_expiry_metric());
-        if inspected.elapsed() > EXPIRY_CHECK_INTERVAL {
-            inspected = Instant::now();
-            servers().for_each(|server| server.check_expiry());
-            client.for_each(|client| client.check_expiry());
-        }
+    /// `bucket_ca` is the file that a bucket for backups is verified with.
+    pub(super) fn monitor(&self, bucket_ca: Option<PathBuf>) -> tls::CertMonitor {
+        // The backups report a file that cannot be read.
+        let bucket = bucket_ca.and_then(|file| {
+            client::Tls::new(&client::TlsFiles { cacert: Some(file), ..Default::default() }).ok()
+        });
+        tls::CertMonitor::default()
+            .with_server(self.clients.as_ref())
+            .with_server(self.peers.as_ref())
+            .with_client("peer", self.peer_client.as_ref())
+            .with_files_loaded_once("backup", bucket.as_ref().map(client::Tls::grpc_client))
     }
 }
 
