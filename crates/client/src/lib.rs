@@ -24,6 +24,7 @@ mod error;
 mod fake_dns;
 mod http1;
 mod lease;
+mod progress_order;
 mod race;
 mod range;
 mod streaming;

@@ -20,6 +20,9 @@ use crate::error::{AttemptError, ClientError};
 
 const PATH: &str = "/etcdserverpb.Watch/Watch";
 
+/// The id in the answer to a progress request.
+const ALL_WATCHES: i64 = -1;
+
 /// The size of the queue of responses. When it is full, the stream is not read.
 const RESPONSES_MAX: usize = 64;
 
@@ -55,6 +58,11 @@ impl Watch {
     /// 3.5.8 may send a progress response before earlier events.
     pub fn open_ignoring_progress(client: &Client, create: WatchCreateRequest) -> Self {
         Self::spawn(client, create, ResumePolicy::Events)
+    }
+
+    /// Starts a watch that resumes after a progress response only if that cannot have overtaken events.
+    pub fn open_checking_progress(client: &Client, create: WatchCreateRequest) -> Self {
+        Self::spawn(client, create, ResumePolicy::OrderedProgress)
     }
 
     /// Starts a watch that ends with its stream, for a caller that must know of each new connection. Its first response
@@ -120,6 +128,8 @@ enum ResumePolicy {
     /// Events and progress responses.
     All,
     Events,
+    /// Events, periodic notifications, and answers of members with [`Client::orders_progress_after_events`].
+    OrderedProgress,
     /// There is no new stream.
     Never,
 }
@@ -144,7 +154,7 @@ async fn run(
             Err(error) => return drop(answers.send(Err(error)).await),
         };
         shared.connected.store(true, Ordering::Relaxed);
-        let followed = deliver_responses(&mut stream, &mut create, resume_after, &answers).await;
+        let followed = deliver_responses(&client, &mut stream, &mut create, resume_after, &answers).await;
         shared.connected.store(false, Ordering::Relaxed);
         match followed {
             StreamEndReason::Done => return,
@@ -163,11 +173,14 @@ enum StreamEndReason {
 
 /// Delivers the responses of one stream.
 async fn deliver_responses(
+    client: &Client,
     stream: &mut Streaming<WatchResponse>,
     create: &mut WatchCreateRequest,
     resume_after: ResumePolicy,
     answers: &mpsc::Sender<Result<WatchResponse, ClientError>>,
 ) -> StreamEndReason {
+    let (checks, mut trusts_progress) =
+        (resume_after == ResumePolicy::OrderedProgress, resume_after == ResumePolicy::All);
     loop {
         let answer = match stream.message().await {
             Ok(Some(answer)) => answer,
@@ -179,7 +192,14 @@ async fn deliver_responses(
                 _ => return StreamEndReason::Broken,
             },
         };
-        let is_trusted = resume_after == ResumePolicy::All || answer.created || !answer.events.is_empty();
+        if checks && answer.created && !answer.canceled {
+            trusts_progress =
+                client.orders_progress_after_events(answer.header.unwrap_or_default().member_id).await;
+        }
+        let is_trusted = trusts_progress
+            || checks && answer.watch_id != ALL_WATCHES
+            || answer.created
+            || !answer.events.is_empty();
         if let Some(next) = resume_revision(create, &answer).filter(|_| is_trusted) {
             create.start_revision = next;
         }

@@ -53,6 +53,10 @@ impl Sites {
     }
 
     fn start_mirror(&mut self, flags: &[&str]) -> anyhow::Result<()> {
+        self.spawn_mirror(&[&["--position=mirror/app"], flags].concat())
+    }
+
+    fn spawn_mirror(&mut self, flags: &[&str]) -> anyhow::Result<()> {
         self.mirror = None;
         let mut command = Command::new(kvorumctl_path()?);
         command.env_clear().args([
@@ -60,9 +64,7 @@ impl Sites {
             "--endpoints",
             &self.primary.member(0).setup.client_url(),
         ]);
-        command
-            .args(["make-mirror", "--prefix=app/", "--position=mirror/app", "--progress-every=1s"])
-            .args(flags);
+        command.args(["make-mirror", "--prefix=app/", "--progress-every=1s"]).args(flags);
         command.arg(self.standby.member(0).setup.client_url()).stdout(Stdio::null());
         self.mirror = Some(KillOnDrop(
             command.stderr(fs::File::create(self.standby.dir().join("mirror.log"))?).spawn()?,
@@ -266,4 +268,28 @@ fn value_at_the_request_limit_is_followed_and_copied() -> anyhow::Result<()> {
     sites.mirror = None;
     sites.primary.mark_passed()?;
     sites.standby.mark_passed()
+}
+
+#[test]
+fn mirror_of_a_quiet_prefix_continues_after_a_compaction_and_a_restart() -> anyhow::Result<()> {
+    let mut sites = Sites::start(&ServerBinary::kvorum()?)?;
+    for flags in [&["--position=mirror/app"][..], &[]] {
+        let metrics = std::net::SocketAddr::from(([127, 0, 0, 1], ::tests::free_port()?));
+        sites.spawn_mirror(&[flags, &[&format!("--metrics-listen={metrics}")]].concat())?;
+        // The second change can only have come through the watch.
+        for value in ["copied", "followed"] {
+            sites.source()?.put("app/0", value)?;
+            sites.wait_equal()?;
+        }
+        sites.compact_source()?;
+        let revision = sites.source()?.put("elsewhere", "3")? as f64;
+        let mirrored = || ::tests::json::metric_sum(metrics, "kvorumctl_mirror_revision", "").ok();
+        until(TIMEOUT, || mirrored().filter(|mirrored| *mirrored >= revision)).context("the mirror lags")?;
+        sites.primary.member_mut(0).kill()?;
+        sites.primary.restart(0)?;
+        sites.source()?.put("app/0", "restarted")?;
+        sites.wait_equal()?;
+        ensure!(!sites.log().contains("compacted"), "{}", sites.log());
+    }
+    sites.primary.mark_passed().and(sites.standby.mark_passed())
 }

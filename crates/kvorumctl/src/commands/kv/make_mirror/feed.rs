@@ -43,6 +43,11 @@ pub(super) struct Feed<'a> {
     fragments: Vec<(i64, Change)>,
     /// The source has sent everything up to this revision.
     received: i64,
+    /// The revision of the last progress response that cannot have overtaken events.
+    pub(super) confirmed: i64,
+    trusts_progress: bool,
+    /// The id of the member that has answered last.
+    member: u64,
     end: Option<FeedEnd>,
 }
 
@@ -56,9 +61,10 @@ impl<'a> Feed<'a> {
             start_revision: start,
             prev_kv: has_position,
             fragment: has_position,
+            progress_notify: true,
             ..Default::default()
         };
-        let open = if has_position { Watch::open_without_resuming } else { Watch::open_ignoring_progress };
+        let open = if has_position { Watch::open_without_resuming } else { Watch::open_checking_progress };
         let watch = open(&mirror.source, create);
         let mut feed = Self {
             mirror,
@@ -69,10 +75,15 @@ impl<'a> Feed<'a> {
             queue_bytes: 0,
             fragments: Vec::new(),
             received: start - 1,
+            confirmed: start - 1,
+            trusts_progress: false,
+            member: 0,
             end: None,
         };
         if has_position {
             feed.receive().await;
+            feed.trusts_progress =
+                feed.end.is_none() && mirror.source.orders_progress_after_events(feed.member).await;
         }
         feed
     }
@@ -131,8 +142,14 @@ impl<'a> Feed<'a> {
         } else if reply.canceled {
             return Err(FeedEnd::Failed(CliError::new(exit::INTERRUPTED, reply.cancel_reason)));
         }
+        let header = reply.header.unwrap_or_default();
+        self.member = header.member_id;
         if reply.events.is_empty() && !reply.created {
-            self.received = self.received.max(reply.header.map_or(0, |header| header.revision));
+            self.received = self.received.max(header.revision);
+            // A periodic notification has the id of its watch.
+            if self.trusts_progress || reply.watch_id >= 0 {
+                self.confirmed = self.confirmed.max(header.revision);
+            }
         }
         for event in reply.events {
             let change = self.to_change(event)?;

@@ -48,7 +48,14 @@ impl Mirror {
                 return Ok(());
             }
             match self.write_feed(&mut feed, position).await? {
-                FeedEnd::Disconnected => sleep(RETRY_DELAY).await,
+                FeedEnd::Disconnected => {
+                    // The last change of a quiet prefix may be compacted, which would cost a new copy.
+                    if position.state().is_some_and(|state| state.revision < feed.confirmed) {
+                        let batch = Batch { revision: feed.confirmed, changes: Vec::new() };
+                        self.write_batch(&batch, &ModRevisions::new(), position).await?;
+                    }
+                    sleep(RETRY_DELAY).await;
+                }
                 FeedEnd::Compacted => return Ok(()),
                 FeedEnd::Failed(error) => return Err(error),
             }
