@@ -77,8 +77,9 @@ pub enum StageError {
     NoMembers(String),
     /// The configured list may be stale.
     #[error(
-        "the configured member list may be out of date, because {place} has the members {found}. On every member, add the voters of \
-        the new cluster to this command. For the configured list, that is --initial-cluster={configured}"
+        "the configured member list may be out of date, because {place} has the members {found}. On every member, add \
+         --initial-cluster={voters} to keep those voters. If the addresses have changed, or you want other members, give that \
+         flag the new list instead. The configured list is {configured}"
     )]
     #[non_exhaustive]
     OtherMembers {
@@ -86,6 +87,8 @@ pub enum StageError {
         place: &'static str,
         /// Its members.
         found: String,
+        /// Its voters.
+        voters: String,
         /// The configured list.
         configured: String,
     },
@@ -117,8 +120,6 @@ impl MemberSpec {
     /// Makes the checks that need no backup.
     pub fn check(&self, old: &OldData) -> Result<(), StageError> {
         if self.members.is_empty() {
-            let mut voters = old.members.clone();
-            voters.retain(|member| !member.learner);
             let own = || {
                 self.peer_urls
                     .split(',')
@@ -126,10 +127,10 @@ impl MemberSpec {
                     .collect::<Vec<_>>()
                     .join(",")
             };
-            return Err(StageError::NoMembers(shell_quote(if voters.is_empty() {
+            return Err(StageError::NoMembers(shell_quote(if old.members.is_empty() {
                 own()
             } else {
-                format_members(&voters)
+                format_voters(&old.members)
             })));
         }
         self.check_members("the old data", &old.members)
@@ -230,6 +231,7 @@ impl MemberSpec {
         Err(StageError::OtherMembers {
             place,
             found: format_members(found),
+            voters: shell_quote(format_voters(found)),
             configured: shell_quote(&self.members),
         })
     }
@@ -265,6 +267,10 @@ impl MemberSpec {
         }
         served_histories(&histories, plan, target)
     }
+}
+
+fn format_voters(members: &[MemberRecord]) -> String {
+    format_members(&members.iter().filter(|member| !member.learner).cloned().collect::<Vec<_>>())
 }
 
 /// In the form of `--initial-cluster`, if all are voters.

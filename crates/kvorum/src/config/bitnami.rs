@@ -14,6 +14,11 @@ enum IgnoredSetting<'a> {
     )]
     Password(&'a str),
     #[error(
+        "ETCD_START_FROM_SNAPSHOT is a setting of Bitnami's image, and restores nothing in Kvorum. Run `kvorum restore` with the \
+        snapshot, and remove the variable"
+    )]
+    Snapshot,
+    #[error(
         "{0} has data that this member does not use. To take it over, set ETCD_DATA_DIR={0}, and run the member as its owner, \
         who is user 1001 in Bitnami's image. Otherwise remove that volume"
     )]
@@ -42,7 +47,13 @@ pub(super) fn ignored_settings(
     let password = environment
         .iter()
         .find(|(name, value)| PASSWORD_VARIABLES.contains(&name.as_str()) && !value.is_empty());
-    let ignored = data.into_iter().chain(password.map(|(name, _)| IgnoredSetting::Password(name)));
+    let is_yes = |value: &str| ["yes", "true", "1"].contains(&value.to_ascii_lowercase().as_str());
+    let restores =
+        environment.iter().any(|(name, value)| name == "ETCD_START_FROM_SNAPSHOT" && is_yes(value));
+    let ignored = data
+        .into_iter()
+        .chain(restores.then_some(IgnoredSetting::Snapshot))
+        .chain(password.map(|(name, _)| IgnoredSetting::Password(name)));
     Some(ignored.map(|setting| setting.to_string()).collect::<Vec<_>>().join(". "))
         .filter(|text| !text.is_empty())
 }
@@ -52,7 +63,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_unused_data_and_a_password_count() {
+    fn only_unused_data_a_password_and_a_snapshot_count() {
         let (volume, other) = (tempfile::tempdir().expect("a directory"), Path::new("other"));
         let password = |value: &str| [("ETCD_ROOT_PASSWORD".to_owned(), value.to_owned())];
         assert_eq!(ignored_settings(other, volume.path(), &password("")), None);
@@ -60,6 +71,10 @@ mod tests {
             ignored_settings(other, volume.path(), &password("secret"))
                 .is_some_and(|text| !text.contains("secret"))
         );
+        for (value, counts) in [("yes", true), ("no", false)] {
+            let snapshot = [("ETCD_START_FROM_SNAPSHOT".to_owned(), value.to_owned())];
+            assert_eq!(ignored_settings(other, volume.path(), &snapshot).is_some(), counts);
+        }
         std::fs::create_dir(volume.path().join("member")).expect("created");
         assert!(
             ignored_settings(other, volume.path(), &[]).is_some_and(|text| text.contains("ETCD_DATA_DIR="))

@@ -111,7 +111,7 @@ impl ConfiguredMember {
             archive_dir,
             environment,
             is_located: settings.is_set("data-dir") || settings.is_set("config-file"),
-            origin: "the flags and variables of this command",
+            origin: "this command's flags, variables and --config-file",
         })
     }
 }

@@ -42,6 +42,8 @@ enum CommandError {
         "the member has no --archive-dir or --snapshot-dir: name a snapshot, an archive or a bucket as SOURCE"
     )]
     NoSource,
+    #[error("{} is a data directory, and not a backup: restore it with `kvorumctl snapshot restore --from-data-dir`", .0.display())]
+    DataDirAsSource(PathBuf),
     #[error("cannot copy the snapshot from standard input: {0}")]
     Input(io::Error),
     #[error(
@@ -119,8 +121,8 @@ impl RestoreCommand {
             return self.dry_run();
         }
         let old = folder::member_dir(data_dir);
-        folder::create_data_dir_as_owner(if old.exists() { &old } else { data_dir })
-            .map_err(CommandError::Owner)?;
+        let existing = [old.as_path(), data_dir].into_iter().chain(wal_dir).find(|dir| dir.exists());
+        folder::create_data_dir_as_owner(existing.unwrap_or(data_dir)).map_err(CommandError::Owner)?;
         if self.options.removes_old {
             return self.remove_old();
         }
@@ -187,6 +189,11 @@ impl RestoreCommand {
         let kept = replacement.install()?;
         say(&format!("restored {name} as {}", describe(&staged)));
         say("Start the members when each has printed this cluster and revision.");
+        if old.last_served.is_none() && rustix::process::geteuid().is_root() {
+            say(
+                "The new files belong to root. If the member runs as another user, give it both directories with `chown -R`.",
+            );
+        }
         if staged.plan.leap.is_some() {
             say("If you use Flannel, restart flanneld on every host when the cluster serves.");
         }
@@ -256,7 +263,7 @@ impl RestoreCommand {
                 self.confirm("Delete these directories for good?".to_owned())
             }
         })?;
-        say("No old data is left.");
+        say("No old data is left from restores.");
         Ok(())
     }
 

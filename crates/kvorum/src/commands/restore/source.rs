@@ -52,6 +52,9 @@ fn choose(
     let is_own = |path: &PathBuf| member.spec.backup_locations.iter().any(|own| is_same_place(own, path));
     let archive = options.archive.clone().or_else(|| member.archive_dir.clone());
     Ok(match options.source.clone() {
+        Some(source) if source.join("member").is_dir() && !is_own(&source) => {
+            return Err(CommandError::DataDirAsSource(source));
+        }
         None if options.archive.as_ref().is_some_and(|archive| !is_own(archive))
             && member.archive_dir.is_some() =>
         {
