@@ -92,7 +92,7 @@ test-e2e:
 test-interop:
 	.ci/test interop $(FLAGS)
 
-PARTS := models storage faults recovery sites standby overload queues memory soak proxies migration upgrades clients monitoring \
+PARTS := models storage faults recovery sites standby overload queues memory soak week proxies migration upgrades clients monitoring \
   kubernetes kubelet compose compose-memory systemd
 
 test-parts:

@@ -11,3 +11,4 @@ mod soak;
 mod systemd;
 mod torture;
 mod upgrade;
+mod week;
