@@ -2,6 +2,7 @@
 //! forwarded with the caller's own metadata, and decoded only for a namespace.
 
 mod keep_alive;
+mod leader_stream;
 mod member_list;
 mod metrics;
 mod namespace;

@@ -2,12 +2,13 @@
 //!
 //! A call beyond a server's limit of streams would wait until another ends, which keep-alives and locks may never do.
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 
 use hyper::client::conn::http2::SendRequest;
 use parking_lot::Mutex;
 
 use crate::body::Body;
+use crate::grpc::leader_stream::LeaderStream;
 
 /// The calls on one connection: the least that RFC 9113 recommends to allow. nginx allows 128.
 const STREAMS_MAX: usize = 100;
@@ -17,6 +18,7 @@ pub(super) struct Pool {
     connections: Mutex<Vec<Connection>>,
     /// Held while a connection is opened.
     pub(super) dialing: tokio::sync::Mutex<()>,
+    pub(super) leader_stream: Mutex<Weak<LeaderStream>>,
 }
 
 struct Connection {

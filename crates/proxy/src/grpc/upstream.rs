@@ -196,7 +196,9 @@ impl Upstream {
         // if none has a leader is the call sent as it came.
         let is_for_one_member = matches!(method.service, "etcdserverpb.Maintenance" | "kvorumpb.Admission")
             || method.streams_out && method.name != "Observe";
-        let seeks_leader = candidates.len() > 1 && !is_for_one_member && !headers.contains_key(HAS_LEADER);
+        // Go's client logs in again when it resumes a watch, and gives the watch up if the login meets an election.
+        let requires_leader = headers.contains_key(HAS_LEADER) && method.name != "Authenticate";
+        let seeks_leader = candidates.len() > 1 && !is_for_one_member && !requires_leader;
         let mut attempts: Vec<_> =
             candidates.into_iter().rev().map(|member| (member, seeks_leader)).collect();
         let is_idempotent = method.streams_out || IDEMPOTENT_METHODS.contains(&method.name);
@@ -205,6 +207,8 @@ impl Upstream {
             let mut headers = headers.clone();
             if adds_header {
                 headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
+            } else if !requires_leader {
+                headers.remove(HAS_LEADER);
             }
             self.mark_forwarded(&mut headers);
             let is_untried = |other: &_| attempts.iter().any(|(untried, _)| Arc::ptr_eq(untried, other));

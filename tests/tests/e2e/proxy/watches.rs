@@ -596,3 +596,31 @@ fn empty_watch_key_maps_to_the_namespace_prefix() -> anyhow::Result<()> {
     ensure!(one.receive_revisions(5)? == [5] && all.receive_revisions(5)? == [3, 4, 5]);
     Ok(())
 }
+
+#[test]
+fn member_decides_when_an_election_ends_a_watch_or_a_login() -> anyhow::Result<()> {
+    let config = ClusterConfig::new(&ServerBinary::kvorum()?, 2).with_links().with_timing(100, 4000);
+    let cluster = Cluster::start(&config)?;
+    let members = [0, 1].map(|number| cluster.member(number));
+    let proxy = Proxy::start(ProxyKind::Grpc, &members.map(|member| member.setup.client_url()), &[])?;
+    let mut strict = WatchStream::open(&proxy, &[("hasleader", "true")])?;
+    strict.create_watch(prefix_watch_request(0))?;
+    cluster.links().partition(&[0], &[1], LinkState::Cut);
+    members.iter().try_for_each(|member| member.wait_no_leader())?;
+
+    let mut login = tonic::Request::new(AuthenticateRequest { name: "ana".into(), password: "word".into() });
+    login.metadata_mut().insert("hasleader", "true".parse()?);
+    let mut client = AuthClient::new(lazy_channel(proxy.address, TIMEOUT)?);
+    let login = runtime().spawn(async move { client.authenticate(login).await });
+    let error = expect_error_text(strict.receive())?;
+    ensure!(error.contains("etcdserver: no leader"), "{error}");
+    let ended = r#"grpc_code="Unavailable",grpc_method="Watch""#;
+    let has_ended = |member: &&::tests::cluster::Member| {
+        ::tests::json::metric_sum(member.address(), "grpc_server_handled_total", ended)
+            .is_ok_and(|count| count > 0.0)
+    };
+    ensure!(members.iter().any(has_ended), "the proxy has given up before its member");
+    let error = expect_error_text(runtime().block_on(login)?.map_err(Into::into))?;
+    ensure!(!error.contains("no leader"), "{error}");
+    cluster.mark_passed()
+}

@@ -21,6 +21,7 @@ use tokio::time::{Instant, MissedTickBehavior, interval, sleep, timeout};
 use tokio_stream::wrappers::ReceiverStream;
 
 use crate::body;
+use crate::grpc::leader_stream::LeaderStream;
 use crate::grpc::pool::Pool;
 use crate::grpc::upstream::{self, HAS_LEADER, MessageReader, NO_LEADER, UpstreamResponse};
 use crate::grpc::watch::feed::{EndReason, FeedId, FeedNotification, WatchFeed};
@@ -37,7 +38,8 @@ const FRAMES_MAX: usize = 16;
 const CREATE_TIME_MAX: Duration = Duration::from_secs(5);
 /// After this part of that time it is probed, because giving up the stream would interrupt all its feeds.
 const PROBE_AFTER: Duration = Duration::from_secs(2);
-/// Without a member for this long, creations fail, and so do streams that require a leader. Longer than an election.
+/// Without a member for this long, creations fail, and so do streams that require a leader. A member that answers
+/// can extend that for an election, see [`LeaderStream`].
 const OUTAGE_TIME_MAX: Duration = Duration::from_secs(3);
 /// How often a stream checks whether its member has been without a leader for that long.
 const HEALTH_CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -150,7 +152,9 @@ impl WatchSource {
             credentials.map(|(name, value)| (HeaderName::from_static(name), value.clone())).collect();
         // Behind a single endpoint, probes may reach other members, so this one has to say if it is cut off. Otherwise
         // the stream outlasts a lost quorum: its token may have expired, and its revision may be compacted.
-        if self.hub.upstream.members.weighted_endpoints().len() == 1 {
+        let (is_single, mut leader_stream) =
+            (self.hub.upstream.members.weighted_endpoints().len() == 1, None);
+        if is_single {
             headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
         }
         let method = upstream::find_method("/etcdserverpb.Watch/Watch").expect("it is in the .proto files");
@@ -179,10 +183,15 @@ impl WatchSource {
                     if self.session.has_worked && self.session.awaits_creation() && active.elapsed() >= PROBE_AFTER {
                         self.session.probe(Instant::now());
                     }
-                    if member.health() <= Health::Slow {
+                    let health = member.health();
+                    if health <= Health::Slow {
                         healthy = Instant::now();
+                        leader_stream = (!is_single).then(|| LeaderStream::share(&self.hub.upstream, member));
                     }
-                    let was_lost = std::mem::replace(&mut is_lost, healthy.elapsed() >= OUTAGE_TIME_MAX);
+                    let is_electing = health == Health::NoLeader
+                        && (is_single || leader_stream.as_ref().is_some_and(|stream| stream.is_open()));
+                    let was_lost = is_lost;
+                    is_lost = !is_electing && healthy.elapsed() >= OUTAGE_TIME_MAX;
                     if is_lost || was_lost {
                         self.feeds.values().for_each(|feed| feed.set_leader_unreachable(is_lost));
                     }
