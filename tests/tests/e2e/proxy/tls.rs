@@ -314,3 +314,44 @@ fn other_origins_cannot_use_a_client_certificate_at_proxies() -> anyhow::Result<
     ensure!(secured.run_curl(true, &[&named, requests[0]].concat())?.contains(r#""action":"set""#));
     Ok(())
 }
+
+#[test]
+#[ignore = "make test-interop: needs OpenSSL"]
+fn certificates_of_outgoing_connections_are_reported() -> anyhow::Result<()> {
+    let (secured, _member) = TlsMember::start()?;
+    let expect = |address, path, listener: &str, file: &str| {
+        let series = format!(r#"not_after_seconds{{listener="{listener}",file="{file}"}}"#);
+        let has_series = || {
+            super::http_request(address, "GET", path).ok().filter(|page| page.body_text().contains(&series))
+        };
+        ensure!(::tests::until(super::TIMEOUT, has_series).is_some(), "{series} is missing");
+        Ok(())
+    };
+    let proxy = Proxy::start(
+        ProxyKind::Grpc,
+        std::slice::from_ref(&secured.url),
+        &as_strs(&secured.client_flags("nameless")),
+    )?;
+    ["cert", "trusted-ca"]
+        .into_iter()
+        .try_for_each(|file| expect(proxy.address, "/proxy/metrics", "member", file))?;
+    proxy.process.wait_for_output("expires soon")?;
+    let proxy = Proxy::start(
+        ProxyKind::V2,
+        std::slice::from_ref(&secured.peer_url),
+        &as_strs(&secured.server_flags("peer-", "nameless")),
+    )?;
+    proxy.process.wait_for_output("expires soon")?;
+
+    let outgoing = secured.cert_file_flags(
+        ["peer-client-cert-file", "peer-client-key-file", "peer-trusted-ca-file"],
+        "nameless",
+    );
+    let config = ::tests::cluster::ClusterConfig::new(&ServerBinary::kvorum()?, 1)
+        .with_tls()
+        .with_flags(&as_strs(&outgoing[..2]));
+    let cluster = ::tests::Cluster::start(&config)?;
+    expect(cluster.member(0).address(), "/metrics", "peer", "client-cert")?;
+    cluster.member(0).wait_log_line(&["expires soon", "nameless.pem"])?;
+    cluster.mark_passed()
+}
