@@ -200,6 +200,11 @@ impl<C: Default> Members<C> {
         members
     }
 
+    /// All members, without choosing among them.
+    pub(crate) fn listed(&self) -> Vec<Arc<Member<C>>> {
+        self.list.lock().clone()
+    }
+
     /// Like [`Self::in_failover_order`], but the first stays the same until another is healthier. A member has applied what it has
     /// acknowledged, so its callers read their own writes.
     pub(crate) fn in_sticky_order(&self) -> Vec<Arc<Member<C>>> {

@@ -1,7 +1,7 @@
 //! Lets a member decide how long an election may take, because only it knows its election timeout.
 //!
 //! A member ends a stream that requires a leader after three election timeouts without one. The streams of watches must outlast
-//! that, so the proxy has one more stream at the member, which has no watches.
+//! that, so the proxy has one more stream at each member, which has no watches.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -15,23 +15,33 @@ use tokio::task::JoinHandle;
 use crate::body;
 use crate::grpc::pool::Pool;
 use crate::grpc::upstream::{self, HAS_LEADER, Upstream};
-use crate::members::Member;
+use crate::members::{Health, Member};
 
 /// It is closed when its last user drops it.
 pub(super) struct LeaderStream(JoinHandle<()>);
 
 impl LeaderStream {
-    /// The open stream of `member`, or a new one. A member refuses that while it has no leader.
-    pub(super) fn share(upstream: &Arc<Upstream>, member: &Arc<Member<Pool>>) -> Arc<Self> {
-        let mut shared = member.connections.leader_stream.lock();
-        shared.upgrade().filter(|stream| stream.is_open()).unwrap_or_else(|| {
-            let stream = Arc::new(Self(tokio::spawn(wait_for_end(Arc::clone(upstream), Arc::clone(member)))));
+    /// The open streams, and a new one for each healthy member without one. A member refuses that while it has no leader.
+    pub(super) fn share_all(upstream: &Arc<Upstream>) -> Vec<Arc<Self>> {
+        let share = |member: Arc<Member<Pool>>| {
+            let mut shared = member.connections.leader_stream.lock();
+            let open = shared.upgrade().filter(|stream| stream.is_open());
+            if open.is_some() || member.health() > Health::Slow {
+                return open;
+            }
+            let stream =
+                Arc::new(Self(tokio::spawn(wait_for_end(Arc::clone(upstream), Arc::clone(&member)))));
             *shared = Arc::downgrade(&stream);
-            stream
-        })
+            Some(stream)
+        };
+        upstream.members.listed().into_iter().filter_map(share).collect()
     }
 
-    pub(super) fn is_open(&self) -> bool {
+    pub(super) fn is_open_at(member: &Member<Pool>) -> bool {
+        member.connections.leader_stream.lock().upgrade().is_some_and(|stream| stream.is_open())
+    }
+
+    fn is_open(&self) -> bool {
         !self.0.is_finished()
     }
 }

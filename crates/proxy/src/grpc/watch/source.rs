@@ -58,6 +58,8 @@ pub(super) struct WatchSource {
     changes: mpsc::Receiver<FeedNotification>,
     feeds: HashMap<FeedId, Arc<WatchFeed>>,
     session: UpstreamWatchSession,
+    /// At every member, because the stream may move there during an election.
+    leader_streams: Vec<Arc<LeaderStream>>,
 }
 
 /// Why the stream at one member has ended.
@@ -88,6 +90,7 @@ impl WatchSource {
             changes,
             feeds: HashMap::new(),
             session: UpstreamWatchSession::default(),
+            leader_streams: Vec::new(),
         };
         tokio::spawn(source.run());
         sender
@@ -152,8 +155,7 @@ impl WatchSource {
             credentials.map(|(name, value)| (HeaderName::from_static(name), value.clone())).collect();
         // Behind a single endpoint, probes may reach other members, so this one has to say if it is cut off. Otherwise
         // the stream outlasts a lost quorum: its token may have expired, and its revision may be compacted.
-        let (is_single, mut leader_stream) =
-            (self.hub.upstream.members.weighted_endpoints().len() == 1, None);
+        let is_single = self.hub.upstream.members.weighted_endpoints().len() == 1;
         if is_single {
             headers.insert(HAS_LEADER, HeaderValue::from_static("true"));
         }
@@ -186,10 +188,11 @@ impl WatchSource {
                     let health = member.health();
                     if health <= Health::Slow {
                         healthy = Instant::now();
-                        leader_stream = (!is_single).then(|| LeaderStream::share(&self.hub.upstream, member));
                     }
-                    let is_electing = health == Health::NoLeader
-                        && (is_single || leader_stream.as_ref().is_some_and(|stream| stream.is_open()));
+                    if !is_single {
+                        self.leader_streams = LeaderStream::share_all(&self.hub.upstream);
+                    }
+                    let is_electing = health == Health::NoLeader && (is_single || LeaderStream::is_open_at(member));
                     let was_lost = is_lost;
                     is_lost = !is_electing && healthy.elapsed() >= OUTAGE_TIME_MAX;
                     if is_lost || was_lost {
