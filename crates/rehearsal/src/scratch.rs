@@ -124,9 +124,7 @@ fn is_in_memory(path: &Path) -> bool {
 
 /// A file system in memory may be larger than the memory that is left.
 fn free_bytes(path: &Path) -> std::io::Result<u64> {
-    let disk = rustix::fs::statvfs(path)?;
-    // Some file systems do not report their size.
-    let free = if disk.f_blocks == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) };
+    let free = stdx::DiskSpace::measure(path)?.free;
     Ok(is_in_memory(path).then(available_memory).flatten().map_or(free, |memory| memory.min(free)))
 }
 

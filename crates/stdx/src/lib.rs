@@ -1,12 +1,13 @@
 //! Small additions to the standard library: a replaceable clock, errors with their causes, messages of panics, Go's
 //! duration format, durable and paced file writes, text in any Unicode encoding, batched wakeups of tasks, the proposals
-//! of timed jobs, and the memory limit of a container, with the plan that divides it.
+//! of timed jobs, free disk space, and the memory limit of a container, with the plan that divides it.
 //!
 //! Code that reads the time gets an `Arc<dyn Clock>`, so that tests can control it.
 
 mod clock;
 #[doc(hidden)]
 mod deprecated;
+mod disk_space;
 mod duration;
 mod error_chain;
 mod fs;
@@ -23,6 +24,7 @@ mod write_pacer;
 pub use clock::{Clock, ManualClock, SystemClock};
 #[doc(hidden)]
 pub use deprecated::*;
+pub use disk_space::DiskSpace;
 pub use duration::{format_duration, parse_duration};
 pub use error_chain::error_chain;
 pub use fs::{sync_path, write_atomic};

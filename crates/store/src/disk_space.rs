@@ -7,6 +7,8 @@
 use std::sync::atomic::Ordering;
 use std::sync::{MutexGuard, PoisonError};
 
+use stdx::DiskSpace;
+
 use crate::compaction::OUTPUT_BYTES_MAX;
 use crate::options::PAUSED_MEMTABLES_BYTES;
 use crate::usage::SST_FILES_SIZE;
@@ -125,10 +127,8 @@ impl Store {
     }
 }
 
-/// See [`Store::disk_space`]. Some network file systems report a size of zero.
+/// See [`Store::disk_space`].
 pub(crate) fn measure(path: &std::path::Path) -> (u64, u64) {
-    let disk = rustix::fs::statvfs(path).ok().filter(|disk| disk.f_blocks > 0);
-    disk.map_or((u64::MAX, u64::MAX), |disk| {
-        (disk.f_bavail.saturating_mul(disk.f_frsize), disk.f_blocks.saturating_mul(disk.f_frsize))
-    })
+    let DiskSpace { free, size, .. } = DiskSpace::measure(path).unwrap_or(DiskSpace::UNLIMITED);
+    (free, size)
 }

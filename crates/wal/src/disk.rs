@@ -160,9 +160,7 @@ impl Disk for OsDisk {
     }
 
     fn free_bytes(&self) -> Option<u64> {
-        // Some network file systems do not tell their size.
-        let disk = rustix::fs::statvfs(&self.path).ok().filter(|disk| disk.f_blocks > 0)?;
-        Some(disk.f_bavail.saturating_mul(disk.f_frsize))
+        stdx::DiskSpace::measure_if_known(&self.path).map(|space| space.free)
     }
 }
 

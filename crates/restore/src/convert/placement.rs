@@ -9,7 +9,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use folder::{ETCD_DATABASE, is_link_or_mount, is_same_file};
-use rustix::fs::{Access, AtFlags, CWD, accessat, statfs, statvfs};
+use rustix::fs::{Access, AtFlags, CWD, accessat, statfs};
 
 use super::{ConvertError, dir_size_bytes, io_error};
 
@@ -159,9 +159,7 @@ impl DirLayout {
 }
 
 fn free_bytes(folder: &Path) -> Result<u64, ConvertError> {
-    let disk = statvfs(existing_ancestor(folder)).map_err(|error| io_error(folder)(error.into()))?;
-    // Some network file systems do not report their size.
-    Ok(if disk.f_blocks == 0 { u64::MAX } else { disk.f_bavail.saturating_mul(disk.f_frsize) })
+    Ok(stdx::DiskSpace::measure(existing_ancestor(folder)).map_err(io_error(folder))?.free)
 }
 
 fn detect_file_system(path: &Path) -> Result<(String, DirExchangeSupport), ConvertError> {

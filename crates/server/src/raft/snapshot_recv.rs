@@ -243,8 +243,7 @@ impl SnapshotFetcher {
 
     /// Fails if the rest of the snapshot does not fit on the disk.
     fn check_free_space(dir: &Path, bytes: u64) -> Result<(), FetchError> {
-        let disk = rustix::fs::statvfs(dir).map_err(transfer_error)?;
-        let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        let free = stdx::DiskSpace::measure(dir).map_err(transfer_error)?.free;
         let needed = bytes.saturating_add(RESERVE_BYTES);
         if free >= needed {
             return Ok(());

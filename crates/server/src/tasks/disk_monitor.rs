@@ -40,13 +40,7 @@ const BACKUP_RESERVE_BYTES_MAX: u64 = 2 * RESERVE_BYTES_MAX;
 
 /// The space that backups may use on the disk of `dir`, in bytes.
 pub(crate) fn backup_free_bytes(dir: &Path) -> io::Result<u64> {
-    let disk = rustix::fs::statvfs(dir)?;
-    let bytes = |blocks: u64| blocks.saturating_mul(disk.f_frsize);
-    let (free, size) = (bytes(disk.f_bavail), bytes(disk.f_blocks));
-    if size == 0 {
-        // Some network file systems do not say.
-        return Ok(u64::MAX);
-    }
+    let stdx::DiskSpace { free, size, .. } = stdx::DiskSpace::measure(dir)?;
     Ok(free.saturating_sub(BACKUP_RESERVE_BYTES_MAX.min(size / 2)))
 }
 
@@ -158,14 +152,12 @@ impl DiskMonitor {
     }
 
     fn fullest_disk(&self) -> Option<DiskSpace<'_>> {
-        let measure = |dir| {
-            // If a disk cannot be checked, the next write to it reports the error.
-            let disk = rustix::fs::statvfs(dir).ok().filter(|disk| disk.f_blocks > 0)?;
-            let size = disk.f_blocks.saturating_mul(disk.f_frsize);
-            let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+        // If a disk cannot be checked, the next write to it reports the error.
+        let disks = self.dirs.iter().filter_map(|dir| {
+            let stdx::DiskSpace { free, size, .. } = stdx::DiskSpace::measure_if_known(dir)?;
             Some(DiskSpace { free, reserve: RESERVE_BYTES_MAX.min(size / RESERVE_DIVISOR), dir })
-        };
-        self.dirs.iter().filter_map(measure).min_by_key(|disk| disk.free)
+        });
+        disks.min_by_key(|disk| disk.free)
     }
 }
 

@@ -791,7 +791,11 @@ impl Findings<'_> {
                 "tls",
                 (member, -end),
                 format!("{what}: {words}"),
-                "replace the file: it is loaded without a restart",
+                if what.contains("listener=backup") {
+                    "replace the file, and restart the member"
+                } else {
+                    "replace the file: it is loaded without a restart"
+                },
             );
         }
     }
