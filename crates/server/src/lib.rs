@@ -15,6 +15,8 @@ mod state;
 
 mod memory;
 
+mod disk;
+
 mod storage;
 
 mod auth;

@@ -25,9 +25,9 @@ use crate::backup::error::BackupError;
 use crate::backup::owner::BackupIdentity;
 use crate::backup::schedule::SnapshotArchiveSignals;
 use crate::backup::{failing_gauge, restorable_gauge};
+use crate::disk::monitor::backup_free_bytes;
 use crate::node::Node;
 use crate::state::stop_signal::StopSignal;
-use crate::tasks::disk_monitor::backup_free_bytes;
 
 /// How often new entries are archived.
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -31,9 +31,9 @@ use types::{ClusterHistory, ClusterId, HistoryId, MemberId};
 
 use crate::backup::error::BackupError;
 use crate::backup::owner::load_history;
+use crate::disk::monitor::backup_free_bytes;
 use crate::node::Node;
 use crate::state::replicated::ReplicatedState;
-use crate::tasks::disk_monitor::backup_free_bytes;
 
 /// The maximum size of a chunk for the client, in bytes.
 const CHUNK_BYTES_MAX: usize = 256 << 10;

@@ -33,6 +33,8 @@ use crate::backup::{archiver, monitored, schedule};
 use crate::bootstrap::force_new_cluster::ForceClusterError;
 use crate::bootstrap::open::{OpenedStorage, open_storage};
 use crate::config::{Config, StartOptions};
+use crate::disk::budget::SpaceBudget;
+use crate::disk::monitor::DiskMonitor;
 use crate::lease::forward::LeaseForwarder;
 use crate::lease::lessor::LeaderLeases;
 use crate::member::Member;
@@ -50,7 +52,6 @@ use crate::service::peer::PeerApiHandler;
 use crate::state::lock_service::LockServiceState;
 use crate::state::peer_registry::PeerRegistry;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
-use crate::state::space::SpaceBudget;
 use crate::state::status::{REMOVED_MESSAGE, SharedStatus};
 use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::DatabaseGenerations;
@@ -58,7 +59,6 @@ use crate::storage::directory_guard::DirectoryGuard;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::storage::load;
 use crate::tasks::defragment::Defragmenter;
-use crate::tasks::disk_monitor::DiskMonitor;
 use crate::tasks::gc::{CompactionMetrics, GcComponents};
 use crate::tasks::periodic::PeriodicConfig;
 use crate::tasks::quota::{SpaceMonitor, SpaceMonitorOptions};
@@ -477,7 +477,12 @@ impl Member {
             ),
             space_monitor: SpaceMonitor::new(
                 SpaceMonitorOptions { member: self.id, auto_disarm: config.auto_disarm },
-                DiskMonitor::new(self.monitored_dirs(), wal_reader),
+                DiskMonitor::new(
+                    self.monitored_dirs(),
+                    wal_reader,
+                    Arc::clone(&self.node.write_space),
+                    Arc::clone(&self.node.memory),
+                ),
                 config.quota_bytes,
             ),
         };

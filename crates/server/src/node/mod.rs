@@ -16,6 +16,7 @@ use transport::Transport;
 use types::{Author, MemberHealth, MemberId, MemberSite, MembershipError, SiteSurvey};
 
 use crate::auth::authenticator::Authenticator;
+use crate::disk::budget::SpaceBudget;
 use crate::lease::forward::LeaseForwarder;
 use crate::lease::lessor::LeaderLeases;
 use crate::memory::MemoryState;
@@ -25,7 +26,6 @@ use crate::state::in_flight::InFlightRequests;
 use crate::state::peer_registry::PeerRegistry;
 use crate::state::read_batch::ReadBatcher;
 use crate::state::replicated::ReplicatedStateCell;
-use crate::state::space::SpaceBudget;
 use crate::state::status::SharedStatus;
 use crate::state::ticket::{ConfirmedLeader, ReadTicket, WriteTicket};
 use crate::watch::v2::V2Watches;

@@ -25,6 +25,7 @@ use transport::{Peer, Transport};
 use types::{Alarm, AlarmKind, AuthOutcome, MemberId};
 
 use crate::auth::authenticator::Authenticator;
+use crate::disk::budget::SpaceBudget;
 use crate::lease::lessor::LeaderLeases;
 use crate::memory::{ApplyCanceled, MemoryState};
 use crate::metrics::maintenance::MaintenanceMetrics;
@@ -34,7 +35,6 @@ use crate::raft::content_hash::ContentHashes;
 use crate::raft::messages::RaftSender;
 use crate::raft::snapshot_recv::SnapshotFetcher;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
-use crate::state::space::SpaceBudget;
 use crate::state::status::{SharedStatus, StopCause};
 use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::DatabaseGenerations;

@@ -3,7 +3,6 @@
 pub(crate) mod admission_control;
 pub(crate) mod auth;
 pub(crate) mod cluster;
-mod deletion_guard;
 pub(crate) mod downgrade;
 pub(crate) mod error;
 mod growth;

@@ -15,12 +15,12 @@ use tokio::time::timeout_at;
 use types::{Alarm, AlarmKind, AuthOpError, Author, MemberId};
 
 use crate::auth::authenticator::{self, AUTH_ATTEMPTS_MAX};
+use crate::disk::budget::raise_alarm_command;
+use crate::disk::deletion_guard;
 use crate::member::Member;
 use crate::service::admission_control::{first_command_key, set_request_key_prefix};
-use crate::service::deletion_guard;
 use crate::service::error::map_queue_error;
 use crate::service::growth::hidden_v2_bytes;
-use crate::state::space::raise_alarm_command;
 use crate::state::ticket::WriteTicket;
 
 /// Counts a proposal as failed if its client gives up before there is an outcome.
@@ -39,7 +39,7 @@ impl Member {
     pub(crate) async fn write_v2(&self, command: Command) -> Result<Outcome, ApiError> {
         self.reject_if_corrupt(true)?;
         self.check_space_quota(&command).await?;
-        deletion_guard::check_deletion_fits(&self.node, &command)?;
+        deletion_guard::check_deletion_fits(&self.node.state, &self.node.memory, &command)?;
         self.check_key_lengths(&command)?;
         let hidden_bytes = hidden_v2_bytes(&self.node.state.load(), &command);
         self.propose(command.encode_with_weight(hidden_bytes), ProposalKind::Normal).await
@@ -70,7 +70,7 @@ impl Member {
         self.check_space_quota(&command).await?;
         let mut author = self.authorize_write(caller, author, &command).await?;
         set_request_key_prefix(first_command_key(&command));
-        deletion_guard::check_deletion_fits(&self.node, &command)?;
+        deletion_guard::check_deletion_fits(&self.node.state, &self.node.memory, &command)?;
         self.check_key_lengths(&command)?;
         self.reserve_write_response(&command).await?;
         let mut attempts = 1..AUTH_ATTEMPTS_MAX;

@@ -6,7 +6,6 @@ pub(crate) mod lock_service;
 pub(crate) mod peer_registry;
 pub(crate) mod read_batch;
 pub(crate) mod replicated;
-pub(crate) mod space;
 pub(crate) mod status;
 pub(crate) mod stop_signal;
 pub(crate) mod ticket;

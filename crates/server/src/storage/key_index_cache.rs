@@ -18,8 +18,8 @@ use stdx::error_chain;
 use store::Store;
 use types::Revision;
 
+use crate::disk::budget::SpaceBudget;
 use crate::state::replicated::ReplicatedState;
-use crate::state::space::SpaceBudget;
 use crate::storage::databases::DatabaseGenerations;
 
 const FILE_NAME: &str = "inventory";

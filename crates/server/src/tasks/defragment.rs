@@ -15,8 +15,8 @@ use telemetry::Histogram;
 use tokio::sync::watch;
 use wal::WalReader;
 
+use crate::disk::plan::RECLAIM_MARGIN_BYTES;
 use crate::node::Node;
-use crate::tasks::disk_monitor::defers_flushes;
 use crate::tasks::quota;
 use crate::watch::dispatcher::WatchDispatcher;
 
@@ -24,8 +24,6 @@ use crate::watch::dispatcher::WatchDispatcher;
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 /// Removed rows of fewer bytes are not worth reclaiming, nor worth the last free space of a disk.
 pub(crate) const DEAD_BYTES_MIN: u64 = 1 << 20;
-/// A flush that frees space may use all of it but this many bytes.
-const FLUSH_MARGIN_BYTES: u64 = 256 << 10;
 /// Space is short for a flush if it is less than this many times the unflushed rows.
 const AMPLE_SPACE_FACTOR: u64 = 8;
 const NO_ROOM_MESSAGE: &str = "the disk has no room for a copy of the remaining keys: free some space, or delete and compact more; \
@@ -101,7 +99,7 @@ impl Defragmenter {
     /// Starts to compact the files of v2, if nothing else runs and the disk has room. Returns whether it has.
     pub(crate) fn start_v2_compaction(&self, node: &Arc<Node>) -> std::io::Result<bool> {
         let (space, store) = (&node.write_space, Arc::clone(&node.state.load().store));
-        let room = space.maintenance_budget_bytes().saturating_sub(store.unflushed_bytes());
+        let room = space.disk_plan().maintenance_bytes.saturating_sub(store.unflushed_bytes());
         let fits = !space.is_disk_low()
             && space.check_flush_fits_disk(&store).is_ok()
             && store.has_space_to_compact(Family::V2, room);
@@ -181,7 +179,7 @@ fn run(node: &Node, wal: &WalReader, watch_queue: &WatchDispatcher) -> Result<()
         store.coalesce_tombstones().map_err(|error| error_chain(&error))?;
     }
     let errors = store.background_errors();
-    match store.flush_if_fits(kept + FLUSH_MARGIN_BYTES) {
+    match store.flush_if_fits(kept + RECLAIM_MARGIN_BYTES) {
         Ok(true) => {}
         Ok(false) => return Err(NO_ROOM_MESSAGE.to_owned()),
         Err(error) => {
@@ -193,7 +191,7 @@ fn run(node: &Node, wal: &WalReader, watch_queue: &WatchDispatcher) -> Result<()
         }
     }
     if is_short || node.write_space.is_disk_low() {
-        // Reason to sleep: the next check of the disk finds what the flush has taken.
+        // Reason to sleep: `gc` releases the WAL that the flush has made unnecessary, and then measures the disk again.
         thread::sleep(2 * quota::POLL_INTERVAL);
     }
     let mut is_complete = true;
@@ -237,8 +235,8 @@ fn wait_for_compacted_history(node: &Node, watch_queue: &WatchDispatcher) {
 
 /// The free space that the flush has to leave for the first compaction. `None` if no compaction could follow it.
 fn space_to_keep(node: &Node, store: &Store) -> Result<Option<u64>, StoreError> {
-    let budget = node.write_space.maintenance_budget_bytes();
-    if !defers_flushes(node, store)
+    let budget = node.write_space.disk_plan().maintenance_bytes;
+    if !node.write_space.disk_plan().defers_flushes
         || store.live_rows_fit_on_disk(Family::Keys, &Span::default(), budget / 4)?
     {
         return Ok(Some(0));
@@ -253,8 +251,8 @@ fn space_to_keep(node: &Node, store: &Store) -> Result<Option<u64>, StoreError> 
 /// Compacts a family step by step. Returns `false` if there was no space for some step.
 fn compact_column_family(node: &Node, store: &Store, family: Family) -> Result<bool, StoreError> {
     // A step begins with a flush of what was written since the last one.
-    let room = || store.disk_space().0.saturating_sub(store.unflushed_bytes() + FLUSH_MARGIN_BYTES);
-    let budget = || node.write_space.maintenance_budget_bytes().min(room());
+    let room = || store.disk_space().0.saturating_sub(store.unflushed_bytes() + RECLAIM_MARGIN_BYTES);
+    let budget = || node.write_space.disk_plan().maintenance_bytes.min(room());
     let has_space = || store.has_space_to_compact(family, budget());
     let had_space = has_space();
     let steps =

@@ -18,7 +18,6 @@ use crate::state::replicated::ReplicatedState;
 use crate::state::stop_signal::StopSignal;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::tasks::defragment::{DEAD_BYTES_MIN, Defragmenter};
-use crate::tasks::disk_monitor::defers_flushes;
 use crate::tasks::gc_schedule::{FlushState, GcSchedule, is_defragmentation_worthwhile, wal_release_end};
 use crate::tasks::quota::SpaceMonitor;
 use crate::tasks::v2_compaction::V2CompactionSchedule;
@@ -132,7 +131,7 @@ impl GarbageCollector<'_> {
         let (database_bytes, is_disk_low) =
             (replicated.store.size_bytes(), self.node.write_space.is_disk_low());
         replicated.v2.set_disk_low(is_disk_low);
-        let spare_bytes = if is_disk_low { 0 } else { self.node.write_space.maintenance_budget_bytes() };
+        let spare_bytes = if is_disk_low { 0 } else { self.node.write_space.disk_plan().maintenance_bytes };
         let state = WalState { applied, applied_bytes, database_bytes, spare_bytes, is_disk_low };
         self.release_wal(&replicated, state)?;
         self.report_space_to_watches(&replicated, state);
@@ -161,7 +160,7 @@ impl GarbageCollector<'_> {
             unflushed_bytes: replicated.store.unflushed_bytes(),
             is_amid_large_entry: replicated.store.extra_memtable_bytes() > 0,
             are_flushes_paused: replicated.store.are_flushes_paused(),
-            defers_flushes: defers_flushes(self.node, &replicated.store),
+            defers_flushes: self.node.write_space.disk_plan().defers_flushes,
         };
         let is_due = self.schedule.is_flush_due(Instant::now(), state);
         // A flush that fails for lack of space would stop the member. Meanwhile, the WAL contains everything.
@@ -212,7 +211,7 @@ impl GarbageCollector<'_> {
 
     fn reclaim_disk_space_if_due(&mut self, store: &Store, state: WalState) {
         let defragmenter = &self.components.defragmenter;
-        if self.node.write_space.may_reclaim_disk_space()
+        if self.node.write_space.disk_plan().may_reclaim()
             && !defragmenter.is_running()
             && state.database_bytes + (state.applied_bytes - self.flushed_bytes) >= DEAD_BYTES_MIN
             && self.schedule.is_reclaim_due(Instant::now(), state, defragmenter.has_failed())

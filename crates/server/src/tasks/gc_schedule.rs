@@ -39,7 +39,7 @@ pub(super) struct FlushState {
     pub(super) is_amid_large_entry: bool,
     /// RocksDB's own flushes wait for space for full memtables. Smaller ones may still fit.
     pub(super) are_flushes_paused: bool,
-    /// See [`crate::tasks::disk_monitor::defers_flushes`].
+    /// See [`crate::disk::plan::DiskPlan::defers_flushes`].
     pub(super) defers_flushes: bool,
 }
 

@@ -4,7 +4,6 @@ pub(crate) mod background;
 pub(crate) mod control_file;
 pub(crate) mod corrupt_check;
 pub(crate) mod defragment;
-pub(crate) mod disk_monitor;
 pub(crate) mod gc;
 pub(crate) mod gc_schedule;
 pub(crate) mod lease_expiry;

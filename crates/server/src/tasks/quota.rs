@@ -15,14 +15,16 @@ use quota::{QuotaMonitor, Threshold};
 use stdx::{ProposalStatus, ProposalTracker, error_chain};
 use types::{Alarm, AlarmKind, MemberId};
 
+use crate::disk::budget::raise_alarm_command;
+use crate::disk::monitor::{DiskMonitor, EntryLimit};
 use crate::node::Node;
 use crate::state::replicated::ReplicatedState;
-use crate::state::space::raise_alarm_command;
 use crate::state::ticket::WriteTicket;
-use crate::tasks::disk_monitor::DiskMonitor;
 
 /// How often the size is checked.
 pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// When a failed leadership transfer is tried again. During a transfer, no write is accepted.
+const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// How many rows are sampled to find out what uses the space.
 const SAMPLE_ROWS: usize = 50_000;
 /// The smallest share of a prefix, in percent, that is worth mentioning.
@@ -45,6 +47,8 @@ pub(crate) struct SpaceMonitorOptions {
 pub(crate) struct SpaceMonitor {
     options: SpaceMonitorOptions,
     disks: DiskMonitor,
+    is_disk_full: bool,
+    last_transfer: Option<Instant>,
     level: Option<QuotaMonitor>,
     next: Instant,
     // The quota was reached, and the alarm has to be raised.
@@ -60,6 +64,8 @@ impl SpaceMonitor {
         Self {
             options,
             disks,
+            is_disk_full: false,
+            last_transfer: None,
             level,
             next: Instant::now(),
             alarm_wanted: false,
@@ -75,7 +81,9 @@ impl SpaceMonitor {
             return;
         }
         self.next = now + POLL_INTERVAL;
-        self.disks.check_disks(node, &replicated.store, self.options.member);
+        if let Some(limit) = self.disks.check_disks(&replicated.store, node.shared.applied_wal_bytes()) {
+            self.limit_entries(node, limit);
+        }
         node.write_space.measure_v2_size(replicated);
         let size = node.write_space.measure_v3_size(&replicated.store);
         let Some(level) = &mut self.level else { return };
@@ -117,6 +125,22 @@ impl SpaceMonitor {
                 node,
                 &Command::Alarm { raise: false, member: alarm.member, kind: alarm.kind },
             );
+        }
+    }
+
+    /// A leader with a full disk also gives up its leadership.
+    fn limit_entries(&mut self, node: &Node, limit: EntryLimit) {
+        let is_full = matches!(limit, EntryLimit::Bytes(_));
+        if std::mem::replace(&mut self.is_disk_full, is_full) != is_full {
+            node.driver.set_disk_full(is_full);
+        }
+        let EntryLimit::Bytes(bytes) = limit else { return };
+        node.driver.set_full_disk_allowance(bytes as usize);
+        if self.last_transfer.is_none_or(|since| since.elapsed() > TRANSFER_RETRY_INTERVAL)
+            && node.shared.is_leader()
+            && node.transfer_leadership(self.options.member)
+        {
+            self.last_transfer = Some(Instant::now());
         }
     }
 

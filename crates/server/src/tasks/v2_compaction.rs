@@ -7,7 +7,7 @@
 
 use std::time::{Duration, Instant};
 
-use crate::state::space::V2Size;
+use crate::disk::budget::V2Size;
 use crate::tasks::defragment::DEAD_BYTES_MIN;
 
 /// Nothing is compacted below this percentage of the budget.

@@ -13,20 +13,18 @@
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use command::Command;
+use parking_lot::Mutex;
 use store::{Family, Store};
 use types::Alarm;
 use types::v2::Write;
 
+use crate::disk::plan::DiskPlan;
 use crate::state::replicated::ReplicatedState;
 
 /// v2 data from etcd raises the budget by at most this many bytes, however often the member is restarted.
 const IMPORTED_V2_BYTES_MAX: u64 = 8 << 30;
 /// A memtable grows in blocks of this size. After a compaction, the first few writes would fill a small budget again with one.
 const MEMTABLE_BLOCK_BYTES: u64 = 1 << 20;
-/// A disk is being filled if it has lost this many bytes of free space between two checks.
-const FILLING_BYTES_MIN: u64 = 1 << 20;
-/// The program that fills it may pause, so reclaiming waits for this many checks without such a loss.
-const STEADY_CHECKS_MIN: u64 = 15;
 
 /// The space that is left for writes.
 pub(crate) struct SpaceBudget {
@@ -40,12 +38,9 @@ pub(crate) struct SpaceBudget {
     v2_was_compacted: AtomicBool,
     // The part of the v2 family that did not count at the last measurement, which may read the disk.
     v2_uncounted_bytes: AtomicU64,
+    disk_plan: Mutex<DiskPlan>,
+    // A part of that plan, which every write reads.
     disk_low: AtomicBool,
-    // Checks of the disk since it was last being filled.
-    steady_checks: AtomicU64,
-    // Free bytes at the last check of the disk; all ones before the first.
-    disk_free: AtomicU64,
-    maintenance_budget_bytes: AtomicU64,
     raising: AtomicBool,
 }
 
@@ -71,12 +66,10 @@ impl SpaceBudget {
             written_max: AtomicU64::new(u64::MAX),
             over_quota: AtomicBool::new(false),
             disk_low: AtomicBool::new(false),
-            steady_checks: AtomicU64::new(0),
-            disk_free: AtomicU64::new(u64::MAX),
+            disk_plan: Mutex::new(DiskPlan::UNLIMITED),
             v2_full: AtomicBool::new(false),
             v2_was_compacted: AtomicBool::new(false),
             v2_uncounted_bytes: AtomicU64::new(0),
-            maintenance_budget_bytes: AtomicU64::new(u64::MAX),
             raising: AtomicBool::new(false),
         }
     }
@@ -91,53 +84,31 @@ impl SpaceBudget {
         self.disk_low.load(Ordering::Relaxed)
     }
 
-    /// Whether the disk is almost full, and its free space can be relied on for reclaiming. While another program is still
-    /// filling it, the flush of a defragmentation may find no space, which stops the member.
-    pub(crate) fn may_reclaim_disk_space(&self) -> bool {
-        self.is_disk_low() && self.steady_checks.load(Ordering::Relaxed) >= STEADY_CHECKS_MIN
-    }
-
-    /// Whether the disk is almost full, and is losing the rest of its free space.
-    pub(crate) fn is_disk_filling(&self) -> bool {
-        self.is_disk_low() && self.steady_checks.load(Ordering::Relaxed) == 0
+    /// The plan of the last check of the disk.
+    pub(crate) fn disk_plan(&self) -> DiskPlan {
+        *self.disk_plan.lock()
     }
 
     /// Free bytes on the disk, if known.
     pub(crate) fn disk_free(&self) -> Option<u64> {
-        Some(self.disk_free.load(Ordering::Relaxed)).filter(|free| *free != u64::MAX)
-    }
-
-    /// How many bytes maintenance may use for a while, without causing a client's write to be refused.
-    pub(crate) fn maintenance_budget_bytes(&self) -> u64 {
-        self.maintenance_budget_bytes.load(Ordering::Relaxed)
+        Some(self.disk_plan().free).filter(|free| *free != u64::MAX)
     }
 
     /// Fails if the data that is only in memory may not fit on the disk: a flush that fails would stop the member.
     pub(crate) fn check_flush_fits_disk(&self, store: &Store) -> Result<(), String> {
         let now = store.disk_space().0.saturating_sub(Store::FLUSH_MARGIN_BYTES);
-        if store.unflushed_bytes() < self.flush_budget_bytes().min(now) {
+        if store.unflushed_bytes() < self.disk_plan().flush_bytes().min(now) {
             Ok(())
         } else {
             Err("the disk is almost full: free some space first".to_owned())
         }
     }
 
-    /// How many bytes a flush may write that can also wait. None while the last free space is still vanishing.
-    pub(crate) fn flush_budget_bytes(&self) -> u64 {
-        if self.is_disk_filling() {
-            return 0;
-        }
-        self.disk_free.load(Ordering::Relaxed).saturating_sub(Store::FLUSH_MARGIN_BYTES)
-    }
-
-    /// Records the free space of the disk, and whether it is too little.
-    pub(crate) fn record_disk_space(&self, free: u64, budget: u64, is_low: bool) {
-        self.maintenance_budget_bytes.store(budget, Ordering::Relaxed);
-        let lost = self.disk_free.swap(free, Ordering::Relaxed).saturating_sub(free);
-        let steady =
-            if lost >= FILLING_BYTES_MIN { 0 } else { self.steady_checks.load(Ordering::Relaxed) + 1 };
-        self.steady_checks.store(steady, Ordering::Relaxed);
-        self.disk_low.store(is_low, Ordering::Relaxed);
+    /// Publishes a plan, and returns the one before.
+    pub(super) fn replace_disk_plan(&self, plan: DiskPlan) -> DiskPlan {
+        let mut published = self.disk_plan.lock();
+        self.disk_low.store(plan.is_low(), Ordering::Relaxed);
+        std::mem::replace(&mut published, plan)
     }
 
     /// Whether writes that need space must be rejected.
@@ -251,34 +222,18 @@ mod tests {
     use store::{Family, Options};
 
     use super::*;
+    use crate::disk::plan::DiskReading;
 
     #[test]
     fn disk_that_has_space_again_raises_no_alarm() {
         let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
         let write_space = SpaceBudget::new(Some(1 << 20));
-        write_space.record_disk_space(0, 0, true);
+        let full = DiskReading { free: 0, size: 1 << 30, unflushed: 0, is_memory_full: false };
+        write_space.replace_disk_plan(DiskPlan::UNLIMITED.next(full, || 0));
         write_space.measure_v3_size(&store);
         assert!(write_space.is_full() && !write_space.needs_alarm());
-        write_space.record_disk_space(1 << 30, 1 << 30, false);
+        write_space.replace_disk_plan(DiskPlan::UNLIMITED);
         assert!(!write_space.is_full() && !write_space.needs_alarm());
-    }
-
-    #[test]
-    fn space_is_reclaimed_only_after_free_disk_space_stops_falling() {
-        let write_space = SpaceBudget::new(None);
-        let may_reclaim = |free_mib: u64| {
-            write_space.record_disk_space(free_mib << 20, 0, free_mib < 64);
-            write_space.may_reclaim_disk_space()
-        };
-        assert_eq!(
-            [200, 200, 60, 13, 13, 13, 12].map(may_reclaim),
-            [false; 7],
-            "the other program has paused"
-        );
-        assert_eq!((1..100).find(|_| may_reclaim(12)), Some(STEADY_CHECKS_MIN));
-        assert!(may_reclaim(40));
-        assert!(write_space.flush_budget_bytes() > 0);
-        assert!(!may_reclaim(30) && write_space.flush_budget_bytes() == 0);
     }
 
     #[test]
@@ -299,7 +254,11 @@ mod tests {
             rows += 1;
         }
         assert!((9..=11).contains(&rows), "{rows} rows of 100 KiB in 1 MiB");
-        assert!(write_space.measure_v3_size(&store) >= 1 << 20 || !write_space.is_full());
+        write(rows);
+        assert!(
+            write_space.measure_v3_size(&store) >= 1 << 20 && write_space.is_full(),
+            "a measurement confirms it"
+        );
         let unlimited = SpaceBudget::new(None);
         unlimited.measure_v3_size(&store);
         unlimited.record_written_bytes(u64::MAX - 1);

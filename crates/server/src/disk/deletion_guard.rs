@@ -9,9 +9,10 @@ use store::Store;
 use types::v2::Write;
 use types::{KeyRange, RangeQuery, SPILL_LEVEL, Txn, TxnOp};
 
+use crate::disk::plan;
+use crate::memory::MemoryState;
 use crate::memory::responses::GUARDED_BYTES_MIN;
-use crate::node::Node;
-use crate::state::replicated::ReplicatedState;
+use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 
 /// What each of the two rows takes besides its key.
 const ROW_BYTES: u64 = 64;
@@ -19,15 +20,17 @@ const ROW_BYTES: u64 = 64;
 const LEASED_ROW_BYTES: u64 = ROW_BYTES / 2;
 /// Deletions with fewer bytes of rows are never refused.
 const GUARDED_ROWS_BYTES_MIN: u64 = 1 << 20;
-/// A database fills its disk if it has this fraction of it, because the log and the reserve take much of a small one.
-const FILLED_DISK_DIVISOR: u64 = 4;
 
 /// Fails if `command` would delete more keys at once than there is room for.
-pub(crate) fn check_deletion_fits(node: &Node, command: &Command) -> Result<(), ApiError> {
+pub(crate) fn check_deletion_fits(
+    state: &ReplicatedStateCell,
+    memory: &MemoryState,
+    command: &Command,
+) -> Result<(), ApiError> {
     if matches!(command, Command::Put(_) | Command::V2 { .. }) {
         return Ok(());
     }
-    let state = node.state.load();
+    let state = state.load();
     let rows = command_rows_bytes(&state, command);
     if rows < GUARDED_ROWS_BYTES_MIN {
         return Ok(());
@@ -37,7 +40,7 @@ pub(crate) fn check_deletion_fits(node: &Node, command: &Command) -> Result<(), 
     if held > GUARDED_BYTES_MIN
         && state.level() < SPILL_LEVEL
         && !matches!(command, Command::RevokeLeases(_))
-        && let Some(free) = node.memory.free_for_request().filter(|free| held > *free)
+        && let Some(free) = memory.free_for_request().filter(|free| held > *free)
     {
         return Err(RefusalKind::DeletionTooLarge.error(format!(
             "that needs {} MiB of memory, and {} MiB are free; nothing was deleted; \
@@ -46,7 +49,7 @@ pub(crate) fn check_deletion_fits(node: &Node, command: &Command) -> Result<(), 
             free >> 20
         )));
     }
-    let room = room_for_deletion(node, &state.store);
+    let room = room_for_deletion(memory, &state.store);
     if rows > room {
         return Err(RefusalKind::DeletionTooLarge.error(format!(
             "the disk is short of space; recording the deletion takes {} MiB, and there \
@@ -58,16 +61,11 @@ pub(crate) fn check_deletion_fits(node: &Node, command: &Command) -> Result<(), 
     Ok(())
 }
 
-/// The bytes of rows that a deletion may have. Its compaction writes about as much again.
-fn room_for_deletion(node: &Node, store: &Store) -> u64 {
-    let ((free, size), unflushed) = (store.disk_space(), store.unflushed_bytes());
-    let on_disk = free.saturating_sub(unflushed + Store::FLUSH_MARGIN_BYTES);
-    let mut room = on_disk.max(node.memory.room_for_rows(store).saturating_sub(unflushed) / 2);
-    // Here only deleting leads out. No compaction removes the rows of the latest revision, so those must fit on the disk twice.
-    if store.size_bytes().saturating_sub(unflushed) >= size / FILLED_DISK_DIVISOR {
-        room = room.min(Store::FLUSH_MARGIN_BYTES.max(free / 2));
-    }
-    room.max(GUARDED_ROWS_BYTES_MIN)
+fn room_for_deletion(memory: &MemoryState, store: &Store) -> u64 {
+    let unflushed = store.unflushed_bytes();
+    let file_bytes = store.size_bytes().saturating_sub(unflushed);
+    plan::deletion_bytes(store.disk_space(), unflushed, file_bytes, memory.room_for_rows(store))
+        .max(GUARDED_ROWS_BYTES_MIN)
 }
 
 fn command_rows_bytes(ReplicatedState { mvcc, leases, .. }: &ReplicatedState, command: &Command) -> u64 {

@@ -1,0 +1,12 @@
+//! The space on the disks of a member, and within its quota.
+//!
+//! A nearly full disk affects the cluster as little as possible. First, this member rejects its clients' writes, and
+//! omits what can wait. When almost nothing is left, it transfers the leadership if it has it, and accepts only
+//! the entries that fit into the preallocated WAL and into memory. So deletes and compactions are still committed if all
+//! disks are full. Otherwise the others continue, and it catches up when there is space again. It only stops if a write
+//! fails.
+
+pub(crate) mod budget;
+pub(crate) mod deletion_guard;
+pub(crate) mod monitor;
+pub(crate) mod plan;

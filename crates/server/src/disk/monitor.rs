@@ -1,0 +1,101 @@
+//! Measures the disks that this member writes to, publishes the plan, and applies it to the store.
+
+use std::io;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+
+use stdx::DiskSpace;
+use store::Store;
+use wal::WalReader;
+
+use crate::disk::budget::SpaceBudget;
+use crate::disk::plan::{self, DiskPlan, DiskReading, SpaceLevel};
+use crate::memory::MemoryState;
+
+/// A disk also counts as full when rows that cannot be flushed fill the memory, or exceed this many bytes.
+const UNFLUSHED_BYTES_MAX: u64 = 128 << 20;
+/// A deletion can exceed that by itself. So this many bytes of entries may still follow, such as its compaction.
+const EXCESS_WAL_BYTES_MAX: u64 = 4 << 20;
+
+/// The space that backups may use on the disk of `dir`, in bytes.
+pub(crate) fn backup_free_bytes(dir: &Path) -> io::Result<u64> {
+    DiskSpace::measure(dir).map(|space| plan::backup_bytes(space.free, space.size))
+}
+
+/// Which entries a member accepts until the next check.
+#[derive(Clone, Copy)]
+pub(crate) enum EntryLimit {
+    Unlimited,
+    /// Its disk is full.
+    Bytes(u64),
+}
+
+/// The free space on the disks of a member.
+pub(crate) struct DiskMonitor {
+    dirs: Vec<PathBuf>,
+    wal: WalReader,
+    budget: Arc<SpaceBudget>,
+    memory: Arc<MemoryState>,
+    /// The applied bytes of the WAL when the unflushed rows were last within their limit.
+    applied_bytes_within_limit: u64,
+}
+
+impl DiskMonitor {
+    /// Watches the disks that contain these directories.
+    pub(crate) fn new(
+        dirs: Vec<PathBuf>,
+        wal: WalReader,
+        budget: Arc<SpaceBudget>,
+        memory: Arc<MemoryState>,
+    ) -> Self {
+        Self { dirs, wal, budget, memory, applied_bytes_within_limit: 0 }
+    }
+
+    /// Makes the next plan, and puts it into effect. `None` if no disk can be measured.
+    pub(crate) fn check_disks(&mut self, store: &Store, applied_bytes: u64) -> Option<EntryLimit> {
+        if !store.are_flushes_paused() || store.unflushed_bytes() < UNFLUSHED_BYTES_MAX {
+            self.applied_bytes_within_limit = applied_bytes;
+        }
+        let is_over_limit = applied_bytes - self.applied_bytes_within_limit > EXCESS_WAL_BYTES_MAX;
+        let (dir, plan) = self.measure(store, is_over_limit || self.memory.is_filled_by_unflushed(store))?;
+        let before = self.budget.replace_disk_plan(plan);
+        store.pause_flushes_if_disk_low(plan.automatic_flush_bytes());
+        store.limit_compactions(plan.compaction_bytes());
+        log_level_change(dir, before.level, &plan);
+        Some(match plan.entry_bytes(self.wal.preallocated_bytes()) {
+            None => EntryLimit::Unlimited,
+            Some(_) if is_over_limit || self.memory.is_exhausted(store) => EntryLimit::Bytes(0),
+            Some(bytes) => EntryLimit::Bytes(bytes),
+        })
+    }
+
+    /// The directory with the least free space, and the plan for it.
+    fn measure(&self, store: &Store, is_memory_full: bool) -> Option<(&Path, DiskPlan)> {
+        // If a disk cannot be checked, the next write to it reports the error.
+        let disks = self.dirs.iter().filter_map(|dir| Some((dir, DiskSpace::measure_if_known(dir)?)));
+        let (dir, DiskSpace { free, size, .. }) = disks.min_by_key(|(_, space)| space.free)?;
+        let reading = DiskReading { free, size, unflushed: store.unflushed_bytes(), is_memory_full };
+        Some((dir, self.budget.disk_plan().next(reading, || self.memory.room_for_rows(store))))
+    }
+}
+
+fn log_level_change(dir: &Path, before: SpaceLevel, plan: &DiskPlan) {
+    let (dir, now) = (dir.display(), plan.level);
+    if before == SpaceLevel::Fine && now > SpaceLevel::Fine {
+        tracing::error!(
+            folder = %dir, { "free-bytes" } = plan.free, { "reserve-bytes" } = plan.reserve,
+            "the disk is almost full: this member rejects writes that need space, and still answers \
+             reads; free some space, and it accepts writes again"
+        );
+    }
+    if before < SpaceLevel::Full && now == SpaceLevel::Full {
+        tracing::error!(
+            folder = %dir, { "free-bytes" } = plan.free,
+            "the disk is full: this member accepts only the entries that its log has room for, and then the others \
+             continue without it; free some space, and it catches up"
+        );
+    }
+    if before > SpaceLevel::Fine && now == SpaceLevel::Fine {
+        tracing::info!(folder = %dir, { "free-bytes" } = plan.free, "the disk has free space again: accepting writes");
+    }
+}
