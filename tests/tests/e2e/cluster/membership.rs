@@ -155,8 +155,9 @@ fn etcdctl_shows_the_cluster_and_moves_the_leader() -> anyhow::Result<()> {
     let mut hashes: Vec<&str> = hashes.lines().filter_map(|line| line.split(", ").nth(1)).collect();
     hashes.dedup();
     ensure!(hashes.len() == 1, "one hash: {hashes:?}");
-    let health = cluster.etcdctl(&all, &["endpoint", "health"])?;
-    ensure!(health.matches("is healthy").count() == 3 || health.is_empty(), "{health}");
+    // Some versions of etcdctl print the plain form to standard error.
+    let health = cluster.etcdctl(&all, &["endpoint", "health", "--write-out=json"])?;
+    ensure!(health.matches(r#""health":true"#).count() == 3, "{health}");
 
     let old = cluster.wait_leader()?;
     let target = cluster.other_members(old)[0];
