@@ -517,7 +517,7 @@ fn machines_command() -> Command {
         .about("Compares servers with little memory, on slow volumes and over delayed links")
         .arg(systems_arg())
         .arg(
-            text_arg("only", "ROWS", "The rows to run [default: all but large-database]")
+            text_arg("only", "ROWS", "The rows to run [default: all but large-database and bulk-*]")
                 .value_delimiter(',')
                 .value_parser(PossibleValuesParser::new(row_names())),
         )

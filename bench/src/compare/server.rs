@@ -46,7 +46,7 @@ pub(super) struct MemberConfig {
     /// With TLS: the port for TLS clients, and the flags for the certificates. `client_port` then serves only the checks
     /// for readiness and leadership.
     tls: Option<(u16, Vec<String>)>,
-    machine: Arc<SmallMachine>,
+    pub(super) machine: Arc<SmallMachine>,
     /// The relays of delayed links, by the port that they lead to.
     relays: Arc<BTreeMap<u16, DelayRelay>>,
 }

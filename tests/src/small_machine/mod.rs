@@ -31,6 +31,16 @@ pub struct MachineLimits {
     pub disk_bytes_per_second: Option<u64>,
 }
 
+/// What the device of a volume has counted.
+#[derive(Clone, Copy, Debug)]
+#[non_exhaustive]
+pub struct DiskTraffic {
+    /// The completed reads.
+    pub read_operations: u64,
+    /// The written bytes, including those of the file system itself.
+    pub written_bytes: u64,
+}
+
 /// The cgroups and the volume of one server. Dropping it removes them, so the server must have exited by then. The default has
 /// no limits, and needs no root.
 #[derive(Debug, Default)]
@@ -74,6 +84,16 @@ impl SmallMachine {
     /// Switches the throttle of its volume off, to load data quickly, or on again.
     pub fn set_throttled(&self, is_throttled: bool) -> anyhow::Result<()> {
         self.volume.as_ref().map_or(Ok(()), |volume| volume.set_throttled(is_throttled))
+    }
+
+    /// Gives the reads of its volume the same rate of bytes as the writes, and limits their number.
+    pub fn throttle_reads(&self, operations_per_second: u64) -> anyhow::Result<()> {
+        self.volume.iter().try_for_each(|volume| volume.throttle_reads(operations_per_second))
+    }
+
+    /// Syncs its volume, and reads the counters.
+    pub fn disk_traffic(&self) -> anyhow::Result<DiskTraffic> {
+        self.volume.as_ref().ok_or_else(|| anyhow::anyhow!("the machine has no volume"))?.traffic()
     }
 
     /// Changes its memory limit in place, if it has one.

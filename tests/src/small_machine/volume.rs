@@ -11,10 +11,12 @@ use anyhow::{Context as _, ensure};
 use rustix::fs::{major, minor, syncfs};
 use tempfile::NamedTempFile;
 
+use super::DiskTraffic;
 use super::cgroup::Cgroup;
 
 /// The image is a sparse file, so it takes only the space that was written.
 const VOLUME_BYTES: u64 = 16 << 30;
+const SECTOR_BYTES: u64 = 512;
 
 #[derive(Debug)]
 pub(super) struct ThrottledVolume {
@@ -46,8 +48,7 @@ impl ThrottledVolume {
             // What was written without the throttle must not wait for it.
             syncfs(&root).context("cannot sync a volume")?;
         }
-        let number = root.metadata()?.dev();
-        let (device, rate) = (format!("{}:{}", major(number), minor(number)), self.bytes_per_second);
+        let (device, rate) = (self.device()?, self.bytes_per_second);
         let (file, limit) = match (self.cgroup.is_v1, is_throttled) {
             (true, true) => ("blkio.throttle.write_bps_device", format!("{device} {rate}")),
             (true, false) => ("blkio.throttle.write_bps_device", format!("{device} 0")),
@@ -55,6 +56,28 @@ impl ThrottledVolume {
             (false, false) => ("io.max", format!("{device} wbps=max")),
         };
         self.cgroup.write(file, &limit)
+    }
+
+    pub(super) fn throttle_reads(&self, operations_per_second: u64) -> anyhow::Result<()> {
+        let (device, rate) = (self.device()?, self.bytes_per_second);
+        if self.cgroup.is_v1 {
+            self.cgroup.write("blkio.throttle.read_bps_device", &format!("{device} {rate}"))?;
+            self.cgroup.write("blkio.throttle.read_iops_device", &format!("{device} {operations_per_second}"))
+        } else {
+            self.cgroup.write("io.max", &format!("{device} rbps={rate} riops={operations_per_second}"))
+        }
+    }
+
+    pub(super) fn traffic(&self) -> anyhow::Result<DiskTraffic> {
+        syncfs(File::open(&self.dir)?).context("cannot sync a volume")?;
+        let counters = fs::read_to_string(format!("/sys/dev/block/{}/stat", self.device()?))?;
+        let counter = |at| counters.split_whitespace().nth(at).unwrap_or_default().parse::<u64>();
+        Ok(DiskTraffic { read_operations: counter(0)?, written_bytes: counter(6)? * SECTOR_BYTES })
+    }
+
+    fn device(&self) -> anyhow::Result<String> {
+        let number = self.dir.metadata()?.dev();
+        Ok(format!("{}:{}", major(number), minor(number)))
     }
 }
 

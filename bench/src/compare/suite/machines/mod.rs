@@ -2,7 +2,9 @@
 //!
 //! Each row runs on a new cluster. OOM kills, elections and failed puts on a slow volume are results here, not errors of the run.
 
+mod bulk_load;
 mod disk;
+mod disk_traffic;
 mod distance;
 mod memory;
 mod puts;
@@ -63,6 +65,13 @@ async fn measure_row(settings: &Settings, system: &ServerProgram, row: &Row) -> 
             Load::Updates(load) => memory::measure(&cluster.servers()[0], load).await,
             Load::SteadyWrites(duration) => disk::measure_steady_writes(&cluster, duration).await,
             Load::Compaction(duration) => disk::measure_compaction(&cluster, duration).await,
+            Load::Bulk(data) if row.members > 1 => bulk_load::measure(&cluster, data).await,
+            Load::Bulk(data) => disk_traffic::measure_load(&cluster, data).await,
+            Load::BulkAndBackup(data) => {
+                let (tool, file) = (system.restore_tool(None)?, dir.path().join("snapshot.db"));
+                disk_traffic::measure_load_and_backup(&mut cluster, data, &tool, &file).await
+            }
+            Load::Overwrites(data) => disk_traffic::measure_overwrites(&cluster, data).await,
             Load::LargePuts(at_once) => distance::measure(&cluster, at_once).await,
         }
     };

@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use super::bulk_load::BulkData;
 use super::distance::ROUND_TRIP;
 use super::memory::UpdateLoad;
 use crate::compare::conditions::Conditions;
@@ -33,6 +34,12 @@ pub(super) enum Load {
     Compaction(Duration),
     /// This many puts of 1.4 MB at once.
     LargePuts(u64),
+    /// A bulk load.
+    Bulk(BulkData),
+    /// A bulk load, lists, a snapshot and its restore.
+    BulkAndBackup(BulkData),
+    /// Passes that overwrite a small part of the data, and compact.
+    Overwrites(BulkData),
 }
 
 /// One row of the table.
@@ -46,8 +53,8 @@ pub(super) struct Row {
 }
 
 /// The names of the rows, for the command line.
-pub(crate) fn row_names() -> [&'static str; 8] {
-    all_rows(RowSizes::default()).map(|row| row.name)
+pub(crate) fn row_names() -> Vec<&'static str> {
+    basic_rows(RowSizes::default()).into_iter().chain(bulk_rows()).map(|row| row.name).collect()
 }
 
 /// The rows with these `names`, or the usual ones if there are none.
@@ -55,10 +62,39 @@ pub(super) fn selected_rows(names: &[String], sizes: RowSizes) -> Vec<Row> {
     let is_selected = |row: &Row| {
         if names.is_empty() { row.name != LARGE_DATABASE } else { names.iter().any(|name| name == row.name) }
     };
-    all_rows(sizes).into_iter().filter(is_selected).collect()
+    let bulk = bulk_rows().into_iter().filter(|_| !names.is_empty());
+    basic_rows(sizes).into_iter().chain(bulk).filter(is_selected).collect()
 }
 
-fn all_rows(sizes: RowSizes) -> [Row; 8] {
+/// These take minutes and gigabytes, so they run only if they are named.
+fn bulk_rows() -> [Row; 4] {
+    let row = |name, mebibytes: Option<u64>, megabytes, value_bytes, load: fn(BulkData) -> Load| Row {
+        name,
+        title: format!(
+            "{}, {megabytes} MB in values of {value_bytes} bytes",
+            mebibytes.map_or("three members on one disk".to_owned(), |limit| format!(
+                "{limit} MiB limit, volume of 125 MB/s"
+            ))
+        ),
+        members: if mebibytes.is_some() { 1 } else { 3 },
+        conditions: Conditions {
+            limits: MachineLimits {
+                memory_bytes: mebibytes.map(|limit| limit << 20),
+                disk_bytes_per_second: mebibytes.and(Some(125_000_000)),
+            },
+            ..Conditions::default()
+        },
+        load: load(BulkData { megabytes, value_bytes }),
+    };
+    [
+        row("bulk-load", Some(1024), 2000, 6000, Load::BulkAndBackup),
+        row("bulk-overwrites", Some(2048), 600, 6000, Load::Overwrites),
+        row("bulk-small-member", Some(256), 1800, 60_000, Load::Bulk),
+        row("bulk-cluster", None, 5000, 60_000, Load::Bulk),
+    ]
+}
+
+fn basic_rows(sizes: RowSizes) -> [Row; 8] {
     let memory_row = |name, mebibytes: u64, keys: u64, value_bytes: u64, passes: u64| Row {
         name,
         title: format!("{mebibytes} MiB limit, {} MB in {keys} keys", keys * value_bytes / 1_000_000),

@@ -11,10 +11,11 @@ pub(super) const SLOWEST_PUT: &str = "slowest put ms";
 pub(super) const FAILED_PUTS: &str = "failed puts";
 pub(super) const COMPACTION: &str = "compaction s";
 pub(super) const ELECTIONS: &str = "elections";
+pub(super) const LOST_LOCKS: &str = "lost locks";
 pub(super) const ROUND_TRIPS: &str = "round trips";
 
 /// Figures that are added up over the rounds, because a median would hide a failure.
-const COUNTS: [&str; 3] = [KILLED, FAILED_PUTS, ELECTIONS];
+const COUNTS: [&str; 4] = [KILLED, LOST_LOCKS, FAILED_PUTS, ELECTIONS];
 
 pub(in crate::compare::suite) fn render(results: &ComparisonResults, out: &mut String) {
     let Some(((ours, _), others)) = results.systems.split_first() else { return };
