@@ -98,7 +98,7 @@ pub(super) fn run_checks(facts: &ClusterFacts, session: &Session) -> Vec<Finding
     findings.all
 }
 
-fn unix_now_seconds() -> i64 {
+pub(super) fn unix_now_seconds() -> i64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
     i64::try_from(since.as_secs()).unwrap_or(i64::MAX)
 }

@@ -289,7 +289,8 @@ fn read_cert_expiries(session: &Session) -> Vec<(&'static str, PathBuf, Result<i
                 dates
                     .into_iter()
                     .map(|(_, end)| end)
-                    .min()
+                    // A bundle may keep CAs that are no longer used.
+                    .min_by_key(|end| (flag == "--cacert" && *end <= super::checks::unix_now_seconds(), *end))
                     .ok_or_else(|| "it contains no certificate".to_owned())
             });
             (flag, path, first)
