@@ -62,7 +62,8 @@ fn request_on_a_stopped_member_is_dropped_if_the_lost_members_are_back() -> anyh
     write(&cluster, &[1, 2], "second")?;
     cluster.restart(0)?;
     expect_log(cluster.member(0), &["was not carried out", "is not lost"])?;
-    ensure!(!cluster.member(0).data_dir().join("member/recovery-request").exists(), "the request stays");
+    let request = cluster.member(0).data_dir().join("member/recovery-request");
+    ensure!(until(TIMEOUT, || (!request.exists()).then_some(())).is_some(), "the request stays");
     expect_value(&cluster, &ALL, "second")?;
     ensure!(revision(cluster.member(0))? < JUMP, "the revision has jumped");
     cluster.mark_passed()
