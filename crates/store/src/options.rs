@@ -265,9 +265,8 @@ impl Options {
             table.set_bloom_filter(10.0, false);
         }
         options.set_block_based_table_factory(&table);
-        // Rows on the upper levels are soon rewritten: compressing them costs more time than it is worth.
-        options.set_compression_type(DBCompressionType::None);
-        options.set_bottommost_compression_type(DBCompressionType::Lz4);
+        // Also on the upper levels, whose rows are rewritten most often: volumes limit the bytes per second.
+        options.set_compression_type(DBCompressionType::Lz4);
         // Cursors skip removed rows one by one until a compaction drops them. Files with many removals are therefore
         // compacted early, not only when their level is full.
         options.add_compact_on_deletion_collector_factory(
