@@ -19,6 +19,8 @@ use crate::{buckets, key_bucket, kvorum_bucket, messages};
 
 /// From this average size of a version on, a block has so few that lookups are as cheap as a sort.
 const SORTED_VERSION_BYTES_MAX: u64 = 3 << 10;
+/// The same if each lookup reads the disk. On a cloud volume, an operation takes as long as 40 KB, and a sort moves each byte almost three times.
+const SORTED_UNCACHED_VERSION_BYTES_MAX: u64 = 16 << 10;
 
 /// Why an export failed.
 #[derive(Debug, thiserror::Error)]
@@ -100,6 +102,11 @@ impl PreparedExport {
     /// read again for each.
     pub fn is_sort_cheaper(&self) -> bool {
         self.file_bytes() < self.versions.saturating_mul(SORTED_VERSION_BYTES_MAX)
+    }
+
+    /// Like [`Self::is_sort_cheaper`], for a database whose files do not fit into the page cache.
+    pub fn is_sort_cheaper_than_disk_reads(&self) -> bool {
+        self.file_bytes() < self.versions.saturating_mul(SORTED_UNCACHED_VERSION_BYTES_MAX)
     }
 
     /// Sorts the versions into the empty file `temporary`, which grows to about [`Self::file_bytes`]. Gives up if it cannot
