@@ -24,6 +24,7 @@ mod request;
 mod scheduler;
 mod usage;
 mod wfq;
+mod write_stall;
 mod write_window;
 
 pub use backlog::{MemoryAccount, MemoryCharge};

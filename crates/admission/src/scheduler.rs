@@ -15,6 +15,7 @@ use crate::client_pool::ClientPool;
 use crate::fair_queue::FairQueue;
 use crate::pool::PermitPool;
 use crate::usage::{TopUsage, UsageTable};
+use crate::write_stall::WriteStall;
 use crate::write_window::{self, FinishedWrite};
 
 /// The memory that the waiters of one queue may hold.
@@ -22,7 +23,7 @@ const QUEUED_BYTES_MAX: usize = 256 << 20;
 /// Larger writes are large.
 const SMALL_WRITE_BYTES_MAX: usize = 32 << 10;
 /// Raft's log has one order, so a write waits for all that were admitted before it. These are the bytes in flight.
-const SMALL_WRITES_BYTES: usize = 4 << 20;
+pub(crate) const SMALL_WRITES_BYTES: usize = 4 << 20;
 /// With fewer threads, a connection, its client and another client could not each have one more than the one before.
 const THREADS_MIN: usize = 4;
 /// Each further thread needs working memory, and so this much of [`Config::upload_bytes`], which follows the memory limit.
@@ -165,6 +166,7 @@ pub struct Scheduler {
     /// Locked while a new `memory_percent` takes effect.
     config: Mutex<Config>,
     memory_percent: AtomicUsize,
+    pub(crate) write_stall: WriteStall,
     registry: Registry,
 }
 
@@ -206,6 +208,7 @@ impl Scheduler {
             usage: UsageTable::new(),
             config: Mutex::new(config),
             memory_percent: AtomicUsize::new(100),
+            write_stall: WriteStall::default(),
             registry: registry.clone(),
         })
     }
@@ -282,7 +285,9 @@ impl Scheduler {
         let bytes_max = self.config.lock().upload_bytes / 4 * 3;
         let write = FinishedWrite { bytes, took, round_trip };
         self.permit_pool(QueueKind::LargeWrites).update_capacity(|window, has_waiters| {
-            write_window::next_window(window, bytes_max, write, has_waiters)
+            self.write_stall
+                .queue_bytes()
+                .unwrap_or_else(|| write_window::next_window(window, bytes_max, write, has_waiters))
         });
     }
 

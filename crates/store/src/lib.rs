@@ -95,6 +95,7 @@ pub struct Store {
     respects_free_space: bool,
     // The memory of the memtables when a write last found no stall.
     unstalled_memtable_bytes: AtomicUsize,
+    is_write_waiting: AtomicBool,
     is_flush_postponed: AtomicBool,
     is_canceled: AtomicBool,
     space: Mutex<disk_space::SpaceState>,
@@ -178,6 +179,7 @@ impl Store {
             manifest_reserve: AtomicU64::new(0),
             respects_free_space: false,
             unstalled_memtable_bytes: AtomicUsize::new(0),
+            is_write_waiting: AtomicBool::new(false),
             is_flush_postponed: AtomicBool::new(false),
             is_canceled: AtomicBool::new(false),
             space: Mutex::default(),

@@ -34,6 +34,21 @@ pub(crate) fn configure(options: &mut rocksdb::Options, slows_down: bool) {
 }
 
 impl Store {
+    /// How far the compactions lag: from 0, where RocksDB slows the writes down, to 1, where they wait. `None` while they keep up.
+    /// Paused compactions do not count.
+    pub fn compaction_backlog(&self) -> Option<f64> {
+        let backlog = |family| {
+            let excess = self.files_to_compact(family).checked_sub(SLOWDOWN_FILES)?;
+            Some(excess as f64 / (self.current_options().level_0_files_max(family) - SLOWDOWN_FILES) as f64)
+        };
+        Family::ALL.into_iter().filter_map(backlog).reduce(f64::max).filter(|_| self.is_compacting())
+    }
+
+    /// Whether a write waits for a flush or a compaction at this moment.
+    pub fn is_write_waiting(&self) -> bool {
+        self.is_write_waiting.load(Ordering::Relaxed)
+    }
+
     /// Waits while flushes or compactions lag. A failed flush is an error. After a failed compaction the writes go on until a
     /// flush fails too.
     pub(crate) fn wait_until_writable(&self) -> Result<(), StoreError> {
@@ -43,8 +58,10 @@ impl Store {
             // A member may have recovered from an error long ago.
             let errors = if self.respects_free_space { self.background_errors() } else { 0 };
             self.wait_while(|| {
-                self.immutable_memtables() >= MEMTABLES_MAX
-                    || self.are_compactions_lagging() && self.background_errors() == errors
+                let waits = self.immutable_memtables() >= MEMTABLES_MAX
+                    || self.are_compactions_lagging() && self.background_errors() == errors;
+                self.is_write_waiting.store(waits, Ordering::Relaxed);
+                waits
             })?;
             self.unstalled_memtable_bytes.store(bytes, Ordering::Relaxed);
         }
@@ -81,6 +98,10 @@ impl Store {
         if is_paused { 0 } else { self.int_property(family, "rocksdb.num-files-at-level0") }
     }
 
+    fn is_compacting(&self) -> bool {
+        self.int_property(Family::Meta, "rocksdb.num-running-compactions") > 0
+    }
+
     fn are_compactions_lagging(&self) -> bool {
         let files_max = |family| {
             if self.respects_free_space {
@@ -89,7 +110,7 @@ impl Store {
                 SLOWDOWN_FILES
             }
         };
-        self.int_property(Family::Meta, "rocksdb.num-running-compactions") > 0
+        self.is_compacting()
             && Family::ALL.into_iter().any(|family| self.files_to_compact(family) >= files_max(family))
     }
 

@@ -16,6 +16,8 @@ const LONG_RUNNING_METHODS: [&str; 3] = ["Lock", "Campaign", "Defragment"];
 const READ_METHODS: [&str; 5] = ["Range", "Txn", "Hash", "HashKV", "QGET"];
 /// The reads of v2 that need neither the log nor a peer.
 const LOCAL_V2_METHODS: [&str; 2] = ["GET", "HEAD"];
+const WRITE_STALL_HINT: &str = "this member has a write stall, because its disk cannot keep up with the writes: write more \
+     slowly, or give it a faster disk or more memory; `kvorumctl top` shows who writes most";
 
 /// A log of slow requests with a rate limit.
 #[derive(Default)]
@@ -42,6 +44,9 @@ impl SlowLog {
         let rest = took.saturating_sub(log_sync).saturating_sub(apply);
         let request = admission::Request::current();
         let queued = request.as_ref().map_or(Duration::ZERO, |request| request.wait_time());
+        let had_stall = request.as_ref().is_some_and(|request| request.scheduler().had_write_stall(took));
+        let is_read = READ_METHODS.contains(&what) && what != "Txn";
+        let may_wait_for_writes = !LOCAL_V2_METHODS.contains(&what) && (!is_read || apply * 2 >= took);
         warn!(
             request = what,
             client = request.map(|request| request.client().to_string()),
@@ -59,7 +64,11 @@ impl SlowLog {
             ms(apply),
             ms(rest),
             ms(log_sync_p99),
-            delay_cause_hint(what, took, queued, log_sync, apply)
+            if had_stall && may_wait_for_writes {
+                WRITE_STALL_HINT
+            } else {
+                delay_cause_hint(what, took, queued, log_sync, apply)
+            }
         );
     }
 

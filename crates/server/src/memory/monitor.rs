@@ -1,4 +1,5 @@
-//! The thread `memory`: measures, publishes the plan, and fits the caches and the queues to it.
+//! The thread `memory`: measures, publishes the plan, and fits the caches and the queues to it. The queues also follow
+//! a write stall here, because this thread never waits for the database.
 
 use std::time::{Duration, Instant};
 
@@ -6,6 +7,11 @@ use crate::memory::MemoryState;
 use crate::memory::cache_sizer::CacheSizer;
 use crate::state::replicated::ReplicatedStateCell;
 use crate::state::stop_signal::StopSignal;
+
+/// A write stall is checked this often while it lasts, and while this much is written in between. A small database can write
+/// several files in a second.
+const STALL_INTERVAL: Duration = Duration::from_millis(50);
+const STALL_WRITTEN_BYTES: u64 = 256 << 10;
 
 /// Runs until the member stops.
 pub(crate) fn run(
@@ -15,7 +21,8 @@ pub(crate) fn run(
     stop: &StopSignal,
 ) {
     let (mut caches, mut next) = (CacheSizer::default(), Instant::now());
-    while stop.sleep_until(next) {
+    let mut written_bytes = 0;
+    while follow_write_stall_until(next, &mut written_bytes, memory, state, stop) {
         memory.measure();
         let (plan, free) = (**memory.plan(), memory.scheduler.check_memory());
         memory.scheduler.set_memory_percent(plan.queue_percent);
@@ -31,5 +38,28 @@ pub(crate) fn run(
             Some(_) => 250,
         };
         next = Instant::now() + Duration::from_millis(interval_ms);
+    }
+}
+
+/// Returns `false` if the member stops before `end`. `written_bytes` are those of the database at the last check.
+fn follow_write_stall_until(
+    end: Instant,
+    written_bytes: &mut u64,
+    memory: &MemoryState,
+    state: &ReplicatedStateCell,
+    stop: &StopSignal,
+) -> bool {
+    loop {
+        let is_busy = {
+            let store = &state.load_full().store;
+            memory.scheduler.record_write_stall(store.compaction_backlog(), store.is_write_waiting());
+            let before = std::mem::replace(written_bytes, store.written_bytes());
+            written_bytes.abs_diff(before) >= STALL_WRITTEN_BYTES || memory.scheduler.paces_writes()
+        };
+        let next = if is_busy { end.min(Instant::now() + STALL_INTERVAL) } else { end };
+        let is_running = stop.sleep_until(next);
+        if !is_running || next == end {
+            return is_running;
+        }
     }
 }

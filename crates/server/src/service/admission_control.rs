@@ -240,10 +240,15 @@ impl Member {
     /// Waits until a write may be proposed. Like a proposal, it times out while there is no leader.
     pub(crate) async fn admit_write(&self, data: &[u8]) -> Result<Option<Permit>, ApiError> {
         let bytes = command::weight(data).max(WRITE_BYTES_MIN);
-        match Request::with_current(|request| request.try_acquire_permit(QueueKind::for_write(bytes), bytes))
-        {
+        let try_admit = |request: &Request| {
+            if request.scheduler().paces_writes() {
+                return None;
+            }
+            request.try_acquire_permit(QueueKind::for_write(bytes), bytes)
+        };
+        match Request::with_current(try_admit) {
             // Boxed, so that writes which do not wait need no memory for it.
-            Some(None) => Box::pin(self.acquire_write_permit(bytes)).await,
+            Some(None) => Box::pin(self.acquire_write_permit(bytes, data.len())).await,
             admitted => Ok(admitted.flatten()),
         }
     }
@@ -257,9 +262,14 @@ impl Member {
         });
     }
 
-    async fn acquire_write_permit(&self, bytes: usize) -> Result<Option<Permit>, ApiError> {
+    async fn acquire_write_permit(&self, weight: usize, bytes: usize) -> Result<Option<Permit>, ApiError> {
         let Some(request) = Request::current() else { return Ok(None) };
-        let mut admitted = pin!(request.acquire_permit(QueueKind::for_write(bytes), bytes));
+        let queue = QueueKind::for_write(weight);
+        let mut admitted = pin!(async {
+            let permit = request.acquire_permit(queue, weight).await?;
+            request.scheduler().pace_write(queue, bytes).await;
+            Ok(permit)
+        });
         loop {
             match tokio::time::timeout(self.settings.request_timeout, &mut admitted).await {
                 Ok(permit) => return permit.map(Some).map_err(queue_full_error),

@@ -167,6 +167,13 @@ const POLLED_GAUGES: &[PolledGauge] = &[
     ("kvorum_disk_low", "1 while this member refuses writes because its disk is almost full.", |member| {
         bool_to_gauge(member.node.write_space.is_disk_low())
     }),
+    (
+        "kvorum_write_stall",
+        "1 if lagging flushes or compactions of the database have held writes back in the last 30 s.",
+        |member| {
+            bool_to_gauge(member.node.memory.scheduler.had_write_stall(std::time::Duration::from_secs(30)))
+        },
+    ),
     ("kvorum_v2_keys", "Keys of v2, without directories and bridged keys.", |member| {
         member.node.state.load().v2.key_count() as f64
     }),

@@ -645,6 +645,11 @@ impl Findings<'_> {
     }
 
     fn check_disk(&mut self, member: &MemberFacts, metrics: &Metrics) {
+        if metrics.sum("kvorum_write_stall") > Some(0.0) {
+            let text = "it has a write stall, because its disk cannot keep up with the writes".to_owned();
+            let hint = "write more slowly, or give it a faster disk or more memory; kvorumctl top shows who writes most";
+            self.add(Severity::Warning, "disk", Some(member), text, hint);
+        }
         let Some(sync) = metrics.quantile("etcd_disk_wal_fsync_duration_seconds", 0.99) else { return };
         let commit = metrics.quantile("etcd_disk_backend_commit_duration_seconds", 0.99);
         let commit =
