@@ -18,6 +18,7 @@ use std::thread::Builder;
 use bcrypt::Version;
 use hmac::{Hmac, Mac};
 use parking_lot::{Condvar, Mutex};
+use rustix::process::{getpid, getpriority_process, setpriority_process};
 use sha2::Sha256;
 use tokio::sync::oneshot;
 use types::Secret;
@@ -42,7 +43,7 @@ pub const WAITING_MAX: usize = 4_096;
 /// bcrypt ignores the rest of a password, in bytes.
 pub const PASSWORD_BYTES_MAX: usize = 72;
 
-/// The niceness of these threads. Even if others use all cores, this leaves them a third of a core, so that comparing
+/// Added to the niceness of the process for these threads. Even if others use all cores, this leaves them a third of a core, so that comparing
 /// a password takes some hundred milliseconds: clients wait for a second or two.
 const NICENESS: i32 = 3;
 
@@ -222,7 +223,8 @@ impl Drop for Passwords {
 
 fn run_bcrypt_jobs(hash_queue: &BcryptQueue) {
     // On Linux, this only applies to the current thread.
-    if let Err(error) = rustix::process::setpriority_process(None, NICENESS) {
+    let of_process = getpriority_process(Some(getpid()));
+    if let Err(error) = of_process.and_then(|niceness| setpriority_process(None, niceness + NICENESS)) {
         tracing::debug!(%error, "the threads for passwords run at normal priority");
     }
     while let Some(job) = hash_queue.next_job() {
