@@ -44,13 +44,13 @@ mod server;
 #[doc(hidden)]
 mod deprecated;
 
-pub use conn::listener::Listener;
 pub use context::Connection;
 pub use cors::CorsConfig;
 #[doc(hidden)]
 pub use deprecated::*;
 pub use limits::Limits;
 pub use server::Gateway;
+pub use tls::Listener;
 
 /// gRPC's framing and statuses, the repair of requests, and the console's paths, for the proxies.
 pub mod wire {

@@ -2,7 +2,7 @@
 
 use std::error::Error;
 use std::future::Future;
-use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
+use std::net::{IpAddr, Ipv6Addr};
 use std::pin::pin;
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
@@ -18,11 +18,12 @@ use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
 use stdx::MemoryLimit;
 use telemetry::{Registry, Tracer};
-use tls::{Server, Session};
+use tls::{AcceptedSocket, Listener, PortKind, Server, Session};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::runtime::Handle;
 use tokio::sync::watch;
+use tokio_util::either::Either;
 use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
@@ -30,7 +31,6 @@ use crate::body::request::RequestBody;
 use crate::body::{Body, text};
 use crate::conn::activity::{CloseReason, ConnectionActivity, MonitoredSocket};
 use crate::conn::authority::AuthorityFixer;
-use crate::conn::listener::{AcceptedSocket, ByteStream, Listener};
 use crate::conn::send_buffer::{BudgetedSocket, SendBudget};
 use crate::conn::startup;
 use crate::context::audit::{begin_record, record_denial, record_early_denial};
@@ -49,12 +49,14 @@ use crate::shutdown::Shutdown;
 use crate::status::RpcError;
 use crate::v3::dispatch::BoxFuture;
 
-/// The pause after a failed accept (usually because there are too few file descriptors).
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
-
 /// The maximum number of header fields of a request. hyper has the same limit for HTTP/1. Compressed fields need a
 /// hundred times more memory than they have bytes.
 const HEADER_FIELDS_MAX: usize = 100;
+
+/// Any connection. With one type for all, hyper and h2 are compiled once.
+trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
+
+impl<S: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for S {}
 
 /// The part of an address that tells clients apart. An IPv6 client usually has a whole /64 network.
 fn client_network(address: IpAddr) -> IpAddr {
@@ -318,17 +320,7 @@ impl Gateway {
     /// Accepts the next connection as soon as the limit allows another one.
     async fn accept(&self, listener: &Listener) -> (AcceptedSocket, ConnectionSlot) {
         let slot = self.connection_limit().acquire().await;
-        loop {
-            match listener.accept().await {
-                // The runtime that serves the connection registers it again.
-                Ok(Ok(stream)) => return (stream, slot.opened()),
-                Ok(Err(error)) => debug!(%error, "the connection was closed immediately"),
-                Err(error) => {
-                    warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
-                }
-            }
-        }
+        (listener.accept(PortKind::Client).await, slot.opened())
     }
 
     /// A future is compiled in each crate that knows its type, and this one contains the whole gateway.
@@ -361,27 +353,15 @@ impl Gateway {
         let (is_monitor, is_json_shut) = (self.is_monitor, self.is_json_disabled);
         let mut plain =
             Connection { is_monitor, is_json_shut, has_console: self.has_console, ..Connection::default() };
-        if let AcceptedSocket::Tcp(stream) = &stream {
-            let peer = stream.peer_addr().ok();
-            plain.address = peer.map(|peer| client_network(peer.ip()));
-            plain.socket_address = peer.map(|peer| SocketAddr::new(peer.ip().to_canonical(), peer.port()));
-        }
-        let opened = match stream {
-            AcceptedSocket::Tcp(stream) => {
-                stream.set_nodelay(true).and_then(|()| TcpStream::from_std(stream))
+        plain.socket_address = stream.remote_address();
+        plain.address = plain.socket_address.map(|remote| client_network(remote.ip()));
+        let stream = match stream.register() {
+            Some(Either::Left(stream)) => stream,
+            // Boxed, so that TCP connections do not need memory for it.
+            Some(Either::Right(stream)) => {
+                return Box::pin(self.serve_unix(stream, tls, plain, shutdown)).await;
             }
-            AcceptedSocket::Unix(stream) => {
-                match UnixStream::from_std(stream) {
-                    // Boxed, so that TCP connections do not need memory for it.
-                    Ok(stream) => Box::pin(self.serve_unix(stream, tls, plain, shutdown)).await,
-                    Err(error) => debug!(%error, "the connection was closed immediately"),
-                }
-                return drop(slot);
-            }
-        };
-        let stream = match opened {
-            Ok(stream) => stream,
-            Err(error) => return debug!(%error, "the connection was closed immediately"),
+            None => return,
         };
         let is_plain = self.accepts_plaintext && Box::pin(starts_without_tls(&stream, &shutdown)).await;
         let budget = Arc::clone(&self.send_budget);
@@ -409,10 +389,7 @@ impl Gateway {
     ) {
         match tls {
             None => self.serve_connection(Box::new(stream), plain, shutdown).await,
-            Some(tls) => {
-                let handshake = tls.accept_stream(stream, (Ipv4Addr::LOCALHOST, 0).into());
-                self.serve_tls(&tls, handshake, plain, shutdown).await;
-            }
+            Some(tls) => self.serve_tls(&tls, tls.accept_unix(stream), plain, shutdown).await,
         }
     }
 

@@ -2,8 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::pending;
-use std::io;
-use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::net::IpAddr;
 use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -11,7 +10,7 @@ use std::time::Duration;
 
 use client::Transport;
 use gateway::wire::AuthorityFixer;
-use gateway::{CorsConfig, Limits, Listener};
+use gateway::{CorsConfig, Limits};
 use http::{Request, Response, Version};
 use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
@@ -19,20 +18,18 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use telemetry::Registry;
-use tokio::net::{TcpStream, UnixStream};
+use tls::{AcceptedSocket, Listener, PortKind, Socket};
 use tokio::runtime::Handle;
 use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::{debug, warn};
+use tracing::debug;
 
 use crate::body::{self, Body, ReadError};
 use crate::request_body::{self, RequestBody};
 use crate::uri_escape::EscapingStream;
 
-/// The pause after a failed accept (usually because there are too few file descriptors).
-const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(50);
 /// At a stop, the time for sending the last responses. Streams do not end by themselves, and are cut after it.
 const FLUSH_TIME_MAX: Duration = Duration::from_millis(250);
 /// Maximum size of what an HTTP/2 stream buffers for a client that does not read, besides its last chunk.
@@ -80,34 +77,6 @@ struct ServerState {
     connections: TaskTracker,
     /// Requests whose response has not begun.
     unanswered: TaskTracker,
-}
-
-/// A connection that is not registered with the runtime that will serve it.
-pub(crate) enum AcceptedSocket {
-    Tcp(std::net::TcpStream),
-    Unix(std::os::unix::net::UnixStream),
-}
-
-impl AcceptedSocket {
-    async fn accept(listener: &Listener) -> io::Result<Self> {
-        match listener {
-            Listener::Tcp(listener) => listener.accept().await?.0.into_std().map(Self::Tcp),
-            Listener::Unix(listener) => listener.accept().await?.0.into_std().map(Self::Unix),
-        }
-    }
-
-    /// The stream, and the client's address if it has one.
-    pub(crate) fn into_async_stream(self) -> io::Result<(Box<dyn Transport>, Option<SocketAddr>)> {
-        Ok(match self {
-            Self::Tcp(socket) => {
-                socket.set_nodelay(true)?;
-                let remote = socket.peer_addr()?;
-                let remote = SocketAddr::new(remote.ip().to_canonical(), remote.port());
-                (Box::new(TcpStream::from_std(socket)?), Some(remote))
-            }
-            Self::Unix(socket) => (Box::new(UnixStream::from_std(socket)?), None),
-        })
-    }
 }
 
 impl Server {
@@ -242,22 +211,15 @@ impl Server {
         let accepting = async move {
             for worker in shared.workers.iter().cycle() {
                 let Ok(slot) = Arc::clone(&slots).acquire_owned().await else { return };
-                match AcceptedSocket::accept(&listener).await {
-                    Ok(accepted) => {
-                        let (serving, open) = (serve(accepted), open.clone());
-                        let counted = async move {
-                            open.increment(1);
-                            serving.await;
-                            open.decrement(1);
-                            drop(slot);
-                        };
-                        shared.connections.spawn_on(counted, worker);
-                    }
-                    Err(error) => {
-                        warn!(%error, "cannot accept a connection");
-                        sleep(ACCEPT_RETRY_DELAY).await;
-                    }
-                }
+                let accepted = listener.accept(PortKind::Client).await;
+                let (serving, open) = (serve(accepted), open.clone());
+                let counted = async move {
+                    open.increment(1);
+                    serving.await;
+                    open.decrement(1);
+                    drop(slot);
+                };
+                shared.connections.spawn_on(counted, worker);
             }
         };
         tokio::spawn(self.0.stop.clone().run_until_cancelled_owned(accepting));
@@ -269,19 +231,12 @@ impl Server {
             let (shared, tls, handler) = (Arc::clone(&shared), tls.clone(), handler.clone());
             let cors = Arc::clone(&cors);
             async move {
-                let Ok((stream, remote)) = accepted.into_async_stream() else { return };
-                let address = remote.map(|remote| remote.ip());
-                let Some(tls) = tls else {
-                    return shared.serve_connection(stream, address, None, handler).await;
-                };
-                let remote = remote.unwrap_or((Ipv4Addr::LOCALHOST, 0).into());
-                let Some(session) = Box::pin(tls.accept_stream(stream, remote)).await else { return };
-                let revoked = tls.wait_revoked(&session.stream);
-                let cors = session.stream.get_ref().1.peer_certificates().map(|_| cors);
-                tokio::select! {
-                    () = shared.serve_connection(Box::new(session.stream), address, cors, handler) => {}
-                    () = revoked => {}
-                }
+                let address = accepted.remote_address().map(|remote| remote.ip());
+                let Some(socket) = accepted.open(tls.as_deref()).await else { return };
+                let cors = socket.has_certificate.then_some(cors);
+                socket
+                    .serve_until_revoked(|stream| shared.serve_connection(stream, address, cors, handler))
+                    .await;
             }
         });
     }
@@ -291,7 +246,7 @@ impl ServerState {
     /// `cors` is given if the client has shown a certificate.
     async fn serve_connection(
         &self,
-        stream: Box<dyn Transport>,
+        stream: Box<dyn Socket>,
         address: Option<IpAddr>,
         cors: Option<Arc<CorsConfig>>,
         handler: Handler,

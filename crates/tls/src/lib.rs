@@ -3,7 +3,7 @@
 //! A [`Server`] accepts connections, and a [`Client`] opens them. Both read certificates, keys, CAs and revocation
 //! lists from files, check for changes at each handshake, and keep the previous state if the new files are not valid.
 //! Chains are verified by the rules of Go, because existing certificates were made for them. This crate knows neither
-//! flags nor HTTP.
+//! flags nor HTTP. Every port, with or without TLS, gets its connections from a [`Listener`].
 //!
 //! INVARIANT: the duration and the number of concurrent handshakes are limited.
 //! INVARIANT: each rejected connection is logged with a reason that names the certificate and the CAs. The number of
@@ -34,8 +34,10 @@ mod san_check;
 mod client;
 mod deprecated;
 mod generate;
+mod listener;
 mod self_signed;
 mod server;
+mod socket;
 
 #[cfg(test)]
 mod tests;
@@ -47,6 +49,7 @@ pub use error::{TlsError, is_rejection};
 pub use expiry::not_after;
 pub use generate::{CertFiles, CertRequest, GeneratedCertPair, generate_certs};
 pub use host_check::lacks_host;
+pub use listener::{AcceptedSocket, CertRevokedFuture, Listener, ListenerRef, OpenSocket, accept_any};
 pub use monitor::CertMonitor;
 pub use overlap::excludes_certificates_of;
 pub use protocol::{Protocol, ProtocolError, Version};
@@ -55,3 +58,4 @@ pub use server::{Server, ServerStream, Session, with_go_error_message};
 pub use settings::{
     AllowedNames, CertPair, ClientCertPolicy, ClientSettings, PortKind, ServerSettings, Trust,
 };
+pub use socket::Socket;

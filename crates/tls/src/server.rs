@@ -5,7 +5,7 @@
 
 use std::fmt;
 use std::io;
-use std::net::SocketAddr;
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -15,7 +15,7 @@ use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{AlertDescription, ServerConfig};
 use telemetry::Registry;
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 use tokio::time::timeout;
 use tokio_rustls::LazyConfigAcceptor;
 
@@ -143,6 +143,11 @@ impl Server {
             self.handshake(wrap(socket), remote).await
         };
         self.handshake_with_limits(remote, Box::pin(handshake)).await
+    }
+
+    /// Like [`Self::accept`] for a Unix socket. Its client counts as one on the loopback address.
+    pub async fn accept_unix(&self, socket: UnixStream) -> Option<Session<UnixStream>> {
+        self.accept_stream(socket, (Ipv4Addr::LOCALHOST, 0).into()).await
     }
 
     /// Like [`Self::accept`], for streams other than TCP. `remote` is the address for the log and the checks.

@@ -26,7 +26,6 @@ mod receiver;
 mod remote_peer;
 mod response_body;
 mod sender;
-mod socket;
 mod state;
 mod transport;
 

@@ -1,9 +1,9 @@
-//! Opens and accepts all connections between members, with TLS if the URL asks for it.
+//! A connection between members, with TLS if the URL asks for it.
 //!
 //! INVARIANT: if the other side stops acknowledging data, the kernel closes the connection after a limited time.
 
 use std::io;
-use std::net::{IpAddr, Ipv4Addr};
+use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
@@ -13,12 +13,10 @@ use std::time::Duration;
 use bytes::{Buf, Bytes, BytesMut};
 use http::Uri;
 use socket2::SockRef;
-use tls::{Client, Server, Session};
+use tls::{CertRevokedFuture, Client, Socket};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
-use tokio::net::{TcpStream, UnixStream};
+use tokio::net::UnixStream;
 use tokio::time::timeout;
-
-use crate::socket::{AcceptedSocket, Socket};
 
 /// The first bytes of an HTTP/2 connection, which distinguish it from HTTP/1.
 const HTTP2_PREFACE: &[u8] = b"PRI ";
@@ -115,8 +113,6 @@ pub(crate) struct PeerConn {
     counters: Arc<ByteCounters>,
 }
 
-type CertRevokedFuture = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
-
 impl PeerConn {
     /// Connects to `address` within `time_max`. `tls` is needed for https. The connection is closed if sent data is not
     /// acknowledged for `peer_timeout`.
@@ -162,43 +158,7 @@ impl PeerConn {
         Self::new(Box::new(stream), Some(revoked), peer_timeout)
     }
 
-    /// Sets up an incoming connection, including the TLS handshake if `tls` is given. `None` if it was rejected, which
-    /// is already logged.
-    pub(crate) async fn accept(
-        socket: AcceptedSocket,
-        tls: Option<&Server>,
-        peer_timeout: Duration,
-    ) -> io::Result<Option<Self>> {
-        fn split_tls_session<S: Socket + 'static>(
-            tls: &Server,
-            session: Session<S>,
-        ) -> (Box<dyn Socket>, Option<CertRevokedFuture>) {
-            let revoked = Box::pin(tls.wait_revoked(&session.stream));
-            (Box::new(session.stream), Some(revoked))
-        }
-        let accepted: Option<(Box<dyn Socket>, _)> = match socket {
-            AcceptedSocket::Tcp(socket) => {
-                socket.set_nodelay(true)?;
-                let socket = TcpStream::from_std(socket)?;
-                match tls {
-                    None => Some((Box::new(socket), None)),
-                    Some(tls) => tls.accept(socket).await.map(|session| split_tls_session(tls, session)),
-                }
-            }
-            AcceptedSocket::Unix(socket) => {
-                let (socket, remote) = (UnixStream::from_std(socket)?, (Ipv4Addr::LOCALHOST, 0).into());
-                match tls {
-                    None => Some((Box::new(socket), None)),
-                    Some(tls) => {
-                        tls.accept_stream(socket, remote).await.map(|session| split_tls_session(tls, session))
-                    }
-                }
-            }
-        };
-        accepted.map(|(socket, revoked)| Self::new(socket, revoked, peer_timeout)).transpose()
-    }
-
-    fn new(
+    pub(crate) fn new(
         socket: Box<dyn Socket>,
         revoked: Option<CertRevokedFuture>,
         peer_timeout: Duration,

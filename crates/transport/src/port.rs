@@ -14,14 +14,13 @@ use hyper::service::service_fn;
 use hyper::{Method, Request};
 use hyper_util::rt::TokioIo;
 use parking_lot::Mutex;
-use tls::Server;
+use tls::{AcceptedSocket, Listener, PortKind, Server};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::peer_conn::{ByteCounters, PeerConn};
 use crate::response_body::WRITE_TIMEOUT;
-use crate::socket::{AcceptedSocket, Listener};
 use crate::state::TransportState;
 use crate::{handlers, receiver};
 
@@ -32,8 +31,6 @@ const UNAUTHENTICATED_MAX: usize = 64;
 const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
 /// A member's connection is closed if it transfers nothing for this long. Members send pings far more often.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
-/// The pause after a failed accept, which usually means too few file descriptors.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(50);
 
 /// An incoming connection.
 #[derive(Debug)]
@@ -66,16 +63,9 @@ pub(crate) async fn serve(shared: &Arc<TransportState>, listener: Listener, tls:
             // separately.
             Some(_) => None,
         };
-        match listener.accept().await {
-            Ok(socket) => {
-                let state = AcceptState { slots: Arc::clone(&slots), slot, tls: tls.clone() };
-                shared.tasks.spawn_on(accept_connection(Arc::clone(shared), socket, state), &shared.handle);
-            }
-            Err(error) => {
-                tracing::warn!(%error, "cannot accept a peer connection");
-                sleep(ACCEPT_PAUSE).await;
-            }
-        }
+        let socket = listener.accept(PortKind::Peer).await;
+        let state = AcceptState { slots: Arc::clone(&slots), slot, tls: tls.clone() };
+        shared.tasks.spawn_on(accept_connection(Arc::clone(shared), socket, state), &shared.handle);
     }
 }
 
@@ -87,11 +77,11 @@ struct AcceptState {
 }
 
 async fn accept_connection(shared: Arc<TransportState>, socket: AcceptedSocket, state: AcceptState) {
-    let accepted = PeerConn::accept(socket, state.tls.as_deref(), shared.config.peer_timeout());
-    let Some(stream) = shared.stop.run_until_cancelled(accepted).await else { return };
-    match stream {
-        Ok(None) => {}
-        Ok(Some(stream)) => {
+    let Some(Some(socket)) = shared.stop.run_until_cancelled(socket.open(state.tls.as_deref())).await else {
+        return;
+    };
+    match PeerConn::new(socket.stream, socket.revoked, shared.config.peer_timeout()) {
+        Ok(stream) => {
             // The connection is closed if there is no free slot. The client will try again.
             let Some(slot) = state.slot.or_else(|| state.slots.try_acquire_owned().ok()) else { return };
             let conn = Arc::new(InboundConn {

@@ -4,13 +4,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use tls::Listener;
 use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Handle;
 use types::MemberId;
 
 use crate::fetch::{self, FetchError, Response};
 use crate::handlers::{INQUIRY_BYTES_MAX, INQUIRY_PATH};
-use crate::socket::Listener;
 use crate::state::TransportState;
 use crate::{Channel, Config, Inbox, Peer, PeerApi, PeerHealth, port};
 

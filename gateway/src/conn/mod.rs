@@ -2,7 +2,6 @@
 
 pub(crate) mod activity;
 pub(crate) mod authority;
-pub(crate) mod listener;
 pub(crate) mod read_ahead;
 pub(crate) mod request_target;
 pub(crate) mod send_buffer;

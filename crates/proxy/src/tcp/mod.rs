@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use client::Transport;
 use telemetry::Counter;
+use tls::AcceptedSocket;
 use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader, copy_buf, split};
 use tokio::time::timeout;
 
@@ -15,7 +16,7 @@ use crate::body;
 use crate::discovery::{Endpoints, EndpointsError};
 use crate::loop_detection;
 use crate::members::{self, Health, Member, Members, PROBE_TIME_MAX};
-use crate::server::{AcceptedSocket, Port, Server};
+use crate::server::{Port, Server};
 use crate::tcp::probe::{ConnectionTracker, Prober};
 
 /// The buffer of a connection in each direction.
@@ -153,7 +154,8 @@ impl Forwarder {
     }
 
     async fn forward(&self, accepted: AcceptedSocket) -> io::Result<()> {
-        let (from_client, mut to_client) = split(accepted.into_async_stream()?.0);
+        let Some(socket) = accepted.open(None).await else { return Ok(()) };
+        let (from_client, mut to_client) = split(socket.stream);
         let mut from_client = BufReader::with_capacity(BUFFER_BYTES, from_client);
         // Clients speak first in TLS and in HTTP.
         let start = timeout(self.server.limits().idle_time_max, from_client.fill_buf()).await??;
