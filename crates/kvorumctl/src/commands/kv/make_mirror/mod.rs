@@ -16,6 +16,7 @@ mod feed;
 mod follow;
 mod history;
 mod keys;
+mod metrics_port;
 mod position;
 mod progress;
 mod verify;
@@ -166,7 +167,7 @@ impl MakeMirrorArgs {
             (Some(_), true) => "run the command again without --overwrite to continue",
         };
         let work = async {
-            let served = progress::serve_metrics(listen, Arc::clone(&progress));
+            let served = metrics_port::serve(listen, Arc::clone(&progress));
             tokio::select! {
                 done = Box::pin(mirror.run()) => done,
                 done = progress.print_count_periodically() => done,

@@ -1,17 +1,15 @@
-//! The progress and lag of a mirror, as messages and as metrics over HTTP.
+//! The progress and lag of a mirror, as messages and as metrics.
 
 use std::collections::VecDeque;
+use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, AtomicU64, Ordering};
-use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use client::Client;
 use proto::etcdserverpb::RangeRequest;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream};
-use tokio::time::{MissedTickBehavior, interval, timeout};
+use tokio::time::{MissedTickBehavior, interval};
 
-use crate::error::{CliError, CliResult};
+use crate::error::CliResult;
 use crate::output::{eprint_line, print_line};
 
 /// The interval for printing the number of keys, as in etcdctl.
@@ -22,9 +20,6 @@ const POLL_TIMEOUT: Duration = Duration::from_secs(3);
 /// The maximum number of remembered source revisions. If the lag is longer, at least the age of the oldest one is
 /// reported.
 const PENDING_MAX: usize = 3600;
-/// The timeout for a metrics request, and its maximum size in bytes.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
-const REQUEST_BYTES_MAX: usize = 8 * 1024;
 
 /// The progress of a mirror.
 #[derive(Debug, Default)]
@@ -170,7 +165,7 @@ impl Progress {
         format!("following: {written} keys written or deleted, {rate:.0} keys/s, at revision {at}, {lag}")
     }
 
-    fn metrics(&self) -> String {
+    pub(super) fn metrics(&self) -> String {
         let (behind, since) = self.lag();
         let metric = |name: &str, kind: &str, help: &str, value: String| {
             format!(
@@ -224,42 +219,6 @@ impl Progress {
         ]
         .concat()
     }
-}
-
-/// Serves metrics, one request at a time. Never returns, also without an address.
-pub(super) async fn serve_metrics(listen: Option<String>, progress: Arc<Progress>) -> CliResult {
-    let Some(listen_address) = listen else { return std::future::pending().await };
-    let listener = TcpListener::bind(&listen_address)
-        .await
-        .map_err(|error| CliError::io(format!("metrics cannot be served at {listen_address}: {error}")))?;
-    if let Ok(address) = listener.local_addr() {
-        eprint_line(&format!("metrics: http://{address}/metrics"));
-    }
-    loop {
-        // Ignore failed connections: the client will retry.
-        let Ok((socket, _)) = listener.accept().await else { continue };
-        let _late = timeout(REQUEST_TIMEOUT, serve_metrics_request(socket, &progress)).await;
-    }
-}
-
-async fn serve_metrics_request(mut socket: TcpStream, progress: &Progress) -> std::io::Result<()> {
-    let mut received = Vec::new();
-    while !received.windows(4).any(|end| end == b"\r\n\r\n") && received.len() < REQUEST_BYTES_MAX {
-        if socket.read_buf(&mut received).await? == 0 {
-            return Ok(());
-        }
-    }
-    let (status, body) = if received.starts_with(b"GET /metrics ") {
-        ("200 OK", progress.metrics())
-    } else {
-        ("404 Not Found", "404 page not found\n".to_owned())
-    };
-    let head = format!(
-        "HTTP/1.1 {status}\r\nContent-Type: text/plain; version=0.0.4\r\nContent-Length: {}\r\nConnection: close\r\n\r\n",
-        body.len()
-    );
-    socket.write_all((head + &body).as_bytes()).await?;
-    socket.shutdown().await
 }
 
 #[cfg(test)]
