@@ -24,8 +24,6 @@ use crate::{
 pub(crate) const RECEIVED: &str = "restore.recv";
 /// The only entry of a data directory.
 const MEMBER: &str = "member";
-/// Memory for the database while it is changed, in bytes.
-const MEMORY_BYTES: usize = 64 << 20;
 
 /// The usual jump of the revision. The term jumps once for each of these.
 pub(crate) const REVISION_JUMP: u64 = 1_000_000_000;
@@ -407,7 +405,7 @@ pub(crate) fn open_without_keys(store: Store) -> Result<StateMachine, apply::Ope
 
 /// Opens a database for writing.
 pub(crate) fn open_store(database: &Path) -> Result<Store, StoreError> {
-    let memory_bytes = stdx::MemoryLimit::detect().scale(MEMORY_BYTES);
+    let memory_bytes = stdx::MemoryLimit::detect().plan().restored_database;
     Store::open(database, &Options { memory_bytes, ..Options::default() })
 }
 

@@ -7,6 +7,7 @@ use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BlockBasedTablePinningTier, Cache, DBCompressionType, Env,
     LruCacheOptions, Options as RocksOptions, WriteBufferManager,
 };
+use stdx::MemoryPlan;
 
 use crate::Family;
 use crate::manifest::{MANIFEST_BYTES_MAX, MANIFEST_STEP_BYTES};
@@ -16,19 +17,11 @@ const DELETION_WINDOW_ROWS: usize = 512;
 /// or if this fraction of all its rows are removals.
 const DELETION_RATIO: f64 = 0.5;
 
-/// Memtables may use at most 1/`MEMTABLES_DIVISOR` of the memory, and at most `MEMTABLES_BYTES_MAX`. More would not reduce
-/// writes: rows that are overwritten frequently are few anyway, and the WAL has to keep everything that is only in a
-/// memtable.
-const MEMTABLES_DIVISOR: usize = 4;
-const MEMTABLES_BYTES_MAX: usize = 64 << 20;
 /// The limit of the memtables while the disk has no space for them. It is the most that RocksDB accepts.
 pub(crate) const PAUSED_MEMTABLES_BYTES: usize = 64 << 30;
 /// Memtables grow in steps of an eighth of their limit, but of at most this many bytes.
 const ARENA_BLOCK_BYTES_MAX: usize = 1 << 20;
 
-/// Three eighths of the memory are left to the caller's cache of values, but at most this many bytes. A value that is read
-/// is also in a block, so a larger one would only make less of a large database fit.
-const VALUE_CACHE_BYTES_MAX: usize = 256 << 20;
 /// The block cache has 2 to the power of this many shards. A block that exceeds a shard is read again for every lookup, and
 /// files of earlier releases have a single index block of any size.
 const CACHE_SHARD_BITS: i32 = 2;
@@ -161,7 +154,7 @@ impl Options {
     }
 
     pub(crate) fn value_cache_bytes(&self) -> usize {
-        (self.memory_bytes / 8 * 3).min(VALUE_CACHE_BYTES_MAX)
+        MemoryPlan::value_cache_of(self.memory_bytes)
     }
 
     /// The writes of a member wait while a family has this many files on level 0.
@@ -193,7 +186,7 @@ impl Options {
     }
 
     pub(crate) fn memtables_bytes(&self) -> usize {
-        (self.memory_bytes / MEMTABLES_DIVISOR).min(MEMTABLES_BYTES_MAX)
+        MemoryPlan::memtables_of(self.memory_bytes)
     }
 
     pub(crate) fn db_options(&self, budget: &MemoryBudget) -> Result<RocksOptions, rocksdb::Error> {

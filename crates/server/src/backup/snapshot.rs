@@ -23,7 +23,7 @@ use bytes::{Bytes, BytesMut};
 use etcdfile::PreparedExport;
 use sha2::{Digest, Sha256};
 use snap::{SnapshotHeader, SnapshotId};
-use stdx::{MemoryGauge, error_chain};
+use stdx::{MemoryGauge, MemoryPlan, error_chain};
 use store::{Options, Store};
 use telemetry::Histogram;
 use tokio::sync::mpsc::{self, Receiver, Sender};
@@ -39,10 +39,6 @@ use crate::state::replicated::ReplicatedState;
 const CHUNK_BYTES_MAX: usize = 256 << 10;
 /// Chunks that wait for the client. When there are this many, reading pauses.
 const CHUNKS_QUEUED_MAX: usize = 4;
-
-/// A copy of the database is read with one part in this many of the original's memory, and with at most this many bytes.
-const EXPORT_MEMORY_DIVISOR: usize = 8;
-const EXPORT_MEMORY_BYTES_MAX: usize = 16 << 20;
 
 /// Starts snapshots for operators, and numbers their directories.
 #[derive(Default)]
@@ -200,7 +196,7 @@ pub(crate) fn copy_database(
 fn open_checkpoint(store: &Store, dir: PathBuf) -> Result<(Store, CheckpointDir), BackupError> {
     let files = CheckpointDir(dir);
     store.checkpoint(&files.0)?;
-    let memory_bytes = (store.memory_bytes() / EXPORT_MEMORY_DIVISOR).min(EXPORT_MEMORY_BYTES_MAX);
+    let memory_bytes = MemoryPlan::export_of(store.memory_bytes());
     let options = Options { memory_bytes, ..Options::default() };
     let store = Store::open_read_only(&files.0, &options)?;
     Ok((store, files))

@@ -7,9 +7,7 @@ use stdx::MemoryPlan;
 
 use crate::state::replicated::ReplicatedState;
 
-/// One part in this many of the machine's spare memory may serve as a cache.
-const SPARE_DIVISOR: u64 = 8;
-/// With this many bytes of the database for each key, that memory caches values, whose hits need no search and no copy.
+/// With this many bytes of the database for each key, borrowed memory caches values, whose hits need no search and no copy.
 /// Otherwise it caches blocks, each of which brings many values at once.
 const LARGE_VALUE_BYTES_MIN: u64 = 1 << 10;
 /// Values are not compressed, and old versions stay until they are evicted. They get this multiple of the database, at most.
@@ -34,7 +32,8 @@ fn extra_cache_bytes(
     memory_bytes: usize,
     spare_bytes: impl FnOnce() -> u64,
 ) -> (usize, usize) {
-    let bytes = if database_bytes > memory_bytes as u64 { spare_bytes() / SPARE_DIVISOR } else { 0 };
+    let bytes =
+        if database_bytes > memory_bytes as u64 { MemoryPlan::borrowed_cache(spare_bytes()) } else { 0 };
     if database_bytes / LARGE_VALUE_BYTES_MIN < keys {
         (bytes as usize, 0)
     } else {

@@ -26,13 +26,6 @@ use crate::state::status::SharedStatus;
 
 /// Fragmentation is measured again when the resident bytes pass a multiple of this.
 const MEASURE_STEP_BYTES: usize = 1 << 20;
-/// From this fraction of the limit on, no more rows are accepted that cannot be flushed.
-const UNFLUSHED_FRACTION_MAX: f64 = 0.7;
-/// The changes and the rows of an entry may have this fraction of the free memory. Flushes and compactions in the
-/// middle of an entry would take twice as much CPU time as the entry itself.
-const SPILL_DIVISOR: u64 = 8;
-/// More changes than this are spilled into the memtables in any case. Getting fresh memory for them costs more than it saves.
-const SPILL_THRESHOLD_MAX: usize = 64 << 20;
 /// With fewer unflushed bytes, waiting for a flush would not help.
 const UNFLUSHED_BYTES_MIN: u64 = 8 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
@@ -222,7 +215,7 @@ impl MemoryState {
     /// The memory for more rows that the disk has no space for.
     pub(crate) fn room_for_rows(&self, store: &Store) -> u64 {
         let unflushed = store.unflushed_bytes();
-        let room = self.bytes_left(UNFLUSHED_FRACTION_MAX, unflushed).unwrap_or(0);
+        let room = self.bytes_left(MemoryPlan::UNFLUSHED_FRACTION_MAX, unflushed).unwrap_or(0);
         let is_known = self.limit.bytes().is_some() || stdx::available_machine_bytes().is_some();
         // A hidden parent cgroup may have a limit. Like the default sizes, this then counts on 1 GiB.
         let assumed = MemoryPlan::for_limit((!is_known).then_some(1 << 30)).keys;
@@ -231,14 +224,12 @@ impl MemoryState {
 
     /// Whether rows that a full disk keeps in memory have used up [`Self::room_for_rows`].
     pub(crate) fn is_filled_by_unflushed(&self, store: &Store) -> bool {
-        self.unflushed_rows_reach(store, UNFLUSHED_FRACTION_MAX)
+        self.unflushed_rows_reach(store, MemoryPlan::UNFLUSHED_FRACTION_MAX)
     }
 
     /// Whether more rows fit neither the disk nor the memory.
     pub(crate) fn is_exhausted(&self, store: &Store) -> bool {
-        // Without a limit, the machine keeps half of what it kept when rows were first refused.
-        let reserve = self.limit.bytes().map(|limit| self.plan().growth_reserve as f64 / limit as f64);
-        self.unflushed_rows_reach(store, 1.0 - reserve.unwrap_or((1.0 - UNFLUSHED_FRACTION_MAX) / 2.0))
+        self.unflushed_rows_reach(store, self.plan().exhausted_fraction(self.limit.bytes()))
     }
 
     fn unflushed_rows_reach(&self, store: &Store, fraction: f64) -> bool {
@@ -249,12 +240,14 @@ impl MemoryState {
     /// Gives a large entry its share of the memory that is known to be free, and returns its threshold for a spill.
     fn allot_to_large_entry(&self, store: &Store) -> usize {
         let free = match self.limit.bytes() {
-            Some(_) => self.bytes_left(UNFLUSHED_FRACTION_MAX, 0).min(MemoryGauge::available_bytes_max()),
+            Some(_) => {
+                self.bytes_left(MemoryPlan::UNFLUSHED_FRACTION_MAX, 0).min(MemoryGauge::available_bytes_max())
+            }
             None => stdx::available_machine_bytes(),
         };
-        let share = (free.unwrap_or(0) / SPILL_DIVISOR) as usize;
-        store.set_extra_memtable_bytes(share.saturating_sub(SPILL_THRESHOLD_MAX));
-        share.min(SPILL_THRESHOLD_MAX)
+        let (changes, rows) = MemoryPlan::large_entry(free.unwrap_or(0) as usize);
+        store.set_extra_memtable_bytes(rows);
+        changes
     }
 
     /// Blocks while [`Self::is_exhausted`]. Going on would get the member killed, and again at each start.
@@ -269,9 +262,8 @@ impl MemoryState {
     /// had at its start never block it, so that it can apply their deletion.
     pub(crate) fn wait_until_keys_fit(&self, shared: &SharedStatus) {
         let (bytes, min) = (self.resident_bytes(), self.resident_min.load(Ordering::Relaxed));
-        let is_outgrown = |capacity| bytes > capacity / 4 * 5 && bytes.saturating_sub(min) > capacity / 16;
         let is_scarce = || !self.can_spare(0);
-        if self.capacity().is_some_and(is_outgrown) && self.loadable_bytes_max().is_some() && is_scarce() {
+        if self.plan().is_outgrown(bytes, min) && self.loadable_bytes_max().is_some() && is_scarce() {
             tracing::error!(
                 bytes,
                 "the cluster's keys do not fit: this member applies no more entries; raise its memory limit"

@@ -28,8 +28,6 @@ const READ_KEYS_MAX: u64 = 4096;
 const RETRY_GROWTH_FACTOR: usize = 4;
 /// A write counts for at least this many bytes, which limits their number.
 const WRITE_BYTES_MIN: usize = 1 << 10;
-/// While the backlog is below this fraction of its limit, it has capacity for the responses to writes of a single key.
-const UNRESERVED_BACKLOG_FRACTION: usize = 8;
 
 /// A read whose last argument limits its response, in bytes.
 pub(crate) type SizeLimitedReadFn<Q, T> = fn(&ReplicatedState, &Q, usize) -> Result<T, ReadError>;
@@ -219,7 +217,7 @@ impl Member {
         let has_capacity = |request: &Request| {
             self.node.in_flight.write_count()
                 < self.node.memory.plan().unreserved_responses / self.settings.limits.request_bytes_max.max(1)
-                && !request.scheduler().is_backlog_above(UNRESERVED_BACKLOG_FRACTION)
+                && !request.scheduler().is_backlog_above(stdx::MemoryPlan::UNRESERVED_BACKLOG_DIVISOR)
         };
         if rows.is_empty() || rows.is_single_key() && Request::with_current(has_capacity) != Some(false) {
             return Ok(());

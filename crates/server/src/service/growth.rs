@@ -8,6 +8,7 @@ use api::{ApiError, RefusalKind};
 use bridge::Layout;
 use bytes::Bytes;
 use command::{Command, EntryItem, decode_entry_items};
+use stdx::MemoryPlan;
 use types::v2::{Expiry, Path, Write};
 use types::{Key, KeyRange, LeaseId, Put, RangeQuery, Txn, TxnOp};
 
@@ -17,8 +18,6 @@ use crate::state::replicated::ReplicatedState;
 /// A v2 value is of about equal size if it is longer by at most this fraction, and this many bytes.
 const REPLACEMENT_DIVISOR: usize = 8;
 const REPLACEMENT_BYTES: usize = 256;
-/// Small growth of existing keys adds up, so it may exceed the capacity only by this fraction.
-const RESERVE_DIVISOR: usize = 8;
 /// The memory of a v2 directory that a write creates, besides its path.
 const DIRECTORY_BYTES: usize = 1 << 10;
 /// A longer key exceeds a block of RocksDB, which then holds it in the indexes and bounds of all files that it merges.
@@ -69,7 +68,7 @@ impl Member {
         };
         let (state, bytes) = (self.node.state.load(), memory.resident_bytes());
         let allowed =
-            if bytes < capacity + capacity / RESERVE_DIVISOR { Growth::Small } else { Growth::None };
+            if bytes < MemoryPlan::small_growth_max(capacity) { Growth::Small } else { Growth::None };
         let grows =
             |item| matches!(item, EntryItem::Command(item) if growth(&state, &item.command) > allowed);
         if !decode_entry_items(data.clone()).into_iter().flatten().any(grows) {

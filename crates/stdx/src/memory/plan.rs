@@ -23,6 +23,8 @@ const PROGRAM_BYTES: usize = 32 * MIB;
 const QUEUE_PERCENT_MIN: usize = 12;
 /// The same for caches.
 const CACHE_PERCENT_MIN: usize = 10;
+/// More changes of one entry are spilled into the memtables in any case. Getting fresh memory for them costs more than it saves.
+const SPILL_THRESHOLD_MAX: usize = 64 * MIB;
 
 /// The sizes that the operator has fixed, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
@@ -76,6 +78,8 @@ pub struct MemoryPlan {
     pub usual_use: usize,
     /// The caches and the recent writes of the database.
     pub database: usize,
+    /// The same for a database that is restored.
+    pub restored_database: usize,
     /// The percentage of their size that those caches keep beside the keys.
     pub cache_percent: usize,
     /// The same for the queues of uploads and responses.
@@ -163,6 +167,11 @@ impl Default for MemoryPlan {
 }
 
 impl MemoryPlan {
+    /// While the backlog of responses is below one part in this many of its limit, it has room for [`Self::unreserved_responses`].
+    pub const UNRESERVED_BACKLOG_DIVISOR: usize = 8;
+    /// From this fraction of the memory on, no more rows are accepted that cannot be flushed.
+    pub const UNFLUSHED_FRACTION_MAX: f64 = 0.7;
+
     /// The plan for the default flags and no keys.
     #[inline]
     pub fn for_limit(limit: Option<u64>) -> Self {
@@ -200,6 +209,7 @@ impl MemoryPlan {
             keys_beside_snapshot: capacity(0) / 8,
             usual_use: key_bytes.saturating_add((bytes - keys) / 5 * 3),
             database,
+            restored_database: scale(64 * MIB),
             cache_percent: (2 * queue_percent).min(100),
             queue_percent,
             clients_min: 2 * if is_enforced { step } else { PROGRAM_BYTES },
@@ -266,7 +276,52 @@ impl MemoryPlan {
 
     /// The part of the database that cannot shrink.
     fn memtables(&self) -> usize {
-        (self.database / 4).min(64 * MIB)
+        Self::memtables_of(self.database)
+    }
+
+    /// The memtables of a `database` with this much memory. More would not reduce writes: rows that are overwritten frequently are
+    /// few anyway, and the WAL has to keep everything that is only in a memtable.
+    pub fn memtables_of(database: usize) -> usize {
+        (database / 4).min(64 * MIB)
+    }
+
+    /// Its cache of values. A value that is read is also in a block, so a larger one would only make less of a large database fit.
+    pub fn value_cache_of(database: usize) -> usize {
+        (database / 8 * 3).min(256 * MIB)
+    }
+
+    /// The memory with which a snapshot reads a copy of it.
+    pub fn export_of(database: usize) -> usize {
+        (database / 8).min(16 * MIB)
+    }
+
+    /// What the caches of a member without a limit may borrow of the machine's `spare` memory.
+    pub fn borrowed_cache(spare: u64) -> u64 {
+        spare / 8
+    }
+
+    /// What the changes of a large entry, and its rows in the memtables, get of the `free` memory. Flushes and compactions in the
+    /// middle of an entry would take twice as much CPU time as the entry itself.
+    pub fn large_entry(free: usize) -> (usize, usize) {
+        let changes = (free / 8).min(SPILL_THRESHOLD_MAX);
+        (changes, free / 8 - changes)
+    }
+
+    /// How far existing keys may grow in small steps, once they fill a `capacity`.
+    pub fn small_growth_max(capacity: usize) -> usize {
+        capacity + capacity / 8
+    }
+
+    /// Whether `key_bytes` are far beyond the capacity, after they have grown from `min`.
+    pub fn is_outgrown(&self, key_bytes: usize, min: usize) -> bool {
+        self.keys.is_some_and(|keys| key_bytes > keys / 4 * 5 && key_bytes.saturating_sub(min) > keys / 16)
+    }
+
+    /// From this fraction of the memory on, no more entries are applied while their rows cannot be flushed. Without a `limit`,
+    /// the machine keeps half of what it kept when such rows were first refused.
+    pub fn exhausted_fraction(&self, limit: Option<u64>) -> f64 {
+        let reserve = limit.map(|limit| self.growth_reserve as f64 / limit as f64);
+        1.0 - reserve.unwrap_or((1.0 - Self::UNFLUSHED_FRACTION_MAX) / 2.0)
     }
 
     /// What is left of the pool of the clients, who hold `held` while `free` is measured. It is negative if they have too much.

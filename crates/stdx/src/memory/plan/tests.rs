@@ -15,6 +15,7 @@ fn sizes_at_five_limits_are_stable() {
     };
     assert_eq!(row(MIB, |plan| plan.keys.unwrap_or(0)), [64, 160, 352, 736, 3424]);
     assert_eq!(row(MIB, |plan| plan.database), [16, 32, 64, 128, 1024]);
+    assert_eq!(row(MIB, |plan| plan.restored_database), [8, 16, 32, 64, 64]);
     assert_eq!(row(MIB, |plan| plan.cached_entries), [2, 4, 8, 16, 16]);
     assert_eq!(row(MIB, |plan| plan.uncommitted_entries), [4, 8, 16, 32, 32]);
     assert_eq!(row(MIB, |plan| plan.unpersisted_entries), [4, 6, 12, 24, 24]);
@@ -30,6 +31,25 @@ fn sizes_at_five_limits_are_stable() {
     assert_eq!(row(MIB, |plan| plan.uploads), [8, 16, 32, 64, 64]);
     assert_eq!(row(MIB, |plan| plan.responses), [32, 64, 128, 256, 256]);
     assert_eq!(row(MIB, |plan| plan.page), [32, 64, 128, 128, 128]);
+}
+
+#[test]
+fn shares_of_measured_sizes_are_stable() {
+    let row = |share: fn(usize) -> usize| [32, 128, 1024].map(|size| share(size * MIB) / MIB);
+    assert_eq!(row(MemoryPlan::memtables_of), [8, 32, 64]);
+    assert_eq!(row(MemoryPlan::value_cache_of), [12, 48, 256]);
+    assert_eq!(row(MemoryPlan::export_of), [4, 16, 16]);
+    assert_eq!(row(MemoryPlan::small_growth_max), [36, 144, 1152]);
+    assert_eq!(row(|free| MemoryPlan::large_entry(free).0), [4, 16, 64]);
+    assert_eq!(row(|free| MemoryPlan::large_entry(free).1), [0, 0, 64]);
+    let percent = |limit| (MemoryPlan::for_limit(limit).exhausted_fraction(limit) * 100.0).round() as u8;
+    assert_eq!([None, Some(128 << 20), Some(1 << 30)].map(percent), [85, 84, 93]);
+}
+
+#[test]
+fn keys_that_a_member_had_at_its_start_never_outgrow_it() {
+    let is_outgrown = |(keys, min)| plan(128, 0).is_outgrown(keys * MIB, min * MIB);
+    assert_eq!([(80, 0), (81, 0), (90, 86), (90, 85)].map(is_outgrown), [false, true, false, true]);
 }
 
 #[test]
