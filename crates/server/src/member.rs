@@ -91,7 +91,7 @@ impl Member {
     pub fn fit_memory(&self, database_bytes: usize) {
         let node = &self.node;
         node.memory.measure();
-        node.transport.set_queue_bytes_max(node.memory.limit.plan().peer_queue);
+        node.transport.set_queue_bytes_max(node.memory.plan().peer_queue);
         if let Some(databases) = self.databases.as_ref().filter(|_| !node.shared.has_failed()) {
             databases.set_memory_bytes(database_bytes);
             node.state.load_full().store.set_memory_bytes(database_bytes);

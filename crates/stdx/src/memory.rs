@@ -63,7 +63,8 @@ impl MemoryLimit {
         }
     }
 
-    /// [`MemoryPlan::for_limit`] for its current value.
+    /// [`MemoryPlan::for_limit`] for its current value. This is for sizes that depend on nothing but the limit: a running member has
+    /// one plan that also knows its flags and its keys.
     #[inline]
     pub fn plan(self) -> MemoryPlan {
         MemoryPlan::for_limit(self.bytes())

@@ -35,7 +35,7 @@ pub(crate) struct MemoryState {
     gauge: MemoryGauge,
     pub(crate) scheduler: Arc<Scheduler>,
     flags: MemoryFlags,
-    plan: ArcSwap<MemoryPlan>,
+    plan: Arc<ArcSwap<MemoryPlan>>,
     pub(crate) allows_growth: bool,
     pub(crate) allows_large_v2_listings: bool,
     /// [`apply::StateMachine::resident_bytes`] after the last batch.
@@ -65,7 +65,9 @@ impl MemoryState {
         let without_clients = || Scheduler::new(admission::Config::default(), &telemetry::Registry::new());
         let (scheduler, gauge) =
             (options.scheduler.clone().unwrap_or_else(without_clients), MemoryGauge::new(limit));
-        scheduler.client_pool().set_gauge(move || (limit.plan(), gauge.free_bytes()));
+        let plan = Arc::new(ArcSwap::from_pointee(plan));
+        let shared_plan = Arc::clone(&plan);
+        scheduler.client_pool().set_gauge(move || (**shared_plan.load(), gauge.free_bytes()));
         let gauge = MemoryGauge::new(limit);
         scheduler.client_pool().set_neighbour_gauge(move || gauge.neighbour_bytes());
         Self {
@@ -73,7 +75,7 @@ impl MemoryState {
             limit,
             gauge: MemoryGauge::new(limit),
             flags,
-            plan: ArcSwap::from_pointee(plan),
+            plan,
             allows_growth,
             allows_large_v2_listings: options.allows_large_v2_listings,
             resident: AtomicUsize::new(0),
