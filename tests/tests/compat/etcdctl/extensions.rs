@@ -34,6 +34,13 @@ fn stderr_text(output: &Output) -> String {
 }
 
 #[test]
+fn txn_names_the_missing_empty_line() -> anyhow::Result<()> {
+    let error = stderr_text(&run_with_env(&kvorumctl()?, &["--endpoints", DEAD_URL, "txn"], &[])?);
+    ensure!(error.starts_with("Error: EOF\nhint: ") && error.contains("empty line"), "{error}");
+    Ok(())
+}
+
+#[test]
 fn kvorumctl_fails_over_to_other_endpoints() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
     let tool = kvorumctl()?;

@@ -21,6 +21,9 @@ use crate::go;
 use crate::output::{Fields, Output, Printable, message_to_json, print_line};
 use crate::session::Session;
 
+const EOF_HINT: &str = "hint: the input ended too early, and nothing was run; end each of its three parts with an empty line, \
+     also the last one";
+
 #[derive(Debug, Args)]
 #[command(
     after_help = "Reads three parts from stdin, each ended by an empty line: the comparisons, the requests to run if all \
@@ -66,7 +69,8 @@ fn read_until_blank_line<T>(
             }
             _ => invalid(error.to_string()),
         });
-        let line = taken?.ok_or_else(|| invalid("EOF".to_owned()))?;
+        let line = taken?
+            .ok_or_else(|| CliError { details: vec![EOF_HINT.to_owned()], ..invalid("EOF".to_owned()) })?;
         let line = line.trim();
         if line.is_empty() {
             return Ok(items);
