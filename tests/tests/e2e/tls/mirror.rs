@@ -108,10 +108,10 @@ struct Guide {
 impl Guide {
     fn spawn(&self, number: usize) -> anyhow::Result<KillOnDrop> {
         let line = &self.commands[number];
-        let from = usize::from(line.contains("--endpoints=$STANDBY"));
+        let from = usize::from(line.contains("--endpoints=$SECONDARY"));
         let line = line
             .replace("$PRIMARY", &self.members[0].https_url())
-            .replace("$STANDBY", &self.members[1].https_url());
+            .replace("$SECONDARY", &self.members[1].https_url());
         let mut command = Command::new(kvorumctl_path()?);
         command.env_clear().args(line.split_whitespace().skip(1)).arg("--command-timeout=30s");
         command.args(tls_flags(&self.pkis[from], "")).args(tls_flags(&self.pkis[1 - from], "dest-"));
@@ -132,7 +132,7 @@ impl Guide {
 #[test]
 #[ignore = "make test-interop: needs cfssl and curl"]
 fn failover_and_failback_of_the_guide_lose_no_write() -> anyhow::Result<()> {
-    let page = std::fs::read_to_string(::tests::repository_root().join("docs/operations/backup.md"))?;
+    let page = std::fs::read_to_string(::tests::repository_root().join("docs/operations/mirror.md"))?;
     let commands = page
         .lines()
         .map(str::trim)
