@@ -1,4 +1,4 @@
-//! The procedures of the recovery page that go back to an earlier state.
+//! The procedures of the recovery page and the backup page that go back to an earlier state.
 
 use std::collections::BTreeSet;
 use std::fs;
