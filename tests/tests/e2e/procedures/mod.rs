@@ -1,6 +1,6 @@
 //! Runs the commands of the tutorial and of the recovery procedures, taken from the pages, against three real members.
 //!
-//! INVARIANT: every command in a code block of these two pages is run by a test, or skipped by one with a reason. A test
+//! INVARIANT: every command in a code block of the pages below is run by a test, or skipped by one with a reason. A test
 //! that ends with `finish("HEADING")` fails if it has left out a command of that section, and each section has such a test.
 
 mod compose;
@@ -18,6 +18,7 @@ use anyhow::ensure;
 
 const TUTORIAL: &str = "tutorial.md";
 const RECOVERY: &str = "operations/failures.md";
+const RARE_FAILURES: &str = "reference/rare-failures.md";
 
 /// The limit of every wait. Only a failing test reaches it.
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -26,7 +27,8 @@ const TIMEOUT: Duration = Duration::from_mins(1);
 #[test]
 fn every_recovery_procedure_has_a_test() -> anyhow::Result<()> {
     let tests = [include_str!("compose.rs"), include_str!("recovery.rs"), include_str!("restore.rs")];
-    for page::Step { heading, command, .. } in page::read_steps(RECOVERY)? {
+    let steps = [page::read_steps(RECOVERY)?, page::read_steps(RARE_FAILURES)?].concat();
+    for page::Step { heading, command, .. } in steps {
         let has_test = tests.iter().any(|source| source.contains(&format!(".finish({heading:?})")));
         ensure!(has_test || heading == site::CHECK, "no test runs `{command}` of {heading:?}");
     }

@@ -11,7 +11,7 @@ use anyhow::{Context as _, ensure};
 
 use super::page::{Step, read_steps};
 use super::shell::Shell;
-use super::{RECOVERY, TIMEOUT, services};
+use super::{RARE_FAILURES, RECOVERY, TIMEOUT, services};
 
 /// The section that every procedure begins and ends with.
 pub(super) const CHECK: &str = "Check the cluster";
@@ -23,7 +23,8 @@ pub(super) const NODE3: usize = 2;
 pub(super) const ALL: [usize; 3] = [NODE1, NODE2, NODE3];
 
 /// The recovery page, and the pages whose procedures it links to.
-const PAGES: [&str; 4] = [RECOVERY, "operations/members.md", "operations/backup.md", "reference/recovery.md"];
+const PAGES: [&str; 5] =
+    [RECOVERY, RARE_FAILURES, "operations/members.md", "operations/backup.md", "reference/recovery.md"];
 
 pub(super) struct Site {
     pub(super) cluster: Cluster,
