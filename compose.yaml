@@ -37,8 +37,8 @@ x-cluster: &cluster
   ETCD_INITIAL_CLUSTER_TOKEN: kvorum-compose
   ETCD_LISTEN_PEER_URLS: http://0.0.0.0:2380
   ETCD_LISTEN_METRICS_URLS: http://127.0.0.1:2381
-  # A member that has lost its volume replaces itself, so the first start needs all three. KVORUM_AUTO_REJOIN=false turns
-  # that off, and true also lets new names join.
+  # A member that has lost its volume replaces itself, so the first start needs all three. With KVORUM_AUTO_REJOIN=false,
+  # you replace such a member yourself. With KVORUM_AUTO_REJOIN=true, additional members can also join without `member add`.
   ETCD_AUTO_REPLACE: "${KVORUM_AUTO_REJOIN:-true}"
   # These are off unless you set the variables: docs/operations/compose.md#change-an-option.
   # Without compaction, v3's history grows until the NOSPACE alarm. A value such as 8h deletes older revisions.
