@@ -21,6 +21,7 @@ const SOURCE: &str = r#"
 #include <stdio.h>
 #include <stdlib.h>
 #include <string.h>
+#include <sys/prctl.h>
 #include <sys/syscall.h>
 #include <time.h>
 #include <unistd.h>
@@ -68,8 +69,11 @@ ssize_t pread64(int file, void *bytes, size_t length, off64_t offset) {
 }
 
 // The sync of a file that matches TESTS_HELD_SYNCS waits while the file `held` exists. Any sync then fails if `full` does.
+// TESTS_HELD_THREAD limits that to the threads of this name.
 static int hold_sync(int file) {
-    if (!getenv("TESTS_HELD_SYNCS")) return 0;
+    char thread[16] = { 0 };
+    const char *only = getenv("TESTS_HELD_THREAD");
+    if (!getenv("TESTS_HELD_SYNCS") || (only && !prctl(PR_GET_NAME, thread) && strcmp(thread, only))) return 0;
     while (fails("TESTS_HELD_SYNCS", file) && !access("held", F_OK)) lag("held", 10);
     return !access("full", F_OK) && (errno = ENOSPC);
 }

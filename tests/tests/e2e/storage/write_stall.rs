@@ -1,26 +1,31 @@
-//! A member whose flushes lag behind its writes.
+//! A member whose flushes or compactions lag behind its writes.
 
 use std::fs;
 use std::time::Duration;
 
 use ::tests::cluster::LagInjector;
 use ::tests::disk::TmpfsDisk;
-use ::tests::{Client, Cluster, http1, until};
+use ::tests::{Client, Cluster, etcdctl, http1, json, until};
 use anyhow::{Context as _, ensure};
 
 use super::{TIMEOUT, prepare_single_member};
 
-/// Starts the member, holds its flushes back, and writes until a put waits for them, or `count_max` keys are written.
-/// Returns the number of acknowledged keys.
-fn write_beside_held_flush(cluster: &mut Cluster, count_max: i64) -> anyhow::Result<i64> {
+/// Starts the member. It can finish no file of its database until the file `held` is removed.
+fn start_with_held_files(cluster: &mut Cluster, database_mib: u32) -> anyhow::Result<()> {
     let library = LagInjector::compile_library(cluster.dir())?;
     let setup = &mut cluster.member_mut(0).setup;
     library.set_ld_preload(setup);
     setup.environment.push(("TESTS_HELD_SYNCS".to_owned(), ".sst".to_owned()));
-    setup.flags.push("--database-memory=16MiB".to_owned());
+    setup.flags.push(format!("--database-memory={database_mib}MiB"));
     cluster.start_all()?;
+    Ok(fs::write(cluster.member(0).dir().join("held"), "")?)
+}
+
+/// Starts the member, holds its flushes back, and writes until a put waits for them, or `count_max` keys are written.
+/// Returns the number of acknowledged keys.
+fn write_beside_held_flush(cluster: &mut Cluster, count_max: i64) -> anyhow::Result<i64> {
+    start_with_held_files(cluster, 16)?;
     let member = cluster.member(0);
-    fs::write(member.dir().join("held"), "")?;
     let (client, value) =
         (Client::with_timeout(member.address(), Duration::from_secs(5))?, "v".repeat(200_000));
     let count =
@@ -45,6 +50,58 @@ fn slow_flush_stops_no_member() -> anyhow::Result<()> {
     fs::remove_file(cluster.member(0).dir().join("held"))?;
     check_keys(&cluster, count)?;
     cluster.mark_passed()
+}
+
+#[test]
+fn lagging_compaction_slows_heavy_writers_down_and_is_named() -> anyhow::Result<()> {
+    let value = "v".repeat(1_000_000);
+    for is_v2 in [false, true] {
+        let mut cluster = prepare_single_member()?;
+        cluster
+            .member_mut(0)
+            .setup
+            .environment
+            .push(("TESTS_HELD_THREAD".to_owned(), "rocksdb:low".to_owned()));
+        cluster.member_mut(0).setup.flags.push("--warning-unary-request-duration=20ms".to_owned());
+        start_with_held_files(&mut cluster, 32)?;
+        let (member, client) = (cluster.member(0), cluster.member(0).client()?);
+        let put = |key: &str, value: &str| {
+            if !is_v2 {
+                return client.put(key, value).map(drop);
+            }
+            let (form, body) = (
+                ("Content-Type".to_owned(), "application/x-www-form-urlencoded".to_owned()),
+                format!("value={value}"),
+            );
+            let request =
+                http1::encode_request("PUT", &format!("/v2/keys/{key}"), &[form], Some(body.as_bytes()));
+            let status = http1::send_on_new_connection(member.address(), &request, TIMEOUT)?.status;
+            ensure!(matches!(status, 200 | 201), "status {status}");
+            Ok(())
+        };
+        let queue_kib = || {
+            json::metric_sum(member.address(), "kvorum_queue_capacity", "large-writes")
+                .map(|bytes| bytes as u64 >> 10)
+        };
+        // If the queue stayed wide, the database would stop all writes, and a put would time out.
+        while queue_kib()? > 1024 {
+            put("large", &value)?;
+            put("small", "value")?;
+        }
+        let is_logged =
+            || put("large", &value).ok().filter(|()| member.log_since_start().contains("has a write stall"));
+        until(TIMEOUT, is_logged).context("the slow log does not name the stall")?;
+        let doctor = etcdctl::kvorumctl_command()?
+            .args(["--endpoints", &member.setup.client_url(), "doctor"])
+            .output()?;
+        ensure!(String::from_utf8_lossy(&doctor.stdout).contains("write stall"), "{doctor:?}");
+
+        fs::remove_file(member.dir().join("held"))?;
+        until(TIMEOUT, || queue_kib().ok().filter(|kib| *kib == 4096)).context("the queue stays narrow")?;
+        put("large", &value)?;
+        cluster.mark_passed()?;
+    }
+    Ok(())
 }
 
 #[test]
