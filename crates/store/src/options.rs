@@ -12,10 +12,8 @@ use stdx::MemoryPlan;
 use crate::Family;
 use crate::manifest::{MANIFEST_BYTES_MAX, MANIFEST_STEP_BYTES};
 
-/// A file is compacted soon if half of this many consecutive rows are removals,
+/// A file is compacted soon if it has [many removals](deletion_ratio) among this many consecutive rows, or among all.
 const DELETION_WINDOW_ROWS: usize = 512;
-/// or if this fraction of all its rows are removals.
-const DELETION_RATIO: f64 = 0.5;
 
 /// The limit of the memtables while the disk has no space for them. It is the most that RocksDB accepts.
 pub(crate) const PAUSED_MEMTABLES_BYTES: usize = 64 << 30;
@@ -264,8 +262,8 @@ impl Options {
         // compacted early, not only when their level is full.
         options.add_compact_on_deletion_collector_factory(
             DELETION_WINDOW_ROWS,
-            DELETION_WINDOW_ROWS / 2,
-            DELETION_RATIO,
+            (DELETION_WINDOW_ROWS as f64 * deletion_ratio(family)) as usize,
+            deletion_ratio(family),
         );
         // Flushes are started by the common limit of all families, which can be changed without writing a file.
         options.set_write_buffer_size(PAUSED_MEMTABLES_BYTES);
@@ -276,6 +274,12 @@ impl Options {
         options.set_level_compaction_dynamic_level_bytes(true);
         Ok(options)
     }
+}
+
+/// The fraction of removals from which a file is compacted early.
+fn deletion_ratio(family: Family) -> f64 {
+    // Overwrites of v3 keys add one version and remove another. That slows no cursor down, and is not worth rewriting the values.
+    if family == Family::Keys { 2.0 / 3.0 } else { 0.5 }
 }
 
 /// The length of the key prefix within which rows are written next to each other. The memtable then starts its search
