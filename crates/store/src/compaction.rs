@@ -12,7 +12,7 @@ use crate::{Family, Span, Store, StoreError};
 /// The approximate size of one compaction step, in bytes of the lowest level. Each step also rewrites up to 256 MB of an
 /// upper level completely, because the newest rows are spread over all keys. So smaller steps would write much more.
 const STEP_BYTES: usize = 1 << 30;
-/// What one step, or one of RocksDB's own compactions, writes at most: the step and its upper levels.
+/// What one step, or one of RocksDB's own compactions, writes at most without a backlog: the step and its upper levels.
 pub(crate) const OUTPUT_BYTES_MAX: u64 = STEP_BYTES as u64 * 3 / 2;
 
 /// Files that overlap each other, and no other file.
@@ -26,7 +26,27 @@ struct FileGroup {
 impl Store {
     /// Whether every compaction of a family fits into `free_bytes`.
     pub fn has_space_to_compact(&self, family: Family, free_bytes: u64) -> bool {
-        self.family_bytes(family).min(OUTPUT_BYTES_MAX) <= free_bytes
+        self.compaction_output_max(family, self.family_bytes(family)) <= free_bytes
+    }
+
+    /// What one compaction writes at most in a family of this size. RocksDB merges all of level 0 at once, however large
+    /// a backlog or a pause has made it.
+    pub(crate) fn compaction_output_max(&self, family: Family, family_bytes: u64) -> u64 {
+        if family_bytes <= OUTPUT_BYTES_MAX {
+            return family_bytes;
+        }
+        self.level_0_merge_bytes(family)
+            .map_or(family_bytes, |bytes| bytes.clamp(OUTPUT_BYTES_MAX, family_bytes))
+    }
+
+    /// The size of level 0 and of the level into which it is merged, to the nearest mebibyte.
+    fn level_0_merge_bytes(&self, family: Family) -> Option<u64> {
+        let table =
+            self.database().property_value_cf(self.cf_handle(family), "rocksdb.levelstats").ok()??;
+        // It has a head of two lines, and then a line for each level that ends with its mebibytes.
+        let size =
+            |level: u64| table.lines().nth(2 + level as usize)?.rsplit(' ').next()?.parse::<u64>().ok();
+        Some((size(0)? + size(self.int_property(family, "rocksdb.base-level"))?) << 20)
     }
 
     pub(crate) fn pause_compactions_above(&self, free_bytes: u64) {
@@ -179,5 +199,35 @@ impl Store {
         let lowest = files.iter().map(|file| file.level).max().unwrap_or_default();
         files.retain(|file| file.level == lowest);
         files
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::Options;
+
+    #[test]
+    fn merge_of_level_0_counts_its_files_and_the_next_level() {
+        let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
+        let mut noise = 1_u64;
+        let mut flush_mebibyte = |key: u8| {
+            let next = |_| {
+                noise = noise.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
+                (noise >> 56) as u8
+            };
+            let mut batch = store.batch();
+            batch.put(Family::Keys, &[key], &(0..1 << 20).map(next).collect::<Vec<_>>());
+            store.write(batch).expect("written");
+            store.flush().expect("flushed");
+        };
+        (0..2).for_each(&mut flush_mebibyte);
+        store.compact(Family::Keys, &Span::default());
+        (2..5).for_each(&mut flush_mebibyte);
+        assert_eq!(store.level_0_merge_bytes(Family::Keys), Some(5 << 20));
+        assert_eq!(
+            [7, 1 << 40].map(|bytes| store.compaction_output_max(Family::Keys, bytes)),
+            [7, OUTPUT_BYTES_MAX]
+        );
     }
 }

@@ -115,7 +115,8 @@ impl Store {
             self.manifest_reserve.store(self.next_manifest_bytes(), Ordering::Relaxed);
             free = self.disk_space().0;
         }
-        let output = sizes.into_iter().max().unwrap_or(0).min(OUTPUT_BYTES_MAX);
+        let outputs = Family::ALL.map(|family| self.compaction_output_max(family, sizes[family as usize]));
+        let output = outputs.into_iter().fold(0, u64::max);
         let beside = |output| files.saturating_add(free.saturating_sub(output));
         if self.int_property(Family::Meta, "rocksdb.num-running-compactions") == 0 {
             state.file_bytes_max = beside(output.min(state.compaction_bytes_max.unwrap_or(output)));
@@ -125,6 +126,12 @@ impl Store {
         state.file_bytes_max = state.file_bytes_max.max(beside(output));
         free.min(state.file_bytes_max - files)
     }
+}
+
+/// Whether any compaction of the closed database in `path` fits on its disk, whatever its levels hold.
+pub(crate) fn fits_any_compaction(path: &std::path::Path) -> bool {
+    let files = std::fs::read_dir(path).into_iter().flatten().filter_map(|file| file.ok()?.metadata().ok());
+    measure(path).0 >= files.map(|file| file.len()).sum::<u64>().max(OUTPUT_BYTES_MAX)
 }
 
 /// See [`Store::disk_space`].

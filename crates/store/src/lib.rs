@@ -140,8 +140,7 @@ impl Store {
         respects_free_space: bool,
         open: OpenDatabaseFn,
     ) -> Result<Self, StoreError> {
-        let pauses_compactions =
-            respects_free_space && disk_space::measure(path).0 < compaction::OUTPUT_BYTES_MAX;
+        let pauses_compactions = respects_free_space && !disk_space::fits_any_compaction(path);
         let budget = options.memory_budget();
         let refused = |source| StoreError::Open { path: path.to_owned(), source };
         let db_options = options.db_options(&budget).map_err(refused)?;
