@@ -18,7 +18,9 @@ use crate::state::replicated::ReplicatedState;
 use crate::state::stop_signal::StopSignal;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::tasks::defragment::{DEAD_BYTES_MIN, Defragmenter};
-use crate::tasks::gc_schedule::{FlushState, GcSchedule, is_defragmentation_worthwhile, wal_release_end};
+use crate::tasks::gc_schedule::{
+    FlushState, GcSchedule, ReplayEstimate, is_defragmentation_worthwhile, wal_release_end,
+};
 use crate::tasks::quota::SpaceMonitor;
 use crate::tasks::v2_compaction::V2CompactionSchedule;
 use crate::tasks::wal_retention::{WalRetention, WalState};
@@ -73,7 +75,7 @@ pub(crate) fn run(
         schedule: GcSchedule::new(Instant::now(), replay_bytes_max),
         wal_retention,
         released: Index(0),
-        flushed_bytes: 0,
+        replay: ReplayEstimate::default(),
         swept: None,
         sweeping: None,
         v2_compaction: V2CompactionSchedule::default(),
@@ -110,8 +112,7 @@ struct GarbageCollector<'a> {
     schedule: GcSchedule,
     wal_retention: WalRetention,
     released: Index,
-    // Bytes of WAL that had been applied at the last flush of the database.
-    flushed_bytes: u64,
+    replay: ReplayEstimate,
     // The last compaction whose history was removed, and its database: installing a snapshot brings another one.
     swept: Option<(Revision, Weak<Store>)>,
     // The start of the current removal.
@@ -156,7 +157,7 @@ impl GarbageCollector<'_> {
         replicated.store.start_postponed_flush()?;
         let state = FlushState {
             applied,
-            replay_bytes: applied_bytes - self.flushed_bytes,
+            replay_bytes: self.replay.bytes(applied_bytes),
             unflushed_bytes: replicated.store.unflushed_bytes(),
             is_amid_large_entry: replicated.store.extra_memtable_bytes() > 0,
             are_flushes_paused: replicated.store.are_flushes_paused(),
@@ -170,7 +171,7 @@ impl GarbageCollector<'_> {
             if replicated.store.flush_if_fits(Store::FLUSH_MARGIN_BYTES)? {
                 self.components.sweeps.work.backend_commit.record(began.elapsed());
                 fail::fail_point!("after-flush");
-                self.flushed_bytes = applied_bytes;
+                self.replay.reset(applied_bytes);
             }
             // How much log may be kept depends on the space that the flush, and the writes during it, have left.
             self.components.space_monitor.check_if_due(self.node, replicated);
@@ -182,6 +183,7 @@ impl GarbageCollector<'_> {
         let releasable = self.releasable_index(state);
         // RocksDB also flushes on its own when its memtables are full.
         let Some(flushed) = Position::load_flushed(&replicated.store)? else { return Ok(()) };
+        self.replay.update(flushed.index, state.applied, state.applied_bytes);
         let releasable = (replicated.members.list().len() != 1).then_some(releasable);
         let end =
             wal_release_end(flushed.index, releasable, self.node.shared.archived_index(), state.is_disk_low);
@@ -213,7 +215,7 @@ impl GarbageCollector<'_> {
         let defragmenter = &self.components.defragmenter;
         if self.node.write_space.disk_plan().may_reclaim()
             && !defragmenter.is_running()
-            && state.database_bytes + (state.applied_bytes - self.flushed_bytes) >= DEAD_BYTES_MIN
+            && state.database_bytes + self.replay.bytes(state.applied_bytes) >= DEAD_BYTES_MIN
             && self.schedule.is_reclaim_due(Instant::now(), state, defragmenter.has_failed())
             // The last free space is only spent on a flush that frees more.
             && (self.node.write_space.check_flush_fits_disk(store).is_ok()

@@ -2,6 +2,7 @@
 //!
 //! INVARIANT: the WAL is never released beyond the flushed index.
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use types::Index;
@@ -28,6 +29,40 @@ const IDLE_AFTER: Duration = Duration::from_secs(2);
 const DEFRAG_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 /// One that has failed is also tried again without a change, because a reader may have been in its way.
 const FAILED_DEFRAG_RETRY_INTERVAL: Duration = Duration::from_mins(1);
+/// The applied index is noted after this many bytes of WAL, and at most this many times between two flushes.
+const MARK_BYTES: u64 = 1 << 20;
+const MARKS_MAX: usize = 128;
+
+/// Estimates how much of the WAL a start would replay. RocksDB's own flushes tell only their index.
+#[derive(Default)]
+pub(super) struct ReplayEstimate {
+    /// The bytes of WAL that are known to be flushed.
+    flushed_bytes: u64,
+    /// Later indexes, with the bytes that were applied up to each.
+    marks: VecDeque<(Index, u64)>,
+}
+
+impl ReplayEstimate {
+    pub(super) fn bytes(&self, applied_bytes: u64) -> u64 {
+        applied_bytes - self.flushed_bytes
+    }
+
+    /// Everything is flushed that was applied until then.
+    pub(super) fn reset(&mut self, applied_bytes: u64) {
+        *self = Self { flushed_bytes: applied_bytes, marks: VecDeque::new() };
+    }
+
+    pub(super) fn update(&mut self, flushed: Index, applied: Index, applied_bytes: u64) {
+        let marked = self.marks.back().map_or(self.flushed_bytes, |mark| mark.1);
+        if applied_bytes >= marked + MARK_BYTES && self.marks.len() < MARKS_MAX {
+            self.marks.push_back((applied, applied_bytes));
+        }
+        while let Some(&(_, bytes)) = self.marks.front().filter(|mark| mark.0 <= flushed) {
+            self.flushed_bytes = bytes;
+            self.marks.pop_front();
+        }
+    }
+}
 
 /// What the decision to flush depends on.
 #[derive(Clone, Copy, Default)]
@@ -146,6 +181,21 @@ mod tests {
                 FlushState { applied: Index(second.min(10)), ..state },
             )
         })
+    }
+
+    #[test]
+    fn own_flushes_of_the_database_shorten_the_replay() {
+        let mut replay = ReplayEstimate::default();
+        // Each entry has a mebibyte.
+        let mebibytes = [(0, 10), (0, 20), (15, 30), (30, 40), (40, 40)].map(|(flushed, applied)| {
+            replay.update(Index(flushed), Index(applied), applied * MIB);
+            replay.bytes(applied * MIB) / MIB
+        });
+        assert_eq!(mebibytes, [10, 20, 20, 10, 0]);
+        replay.update(Index(40), Index(50), 50 * MIB);
+        replay.reset(60 * MIB);
+        replay.update(Index(55), Index(60), 60 * MIB);
+        assert_eq!(replay.bytes(60 * MIB), 0);
     }
 
     #[test]
