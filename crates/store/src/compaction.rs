@@ -9,7 +9,7 @@ use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 
 use crate::{Family, Span, Store, StoreError};
 
-/// The approximate size of one compaction step, in bytes of the lowest level. Each step also rewrites up to 256 MB of an
+/// The approximate size of one compaction step, in bytes of the lowest level. Each step also rewrites up to 512 MB of an
 /// upper level completely, because the newest rows are spread over all keys. So smaller steps would write much more.
 const STEP_BYTES: usize = 1 << 30;
 /// What one step, or one of RocksDB's own compactions, writes at most without a backlog: the step and its upper levels.

@@ -32,6 +32,9 @@ const DEFAULT_MEMORY_BYTES: usize = 128 << 20;
 
 /// The size of files otherwise, which is RocksDB's default.
 const FILE_BYTES: usize = 64 << 20;
+/// The keys are compacted at this many files on level 0, into a level of up to this size. The other families keep RocksDB's defaults.
+const MERGED_FILES_MAX: u64 = 16;
+const BASE_LEVEL_BYTES_MAX: usize = 512 << 20;
 
 /// A process that may open this many files keeps all those of its database open. So it can still read them if they are deleted.
 const AMPLE_OPEN_FILES: u64 = 16_384;
@@ -89,7 +92,7 @@ impl crate::Store {
             return;
         }
         for family in Family::ALL {
-            let settings = self.current_options().sized_settings();
+            let settings = self.current_options().sized_settings(family);
             let settings = settings.each_ref().map(|(name, value)| (*name, value.as_str()));
             // They take effect also if RocksDB cannot record them, as on a full disk.
             drop(self.db.set_options_cf(self.cf_handle(family), &settings));
@@ -157,20 +160,37 @@ impl Options {
 
     /// The writes of a member wait while a family has this many files on level 0.
     pub(crate) fn level_0_files_max(&self, family: Family) -> u64 {
-        // From 20 files on, writes are slowed down. One merge in a large database can take a minute, in which even
-        // slowed writes reach RocksDB's default of 36 files. But a merge or a scan can need a mebibyte for each file,
-        // if keys or values are large.
+        // One merge in a large database can take a minute, in which every family gets more files, and even slowed writes reach
+        // RocksDB's default of 36. But a merge or a scan can need a mebibyte for each file, if keys or values are large.
+        let fitting = if self.is_small() { self.memory_bytes as u64 >> 20 } else { 128 };
         match family {
-            Family::Keys if self.is_small() => (self.memory_bytes as u64 >> 20).max(24),
-            Family::Keys => 128,
-            _ => 36,
+            Family::Keys => fitting.max(24),
+            // Its files hold overwritten values, which take space until they are merged.
+            Family::V2 => 36,
+            _ => fitting.max(36),
         }
     }
 
+    /// From this many on, they are slowed down.
+    pub(crate) fn slowdown_files(&self, family: Family) -> u64 {
+        (self.level_0_files_max(family) / 2).clamp(20, 32)
+    }
+
     /// The options of a family that depend on the memory, and can change while it is open.
-    fn sized_settings(&self) -> [(&'static str, String); 3] {
+    fn sized_settings(&self, family: Family) -> [(&'static str, String); 6] {
         let file_bytes = if self.is_small() { self.memtables_bytes() } else { FILE_BYTES };
+        // Each merge of the newest files rewrites the next level, so it should have many of them, and that level should not be
+        // much larger than they are. Reads skip these files by their filters, which only `Keys` has.
+        let (merged_files, level_bytes) = if family == Family::Keys {
+            let files = MERGED_FILES_MAX.min(self.level_0_files_max(family) / 2);
+            (files, (MERGED_FILES_MAX as usize * self.memtables_bytes()).min(BASE_LEVEL_BYTES_MAX))
+        } else {
+            (4, BASE_LEVEL_BYTES_MAX / 2)
+        };
         [
+            ("level0_file_num_compaction_trigger", merged_files.to_string()),
+            ("max_bytes_for_level_base", level_bytes.to_string()),
+            ("level0_slowdown_writes_trigger", self.slowdown_files(family).to_string()),
             ("arena_block_size", (self.memtables_bytes() / 8).min(ARENA_BLOCK_BYTES_MAX).to_string()),
             ("target_file_size_base", file_bytes.to_string()),
             // A compaction holds the index of its file in memory. This counts it, uncompressed, towards the size of the file.
@@ -229,7 +249,7 @@ impl Options {
     ) -> Result<RocksOptions, rocksdb::Error> {
         // The blocks of replaced files leave the cache, so that it follows the size of the data. RocksDB suggests this value.
         let mut options = RocksOptions::default().get_options_from_string("uncache_aggressiveness=300")?;
-        for (name, value) in self.sized_settings() {
+        for (name, value) in self.sized_settings(family) {
             options = options.get_options_from_string(format!("{name}={value}"))?;
         }
         if let Some(prefix) = insert_hint_prefix_len(family) {
@@ -267,10 +287,6 @@ impl Options {
         );
         // Flushes are started by the common limit of all families, which can be changed without writing a file.
         options.set_write_buffer_size(PAUSED_MEMTABLES_BYTES);
-        if family == Family::Keys {
-            // Each merge of the newest files rewrites most of the next level. Reads skip these files by their filters.
-            options.set_level_zero_file_num_compaction_trigger(8);
-        }
         options.set_level_compaction_dynamic_level_bytes(true);
         Ok(options)
     }

@@ -12,23 +12,18 @@ use crate::{Family, Store, StoreError};
 
 /// Writes wait while this many memtables of a family wait for their flush.
 const MEMTABLES_MAX: u64 = 3;
-/// From this many files on level 0, RocksDB slows the writes of a member down. Any other store has no clients, and waits instead.
-const SLOWDOWN_FILES: u64 = 20;
 /// A number of memtables or files that is never reached.
 const UNLIMITED: i32 = 1 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
 
-/// Turns RocksDB's own stops off, and its slowdown too unless the store `slows_down`.
+/// Turns RocksDB's own stops off, and its slowdown too unless the store `slows_down`. Only that of a member does.
+/// Any other has no clients, and waits instead.
 pub(crate) fn configure(options: &mut rocksdb::Options, slows_down: bool) {
     options.set_max_write_buffer_number(UNLIMITED);
     options.set_level_zero_stop_writes_trigger(UNLIMITED);
     options.set_hard_pending_compaction_bytes_limit(0);
-    options.set_level_zero_slowdown_writes_trigger(if slows_down {
-        SLOWDOWN_FILES as i32
-    } else {
-        UNLIMITED
-    });
     if !slows_down {
+        options.set_level_zero_slowdown_writes_trigger(UNLIMITED);
         options.set_soft_pending_compaction_bytes_limit(0);
     }
 }
@@ -38,8 +33,9 @@ impl Store {
     /// Paused compactions do not count.
     pub fn compaction_backlog(&self) -> Option<f64> {
         let backlog = |family| {
-            let excess = self.files_to_compact(family).checked_sub(SLOWDOWN_FILES)?;
-            Some(excess as f64 / (self.current_options().level_0_files_max(family) - SLOWDOWN_FILES) as f64)
+            let options = self.current_options();
+            let (slowed, stopped) = (options.slowdown_files(family), options.level_0_files_max(family));
+            Some(self.files_to_compact(family).checked_sub(slowed)? as f64 / (stopped - slowed) as f64)
         };
         Family::ALL.into_iter().filter_map(backlog).reduce(f64::max).filter(|_| self.is_compacting())
     }
@@ -77,9 +73,9 @@ impl Store {
     pub(crate) fn would_flush_wait(&self) -> bool {
         let memtables = self.immutable_memtables() + 1;
         memtables >= MEMTABLES_MAX
-            || Family::ALL
-                .into_iter()
-                .any(|family| self.files_to_compact(family) + memtables >= SLOWDOWN_FILES)
+            || Family::ALL.into_iter().any(|family| {
+                self.files_to_compact(family) + memtables >= self.current_options().slowdown_files(family)
+            })
     }
 
     /// For each family, how many memtables wait for a flush that has been started.
@@ -107,7 +103,7 @@ impl Store {
             if self.respects_free_space {
                 self.current_options().level_0_files_max(family)
             } else {
-                SLOWDOWN_FILES
+                self.current_options().slowdown_files(family)
             }
         };
         self.is_compacting()
