@@ -18,6 +18,7 @@ mod family;
 mod flush;
 mod flush_size;
 mod ingest;
+mod levels;
 mod manifest;
 mod options;
 mod quota;
@@ -96,6 +97,7 @@ pub struct Store {
     // The memory of the memtables when a write last found no stall.
     unstalled_memtable_bytes: AtomicUsize,
     is_write_waiting: AtomicBool,
+    level_sizes: Mutex<levels::LevelSizes>,
     is_flush_postponed: AtomicBool,
     is_canceled: AtomicBool,
     space: Mutex<disk_space::SpaceState>,
@@ -167,6 +169,7 @@ impl Store {
         Self {
             db,
             frozen: None,
+            level_sizes: Mutex::new(options.level_sizes(u64::MAX)),
             options,
             write_options,
             written: AtomicU64::new(0),

@@ -32,10 +32,6 @@ const DEFAULT_MEMORY_BYTES: usize = 128 << 20;
 
 /// The size of files otherwise, which is RocksDB's default.
 const FILE_BYTES: usize = 64 << 20;
-/// The keys are compacted at this many files on level 0, into a level of up to this size. The other families keep RocksDB's defaults.
-const MERGED_FILES_MAX: u64 = 16;
-const BASE_LEVEL_BYTES_MAX: usize = 512 << 20;
-
 /// A process that may open this many files keeps all those of its database open. So it can still read them if they are deleted.
 const AMPLE_OPEN_FILES: u64 = 16_384;
 /// The limit for any other process, and for read-only copies,
@@ -158,38 +154,10 @@ impl Options {
         MemoryPlan::value_cache_of(self.memory_bytes)
     }
 
-    /// The writes of a member wait while a family has this many files on level 0.
-    pub(crate) fn level_0_files_max(&self, family: Family) -> u64 {
-        // One merge in a large database can take a minute, in which every family gets more files, and even slowed writes reach
-        // RocksDB's default of 36. But a merge or a scan can need a mebibyte for each file, if keys or values are large.
-        let fitting = if self.is_small() { self.memory_bytes as u64 >> 20 } else { 128 };
-        match family {
-            Family::Keys => fitting.max(24),
-            // Its files hold overwritten values, which take space until they are merged.
-            Family::V2 => 36,
-            _ => fitting.max(36),
-        }
-    }
-
-    /// From this many on, they are slowed down.
-    pub(crate) fn slowdown_files(&self, family: Family) -> u64 {
-        (self.level_0_files_max(family) / 2).clamp(20, 32)
-    }
-
     /// The options of a family that depend on the memory, and can change while it is open.
-    fn sized_settings(&self, family: Family) -> [(&'static str, String); 6] {
+    fn sized_settings(&self, family: Family) -> [(&'static str, String); 4] {
         let file_bytes = if self.is_small() { self.memtables_bytes() } else { FILE_BYTES };
-        // Each merge of the newest files rewrites the next level, so it should have many of them, and that level should not be
-        // much larger than they are. Reads skip these files by their filters, which only `Keys` has.
-        let (merged_files, level_bytes) = if family == Family::Keys {
-            let files = MERGED_FILES_MAX.min(self.level_0_files_max(family) / 2);
-            (files, (MERGED_FILES_MAX as usize * self.memtables_bytes()).min(BASE_LEVEL_BYTES_MAX))
-        } else {
-            (4, BASE_LEVEL_BYTES_MAX / 2)
-        };
         [
-            ("level0_file_num_compaction_trigger", merged_files.to_string()),
-            ("max_bytes_for_level_base", level_bytes.to_string()),
             ("level0_slowdown_writes_trigger", self.slowdown_files(family).to_string()),
             ("arena_block_size", (self.memtables_bytes() / 8).min(ARENA_BLOCK_BYTES_MAX).to_string()),
             ("target_file_size_base", file_bytes.to_string()),
@@ -199,7 +167,7 @@ impl Options {
     }
 
     /// There is nothing to save if the files themselves are in memory.
-    fn is_small(&self) -> bool {
+    pub(crate) fn is_small(&self) -> bool {
         self.memory_bytes < DEFAULT_MEMORY_BYTES && self.env.is_none()
     }
 
@@ -287,6 +255,11 @@ impl Options {
         );
         // Flushes are started by the common limit of all families, which can be changed without writing a file.
         options.set_write_buffer_size(PAUSED_MEMTABLES_BYTES);
+        if family == Family::Keys {
+            for (name, value) in self.level_sizes(u64::MAX).settings() {
+                options = options.get_options_from_string(format!("{name}={value}"))?;
+            }
+        }
         options.set_level_compaction_dynamic_level_bytes(true);
         Ok(options)
     }

@@ -61,6 +61,7 @@ impl DiskMonitor {
         let before = self.budget.replace_disk_plan(plan);
         store.pause_flushes_if_disk_low(plan.automatic_flush_bytes());
         store.limit_compactions(plan.compaction_bytes());
+        store.fit_levels(plan.compaction_bytes(), self.budget.quota_bytes());
         log_level_change(dir, before.level, &plan);
         Some(match plan.entry_bytes(self.wal.preallocated_bytes()) {
             None => EntryLimit::Unlimited,

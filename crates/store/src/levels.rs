@@ -1,0 +1,123 @@
+//! How many files level 0 may have, and how large the level below it is.
+//!
+//! Each merge of level 0 rewrites the next level, so merging many files at once writes less. But removed rows keep their space
+//! until they are merged. So the keys, whose reads skip those files by their filters, wait as long as the room allows.
+
+use std::sync::PoisonError;
+use std::sync::atomic::Ordering;
+
+use crate::{Family, Options, Store};
+
+const MERGED_FILES_MIN: u64 = 2;
+const MERGED_FILES_MAX: u64 = 16;
+/// At least this many flushes can happen during a merge before writes are slowed down.
+const HEADROOM_FILES: u64 = 8;
+/// The next level holds [`MERGED_FILES_MAX`] memtables, but at most this much, or half of it without ample room.
+const BASE_LEVEL_BYTES_MAX: u64 = 512 << 20;
+
+/// When the upper levels of the keys are merged.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) struct LevelSizes {
+    merged_files: u64,
+    base_level_bytes: u64,
+}
+
+impl LevelSizes {
+    pub(crate) fn settings(self) -> [(&'static str, String); 2] {
+        [
+            ("level0_file_num_compaction_trigger", self.merged_files.to_string()),
+            ("max_bytes_for_level_base", self.base_level_bytes.to_string()),
+        ]
+    }
+}
+
+impl Options {
+    /// Level 0 gets up to half of the `room` by which the keys may still grow.
+    pub(crate) fn level_sizes(&self, room: u64) -> LevelSizes {
+        let memtables = self.memtables_bytes().max(1) as u64;
+        // A power of two, so that it rarely changes.
+        let files = 1 << (room / 2 / memtables).clamp(MERGED_FILES_MIN, MERGED_FILES_MAX).ilog2();
+        let is_ample = room >= 2 * BASE_LEVEL_BYTES_MAX;
+        LevelSizes {
+            merged_files: (self.slowdown_files(Family::Keys) - HEADROOM_FILES).min(files),
+            base_level_bytes: (MERGED_FILES_MAX * memtables)
+                .min(BASE_LEVEL_BYTES_MAX / if is_ample { 1 } else { 2 }),
+        }
+    }
+
+    /// The writes of a member wait while a family has this many files on level 0.
+    pub(crate) fn level_0_files_max(&self, family: Family) -> u64 {
+        // One merge in a large database can take a minute, in which every family gets more files, and even slowed writes reach
+        // RocksDB's default of 36. But a merge or a scan can need a mebibyte for each file, if keys or values are large.
+        let fitting = if self.is_small() { self.memory_bytes as u64 >> 20 } else { 128 };
+        fitting.max(if family == Family::Keys { 24 } else { 36 })
+    }
+
+    /// From this many on, they are slowed down.
+    pub(crate) fn slowdown_files(&self, family: Family) -> u64 {
+        // The files of v2 hold overwritten values, which take space until they are merged.
+        if family == Family::V2 { 20 } else { (self.level_0_files_max(family) / 2).clamp(20, 32) }
+    }
+}
+
+impl Store {
+    /// Merges the keys sooner as they approach the `quota`, or the size at which `compaction_bytes` no longer hold a compaction.
+    /// Call it regularly.
+    pub fn fit_levels(&self, compaction_bytes: u64, quota: Option<u64>) {
+        if self.compactions_paused[Family::Keys as usize].load(Ordering::Relaxed) {
+            return;
+        }
+        let output = self.compaction_output_max(Family::Keys, self.family_bytes(Family::Keys));
+        // Growth takes free space, and also makes the compaction larger.
+        let disk_room = compaction_bytes.saturating_sub(output) / 2;
+        let quota_room = quota.map_or(u64::MAX, |quota| quota.saturating_sub(self.db_size_bytes()));
+        let sizes = self.current_options().level_sizes(disk_room.min(quota_room));
+        let mut current = self.level_sizes.lock().unwrap_or_else(PoisonError::into_inner);
+        if std::mem::replace(&mut *current, sizes) != sizes {
+            let settings = sizes.settings();
+            let settings = settings.each_ref().map(|(name, value)| (*name, value.as_str()));
+            // They take effect also if RocksDB cannot record them.
+            drop(self.db.set_options_cf(self.cf_handle(Family::Keys), &settings));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn levels_shrink_with_the_memory_and_the_room() {
+        let row = |memory_mib: usize| {
+            let options = Options { memory_bytes: memory_mib << 20, env: None };
+            let sizes = [4096, 1000, 300, 0].map(|room_mib| options.level_sizes(room_mib << 20));
+            sizes.map(|sizes| (sizes.merged_files, sizes.base_level_bytes >> 20))
+        };
+        assert_eq!(row(32), [(12, 128), (12, 128), (12, 128), (2, 128)]);
+        assert_eq!(row(128), [(16, 512), (8, 256), (4, 256), (2, 256)]);
+        assert_eq!(row(1024), [(16, 512), (4, 256), (2, 256), (2, 256)]);
+    }
+
+    #[test]
+    fn keys_are_merged_when_the_quota_or_the_end_of_the_disk_is_near() {
+        for (free, quota) in [(u64::MAX, Some(1 << 20)), (1 << 20, None)] {
+            let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
+            for _ in 0..3 {
+                let mut batch = store.batch();
+                batch.put(Family::Keys, b"key", b"value");
+                store.write(batch).expect("written");
+                store.flush().expect("flushed");
+            }
+            // In the order in which a compaction passes these states.
+            let is_merging = || {
+                let number = |name| store.int_property(Family::Keys, name);
+                number("rocksdb.compaction-pending") + number("rocksdb.num-running-compactions") > 0
+                    || number("rocksdb.num-files-at-level0") < 3
+            };
+            store.fit_levels(u64::MAX, None);
+            assert!(!is_merging());
+            store.fit_levels(free, quota);
+            assert!(is_merging());
+        }
+    }
+}
