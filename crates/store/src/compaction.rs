@@ -49,12 +49,14 @@ impl Store {
         Some((size(0)? + size(self.int_property(family, "rocksdb.base-level"))?) << 20)
     }
 
-    pub(crate) fn pause_compactions_above(&self, free_bytes: u64) {
+    pub(crate) fn pause_compactions_above(&self, free_bytes: u64, has_margin: bool) {
         for (family, paused) in Family::ALL.into_iter().zip(&self.compactions_paused) {
             let was_paused = paused.load(Ordering::Relaxed);
             // Resuming needs some more space, so that this does not change constantly.
-            let is_paused =
-                !self.has_space_to_compact(family, free_bytes - u64::from(was_paused) * (free_bytes / 8));
+            let is_paused = !self.has_space_to_compact(
+                family,
+                free_bytes - u64::from(was_paused && has_margin) * (free_bytes / 8),
+            );
             let option = [("disable_auto_compactions", if is_paused { "true" } else { "false" })];
             // RocksDB applies the option, and then writes it to a file, which fails on a full disk. So a pause counts
             // in any case, or it would never be ended.

@@ -58,8 +58,9 @@ impl Store {
     /// Pauses RocksDB's own compactions of the families for which `free_bytes` may be too little, and resumes the others.
     pub fn limit_compactions(&self, free_bytes: u64) {
         let mut state = self.lock_writes();
-        state.compaction_bytes_max = Some(free_bytes);
-        self.check_compactions(&state);
+        // A store can be opened with paused compactions although they fit. Those resume without a margin.
+        let has_margin = state.compaction_bytes_max.replace(free_bytes).is_some();
+        self.pause_compactions_above(self.compaction_room().min(free_bytes), has_margin);
     }
 
     /// The free bytes, less those for a new manifest, and the size of the disk. Both are unlimited if they are unknown, or if the store was not
@@ -95,11 +96,15 @@ impl Store {
         self.budget.buffers.set_buffer_size(if fits { limit } else { PAUSED_MEMTABLES_BYTES });
     }
 
+    fn compaction_room(&self) -> u64 {
+        self.disk_space().0.saturating_sub(self.unflushed_bytes() + Self::FLUSH_MARGIN_BYTES)
+    }
+
     pub(crate) fn check_compactions(&self, state: &SpaceState) {
-        let room = self.disk_space().0.saturating_sub(self.unflushed_bytes() + Self::FLUSH_MARGIN_BYTES);
+        let room = self.compaction_room();
         // Without the caller's limit, they stay as they were opened, until the space gets short.
         if state.compaction_bytes_max.is_some() || room < OUTPUT_BYTES_MAX {
-            self.pause_compactions_above(room.min(state.compaction_bytes_max.unwrap_or(0)));
+            self.pause_compactions_above(room.min(state.compaction_bytes_max.unwrap_or(0)), true);
         }
     }
 
