@@ -206,26 +206,26 @@ impl Store {
 
 #[cfg(test)]
 mod tests {
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
     use super::*;
     use crate::Options;
 
     #[test]
     fn merge_of_level_0_counts_its_files_and_the_next_level() {
         let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
-        let mut noise = 1_u64;
-        let mut flush_mebibyte = |key: u8| {
-            let next = |_| {
-                noise = noise.wrapping_mul(0x5851_f42d_4c95_7f2d).wrapping_add(1);
-                (noise >> 56) as u8
-            };
+        let flush_mebibyte = |key: u8| {
+            let mut value = vec![0_u8; 1 << 20];
+            StdRng::seed_from_u64(key.into()).fill(&mut value[..]);
             let mut batch = store.batch();
-            batch.put(Family::Keys, &[key], &(0..1 << 20).map(next).collect::<Vec<_>>());
+            batch.put(Family::Keys, &[key], &value);
             store.write(batch).expect("written");
             store.flush().expect("flushed");
         };
-        (0..2).for_each(&mut flush_mebibyte);
+        (0..2).for_each(flush_mebibyte);
         store.compact(Family::Keys, &Span::default());
-        (2..5).for_each(&mut flush_mebibyte);
+        (2..5).for_each(flush_mebibyte);
         assert_eq!(store.level_0_merge_bytes(Family::Keys), Some(5 << 20));
         assert_eq!(
             [7, 1 << 40].map(|bytes| store.compaction_output_max(Family::Keys, bytes)),

@@ -26,7 +26,10 @@ impl Store {
     /// Like [`Self::flush`], unless that may leave less than `kept_bytes` free. Returns whether it has flushed. If space is
     /// short, this reads the memtables, and writes wait for it.
     pub fn flush_if_fits(&self, kept_bytes: u64) -> Result<bool, StoreError> {
-        self.flush_memtables(FlushMode::IfFits { kept_bytes })
+        fail::fail_point!("before-flush");
+        let has_flushed = self.flush_memtables(FlushMode::IfFits { kept_bytes })?;
+        fail::fail_point!("after-flush");
+        Ok(has_flushed)
     }
 
     /// Starts writing all data in memory to files in the background. Does not guarantee durability when it returns.

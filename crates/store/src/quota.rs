@@ -148,6 +148,9 @@ impl Store {
 mod tests {
     use std::path::Path;
 
+    use rand::rngs::StdRng;
+    use rand::{RngExt as _, SeedableRng as _};
+
     use super::*;
     use crate::{Options, Span};
 
@@ -180,7 +183,8 @@ mod tests {
         for round in 1..=3_u64 {
             let mut batch = store.batch();
             for row in 0..1000 {
-                let key = [&(round * 1000 + row).to_be_bytes()[..], &[1; 200]].concat();
+                // Random, so that the files are larger than the logical size.
+                let key: [u8; 208] = StdRng::seed_from_u64(round * 1000 + row).random();
                 batch.put(Family::Keys, &key, &[7; 29]);
             }
             store.write(batch).expect("written");

@@ -166,11 +166,9 @@ impl GarbageCollector<'_> {
         let is_due = self.schedule.is_flush_due(Instant::now(), state);
         // A flush that fails for lack of space would stop the member. Meanwhile, the WAL contains everything.
         if is_due && self.node.write_space.check_flush_fits_disk(&replicated.store).is_ok() {
-            fail::fail_point!("before-flush");
             let began = Instant::now();
             if replicated.store.flush_if_fits(Store::FLUSH_MARGIN_BYTES)? {
                 self.components.sweeps.work.backend_commit.record(began.elapsed());
-                fail::fail_point!("after-flush");
                 self.replay.reset(applied_bytes);
             }
             // How much log may be kept depends on the space that the flush, and the writes during it, have left.

@@ -10,6 +10,7 @@ use anyhow::{Context, ensure};
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{WatchCreateRequest, WatchRequest};
+use rand::distr::{Alphanumeric, SampleString as _};
 use tokio_stream::StreamExt as _;
 
 use crate::support::make_leader;
@@ -65,7 +66,10 @@ fn heartbeats_are_answered_while_a_snapshot_is_installed_needs_cc() -> anyhow::R
 fn write_large_values_and_lease(cluster: &Cluster, leader: usize) -> anyhow::Result<i64> {
     let client = cluster.member(leader).client()?;
     for number in 0..VALUES {
-        client.put(&format!("k{}", number % (VALUES - 1)), &"x".repeat(VALUE_BYTES))?;
+        client.put(
+            &format!("k{}", number % (VALUES - 1)),
+            &Alphanumeric.sample_string(&mut rand::rng(), VALUE_BYTES),
+        )?;
     }
     let lease = client.grant_lease(TTL)?;
     client.put_with_lease("leased", lease)?;
