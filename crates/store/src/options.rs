@@ -17,7 +17,9 @@ const DELETION_WINDOW_ROWS: usize = 512;
 
 /// The limit of the memtables while the disk has no space for them. It is the most that RocksDB accepts.
 pub(crate) const PAUSED_MEMTABLES_BYTES: usize = 64 << 30;
-/// Memtables grow in steps of an eighth of their limit, but of at most this many bytes.
+/// Memtables grow in steps of this fraction of their limit, because each family wastes up to one step,
+const ARENA_BLOCK_DIVISOR: usize = 32;
+/// and of at most this many bytes.
 const ARENA_BLOCK_BYTES_MAX: usize = 1 << 20;
 
 /// The block cache has 2 to the power of this many shards. A block that exceeds a shard is read again for every lookup, and
@@ -159,7 +161,10 @@ impl Options {
         let file_bytes = if self.is_small() { self.memtables_bytes() } else { FILE_BYTES };
         [
             ("level0_slowdown_writes_trigger", self.slowdown_files(family).to_string()),
-            ("arena_block_size", (self.memtables_bytes() / 8).min(ARENA_BLOCK_BYTES_MAX).to_string()),
+            (
+                "arena_block_size",
+                (self.memtables_bytes() / ARENA_BLOCK_DIVISOR).min(ARENA_BLOCK_BYTES_MAX).to_string(),
+            ),
             ("target_file_size_base", file_bytes.to_string()),
             // A compaction holds the index of its file in memory. This counts it, uncompressed, towards the size of the file.
             ("target_file_size_is_upper_bound", true.to_string()),
