@@ -18,8 +18,8 @@ use crate::{QueueKind, Scheduler};
 /// The bytes per second at the smallest backlog. RocksDB slows its writes down to the same rate, but hardly ever below it:
 /// each family that does not lag raises it again.
 const RATE_MAX: f64 = (16 << 20) as f64;
-/// The same at the largest backlog.
-const RATE_MIN: f64 = (512 << 10) as f64;
+/// The same at the largest backlog. Even the smallest memtable then lasts for almost a minute, before all writes must stop.
+const RATE_MIN: f64 = (64 << 10) as f64;
 /// Each queue holds what passes in this fraction of a second, or a single write.
 const RATE_DIVISOR: usize = 8;
 /// Writes may make up for this much unused time, because timers are late.
@@ -55,8 +55,10 @@ impl Scheduler {
         if is_waiting || backlog.is_some() {
             *stall.last_seen.lock() = Some(Instant::now());
         }
-        let rate =
-            backlog.map_or(0.0, |backlog| RATE_MAX * (RATE_MIN / RATE_MAX).powf(backlog.min(1.0))) as usize;
+        // It falls slowly at first, because most backlogs end by themselves.
+        let rate = backlog
+            .map_or(0.0, |backlog| RATE_MAX * (RATE_MIN / RATE_MAX).powf(backlog.min(1.0).powi(2)))
+            as usize;
         if stall.rate.swap(rate, Ordering::Relaxed) != rate {
             for (queue, usual) in
                 [(QueueKind::SmallWrites, SMALL_WRITES_BYTES), (QueueKind::LargeWrites, WINDOW_BYTES_MIN)]
@@ -115,7 +117,7 @@ mod tests {
                 .map(|queue| scheduler.permit_pool(queue).stats().capacity >> 10)
         };
         assert_eq!((kibibytes(None), scheduler.had_write_stall(Duration::MAX)), ([4096; 2], false));
-        assert_eq!([0.0, 0.5, 1.0, 9.0].map(Some).map(kibibytes), [[2048; 2], [362; 2], [64; 2], [64; 2]]);
+        assert_eq!([0.0, 0.5, 1.0, 9.0].map(Some).map(kibibytes), [[2048; 2], [512; 2], [8; 2], [8; 2]]);
 
         let admit = |bytes| {
             Request::new(scheduler.open_memory_account(None))
@@ -140,10 +142,10 @@ mod tests {
         scheduler.record_write_stall(Some(1.0), false);
         assert_eq!(
             [waited_seconds(MIB).await, waited_seconds(100).await, waited_seconds(2 * MIB).await],
-            [0, 0, 2]
+            [0, 0, 16]
         );
         timeout(Duration::from_secs(1), waited_seconds(100 * MIB)).await.expect_err("it is canceled");
-        assert_eq!(waited_seconds(100 * MIB).await, 3);
+        assert_eq!(waited_seconds(100 * MIB).await, 31);
 
         let catch_up = async {
             // Reason to sleep: the clock is paused, so this only orders the events.

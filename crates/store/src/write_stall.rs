@@ -29,13 +29,13 @@ pub(crate) fn configure(options: &mut rocksdb::Options, slows_down: bool) {
 }
 
 impl Store {
-    /// How far the compactions lag: from 0, where RocksDB slows the writes down, to 1, where they wait. `None` while they keep up.
+    /// How far the compactions lag: from 0, where RocksDB slows the writes down, to 1, where one more file would stop them. `None` while they keep up.
     /// Paused compactions do not count.
     pub fn compaction_backlog(&self) -> Option<f64> {
         let backlog = |family| {
             let options = self.current_options();
             let (slowed, stopped) = (options.slowdown_files(family), options.level_0_files_max(family));
-            Some(self.files_to_compact(family).checked_sub(slowed)? as f64 / (stopped - slowed) as f64)
+            Some(self.files_to_compact(family).checked_sub(slowed)? as f64 / (stopped - 1 - slowed) as f64)
         };
         Family::ALL.into_iter().filter_map(backlog).reduce(f64::max).filter(|_| self.is_compacting())
     }
