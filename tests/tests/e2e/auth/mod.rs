@@ -9,6 +9,7 @@ mod members;
 mod model;
 mod model_v2;
 mod permissions;
+mod priority;
 mod routes;
 mod shared_roles;
 mod user_client;
