@@ -160,7 +160,10 @@ impl Options {
     fn sized_settings(&self, family: Family) -> [(&'static str, String); 4] {
         let file_bytes = if self.is_small() { self.memtables_bytes() } else { FILE_BYTES };
         [
-            ("level0_slowdown_writes_trigger", self.slowdown_files(family).to_string()),
+            (
+                "level0_slowdown_writes_trigger",
+                crate::write_stall::slowdown_trigger(self, family).to_string(),
+            ),
             (
                 "arena_block_size",
                 (self.memtables_bytes() / ARENA_BLOCK_DIVISOR).min(ARENA_BLOCK_BYTES_MAX).to_string(),

@@ -8,7 +8,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use crate::{Family, Store, StoreError};
+use crate::{Family, Options, Store, StoreError};
 
 /// Writes wait while this many memtables of a family wait for their flush.
 const MEMTABLES_MAX: u64 = 3;
@@ -25,6 +25,18 @@ pub(crate) fn configure(options: &mut rocksdb::Options, slows_down: bool) {
     if !slows_down {
         options.set_level_zero_slowdown_writes_trigger(UNLIMITED);
         options.set_soft_pending_compaction_bytes_limit(0);
+    }
+}
+
+/// The number of files on level 0 at which RocksDB itself slows the writes down.
+///
+/// At each flush, every family above it lowers RocksDB's rate, and every other one raises it. If all were above it, a few flushes would
+/// take the rate down to 16 KB/s, for the writes of all clients. So only the families that hold values have this limit.
+pub(crate) fn slowdown_trigger(options: &Options, family: Family) -> u64 {
+    if matches!(family, Family::Keys | Family::V2) {
+        options.slowdown_files(family)
+    } else {
+        UNLIMITED.unsigned_abs().into()
     }
 }
 
