@@ -78,8 +78,8 @@ pub enum StageError {
     /// The configured list may be stale.
     #[error(
         "the configured member list may be out of date, because {place} has the members {found}. On every member, add \
-         --initial-cluster={voters} to keep those voters. If the addresses have changed, or you want other members, give that \
-         flag the new list instead. The configured list is {configured}"
+         --initial-cluster={voters} to keep those voters at those URLs. If the URLs have changed, for example to https, or you \
+         want other members, give the new list instead. To confirm the configured list, add --initial-cluster={configured}"
     )]
     #[non_exhaustive]
     OtherMembers {

@@ -200,6 +200,7 @@ fn empty_member_waits_after_a_failed_restore_and_an_empty_cluster_is_no_evidence
     member.spawn()?;
     member.wait_log_text(&["repeat the restore"])?;
     member.kill()?;
+    expect(&mut member.restore_command(&["--remove-old", "--yes"]), 0, "The old data is deleted")?;
     expect(&mut member.restore_command(&["--remove-old", "--yes"]), 0, "No old data")?;
     member.start()?;
     member.kill()?;
@@ -229,7 +230,7 @@ fn check_kill_at_every_step(flags: &[&str]) -> anyhow::Result<()> {
         waits += usize::from(is_waiting());
         member.kill()?;
         expect(&mut member.restore_command(&[&restore_for_put_back(member)?, "--yes"]), 0, "put back")?;
-        expect(&mut member.restore_command(&["--remove-old", "--yes"]), 0, "No old data is left")?;
+        expect(&mut member.restore_command(&["--remove-old", "--yes"]), 0, "The old data is deleted")?;
         ensure!(file_names(&member.data_dir())? == ["member"], "step {step}");
         expect_value(member, "old")?;
     }

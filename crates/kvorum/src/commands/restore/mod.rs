@@ -253,7 +253,9 @@ impl RestoreCommand {
     }
 
     fn remove_old(&self) -> Result<(), CommandError> {
+        let mut had_old_data = false;
         folder::remove_replaced(&self.member.data_dir, self.member.wal_dir.as_deref(), |dirs| {
+            had_old_data = !dirs.is_empty();
             for dir in dirs {
                 say(&format!("old data: {}", dir.display()));
             }
@@ -263,7 +265,7 @@ impl RestoreCommand {
                 self.confirm("Delete these directories for good?".to_owned())
             }
         })?;
-        say("No old data is left from restores.");
+        say(if had_old_data { "The old data is deleted." } else { "No old data is left from restores." });
         Ok(())
     }
 
