@@ -205,6 +205,24 @@ fn turn_on_tls_and_users(operator: &mut Operator) -> anyhow::Result<()> {
     Ok(())
 }
 
+fn restore_with_tls_after_loss_of_all_volumes(operator: &mut Operator) -> anyhow::Result<()> {
+    operator.shell("mv backup.db before-tls.db")?;
+    operator.run_replacing("Save a snapshot", &[1], ("kvorumctl", "kvorumctl --user root:change-me"))?;
+    operator.shell("docker compose --profile monitoring down -v")?;
+    operator.run("Turn on TLS", &[1])?;
+
+    let dry_run = "docker compose run --rm --no-deps -T infra0 restore - --dry-run < before-tls.db";
+    let refusal = operator.shell(dry_run).err().context("the old peer URLs are accepted")?.to_string();
+    let is_https_list = |word: &&str| word.starts_with("--initial-cluster=") && word.contains("https://");
+    let option = refusal.split_whitespace().find(is_https_list).with_context(|| refusal.clone())?;
+    operator.shell(&format!("{dry_run} {option}"))?;
+
+    operator.run(RESTORE, &[1, 2])?;
+    operator.shell("docker compose exec infra0 kvorumctl --user root:change-me get key | grep uploaded")?;
+    ensure!(operator.shell("docker compose exec infra0 kvorumctl get key").is_err(), "the users are lost");
+    Ok(())
+}
+
 #[test]
 #[ignore = "make test-full PART=compose: needs Docker"]
 fn every_command_of_the_compose_guide_works_needs_root() -> anyhow::Result<()> {
@@ -227,6 +245,7 @@ fn every_command_of_the_compose_guide_works_needs_root() -> anyhow::Result<()> {
     with_quorum(|| change_options_and_upgrade(operator))?;
     restore_from_each_source(operator)?;
     turn_on_tls_and_users(operator)?;
+    restore_with_tls_after_loss_of_all_volumes(operator)?;
     let left: Vec<_> = operator.steps.iter().filter(|(_, was_run)| !was_run).collect();
     ensure!(left.is_empty(), "these commands were not run: {left:?}");
     Ok(())
