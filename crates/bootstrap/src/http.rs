@@ -15,6 +15,7 @@ use hyper::header::{CONTENT_TYPE, HOST, PROXY_AUTHORIZATION};
 use hyper::http::request::Builder;
 use hyper::{Method, Request, Response, Uri};
 use hyper_util::rt::TokioIo;
+use stdx::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
@@ -58,15 +59,17 @@ pub(crate) fn system_tls_client() -> Result<Arc<tls::Client>, tls::TlsError> {
 }
 
 /// Sends a request to `path`, which includes the query, with `form` as its body.
-pub(crate) async fn request_with_timeout(
+pub(crate) fn request_with_timeout<'a>(
     method: Method,
-    service: &DiscoveryService,
-    path: &str,
+    service: &'a DiscoveryService,
+    path: &'a str,
     form: Option<String>,
-) -> Result<HttpResponse, String> {
-    dial::prefetch(service.proxy.as_ref().unwrap_or(&service.url).host().unwrap_or_default()).await;
-    let exchanged = timeout(TIMEOUT, request(method, service, path, form)).await;
-    exchanged.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}")))
+) -> BoxFuture<'a, Result<HttpResponse, String>> {
+    Box::pin(async move {
+        dial::prefetch(service.proxy.as_ref().unwrap_or(&service.url).host().unwrap_or_default()).await;
+        let exchanged = timeout(TIMEOUT, request(method, service, path, form)).await;
+        exchanged.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}")))
+    })
 }
 
 async fn request(

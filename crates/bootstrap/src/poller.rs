@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use serde_json::Value;
-use stdx::error_chain;
+use stdx::{SyncBoxFuture, error_chain};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
@@ -102,7 +102,7 @@ async fn poll_url(
     (first_answer_timeout, interval): (Duration, Duration),
     report: impl Fn(Reply),
 ) {
-    let mut first = Box::pin(fetch_status_at(&url, &path, tls.as_deref()));
+    let mut first = fetch_status_at(&url, &path, tls.as_deref());
     let mut result = if let Ok(result) = timeout(first_answer_timeout, &mut first).await {
         result
     } else {
@@ -124,7 +124,7 @@ async fn poll_url(
         }
         let is_quick = is_closed || (1..=QUICK_RETRIES_MAX).contains(&failures);
         sleep(if is_quick { CLOSED_PORT_INTERVAL } else { interval }).await;
-        result = Box::pin(fetch_status_at(&url, &path, tls.as_deref())).await;
+        result = fetch_status_at(&url, &path, tls.as_deref()).await;
     }
 }
 
@@ -163,19 +163,25 @@ pub async fn announce_status(
     tls: Option<&tls::Client>,
 ) -> Option<MemberStatus> {
     let body = serde_json::to_vec(own).ok()?.into();
-    serde_json::from_slice(&post_url(url, STATUS_PATH, body, tls, PEER_TIMEOUT).await.ok()?.body).ok()
+    parse_status(&post_url(url, STATUS_PATH, body, tls, PEER_TIMEOUT).await.ok()?.body)
 }
 
-async fn fetch_status_at(
-    url: &str,
-    path: &str,
-    tls: Option<&tls::Client>,
-) -> Result<MemberStatus, FetchError> {
-    let response = get_url(url, path, tls, PEER_TIMEOUT).await?;
-    match serde_json::from_slice::<MemberStatus>(&response.body) {
-        Ok(status) if status.is_upgraded() => Ok(status),
-        _ => Box::pin(fetch_from_older_routes(url, tls)).await,
-    }
+fn parse_status(body: &[u8]) -> Option<MemberStatus> {
+    serde_json::from_slice(body).ok()
+}
+
+fn fetch_status_at<'a>(
+    url: &'a str,
+    path: &'a str,
+    tls: Option<&'a tls::Client>,
+) -> SyncBoxFuture<'a, Result<MemberStatus, FetchError>> {
+    Box::pin(async move {
+        let response = get_url(url, path, tls, PEER_TIMEOUT).await?;
+        match parse_status(&response.body) {
+            Some(status) if status.is_upgraded() => Ok(status),
+            _ => Box::pin(fetch_from_older_routes(url, tls)).await,
+        }
+    })
 }
 
 /// Puts together what etcd and the versions before 0.4 say.

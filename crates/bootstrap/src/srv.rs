@@ -10,6 +10,7 @@ use std::net::{IpAddr, SocketAddr};
 use hickory_resolver::TokioResolver;
 use hickory_resolver::net::NetError;
 use members::{InitialCluster, InitialClusterError, MemberUrl, Scheme};
+use stdx::BoxFuture;
 
 use crate::{BootstrapError, BootstrapParams};
 
@@ -69,12 +70,12 @@ pub enum SrvError {
 }
 
 /// The initial members from the SRV records of `domain`.
-pub(crate) async fn look_up_initial_cluster(
-    params: &BootstrapParams,
-    domain: &str,
-    suffix: &str,
-) -> Result<InitialCluster, BootstrapError> {
-    Ok(SrvLookup::new(params, domain, suffix).await?.initial_cluster().await?)
+pub(crate) fn look_up_initial_cluster<'a>(
+    params: &'a BootstrapParams,
+    domain: &'a str,
+    suffix: &'a str,
+) -> BoxFuture<'a, Result<InitialCluster, BootstrapError>> {
+    Box::pin(async move { Ok(SrvLookup::new(params, domain, suffix).await?.initial_cluster().await?) })
 }
 
 struct SrvLookup<'a> {

@@ -13,6 +13,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use socket2::{SockRef, TcpKeepalive};
+use stdx::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
@@ -43,8 +44,11 @@ pub(crate) struct Connection {
 
 impl Connection {
     /// Opens a connection.
-    pub(crate) async fn open(endpoint: &Endpoint, config: &Config) -> Result<Self, String> {
-        Ok(Self { sender: open_http2(endpoint, config, |_| ()).await? })
+    pub(crate) fn open<'a>(
+        endpoint: &'a Endpoint,
+        config: &'a Config,
+    ) -> BoxFuture<'a, Result<Self, String>> {
+        Box::pin(async move { Ok(Self { sender: open_http2(endpoint, config, |_| ()).await? }) })
     }
 
     /// Whether the connection accepts requests.
@@ -213,28 +217,30 @@ pub(crate) async fn prefetch_dns(endpoint: &Endpoint) {
 }
 
 /// Opens the transport to an endpoint.
-async fn connect_transport(
-    endpoint: &Endpoint,
-    config: &Config,
+fn connect_transport<'a>(
+    endpoint: &'a Endpoint,
+    config: &'a Config,
     protocol: Protocol,
-) -> io::Result<Box<dyn Transport>> {
-    let socket: Box<dyn Transport> = match endpoint.address() {
-        Address::Tcp(host) => {
-            let socket = dial::connect(host).await?;
-            socket.set_nodelay(true)?;
-            // Otherwise, a client that only waits would not notice that the machine of the member is gone.
-            let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE);
-            SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
-            Box::new(socket)
+) -> BoxFuture<'a, io::Result<Box<dyn Transport>>> {
+    Box::pin(async move {
+        let socket: Box<dyn Transport> = match endpoint.address() {
+            Address::Tcp(host) => {
+                let socket = dial::connect(host).await?;
+                socket.set_nodelay(true)?;
+                // Otherwise, a client that only waits would not notice that the machine of the member is gone.
+                let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE);
+                SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
+                Box::new(socket)
+            }
+            Address::Unix(path) => Box::new(UnixStream::connect(path).await?),
+        };
+        if protocol == Protocol::Opaque || !endpoint.is_secure(config.prefers_tls) {
+            return Ok(socket);
         }
-        Address::Unix(path) => Box::new(UnixStream::connect(path).await?),
-    };
-    if protocol == Protocol::Opaque || !endpoint.is_secure(config.prefers_tls) {
-        return Ok(socket);
-    }
-    let Some(tls) = &config.tls else { return Err(io::Error::other("TLS is not configured")) };
-    let tls = if protocol == Protocol::Grpc { &tls.grpc } else { &tls.http1 };
-    Ok(Box::new(tls.connect_stream(endpoint.host(), socket).await?))
+        let Some(tls) = &config.tls else { return Err(io::Error::other("TLS is not configured")) };
+        let tls = if protocol == Protocol::Grpc { &tls.grpc } else { &tls.http1 };
+        Ok(Box::new(tls.connect_stream(endpoint.host(), socket).await?))
+    })
 }
 
 impl tower::Service<http::Request<Body>> for Connection {

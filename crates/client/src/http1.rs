@@ -13,6 +13,7 @@ use http::{HeaderMap, Method, Request};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper::client::conn::http1;
 use hyper_util::rt::TokioIo;
+use stdx::BoxFuture;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -152,38 +153,41 @@ impl Client {
 }
 
 /// Only the last endpoint is asked to wait until its member serves.
-async fn send_request(
+fn send_request<'a>(
     stream: Result<Box<dyn connection::Transport>, String>,
-    endpoint: &Endpoint,
-    config: &Config,
-    wanted: &HttpRequest,
+    endpoint: &'a Endpoint,
+    config: &'a Config,
+    wanted: &'a HttpRequest,
     is_last: bool,
-) -> Result<HttpResponse, SendError> {
-    let unsent = |reason| SendError { reason, sent: false };
-    let lost = |reason| SendError { reason, sent: true };
-    let stream = stream.map_err(unsent)?;
-    let handshake = http1::handshake(TokioIo::new(stream)).await;
-    let (mut requests, connection) = handshake.map_err(|error| unsent(root_cause(&error)))?;
-    let mut request = Request::builder()
-        .method(wanted.method.clone())
-        .uri(wanted.path.as_str())
-        .header(HOST, endpoint.authority());
-    if let Some(authorization) = &wanted.authorization {
-        request = request.header(AUTHORIZATION, authorization);
-    }
-    if !is_last {
-        request = request.header(HAS_LEADER, "true");
-    }
-    if let Some(kind) = wanted.content_type {
-        request = request.header(CONTENT_TYPE, kind);
-    }
-    let request = request.body(Full::new(wanted.body.clone())).map_err(|error| unsent(error.to_string()))?;
-    // The connection task is aborted when this function ends or is canceled.
-    let mut tasks = JoinSet::new();
-    tasks.spawn(connection);
-    let response = requests.send_request(request).await.map_err(|error| lost(root_cause(&error)))?;
-    let (head, body) = response.into_parts();
-    let body = Limited::new(body, config.reply_bytes_max).collect().await;
-    let body = body.map_err(|error| lost(error.to_string()))?.to_bytes();
-    Ok(HttpResponse { status: head.status.as_u16(), headers: head.headers, body })
+) -> BoxFuture<'a, Result<HttpResponse, SendError>> {
+    Box::pin(async move {
+        let unsent = |reason| SendError { reason, sent: false };
+        let lost = |reason| SendError { reason, sent: true };
+        let stream = stream.map_err(unsent)?;
+        let handshake = http1::handshake(TokioIo::new(stream)).await;
+        let (mut requests, connection) = handshake.map_err(|error| unsent(root_cause(&error)))?;
+        let mut request = Request::builder()
+            .method(wanted.method.clone())
+            .uri(wanted.path.as_str())
+            .header(HOST, endpoint.authority());
+        if let Some(authorization) = &wanted.authorization {
+            request = request.header(AUTHORIZATION, authorization);
+        }
+        if !is_last {
+            request = request.header(HAS_LEADER, "true");
+        }
+        if let Some(kind) = wanted.content_type {
+            request = request.header(CONTENT_TYPE, kind);
+        }
+        let request =
+            request.body(Full::new(wanted.body.clone())).map_err(|error| unsent(error.to_string()))?;
+        // The connection task is aborted when this function ends or is canceled.
+        let mut tasks = JoinSet::new();
+        tasks.spawn(connection);
+        let response = requests.send_request(request).await.map_err(|error| lost(root_cause(&error)))?;
+        let (head, body) = response.into_parts();
+        let body = Limited::new(body, config.reply_bytes_max).collect().await;
+        let body = body.map_err(|error| lost(error.to_string()))?.to_bytes();
+        Ok(HttpResponse { status: head.status.as_u16(), headers: head.headers, body })
+    })
 }

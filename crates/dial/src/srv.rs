@@ -1,9 +1,11 @@
 //! Looks up SRV records, for the discovery of members and of endpoints.
 
 use std::net::SocketAddr;
+use std::pin::Pin;
 
 use hickory_resolver::TokioResolver;
 use hickory_resolver::config::{ConnectionConfig, NameServerConfig, ResolverConfig};
+use hickory_resolver::lookup::Lookup;
 use hickory_resolver::net::NetError;
 use hickory_resolver::net::runtime::TokioRuntimeProvider;
 use hickory_resolver::proto::rr::{RData, rdata::SRV};
@@ -24,10 +26,18 @@ pub async fn lookup_srv(
     service: &str,
     domain: &str,
 ) -> Result<Vec<(String, SRV)>, NetError> {
-    let found = resolver.srv_lookup(format!("_{service}._tcp.{}.", domain.trim_end_matches('.'))).await?;
+    let found = query(resolver, format!("_{service}._tcp.{}.", domain.trim_end_matches('.'))).await?;
     let records = found.answers().iter().filter_map(|record| match &record.data {
         RData::SRV(srv) => Some((srv.target.to_ascii().trim_end_matches('.').to_owned(), srv.clone())),
         _ => None,
     });
     Ok(records.collect())
+}
+
+/// Not an `async fn`, so that the resolver is compiled once, and not in each crate that awaits a lookup.
+fn query(
+    resolver: &TokioResolver,
+    name: String,
+) -> Pin<Box<dyn Future<Output = Result<Lookup, NetError>> + Send + '_>> {
+    Box::pin(resolver.srv_lookup(name))
 }

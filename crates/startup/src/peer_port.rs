@@ -14,6 +14,7 @@ use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
+use stdx::BoxFuture;
 pub use tls::ListenerRef as Socket;
 use tls::{AcceptedSocket, PortKind, Server};
 use tokio::task::JoinSet;
@@ -50,10 +51,16 @@ pub async fn serve(ports: &[(Socket<'_>, Option<Arc<Server>>)], pages: RouteHand
     }
 }
 
-async fn serve_connection(socket: AcceptedSocket, tls: Option<Arc<Server>>, pages: RouteHandler) {
-    if let Some(socket) = socket.open(tls.as_deref()).await {
-        socket.serve_until_revoked(|stream| serve_http(stream, &pages)).await;
-    }
+fn serve_connection(
+    socket: AcceptedSocket,
+    tls: Option<Arc<Server>>,
+    pages: RouteHandler,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        if let Some(socket) = socket.open(tls.as_deref()).await {
+            socket.serve_until_revoked(|stream| serve_http(stream, &pages)).await;
+        }
+    })
 }
 
 async fn serve_http(stream: Box<dyn tls::Socket>, pages: &RouteHandler) {

@@ -28,7 +28,7 @@ pub use disk_space::DiskSpace;
 pub use duration::{format_duration, parse_duration};
 pub use error_chain::error_chain;
 pub use fs::{sync_path, write_atomic};
-pub use future::BoxFuture;
+pub use future::{BoxFuture, SyncBoxFuture};
 pub use local_waker::LocalWaker;
 pub use memory::plan::{MemoryFlags, MemoryPlan, MemoryPressure};
 pub use memory::{MemoryGauge, MemoryLimit, available_machine_bytes};

@@ -10,6 +10,7 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use stdx::BoxFuture;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio_util::either::Either;
 use tracing::{debug, warn};
@@ -129,23 +130,27 @@ impl AcceptedSocket {
 
     /// Registers it, and performs the handshake if `tls` is given. `None` if it has ended or was rejected, which is logged.
     pub async fn open(self, tls: Option<&Server>) -> Option<OpenSocket> {
-        // Handshakes are boxed, so that an open connection needs no memory for them.
-        Some(match (self.register()?, tls) {
-            (Either::Left(socket), None) => OpenSocket::plain(socket),
-            (Either::Right(socket), None) => OpenSocket::plain(socket),
-            (Either::Left(socket), Some(tls)) => {
-                OpenSocket::encrypted(Box::pin(tls.accept(socket)).await?, tls)
-            }
-            (Either::Right(socket), Some(tls)) => {
-                OpenSocket::encrypted(Box::pin(tls.accept_unix(socket)).await?, tls)
-            }
-        })
+        match (self.register()?, tls) {
+            (Either::Left(socket), None) => Some(OpenSocket::plain(socket)),
+            (Either::Right(socket), None) => Some(OpenSocket::plain(socket)),
+            (socket, Some(tls)) => OpenSocket::handshake(socket, tls).await,
+        }
     }
 }
 
 impl OpenSocket {
     fn plain(socket: impl Socket + 'static) -> Self {
         Self { stream: Box::new(socket), has_certificate: false, revoked: None }
+    }
+
+    /// Boxed, so that an open connection needs no memory for it.
+    fn handshake(socket: Either<TcpStream, UnixStream>, tls: &Server) -> BoxFuture<'_, Option<Self>> {
+        Box::pin(async move {
+            Some(match socket {
+                Either::Left(socket) => Self::encrypted(tls.accept(socket).await?, tls),
+                Either::Right(socket) => Self::encrypted(tls.accept_unix(socket).await?, tls),
+            })
+        })
     }
 
     fn encrypted(Session { stream, .. }: Session<impl Socket + 'static>, tls: &Server) -> Self {

@@ -6,6 +6,7 @@
 
 use std::net::IpAddr;
 
+use stdx::BoxFuture;
 use tokio::task::JoinSet;
 
 use crate::certificate::Certificate;
@@ -29,22 +30,25 @@ pub(crate) async fn check_remote_address(certificate: &Certificate, remote: IpAd
 }
 
 /// Looks up all names at once, because each lookup may be slow.
-async fn any_name_resolves_to(names: &[String], remote: IpAddr) -> bool {
-    let mut lookups = JoinSet::new();
-    for name in names.iter().map(|name| name.to_ascii_lowercase()) {
-        lookups.spawn(async move {
-            if let Some(parent) = name.strip_prefix("*.") {
-                let is_below = |host: &String| host.split_once('.').is_some_and(|(_, rest)| rest == parent);
-                return dial::reverse_lookup(remote).await.iter().any(is_below);
-            }
-            let addresses = dial::resolve_host(&name).await.unwrap_or_default();
-            addresses.iter().any(|address| address.to_canonical() == remote)
-        });
-    }
-    while let Some(is_named) = lookups.join_next().await {
-        if is_named.unwrap_or(false) {
-            return true;
+fn any_name_resolves_to(names: &[String], remote: IpAddr) -> BoxFuture<'_, bool> {
+    Box::pin(async move {
+        let mut lookups = JoinSet::new();
+        for name in names.iter().map(|name| name.to_ascii_lowercase()) {
+            lookups.spawn(async move {
+                if let Some(parent) = name.strip_prefix("*.") {
+                    let is_below =
+                        |host: &String| host.split_once('.').is_some_and(|(_, rest)| rest == parent);
+                    return dial::reverse_lookup(remote).await.iter().any(is_below);
+                }
+                let addresses = dial::resolve_host(&name).await.unwrap_or_default();
+                addresses.iter().any(|address| address.to_canonical() == remote)
+            });
         }
-    }
-    false
+        while let Some(is_named) = lookups.join_next().await {
+            if is_named.unwrap_or(false) {
+                return true;
+            }
+        }
+        false
+    })
 }

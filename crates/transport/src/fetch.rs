@@ -11,6 +11,7 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use serde::{Deserialize, Serialize};
+use stdx::SyncBoxFuture;
 use tls::Client;
 use tokio::runtime::Handle;
 use tokio::time::timeout;
@@ -150,25 +151,27 @@ pub async fn post_url(
 }
 
 /// Like [`get_url`]. With a body, it is a POST.
-pub(crate) async fn request_url(
-    url: &str,
-    path: &str,
+pub(crate) fn request_url<'a>(
+    url: &'a str,
+    path: &'a str,
     body: Option<Bytes>,
-    tls: Option<&Client>,
+    tls: Option<&'a Client>,
     time_max: Duration,
-) -> Result<FullResponse, FetchError> {
-    let address = Address::parse(url)?;
-    if !address.is_unix {
-        dial::prefetch(address.host()).await;
-    }
-    let request = async {
-        let pool = ConnectionPool::new(&Handle::current(), tls.cloned(), DIAL_TIMEOUT.min(time_max));
-        let mut response = Response::send_request(&pool, url, path, body, HeaderMap::new()).await?;
-        let (status, cluster) = (response.status.as_u16(), response.cluster);
-        let body = response.collect_body(RESPONSE_BYTES_MAX).await?;
-        Ok(FullResponse { status, cluster, body })
-    };
-    timeout(time_max, request).await.unwrap_or(Err(FetchError::Silence(time_max)))
+) -> SyncBoxFuture<'a, Result<FullResponse, FetchError>> {
+    Box::pin(async move {
+        let address = Address::parse(url)?;
+        if !address.is_unix {
+            dial::prefetch(address.host()).await;
+        }
+        let request = async {
+            let pool = ConnectionPool::new(&Handle::current(), tls.cloned(), DIAL_TIMEOUT.min(time_max));
+            let mut response = Response::send_request(&pool, url, path, body, HeaderMap::new()).await?;
+            let (status, cluster) = (response.status.as_u16(), response.cluster);
+            let body = response.collect_body(RESPONSE_BYTES_MAX).await?;
+            Ok(FullResponse { status, cluster, body })
+        };
+        timeout(time_max, request).await.unwrap_or(Err(FetchError::Silence(time_max)))
+    })
 }
 
 /// Requests the member list from `url`. `tls` is needed for https.
