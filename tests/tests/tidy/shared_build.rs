@@ -30,6 +30,9 @@ fn tests_add_no_feature_to_the_server_except_failpoints() {
     assert_eq!(changed, [(Some("fail"), "failpoints")], "{advice}");
 }
 
+/// Those of our crates that `make run` may leave unoptimized.
+const OUTSIDE_REQUEST_PATH: [&str; 4] = ["bootstrap", "dial", "rehearsal", "startup"];
+
 #[test]
 fn settings_of_server_and_tests_differ_only_for_our_crates() {
     let read =
@@ -40,7 +43,9 @@ fn settings_of_server_and_tests_differ_only_for_our_crates() {
         |key: &str| packages.iter().any(|package| package_name(&package.text) == key.split('.').next());
     for line in &lines {
         let is_right = match line.section {
-            "profile.dev.package" => !is_ours(line.key),
+            "profile.dev.package" => {
+                !is_ours(line.key) || OUTSIDE_REQUEST_PATH.contains(&line.key.trim_end_matches(".opt-level"))
+            }
             "profile.test.package" => is_ours(line.key),
             other => ["profile.test", "profile.release.", "profile.dist."]
                 .iter()
