@@ -62,6 +62,12 @@ fn rolling_upgrade_from_0_6_with_a_rollback_loses_nothing() -> anyhow::Result<()
 
 #[test]
 #[ignore = "make test-full PART=upgrades: builds a release"]
+fn rolling_upgrade_from_0_7_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
+    check_rolling_upgrade("f295f13", "kvorum 7\n")
+}
+
+#[test]
+#[ignore = "make test-full PART=upgrades: builds a release"]
 fn whole_upgrade_at_a_held_level_is_killed_and_rolled_back() -> anyhow::Result<()> {
     const HOLD: &str = "--max-level=6";
     let (old, new) = (build_release("40c203f")?, ServerBinary::kvorum()?);
