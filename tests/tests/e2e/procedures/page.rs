@@ -2,6 +2,9 @@
 //!
 //! A `sh` block has only commands, which must succeed. In a `console` block, a command follows `$ `, and the other lines
 //! are its output, in which `…` stands for any text.
+//!
+//! `<!-- repeat: TEXT -->` marks commands of the next block that the operator must repeat: those that are `TEXT`, or else
+//! those that contain it.
 
 use std::fs;
 
@@ -19,14 +22,11 @@ pub(super) struct Step {
     pub(super) command: String,
     /// The output that a `console` block shows.
     pub(super) shown: Option<String>,
+    /// Whether the page tells the operator to repeat it.
+    pub(super) is_repeated: bool,
 }
 
 impl Step {
-    /// Whether the page tells the operator to repeat it.
-    pub(super) fn is_repeated(&self) -> bool {
-        self.command.contains("# repeat until")
-    }
-
     /// Replaces text in the command and in its output.
     pub(super) fn replace(mut self, from: &str, to: &str) -> Self {
         self.command = self.command.replace(from, to);
@@ -47,25 +47,49 @@ impl Step {
 /// All commands of a page below `docs`, in its order.
 pub(super) fn read_steps(page: &str) -> anyhow::Result<Vec<Step>> {
     let text = fs::read_to_string(repository_root().join("docs").join(page))?;
+    parse_page(&text).with_context(|| format!("read the commands of {page}"))
+}
+
+fn parse_page(text: &str) -> anyhow::Result<Vec<Step>> {
+    let mut markers = Vec::new();
     let (mut steps, mut heading, mut content, mut language) =
         (Vec::new(), String::new(), String::new(), String::new());
-    for (event, range) in Parser::new(&text).into_offset_iter() {
+    for (event, range) in Parser::new(text).into_offset_iter() {
         match event {
             Event::Start(Tag::Heading { .. }) => content.clear(),
             Event::Start(Tag::CodeBlock(kind)) => {
-                let CodeBlockKind::Fenced(name) = kind else { bail!("{page} has a block without fences") };
+                let CodeBlockKind::Fenced(name) = kind else {
+                    bail!("{heading:?} has a block without fences")
+                };
                 language = name.into_string();
                 content.clear();
             }
             Event::Text(words) | Event::Code(words) => content.push_str(&words),
             Event::End(TagEnd::Heading(HeadingLevel::H2)) => heading.clone_from(&content),
+            Event::Html(html) => markers.extend(parse_repeat_marker(&html).map(str::to_owned)),
             Event::End(TagEnd::CodeBlock) => {
-                steps.extend(parse_block(&heading, range.start, &language, &content)?);
+                let mut block = parse_block(&heading, range.start, &language, &content)?;
+                markers.drain(..).try_for_each(|marker| mark_repeated(&mut block, &marker))?;
+                steps.extend(block);
             }
             _ => {}
         }
     }
+    ensure!(markers.is_empty(), "no block follows the markers {markers:?}");
     Ok(steps)
+}
+
+fn parse_repeat_marker(html: &str) -> Option<&str> {
+    Some(html.trim().strip_prefix("<!-- repeat:")?.strip_suffix("-->")?.trim())
+}
+
+fn mark_repeated(block: &mut [Step], text: &str) -> anyhow::Result<()> {
+    ensure!(block.iter().any(|step| step.command.contains(text)), "there is no `{text}` to repeat");
+    let is_whole_command = block.iter().any(|step| step.command == text);
+    for step in block {
+        step.is_repeated |= if is_whole_command { step.command == text } else { step.command.contains(text) };
+    }
+    Ok(())
 }
 
 fn parse_block(heading: &str, block: usize, language: &str, content: &str) -> anyhow::Result<Vec<Step>> {
@@ -79,6 +103,7 @@ fn parse_block(heading: &str, block: usize, language: &str, content: &str) -> an
                 position: (block, number),
                 command: command.to_owned(),
                 shown: (language == "console").then(String::new),
+                is_repeated: false,
             });
         } else {
             let shown = steps.last_mut().and_then(|step| step.shown.as_mut());
@@ -122,4 +147,15 @@ fn output_that_differs_from_the_page_is_refused() {
     {
         assert!(!output_matches(shown, printed), "{shown:?} matches {printed:?}");
     }
+}
+
+#[test]
+fn marker_repeats_only_its_commands_in_the_next_block() -> anyhow::Result<()> {
+    let page = "1. Run:\n\n   <!-- repeat: get a -->\n   <!-- repeat: put -->\n   ```sh\n   get a\n   get ab\n   put a\n   ```\n\n\
+                ```sh\nput b\n```\n";
+    let repeated = parse_page(page)?.into_iter().filter(|step| step.is_repeated);
+    assert_eq!(repeated.map(|step| step.command).collect::<Vec<_>>(), ["get a", "put a"]);
+    assert!(parse_page("<!-- repeat: get -->\n```sh\nput\n```\n").is_err());
+    assert!(parse_page("```sh\nget\n```\n<!-- repeat: get -->\n").is_err());
+    Ok(())
 }

@@ -56,7 +56,7 @@ fn check_start_fails(site: &mut Site, text: &str) -> anyhow::Result<()> {
 }
 
 fn wait_alarm(site: &mut Site, alarm: &str) -> anyhow::Result<()> {
-    site.shell(NODE1, &format!("kvorumctl alarm list | grep {alarm} # repeat until it is raised")).map(drop)
+    site.wait_success(NODE1, &format!("kvorumctl alarm list | grep {alarm}"))
 }
 
 #[test]

@@ -159,7 +159,7 @@ impl Site {
             Ok((has_succeeded, printed)) => {
                 let is_accepted = step.accepts(has_succeeded, &printed);
                 last = printed;
-                (is_accepted || !step.is_repeated()).then_some(Ok(is_accepted))
+                (is_accepted || !step.is_repeated).then_some(Ok(is_accepted))
             }
             Err(error) => Some(Err(error)),
         });
@@ -175,19 +175,28 @@ impl Site {
     /// Waits until the command of a page shows a failure, which the members need a moment to notice.
     pub(super) fn wait_symptom(&mut self, heading: &str, text: &str) -> anyhow::Result<()> {
         let mut step = self.command(heading, text)?;
-        step.command.push_str(" # repeat until it shows the failure");
+        step.is_repeated = true;
         self.run_step(NODE1, &step).map(drop)
     }
 
     /// Runs a command of the test's own, which must succeed.
     pub(super) fn shell(&mut self, machine: usize, command: &str) -> anyhow::Result<String> {
-        let step = Step {
+        self.run_step(machine, &Self::own_step(command))
+    }
+
+    /// Repeats a command of the test's own until it succeeds.
+    pub(super) fn wait_success(&mut self, machine: usize, command: &str) -> anyhow::Result<()> {
+        self.run_step(machine, &Step { is_repeated: true, ..Self::own_step(command) }).map(drop)
+    }
+
+    fn own_step(command: &str) -> Step {
+        Step {
             heading: "the test".to_owned(),
             position: (0, 0),
             command: command.to_owned(),
             shown: None,
-        };
-        self.run_step(machine, &step)
+            is_repeated: false,
+        }
     }
 
     /// Appends the lines of `text` that are settings to the member's configuration.

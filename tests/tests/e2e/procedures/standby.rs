@@ -64,7 +64,7 @@ impl Sites {
             let outcome = until(TIMEOUT, || {
                 let outcome = self.shells[machine]
                     .run(&step.command, |request| services::serve(&mut self.cluster, machine, request));
-                (!step.is_repeated() || !matches!(outcome, Ok((false, _)))).then_some(outcome)
+                (!step.is_repeated || !matches!(outcome, Ok((false, _)))).then_some(outcome)
             });
             ensure!(matches!(outcome, Some(Ok((true, _)))), "`{}`: {outcome:?}", step.command);
         }

@@ -50,7 +50,7 @@ impl Operator {
             }
             eprintln!("$ {}", step.command);
             let repeated =
-                step.is_repeated().then(|| until(TIMEOUT, || self.shell(&step.command).ok())).flatten();
+                step.is_repeated.then(|| until(TIMEOUT, || self.shell(&step.command).ok())).flatten();
             let output = repeated.map_or_else(|| self.shell(&step.command), Ok)?;
             ensure!(step.accepts(true, &output), "`{}` prints\n{output}", step.command);
             printed += &output;

@@ -116,14 +116,14 @@ fn run_page_command(engine: &Engine, text: &str) -> anyhow::Result<()> {
     let step = read_steps("operations/failures.md")?.into_iter().find(is_it).context("no such command")?;
     // The test has no terminal.
     let step = step.replace("docker compose exec", "exec -T");
-    let words: Vec<&str> = step.command.split_whitespace().take_while(|word| *word != "#").collect();
+    let words: Vec<&str> = step.command.split_whitespace().collect();
     let mut last = String::new();
     let is_accepted = until(TIMEOUT, || {
         let result = engine.run_compose(&words);
         let has_succeeded = result.is_ok();
         last = result.unwrap_or_else(|error| error.to_string());
         let is_accepted = has_succeeded && step.accepts(has_succeeded, &last);
-        (is_accepted || !step.is_repeated()).then_some(is_accepted)
+        (is_accepted || !step.is_repeated).then_some(is_accepted)
     });
     eprintln!("{}\n{last}", step.command);
     ensure!(is_accepted == Some(true), "`{}` prints\n{last}", step.command);
