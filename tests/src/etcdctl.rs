@@ -2,15 +2,17 @@
 
 use std::env;
 use std::os::unix::process::CommandExt as _;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::process::Command;
 
 use anyhow::{Context, bail};
 
+use crate::programs::built_program;
+
 /// The client of tests that need one only as a tool: `TEST_ETCDCTL` if set, otherwise kvorumctl under the name etcdctl.
 pub fn command() -> Command {
     let program = env::var_os("TEST_ETCDCTL").map_or_else(kvorumctl_path, |path| Ok(path.into()));
-    let mut command = Command::new(program.expect("a test program is in the target directory"));
+    let mut command = Command::new(program.expect("kvorumctl is built before the tests run"));
     // Without these variables, it does not find the user's saved contexts.
     command.arg0("etcdctl").env_remove("HOME").env_remove("XDG_CONFIG_HOME");
     command
@@ -32,14 +34,12 @@ pub fn run(endpoints: &str, arguments: &[&str]) -> anyhow::Result<String> {
     bail!("etcdctl {} fails with {}: {stdout}{errors}", arguments.join(" "), output.status)
 }
 
-/// The path of kvorumctl, which cargo builds next to the tests.
+/// The path of kvorumctl: `KVORUMCTL_BINARY` if set, otherwise the one that cargo built for the tests.
 pub fn kvorumctl_path() -> anyhow::Result<PathBuf> {
     if let Some(path) = env::var_os("KVORUMCTL_BINARY") {
         return Ok(PathBuf::from(path));
     }
-    let test = env::current_exe().context("where this test is")?;
-    let dir = test.parent().and_then(Path::parent).context("the target directory")?;
-    Ok(dir.join("kvorumctl"))
+    built_program("kvorumctl")
 }
 
 /// Creates a user `root` with the password `secret`, and a user `ana` with the password `word`, who may read keys

@@ -8,6 +8,7 @@
 mod markdown;
 mod port;
 mod process;
+mod programs;
 mod transport;
 mod wait;
 

@@ -11,6 +11,7 @@ use tempfile::TempDir;
 
 use crate::port;
 use crate::process::{Process, url_flags};
+use crate::programs::built_program;
 use crate::wait::{TIMEOUT, until};
 
 /// Maximum number of starts, each with new ports, if another process takes a port first.
@@ -74,13 +75,12 @@ pub struct ServerBinary {
 }
 
 impl ServerBinary {
-    /// The Kvorum binary: `KVORUM_BINARY` if set, otherwise the one that cargo built next to the tests.
+    /// The Kvorum binary: `KVORUM_BINARY` if set, otherwise the one that cargo built for the tests.
     pub fn kvorum() -> anyhow::Result<Self> {
         let path = if let Some(path) = env::var_os("KVORUM_BINARY") {
             PathBuf::from(path)
         } else {
-            let test = env::current_exe().context("where this test is")?;
-            test.parent().and_then(Path::parent).context("the target directory")?.join("kvorum")
+            built_program("kvorum")?
         };
         ensure!(path.is_file(), "there is no {}; run `make test`, which builds it first", path.display());
         Ok(Self { path, flavor: ServerKind::Kvorum })
