@@ -12,6 +12,7 @@ mod levels;
 mod links;
 mod manifests;
 mod shared_build;
+mod shell_comments;
 mod source_tree;
 mod sources;
 
@@ -86,4 +87,9 @@ fn every_name_in_the_design_docs_exists() {
 #[test]
 fn every_link_in_the_docs_has_a_target() {
     assert_no_findings(&links::find_broken_links(&::tests::repository_root(), &read_tree().documents));
+}
+
+#[test]
+fn commands_in_the_docs_have_no_comments() {
+    assert_no_findings(&shell_comments::find_shell_comments(&read_tree().documents));
 }
