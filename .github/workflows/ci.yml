@@ -50,6 +50,11 @@ jobs:
       fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
+        rust: ['1.95']
+        include:
+          # rustup gives a newcomer the newest Rust.
+          - runner: ubuntu-24.04
+            rust: stable
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     steps:
@@ -59,9 +64,13 @@ jobs:
           path: |
             ~/.cache/kvorum
             ~/.cargo/registry
-          key: quick-start-${{ runner.arch }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/prepare', '.ci/rocksdb') }}
-          restore-keys: quick-start-${{ runner.arch }}-
-      - run: rustup default 1.95
+          key: quick-start-${{ runner.arch }}-${{ matrix.rust }}-${{ hashFiles('Cargo.lock', 'Cargo.toml', '.ci/prepare', '.ci/rocksdb') }}
+          restore-keys: quick-start-${{ runner.arch }}-${{ matrix.rust }}-
+      # The runner's own `stable` can be weeks old.
+      - run: rustup toolchain install ${{ matrix.rust }} --profile minimal --no-self-update
+      - run: rustup default ${{ matrix.rust }}
+      # It builds the server and runs it. With this flag, the server exits at once.
+      - run: make run FLAGS=--version
       - run: make test
 
   dependencies:
