@@ -1,4 +1,4 @@
-//! Makes heavy writers wait before they are proposed, while the compactions of the database lag.
+//! Makes heavy writers wait before they are proposed, while the flushes or compactions of the database lag.
 //!
 //! A proposed write waits for all earlier ones, and then times out. In a queue, it has no time limit, and light writers go first.
 //! So each queue for writes gets a rate, which falls as the backlog grows, and holds only what passes in a short time.
@@ -24,16 +24,16 @@ const RATE_MIN: f64 = (64 << 10) as f64;
 const RATE_DIVISOR: usize = 8;
 /// Writes may make up for this much unused time, because timers are late.
 const BURST: Duration = Duration::from_millis(20);
-/// A waiting write checks this often whether the backlog is gone.
-const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// A waiting write checks this often whether the rate has changed.
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 #[derive(Default)]
 pub(crate) struct WriteStall {
     /// The bytes per second of each queue. Zero means no limit.
     rate: AtomicUsize,
     last_seen: Mutex<Option<Instant>>,
-    /// When the next small and the next large write may go. A write that is canceled while it waits uses no time.
-    next_turns: [tokio::sync::Mutex<Option<Instant>>; 2],
+    /// When the last small and the last large write went, and their bytes. A write that is canceled while it waits uses no time.
+    last_turns: [tokio::sync::Mutex<Option<(Instant, usize)>>; 2],
 }
 
 impl WriteStall {
@@ -51,14 +51,28 @@ impl Scheduler {
     /// Follows the database: the `backlog` of its compactions from 0 to 1, if they lag, and whether a write `is_waiting` for it.
     /// Call it regularly.
     pub fn record_write_stall(&self, backlog: Option<f64>, is_waiting: bool) {
+        self.record_write_stall_with_rate(backlog, None, is_waiting);
+    }
+
+    /// Like [`Self::record_write_stall`], for a database whose flushes allow only `rate_max` bytes per second.
+    /// A rate that only a fast disk reaches is no stall.
+    pub fn record_write_stall_with_rate(
+        &self,
+        backlog: Option<f64>,
+        rate_max: Option<f64>,
+        is_waiting: bool,
+    ) {
         let stall = &self.write_stall;
-        if is_waiting || backlog.is_some() {
-            *stall.last_seen.lock() = Some(Instant::now());
-        }
         // It falls slowly at first, because most backlogs end by themselves.
         let rate = backlog
-            .map_or(0.0, |backlog| RATE_MAX * (RATE_MIN / RATE_MAX).powf(backlog.min(1.0).powi(2)))
-            as usize;
+            .map(|backlog| RATE_MAX * (RATE_MIN / RATE_MAX).powf(backlog.min(1.0).powi(2)))
+            .into_iter()
+            .chain(rate_max.filter(|rate| *rate < RATE_MAX))
+            .reduce(f64::min)
+            .map_or(0, |rate| rate.max(RATE_MIN) as usize);
+        if is_waiting || rate > 0 {
+            *stall.last_seen.lock() = Some(Instant::now());
+        }
         if stall.rate.swap(rate, Ordering::Relaxed) != rate {
             for (queue, usual) in
                 [(QueueKind::SmallWrites, SMALL_WRITES_BYTES), (QueueKind::LargeWrites, WINDOW_BYTES_MIN)]
@@ -78,18 +92,21 @@ impl Scheduler {
         if !self.paces_writes() {
             return;
         }
-        let mut next_turn =
-            self.write_stall.next_turns[usize::from(queue == QueueKind::LargeWrites)].lock().await;
+        let mut last_turn =
+            self.write_stall.last_turns[usize::from(queue == QueueKind::LargeWrites)].lock().await;
         while let Some(rate) = self.write_stall.rate() {
             let now = Instant::now();
-            let turn = next_turn.filter(|turn| *turn + BURST >= now).unwrap_or(now);
+            let turn = last_turn
+                .map(|(at, bytes)| at + Duration::from_secs_f64(bytes as f64 / rate as f64))
+                .filter(|turn| *turn + BURST >= now)
+                .unwrap_or(now);
             if turn <= now {
-                *next_turn = Some(turn + Duration::from_secs_f64(bytes as f64 / rate as f64));
+                *last_turn = Some((turn, bytes));
                 return;
             }
             sleep_until(turn.min(now + POLL_INTERVAL)).await;
         }
-        *next_turn = None;
+        *last_turn = None;
     }
 
     /// Whether the database has stalled its writes within this time.
@@ -153,5 +170,28 @@ mod tests {
             scheduler.record_write_stall(None, false);
         };
         assert_eq!(tokio::join!(waited_seconds(MIB), catch_up).0, 5);
+    }
+
+    #[test]
+    fn lower_rate_of_flushes_and_compactions_applies() {
+        let scheduler = Scheduler::new(Config::default(), &telemetry::Registry::new());
+        let rates = [(None, 1e8), (None, 1e6), (None, 0.0), (Some(0.0), 1e6), (Some(1.0), 1e6)].map(
+            |(backlog, rate)| {
+                scheduler.record_write_stall_with_rate(backlog, Some(rate), false);
+                scheduler.write_stall.rate()
+            },
+        );
+        assert_eq!(rates, [None, Some(1_000_000), Some(64 << 10), Some(1_000_000), Some(64 << 10)]);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn wait_shortens_when_the_rate_rises() {
+        let (scheduler, begin) =
+            (Scheduler::new(Config::default(), &telemetry::Registry::new()), Instant::now());
+        for backlog in [1.0, 0.0] {
+            scheduler.record_write_stall(Some(backlog), false);
+            scheduler.pace_write(QueueKind::LargeWrites, 16 * MIB).await;
+        }
+        assert_eq!(begin.elapsed().as_secs(), 1);
     }
 }

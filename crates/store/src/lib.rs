@@ -97,6 +97,7 @@ pub struct Store {
     // The memory of the memtables when a write last found no stall.
     unstalled_memtable_bytes: AtomicUsize,
     is_write_waiting: AtomicBool,
+    flush_timer: Mutex<write_stall::FlushTimer>,
     level_sizes: Mutex<levels::LevelSizes>,
     is_flush_postponed: AtomicBool,
     is_canceled: AtomicBool,
@@ -182,6 +183,7 @@ impl Store {
             respects_free_space: false,
             unstalled_memtable_bytes: AtomicUsize::new(0),
             is_write_waiting: AtomicBool::new(false),
+            flush_timer: Mutex::default(),
             is_flush_postponed: AtomicBool::new(false),
             is_canceled: AtomicBool::new(false),
             space: Mutex::default(),

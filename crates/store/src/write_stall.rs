@@ -3,15 +3,23 @@
 //! RocksDB can do that itself, but its wait never ends after a flush has found the disk full: it resumes only when a whole
 //! `write_buffer_size` is free, which is 64 GiB. So RocksDB may slow writes down, but never stops them.
 //!
+//! A stop holds up all clients. So each has a figure that announces it, by which the caller slows its heavy writers down first:
+//! [`Store::compaction_backlog`] and [`Store::write_rate_for_flush`].
+//!
 //! INVARIANT: a wait holds no lock, and ends when the work that it waits for fails or is canceled.
 
+use std::sync::PoisonError;
 use std::sync::atomic::Ordering;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::{Family, Options, Store, StoreError};
 
-/// Writes wait while this many memtables of a family wait for their flush.
+/// Writes wait while this many memtables of a family wait for their flush,
 const MEMTABLES_MAX: u64 = 3;
+/// and the next ones hold this much. It is for the writes that were admitted before the slowdown, and for light writers.
+const RESERVE_BYTES: u64 = 2 << 20;
+/// Waiting for a shorter flush harms nobody, and a slowdown would outlast it.
+const SLOW_FLUSH_MIN: Duration = Duration::from_millis(250);
 /// A number of memtables or files that is never reached.
 const UNLIMITED: i32 = 1 << 20;
 const POLL_INTERVAL: Duration = Duration::from_millis(1);
@@ -40,7 +48,53 @@ pub(crate) fn slowdown_trigger(options: &Options, family: Family) -> u64 {
     }
 }
 
+/// Estimates how long flushes take, from the number of memtables that wait for them.
+#[derive(Default)]
+pub(crate) struct FlushTimer {
+    memtables: u64,
+    began: Option<Instant>,
+    /// For how long the current flush and the one before it were seen to run.
+    current: Duration,
+    previous: Duration,
+}
+
+impl FlushTimer {
+    /// Returns how long the current flush may still take: as long again, or as long as the one before it.
+    fn observe(&mut self, memtables: u64, now: Instant) -> Duration {
+        if memtables < self.memtables {
+            *self = Self { previous: self.current, ..Self::default() };
+        }
+        self.memtables = memtables;
+        if memtables > 0 {
+            self.current = now.duration_since(*self.began.get_or_insert(now));
+        }
+        self.current.max(self.previous)
+    }
+}
+
+/// The bytes per second at which the room before a stop lasts for `flush_time`. It is infinite while no stop is in sight.
+fn write_rate(memtables: u64, active_bytes: u64, limit_bytes: u64, flush_time: Duration) -> f64 {
+    // During a flush, RocksDB begins new memtables at half of their limit.
+    let memtable_bytes = limit_bytes / 2;
+    let room = (MEMTABLES_MAX.saturating_sub(memtables) * memtable_bytes)
+        .saturating_sub(active_bytes.min(memtable_bytes));
+    let is_filling = memtables > 1 || active_bytes >= memtable_bytes / 2;
+    if is_filling && flush_time >= SLOW_FLUSH_MIN {
+        room as f64 / flush_time.as_secs_f64()
+    } else {
+        f64::INFINITY
+    }
+}
+
 impl Store {
+    /// The bytes per second that can be written without having to wait for the running flush, which may be infinite.
+    /// `None` if no flush runs.
+    pub fn write_rate_for_flush(&self) -> Option<f64> {
+        let (memtables, flush_time) = self.observe_flushes();
+        let limit = self.budget.buffers.get_buffer_size() as u64;
+        (memtables > 0).then(|| write_rate(memtables, self.active_memtable_bytes(), limit, flush_time))
+    }
+
     /// How far the compactions lag: from 0, where RocksDB slows the writes down, to 1, where one more file would stop them. `None` while they keep up.
     /// Paused compactions do not count.
     pub fn compaction_backlog(&self) -> Option<f64> {
@@ -66,7 +120,7 @@ impl Store {
             // A member may have recovered from an error long ago.
             let errors = if self.respects_free_space { self.background_errors() } else { 0 };
             self.wait_while(|| {
-                let waits = self.immutable_memtables() >= MEMTABLES_MAX
+                let waits = self.are_flushes_lagging()
                     || self.are_compactions_lagging() && self.background_errors() == errors;
                 self.is_write_waiting.store(waits, Ordering::Relaxed);
                 waits
@@ -110,6 +164,26 @@ impl Store {
         self.int_property(Family::Meta, "rocksdb.num-running-compactions") > 0
     }
 
+    /// Returns [`Self::immutable_memtables`], and how long their flush may still take.
+    fn observe_flushes(&self) -> (u64, Duration) {
+        let mut timer = self.flush_timer.lock().unwrap_or_else(PoisonError::into_inner);
+        let memtables = self.immutable_memtables();
+        (memtables, timer.observe(memtables, Instant::now()))
+    }
+
+    fn active_memtable_bytes(&self) -> u64 {
+        Family::ALL
+            .into_iter()
+            .map(|family| self.int_property(family, "rocksdb.cur-size-active-mem-table"))
+            .sum()
+    }
+
+    fn are_flushes_lagging(&self) -> bool {
+        let (memtables, _) = self.observe_flushes();
+        memtables > MEMTABLES_MAX
+            || memtables == MEMTABLES_MAX && self.active_memtable_bytes() >= RESERVE_BYTES
+    }
+
     fn are_compactions_lagging(&self) -> bool {
         let files_max = |family| {
             if self.respects_free_space {
@@ -134,5 +208,29 @@ impl Store {
             std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn flush_time_follows_the_last_two_flushes_and_ignores_idle_time() {
+        let (mut timer, start) = (FlushTimer::default(), Instant::now());
+        let seconds = [(0, 0), (1, 10), (2, 13), (1, 14), (1, 15), (0, 90), (1, 99), (0, 100)]
+            .map(|(memtables, at)| timer.observe(memtables, start + Duration::from_secs(at)).as_secs());
+        assert_eq!(seconds, [0, 0, 3, 3, 3, 1, 1, 0]);
+    }
+
+    #[test]
+    fn write_rate_falls_only_while_memtables_fill_behind_a_slow_flush() {
+        let rates = |flush_ms| {
+            [(1, 100), (1, 200), (2, 0), (2, 300), (2, 900), (3, 0)].map(|(memtables, active)| {
+                write_rate(memtables, active, 800, Duration::from_millis(flush_ms)) as u64
+            })
+        };
+        assert_eq!(rates(100), [u64::MAX; 6]);
+        assert_eq!(rates(2000), [u64::MAX, 300, 200, 50, 0, 0]);
     }
 }

@@ -8,7 +8,7 @@ use crate::memory::cache_sizer::CacheSizer;
 use crate::state::replicated::ReplicatedStateCell;
 use crate::state::stop_signal::StopSignal;
 
-/// A write stall is checked this often while it lasts, and while this much is written in between. A small database can write
+/// A write stall is checked this often while it lasts, during a flush, and while this much is written in between. A small database can write
 /// several files in a second.
 const STALL_INTERVAL: Duration = Duration::from_millis(50);
 const STALL_WRITTEN_BYTES: u64 = 256 << 10;
@@ -52,9 +52,16 @@ fn follow_write_stall_until(
     loop {
         let is_busy = {
             let store = &state.load_full().store;
-            memory.scheduler.record_write_stall(store.compaction_backlog(), store.is_write_waiting());
+            let rate = store.write_rate_for_flush();
+            memory.scheduler.record_write_stall_with_rate(
+                store.compaction_backlog(),
+                rate,
+                store.is_write_waiting(),
+            );
             let before = std::mem::replace(written_bytes, store.written_bytes());
-            written_bytes.abs_diff(before) >= STALL_WRITTEN_BYTES || memory.scheduler.paces_writes()
+            written_bytes.abs_diff(before) >= STALL_WRITTEN_BYTES
+                || rate.is_some()
+                || memory.scheduler.paces_writes()
         };
         let next = if is_busy { end.min(Instant::now() + STALL_INTERVAL) } else { end };
         let is_running = stop.sleep_until(next);

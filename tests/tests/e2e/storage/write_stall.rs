@@ -41,6 +41,49 @@ fn check_keys(cluster: &Cluster, count: i64) -> anyhow::Result<()> {
     (0..count).try_for_each(|number| client.get(&format!("key/{number}"))?.map(drop).context("a key is lost"))
 }
 
+fn put_key(cluster: &Cluster, client: &Client, is_v2: bool, key: &str, value: &str) -> anyhow::Result<()> {
+    if !is_v2 {
+        return client.put(key, value).map(drop);
+    }
+    let (form, body) = (
+        ("Content-Type".to_owned(), "application/x-www-form-urlencoded".to_owned()),
+        format!("value={value}"),
+    );
+    let request = http1::encode_request("PUT", &format!("/v2/keys/{key}"), &[form], Some(body.as_bytes()));
+    let status = http1::send_on_new_connection(cluster.member(0).address(), &request, TIMEOUT)?.status;
+    ensure!(matches!(status, 200 | 201), "status {status}");
+    Ok(())
+}
+
+/// The capacity of the queue for large writes.
+fn large_writes_kib(cluster: &Cluster) -> anyhow::Result<u64> {
+    Ok(json::metric_sum(cluster.member(0).address(), "kvorum_queue_capacity", "large-writes")? as u64 >> 10)
+}
+
+#[test]
+fn lagging_flush_slows_heavy_writers_down_and_spares_light_ones() -> anyhow::Result<()> {
+    let value = "v".repeat(100_000);
+    for is_v2 in [false, true] {
+        let mut cluster = prepare_single_member()?;
+        start_with_held_files(&mut cluster, 16)?;
+        let client = cluster.member(0).client()?;
+        let put = |key: &str, value: &str| put_key(&cluster, &client, is_v2, key, value);
+        let queue_kib = || large_writes_kib(&cluster);
+        // This fills two memtables, which stops nobody.
+        (0..60).try_for_each(|_| put("large", &value))?;
+        until(TIMEOUT, || queue_kib().ok().filter(|kib| *kib < 4096)).context("the queue stays wide")?;
+        while queue_kib()? > 8 {
+            put("large", &value)?;
+        }
+        (0..20).try_for_each(|_| put("small", "value"))?;
+
+        fs::remove_file(cluster.member(0).dir().join("held"))?;
+        until(TIMEOUT, || queue_kib().ok().filter(|kib| *kib == 4096)).context("the queue stays narrow")?;
+        cluster.mark_passed()?;
+    }
+    Ok(())
+}
+
 #[test]
 fn slow_flush_stops_no_member() -> anyhow::Result<()> {
     let mut cluster = prepare_single_member()?;
@@ -65,24 +108,8 @@ fn lagging_compaction_slows_heavy_writers_down_and_is_named() -> anyhow::Result<
         cluster.member_mut(0).setup.flags.push("--warning-unary-request-duration=20ms".to_owned());
         start_with_held_files(&mut cluster, 32)?;
         let (member, client) = (cluster.member(0), cluster.member(0).client()?);
-        let put = |key: &str, value: &str| {
-            if !is_v2 {
-                return client.put(key, value).map(drop);
-            }
-            let (form, body) = (
-                ("Content-Type".to_owned(), "application/x-www-form-urlencoded".to_owned()),
-                format!("value={value}"),
-            );
-            let request =
-                http1::encode_request("PUT", &format!("/v2/keys/{key}"), &[form], Some(body.as_bytes()));
-            let status = http1::send_on_new_connection(member.address(), &request, TIMEOUT)?.status;
-            ensure!(matches!(status, 200 | 201), "status {status}");
-            Ok(())
-        };
-        let queue_kib = || {
-            json::metric_sum(member.address(), "kvorum_queue_capacity", "large-writes")
-                .map(|bytes| bytes as u64 >> 10)
-        };
+        let put = |key: &str, value: &str| put_key(&cluster, &client, is_v2, key, value);
+        let queue_kib = || large_writes_kib(&cluster);
         // If the queue stayed wide, the database would stop all writes, and a put would time out.
         while queue_kib()? > 1024 {
             put("large", &value)?;
