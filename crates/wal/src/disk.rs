@@ -8,7 +8,7 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustix::fs::{IFlags, fstatfs, ioctl_getflags, ioctl_setflags};
+use rustix::fs::{FallocateFlags, IFlags, fallocate, fstatfs, ioctl_getflags, ioctl_setflags};
 
 /// Zeros are written in blocks of this size. Linux caches a file in folios as large as the writes that filled it, and every
 /// later write and sync walks all blocks of its folio.
@@ -68,6 +68,12 @@ pub trait File: Send + Sync {
             at += chunk.len() as u64;
         }
         Ok(())
+    }
+
+    /// Extends the file from `source` to `target` like [`Self::zero_fill`], but only reserves the blocks where that is possible.
+    /// The first sync of each block is then slower, because the file system has to record that it is in use.
+    fn fallocate(&self, source: u64, target: u64) -> io::Result<()> {
+        self.zero_fill(source, target)
     }
 }
 
@@ -167,6 +173,12 @@ impl Disk for OsDisk {
 struct OsFile(fs::File);
 
 impl File for OsFile {
+    fn fallocate(&self, source: u64, target: u64) -> io::Result<()> {
+        // Not every file system has this call. A full or broken disk refuses the zeros too.
+        fallocate(&self.0, FallocateFlags::empty(), source, target.saturating_sub(source))
+            .or_else(|_| self.zero_fill(source, target))
+    }
+
     fn is_copied_on_write(&self) -> bool {
         const BTRFS_MAGIC: u32 = 0x9123_683e;
         fstatfs(&self.0).is_ok_and(|disk| disk.f_type as u32 == BTRFS_MAGIC)
@@ -200,5 +212,15 @@ mod tests {
         let dir = tempfile::tempdir().expect("created");
         OsDisk::new(dir.path().to_owned()).create("a").expect("created");
         assert_eq!(fs::metadata(dir.path().join("a")).expect("exists").permissions().mode() & 0o777, 0o600);
+    }
+
+    #[test]
+    fn fallocate_extends_a_file_with_zeros() {
+        let dir = tempfile::tempdir().expect("created");
+        let file = OsDisk::new(dir.path()).create("a").expect("created");
+        file.pwrite(0, &[1]).expect("written");
+        file.fallocate(1, 1 << 20).expect("extended");
+        let content = fs::read(dir.path().join("a")).expect("readable");
+        assert_eq!((content.len(), content.iter().rposition(|byte| *byte != 0)), (1 << 20, Some(0)));
     }
 }

@@ -1,6 +1,9 @@
 //! Prepares new segments and recycles old ones: files are zero-filled or reused, synced, and renamed before they are
 //! needed, so that an append never creates, extends or renames a file.
 //!
+//! The zeros only make later syncs faster, and are written slowly, to leave the disk to the WAL. So nobody waits for them:
+//! if the WAL catches up, the rest of the file is only reserved.
+//!
 //! With `background`, a separate thread does this, which is joined on drop. Otherwise the caller's thread does it,
 //! which makes every step deterministic.
 //!
@@ -78,21 +81,21 @@ impl SegmentAllocator {
     }
 
     /// Like [`Self::allocate`], but leaves the last free space of a disk to the database, for which a failed write is fatal.
-    fn preallocate(&mut self) -> Result<Segment, DiskError> {
+    fn preallocate(&mut self, is_awaited: &dyn Fn() -> bool) -> Result<Segment, DiskError> {
         if self.spares.is_empty() && self.lacks_space_for_segments(2) {
             return Err(ErrorKind::StorageFull.into()).context("create", SEGMENT_NEW);
         }
-        self.allocate()
+        self.allocate(is_awaited)
     }
 
-    fn allocate(&mut self) -> Result<Segment, DiskError> {
+    fn allocate(&mut self, is_awaited: &dyn Fn() -> bool) -> Result<Segment, DiskError> {
         let id = self.next_id;
         let name = segment_name(id);
         let file = if let Some((spare, file)) = self.spares.pop_front() {
             self.disk.rename(&spare, &name).context("rename", &spare)?;
             file
         } else {
-            let file = self.create_zeroed().inspect_err(|_| {
+            let file = self.create_zeroed(is_awaited).inspect_err(|_| {
                 // An incomplete segment is useless and takes disk space. The next start would remove it, too.
                 let _ = self.disk.remove(SEGMENT_NEW);
             })?;
@@ -131,10 +134,16 @@ impl SegmentAllocator {
         self.disk.sync_dir().context("sync the directory of", &name)
     }
 
-    fn create_zeroed(&self) -> Result<Arc<dyn File>, DiskError> {
+    fn create_zeroed(&self, is_awaited: &dyn Fn() -> bool) -> Result<Arc<dyn File>, DiskError> {
         let file = self.disk.create(SEGMENT_NEW).context("create", SEGMENT_NEW)?;
         let mut pacer = stdx::WritePacer::default();
+        // The WAL needs the other half of its space while this file and its name are synced.
+        let preallocated_min = self.preallocated.load(Ordering::Relaxed) / 2;
         for start in (0..self.segment_bytes).step_by(ZERO_BYTES) {
+            if is_awaited() || self.preallocated.load(Ordering::Relaxed) < preallocated_min {
+                file.fallocate(start, self.segment_bytes).context("fill", SEGMENT_NEW)?;
+                break;
+            }
             file.zero_fill(start, self.segment_bytes.min(start + ZERO_BYTES as u64))
                 .context("fill", SEGMENT_NEW)?;
             pacer.record_write(ZERO_BYTES, || file.fdatasync()).context("sync", SEGMENT_NEW)?;
@@ -190,7 +199,7 @@ impl SegmentSource {
     /// Returns the next segment, and waits if it is not ready.
     pub(crate) fn take_segment(&mut self) -> Result<Segment, DiskError> {
         match self {
-            Self::Inline(allocator) => allocator.allocate(),
+            Self::Inline(allocator) => allocator.allocate(&|| false),
             Self::Thread(preallocator) => preallocator.take_segment(),
         }
     }
@@ -220,6 +229,12 @@ pub(crate) struct PreallocatorState {
 }
 
 impl PreallocatorState {
+    /// Whether another thread waits for this one.
+    fn is_awaited(&self) -> bool {
+        let segments = self.segments.lock();
+        segments.wanted && segments.ready.is_empty() || segments.release_wanted || segments.stopped
+    }
+
     /// Has the thread remove the files that the WAL can do without, and waits for that.
     pub(crate) fn remove_spare_segments(&self) {
         let mut segments = self.segments.lock();
@@ -308,15 +323,17 @@ fn run_preallocator(mut allocator: SegmentAllocator, shared: &PreallocatorState)
             if segments.stopped {
                 return;
             }
-            let retired = segments.retired.pop_front();
-            let releases = retired.is_none() && segments.release_wanted;
+            // Each retired segment costs a sync, and the WAL must not wait for a long series of them.
+            let reuses_spare = segments.wanted && segments.ready.is_empty() && !allocator.spares.is_empty();
+            let retired = if reuses_spare { None } else { segments.retired.pop_front() };
+            let releases = !reuses_spare && retired.is_none() && segments.release_wanted;
             (retired, segments.wanted, releases)
         };
         let done = match &retired {
             Some(segment) => allocator.recycle_or_remove_segment(segment).map(|()| None),
             None if releases => allocator.remove_spare_segments(shared).map(|()| None),
-            None if was_wanted => allocator.allocate().map(Some),
-            None => allocator.preallocate().map(Some),
+            None if was_wanted => allocator.allocate(&|| shared.is_awaited()).map(Some),
+            None => allocator.preallocate(&|| shared.is_awaited()).map(Some),
         };
         let mut segments = shared.segments.lock();
         // A failure answers the request as well.
@@ -424,5 +441,26 @@ mod tests {
         fillable.full.store(true, Ordering::SeqCst);
         let error = start_preallocator(&fillable).take_segment().err().expect("there is no room");
         assert_eq!(error.source.kind(), ErrorKind::StorageFull);
+    }
+
+    #[test]
+    fn paced_zeros_end_when_the_wal_waits_or_catches_up() {
+        const PIECES: u64 = 16;
+        let bytes = PIECES * ZERO_BYTES as u64;
+        for (awaited_at, used_per_piece, expected) in
+            [(u64::MAX, 0, PIECES), (3, 0, 3), (u64::MAX, bytes / 8, 5)]
+        {
+            let mut allocator = SegmentAllocator::new(Arc::new(SimDisk::default()), bytes, 1, &[])
+                .expect("there is nothing to clean");
+            let (preallocated, pieces) = (Arc::clone(&allocator.preallocated), std::cell::Cell::new(0));
+            preallocated.store(bytes, Ordering::Relaxed);
+            let is_awaited = || {
+                preallocated.fetch_sub(used_per_piece, Ordering::Relaxed);
+                pieces.set(pieces.get() + 1);
+                pieces.get() == awaited_at
+            };
+            let segment = allocator.allocate(&is_awaited).expect("created");
+            assert_eq!((pieces.get(), segment.file.len().expect("readable")), (expected, bytes));
+        }
     }
 }
