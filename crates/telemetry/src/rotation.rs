@@ -6,7 +6,7 @@
 //! INVARIANT: only files with such names are ever deleted.
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, Write};
+use std::io::{self, Read as _, Write};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -27,6 +27,8 @@ const TIMESTAMP: StaticFormatDescription =
 /// The length of this timestamp.
 const TIMESTAMP_LENGTH: usize = "2006-01-02T15-04-05.000".len();
 const DAY: Duration = Duration::from_hours(24);
+/// A compressed file is synced after this much of its input, so that a WAL on the same disk never waits behind all of it.
+const COMPRESSED_PIECE_BYTES: u64 = 2 << 20;
 
 /// When a file is rotated, and which old files are kept.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -219,7 +221,10 @@ fn compress(path: &Path) -> io::Result<()> {
     let mode = fs::metadata(path)?.permissions().mode();
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&compressed)?;
     let mut out = GzEncoder::new(file, Compression::default());
-    io::copy(&mut File::open(path)?, &mut out)?;
+    let input = File::open(path)?;
+    while io::copy(&mut (&input).take(COMPRESSED_PIECE_BYTES), &mut out)? == COMPRESSED_PIECE_BYTES {
+        out.get_ref().sync_data()?;
+    }
     out.finish()?.sync_all()?;
     fs::remove_file(path)
 }
