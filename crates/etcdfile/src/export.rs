@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::Write;
+use std::time::Duration;
 
 use bolt::{WriteError, Writer};
 use bytes::Bytes;
@@ -13,7 +14,7 @@ use snap::SnapshotHeader;
 use store::{Store, StoreError};
 use types::{Access, AlarmKind, MemberRecord};
 
-use crate::external_sort::{SortedRows, Sorter};
+use crate::external_sort::{SortedRows, Sorter, WriteBudget};
 use crate::revision::{self, EtcdRevision};
 use crate::{buckets, key_bucket, kvorum_bucket, messages};
 
@@ -74,6 +75,8 @@ pub struct PreparedExport {
     history: Option<types::ClusterHistory>,
     layout: bolt::FileLayout,
     versions: u64,
+    scan_time: Duration,
+    sort_budget: WriteBudget,
     sorted: Option<SortedRows>,
 }
 
@@ -86,11 +89,19 @@ impl PreparedExport {
         history: Option<types::ClusterHistory>,
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<Self, ExportError> {
-        let mut versions = 0;
+        let (mut versions, mut scan_time) = (0, Duration::ZERO);
         let (_, layout) = write_buckets(store, head, history, Writer::for_layout_pass(), |file| {
-            key_bucket::measure(store, file, is_wanted).map(|count| versions = count)
+            key_bucket::measure(store, file, is_wanted).map(|found| (versions, scan_time) = found)
         })?;
-        Ok(Self { head: *head, history, layout, versions, sorted: None })
+        Ok(Self {
+            head: *head,
+            history,
+            layout,
+            versions,
+            scan_time,
+            sort_budget: WriteBudget::UNLIMITED,
+            sorted: None,
+        })
     }
 
     /// The length of the file.
@@ -109,6 +120,20 @@ impl PreparedExport {
         self.file_bytes() < self.versions.saturating_mul(SORTED_UNCACHED_VERSION_BYTES_MAX)
     }
 
+    /// Times a sample of lookups, and returns whether [`Self::sort`] can be faster. From now on, that also gives up as soon as
+    /// the disk proves to write too slowly.
+    pub fn plan_sort(&mut self, store: &Store) -> Result<bool, ExportError> {
+        let lookup_time = if self.is_sort_cheaper_than_disk_reads() {
+            mvcc::estimate_lookup_time(store, self.versions)?
+        } else {
+            Duration::ZERO
+        };
+        // Besides its writes, a sort scans the database, and then its own file.
+        let time = lookup_time.saturating_sub(2 * self.scan_time);
+        self.sort_budget = WriteBudget { bytes: self.file_bytes(), time };
+        Ok(!time.is_zero())
+    }
+
     /// Sorts the versions into the empty file `temporary`, which grows to about [`Self::file_bytes`]. Gives up if it cannot
     /// be written, or as soon as `has_space` returns false: the versions are then looked up. Returns whether they are sorted.
     pub fn sort(
@@ -117,7 +142,8 @@ impl PreparedExport {
         temporary: File,
         has_space: &dyn Fn() -> bool,
     ) -> Result<bool, ExportError> {
-        let sorter = Sorter::new(temporary, store.memory_bytes().saturating_mul(2), has_space);
+        let sorter =
+            Sorter::new(temporary, store.memory_bytes().saturating_mul(2), self.sort_budget, has_space);
         self.sorted = key_bucket::sort(store, sorter)?;
         Ok(self.sorted.is_some())
     }
@@ -313,5 +339,15 @@ mod tests {
             assert_eq!(export.sort(&store, temporary, &|| has_space).expect("readable"), has_space);
             assert!(export.write(&store, Vec::new()).expect("written") == looked_up);
         }
+    }
+
+    #[test]
+    fn sort_that_is_slower_than_lookups_gives_up() {
+        let (store, head) = store_with_history();
+        let mut export = PreparedExport::measure(&store, &head, None, &|| true).expect("measured");
+        export.scan_time = Duration::from_hours(1000);
+        assert!(!export.plan_sort(&store).expect("readable"));
+        assert!(!export.sort(&store, tempfile::tempfile().expect("created"), &|| true).expect("readable"));
+        assert_eq!(export.write(&store, Vec::new()).expect("written").len() as u64, export.file_bytes());
     }
 }

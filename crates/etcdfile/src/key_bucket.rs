@@ -4,6 +4,7 @@
 
 use std::io::{self, Sink, Write};
 use std::ops::ControlFlow;
+use std::time::{Duration, Instant};
 
 use bolt::{WriteError, Writer};
 use mvcc::Version;
@@ -50,7 +51,7 @@ fn cancelled() -> WriteError {
     io::Error::other("the export was cancelled").into()
 }
 
-/// Sorts the rows, which it finds in one scan in the order of the keys. `None` if `sorter` lacks space or memory.
+/// Sorts the rows, which it finds in one scan in the order of the keys. `None` if `sorter` lacks space, memory or time.
 pub(crate) fn sort(store: &Store, mut sorter: Sorter<'_>) -> Result<Option<SortedRows>, ExportError> {
     let mut row = Vec::new();
     let scanned = mvcc::for_each_version_by_key(store, &mut |version| {
@@ -74,12 +75,13 @@ fn encode_row(version: &Version<'_>, row: &mut Vec<u8>) -> Vec<u8> {
     row_key(version.main, version.sub, version.held.is_none())
 }
 
-/// Adds the lengths of the rows, which it finds in one scan in the order of the keys. Returns their number.
+/// Adds the lengths of the rows, which it finds in one scan in the order of the keys. Returns their number, and the time of such a scan.
 pub(crate) fn measure(
     store: &Store,
     file: &mut Writer<Sink>,
     is_wanted: &dyn Fn() -> bool,
-) -> Result<u64, ExportError> {
+) -> Result<(u64, Duration), ExportError> {
+    let began = Instant::now();
     // The revision, and the length times two, plus one for a deletion.
     let mut rows: Vec<(u64, u32, u32)> = Vec::new();
     let rows_max = if store.memory_bytes() < SMALL_STORE_BYTES {
@@ -101,15 +103,20 @@ pub(crate) fn measure(
         }
         ControlFlow::Continue(())
     })?;
+    let (scanned_rows, scan_time) = (rows.len() as u64, began.elapsed());
     if scanned.is_break() {
         drop(rows);
-        return if is_wanted() { write_while(store, file, is_wanted) } else { Err(cancelled().into()) };
+        if !is_wanted() {
+            return Err(cancelled().into());
+        }
+        let count = write_while(store, file, is_wanted)?;
+        return Ok((count, scan_time.mul_f64(count as f64 / scanned_rows.max(1) as f64)));
     }
     rows.sort_unstable();
     for &(main, sub, packed) in &rows {
         file.put_placeholder(&row_key(main, sub, packed % 2 == 1), packed as usize / 2)?;
     }
-    Ok(rows.len() as u64)
+    Ok((scanned_rows, scan_time))
 }
 
 fn row_key(main: u64, sub: u32, is_deletion: bool) -> Vec<u8> {

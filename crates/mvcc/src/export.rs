@@ -5,6 +5,7 @@
 
 use std::cmp::Reverse;
 use std::ops::{ControlFlow, Range};
+use std::time::{Duration, Instant};
 
 use store::{Family, ReadSnapshot, Span, Store};
 
@@ -17,6 +18,18 @@ use crate::{Damage, OpenError, Version, VersionData};
 const WINDOW_BYTES: usize = if cfg!(test) { 4 << 10 } else { 8 << 20 };
 /// The number of changes in the first window.
 const FIRST_WINDOW_CHANGES: usize = 64;
+/// An estimate reads this many windows, because the order of the keys can differ between the parts of a history,
+const SAMPLE_WINDOWS: u64 = 16;
+/// with at most this many changes each,
+const SAMPLE_CHANGES_MAX: u64 = 128;
+/// and at most one in this many.
+const SAMPLE_DIVISOR: u64 = 16;
+/// So many of the slowest windows count like the next one. They have loaded the indexes, or have waited for the CPU.
+const SAMPLE_OUTLIERS: usize = 3;
+
+fn window_bytes(store: &Store) -> usize {
+    WINDOW_BYTES.min(store.memory_bytes() / 2).max(1)
+}
 
 /// The last revision that belongs to the data. A member whose writes have failed keeps the rows that it had spilled.
 fn last_committed(snapshot: &ReadSnapshot<'_>) -> Result<u64, OpenError> {
@@ -33,7 +46,7 @@ pub fn for_each_version<B>(
     let last = last_committed(&snapshot)?;
     let mut cursor = snapshot.scan_bulk(Family::Revisions, &Span::default());
     let (mut window, mut changes_max) = (Window::default(), FIRST_WINDOW_CHANGES);
-    let window_bytes = WINDOW_BYTES.min(store.memory_bytes() / 2).max(1);
+    let window_bytes = window_bytes(store);
     loop {
         window.clear();
         while window.changes.len() < changes_max
@@ -62,6 +75,42 @@ pub fn for_each_version<B>(
         }
         changes_max = (count * window_bytes / window.bytes()).clamp(1, 2 * count);
     }
+}
+
+/// Estimates from a sample how long [`for_each_version`] takes to read the rows of a store with this many `versions`.
+/// That depends on the order in which the keys were written, on the page cache, and on the disk.
+pub fn estimate_lookup_time(store: &Store, versions: u64) -> Result<Duration, OpenError> {
+    let snapshot = store.snapshot();
+    let mut cursor = snapshot.scan_bulk(Family::Revisions, &Span::default());
+    let (mut window, mut times) = (Window::default(), Vec::new());
+    let part = versions / SAMPLE_WINDOWS;
+    for _ in 0..SAMPLE_WINDOWS {
+        window.clear();
+        for at in 0..part {
+            let Some((row_key, record)) = cursor.row() else { break };
+            if at < SAMPLE_CHANGES_MAX.min(part / SAMPLE_DIVISOR) && window.bytes() < window_bytes(store) {
+                let (position, event) = EventRecord::decode(row_key, record)?;
+                window.push(position, &event);
+            }
+            cursor.step();
+        }
+        cursor.finish()?;
+        let began = Instant::now();
+        window.read_values(&snapshot, window_bytes(store))?;
+        // The values that did not fit were not read, and still have version 0.
+        let read =
+            window.versions().filter(|version| version.held.is_none_or(|held| held.version > 0)).count();
+        if read > 0 {
+            times.push(began.elapsed().mul_f64(part as f64 / read as f64));
+        }
+    }
+    Ok(sum_without_outliers(times))
+}
+
+fn sum_without_outliers(mut times: Vec<Duration>) -> Duration {
+    times.sort_unstable();
+    let time_max = times.iter().nth_back(SAMPLE_OUTLIERS).copied().unwrap_or_default();
+    times.into_iter().map(|time| time.min(time_max)).sum()
 }
 
 /// Visits every version in the order of its row, by key and newest first, until `visit` breaks. This is one scan, which is
@@ -209,5 +258,12 @@ mod tests {
         assert!(visited(for_each_version) == written);
         written.sort_by_key(|(main, key, _)| (key.clone(), Reverse(*main)));
         assert!(visited(for_each_version_by_key) == written);
+    }
+
+    #[test]
+    fn few_slow_windows_do_not_raise_the_estimate() {
+        let times = [900, 1, 2, 500, 2, 700].map(Duration::from_secs);
+        assert_eq!(sum_without_outliers(times.to_vec()).as_secs(), 11);
+        assert_eq!(sum_without_outliers(Vec::new()), Duration::ZERO);
     }
 }

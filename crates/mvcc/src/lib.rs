@@ -56,7 +56,7 @@ pub use deprecated::*;
 pub use error::{Damage, OpenError, PhysicalCompactionError, ReadError, RequestError, WriteError};
 pub use estimate::RangeCostEstimate;
 pub use events::{Change, Changes, HistoryChunk};
-pub use export::{for_each_version, for_each_version_by_key};
+pub use export::{estimate_lookup_time, for_each_version, for_each_version_by_key};
 pub use hash::{HashKv, hash_stored_keyspace, hash_visible_versions};
 pub use import::BulkImporter;
 pub use key_index_cache::KeyIndexLoader;

@@ -3,7 +3,7 @@
 //! RocksDB links its files into a separate directory. This takes no longer than flushing its memory, and blocks
 //! neither requests nor the state machine. The rows are then read twice: first to compute the length of the file,
 //! then to send it as fast as the client reads. Many small rows are sorted through a temporary file in between, if the disk has
-//! plenty of space. So are larger ones if the database exceeds the memory.
+//! plenty of space, and if that is measured to be faster than looking them up.
 //!
 //! Without space for that flush, the rows are read from a snapshot of the live database, which writes nothing at all. This
 //! is not the rule, because a slow client would keep compacted history from leaving the quota.
@@ -23,7 +23,7 @@ use bytes::{Bytes, BytesMut};
 use etcdfile::PreparedExport;
 use sha2::{Digest, Sha256};
 use snap::{SnapshotHeader, SnapshotId};
-use stdx::{MemoryGauge, MemoryPlan, error_chain};
+use stdx::{MemoryPlan, error_chain};
 use store::{Options, Store};
 use telemetry::Histogram;
 use tokio::sync::mpsc::{self, Receiver, Sender};
@@ -170,11 +170,9 @@ pub(crate) fn copy_database(
     let head = SnapshotHeader { cluster, member, id, revision };
     let history = load_history(&store, provisional)?;
     let mut export = PreparedExport::measure(&store, &head, Some(history), is_wanted)?;
-    let memory = node.memory.limit.bytes().into_iter().chain(MemoryGauge::available_bytes_max()).min();
-    let exceeds_memory = memory.is_some_and(|memory| store.size_bytes() > memory);
-    let sorts =
-        if exceeds_memory { export.is_sort_cheaper_than_disk_reads() } else { export.is_sort_cheaper() };
-    if let Some(CheckpointDir(dir)) = files.as_ref().filter(|_| sorts) {
+    if let Some(CheckpointDir(dir)) = &files
+        && export.plan_sort(&store)?
+    {
         // Space for a whole file always stays free, also if several are sorted at once.
         let bytes = export.file_bytes();
         let is_free = |bytes| backup_free_bytes(dir).is_ok_and(|free| free >= bytes);
@@ -186,7 +184,10 @@ pub(crate) fn copy_database(
             return Err(BackupError::Cancelled);
         }
         if !is_sorted {
-            tracing::info!(bytes, "the snapshot is slower, because the disk has no space to sort it");
+            tracing::info!(
+                bytes,
+                "the snapshot is not sorted in a temporary file, because the disk is too full or too slow"
+            );
         }
     }
     Ok(DbCopy { store, head, history, export, _files: files })
