@@ -126,8 +126,7 @@ impl Generations {
 
 /// Whether a start could fail because the disk is full.
 fn is_disk_full(folder: &Path) -> bool {
-    const RESERVE_BYTES: u64 = 64 << 20;
-    stdx::DiskSpace::measure(folder).is_ok_and(|space| space.free < RESERVE_BYTES)
+    stdx::DiskSpace::measure(folder).is_ok_and(|space| space.free < stdx::DiskSpace::RESERVE_BYTES)
 }
 
 fn remove_matching_entries(folder: &Path, is_dead: impl Fn(&str, &Path) -> bool) -> Result<(), DataDirError> {

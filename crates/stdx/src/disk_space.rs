@@ -16,6 +16,8 @@ pub struct DiskSpace {
 impl DiskSpace {
     /// Stands for a space that is not known, so that nothing is refused because of it.
     pub const UNLIMITED: Self = Self { free: u64::MAX, size: u64::MAX };
+    /// A large disk with less free space than this is almost full.
+    pub const RESERVE_BYTES: u64 = 64 << 20;
 
     /// Measures the file system of `path`. Some network file systems report a size of zero, and count as unlimited.
     pub fn measure(path: &Path) -> io::Result<Self> {

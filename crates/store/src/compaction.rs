@@ -7,21 +7,13 @@ use std::sync::atomic::Ordering;
 
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 
-use crate::{Family, Span, Store, StoreError};
+use crate::{Family, Span, Store};
 
 /// The approximate size of one compaction step, in bytes of the lowest level. Each step also rewrites up to 512 MB of an
 /// upper level completely, because the newest rows are spread over all keys. So smaller steps would write much more.
 const STEP_BYTES: usize = 1 << 30;
 /// What one step, or one of RocksDB's own compactions, writes at most without a backlog: the step and its upper levels.
 pub(crate) const OUTPUT_BYTES_MAX: u64 = STEP_BYTES as u64 * 3 / 2;
-
-/// Files that overlap each other, and no other file.
-struct FileGroup {
-    span: Span,
-    bytes: u64,
-    /// Whether they have anything to merge or to drop.
-    gains: bool,
-}
 
 impl Store {
     /// Whether every compaction of a family fits into `free_bytes`.
@@ -68,79 +60,13 @@ impl Store {
         }
     }
 
-    /// The smallest spans that can be compacted apart from each other, because no file has rows of two. Spans in which
-    /// nothing can be gained are left out.
-    pub fn smallest_compaction_steps(&self, family: Family) -> Result<Vec<Span>, StoreError> {
-        Ok(self
-            .file_groups(family)?
-            .into_iter()
-            .filter(|group| group.gains)
-            .map(|group| group.span)
-            .collect())
-    }
-
-    fn file_groups(&self, family: Family) -> Result<Vec<FileGroup>, StoreError> {
-        let mut files = self.database().live_files().map_err(StoreError::Read)?;
-        files.retain(|file| file.column_family_name == family.name());
-        files.sort_by(|one, other| one.start_key.cmp(&other.start_key));
-        let mut groups: Vec<FileGroup> = Vec::new();
-        for LiveFile { start_key, end_key, num_deletions, size, .. } in files {
-            // The smallest possible key after the file's last key.
-            let (upper, bytes) = (end_key.map(|end| [&end[..], &[0]].concat()), size as u64);
-            match groups.last_mut() {
-                Some(group) if start_key < group.span.upper => {
-                    group.span.upper = group.span.upper.take().max(upper);
-                    (group.bytes, group.gains) = (group.bytes + bytes, true);
-                }
-                _ => groups.push(FileGroup {
-                    span: Span { lower: start_key, upper },
-                    bytes,
-                    gains: num_deletions > 0,
-                }),
-            }
-        }
-        Ok(groups)
-    }
-
-    /// What the cheapest compaction writes that frees at least `gain_min` bytes of a family. `None` if that exceeds `bytes_max`.
-    pub fn cheapest_compaction_bytes(
-        &self,
-        family: Family,
-        gain_min: u64,
-        bytes_max: u64,
-    ) -> Result<Option<u64>, StoreError> {
-        let mut cheapest = None;
-        for group in self.file_groups(family)?.iter().filter(|group| group.bytes >= gain_min) {
-            let bytes_max = cheapest.unwrap_or(bytes_max).min(group.bytes - gain_min);
-            cheapest = self.live_bytes(family, &group.span, bytes_max)?.or(cheapest);
-        }
-        Ok(cheapest)
-    }
-
-    /// Whether the live rows of a span, which a compaction writes again, fit into `free_bytes` without compression.
-    /// Reads at most that much of them.
-    pub fn live_rows_fit_on_disk(
-        &self,
-        family: Family,
-        span: &Span,
-        free_bytes: u64,
-    ) -> Result<bool, StoreError> {
-        Ok(self.live_bytes(family, span, free_bytes)?.is_some())
-    }
-
-    /// `None` if they exceed `bytes_max`.
-    fn live_bytes(&self, family: Family, span: &Span, bytes_max: u64) -> Result<Option<u64>, StoreError> {
-        const ROW_OVERHEAD_BYTES: usize = 16;
-        let snapshot = self.snapshot();
-        let (mut cursor, mut bytes) = (snapshot.scan_bulk(family, span), 0);
-        while let Some((key, value)) = cursor.row() {
-            bytes += (key.len() + value.len() + ROW_OVERHEAD_BYTES) as u64;
-            if bytes > bytes_max {
-                return Ok(None);
-            }
-            cursor.step();
-        }
-        cursor.finish().map(|()| Some(bytes))
+    /// An estimate of the free space that the compactions of all families need, if they copy only the live rows.
+    pub fn compaction_space_estimate(&self) -> u64 {
+        let output = |family| {
+            let total = self.family_bytes(family);
+            self.compaction_output_max(family, total - self.dead_rows.of_family(family, total).unwrap_or(0))
+        };
+        Family::ALL.into_iter().map(output).fold(0, u64::max)
     }
 
     /// Whether a [`Self::read_only_view`] exists, for which a compaction also writes removed rows again.

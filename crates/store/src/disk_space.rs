@@ -5,8 +5,9 @@
 //! the writes measure the free space themselves. They only pause flushes; the caller resumes them.
 
 use std::sync::atomic::Ordering;
-use std::sync::{MutexGuard, PoisonError};
+use std::time::Duration;
 
+use parking_lot::MutexGuard;
 use stdx::DiskSpace;
 
 use crate::compaction::OUTPUT_BYTES_MAX;
@@ -16,6 +17,8 @@ use crate::{Family, Store};
 
 /// The free space is measured again when this much was written.
 const CHECK_INTERVAL_BYTES: u64 = 1 << 20;
+/// How long new limits wait for a write. A flush on an almost full disk keeps the lock for longer.
+const LOCK_TIMEOUT: Duration = Duration::from_millis(50);
 
 /// Locked during each write, so that no decision misses the rows of one.
 #[derive(Default)]
@@ -57,7 +60,19 @@ impl Store {
 
     /// Pauses RocksDB's own compactions of the families for which `free_bytes` may be too little, and resumes the others.
     pub fn limit_compactions(&self, free_bytes: u64) {
-        let mut state = self.lock_writes();
+        self.set_compaction_limit(&mut self.lock_writes(), free_bytes);
+    }
+
+    /// Does [`Self::pause_flushes_if_disk_low`] and [`Self::limit_compactions`], unless that would have to wait for a flush. Call
+    /// it regularly.
+    pub fn try_limit_background_writes(&self, flush_bytes: u64, compaction_bytes: u64) {
+        if let Some(mut state) = self.space.try_lock_for(LOCK_TIMEOUT) {
+            self.limit_flushes(&mut state, flush_bytes);
+            self.set_compaction_limit(&mut state, compaction_bytes);
+        }
+    }
+
+    fn set_compaction_limit(&self, state: &mut SpaceState, free_bytes: u64) {
         // A store can be opened with paused compactions although they fit. Those resume without a margin.
         let has_margin = state.compaction_bytes_max.replace(free_bytes).is_some();
         self.pause_compactions_above(self.compaction_room().min(free_bytes), has_margin);
@@ -72,7 +87,7 @@ impl Store {
     }
 
     pub(crate) fn lock_writes(&self) -> MutexGuard<'_, SpaceState> {
-        self.space.lock().unwrap_or_else(PoisonError::into_inner)
+        self.space.lock()
     }
 
     /// Like [`Self::lock_writes`], and pauses what no longer fits.
@@ -119,6 +134,9 @@ impl Store {
         } else if std::mem::replace(&mut state.manifest_measured_at, files) != files {
             self.manifest_reserve.store(self.next_manifest_bytes(), Ordering::Relaxed);
             free = self.disk_space().0;
+        }
+        if let Some(reservation) = &*self.reservation.lock() {
+            return free.saturating_sub(reservation.unwritten_bytes);
         }
         let outputs = Family::ALL.map(|family| self.compaction_output_max(family, sizes[family as usize]));
         let output = outputs.into_iter().fold(0, u64::max);

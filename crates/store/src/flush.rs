@@ -13,6 +13,8 @@ enum FlushMode {
     Always,
     /// The same, unless they may leave less than this free.
     IfFits { kept_bytes: u64 },
+    /// The same for the ordinary margin, and the memtables count with their whole size.
+    IfAmple,
     /// Waits for nothing.
     Background,
 }
@@ -26,8 +28,18 @@ impl Store {
     /// Like [`Self::flush`], unless that may leave less than `kept_bytes` free. Returns whether it has flushed. If space is
     /// short, this reads the memtables, and writes wait for it.
     pub fn flush_if_fits(&self, kept_bytes: u64) -> Result<bool, StoreError> {
+        self.flush_between_failpoints(FlushMode::IfFits { kept_bytes })
+    }
+
+    /// Like [`Self::flush`], if the whole memtables fit beside [`Self::FLUSH_MARGIN_BYTES`]. Returns whether it has flushed. A
+    /// refusal is cheap, so this suits a flush that can be tried again later.
+    pub fn flush_if_space_is_ample(&self) -> Result<bool, StoreError> {
+        self.flush_between_failpoints(FlushMode::IfAmple)
+    }
+
+    fn flush_between_failpoints(&self, mode: FlushMode) -> Result<bool, StoreError> {
         fail::fail_point!("before-flush");
-        let has_flushed = self.flush_memtables(FlushMode::IfFits { kept_bytes })?;
+        let has_flushed = self.flush_memtables(mode)?;
         fail::fail_point!("after-flush");
         Ok(has_flushed)
     }
@@ -73,17 +85,21 @@ impl Store {
                 return Ok(false);
             }
             let mut writes = self.check_space();
-            let room = match mode {
+            let kept_bytes = match mode {
                 FlushMode::Background if self.are_flushes_paused() => return Ok(false),
-                FlushMode::Background | FlushMode::Always => u64::MAX,
-                FlushMode::IfFits { kept_bytes } => {
-                    self.check_compactions(&writes);
-                    self.flush_room(&mut writes).saturating_sub(kept_bytes)
-                }
+                FlushMode::Background | FlushMode::Always => None,
+                FlushMode::IfFits { kept_bytes } => Some(kept_bytes),
+                FlushMode::IfAmple => Some(Self::FLUSH_MARGIN_BYTES),
             };
+            let room = kept_bytes.map_or(u64::MAX, |kept_bytes| {
+                self.check_compactions(&writes);
+                self.flush_room(&mut writes).saturating_sub(kept_bytes)
+            });
             if self.unflushed_bytes() + Self::FLUSH_MARGIN_BYTES <= room {
                 drop(writes);
-            } else if self.flush_bytes_max()? >= room {
+            } else if self.unflushed_bytes() >= room
+                && (mode == FlushMode::IfAmple || self.flush_bytes_max()? >= room)
+            {
                 return Ok(false);
             }
             self.db

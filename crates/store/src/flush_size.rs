@@ -12,7 +12,7 @@ use crate::{Cursor, Direction, Family, ReadStats, Span, Store, StoreError};
 
 /// What a row takes in a file beside its key and value, at most: lengths, sequence number, and its share of the filter,
 /// the index and the block's trailer.
-const ROW_OVERHEAD_BYTES: u64 = 20;
+pub(crate) const ROW_OVERHEAD_BYTES: u64 = 20;
 /// A range tombstone replaces at least this many tombstones, because many of them make reads slow.
 const COVERED_TOMBSTONES_MIN: u64 = 512;
 /// The families of the v3 history. They have no other range tombstones.
@@ -90,8 +90,7 @@ impl Store {
         let mut bytes = 0;
         for (family, longest) in Family::ALL.into_iter().zip(&self.deleted_key_bytes_max) {
             let (row_bytes, uncovered) = ReadStats::measure(|| self.measure_memtables(family)).0?;
-            let mut removals = self.int_property(family, "rocksdb.num-deletes-active-mem-table")
-                + self.int_property(family, "rocksdb.num-deletes-imm-mem-tables");
+            let mut removals = self.unflushed_tombstones(family);
             if COVERED_FAMILIES.contains(&family) {
                 // A range tombstone has two keys.
                 removals = removals.min(uncovered + 2 * removals.div_ceil(COVERED_TOMBSTONES_MIN));
@@ -101,12 +100,15 @@ impl Store {
         Ok(bytes.min(unflushed))
     }
 
-    /// The bytes of the live rows in the memtables, and the number of tombstones that no range tombstone covers.
-    fn measure_memtables(&self, family: Family) -> Result<(u64, u64), StoreError> {
-        let (mut read, mut bytes) = (ReadOptions::default(), 0);
+    pub(crate) fn scan_memtables(&self, family: Family, direction: Direction) -> Cursor<'_> {
+        let mut read = ReadOptions::default();
         read.set_read_tier(ReadTier::Memtable);
-        let mut cursor =
-            Cursor::new(self.database(), self.cf_handle(family), &Span::default(), Direction::Forward, read);
+        Cursor::new(self.database(), self.cf_handle(family), &Span::default(), direction, read)
+    }
+
+    /// The bytes of the live rows in the memtables, and the number of tombstones that no range tombstone covers.
+    pub(crate) fn measure_memtables(&self, family: Family) -> Result<(u64, u64), StoreError> {
+        let (mut cursor, mut bytes) = (self.scan_memtables(family, Direction::Forward), 0);
         while let Some((key, value)) = cursor.row() {
             bytes += (key.len() + value.len()) as u64 + ROW_OVERHEAD_BYTES;
             cursor.step();

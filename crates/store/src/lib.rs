@@ -11,6 +11,7 @@ mod cached_reads;
 mod checksum;
 mod compaction;
 mod cursor;
+mod dead_rows;
 #[doc(hidden)]
 mod deprecated;
 mod disk_space;
@@ -19,11 +20,13 @@ mod flush;
 mod flush_size;
 mod ingest;
 mod levels;
+mod live_rows;
 mod manifest;
 mod options;
 mod quota;
 mod read_only_view;
 mod read_stats;
+mod reclaim;
 mod snapshot;
 mod usage;
 mod write_stall;
@@ -38,12 +41,14 @@ pub use batch::Batch;
 pub use cached_reads::without_disk_reads;
 pub use checksum::{CHECKSUM_BYTES, append_checksum, row_checksum, strip_checksum};
 pub use cursor::{Cursor, Direction, Span};
+pub use dead_rows::{DeadRows, SizeScope};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use family::Family;
 pub use ingest::SortedRowWriter;
 pub use options::Options;
 pub use read_stats::ReadStats;
+pub use reclaim::CompactionOutcome;
 pub use rocksdb::DBPinnableSlice as Pinned;
 pub use snapshot::ReadSnapshot;
 pub use usage::{MemoryUsage, Usage};
@@ -101,7 +106,9 @@ pub struct Store {
     level_sizes: Mutex<levels::LevelSizes>,
     is_flush_postponed: AtomicBool,
     is_canceled: AtomicBool,
-    space: Mutex<disk_space::SpaceState>,
+    space: parking_lot::Mutex<disk_space::SpaceState>,
+    reservation: parking_lot::Mutex<Option<reclaim::Reservation>>,
+    dead_rows: dead_rows::DeadRowState,
     // Must live as long as the database, which uses it.
     budget: options::MemoryBudget,
 }
@@ -186,7 +193,9 @@ impl Store {
             flush_timer: Mutex::default(),
             is_flush_postponed: AtomicBool::new(false),
             is_canceled: AtomicBool::new(false),
-            space: Mutex::default(),
+            space: parking_lot::Mutex::default(),
+            reservation: parking_lot::Mutex::default(),
+            dead_rows: dead_rows::DeadRowState::default(),
             budget,
         }
     }
@@ -223,6 +232,7 @@ impl Store {
         let put_bytes = batch.put_bytes;
         self.db.write_opt(batch.into_inner(), &self.write_options).map_err(StoreError::Write)?;
         self.put_totals.add(put_bytes);
+        self.dead_rows.record_row_bytes(put_bytes.largest);
         Ok(())
     }
 

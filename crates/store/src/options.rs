@@ -20,7 +20,7 @@ pub(crate) const PAUSED_MEMTABLES_BYTES: usize = 64 << 30;
 /// Memtables grow in steps of this fraction of their limit, because each family wastes up to one step,
 const ARENA_BLOCK_DIVISOR: usize = 32;
 /// and of at most this many bytes.
-const ARENA_BLOCK_BYTES_MAX: usize = 1 << 20;
+pub(crate) const ARENA_BLOCK_BYTES_MAX: usize = 1 << 20;
 
 /// The block cache has 2 to the power of this many shards. A block that exceeds a shard is read again for every lookup, and
 /// files of earlier releases have a single index block of any size.
@@ -189,6 +189,8 @@ impl Options {
         let mut options = RocksOptions::default().get_options_from_string(
             "avoid_flush_during_shutdown=true;strict_bytes_per_sync=true;max_manifest_space_amp_pct=100",
         )?;
+        // A compaction would take the space of a whole file for its last rows, more than it was admitted for.
+        options = options.get_options_from_string("allow_fallocate=false")?;
         options.create_if_missing(true);
         options.create_missing_column_families(true);
         // A batch can span families, and there is no RocksDB WAL that would keep them consistent after a crash.

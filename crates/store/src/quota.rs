@@ -14,11 +14,12 @@
 use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use crate::live_rows::scale;
 use crate::usage::{MEMTABLES_SIZE, SST_FILES_SIZE};
-use crate::{Family, Store};
+use crate::{DeadRows, Family, SizeScope, Store};
 
 /// The families of the v3 keyspace.
-const QUOTA_FAMILIES: [Family; 2] = [Family::Keys, Family::Revisions];
+pub(crate) const QUOTA_FAMILIES: [Family; 2] = [Family::Keys, Family::Revisions];
 
 /// A row takes at most this many times the bytes of its key and value, which for a v3 row are 30 at least.
 const GROWTH_MAX: u64 = 2;
@@ -26,20 +27,27 @@ const GROWTH_MAX: u64 = 2;
 /// the key and the value of a key's first version, and 36 for the others. etcd needs 41, and 36 for a deletion.
 const ROW_HEADER_BYTES: u64 = 5;
 /// The logical size without any row: the four pages of an empty bbolt file. Clients divide by the size.
-const EMPTY_BYTES: u64 = 16 << 10;
+pub(crate) const EMPTY_BYTES: u64 = 16 << 10;
+
+pub(crate) fn logical_row_bytes(value: &[u8]) -> u64 {
+    (value.len() as u64).saturating_sub(ROW_HEADER_BYTES)
+}
 
 /// The size of rows that are set in the v3 keyspace.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct WrittenRowBytes {
     physical: u64,
     logical: u64,
+    pub(crate) largest: u64,
 }
 
 impl WrittenRowBytes {
     pub(crate) fn add(&mut self, family: Family, key: &[u8], value: &[u8]) {
         if QUOTA_FAMILIES.contains(&family) {
-            self.physical += (key.len() + value.len()) as u64;
-            self.logical += (value.len() as u64).saturating_sub(ROW_HEADER_BYTES);
+            let bytes = (key.len() + value.len()) as u64;
+            self.physical += bytes;
+            self.largest = self.largest.max(bytes);
+            self.logical += logical_row_bytes(value);
         }
     }
 }
@@ -125,22 +133,24 @@ impl Store {
         physical.min(logical)
     }
 
-    /// The part of [`Self::db_size_bytes`] that live rows use. Reads the list of all files.
+    /// The part of [`Self::db_size_bytes`] that live rows use. Before the first scan, this reads the list of all files.
     pub fn db_size_in_use_bytes(&self) -> u64 {
-        let (usage, counted) = (self.usage_of_families(&QUOTA_FAMILIES), self.db_size_bytes());
-        let in_use = u128::from(counted) * u128::from(usage.in_use) / u128::from(usage.total.max(1));
-        u64::try_from(in_use).unwrap_or(counted)
+        let DeadRows { total: counted, likely, .. } = self.dead_rows(SizeScope::Quota);
+        if self.dead_rows.is_v3_measured() {
+            return counted - likely;
+        }
+        let usage = self.usage_of_families(&QUOTA_FAMILIES);
+        scale(counted, usage.in_use, usage.total)
     }
 
     /// The logical size of the rows in the files of a family. Reads the properties of each file.
     fn logical_file_bytes(&self, family: Family) -> Option<u64> {
-        let name = "rocksdb.aggregated-table-properties";
-        let properties = self.database().property_value_cf(self.cf_handle(family), name).ok()??;
-        let number = |name: &str| {
-            properties.split(';').find_map(|property| property.trim().strip_prefix(name)?.parse::<u64>().ok())
-        };
-        let rows = number("# entries=")?.saturating_sub(number("# deletions=")?);
-        Some(number("raw value size=")?.saturating_sub(rows * ROW_HEADER_BYTES))
+        let files = self.table_properties(family, None)?;
+        Some(
+            files
+                .value_bytes
+                .saturating_sub(files.entries.saturating_sub(files.tombstones) * ROW_HEADER_BYTES),
+        )
     }
 }
 

@@ -1,8 +1,8 @@
 //! The space that the database uses, and how much of it holds live rows.
 //!
-//! Removed rows occupy space until RocksDB merges their files. The amount is estimated from the removals that still
-//! exist, in the families where no row is set twice: each removal stands for one row in an older file, if there are
-//! older files.
+//! Removed rows occupy space until RocksDB merges their files, and [a scan measures them](crate::dead_rows). Before the first
+//! scan, reports use a guess from the number of removals: each stands for one average row in an older file, if there are
+//! older files. Few large rows look like nothing to it, so no decision may rest on it.
 
 use std::cmp::Reverse;
 
@@ -15,7 +15,7 @@ use crate::{Family, Store};
 pub struct Usage {
     /// Files, and memtables that have not been written to files yet.
     pub total: u64,
-    /// The part used by live rows, estimated from their number.
+    /// The part used by live rows, as far as that is known.
     pub in_use: u64,
 }
 
@@ -35,6 +35,15 @@ pub struct MemoryUsage {
     pub tables: u64,
     /// Memory for open files outside the block cache.
     pub readers: u64,
+}
+
+/// Sums over table files. The bytes are not compressed.
+pub(crate) struct TableProperties {
+    /// Rows and tombstones.
+    pub(crate) entries: u64,
+    pub(crate) tombstones: u64,
+    pub(crate) key_bytes: u64,
+    pub(crate) value_bytes: u64,
 }
 
 /// Row counts of a family.
@@ -82,6 +91,10 @@ impl Store {
         for &family in families {
             let bytes = self.family_bytes(family);
             usage.total += bytes;
+            if let Some(dead) = self.dead_rows.of_family(family, bytes) {
+                usage.in_use += bytes - dead;
+                continue;
+            }
             usage.in_use += match family {
                 Family::Keys | Family::Revisions => self.row_counts(family, bytes, &files).bytes_in_use(),
                 // Their rows are overwritten an unknown number of times. There are few of them, or they belong to v2.
@@ -159,8 +172,7 @@ impl Store {
             rows.add_newer_level(set, removed);
         }
         let number = |property| self.int_property(family, property);
-        let removed =
-            number("rocksdb.num-deletes-active-mem-table") + number("rocksdb.num-deletes-imm-mem-tables");
+        let removed = self.unflushed_tombstones(family);
         let entries =
             number("rocksdb.num-entries-active-mem-table") + number("rocksdb.num-entries-imm-mem-tables");
         let is_known = known_bytes > 0 || files.is_empty();
@@ -173,6 +185,27 @@ impl Store {
     /// Bytes that are not written to files yet.
     pub fn unflushed_bytes(&self) -> u64 {
         self.sum_property(MEMTABLES_SIZE)
+    }
+
+    pub(crate) fn unflushed_tombstones(&self, family: Family) -> u64 {
+        self.int_property(family, "rocksdb.num-deletes-active-mem-table")
+            + self.int_property(family, "rocksdb.num-deletes-imm-mem-tables")
+    }
+
+    /// Reads the properties of each file of a family, or of one of its levels.
+    pub(crate) fn table_properties(&self, family: Family, level: Option<i32>) -> Option<TableProperties> {
+        let suffix = level.map(|level| format!("-at-level{level}")).unwrap_or_default();
+        let name = format!("rocksdb.aggregated-table-properties{suffix}");
+        let properties = self.database().property_value_cf(self.cf_handle(family), name.as_str()).ok()??;
+        let number = |name: &str| {
+            properties.split(';').find_map(|property| property.trim().strip_prefix(name)?.parse::<u64>().ok())
+        };
+        Some(TableProperties {
+            entries: number("# entries=")?,
+            tombstones: number("# deletions=")?,
+            key_bytes: number("raw key size=")?,
+            value_bytes: number("raw value size=")?,
+        })
     }
 
     fn sum_property(&self, property: &str) -> u64 {

@@ -1,0 +1,102 @@
+//! Measurements of dead rows, and bounds of compactions, are compared with what a compaction leaves.
+
+use std::ops::Range;
+
+use rand::rngs::StdRng;
+use rand::{RngExt as _, SeedableRng as _};
+
+use super::*;
+use crate::{CompactionOutcome, Options, ReadStats, Span};
+
+fn open() -> Store {
+    let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
+    store.limit_compactions(0);
+    store
+}
+
+/// Each value begins with `noise` bytes that do not compress.
+fn put(store: &Store, family: Family, rows: Range<u32>, bytes: usize, noise: usize) {
+    let (mut batch, mut value, mut random) = (store.batch(), vec![0_u8; bytes], StdRng::seed_from_u64(1));
+    for row in rows {
+        random.fill(&mut value[..noise]);
+        batch.put(family, &row.to_be_bytes(), &value);
+    }
+    store.write(batch).expect("written");
+    store.flush().expect("flushed");
+}
+
+fn remove(store: &Store, rows: Range<u32>) {
+    let mut batch = store.batch();
+    for key in rows.map(u32::to_be_bytes) {
+        store.sample_removal(&key).expect("readable");
+        batch.delete(Family::Keys, &key);
+    }
+    store.write(batch).expect("written");
+    store.flush().expect("flushed");
+}
+
+/// Returns the number of blocks that it has read.
+fn scan(store: &Store, scope: SizeScope) -> u64 {
+    ReadStats::measure(|| store.scan_dead_rows(scope, &mut || true).expect("readable")).1.blocks
+}
+
+#[test]
+fn size_in_use_and_bound_match_the_compaction_whatever_the_dead_rows_are_like() {
+    // The number of rows, their size, and its part that does not compress.
+    let kinds = [(20_000, 60, 60), (20, 100_000, 100_000), (60, 100_000, 10_000), (4000, 1000, 300)];
+    for (live, dead) in kinds.iter().flat_map(|live| kinds.map(|dead| (live, dead))) {
+        let store = open();
+        put(&store, Family::Keys, 0..dead.0, dead.1, dead.2);
+        put(&store, Family::Keys, dead.0..dead.0 + live.0, live.1, live.2);
+        remove(&store, 0..dead.0);
+        scan(&store, SizeScope::Quota);
+        let (in_use, all) = (store.db_size_in_use_bytes(), Span::default());
+        let bound = store.live_bytes(Family::Keys, &all, u64::MAX).expect("readable").expect("fits");
+        store.compact(Family::Keys, &all);
+        let (left, files) = (store.db_size_bytes(), store.size_bytes() - store.unflushed_bytes());
+        assert!(in_use.abs_diff(left) < left / 20, "{live:?}, {dead:?}: {in_use} of {left}");
+        assert!((files..files + files / 5).contains(&bound), "{live:?}, {dead:?}: {bound} for {files}");
+    }
+}
+
+#[test]
+fn keys_are_read_only_after_removals_and_removals_count_by_their_size() {
+    let store = open();
+    put(&store, Family::Keys, 0..40, 100_000, 100_000);
+    put(&store, Family::Keys, 40..10_000, 50, 50);
+    assert!(scan(&store, SizeScope::Quota) < 10);
+    remove(&store, 40..41);
+    assert!(scan(&store, SizeScope::Quota) > 40);
+    assert_eq!(scan(&store, SizeScope::Quota), 0);
+    remove(&store, 41..1000);
+    assert!(store.dead_rows(SizeScope::Quota).removed < 100_000);
+    remove(&store, 0..10);
+    assert!((900_000..1_200_000).contains(&store.dead_rows(SizeScope::Quota).removed));
+}
+
+#[test]
+fn overwritten_rows_of_v2_are_dead_on_the_disk_only() {
+    let store = open();
+    (0..3).for_each(|_| put(&store, Family::V2, 0..10, 100_000, 100_000));
+    scan(&store, SizeScope::Disk);
+    let dead =
+        [SizeScope::Quota, SizeScope::Disk].map(|scope| (store.dead_rows(scope).measured + 50_000) / 100_000);
+    assert_eq!(dead, [0, 20]);
+}
+
+#[test]
+fn compaction_needs_room_for_the_live_rows_and_no_snapshot_of_the_dead_ones() {
+    let store = open();
+    put(&store, Family::Keys, 0..100, 100_000, 20_000);
+    let older = store.snapshot();
+    remove(&store, 10..100);
+    let compact =
+        |bytes: u64| store.compact_if_fits(Family::Keys, &Span::default(), &|| bytes).expect("readable");
+    assert_eq!(compact(250_000), CompactionOutcome::SnapshotInUse);
+    drop(older);
+    let _newer = store.snapshot();
+    assert_eq!([200_000, 250_000].map(compact), [CompactionOutcome::NoRoom, CompactionOutcome::Compacted]);
+    assert!(
+        (store.size_bytes() - store.unflushed_bytes()) < 250_000 && store.measure_reserved_bytes().is_none()
+    );
+}
