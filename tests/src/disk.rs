@@ -44,6 +44,14 @@ impl TmpfsDisk {
         &self.dir
     }
 
+    /// Changes the size of a tmpfs.
+    pub fn resize(&self, bytes: u64) -> anyhow::Result<()> {
+        let output =
+            Command::new("mount").args(["-o", &format!("remount,size={bytes}")]).arg(&self.dir).output()?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    }
+
     /// Fills the disk completely.
     pub fn fill(&self) -> anyhow::Result<()> {
         let mut ballast = fs::File::create(self.filler_path())?;

@@ -14,6 +14,7 @@ use types::{ClusterId, MemberId};
 use crate::auth::passwords::Passwords;
 use crate::backup::snapshot::SnapshotExporter;
 use crate::config::HandlerSettings;
+use crate::disk::plan::shutdown_flush_floor;
 use crate::metrics::Metrics;
 use crate::node::Node;
 use crate::raft::applier::Applier;
@@ -285,9 +286,8 @@ impl Member {
     }
 
     fn flush_on_shutdown(&self, replicated: &ReplicatedState) {
-        // The last free space of a disk is for reclaiming, and the log has everything.
         let (free, _) = replicated.store.disk_space();
-        match replicated.store.flush_if_fits(free / 4 * 3) {
+        match replicated.store.flush_if_fits(shutdown_flush_floor(free)) {
             Ok(false) => tracing::info!("the disk is short of space, so the next start replays the log"),
             Err(error) => tracing::error!(
                 error = error_chain(&error),

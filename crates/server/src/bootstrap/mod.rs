@@ -59,6 +59,7 @@ use crate::storage::directory_guard::DirectoryGuard;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::storage::load;
 use crate::tasks::defragment::Defragmenter;
+use crate::tasks::entry_limit::EntryLimiter;
 use crate::tasks::gc::{CompactionMetrics, GcComponents};
 use crate::tasks::periodic::PeriodicConfig;
 use crate::tasks::quota::{SpaceMonitor, SpaceMonitorOptions};
@@ -463,6 +464,19 @@ impl Member {
         let watch_queue = Arc::clone(&self.watch_queue);
         threads.push(self.start_thread("watch-history", move || watch_queue.read_history())?);
         let replay_bytes_max = config.replay_bytes_max;
+        let (node, stop, id) = (Arc::clone(&self.node), Arc::clone(&self.stop_signal), self.id);
+        let mut disks = DiskMonitor::new(
+            self.monitored_dirs(),
+            wal_reader,
+            Arc::clone(&node.write_space),
+            Arc::clone(&node.memory),
+        );
+        // The first round of `gc` needs a plan.
+        disks.check_disks(&node.state.load().store, node.shared.applied_wal_bytes());
+        threads.push(self.start_thread("disk", move || {
+            let mut limiter = EntryLimiter::default();
+            disks.run(&node.state, &node.shared, &stop, |limit| limiter.apply(&node, id, limit));
+        })?);
         let (node, stop_signal, outgoing_snapshots) =
             (Arc::clone(&self.node), Arc::clone(&self.stop_signal), Arc::clone(&self.outgoing_snapshots));
         let components = GcComponents {
@@ -477,12 +491,6 @@ impl Member {
             ),
             space_monitor: SpaceMonitor::new(
                 SpaceMonitorOptions { member: self.id, auto_disarm: config.auto_disarm },
-                DiskMonitor::new(
-                    self.monitored_dirs(),
-                    wal_reader,
-                    Arc::clone(&self.node.write_space),
-                    Arc::clone(&self.node.memory),
-                ),
                 config.quota_bytes,
             ),
         };

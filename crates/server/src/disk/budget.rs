@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use command::Command;
 use parking_lot::Mutex;
-use store::{Family, Store};
+use store::{Family, SizeScope, Store, StoreError};
 use types::Alarm;
 use types::v2::Write;
 
@@ -34,6 +34,9 @@ pub(crate) struct SpaceBudget {
     // The value of `written` at which the quota is reached.
     written_max: AtomicU64,
     over_quota: AtomicBool,
+    is_merging: AtomicBool,
+    // Keeps an older measurement from replacing a newer one.
+    measuring: Mutex<()>,
     v2_full: AtomicBool,
     v2_was_compacted: AtomicBool,
     // The part of the v2 family that did not count at the last measurement, which may read the disk.
@@ -65,6 +68,8 @@ impl SpaceBudget {
             written: AtomicU64::new(0),
             written_max: AtomicU64::new(u64::MAX),
             over_quota: AtomicBool::new(false),
+            is_merging: AtomicBool::new(false),
+            measuring: Mutex::default(),
             disk_low: AtomicBool::new(false),
             disk_plan: Mutex::new(DiskPlan::UNLIMITED),
             v2_full: AtomicBool::new(false),
@@ -94,14 +99,14 @@ impl SpaceBudget {
         Some(self.disk_plan().free).filter(|free| *free != u64::MAX)
     }
 
-    /// Fails if the data that is only in memory may not fit on the disk: a flush that fails would stop the member.
-    pub(crate) fn check_flush_fits_disk(&self, store: &Store) -> Result<(), String> {
-        let now = store.disk_space().0.saturating_sub(Store::FLUSH_MARGIN_BYTES);
-        if store.unflushed_bytes() < self.disk_plan().flush_bytes().min(now) {
-            Ok(())
-        } else {
-            Err("the disk is almost full: free some space first".to_owned())
-        }
+    /// Makes a flush that can also wait, unless it may not fit: one that fails would stop the member. Returns whether it has.
+    pub(crate) fn flush_if_fits(&self, store: &Store) -> Result<bool, StoreError> {
+        Ok(self.disk_plan().flush_bytes() > 0 && store.flush_if_space_is_ample()?)
+    }
+
+    /// While dead rows are being merged away, they do not count towards the quota.
+    pub(crate) fn set_merging(&self, is_merging: bool) {
+        self.is_merging.store(is_merging, Ordering::Relaxed);
     }
 
     /// Publishes a plan, and returns the one before.
@@ -185,9 +190,12 @@ impl SpaceBudget {
 
     /// Measures the size of the v3 keyspace.
     pub(crate) fn measure_v3_size(&self, store: &Store) -> u64 {
+        let _measuring = self.measuring.lock();
         // Read before the size, so that concurrent writes are counted twice rather than not at all.
         let written = store.keyspace_logical_bytes_written();
-        let size = store.db_size_bytes();
+        let is_merging = self.is_merging.load(Ordering::Relaxed);
+        let rows = store.dead_rows(SizeScope::Quota);
+        let size = rows.total - if is_merging { rows.likely } else { 0 };
         let written_max =
             self.quota_bytes.map_or(u64::MAX, |quota| written.saturating_add(quota.saturating_sub(size)));
         self.written_max.store(written_max, Ordering::Relaxed);
@@ -228,7 +236,8 @@ mod tests {
     fn disk_that_has_space_again_raises_no_alarm() {
         let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
         let write_space = SpaceBudget::new(Some(1 << 20));
-        let full = DiskReading { free: 0, size: 1 << 30, unflushed: 0, is_memory_full: false };
+        let full =
+            DiskReading { free: 0, size: 1 << 30, unflushed: 0, reserved: None, is_memory_full: false };
         write_space.replace_disk_plan(DiskPlan::UNLIMITED.next(full, || 0));
         write_space.measure_v3_size(&store);
         assert!(write_space.is_full() && !write_space.needs_alarm());

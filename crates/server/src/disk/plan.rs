@@ -4,22 +4,36 @@
 //! |---|---|
 //! | backups | 128 MiB, or half of a small disk |
 //! | writes of clients, and maintenance while they are accepted | the reserve: 64 MiB, or a quarter of a small disk |
+//! | a snapshot from the leader | [`RECEIVED_SNAPSHOT_FLOOR_BYTES`] |
+//! | a defragmentation that has room only for the live rows | five eighths of the reserve |
+//! | writes of clients until that one ends | half of the reserve |
 //! | entries beyond the preallocated WAL | a quarter of the reserve |
 //! | ordinary flushes | [`Store::FLUSH_MARGIN_BYTES`] |
+//! | the flush at a stop | [`shutdown_flush_floor`] |
+//! | the unused segments of the WAL, at a start | [`OPEN_BYTES_MIN`] |
 //! | flushes that free space | [`RECLAIM_MARGIN_BYTES`] |
 //!
 //! A plan can be 200 ms old, so the store measures again within its writes and flushes.
 
+use stdx::DiskSpace;
 use store::Store;
 
 /// With less free space than the reserve, nothing is written that can wait. The reserve is at most this many bytes,
-const RESERVE_BYTES_MAX: u64 = 64 << 20;
+const RESERVE_BYTES_MAX: u64 = DiskSpace::RESERVE_BYTES;
 /// and on a small disk, at most the size of the disk divided by this.
 const RESERVE_DIVISOR: u64 = 4;
 /// With less free space than the reserve divided by this, the disk counts as full.
 const FULL_DIVISOR: u64 = 4;
 /// Backups leave this much free for the member, in bytes: more than the reserve, with which it starts to refuse writes.
 const BACKUP_RESERVE_BYTES_MAX: u64 = 2 * RESERVE_BYTES_MAX;
+/// A snapshot from the leader is fetched only if it leaves this much free.
+pub(crate) const RECEIVED_SNAPSHOT_FLOOR_BYTES: u64 = RESERVE_BYTES_MAX;
+/// With less free space than this, the WAL makes room for the small files that RocksDB writes whenever it is opened.
+pub(crate) const OPEN_BYTES_MIN: u64 = 8 << 20;
+/// Removed rows of fewer bytes are not worth reclaiming, nor worth the last free space of a disk.
+pub(crate) const DEAD_BYTES_MIN: u64 = 1 << 20;
+/// Space is short for a flush if it is less than this many times the unflushed rows.
+const AMPLE_SPACE_FACTOR: u64 = 8;
 /// A flush that frees space may use all of it but this many bytes.
 pub(crate) const RECLAIM_MARGIN_BYTES: u64 = 256 << 10;
 /// The entries that a full disk accepts between two checks, in bytes.
@@ -46,6 +60,14 @@ pub(crate) enum SpaceLevel {
 }
 
 impl SpaceLevel {
+    fn maintenance_bytes(self, free: u64, reserve: u64) -> u64 {
+        match self {
+            Self::Fine => free.saturating_sub(reserve),
+            Self::Low => free.saturating_sub(reserve / FULL_DIVISOR).max(free / 2),
+            Self::Full => free / 2,
+        }
+    }
+
     /// To leave a level, some more free space is needed than to enter it, so that it does not change constantly.
     fn classify(free: u64, reserve: u64, before: Self) -> Self {
         let is_below = |bytes: u64, level: Self| {
@@ -68,6 +90,8 @@ pub(super) struct DiskReading {
     pub(super) free: u64,
     pub(super) size: u64,
     pub(super) unflushed: u64,
+    /// What a running defragmentation will still write, if it has reserved its space.
+    pub(super) reserved: Option<u64>,
     /// Whether rows that cannot be flushed have used up their memory.
     pub(super) is_memory_full: bool,
 }
@@ -77,8 +101,8 @@ pub(super) struct DiskReading {
 pub(crate) struct DiskPlan {
     pub(super) level: SpaceLevel,
     /// All ones if it is not known.
-    pub(super) free: u64,
-    pub(super) reserve: u64,
+    pub(crate) free: u64,
+    pub(crate) reserve: u64,
     pub(super) is_memory_full: bool,
     /// The checks since the disk was last being filled.
     steady_checks: u64,
@@ -103,10 +127,17 @@ impl DiskPlan {
 
     /// The plan that follows this one. `memory_for_rows` is costly, and only needed on an almost full disk.
     pub(super) fn next(&self, reading: DiskReading, memory_for_rows: impl FnOnce() -> u64) -> Self {
-        let DiskReading { free, size, unflushed, is_memory_full } = reading;
+        let DiskReading { free, size, unflushed, reserved, is_memory_full } = reading;
+        let free = free.saturating_sub(reserved.unwrap_or(0));
         let reserve = RESERVE_BYTES_MAX.min(size / RESERVE_DIVISOR);
-        let level =
-            if is_memory_full { SpaceLevel::Full } else { SpaceLevel::classify(free, reserve, self.level) };
+        let is_borrowed = reserved.is_some() && !self.is_low() && free >= reserve / 2;
+        let level = if is_memory_full {
+            SpaceLevel::Full
+        } else if is_borrowed {
+            SpaceLevel::Fine
+        } else {
+            SpaceLevel::classify(free, reserve, self.level)
+        };
         Self {
             level,
             free,
@@ -117,17 +148,13 @@ impl DiskPlan {
             } else {
                 self.steady_checks + 1
             },
-            maintenance_bytes: match level {
-                SpaceLevel::Fine => free.saturating_sub(reserve),
-                SpaceLevel::Low => free.saturating_sub(reserve / FULL_DIVISOR).max(free / 2),
-                SpaceLevel::Full => free / 2,
-            },
+            maintenance_bytes: level.maintenance_bytes(free, reserve),
             defers_flushes: level > SpaceLevel::Fine && memory_for_rows() > unflushed + RESERVE_BYTES_MAX,
         }
     }
 
     /// Whether only essential writes are allowed.
-    pub(super) fn is_low(&self) -> bool {
+    pub(crate) fn is_low(&self) -> bool {
         self.level > SpaceLevel::Fine
     }
 
@@ -137,12 +164,24 @@ impl DiskPlan {
         self.is_low() && self.steady_checks >= STEADY_CHECKS_MIN
     }
 
+    /// What a step of a defragmentation may write, given a fresh measurement. A copy of the live rows may borrow from the reserve,
+    /// because a disk without room for it fills for good.
+    pub(crate) fn defragmentation_bytes(&self, free: u64, unflushed: u64, may_borrow: bool) -> u64 {
+        let bytes = if may_borrow && !self.is_low() {
+            free.saturating_sub(self.reserve / 8 * 5)
+        } else {
+            self.level.maintenance_bytes(free, self.reserve)
+        };
+        // A step begins with a flush of what was written since the last one.
+        bytes.min(free.saturating_sub(unflushed + RECLAIM_MARGIN_BYTES))
+    }
+
     fn is_losing_last_space(&self) -> bool {
         self.is_low() && self.steady_checks == 0
     }
 
     /// What a flush may write that can also wait.
-    pub(super) fn flush_bytes(&self) -> u64 {
+    pub(crate) fn flush_bytes(&self) -> u64 {
         if self.is_losing_last_space() { 0 } else { self.free.saturating_sub(Store::FLUSH_MARGIN_BYTES) }
     }
 
@@ -163,6 +202,21 @@ impl DiskPlan {
         let allowance = if self.is_memory_full { ALLOWANCE_BYTES_MIN } else { ALLOWANCE_BYTES_MAX };
         (self.level == SpaceLevel::Full).then_some(fits.min(allowance))
     }
+}
+
+/// What the flush at a stop must leave. The last free space is for reclaiming, and the log has everything.
+pub(crate) fn shutdown_flush_floor(free: u64) -> u64 {
+    free / 4 * 3
+}
+
+/// Whether the flush of a defragmentation could take the space that its first compaction needs.
+pub(crate) fn is_short_for_flush(free: u64, unflushed: u64) -> bool {
+    unflushed > DEAD_BYTES_MIN.max(free / AMPLE_SPACE_FACTOR)
+}
+
+/// Whether the history of slow watchers could take the space for a copy of the database.
+pub(crate) fn is_short_for_history(spare_bytes: u64, database_bytes: u64) -> bool {
+    spare_bytes <= database_bytes
 }
 
 /// What backups may write to a disk, which need not be that of the member.
@@ -195,7 +249,13 @@ mod tests {
     const MIB: u64 = 1 << 20;
 
     fn reading(free: u64, size: u64) -> DiskReading {
-        DiskReading { free: free * MIB, size: size * MIB, unflushed: 10 * MIB, is_memory_full: false }
+        DiskReading {
+            free: free * MIB,
+            size: size * MIB,
+            unflushed: 10 * MIB,
+            reserved: None,
+            is_memory_full: false,
+        }
     }
 
     #[test]
@@ -255,6 +315,18 @@ mod tests {
         );
         assert_eq!((1..100).find(|_| may_reclaim(12)), Some(STEADY_CHECKS_MIN));
         assert_eq!([40, 30].map(may_reclaim), [true, false]);
+    }
+
+    #[test]
+    fn clients_leave_the_space_of_a_defragmentation_and_half_of_the_reserve() {
+        let plan = DiskPlan::UNLIMITED.next(reading(300, 1000), || 0);
+        assert_eq!(
+            [false, true].map(|may_borrow| plan.defragmentation_bytes(300 * MIB, 0, may_borrow) / MIB),
+            [236, 260]
+        );
+        let level =
+            |free| plan.next(DiskReading { reserved: Some(260 * MIB), ..reading(free, 1000) }, || 0).level;
+        assert_eq!([292, 291, 275].map(level), [Fine, Low, Full]);
     }
 
     #[test]

@@ -164,14 +164,19 @@ impl Applier {
         }
     }
 
+    /// A checkpoint would flush without regard to the free space.
+    pub(crate) fn flush_for_checkpoint(&self, store: &store::Store) -> Result<(), String> {
+        let has_flushed =
+            self.context.write_space.flush_if_fits(store).map_err(|error| error_chain(&error))?;
+        if has_flushed { Ok(()) } else { Err("the disk is almost full: free some space first".to_owned()) }
+    }
+
     /// Copies the files of the database to `path`, between two batches.
     pub(crate) fn checkpoint(&self, path: &Path) -> Result<CheckpointMetadata, String> {
         let apply_state = self.apply_state.lock();
         let machine = &apply_state.machine;
         let copied = self
-            .context
-            .write_space
-            .check_flush_fits_disk(machine.store())
+            .flush_for_checkpoint(machine.store())
             .and_then(|()| machine.store().checkpoint(path).map_err(|error| error_chain(&error)));
         let (voters, learners) = (machine.members().voters(), machine.members().learners());
         let checkpoint = CheckpointMetadata { position: machine.position(), voters, learners };

@@ -18,6 +18,7 @@ use tokio::sync::watch;
 use transport::Transport;
 use types::{ClusterId, Index};
 
+use crate::disk::plan::RECEIVED_SNAPSHOT_FLOOR_BYTES;
 use crate::memory::MemoryState;
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::raft::peer_version::query_peer_version;
@@ -29,8 +30,6 @@ use crate::storage::databases::{DatabaseGenerations, PreparedDatabase};
 const MANIFEST_BYTES_MAX: usize = 64 << 20;
 /// How many attempts in a row may fail without receiving a byte.
 const FAILED_ATTEMPTS_MAX: u32 = 5;
-/// How much must stay free on the disk, in bytes.
-const RESERVE_BYTES: u64 = 64 << 20;
 /// The time limit for asking the sender about its memory.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause after a failed attempt.
@@ -244,7 +243,7 @@ impl SnapshotFetcher {
     /// Fails if the rest of the snapshot does not fit on the disk.
     fn check_free_space(dir: &Path, bytes: u64) -> Result<(), FetchError> {
         let free = stdx::DiskSpace::measure(dir).map_err(transfer_error)?.free;
-        let needed = bytes.saturating_add(RESERVE_BYTES);
+        let needed = bytes.saturating_add(RECEIVED_SNAPSHOT_FLOOR_BYTES);
         if free >= needed {
             return Ok(());
         }

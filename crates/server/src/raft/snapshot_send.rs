@@ -127,9 +127,7 @@ impl OutgoingSnapshots {
         applier: &Applier,
     ) -> Result<OutgoingSnapshot, String> {
         // Flushed first, so that little is left to write while the state machine is blocked.
-        let store = Arc::clone(&state.load_full().store);
-        applier.context().write_space.check_flush_fits_disk(&store)?;
-        store.flush_if_fits(store::Store::FLUSH_MARGIN_BYTES).map_err(|error| stdx::error_chain(&error))?;
+        applier.flush_for_checkpoint(&state.load_full().store)?;
         let draft = dir.join("draft");
         if draft.exists() {
             fs::remove_dir_all(&draft).map_err(|error| error.to_string())?;

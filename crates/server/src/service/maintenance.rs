@@ -4,6 +4,7 @@ use api::{ApiError, SnapshotStream};
 use types::MemberId;
 
 use crate::member::Member;
+use crate::tasks::defragment_steps::Trigger;
 
 impl Member {
     /// Defragments the database, and waits until that is done. It continues if the caller stops waiting.
@@ -13,13 +14,18 @@ impl Member {
             return Err(ApiError::Stopped);
         }
         let _demand = self.watch_queue.history_demands.register_defragmentation();
-        // A run that is under way may have begun before the caller's last compaction.
-        drop(self.defragmenter.wait().await);
-        let started = self.defragmenter.start(&self.node, self.metrics.backend_defragment.clone());
-        started.map_err(|error| ApiError::Broken(format!("kvorum: cannot start a thread: {error}")))?;
+        loop {
+            // A run that is under way may have begun before the caller's last compaction.
+            drop(self.defragmenter.wait().await);
+            let seconds = self.metrics.backend_defragment.clone();
+            let started = self.defragmenter.start(&self.node, Trigger::RequestOrFullDisk, seconds);
+            if started.map_err(|error| ApiError::Broken(format!("kvorum: cannot start a thread: {error}")))? {
+                break;
+            }
+        }
         tokio::select! {
             result = self.defragmenter.wait() => {
-                result.map_err(|reason| ApiError::Broken(format!("kvorum: cannot defragment: {reason}")))
+                result.map_err(|error| ApiError::Broken(format!("kvorum: cannot defragment: {}", stdx::error_chain(&*error))))
             }
             _ = shared.wait_stop_reason() => Err(ApiError::Stopped),
             () = shared.wait_stopping() => Err(ApiError::Stopped),

@@ -17,11 +17,10 @@ use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::state::replicated::ReplicatedState;
 use crate::state::stop_signal::StopSignal;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
-use crate::tasks::defragment::{DEAD_BYTES_MIN, Defragmenter};
-use crate::tasks::gc_schedule::{
-    FlushState, GcSchedule, ReplayEstimate, is_defragmentation_worthwhile, wal_release_end,
-};
+use crate::tasks::defragment::Defragmenter;
+use crate::tasks::gc_schedule::{FlushState, GcSchedule, ReplayEstimate, wal_release_end};
 use crate::tasks::quota::SpaceMonitor;
+use crate::tasks::reclaim::Reclaimer;
 use crate::tasks::v2_compaction::V2CompactionSchedule;
 use crate::tasks::wal_retention::{WalRetention, WalState};
 use crate::watch::dispatcher::WatchDispatcher;
@@ -39,6 +38,8 @@ const SWEEP_REMOVED_MAX_IDLE: usize = 500;
 const SWEEP_CHANGES_MAX: usize = 4000;
 /// Steps that follow each other without the rest of a round, which costs more than a step.
 const SWEEP_STEPS_MAX: usize = 64;
+/// Dead rows are reclaimed when a sweep has ended, so that one merge gets them all, or when it has run for this long.
+const SWEEP_WAIT_MAX: Duration = Duration::from_secs(15);
 /// The interval between two searches for expired tokens, for which requests with a token wait.
 const TOKEN_SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause between two chunks of a key index cache.
@@ -78,6 +79,7 @@ pub(crate) fn run(
         replay: ReplayEstimate::default(),
         swept: None,
         sweeping: None,
+        reclaimer: Reclaimer::new(),
         v2_compaction: V2CompactionSchedule::default(),
         v2_store: Weak::new(),
         components,
@@ -90,9 +92,13 @@ pub(crate) fn run(
         }
         match gc.run_once() {
             Ok(pause) => next = Instant::now() + pause,
-            Err(error) => return node.shared.stop_with_failure(error_chain(&error)),
+            Err(error) => {
+                node.shared.stop_with_failure(error_chain(&error));
+                break;
+            }
         }
     }
+    gc.reclaimer.join();
 }
 
 /// Why the collection cannot go on.
@@ -117,6 +123,7 @@ struct GarbageCollector<'a> {
     swept: Option<(Revision, Weak<Store>)>,
     // The start of the current removal.
     sweeping: Option<Instant>,
+    reclaimer: Reclaimer,
     v2_compaction: V2CompactionSchedule,
     // The database that it has measured, which a snapshot replaces.
     v2_store: Weak<Store>,
@@ -128,22 +135,28 @@ impl GarbageCollector<'_> {
         let replicated = self.node.state.load_full();
         let (applied, applied_bytes) =
             (self.node.shared.applied_index(), self.node.shared.applied_wal_bytes());
+        self.components.space_monitor.check_if_due(self.node, &replicated);
         self.flush_if_due(&replicated, applied, applied_bytes)?;
         let (database_bytes, is_disk_low) =
             (replicated.store.size_bytes(), self.node.write_space.is_disk_low());
-        replicated.v2.set_disk_low(is_disk_low);
         let spare_bytes = if is_disk_low { 0 } else { self.node.write_space.disk_plan().maintenance_bytes };
         let state = WalState { applied, applied_bytes, database_bytes, spare_bytes, is_disk_low };
         self.release_wal(&replicated, state)?;
         self.report_space_to_watches(&replicated, state);
-        self.reclaim_disk_space_if_due(&replicated.store, state);
         self.compact_v2_if_due(&replicated);
         if self.components.inventory_writer.write_if_due(&replicated, &self.node.write_space) {
             // Removing history has to wait, because a start needs it to update the key index cache.
             return Ok(INVENTORY_PAUSE);
         }
         drop(replicated);
-        self.run_physical_compaction()
+        let pause = self.run_physical_compaction()?;
+        if pause != SWEEP_PAUSE || self.sweeping.is_some_and(|began| began.elapsed() > SWEEP_WAIT_MAX) {
+            let GcComponents { defragmenter, defrag_seconds, .. } = &self.components;
+            if let Err(error) = self.reclaimer.poll(self.node, defragmenter, defrag_seconds) {
+                tracing::warn!(%error, "cannot start a thread for the automatic defragmentation");
+            }
+        }
+        Ok(pause)
     }
 
     fn flush_if_due(
@@ -152,8 +165,6 @@ impl GarbageCollector<'_> {
         applied: Index,
         applied_bytes: u64,
     ) -> Result<(), GcError> {
-        // Whether a flush fits depends on it.
-        self.components.space_monitor.check_if_due(self.node, replicated);
         replicated.store.start_postponed_flush()?;
         let state = FlushState {
             applied,
@@ -163,16 +174,13 @@ impl GarbageCollector<'_> {
             are_flushes_paused: replicated.store.are_flushes_paused(),
             defers_flushes: self.node.write_space.disk_plan().defers_flushes,
         };
-        let is_due = self.schedule.is_flush_due(Instant::now(), state);
-        // A flush that fails for lack of space would stop the member. Meanwhile, the WAL contains everything.
-        if is_due && self.node.write_space.check_flush_fits_disk(&replicated.store).is_ok() {
-            let began = Instant::now();
-            if replicated.store.flush_if_fits(Store::FLUSH_MARGIN_BYTES)? {
-                self.components.sweeps.work.backend_commit.record(began.elapsed());
-                self.replay.reset(applied_bytes);
-            }
-            // How much log may be kept depends on the space that the flush, and the writes during it, have left.
-            self.components.space_monitor.check_if_due(self.node, replicated);
+        let began = Instant::now();
+        // Until it fits, the WAL contains everything.
+        if self.schedule.is_flush_due(began, state)
+            && self.node.write_space.flush_if_fits(&replicated.store)?
+        {
+            self.components.sweeps.work.backend_commit.record(began.elapsed());
+            self.replay.reset(applied_bytes);
         }
         Ok(())
     }
@@ -207,22 +215,6 @@ impl GarbageCollector<'_> {
             self.node.write_space.quota_bytes(),
         );
         self.components.watch_queue.history_demands.set_space_short(is_short);
-    }
-
-    fn reclaim_disk_space_if_due(&mut self, store: &Store, state: WalState) {
-        let defragmenter = &self.components.defragmenter;
-        if self.node.write_space.disk_plan().may_reclaim()
-            && !defragmenter.is_running()
-            && state.database_bytes + self.replay.bytes(state.applied_bytes) >= DEAD_BYTES_MIN
-            && self.schedule.is_reclaim_due(Instant::now(), state, defragmenter.has_failed())
-            // The last free space is only spent on a flush that frees more.
-            && (self.node.write_space.check_flush_fits_disk(store).is_ok()
-                || defragmenter.has_failed() && store.unflushed_bytes() < DEAD_BYTES_MIN
-                || store.usage().reclaimable_bytes() >= DEAD_BYTES_MIN)
-        {
-            self.schedule.record_reclaim(Instant::now(), state);
-            self.defragment();
-        }
     }
 
     fn compact_v2_if_due(&mut self, replicated: &ReplicatedState) {
@@ -280,11 +272,6 @@ impl GarbageCollector<'_> {
         }
         self.swept = Some((compacted, Arc::downgrade(&replicated.store)));
         self.node.shared.set_physically_compacted(compacted);
-        let (usage, counted) = (replicated.store.usage(), replicated.store.db_size_bytes());
-        let quota = self.node.write_space.quota_bytes();
-        if is_defragmentation_worthwhile(usage.reclaimable_bytes(), usage.total, counted, quota) {
-            self.defragment();
-        }
         Ok(POLL_INTERVAL)
     }
 
@@ -308,12 +295,5 @@ impl GarbageCollector<'_> {
             std::thread::sleep(SWEEP_PAUSE);
         }
         Ok(false)
-    }
-
-    fn defragment(&self) {
-        let started = self.components.defragmenter.start(self.node, self.components.defrag_seconds.clone());
-        if let Err(error) = started {
-            tracing::warn!(%error, "cannot start a thread for the automatic defragmentation");
-        }
     }
 }

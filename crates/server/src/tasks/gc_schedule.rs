@@ -1,4 +1,4 @@
-//! Decides when the thread `gc` flushes the database, releases the WAL, and defragments. It reads no clock and no disk.
+//! Decides when the thread `gc` flushes the database, and releases the WAL or the history. It reads no clock and no disk.
 //!
 //! INVARIANT: the WAL is never released beyond the flushed index.
 
@@ -7,14 +7,10 @@ use std::time::{Duration, Instant};
 
 use types::Index;
 
-use crate::tasks::defragment::DEAD_BYTES_MIN;
+use crate::disk::plan::is_short_for_history;
 use crate::tasks::wal_retention::WalState;
 
-/// The database is defragmented automatically if removed rows take up one part in this many of it,
-const DEAD_DIVISOR: u64 = 4;
-/// or one part in this many if the quota is nearly reached,
-const DEAD_DIVISOR_NEAR_QUOTA: u64 = 20;
-/// which means from this percentage on.
+/// The quota is nearly reached from this percentage on.
 const NEAR_QUOTA_PERCENT: u128 = 80;
 /// While watches keep history, the database may grow by one part in this many of its free quota. The writes need the rest until
 /// that history is removed, and its files are rewritten.
@@ -25,10 +21,6 @@ const RETAINED_GROWTH_DIVISOR: u64 = 8;
 const IDLE_FLUSH_BYTES: u64 = 4 << 20;
 /// A member is idle after this time without a write.
 const IDLE_AFTER: Duration = Duration::from_secs(2);
-/// While the disk is almost full, a defragmentation is tried this often, if anything has changed.
-const DEFRAG_RETRY_INTERVAL: Duration = Duration::from_secs(5);
-/// One that has failed is also tried again without a change, because a reader may have been in its way.
-const FAILED_DEFRAG_RETRY_INTERVAL: Duration = Duration::from_mins(1);
 /// The applied index is noted after this many bytes of WAL, and at most this many times between two flushes.
 const MARK_BYTES: u64 = 1 << 20;
 const MARKS_MAX: usize = 128;
@@ -83,15 +75,13 @@ pub(super) struct GcSchedule {
     replay_bytes_max: u64,
     /// The applied index, and since when it has not changed.
     active: (Index, Instant),
-    /// The state and the time at the last defragmentation for an almost full disk.
-    reclaimed: Option<(WalState, Instant)>,
     /// The size that counted towards the quota when watches last kept no history.
     unretained_bytes: u64,
 }
 
 impl GcSchedule {
     pub(super) fn new(now: Instant, replay_bytes_max: u64) -> Self {
-        Self { replay_bytes_max, active: (Index(0), now), reclaimed: None, unretained_bytes: 0 }
+        Self { replay_bytes_max, active: (Index(0), now), unretained_bytes: 0 }
     }
 
     pub(super) fn is_flush_due(&mut self, now: Instant, state: FlushState) -> bool {
@@ -104,15 +94,6 @@ impl GcSchedule {
                 && (state.replay_bytes >= IDLE_FLUSH_BYTES || !state.defers_flushes)
     }
 
-    /// Whether to try another defragmentation for an almost full disk. `has_failed` is about the last one.
-    pub(super) fn is_reclaim_due(&self, now: Instant, state: WalState, has_failed: bool) -> bool {
-        let Some((before, at)) = self.reclaimed else { return true };
-        let has_changed =
-            before.applied != state.applied || state.database_bytes + DEAD_BYTES_MIN <= before.database_bytes;
-        has_changed && now - at >= DEFRAG_RETRY_INTERVAL
-            || has_failed && now - at > FAILED_DEFRAG_RETRY_INTERVAL
-    }
-
     /// Whether there is no space for the history of slow watchers. `counted` is the size that counts towards the `quota`.
     pub(super) fn is_space_short(
         &mut self,
@@ -123,14 +104,10 @@ impl GcSchedule {
     ) -> bool {
         self.unretained_bytes = if is_history_kept { self.unretained_bytes.min(counted) } else { counted };
         let growth = counted - self.unretained_bytes;
-        state.spare_bytes <= state.database_bytes
+        is_short_for_history(state.spare_bytes, state.database_bytes)
             || quota.is_some_and(|quota| {
                 is_near_quota(counted, quota) || growth > (quota - counted) / RETAINED_GROWTH_DIVISOR
             })
-    }
-
-    pub(super) fn record_reclaim(&mut self, now: Instant, state: WalState) {
-        self.reclaimed = Some((state, now));
     }
 }
 
@@ -144,13 +121,6 @@ pub(super) fn wal_release_end(
     let end = flushed.min(releasable.unwrap_or(flushed));
     // A backup must not fill the disk. The archive then gets a gap, and a new snapshot.
     if is_disk_low { end } else { end.min(archived) }
-}
-
-/// Removed history takes up space until files are merged, which is not worthwhile for small amounts. Of the database's
-/// `total` bytes, `dead` can be reclaimed, and `counted` count towards the quota.
-pub(super) fn is_defragmentation_worthwhile(dead: u64, total: u64, counted: u64, quota: Option<u64>) -> bool {
-    let is_near_quota = quota.is_some_and(|quota| is_near_quota(counted, quota));
-    dead >= DEAD_BYTES_MIN.max(total / if is_near_quota { DEAD_DIVISOR_NEAR_QUOTA } else { DEAD_DIVISOR })
 }
 
 fn is_near_quota(counted: u64, quota: u64) -> bool {
@@ -250,38 +220,5 @@ mod tests {
             };
             assert_eq!(schedule.is_space_short(state, is_kept, size, Some(100)), is_short, "{size}");
         }
-    }
-
-    #[test]
-    fn defragmentation_needs_a_quarter_of_dead_rows_or_a_twentieth_near_the_quota() {
-        let least_mib =
-            |quota| (0..80).find(|dead| is_defragmentation_worthwhile(dead * MIB, 80 * MIB, 80 * MIB, quota));
-        assert_eq!([None, Some(101 * MIB), Some(100 * MIB)].map(least_mib), [20, 20, 4].map(Some));
-        assert!(!is_defragmentation_worthwhile(MIB - 1, MIB, MIB, Some(MIB)));
-    }
-
-    #[test]
-    fn almost_full_disk_is_defragmented_again_only_after_a_change_or_a_failure() {
-        let state = |applied, mib: u64| WalState {
-            applied: Index(applied),
-            applied_bytes: 0,
-            database_bytes: mib * MIB,
-            spare_bytes: 0,
-            is_disk_low: true,
-        };
-        let start = Instant::now();
-        let mut schedule = GcSchedule::new(start, u64::MAX);
-        assert!(schedule.is_reclaim_due(start, state(7, 50), false));
-        schedule.record_reclaim(start, state(7, 50));
-        let retry_second = |state, has_failed| {
-            (0..1000).find(|&second| {
-                schedule.is_reclaim_due(start + Duration::from_secs(second), state, has_failed)
-            })
-        };
-        assert_eq!(
-            [state(7, 50), state(8, 50), state(7, 49)].map(|state| retry_second(state, false)),
-            [None, Some(5), Some(5)]
-        );
-        assert_eq!(retry_second(state(7, 50), true), Some(61));
     }
 }

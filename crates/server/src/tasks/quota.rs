@@ -6,7 +6,7 @@
 
 use std::fmt::Write as _;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use command::Command;
 use consensus::ProposalKind;
@@ -16,15 +16,11 @@ use stdx::{ProposalStatus, ProposalTracker, error_chain};
 use types::{Alarm, AlarmKind, MemberId};
 
 use crate::disk::budget::raise_alarm_command;
-use crate::disk::monitor::{DiskMonitor, EntryLimit};
+use crate::disk::monitor::POLL_INTERVAL;
 use crate::node::Node;
 use crate::state::replicated::ReplicatedState;
 use crate::state::ticket::WriteTicket;
 
-/// How often the size is checked.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// When a failed leadership transfer is tried again. During a transfer, no write is accepted.
-const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(30);
 /// How many rows are sampled to find out what uses the space.
 const SAMPLE_ROWS: usize = 50_000;
 /// The smallest share of a prefix, in percent, that is worth mentioning.
@@ -43,12 +39,9 @@ pub(crate) struct SpaceMonitorOptions {
     pub(crate) auto_disarm: bool,
 }
 
-/// Monitors the database and the disks.
+/// Monitors the size of the database.
 pub(crate) struct SpaceMonitor {
     options: SpaceMonitorOptions,
-    disks: DiskMonitor,
-    is_disk_full: bool,
-    last_transfer: Option<Instant>,
     level: Option<QuotaMonitor>,
     next: Instant,
     // The quota was reached, and the alarm has to be raised.
@@ -58,14 +51,11 @@ pub(crate) struct SpaceMonitor {
 }
 
 impl SpaceMonitor {
-    /// Monitors the space on `disks`, and compares the size of the database with `quota_bytes`.
-    pub(crate) fn new(options: SpaceMonitorOptions, disks: DiskMonitor, quota_bytes: Option<u64>) -> Self {
+    /// Compares the size of the database with `quota_bytes`.
+    pub(crate) fn new(options: SpaceMonitorOptions, quota_bytes: Option<u64>) -> Self {
         let level = quota_bytes.map(QuotaMonitor::new);
         Self {
             options,
-            disks,
-            is_disk_full: false,
-            last_transfer: None,
             level,
             next: Instant::now(),
             alarm_wanted: false,
@@ -74,22 +64,23 @@ impl SpaceMonitor {
         }
     }
 
-    /// Checks everything, if it is time to.
+    /// Checks the size, if it is time to.
     pub(crate) fn check_if_due(&mut self, node: &Node, replicated: &Arc<ReplicatedState>) {
         let now = Instant::now();
         if now < self.next {
             return;
         }
         self.next = now + POLL_INTERVAL;
-        if let Some(limit) = self.disks.check_disks(&replicated.store, node.shared.applied_wal_bytes()) {
-            self.limit_entries(node, limit);
-        }
-        node.write_space.measure_v2_size(replicated);
-        let size = node.write_space.measure_v3_size(&replicated.store);
         let Some(level) = &mut self.level else { return };
         let quota = node.write_space.quota_bytes().unwrap_or_default();
         let alarm = Alarm { member: self.options.member, kind: AlarmKind::NoSpace };
         let is_raised = replicated.alarms.contains(alarm);
+        // A running merge can prevent the alarm, but may still fail, so it does not end one.
+        let size = if is_raised {
+            replicated.store.db_size_bytes()
+        } else {
+            node.write_space.measure_v3_size(&replicated.store)
+        };
         // A write raises the alarm by an estimate, which can be a little above the measured size.
         let was_refused = is_raised && !self.was_raised && size >= quota - quota / 10;
         self.was_raised = is_raised;
@@ -125,22 +116,6 @@ impl SpaceMonitor {
                 node,
                 &Command::Alarm { raise: false, member: alarm.member, kind: alarm.kind },
             );
-        }
-    }
-
-    /// A leader with a full disk also gives up its leadership.
-    fn limit_entries(&mut self, node: &Node, limit: EntryLimit) {
-        let is_full = matches!(limit, EntryLimit::Bytes(_));
-        if std::mem::replace(&mut self.is_disk_full, is_full) != is_full {
-            node.driver.set_disk_full(is_full);
-        }
-        let EntryLimit::Bytes(bytes) = limit else { return };
-        node.driver.set_full_disk_allowance(bytes as usize);
-        if self.last_transfer.is_none_or(|since| since.elapsed() > TRANSFER_RETRY_INTERVAL)
-            && node.shared.is_leader()
-            && node.transfer_leadership(self.options.member)
-        {
-            self.last_transfer = Some(Instant::now());
         }
     }
 

@@ -8,7 +8,7 @@
 use std::time::{Duration, Instant};
 
 use crate::disk::budget::V2Size;
-use crate::tasks::defragment::DEAD_BYTES_MIN;
+use crate::disk::plan::DEAD_BYTES_MIN;
 
 /// Nothing is compacted below this percentage of the budget.
 const NEAR_BUDGET_PERCENT: u64 = 80;

@@ -1,6 +1,5 @@
 //! Freeing space never stops writes, and v2 cannot use up the space of v3.
 
-use std::process::Command;
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
@@ -33,8 +32,7 @@ fn start_on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, TmpfsDisk)> {
         Some((space.f_blocks - space.f_bavail) * space.f_frsize).filter(|used| *used < 105_000_000)
     };
     let used = until(TIMEOUT, used).context("the replaced files stay")?;
-    let size = format!("remount,size={}", used + (free_mib << 20));
-    ensure!(Command::new("mount").args(["-o", &size]).arg(disk.dir()).status()?.success());
+    disk.resize(used + (free_mib << 20))?;
     let free = || json::metric_sum(cluster.member(0).address(), "kvorum_disk_free_bytes", "").ok();
     until(TIMEOUT, || free().filter(|free| *free < 1e8)).context("the member does not notice")?;
     Ok((cluster, disk))

@@ -1,0 +1,134 @@
+//! Few large dead rows among many small live ones are found and merged away, and space is watched during a flush.
+
+use std::fs;
+
+use ::tests::client::{lazy_channel, runtime};
+use ::tests::cluster::{ClusterConfig, LagInjector, Member};
+use ::tests::disk::TmpfsDisk;
+use ::tests::v2::V2Client;
+use ::tests::{Cluster, ServerBinary, json, until};
+use anyhow::{Context as _, ensure};
+use proto::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
+use rand::SeedableRng as _;
+use rand::distr::{Alphanumeric, SampleString as _};
+use rand::rngs::StdRng;
+
+use super::TIMEOUT;
+
+fn noise(bytes: usize) -> String {
+    Alphanumeric.sample_string(&mut StdRng::seed_from_u64(1), bytes)
+}
+
+fn prepare_member(flags: &[&str]) -> anyhow::Result<Cluster> {
+    Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_flags(flags))
+}
+
+/// Writes `versions` of each of `keys` large keys, and a hundred small keys beside each version.
+fn write_history(member: &Member, keys: u32, versions: u32, value: &str) -> anyhow::Result<()> {
+    let mut client = KvClient::new(lazy_channel(member.address(), TIMEOUT)?);
+    let put = |key: String, value: &str| {
+        let put = PutRequest { key: key.into(), value: value.to_owned().into(), ..Default::default() };
+        RequestOp { request: Some(Request::RequestPut(put)) }
+    };
+    for number in 0..keys * versions {
+        let large = format!("{:03}", number % keys);
+        let small = (0..100).map(|small| put(format!("{large}/{number}/{small}"), "v"));
+        let success = small.chain([put(large.clone(), value)]).collect();
+        runtime().block_on(client.txn(TxnRequest { success, ..Default::default() }))?;
+    }
+    let defragment = serde_json::json!({});
+    json::call_v3_with_timeout(member.address(), "maintenance/defragment", &defragment, TIMEOUT).map(drop)
+}
+
+fn compact(member: &Member) -> anyhow::Result<()> {
+    let client = member.client()?;
+    client.compact(client.status()?.header.context("a header")?.revision)
+}
+
+fn wait_size_below(member: &Member, bytes: i64) -> anyhow::Result<()> {
+    let client = member.client()?;
+    let status = until(TIMEOUT, || client.status().ok().filter(|status| status.db_size < bytes));
+    status.map(drop).with_context(|| format!("the database does not shrink: {:?}", client.status()))
+}
+
+#[test]
+fn few_large_removed_values_are_reclaimed_without_further_writes() -> anyhow::Result<()> {
+    let mut cluster = prepare_member(&[])?;
+    cluster.start_all()?;
+    let member = cluster.member(0);
+    write_history(member, 20, 2, &noise(500_000))?;
+    compact(member)?;
+    wait_size_below(member, 12_000_000)?;
+    (0..10).try_for_each(|key| member.client()?.delete(&format!("{key:03}")).map(drop))?;
+    compact(member)?;
+    wait_size_below(member, 6_000_000)?;
+    cluster.mark_passed()
+}
+
+#[test]
+#[ignore = "make test-interop: needs root"]
+fn bloated_directory_names_the_missing_space_and_shrinks_when_it_gets_that_needs_root() -> anyhow::Result<()>
+{
+    const FREE_MIB: u64 = 24;
+    const DISK_MIB: u64 = 1024;
+    let mut cluster = prepare_member(&["--data-dir=disk/data", "--wal-dir=wal"])?;
+    let disk = TmpfsDisk::mount(&cluster.member(0).dir().join("disk"), DISK_MIB << 20)?;
+    cluster.start_all()?;
+    // The live values take 25 MB in files, and would not fit without their compression.
+    let value = noise(250_000) + &"a".repeat(750_000);
+    write_history(cluster.member(0), 100, 3, &value)?;
+    cluster.member_mut(0).terminate()?;
+    disk.fill_except(FREE_MIB << 20)?;
+    cluster.restart(0)?;
+    compact(cluster.member(0))?;
+    cluster.member_mut(0).terminate()?;
+    cluster.restart(0)?;
+
+    let member = cluster.member(0);
+    let advice =
+        || member.log_since_start().split_once("free about ")?.1.split(' ').next()?.parse::<u64>().ok();
+    let missing_mib = until(TIMEOUT, advice).context("the missing space is not named")?;
+    let status = member.client()?.status()?;
+    ensure!(
+        (22_000_000..30_000_000).contains(&status.db_size_in_use) && status.db_size > 75_000_000,
+        "{status:?}"
+    );
+    ensure!(missing_mib < 80 && member.client()?.get("007")? == Some(value), "{missing_mib} MiB are missing");
+    disk.resize((DISK_MIB + missing_mib) << 20)?;
+    wait_size_below(member, 30_000_000)?;
+    until(TIMEOUT, || member.client().ok()?.put("new", "v").ok()).context("writes stay refused")?;
+    drop(disk);
+    cluster.mark_passed()
+}
+
+#[test]
+#[ignore = "make test-interop: needs root"]
+fn v2_budget_and_disk_are_checked_during_a_slow_flush_needs_root() -> anyhow::Result<()> {
+    let mut cluster = prepare_member(&["--data-dir=disk/data", "--quota-backend-bytes=8MiB"])?;
+    let disk = TmpfsDisk::mount(&cluster.member(0).dir().join("disk"), 400 << 20)?;
+    LagInjector::compile_library(cluster.dir())?.set_ld_preload(&mut cluster.member_mut(0).setup);
+    cluster.member_mut(0).setup.environment.push(("TESTS_HELD_SYNCS".to_owned(), ".sst".to_owned()));
+    cluster.start_all()?;
+    let (member, client, value) = (cluster.member(0), cluster.member(0).client()?, noise(250_000));
+    fs::write(member.dir().join("held"), "")?;
+    (0..20).try_for_each(|key| client.put(&key.to_string(), &value).map(drop))?;
+    until(TIMEOUT, || member.dir().join("held.count").exists().then_some(()))
+        .context("the idle member does not flush")?;
+
+    let mut v2 = V2Client::new(&[member.address()], TIMEOUT);
+    (0..36).try_for_each(|_| v2.request("POST", "/queue", &[("value", &value)]).map(drop))?;
+    let is_refused =
+        || v2.request("POST", "/queue", &[("value", "v")]).ok().filter(|response| response.status == 507);
+    until(TIMEOUT, is_refused).context("v2 has no limit")?;
+    client.put("small", "v")?;
+    disk.fill_except(40 << 20)?;
+    let refusal = until(TIMEOUT, || client.put("small", "v").err()).context("writes are accepted")?;
+    ensure!(format!("{refusal:#}").contains("database space exceeded"), "{refusal:#}");
+    fs::remove_file(member.dir().join("held"))?;
+    disk.remove_filler()?;
+    until(TIMEOUT, || client.put("small", "v").ok()).context("writes stay refused")?;
+    drop(disk);
+    cluster.mark_passed()
+}
