@@ -8,6 +8,7 @@ mod mirror;
 mod overload;
 mod recovery;
 mod soak;
+mod space;
 mod systemd;
 mod torture;
 mod upgrade;
