@@ -17,6 +17,8 @@ use crate::wire::{grpc, protobuf as pb};
 pub(crate) const TXN_OPS: u64 = 128;
 /// Number of keys in the response to a [`LoadKind::Page`] or [`LoadKind::JsonPage`].
 const PAGE_KEYS: u64 = 500;
+/// A prime above any number of keys, so that its multiples reach each key once.
+const SCATTER_STEP: u64 = 2_654_435_761;
 /// Values start at random positions in a pool of this size, which is much larger than a block of any store.
 const POOL_BYTES: usize = 4 << 20;
 
@@ -67,11 +69,15 @@ pub(crate) enum LoadKind {
     FillEach,
     /// The same for v2.
     V2Fill,
+    /// Like [`Self::FillEach`] in scattered order, which spreads neighbouring keys over many files.
+    FillScattered,
+    /// Like [`Self::Page`], of keys that were written in that way.
+    ScatteredPage,
 }
 
 impl LoadKind {
     /// All workloads with their names on the command line.
-    pub(crate) const ALL: [(&'static str, Self); 19] = [
+    pub(crate) const ALL: [(&'static str, Self); 21] = [
         ("put", Self::Put),
         ("put-stamped", Self::StampedPut),
         ("get", Self::Get),
@@ -91,6 +97,8 @@ impl LoadKind {
         ("fill", Self::Fill),
         ("fill-each", Self::FillEach),
         ("v2-fill", Self::V2Fill),
+        ("fill-scattered", Self::FillScattered),
+        ("range-500-scattered", Self::ScatteredPage),
     ];
 
     /// The workload with this name.
@@ -106,8 +114,12 @@ impl LoadKind {
     /// The gRPC method; `None` for workloads over HTTP/1.1.
     pub(crate) fn grpc_method(self) -> Option<&'static str> {
         match self {
-            Self::Put | Self::StampedPut | Self::FillEach => Some("/etcdserverpb.KV/Put"),
-            Self::Get | Self::GetSerializable | Self::Range | Self::Page => Some("/etcdserverpb.KV/Range"),
+            Self::Put | Self::StampedPut | Self::FillEach | Self::FillScattered => {
+                Some("/etcdserverpb.KV/Put")
+            }
+            Self::Get | Self::GetSerializable | Self::Range | Self::Page | Self::ScatteredPage => {
+                Some("/etcdserverpb.KV/Range")
+            }
             Self::Cas | Self::Fill => Some("/etcdserverpb.KV/Txn"),
             Self::JsonPut
             | Self::JsonRange
@@ -124,7 +136,7 @@ impl LoadKind {
 
     /// Whether the workload ends when all keys are written.
     pub(crate) fn is_prefill(self) -> bool {
-        matches!(self, Self::Fill | Self::FillEach | Self::V2Fill)
+        matches!(self, Self::Fill | Self::FillEach | Self::FillScattered | Self::V2Fill)
     }
 
     /// The workload that must write its data first.
@@ -136,6 +148,7 @@ impl LoadKind {
             | Self::Page
             | Self::JsonRange
             | Self::JsonPage => Some(Self::Fill),
+            Self::ScatteredPage => Some(Self::FillScattered),
             Self::V2Get | Self::V2PutTtl | Self::V2List => Some(Self::V2Fill),
             _ => None,
         }
@@ -259,7 +272,7 @@ impl Workload {
                 pb::put_bytes_field(out, 2, b"l");
                 pb::put_varint_field(out, 3, self.spec.keys);
             }
-            LoadKind::Page => {
+            LoadKind::Page | LoadKind::ScatteredPage => {
                 let (first, end) = self.random_page_range();
                 pb::put_bytes_field(out, 1, &first);
                 pb::put_bytes_field(out, 2, &end);
@@ -289,9 +302,10 @@ impl Workload {
                     self.next_key += 1;
                 }
             }
-            LoadKind::FillEach => {
+            LoadKind::FillEach | LoadKind::FillScattered => {
                 operations = (self.spec.keys - self.next_key).min(1);
-                self.encode_put(self.next_key, out);
+                let step = if self.spec.kind == LoadKind::FillScattered { SCATTER_STEP } else { 1 };
+                self.encode_put(self.next_key * step % self.spec.keys, out);
                 self.next_key += operations;
             }
             LoadKind::JsonPut | LoadKind::JsonRange => {
@@ -327,7 +341,9 @@ impl Workload {
         let expected = match self.spec.kind {
             LoadKind::Get | LoadKind::GetSerializable | LoadKind::JsonRange | LoadKind::V2Get => pair,
             LoadKind::Range | LoadKind::V2List => pair * self.spec.keys as usize,
-            LoadKind::Page | LoadKind::JsonPage => pair * self.spec.keys_per_page() as usize,
+            LoadKind::Page | LoadKind::ScatteredPage | LoadKind::JsonPage => {
+                pair * self.spec.keys_per_page() as usize
+            }
             _ => 0,
         };
         if body_bytes < expected {

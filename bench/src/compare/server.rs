@@ -107,7 +107,7 @@ impl MemberConfig {
         format!("127.0.0.1:{}", self.relays.get(&port).map_or(port, |relay| relay.port))
     }
 
-    fn data_dir(&self) -> PathBuf {
+    pub(super) fn data_dir(&self) -> PathBuf {
         self.dir.join(self.machine.relative_data_dir())
     }
 

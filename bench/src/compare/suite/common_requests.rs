@@ -132,6 +132,14 @@ pub(super) fn workload_groups(scale: u64) -> Vec<WorkloadGroup> {
                 ("put-6k", "values of 6 KB: put", large(LoadKind::Put, 64)),
             ],
         ),
+        group(
+            1,
+            vec![(
+                "range-scattered",
+                "values of 6 KB, written in scattered order: range of 500",
+                large(LoadKind::ScatteredPage, LIST_CLIENTS),
+            )],
+        ),
         group(1, vec![("get-million", "a million keys: random get", requests(million))]),
         group(
             3,
