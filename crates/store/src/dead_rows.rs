@@ -164,7 +164,9 @@ impl Store {
         match scope {
             SizeScope::Quota => add(None, self.db_size_bytes()),
             SizeScope::Disk => {
-                Family::ALL.into_iter().for_each(|family| add(Some(family), self.family_bytes(family)))
+                for family in Family::ALL {
+                    add(Some(family), self.family_bytes(family));
+                }
             }
         }
         sum

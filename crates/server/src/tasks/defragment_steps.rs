@@ -74,7 +74,7 @@ pub(super) fn read_space(node: &Node) -> SpaceReading {
         is_disk_low: plan.is_low(),
         has_view: store.has_read_only_view(),
         may_write: !plan.is_low() || plan.may_reclaim(),
-        has_room_to_flush: store.unflushed_bytes() < plan.flush_bytes(),
+        room_after_flush: plan.flush_bytes().saturating_sub(store.unflushed_bytes()),
         applied_wal_bytes: node.shared.applied_wal_bytes(),
         v2_node_bytes: replicated.v2.node_bytes() as u64,
     }

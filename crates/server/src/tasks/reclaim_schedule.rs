@@ -45,8 +45,8 @@ pub(super) struct SpaceReading {
     pub(super) may_write: bool,
     /// A merge would copy the dead rows that a read-only view holds.
     pub(super) has_view: bool,
-    /// Whether a flush would not need the last free space.
-    pub(super) has_room_to_flush: bool,
+    /// What a flush would leave of the space for ordinary flushes.
+    pub(super) room_after_flush: u64,
     pub(super) applied_wal_bytes: u64,
     pub(super) v2_node_bytes: u64,
 }
@@ -134,7 +134,7 @@ impl ReclaimSchedule {
         self.v2_node_bytes_max = self.v2_node_bytes_max.max(reading.v2_node_bytes);
         self.wal_bytes_at_attempt.take_if(|_| !reading.is_disk_low);
         let releases_wal = reading.is_disk_low
-            && reading.has_room_to_flush
+            && reading.room_after_flush > 0
             && reading.disk.total + reading.applied_wal_bytes >= DEAD_BYTES_MIN
             && self
                 .wal_bytes_at_attempt
@@ -234,7 +234,7 @@ mod tests {
     fn member_that_is_full_of_live_rows_tries_once() {
         let full = |second: u64| SpaceReading {
             is_disk_low: true,
-            has_room_to_flush: true,
+            room_after_flush: MIB,
             applied_wal_bytes: second * 1000,
             ..reading(0, 0, 100, 10)
         };
