@@ -17,6 +17,8 @@ use crate::{Family, Store, StoreError};
 
 /// If all rows were as large as the largest, this many would be sampled while all are removed.
 const REMOVAL_SAMPLES: u64 = 128;
+/// It stands for the largest row during the first scan.
+const LARGE_ROW_BYTES: u64 = 256 << 10;
 
 /// A part of the database, and how its size is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -90,6 +92,8 @@ struct ScanResults {
     quota: Option<Measurement>,
     /// `None` until the keys were read, which takes a removal.
     keys: Option<LiveRows>,
+    /// Their size when that first began.
+    first_scan_bytes: Option<u64>,
     removals: Removals,
     /// Those that the last scan has covered. Their bytes also include those of a later merge.
     removals_before_scan: Removals,
@@ -177,13 +181,14 @@ impl Store {
     pub fn sample_removal(&self, key: &[u8]) -> Result<(), StoreError> {
         let mut results = self.dead_rows.results.lock();
         results.removals.rows += 1;
-        let Some(keys) = results.keys else { return Ok(()) };
-        let largest =
-            keys.largest_row_bytes.max(self.dead_rows.largest_new_row_bytes.load(Ordering::Relaxed));
+        let scanned = results.keys.map(|keys| (keys.raw_bytes, keys.largest_row_bytes));
+        let guessed = results.first_scan_bytes.map(|bytes| (bytes, LARGE_ROW_BYTES));
+        let Some((all, largest)) = scanned.or(guessed) else { return Ok(()) };
+        let largest = largest.max(self.dead_rows.largest_new_row_bytes.load(Ordering::Relaxed));
         // The database may have grown much since the scan.
         let removed = results.removals.bytes - results.removals_before_scan.bytes;
         // It is odd, because large and small rows often alternate.
-        let stride = (keys.raw_bytes.max(removed) / REMOVAL_SAMPLES / largest.max(1)) | 1;
+        let stride = (all.max(removed) / REMOVAL_SAMPLES / largest.max(1)) | 1;
         if results.removals.rows.is_multiple_of(stride) {
             drop(results);
             let bytes = self.get(Family::Keys, key)?.map_or(0, |value| key.len() + value.len());
@@ -235,6 +240,7 @@ impl Store {
         let sizes = QUOTA_FAMILIES.map(|family| self.family_bytes(family));
         let (mut found, mut quota) = (sizes.map(Measurement::all_live), Measurement::all_live(counted));
         if QUOTA_FAMILIES.into_iter().any(|family| self.has_tombstones(family)) {
+            self.dead_rows.results.lock().first_scan_bytes.get_or_insert(sizes[0]);
             self.dead_rows.largest_new_row_bytes.store(0, Ordering::Relaxed);
             let Some((keys, rows)) = self.scan_family(Family::Keys, proceed)? else { return Ok(()) };
             let Some((revisions, changes)) = self.scan_family(Family::Revisions, proceed)? else {

@@ -13,7 +13,7 @@ use crate::{Cursor, Direction, Family, Span, Store, StoreError};
 /// A scan may pause after this many bytes of rows.
 const CHUNK_BYTES: u64 = 16 << 20;
 /// Of a larger family, an estimate compresses only about this much.
-const SAMPLE_BYTES: u64 = 256 << 20;
+const SAMPLE_BYTES: u64 = 128 << 20;
 /// Rows are sampled in runs of this size, because neighbours are compressed together.
 const RUN_BYTES: u64 = 64 << 10;
 /// Steps of the golden ratio spread the runs evenly, and match no period of the data.

@@ -133,10 +133,11 @@ impl Store {
         physical.min(logical)
     }
 
-    /// The part of [`Self::db_size_bytes`] that live rows use. Before the first scan, this reads the list of all files.
+    /// The part of [`Self::db_size_bytes`] that live rows use. Without a scan, this may read the list of all files.
     pub fn db_size_in_use_bytes(&self) -> u64 {
         let DeadRows { total: counted, likely, .. } = self.dead_rows(SizeScope::Quota);
-        if self.dead_rows.is_v3_measured() {
+        // A member scans soon after its start, and a guess until then would mislead its operator.
+        if self.respects_free_space || self.dead_rows.is_v3_measured() {
             return counted - likely;
         }
         let usage = self.usage_of_families(&QUOTA_FAMILIES);

@@ -471,7 +471,8 @@ impl Member {
             Arc::clone(&node.write_space),
             Arc::clone(&node.memory),
         );
-        // The first round of `gc` needs a plan.
+        // The first round of `gc` needs a plan, and starts a scan.
+        node.write_space.set_reclaiming(true);
         disks.check_disks(&node.state.load().store, node.shared.applied_wal_bytes());
         threads.push(self.start_thread("disk", move || {
             let mut limiter = EntryLimiter::default();

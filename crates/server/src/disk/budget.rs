@@ -25,6 +25,8 @@ use crate::state::replicated::ReplicatedState;
 const IMPORTED_V2_BYTES_MAX: u64 = 8 << 30;
 /// A memtable grows in blocks of this size. After a compaction, the first few writes would fill a small budget again with one.
 const MEMTABLE_BLOCK_BYTES: u64 = 1 << 20;
+/// At most this fraction of the database is exempt from the quota because it may be dead.
+const EXEMPT_DIVISOR: u64 = 4;
 
 /// The space that is left for writes.
 pub(crate) struct SpaceBudget {
@@ -34,7 +36,7 @@ pub(crate) struct SpaceBudget {
     // The value of `written` at which the quota is reached.
     written_max: AtomicU64,
     over_quota: AtomicBool,
-    is_merging: AtomicBool,
+    is_reclaiming: AtomicBool,
     // Keeps an older measurement from replacing a newer one.
     measuring: Mutex<()>,
     v2_full: AtomicBool,
@@ -68,7 +70,7 @@ impl SpaceBudget {
             written: AtomicU64::new(0),
             written_max: AtomicU64::new(u64::MAX),
             over_quota: AtomicBool::new(false),
-            is_merging: AtomicBool::new(false),
+            is_reclaiming: AtomicBool::new(false),
             measuring: Mutex::default(),
             disk_low: AtomicBool::new(false),
             disk_plan: Mutex::new(DiskPlan::UNLIMITED),
@@ -104,9 +106,9 @@ impl SpaceBudget {
         Ok(self.disk_plan().flush_bytes() > 0 && store.flush_if_space_is_ample()?)
     }
 
-    /// While dead rows are being merged away, they do not count towards the quota.
-    pub(crate) fn set_merging(&self, is_merging: bool) {
-        self.is_merging.store(is_merging, Ordering::Relaxed);
+    /// While dead rows are being measured or merged away, those that may be dead do not count towards the quota.
+    pub(crate) fn set_reclaiming(&self, is_reclaiming: bool) {
+        self.is_reclaiming.store(is_reclaiming, Ordering::Relaxed);
     }
 
     /// Publishes a plan, and returns the one before.
@@ -193,9 +195,10 @@ impl SpaceBudget {
         let _measuring = self.measuring.lock();
         // Read before the size, so that concurrent writes are counted twice rather than not at all.
         let written = store.keyspace_logical_bytes_written();
-        let is_merging = self.is_merging.load(Ordering::Relaxed);
+        let is_reclaiming = self.is_reclaiming.load(Ordering::Relaxed);
         let rows = store.dead_rows(SizeScope::Quota);
-        let size = rows.total - if is_merging { rows.likely } else { 0 };
+        let exempt = (rows.measured + rows.removed).min(rows.total / EXEMPT_DIVISOR);
+        let size = rows.total - if is_reclaiming { exempt } else { 0 };
         let written_max =
             self.quota_bytes.map_or(u64::MAX, |quota| written.saturating_add(quota.saturating_sub(size)));
         self.written_max.store(written_max, Ordering::Relaxed);
@@ -243,6 +246,23 @@ mod tests {
         assert!(write_space.is_full() && !write_space.needs_alarm());
         write_space.replace_disk_plan(DiskPlan::UNLIMITED);
         assert!(!write_space.is_full() && !write_space.needs_alarm());
+    }
+
+    #[test]
+    fn quota_waits_for_a_running_scan_within_a_bound() {
+        let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
+        let mut batch = store.batch();
+        batch.put(Family::Keys, b"key", &vec![1; 500_000]);
+        store.write(batch).expect("written");
+        let is_full = |quota, is_reclaiming| {
+            let write_space = SpaceBudget::new(Some(quota));
+            write_space.set_reclaiming(is_reclaiming);
+            write_space.measure_v3_size(&store);
+            write_space.is_full()
+        };
+        assert!(is_full(450_000, false) && !is_full(450_000, true) && is_full(350_000, true));
+        store.scan_dead_rows(SizeScope::Quota, &mut || true).expect("readable");
+        assert!(is_full(450_000, true));
     }
 
     #[test]

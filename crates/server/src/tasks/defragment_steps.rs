@@ -112,10 +112,10 @@ pub(super) fn run(
     if trigger == Trigger::RequestOrFullDisk {
         wait_for_compacted_history(node, watch_queue);
     }
-    node.write_space.set_merging(true);
     let result = flush_and_compact(node, &store, trigger, wal);
-    node.write_space.set_merging(false);
-    let after = node.write_space.measure_v3_size(&store);
+    // The caller may disarm the alarm and write at once.
+    node.write_space.measure_v3_size(&store);
+    let after = store.db_size_bytes();
     if is_over(node) {
         return Err(result.err().filter(|_| !node.shared.is_stopping()).unwrap_or(DefragmentError::Stopping));
     }

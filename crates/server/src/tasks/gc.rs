@@ -39,7 +39,7 @@ const SWEEP_CHANGES_MAX: usize = 4000;
 /// Steps that follow each other without the rest of a round, which costs more than a step.
 const SWEEP_STEPS_MAX: usize = 64;
 /// Dead rows are reclaimed when a sweep has ended, so that one merge gets them all, or when it has run for this long.
-const SWEEP_WAIT_MAX: Duration = Duration::from_secs(15);
+const SWEEP_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The interval between two searches for expired tokens, for which requests with a token wait.
 const TOKEN_SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause between two chunks of a key index cache.
@@ -150,7 +150,7 @@ impl GarbageCollector<'_> {
         }
         drop(replicated);
         let pause = self.run_physical_compaction()?;
-        if pause != SWEEP_PAUSE || self.sweeping.is_some_and(|began| began.elapsed() > SWEEP_WAIT_MAX) {
+        if pause != SWEEP_PAUSE || self.sweeping.is_none_or(|began| began.elapsed() > SWEEP_WAIT_MAX) {
             let GcComponents { defragmenter, defrag_seconds, .. } = &self.components;
             if let Err(error) = self.reclaimer.poll(self.node, defragmenter, defrag_seconds) {
                 tracing::warn!(%error, "cannot start a thread for the automatic defragmentation");

@@ -49,7 +49,9 @@ impl Reclaimer {
             self.schedule = ReclaimSchedule::new(now);
         }
         let reading = read_space(node);
-        match self.schedule.next_step(now, &reading, last, is_scanning) {
+        let step = self.schedule.next_step(now, &reading, last, is_scanning);
+        node.write_space.set_reclaiming(is_scanning || step.is_some());
+        match step {
             None => {}
             Some(ReclaimStep::Merge(scope)) => {
                 let trigger =
