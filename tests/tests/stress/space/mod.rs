@@ -21,6 +21,9 @@ use self::writer::Writer;
 use crate::soak::number_from_env;
 
 const TIMEOUT: Duration = Duration::from_mins(2);
+/// It and the next one overwrite few large values beside many small ones that never change. After a change of the generator,
+/// choose such seeds again.
+const FIRST_SEED: u64 = 17;
 const QUOTA_BYTES_MIN: u64 = 400 << 20;
 const VOLUME_BYTES_MIN: u64 = 1 << 30;
 const ROUNDS: u32 = 24;
@@ -32,7 +35,7 @@ const ROUNDS_PER_MERGE_MAX: u32 = 3;
 #[test]
 #[ignore = "make test-full PART=storage: takes long, and needs root"]
 fn dead_rows_fill_neither_quota_nor_volume_needs_root() -> anyhow::Result<()> {
-    let first = number_from_env("SPACE_SEED")?.unwrap_or(0);
+    let first = number_from_env("SPACE_SEED")?.unwrap_or(FIRST_SEED);
     let seeds = first..first + number_from_env("SPACE_SEEDS")?.unwrap_or(2);
     let fails =
         |seed: &u64| check_seed(*seed).inspect_err(|error| eprintln!("seed {seed}: {error:#}")).is_err();
