@@ -65,12 +65,12 @@ fn lagging_flush_slows_heavy_writers_down_and_spares_light_ones() -> anyhow::Res
     let value = "v".repeat(100_000);
     for is_v2 in [false, true] {
         let mut cluster = prepare_single_member()?;
-        start_with_held_files(&mut cluster, 16)?;
+        start_with_held_files(&mut cluster, 32)?;
         let client = cluster.member(0).client()?;
         let put = |key: &str, value: &str| put_key(&cluster, &client, is_v2, key, value);
         let queue_kib = || large_writes_kib(&cluster);
         // This fills two memtables, which stops nobody.
-        (0..60).try_for_each(|_| put("large", &value))?;
+        (0..120).try_for_each(|_| put("large", &value))?;
         until(TIMEOUT, || queue_kib().ok().filter(|kib| *kib < 4096)).context("the queue stays wide")?;
         while queue_kib()? > 8 {
             put("large", &value)?;
