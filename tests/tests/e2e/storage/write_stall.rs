@@ -69,8 +69,8 @@ fn lagging_flush_slows_heavy_writers_down_and_spares_light_ones() -> anyhow::Res
         let client = cluster.member(0).client()?;
         let put = |key: &str, value: &str| put_key(&cluster, &client, is_v2, key, value);
         let queue_kib = || large_writes_kib(&cluster);
-        // This fills two memtables, which stops nobody.
-        (0..120).try_for_each(|_| put("large", &value))?;
+        // This fills two memtables, which stops nobody. v2 stores each value again in its history.
+        (0..if is_v2 { 60 } else { 120 }).try_for_each(|_| put("large", &value))?;
         until(TIMEOUT, || queue_kib().ok().filter(|kib| *kib < 4096)).context("the queue stays wide")?;
         while queue_kib()? > 8 {
             put("large", &value)?;
