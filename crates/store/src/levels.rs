@@ -10,6 +10,8 @@ use crate::{Family, Options, Store};
 
 const MERGED_FILES_MIN: u64 = 2;
 const MERGED_FILES_MAX: u64 = 16;
+/// A small database merges one file for this much of its memory.
+const MEMORY_BYTES_PER_FILE: u64 = (8 << 20) / 3;
 /// At least this many flushes can happen during a merge before writes are slowed down.
 const HEADROOM_FILES: u64 = 8;
 /// The next level holds [`MERGED_FILES_MAX`] memtables, but at most this much, or half of it without ample room.
@@ -37,6 +39,9 @@ impl Options {
         let memtables = self.memtables_bytes().max(1) as u64;
         // A power of two, so that it rarely changes.
         let files = 1 << (room / 2 / memtables).clamp(MERGED_FILES_MIN, MERGED_FILES_MAX).ilog2();
+        // A merge holds the index of each file, which with long keys is as large as the rows.
+        let fitting = if self.is_small() { self.memory_bytes as u64 / MEMORY_BYTES_PER_FILE } else { files };
+        let files = files.min(fitting.max(MERGED_FILES_MIN));
         let is_ample = room >= 2 * BASE_LEVEL_BYTES_MAX;
         LevelSizes {
             merged_files: (self.slowdown_files(Family::Keys) - HEADROOM_FILES).min(files),
@@ -93,6 +98,7 @@ mod tests {
             let sizes = [4096, 1000, 300, 0].map(|room_mib| options.level_sizes(room_mib << 20));
             sizes.map(|sizes| (sizes.merged_files, sizes.base_level_bytes >> 20))
         };
+        assert_eq!(row(16), [(6, 64), (6, 64), (6, 64), (2, 64)]);
         assert_eq!(row(32), [(12, 128), (12, 128), (12, 128), (2, 128)]);
         assert_eq!(row(128), [(16, 512), (8, 256), (4, 256), (2, 256)]);
         assert_eq!(row(1024), [(16, 512), (4, 256), (2, 256), (2, 256)]);

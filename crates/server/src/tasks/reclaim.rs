@@ -20,6 +20,9 @@ const PAUSE_FACTOR: u32 = 3;
 const PAUSE_MAX: Duration = Duration::from_millis(500);
 /// It stops pausing when clients have written this fraction of the database since it began.
 const OVERTAKEN_DIVISOR: u64 = 40;
+/// A member needs a moment after its start to learn how much of its log is committed.
+const START_DELAY: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 pub(super) struct Reclaimer {
     schedule: ReclaimSchedule,
@@ -87,6 +90,16 @@ fn scan(node: &Node, store: &Arc<Store>, scope: SizeScope, defragmenter: &Defrag
             // Reason to sleep: clients get the core and the disk.
             thread::sleep(PAUSE_MAX.min(resumed.elapsed() * PAUSE_FACTOR));
         }
+        // A large entry, also one that a start replays, needs the memory that the scan takes for the indexes of long keys.
+        let wait_until = |is_done: &dyn Fn() -> bool| {
+            while !is_done() && is_current() {
+                // Reason to sleep: the pause between two checks of the applier's progress.
+                thread::sleep(POLL_INTERVAL);
+            }
+        };
+        wait_until(&|| node.shared.uptime() >= START_DELAY);
+        let committed = node.shared.commit_index();
+        wait_until(&|| node.shared.applied_index() >= committed);
         resumed = Instant::now();
         is_current() && !defragmenter.is_running()
     });
