@@ -56,13 +56,15 @@ pub(crate) struct FlushTimer {
     /// For how long the current flush and the one before it were seen to run.
     current: Duration,
     previous: Duration,
+    /// Whether anybody asks for the rate, which a member does once it has opened its data.
+    is_followed: bool,
 }
 
 impl FlushTimer {
     /// Returns how long the current flush may still take: as long again, or as long as the one before it.
     fn observe(&mut self, memtables: u64, now: Instant) -> Duration {
         if memtables < self.memtables {
-            *self = Self { previous: self.current, ..Self::default() };
+            *self = Self { previous: self.current, is_followed: self.is_followed, ..Self::default() };
         }
         self.memtables = memtables;
         if memtables > 0 {
@@ -90,6 +92,7 @@ impl Store {
     /// The bytes per second that can be written without having to wait for the running flush, which may be infinite.
     /// `None` if no flush runs.
     pub fn write_rate_for_flush(&self) -> Option<f64> {
+        self.flush_timer.lock().unwrap_or_else(PoisonError::into_inner).is_followed = true;
         let (memtables, flush_time) = self.observe_flushes();
         let limit = self.budget.buffers.get_buffer_size() as u64;
         (memtables > 0).then(|| write_rate(memtables, self.active_memtable_bytes(), limit, flush_time))
@@ -180,8 +183,11 @@ impl Store {
 
     fn are_flushes_lagging(&self) -> bool {
         let (memtables, _) = self.observe_flushes();
+        // A start or a large entry would only use the reserve up, just when the memory is shortest.
+        let has_reserve = self.flush_timer.lock().unwrap_or_else(PoisonError::into_inner).is_followed
+            && self.extra_memtable_bytes() == 0;
         memtables > MEMTABLES_MAX
-            || memtables == MEMTABLES_MAX && self.active_memtable_bytes() >= RESERVE_BYTES
+            || memtables == MEMTABLES_MAX && (!has_reserve || self.active_memtable_bytes() >= RESERVE_BYTES)
     }
 
     fn are_compactions_lagging(&self) -> bool {
