@@ -153,6 +153,9 @@ fn restore_from_each_source(operator: &mut Operator) -> anyhow::Result<()> {
 
     operator.run("Turn on scheduled backups", &[1])?;
     operator.write("archived")?;
+    operator.run("Turn on scheduled backups", &[2])?;
+    operator.shell("mv backups/* backups/restore; chown -R 65532 backups/restore")?;
+    operator.run(SCHEDULED, &[4])?;
     operator.lose_data_volumes()?;
     operator.run(SCHEDULED, &[1, 3])?;
     operator.expect_value("archived")?;
