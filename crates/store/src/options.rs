@@ -27,6 +27,9 @@ pub(crate) const ARENA_BLOCK_BYTES_MAX: usize = 1 << 20;
 const CACHE_SHARD_BITS: i32 = 2;
 /// The size of the parts of an index or a filter, which are cached one by one.
 const PARTITION_BYTES: usize = 16 << 10;
+/// In a small database, only one in this many keys of an index is stored whole, and the others without the prefix of the key before.
+/// A merge holds the top-level index of each of its files, which has every key that is longer than a part.
+const SMALL_INDEX_RESTART_INTERVAL: i32 = 16;
 
 /// With less memory than this, files are smaller, and their indexes are not pinned. With long keys, an index is as large as
 /// the rows.
@@ -243,6 +246,7 @@ impl Options {
         table.set_metadata_block_size(PARTITION_BYTES);
         if self.is_small() {
             table.set_top_level_index_pinning_tier(BlockBasedTablePinningTier::None);
+            table.set_index_block_restart_interval(SMALL_INDEX_RESTART_INTERVAL);
         } else {
             table.set_top_level_index_pinning_tier(BlockBasedTablePinningTier::All);
             table.set_pin_l0_filter_and_index_blocks_in_cache(true);

@@ -295,6 +295,22 @@ fn index_of_long_keys_is_not_read_again_for_each_lookup() {
     assert_eq!(bytes_read(), 0);
 }
 
+#[test]
+fn small_database_keeps_the_index_of_long_keys_much_smaller_than_them() {
+    let dir = tempfile::tempdir().expect("created");
+    let store = Store::open(dir.path(), &Options { memory_bytes: 64 << 20, env: None }).expect("opens");
+    let key = |number: u32| [vec![b'k'; 30_000], number.to_be_bytes().to_vec()].concat();
+    let mut batch = store.batch();
+    (0..100).for_each(|number| batch.put(Family::Keys, &key(number), b""));
+    store.write(batch).expect("written");
+    store.flush().expect("flushed");
+    store.clear_block_cache();
+    let cached = || store.int_property(Family::Keys, "rocksdb.block-cache-usage");
+    let before = cached();
+    assert!(store.get(Family::Keys, &key(7)).expect("read").is_some());
+    assert!((1..600_000).contains(&(cached() - before)), "{before}, {}", cached());
+}
+
 /// The second flush has only rows of the family with the most memtables so far, and waits behind one of the others.
 #[test]
 fn flush_and_checkpoint_have_the_last_write_while_an_earlier_flush_runs() {
