@@ -147,6 +147,8 @@ pub struct Replica<W, R> {
     outbox: Vec<Envelope>,
     // The last response to an append: its receiver, term and index, and the current tick.
     last_append_response: Option<(u64, u64, u64, u64)>,
+    // A leader whose removal this member has applied, and its term.
+    removed_leader: Option<(u64, u64)>,
     fatal_error: Option<LogError>,
 }
 
@@ -237,6 +239,7 @@ impl<W, R> Replica<W, R> {
             writes: WalWriteProgress { vote: (saved.term, saved.vote), ..WalWriteProgress::default() },
             outbox: Vec::new(),
             last_append_response: None,
+            removed_leader: None,
             fatal_error: None,
         };
         replica.refresh_members();
@@ -364,6 +367,10 @@ impl<W, R> Replica<W, R> {
     }
 
     pub(crate) fn step_raft(&mut self, message: Message) {
+        // What it has sent before it stepped down would make this member follow it again, for a whole election timeout.
+        if self.removed_leader == Some((message.from, message.term)) {
+            return;
+        }
         // raft returns an error for messages from removed members and outdated messages, and ignores them.
         if let Err(error) = self.node.step(message) {
             tracing::debug!(%error, "raft ignored a message");
@@ -478,6 +485,12 @@ impl<W, R> Replica<W, R> {
             // raft cannot handle a leader that is not a voter.
             let term = self.node.raft.term;
             self.node.raft.become_follower(term, raft::INVALID_ID);
+        } else if let MemberChange::Remove(removed) = change
+            && removed == self.leader()
+        {
+            // It steps down when it applies the same change.
+            self.removed_leader = Some((removed.0, self.node.raft.term));
+            self.report_peer_down(removed);
         }
     }
 

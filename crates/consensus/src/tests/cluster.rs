@@ -469,6 +469,23 @@ fn removed_leader_steps_down_and_cluster_continues() {
 }
 
 #[test]
+fn removal_of_the_leader_triggers_election_before_timeout() {
+    // A leader that applies slowly goes on sending heartbeats.
+    for slow_apply in [false, true] {
+        let mut sim = three_voter_cluster();
+        sim.nodes.get_mut(&1).expect("there").slow_apply = slow_apply;
+        sim.propose_with_kind(2, "remove1", ProposalKind::Change(MemberChange::Remove(MemberId(1))));
+        sim.run();
+        sim.propose(3, "a");
+        // Less than an election timeout.
+        sim.tick(9);
+        let events = sim.take_events();
+        assert!(events.contains("3 got a"), "{events}");
+        assert!([2, 3].contains(&sim.replica(3).raft_state().leader.0));
+    }
+}
+
+#[test]
 fn cluster_grows_to_three_and_shrinks_to_one() {
     let mut sim = SimCluster::new(1);
     sim.run();
