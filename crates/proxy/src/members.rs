@@ -107,6 +107,12 @@ impl<C> Member<C> {
         self.state.lock().failure.as_ref().filter(|(at, _)| *at > since).map(|(_, reason)| reason.clone())
     }
 
+    /// Why it is not healthy now.
+    pub(crate) fn current_failure(&self) -> Option<String> {
+        let state = self.state.lock();
+        state.failure.as_ref().filter(|_| state.health > Health::Unknown).map(|(_, reason)| reason.clone())
+    }
+
     /// Its health, and whether it has failed within `time`.
     fn health_sort_key(&self, time: Duration) -> (Health, bool) {
         let state = self.state.lock();

@@ -163,6 +163,18 @@ pub(super) fn unreachable_error(failures: &[String]) -> RpcError {
 }
 
 impl Upstream {
+    /// Why no member serves. Go's client gives a watch up after `no leader`, so that is said only if a member says it.
+    pub(super) fn outage_error(&self) -> RpcError {
+        let mut failures = Vec::new();
+        for member in self.members.listed() {
+            match member.current_failure() {
+                Some(reason) if reason == NO_LEADER => return RpcError::new(Code::Unavailable, NO_LEADER),
+                reason => failures.extend(reason.map(|reason| format!("{}: {reason}", member.endpoint()))),
+            }
+        }
+        unreachable_error(&failures)
+    }
+
     pub(super) fn new(
         config: client::Config,
         has_certificate: bool,

@@ -379,7 +379,7 @@ fn outage_fails_only_new_and_leader_requiring_watches() -> anyhow::Result<()> {
         expect_error_text(WatchStream::open(&proxy, &[])?.create_watch(prefix_watch_request(0)))?
             .contains("no member is reachable")
     );
-    ensure!(expect_error_text(strict.receive())?.contains("etcdserver: no leader"));
+    ensure!(expect_error_text(strict.receive())?.contains("no member is reachable"));
     node.restart()?;
     let revision = Client::new(node.address())?.put("key-a", "")?;
     ensure!(patient.receive_revisions(revision)? == [revision]);

@@ -320,7 +320,7 @@ impl ClientStream {
                 older.find_map(|feed| feed.subscribe(watch.next, &self.ready_queue, slot))
             }
             FeedReadResult::Idle { is_lost } if is_lost && self.requires_leader => {
-                return Err(RpcError::new(Code::Unavailable, NO_LEADER));
+                return Err(self.hub.upstream.outage_error());
             }
             FeedReadResult::Idle { .. } => None,
             FeedReadResult::Resubscribe => Some(watch.resubscribe(&self.hub, &self.ready_queue, slot)?),
