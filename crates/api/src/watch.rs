@@ -68,6 +68,12 @@ pub trait WatchStream: Send {
     /// Requests one progress response for all watches, which is sent as soon as it is true for all of them.
     fn progress(&mut self);
 
+    /// Makes the stream end behind its waiting responses, and a last progress response for the watches that need one in order to
+    /// be resumed. Without `allows_unrequested`, only watches with notifications get it. Returns `false` if that is not supported.
+    fn finish(&mut self, _allows_unrequested: bool) -> bool {
+        false
+    }
+
     /// The next response. An error ends the stream.
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchReply, ApiError>>;
 

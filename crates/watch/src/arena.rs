@@ -146,7 +146,7 @@ mod tests {
     }
 
     #[test]
-    fn watcher_slot_takes_forty_bytes() {
-        assert_eq!(size_of::<Slot<crate::watcher::Watcher>>(), 40);
+    fn watcher_slot_takes_48_bytes() {
+        assert_eq!(size_of::<Slot<crate::watcher::Watcher>>(), 48);
     }
 }

@@ -91,7 +91,6 @@ impl Hub {
             };
             match events {
                 Ok(events) => {
-                    watcher.set_had_events(true);
                     let stream = &mut streams[watcher.stream as usize];
                     if stream.pending.is_empty() {
                         touched.push(watcher.stream);
@@ -140,7 +139,7 @@ const RETAINED_REPLIES_MAX: usize = 64;
 fn queue_reply(
     stream: &mut Stream,
     slot: u32,
-    watcher: &Watcher,
+    watcher: &mut Watcher,
     events: EventsWithSize,
     until: Option<Revision>,
     sharers: usize,
@@ -148,6 +147,7 @@ fn queue_reply(
     let (events, bytes) = events;
     let last = events.last().map(|last| last.event.kv.mod_revision);
     let revision = until.or(last).unwrap_or_default();
+    watcher.record_events(last.unwrap_or(revision));
     // Events shared by several watches of a stream are counted once. Watches with the same filters are close together.
     let is_shared = |pending: &PendingReply| match &pending.reply.body {
         Body::Events { events: before, .. } => std::ptr::eq(before.as_ptr(), events.as_ptr()),

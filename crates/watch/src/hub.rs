@@ -45,7 +45,7 @@ pub(crate) struct Stream {
     pub(crate) id: StreamId,
     pub(crate) outbox: Arc<Outbox>,
     requires_leader: bool,
-    watches: WatchIdTable,
+    pub(crate) watches: WatchIdTable,
     next_id: i64,
     /// The latest revision at which one of its watches starts, as far as that is the next revision at most.
     latest_start: Revision,

@@ -19,6 +19,11 @@ impl WatchIdTable {
         self.0.len()
     }
 
+    /// The positions of its watches, in no particular order.
+    pub(crate) fn slots(&self) -> impl Iterator<Item = u32> {
+        self.0.iter().copied()
+    }
+
     pub(crate) fn contains(
         &self,
         id: WatchId,

@@ -165,7 +165,7 @@ impl Hub {
                 piece_changes: 1,
                 limits: self.limits,
             };
-            watcher.set_had_events(true);
+            watcher.record_events(revision);
             let body = Body::Events { events: Arc::default(), fragment: watcher.allows_fragments() };
             let (reply, bytes) = (Reply { id: watcher.id, revision, body }, size_of::<StoredEvents>());
             let pending = &mut self.streams[watcher.stream as usize].pending;

@@ -132,6 +132,7 @@ struct State {
     pending: usize,
     memory: MemoryUsage,
     has_blocked: bool,
+    ends_when_empty: bool,
     end: Option<CloseReason>,
     waker: Option<Waker>,
 }
@@ -203,6 +204,9 @@ impl Outbox {
         state.stall_timer.reset();
         state.stored_revision = None;
         if state.replies.is_empty() && !state.has_blocked {
+            if state.ends_when_empty {
+                return Poll::Ready(TakeResult::Ended(*state.end.insert(CloseReason::Stopped)));
+            }
             // An existing waker usually wakes the same task; `clone_from` is cheap then.
             match &mut state.waker {
                 Some(waker) => waker.clone_from(context.waker()),
@@ -315,6 +319,13 @@ impl Outbox {
     /// Wakes the reader even if there are no replies.
     pub(crate) fn wake_reader(&self) {
         Self::wake(self.state.lock());
+    }
+
+    /// Closes the stream as stopped, once its reader has taken all replies.
+    pub(crate) fn end_when_empty(&self) {
+        let mut state = self.state.lock();
+        state.ends_when_empty = true;
+        Self::wake(state);
     }
 
     /// Closes the stream and drops waiting replies.

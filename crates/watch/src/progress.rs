@@ -39,6 +39,24 @@ impl Hub {
         }
     }
 
+    /// Ends a stream behind its waiting replies, because the member stops. Before that, watches that have requested notifications
+    /// learn how far they are. With `allows_unrequested`, so do those that would be resumed at a compacted revision.
+    ///
+    /// No other watch gets such a reply, because some programs take the first event of each response unchecked.
+    pub fn finish(&mut self, stream: StreamId, allows_unrequested: bool) {
+        let Some(at) = self.stream_slot(stream) else { return };
+        let (seen, compacted) = (self.synced_revision, self.mvcc.compacted_revision());
+        let stream = &self.streams[at as usize];
+        for watcher in stream.watches.slots().map(|slot| &self.watchers[slot as usize]) {
+            let is_wanted = watcher.wants_progress() || allows_unrequested && watcher.resume_from < compacted;
+            // Older Go clients resume at the revision of the reply, so it must not be that of an event that they have.
+            if is_wanted && !watcher.is_lagging() && watcher.resume_from < seen {
+                self.send_control_reply(at, watcher.id, seen, Body::Progress);
+            }
+        }
+        stream.outbox.end_when_empty();
+    }
+
     /// The time of the next call of [`Hub::tick`].
     pub fn next_tick(&self) -> Option<Instant> {
         self.due.first().map(|(due, _)| *due)

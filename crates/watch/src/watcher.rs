@@ -10,6 +10,8 @@ pub(crate) struct Watcher {
     pub(crate) id: WatchId,
     /// The first revision whose events the watch still needs.
     pub(crate) from: Revision,
+    /// Where its client would resume it without any progress reply: after its last event, or else at its start.
+    pub(crate) resume_from: Revision,
     /// Its stream.
     pub(crate) stream: u32,
     /// Its group in the index of synced or lagging watches, and its position there.
@@ -82,6 +84,8 @@ impl Watcher {
         Self {
             id,
             from,
+            // Go's client resumes a watch without a start at the revision of its creation, and not after it.
+            resume_from: spec.start.unwrap_or(Revision(from.0.saturating_sub(1))),
             stream,
             group: NO_SLOT,
             group_pos: 0,
@@ -90,6 +94,12 @@ impl Watcher {
             flags,
             blocked: false,
         }
+    }
+
+    /// It gets events, the last of which has this revision.
+    pub(crate) fn record_events(&mut self, last: Revision) {
+        self.set_had_events(true);
+        self.resume_from = last.next();
     }
 
     pub(crate) fn event_filter(&self) -> EventFilter {

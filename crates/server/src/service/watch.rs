@@ -155,6 +155,12 @@ impl WatchStream for MemberWatchStream {
         self.send_to_dispatcher(DispatcherMessage::Progress);
     }
 
+    fn finish(&mut self, allows_unrequested: bool) -> bool {
+        self.watch_queue
+            .enqueue_message(DispatcherMessage::Finish { stream: self.client.id, allows_unrequested });
+        true
+    }
+
     fn poll_next(&mut self, context: &mut Context<'_>) -> Poll<Result<WatchReply, ApiError>> {
         let reply = ready!(self.poll_reply(context))?;
         Poll::Ready(Ok(self.build_watch_reply(reply)))

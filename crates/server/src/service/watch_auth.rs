@@ -149,10 +149,10 @@ impl WatchAuthorizer {
                 }
                 true
             }
-            Body::Events { .. } => {
+            Body::Events { .. } | Body::Progress => {
                 self.tracked.as_ref().is_none_or(|tracked| !tracked.denied.contains(&reply.id))
             }
-            Body::Canceled { .. } | Body::Progress => true,
+            Body::Canceled { .. } => true,
         }
     }
 

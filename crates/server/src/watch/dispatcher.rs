@@ -77,6 +77,10 @@ pub(crate) enum DispatcherMessage {
     Create(Arc<WatchStreamHandle>, Box<WatchSpec>),
     Cancel(Arc<WatchStreamHandle>, WatchId),
     Progress(Arc<WatchStreamHandle>),
+    Finish {
+        stream: StreamId,
+        allows_unrequested: bool,
+    },
     HasCapacity(StreamId),
     Close(StreamId),
     Changes(Changes, usize),
@@ -368,6 +372,9 @@ impl DispatcherState {
             DispatcherMessage::Progress(client) => {
                 self.hub.request_progress(client.id);
                 done(&client);
+            }
+            DispatcherMessage::Finish { stream, allows_unrequested } => {
+                self.hub.finish(stream, allows_unrequested);
             }
             DispatcherMessage::HasCapacity(stream) => self.hub.unblock(stream),
             DispatcherMessage::Close(stream) => self.hub.close(stream),

@@ -1,5 +1,6 @@
 //! The watch hub through its public interface.
 
 mod cost;
+mod finish;
 mod histories;
 mod retention;

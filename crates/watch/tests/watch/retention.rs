@@ -23,7 +23,7 @@ struct LaggingWatch {
     cancellations: usize,
 }
 
-fn spec(start: Option<Revision>) -> WatchSpec {
+pub(crate) fn spec(start: Option<Revision>) -> WatchSpec {
     WatchSpec {
         range: KeyRange::all(),
         start,

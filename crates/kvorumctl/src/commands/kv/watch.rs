@@ -29,6 +29,9 @@ use crate::session::Session;
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 const WARN_AFTER_CHECKS: u32 = 5;
 
+/// The id in the answer to the command `progress`.
+const ALL_WATCHES: i64 = -1;
+
 /// The maximum number of lines from stdin that are waiting.
 const LINES_MAX: usize = 16;
 
@@ -80,8 +83,7 @@ impl WatchArgs {
         }
         let create = self.create_request(session).map_err(CliError::bad_arguments)?;
         let watch = Watch::open(&session.client, create);
-        run_until_signal(Box::pin(print_events(session.output, watch, self.command, &counter)), on_signal)
-            .await
+        run_until_signal(Box::pin(print_events(session.output, watch, self, &counter)), on_signal).await
     }
 
     /// The watch request. If no key is given, variables are used.
@@ -107,7 +109,8 @@ impl WatchArgs {
             range_end,
             start_revision: self.rev,
             prev_kv: self.prev_kv,
-            progress_notify: self.progress_notify,
+            // They keep the revision at which a quiet watch is resumed ahead of compactions.
+            progress_notify: true,
             ..Default::default()
         })
     }
@@ -147,9 +150,10 @@ impl EventCounter {
 async fn print_events(
     output: Output,
     mut watch: Watch,
-    command: Vec<OsString>,
+    args: WatchArgs,
     counter: &EventCounter,
 ) -> CliResult {
+    let WatchArgs { command, progress_notify, .. } = args;
     let mut ticks = interval(CHECK_INTERVAL);
     let mut failed_checks = 0;
     loop {
@@ -168,6 +172,9 @@ async fn print_events(
         if reply.canceled {
             eprint_line(&format!("watch was canceled ({})", cancel_reason(&reply)));
         } else if reply.events.is_empty() {
+            if !progress_notify && reply.watch_id != ALL_WATCHES {
+                continue;
+            }
             let revision = reply.header.map_or(0, |header| header.revision);
             print_line(&format!("progress notify: {revision}"))?;
         }
@@ -259,7 +266,7 @@ async fn run_interactive(session: &Session, counter: &Arc<EventCounter>) -> CliR
                         watches.push(watch.progress());
                         let (output, ends, counter) = (session.output, ends.clone(), Arc::clone(counter));
                         tokio::spawn(async move {
-                            drop(ends.send(print_events(output, watch, args.command, &counter).await).await);
+                            drop(ends.send(print_events(output, watch, args, &counter).await).await);
                         });
                     }
                     Err(reason) => eprint_line(&format!("Invalid command {line} ({reason})")),
