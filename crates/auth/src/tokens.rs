@@ -10,7 +10,7 @@ mod simple;
 pub use crate::deprecated::*;
 pub use options::{Method, Options, OptionsError, SignedOptions};
 pub use signed::{SetUpError, SignError, Signer};
-pub use simple::{PREFIX_CHARS, SimpleTokens, TOKENS_MAX};
+pub use simple::{MergeError, PREFIX_CHARS, SimpleTokens, TOKENS_MAX, TokenCursor};
 
 /// How this member issues and verifies tokens.
 pub enum Tokens {

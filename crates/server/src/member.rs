@@ -169,6 +169,8 @@ impl Member {
             while !matches!(self.node.read_index().await, Ok(Some(_))) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
+            let token_sync = &self.node.authenticator.token_sync;
+            token_sync.start_full_fetch(&self.node.transport);
             if self.settings.corrupt_check_at_start && !self.node.shared.is_initial_corrupt_check_done() {
                 corrupt_check::initial_check(&self.node, self.id).await;
                 self.node.shared.set_initial_corrupt_check_done();
@@ -177,6 +179,7 @@ impl Member {
             while !self.has_joined() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
+            token_sync.wait_for_full_fetch(None).await;
         };
         let mut ready = pin!(ready);
         while tokio::time::timeout(STARTUP_LOG_INTERVAL, &mut ready).await.is_err() {

@@ -8,6 +8,7 @@
 //! | `/kvorum/status` | for anybody: what the decision about a start needs to know. A `POST` has the sender's |
 //! | `/kvorum/join` | for anybody: whether this member has data. A `POST` adds a member that has none |
 //! | `POST /kvorum/leases` | the leader's response to the inquiry in the body |
+//! | `/kvorum/tokens?QUERY` | a page of the hashes of simple tokens |
 //! | `/kvorum/snapshot/ID` | the manifest of a snapshot |
 //! | `/kvorum/snapshot/ID/FILE?offset=N` | a file from offset N on, in frames |
 
@@ -214,6 +215,10 @@ async fn handle_authenticated_get(
                 None => not_found("no fingerprint at this index"),
             }
         }
+        (Some("tokens"), None, None) => match shared.peer_api.token_hashes(query) {
+            Some(page) => text_response(StatusCode::OK, "application/octet-stream", page),
+            None => not_found("404 page not found"),
+        },
         (Some("snapshot"), Some(id), file) => {
             let Ok(permit) = Arc::clone(&shared.fetches).try_acquire_owned() else {
                 return error_response(

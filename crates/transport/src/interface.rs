@@ -94,6 +94,11 @@ pub trait PeerApi: Send + Sync + 'static {
         None
     }
 
+    /// The page of the hashes of simple tokens that a query string asks for, if there is one. Must not block.
+    fn token_hashes(&self, _query: &str) -> Option<Bytes> {
+        None
+    }
+
     /// The level that every member must support.
     fn cluster_level(&self) -> u32 {
         types::FIRST_LEVEL

@@ -1,12 +1,17 @@
-//! Random tokens. Each member keeps them in memory with their users, for as long as they are used.
+//! Random tokens. Each member keeps their hashes in memory with their users, for as long as they are used.
 //!
 //! INVARIANT: there are at most [`TOKENS_MAX`] tokens; if there are more, the ones that expire first are removed.
 
-use std::collections::HashMap;
+mod listing;
+
+use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use parking_lot::Mutex;
 use types::Identity;
+
+pub use listing::{MergeError, TokenCursor};
 
 /// Characters of a token before the index of the log entry that issued it, as in etcd.
 pub const PREFIX_CHARS: usize = 16;
@@ -14,10 +19,21 @@ pub const PREFIX_CHARS: usize = 16;
 /// The maximum number of tokens in memory. A client whose token was removed requests a new one.
 pub const TOKENS_MAX: usize = 262_144;
 
+type TokenHash = [u8; 32];
+
 /// The tokens in memory.
 pub struct SimpleTokens {
     ttl: Duration,
-    tokens: Mutex<HashMap<Box<str>, TokenEntry>>,
+    table: Mutex<TokenTable>,
+}
+
+#[derive(Default)]
+struct TokenTable {
+    tokens: BTreeMap<TokenHash, TokenEntry>,
+    /// All tokens that have ended up to this auth revision are removed. Without one, nothing is listed or merged.
+    auth_revision: Option<u64>,
+    /// How often this member's clients have used a token.
+    uses: u64,
 }
 
 struct TokenEntry {
@@ -25,12 +41,16 @@ struct TokenEntry {
     /// The auth revision at which the token was issued.
     revision: u64,
     expires: Instant,
+    /// Peers are told of the token until then. That is before `expires` if it was found late in the log.
+    listed_until: Instant,
+    /// [`TokenTable::uses`] after its last use at this member.
+    last_use: u64,
 }
 
 impl SimpleTokens {
     /// `ttl` is how long a token is valid after each use.
     pub fn new(ttl: Duration) -> Self {
-        Self { ttl, tokens: Mutex::default() }
+        Self { ttl, table: Mutex::default() }
     }
 
     /// How long a token is valid after each use, in seconds.
@@ -38,57 +58,100 @@ impl SimpleTokens {
         i64::try_from(self.ttl.as_secs()).unwrap_or(i64::MAX / 2)
     }
 
-    /// Adds a token that was issued to `owner`.
+    /// Adds a token that was just issued to `owner`.
+    #[allow(clippy::needless_pass_by_value, reason = "a released signature")]
     pub fn insert(&self, token: String, owner: Identity, now: Instant) {
-        let mut tokens = self.tokens.lock();
-        if tokens.len() >= TOKENS_MAX {
-            evict_tokens(&mut tokens, now);
-        }
-        let Identity { user, revision } = owner;
-        tokens.insert(token.into(), TokenEntry { user: user.into(), revision, expires: now + self.ttl });
+        self.insert_with_age(&token, owner, Duration::ZERO, now);
+    }
+
+    /// Adds a token that was issued `age` ago. It gets a whole TTL here, because the age rests on the clocks of two members.
+    /// But it may have expired everywhere else, so it is listed only for the rest of its first TTL.
+    pub fn insert_with_age(&self, token: &str, owner: Identity, age: Duration, now: Instant) {
+        let entry = TokenEntry {
+            user: owner.user.into(),
+            revision: owner.revision,
+            expires: now + self.ttl,
+            listed_until: now + self.ttl.saturating_sub(age),
+            last_use: 0,
+        };
+        self.table.lock().insert(hash(token), entry, now);
     }
 
     /// The user and revision of a token. Extends the token's validity.
     pub fn owner_of(&self, token: &str, now: Instant) -> Option<Identity> {
-        let mut tokens = self.tokens.lock();
-        let found = tokens.get_mut(token)?;
+        let hash = hash(token);
+        let TokenTable { tokens, uses, .. } = &mut *self.table.lock();
+        let found = tokens.get_mut(&hash)?;
         if found.expires <= now {
-            tokens.remove(token);
+            tokens.remove(&hash);
             return None;
         }
         found.expires = now + self.ttl;
+        if found.listed_until > now {
+            *uses += 1;
+            (found.listed_until, found.last_use) = (found.expires, *uses);
+        }
         Some(Identity { user: String::from(&*found.user), revision: found.revision })
     }
 
     /// Frees the memory of expired tokens. This visits all tokens.
     pub fn remove_expired(&self, now: Instant) {
-        let mut tokens = self.tokens.lock();
-        tokens.retain(|_, token| token.expires > now);
-        let spare = 2 * tokens.len();
-        tokens.shrink_to(spare);
+        self.table.lock().tokens.retain(|_, token| token.expires > now);
     }
 
-    /// Removes all tokens of a user.
+    /// Removes all tokens of a user. Nothing is listed or merged until [`Self::set_auth_revision`].
     pub fn remove_user(&self, user: &str) {
-        self.tokens.lock().retain(|_, token| *token.user != *user);
+        let mut table = self.table.lock();
+        table.auth_revision = None;
+        table.tokens.retain(|_, token| *token.user != *user);
     }
 
-    /// Removes all tokens.
+    /// Removes all tokens. Nothing is listed or merged until [`Self::set_auth_revision`].
     pub fn clear(&self) {
-        *self.tokens.lock() = HashMap::new();
+        let mut table = self.table.lock();
+        table.auth_revision = None;
+        table.tokens.clear();
+    }
+
+    /// Declares that all tokens which have ended up to this auth revision are removed. It is `None` without authentication.
+    pub fn set_auth_revision(&self, revision: Option<u64>) {
+        self.table.lock().auth_revision = revision;
+    }
+
+    /// See [`Self::set_auth_revision`].
+    pub fn auth_revision(&self) -> Option<u64> {
+        self.table.lock().auth_revision
     }
 }
 
-fn evict_tokens(tokens: &mut HashMap<Box<str>, TokenEntry>, now: Instant) {
-    tokens.retain(|_, token| token.expires > now);
-    if tokens.len() < TOKENS_MAX {
-        return;
+impl TokenTable {
+    /// A token that is already known keeps the later of its times.
+    fn insert(&mut self, hash: TokenHash, entry: TokenEntry, now: Instant) {
+        if let Some(known) = self.tokens.get_mut(&hash) {
+            known.expires = known.expires.max(entry.expires);
+            known.listed_until = known.listed_until.max(entry.listed_until);
+            return;
+        }
+        if self.tokens.len() >= TOKENS_MAX {
+            self.evict(now);
+        }
+        self.tokens.insert(hash, entry);
     }
-    let mut ends: Vec<Instant> = tokens.values().map(|token| token.expires).collect();
-    let half = ends.len() / 2;
-    let (_, median, _) = ends.select_nth_unstable(half);
-    let median = *median;
-    tokens.retain(|_, token| token.expires > median);
+
+    fn evict(&mut self, now: Instant) {
+        self.tokens.retain(|_, token| token.expires > now);
+        if self.tokens.len() < TOKENS_MAX {
+            return;
+        }
+        let mut ends: Vec<Instant> = self.tokens.values().map(|token| token.expires).collect();
+        let half = ends.len() / 2;
+        let median = *ends.select_nth_unstable(half).1;
+        self.tokens.retain(|_, token| token.expires > median);
+    }
+}
+
+fn hash(token: &str) -> TokenHash {
+    digest(&SHA256, token.as_bytes()).as_ref().try_into().expect("SHA-256 has 32 bytes")
 }
 
 #[cfg(test)]
@@ -127,7 +190,7 @@ mod tests {
         (0..1000).for_each(|number| tokens.insert(format!("t.{number}"), user_identity("u"), began));
         assert!(tokens.owner_of("t.7", began + Duration::from_secs(5)).is_some());
         tokens.remove_expired(began + Duration::from_secs(10));
-        assert!(tokens.tokens.lock().capacity() < 10);
+        assert_eq!(tokens.table.lock().tokens.len(), 1);
         assert!(tokens.owner_of("t.7", began + Duration::from_secs(10)).is_some());
     }
 
@@ -141,7 +204,7 @@ mod tests {
                 began + Duration::from_micros(number as u64),
             );
         }
-        assert!(tokens.tokens.lock().len() <= TOKENS_MAX / 2 + 1);
+        assert!(tokens.table.lock().tokens.len() <= TOKENS_MAX / 2 + 1);
         assert_eq!(tokens.owner_of("t.0", began), None);
         assert!(tokens.owner_of(&format!("t.{TOKENS_MAX}"), began).is_some());
     }

@@ -4,12 +4,15 @@
 //! INVARIANT: while authentication is disabled, it costs a request no more than checking one flag.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use api::{ApiError, Caller};
 use auth::Auth;
 use auth::tokens::Tokens;
 use stdx::Clock;
 use types::{AuthOpError, AuthOutcome, Identity, Secret};
+
+use crate::auth::token_sync::TokenSync;
 
 /// How often a request is tried if users or roles keep changing meanwhile.
 pub(crate) const AUTH_ATTEMPTS_MAX: usize = 8;
@@ -25,11 +28,13 @@ pub(crate) static ANONYMOUS: Caller = Caller { token: None, peer_name: None, add
 pub(crate) struct Authenticator {
     tokens: Arc<Tokens>,
     clock: Arc<dyn Clock>,
+    pub(crate) token_sync: Arc<TokenSync>,
 }
 
 impl Authenticator {
     pub(crate) fn new(tokens: Arc<Tokens>, clock: Arc<dyn Clock>) -> Self {
-        Self { tokens, clock }
+        let token_sync = Arc::new(TokenSync::new(Arc::clone(&tokens), Arc::clone(&clock)));
+        Self { tokens, clock, token_sync }
     }
 
     /// The token provider.
@@ -84,9 +89,10 @@ impl Authenticator {
             // A member that replays its log after a crash, or catches up, finds tokens that have ended long ago.
             AuthOutcome::Token { issued_s, .. }
                 if *issued_s > 0 && self.now_s() - issued_s > simple.ttl_s() + CLOCK_SKEW_MAX_S => {}
-            AuthOutcome::Token { user, revision, token, .. } => {
+            AuthOutcome::Token { user, revision, token, issued_s } => {
                 let owner = Identity { user: user.clone(), revision: *revision };
-                simple.insert(token.clone(), owner, self.clock.now());
+                let age = Duration::from_secs(self.now_s().abs_diff(*issued_s));
+                simple.insert_with_age(token, owner, age, self.clock.now());
             }
         }
     }
@@ -98,10 +104,17 @@ impl Authenticator {
         }
     }
 
-    /// Invalidates all simple tokens.
-    pub(crate) fn invalidate_tokens(&self) {
+    /// To be called when [`Self::apply_auth_outcome`] has seen all changes that led to `auth`.
+    pub(crate) fn record_auth_revision(&self, auth: &Auth) {
         if let Tokens::Simple(simple) = self.tokens() {
-            simple.clear();
+            simple.set_auth_revision(auth.revision_if_enabled());
+        }
+    }
+
+    /// Counts a login as the first use of its token. Peers whose clocks make the token seem old then learn that it is not.
+    pub(crate) fn record_login(&self, token: &str) {
+        if let Tokens::Simple(simple) = self.tokens() {
+            simple.owner_of(token, self.clock.now());
         }
     }
 }

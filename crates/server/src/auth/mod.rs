@@ -3,3 +3,4 @@
 pub(crate) mod authenticator;
 pub(crate) mod fair_queue;
 pub mod passwords;
+pub(crate) mod token_sync;

@@ -446,6 +446,7 @@ impl Member {
         wal_retention: WalRetention,
         wal_reader: WalReader,
     ) -> Result<(), StartError> {
+        self.start_token_sync();
         let mut threads = self.threads.lock();
         let (node, tls) = (Arc::clone(&self.node), config.peer_tls.clone());
         let (monitored, election) = (Arc::new(options.clone()), self.settings.election);
@@ -526,6 +527,18 @@ impl Member {
             background::run(me, &node, &outgoing_snapshots, &applier, &background_jobs);
         })?);
         Ok(())
+    }
+
+    fn start_token_sync(&self) {
+        let fetching =
+            Arc::clone(&self.node.authenticator.token_sync).run(Arc::downgrade(&self.node.transport));
+        let shared = Arc::clone(&self.node.shared);
+        self.peers.spawn(async move {
+            tokio::select! {
+                () = fetching => {}
+                () = shared.wait_stopping() => {}
+            }
+        });
     }
 
     /// Starts a thread that the member cannot do without: if it panics, the member stops.

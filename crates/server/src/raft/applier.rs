@@ -123,6 +123,7 @@ impl Applier {
             waiting: Vec::new(),
         };
         let applier = Self { apply_state: Mutex::new(apply_state), deliveries: Mailbox::new(), context };
+        applier.context.authenticator.record_auth_revision(&applier.context.state.load().auth);
         applier.update_peers();
         applier.check_corrupt_alarm();
         applier
@@ -213,9 +214,9 @@ impl Applier {
         };
         // Everything that was read from the old state is committed, so the new state contains it.
         let replicated = ReplicatedState::new(&machine);
-        // Tokens that were issued or revoked meanwhile are unknown. Clients without a valid token request a new one.
         // This comes first, so that a revoked token never reads the new state.
-        self.context.authenticator.invalidate_tokens();
+        let token_sync = &self.context.authenticator.token_sync;
+        token_sync.prepare_snapshot_install(&self.context.transport, replicated.auth.revision_if_enabled());
         let old = self.context.state.replace(Arc::clone(&replicated));
         self.context.v2_watches.resume_after_snapshot_install(&old, &replicated);
         apply_state.machine = self.context.fit_to_memory(machine);
@@ -418,7 +419,7 @@ impl Applier {
                 self.context.replica_handle.apply_conf_change(*change);
             }
         }
-        let (mut members, mut alarms) = (false, false);
+        let (mut members, mut alarms, mut users) = (false, false, false);
         for outcome in outcomes.iter().flatten() {
             match &outcome.result {
                 // If v2 shows v3 keys, events of v2's own keyspace are not delivered.
@@ -433,15 +434,17 @@ impl Applier {
             self.context.v2_bridge.warn_on_prefix_mismatch(outcome);
             if let Ok(Effect::Auth(done)) = &outcome.result {
                 self.context.authenticator.apply_auth_outcome(done);
-                if !matches!(done, AuthOutcome::Token { .. }) {
-                    self.context.watch_queue.request_permission_recheck();
-                }
+                users |= !matches!(done, AuthOutcome::Token { .. });
             }
             members |= matches!(outcome.result, Ok(Effect::Members(_)));
             alarms |= matches!(outcome.result, Ok(Effect::Alarms(_)));
             if let Ok(Effect::V2(Ok(events))) = &outcome.result {
                 self.context.shared.v2_stats.count_applied_writes(events);
             }
+        }
+        if users {
+            self.context.authenticator.record_auth_revision(&self.context.state.load().auth);
+            self.context.watch_queue.request_permission_recheck();
         }
         if members {
             self.update_peers();

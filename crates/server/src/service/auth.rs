@@ -199,7 +199,10 @@ impl Member {
         let change = AuthChange::Authenticate { user: name.to_owned(), token, revision, issued_s };
         let outcome = self.write_as_caller(&ANONYMOUS, Command::Auth(change)).await?;
         match map_command_error(outcome.result)? {
-            Effect::Auth(AuthOutcome::Token { token, .. }) => Ok(AuthReply::Token(token)),
+            Effect::Auth(AuthOutcome::Token { token, .. }) => {
+                self.node.authenticator.record_login(&token);
+                Ok(AuthReply::Token(token))
+            }
             _ => Err(unexpected_outcome()),
         }
     }
@@ -264,7 +267,7 @@ pub(crate) fn map_busy_error(_: BusyError) -> ApiError {
 }
 
 impl Member {
-    /// If another member has just issued the caller's token, waits until it must be known here too.
+    /// If another member has just issued the caller's token, or tokens are being fetched, waits until it must be known here too.
     pub(crate) async fn wait_for_caller_token(&self, caller: &Caller) {
         let Some(token) = &caller.token else { return };
         let applied = self.node.shared.applied_index().0;
@@ -274,5 +277,6 @@ impl Member {
             // If this fails, the caller's request fails with the right error.
             let _ = self.wait_until_caught_up(Consistency::Linearizable).await;
         }
+        self.node.authenticator.token_sync.wait_for_full_fetch(Some(token.expose())).await;
     }
 }

@@ -98,6 +98,10 @@ impl PeerApi for PeerApiHandler {
         self.content_hashes.hash_at_index(index).map(u64::from)
     }
 
+    fn token_hashes(&self, query: &str) -> Option<Bytes> {
+        self.node.get()?.upgrade()?.authenticator.token_sync.list(query).map(Bytes::from)
+    }
+
     fn cluster_level(&self) -> u32 {
         self.state.load().level()
     }
