@@ -102,6 +102,9 @@ spec:
             - {name: client, containerPort: 2379}
             - {name: peer, containerPort: 2380}
             - {name: metrics, containerPort: 2381}
+          # The service stops sending new connections before the member stops taking them. Before Kubernetes 1.30, remove this.
+          lifecycle:
+            preStop: {sleep: {seconds: 3}}
           startupProbe:
             httpGet: {path: /readyz, port: metrics}
             periodSeconds: 2

@@ -31,6 +31,7 @@ use crate::body::request::RequestBody;
 use crate::body::{Body, text};
 use crate::conn::activity::{CloseReason, ConnectionActivity, MonitoredSocket};
 use crate::conn::authority::AuthorityFixer;
+use crate::conn::drain::ConnectionDrain;
 use crate::conn::send_buffer::{BudgetedSocket, SendBudget};
 use crate::conn::startup;
 use crate::context::audit::{begin_record, record_denial, record_early_denial};
@@ -253,12 +254,9 @@ impl Gateway {
         let (drain, cut) = (Shutdown::default(), Shutdown::default());
         let tasks = TaskTracker::new();
         let mut workers = self.workers.iter().cycle();
-        loop {
-            let (stream, slot) = tokio::select! {
-                () = &mut shutdown => break,
-                accepted = self.accept(&listener) => accepted,
-            };
-            let connection = self.clone().boxed_serve_socket(stream, tls.clone(), slot, drain.clone());
+        let mut spawn = |(slot, stream): (ConnectionSlot, AcceptedSocket)| {
+            let drain = ConnectionDrain::new(drain.clone());
+            let connection = self.clone().boxed_serve_socket(stream, tls.clone(), slot.opened(), drain);
             let mut cut = cut.signal();
             let task = async move {
                 tokio::select! {
@@ -271,15 +269,29 @@ impl Gateway {
                 Some(worker) => tasks.spawn_on(task, worker),
                 None => tasks.spawn(task),
             };
+        };
+        loop {
+            tokio::select! {
+                () = &mut shutdown => break,
+                accepted = self.accept(&listener) => spawn(accepted),
+            }
         }
-        drop(listener);
-        drain.begin();
+        // Closing the listener would reset these, although their clients may have sent a request.
+        let slots = std::iter::from_fn(|| self.connection_limit().try_acquire());
+        let queued: Vec<_> = slots.zip(listener.into_queued()).collect();
+        drain.begin(self.is_member_serving());
+        queued.into_iter().for_each(spawn);
         tasks.close();
         if tokio::time::timeout(self.shared.limits.drain_time_max, tasks.wait()).await.is_err() {
             warn!(connections = tasks.len(), "closing connections whose requests did not finish in time");
-            cut.begin();
+            cut.begin(false);
             tasks.wait().await;
         }
+    }
+
+    fn is_member_serving(&self) -> bool {
+        self.is_ready.as_ref().is_none_or(|is_ready| *is_ready.borrow())
+            && self.shared.member.0.get().is_some_and(|member| !member.has_failed() && !member.is_removed())
     }
 
     /// Serves a single connection until it ends. Works without a listener.
@@ -296,7 +308,7 @@ impl Gateway {
         stream: Box<dyn ByteStream>,
         connection: Connection,
     ) -> BoxFuture<'static, ()> {
-        Box::pin(self.clone().serve_connection(stream, connection, Shutdown::default()))
+        Box::pin(self.clone().serve_connection(stream, connection, ConnectionDrain::new(Shutdown::default())))
     }
 
     fn connection_limit(&self) -> &Arc<ConnectionLimit> {
@@ -318,9 +330,9 @@ impl Gateway {
     }
 
     /// Accepts the next connection as soon as the limit allows another one.
-    async fn accept(&self, listener: &Listener) -> (AcceptedSocket, ConnectionSlot) {
+    async fn accept(&self, listener: &Listener) -> (ConnectionSlot, AcceptedSocket) {
         let slot = self.connection_limit().acquire().await;
-        (listener.accept(PortKind::Client).await, slot.opened())
+        (slot, listener.accept(PortKind::Client).await)
     }
 
     /// A future is compiled in each crate that knows its type, and this one contains the whole gateway.
@@ -329,11 +341,11 @@ impl Gateway {
         stream: AcceptedSocket,
         tls: Option<Arc<Server>>,
         slot: ConnectionSlot,
-        shutdown: Shutdown,
+        drain: ConnectionDrain,
     ) -> BoxFuture<'static, ()> {
         let shared = Arc::clone(&self.shared);
         // Each part is boxed, so that a connection needs memory only for the one that runs.
-        let serve = Box::new(move || Box::pin(self.serve_socket(stream, tls, slot, shutdown)));
+        let serve = Box::new(move || Box::pin(self.serve_socket(stream, tls, slot, drain)));
         Box::pin(async move {
             let admitted =
                 Box::pin(shared.connection_reserve.run(shared.scheduler.client_pool(), serve)).await;
@@ -348,7 +360,7 @@ impl Gateway {
         stream: AcceptedSocket,
         tls: Option<Arc<Server>>,
         slot: ConnectionSlot,
-        shutdown: Shutdown,
+        drain: ConnectionDrain,
     ) {
         let (is_monitor, is_json_shut) = (self.is_monitor, self.is_json_disabled);
         let mut plain =
@@ -359,22 +371,21 @@ impl Gateway {
             Some(Either::Left(stream)) => stream,
             // Boxed, so that TCP connections do not need memory for it.
             Some(Either::Right(stream)) => {
-                return Box::pin(self.serve_unix(stream, tls, plain, shutdown)).await;
+                return Box::pin(self.serve_unix(stream, tls, plain, drain)).await;
             }
             None => return,
         };
-        let is_plain = self.accepts_plaintext && Box::pin(starts_without_tls(&stream, &shutdown)).await;
+        let is_plain = self.accepts_plaintext && Box::pin(starts_without_tls(&stream, &drain)).await;
         let budget = Arc::clone(&self.send_budget);
         match tls.filter(|_| !is_plain) {
             None => {
-                self.serve_connection(Box::new(BudgetedSocket::new(stream, budget, 0)), plain, shutdown)
-                    .await;
+                self.serve_connection(Box::new(BudgetedSocket::new(stream, budget, 0)), plain, drain).await;
             }
             // Boxed, so that connections without TLS do not need memory for it.
             Some(tls) => {
                 let buffered = budget.tls_buffer_bytes();
                 let wrap = move |stream| BudgetedSocket::new(stream, budget, buffered);
-                Box::pin(self.serve_tls(&tls, tls.accept_wrapped(stream, wrap), plain, shutdown)).await;
+                Box::pin(self.serve_tls(&tls, tls.accept_wrapped(stream, wrap), plain, drain)).await;
             }
         }
         drop(slot);
@@ -385,11 +396,11 @@ impl Gateway {
         stream: UnixStream,
         tls: Option<Arc<Server>>,
         plain: Connection,
-        shutdown: Shutdown,
+        drain: ConnectionDrain,
     ) {
         match tls {
-            None => self.serve_connection(Box::new(stream), plain, shutdown).await,
-            Some(tls) => self.serve_tls(&tls, tls.accept_unix(stream), plain, shutdown).await,
+            None => self.serve_connection(Box::new(stream), plain, drain).await,
+            Some(tls) => self.serve_tls(&tls, tls.accept_unix(stream), plain, drain).await,
         }
     }
 
@@ -398,14 +409,16 @@ impl Gateway {
         tls: &Server,
         handshake: impl Future<Output = Option<Session<S>>>,
         plain: Connection,
-        shutdown: Shutdown,
+        drain: ConnectionDrain,
     ) where
         S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
     {
         let account = self.shared.scheduler.open_memory_account(plain.address);
         let charge = account.hold(2 * CONNECTION_BYTES);
         let session = tokio::select! {
-            session = shutdown.cancellation_token().run_until_cancelled(handshake) => session.flatten(),
+            biased;
+            session = handshake => session,
+            () = drain.wait_for_handshake_timeout() => None,
             () = account.wait_closed() => None,
         };
         drop((charge, account));
@@ -416,7 +429,7 @@ impl Gateway {
         let connection = Connection { peer_name, has_certificate, is_encrypted: true, ..plain };
         tokio::select! {
             biased;
-            () = Box::pin(self.serve_connection(Box::new(stream), connection, shutdown)) => {}
+            () = Box::pin(self.serve_connection(Box::new(stream), connection, drain)) => {}
             () = revoked => {}
         }
     }
@@ -443,17 +456,18 @@ impl Gateway {
         mut self,
         mut stream: Box<dyn ByteStream>,
         mut connection: Connection,
-        shutdown: Shutdown,
+        drain: ConnectionDrain,
     ) {
         connection.is_ready = self.is_ready.take().filter(|is_ready| !*is_ready.borrow());
         connection.refuses_stale_reads = self.refuses_stale_reads;
-        let Some(received) = self.wait_for_request(&mut stream, &connection, &shutdown).await else { return };
+        let Some(received) = self.wait_for_request(&mut stream, &connection, &drain.shutdown).await else {
+            return;
+        };
         let server = self.server.lock().clone();
         let limits = self.shared.limits;
         let account = self.shared.scheduler.open_memory_account(connection.address);
         let activity = Arc::new(ConnectionActivity::new(Arc::clone(&self.shared.call_limit), account));
         connection.activity = Some(Arc::clone(&activity));
-        let requests_shutdown = shutdown.clone();
         let io = TokioIo::new(AuthorityFixer::new(MonitoredSocket::new(
             stream,
             received,
@@ -461,7 +475,7 @@ impl Gateway {
             &limits,
         )));
         let service = service_fn(|request: Request<Incoming>| {
-            let (shared, shutdown) = (Arc::clone(&self.shared), requests_shutdown.clone());
+            let (shared, shutdown) = (Arc::clone(&self.shared), drain.shutdown.clone());
             let is_http1 = request.version() != Version::HTTP_2;
             let mut call = activity.begin_call(request_head_size(&request));
             // It needs nothing that its connection did not have before the last event.
@@ -494,7 +508,7 @@ impl Gateway {
                 if needs_broken_connection && readiness::is_refusal(&shared, &response) {
                     return Err("the client has to use another member");
                 }
-                if is_http1 && call.has_oversized_buffers() {
+                if is_http1 && (shutdown.has_begun() || call.has_oversized_buffers()) {
                     response
                         .headers_mut()
                         .entry(http::header::CONNECTION)
@@ -506,7 +520,7 @@ impl Gateway {
             })
         });
         let mut serving = pin!(server.serve_connection_with_upgrades(io, service));
-        let (mut shutdown, mut is_draining) = (shutdown.signal(), false);
+        let mut is_draining = false;
         loop {
             tokio::select! {
                 biased;
@@ -535,7 +549,7 @@ impl Gateway {
                     self.shared.metrics.limits.evicted.increment(1);
                     debug!("closing a connection, because others need its memory");
                 }
-                () = shutdown.wait_for_shutdown(), if !is_draining => {
+                () = drain.wait_until_closable(&activity), if !is_draining => {
                     is_draining = true;
                     serving.as_mut().graceful_shutdown();
                     continue;
@@ -544,7 +558,7 @@ impl Gateway {
             return;
         }
         if let Some(session) = activity.take_upgrade() {
-            let session = session.run(&self.shared, &connection, &requests_shutdown);
+            let session = session.run(&self.shared, &connection, &drain.shutdown);
             let session = Box::pin(admission::Request::new(Arc::clone(&activity.account)).scope(session));
             tokio::select! {
                 () = session => {}
@@ -555,17 +569,16 @@ impl Gateway {
 }
 
 /// Whether a client does not begin with a TLS handshake. A silent one counts as plain, and is closed for that.
-async fn starts_without_tls(stream: &TcpStream, shutdown: &Shutdown) -> bool {
+async fn starts_without_tls(stream: &TcpStream, drain: &ConnectionDrain) -> bool {
     const HANDSHAKE_RECORD: u8 = 0x16;
     const SILENCE_MAX: Duration = Duration::from_secs(10);
     let mut first = [0];
     // After any failure, the byte is still zero.
-    drop(
-        shutdown
-            .cancellation_token()
-            .run_until_cancelled(tokio::time::timeout(SILENCE_MAX, stream.peek(&mut first)))
-            .await,
-    );
+    tokio::select! {
+        biased;
+        _ = tokio::time::timeout(SILENCE_MAX, stream.peek(&mut first)) => {}
+        () = drain.wait_for_handshake_timeout() => {}
+    }
     first != [HANDSHAKE_RECORD]
 }
 

@@ -12,16 +12,32 @@ use tokio_util::sync::{CancellationToken, WaitForCancellationFutureOwned};
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Shutdown {
     cancellation_token: CancellationToken,
-    // The same state, but cheaper to read.
-    begun: Arc<AtomicBool>,
+    state: Arc<ShutdownState>,
+}
+
+#[derive(Debug, Default)]
+struct ShutdownState {
+    // The same as the token, but cheaper to read.
+    has_begun: AtomicBool,
+    is_graceful: AtomicBool,
 }
 
 impl Shutdown {
-    /// Begins the shutdown.
-    pub(crate) fn begin(&self) {
-        self.begun.store(true, Ordering::Release);
+    /// Begins the shutdown. A graceful one briefly waits for requests that are on their way, and lets streams finish.
+    pub(crate) fn begin(&self, is_graceful: bool) {
+        self.state.is_graceful.store(is_graceful, Ordering::Relaxed);
+        self.state.has_begun.store(true, Ordering::Release);
         // Wakes the waiting tasks, which then see the stored value.
         self.cancellation_token.cancel();
+    }
+
+    pub(crate) fn has_begun(&self) -> bool {
+        self.state.has_begun.load(Ordering::Acquire)
+    }
+
+    /// Known once it has begun.
+    pub(crate) fn is_graceful(&self) -> bool {
+        self.state.is_graceful.load(Ordering::Relaxed)
     }
 
     /// A token that is canceled when the shutdown begins.
@@ -32,7 +48,7 @@ impl Shutdown {
     /// A cheap way to wait for tasks that are polled often, and mostly for other reasons.
     pub(crate) fn signal(&self) -> ShutdownSignal {
         let begins = Box::pin(self.cancellation_token.clone().cancelled_owned());
-        ShutdownSignal { begins, wait_for_shutdown: Arc::clone(&self.begun), waker: None }
+        ShutdownSignal { begins, state: Arc::clone(&self.state), waker: None }
     }
 }
 
@@ -40,12 +56,17 @@ impl Shutdown {
 #[derive(Debug)]
 pub(crate) struct ShutdownSignal {
     begins: Pin<Box<WaitForCancellationFutureOwned>>,
-    wait_for_shutdown: Arc<AtomicBool>,
+    state: Arc<ShutdownState>,
     /// The waker that is called when the shutdown begins.
     waker: Option<Waker>,
 }
 
 impl ShutdownSignal {
+    /// See [`Shutdown::is_graceful`].
+    pub(crate) fn is_graceful(&self) -> bool {
+        self.state.is_graceful.load(Ordering::Relaxed)
+    }
+
     /// Waits until the shutdown has begun.
     pub(crate) async fn wait_for_shutdown(&mut self) {
         poll_fn(|cx| self.poll(cx)).await;
@@ -53,7 +74,7 @@ impl ShutdownSignal {
 
     /// Ready when the shutdown has begun.
     pub(crate) fn poll(&mut self, cx: &mut Context<'_>) -> Poll<()> {
-        if self.wait_for_shutdown.load(Ordering::Acquire) {
+        if self.state.has_begun.load(Ordering::Acquire) {
             return Poll::Ready(());
         }
         if self.waker.as_ref().is_some_and(|known| known.will_wake(cx.waker())) {

@@ -13,6 +13,7 @@ use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
+use std::time::Duration;
 
 use admission::{MemoryCharge, Request, UnsentEvents};
 use api::{ApiError, Code, Member};
@@ -22,6 +23,7 @@ use hyper::body::Frame;
 use parking_lot::Mutex;
 use prost::Message;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
+use tokio::time::{Sleep, sleep};
 
 use crate::body::transfer::{EncodedChunks, ResponseTransfer};
 use crate::body::{BodyStream, TruncatedError};
@@ -42,6 +44,9 @@ pub(crate) const BATCH_BYTES_MAX: usize = 16 * 1024;
 /// Chunks of at least this many bytes are sent without copying them. Smaller ones are copied together.
 pub(crate) const ZERO_COPY_BYTES_MIN: usize = 4 * 1024;
 
+/// At a shutdown, watches and lease renewals get this long to send their last responses and to end by themselves.
+pub(crate) const FINISH_TIMEOUT: Duration = Duration::from_millis(500);
+
 /// A running call. It reads requests and writes responses until it is done or fails.
 pub(crate) type CallFuture = Pin<Box<dyn Future<Output = Result<(), RpcError>> + Send>>;
 
@@ -56,6 +61,8 @@ pub(crate) struct StreamCall {
     pub(crate) requests: RequestReader,
     /// Responses.
     pub(crate) responses: ResponseWriter,
+    /// The call is polled when it begins, so it need not wait for it.
+    pub(crate) shutdown: Shutdown,
 }
 
 /// The source of a call's requests.
@@ -360,6 +367,7 @@ pub(crate) struct StreamBody {
     /// Some data has been sent.
     begun: bool,
     shutdown: Option<ShutdownSignal>,
+    finish_timer: Option<Pin<Box<Sleep>>>,
     counter: CallMetricsGuard,
     /// Marks the request as in progress while it exists.
     guard: Option<activity::CallGuard>,
@@ -382,17 +390,13 @@ pub(crate) enum ResponseHeaderTiming {
 
 impl StreamBody {
     /// Creates a call from its parts with `begin`. At shutdown, endless calls are ended; others can finish.
-    pub(crate) fn new(
-        call: StreamCall,
-        shutdown: &Shutdown,
-        begin: impl FnOnce(StreamCall) -> CallFuture,
-    ) -> Self {
+    pub(crate) fn new(call: StreamCall, begin: impl FnOnce(StreamCall) -> CallFuture) -> Self {
         let counter = CallMetricsGuard::start(&call.shared, call.rpc);
         let pending_output = Arc::clone(&call.responses.pending_output);
         let charge = call.responses.charge.new_on_same_account(0);
         let json = call.responses.is_json();
         let time_left = call.metadata.time_left();
-        let shutdown = call.rpc.is_long_lived_stream().then(|| shutdown.signal());
+        let shutdown = call.rpc.is_long_lived_stream().then(|| call.shutdown.signal());
         let future = begin(call);
         let future: CallFuture = match time_left {
             None => future,
@@ -407,6 +411,7 @@ impl StreamBody {
             outcome: None,
             begun: false,
             shutdown,
+            finish_timer: None,
             counter,
             guard: None,
         }
@@ -451,11 +456,26 @@ impl StreamBody {
         if self.has_output() {
             return Poll::Ready(());
         }
-        if self.shutdown.as_mut().is_some_and(|shutdown| shutdown.poll(cx).is_ready()) {
+        if self.poll_shutdown(cx).is_ready() {
             self.end(Err(ApiError::Stopped.into()));
             return Poll::Ready(());
         }
         Poll::Pending
+    }
+
+    /// Ready when the shutdown ends the call.
+    fn poll_shutdown(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        let Some(shutdown) = &mut self.shutdown else { return Poll::Pending };
+        std::task::ready!(shutdown.poll(cx));
+        if !shutdown.is_graceful() || !matches!(self.counter.rpc, Rpc::Watch | Rpc::LeaseKeepAlive) {
+            return Poll::Ready(());
+        }
+        let timer = self.finish_timer.get_or_insert_with(|| {
+            // The shutdown may have begun after the call looked.
+            cx.waker().wake_by_ref();
+            Box::pin(sleep(FINISH_TIMEOUT))
+        });
+        timer.as_mut().poll(cx)
     }
 
     fn end(&mut self, outcome: Result<(), RpcError>) {

@@ -157,6 +157,16 @@ pub trait Member: Send + Sync + 'static {
         None
     }
 
+    /// Whether this member knows that it was removed from the cluster, and is about to exit.
+    fn is_removed(&self) -> bool {
+        false
+    }
+
+    /// Whether this member has failed or was fenced, so that it can finish no request.
+    fn has_failed(&self) -> bool {
+        false
+    }
+
     /// Whether this is a standby member that refuses what needs a leader, with [`ApiError::cut_off`].
     fn is_cut_off(&self) -> bool {
         false

@@ -73,6 +73,26 @@ impl Listener {
         };
         accept_any(&[listener], kind).await.1
     }
+
+    /// The connections that the kernel has queued, without waiting for more. Dropping the result closes the listener.
+    pub fn into_queued(self) -> impl Iterator<Item = AcceptedSocket> {
+        // tokio would not ask the kernel until its event loop has seen a connection.
+        let listener = match self {
+            Self::Tcp(port) => port.into_std().map(Either::Left),
+            Self::Unix(file) => file.into_std().map(Either::Right),
+        };
+        std::iter::from_fn(move || {
+            let accepted = match listener.as_ref().ok()? {
+                Either::Left(port) => {
+                    port.accept().and_then(|(new, _)| new.set_nonblocking(true).map(|()| Either::Left(new)))
+                }
+                Either::Right(file) => {
+                    file.accept().and_then(|(new, _)| new.set_nonblocking(true).map(|()| Either::Right(new)))
+                }
+            };
+            accepted.ok().map(AcceptedSocket)
+        })
+    }
 }
 
 impl ListenerRef<'_> {

@@ -42,6 +42,18 @@ pub(crate) enum CloseReason {
     Idle,
 }
 
+/// What a connection is doing.
+#[derive(Clone, Copy, Debug)]
+pub(crate) enum ConnectionPhase {
+    /// No request has begun on it.
+    Unused,
+    Http2,
+    /// An HTTP/1 request is being received or answered.
+    Busy,
+    /// The last HTTP/1 response ended at this time.
+    IdleSince(Instant),
+}
+
 /// The state of one connection, shared by its socket and its requests.
 #[derive(Debug)]
 pub(crate) struct ConnectionActivity {
@@ -61,6 +73,11 @@ pub(crate) struct ConnectionActivity {
     had_traffic: AtomicBool,
     /// Bytes have arrived since the last request started or ended, so they belong to the next request's head.
     head_open: AtomicBool,
+    /// They are more than the line break that some clients send after a request.
+    head_has_text: AtomicBool,
+    has_had_request: AtomicBool,
+    /// When the last HTTP/1 response ended.
+    answered: Mutex<Option<Instant>>,
     /// Nothing was written since the last request started, so the next bytes begin a response.
     unanswered: AtomicBool,
     /// The memory that it holds.
@@ -82,6 +99,9 @@ impl ConnectionActivity {
             has_waited: no(),
             had_traffic: no(),
             head_open: no(),
+            head_has_text: no(),
+            has_had_request: no(),
+            answered: Mutex::default(),
             unanswered: no(),
             account,
             upgrade: Mutex::default(),
@@ -92,6 +112,7 @@ impl ConnectionActivity {
     pub(crate) fn begin_call(self: &Arc<Self>, head_bytes: usize) -> CallGuard {
         let others = self.in_flight.fetch_add(1, Ordering::Relaxed);
         self.head_open.store(false, Ordering::Relaxed);
+        self.has_had_request.store(true, Ordering::Relaxed);
         self.unanswered.store(others == 0, Ordering::Relaxed);
         let slot = match others == 0 {
             true => CallLimitStatus::Uncounted,
@@ -134,6 +155,17 @@ impl ConnectionActivity {
     /// Whether an HTTP/1 client waits for its response.
     fn awaits_response(&self) -> bool {
         self.in_flight.load(Ordering::Relaxed) > 0 && !self.http2.load(Ordering::Relaxed)
+    }
+
+    pub(crate) fn phase(&self) -> ConnectionPhase {
+        if self.http2.load(Ordering::Relaxed) {
+            let is_used = self.has_had_request.load(Ordering::Relaxed);
+            if is_used { ConnectionPhase::Http2 } else { ConnectionPhase::Unused }
+        } else if self.awaits_response() || self.head_has_text.load(Ordering::Relaxed) {
+            ConnectionPhase::Busy
+        } else {
+            self.answered.lock().map_or(ConnectionPhase::Unused, ConnectionPhase::IdleSince)
+        }
     }
 
     /// Returns when the connection should be closed.
@@ -255,6 +287,10 @@ impl Drop for CallGuard {
         self.activity.in_flight.fetch_sub(1, Ordering::Relaxed);
         // The bytes received in the meantime were this request's body.
         self.activity.head_open.store(false, Ordering::Relaxed);
+        self.activity.head_has_text.store(false, Ordering::Relaxed);
+        if !self.activity.http2.load(Ordering::Relaxed) {
+            *self.activity.answered.lock() = Some(Instant::now());
+        }
     }
 }
 
@@ -361,6 +397,9 @@ impl<S> MonitoredSocket<S> {
         self.match_http2_preface(bytes);
         self.activity.had_traffic.store(true, Ordering::Relaxed);
         self.activity.head_open.store(true, Ordering::Relaxed);
+        if !bytes.trim_ascii_start().is_empty() {
+            self.activity.head_has_text.store(true, Ordering::Relaxed);
+        }
         self.line.push(bytes)
     }
 

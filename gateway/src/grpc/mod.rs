@@ -96,8 +96,16 @@ async fn handle_stream(
         ResponseFormat::Grpc { gzip },
         connection.new_memory_charge(),
     );
-    let call = StreamCall { shared: Arc::clone(shared), member, rpc, metadata, requests, responses };
-    let mut streamed = StreamBody::new(call, shutdown, streams::start_call);
+    let call = StreamCall {
+        shared: Arc::clone(shared),
+        member,
+        rpc,
+        metadata,
+        requests,
+        responses,
+        shutdown: shutdown.clone(),
+    };
+    let mut streamed = StreamBody::new(call, streams::start_call);
     let head = if rpc.is_long_lived_stream() {
         ResponseHeaderTiming::Immediately
     } else {

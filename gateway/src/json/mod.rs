@@ -135,8 +135,9 @@ async fn handle_stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>,
         metadata,
         shared,
         rpc,
+        shutdown: request.shutdown.clone(),
     };
-    let mut streamed = StreamBody::new(call, request.shutdown, streams::start_call);
+    let mut streamed = StreamBody::new(call, streams::start_call);
     let mut response = match streamed.start(ResponseHeaderTiming::WithFirst).await {
         Ok(()) => {
             let has_answers = streamed.has_output();

@@ -94,13 +94,19 @@ impl ConnectionLimit {
         }
     }
 
+    /// A slot, if another connection may be accepted now.
+    pub(crate) fn try_acquire(self: &Arc<Self>) -> Option<ConnectionSlot> {
+        let one_more = |taken| (taken < self.slots()).then_some(taken + 1);
+        self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
+        Some(ConnectionSlot { limit: Arc::clone(self), is_open: false })
+    }
+
     /// Waits until another connection may be accepted.
     pub(crate) async fn acquire(self: &Arc<Self>) -> ConnectionSlot {
         loop {
             let (released, limit) = (self.released.notified(), self.slots());
-            let one_more = |taken| (taken < limit).then_some(taken + 1);
-            if self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).is_ok() {
-                return ConnectionSlot { limit: Arc::clone(self), is_open: false };
+            if let Some(slot) = self.try_acquire() {
+                return slot;
             }
             if self.count_and_is_warning_due() {
                 tracing::warn!(

@@ -57,6 +57,12 @@ pub(crate) fn intercept<B>(
         let accepts_logins = condition.as_ref().is_none_or(|now| now.accepts_local_logins);
         let advice = condition.as_ref().filter(|now| now.state == MemberState::Fenced);
         rejection::unavailable(request, advice.map_or(reason, |now| &now.reason), accepts_logins)
+    } else if member.is_removed() {
+        rejection::unavailable(
+            request,
+            "kvorum: this member was removed from the cluster; use another member",
+            false,
+        )
     } else if member.is_cut_off() {
         rejection::cut_off(request, !connection.refuses_stale_reads)
     } else {

@@ -6,10 +6,11 @@ use std::task::Poll;
 
 use api::{ApiError, Member, Reply};
 use proto::etcdserverpb as pb;
+use tokio::time::Instant;
 use types::LeaseId;
 
 use crate::status::RpcError;
-use crate::stream::{RequestReader, StreamCall};
+use crate::stream::{FINISH_TIMEOUT, RequestReader, StreamCall};
 use crate::v3::convert;
 use crate::v3::unary::require_voter;
 
@@ -61,15 +62,23 @@ pub(crate) async fn list(
 const KEEP_ALIVE_BATCH_MAX: usize = 1024;
 
 /// Renews leases as long as the client sends requests. All requests that have arrived are forwarded together, and
-/// answered in order. The TTL of a missing lease is 0.
+/// answered in order. The TTL of a missing lease is 0. At a shutdown, the stream ends when it has nothing left to answer.
 pub(crate) async fn keep_alive(mut call: StreamCall) -> Result<(), RpcError> {
     call.admit().await?;
     let member = Arc::clone(&call.member);
-    let mut is_denied = false;
+    let (mut is_denied, mut has_answered, opened) = (false, false, Instant::now());
     loop {
         let mut ids = Vec::new();
         if !is_denied {
-            let Some(first) = call.requests.next::<pb::LeaseKeepAliveRequest>().await? else { return Ok(()) };
+            // The first request of a new stream may be on its way.
+            let is_idle = || has_answered || opened.elapsed() >= FINISH_TIMEOUT;
+            let next = poll_fn(|cx| match call.requests.poll_next::<pb::LeaseKeepAliveRequest>(cx) {
+                Poll::Pending if call.shutdown.has_begun() && is_idle() => {
+                    Poll::Ready(Err(ApiError::Stopped.into()))
+                }
+                poll => poll,
+            });
+            let Some(first) = next.await? else { return Ok(()) };
             ids.push(LeaseId(first.id));
         }
         let end = collect_buffered_keep_alives(&mut call.requests, &mut ids).await;
@@ -91,6 +100,7 @@ pub(crate) async fn keep_alive(mut call: StreamCall) -> Result<(), RpcError> {
             reply => write_responses(&mut call, &ids, reply?)?,
         }
         call.responses.flush().await;
+        has_answered = true;
         if let Some(end) = end {
             return if is_denied { Err(ApiError::PermissionDenied.into()) } else { end };
         }

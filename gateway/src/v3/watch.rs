@@ -54,7 +54,9 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
     call.responses.on_backpressure = watches.backpressure_listener();
     let message_bytes_max = call.shared.message_bytes_max;
     let shared = Arc::clone(&call.shared);
-    let StreamCall { mut requests, mut responses, .. } = call;
+    let StreamCall { mut requests, mut responses, shutdown, .. } = call;
+    // Scripts that read JSON do not resume by themselves, and expect events in every line.
+    let (allows_unrequested_progress, mut is_finishing) = (!responses.is_json(), false);
     // A client that sends no more requests still gets events.
     let mut is_open = true;
     let account = responses.request.as_ref().map(|request| Arc::clone(request.account()));
@@ -73,6 +75,12 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
     let mut replies_since_poll = 0;
     loop {
         let next = poll_fn(|cx| {
+            if shutdown.has_begun()
+                && !std::mem::replace(&mut is_finishing, true)
+                && !watches.finish(allows_unrequested_progress)
+            {
+                return Poll::Ready(Err(ApiError::Stopped.into()));
+            }
             if counts.accepts_requests()
                 && let Some(Poll::Ready(request)) =
                     counts.delayed.as_mut().map(|delayed| delayed.poll_next(cx))

@@ -9,6 +9,7 @@ mod grpc;
 mod json_streams;
 mod limits;
 mod queues;
+mod shutdown;
 mod states;
 mod streams;
 mod websockets;
