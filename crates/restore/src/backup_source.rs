@@ -185,6 +185,14 @@ impl BackupSource {
 }
 
 impl RestoreReport {
+    /// For a restore from a snapshot: a line about the data that such a file cannot have.
+    pub fn snapshot_warning(&self) -> Option<&'static str> {
+        matches!(self.origin, Origin::Etcd(_)).then_some(
+            "warning: etcd has written this snapshot, so it has no v2 keys, users or roles, and v2's authentication will be off. \
+             Only a data directory of etcd has them",
+        )
+    }
+
     /// Says which revision and time were reached from the snapshot `source`.
     pub fn summary(&self, source: &Path) -> String {
         let replayed = match self.origin {

@@ -2,6 +2,7 @@
 //!
 //! INVARIANT: the new cluster follows only from the member list, the configured token, the restored content and the bump. The
 //! old data and the archives differ between machines, so they can only refuse.
+//! INVARIANT: a refusal suggests at most one member list, and never makes one up. Each machine would make up a cluster of its own.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -70,16 +71,22 @@ pub enum StageError {
     /// The backups cannot be restored.
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
-    /// The configuration has no list. The text is a likely one.
+    /// The configuration has no list. The text has the voters of the old data or the backup.
     #[error(
-        "the configuration has no member list: add all members of the new cluster to this command, such as --initial-cluster={0}"
+        "the configuration has no member list. To keep the voters of the old cluster, add --initial-cluster={0} on every member"
     )]
     NoMembers(String),
+    /// The configuration has no list, and the old one lacks the member with this name.
+    #[error(
+        "the configuration has no member list, and {0:?} is not known as a voter of the old cluster: check --name, and add \
+         --initial-cluster with all members of the new cluster, the same on every member"
+    )]
+    UnknownMember(String),
     /// The configured list may be stale.
     #[error(
-        "the configured member list may be out of date, because {place} has the members {found}. On every member, add \
-         --initial-cluster={voters} to keep those voters at those URLs. If the URLs have changed, for example to https, or you \
-         want other members, give the new list instead. To confirm the configured list, add --initial-cluster={configured}"
+        "the configured member list may be out of date, because {place} has the members {found}. Add --initial-cluster={voters} \
+         on every member, also on those that are already restored. If some of those members no longer exist, or you want other \
+         members or URLs, give the same corrected list on every member instead"
     )]
     #[non_exhaustive]
     OtherMembers {
@@ -87,7 +94,7 @@ pub enum StageError {
         place: &'static str,
         /// Its members.
         found: String,
-        /// Its voters.
+        /// The suggested list.
         voters: String,
         /// The configured list.
         configured: String,
@@ -119,21 +126,11 @@ impl From<RestoreError> for StageError {
 impl MemberSpec {
     /// Makes the checks that need no backup.
     pub fn check(&self, old: &OldData) -> Result<(), StageError> {
-        if self.members.is_empty() {
-            let own = || {
-                self.peer_urls
-                    .split(',')
-                    .map(|url| format!("{}={url}", self.name))
-                    .collect::<Vec<_>>()
-                    .join(",")
-            };
-            return Err(StageError::NoMembers(shell_quote(if old.members.is_empty() {
-                own()
-            } else {
-                format_voters(&old.members)
-            })));
+        if self.members.is_empty() && old.members.is_empty() {
+            // The backup has a list to suggest.
+            return Ok(());
         }
-        self.check_members("the old data", &old.members)
+        self.check_members("the old data", &old.members, old)
     }
 
     /// Creates the member's data in `data_dir` and `wal_dir`, which the caller removes after a failure.
@@ -145,8 +142,9 @@ impl MemberSpec {
         progress: &Progress,
     ) -> Result<StagedRestore, StageError> {
         self.check(old)?;
-        // The bump is checked below, when the new cluster is known.
-        let draft = RestorePlan { leap: None, ..self.plan(data_dir, &self.token)? };
+        // The members and the bump are checked below, when the backup is known.
+        let alone: Vec<_> = self.peer_urls.split(',').map(|url| format!("{}={url}", self.name)).collect();
+        let draft = RestorePlan { leap: None, ..self.plan(data_dir, &alone.join(","), &self.token)? };
         let folder = folder::open_with_wal(data_dir, wal_dir).map_err(RestoreError::from)?;
         let received = folder.generations().snap_dir().join(RECEIVED);
         let failed = |source| RestoreError::Disk { path: data_dir.to_owned(), source };
@@ -170,7 +168,7 @@ impl MemberSpec {
         let machine = open_without_keys(open_store(&received).map_err(RestoreError::from)?)
             .map_err(RestoreError::from)?;
         members.extend(machine.members().list());
-        self.check_members("the backup", &members)?;
+        self.check_members("the backup", &members, old)?;
         let (target, mut unchecked) = (Counters::of(&machine), old.unchecked.clone());
         let history = apply::load_cluster_history(machine.store()).map_err(RestoreError::from)?;
         if unchecked.is_empty() && !old.is_later_than(target, history.map(|history| history.id)) {
@@ -185,7 +183,8 @@ impl MemberSpec {
         drop(machine);
         let term = restored_position(target.term, Some(self.bump)).term;
         let derived = format!("{}-restored-{hash:08x}-{}-{term}-{}", self.token, target.revision, self.bump);
-        let plan = self.plan(data_dir, if self.is_token_final { &self.token } else { &derived })?;
+        let plan =
+            self.plan(data_dir, &self.members, if self.is_token_final { &self.token } else { &derived })?;
 
         let seen =
             [old.counters.clone(), self.archived_counters(source, &plan, target, &mut unchecked)].concat();
@@ -202,8 +201,8 @@ impl MemberSpec {
         Ok(StagedRestore { plan, report, unchecked })
     }
 
-    fn plan(&self, data_dir: &Path, token: &str) -> Result<RestorePlan, StageError> {
-        let plan = RestorePlan::new(data_dir.to_owned(), &self.name, &self.members, &self.peer_urls, token)
+    fn plan(&self, data_dir: &Path, members: &str, token: &str) -> Result<RestorePlan, StageError> {
+        let plan = RestorePlan::new(data_dir.to_owned(), &self.name, members, &self.peer_urls, token)
             .map_err(StageError::Plan)?;
         Ok(RestorePlan {
             leap: (self.bump > 0).then_some(self.bump),
@@ -213,8 +212,20 @@ impl MemberSpec {
     }
 
     /// A learner always counts as a difference, because a restore creates only voters.
-    fn check_members(&self, place: &'static str, found: &[MemberRecord]) -> Result<(), StageError> {
-        let configured = self.plan(Path::new(""), &self.token)?.members;
+    fn check_members(
+        &self,
+        place: &'static str,
+        found: &[MemberRecord],
+        old: &OldData,
+    ) -> Result<(), StageError> {
+        if self.members.is_empty() {
+            return Err(if found.iter().any(|member| !member.learner && member.name == self.name) {
+                StageError::NoMembers(shell_quote(format_voters(found)))
+            } else {
+                StageError::UnknownMember(self.name.clone())
+            });
+        }
+        let configured = self.plan(Path::new(""), &self.members, &self.token)?.members;
         let urls = |member: &MemberRecord| member.peer_urls.iter().cloned().collect::<BTreeSet<_>>();
         let is_listed = |old: &MemberRecord| {
             !old.learner
@@ -228,12 +239,23 @@ impl MemberSpec {
         {
             return Ok(());
         }
+        let latest = if old.members.is_empty() { found } else { &old.members };
         Err(StageError::OtherMembers {
             place,
             found: format_members(found),
-            voters: shell_quote(format_voters(found)),
+            voters: shell_quote(self.suggest_members(latest, &configured)),
             configured: shell_quote(&self.members),
         })
+    }
+
+    /// The voters of the `latest` known members, or else the configured list. That is more recent if this member has joined or moved
+    /// since. It is safer if the voters are a minority of it, as after a forced start, because the rest could form a second cluster.
+    fn suggest_members(&self, latest: &[MemberRecord], configured: &[MemberRecord]) -> String {
+        let voters = format_voters(latest);
+        let is_learner = latest.iter().any(|member| member.learner && member.name == self.name);
+        let omitted = configured.iter().filter(|new| latest.iter().all(|old| old.name != new.name));
+        let fits = is_learner || self.plan(Path::new(""), &voters, &self.token).is_ok();
+        if fits && omitted.count() <= configured.len() / 2 { voters } else { self.members.clone() }
     }
 
     /// How far the histories in the source and in the member's own backups have got.
@@ -269,8 +291,15 @@ impl MemberSpec {
     }
 }
 
+/// One that has never started has no name, under which it could be restored.
 fn format_voters(members: &[MemberRecord]) -> String {
-    format_members(&members.iter().filter(|member| !member.learner).cloned().collect::<Vec<_>>())
+    format_members(
+        &members
+            .iter()
+            .filter(|member| !member.learner && !member.name.is_empty())
+            .cloned()
+            .collect::<Vec<_>>(),
+    )
 }
 
 /// In the form of `--initial-cluster`, if all are voters.

@@ -348,7 +348,10 @@ pub(crate) fn load_certified_key(
     let parsed: Vec<_> =
         chain.iter().map(|der| Certificate::parse(der).map_err(refused)).collect::<Result<_, _>>()?;
     let key = rustls::crypto::aws_lc_rs::sign::any_supported_type(&files::read_key(&pair.key)?);
-    let key = key.map_err(|error| TlsError::Key { path: pair.key.clone(), reason: error.to_string() })?;
+    let key = key.map_err(|error| TlsError::Key {
+        path: pair.key.clone(),
+        reason: format!("{error}; an RSA key must have 2048 to 8192 bits"),
+    })?;
     if key.public_key().zip(parsed.first()).is_some_and(|(public, leaf)| *public != leaf.public_key[..]) {
         return Err(TlsError::Mismatch { cert: pair.cert.clone(), key: pair.key.clone() });
     }

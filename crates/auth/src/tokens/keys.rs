@@ -6,6 +6,7 @@ use aws_lc_rs::signature::{
 };
 use pem::Pem;
 use x509_parser::asn1_rs::FromDer as _;
+use x509_parser::der_parser::ber::BerObjectContent;
 use x509_parser::der_parser::parse_der;
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::SubjectPublicKeyInfo;
@@ -87,6 +88,21 @@ pub(super) fn parse_public_key(block: &Pem) -> Option<Vec<u8>> {
         }
         _ => None,
     }
+}
+
+/// The size of a private or public key, if it is one of RSA.
+pub(super) fn rsa_bits(block: &Pem) -> Option<usize> {
+    // In a private key, a version precedes the modulus.
+    let (pkcs1, position) = match block.tag() {
+        "RSA PRIVATE KEY" => (block.contents().to_vec(), 1),
+        "PRIVATE KEY" => (pkcs8_to_pkcs1(block.contents())?, 1),
+        _ => (parse_public_key(block)?, 0),
+    };
+    let (_, fields) = parse_der(&pkcs1).ok()?;
+    let BerObjectContent::Integer(modulus) = fields.as_sequence().ok()?.get(position)?.content else {
+        return None;
+    };
+    Some(8 * modulus.len() - modulus.first()?.leading_zeros() as usize)
 }
 
 fn public_key_bytes(info: &SubjectPublicKeyInfo<'_>) -> Vec<u8> {

@@ -45,7 +45,9 @@ pub enum SetUpError {
     #[error("auth: public and private keys don't match")]
     Mismatch,
     /// The private key is missing in the file, or does not fit the method.
-    #[error("auth: the priv-key file does not contain a PEM private key for this sign-method")]
+    #[error(
+        "auth: the priv-key is not usable: it must be unencrypted PEM, fit the sign-method, and have 2048 to 8192 bits if it is RSA"
+    )]
     BadPrivateKey,
     /// The public key is missing in the file, or does not fit the method.
     #[error("auth: the pub-key file does not contain a PEM public key for this sign-method")]
@@ -129,6 +131,11 @@ impl Signer {
         let public = known.or(public).ok_or(SetUpError::MissingKey)?;
         let signing_key = private.map(|private| signing_key(method, &private)).transpose()?;
         Ok(Self { method, ttl, signing_key, verifying_key: verifying_key(method, public) })
+    }
+
+    /// The size of the RSA key in a key file, if no token can be signed or verified with that size.
+    pub fn unsupported_rsa_bits(text: &[u8]) -> Option<usize> {
+        keys::rsa_bits(&keys::first_pem_block(text)?).filter(|bits| !(2048..=8192).contains(bits))
     }
 
     /// Issues a token for a user, valid for an auth revision. `now_s` is the current time in seconds since 1970.

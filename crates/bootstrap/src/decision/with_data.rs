@@ -249,17 +249,37 @@ fn check_forks(flags: &StartFlags, own: &MemberStatus, peers: Peers<'_>) -> Opti
         .then(|| peers.when_all_asked(Decision::Refuse(RefuseReason::Fenced(Verdict::Replaced))))
 }
 
+/// The voters at whose URLs a process with other data answers. Each process counts once.
+fn conflicting_voters<'a>(
+    own: &'a MemberStatus,
+    answers: &'a [Answer],
+) -> Vec<(&'a MemberRecord, &'a Answer, &'a MemberStatus)> {
+    let mut different: Vec<_> = at_recorded_urls(own, answers)
+        .filter(|(member, _, peer)| !member.learner && peer.has_data() && own.conflicts_with(peer))
+        .collect();
+    different.sort_by_key(|(member, _, peer)| (peer.member, member.id));
+    different.dedup_by_key(|(member, _, peer)| if peer.is_upgraded() { peer.member } else { member.id });
+    different
+}
+
+/// Whether a member without a quorum sees that its cluster goes on with other data: too many voters have such data, or one of them
+/// serves a restored cluster. Like [`check_minority`], that is no verdict.
+pub(crate) fn is_outdated(own: &MemberStatus, answers: &[Answer]) -> bool {
+    if own.has_leader() || own.handshake.quorum_age.is_some() {
+        return false;
+    }
+    let (voters, different) = (own.voters().count(), conflicting_voters(own, answers));
+    let can_get_quorum = is_majority(voters.saturating_sub(different.len()), voters);
+    different.iter().any(|(_, _, peer)| !can_get_quorum || peer.is_restored() && peer.has_leader())
+}
+
 /// Objects if a starting member can never get a quorum, because too many voters have other data. That is no verdict: they may
 /// be the ones that are wrong, or be restored next. So it waits.
 fn check_minority(own: &MemberStatus, peers: Peers<'_>) -> Option<Decision> {
     if own.has_had_leader || !own.has_data() {
         return None;
     }
-    let mut different: Vec<_> = at_recorded_urls(own, peers.answers)
-        .filter(|(member, _, peer)| !member.learner && peer.has_data() && own.conflicts_with(peer))
-        .collect();
-    different.sort_by_key(|(member, _, peer)| (peer.member, member.id));
-    different.dedup_by_key(|(member, _, peer)| if peer.is_upgraded() { peer.member } else { member.id });
+    let different = conflicting_voters(own, peers.answers);
     // Version 0.3 does not say whether it is a fork.
     let may_be_replaced =
         different.iter().any(|(_, answer, peer)| !peer.is_upgraded() && has_removed(own, answer, peer));

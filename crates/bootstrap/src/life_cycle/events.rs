@@ -94,6 +94,8 @@ pub enum RunAction {
     MoveVote(SiteStep),
     /// Whether this standby member refuses the requests that need a leader.
     SetCutOff(bool),
+    /// Whether this member turns clients away, because its peers have other data.
+    SetOutdated(bool),
     /// Take no more entries or snapshots.
     StopReplication,
     /// Tell the operator.

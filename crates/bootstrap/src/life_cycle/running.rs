@@ -18,7 +18,7 @@ use super::votes::VoteMover;
 use super::{Observation, RunAction, RunEvent};
 use crate::decision::{
     Answer, BackupState, Decision, DirectoryState, RefuseReason, Reply, StartFlags, Verdict, decide,
-    forked_members, refused_forces,
+    forked_members, is_outdated, refused_forces,
 };
 use crate::recovery::RecoveryAction;
 use crate::{DirectoryMismatch, MemberStatus, PeerRecords};
@@ -201,6 +201,7 @@ impl Running {
         actions.push(RunAction::Report(condition));
         let is_cut_off = leaderless_for.is_some_and(|time| time >= CUT_OFF_ELECTIONS * seen.election);
         actions.push(RunAction::SetCutOff(is_cut_off && seen.own.sites.is_standby(self.member)));
+        actions.push(RunAction::SetOutdated(seen.is_ready && is_outdated(&seen.own, &seen.answers)));
         actions.extend(self.records.is_ahead.then_some(RunAction::StopReplication));
         actions.extend(self.lag.tick(now, &seen.own));
         actions.extend(self.votes.tick(now, &seen));

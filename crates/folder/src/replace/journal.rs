@@ -17,11 +17,12 @@ use crate::{DataDirError, create_dir_synced, io_error, is_same_file, replace_fil
 const MOVE_OUT: &str = "restore-move-out";
 const MOVE_IN: &str = "restore-move-in";
 
+#[derive(Debug)]
 pub(super) struct Journal {
     root: PathBuf,
     log: Option<PathBuf>,
-    incoming: PathBuf,
-    aside: PathBuf,
+    pub(super) incoming: PathBuf,
+    pub(super) aside: PathBuf,
 }
 
 impl Journal {
@@ -74,7 +75,7 @@ impl Journal {
     }
 
     /// Does the remaining renames, and removes the file.
-    pub(super) fn complete(self) -> Result<(), DataDirError> {
+    pub(super) fn complete(&self) -> Result<(), DataDirError> {
         let (first, second) = (self.root.join(MOVE_OUT), self.root.join(MOVE_IN));
         // The directory is missing if the disk of the log is not mounted.
         self.log.iter().try_for_each(|log| sync(&log.join(&self.aside)))?;

@@ -45,7 +45,9 @@ pub enum ReplaceError {
         empty --data-dir and --wal-dir, and restore into those", .0.display())]
     Immovable(PathBuf),
     /// There is no replaced data of that name.
-    #[error("this member has no old data with the name {0:?}; it has [{1}]")]
+    #[error(
+        "this member has no old data with the name {0:?}; it has [{1}]. If you have already put that data back, nothing is left to do"
+    )]
     Unknown(String, String),
     /// The replaced data may be the only data.
     #[error(
@@ -77,6 +79,8 @@ pub struct Replacement {
     log: Option<PathBuf>,
     /// Whether an earlier restore is unfinished.
     was_staging: bool,
+    /// The exchange of a killed command, which this one has completed.
+    completed: Option<Journal>,
     locks: Vec<File>,
 }
 
@@ -88,7 +92,8 @@ impl Replacement {
         let root = root_dir(path);
         let (member, staging) = (root.join("member"), root.join(RESTORE_STAGING));
         let mut locks = vec![lock_dir(root.clone())?];
-        if let Some(journal) = Journal::read(&root)? {
+        let completed = Journal::read(&root)?;
+        if let Some(journal) = &completed {
             journal.complete().map_err(ReplaceError::Unfinished)?;
         }
         if staging.join("member").exists() {
@@ -113,7 +118,7 @@ impl Replacement {
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(Self { root, log, was_staging: staging.exists(), locks })
+        Ok(Self { root, log, was_staging: staging.exists(), completed, locks })
     }
 
     /// Creates the empty data directory and WAL directory for the new data.
@@ -147,6 +152,13 @@ impl Replacement {
     /// Makes the staged data the member's. Returns the directories that have the old data, if there was any.
     pub fn install(self) -> Result<Vec<PathBuf>, ReplaceError> {
         self.exchange(RESTORE_STAGING)
+    }
+
+    /// If [`Self::lock`] has completed a killed [`Self::put_back`] of `name`, what that would have returned.
+    pub fn completed_put_back(&self, name: &str) -> Option<Vec<PathBuf>> {
+        let journal = self.completed.as_ref().filter(|journal| journal.incoming == Path::new(name))?;
+        let kept = self.dirs_named(journal.aside.to_str()?).filter(|dir| dir.exists());
+        self.root.join("member").exists().then(|| kept.collect())
     }
 
     /// Like [`Self::install`], for the replaced data in the directory `name`.

@@ -52,6 +52,15 @@ pub(crate) fn token_provider(config: &Config) -> Result<Tokens, AuthError> {
     if let Some(path) = &options.private_key {
         warn_if_others_can_read(path);
     }
+    // With only a public key, the member starts, and nothing else would say why it accepts no token.
+    if !is_secret
+        && let Some(bits) = private.iter().chain(&public).find_map(|key| Signer::unsupported_rsa_bits(key))
+    {
+        tracing::warn!(
+            bits,
+            "the RSA key of --auth-token can neither sign nor verify tokens: use one with 2048 to 8192 bits"
+        );
+    }
     let signer = Signer::new(options.method, options.ttl, public.as_deref(), private.as_deref())?;
     Ok(Tokens::Signed(Box::new(signer)))
 }

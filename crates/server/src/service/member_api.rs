@@ -229,7 +229,9 @@ implement_calls! {
         fn spare_key_memory_bytes() -> Option<isize> = member.node.memory.spare_bytes(&member.node.state.load());
         fn unreleased_key_memory_bytes() -> usize = member.node.memory.fragmented_bytes();
         fn working_memory_percent() -> usize = member.node.memory.plan().queue_percent;
-        fn unavailable_reason() -> Option<&str> = member.node.shared.lost_directory();
+        fn unavailable_reason() -> Option<&str> = member.node.shared.unavailable_reason();
+        fn is_removed() -> bool = member.node.shared.is_removed();
+        fn has_failed() -> bool = member.node.shared.has_failed_or_was_removed();
         fn is_cut_off() -> bool = member.node.shared.is_cut_off();
         fn requires_v2_root() -> bool = member.node.requires_v2_root();
         fn has_leader() -> bool = member.node.shared.leader() != MemberId(0);

@@ -85,6 +85,8 @@ pub(crate) struct SharedStatus {
     pub(crate) is_ready: AtomicBool,
     /// See [`Self::is_cut_off`].
     pub(crate) cut_off: watch::Sender<bool>,
+    /// Whether its peers go on with other data. It counts only without a leader.
+    pub(crate) outdated: AtomicBool,
     corrupt: AtomicBool,
     initial_check_done: AtomicBool,
     removed: AtomicBool,
@@ -121,6 +123,7 @@ impl SharedStatus {
             lease_thread: OnceLock::new(),
             is_ready: AtomicBool::new(false),
             cut_off: watch::Sender::new(false),
+            outdated: AtomicBool::new(false),
             corrupt: AtomicBool::new(false),
             initial_check_done: AtomicBool::new(false),
             removed: AtomicBool::new(false),
@@ -257,9 +260,17 @@ impl SharedStatus {
         MemberId(if self.lost_directory().is_some() { 0 } else { self.leader.load(Ordering::Relaxed) })
     }
 
-    /// Whether this is a standby member that has had no leader for a while.
+    /// Whether this is a standby member that has had no leader for a while, or an outdated one. Its watches end.
     pub(crate) fn is_cut_off(&self) -> bool {
-        self.leader() == MemberId(0) && *self.cut_off.borrow()
+        self.leader() == MemberId(0) && (*self.cut_off.borrow() || self.outdated.load(Ordering::Relaxed))
+    }
+
+    /// See [`api::Member::unavailable_reason`].
+    pub(crate) fn unavailable_reason(&self) -> Option<&str> {
+        const OUTDATED: &str = "kvorum: this member has no leader, and its peers have other data, as after a restore that it has \
+            missed; use another member";
+        let is_outdated = self.outdated.load(Ordering::Relaxed) && self.leader() == MemberId(0);
+        self.lost_directory().or(is_outdated.then_some(OUTDATED))
     }
 
     /// Waits until `leader` is no longer the leader, as far as this member knows.

@@ -160,6 +160,12 @@ impl PeerMonitor<'_> {
                     node.v2_watches.cancel_all();
                 }
             }
+            RunAction::SetOutdated(is_outdated) => {
+                node.shared.outdated.store(is_outdated, Ordering::Relaxed);
+                if is_outdated {
+                    node.v2_watches.cancel_all();
+                }
+            }
             RunAction::StopReplication => node.driver.stop_replication(),
             RunAction::Report(condition) => {
                 node.peers.condition.send_if_modified(|shown| std::mem::replace(shown, condition) != *shown);

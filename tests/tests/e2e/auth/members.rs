@@ -62,7 +62,7 @@ fn tokens_and_permissions_survive_failover_restart_and_join() -> anyhow::Result<
     check_permissions(&cluster, &alice, &root, "at first")?;
     check_revoke_cancels_watches(&cluster, &alice, &root)?;
 
-    // A token is valid in the whole cluster, except at members that joined after it was issued.
+    // A token is valid in the whole cluster.
     let leader = find_leader(&cluster, &root)?;
     cluster.member_mut(leader).kill()?;
     let left = cluster.other_members(leader);
@@ -171,7 +171,7 @@ fn check_new_member(cluster: &mut Cluster, root: &UserClient) -> anyhow::Result<
     cluster.restart(number)?;
     cluster.member(number).wait_log_text(&["fetched a snapshot"])?;
     let address = cluster.member(number).address();
-    // Simple tokens are not part of snapshots, so alice has to log in again for this member.
+    ensure!(root.with_member_address(address).put("b")?.code == 0, "the new member lacks earlier tokens");
     let fresh = UserClient::log_in(address, "alice", ALICE)?;
     ensure!(fresh.put("a")?.code == 0 && fresh.put("b")?.code == 7, "the new member does not know her role");
     ensure!(

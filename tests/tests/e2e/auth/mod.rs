@@ -12,5 +12,7 @@ mod permissions;
 mod priority;
 mod routes;
 mod shared_roles;
+mod short_key;
+mod token_sync;
 mod user_client;
 mod watch_order;

@@ -15,13 +15,13 @@ use anyhow::{Context as _, ensure};
 
 use crate::support::{file_names, live_database, wait_archived};
 
-const TIMEOUT: Duration = Duration::from_mins(1);
+pub(super) const TIMEOUT: Duration = Duration::from_mins(1);
 /// From a member's directory.
-const SNAPSHOT: &str = "../snapshot.db";
+pub(super) const SNAPSHOT: &str = "../snapshot.db";
 const SECOND_BUMP: &str = "--bump-revision=2000000000";
-const WAL_DIR: &str = "--wal-dir=wal";
+pub(super) const WAL_DIR: &str = "--wal-dir=wal";
 
-fn config(size: usize, flags: &[&str]) -> anyhow::Result<ClusterConfig> {
+pub(super) fn config(size: usize, flags: &[&str]) -> anyhow::Result<ClusterConfig> {
     Ok(ClusterConfig::new(&ServerBinary::kvorum()?, size).with_flags(flags))
 }
 
@@ -40,7 +40,7 @@ fn prepare(size: usize, flags: &[&str]) -> anyhow::Result<Cluster> {
 }
 
 /// Returns the rest of the line after `text`, which the command must print.
-fn expect(command: &mut Command, code: i32, text: &str) -> anyhow::Result<String> {
+pub(super) fn expect(command: &mut Command, code: i32, text: &str) -> anyhow::Result<String> {
     let output = command.output()?;
     let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
     let rest = printed.split_once(text).filter(|_| output.status.code() == Some(code));

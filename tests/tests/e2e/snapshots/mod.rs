@@ -12,6 +12,7 @@ mod member_restore;
 mod mixed_sources;
 mod recovery;
 mod repeated;
+mod restore_advice;
 mod restore_errors;
 mod state;
 mod verify;

@@ -127,3 +127,28 @@ fn tls_init_overwrites_no_file() -> anyhow::Result<()> {
     ensure!(Command::new("openssl").args(request).args(files).current_dir(&certs).output()?.status.success());
     refused(run_tls_init(dir.path(), &["--hosts", "10.0.0.2"])?, "was created by another tool")
 }
+
+#[test]
+fn tls_init_names_kept_certificates_that_do_not_fit() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let expect = |words: &[&str], count: usize, text: &str| {
+        let output = run_tls_init(dir.path(), words)?;
+        let warnings = String::from_utf8(output.stderr)?;
+        ensure!(output.status.success() && warnings.lines().count() == count, "{warnings}");
+        ensure!(warnings.lines().all(|line| line.contains(text)), "{warnings}");
+        Ok(())
+    };
+    let remove = |name: &str| {
+        ["", "-key"]
+            .iter()
+            .try_for_each(|part| fs::remove_file(dir.path().join(format!("certs/{name}{part}.pem"))))
+    };
+    expect(&["--hosts=a,::2", "--client=root"], 0, "")?;
+    expect(&["--hosts=a,::2", "--client=root"], 0, "")?;
+    expect(&["--hosts=a", "--client=ana"], 1, "belongs to CN=root")?;
+    expect(&["--hosts=a,b,10.0.0.2", "--member-dir=."], 2, "is not valid for b, 10.0.0.2")?;
+    ["server", "peer"].into_iter().try_for_each(remove)?;
+    expect(&["--hosts=a,b,10.0.0.2"], 0, "")?;
+    remove("ca")?;
+    expect(&["--hosts=b"], 3, "not signed by the new CA")
+}

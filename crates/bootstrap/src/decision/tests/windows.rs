@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use types::{HistoryId, HistoryState, Index, MemberId};
 
-use super::{HISTORY, answer, empty, flags, record, running, url};
+use super::{HISTORY, answer, empty, flags, record, restored, running, url};
 use crate::decision::{Answer, BackupState, DirectoryState, Reply, StartFlags};
 use crate::life_cycle::{Observation, RunAction, RunEvent, Running, StartAction, StartEvent, Starting};
 use crate::recovery::{RecoveryAction, RecoveryRequest};
@@ -154,6 +154,34 @@ fn member_that_its_leader_does_not_reach_says_so_after_a_while() {
         assert_eq!(
             [9999, 10_000].map(|at| tick_at([(0, seen.clone()), (at, seen.clone())]).iter().any(says_so)),
             [false, true]
+        );
+    }
+}
+
+#[test]
+fn member_is_outdated_only_without_a_quorum_and_never_by_silence() {
+    let with_leader = |status| MemberStatus { leader_urls: vec![url(2)], ..status };
+    for (second, third, is_connected, expected) in [
+        (None, None, false, false),
+        (Some(empty(2)), Some(empty(3)), false, false),
+        (Some(with_leader(running(2, 40))), None, false, false),
+        (Some(restored(2)), None, false, false),
+        (Some(with_leader(restored(2))), Some(running(3, 30)), true, false),
+        (Some(with_leader(restored(2))), None, false, true),
+        (Some(restored(2)), Some(restored(3)), false, true),
+    ] {
+        let seen = Observation {
+            own: MemberStatus { has_had_leader: true, ..running(1, 30) },
+            connected: is_connected.then_some(MemberId(3)).into_iter().collect(),
+            answers: vec![answer(2, second), answer(3, third)],
+            is_ready: true,
+            ..Observation::default()
+        };
+        let actions = tick_at([(0, seen.clone()), (200, seen)]);
+        assert_eq!(
+            actions.iter().any(|action| matches!(action, RunAction::SetOutdated(true))),
+            expected,
+            "{actions:?}"
         );
     }
 }

@@ -9,14 +9,15 @@ use std::path::{Path, PathBuf};
 
 use bootstrap::{BootstrapParams, InitialClusterSource};
 use members::{InitialCluster, MemberUrl};
-use restore::MemberSpec;
+use restore::{MemberSpec, OldData};
 
 use super::CommandError;
 use super::options::{RestoreOptions, absolute};
 use super::unit::{UNIT, Unit};
 use crate::flags::parse::{ParsedArgs, parse};
 use crate::flags::precedence;
-use crate::flags::settings::Settings;
+use crate::flags::settings::{Origin, Settings};
+use crate::flags::values::parse_bool;
 
 pub(super) struct ConfiguredMember {
     pub(super) spec: MemberSpec,
@@ -28,6 +29,10 @@ pub(super) struct ConfiguredMember {
     pub(super) environment: BTreeMap<String, String>,
     /// Whether a setting names the data directory.
     is_located: bool,
+    /// Whether a setting names the member.
+    is_named: bool,
+    /// What turns `--force-new-cluster` on.
+    forced_by: Option<Origin>,
     origin: &'static str,
 }
 
@@ -51,6 +56,22 @@ impl ConfiguredMember {
         match Unit::load().ok().flatten().filter(is_same_member) {
             Some(unit) => Self::read_unit(options, unit, &own),
             None => Ok(own),
+        }
+    }
+
+    /// Refuses settings with which each machine could become a cluster of its own.
+    pub(super) fn check_settings(&self, old: &OldData) -> Result<(), CommandError> {
+        let MemberSpec { name, members, token, .. } = &self.spec;
+        let was_alone = matches!(&old.members[..], [sole] if sole.name == *name);
+        if members.is_empty() && !self.is_named && !was_alone {
+            return Err(CommandError::NoSettings);
+        }
+        let listed = InitialCluster::parse(members).and_then(|list| list.members(token));
+        match &self.forced_by {
+            Some(origin) if listed.is_ok_and(|all| all.len() > 1) => {
+                Err(CommandError::Forced(origin.clone()))
+            }
+            _ => Ok(()),
         }
     }
 
@@ -111,6 +132,9 @@ impl ConfiguredMember {
             archive_dir,
             environment,
             is_located: settings.is_set("data-dir") || settings.is_set("config-file"),
+            is_named: settings.is_set("name"),
+            forced_by: (parse_bool(settings.value("force-new-cluster")) == Some(true))
+                .then(|| settings.origin("force-new-cluster").clone()),
             origin: "this command's flags, variables and --config-file",
         })
     }

@@ -24,6 +24,7 @@ use self::interrupt::Interrupt;
 use self::member::ConfiguredMember;
 use self::options::RestoreOptions;
 use crate::commands::process::{ask, print_stdout, write_ignoring_errors};
+use crate::flags::settings::Origin;
 
 #[derive(Debug, thiserror::Error)]
 enum CommandError {
@@ -35,6 +36,17 @@ enum CommandError {
         "no setting names a data directory: give this command the member's variables, its --config-file, or its flags"
     )]
     NoDataDir,
+    #[error(
+        "this command sees neither the member's name nor a member list: give it the member's variables, its --config-file, or its \
+         flags, with the same --initial-cluster on every member. `docker compose run` drops the flags under `command:`. Only for \
+         a cluster of one member that starts without a name, set --name to default"
+    )]
+    NoSettings,
+    #[error(
+        "force-new-cluster is set ({0}), so this member would leave the restored cluster at its first start: remove that setting \
+         from the configuration of every member, and repeat the command"
+    )]
+    Forced(Origin),
     #[error("the configured --wal-dir {} has a log, which may belong to another data directory than the one on the command line: \
         add --wal-dir too", .0.display())]
     OtherLog(PathBuf),
@@ -42,7 +54,9 @@ enum CommandError {
         "the member has no --archive-dir or --snapshot-dir: name a snapshot, an archive or a bucket as SOURCE"
     )]
     NoSource,
-    #[error("{} is a data directory, and not a backup: restore it with `kvorumctl snapshot restore --from-data-dir`", .0.display())]
+    #[error("{} is a data directory, and not a backup: restore a copy of the same directory on every member with \
+        `kvorumctl snapshot restore --from-data-dir`, and add the member's --name, --data-dir, --initial-advertise-peer-urls and \
+        --initial-cluster", .0.display())]
     DataDirAsSource(PathBuf),
     #[error("cannot copy the snapshot from standard input: {0}")]
     Input(io::Error),
@@ -94,18 +108,21 @@ pub(super) fn run(words: &[String], environment: &[(String, String)]) -> ExitCod
     crate::runtime::failpoint::enable_from_env(environment);
     crate::runtime::rlimit::raise_open_files_limit();
     let (is_dry_run, removes_old) = (options.is_dry_run, options.removes_old);
+    let remove_old = options.command_with("--remove-old");
     let done = ConfiguredMember::find(&options, environment)
         .and_then(|member| RestoreCommand { options, member, interrupt: Interrupt::listen() }.run());
     let Err(error) = done else { return ExitCode::SUCCESS };
     let text = error_chain(&error);
     warn(&format!("kvorum: {text}"));
     if ["No space left", "quota exceeded"].iter().any(|cause| text.contains(cause)) {
-        warn(if is_dry_run {
-            "Set TMPDIR to a place that has room for the snapshot and the database."
+        if is_dry_run {
+            warn("Set TMPDIR to a place that has room for the snapshot and the database.");
         } else {
-            "The disk needs room for the new data beside the old. Free some space or enlarge the disk, and repeat the command. \
-             `kvorum restore --remove-old` deletes what earlier restores have moved aside."
-        });
+            warn(&format!(
+                "The disk needs room for the new data beside the old. Free some space or enlarge the disk, and repeat the command. \
+                 To delete what earlier restores have moved aside, run: {remove_old}"
+            ));
+        }
     }
     if !removes_old && !matches!(error, CommandError::Replace(ReplaceError::Unfinished(_))) {
         warn("Nothing was restored, and no data was deleted.");
@@ -177,9 +194,10 @@ impl RestoreCommand {
             Ok(prepared) => prepared,
             Err(error) => {
                 match replacement.discard(matches!(error, CommandError::NotConfirmed)) {
-                    Ok(true) => say(
-                        "This member has no data, and waits until a restore succeeds. To give that up, run `kvorum restore --remove-old`.",
-                    ),
+                    Ok(true) => say(&format!(
+                        "This member has no data, and waits until a restore succeeds. Only to start it without the backup, run: {}",
+                        self.options.command_with("--remove-old")
+                    )),
                     Ok(false) => {}
                     Err(left) => warn(&format!("kvorum: {left}")),
                 }
@@ -212,6 +230,7 @@ impl RestoreCommand {
     fn stage(&self, old: &OldData, dirs: (&Path, Option<&Path>)) -> Result<StagedRestore, CommandError> {
         let (spec, input_copy) = (&self.member.spec, dirs.0.join(source::INPUT_COPY));
         let name_input = |text: String| text.replace(&*input_copy.to_string_lossy(), "standard input");
+        self.member.check_settings(old)?;
         spec.check(old).map_err(|error| CommandError::Stage(vec![error.to_string()]))?;
         let mut source = source::find(&self.options, &self.member, dirs.0, &self.interrupt)?;
         let staged =
@@ -229,6 +248,9 @@ impl RestoreCommand {
         let backup =
             RestoreReport { revision: Revision(staged.report.revision.0 - spec.bump), ..staged.report };
         say(&name_input(format!("The backup has {}", backup.summary(source.snapshot()))));
+        if let Some(warning) = backup.snapshot_warning() {
+            warn(warning);
+        }
         for what in &staged.unchecked {
             say(&format!("Could not check {what}."));
         }
@@ -242,8 +264,12 @@ impl RestoreCommand {
     }
 
     fn put_back(&self, replacement: Replacement, name: &str) -> Result<(), CommandError> {
-        self.confirm(format!("Move the current data aside, and go back to {name}? The cluster will lack all writes since the restore."))?;
-        let kept = replacement.put_back(name)?;
+        let kept = if let Some(kept) = replacement.completed_put_back(name) {
+            kept
+        } else {
+            self.confirm(format!("Move the current data aside, and go back to {name}? The cluster will lack all writes since the restore."))?;
+            replacement.put_back(name)?
+        };
         say(&format!("put back the data of {} from {name}", self.member.spec.name));
         say(
             "Do the same on every restored member. If the restored cluster has served, restart its clients, because revisions go back.",
@@ -270,18 +296,14 @@ impl RestoreCommand {
     }
 
     fn report_old_data(&self, kept: &[PathBuf], earlier: Option<&PathBuf>) {
-        let flags: String =
-            self.options.path_flags.iter().flat_map(|flag| [" ".to_owned(), shell_quote(flag)]).collect();
         for dir in kept {
             say(&format!("The old data is kept in {}", dir.display()));
         }
         if let Some(name) =
             earlier.or(kept.first()).filter(|dir| dir.join("member").exists()).and_then(|dir| dir.file_name())
         {
-            say(&format!(
-                "  To go back, stop the member, and run: kvorum restore --put-back={}{flags}",
-                shell_quote(name)
-            ));
+            let command = self.options.command_with(&format!("--put-back={}", name.display()));
+            say(&format!("  To go back, stop the member, and run: {command}"));
         }
         if let Some(log) =
             kept.first().filter(|dir| !dir.join("member").exists()).and_then(|dir| dir.parent())
@@ -292,7 +314,10 @@ impl RestoreCommand {
             ));
         }
         if !kept.is_empty() {
-            say(&format!("  To delete it when the cluster works, run: kvorum restore --remove-old{flags}"));
+            say(&format!(
+                "  To delete it when the cluster works, run: {}",
+                self.options.command_with("--remove-old")
+            ));
         }
     }
 

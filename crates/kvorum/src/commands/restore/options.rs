@@ -102,6 +102,12 @@ impl RestoreOptions {
         Ok(Some(options))
     }
 
+    /// A command with `option` for the same member.
+    pub(super) fn command_with(&self, option: &str) -> String {
+        let words = [option].into_iter().chain(self.path_flags.iter().map(String::as_str));
+        format!("kvorum restore {}", words.map(stdx::shell_quote).collect::<Vec<_>>().join(" "))
+    }
+
     fn set(&mut self, name: &str, value: Option<&str>, words: &[String]) -> Result<(), String> {
         let text = value.unwrap_or_default();
         let is_on =
@@ -144,6 +150,11 @@ impl RestoreOptions {
                 let flag = format!("--{name}={}", absolute(text.as_ref()).display());
                 self.path_flags.push(flag.clone());
                 self.member_flags.push(flag);
+            }
+            // The default data directory follows from it.
+            "name" => {
+                self.path_flags.push(format!("--name={text}"));
+                self.member_flags.extend_from_slice(words);
             }
             _ if Flag::named(name).is_some() => self.member_flags.extend_from_slice(words),
             _ => return Err(format!("{:?} is not a flag of restore or of a member", words[0])),

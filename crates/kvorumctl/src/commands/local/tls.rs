@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::net::IpAddr;
 use std::os::unix::fs::{MetadataExt as _, fchown, lchown};
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 use std::{fs, io};
 
 use clap::{Args, Subcommand};
@@ -12,12 +12,13 @@ use stdx::shell_quote;
 use tls::{CertFiles, CertRequest, GeneratedCertPair, generate_certs};
 
 use crate::error::{CliError, CliResult};
-use crate::output::print;
+use crate::output::{eprint_line, print};
 use crate::session::Session;
 
 /// The common name of the peer certificate. One CA signs everything, so this name is what tells members from clients.
 const PEER_NAME: &str = "peer";
 
+const DEFAULT_CLIENT: &str = "client";
 const DAY: Duration = Duration::from_hours(24);
 
 #[derive(Debug, Subcommand)]
@@ -41,7 +42,7 @@ pub(crate) struct TlsInitArgs {
     #[arg(long, value_name = "DIR")]
     member_dir: Option<PathBuf>,
     /// Common name of the client certificate; with --client-cert-auth it is the user name.
-    #[arg(long, default_value = "client", value_name = "NAME")]
+    #[arg(long, default_value = DEFAULT_CLIENT, value_name = "NAME")]
     client: String,
     /// Validity of the certificates, in days.
     #[arg(long, default_value_t = 1825, value_parser = clap::value_parser!(u32).range(1..=36_500), value_name = "DAYS")]
@@ -84,15 +85,45 @@ impl TlsInitArgs {
             authority_validity: DAY * self.ca_days,
         };
         let files = generate_certs(&request).map_err(|error| CliError::io(error.to_string()))?;
-        if let Some(dir) = &self.member_dir {
+        let text = if let Some(dir) = &self.member_dir {
             install_member_files(&files, &request.folder, dir).map_err(|error| {
                 CliError::io(format!("cannot copy the members' certificates to {}: {error}", dir.display()))
             })?;
-            return print(
-                format!("{}copied the members' files to {}\n", list_files(&files), dir.display()).as_bytes(),
-            );
-        }
-        print(cert_usage_instructions(session.name, &request, &files).as_bytes())
+            format!("{}copied the members' files to {}\n", list_files(&files), dir.display())
+        } else {
+            cert_usage_instructions(session.name, &request, &files)
+        };
+        print(text.as_bytes())?;
+        warn_about_kept_files(&request, &files);
+        Ok(())
+    }
+}
+
+/// Names each certificate from an earlier run that does not do what this one asks for.
+fn warn_about_kept_files(request: &CertRequest, CertFiles { authority, server, peer, client }: &CertFiles) {
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs().cast_signed();
+    let user = Some(&request.client).filter(|name| *name != DEFAULT_CLIENT);
+    let hosts = &request.hosts[..];
+    let wanted =
+        [(authority, &[][..], None), (server, hosts, None), (peer, hosts, None), (client, &[][..], user)];
+    for (GeneratedCertPair { pair, .. }, hosts, user) in wanted.into_iter().filter(|(made, ..)| made.is_old) {
+        let missing: Vec<_> =
+            hosts.iter().map(String::as_str).filter(|host| tls::lacks_host(&pair.cert, host)).collect();
+        let fault = match tls::not_after(&pair.cert).unwrap_or_default().first() {
+            None => "cannot be read".to_owned(),
+            Some(_) if !missing.is_empty() => format!("is not valid for {}", missing.join(", ")),
+            Some(_) if !authority.is_old => "is not signed by the new CA".to_owned(),
+            Some((_, end)) if *end < now => "has expired".to_owned(),
+            Some((subject, _)) if user.is_some_and(|name| *subject != format!("CN={name}")) => {
+                format!("belongs to {subject}")
+            }
+            Some(_) => continue,
+        };
+        eprint_line(&format!(
+            "warning: {} was kept, but {fault}. To replace it, move it and {} away, and repeat this command with all hosts",
+            pair.cert.display(),
+            pair.key.display()
+        ));
     }
 }
 

@@ -4,6 +4,8 @@ use std::fs;
 use std::path::PathBuf;
 
 use ::tests::files::{copy_dir, ensure_unchanged};
+use ::tests::http1::{LineStream, encode_request, send_on_new_connection};
+use ::tests::json::start_v3_call;
 use ::tests::object_store::{ObjectStore, PREFIX};
 use ::tests::operator_actions::{restore_snapshot, save_snapshot};
 use ::tests::{Cluster, until};
@@ -57,6 +59,51 @@ fn empty_members_wait_beside_backups_and_one_restored_with_another_token() -> an
     (1..3).try_for_each(|number| restore_snapshot(&cluster, number, &snapshot, "second"))?;
     cluster.start_all()?;
     expect_value(&cluster, &ALL, "first")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn running_member_that_missed_a_restore_turns_clients_away_while_it_sees_that() -> anyhow::Result<()> {
+    let mut cluster = start(&config()?)?;
+    let snapshot = save_snapshot(&cluster, 0)?;
+    write(&cluster, &ALL, "second")?;
+    let (address, client) = (cluster.member(2).address(), cluster.member(2).client()?);
+    let get = |path| send_on_new_connection(address, &encode_request("GET", path, &[], None), TIMEOUT);
+    let mut wait =
+        LineStream::open(address, &encode_request("GET", "/v2/keys/key?wait=true", &[], None), TIMEOUT)?;
+    wait.read_head()?;
+    let mut watch = start_v3_call(address, "watch", &serde_json::json!({"create_request": {"key": "a2V5"}}))?;
+    watch.receive()?;
+
+    cluster.kill_members(&[0, 1])?;
+    cluster.member(2).wait_no_leader()?;
+    for number in [0, 1] {
+        fs::rename(cluster.member(number).data_dir(), cluster.member(number).dir().join("old"))?;
+        restore_snapshot(&cluster, number, &snapshot, "restored")?;
+    }
+    ensure!(
+        get("/v2/keys/")?.status == 200 && client.get_serializable("key")?.is_some(),
+        "silence is no evidence"
+    );
+
+    cluster.start_members(&[0, 1])?;
+    let refusal = until(TIMEOUT, || get("/v2/keys/").ok().filter(|reply| reply.status == 503));
+    ensure!(refusal.context("it serves old data")?.body_text().contains("a restore that it has missed"));
+    ensure!(client.get_serializable("key").is_err() && get("/livez")?.status == 200);
+    ensure!(watch.receive()?.is_some_and(|line| line.contains("error")), "the watch goes on");
+    ensure!(
+        !wait.receive().is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock),
+        "the wait goes on"
+    );
+    save_snapshot(&cluster, 2)?;
+
+    cluster.kill_members(&[0, 1])?;
+    for member in [0, 1].map(|number| cluster.member(number)) {
+        member.replace_data(&member.dir().join("old"))?;
+    }
+    cluster.start_members(&[0, 1])?;
+    expect_value(&cluster, &ALL, "second")?;
+    ensure!(get("/v2/keys/")?.status == 200 && !cluster.member(2).is_fenced());
     cluster.mark_passed()
 }
 

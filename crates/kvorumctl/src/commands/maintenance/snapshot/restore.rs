@@ -147,6 +147,12 @@ impl RestoreArgs {
         if let Origin::Replayed(_, replayed) = restored.origin {
             eprint_line(&replay_summary(replayed));
         }
+        let is_on = |value: &String| value.starts_with(['1', 't', 'T']);
+        if plan.members.len() > 1 && environment.get("ETCD_FORCE_NEW_CLUSTER").is_some_and(is_on) {
+            eprint_line(
+                "warning: ETCD_FORCE_NEW_CLUSTER is set; remove it before you start the member, or it leaves the restored cluster",
+            );
+        }
         if self.mark_compacted {
             eprint_line("hint: if you use Flannel, restart flanneld on every host when the cluster serves");
         }
@@ -202,6 +208,9 @@ impl RestoreArgs {
             let details = recovery.alternatives(&error, "kvorumctl snapshot restore", &self.member_flags());
             self.with_outcome(CliError { details, ..error_with_causes(&error) }, &error, plan)
         })?;
+        if let Some(warning) = restored.snapshot_warning() {
+            eprint_line(warning);
+        }
         Ok((recovery.snapshot().to_owned(), restored))
     }
 
