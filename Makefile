@@ -93,7 +93,7 @@ test-interop:
 	.ci/test interop $(FLAGS)
 
 PARTS := models storage faults recovery sites standby overload queues memory soak week proxies migration upgrades clients monitoring \
-  kubernetes kubelet compose compose-memory systemd
+  maintenance kubernetes kubelet compose compose-machines compose-memory systemd
 
 test-parts:
 	echo $(PARTS)
@@ -101,6 +101,8 @@ test-parts:
 test-full:
 	$(if $(or $(word 2,$(PART)),$(filter-out $(PARTS),$(PART))),$(error PART must be one of: $(PARTS)))
 	$(if $(filter clients queues,$(or $(PART),$(PARTS))),.ci/prepare patroni)
+	$(if $(filter maintenance,$(or $(PART),$(PARTS))),.ci/prepare maintenance)
+	$(if $(filter compose-machines,$(or $(PART),$(PARTS))),.ci/prepare machines)
 	$(if $(filter systemd,$(or $(PART),$(PARTS))),.ci/prepare systemd)
 	$(if $(filter upgrades,$(or $(PART),$(PARTS))),.ci/released)
 	$(if $(filter compose,$(PART)),.ci/released 8cb1922)
@@ -118,9 +120,9 @@ lint:
 	cargo fmt --all --check
 	echo 'lint: scripts'
 	shellcheck .ci/{book,build,dist,jobs,kubernetes,package,packaging,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions,write-range-deletions} tests/kubernetes/{node,volumes} \
-	  tests/systemd/{guest,run,steps} docker/rolling-restart
+	  tests/systemd/{guest,run,steps} tests/docker/machines docker/{restart-member,rolling-restart}
 	if type -P ruff > /dev/null; then
-	  ruff check --no-cache --quiet --target-version py311 tests/systemd
+	  ruff check --no-cache --quiet --target-version py311 tests/systemd tests/tests/stress/maintenance
 	else
 	  echo 'lint: the Python scripts were NOT checked: neither ruff nor micromamba is installed'
 	fi

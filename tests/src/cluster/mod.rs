@@ -83,7 +83,7 @@ impl ClusterConfig {
         Self { with_links: true, ..self }
     }
 
-    /// Makes the members use TLS with each other, and offer it to clients. Only for Kvorum.
+    /// Makes the members use TLS with each other, and offer it to clients.
     #[must_use]
     pub fn with_tls(self) -> Self {
         Self { with_tls: true, ..self }

@@ -15,6 +15,8 @@ pub struct MemberTls {
     pub peer_port: u16,
     /// The directory with the files of `kvorumctl tls init`. Clients trust `ca.pem`.
     pub dir: PathBuf,
+    /// Whether clients must use TLS. Their plain port then serves only health and metrics.
+    pub is_required: bool,
 }
 
 impl MemberTls {
@@ -24,7 +26,7 @@ impl MemberTls {
             kvorumctl(&["tls", "init", "--dir", &dir.to_string_lossy(), "--hosts", "127.0.0.1,localhost"])?;
         }
         let (client_port, peer_port) = port::free_port_pair()?;
-        Ok(Self { client_port, peer_port, dir: dir.to_owned() })
+        Ok(Self { client_port, peer_port, dir: dir.to_owned(), is_required: false })
     }
 
     /// The URL for clients with TLS.
@@ -35,12 +37,17 @@ impl MemberTls {
     /// Adds the TLS ports to the listen flags in `flags`, and appends the flags for the certificates.
     pub(super) fn extend_flags(&self, flags: &mut Vec<String>) {
         for flag in &mut *flags {
-            if flag.starts_with("--listen-client-urls=") {
+            if self.is_required && flag.starts_with("--advertise-client-urls=") {
+                *flag = format!("--advertise-client-urls={}", self.client_url());
+            } else if self.is_required && flag.starts_with("--listen-client-urls=") {
+                *flag = flag.replace("--listen-client-urls", "--listen-metrics-urls");
+            } else if flag.starts_with("--listen-client-urls=") {
                 *flag = format!("{flag},{}", self.client_url());
             } else if flag.starts_with("--listen-peer-urls=") {
                 *flag = format!("{flag},https://127.0.0.1:{}", self.peer_port);
             }
         }
+        flags.extend(self.is_required.then(|| format!("--listen-client-urls={}", self.client_url())));
         let files = [
             ("cert-file", "server.pem"),
             ("key-file", "server-key.pem"),

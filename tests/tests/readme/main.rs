@@ -2,6 +2,7 @@
 //! special cases into `e2e`.
 
 mod failures;
+mod maintenance;
 mod operation;
 mod quick_start;
 
@@ -41,8 +42,12 @@ fn wait_metric(member: &Member, name: &str, least: f64) -> anyhow::Result<()> {
 
 #[test]
 fn every_row_of_the_readme_has_a_test() -> anyhow::Result<()> {
-    let tests =
-        concat!(include_str!("failures.rs"), include_str!("operation.rs"), include_str!("quick_start.rs"));
+    let tests = concat!(
+        include_str!("failures.rs"),
+        include_str!("maintenance.rs"),
+        include_str!("operation.rs"),
+        include_str!("quick_start.rs")
+    );
     let table = table_after(&read_file("README.md")?, "## Why Kvorum").context("the table")?;
     ensure!(!table.rows.is_empty());
     for row in table.rows {

@@ -4,6 +4,7 @@ mod crowds;
 mod docker;
 mod kubernetes;
 mod list_watch;
+mod maintenance;
 mod mirror;
 mod overload;
 mod recovery;

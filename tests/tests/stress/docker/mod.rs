@@ -11,6 +11,7 @@
 mod engine;
 mod guide;
 mod lost_volume;
+mod machines;
 mod monitoring;
 #[path = "../../e2e/procedures/page.rs"]
 mod page;

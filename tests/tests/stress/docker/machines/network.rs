@@ -1,0 +1,91 @@
+//! The machines of `tests/docker/machines`. Machine N has the address 10.0.0.N, and the name `machineN`.
+//!
+//! INVARIANT: dropping [`Network`] ends all their processes and deletes their disks, also if the test fails.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use tempfile::TempDir;
+use tests::etcdctl::kvorumctl_path;
+use tests::{ServerBinary, repository_root};
+
+use crate::docker::engine::{print_uncaptured, run_command};
+
+/// The machine that has the checkout and the CA, and runs the clients.
+pub(super) const WORKSTATION: u8 = 9;
+
+pub(super) struct Network {
+    dir: TempDir,
+}
+
+impl Network {
+    /// Starts these machines empty, and the workstation with the image and a checkout.
+    pub(super) fn start(machines: &[u8]) -> anyhow::Result<Self> {
+        let network = Self { dir: tempfile::Builder::new().prefix("kvorum-machines-").tempdir()? };
+        for machine in machines.iter().chain(&[WORKSTATION]) {
+            network.control("start", *machine, &[])?;
+        }
+        let (server, client) = (ServerBinary::kvorum()?.path, kvorumctl_path()?);
+        network.control("image", WORKSTATION, &[&server.to_string_lossy(), &client.to_string_lossy()])?;
+        std::fs::create_dir(network.work_dir(WORKSTATION))?;
+        network.check_out_current()?;
+        Ok(network)
+    }
+
+    /// Gives the workstation's checkout today's files for Compose.
+    pub(super) fn check_out_current(&self) -> anyhow::Result<()> {
+        self.copy_from_repository(r#"cp -r compose.yaml docker "$0""#)
+    }
+
+    /// Gives it those of a release, and that release's page for Compose.
+    pub(super) fn check_out_release(&self, commit: &str) -> anyhow::Result<()> {
+        self.copy_from_repository(&format!(
+            r#"git archive {commit} compose.yaml docker docs/operations/compose.md | tar -xC "$0""#
+        ))
+    }
+
+    fn copy_from_repository(&self, script: &str) -> anyhow::Result<()> {
+        let mut bash = Command::new("bash");
+        bash.args(["-c", script]).arg(self.work_dir(WORKSTATION)).current_dir(repository_root());
+        run_command(&mut bash).map(drop)
+    }
+
+    /// Runs an action of the script.
+    pub(super) fn control(&self, action: &str, machine: u8, arguments: &[&str]) -> anyhow::Result<String> {
+        run_command(self.script().args([action, &machine.to_string()]).args(arguments))
+    }
+
+    /// Runs a script in the machine's working directory, and returns all that it has printed.
+    pub(super) fn shell(&self, machine: u8, script: &str) -> anyhow::Result<String> {
+        self.control("run", machine, &[&format!("exec 2>&1; cd kvorum\n{script}")])
+    }
+
+    /// Copies a file or folder between machines. Both paths start at the home directory.
+    pub(super) fn copy(&self, (from, source): (u8, &str), (to, target): (u8, &str)) -> anyhow::Result<()> {
+        let paths = [self.home(from).join(source), self.home(to).join(target)];
+        run_command(Command::new("cp").args(["-rT", "--preserve=mode"]).args(paths)).map(drop)
+    }
+
+    /// The workstation's checkout, or the folder that a member's machine has received.
+    pub(super) fn work_dir(&self, machine: u8) -> PathBuf {
+        self.home(machine).join("kvorum")
+    }
+
+    fn home(&self, machine: u8) -> PathBuf {
+        self.dir.path().join(format!("{machine}/home"))
+    }
+
+    fn script(&self) -> Command {
+        let mut script = Command::new(repository_root().join("tests/docker/machines"));
+        script.arg(self.dir.path());
+        script
+    }
+}
+
+impl Drop for Network {
+    fn drop(&mut self) {
+        if let Err(error) = run_command(self.script().arg("remove")) {
+            print_uncaptured(&format!("docker: the machines were not removed: {error}"));
+        }
+    }
+}
