@@ -92,8 +92,8 @@ test-e2e:
 test-interop:
 	.ci/test interop $(FLAGS)
 
-PARTS := models storage faults recovery sites standby overload queues memory soak week proxies migration upgrades clients monitoring \
-  maintenance kubernetes kubelet compose compose-machines compose-memory systemd
+PARTS := models storage faults recovery sites standby overload queues memory soak week proxies migration upgrades clients maintenance \
+  monitoring kubernetes kubelet compose compose-machines compose-memory systemd
 
 test-parts:
 	echo $(PARTS)

@@ -56,10 +56,10 @@ fn start_members(operator: &mut Operator, machines: &[u8]) -> anyhow::Result<()>
 }
 
 fn turn_on_users(operator: &mut Operator) -> anyhow::Result<()> {
-    for before in ["", "docker compose rm --stop --force member && "] {
-        let open = format!("{before}KVORUM_BIND_ADDRESS=0.0.0.0 ./restart-member");
-        expect_refusal(operator.network, 1, &open, "v3 and v2 need no password")?;
-    }
+    let (open, refusal) = ("KVORUM_BIND_ADDRESS=0.0.0.0 ./restart-member", "v3 and v2 need no password");
+    expect_refusal(operator.network, 1, open, refusal)?;
+    let printed = operator.network.shell(1, &format!("docker compose rm --stop --force member; ! {open}"))?;
+    ensure!(printed.contains(refusal), "{printed}");
     operator.run(&[1], "Turn on users", &[1])
 }
 
