@@ -15,6 +15,9 @@ use tests::{repository_root, until};
 /// Timeout for the start of an engine.
 const START_TIMEOUT: Duration = Duration::from_mins(1);
 
+/// The image of the members. On an existing engine, the default name `kvorum` belongs to the user.
+pub(crate) const IMAGE: &str = "kvorum-test-member";
+
 /// The name of the runtime base image on an existing engine.
 const RUNTIME_IMAGE: &str = "kvorum-test-runtime";
 
@@ -87,6 +90,7 @@ impl Engine {
     }
 
     /// Runs a script in `dir`. Its `docker compose` uses this engine and project, and needs no terminal.
+    /// The caller must name [`IMAGE`] in `.env` there, because a variable would override what the script adds to that file.
     pub(crate) fn shell(&self, dir: &Path, script: &str) -> Command {
         let compose = self.run_compose.join(" ");
         let prelude = format!(
@@ -97,7 +101,10 @@ impl Engine {
             esac; }}"#
         );
         let mut command = self.build_command(&["bash", "-ec", &format!("{prelude}\n{script}")]);
-        command.current_dir(dir).env("COMPOSE_PROJECT_NAME", &self.compose_project);
+        command
+            .current_dir(dir)
+            .env("COMPOSE_PROJECT_NAME", &self.compose_project)
+            .env_remove("KVORUM_IMAGE");
         command
     }
 
@@ -127,7 +134,7 @@ impl Engine {
                 command.env("BUILDER_IMAGE", "kvorum-test-builder").env("RUNTIME_IMAGE", RUNTIME_IMAGE);
             }
         }
-        command.env("PROMETHEUS_IMAGE", PROMETHEUS_IMAGE);
+        command.env("KVORUM_IMAGE", IMAGE).env("PROMETHEUS_IMAGE", PROMETHEUS_IMAGE);
         command
     }
 
@@ -197,6 +204,10 @@ impl Drop for Engine {
         if !self.run_compose.is_empty() {
             // After a successful test, there is nothing left to remove.
             let _ = self.run_compose(&["--profile", "monitoring", "down", "-v", "--timeout", "2"]);
+            let tags = self.run_docker(&["images", "--format", "{{.Tag}}", IMAGE]).unwrap_or_default();
+            for tag in tags.lines() {
+                let _ = self.run_docker(&["rmi", &format!("{IMAGE}:{tag}")]);
+            }
         }
         self.stop();
     }

@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 use tempfile::TempDir;
 use tests::{ServerBinary, repository_root, until};
 
-use super::engine::{Engine, run_command};
+use super::engine::{Engine, IMAGE, run_command};
 use super::page::{Step, read_steps};
 use super::{MEMBERS, TIMEOUT, monitoring, wait_healthy};
 
@@ -27,7 +27,7 @@ struct Operator {
 impl Operator {
     fn shell(&self, command: &str) -> anyhow::Result<String> {
         let script = format!("exec 2>&1\n{}\n{command}", self.definitions.join("\n"));
-        run_command(&mut self.engine.shell(self.dir.path(), &script))
+        run_command(self.engine.shell(self.dir.path(), &script).env("TEST_IMAGE", IMAGE))
     }
 
     fn run(&mut self, heading: &str, blocks: &[usize]) -> anyhow::Result<String> {
@@ -128,7 +128,7 @@ fn change_options_and_upgrade(operator: &mut Operator) -> anyhow::Result<()> {
     let failure = operator.shell("docker/rolling-restart").err().context("a wrong option is accepted")?;
     ensure!(failure.to_string().contains("infra0 does not serve"), "{failure}");
     operator.run("Change an option", &[1])?;
-    for (block, version) in [(1, env!("CARGO_PKG_VERSION")), (2, "0.6.0"), (1, env!("CARGO_PKG_VERSION"))] {
+    for (block, version) in [(1, env!("CARGO_PKG_VERSION")), (2, "0.7.0"), (1, env!("CARGO_PKG_VERSION"))] {
         operator.run(UPGRADE, &[block])?;
         let versions =
             operator.shell("curl -s 127.0.0.1:{2379,22379,32379}/metrics | grep ^kvorum_version")?;
@@ -163,7 +163,7 @@ fn restore_from_each_source(operator: &mut Operator) -> anyhow::Result<()> {
     operator.shell(
         r#"mkdir -p s3/backups; age-keygen -o backup.key
         docker run -d --name $COMPOSE_PROJECT_NAME-s3 --network ${COMPOSE_PROJECT_NAME}_default --ip 172.30.79.20 --user 0 \
-          -e MINIO_UPDATE=off -v "$MINIO:/minio:ro" -v "$PWD/s3:/s3" --entrypoint /minio kvorum server /s3
+          -e MINIO_UPDATE=off -v "$MINIO:/minio:ro" -v "$PWD/s3:/s3" --entrypoint /minio $TEST_IMAGE server /s3
         printf '%s\n' AWS_{ACCESS_KEY_ID,SECRET_ACCESS_KEY}=minioadmin AWS_REGION=us-east-1 AWS_ENDPOINT_URL=http://172.30.79.20:9000 \
           KVORUM_ARCHIVE_DIR=s3://backups/prod KVORUM_BACKUP_RECIPIENTS=$(age-keygen -y backup.key) >> .env
         docker/rolling-restart"#,
@@ -229,19 +229,22 @@ fn restore_with_tls_after_loss_of_all_volumes(operator: &mut Operator) -> anyhow
 #[test]
 #[ignore = "make test-full PART=compose: needs Docker"]
 fn every_command_of_the_compose_guide_works_needs_root() -> anyhow::Result<()> {
-    let steps = read_steps("operations/compose.md")?.into_iter().map(|step| (step, false)).collect();
+    let image_setting = format!("KVORUM_IMAGE={IMAGE}");
+    let steps = read_steps("operations/compose.md")?.into_iter();
+    let steps = steps.map(|step| (step.replace("KVORUM_IMAGE=kvorum", &image_setting), false)).collect();
     let operator = &mut Operator {
         engine: Engine::find_or_start()?,
         dir: tempfile::tempdir()?,
         steps,
         definitions: Vec::new(),
     };
-    let copy = r#"git ls-files -z | xargs -0 cp --parents -t "$0"; install -D "$(.ci/released 8cb1922)" "$0/target/kvorum""#;
+    let copy = r#"git ls-files -z | xargs -0 cp --parents -t "$0"; install -D "$(.ci/released f295f13)" "$0/target/kvorum""#;
     run_command(operator.engine.shell(&repository_root(), copy).arg(operator.dir.path()))?;
+    operator.shell(&format!("echo {image_setting} >> .env"))?;
     operator.engine.build_base_images(&ServerBinary::kvorum()?.path)?;
     operator.run("Start the cluster", &[1])?;
     operator.shell(
-        r"docker compose down -v; printf 'FROM kvorum\nCOPY kvorum /usr/local/bin/\n' | docker build -t kvorum -f - target
+        r"docker compose down -v; printf 'FROM %s\nCOPY kvorum /usr/local/bin/\n' $TEST_IMAGE | docker build -t $TEST_IMAGE -f - target
         docker/rolling-restart",
     )?;
     operator.write("first")?;

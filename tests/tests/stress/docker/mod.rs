@@ -24,7 +24,7 @@ use anyhow::{Context, bail, ensure};
 use serde_json::Value;
 use tests::{ServerBinary, until};
 
-use crate::docker::engine::Engine;
+use crate::docker::engine::{Engine, IMAGE};
 
 /// The members of compose.yaml and their published ports.
 const MEMBERS: [(&str, u16); 3] = [("infra0", 2379), ("infra1", 22379), ("infra2", 32379)];
@@ -190,7 +190,7 @@ fn check_advertised_urls(engine: &Engine) -> anyhow::Result<()> {
     for (api, words) in
         [("2", &["mk", "/k", "v"][..]), ("2", &["rm", "/k"]), ("3", &["endpoint", "health", "--cluster"])]
     {
-        let inside = [&format!("ETCDCTL_API={api}"), "kvorum", "--endpoints=http://infra1:2379"];
+        let inside = [&format!("ETCDCTL_API={api}"), IMAGE, "--endpoints=http://infra1:2379"];
         engine.run_docker(&[&run[..], &inside, words].concat())?;
         let words: Vec<String> = words.iter().map(|word| word.replace("/k", "/host")).collect();
         engine::run_command(
@@ -223,9 +223,9 @@ fn wait_healthy(engine: &Engine, name: &str) -> anyhow::Result<()> {
 
 /// Health checks and members must work although the image contains only kvorum.
 fn check_has_no_shell(engine: &Engine) -> anyhow::Result<()> {
-    let shell = engine.run_docker(&["run", "--rm", "--entrypoint", "/bin/sh", "kvorum", "-c", "true"]);
+    let shell = engine.run_docker(&["run", "--rm", "--entrypoint", "/bin/sh", IMAGE, "-c", "true"]);
     ensure!(shell.is_err(), "there is a shell in the image");
-    let version = engine.run_docker(&["run", "--rm", "kvorum", "--version"])?;
+    let version = engine.run_docker(&["run", "--rm", IMAGE, "--version"])?;
     ensure!(version.contains("Kvorum Version: "), "{version}");
     Ok(())
 }
@@ -233,7 +233,7 @@ fn check_has_no_shell(engine: &Engine) -> anyhow::Result<()> {
 /// Under etcd's names, the programs must print etcd's output.
 fn check_etcd_aliases(engine: &Engine) -> anyhow::Result<()> {
     let run = |name: &str, word: &str| {
-        engine.run_docker(&["run", "--rm", "--entrypoint", &format!("/usr/local/bin/{name}"), "kvorum", word])
+        engine.run_docker(&["run", "--rm", "--entrypoint", &format!("/usr/local/bin/{name}"), IMAGE, word])
     };
     let etcd = run("etcd", "--version")?;
     ensure!(etcd.starts_with("etcd Version: 3.") && etcd.contains("Go OS/Arch: "), "{etcd}");
@@ -242,9 +242,9 @@ fn check_etcd_aliases(engine: &Engine) -> anyhow::Result<()> {
     let etcdutl = run("etcdutl", "version")?;
     ensure!(etcdutl.starts_with("etcdutl version: 3."), "{etcdutl}");
     // etcd's documentation starts its image with the program's path, because that image has no entry point.
-    let etcd = engine.run_docker(&["run", "--rm", "kvorum", "/usr/local/bin/etcd", "--version"])?;
+    let etcd = engine.run_docker(&["run", "--rm", IMAGE, "/usr/local/bin/etcd", "--version"])?;
     ensure!(etcd.starts_with("etcd Version: 3."), "{etcd}");
-    let etcdctl = engine.run_docker(&["run", "--rm", "kvorum", "etcdctl", "version"])?;
+    let etcdctl = engine.run_docker(&["run", "--rm", IMAGE, "etcdctl", "version"])?;
     ensure!(etcdctl.starts_with("etcdctl version: 3."), "{etcdctl}");
     let own = run("kvorumctl", "version")?;
     ensure!(own.starts_with("kvorumctl version: "), "{own}");
@@ -299,7 +299,7 @@ fn check_hardened_container(engine: &Engine) -> anyhow::Result<()> {
         &format!("{name}:/var/lib/kvorum"),
         "--entrypoint",
         "/usr/local/bin/etcd",
-        "kvorum",
+        IMAGE,
         "--data-dir=/var/lib/kvorum/data",
     ]);
     let checked = started.and_then(|_| {
