@@ -4,7 +4,8 @@
 #   KVORUM_CACHE       cache shared by all checkouts, mainly the compiled RocksDB (default ~/.cache/kvorum)
 #   CARGO_TARGET_DIR   cargo's build directory (default $KVORUM_CACHE/target)
 #   KVORUM_DATA        data directory of `make run` and `make cluster` (default ./kvorum-data)
-#   PART               the part of `make test-full` to run; without it, all tests of all levels run
+#   PART               the part of `make test-full` to run; without it, all parts that lack a current pass run
+#   MINUTES            the time that `make test-full` may take without PART
 #   SEEDS              number of seeds for `make sim`
 #   TARGET, SECONDS    decoder to test with `make fuzz`, and duration
 #   ROCKSDB_LIB_DIR    a folder with a compiled RocksDB, to use instead of compiling it
@@ -21,7 +22,7 @@ SHELL := bash
 .ONESHELL:
 .SILENT:
 .DEFAULT_GOAL := help
-.PHONY: help build run cluster demo test-unit test test-e2e test-interop test-parts test-full lint book doc fuzz bench torture soak failover sim sim-faults dist deb
+.PHONY: help build run cluster demo test-unit test test-e2e test-interop test-parts test-full release-candidate release-check lint book doc fuzz bench torture soak failover sim sim-faults dist deb
 
 KVORUM_DATA ?= ./kvorum-data
 FLAGS ?=
@@ -38,8 +39,9 @@ help:
 	echo 'make test          run the tests for every change: crates, simulator, and the README with real clusters'
 	echo 'make test-e2e      run the other tests with real clusters that need only our own programs'
 	echo 'make test-interop  run the quick tests that need etcd, MinIO, Chromium, other programs or root (Debian 12)'
-	echo 'make test-full     run all tests, or with PART=NAME a part of the long ones'
+	echo 'make test-full     run the long tests part by part, or only PART=NAME; it resumes, and keeps to MINUTES=N'
 	echo 'make test-parts    list those parts'
+	echo 'make release-check check that each part has passed since make release-candidate'
 	echo 'make lint          check formatting, lints, the manual and, if cargo-deny is installed, licences and advisories'
 	echo 'make book          build the manual as web pages with search, and print their path'
 	echo 'make doc           build the documentation of the crates; a warning is an error'
@@ -48,7 +50,7 @@ help:
 	echo
 	echo 'make sim           run the cluster simulator with SEEDS=$(SEEDS) seeds (make test runs 200)'
 	echo 'make sim-faults    plant known faults in the simulator, and show which seed finds each'
-	echo 'make torture       run clusters under random faults for some minutes, and check every answer'
+	echo 'make torture       repeat the tests with random faults at greater length, which takes hours'
 	echo 'make soak          search for cycles of requests whose cost keeps growing, and for crowds that kill a member'
 	echo 'make fuzz          search for inputs that break a decoder: TARGET=$(TARGET) SECONDS=$(SECONDS)'
 	echo 'make bench         compare Kvorum with etcd under the same load'
@@ -92,21 +94,17 @@ test-e2e:
 test-interop:
 	.ci/test interop $(FLAGS)
 
-PARTS := models storage faults recovery sites standby overload queues memory soak week proxies migration upgrades clients maintenance \
-  monitoring kubernetes kubelet compose compose-machines compose-memory systemd
+PARTS := models storage faults recovery sites standby overload queues memory soak week proxies migration upgrades old-upgrades \
+  clients maintenance monitoring kubernetes kubelet compose compose-machines compose-memory systemd
 
 test-parts:
 	echo $(PARTS)
 
 test-full:
-	$(if $(or $(word 2,$(PART)),$(filter-out $(PARTS),$(PART))),$(error PART must be one of: $(PARTS)))
-	$(if $(filter clients queues,$(or $(PART),$(PARTS))),.ci/prepare patroni)
-	$(if $(filter maintenance,$(or $(PART),$(PARTS))),.ci/prepare maintenance)
-	$(if $(filter compose-machines,$(or $(PART),$(PARTS))),.ci/prepare machines)
-	$(if $(filter systemd,$(or $(PART),$(PARTS))),.ci/prepare systemd)
-	$(if $(filter upgrades,$(or $(PART),$(PARTS))),.ci/released)
-	$(if $(filter compose,$(PART)),.ci/released 8cb1922)
-	.ci/test $(if $(PART),part $(PART),all) --profile full $(FLAGS)
+	PARTS='$(PARTS)' .ci/full run '$(PART)' $(FLAGS)
+
+release-candidate release-check:
+	PARTS='$(PARTS)' .ci/full $(@:release-%=%)
 
 sim:
 	SEEDS='$(SEEDS)' .ci/test all --profile endless --test sim --no-capture no_seed_breaks_an_invariant
@@ -119,7 +117,7 @@ lint:
 	echo 'lint: format'
 	cargo fmt --all --check
 	echo 'lint: scripts'
-	shellcheck .ci/{book,build,dist,jobs,kubernetes,package,packaging,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions,write-range-deletions} tests/kubernetes/{node,volumes} \
+	shellcheck .ci/{book,build,dist,full,jobs,kubernetes,package,packaging,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions,write-range-deletions} tests/kubernetes/{node,volumes} \
 	  tests/systemd/{guest,run,steps} tests/docker/machines docker/{restart-member,rolling-restart}
 	if type -P ruff > /dev/null; then
 	  ruff check --no-cache --quiet --target-version py311 tests/systemd tests/tests/stress/maintenance

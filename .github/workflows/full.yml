@@ -1,5 +1,5 @@
 # The long tests that the merge gate leaves out, with one job for each part. The exception is the chart under a real kubelet: its
-# node needs cgroup v1, which GitHub's runners do not have. That job then says so in a warning and in its summary.
+# node needs cgroup v1, which GitHub's runners do not have. It gets no job, which could only pretend to pass.
 name: Full tests
 
 on:
@@ -27,7 +27,7 @@ jobs:
       - uses: actions/checkout@v4
       - id: list
         shell: bash
-        run: make test-parts | jq --raw-input --raw-output '"names=\(split(" "))"' >> "$GITHUB_OUTPUT"
+        run: make test-parts | jq --raw-input --raw-output '"names=\(split(" ") - ["kubelet"])"' >> "$GITHUB_OUTPUT"
 
   full:
     needs: parts
@@ -42,7 +42,8 @@ jobs:
     container:
       image: rust:1.95-bookworm
       # The tests start a Docker engine in /tmp, which cannot be on the container's overlay file system.
-      options: --privileged --init --volume /tmp
+      # Only the host's root cgroup can give controllers to the tests' cgroups. Members keep their data in /dev/shm.
+      options: --privileged --init --volume /tmp --cgroupns host --shm-size 8g
     steps:
       # The upgrade tests build earlier releases from the history.
       - uses: actions/checkout@v4
@@ -54,16 +55,8 @@ jobs:
           path: |
             /var/cache/kvorum/rocksdb-*
             /var/cache/kvorum/released
-          key: full-${{ matrix.part == 'upgrades' }}-${{ hashFiles('Cargo.lock', '.ci/released', '.ci/rocksdb') }}
+          key: full-${{ endsWith(matrix.part, 'upgrades') && matrix.part }}-${{ hashFiles('Cargo.lock', '.ci/released', '.ci/rocksdb') }}
           restore-keys: full-
       - uses: mamba-org/setup-micromamba@v2
-      - name: make test-full
-        shell: bash
-        run: |
-          if [[ $PART != kubelet || -e /sys/fs/cgroup/memory/memory.limit_in_bytes ]]; then
-            make test-full PART="$PART"
-          else
-            note='The chart was NOT tested under a kubelet, because this runner has no cgroup v1.'
-            echo "::warning::$note"
-            echo "$note" >> "$GITHUB_STEP_SUMMARY"
-          fi
+      - run: echo '+memory +io' > /sys/fs/cgroup/cgroup.subtree_control
+      - run: make test-full PART="$PART"

@@ -22,8 +22,17 @@ jobs:
           require "version: $version" docker/helm/kvorum/Chart.yaml
           require "appVersion: $version" docker/helm/kvorum/Chart.yaml
 
+  long-tests:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 5
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          fetch-depth: 0
+      - run: make release-check
+
   tests:
-    needs: versions
+    needs: [versions, long-tests]
     uses: ./.github/workflows/ci.yml
 
   packages:

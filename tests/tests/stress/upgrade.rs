@@ -25,19 +25,19 @@ fn build_release(commit: &str) -> anyhow::Result<ServerBinary> {
 }
 
 #[test]
-#[ignore = "make test-full PART=upgrades: builds a release"]
+#[ignore = "make test-full PART=old-upgrades: builds a release"]
 fn rolling_upgrade_from_0_1_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
     check_rolling_upgrade("1ba3b85", "kvorum 1\n")
 }
 
 #[test]
-#[ignore = "make test-full PART=upgrades: builds a release"]
+#[ignore = "make test-full PART=old-upgrades: builds a release"]
 fn rolling_upgrade_from_0_2_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
     check_rolling_upgrade("ac9e4cb", "kvorum 2\n")
 }
 
 #[test]
-#[ignore = "make test-full PART=upgrades: builds a release"]
+#[ignore = "make test-full PART=old-upgrades: builds a release"]
 fn rolling_upgrade_from_0_3_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
     check_rolling_upgrade("d0a6047", "kvorum 3\n")
 }
@@ -49,13 +49,13 @@ fn rolling_upgrade_from_0_4_with_a_rollback_loses_nothing() -> anyhow::Result<()
 }
 
 #[test]
-#[ignore = "make test-full PART=upgrades: builds a release"]
+#[ignore = "make test-full PART=old-upgrades: builds a release"]
 fn rolling_upgrade_from_0_5_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
     check_rolling_upgrade("334a548", "kvorum 7\n")
 }
 
 #[test]
-#[ignore = "make test-full PART=upgrades: builds a release"]
+#[ignore = "make test-full PART=old-upgrades: builds a release"]
 fn rolling_upgrade_from_0_6_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
     check_rolling_upgrade("8cb1922", "kvorum 7\n")
 }
@@ -170,7 +170,7 @@ fn check_rolling_upgrade(commit: &str, old_format: &str) -> anyhow::Result<()> {
 }
 
 #[test]
-#[ignore = "make test-full PART=upgrades: builds a release"]
+#[ignore = "make test-full PART=old-upgrades: builds a release"]
 fn cluster_of_0_3_is_upgraded_gains_a_standby_and_switches_over_without_a_stop() -> anyhow::Result<()> {
     let (old, new) = (build_release("d0a6047")?, ServerBinary::kvorum()?);
     let flags = ["--bcrypt-cost=4", "--corrupt-check-time=1s"];

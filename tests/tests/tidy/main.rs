@@ -11,6 +11,7 @@ mod layers;
 mod levels;
 mod links;
 mod manifests;
+mod release_check;
 mod shared_build;
 mod shell_comments;
 mod source_tree;

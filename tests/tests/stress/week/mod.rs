@@ -181,7 +181,20 @@ impl Week {
 #[test]
 #[ignore = "make test-full PART=week: takes long"]
 fn cluster_lives_through_a_week() -> anyhow::Result<()> {
-    let seed = std::env::var("WEEK_SEED").map_or(Ok(1), |seed| seed.parse()).context("WEEK_SEED")?;
+    live_through_a_week(first_seed()?)
+}
+
+#[test]
+#[ignore = "make test-full PART=week: takes long"]
+fn cluster_with_other_options_lives_through_a_week() -> anyhow::Result<()> {
+    live_through_a_week(first_seed()? + 1)
+}
+
+fn first_seed() -> anyhow::Result<u64> {
+    std::env::var("WEEK_SEED").map_or(Ok(1), |seed| seed.parse()).context("WEEK_SEED")
+}
+
+fn live_through_a_week(seed: u64) -> anyhow::Result<()> {
     let site = Site::start(Options::of_seed(seed))?;
     eprintln!("WEEK_SEED={seed}: {:?}", site.options);
     let mut week = Week {
