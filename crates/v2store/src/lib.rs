@@ -18,6 +18,7 @@ mod change;
 #[doc(hidden)]
 mod deprecated;
 mod event_row;
+mod expirer;
 mod expiries;
 mod export_import;
 mod history;
@@ -39,6 +40,7 @@ use types::v2::{Event, Get, Page, Path, Timestamp, V2Error, Watch, Write, code};
 
 #[doc(hidden)]
 pub use deprecated::*;
+pub use expirer::V2Expirer;
 pub use export_import::{for_each_node, stage_index, stage_node};
 pub use history::{HISTORY_BYTES_MAX, HISTORY_EVENTS_MAX, ancestor_paths, matches_watch, removes_directory};
 use keyspace::Keyspace;

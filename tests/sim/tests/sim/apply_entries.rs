@@ -3,7 +3,7 @@
 
 use apply::{AppliedBatch, Entry, StateMachine};
 use command::{Command, Outcome, decode_commands};
-use consensus::{CommittedEntry, ConfirmedReads, MemberChange, Proposal, ProposalKind};
+use consensus::{CommittedEntry, ConfirmedReads, MemberChange};
 use rand::RngExt as _;
 use stdx::error_chain;
 use types::v2::{Expiry, Timestamp, Write};
@@ -198,31 +198,6 @@ impl World {
         self.stats.reads += 1;
         self.record_response(operation, Response::Read { revision, pairs: reply.kvs, v2_index });
         Ok(())
-    }
-
-    /// If the member leads and v2 nodes are due, it proposes to expire them.
-    pub(crate) fn expire_v2_nodes(&mut self, node: usize) {
-        let member = &mut self.members[node];
-        let Some(process) = &mut member.process else { return };
-        let raft_state = process.replica.raft_state();
-        let skips_check = self.planted == Some(PlantedBug::ExpireWithoutLead);
-        if !raft_state.confirmed && !skips_check {
-            return;
-        }
-        let clock = member.clock.wall_time(self.now);
-        let ahead_ns = if self.planted == Some(PlantedBug::ExpireByWrongClock) { 5_000_000_000 } else { 0 };
-        // The last digits make the time unique.
-        let number = self.stats.events % 1000;
-        let now = Timestamp(clock.0 + ahead_ns - 1000 + number as i64);
-        if process.machine.v2().next_expiry().is_none_or(|due| due > now) {
-            return;
-        }
-        self.trace.log(self.now, || format!("{node}    proposes to expire what is due at {now:?}"));
-        self.checks.expiry.record_proposal(node, &raft_state, now, clock);
-        let command = Command::V2 { write: Write::Expire { now, nodes_max: u64::MAX }, now };
-        let kind = if skips_check { ProposalKind::Normal } else { ProposalKind::Chore(raft_state.term) };
-        let proposal = Proposal { data: command.encode(), ticket: u64::MAX, kind };
-        process.replica.propose(&mut vec![proposal]);
     }
 
     /// Planted fault: applies other entries than those committed.

@@ -22,7 +22,7 @@ use crate::planted_bugs::PlantedBug;
 use crate::random::pick_one;
 use crate::world::{SimEvent, World};
 
-/// Tickets from this number on belong to leases, and are not in the history.
+/// Tickets from this number on belong to leases or to the expiry of v2 nodes, and are not in the history.
 pub(crate) const LEASE_TICKETS: u64 = 1 << 62;
 /// Maximum number of leases that clients hold at once.
 const HELD_MAX: usize = 4;
@@ -78,7 +78,7 @@ impl LeaseClients {
         }
     }
 
-    fn new_ticket(&mut self) -> u64 {
+    pub(crate) fn new_ticket(&mut self) -> u64 {
         self.next_ticket += 1;
         self.next_ticket
     }
@@ -276,12 +276,14 @@ impl World {
     /// A lessor's proposal was added to the log (`taken`), or definitely not.
     pub(crate) fn on_expiry_result(&mut self, node: usize, ticket: u64, taken: bool) {
         let Some(process) = &mut self.members[node].process else { return };
+        let status = if taken { ProposalStatus::Applied } else { ProposalStatus::Rejected };
+        process.v2_expiry.record_outcome(ticket, status);
         let Some((_, term, endings)) =
             process.lessor_state.in_flight.take_if(|(in_flight, ..)| *in_flight == ticket)
         else {
             return;
         };
-        process.lessor_state.status = if taken { ProposalStatus::Applied } else { ProposalStatus::Rejected };
+        process.lessor_state.status = status;
         if !taken {
             self.checks.leases.record_rejection(term, &endings);
         }

@@ -25,6 +25,7 @@ mod runner;
 mod spills;
 mod storage;
 mod trace;
+mod v2_expiry;
 mod watchers;
 mod world;
 
@@ -76,6 +77,7 @@ fn no_seed_breaks_an_invariant() {
     let Some((first, violation)) = summary.failures.first() else {
         assert!(summary.counts.flushed_spills > 0, "no database was flushed in the middle of an entry");
         assert!(summary.counts.lease_checkpoints > 0, "no lease has got a checkpoint");
+        assert!(summary.counts.split_expiries > 0, "no expiry of v2 nodes has needed several entries");
         return;
     };
     for (seed, violation) in &summary.failures {
@@ -90,14 +92,25 @@ fn no_seed_breaks_an_invariant() {
 /// Number of seeds in which every planted fault must be found.
 const SEEDS_PER_FAULT: u64 = 1000;
 
-/// Tests each fault with increasing seeds until one finds it. The output is the table of `make sim-faults`.
+/// Tests each fault with increasing seeds until one shows its symptom, and passes without the fault.
+/// The output is the table of `make sim-faults`.
 #[test]
 #[ignore = "make test-full PART=models: takes long"]
 fn planted_faults_are_found() {
     let mut missed = Vec::new();
     for planted in PlantedBug::ALL {
         let began = std::time::Instant::now();
-        let summary = runner::run_seeds(1, env_number("SEEDS").unwrap_or(SEEDS_PER_FAULT), Some(planted), 1);
+        let run = |seed| match runner::run_seed_untraced(seed, Some(planted)) {
+            Err(violation)
+                if planted.symptoms().contains(&violation.property)
+                    && runner::run_seed_untraced(seed, None).is_ok() =>
+            {
+                Err(violation)
+            }
+            _ => Ok(()),
+        };
+        let summary =
+            runner::run_in_parallel(1, env_number("SEEDS").unwrap_or(SEEDS_PER_FAULT), 1, run, |(), ()| ());
         let taken = began.elapsed().as_secs_f64();
         match summary.failures.first() {
             Some((seed, violation)) => {

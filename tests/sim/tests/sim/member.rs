@@ -26,6 +26,7 @@ use crate::invariants::Violation;
 use crate::leases::LessorState;
 use crate::network::Micros;
 use crate::planted_bugs::PlantedBug;
+use crate::v2_expiry::V2ExpiryState;
 use crate::watchers::SimWatchHub;
 
 /// A shorter row in the member list means that the member was removed.
@@ -96,6 +97,7 @@ pub(crate) struct MemberProcess {
     pub(crate) watches: SimWatchHub,
     /// Its lessor.
     pub(crate) lessor_state: LessorState,
+    pub(crate) v2_expiry: V2ExpiryState,
     // Declared after the machine and the window, so that they release the store before it is returned to the pool.
     pub(crate) db: PooledStore,
     /// The raft replica.
@@ -293,6 +295,7 @@ impl Member {
             wal,
             watches: SimWatchHub::new(machine.mvcc()),
             lessor_state: LessorState::new(seed),
+            v2_expiry: V2ExpiryState::new(seed),
             machine,
             db,
             replica,

@@ -130,6 +130,45 @@ impl PlantedBug {
         Self::WatchSplitsRevision,
         Self::WatchLosesKey,
     ];
+
+    /// The invariants of which it must break one. A panic, or a failure of the simulator itself, proves nothing about them.
+    pub(crate) fn symptoms(self) -> &'static [&'static str] {
+        match self {
+            Self::AcknowledgeBeforeSync | Self::TruncateLog => &["committed"],
+            Self::VoteBeforeDurable | Self::LoseHardState => &["leaders"],
+            Self::IgnoreFileSync
+            | Self::IgnoreFolderSync
+            | Self::SharedLog
+            | Self::ReleaseTooFar
+            | Self::InstallWithoutReset => &["start"],
+            // The leader drops the requests of the new process as repetitions.
+            Self::ReuseNonce => &["heal"],
+            Self::ReuseReadContext
+            | Self::ReadWithoutIndex
+            | Self::ReadBeforeApply
+            | Self::ReadAsLeader
+            | Self::AnswerBeforeCommit
+            | Self::AnswerRefused
+            | Self::ProposeTwice => &["linearizable"],
+            Self::SkipEntry
+            | Self::ApplyTwice
+            | Self::ApplyByClock
+            | Self::SnapshotWithoutRoster
+            | Self::RemovedReturns => &["state"],
+            Self::SnapshotTooNew => &["apply"],
+            Self::ExpireWithoutLead | Self::ExpireByWrongClock => &["expiry"],
+            Self::EndLeaseWithoutLead | Self::EndLeaseByWrongClock | Self::LeaseTimeKept => &["leases"],
+            Self::IgnoreChange => &["membership"],
+            Self::WatchLosesChange
+            | Self::WatchTellsTwice
+            | Self::WatchProgressEarly
+            | Self::WatchForgetsInstall
+            | Self::WatchSplitsRevision
+            | Self::WatchLosesKey => &["watches"],
+            Self::LeaseForgetsKey => &["attachments"],
+            Self::LeaseEndsInParts | Self::PutKeepsLease => &["linearizable", "state"],
+        }
+    }
 }
 
 /// Offset of the sequence number in a read context: it follows the member's id, process number and term.

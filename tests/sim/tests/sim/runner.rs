@@ -121,6 +121,7 @@ impl RunStats {
         self.changes += other.changes;
         self.terms += other.terms;
         self.expired += other.expired;
+        self.split_expiries += other.split_expiries;
         self.leases_ended += other.leases_ended;
         self.lease_checkpoints += other.lease_checkpoints;
         self.renewed += other.renewed;

@@ -129,6 +129,8 @@ pub(crate) struct RunStats {
     pub(crate) renewed: u64,
     /// v2 nodes that expired.
     pub(crate) expired: u64,
+    /// Steps in which the due v2 nodes needed several entries.
+    pub(crate) split_expiries: u64,
     /// Responses to watchers.
     pub(crate) watch_replies: u64,
     /// Reads checked.

@@ -9,7 +9,6 @@ mod compaction;
 mod membership;
 #[cfg(test)]
 mod tests;
-mod v2_expiry;
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -18,13 +17,13 @@ use command::{Command, CommandError};
 use consensus::{Mailbox, ProposalKind};
 use quota::Retention;
 use stdx::{Clock, ProposalStatus};
-use types::v2::{Timestamp, Write};
+use types::v2::Timestamp;
 use types::{MemberId, MemberRecord};
+use v2store::V2Expirer;
 
 use self::checks::{Check, CheckObservation, CheckSchedule};
 use self::compaction::AutoCompaction;
 use self::membership::{Membership, MembershipAction, OwnRecord};
-use self::v2_expiry::{COUNTED_NODES_MAX, EXPIRY_ENTRIES_MAX, ExpiringNodes, V2Expirer};
 use crate::node::Node;
 use crate::raft::background_job::BackgroundJob;
 use crate::state::events::Observation;
@@ -89,7 +88,7 @@ struct PeriodicTasks<'a> {
     node: &'a Node,
     config: &'a PeriodicConfig,
     membership: (Membership, OutcomeReceiver),
-    v2_expiry: (V2Expirer, [OutcomeReceiver; EXPIRY_ENTRIES_MAX]),
+    v2_expiry: (V2Expirer, [OutcomeReceiver; V2Expirer::ENTRIES_MAX]),
     compaction: (AutoCompaction, OutcomeReceiver),
     checks: CheckSchedule,
     has_short_list: bool,
@@ -179,18 +178,9 @@ impl PeriodicTasks<'_> {
         // Before the count, or the nodes of an entry that is applied in between would get another one.
         let statuses = outcomes.each_mut().map(|outcome| outcome.poll().0);
         let (wall, replicated) = (Timestamp(self.config.clock.wall_ns()), node.state.load());
-        let expired = replicated.v2.count_expired(wall, COUNTED_NODES_MAX);
-        let time_until =
-            |at: Timestamp| Duration::from_nanos(at.0.saturating_sub(wall.0).try_into().unwrap_or(0));
-        let nodes = ExpiringNodes {
-            expired,
-            longest_path_bytes: replicated.v2.longest_expired_path(wall, expired),
-            next_expiry_in: replicated.v2.next_expiry().map(time_until),
-        };
-        let (entries, deadline) = job.step(now, nodes, statuses);
-        for (nodes_max, outcome) in entries.into_iter().zip(outcomes) {
-            let Some(nodes_max) = nodes_max else { continue };
-            let write = Write::Expire { now: wall, nodes_max: nodes_max as u64 };
+        let (writes, deadline) = job.step(now, wall, &replicated.v2, statuses);
+        for (write, outcome) in writes.into_iter().zip(outcomes) {
+            let Some(write) = write else { continue };
             let ticket = outcome.new_ticket().with_audit_record(node.own_audit_record("KeyExpiry", "v2"));
             // Dropped if this member is no longer the leader when it reaches the log: the next leader does the same.
             node.propose_background(&Command::V2 { write, now: wall }, ProposalKind::Chore(term), ticket);

@@ -34,16 +34,6 @@ fn removed_member_stops_after_a_grace_period() {
 }
 
 #[test]
-fn v2_expiry_proposes_only_what_the_entries_in_flight_leave() {
-    let mut job = V2Expirer::default();
-    let nodes = |expired| ExpiringNodes { expired, longest_path_bytes: 1024, next_expiry_in: Some(at(5)) };
-    assert_eq!(job.step(at(0), nodes(1025), [Pending; 3]).0, [Some(1024), Some(1024), None]);
-    assert_eq!(job.step(at(0), nodes(1), [Applied, Pending, Pending]).0, [None; 3]);
-    assert_eq!(job.step(at(0), nodes(9000), [Pending; 3]).0, [Some(1024), None, Some(1024)]);
-    assert_eq!(job.step(at(1), nodes(0), [Applied; 3]), ([None; 3], at(6)));
-}
-
-#[test]
 fn compaction_is_repeated_at_the_next_check_until_it_is_applied() {
     let mut job = AutoCompaction::new(Retention::Revisions(10), Revision(1));
     let steps =
