@@ -42,7 +42,44 @@ fn is_corrected(version: &str) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use std::convert::Infallible;
+
+    use bytes::Bytes;
+    use http_body_util::{BodyExt as _, Empty};
+    use hyper::body::Incoming;
+    use hyper::server::conn::http2;
+    use hyper::service::service_fn;
+    use hyper_util::rt::{TokioExecutor, TokioIo};
+    use tokio::net::TcpListener;
+    use tonic::Status;
+
     use super::*;
+    use crate::{Config, Endpoint};
+
+    /// Stands in for etcd 3.6, because Kvorum and the older versions tell their status to every user.
+    async fn refuse_calls(listener: TcpListener, code: Code) {
+        while let Ok((socket, _)) = listener.accept().await {
+            let refuse = service_fn(move |request: http::Request<Incoming>| async move {
+                drop(request.into_body().collect().await);
+                Ok::<_, Infallible>(Status::new(code, "refused").into_http::<Empty<Bytes>>())
+            });
+            tokio::spawn(
+                http2::Builder::new(TokioExecutor::new()).serve_connection(TokioIo::new(socket), refuse),
+            );
+        }
+    }
+
+    #[tokio::test]
+    async fn member_without_a_status_is_trusted_only_if_it_denies_permission() {
+        for (code, is_trusted) in [(Code::PermissionDenied, true), (Code::Unimplemented, false)] {
+            let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+            let address = listener.local_addr().expect("bound").to_string();
+            tokio::spawn(refuse_calls(listener, code));
+            let endpoints = vec![Endpoint::parse(&address).expect("an address")];
+            let client = Client::new(Config { endpoints, ..Config::default() });
+            assert_eq!(client.orders_progress_after_events(1).await, is_trusted, "{code:?}");
+        }
+    }
 
     #[test]
     fn old_and_unknown_versions_are_not_trusted() {

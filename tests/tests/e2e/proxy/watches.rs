@@ -624,3 +624,32 @@ fn member_decides_when_an_election_ends_a_watch_or_a_login() -> anyhow::Result<(
     ensure!(!error.contains("no leader"), "{error}");
     cluster.mark_passed()
 }
+
+#[test]
+fn watch_that_moves_during_an_election_lasts_until_its_new_member_gives_up() -> anyhow::Result<()> {
+    let config = ClusterConfig::new(&ServerBinary::kvorum()?, 2).with_links().with_timing(100, 4000);
+    let mut cluster = Cluster::start(&config)?;
+    let urls = [0, 1].map(|number| cluster.member(number).setup.client_url());
+    let addresses = [0, 1].map(|number| cluster.member(number).address());
+    let proxy = Proxy::start(ProxyKind::Grpc, &urls, &[])?;
+    let mut strict = WatchStream::open(&proxy, &[("hasleader", "true")])?;
+    strict.create_watch(prefix_watch_request(0))?;
+    let is_positive = |number: usize, name: &str, label: &str| {
+        ::tests::json::metric_sum(addresses[number], name, label).is_ok_and(|sum| sum > 0.0)
+    };
+    let has_watch = |number: &usize| is_positive(*number, "etcd_debugging_mvcc_watcher_total", "");
+    let old = ::tests::until(TIMEOUT, || (0..2).find(has_watch)).context("no member has the watch")?;
+    let new = 1 - old;
+    // Only a member that still has a leader accepts the stream with which the proxy follows the election.
+    wait_for_metric_line(addresses[new], "/metrics", "etcd_debugging_mvcc_watch_stream_total 1")?;
+
+    cluster.links().partition(&[old], &[new], LinkState::Cut);
+    cluster.member(new).wait_no_leader()?;
+    cluster.member_mut(old).kill()?;
+    wait_for_metric_line(addresses[new], "/metrics", "etcd_debugging_mvcc_watcher_total 1")?;
+    let error = expect_error_text(strict.receive())?;
+    ensure!(error.contains("etcdserver: no leader"), "{error}");
+    let ended = r#"grpc_code="Unavailable",grpc_method="Watch""#;
+    ensure!(is_positive(new, "grpc_server_handled_total", ended), "the proxy has given up before its member");
+    cluster.mark_passed()
+}

@@ -1,4 +1,4 @@
-//! A start on a disk that fails, or is full.
+//! A member and its database on a disk that fails, or is full.
 
 use std::fs;
 
@@ -6,6 +6,8 @@ use ::tests::cluster::LagInjector;
 use ::tests::disk::TmpfsDisk;
 use ::tests::until;
 use anyhow::{Context as _, ensure};
+use stdx::DiskSpace;
+use store::{Family, Options, Store};
 
 use super::{TIMEOUT, prepare_single_member, try_start_member};
 
@@ -74,4 +76,33 @@ fn member_starts_on_a_full_disk_needs_root() -> anyhow::Result<()> {
     cluster.member_mut(0).kill()?;
     drop(disk);
     cluster.mark_passed()
+}
+
+#[test]
+#[ignore = "make test-interop: needs root"]
+fn store_reserves_space_for_a_new_manifest_on_a_small_disk_needs_root() -> anyhow::Result<()> {
+    // The manifest records the first and the last key of each file. With one such key, its replacement may be due.
+    const KEY_BYTES: u64 = 1 << 20;
+    let dir = tempfile::tempdir()?;
+    let disk = TmpfsDisk::mount(dir.path(), 256 << 20)?;
+    let store = Store::open_within_free_space(&disk.dir().join("db"), &Options::default())?;
+    // It is `None` if RocksDB changes its files during the measurement.
+    let reserve = || {
+        store.pause_flushes_if_disk_low(u64::MAX);
+        let space = DiskSpace::measure_if_known(disk.dir())?;
+        let (usable, _) = store.disk_space();
+        space.free.checked_sub(usable).filter(|_| DiskSpace::measure_if_known(disk.dir()) == Some(space))
+    };
+    assert_eq!(until(TIMEOUT, reserve), Some(0));
+
+    let mut batch = store.batch();
+    batch.put(Family::Keys, &vec![7; KEY_BYTES as usize], b"value");
+    store.write(batch)?;
+    store.flush()?;
+    let reserved = until(TIMEOUT, reserve).context("the free space keeps changing")?;
+    ensure!((2 * KEY_BYTES..3 * KEY_BYTES).contains(&reserved), "{reserved} bytes are reserved");
+
+    disk.resize(4 << 30)?;
+    assert_eq!(until(TIMEOUT, reserve), Some(0));
+    Ok(())
 }

@@ -6,6 +6,7 @@ mod certificate_names;
 mod console;
 mod conversion;
 mod disaster_recovery;
+mod expiry;
 mod floods;
 mod handshake_errors;
 mod init;
