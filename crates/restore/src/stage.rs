@@ -28,11 +28,14 @@ const LISTING_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 /// The member to restore, as its configuration and the command line describe it.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
+#[expect(clippy::struct_excessive_bools, reason = "they describe independent settings")]
 pub struct MemberSpec {
     /// `--name`.
     pub name: String,
     /// `--initial-advertise-peer-urls`.
     pub peer_urls: String,
+    /// Whether those are configured, and not only the default.
+    pub are_peer_urls_set: bool,
     /// `--initial-cluster`, or empty.
     pub members: String,
     /// Whether the operator has given that list for this restore, so that it may differ from the old one.
@@ -73,7 +76,8 @@ pub enum StageError {
     Recovery(#[from] RecoveryError),
     /// The configuration has no list. The text has the voters of the old data or the backup.
     #[error(
-        "the configuration has no member list. To keep the voters of the old cluster, add --initial-cluster={0} on every member"
+        "the configuration has no member list. To keep the voters of the old cluster, add --initial-cluster={0} on every member. \
+         If a peer URL in that list has changed, correct it first"
     )]
     NoMembers(String),
     /// The configuration has no list, and the old one lacks the member with this name.
@@ -143,8 +147,7 @@ impl MemberSpec {
     ) -> Result<StagedRestore, StageError> {
         self.check(old)?;
         // The members and the bump are checked below, when the backup is known.
-        let alone: Vec<_> = self.peer_urls.split(',').map(|url| format!("{}={url}", self.name)).collect();
-        let draft = RestorePlan { leap: None, ..self.plan(data_dir, &alone.join(","), &self.token)? };
+        let draft = RestorePlan { leap: None, ..self.plan(data_dir, &self.list_of_one(), &self.token)? };
         let folder = folder::open_with_wal(data_dir, wal_dir).map_err(RestoreError::from)?;
         let received = folder.generations().snap_dir().join(RECEIVED);
         let failed = |source| RestoreError::Disk { path: data_dir.to_owned(), source };
@@ -201,6 +204,10 @@ impl MemberSpec {
         Ok(StagedRestore { plan, report, unchecked })
     }
 
+    fn list_of_one(&self) -> String {
+        self.peer_urls.split(',').map(|url| format!("{}={url}", self.name)).collect::<Vec<_>>().join(",")
+    }
+
     fn plan(&self, data_dir: &Path, members: &str, token: &str) -> Result<RestorePlan, StageError> {
         let plan = RestorePlan::new(data_dir.to_owned(), &self.name, members, &self.peer_urls, token)
             .map_err(StageError::Plan)?;
@@ -220,7 +227,13 @@ impl MemberSpec {
     ) -> Result<(), StageError> {
         if self.members.is_empty() {
             return Err(if found.iter().any(|member| !member.learner && member.name == self.name) {
-                StageError::NoMembers(shell_quote(format_voters(found)))
+                // Only a member that was alone may suggest its new address, because no other has to print the same list.
+                let may_have_moved = found.len() == 1 && self.are_peer_urls_set;
+                StageError::NoMembers(shell_quote(if may_have_moved {
+                    self.list_of_one()
+                } else {
+                    format_voters(found)
+                }))
             } else {
                 StageError::UnknownMember(self.name.clone())
             });

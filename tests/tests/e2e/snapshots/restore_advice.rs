@@ -113,6 +113,24 @@ fn restore_without_settings_asks_for_them_and_takes_the_list_from_the_backup() -
 }
 
 #[test]
+fn single_member_without_a_list_is_advised_its_new_address() -> anyhow::Result<()> {
+    let old = Cluster::start(&config(1, &[])?)?;
+    write(old.member(0), "saved")?;
+    save_snapshot(&old, 0)?;
+    let mut new = Cluster::new_unstarted(&config(1, &[])?)?;
+    let member = new.member(0);
+    fs::copy(old.member(0).dir().join(SNAPSHOT), member.dir().join(SNAPSHOT))?;
+    let mut command = bare_command(member, &format!("{SNAPSHOT} --data-dir=data"))?;
+    command.args(["--name", &member.setup.name, "--initial-advertise-peer-urls", &member.setup.peer_url()]);
+    let advice = expect(&mut command, 1, "of the old cluster, add ")?;
+    expect(command.args(advice.split(' ').next()), 0, "restored ")?;
+    new.start_all()?;
+    assert_eq!(new.member(0).client()?.get("key")?.as_deref(), Some("saved"));
+    old.mark_passed()?;
+    new.mark_passed()
+}
+
+#[test]
 fn advised_list_and_bump_are_the_same_on_all_members_of_a_grown_cluster() -> anyhow::Result<()> {
     let mut cluster = prepare(1, &[])?;
     cluster.member(0).wipe()?;

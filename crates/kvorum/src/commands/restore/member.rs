@@ -117,6 +117,7 @@ impl ConfiguredMember {
             Some(urls) => urls.iter().map(MemberUrl::as_str).collect::<Vec<_>>().join(","),
             None => settings.value("initial-advertise-peer-urls").to_owned(),
         };
+        spec.are_peer_urls_set = settings.is_set("initial-advertise-peer-urls");
         spec.token =
             options.token.clone().unwrap_or_else(|| settings.value("initial-cluster-token").to_owned());
         (spec.are_members_confirmed, spec.is_token_final) =
