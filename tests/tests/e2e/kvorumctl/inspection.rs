@@ -149,6 +149,8 @@ fn check_member_replace(three: &mut Cluster, gone: usize, endpoints: &str) -> an
     let printed = stdout_text(&replaced.context("the member was not replaced")?);
     let cluster = printed.lines().find_map(|line| line.strip_prefix("ETCD_INITIAL_CLUSTER="));
     let initial = cluster.with_context(|| printed.clone())?.trim_matches('"').to_owned();
+    let repeated = replace(&names[0])?;
+    ensure!(!repeated.status.success() && stderr_text(&repeated).contains("start it now"), "{repeated:?}");
     three.member(gone).wipe()?;
     let setup = &mut three.member_mut(gone).setup;
     (setup.initial_cluster, setup.state) = (initial, "existing");

@@ -225,7 +225,15 @@ impl ReplaceMemberArgs {
                 matches.len(),
                 self.member
             );
-            return Err(CliError::bad_arguments(text));
+            let mut failure = CliError::bad_arguments(text);
+            failure.details.extend(members.iter().filter(|member| member.name.is_empty()).map(|member| {
+                format!(
+                    "hint: member {:x} at {} has no name until it starts. If an earlier `member replace` has added it, start it now",
+                    member.id,
+                    member.peer_ur_ls.join(",")
+                )
+            }));
+            return Err(failure);
         };
         if !self.force && is_reachable(old).await {
             let details = vec!["hint: stop it first, or use --force".to_owned()];
