@@ -6,8 +6,8 @@ use super::clients::{Application, Progress, probe_without_password, repeat_durin
 use super::network::{Network, WORKSTATION};
 use super::operator::{Operator, PASSWORD, expect_refusal, wait_for};
 use super::{
-    MACHINES, MOVE, PAGE, PREPARE, START, copy_folder, install, member_logs, monitor, open_client_ports,
-    start_members, turn_on_users,
+    MACHINES, MOVE, OPEN, PAGE, PREPARE, START, copy_folder, install, member_logs, monitor,
+    open_client_ports, start_members, turn_on_users,
 };
 
 const REPLACE: &str = "Replace a dead machine";
@@ -187,12 +187,20 @@ fn back_up_and_lose_all_volumes(operator: &mut Operator) -> anyhow::Result<()> {
     probe_without_password(network).map(drop)
 }
 
+/// Two machines serve clients again before the third is restored.
 fn restore_snapshot(operator: &mut Operator) -> anyhow::Result<()> {
-    for block in [1, 2, 4] {
-        operator.run(&AFTER_REPLACEMENT, RESTORE, &[block])?;
+    let (network, (first, late)) = (operator.network, AFTER_REPLACEMENT.split_at(2));
+    operator.run(&AFTER_REPLACEMENT, RESTORE, &[1])?;
+    operator.run(first, RESTORE, &[2, 4])?;
+    start_members(operator, first)?;
+    expect_refusal(network, 1, "./restart-member", "run: docker compose stop member")?;
+    for machine in first {
+        network.shell(*machine, "docker compose stop member")?;
+        operator.run(&[*machine], OPEN, &[1])?;
     }
-    start_members(operator, &AFTER_REPLACEMENT)?;
-    open_client_ports(operator, &AFTER_REPLACEMENT)
+    operator.run(late, RESTORE, &[2, 4])?;
+    operator.run(late, START, &[4, 5])?;
+    open_client_ports(operator, late)
 }
 
 /// The cluster was restored since this backup, so the restore asks for an option.
