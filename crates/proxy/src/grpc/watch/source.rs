@@ -48,6 +48,8 @@ const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
 /// A source that is paused for this long closes its stream, which frees what the member has sent ahead.
 const PAUSED_TIME_MAX: Duration = Duration::from_secs(2);
+/// How long the stream of a failed member is still read. A stopping member ends it within this time.
+const DRAIN_TIME_MAX: Duration = Duration::from_millis(500);
 /// The largest message of gRPC. The session applies the proxy's own limit, so that it ends only one feed.
 const RESPONSE_BYTES_MAX: usize = i32::MAX as usize;
 
@@ -108,10 +110,15 @@ impl WatchSource {
             let mut failures = Vec::new();
             // The member that also takes the writes: a watch from now on must not get an event that was acknowledged before.
             for member in upstream.members.in_sticky_order() {
+                let mut messages = None;
                 let stop = tokio::select! {
-                    Err(stop) = self.stream_from_member(&member) => stop,
-                    () = upstream.members.wait_for_failover(&member) => StreamEnd::Failed("it is not healthy".to_owned()),
+                    Err(stop) = self.stream_from_member(&member, &mut messages) => Some(stop),
+                    () = upstream.members.wait_for_failover(&member) => None,
                 };
+                if let Some(messages) = messages.filter(|_| stop.is_none()) {
+                    let _ = timeout(DRAIN_TIME_MAX, self.drain(messages)).await;
+                }
+                let stop = stop.unwrap_or_else(|| StreamEnd::Failed("it is not healthy".to_owned()));
                 let session = std::mem::take(&mut self.session);
                 match stop {
                     StreamEnd::Done => return,
@@ -140,7 +147,25 @@ impl WatchSource {
         }
     }
 
-    async fn stream_from_member(&mut self, member: &Arc<Member<Pool>>) -> Result<Infallible, StreamEnd> {
+    /// A stopping member refuses other requests before its last progress responses have arrived. Without those, a quiet feed
+    /// could be resumed at a compacted revision.
+    async fn drain(&mut self, mut messages: MessageReader) {
+        while !self.is_paused() {
+            match messages.next().await.and_then(|message| self.session.dispatch_response(message, &self.hub))
+            {
+                Ok(Some((feed, notice))) => self.on_feed_status(feed, notice),
+                Ok(None) => {}
+                Err(_) => return,
+            }
+        }
+    }
+
+    /// Keeps the response in `messages`, so that it outlives this future.
+    async fn stream_from_member(
+        &mut self,
+        member: &Arc<Member<Pool>>,
+        messages: &mut Option<MessageReader>,
+    ) -> Result<Infallible, StreamEnd> {
         let silent = || StreamEnd::Failed(format!("no answer within {CREATE_TIME_MAX:?}"));
         self.session = UpstreamWatchSession::default();
         for feed in self.feeds.values() {
@@ -164,7 +189,8 @@ impl WatchSource {
             timeout(CREATE_TIME_MAX, Box::pin(self.hub.upstream.open_stream(member, method, headers, body)))
                 .await;
         let response = response.map_err(|_| silent())?.map_err(|error| StreamEnd::Failed(error.reason))?;
-        let mut messages = MessageReader::new(UpstreamResponse { response, first: None }, RESPONSE_BYTES_MAX);
+        let messages = messages
+            .insert(MessageReader::new(UpstreamResponse { response, first: None }, RESPONSE_BYTES_MAX));
         let (mut active, mut healthy, mut is_lost) = (Instant::now(), Instant::now(), false);
         let mut checks = interval(HEALTH_CHECK_INTERVAL);
         checks.set_missed_tick_behavior(MissedTickBehavior::Delay);
