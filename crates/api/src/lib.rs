@@ -201,6 +201,9 @@ pub trait Member: Send + Sync + 'static {
     /// Whether this member knows a leader.
     fn has_leader(&self) -> bool;
 
+    /// If this member has just lost its leader, waits for the next one, but only until one election timeout after that loss.
+    async fn wait_for_election(&self) {}
+
     /// Whether authentication is currently enabled.
     #[expect(deprecated, reason = "earlier implementations have only that method")]
     fn auth_enabled(&self) -> bool {

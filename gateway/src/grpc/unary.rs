@@ -102,6 +102,12 @@ impl<'a> UnaryCall<'a> {
         if self.rpc.is_blocking() {
             receiver.release_permit();
         }
+        if self.rpc == Rpc::Authenticate && self.metadata.requires_leader() {
+            // Go's client logs in before it opens a stream again, with that stream's metadata. A client keeps half of its
+            // time for another member, because this one may be cut off.
+            let wait_max = self.metadata.time_left().unwrap_or(std::time::Duration::MAX) / 2;
+            let _ = Box::pin(tokio::time::timeout(wait_max, self.shared.member.wait_for_election())).await;
+        }
         self.metadata.check_api_version_and_leader(self.shared.member.as_ref())?;
         self.shared.metrics.count_unary_request(self.metrics, message.len(), self.metadata.api_version());
         if self.rpc == Rpc::Txn {

@@ -30,6 +30,7 @@ fn require_leader(call: StreamCall) -> CallFuture {
     let shared = Arc::clone(&call.shared);
     let running = dispatch_stream_call(call);
     Box::pin(async move {
+        shared.member.wait_for_election().await;
         let mut leader = shared.member.watch(true)?;
         tokio::select! {
             biased;
@@ -80,6 +81,10 @@ impl StreamCall {
         }
         self.shared.metrics.count_stream_start(metadata.api_version());
         self.member.wait_for_token().await;
+        if metadata.requires_leader() {
+            // The clients of a leader that has gone arrive during the election, and Go's would give up their watches.
+            member.wait_for_election().await;
+        }
         metadata.check_api_version_and_leader(member)
     }
 

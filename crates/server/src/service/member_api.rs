@@ -220,6 +220,7 @@ implement_calls! {
             member.check_health(consistency).await;
         async fn reports() -> Vec<MemberVersionReport> = member_reports::collect_member_reports(&member.node, member.id).await;
         async fn draining() -> () = member.lock_calls.wait_draining().await;
+        async fn wait_for_election() -> () = member.node.shared.wait_for_election(member.settings.election).await;
     }
 
     unchecked {

@@ -92,6 +92,7 @@ pub(crate) struct SharedStatus {
     removed: AtomicBool,
     leader_changes: AtomicU64,
     started: Instant,
+    leader_lost_at: parking_lot::Mutex<Option<Instant>>,
     // When the current leader was first known, in ms since `started`.
     elected_ms: AtomicU64,
     applied_wal_bytes: AtomicU64,
@@ -128,6 +129,7 @@ impl SharedStatus {
             initial_check_done: AtomicBool::new(false),
             removed: AtomicBool::new(false),
             leader_changes: AtomicU64::new(0),
+            leader_lost_at: parking_lot::Mutex::default(),
             started: Instant::now(),
             elected_ms: AtomicU64::new(0),
             applied_wal_bytes: AtomicU64::new(0),
@@ -227,6 +229,9 @@ impl SharedStatus {
 
     /// Returns the previous leader, as far as this member knows.
     pub(crate) fn set_raft_state(&self, raft_state: RaftState) -> MemberId {
+        if raft_state.leader.0 == 0 && self.leader.load(Ordering::Relaxed) != 0 {
+            *self.leader_lost_at.lock() = Some(Instant::now());
+        }
         let before = self.leader.swap(raft_state.leader.0, Ordering::Relaxed);
         if before != raft_state.leader.0 {
             self.leader_watch.send_replace(raft_state.leader);
@@ -278,6 +283,15 @@ impl SharedStatus {
         let mut led = self.leader_watch.subscribe();
         // The sender lives as long as `self`.
         let _ = led.wait_for(|now| *now != leader).await;
+    }
+
+    /// Waits for a leader, until `timeout` after the loss of the last one.
+    pub(crate) async fn wait_for_election(&self, timeout: Duration) {
+        let lost_at = *self.leader_lost_at.lock();
+        let Some(left) = lost_at.and_then(|lost_at| timeout.checked_sub(lost_at.elapsed())) else { return };
+        let mut changes = self.leader_watch.subscribe();
+        // The caller checks whether there is one.
+        let _ = tokio::time::timeout(left, changes.wait_for(|_| self.leader() != MemberId(0))).await;
     }
 
     pub(crate) fn commit_index(&self) -> Index {

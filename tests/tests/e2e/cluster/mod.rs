@@ -11,6 +11,7 @@ mod failures;
 mod forged_wal;
 mod full_disk;
 mod held_level;
+mod leader_streams;
 mod learners;
 mod leases;
 mod membership;
