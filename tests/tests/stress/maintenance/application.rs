@@ -14,6 +14,7 @@
 //! | `note TEXT` | A remark for the reader. |
 //! | `stopped` | The last write has returned. |
 
+use std::cell::Cell;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::os::unix::process::CommandExt as _;
@@ -36,6 +37,8 @@ pub(super) enum Api {
 pub(super) struct Application {
     pub(super) name: String,
     pub(super) api: Api,
+    /// It has once made no progress in time.
+    pub(super) has_hung: Cell<bool>,
     process: Child,
     output: PathBuf,
 }
@@ -71,7 +74,7 @@ impl Application {
             .process_group(0)
             .spawn()
             .with_context(|| format!("start {name}; `make test-full PART=maintenance` installs it"))?;
-        let application = Self { name, api, process, output };
+        let application = Self { name, api, has_hung: Cell::new(false), process, output };
         application.wait_more_than(0, "written")?;
         Ok(application)
     }
@@ -89,7 +92,17 @@ impl Application {
             .collect()
     }
 
-    pub(super) fn wait_more_than(&self, count: usize, kind: &str) -> anyhow::Result<()> {
+    /// An application that hangs fails the test only at its end, so that the counts of the others are complete.
+    pub(super) fn wait_unless_hung(&self, count: usize, kind: &str) {
+        if !self.has_hung.get()
+            && let Err(error) = self.wait_more_than(count, kind)
+        {
+            eprintln!("{error}");
+            self.has_hung.set(true);
+        }
+    }
+
+    fn wait_more_than(&self, count: usize, kind: &str) -> anyhow::Result<()> {
         until(TIMEOUT, || (self.reported(kind).len() > count).then_some(())).with_context(|| {
             let log = fs::read_to_string(self.output.with_extension("log")).unwrap_or_default();
             format!("{} does not report `{kind}`: {:?}\n{log}", self.name, self.reported("failed").last())
@@ -98,7 +111,8 @@ impl Application {
 
     pub(super) fn stop_writing(&self) -> anyhow::Result<()> {
         self.process.stdin.as_ref().context("a pipe")?.write_all(b"stop\n")?;
-        self.wait_more_than(0, "stopped")
+        self.wait_unless_hung(0, "stopped");
+        Ok(())
     }
 }
 

@@ -44,19 +44,19 @@ fn applications_keep_their_state_through_restarts_and_replacements() -> anyhow::
     // The quiet watches must be older than the history even in a short run.
     while operator.compactions == 0 {
         operator.compact(0)?;
-        pause(&applications)?;
+        pause(&applications);
     }
     for _ in 0..restarts {
         for number in 0..MEMBERS {
             operator.restart(number)?;
-            pause(&applications)?;
+            pause(&applications);
         }
         operator.move_leader()?;
     }
     for round in 0..replacements as usize {
         let leader_or_follower = (operator.leader()? + round % 2) % MEMBERS;
         operator.replace(leader_or_follower)?;
-        pause(&applications)?;
+        pause(&applications);
     }
     applications.iter().try_for_each(Application::stop_writing)?;
     operator.wait_lease_expiry()?;
@@ -70,7 +70,7 @@ fn applications_keep_their_state_through_restarts_and_replacements() -> anyhow::
     for application in applications {
         let violations = Violations::count(&application, &operator)?;
         print_counts(&application, &violations);
-        if violations != Violations::default() {
+        if violations != Violations::default() || application.has_hung.get() {
             affected.push(application.name.clone());
         }
     }
@@ -93,16 +93,15 @@ fn start_applications(operator: &Operator, balancers: &[Balancer]) -> anyhow::Re
 }
 
 /// Lets the applications work, until each has had another write acknowledged.
-fn pause(applications: &[Application]) -> anyhow::Result<()> {
+fn pause(applications: &[Application]) {
     let before: Vec<_> =
         applications.iter().map(|application| application.reported("written").len()).collect();
     // Reason to sleep: the pace is part of the workload. npm's etcd3 avoids a failed member for five seconds, so
     // a rolling restart within that time would leave it none.
     thread::sleep(PAUSE);
-    applications
-        .iter()
-        .zip(before)
-        .try_for_each(|(application, count)| application.wait_more_than(count, "written"))
+    for (application, count) in applications.iter().zip(before) {
+        application.wait_unless_hung(count, "written");
+    }
 }
 
 /// Writes one more event for each watch, and waits for those that have not ended.
