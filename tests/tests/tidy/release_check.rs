@@ -8,7 +8,7 @@ const SET_UP: &str = r#"
 mkdir .ci docs tests
 cp "$SOURCE/.ci/full" .ci
 sed '/^| `/d' "$SOURCE/docs/test-results.md" > docs/test-results.md
-printf '#!/bin/sh\n[ $1 = build ] || { echo $2 >> .git/ran; [ $2 != "$FAILING" ]; }\n' > .ci/test
+printf '#!/bin/sh\n[ $1 = build ] || { echo $2$WEEK_SEED >> .git/ran; $MEANWHILE; [ $2 != "$FAILING" ]; }\n' > .ci/test
 printf '#!/bin/sh\necho riscv64\n' > .ci/uname
 chmod +x .ci/*
 echo 'version = "1"' > Cargo.toml
@@ -101,6 +101,7 @@ fn run_that_differs_from_the_commit_is_not_recorded() {
         repository.succeeds("git diff --exit-code docs");
     }
     repository.fails("full run", "uncommitted changes");
+    repository.fails("rm code; MEANWHILE='touch code' full run a", "files have changed meanwhile");
     repository
         .succeeds("rm code; SPACE_SEED=7 full run a; grep '| SPACE_SEED=7 | passed |' docs/test-results.md");
 }
@@ -112,11 +113,11 @@ fn release_needs_a_pass_of_each_part_since_the_candidate() {
     repository.fails("full run; full check", "names no candidate");
     repository.commit_change();
     repository.fails("full candidate; full run a; full check", "b: it has not run on the candidate");
-    repository.fails("FAILING=b full run || full check", "b: failed");
+    repository.fails("FAILING=b WEEK_SEED=3 full run || full check", "b: failed");
     repository.commit_change();
     repository.take_runs();
     repository.succeeds("full run; full check");
-    assert_eq!(repository.take_runs(), "b");
+    assert_eq!(repository.take_runs(), "b3");
     repository.fails(&format!("sed -i s/1/2/ Cargo.toml; {COMMIT}; full check"), "names no candidate");
 }
 
