@@ -71,6 +71,12 @@ pub enum StageError {
     /// The member is not in its list.
     #[error("{0}; check --name, --initial-advertise-peer-urls and --initial-cluster")]
     Plan(PlanError),
+    /// The operator's list has this member with other URLs. The text is that list with the configured ones.
+    #[error(
+        "{0}. If this member has moved, add --initial-cluster={1} on every member, also on those that are already restored. \
+         Otherwise check --name and --initial-advertise-peer-urls"
+    )]
+    Moved(PlanError, String),
     /// The backups cannot be restored.
     #[error(transparent)]
     Recovery(#[from] RecoveryError),
@@ -208,6 +214,18 @@ impl MemberSpec {
         self.peer_urls.split(',').map(|url| format!("{}={url}", self.name)).collect::<Vec<_>>().join(",")
     }
 
+    /// The operator's list with this member's configured URLs. Another member may have suggested it from a backup that is older than
+    /// a move, which only this one knows of. A configured list is not corrected, because it may also lack members.
+    fn list_with_own_urls(&self) -> Option<String> {
+        let prefix = format!("{}=", self.name);
+        let (own, others): (Vec<_>, Vec<_>) =
+            self.members.split(',').map(str::to_owned).partition(|entry| entry.starts_with(&prefix));
+        let list = [others, vec![self.list_of_one()]].concat().join(",");
+        let plan = self.plan(Path::new(""), &list, &self.token).ok()?;
+        (self.are_members_confirmed && self.are_peer_urls_set && !own.is_empty())
+            .then(|| format_members(&plan.members))
+    }
+
     fn plan(&self, data_dir: &Path, members: &str, token: &str) -> Result<RestorePlan, StageError> {
         let plan = RestorePlan::new(data_dir.to_owned(), &self.name, members, &self.peer_urls, token)
             .map_err(StageError::Plan)?;
@@ -238,7 +256,13 @@ impl MemberSpec {
                 StageError::UnknownMember(self.name.clone())
             });
         }
-        let configured = self.plan(Path::new(""), &self.members, &self.token)?.members;
+        let configured =
+            match (self.plan(Path::new(""), &self.members, &self.token), self.list_with_own_urls()) {
+                (Err(StageError::Plan(cause)), Some(list)) => {
+                    return Err(StageError::Moved(cause, shell_quote(list)));
+                }
+                (planned, _) => planned?.members,
+            };
         let urls = |member: &MemberRecord| member.peer_urls.iter().cloned().collect::<BTreeSet<_>>();
         let is_listed = |old: &MemberRecord| {
             !old.learner

@@ -54,9 +54,9 @@ enum CommandError {
         "the member has no --archive-dir or --snapshot-dir: name a snapshot, an archive or a bucket as SOURCE"
     )]
     NoSource,
-    #[error("{} is a data directory, and not a backup: restore a copy of the same directory on every member with \
-        `kvorumctl snapshot restore --from-data-dir`, and add the member's --name, --data-dir, --initial-advertise-peer-urls and \
-        --initial-cluster", .0.display())]
+    #[error("{} is a data directory, and not a backup: on every member, move its own data directory aside, and restore a copy of \
+        this one with `kvorumctl snapshot restore --from-data-dir`. Add the member's --name, --data-dir, \
+        --initial-advertise-peer-urls and --initial-cluster", .0.display())]
     DataDirAsSource(PathBuf),
     #[error("cannot copy the snapshot from standard input: {0}")]
     Input(io::Error),
@@ -216,7 +216,9 @@ impl RestoreCommand {
             say("If you use Flannel, restart flanneld on every host when the cluster serves.");
         }
         if staged.report.alarms > 0 {
-            say("The backup has active alarms. Run `kvorumctl alarm disarm` when all members run.");
+            say(
+                "The backup has active alarms. Run `kvorumctl alarm disarm` when all members run, as the user root if there are users.",
+            );
         }
         // After a repeated restore, the data to go back to is that before the first one.
         self.report_old_data(&kept, old.last_served.filter(|dir| *dir != self.member.data_dir).as_ref());

@@ -1,5 +1,8 @@
 //! Each member follows the options and commands that its own `kvorum restore` prints. That must end in one cluster with the data.
 
+mod backups;
+mod machine;
+
 use std::fs::{self, File};
 use std::process::Command;
 
@@ -7,7 +10,7 @@ use ::tests::cluster::Member;
 use ::tests::etcdctl::kvorumctl_command;
 use ::tests::operator_actions::{add_member, save_snapshot, wait_voters};
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, ServerBinary, repository_root, until};
+use ::tests::{Cluster, ServerBinary, free_port, repository_root, until};
 use anyhow::{Context as _, ensure};
 
 use super::member_restore::{SNAPSHOT, TIMEOUT, WAL_DIR, config, expect};
@@ -131,6 +134,77 @@ fn single_member_without_a_list_is_advised_its_new_address() -> anyhow::Result<(
 }
 
 #[test]
+fn single_member_without_a_name_is_restored_as_default() -> anyhow::Result<()> {
+    let mut cluster = Cluster::new_unstarted(&config(1, &["--name=default"])?)?;
+    let member = cluster.member_mut(0);
+    member.setup.initial_cluster.clear();
+    member.start()?;
+    write(member, "saved")?;
+    save_snapshot(&cluster, 0)?;
+    let member = cluster.member_mut(0);
+    member.kill()?;
+    member.wipe()?;
+    let mut command = bare_command(member, &format!("{SNAPSHOT} --data-dir=data"))?;
+    let name = expect(&mut command, 1, "set --name to ")?;
+    let advice = expect(command.args(["--name", &name]), 1, "of the old cluster, add ")?;
+    expect(command.args(advice.split(' ').next()), 0, "restored ")?;
+    member.start()?;
+    assert_eq!(member.client()?.get("key")?.as_deref(), Some("saved"));
+    cluster.mark_passed()
+}
+
+#[test]
+fn new_members_without_a_list_give_one_and_correct_a_wrong_name() -> anyhow::Result<()> {
+    let old = prepare(3, &[])?;
+    let mut new = Cluster::new_unstarted(&config(3, &[])?)?;
+    fs::copy(old.member(0).dir().join(SNAPSHOT), new.member(0).dir().join(SNAPSHOT))?;
+    for member in members(&new) {
+        let mut command = bare_command(member, &format!("{SNAPSHOT} --data-dir=data --name=other"))?;
+        let option = expect(&mut command, 1, "check --name, and add ")?;
+        command.args(option.split(' ').next()).arg(&member.setup.initial_cluster);
+        let options = expect(&mut command, 1, "; check ")?;
+        assert_eq!(options, "--name, --initial-advertise-peer-urls and --initial-cluster");
+        expect(command.args(["--name", &member.setup.name]), 0, "restored ")?;
+    }
+    expect_one_cluster(&mut new, "saved")?;
+    old.mark_passed()?;
+    new.mark_passed()
+}
+
+#[test]
+fn list_from_a_backup_before_a_move_is_corrected_by_the_moved_member() -> anyhow::Result<()> {
+    let mut cluster = prepare(3, &[])?;
+    let moved = &mut cluster.member_mut(2).setup;
+    let old_url = moved.peer_url();
+    moved.peer_port = free_port()?;
+    moved.advertised_port = moved.peer_port;
+    let new_url = moved.peer_url();
+    for number in ALL {
+        let member = cluster.member_mut(number);
+        member.setup.initial_cluster = member.setup.initial_cluster.replace(&old_url, &new_url);
+        member.wipe()?;
+    }
+    let restore = |number, option: &str| {
+        cluster.member(number).restore_command(&[
+            SNAPSHOT,
+            "--yes",
+            option.split(' ').next().unwrap_or(option),
+        ])
+    };
+    let outdated = expect(&mut cluster.member(0).restore_command(&[SNAPSHOT]), 1, ". Add ")?;
+    ensure!(outdated.contains(&old_url), "{outdated}");
+    for number in [0, 1] {
+        expect(&mut restore(number, &outdated), 0, "restored ")?;
+    }
+    let corrected = expect(&mut restore(2, &outdated), 1, "If this member has moved, add ")?;
+    for number in ALL {
+        expect(&mut restore(number, &corrected), 0, "restored ")?;
+    }
+    expect_one_cluster(&mut cluster, "saved")?;
+    cluster.mark_passed()
+}
+
+#[test]
 fn advised_list_and_bump_are_the_same_on_all_members_of_a_grown_cluster() -> anyhow::Result<()> {
     let mut cluster = prepare(1, &[])?;
     cluster.member(0).wipe()?;
@@ -212,7 +286,9 @@ fn advice_about_a_data_directory_as_source_names_enough_flags() -> anyhow::Resul
     fs::rename(cluster.member(0).data_dir(), cluster.dir().join("copy"))?;
     for member in members(&cluster) {
         let advice = expect(&mut member.restore_command(&["../copy"]), 1, "kvorumctl snapshot restore ")?;
-        member.wipe()?;
+        if member.data_dir().exists() {
+            fs::rename(member.data_dir(), member.dir().join("aside"))?;
+        }
         let mut command = kvorumctl_command()?;
         command.args(["snapshot", "restore"]).current_dir(member.dir());
         for (flag, value) in [

@@ -1,0 +1,148 @@
+//! Advice about the content of a backup: its gaps, its targets, its revisions and its alarms.
+
+use std::fs;
+use std::path::PathBuf;
+
+use ::tests::operator_actions::save_snapshot;
+use ::tests::{Cluster, json, until};
+use anyhow::{Context as _, ensure};
+
+use super::super::automatic::files_with_extension;
+use super::super::member_restore::{SNAPSHOT, TIMEOUT, config, expect};
+use super::{ALL, expect_one_cluster, follow_on_all, members, prepare, write};
+use crate::support::wait_archived;
+
+/// From a member's directory.
+const ARCHIVE: &str = "../archive";
+
+/// Three killed members whose archive has a snapshot, and then the values `first`, `second` and `third`.
+struct Archived {
+    cluster: Cluster,
+    snapshot: String,
+    first_revision: i64,
+    /// The files that begin after `first`, and end before `third`.
+    middle: Vec<PathBuf>,
+}
+
+fn prepare_archive() -> anyhow::Result<Archived> {
+    let mut cluster = Cluster::new_unstarted(&config(3, &[])?)?;
+    cluster.member_mut(0).setup.flags.push(format!("--archive-dir={ARCHIVE}"));
+    cluster.start_all()?;
+    let archive = cluster.dir().join("archive");
+    let snapshot = until(TIMEOUT, || files_with_extension(&archive, ".db").ok()?.pop());
+    let snapshot = snapshot.context("no snapshot is written")?.display().to_string();
+    // Each start begins a new file.
+    let mut archive_value = |value| {
+        write(cluster.member(0), value)?;
+        let revision = cluster.member(0).client()?.put("key", value)?;
+        wait_archived(cluster.member(0))?;
+        cluster.member_mut(0).terminate()?;
+        let files = files_with_extension(&archive, ".kvlog")?;
+        cluster.restart(0)?;
+        anyhow::Ok((revision, files))
+    };
+    let (first_revision, earlier) = archive_value("first")?;
+    let (_, mut middle) = archive_value("second")?;
+    archive_value("third")?;
+    middle.retain(|file| !earlier.contains(file));
+    ensure!(!middle.is_empty(), "the second value has no file of its own");
+    cluster.kill_members(&ALL)?;
+    // Only an archive that all members are given is the same for all.
+    cluster.member_mut(0).setup.flags.pop();
+    Ok(Archived { cluster, snapshot, first_revision, middle })
+}
+
+#[test]
+fn command_for_an_archive_with_a_gap_restores_what_its_dry_run_prints() -> anyhow::Result<()> {
+    let Archived { mut cluster, first_revision, middle, .. } = prepare_archive()?;
+    middle.iter().try_for_each(fs::remove_file)?;
+    for member in members(&cluster) {
+        let mut refused = member.restore_command(&[ARCHIVE]);
+        let command = expect(&mut refused, 1, "  kvorum restore ")?;
+        expect(&mut refused, 1, "with --dry-run, a command prints the revision")?;
+        let mut dry_run = member.restore_command(&command.split(' ').collect::<Vec<_>>());
+        expect(dry_run.arg("--dry-run"), 0, &format!("reached revision {first_revision} "))?;
+    }
+    follow_on_all(&cluster, ARCHIVE, &["up to log index"])?;
+    expect_one_cluster(&mut cluster, "first")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn command_for_a_damaged_archive_restores_the_entries_before_the_damage() -> anyhow::Result<()> {
+    let Archived { mut cluster, snapshot, middle, .. } = prepare_archive()?;
+    for file in middle {
+        let mut bytes = fs::read(&file)?;
+        let at = bytes.windows(6).position(|window| window == b"second").unwrap_or(bytes.len() / 2);
+        bytes[at] ^= 1;
+        fs::write(file, bytes)?;
+    }
+    let source = format!("{snapshot} --archive-dir={ARCHIVE}");
+    follow_on_all(&cluster, &source, &["the last entry that can be replayed"])?;
+    expect_one_cluster(&mut cluster, "first")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn target_for_a_single_snapshot_is_reached_with_the_advised_archive() -> anyhow::Result<()> {
+    let Archived { mut cluster, snapshot, first_revision, .. } = prepare_archive()?;
+    for member in members(&cluster) {
+        let target = format!("--to-revision={first_revision}");
+        let mut command = member.restore_command(&[&snapshot, &target, "--yes"]);
+        let option = expect(&mut command, 1, "--to-index need ")?;
+        expect(command.args([&option, ARCHIVE]), 0, "restored ")?;
+    }
+    expect_one_cluster(&mut cluster, "first")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn advised_bump_without_old_data_passes_the_revisions_of_an_earlier_restore() -> anyhow::Result<()> {
+    let mut cluster = prepare(3, &[])?;
+    follow_on_all(&cluster, SNAPSHOT, &[])?;
+    cluster.start_all()?;
+    let seen = cluster.member(0).client()?.put("key", "between")?;
+    cluster.kill_members(&ALL)?;
+    for member in members(&cluster) {
+        member.wipe()?;
+        let mut command = member.restore_command(&[SNAPSHOT, "--yes"]);
+        let advice = expect(&mut command, 0, "recovered since this backup, add ")?;
+        let [step, "to", option, ..] = advice.split(' ').collect::<Vec<_>>()[..] else {
+            anyhow::bail!("the advice has no option: {advice}")
+        };
+        let bump = 1_000_000_000 + step.parse::<u64>()?;
+        expect(command.arg(format!("{option}={bump}")), 0, "restored ")?;
+    }
+    expect_one_cluster(&mut cluster, "saved")?;
+    cluster.start_all()?;
+    ensure!(cluster.member(0).client()?.put("key", "later")? > seen);
+    cluster.mark_passed()
+}
+
+#[test]
+fn advised_command_disarms_the_alarms_of_the_backup() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&config(3, &[])?)?;
+    let first = cluster.member(0);
+    write(first, "saved")?;
+    let id = first.client()?.member_id()?.to_string();
+    let alarm = serde_json::json!({"action": "ACTIVATE", "memberID": id, "alarm": "NOSPACE"});
+    json::call_v3(first.address(), "maintenance/alarm", &alarm)?;
+    save_snapshot(&cluster, 0)?;
+    cluster.kill_members(&ALL)?;
+    let mut advice = String::new();
+    for member in members(&cluster) {
+        advice = expect(&mut member.restore_command(&[SNAPSHOT, "--yes"]), 0, "alarms. Run `kvorumctl ")?;
+    }
+    // With the alarm, no member reports that it is healthy.
+    ALL.into_iter().try_for_each(|number| cluster.spawn_member(number))?;
+    for member in members(&cluster) {
+        until(TIMEOUT, || member.client().ok()?.get("key").ok()).context("a member does not serve")?;
+    }
+    ensure!(cluster.member(0).client()?.put("other", "1").is_err(), "the alarm is not active");
+    let (words, _) = advice.split_once('`').context("the command has no end")?;
+    cluster.etcdctl(&[0], &words.split(' ').collect::<Vec<_>>())?;
+    cluster.member(0).client()?.put("other", "1")?;
+    cluster.kill_members(&ALL)?;
+    expect_one_cluster(&mut cluster, "saved")?;
+    cluster.mark_passed()
+}
