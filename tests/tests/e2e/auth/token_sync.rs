@@ -1,11 +1,12 @@
 //! Which simple tokens a member learns from its peers.
 
-use ::tests::cluster::{ClusterConfig, program_under_test};
+use ::tests::cluster::{ClusterConfig, LinkState, program_under_test};
 use ::tests::{Cluster, http1, until};
 use anyhow::{Context, ensure};
 use serde_json::json;
 
 use crate::auth::user_client::{TIMEOUT, UserClient, enable_auth};
+use crate::support::{make_leader, write_until_wal_truncated};
 
 const PASSWORD: &str = "long-Password-3141";
 const UNAUTHENTICATED: u16 = 16;
@@ -13,6 +14,15 @@ const UNAUTHENTICATED: u16 = 16;
 fn start_cluster(ttl: &str) -> anyhow::Result<Cluster> {
     let flags = ["--bcrypt-cost=4", "--auth-token-ttl", ttl];
     let cluster = Cluster::start(&ClusterConfig::new(&program_under_test()?, 3).with_flags(&flags))?;
+    enable_auth(cluster.member(0).address(), PASSWORD, PASSWORD)?;
+    Ok(cluster)
+}
+
+/// Member 0 leads, so that the links of member 2 can be disturbed without an election.
+fn start_cluster_with_links() -> anyhow::Result<Cluster> {
+    let config = ClusterConfig::new(&program_under_test()?, 3).with_links().with_flags(&["--bcrypt-cost=4"]);
+    let mut cluster = Cluster::start(&config)?;
+    make_leader(&mut cluster, 0)?;
     enable_auth(cluster.member(0).address(), PASSWORD, PASSWORD)?;
     Ok(cluster)
 }
@@ -34,14 +44,50 @@ fn rolling_restart_keeps_logins_but_none_that_has_ended() -> anyhow::Result<()> 
     let (root, old_password) = (log_in(&cluster, "root")?, log_in(&cluster, "alice")?);
     root.call_json("Auth/UserChangePassword", &json!({"name": "alice", "password": PASSWORD}))?
         .into_body()?;
+    let bob = json!({"name": "bob", "password": PASSWORD});
+    root.call_json("Auth/UserAdd", &bob)?.into_body()?;
+    let deleted = log_in(&cluster, "bob")?;
+    root.call_json("Auth/UserDelete", &json!({"name": "bob"}))?.into_body()?;
+    root.call_json("Auth/UserAdd", &bob)?.into_body()?;
     for number in [0, 1, 2, 0] {
         cluster.member_mut(number).terminate()?;
         cluster.restart(number)?;
         ensure!(read_code(&cluster, number, &root)? == 0);
-        for ended in [&before_disable, &old_password] {
+        for ended in [&before_disable, &old_password, &deleted] {
             ensure!(read_code(&cluster, number, ended)? == UNAUTHENTICATED);
         }
     }
+    cluster.mark_passed()
+}
+
+#[test]
+fn snapshot_ends_the_logins_whose_end_a_running_member_has_missed() -> anyhow::Result<()> {
+    let cluster = start_cluster_with_links()?;
+    let ended = log_in(&cluster, "root")?;
+    ensure!(read_code(&cluster, 2, &ended)? == 0);
+    cluster.links().partition(&[2], &[0, 1], LinkState::Cut);
+    ended.call_json("Auth/AuthDisable", &json!({}))?.into_body()?;
+    write_until_wal_truncated(&cluster, [0, 1])?;
+    UserClient::anonymous(ended.address).call_json("Auth/AuthEnable", &json!({}))?.into_body()?;
+    let current = log_in(&cluster, "root")?;
+    cluster.links().heal();
+    cluster.member(2).wait_log_text(&["fetched a snapshot"])?;
+    until(TIMEOUT, || read_code(&cluster, 2, &current).ok().filter(|code| *code == 0))
+        .context("the member does not learn of the new login")?;
+    for number in 0..3 {
+        ensure!(read_code(&cluster, number, &ended)? == UNAUTHENTICATED);
+    }
+    cluster.mark_passed()
+}
+
+#[test]
+fn member_starts_with_its_logins_beside_a_silent_peer() -> anyhow::Result<()> {
+    let mut cluster = start_cluster_with_links()?;
+    let root = log_in(&cluster, "root")?;
+    cluster.member_mut(2).terminate()?;
+    cluster.links().set_both_directions(1, 2, LinkState::Silent);
+    cluster.restart(2)?;
+    ensure!(read_code(&cluster, 2, &root)? == 0);
     cluster.mark_passed()
 }
 
