@@ -2,15 +2,15 @@
 
 use std::fs;
 use std::path::PathBuf;
+use std::process::Command;
 
 use ::tests::operator_actions::save_snapshot;
 use ::tests::{Cluster, json, until};
 use anyhow::{Context as _, ensure};
 
-use super::super::automatic::files_with_extension;
 use super::super::member_restore::{SNAPSHOT, TIMEOUT, config, expect};
-use super::{ALL, expect_one_cluster, follow_on_all, members, prepare, write};
-use crate::support::wait_archived;
+use super::{ALL, expect_one_cluster, follow_on_all, members, prepare, wait_archived_snapshot, write};
+use crate::support::{file_names, wait_archived};
 
 /// From a member's directory.
 const ARCHIVE: &str = "../archive";
@@ -24,20 +24,23 @@ struct Archived {
     middle: Vec<PathBuf>,
 }
 
-fn prepare_archive() -> anyhow::Result<Archived> {
+fn prepare_archive(flags: &[&str]) -> anyhow::Result<Archived> {
     let mut cluster = Cluster::new_unstarted(&config(3, &[])?)?;
-    cluster.member_mut(0).setup.flags.push(format!("--archive-dir={ARCHIVE}"));
+    let common_flags = cluster.member(0).setup.flags.clone();
+    let own_flags = &mut cluster.member_mut(0).setup.flags;
+    own_flags.push(format!("--archive-dir={ARCHIVE}"));
+    own_flags.extend(flags.iter().map(ToString::to_string));
     cluster.start_all()?;
     let archive = cluster.dir().join("archive");
-    let snapshot = until(TIMEOUT, || files_with_extension(&archive, ".db").ok()?.pop());
-    let snapshot = snapshot.context("no snapshot is written")?.display().to_string();
+    let snapshot = wait_archived_snapshot(&cluster)?;
     // Each start begins a new file.
     let mut archive_value = |value| {
         write(cluster.member(0), value)?;
         let revision = cluster.member(0).client()?.put("key", value)?;
         wait_archived(cluster.member(0))?;
         cluster.member_mut(0).terminate()?;
-        let files = files_with_extension(&archive, ".kvlog")?;
+        let logs = file_names(&archive)?.into_iter().filter(|name| name.starts_with("log-"));
+        let files: Vec<_> = logs.map(|name| archive.join(name)).collect();
         cluster.restart(0)?;
         anyhow::Ok((revision, files))
     };
@@ -48,13 +51,13 @@ fn prepare_archive() -> anyhow::Result<Archived> {
     ensure!(!middle.is_empty(), "the second value has no file of its own");
     cluster.kill_members(&ALL)?;
     // Only an archive that all members are given is the same for all.
-    cluster.member_mut(0).setup.flags.pop();
+    cluster.member_mut(0).setup.flags = common_flags;
     Ok(Archived { cluster, snapshot, first_revision, middle })
 }
 
 #[test]
 fn command_for_an_archive_with_a_gap_restores_what_its_dry_run_prints() -> anyhow::Result<()> {
-    let Archived { mut cluster, first_revision, middle, .. } = prepare_archive()?;
+    let Archived { mut cluster, first_revision, middle, .. } = prepare_archive(&[])?;
     middle.iter().try_for_each(fs::remove_file)?;
     for member in members(&cluster) {
         let mut refused = member.restore_command(&[ARCHIVE]);
@@ -68,16 +71,21 @@ fn command_for_an_archive_with_a_gap_restores_what_its_dry_run_prints() -> anyho
     cluster.mark_passed()
 }
 
+/// Only the replay finds the damage, because the listing does not decrypt the files.
 #[test]
+#[ignore = "make test-interop: needs age"]
 fn command_for_a_damaged_archive_restores_the_entries_before_the_damage() -> anyhow::Result<()> {
-    let Archived { mut cluster, snapshot, middle, .. } = prepare_archive()?;
+    let keys = tempfile::tempdir()?;
+    let identity = keys.path().join("identity");
+    let recipient = expect(Command::new("age-keygen").arg("-o").arg(&identity), 0, "Public key: ")?;
+    let Archived { mut cluster, snapshot, middle, .. } =
+        prepare_archive(&[&format!("--backup-recipients={recipient}")])?;
     for file in middle {
         let mut bytes = fs::read(&file)?;
-        let at = bytes.windows(6).position(|window| window == b"second").unwrap_or(bytes.len() / 2);
-        bytes[at] ^= 1;
+        *bytes.last_mut().context("the file is empty")? ^= 1;
         fs::write(file, bytes)?;
     }
-    let source = format!("{snapshot} --archive-dir={ARCHIVE}");
+    let source = format!("{snapshot} --archive-dir={ARCHIVE} --identity={}", identity.display());
     follow_on_all(&cluster, &source, &["the last entry that can be replayed"])?;
     expect_one_cluster(&mut cluster, "first")?;
     cluster.mark_passed()
@@ -85,7 +93,7 @@ fn command_for_a_damaged_archive_restores_the_entries_before_the_damage() -> any
 
 #[test]
 fn target_for_a_single_snapshot_is_reached_with_the_advised_archive() -> anyhow::Result<()> {
-    let Archived { mut cluster, snapshot, first_revision, .. } = prepare_archive()?;
+    let Archived { mut cluster, snapshot, first_revision, .. } = prepare_archive(&[])?;
     for member in members(&cluster) {
         let target = format!("--to-revision={first_revision}");
         let mut command = member.restore_command(&[&snapshot, &target, "--yes"]);

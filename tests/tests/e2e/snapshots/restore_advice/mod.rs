@@ -55,6 +55,18 @@ fn expect_one_cluster(cluster: &mut Cluster, value: &str) -> anyhow::Result<()> 
     cluster.kill_members(&ALL)
 }
 
+/// Waits until the first member has written a snapshot of its current history to `../archive`, and returns its path from there.
+fn wait_archived_snapshot(cluster: &Cluster) -> anyhow::Result<String> {
+    let (first, archive) = (cluster.member(0), cluster.dir().join("archive"));
+    first.wait_history_id()?;
+    let history =
+        format!("{:016x}", first.peer_status()?["history"]["Named"][0].as_u64().context("no history")?);
+    let is_current =
+        |name: &String| name.contains(&history) && matches!(name.split_once('.'), Some((_, "db" | "db.age")));
+    let find = || file_names(&archive).ok()?.into_iter().find(is_current);
+    Ok(format!("../archive/{}", until(TIMEOUT, find).context("no snapshot is written")?))
+}
+
 /// `kvorum restore` in a shell that has none of the member's settings.
 fn bare_command(member: &Member, words: &str) -> anyhow::Result<Command> {
     let mut command = Command::new(ServerBinary::kvorum()?.path);
@@ -311,15 +323,10 @@ fn advice_about_a_data_directory_as_source_names_enough_flags() -> anyhow::Resul
 fn advice_about_an_archive_with_two_histories_leads_to_one_of_them() -> anyhow::Result<()> {
     let mut cluster = Cluster::new_unstarted(&config(3, &[])?)?;
     cluster.member_mut(0).setup.flags.push("--archive-dir=../archive".to_owned());
-    let archive = cluster.dir().join("archive");
     for is_restored in [false, true] {
         cluster.start_all()?;
         let first = cluster.member(0);
-        first.wait_history_id()?;
-        let history =
-            format!("{:x}.db", first.peer_status()?["history"]["Named"][0].as_u64().context("no history")?);
-        let find = || file_names(&archive).ok()?.into_iter().find(|name| name.ends_with(&history));
-        let snapshot = format!("../archive/{}", until(TIMEOUT, find).context("no snapshot is written")?);
+        let snapshot = wait_archived_snapshot(&cluster)?;
         ensure!(first.client()?.get("key")?.is_some() == is_restored);
         write(first, "archived")?;
         wait_archived(first)?;
