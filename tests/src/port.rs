@@ -13,8 +13,8 @@ use std::sync::{Mutex, PoisonError};
 use rand::RngExt as _;
 
 /// Below the kernel's range for outgoing connections, so that the port of a stopped member is still free when it
-/// restarts, and below the ports of compose.yaml.
-const PORTS: Range<u16> = 10_000..22_000;
+/// restarts, and below the ports of compose.yaml. Above 10080, to which browsers and Node refuse to connect.
+const PORTS: Range<u16> = 10_096..22_000;
 const BLOCK_PORTS: u16 = 16;
 
 /// Maximum number of ports and blocks that are tried.
