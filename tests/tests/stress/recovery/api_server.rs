@@ -9,7 +9,7 @@ use ::tests::{Cluster, free_port};
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::{SURVIVOR, addresses, cluster_config, cut_off_survivor, lose_majority_and_recover, wait};
+use super::{LOST, SURVIVOR, addresses, cluster_config, cut_off_survivor, lose_majority_and_recover, wait};
 use crate::kubernetes::{
     CONFIG_MAPS, KillOnDrop, create_config_map, curl, get_with_retry, start_api_server_with_flags,
     wait_for_watch_event,
@@ -76,7 +76,8 @@ fn watch_cache_agrees_with_the_store_after_lost_writes() -> anyhow::Result<()> {
 
     cut_off_survivor(&cluster)?;
     create_config_map(port, "lost")?;
-    delete_config_map(port, "deleted")?;
+    // The API server sends every third call to the survivor, where it times out. Its deletion needs several calls in a row.
+    cluster.member(LOST[0]).client()?.delete("/registry/configmaps/default/deleted")?;
     wait_cached(port, &["before", "lost"])?;
     let mut watch = start_watch(port, &events)?;
     wait_for_watch_event(&events, "lost")?;
