@@ -10,6 +10,10 @@ use stdx::MemoryPressure;
 use crate::backlog::{ChargeKind, ChargedChunk, MemoryCharge};
 use crate::{Permit, QueueKind, Request};
 
+/// What unsent events need beside their data, as measured for gRPC: a frame of HTTP/2, and the owners of its chunk, charge and permit.
+/// That is many times the size of a small event.
+const SEND_OVERHEAD_BYTES: usize = 1536;
+
 /// Events that count for their connection, until this and all chunks that carry it are dropped.
 #[non_exhaustive]
 pub struct UnsentEvents(Arc<Mutex<(MemoryCharge, Option<Permit>)>>);
@@ -23,13 +27,15 @@ impl Request {
 
     /// Counts events that need not wait.
     pub fn count_events(&self, bytes: usize) -> UnsentEvents {
-        UnsentEvents(Arc::new(Mutex::new((self.account.charge_unsent(ChargeKind::Events, bytes), None))))
+        let charge = self.account.charge_unsent(ChargeKind::Events, bytes + SEND_OVERHEAD_BYTES);
+        UnsentEvents(Arc::new(Mutex::new((charge, None))))
     }
 
     /// Waits until `bytes` of events may be encoded. Those that are still `on_disk` always take turns, because a measurement
     /// would see them only after all streams had asked for theirs.
     pub async fn admit_events(&self, bytes: usize, on_disk: bool) -> UnsentEvents {
-        let mut turn = pin!(self.acquire_with_held_memory(QueueKind::Events, bytes, |_| 0));
+        let mut turn =
+            pin!(self.acquire_with_held_memory(QueueKind::Events, bytes + SEND_OVERHEAD_BYTES, |_| 0));
         let mut permit = None;
         while on_disk || self.must_wait_to_send(bytes) {
             tokio::select! {

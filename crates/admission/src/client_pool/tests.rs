@@ -67,6 +67,21 @@ async fn senders_take_turns_and_only_a_stalled_reader_is_closed() {
     assert!(timeout(STALL_TIMEOUT, admitted).await.is_ok());
 }
 
+#[tokio::test(start_paused = true)]
+async fn small_events_of_many_streams_take_turns() {
+    let (scheduler, set_free) = small_member();
+    set_free(24);
+    scheduler.check_memory();
+    let connection = Request::new(scheduler.open_memory_account(None));
+    let mut unsent = Vec::new();
+    while let Ok(events) = timeout(STALL_TIMEOUT, connection.admit_events(100, false)).await {
+        unsent.push(events);
+    }
+    // Each of them needs more than 1 KiB until it is sent.
+    assert!((1000..5000).contains(&unsent.len()), "{} events share a step of 5 MiB", unsent.len());
+    assert!(!Request::new(scheduler.open_memory_account(None)).must_wait_to_send(4 << 10));
+}
+
 fn idle_clients(scheduler: &Arc<Scheduler>, count: usize) -> Vec<MemoryCharge> {
     (0..count).map(|_| scheduler.open_memory_account(None).hold(32 << 10)).collect()
 }

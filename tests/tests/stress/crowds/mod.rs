@@ -27,6 +27,8 @@ use self::mix::{Mix, STEPS};
 use crate::soak::number_from_env;
 
 const OPEN_FILES_MIN: u64 = 16_384;
+/// It sends small events to thousands of streams, after lock waiters have used up the memory.
+const SMALL_EVENTS_SEED: u64 = 34;
 /// Clients count as waiting if no byte has moved for this long.
 const WAITING_TIMEOUT: Duration = Duration::from_millis(700);
 /// The same where waiting is a failure.
@@ -41,8 +43,10 @@ fn crowds_kill_no_member_needs_root() -> anyhow::Result<()> {
     let program = ServerBinary::kvorum()?;
     let control = env::var_os("SOAK_CONTROL").map(|path| ServerBinary { path: path.into(), ..program });
     let first = number_from_env("SOAK_SEED")?.unwrap_or(0);
+    let count = number_from_env("SOAK_CROWDS")?;
+    let seeds = first..first.saturating_add(count.unwrap_or(8));
     let mut failed = Vec::new();
-    for seed in first..first.saturating_add(number_from_env("SOAK_CROWDS")?.unwrap_or(8)) {
+    for seed in seeds.chain(count.is_none().then_some(SMALL_EVENTS_SEED)) {
         let mix = Mix::generate(seed);
         eprintln!("seed {seed}: {mix}");
         let required = control
