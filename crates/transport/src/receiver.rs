@@ -112,6 +112,7 @@ impl Http2Receiver<'_> {
                 return;
             }
         };
+        self.conn.has_stream.store(true, Ordering::Relaxed);
         self.conn.authenticate();
         let mut head = Response::new(());
         head.headers_mut().extend(peer_headers::history_header(&*self.shared.peer_api));

@@ -570,6 +570,31 @@ async fn silent_peer_times_out_and_reconnects() {
 }
 
 #[tokio::test]
+async fn receiver_closes_streams_whose_frames_a_relay_holds_back() {
+    let (a, b) = (Node::start(config(1)).await, Node::start(config(2)).await);
+    let relay = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    a.set_peers(&[(2, &format!("http://{}", relay.local_addr().expect("bound")))]);
+    let (frozen, mut responses) = (Arc::new(AtomicBool::new(false)), Vec::new());
+    let forward = async {
+        while let Ok((near, _)) = relay.accept().await {
+            let far =
+                TcpStream::connect(b.url.trim_start_matches("http://")).await.expect("the server listens");
+            let (near, far) = (near.into_split(), far.into_split());
+            tokio::spawn(copy_until_frozen(near.0, far.1, Arc::clone(&frozen)));
+            responses.push(tokio::spawn(copy_until_frozen(far.0, near.1, Arc::default())));
+        }
+    };
+    let are_open = || [Channel::Vital, Channel::Bulk].into_iter().all(|channel| a.send(2, channel, "early"));
+    tokio::select! {
+        () = forward => panic!("the relay has failed"),
+        () = wait_until("both streams are open", are_open) => {}
+    }
+    frozen.store(true, Ordering::Relaxed);
+    wait_until("the receiver closes both", || responses.iter().all(tokio::task::JoinHandle::is_finished))
+        .await;
+}
+
+#[tokio::test]
 async fn idle_unauthenticated_connection_is_closed() {
     let node = Node::start(config(1)).await;
     let mut sockets = Vec::new();
