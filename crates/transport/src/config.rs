@@ -44,11 +44,6 @@ impl Config {
         (self.heartbeat * PEER_TIMEOUT_HEARTBEATS).max(PEER_TIMEOUT_MIN)
     }
 
-    /// An incoming stream is closed after one to two of these periods without traffic. Its sender has given it up by then.
-    pub(crate) fn inbound_stream_timeout(&self) -> Duration {
-        self.peer_timeout() + PING_INTERVAL_MAX
-    }
-
     /// The interval of pings.
     pub(crate) fn ping_interval(&self) -> Duration {
         (self.heartbeat * 5).clamp(PING_INTERVAL_MIN, PING_INTERVAL_MAX)

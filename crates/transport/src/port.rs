@@ -1,8 +1,6 @@
 //! The peer port: accepts connections, detects their protocol, and limits unauthenticated ones.
 //!
 //! INVARIANT: unauthenticated connections are limited in number and duration.
-//! INVARIANT: a stream that its sender has given up is closed here too. Otherwise a relay between the members could deliver a forwarded
-//! write long after its client was told of a timeout. In v2, its TTL may be over by then, so it would remove a key that is being refreshed.
 
 use std::convert::Infallible;
 use std::sync::Arc;
@@ -31,7 +29,7 @@ use crate::{handlers, receiver};
 const UNAUTHENTICATED_MAX: usize = 64;
 /// Maximum duration of a connection that is not authenticated.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
-/// A member's connection for requests is closed if it transfers nothing for this long.
+/// A member's connection is closed if it transfers nothing for this long. Members send pings far more often.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 
 /// An incoming connection.
@@ -40,8 +38,6 @@ pub(crate) struct InboundConn {
     /// Its slot among the unauthenticated connections.
     slot: Mutex<Option<OwnedSemaphorePermit>>,
     is_member: AtomicBool,
-    /// Whether it carries the frames of a channel, and therefore pings.
-    pub(crate) has_stream: AtomicBool,
     pub(crate) stop: CancellationToken,
 }
 
@@ -91,14 +87,9 @@ async fn accept_connection(shared: Arc<TransportState>, socket: AcceptedSocket, 
             let conn = Arc::new(InboundConn {
                 slot: Mutex::new(Some(slot)),
                 is_member: AtomicBool::new(false),
-                has_stream: AtomicBool::new(false),
                 stop: shared.stop.child_token(),
             });
-            let watch = close_on_timeout(
-                Arc::clone(&conn),
-                Arc::clone(stream.counters()),
-                shared.config.inbound_stream_timeout(),
-            );
+            let watch = close_on_timeout(Arc::clone(&conn), Arc::clone(stream.counters()));
             shared.tasks.spawn_on(watch, &shared.handle);
             let stop = conn.stop.clone();
             stop.run_until_cancelled(serve_connection(&shared, stream, &conn)).await;
@@ -148,7 +139,7 @@ async fn serve_http1(shared: &Arc<TransportState>, stream: PeerConn, conn: &Arc<
 }
 
 /// Closes a connection that exceeds its time limit.
-async fn close_on_timeout(conn: Arc<InboundConn>, counters: Arc<ByteCounters>, stream_timeout: Duration) {
+async fn close_on_timeout(conn: Arc<InboundConn>, counters: Arc<ByteCounters>) {
     let too_long = async {
         sleep(AUTH_TIMEOUT).await;
         let mut seen = 0;
@@ -156,7 +147,7 @@ async fn close_on_timeout(conn: Arc<InboundConn>, counters: Arc<ByteCounters>, s
             && seen != counters.bytes_read() + counters.bytes_written()
         {
             seen = counters.bytes_read() + counters.bytes_written();
-            sleep(if conn.has_stream.load(Ordering::Relaxed) { stream_timeout } else { IDLE_TIME_MAX }).await;
+            sleep(IDLE_TIME_MAX).await;
         }
     };
     conn.stop.run_until_cancelled(too_long).await;

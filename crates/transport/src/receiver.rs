@@ -4,19 +4,23 @@
 //! one wake-up.
 //!
 //! INVARIANT: if the data of a stream is damaged, its connection is closed.
+//! INVARIANT: a stream that is silent and answers no ping is closed. Otherwise a relay between the members could deliver a forwarded
+//! write long after its client was told of a timeout. In v2, its TTL may be over by then, so it would remove a key that is being refreshed.
 
 use std::future::poll_fn;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, Waker};
+use std::time::Duration;
 
 use bytes::Bytes;
 use h2::server::{self, SendResponse};
-use h2::{Reason, RecvStream, SendStream};
+use h2::{Ping, PingPong, Reason, RecvStream, SendStream};
 use http::{Method, Request, Response};
+use tokio::time::sleep;
 
 use crate::frame::FrameDecoder;
-use crate::peer_conn::PeerConn;
+use crate::peer_conn::{ByteCounters, PeerConn};
 use crate::peer_headers::{self, PeerHistory, PeerIdentity};
 use crate::port::InboundConn;
 use crate::remote_peer::RemotePeer;
@@ -38,6 +42,7 @@ pub(crate) async fn serve_http2_connection(
     stream: PeerConn,
     conn: &Arc<InboundConn>,
 ) {
+    let counters = Arc::clone(stream.counters());
     let mut builder = server::Builder::new();
     builder
         .initial_window_size(WINDOW_BYTES)
@@ -47,16 +52,37 @@ pub(crate) async fn serve_http2_connection(
         .max_header_list_size(HEADERS_BYTES_MAX);
     match builder.handshake(stream).await {
         Ok(connection) => {
-            let mut receiver = Http2Receiver { shared, conn, connection, stream: None, ready: Vec::new() };
+            let mut receiver =
+                Http2Receiver { shared, conn, counters, connection, stream: None, ready: Vec::new() };
             poll_fn(|context| receiver.poll(context)).await;
         }
         Err(error) => tracing::debug!(%error, "a peer connection ended early"),
     }
 }
 
+/// Returns when nothing has arrived for `peer_timeout`, and for half as long after a ping.
+///
+/// The sender's own pings are not enough, because an HTTP/2 proxy answers them itself.
+async fn wait_until_silent(mut pings: PingPong, counters: &ByteCounters, peer_timeout: Duration) {
+    loop {
+        let seen = counters.bytes_read();
+        sleep(peer_timeout).await;
+        if counters.bytes_read() == seen {
+            // Only one ping can be open, so the answer to the last one is taken first. If there is none, that ping still counts.
+            let _ = pings.poll_pong(&mut Context::from_waker(Waker::noop()));
+            let _ = pings.send_ping(Ping::opaque());
+            sleep(peer_timeout / 2).await;
+            if counters.bytes_read() == seen {
+                return;
+            }
+        }
+    }
+}
+
 struct Http2Receiver<'a> {
     shared: &'a Arc<TransportState>,
     conn: &'a Arc<InboundConn>,
+    counters: Arc<ByteCounters>,
     connection: server::Connection<PeerConn, Bytes>,
     stream: Option<InboundStream<'a>>,
     ready: Vec<Bytes>,
@@ -96,6 +122,18 @@ impl Http2Receiver<'_> {
         self.open_stream(request, respond, channel);
     }
 
+    fn close_when_silent(&mut self) {
+        // Only the first stream of a connection gets the pings.
+        let Some(pings) = self.connection.ping_pong() else { return };
+        let (stop, counters) = (self.conn.stop.clone(), Arc::clone(&self.counters));
+        let peer_timeout = self.shared.config.peer_timeout();
+        let task = async move {
+            stop.run_until_cancelled(wait_until_silent(pings, &counters, peer_timeout)).await;
+            stop.cancel();
+        };
+        self.shared.tasks.spawn_on(task, &self.shared.handle);
+    }
+
     fn open_stream(
         &mut self,
         request: Request<RecvStream>,
@@ -112,8 +150,8 @@ impl Http2Receiver<'_> {
                 return;
             }
         };
-        self.conn.has_stream.store(true, Ordering::Relaxed);
         self.conn.authenticate();
+        self.close_when_silent();
         let mut head = Response::new(());
         head.headers_mut().extend(peer_headers::history_header(&*self.shared.peer_api));
         head.headers_mut().extend(peer_headers::handshake_header(&*self.shared.peer_api));

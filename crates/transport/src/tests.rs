@@ -13,9 +13,11 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::Handle;
+use tokio::task::JoinHandle;
 use tokio::time::sleep;
 use types::{ClusterId, HistoryId, HistoryState, Index, MemberId, MemberRecord};
 
+use crate::peer_conn::{Address, ByteCounters, PeerConn};
 use crate::{
     Channel, Config, FetchError, Inbox, InquiryFuture, Peer, PeerApi, Transport, get_members, get_url,
     peer_headers,
@@ -427,27 +429,49 @@ async fn bulk_frames_do_not_delay_heartbeat_channel() {
     wait_until("the large ones", all).await;
 }
 
+/// Opens a stream from member 1 that answers pings, and sends none, like an HTTP/2 proxy. The task ends with its connection.
+async fn open_plain_stream(to: &Node) -> (h2::SendStream<Bytes>, Arc<ByteCounters>, JoinHandle<()>) {
+    let address = Address::parse(&to.url).expect("a URL");
+    let conn = PeerConn::dial(&address, None, TIMEOUT, TIMEOUT).await.expect("the server listens");
+    let counters = Arc::clone(conn.counters());
+    let (mut requests, connection) = h2::client::handshake(conn).await.expect("HTTP/2");
+    let connection = tokio::spawn(async { drop(connection.await) });
+    let mut request = Request::new(());
+    *request.method_mut() = Method::POST;
+    *request.uri_mut() = format!("{}/kvorum/stream/vital", to.url).parse().expect("a URL");
+    *request.headers_mut() = peer_headers::build(&config(1), MemberId(2));
+    let (answer, body) = requests.send_request(request, false).expect("open");
+    assert_eq!(answer.await.expect("a response").status(), 200);
+    (body, counters, connection)
+}
+
+fn encode_frame(payload: &'static [u8]) -> Bytes {
+    let mut encoder = crate::frame::FrameEncoder::default();
+    encoder.push(Bytes::from_static(payload));
+    encoder.chunks().next().expect("one")
+}
+
+#[tokio::test]
+async fn idle_stream_that_answers_pings_stays_open() {
+    const PING_BYTES: u64 = 17;
+    let b = Node::start(config(2)).await;
+    let (mut body, counters, _connection) = open_plain_stream(&b).await;
+    let enough = counters.bytes_read() + 3 * PING_BYTES;
+    wait_until("three pings", || counters.bytes_read() >= enough).await;
+    body.send_data(encode_frame(b"late"), false).expect("open");
+    wait_until("the frame", || b.recorder.frame_count(1) == 1).await;
+}
+
 #[tokio::test]
 async fn corrupt_frame_closes_stream_undelivered() {
     let b = Node::start(config(2)).await;
-    let address = b.url.trim_start_matches("http://").to_owned();
-    let socket = TcpStream::connect(&address).await.expect("the server listens");
-    let (mut requests, connection) = h2::client::handshake(socket).await.expect("HTTP/2");
-    let connection = tokio::spawn(connection);
-    let mut request = Request::new(());
-    *request.method_mut() = Method::POST;
-    *request.uri_mut() = format!("{}/kvorum/stream/vital", b.url).parse().expect("a URL");
-    *request.headers_mut() = peer_headers::build(&config(1), MemberId(2));
-    let (answer, mut body) = requests.send_request(request, false).expect("open");
-    assert_eq!(answer.await.expect("a response").status(), 200);
-    let mut encoder = crate::frame::FrameEncoder::default();
-    encoder.push(Bytes::from_static(b"good"));
-    let good = encoder.chunks().next().expect("one");
+    let (mut body, _, connection) = open_plain_stream(&b).await;
+    let good = encode_frame(b"good");
     let mut bad = good.to_vec();
     bad[9] ^= 1;
     body.send_data(good, false).expect("open");
     body.send_data(bad.into(), false).expect("open");
-    drop(connection.await.expect("no panic"));
+    connection.await.expect("no panic");
     assert_eq!(b.recorder.take_frames(1), ["good"]);
 }
 
@@ -590,8 +614,7 @@ async fn receiver_closes_streams_whose_frames_a_relay_holds_back() {
         () = wait_until("both streams are open", are_open) => {}
     }
     frozen.store(true, Ordering::Relaxed);
-    wait_until("the receiver closes both", || responses.iter().all(tokio::task::JoinHandle::is_finished))
-        .await;
+    wait_until("the receiver closes both", || responses.iter().all(JoinHandle::is_finished)).await;
 }
 
 #[tokio::test]
