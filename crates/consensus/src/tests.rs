@@ -19,6 +19,7 @@ mod idle_ticks;
 mod interleavings;
 mod lagging_follower;
 mod peer_logs;
+mod probes;
 mod random_faults;
 mod sim_cluster;
 mod threads;

@@ -471,7 +471,7 @@ async fn corrupt_frame_closes_stream_undelivered() {
     bad[9] ^= 1;
     body.send_data(good, false).expect("open");
     body.send_data(bad.into(), false).expect("open");
-    connection.await.expect("no panic");
+    wait_until("the connection is closed", || connection.is_finished()).await;
     assert_eq!(b.recorder.take_frames(1), ["good"]);
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod campaign;
 pub(crate) mod election;
 pub(crate) mod learner_lag;
 pub(crate) mod peer_logs;
+mod probe;
 pub(crate) mod proposal_queue;
 pub(crate) mod propose;
 pub(crate) mod read_index;
@@ -34,6 +35,7 @@ use crate::replica::backpressure::Backpressure;
 use crate::replica::election::{ElectionTimer, NEVER_TICKS};
 use crate::replica::learner_lag::LearnerLags;
 use crate::replica::peer_logs::PeerLogs;
+use crate::replica::probe::SentProbe;
 use crate::replica::proposal_queue::ProposalQueue;
 use crate::replica::read_index::ReadQueue;
 use crate::snapshot::{SnapshotMeta, SnapshotOffer, SnapshotSource, conf_state};
@@ -128,6 +130,7 @@ pub struct Replica<W, R> {
     election: ElectionTimer,
     election_ticks: u64,
     peer_logs: PeerLogs,
+    probes: BTreeMap<u64, SentProbe>,
     is_ahead: bool,
     // A leadership transfer to this member that raft has not acted on, and the tick at which the leader gives up.
     pending_transfer: Option<(Message, u64)>,
@@ -226,6 +229,7 @@ impl<W, R> Replica<W, R> {
             election: ElectionTimer::new(config.seed, config.election_ticks, config.heartbeat_ticks),
             election_ticks: config.election_ticks as u64,
             peer_logs: PeerLogs::default(),
+            probes: BTreeMap::new(),
             is_ahead: false,
             pending_transfer: None,
             now: 0,
@@ -348,7 +352,12 @@ impl<W, R> Replica<W, R> {
                     return self.set_fatal_error(LogError::Forgotten { commit, last });
                 }
             }
-            MessageType::MsgAppendResponse if self.has_missed_commit(&message) => self.broadcast_heartbeat(),
+            MessageType::MsgAppendResponse => {
+                if self.has_missed_commit(&message) {
+                    self.broadcast_heartbeat();
+                }
+                return self.receive_append_response(message);
+            }
             _ => {}
         }
         self.step_raft(message);
@@ -379,6 +388,7 @@ impl<W, R> Replica<W, R> {
 
     /// A connection to this member was established. What was sent to it before may be lost.
     pub fn report_reached(&mut self, member: MemberId) {
+        self.probes.remove(&member.0);
         // The leader's next heartbeat may be far away, and a member that has just started waits for it.
         self.broadcast_heartbeat();
         // A leader that was reported as down is unknown until its next heartbeat, although its term goes on.
@@ -517,6 +527,7 @@ impl<W, R> Replica<W, R> {
         self.voters = sorted(&state.voters);
         self.learners = sorted(&state.learners);
         self.learner_lags.retain(&self.learners);
+        self.probes.clear();
     }
 
     /// The reason why this replica cannot continue, if any.
@@ -619,6 +630,9 @@ impl<W, R> Replica<W, R> {
     }
 
     fn build_envelopes(&mut self, mut messages: Vec<Message>) -> Vec<Envelope> {
+        for message in &mut messages {
+            self.shorten_repeated_probe(message);
+        }
         drop_redundant_appends(&mut messages);
         let wrap = |message: Message| {
             if message.get_msg_type() == MessageType::MsgSnapshot {
