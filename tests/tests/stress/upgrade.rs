@@ -61,9 +61,15 @@ fn rolling_upgrade_from_0_6_with_a_rollback_loses_nothing() -> anyhow::Result<()
 }
 
 #[test]
-#[ignore = "make test-full PART=upgrades: builds a release"]
+#[ignore = "make test-full PART=old-upgrades: builds a release"]
 fn rolling_upgrade_from_0_7_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
     check_rolling_upgrade("f295f13", "kvorum 7\n")
+}
+
+#[test]
+#[ignore = "make test-full PART=upgrades: builds a release"]
+fn rolling_upgrade_from_0_8_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
+    check_rolling_upgrade("7c3bd95", "kvorum 7\n")
 }
 
 #[test]
