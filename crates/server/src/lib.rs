@@ -15,7 +15,7 @@ mod state;
 
 mod memory;
 
-mod disk;
+mod space;
 
 mod storage;
 

@@ -25,8 +25,8 @@ use crate::backup::error::BackupError;
 use crate::backup::owner::BackupIdentity;
 use crate::backup::schedule::SnapshotArchiveSignals;
 use crate::backup::{failing_gauge, restorable_gauge};
-use crate::disk::monitor::backup_free_bytes;
 use crate::node::Node;
+use crate::space::monitor::backup_free_bytes;
 use crate::state::stop_signal::StopSignal;
 
 /// How often new entries are archived.

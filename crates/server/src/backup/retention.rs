@@ -15,7 +15,7 @@ use types::Index;
 use crate::backup::error::BackupError;
 use crate::backup::owner::BackupIdentity;
 use crate::backup::schedule::SnapshotWriter;
-use crate::disk::monitor::backup_free_bytes;
+use crate::space::monitor::backup_free_bytes;
 
 /// Snapshots are deleted for a newer one that does not fit otherwise, but not the newest ones.
 const KEPT_MIN: usize = 2;

@@ -31,8 +31,8 @@ use types::{ClusterHistory, ClusterId, HistoryId, MemberId};
 
 use crate::backup::error::BackupError;
 use crate::backup::owner::load_history;
-use crate::disk::monitor::backup_free_bytes;
 use crate::node::Node;
+use crate::space::monitor::backup_free_bytes;
 use crate::state::replicated::ReplicatedState;
 
 /// The maximum size of a chunk for the client, in bytes.

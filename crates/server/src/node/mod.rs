@@ -16,11 +16,11 @@ use transport::Transport;
 use types::{Author, MemberHealth, MemberId, MemberSite, MembershipError, SiteSurvey};
 
 use crate::auth::authenticator::Authenticator;
-use crate::disk::budget::SpaceBudget;
 use crate::lease::forward::LeaseForwarder;
 use crate::lease::lessor::LeaderLeases;
 use crate::memory::MemoryState;
 use crate::raft::content_hash::ContentHashes;
+use crate::space::budget::SpaceBudget;
 use crate::state::events::EventLog;
 use crate::state::in_flight::InFlightRequests;
 use crate::state::peer_registry::PeerRegistry;

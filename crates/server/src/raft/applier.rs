@@ -25,7 +25,6 @@ use transport::{Peer, Transport};
 use types::{Alarm, AlarmKind, AuthOutcome, MemberId};
 
 use crate::auth::authenticator::Authenticator;
-use crate::disk::budget::SpaceBudget;
 use crate::lease::lessor::LeaderLeases;
 use crate::memory::{ApplyCanceled, MemoryState};
 use crate::metrics::maintenance::MaintenanceMetrics;
@@ -34,6 +33,7 @@ use crate::raft::background_job::BackgroundJob;
 use crate::raft::content_hash::ContentHashes;
 use crate::raft::messages::RaftSender;
 use crate::raft::snapshot_recv::SnapshotFetcher;
+use crate::space::budget::SpaceBudget;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 use crate::state::status::{SharedStatus, StopCause};
 use crate::state::ticket::{ReadTicket, WriteTicket};

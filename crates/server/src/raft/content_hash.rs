@@ -15,8 +15,8 @@ use stdx::error_chain;
 use store::Store;
 use types::{Index, Revision};
 
-use crate::disk::budget::SpaceBudget;
 use crate::raft::background_job::BackgroundJob;
+use crate::space::budget::SpaceBudget;
 use crate::state::status::SharedStatus;
 
 /// The maximum rate, in bytes per second.

@@ -18,10 +18,10 @@ use tokio::sync::watch;
 use transport::Transport;
 use types::{ClusterId, Index};
 
-use crate::disk::plan::RECEIVED_SNAPSHOT_FLOOR_BYTES;
 use crate::memory::MemoryState;
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::raft::peer_version::query_peer_version;
+use crate::space::plan::RECEIVED_SNAPSHOT_FLOOR_BYTES;
 use crate::state::status::SharedStatus;
 use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::{DatabaseGenerations, PreparedDatabase};

@@ -15,12 +15,12 @@ use tokio::time::timeout_at;
 use types::{Alarm, AlarmKind, AuthOpError, Author, MemberId};
 
 use crate::auth::authenticator::{self, AUTH_ATTEMPTS_MAX};
-use crate::disk::budget::raise_alarm_command;
-use crate::disk::deletion_guard;
 use crate::member::Member;
 use crate::service::admission_control::{first_command_key, set_request_key_prefix};
 use crate::service::error::map_queue_error;
 use crate::service::growth::hidden_v2_bytes;
+use crate::space::budget::raise_alarm_command;
+use crate::space::deletion_guard;
 use crate::state::ticket::WriteTicket;
 
 /// Counts a proposal as failed if its client gives up before there is an outcome.

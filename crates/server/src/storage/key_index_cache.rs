@@ -18,7 +18,7 @@ use stdx::error_chain;
 use store::Store;
 use types::Revision;
 
-use crate::disk::budget::SpaceBudget;
+use crate::space::budget::SpaceBudget;
 use crate::state::replicated::ReplicatedState;
 use crate::storage::databases::DatabaseGenerations;
 

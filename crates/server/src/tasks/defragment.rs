@@ -13,8 +13,8 @@ use tokio::sync::watch;
 use wal::WalReader;
 
 use crate::node::Node;
+use crate::space::reclaim_schedule::MergeResult;
 use crate::tasks::defragment_steps::{DefragmentError, Trigger, compact_v2, is_over, run};
-use crate::tasks::reclaim_schedule::MergeResult;
 use crate::watch::dispatcher::WatchDispatcher;
 
 /// Runs defragmentations, and knows whether one is running.

@@ -10,10 +10,10 @@ use stdx::error_chain;
 use store::{CompactionOutcome, Family, SizeScope, Span, Store, StoreError};
 use wal::WalReader;
 
-use crate::disk::monitor;
-use crate::disk::plan::{DEAD_BYTES_MIN, RECLAIM_MARGIN_BYTES, is_short_for_flush};
 use crate::node::Node;
-use crate::tasks::reclaim_schedule::SpaceReading;
+use crate::space::monitor;
+use crate::space::plan::{DEAD_BYTES_MIN, RECLAIM_MARGIN_BYTES, is_short_for_flush};
+use crate::space::reclaim_schedule::SpaceReading;
 use crate::watch::dispatcher::WatchDispatcher;
 
 /// The polling interval while compacted history is being removed.

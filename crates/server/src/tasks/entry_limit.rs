@@ -6,8 +6,8 @@ use std::time::{Duration, Instant};
 
 use types::MemberId;
 
-use crate::disk::monitor::EntryLimit;
 use crate::node::Node;
+use crate::space::monitor::EntryLimit;
 
 /// When a failed leadership transfer is tried again. During a transfer, no write is accepted.
 const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(30);

@@ -14,15 +14,15 @@ use types::{Index, Revision};
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::node::Node;
 use crate::raft::snapshot_send::OutgoingSnapshots;
+use crate::space::gc_schedule::{FlushState, GcSchedule, ReplayEstimate, wal_release_end};
+use crate::space::v2_compaction::V2CompactionSchedule;
+use crate::space::wal_retention::{WalRetention, WalState};
 use crate::state::replicated::ReplicatedState;
 use crate::state::stop_signal::StopSignal;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::tasks::defragment::Defragmenter;
-use crate::tasks::gc_schedule::{FlushState, GcSchedule, ReplayEstimate, wal_release_end};
 use crate::tasks::quota::SpaceMonitor;
 use crate::tasks::reclaim::Reclaimer;
-use crate::tasks::v2_compaction::V2CompactionSchedule;
-use crate::tasks::wal_retention::{WalRetention, WalState};
 use crate::watch::dispatcher::WatchDispatcher;
 
 /// The interval between two rounds if there is no history to remove.

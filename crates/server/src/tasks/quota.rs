@@ -15,9 +15,9 @@ use quota::{QuotaMonitor, Threshold};
 use stdx::{ProposalStatus, ProposalTracker, error_chain};
 use types::{Alarm, AlarmKind, MemberId};
 
-use crate::disk::budget::raise_alarm_command;
-use crate::disk::monitor::POLL_INTERVAL;
 use crate::node::Node;
+use crate::space::budget::raise_alarm_command;
+use crate::space::monitor::POLL_INTERVAL;
 use crate::state::replicated::ReplicatedState;
 use crate::state::ticket::WriteTicket;
 

@@ -1,4 +1,4 @@
-//! Carries out the [schedule](super::reclaim_schedule) for dead rows. The thread `gc` drives it, and waits for no scan.
+//! Carries out the [schedule](crate::space::reclaim_schedule) for dead rows. The thread `gc` drives it, and waits for no scan.
 
 use std::io;
 use std::sync::{Arc, Weak};
@@ -10,9 +10,9 @@ use store::{SizeScope, Store};
 use telemetry::Histogram;
 
 use crate::node::Node;
+use crate::space::reclaim_schedule::{ReclaimSchedule, ReclaimStep};
 use crate::tasks::defragment::Defragmenter;
 use crate::tasks::defragment_steps::{Trigger, is_over, read_space};
-use crate::tasks::reclaim_schedule::{ReclaimSchedule, ReclaimStep};
 
 /// A paced scan pauses for this many times as long as it has worked, so it takes a quarter of a core or of the disk,
 const PAUSE_FACTOR: u32 = 3;

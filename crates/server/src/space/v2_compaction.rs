@@ -7,8 +7,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::disk::budget::V2Size;
-use crate::disk::plan::DEAD_BYTES_MIN;
+use crate::space::budget::V2Size;
+use crate::space::plan::DEAD_BYTES_MIN;
 
 /// Nothing is compacted below this percentage of the budget.
 const NEAR_BUDGET_PERCENT: u64 = 80;

@@ -12,9 +12,9 @@ use stdx::DiskSpace;
 use store::Store;
 use wal::WalReader;
 
-use crate::disk::budget::SpaceBudget;
-use crate::disk::plan::{self, DiskPlan, DiskReading, SpaceLevel};
 use crate::memory::MemoryState;
+use crate::space::budget::SpaceBudget;
+use crate::space::plan::{self, DiskPlan, DiskReading, SpaceLevel};
 use crate::state::replicated::ReplicatedStateCell;
 use crate::state::status::SharedStatus;
 use crate::state::stop_signal::StopSignal;

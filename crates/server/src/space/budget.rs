@@ -18,7 +18,7 @@ use store::{Family, SizeScope, Store, StoreError};
 use types::Alarm;
 use types::v2::Write;
 
-use crate::disk::plan::DiskPlan;
+use crate::space::plan::DiskPlan;
 use crate::state::replicated::ReplicatedState;
 
 /// v2 data from etcd raises the budget by at most this many bytes, however often the member is restarted.
@@ -233,7 +233,7 @@ mod tests {
     use store::{Family, Options};
 
     use super::*;
-    use crate::disk::plan::DiskReading;
+    use crate::space::plan::DiskReading;
 
     #[test]
     fn disk_that_has_space_again_raises_no_alarm() {

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use types::Index;
 
-use crate::disk::plan::is_short_for_history;
-use crate::tasks::wal_retention::WalState;
+use crate::space::plan::is_short_for_history;
+use crate::space::wal_retention::WalState;
 
 /// The quota is nearly reached from this percentage on.
 const NEAR_QUOTA_PERCENT: u128 = 80;
@@ -27,7 +27,7 @@ const MARKS_MAX: usize = 128;
 
 /// Estimates how much of the WAL a start would replay. RocksDB's own flushes tell only their index.
 #[derive(Default)]
-pub(super) struct ReplayEstimate {
+pub(crate) struct ReplayEstimate {
     /// The bytes of WAL that are known to be flushed.
     flushed_bytes: u64,
     /// Later indexes, with the bytes that were applied up to each.
@@ -35,16 +35,16 @@ pub(super) struct ReplayEstimate {
 }
 
 impl ReplayEstimate {
-    pub(super) fn bytes(&self, applied_bytes: u64) -> u64 {
+    pub(crate) fn bytes(&self, applied_bytes: u64) -> u64 {
         applied_bytes - self.flushed_bytes
     }
 
     /// Everything is flushed that was applied until then.
-    pub(super) fn reset(&mut self, applied_bytes: u64) {
+    pub(crate) fn reset(&mut self, applied_bytes: u64) {
         *self = Self { flushed_bytes: applied_bytes, marks: VecDeque::new() };
     }
 
-    pub(super) fn update(&mut self, flushed: Index, applied: Index, applied_bytes: u64) {
+    pub(crate) fn update(&mut self, flushed: Index, applied: Index, applied_bytes: u64) {
         let marked = self.marks.back().map_or(self.flushed_bytes, |mark| mark.1);
         if applied_bytes >= marked + MARK_BYTES && self.marks.len() < MARKS_MAX {
             self.marks.push_back((applied, applied_bytes));
@@ -58,19 +58,19 @@ impl ReplayEstimate {
 
 /// What the decision to flush depends on.
 #[derive(Clone, Copy, Default)]
-pub(super) struct FlushState {
-    pub(super) applied: Index,
+pub(crate) struct FlushState {
+    pub(crate) applied: Index,
     /// The bytes of WAL that were applied since the last flush.
-    pub(super) replay_bytes: u64,
-    pub(super) unflushed_bytes: u64,
-    pub(super) is_amid_large_entry: bool,
+    pub(crate) replay_bytes: u64,
+    pub(crate) unflushed_bytes: u64,
+    pub(crate) is_amid_large_entry: bool,
     /// RocksDB's own flushes wait for space for full memtables. Smaller ones may still fit.
-    pub(super) are_flushes_paused: bool,
-    /// See [`crate::disk::plan::DiskPlan::defers_flushes`].
-    pub(super) defers_flushes: bool,
+    pub(crate) are_flushes_paused: bool,
+    /// See [`crate::space::plan::DiskPlan::defers_flushes`].
+    pub(crate) defers_flushes: bool,
 }
 
-pub(super) struct GcSchedule {
+pub(crate) struct GcSchedule {
     /// The database is flushed when this many bytes of WAL would have to be replayed.
     replay_bytes_max: u64,
     /// The applied index, and since when it has not changed.
@@ -80,11 +80,11 @@ pub(super) struct GcSchedule {
 }
 
 impl GcSchedule {
-    pub(super) fn new(now: Instant, replay_bytes_max: u64) -> Self {
+    pub(crate) fn new(now: Instant, replay_bytes_max: u64) -> Self {
         Self { replay_bytes_max, active: (Index(0), now), unretained_bytes: 0 }
     }
 
-    pub(super) fn is_flush_due(&mut self, now: Instant, state: FlushState) -> bool {
+    pub(crate) fn is_flush_due(&mut self, now: Instant, state: FlushState) -> bool {
         if self.active.0 != state.applied || state.is_amid_large_entry {
             self.active = (state.applied, now);
         }
@@ -95,7 +95,7 @@ impl GcSchedule {
     }
 
     /// Whether there is no space for the history of slow watchers. `counted` is the size that counts towards the `quota`.
-    pub(super) fn is_space_short(
+    pub(crate) fn is_space_short(
         &mut self,
         state: WalState,
         is_history_kept: bool,
@@ -112,7 +112,7 @@ impl GcSchedule {
 }
 
 /// The last entry to delete from the WAL. `releasable` is the last that other members do not need, if there are any.
-pub(super) fn wal_release_end(
+pub(crate) fn wal_release_end(
     flushed: Index,
     releasable: Option<Index>,
     archived: Index,

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 
 use store::{DeadRows, SizeScope};
 
-use crate::disk::plan::DEAD_BYTES_MIN;
+use crate::space::plan::DEAD_BYTES_MIN;
 
 /// The allowance is this fraction of the room,
 const ROOM_DIVISOR: u64 = 4;
@@ -31,24 +31,24 @@ const RELEASABLE_WAL_BYTES: u64 = 4 << 20;
 
 /// What the decisions depend on. The sizes are in bytes.
 #[derive(Clone, Copy, Default)]
-pub(super) struct SpaceReading {
-    pub(super) v3: DeadRows,
-    pub(super) quota: Option<u64>,
-    pub(super) disk: DeadRows,
-    pub(super) free: u64,
+pub(crate) struct SpaceReading {
+    pub(crate) v3: DeadRows,
+    pub(crate) quota: Option<u64>,
+    pub(crate) disk: DeadRows,
+    pub(crate) free: u64,
     /// What maintenance may use of it.
-    pub(super) spare: u64,
+    pub(crate) spare: u64,
     /// What a merge needs of it.
-    pub(super) merge_output: u64,
-    pub(super) is_disk_low: bool,
+    pub(crate) merge_output: u64,
+    pub(crate) is_disk_low: bool,
     /// It is false while something else takes the last free space.
-    pub(super) may_write: bool,
+    pub(crate) may_write: bool,
     /// A merge would copy the dead rows that a read-only view holds.
-    pub(super) has_view: bool,
+    pub(crate) has_view: bool,
     /// What a flush would leave of the space for ordinary flushes.
-    pub(super) room_after_flush: u64,
-    pub(super) applied_wal_bytes: u64,
-    pub(super) v2_node_bytes: u64,
+    pub(crate) room_after_flush: u64,
+    pub(crate) applied_wal_bytes: u64,
+    pub(crate) v2_node_bytes: u64,
 }
 
 impl SpaceReading {
@@ -64,12 +64,12 @@ impl SpaceReading {
     }
 
     /// Whether hardly any room is left, so that a scan must not be paced.
-    pub(super) fn is_urgent(&self) -> bool {
+    pub(crate) fn is_urgent(&self) -> bool {
         self.allowances().iter().any(|(_, rows, allowed)| *allowed <= rows.total / WORTHWHILE_DIVISOR)
     }
 
     /// The scope whose dead rows have used up their allowance. An almost full disk allows none.
-    pub(super) fn scope_to_merge(&self) -> Option<SizeScope> {
+    pub(crate) fn scope_to_merge(&self) -> Option<SizeScope> {
         let is_due = |(_, rows, allowed): &(_, DeadRows, u64)| {
             rows.likely >= DEAD_BYTES_MIN && (self.is_disk_low || rows.likely >= *allowed)
         };
@@ -89,14 +89,14 @@ impl SpaceReading {
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ReclaimStep {
+pub(crate) enum ReclaimStep {
     Scan(SizeScope),
     Merge(SizeScope),
 }
 
 /// How the last defragmentation has ended.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(super) enum MergeResult {
+pub(crate) enum MergeResult {
     Done,
     NoRoom,
     Failed,
@@ -109,7 +109,7 @@ struct Attempt {
     was_followed_by_scan: bool,
 }
 
-pub(super) struct ReclaimSchedule {
+pub(crate) struct ReclaimSchedule {
     scanned_at: Instant,
     /// The largest size of v2's nodes since their rows were scanned.
     v2_node_bytes_max: u64,
@@ -119,12 +119,12 @@ pub(super) struct ReclaimSchedule {
 }
 
 impl ReclaimSchedule {
-    pub(super) fn new(now: Instant) -> Self {
+    pub(crate) fn new(now: Instant) -> Self {
         Self { scanned_at: now, v2_node_bytes_max: 0, attempt: None, wal_bytes_at_attempt: None }
     }
 
     /// Takes a reading from a time when no merge runs. The caller starts the step that it returns, and a merge ends a scan.
-    pub(super) fn next_step(
+    pub(crate) fn next_step(
         &mut self,
         now: Instant,
         reading: &SpaceReading,

@@ -9,9 +9,9 @@ use store::Store;
 use types::v2::Write;
 use types::{KeyRange, RangeQuery, SPILL_LEVEL, Txn, TxnOp};
 
-use crate::disk::plan;
 use crate::memory::MemoryState;
 use crate::memory::responses::GUARDED_BYTES_MIN;
+use crate::space::plan;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 
 /// What each of the two rows takes besides its key.

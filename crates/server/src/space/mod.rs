@@ -8,5 +8,9 @@
 
 pub(crate) mod budget;
 pub(crate) mod deletion_guard;
+pub(crate) mod gc_schedule;
 pub(crate) mod monitor;
 pub(crate) mod plan;
+pub(crate) mod reclaim_schedule;
+pub(crate) mod v2_compaction;
+pub(crate) mod wal_retention;
