@@ -7,6 +7,7 @@ mod leases;
 mod maintenance;
 mod range_stream;
 mod watches;
+mod write_checks;
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Barrier};

@@ -46,7 +46,7 @@ pub(crate) struct MemoryState {
     freed_peak: AtomicUsize,
     /// The memory of deleted keys that the allocator can neither return nor reuse, because it lies between other keys.
     fragmented: AtomicUsize,
-    /// The sum of the very long keys that clients have sent since the start.
+    /// The sum of the very long keys that this member has proposed since the start.
     pub(crate) long_keys_bytes: AtomicUsize,
     /// The memory for the large responses that are being built.
     pub(crate) claimed_bytes: Mutex<usize>,

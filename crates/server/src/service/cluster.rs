@@ -17,6 +17,7 @@ use crate::member::Member;
 use crate::node::Node;
 use crate::service::error::{map_command_error, map_membership_error, unexpected_outcome};
 use crate::service::read::has_stable_connection;
+use crate::service::write_checks::WriteOrigin;
 use crate::tasks::upgrade::is_fit_to_vote;
 
 /// The polling interval while waiting for a new leader.
@@ -105,7 +106,7 @@ impl Member {
             // The others then need not detect that their leader is gone.
             self.step_down().await;
         }
-        let outcome = self.propose_as_caller(caller, command, kind, false).await?;
+        let outcome = self.write(WriteOrigin::Operator(caller), command, kind).await?;
         match map_command_error(outcome.result)? {
             // The header of the Cluster service carries no revision.
             Effect::Members(members) => Ok(self.build_reply(Revision::default(), members)),

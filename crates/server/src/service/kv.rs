@@ -20,6 +20,7 @@ use crate::service::admission_control::{
     first_txn_key, read_blocking, read_cached_or_blocking, set_request_key_prefix,
 };
 use crate::service::error::{map_command_error, unexpected_outcome};
+use crate::service::write_checks::WriteOrigin;
 use crate::state::replicated::ReplicatedState;
 
 /// The size of a page if that of the memory plan is not free.
@@ -244,7 +245,7 @@ impl Member {
         };
         let command = Command::Alarm { raise, member: alarm.member, kind: alarm.kind };
         self.node.require_root(caller)?;
-        let outcome = self.propose_as_caller(caller, command, ProposalKind::Normal, false).await?;
+        let outcome = self.write(WriteOrigin::Operator(caller), command, ProposalKind::Normal).await?;
         match map_command_error(outcome.result)? {
             Effect::Alarms(alarms) => Ok(self.build_reply(outcome.revision, alarms)),
             _ => Err(unexpected_outcome()),

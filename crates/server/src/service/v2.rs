@@ -15,7 +15,6 @@ use crate::service::admission_control::{
     INLINE_BYTES_MAX, read_blocking, reserve_response_memory, try_reserve_response_memory,
 };
 use crate::service::error::{map_command_error, unexpected_outcome};
-use crate::service::growth::grows_v2_tree;
 
 /// What a read has found, and whether children follow its page.
 pub(crate) type V2ReadResult = Result<(Event, bool), V2Error>;
@@ -57,9 +56,6 @@ impl Member {
         }
         if self.node.v2_bridge.key_layout().is_some() {
             return self.bridged_write(write, now).await;
-        }
-        if self.node.write_space.rejects_v2_write(&write, || grows_v2_tree(&self.node.state.load(), &write)) {
-            return Err(ApiError::NoSpace);
         }
         let outcome = self.write_v2(Command::V2 { write, now }).await?;
         match map_command_error(outcome.result)? {

@@ -7,7 +7,6 @@
 //! fails.
 
 pub(crate) mod budget;
-pub(crate) mod deletion_guard;
 pub(crate) mod gc_schedule;
 pub(crate) mod monitor;
 pub(crate) mod plan;

@@ -225,7 +225,7 @@ pub(super) fn backup_bytes(free: u64, size: u64) -> u64 {
 }
 
 /// The bytes of rows that a deletion may have, in a database with `file_bytes`. Its compaction writes about as much again.
-pub(super) fn deletion_bytes(
+pub(crate) fn deletion_bytes(
     (free, size): (u64, u64),
     unflushed: u64,
     file_bytes: u64,

@@ -7,8 +7,9 @@ use command::Command;
 use mvcc::Mvcc;
 use store::Store;
 use types::v2::Write;
-use types::{KeyRange, RangeQuery, SPILL_LEVEL, Txn, TxnOp};
+use types::{KeyRange, RangeQuery, SPILL_LEVEL, TxnOp};
 
+use super::estimate_txn;
 use crate::memory::MemoryState;
 use crate::memory::responses::GUARDED_BYTES_MIN;
 use crate::space::plan;
@@ -22,7 +23,7 @@ const LEASED_ROW_BYTES: u64 = ROW_BYTES / 2;
 const GUARDED_ROWS_BYTES_MIN: u64 = 1 << 20;
 
 /// Fails if `command` would delete more keys at once than there is room for.
-pub(crate) fn check_deletion_fits(
+pub(super) fn check_deletion_fits(
     state: &ReplicatedStateCell,
     memory: &MemoryState,
     command: &Command,
@@ -74,7 +75,13 @@ fn command_rows_bytes(ReplicatedState { mvcc, leases, .. }: &ReplicatedState, co
             range_rows_bytes(mvcc, &bridge::Layout::new(prefix.clone()).directory_range(path))
         }
         Command::DeleteRange(delete) => range_rows_bytes(mvcc, &delete.range),
-        Command::Txn(txn) => txn_rows_bytes(mvcc, txn),
+        Command::Txn(txn) => {
+            let of_op = |op: &TxnOp| match op {
+                TxnOp::Delete(delete) => range_rows_bytes(mvcc, &delete.range),
+                _ => 0,
+            };
+            estimate_txn(txn, &of_op, u64::saturating_add)
+        }
         Command::RevokeLeases(revoked) => {
             let bytes =
                 |id| leases.keys_memory_bytes(id) as u64 + leases.key_count(id) as u64 * LEASED_ROW_BYTES;
@@ -82,16 +89,6 @@ fn command_rows_bytes(ReplicatedState { mvcc, leases, .. }: &ReplicatedState, co
         }
         _ => 0,
     }
-}
-
-fn txn_rows_bytes(mvcc: &Mvcc, txn: &Txn) -> u64 {
-    let bytes = |op: &TxnOp| match op {
-        TxnOp::Delete(delete) => range_rows_bytes(mvcc, &delete.range),
-        TxnOp::Txn(txn) => txn_rows_bytes(mvcc, txn),
-        TxnOp::Range(_) | TxnOp::Put(_) => 0,
-    };
-    let of_branch = |ops: &[TxnOp]| ops.iter().map(bytes).fold(0, u64::saturating_add);
-    of_branch(&txn.success).max(of_branch(&txn.failure))
 }
 
 fn range_rows_bytes(mvcc: &Mvcc, range: &KeyRange) -> u64 {

@@ -6,12 +6,12 @@ use std::sync::atomic::Ordering;
 
 use api::{ApiError, RefusalKind};
 use bridge::Layout;
-use bytes::Bytes;
-use command::{Command, EntryItem, decode_entry_items};
+use command::Command;
 use stdx::MemoryPlan;
 use types::v2::{Expiry, Path, Write};
 use types::{Key, KeyRange, LeaseId, Put, RangeQuery, Txn, TxnOp};
 
+use super::estimate_txn;
 use crate::member::Member;
 use crate::state::replicated::ReplicatedState;
 
@@ -38,16 +38,19 @@ enum Growth {
 
 impl Member {
     /// Fails if the command writes a very long key, and the database would lack the memory to merge its files.
-    pub(crate) fn check_key_lengths(&self, command: &Command) -> Result<(), ApiError> {
+    /// Otherwise such a key counts against later ones.
+    pub(super) fn check_key_lengths(&self, command: &Command) -> Result<(), ApiError> {
         let (memory, bytes) = (&self.node.memory, longest_written_key(command));
         // Clients of v2 renew a lock by writing it again.
         let is_v2 = matches!(command, Command::V2 { .. } | Command::BridgedV2 { .. });
         if bytes <= LONG_KEY_BYTES || is_v2 && growth(&self.node.state.load(), command) == Growth::None {
             return Ok(());
         }
-        let total = memory.long_keys_bytes.fetch_add(bytes, Ordering::Relaxed) + bytes;
-        let needed = (bytes * LONG_KEY_FACTOR).min(total * LONG_KEYS_FACTOR);
-        if memory.has_room_for(needed) {
+        let add_if_fits = |earlier_bytes: usize| {
+            let total = earlier_bytes + bytes;
+            memory.has_room_for((bytes * LONG_KEY_FACTOR).min(total * LONG_KEYS_FACTOR)).then_some(total)
+        };
+        if memory.long_keys_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add_if_fits).is_ok() {
             return Ok(());
         }
         self.metrics.growth_refused.increment(1);
@@ -57,8 +60,8 @@ impl Member {
         )))
     }
 
-    /// Fails if the encoded command would add to the memory of a full voter.
-    pub(crate) fn check_growth(&self, data: &Bytes) -> Result<(), ApiError> {
+    /// Fails if the command would add to the memory of a full voter.
+    pub(super) fn check_growth(&self, command: &Command) -> Result<(), ApiError> {
         let memory = &self.node.memory;
         let (is_full, fragmented) = (memory.is_full(), memory.excess_fragmentation());
         let Some((capacity, voter)) =
@@ -69,9 +72,7 @@ impl Member {
         let (state, bytes) = (self.node.state.load(), memory.resident_bytes());
         let allowed =
             if bytes < MemoryPlan::small_growth_max(capacity) { Growth::Small } else { Growth::None };
-        let grows =
-            |item| matches!(item, EntryItem::Command(item) if growth(&state, &item.command) > allowed);
-        if !decode_entry_items(data.clone()).into_iter().flatten().any(grows) {
+        if growth(&state, command) <= allowed {
             return Ok(());
         }
         self.metrics.growth_refused.increment(1);
@@ -111,17 +112,9 @@ pub(crate) fn hidden_v2_bytes(state: &ReplicatedState, command: &Command) -> usi
 }
 
 fn longest_written_key(command: &Command) -> usize {
-    fn of_txn(txn: &Txn) -> usize {
-        let of_op = |op: &TxnOp| match op {
-            TxnOp::Put(put) => put.key.as_bytes().len(),
-            TxnOp::Txn(txn) => of_txn(txn),
-            TxnOp::Range(_) | TxnOp::Delete(_) => 0,
-        };
-        txn.success.iter().chain(&txn.failure).map(of_op).max().unwrap_or(0)
-    }
     match command {
         Command::Put(put) => put.key.as_bytes().len(),
-        Command::Txn(txn) => of_txn(txn),
+        Command::Txn(txn) => max_of_puts(txn, |put| put.key.as_bytes().len()),
         Command::V2 { write, .. } | Command::BridgedV2 { write, .. } => match write {
             Write::Set { path, refresh: false, .. } | Write::Create { path, .. } => path.as_str().len(),
             _ => 0,
@@ -133,7 +126,7 @@ fn longest_written_key(command: &Command) -> usize {
 fn growth(state: &ReplicatedState, command: &Command) -> Growth {
     match command {
         Command::Put(put) => put_growth(state, put),
-        Command::Txn(txn) => txn_growth(state, txn),
+        Command::Txn(txn) => max_of_puts(txn, |put| put_growth(state, put)),
         Command::GrantLease { .. } => Growth::Any,
         Command::V2 { write, .. } => tree_growth(state, write),
         Command::BridgedV2 { prefix, write, .. } => v2_growth(write, |path, _, expiry| {
@@ -148,7 +141,7 @@ fn growth(state: &ReplicatedState, command: &Command) -> Growth {
 }
 
 /// Whether the write adds a node to the v2 tree, or makes a value longer.
-pub(crate) fn grows_v2_tree(state: &ReplicatedState, write: &Write) -> bool {
+pub(super) fn grows_v2_tree(state: &ReplicatedState, write: &Write) -> bool {
     tree_growth(state, write) > Growth::None
 }
 
@@ -163,14 +156,8 @@ fn tree_growth(state: &ReplicatedState, write: &Write) -> Growth {
     })
 }
 
-/// Both branches count, because the state may change before the transaction is applied.
-fn txn_growth(state: &ReplicatedState, txn: &Txn) -> Growth {
-    let of_op = |op: &TxnOp| match op {
-        TxnOp::Put(put) => put_growth(state, put),
-        TxnOp::Txn(txn) => txn_growth(state, txn),
-        TxnOp::Range(_) | TxnOp::Delete(_) => Growth::None,
-    };
-    txn.success.iter().chain(&txn.failure).map(of_op).max().unwrap_or_default()
+fn max_of_puts<T: Ord + Default>(txn: &Txn, of_put: impl Fn(&Put) -> T) -> T {
+    estimate_txn(txn, &|op| if let TxnOp::Put(put) = op { of_put(put) } else { T::default() }, T::max)
 }
 
 fn put_growth(state: &ReplicatedState, put: &Put) -> Growth {

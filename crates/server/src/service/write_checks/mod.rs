@@ -1,0 +1,171 @@
+//! The checks that a client's write passes before it is proposed, whether it comes from v2, from the bridge or from v3.
+//!
+//! The first check that fails gives the error. [`Member::check_write`] runs these, in this order:
+//!
+//! 1. **Corruption.** A corrupt member refuses every write, except those with which an operator repairs the cluster.
+//! 2. **Credentials** of v3. They come before space, so that an invalid token raises no alarm.
+//! 3. **Space** on the disk, in the quota, and in the budget of v2. An exceeded quota raises NOSPACE.
+//! 4. **Permissions** of v3. They come after space, as they do when the write is applied.
+//! 5. **The rows of a deletion** must fit on the disk or into memory ([`deletion`]).
+//! 6. **The response** waits for its memory. Previous values that can never fit are refused.
+//!
+//! [`super::propose`] then encodes the write, refuses it if it is too large or if the member has stopped, and waits for a place
+//! in Raft. The writes ahead of it use memory meanwhile, so [`Member::check_admitted_write`] runs the rest only after that wait:
+//!
+//! 7. **Growth** of the keys, leases and v2 nodes must fit the smallest voter ([`growth`]).
+//! 8. **Very long keys** must leave memory for merging the files. This check counts the keys that pass, so it is the last.
+//!
+//! The gateway has checked the users of v2. Applying checks the permissions of v3 again, and refuses writes under NOSPACE.
+//! While nothing is short, no check looks up a single key, so that an ordinary put only reads a few flags.
+
+mod deletion;
+pub(super) mod growth;
+
+use api::{ApiError, Caller, Consistency};
+use apply::is_refused_under_nospace;
+use command::Command;
+use consensus::ProposalKind;
+use types::{Alarm, AlarmKind, AuthOpError, Author, Txn, TxnOp};
+
+use crate::auth::authenticator;
+use crate::member::Member;
+use crate::metrics::durations::RequestTimer;
+use crate::service::admission_control::{first_command_key, set_request_key_prefix};
+use crate::space::budget::raise_alarm_command;
+
+/// Who asks for a write.
+#[derive(Clone, Copy)]
+pub(crate) enum WriteOrigin<'a> {
+    /// A client of v2, with or without the bridge.
+    V2,
+    /// A client of v3.
+    V3(&'a Caller),
+    /// A client of v3 that changes the alarms or the members, which a corrupt member must still allow.
+    Operator(&'a Caller),
+}
+
+impl<'a> WriteOrigin<'a> {
+    /// The credentials of v3.
+    pub(super) fn caller(self) -> Option<&'a Caller> {
+        match self {
+            Self::V2 => None,
+            Self::V3(caller) | Self::Operator(caller) => Some(caller),
+        }
+    }
+}
+
+/// A write that may wait for its place in Raft.
+pub(super) struct CheckedWrite<'a> {
+    pub(super) author: Author,
+    /// The member measures a write of v3 from the moment at which it knows the caller.
+    pub(super) timer: Option<RequestTimer<'a>>,
+}
+
+impl Member {
+    /// Runs the checks 1 to 6.
+    pub(super) async fn check_write(
+        &self,
+        origin: WriteOrigin<'_>,
+        command: &Command,
+    ) -> Result<CheckedWrite<'_>, ApiError> {
+        if self.node.shared.is_corrupt() && !matches!(origin, WriteOrigin::Operator(_)) {
+            return Err(ApiError::Corrupt);
+        }
+        let mut checked = CheckedWrite { author: Author::Nobody, timer: None };
+        if let Some(caller) = origin.caller() {
+            checked.author = self.node.identify_caller(caller)?;
+            checked.timer = command.label().map(|label| self.metrics.work.durations.start_request(label));
+        }
+        self.check_space(command).await?;
+        // Unauthorized clients must not fill the log.
+        if let Some(caller) = origin.caller()
+            && self.node.authorize_command(&checked.author, command).is_err()
+        {
+            checked.author = self.authorize_after_catching_up(caller, command).await?;
+        }
+        set_request_key_prefix(first_command_key(command));
+        deletion::check_deletion_fits(&self.node.state, &self.node.memory, command)?;
+        self.reserve_write_response(command).await?;
+        Ok(checked)
+    }
+
+    /// Runs the checks 7 and 8.
+    pub(super) fn check_admitted_write(&self, command: &Command) -> Result<(), ApiError> {
+        self.check_growth(command)?;
+        self.check_key_lengths(command)
+    }
+
+    async fn check_space(&self, command: &Command) -> Result<(), ApiError> {
+        if !self.lacks_space_for(command) {
+            return Ok(());
+        }
+        // The alarm would stop v3, from which the budget of v2 is separate.
+        if !matches!(command, Command::V2 { .. }) {
+            // Boxed, so that other writes need no memory for it.
+            Box::pin(self.raise_no_space_alarm()).await;
+        }
+        Err(ApiError::NoSpace)
+    }
+
+    fn lacks_space_for(&self, command: &Command) -> bool {
+        let space = &self.node.write_space;
+        match command {
+            Command::V2 { write, .. } => {
+                space.rejects_v2_write(write, || growth::grows_v2_tree(&self.node.state.load(), write))
+            }
+            _ => space.is_full() && is_refused_under_nospace(command) && !self.unblocks_compaction(command),
+        }
+    }
+
+    /// The rows of a deletion are only removed by a compaction at a later revision. So that there can be one, a member
+    /// without space admits a put without a value while everything else is compacted.
+    fn unblocks_compaction(&self, command: &Command) -> bool {
+        let mvcc = &self.node.state.load().mvcc;
+        matches!(command, Command::Put(put) if put.value.is_empty() && !put.ignore_value)
+            && mvcc.compacted_revision() == mvcc.revision()
+    }
+
+    /// Raises the alarm if it is the quota of a voter that is exceeded.
+    async fn raise_no_space_alarm(&self) {
+        let (alarm, space) = (Alarm { member: self.id, kind: AlarmKind::NoSpace }, &self.node.write_space);
+        if !space.needs_alarm() || self.node.state.load().members.is_learner(self.id) {
+            return;
+        }
+        let is_raised = self.node.state.load().alarms.contains(alarm);
+        if !is_raised && let Some(_raising) = space.try_begin_raising_alarm() {
+            // The client gets the same error if this fails, and the next write tries again.
+            let raise = raise_alarm_command(alarm).encode_with_author(&Author::Member);
+            let _raised = self.propose_with_record(raise, ProposalKind::Normal, None).await;
+        }
+    }
+
+    /// Decides about a write that the local state refuses, because that state may be old. Returns the author for the command.
+    async fn authorize_after_catching_up(
+        &self,
+        caller: &Caller,
+        command: &Command,
+    ) -> Result<Author, ApiError> {
+        // Boxed, so that other writes need no memory for it.
+        Box::pin(self.wait_until_caught_up(Consistency::Linearizable)).await?;
+        let author = self.node.identify_caller(caller)?;
+        match self.node.authorize_command(&author, command) {
+            Ok(()) => Ok(author),
+            // Users or roles have just changed. A signed token keeps its revision, and stays refused.
+            Err(AuthOpError::OldRevision) if self.node.identify_caller(caller)? != author => Ok(author),
+            Err(why) => Err(authenticator::auth_error(why)),
+        }
+    }
+}
+
+/// Estimates a transaction by its worse branch, because the state may change before it is applied. `of_op` estimates an
+/// operation that is no transaction, and `combine` joins the estimates within a branch.
+fn estimate_txn<T: Ord + Default>(txn: &Txn, of_op: &impl Fn(&TxnOp) -> T, combine: fn(T, T) -> T) -> T {
+    let of_branch = |ops: &[TxnOp]| {
+        let estimates = ops.iter().map(|op| match op {
+            TxnOp::Txn(nested) => estimate_txn(nested, of_op, combine),
+            _ => of_op(op),
+        });
+        estimates.fold(T::default(), combine)
+    };
+    of_branch(&txn.success).max(of_branch(&txn.failure))
+}
