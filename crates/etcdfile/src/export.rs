@@ -14,7 +14,7 @@ use snap::SnapshotHeader;
 use store::{Store, StoreError};
 use types::{Access, AlarmKind, MemberRecord};
 
-use crate::external_sort::{SortedRows, Sorter, WriteBudget};
+use crate::external_sort::{SortedRows, Sorter};
 use crate::revision::{self, EtcdRevision};
 use crate::{buckets, key_bucket, kvorum_bucket, messages};
 
@@ -76,7 +76,6 @@ pub struct PreparedExport {
     layout: bolt::FileLayout,
     versions: u64,
     scan_time: Duration,
-    sort_budget: WriteBudget,
     sorted: Option<SortedRows>,
 }
 
@@ -93,15 +92,7 @@ impl PreparedExport {
         let (_, layout) = write_buckets(store, head, history, Writer::for_layout_pass(), |file| {
             key_bucket::measure(store, file, is_wanted).map(|found| (versions, scan_time) = found)
         })?;
-        Ok(Self {
-            head: *head,
-            history,
-            layout,
-            versions,
-            scan_time,
-            sort_budget: WriteBudget::UNLIMITED,
-            sorted: None,
-        })
+        Ok(Self { head: *head, history, layout, versions, scan_time, sorted: None })
     }
 
     /// The length of the file.
@@ -120,18 +111,11 @@ impl PreparedExport {
         self.file_bytes() < self.versions.saturating_mul(SORTED_UNCACHED_VERSION_BYTES_MAX)
     }
 
-    /// Times a sample of lookups, and returns whether [`Self::sort`] can be faster. From now on, that also gives up as soon as
-    /// the disk proves to write too slowly.
+    /// Times a sample of lookups, and returns whether [`Self::sort`] can be faster than all of them.
     pub fn plan_sort(&mut self, store: &Store) -> Result<bool, ExportError> {
-        let lookup_time = if self.is_sort_cheaper_than_disk_reads() {
-            mvcc::estimate_lookup_time(store, self.versions)?
-        } else {
-            Duration::ZERO
-        };
         // Besides its writes, a sort scans the database, and then its own file.
-        let time = lookup_time.saturating_sub(2 * self.scan_time);
-        self.sort_budget = WriteBudget { bytes: self.file_bytes(), time };
-        Ok(!time.is_zero())
+        Ok(self.is_sort_cheaper_than_disk_reads()
+            && mvcc::estimate_lookup_time(store, self.versions)? > 2 * self.scan_time)
     }
 
     /// Sorts the versions into the empty file `temporary`, which grows to about [`Self::file_bytes`]. Gives up if it cannot
@@ -142,8 +126,7 @@ impl PreparedExport {
         temporary: File,
         has_space: &dyn Fn() -> bool,
     ) -> Result<bool, ExportError> {
-        let sorter =
-            Sorter::new(temporary, store.memory_bytes().saturating_mul(2), self.sort_budget, has_space);
+        let sorter = Sorter::new(temporary, store.memory_bytes().saturating_mul(2), has_space);
         self.sorted = key_bucket::sort(store, sorter)?;
         Ok(self.sorted.is_some())
     }
@@ -342,12 +325,12 @@ mod tests {
     }
 
     #[test]
-    fn sort_that_is_slower_than_lookups_gives_up() {
+    fn sort_is_planned_only_if_lookups_take_longer_than_its_scans() {
         let (store, head) = store_with_history();
         let mut export = PreparedExport::measure(&store, &head, None, &|| true).expect("measured");
-        export.scan_time = Duration::from_hours(1000);
-        assert!(!export.plan_sort(&store).expect("readable"));
-        assert!(!export.sort(&store, tempfile::tempfile().expect("created"), &|| true).expect("readable"));
-        assert_eq!(export.write(&store, Vec::new()).expect("written").len() as u64, export.file_bytes());
+        for (scan_time, is_planned) in [(Duration::from_hours(1000), false), (Duration::ZERO, true)] {
+            export.scan_time = scan_time;
+            assert_eq!(export.plan_sort(&store).expect("readable"), is_planned);
+        }
     }
 }

@@ -10,7 +10,6 @@ use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
-use std::time::{Duration, Instant};
 
 use bytes::{Buf as _, BufMut as _, Bytes};
 
@@ -20,34 +19,12 @@ const RUN_BYTES: usize = if cfg!(test) { 4 << 10 } else { 32 << 20 };
 const BLOCKS_PER_RUN: usize = if cfg!(test) { 8 } else { 1024 };
 /// The two numbers before a block or a row.
 const HEAD_BYTES: usize = 8;
-/// The speed of the disk is judged after this fraction of a [`WriteBudget`], so that one slow sync does not end a long sort.
-const TRIAL_DIVISOR: u32 = 16;
-
-/// How long the writes of a sort may take, if it is to save time.
-#[derive(Clone, Copy)]
-pub(crate) struct WriteBudget {
-    /// The expected size of the file.
-    pub(crate) bytes: u64,
-    pub(crate) time: Duration,
-}
-
-impl WriteBudget {
-    pub(crate) const UNLIMITED: Self = Self { bytes: 0, time: Duration::MAX };
-
-    /// Only the rest of the file counts, because giving up does not bring back the time that is `spent`.
-    fn is_exceeded(self, written: u64, spent: Duration) -> bool {
-        let rest = self.bytes.saturating_sub(written) as f64 / written as f64;
-        spent >= self.time / TRIAL_DIVISOR && spent.as_secs_f64() * rest > self.time.as_secs_f64()
-    }
-}
 
 /// Takes rows in any order.
 pub(crate) struct Sorter<'a> {
     sorted: SortedRows,
     /// Asked before each run is written.
     has_space: &'a dyn Fn() -> bool,
-    budget: WriteBudget,
-    write_time: Duration,
     pacer: stdx::WritePacer,
     run_bytes: usize,
     /// What is left of the memory for the merge, which may hold the largest block of each run at once.
@@ -65,17 +42,10 @@ pub(crate) struct SortedRows {
 
 impl<'a> Sorter<'a> {
     /// `file` must be empty, and open for reading and writing. The sorter uses about `memory_bytes`, at most.
-    pub(crate) fn new(
-        file: File,
-        memory_bytes: usize,
-        budget: WriteBudget,
-        has_space: &'a dyn Fn() -> bool,
-    ) -> Self {
+    pub(crate) fn new(file: File, memory_bytes: usize, has_space: &'a dyn Fn() -> bool) -> Self {
         Self {
             sorted: SortedRows { file, runs: Vec::new() },
             has_space,
-            budget,
-            write_time: Duration::ZERO,
             pacer: stdx::WritePacer::default(),
             run_bytes: memory_bytes.min(RUN_BYTES),
             merge_bytes: if memory_bytes < RUN_BYTES { 2 * memory_bytes } else { usize::MAX },
@@ -119,15 +89,10 @@ impl<'a> Sorter<'a> {
                 let (mut head, body) = block.split_at_mut(HEAD_BYTES);
                 head.put_u32(body.len() as u32);
                 head.put_u32(crc32c::crc32c(body));
-                let began = Instant::now();
                 file.write_all_at(&block, end)?;
                 // Otherwise the kernel writes gigabytes at once, while the WAL waits for the same disk.
                 self.pacer.record_write(block.len(), || file.sync_data())?;
-                self.write_time += began.elapsed();
                 end += block.len() as u64;
-                if self.budget.is_exceeded(end, self.write_time) {
-                    return Err(io::ErrorKind::TimedOut.into());
-                }
                 largest = largest.max(block.len());
                 block.truncate(HEAD_BYTES);
             }
@@ -231,7 +196,7 @@ mod tests {
     type Rows = Vec<(Vec<u8>, Vec<u8>)>;
 
     fn sort(rows: &Rows, has_space: &dyn Fn() -> bool) -> io::Result<SortedRows> {
-        let mut sorter = Sorter::new(tempfile::tempfile()?, RUN_BYTES, WriteBudget::UNLIMITED, has_space);
+        let mut sorter = Sorter::new(tempfile::tempfile()?, RUN_BYTES, has_space);
         rows.iter().try_for_each(|(key, value)| sorter.add(key, value))?;
         sorter.finish()
     }
@@ -282,13 +247,5 @@ mod tests {
         let runs = std::cell::Cell::new(0);
         let error = sort(&scattered_rows(1000), &|| runs.replace(runs.get() + 1) < 3).err().expect("fails");
         assert_eq!((error.kind(), runs.get()), (io::ErrorKind::StorageFull, 4));
-    }
-
-    #[test]
-    fn budget_ends_a_sort_only_if_the_rest_would_take_too_long() {
-        let budget = WriteBudget { bytes: 1000, time: Duration::from_secs(32) };
-        let exceeded = [(1, 1), (10, 2), (100, 2), (900, 60), (1100, 99)]
-            .map(|(written, seconds)| budget.is_exceeded(written, Duration::from_secs(seconds)));
-        assert_eq!(exceeded, [false, true, false, false, false]);
     }
 }

@@ -51,7 +51,7 @@ fn cancelled() -> WriteError {
     io::Error::other("the export was cancelled").into()
 }
 
-/// Sorts the rows, which it finds in one scan in the order of the keys. `None` if `sorter` lacks space, memory or time.
+/// Sorts the rows, which it finds in one scan in the order of the keys. `None` if `sorter` lacks space or memory.
 pub(crate) fn sort(store: &Store, mut sorter: Sorter<'_>) -> Result<Option<SortedRows>, ExportError> {
     let mut row = Vec::new();
     let scanned = mvcc::for_each_version_by_key(store, &mut |version| {

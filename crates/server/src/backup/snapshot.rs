@@ -186,7 +186,7 @@ pub(crate) fn copy_database(
         if !is_sorted {
             tracing::info!(
                 bytes,
-                "the snapshot is not sorted in a temporary file, because the disk is too full or too slow"
+                "the snapshot is not sorted in a temporary file, because the disk is too full or the memory too small"
             );
         }
     }
