@@ -7,7 +7,7 @@
 use apply::{ApplyError, StateMachine};
 use auth::Auth;
 use serde::{Deserialize, Serialize};
-use sha2::{Digest as _, Sha256};
+use stdx::Sha256;
 use types::Permission;
 
 use crate::DirImportError;
@@ -139,15 +139,15 @@ impl Hasher {
 
     /// Adds to the last item.
     fn add_fields(&mut self, fields: &[&[u8]]) {
-        self.state.update((fields.len() as u64).to_be_bytes());
+        self.state.update(&(fields.len() as u64).to_be_bytes());
         for field in fields {
-            self.state.update((field.len() as u64).to_be_bytes());
+            self.state.update(&(field.len() as u64).to_be_bytes());
             self.state.update(field);
         }
     }
 
     fn finish(self) -> CountAndHash {
-        let [a, b, c, d, ..] = <[u8; 32]>::from(self.state.finalize());
+        let [a, b, c, d, ..] = self.state.finalize();
         CountAndHash { count: self.count, hash: u32::from_be_bytes([a, b, c, d]) }
     }
 }

@@ -9,7 +9,7 @@ use std::path::Path;
 use apply::Position;
 use bolt::{BoltError, ReadAt, Reader};
 use etcdfile::{ImportError, ImportReport};
-use sha2::Digest as _;
+use stdx::Sha256;
 use types::{MemberId, MemberRecord, Revision, Term};
 
 use crate::create::{open_store, open_without_keys};
@@ -120,23 +120,19 @@ impl SnapshotSource {
             if source.progress.is_stopped() { SourceError::Stopped } else { source.io_error(error) }
         };
         let (mut sum, mut left) =
-            (sha2::Sha256::new(), SnapshotSource::size_bytes(self).saturating_sub(CHECKSUM_BYTES));
+            (Sha256::new(), SnapshotSource::size_bytes(self).saturating_sub(CHECKSUM_BYTES));
         let mut buffer = vec![0; READ_BYTES];
         io::Seek::seek(&mut self.file, io::SeekFrom::Start(0)).map_err(|error| failed(self, error))?;
         while left > 0 {
             let length = left.min(READ_BYTES as u64) as usize;
             let Some(buffer) = buffer.get_mut(..length) else { break };
             self.read_exact(buffer).map_err(|error| failed(self, error))?;
-            sum.update(&*buffer);
+            sum.update(buffer);
             left -= length as u64;
         }
         let mut stored = [0; CHECKSUM_BYTES as usize];
         self.read_exact(&mut stored).map_err(|error| failed(self, error))?;
-        if sum.finalize()[..] == stored {
-            Ok(())
-        } else {
-            Err(self.damage_error("its SHA-256 does not match"))
-        }
+        if sum.finalize() == stored { Ok(()) } else { Err(self.damage_error("its SHA-256 does not match")) }
     }
 
     fn damage_error(&self, what: &str) -> SourceError {

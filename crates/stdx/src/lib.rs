@@ -1,6 +1,6 @@
 //! Small additions to the standard library: a replaceable clock, errors with their causes, messages of panics, Go's
 //! duration format, durable and paced file writes, text in any Unicode encoding, batched wakeups of tasks, the proposals
-//! of timed jobs, free disk space, and the memory limit of a container, with the plan that divides it.
+//! of timed jobs, free disk space, SHA-256, and the memory limit of a container, with the plan that divides it.
 //!
 //! Code that reads the time gets an `Arc<dyn Clock>`, so that tests can control it.
 
@@ -16,6 +16,7 @@ mod local_waker;
 mod memory;
 mod panic;
 mod proposal;
+mod sha256;
 mod shell;
 mod text;
 mod wake_batch;
@@ -34,6 +35,7 @@ pub use memory::plan::{MemoryFlags, MemoryPlan, MemoryPressure};
 pub use memory::{MemoryGauge, MemoryLimit, available_machine_bytes};
 pub use panic::panic_text;
 pub use proposal::{ProposalStatus, ProposalTracker};
+pub use sha256::Sha256;
 pub use shell::shell_quote;
 pub use text::{LineDecoder, decode_text};
 pub use wake_batch::WakeBatch;

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use bolt::Reader;
 use bytes::Buf;
-use sha2::{Digest, Sha256};
 use snap::{Manifest, SnapshotId};
+use stdx::Sha256;
 use types::{ClusterId, Index, Term};
 use wal::sim::SimDisk;
 use wal::{Batch, Config, Disk, Durability, Identity, Wal};

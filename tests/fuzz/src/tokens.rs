@@ -4,10 +4,9 @@ use std::sync::LazyLock;
 use std::time::{Duration, Instant};
 
 use auth::tokens::{Method, Signer, SimpleTokens};
+use aws_lc_rs::hmac;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use hmac::{Hmac, Mac};
-use sha2::Sha256;
 
 const SECRET: &[u8] = b"a secret of tests";
 const TTL: Duration = Duration::from_mins(5);
@@ -63,7 +62,6 @@ pub(crate) fn fuzz_token(input: &[u8]) {
 }
 
 fn sign_jwt(head_and_claims: &str) -> String {
-    let mut sum = Hmac::<Sha256>::new_from_slice(SECRET).expect("any length is a key");
-    sum.update(head_and_claims.as_bytes());
-    format!("{head_and_claims}.{}", URL_SAFE_NO_PAD.encode(sum.finalize().into_bytes()))
+    let sum = hmac::sign(&hmac::Key::new(hmac::HMAC_SHA256, SECRET), head_and_claims.as_bytes());
+    format!("{head_and_claims}.{}", URL_SAFE_NO_PAD.encode(sum))
 }

@@ -15,11 +15,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::Builder;
 
+use aws_lc_rs::hmac;
 use bcrypt::Version;
-use hmac::{Hmac, Mac};
 use parking_lot::{Condvar, Mutex};
 use rustix::process::{getpid, getpriority_process, setpriority_process};
-use sha2::Sha256;
 use tokio::sync::oneshot;
 use types::Secret;
 
@@ -204,13 +203,13 @@ impl Passwords {
     /// Depends on the name, since two requests that share a comparison are answered together. That would reveal whether
     /// both users do not exist.
     fn cache_key(&self, name: &str, password: &[u8], hash: &str) -> CacheKey {
-        let mut digest = Hmac::<Sha256>::new_from_slice(&self.key).expect("any key length is valid");
+        let mut digest = hmac::Context::with_key(&hmac::Key::new(hmac::HMAC_SHA256, &self.key));
         for part in [hash.as_bytes(), name.as_bytes()] {
             digest.update(&(part.len() as u64).to_be_bytes());
             digest.update(part);
         }
         digest.update(password);
-        digest.finalize().into_bytes().into()
+        digest.sign().as_ref().try_into().expect("SHA-256 has 32 bytes")
     }
 }
 

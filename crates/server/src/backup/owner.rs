@@ -5,7 +5,7 @@
 //!
 //! INVARIANT: a member only continues, replaces and deletes files that it owns. Files without an id have no owner.
 
-use sha2::{Digest, Sha256};
+use stdx::Sha256;
 use store::{Store, StoreError};
 use types::{ClusterHistory, HistoryId, Index, MemberId};
 
@@ -19,7 +19,7 @@ pub(crate) struct BackupIdentity {
 
 /// The provisional id of the member whose WAL has this salt. The salt itself is kept from clients.
 pub(crate) fn provisional_history_id(salt: u64) -> HistoryId {
-    let digest = Sha256::digest(salt.to_be_bytes());
+    let digest = Sha256::digest(&salt.to_be_bytes());
     HistoryId(u64::from_be_bytes(*digest.first_chunk().expect("a digest has 32 bytes")))
 }
 

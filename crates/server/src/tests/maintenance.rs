@@ -5,7 +5,6 @@ use std::sync::Arc;
 
 use api::{ApiError, Consistency, Downgrade, Member as _};
 use mvcc::Mvcc;
-use sha2::Digest as _;
 use stdx::ManualClock;
 use store::{Options, Store};
 use tempfile::TempDir;
@@ -56,7 +55,7 @@ async fn snapshot_holds_complete_state_at_one_revision() {
     assert_eq!(bytes.len() % 512, 32);
 
     let (file, sum) = bytes.split_last_chunk::<32>().expect("a checksum");
-    assert_eq!(sha2::Sha256::digest(file)[..], sum[..]);
+    assert_eq!(stdx::Sha256::digest(file), *sum);
     let file = bolt::Reader::open(file.to_vec()).expect("right");
     let head = etcdfile::read_header(&file).expect("readable").expect("made here");
     assert_eq!((head.revision, head.member, head.cluster), (revision, member.id(), member.cluster()));

@@ -5,7 +5,7 @@ use std::io::{self, ErrorKind, Read, Write};
 use std::path::{Path, PathBuf};
 
 use bytes::Buf;
-use sha2::{Digest, Sha256};
+use stdx::Sha256;
 use types::{ClusterId, Index, MemberId, Revision, Term};
 
 use super::{ALIGN_BYTES, ARCHIVE_MAGIC, CHECKSUM_BYTES, FILES_MAX, FORMAT, HEADER_BYTES};
@@ -87,7 +87,7 @@ fn read(archive: impl Read, folder: Option<&Path>) -> Result<SnapshotHeader, Unp
     let found = std::mem::take(&mut source.sum).finalize();
     let mut told = [0; CHECKSUM_BYTES];
     source.read_exact(&mut told)?;
-    if found[..] != told {
+    if found != told {
         return Err(UnpackError::Damaged("its SHA-256 does not match"));
     }
     match source.inner.read(&mut [0])? {
@@ -152,7 +152,7 @@ impl<R: Read> HashingReader<R> {
             ErrorKind::UnexpectedEof => UnpackError::CutOff,
             _ => UnpackError::Io(error),
         })?;
-        self.sum.update(&*into);
+        self.sum.update(into);
         self.bytes += into.len() as u64;
         Ok(())
     }

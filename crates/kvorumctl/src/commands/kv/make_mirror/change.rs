@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use bytes::Bytes;
 use proto::mvccpb::KeyValue;
-use sha2::{Digest as _, Sha256};
+use stdx::Sha256;
 
 /// The maximum size of keys and values in a transaction. Members reject requests above 1.5 MiB.
 const TXN_BYTES_MAX: usize = 1024 * 1024;
@@ -21,9 +21,11 @@ impl Digest {
     /// That of one key; `None` is a key that does not exist.
     pub(super) fn of(key: &[u8], value: Option<&Bytes>) -> Self {
         let Some(value) = value else { return Self::default() };
-        let hash = Sha256::new().chain_update((key.len() as u64).to_be_bytes());
-        let hash = hash.chain_update(key).chain_update(value).finalize();
-        Self(u128::from_be_bytes(*hash.first_chunk().expect("SHA-256 has 32 bytes")))
+        let mut hash = Sha256::new();
+        hash.update(&(key.len() as u64).to_be_bytes());
+        hash.update(key);
+        hash.update(value);
+        Self(u128::from_be_bytes(*hash.finalize().first_chunk().expect("SHA-256 has 32 bytes")))
     }
 
     pub(super) fn add(&mut self, pair: &KeyValue) {

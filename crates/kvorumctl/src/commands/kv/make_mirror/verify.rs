@@ -6,10 +6,11 @@
 use client::ClientError;
 use proto::mvccpb::KeyValue;
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
+use stdx::Sha256;
 use tokio::time::sleep;
 
 use super::{Mirror, RETRY_DELAY, is_compacted};
+use crate::commands::kv::transfer::to_hex;
 use crate::error::{CliError, CliResult};
 use crate::go;
 use crate::output::{Fields, Output, Printable};
@@ -122,7 +123,7 @@ impl KeySummary {
     /// Adds a key, without its prefix.
     fn add(&mut self, key: &[u8], value: &[u8]) {
         for part in [key, value] {
-            self.hasher.update((part.len() as u64).to_be_bytes());
+            self.hasher.update(&(part.len() as u64).to_be_bytes());
             self.hasher.update(part);
             self.bytes += part.len() as u64;
         }
@@ -130,7 +131,7 @@ impl KeySummary {
     }
 
     fn sha256(&self) -> String {
-        format!("{:x}", self.hasher.clone().finalize())
+        to_hex(&self.hasher.clone().finalize())
     }
 
     fn format_line(&self, name: &str) -> String {

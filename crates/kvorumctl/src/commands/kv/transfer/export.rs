@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use clap::Args;
 use serde_json::{Map, Value};
-use sha2::{Digest as _, Sha256};
+use stdx::Sha256;
 use tempfile::NamedTempFile;
 
 use super::{header_line, insert_bytes_field, to_hex, trailer_line};

@@ -15,7 +15,7 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::response_op::Response;
 use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
 use serde_json::{Value, json};
-use sha2::{Digest as _, Sha256};
+use stdx::Sha256;
 
 use super::{ExportLine, ExportedKeyValue, parse_line, to_hex};
 use crate::commands::support::common::{key_range, unchanged_txn_compare};
@@ -182,7 +182,7 @@ impl ImportArgs {
                     is_complete = true;
                 }
             }
-            sum.update(&text);
+            sum.update(text.as_bytes());
         }
         // Also with --skip-hash-check: with a file that is cut off, --delete would delete the remaining keys.
         let prefix = prefix.filter(|_| is_complete).ok_or_else(|| {

@@ -84,7 +84,7 @@ fn parse_line(text: &str) -> Result<ExportLine, String> {
 }
 
 /// A SHA-256 in hex.
-fn to_hex(sum: &[u8]) -> String {
+pub(super) fn to_hex(sum: &[u8]) -> String {
     sum.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
 }
 

@@ -14,7 +14,7 @@ use clap::Args;
 use client::ClientError;
 use proto::etcdserverpb::{SnapshotRequest, StatusRequest};
 use restore::MANUAL_PREFIX;
-use sha2::{Digest as _, Sha256};
+use stdx::Sha256;
 use time::OffsetDateTime;
 use time::macros::format_description;
 use tokio::sync::mpsc;
