@@ -79,6 +79,7 @@ impl Mvcc {
             if !self.step_pre_compaction_hash(hash, swept_revision)? {
                 return Ok(CompactionStepResult::default());
             }
+            self.store.begin_removals();
             // Deletions at the old target were kept. They are now before the new target.
             progress.next = progress.next.min(ChangePosition::new(before.swept_revision.0, 0));
         } else if progress.next >= end {

@@ -17,6 +17,9 @@ use crate::{Family, Store, StoreError};
 
 /// If all rows were as large as the largest, this many would be sampled while all are removed.
 const REMOVAL_SAMPLES: u64 = 128;
+/// Each sample reads a block. So one compaction of the history takes at most this many for each doubling of the rows that it
+/// has removed, however much their sizes differ: about 3,000 for a million rows.
+const SAMPLES_PER_DOUBLING: u64 = 256;
 /// It stands for the largest row during the first scan.
 const LARGE_ROW_BYTES: u64 = 256 << 10;
 
@@ -95,6 +98,10 @@ struct ScanResults {
     /// Their size when that first began.
     first_scan_bytes: Option<u64>,
     removals: Removals,
+    /// The removed rows when the current compaction of the history began.
+    rows_before_compaction: u64,
+    /// The removed rows at the last sample.
+    rows_at_sample: u64,
     /// Those that the last scan has covered. Their bytes also include those of a later merge.
     removals_before_scan: Removals,
     removed_bytes_before_merge: u64,
@@ -176,6 +183,12 @@ impl Store {
         sum
     }
 
+    /// Call it before the first [`Self::sample_removal`] for a compaction of the history, which gets its own budget of samples.
+    pub fn begin_removals(&self) {
+        let results = &mut *self.dead_rows.results.lock();
+        results.rows_before_compaction = results.removals.rows;
+    }
+
     /// Call it for each row of [`Family::Keys`] before its removal is written. It reads a few of them, because the number
     /// of removals says nothing about their size.
     pub fn sample_removal(&self, key: &[u8]) -> Result<(), StoreError> {
@@ -183,13 +196,20 @@ impl Store {
         results.removals.rows += 1;
         let scanned = results.keys.map(|keys| (keys.raw_bytes, keys.largest_row_bytes));
         let guessed = results.first_scan_bytes.map(|bytes| (bytes, LARGE_ROW_BYTES));
-        let Some((all, largest)) = scanned.or(guessed) else { return Ok(()) };
+        let Some((all, largest)) = scanned.or(guessed) else {
+            results.rows_at_sample = results.removals.rows;
+            return Ok(());
+        };
         let largest = largest.max(self.dead_rows.largest_new_row_bytes.load(Ordering::Relaxed));
         // The database may have grown much since the scan.
         let removed = results.removals.bytes - results.removals_before_scan.bytes;
+        let wanted = all.max(removed) / REMOVAL_SAMPLES / largest.max(1);
+        let rows = results.removals.rows - results.rows_before_compaction;
+        let affordable = (1 << rows.ilog2()) / SAMPLES_PER_DOUBLING;
         // It is odd, because large and small rows often alternate.
-        let stride = (all.max(removed) / REMOVAL_SAMPLES / largest.max(1)) | 1;
-        if results.removals.rows.is_multiple_of(stride) {
+        let stride = wanted.max(affordable) | 1;
+        if results.removals.rows - results.rows_at_sample >= stride {
+            results.rows_at_sample = results.removals.rows;
             drop(results);
             let bytes = self.get(Family::Keys, key)?.map_or(0, |value| key.len() + value.len());
             self.dead_rows.results.lock().removals.bytes += bytes as u64 * stride;

@@ -27,6 +27,7 @@ fn put(store: &Store, family: Family, rows: Range<u32>, bytes: usize, noise: usi
 
 fn remove(store: &Store, rows: Range<u32>) {
     let mut batch = store.batch();
+    store.begin_removals();
     for key in rows.map(u32::to_be_bytes) {
         store.sample_removal(&key).expect("readable");
         batch.delete(Family::Keys, &key);
@@ -72,6 +73,22 @@ fn keys_are_read_only_after_removals_and_removals_count_by_their_size() {
     assert!(store.dead_rows(SizeScope::Quota).removed < 100_000);
     remove(&store, 0..10);
     assert!((900_000..1_200_000).contains(&store.dead_rows(SizeScope::Quota).removed));
+}
+
+#[test]
+fn one_large_row_does_not_make_each_removal_a_lookup() {
+    let store = open();
+    put(&store, Family::Keys, 0..1, 900_000, 900_000);
+    put(&store, Family::Keys, 1..80_000, 400, 400);
+    remove(&store, 1..2);
+    scan(&store, SizeScope::Quota);
+    // Each row is in another block than the last one, and the cache holds few of them.
+    let scattered = (0..40_000_u32).map(|number| (2 + number * 7919 % 79_997).to_be_bytes());
+    let sample = || scattered.for_each(|key| store.sample_removal(&key).expect("readable"));
+    let blocks = ReadStats::measure(sample).1.blocks;
+    assert!(blocks < 5000, "{blocks}");
+    let rows = store.dead_rows(SizeScope::Quota);
+    assert!(rows.removed.abs_diff(rows.total / 2) < rows.total / 20, "{rows:?}");
 }
 
 #[test]
