@@ -19,7 +19,8 @@ use crate::node::Node;
 use crate::raft::applier::Applier;
 use crate::raft::background_job::BackgroundJob;
 use crate::raft::snapshot_send::OutgoingSnapshots;
-use crate::space::plan::shutdown_flush_floor;
+use crate::space::limits::shutdown_flush_floor;
+use crate::space::worker::Defragmenter;
 use crate::state::lock_service::LockServiceState;
 use crate::state::replicated::ReplicatedState;
 use crate::state::status::StopReason;
@@ -28,7 +29,6 @@ use crate::storage::databases::DatabaseGenerations;
 use crate::storage::directory_guard::DirectoryGuard;
 use crate::storage::key_index_cache;
 use crate::tasks::corrupt_check;
-use crate::tasks::defragment::Defragmenter;
 use crate::watch::dispatcher::WatchDispatcher;
 
 /// The polling interval while waiting for rare events.
@@ -57,6 +57,8 @@ pub struct Member {
     pub(crate) exporter: SnapshotExporter,
     pub(crate) lock_calls: LockServiceState,
     pub(crate) defragmenter: Arc<Defragmenter>,
+    /// It is not among the `threads`, because a stop ends its step early only after the last flush.
+    pub(crate) space_thread: Mutex<Option<JoinHandle<()>>>,
     pub(crate) passwords: Arc<Passwords>,
     pub(crate) background_jobs: Arc<Mailbox<BackgroundJob>>,
     pub(crate) stop_signal: Arc<StopSignal>,
@@ -250,6 +252,7 @@ impl Member {
         self.background_jobs.close();
         self.watch_queue.stop();
         self.node.shared.set_stopping();
+        self.node.write_space.readings.close();
         self.node.driver.stop();
         self.node.transport.stop();
         self.applier.close();
@@ -270,7 +273,8 @@ impl Member {
         }
         // A defragmentation changes no data, so there is no need to wait for the end of its current step.
         replicated.store.cancel_background_work();
-        self.defragmenter.join();
+        // A panic was reported by its thread.
+        drop(self.space_thread.lock().take().map(JoinHandle::join));
     }
 
     /// Waits for the threads of the backups, which can be busy with a large snapshot, or hang with a network disk.

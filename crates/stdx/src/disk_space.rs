@@ -26,6 +26,14 @@ impl DiskSpace {
         Ok(if size == 0 { Self::UNLIMITED } else { Self { free, size } })
     }
 
+    /// A number that is the same for all paths that share their free space.
+    pub fn volume_id(path: &Path) -> io::Result<u64> {
+        const BTRFS_MAGIC: u32 = 0x9123_683e;
+        let disk = rustix::fs::statfs(path)?;
+        // Each subvolume of btrfs has its own device number, so the size has to stand for its file system.
+        Ok(if disk.f_type as u32 == BTRFS_MAGIC { !disk.f_blocks } else { rustix::fs::stat(path)?.st_dev })
+    }
+
     /// Like [`Self::measure`], but `None` if the space is not known for any reason.
     pub fn measure_if_known(path: &Path) -> Option<Self> {
         Self::measure(path).ok().filter(|space| *space != Self::UNLIMITED)
@@ -35,6 +43,12 @@ impl DiskSpace {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn paths_of_one_file_system_have_one_volume_id() {
+        let [here, source, proc] = [".", "src", "/proc"].map(|path| DiskSpace::volume_id(path.as_ref()).ok());
+        assert!(here.is_some() && here == source && here != proc);
+    }
 
     #[test]
     fn file_system_without_a_size_is_not_full() {

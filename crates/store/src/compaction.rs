@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 
+use crate::reclaim::may_have_tombstones;
 use crate::{Family, Span, Store};
 
 /// The approximate size of one compaction step, in bytes of the lowest level. Each step also rewrites up to 512 MB of an
@@ -112,11 +113,15 @@ impl Store {
     /// Tombstones stay there, with their rows, if a snapshot could see those rows during the last merge. By default, a
     /// compaction rewrites only those files of that level into which it merges others.
     fn has_tombstones_on_lowest_level(&self, family: Family, span: &Span) -> bool {
-        self.lowest_files(family).iter().any(|file| {
+        let files = self.lowest_files(family);
+        let is_candidate = |file: &&LiveFile| {
             file.level > 0
-                && file.num_deletions > 0
+                && may_have_tombstones(file)
                 && file.end_key >= span.lower
                 && (span.upper.is_none() || file.start_key <= span.upper)
+        };
+        files.iter().find(is_candidate).is_some_and(|file| {
+            self.table_properties(family, Some(file.level)).is_none_or(|level| level.tombstones > 0)
         })
     }
 

@@ -20,8 +20,42 @@ impl ReadStats {
     }
 }
 
+/// The result of [`Store::compact_if_fits`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum CompactionOutcome {
+    /// It has run.
+    Compacted,
+    /// Its output may not fit.
+    NoRoom,
+    /// A snapshot holds dead rows, which would be copied too, or keeps the replaced files.
+    SnapshotInUse,
+}
+
 #[doc(hidden)]
 impl Store {
+    #[deprecated(note = "use `live_compaction_bound` and `compact_reserved`")]
+    pub fn compact_if_fits(
+        &self,
+        family: Family,
+        span: &Span,
+        budget: &dyn Fn() -> u64,
+    ) -> Result<CompactionOutcome, StoreError> {
+        let Some(bound) = self.live_compaction_bound(family, span, budget())? else {
+            return Ok(CompactionOutcome::SnapshotInUse);
+        };
+        let pinned =
+            if self.has_linked_files() { bound.pinned + stdx::DiskSpace::RESERVE_BYTES / 2 } else { 0 };
+        Ok(match budget() {
+            budget if bound.output >= budget => CompactionOutcome::NoRoom,
+            budget if bound.output + pinned >= budget => CompactionOutcome::SnapshotInUse,
+            _ => {
+                self.compact_reserved(family, span, bound.output);
+                CompactionOutcome::Compacted
+            }
+        })
+    }
+
     #[deprecated(note = "use `has_space_to_compact`")]
     pub fn has_room_to_compact(&self, family: Family, free_bytes: u64) -> bool {
         self.has_space_to_compact(family, free_bytes)

@@ -10,6 +10,7 @@ mod batch;
 mod cached_reads;
 mod checksum;
 mod compaction;
+mod compaction_space;
 mod cursor;
 mod dead_rows;
 #[doc(hidden)]
@@ -48,7 +49,7 @@ pub use family::Family;
 pub use ingest::SortedRowWriter;
 pub use options::Options;
 pub use read_stats::ReadStats;
-pub use reclaim::CompactionOutcome;
+pub use reclaim::CompactionBound;
 pub use rocksdb::DBPinnableSlice as Pinned;
 pub use snapshot::ReadSnapshot;
 pub use usage::{MemoryUsage, Usage};
@@ -107,7 +108,7 @@ pub struct Store {
     is_flush_postponed: AtomicBool,
     is_canceled: AtomicBool,
     space: parking_lot::Mutex<disk_space::SpaceState>,
-    reservation: parking_lot::Mutex<Option<reclaim::Reservation>>,
+    reservation: parking_lot::Mutex<Option<compaction_space::Reservation>>,
     dead_rows: dead_rows::DeadRowState,
     // Must live as long as the database, which uses it.
     budget: options::MemoryBudget,

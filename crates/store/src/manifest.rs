@@ -9,8 +9,8 @@ use crate::Store;
 
 /// A manifest is replaced when it has reached this size, and also twice the size with which it began.
 pub(crate) const MANIFEST_BYTES_MAX: usize = 4 << 20;
-/// The manifest reserves space in steps of this size. RocksDB's 4 MiB would take all that is left of an almost full disk.
-pub(crate) const MANIFEST_STEP_BYTES: usize = 64 << 10;
+/// What a manifest has beside the records of its files, at most.
+const HEAD_BYTES: usize = 64 << 10;
 /// What the record of a file has beside its first and last key, at most.
 const RECORD_BYTES: usize = 256;
 
@@ -19,8 +19,7 @@ impl Store {
     pub(crate) fn next_manifest_bytes(&self) -> u64 {
         let files = self.db.live_files().unwrap_or_default();
         let keys = files.iter().flat_map(|file| [&file.start_key, &file.end_key]).flatten();
-        let bytes =
-            (keys.map(Vec::len).sum::<usize>() + files.len() * RECORD_BYTES + MANIFEST_STEP_BYTES) as u64;
+        let bytes = (keys.map(Vec::len).sum::<usize>() + files.len() * RECORD_BYTES + HEAD_BYTES) as u64;
         // Compactions can record every file again before the next measurement.
         let may_be_due =
             self.manifest_bytes().is_none_or(|current| current + 2 * bytes >= MANIFEST_BYTES_MAX as u64);

@@ -10,7 +10,7 @@ use rocksdb::{
 use stdx::MemoryPlan;
 
 use crate::Family;
-use crate::manifest::{MANIFEST_BYTES_MAX, MANIFEST_STEP_BYTES};
+use crate::manifest::MANIFEST_BYTES_MAX;
 
 /// A file is compacted soon if it has [many removals](deletion_ratio) among this many consecutive rows, or among all.
 const DELETION_WINDOW_ROWS: usize = 512;
@@ -192,7 +192,8 @@ impl Options {
         let mut options = RocksOptions::default().get_options_from_string(
             "avoid_flush_during_shutdown=true;strict_bytes_per_sync=true;max_manifest_space_amp_pct=100",
         )?;
-        // A compaction would take the space of a whole file for its last rows, more than it was admitted for.
+        // A compaction would take the space of a whole file for its last rows, more than it was admitted for. The
+        // manifest would take 4 MiB, which may be all that is left of an almost full disk.
         options = options.get_options_from_string("allow_fallocate=false")?;
         options.create_if_missing(true);
         options.create_missing_column_families(true);
@@ -209,7 +210,6 @@ impl Options {
             // Each thread reads the whole index of a file at once.
             options.set_max_file_opening_threads(1);
         }
-        options.set_manifest_preallocation_size(MANIFEST_STEP_BYTES);
         options.set_max_manifest_file_size(MANIFEST_BYTES_MAX);
         options.set_keep_log_file_num(2);
         options.set_max_log_file_size(4 << 20);

@@ -1,45 +1,30 @@
-//! Compactions for a disk that has no room for a copy of their files, but may have room for the live rows.
+//! Upper bounds for the space that a manual compaction needs: by its files, or by its live rows if the files do not fit.
 //!
 //! A manual compaction merges from the top level down, so it meets each tombstone before its row, and copies no dead row.
-//! RocksDB's own compactions can start on any level, so this bound does not hold for them.
-//!
-//! INVARIANT: such a compaction starts only if an upper bound of its output fits, and that space is reserved until it ends.
+//! RocksDB's own compactions can start on any level, so the second bound does not hold for them.
 
-use std::collections::{HashMap, HashSet};
-use std::os::unix::fs::MetadataExt as _;
-use std::path::PathBuf;
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use rocksdb::LiveFile;
-use stdx::DiskSpace;
 
 use crate::flush_size::ROW_OVERHEAD_BYTES;
 use crate::{Direction, Family, Span, Store, StoreError};
 
-const LAST_LEVEL: i32 = 6;
+pub(crate) const LAST_LEVEL: i32 = 6;
 /// How long a compaction waits for older snapshots, of which each read has one.
 const SNAPSHOT_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// The result of [`Store::compact_if_fits`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+/// The most space that a compaction needs at one time, in bytes.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum CompactionOutcome {
-    /// It has run.
-    Compacted,
-    /// Its output may not fit.
-    NoRoom,
-    /// A snapshot holds dead rows, which would be copied too, or keeps the replaced files.
-    SnapshotInUse,
-}
-
-/// The space of a running compaction.
-pub(crate) struct Reservation {
-    bytes: u64,
-    older_files: HashSet<PathBuf>,
-    /// At the last measurement.
-    pub(crate) unwritten_bytes: u64,
+pub struct CompactionBound {
+    /// For its new files.
+    pub output: u64,
+    /// What a checkpoint adds to that. The compaction writes the upper levels more than once, and a replaced file keeps
+    /// its space while a checkpoint has a link to it.
+    pub pinned: u64,
 }
 
 /// Files that overlap each other, and no other file.
@@ -50,6 +35,11 @@ struct FileGroup {
 
 fn bytes_of<'a>(files: impl IntoIterator<Item = &'a LiveFile>) -> u64 {
     files.into_iter().map(|file| file.size as u64).sum()
+}
+
+/// With a limit for open files, RocksDB loads the counts of only a few files at a time, and reports zeros for the others.
+pub(crate) fn may_have_tombstones(file: &LiveFile) -> bool {
+    file.num_deletions > 0 || file.num_entries == 0
 }
 
 fn span_of(first: Option<&[u8]>, last: Option<&[u8]>) -> Span {
@@ -65,7 +55,7 @@ impl Store {
     /// The smallest spans that can be compacted apart from each other, because no file has rows of two. Spans in which
     /// nothing can be gained are left out.
     pub fn smallest_compaction_steps(&self, family: Family) -> Result<Vec<Span>, StoreError> {
-        let gains = |group: &FileGroup| !matches!(&group.files[..], [file] if file.num_deletions == 0);
+        let gains = |group: &FileGroup| !matches!(&group.files[..], [file] if !may_have_tombstones(file));
         Ok(self.file_groups(family)?.into_iter().filter(gains).map(|group| group.span).collect())
     }
 
@@ -115,57 +105,39 @@ impl Store {
         Ok(self.live_bytes(family, span, free_bytes)?.is_some())
     }
 
-    /// Like [`Self::compact`], if that writes less than the `budget`, which is asked again after the live rows were read.
-    pub fn compact_if_fits(
+    /// The bound for any step of [`Self::compaction_steps`], by the sizes of the files. It reads no rows.
+    pub fn compaction_bound(&self, family: Family) -> Result<CompactionBound, StoreError> {
+        let output = self.compaction_output_max(family, self.family_bytes(family));
+        let groups = self.file_groups(family)?;
+        let upper =
+            bytes_of(groups.iter().flat_map(|group| &group.files).filter(|file| file.level < LAST_LEVEL));
+        Ok(CompactionBound { output, pinned: self.upper_levels(family).min(2) * upper.min(output) })
+    }
+
+    /// The bound for a compaction of a span that starts now, by its live rows. Once those exceed `bytes_max`, it stops reading,
+    /// and the output is unlimited. `None` if a snapshot holds dead rows, which would be copied too.
+    pub fn live_compaction_bound(
         &self,
         family: Family,
         span: &Span,
-        budget: &dyn Fn() -> u64,
-    ) -> Result<CompactionOutcome, StoreError> {
+        bytes_max: u64,
+    ) -> Result<Option<CompactionBound>, StoreError> {
         if self.has_read_only_view() {
-            return Ok(CompactionOutcome::SnapshotInUse);
+            return Ok(None);
         }
         let written = self.written_bytes();
-        let Some(live) = self.live_bytes(family, span, budget())? else {
-            return Ok(CompactionOutcome::NoRoom);
+        let Some(live) = self.live_bytes(family, span, bytes_max)? else {
+            return Ok(Some(CompactionBound { output: u64::MAX, pinned: 0 }));
         };
         if !self.wait_for_older_snapshots() {
-            return Ok(CompactionOutcome::SnapshotInUse);
+            return Ok(None);
         }
-        let (output, pinned) =
-            self.output_bytes_max(family, span, live + (self.written_bytes() - written))?;
-        match budget() {
-            budget if output >= budget => return Ok(CompactionOutcome::NoRoom),
-            budget if output + pinned >= budget => return Ok(CompactionOutcome::SnapshotInUse),
-            _ => {}
-        }
-        let older_files = self.table_files().into_iter().collect();
-        *self.reservation.lock() = Some(Reservation { bytes: output, older_files, unwritten_bytes: output });
-        self.compact(family, span);
-        *self.reservation.lock() = None;
-        Ok(CompactionOutcome::Compacted)
+        self.bound_by_live_bytes(family, span, live + (self.written_bytes() - written)).map(Some)
     }
 
-    /// While [`Self::compact_if_fits`] runs, the most that it will still write. Call it regularly: flushes leave that much free.
-    pub fn measure_reserved_bytes(&self) -> Option<u64> {
-        let mut reservation = self.reservation.lock();
-        let Reservation { bytes, older_files, unwritten_bytes } = reservation.as_mut()?;
-        *unwritten_bytes = bytes.saturating_sub(self.compaction_progress(older_files));
-        Some(*unwritten_bytes)
-    }
-
-    /// The space of the tables that are being written or deleted, and of the new ones on the last level.
-    fn compaction_progress(&self, older_files: &HashSet<PathBuf>) -> u64 {
-        let live = self.db.live_files().unwrap_or_default().into_iter();
-        let levels: HashMap<_, _> =
-            live.map(|file| (self.db.path().join(file.name.trim_start_matches('/')), file.level)).collect();
-        let counts = |path: &PathBuf| {
-            path.extension().is_some_and(|extension| extension == "sst")
-                && levels.get(path).is_none_or(|level| *level == LAST_LEVEL && !older_files.contains(path))
-        };
-        let paths =
-            std::fs::read_dir(self.db.path()).into_iter().flatten().flatten().map(|entry| entry.path());
-        paths.filter(counts).filter_map(|path| Some(path.metadata().ok()?.len())).sum()
+    /// The levels between level 0 and the last one that a compaction passes.
+    fn upper_levels(&self, family: Family) -> u64 {
+        (LAST_LEVEL as u64).saturating_sub(self.int_property(family, "rocksdb.base-level"))
     }
 
     /// Returns whether no snapshot can see a row any more that is dead now.
@@ -182,8 +154,12 @@ impl Store {
         true
     }
 
-    /// The most space that a compaction of a span needs at one time, if its rows take `live` bytes, and what a checkpoint adds to that.
-    fn output_bytes_max(&self, family: Family, span: &Span, live: u64) -> Result<(u64, u64), StoreError> {
+    fn bound_by_live_bytes(
+        &self,
+        family: Family,
+        span: &Span,
+        live: u64,
+    ) -> Result<CompactionBound, StoreError> {
         // The compaction begins with a flush, whose file can tie other files to those of the span.
         let [first, last] =
             [Direction::Forward, Direction::Backward].map(|end| self.scan_memtables(family, end));
@@ -198,16 +174,11 @@ impl Store {
         let rows = live + bytes_of(files().filter(|file| !is_inside(file)));
 
         // Each level above the last one also gets the tombstones.
-        let upper_levels =
-            (LAST_LEVEL as u64).saturating_sub(self.int_property(family, "rocksdb.base-level"));
+        let upper_levels = self.upper_levels(family);
         let upper_bytes = bytes_of(files().filter(|file| file.level < LAST_LEVEL))
             .min(rows.saturating_add(self.upper_tombstone_bytes(family)));
-        // A replaced file keeps its space while a checkpoint has a link to it. So the reserve would not come back either.
-        let is_linked =
-            || self.table_files().iter().any(|path| path.metadata().is_ok_and(|file| file.nlink() > 1));
-        let pinned =
-            if is_linked() { upper_levels.min(2) * upper_bytes + DiskSpace::RESERVE_BYTES / 2 } else { 0 };
-        Ok((if upper_levels == 0 { rows } else { rows.max(upper_bytes) }, pinned))
+        let output = if upper_levels == 0 { rows } else { rows.max(upper_bytes) };
+        Ok(CompactionBound { output, pinned: upper_levels.min(2) * upper_bytes })
     }
 
     /// Files tell only the sum of their keys. The longest removed key is known from the start of the process on, and twice the

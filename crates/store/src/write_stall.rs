@@ -163,7 +163,7 @@ impl Store {
         if is_paused { 0 } else { self.int_property(family, "rocksdb.num-files-at-level0") }
     }
 
-    fn is_compacting(&self) -> bool {
+    pub(crate) fn is_compacting(&self) -> bool {
         self.int_property(Family::Meta, "rocksdb.num-running-compactions") > 0
     }
 

@@ -235,6 +235,12 @@ impl PreallocatorState {
         segments.wanted && segments.ready.is_empty() || segments.release_wanted || segments.stopped
     }
 
+    /// Whether the file of a retired segment still has to be recycled or removed.
+    pub(crate) fn is_retiring(&self) -> bool {
+        let segments = self.segments.lock();
+        segments.retiring.is_some() || !segments.retired.is_empty()
+    }
+
     /// Has the thread remove the files that the WAL can do without, and waits for that.
     pub(crate) fn remove_spare_segments(&self) {
         let mut segments = self.segments.lock();
@@ -253,6 +259,8 @@ struct SegmentQueues {
     // A caller is waiting for unused files to be removed.
     release_wanted: bool,
     retired: VecDeque<Segment>,
+    // The id of the one that the thread has taken from those.
+    retiring: Option<u32>,
     failed: Option<DiskError>,
     stopped: bool,
 }
@@ -313,6 +321,7 @@ fn run_preallocator(mut allocator: SegmentAllocator, shared: &PreallocatorState)
     loop {
         let (retired, was_wanted, releases) = {
             let mut segments = shared.segments.lock();
+            segments.retiring = None;
             while !segments.stopped
                 && !segments.release_wanted
                 && segments.retired.is_empty()
@@ -326,6 +335,7 @@ fn run_preallocator(mut allocator: SegmentAllocator, shared: &PreallocatorState)
             // Each retired segment costs a sync, and the WAL must not wait for a long series of them.
             let reuses_spare = segments.wanted && segments.ready.is_empty() && !allocator.spares.is_empty();
             let retired = if reuses_spare { None } else { segments.retired.pop_front() };
+            segments.retiring = retired.as_ref().map(|segment| segment.id);
             let releases = !reuses_spare && retired.is_none() && segments.release_wanted;
             (retired, segments.wanted, releases)
         };

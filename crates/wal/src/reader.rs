@@ -99,6 +99,13 @@ impl WalReader {
         }
     }
 
+    /// Whether [`crate::Wal::release`] has dropped the entries up to `index`, and their files are recycled or removed.
+    pub fn has_released(&self, index: u64) -> bool {
+        self.first_index() > index
+            && !self.index.lock().has_obsolete_segment()
+            && self.preallocator.upgrade().is_none_or(|preallocator| !preallocator.is_retiring())
+    }
+
     /// The unused bytes in the current segment and in those that are ready. Appending them needs no free space.
     pub fn preallocated_bytes(&self) -> u64 {
         self.preallocated.load(Ordering::Relaxed)

@@ -26,7 +26,8 @@ use crate::backup::owner::BackupIdentity;
 use crate::backup::schedule::SnapshotArchiveSignals;
 use crate::backup::{failing_gauge, restorable_gauge};
 use crate::node::Node;
-use crate::space::monitor::backup_free_bytes;
+use crate::space::ledger::Volume;
+use crate::space::limits::entry_floor;
 use crate::state::stop_signal::StopSignal;
 
 /// How often new entries are archived.
@@ -307,7 +308,12 @@ impl ArchiveState<'_> {
     ) -> Result<(), BackupError> {
         let Archiver { location, cluster, member, signals, .. } = self.archiver;
         let (dir, head) = (location.path(), FileHeader { cluster: *cluster, member: *member, first });
-        if !location.is_bucket() && backup_free_bytes(dir).is_ok_and(|spare| spare == 0) {
+        let has_room = |volume: Volume| {
+            // It grows only as fast as the log, so beside a merge it stops when the log does.
+            let firm = self.archiver.node.write_space.ledger.reserved(volume.id).firm;
+            volume.backup_bytes() > 0 && volume.free.saturating_sub(firm) > entry_floor(volume.size)
+        };
+        if !location.is_bucket() && !has_room(Volume::measure(dir)) {
             return Err(BackupError::NoSpaceForArchive);
         }
         let last = Index(first.0 + entries.len() as u64 - 1);

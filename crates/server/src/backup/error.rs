@@ -27,6 +27,10 @@ pub(crate) enum BackupError {
     #[error("no space left on device: the snapshot needs {bytes} bytes, and {spare} can be used")]
     NoSpaceForSnapshot { bytes: u64, spare: u64 },
     #[error(
+        "no space left on device: the snapshot was given up, because the member needs the space for its own writes"
+    )]
+    Yielded,
+    #[error(
         "the entries up to {0} are not from this data directory, which was restored or emptied since: \
          keep them, and use another directory for --archive-dir"
     )]

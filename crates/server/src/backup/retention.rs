@@ -15,7 +15,7 @@ use types::Index;
 use crate::backup::error::BackupError;
 use crate::backup::owner::BackupIdentity;
 use crate::backup::schedule::SnapshotWriter;
-use crate::space::monitor::backup_free_bytes;
+use crate::space::ledger::{Reservation, Volume};
 
 /// Snapshots are deleted for a newer one that does not fit otherwise, but not the newest ones.
 const KEPT_MIN: usize = 2;
@@ -30,12 +30,13 @@ fn excess_snapshots(sizes: &[u64], free: u64, needed: u64) -> Option<usize> {
 impl SnapshotWriter {
     /// The number of old snapshots that have to go, so that the next one fits. Fails instead of filling the disk, which may
     /// also contain the WAL.
-    pub(super) fn snapshots_to_prune_count(&self, bytes: u64) -> Result<usize, BackupError> {
+    pub(super) fn snapshots_to_prune_count(
+        &self,
+        reservation: &Reservation,
+        bytes: u64,
+    ) -> Result<usize, BackupError> {
         let own = self.own_snapshots()?;
-        if self.location.is_bucket() {
-            return Ok(0);
-        }
-        let spare = backup_free_bytes(&self.backups.snapshots)?;
+        let (spare, _) = reservation.room(|| Volume::measure(&self.backups.snapshots));
         let size = |file: &SnapshotFile| fs::metadata(&file.path).map_or(0, |about| about.len());
         let mut sizes: Vec<u64> = own.iter().map(size).collect();
         if self.has_pruned_for_space.load(Ordering::Relaxed) {
@@ -46,15 +47,15 @@ impl SnapshotWriter {
 
     /// Deletes old snapshots, if the next one does not fit otherwise. Only once: some file systems give the space back later,
     /// or not at all.
-    pub(super) fn prune_for_space(&self, bytes: u64) -> Result<(), BackupError> {
-        let excess = self.snapshots_to_prune_count(bytes)?;
+    pub(super) fn prune_for_space(&self, reservation: &Reservation, bytes: u64) -> Result<(), BackupError> {
+        let excess = self.snapshots_to_prune_count(reservation, bytes)?;
         if excess == 0 {
             return Ok(());
         }
         self.has_pruned_for_space.store(true, Ordering::Relaxed);
         let own = self.own_snapshots()?;
         self.prune(own.len() - excess).map_err(|error| BackupError::Prune(error.into()))?;
-        self.snapshots_to_prune_count(bytes).map(drop)
+        self.snapshots_to_prune_count(reservation, bytes).map(drop)
     }
 
     /// Deletes this member's snapshots except the newest ones, and archive files that end before the oldest of these.

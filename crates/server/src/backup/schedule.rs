@@ -11,7 +11,7 @@
 
 use std::fs;
 use std::io::{self, Write};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -29,6 +29,7 @@ use crate::backup::owner::BackupIdentity;
 use crate::backup::{failing_gauge, restorable_gauge, snapshot};
 use crate::config::BackupConfig;
 use crate::node::Node;
+use crate::space::ledger::{Reservation, Volume, Writer};
 use crate::state::stop_signal::StopSignal;
 
 /// How often it is checked whether a snapshot is due.
@@ -331,13 +332,21 @@ impl SnapshotWriter {
         let copy = self.snap_dir.join(CHECKPOINT_DIR);
         // Left over from a failed attempt.
         let _left = fs::remove_dir_all(&copy);
+        // Also reserved before the copy, which takes time, and whose links keep a merge from returning its space.
+        let estimate = self.node.state.load().store.size_bytes();
+        let mut reservation = self.reserve_space(estimate, stop)?;
+        reservation.iter().try_for_each(|space| self.snapshots_to_prune_count(space, estimate).map(drop))?;
         let replicated = self.node.state.load_full();
-        // Also checked before the copy, which takes time.
-        self.snapshots_to_prune_count(replicated.store.size_bytes())?;
         let ids = (self.cluster, self.member, self.node.provisional_history);
         let copy = snapshot::copy_database(&replicated, &self.node, copy, ids, &|| !stop.is_stopped())?;
         drop(replicated);
-        self.prune_for_space(copy.snapshot_size_bytes())?;
+        if let Some(space) = &mut reservation {
+            let (dir, bytes) = (&self.backups.snapshots, copy.snapshot_size_bytes());
+            space.resize(bytes);
+            self.node.write_space.wait_for_room(space, dir, &|| !stop.is_stopped());
+            self.prune_for_space(space, bytes)?;
+            space.grant();
+        }
         // Rounded up, so that the snapshot contains nothing from after this time.
         let seconds = self.now_s() + 1;
         let summary =
@@ -350,7 +359,8 @@ impl SnapshotWriter {
             &summary,
         );
         let written = self.location.write(&path, copy.snapshot_size_bytes(), |file| {
-            copy.write_to(StoppableWriter { file, stop }).map_err(io::Error::other)
+            let space = reservation.as_ref().map(|reservation| (reservation, &*self.backups.snapshots));
+            copy.write_to(StoppableWriter { file, stop, space, written: 0 }).map_err(io::Error::other)
         });
         // It has written the same state within this second.
         if written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
@@ -372,6 +382,14 @@ impl SnapshotWriter {
         Ok(())
     }
 
+    /// `None` for a bucket.
+    fn reserve_space(&self, bytes: u64, stop: &StopSignal) -> Result<Option<Reservation>, BackupError> {
+        self.location.prepare()?;
+        let (space, dir) = (&self.node.write_space, &self.backups.snapshots);
+        Ok((!self.location.is_bucket())
+            .then(|| space.reserve(Writer::Backup, dir, bytes, &|| !stop.is_stopped())))
+    }
+
     fn show_newest_snapshot(&self, seconds: u64) {
         self.metrics.last.set(seconds as f64);
         if self.archive.is_none() {
@@ -389,10 +407,13 @@ fn is_dated_in_future(file: &SnapshotFile, wall_s: u64) -> bool {
     file.seconds > wall_s + 1
 }
 
-/// Fails when the member stops.
+/// Fails when the member stops, or needs the space.
 struct StoppableWriter<'a> {
     file: &'a mut dyn Write,
     stop: &'a StopSignal,
+    /// The reservation for the file, and its directory.
+    space: Option<(&'a Reservation, &'a Path)>,
+    written: u64,
 }
 
 impl Write for StoppableWriter<'_> {
@@ -400,7 +421,16 @@ impl Write for StoppableWriter<'_> {
         if self.stop.is_stopped() {
             return Err(io::Error::other(BackupError::Cancelled));
         }
-        self.file.write(bytes)
+        let (before, taken) = (self.written, self.file.write(bytes)?);
+        self.written += taken as u64;
+        if let Some((reservation, dir)) = self.space.filter(|_| self.written >> 20 > before >> 20) {
+            // This runs once for each mebibyte.
+            reservation.record_progress(self.written);
+            if reservation.must_yield(|| Volume::measure(dir)) {
+                return Err(io::Error::other(BackupError::Yielded));
+            }
+        }
+        Ok(taken)
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -31,7 +31,7 @@ use types::{ClusterHistory, ClusterId, HistoryId, MemberId};
 use crate::backup::error::BackupError;
 use crate::backup::owner::load_history;
 use crate::node::Node;
-use crate::space::monitor::backup_free_bytes;
+use crate::space::ledger::{Volume, Writer};
 use crate::state::replicated::ReplicatedState;
 
 /// The maximum size of a chunk for the client, in bytes.
@@ -153,15 +153,21 @@ pub(crate) fn copy_database(
     (cluster, member, provisional): (ClusterId, MemberId, HistoryId),
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<DbCopy, BackupError> {
+    let snap = dir.parent().unwrap_or(&dir).to_owned();
+    let reservation = node.write_space.reserve_checkpoint(&replicated.store, &snap, is_wanted);
+    if !is_wanted() {
+        return Err(BackupError::Cancelled);
+    }
     let (store, files) = replicated.mvcc.without_uncommitted_rows(|| {
         // The last check of the disk can be too old: a flush that fails stops the member.
-        let spare = dir.parent().and_then(|parent| backup_free_bytes(parent).ok()).unwrap_or(0);
+        let spare = Volume::measure(&snap).backup_bytes();
         let cannot_write = node.write_space.is_disk_low() || node.shared.lost_directory().is_some();
         if cannot_write || spare < replicated.store.unflushed_bytes() {
             return Ok((replicated.store.read_only_view(), None));
         }
         open_checkpoint(&replicated.store, dir).map(|(store, files)| (store, Some(files)))
     })?;
+    drop(reservation);
     fail::fail_point!("before-snapshot-measured");
     let position = Position::load(&store)?.unwrap_or_default();
     let revision = mvcc::stored_revision(&store)?;
@@ -172,13 +178,8 @@ pub(crate) fn copy_database(
     if let Some(CheckpointDir(dir)) = &files
         && export.plan_sort(&store)?
     {
-        // Space for a whole file always stays free, also if several are sorted at once.
         let bytes = export.file_bytes();
-        let is_free = |bytes| backup_free_bytes(dir).is_ok_and(|free| free >= bytes);
-        let is_sorted = match is_free(2 * bytes).then(|| tempfile::tempfile_in(dir)) {
-            Some(Ok(temporary)) => export.sort(&store, temporary, &|| is_wanted() && is_free(bytes))?,
-            _ => false,
-        };
+        let is_sorted = sort_if_fits(&mut export, &store, node, dir, is_wanted)?;
         if !is_wanted() {
             return Err(BackupError::Cancelled);
         }
@@ -190,6 +191,27 @@ pub(crate) fn copy_database(
         }
     }
     Ok(DbCopy { store, head, history, export, _files: files })
+}
+
+/// Sorts the rows in a temporary file in `dir`. Returns `false` if there is no room for that.
+fn sort_if_fits(
+    export: &mut PreparedExport,
+    store: &Store,
+    node: &Node,
+    dir: &Path,
+    is_wanted: &dyn Fn() -> bool,
+) -> Result<bool, BackupError> {
+    let (bytes, measure) = (export.file_bytes(), || Volume::measure(dir));
+    let reservation = node.write_space.ledger.request(Writer::Sort, measure().id, bytes);
+    // Space for a whole file also stays free, because a client may save the snapshot on this volume.
+    let fits = reservation.room(measure).0 >= bytes && measure().backup_bytes() >= 2 * bytes;
+    let open = || tempfile::tempfile_in(dir).and_then(|file| Ok((file.try_clone()?, file)));
+    let Some(Ok((progress, temporary))) = fits.then(open) else { return Ok(false) };
+    reservation.grant();
+    Ok(export.sort(store, temporary, &|| {
+        reservation.record_progress(progress.metadata().map_or(0, |file| file.len()));
+        is_wanted() && !reservation.must_yield(measure) && measure().backup_bytes() >= bytes
+    })?)
 }
 
 /// Flushes the database, links its files into `dir`, and opens them.

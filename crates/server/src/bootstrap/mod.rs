@@ -48,8 +48,10 @@ use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::service::join::JoinHandler;
 use crate::service::peer::PeerApiHandler;
 use crate::space::budget::SpaceBudget;
+use crate::space::log_disk::LogDisk;
 use crate::space::monitor::DiskMonitor;
-use crate::space::wal_retention::WalRetention;
+use crate::space::policy::wal_retention::WalRetention;
+use crate::space::worker::{self, Defragmenter, WorkerContext};
 use crate::state::lock_service::LockServiceState;
 use crate::state::peer_registry::PeerRegistry;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
@@ -59,7 +61,6 @@ use crate::storage::databases::DatabaseGenerations;
 use crate::storage::directory_guard::DirectoryGuard;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::storage::load;
-use crate::tasks::defragment::Defragmenter;
 use crate::tasks::entry_limit::EntryLimiter;
 use crate::tasks::gc::{CompactionMetrics, GcComponents};
 use crate::tasks::periodic::PeriodicConfig;
@@ -136,6 +137,7 @@ struct BaseComponents {
     background_jobs: Arc<Mailbox<BackgroundJob>>,
     outgoing_snapshots: Arc<OutgoingSnapshots>,
     databases: Option<Arc<DatabaseGenerations>>,
+    write_space: Arc<SpaceBudget>,
 }
 
 /// The components that are created together with the Raft driver.
@@ -214,6 +216,11 @@ impl Member {
         .with_memory_budget(budget);
         let snap = databases.as_deref().map(DatabaseGenerations::snap_dir);
         let member_dir = snap.as_deref().and_then(Path::parent);
+        let write_space = Arc::new(SpaceBudget::new(config.quota_bytes));
+        let disk = match member_dir {
+            Some(dir) => Arc::new(LogDisk { disk, dir: dir.join("wal"), budget: Arc::clone(&write_space) }),
+            None => disk,
+        };
         let opened = open_storage(config, machine, snapshot, member_dir, disk, &metrics)?;
         set_info_gauges(&config.registry, opened.id);
         let OpenedStorage { machine, wal, recovered, cluster, id, has_left_cluster, has_recovered } = opened;
@@ -260,6 +267,7 @@ impl Member {
             background_jobs,
             outgoing_snapshots,
             databases,
+            write_space,
         };
         let member = Self::start_raft(config, options, machine, wal, replica, base)?;
         if has_recovered {
@@ -299,7 +307,7 @@ impl Member {
             config.election,
             Arc::clone(&memory),
         ));
-        let write_space = Arc::new(SpaceBudget::new(config.quota_bytes));
+        let write_space = Arc::clone(&base.write_space);
         write_space.measure_v3_size(machine.store());
         let authenticator =
             Arc::new(Authenticator::new(Arc::clone(&config.tokens), Arc::clone(&config.clock)));
@@ -363,7 +371,6 @@ impl Member {
             config,
             base,
             RaftDriverComponents { node, watch_queue, applier },
-            wal_reader.clone(),
         ));
         member.start_backups(config, options, wal_reader.clone())?;
         member.start_threads(config, options, wal_retention, wal_reader)?;
@@ -409,15 +416,10 @@ impl Member {
         })
     }
 
-    fn from_components(
-        config: &Config,
-        base: BaseComponents,
-        driver: RaftDriverComponents,
-        wal_reader: WalReader,
-    ) -> Self {
+    fn from_components(config: &Config, base: BaseComponents, driver: RaftDriverComponents) -> Self {
         Self {
             node: driver.node,
-            watch_queue: Arc::clone(&driver.watch_queue),
+            watch_queue: driver.watch_queue,
             cluster: base.cluster,
             id: base.id,
             settings: config.handler_settings(),
@@ -429,7 +431,8 @@ impl Member {
             directory_guard: std::sync::OnceLock::new(),
             exporter: SnapshotExporter::default(),
             lock_calls: LockServiceState::default(),
-            defragmenter: Arc::new(Defragmenter::new(wal_reader, driver.watch_queue)),
+            defragmenter: Arc::<Defragmenter>::default(),
+            space_thread: Mutex::default(),
             passwords: Arc::new(Passwords::new(passwords::THREADS_MAX, passwords::QUEUE_MAX)),
             background_jobs: base.background_jobs,
             stop_signal: Arc::default(),
@@ -465,27 +468,25 @@ impl Member {
         let watch_queue = Arc::clone(&self.watch_queue);
         threads.push(self.start_thread("watch-history", move || watch_queue.read_history())?);
         let replay_bytes_max = config.replay_bytes_max;
-        let (node, stop, id) = (Arc::clone(&self.node), Arc::clone(&self.stop_signal), self.id);
-        let mut disks = DiskMonitor::new(
+        let (node, id) = (Arc::clone(&self.node), self.id);
+        let disks = DiskMonitor::new(
             self.monitored_dirs(),
-            wal_reader,
+            wal_reader.clone(),
+            Arc::clone(&node.state),
+            Arc::clone(&node.shared),
             Arc::clone(&node.write_space),
             Arc::clone(&node.memory),
         );
-        // The first round of `gc` needs a plan, and starts a scan.
-        node.write_space.set_reclaiming(true);
-        disks.check_disks(&node.state.load().store, node.shared.applied_wal_bytes());
         threads.push(self.start_thread("disk", move || {
             let mut limiter = EntryLimiter::default();
-            disks.run(&node.state, &node.shared, &stop, |limit| limiter.apply(&node, id, limit));
+            disks.run(|limit| limiter.apply(&node, id, limit));
         })?);
-        let (node, stop_signal, outgoing_snapshots) =
-            (Arc::clone(&self.node), Arc::clone(&self.stop_signal), Arc::clone(&self.outgoing_snapshots));
+        let context = self.worker_context(wal_reader);
+        *self.space_thread.lock() = Some(self.start_thread("space", move || worker::run(&context))?);
+        let (node, outgoing_snapshots) = (Arc::clone(&self.node), Arc::clone(&self.outgoing_snapshots));
         let components = GcComponents {
             sweeps: CompactionMetrics { work: self.metrics.work.clone(), clock: Arc::clone(&self.clock) },
-            defragmenter: Arc::clone(&self.defragmenter),
             watch_queue: Arc::clone(&self.watch_queue),
-            defrag_seconds: self.metrics.backend_defragment.clone(),
             inventory_writer: KeyIndexCacheWriter::new(
                 self.databases.clone(),
                 config.inventory_bytes_min,
@@ -497,7 +498,7 @@ impl Member {
             ),
         };
         threads.push(self.start_thread("gc", move || {
-            gc::run(&node, &outgoing_snapshots, replay_bytes_max, wal_retention, components, &stop_signal);
+            gc::run(&node, &outgoing_snapshots, replay_bytes_max, wal_retention, components);
         })?);
         let (node, stop_signal) = (Arc::clone(&self.node), Arc::clone(&self.stop_signal));
         threads.push(self.start_thread("leases", move || lease_expiry::run(&node, &stop_signal))?);
@@ -529,6 +530,21 @@ impl Member {
         Ok(())
     }
 
+    fn worker_context(&self, wal: WalReader) -> WorkerContext {
+        let (node, watch_queue) = (Arc::clone(&self.node), Arc::clone(&self.watch_queue));
+        let hashes = Arc::clone(&node.content_hashes);
+        WorkerContext {
+            state: Arc::clone(&node.state),
+            shared: Arc::clone(&node.shared),
+            budget: Arc::clone(&node.write_space),
+            defragmenter: Arc::clone(&self.defragmenter),
+            wal,
+            defragment_seconds: self.metrics.backend_defragment.clone(),
+            await_compacted_history: Box::new(move || gc::wait_for_compacted_history(&node, &watch_queue)),
+            finish_running_hash: Box::new(move || hashes.finish_running_hash()),
+        }
+    }
+
     fn start_token_sync(&self) {
         let fetching =
             Arc::clone(&self.node.authenticator.token_sync).run(Arc::downgrade(&self.node.transport));
@@ -557,10 +573,9 @@ impl Member {
     }
 
     /// The directories of the database and of the WAL, which may be on different disks.
-    fn monitored_dirs(&self) -> Vec<PathBuf> {
-        let Some(snap) = self.outgoing_snapshots.dir() else { return Vec::new() };
-        let wal_dir = snap.parent().map(|parent| parent.join("wal"));
-        [Some(snap.to_owned()), wal_dir].into_iter().flatten().collect()
+    fn monitored_dirs(&self) -> Option<[PathBuf; 2]> {
+        let snap = self.outgoing_snapshots.dir()?;
+        Some([snap.to_owned(), snap.parent()?.join("wal")])
     }
 
     /// Starts the automatic snapshots and the archive, if they are enabled.
@@ -659,6 +674,7 @@ fn build_snapshot_fetcher(
         Arc::clone(transport),
         replica_handle,
         Arc::clone(shared),
+        Arc::clone(&base.write_space),
         work,
     ))
 }

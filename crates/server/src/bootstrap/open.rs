@@ -20,7 +20,7 @@ use crate::bootstrap::force_new_cluster::{force_new_cluster, read_recovery_plan}
 use crate::config::{Config, InitialClusterState};
 use crate::metrics::Metrics;
 use crate::metrics::wal_sync::{RecentSyncs, SyncRecord};
-use crate::space::plan::OPEN_BYTES_MIN;
+use crate::space::limits::OPEN_BYTES_MIN;
 
 /// Opens the database at `path`, also on a full disk.
 pub(super) fn open_database(

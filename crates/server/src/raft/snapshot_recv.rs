@@ -21,7 +21,9 @@ use types::{ClusterId, Index};
 use crate::memory::MemoryState;
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::raft::peer_version::query_peer_version;
-use crate::space::plan::RECEIVED_SNAPSHOT_FLOOR_BYTES;
+use crate::space::budget::SpaceBudget;
+use crate::space::ledger::{Reservation, Volume, Writer};
+use crate::space::limits::{READING_INTERVAL, reserve};
 use crate::state::status::SharedStatus;
 use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::{DatabaseGenerations, PreparedDatabase};
@@ -49,6 +51,7 @@ pub(crate) struct SnapshotFetcher {
     transport: Arc<Transport>,
     replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
     shared: Arc<SharedStatus>,
+    write_space: Arc<SpaceBudget>,
     work: MaintenanceMetrics,
     wanted: watch::Sender<Option<SnapshotOffer>>,
     // Snapshots that may be installed.
@@ -74,11 +77,23 @@ impl SnapshotFetcher {
         transport: Arc<Transport>,
         replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
         shared: Arc<SharedStatus>,
+        write_space: Arc<SpaceBudget>,
         work: MaintenanceMetrics,
     ) -> Self {
         let (wanted, prepared) = (watch::Sender::new(None), Mutex::default());
         let idle_since = Mutex::new(Instant::now());
-        Self { cluster, databases, transport, replica_handle, shared, work, wanted, prepared, idle_since }
+        Self {
+            cluster,
+            databases,
+            transport,
+            replica_handle,
+            shared,
+            write_space,
+            work,
+            wanted,
+            prepared,
+            idle_since,
+        }
     }
 
     /// Sets the snapshot that is wanted, instead of any other. Returns immediately.
@@ -240,13 +255,21 @@ impl SnapshotFetcher {
             .map_err(|error| FetchError::Failed(error.to_string()))
     }
 
-    /// Fails if the rest of the snapshot does not fit on the disk.
-    fn check_free_space(dir: &Path, bytes: u64) -> Result<(), FetchError> {
-        let free = stdx::DiskSpace::measure(dir).map_err(transfer_error)?.free;
-        let needed = bytes.saturating_add(RECEIVED_SNAPSHOT_FLOOR_BYTES);
-        if free >= needed {
-            return Ok(());
+    /// Reserves the space for the rest of the snapshot, and waits for a merge that has it. Fails if it does not fit on the disk.
+    async fn reserve_space(&self, dir: &Path, bytes: u64) -> Result<Reservation, FetchError> {
+        let reservation = self.write_space.ledger.request(Writer::Fetch, Volume::measure(dir).id, bytes);
+        loop {
+            match reservation.room(|| Volume::measure(dir)) {
+                (room, _) if room >= bytes => {
+                    reservation.grant();
+                    return Ok(reservation);
+                }
+                (_, true) => tokio::time::sleep(READING_INTERVAL).await,
+                (_, false) => break,
+            }
         }
+        let Volume { free, size, .. } = Volume::measure(dir);
+        let needed = bytes.saturating_add(reserve(size));
         Err(FetchError::Failed(format!(
             "the disk is too small for the leader's data: {needed} bytes are needed, and {free} are free; free some space, \
              and the transfer starts again"
@@ -268,7 +291,7 @@ impl SnapshotFetcher {
         let mut receiver =
             Receiver::open(&dir.join(id.receive_folder()), manifest).map_err(transfer_error)?;
         let there = receiver.received_bytes();
-        Self::check_free_space(dir, bytes.saturating_sub(there)).inspect_err(|_| {
+        let reservation = self.reserve_space(dir, bytes.saturating_sub(there)).await.inspect_err(|_| {
             // What was received so far only takes space that others need.
             drop(fs::remove_dir_all(dir.join(id.receive_folder())));
         })?;
@@ -283,6 +306,7 @@ impl SnapshotFetcher {
                 receiver.push(&wanted.file, offset, &chunk).map_err(transfer_error)?;
                 offset += chunk.len() as u64;
                 *received += chunk.len() as u64;
+                reservation.record_progress(*received);
             }
             if offset == wanted.offset {
                 return Err(FetchError::Failed(format!("the file {} ends too early", wanted.file)));

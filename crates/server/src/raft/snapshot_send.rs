@@ -126,8 +126,10 @@ impl OutgoingSnapshots {
         state: &ReplicatedStateCell,
         applier: &Applier,
     ) -> Result<OutgoingSnapshot, String> {
+        let store = Arc::clone(&state.load().store);
+        let _reservation = applier.context().write_space.reserve_checkpoint(&store, dir, &|| true);
         // Flushed first, so that little is left to write while the state machine is blocked.
-        applier.flush_for_checkpoint(&state.load_full().store)?;
+        applier.flush_for_checkpoint(&store)?;
         let draft = dir.join("draft");
         if draft.exists() {
             fs::remove_dir_all(&draft).map_err(|error| error.to_string())?;

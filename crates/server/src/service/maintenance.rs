@@ -4,7 +4,6 @@ use api::{ApiError, SnapshotStream};
 use types::MemberId;
 
 use crate::member::Member;
-use crate::tasks::defragment_steps::Trigger;
 
 impl Member {
     /// Defragments the database, and waits until that is done. It continues if the caller stops waiting.
@@ -14,17 +13,8 @@ impl Member {
             return Err(ApiError::Stopped);
         }
         let _demand = self.watch_queue.history_demands.register_defragmentation();
-        loop {
-            // A run that is under way may have begun before the caller's last compaction.
-            drop(self.defragmenter.wait().await);
-            let seconds = self.metrics.backend_defragment.clone();
-            let started = self.defragmenter.start(&self.node, Trigger::RequestOrFullDisk, seconds);
-            if started.map_err(|error| ApiError::Broken(format!("kvorum: cannot start a thread: {error}")))? {
-                break;
-            }
-        }
         tokio::select! {
-            result = self.defragmenter.wait() => {
+            Ok(result) = self.defragmenter.request(&self.node.write_space) => {
                 result.map_err(|error| ApiError::Broken(format!("kvorum: cannot defragment: {}", stdx::error_chain(&*error))))
             }
             _ = shared.wait_stop_reason() => Err(ApiError::Stopped),

@@ -1,4 +1,4 @@
-//! Whether there is space for writes, by this member's quota and on its disk. Requests only check one flag.
+//! Whether there is space for writes, by this member's quota and on its disk. Requests check only flags.
 //!
 //! v2 has a budget of its own, as large as the quota, so that its clients cannot stop v3. etcd has no such limit, so in
 //! data that came from etcd, the budget is on top of what the member found.
@@ -10,26 +10,33 @@
 //! alarm, which goes through the log. A nearly full disk does not concern the other members: this one rejects writes
 //! of its clients until there is space again, so that it can keep answering reads.
 
+use std::path::Path;
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use command::Command;
 use parking_lot::Mutex;
 use store::{Family, SizeScope, Store, StoreError};
+use tokio::sync::Notify;
 use types::Alarm;
 use types::v2::Write;
 
-use crate::space::plan::DiskPlan;
+use crate::space::ledger::{Ledger, Reservation, Volume, Writer};
+use crate::space::limits::{EXEMPT_DIVISOR, RESERVATION_WAIT_MAX};
+use crate::space::plan::VolumePlan;
+use crate::space::reading::{Readings, V2Size};
 use crate::state::replicated::ReplicatedState;
 
 /// v2 data from etcd raises the budget by at most this many bytes, however often the member is restarted.
 const IMPORTED_V2_BYTES_MAX: u64 = 8 << 30;
 /// A memtable grows in blocks of this size. After a compaction, the first few writes would fill a small budget again with one.
 const MEMTABLE_BLOCK_BYTES: u64 = 1 << 20;
-/// At most this fraction of the database is exempt from the quota because it may be dead.
-const EXEMPT_DIVISOR: u64 = 4;
 
 /// The space that is left for writes.
+#[derive(Default)]
 pub(crate) struct SpaceBudget {
+    pub(crate) ledger: Arc<Ledger>,
+    pub(crate) readings: Readings,
     quota_bytes: Option<u64>,
     // Logical bytes put into the v3 keyspace since the database was opened, as of the last applied batch.
     written: AtomicU64,
@@ -43,9 +50,14 @@ pub(crate) struct SpaceBudget {
     v2_was_compacted: AtomicBool,
     // The part of the v2 family that did not count at the last measurement, which may read the disk.
     v2_uncounted_bytes: AtomicU64,
-    disk_plan: Mutex<DiskPlan>,
-    // A part of that plan, which every write reads.
+    // The parts of the plans that every write reads.
     disk_low: AtomicBool,
+    reserved: AtomicBool,
+    reservation_ended: Notify,
+    // What other threads contribute to the next reading.
+    delayed_writes: AtomicU64,
+    is_sweeping: AtomicBool,
+    wal_release_sequence: AtomicU64,
     raising: AtomicBool,
 }
 
@@ -65,20 +77,8 @@ impl SpaceBudget {
     }
 
     pub(crate) fn new(quota_bytes: Option<u64>) -> Self {
-        Self {
-            quota_bytes,
-            written: AtomicU64::new(0),
-            written_max: AtomicU64::new(u64::MAX),
-            over_quota: AtomicBool::new(false),
-            is_reclaiming: AtomicBool::new(false),
-            measuring: Mutex::default(),
-            disk_low: AtomicBool::new(false),
-            disk_plan: Mutex::new(DiskPlan::UNLIMITED),
-            v2_full: AtomicBool::new(false),
-            v2_was_compacted: AtomicBool::new(false),
-            v2_uncounted_bytes: AtomicU64::new(0),
-            raising: AtomicBool::new(false),
-        }
+        // The first scan follows the start.
+        Self { quota_bytes, written_max: u64::MAX.into(), is_reclaiming: true.into(), ..Self::default() }
     }
 
     /// The quota for the size of the database, if there is one.
@@ -91,31 +91,94 @@ impl SpaceBudget {
         self.disk_low.load(Ordering::Relaxed)
     }
 
-    /// The plan of the last check of the disk.
-    pub(crate) fn disk_plan(&self) -> DiskPlan {
-        *self.disk_plan.lock()
+    /// Whether writes that need space lack room only because a job has reserved it.
+    pub(crate) fn is_reserved(&self) -> bool {
+        self.reserved.load(Ordering::Relaxed)
     }
 
-    /// Free bytes on the disk, if known.
+    /// Lets a write wait a little for the end of [`Self::is_reserved`]. Returns whether it has room then.
+    pub(crate) async fn wait_for_reserved_space(&self) -> bool {
+        self.delayed_writes.fetch_add(1, Ordering::Relaxed);
+        let ended = self.reservation_ended.notified();
+        !self.is_reserved() || tokio::time::timeout(RESERVATION_WAIT_MAX, ended).await.is_ok()
+    }
+
+    /// Enters a job into the ledger of the volume of `dir`. While earlier jobs have the room that it needs, this waits for
+    /// them, as long as the job `is_wanted`. The caller then checks [`Reservation::room`].
+    pub(crate) fn reserve(
+        &self,
+        writer: Writer,
+        dir: &Path,
+        bytes: u64,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Reservation {
+        let reservation = self.ledger.request(writer, Volume::measure(dir).id, bytes);
+        self.wait_for_room(&reservation, dir, is_wanted);
+        reservation
+    }
+
+    /// The wait of [`Self::reserve`].
+    pub(crate) fn wait_for_room(&self, reservation: &Reservation, dir: &Path, is_wanted: &dyn Fn() -> bool) {
+        // The reading enters a running compaction, and pauses those that no longer fit.
+        let mut next = self.readings.fresh();
+        while let Some(reading) = next.filter(|_| is_wanted() && reservation.room(|| Volume::measure(dir)).1)
+        {
+            next = self.readings.after(reading.sequence, None);
+        }
+    }
+
+    /// Call it before a checkpoint, and keep the result until that has its links. It waits for the step of a merge that has no
+    /// room beside one.
+    pub(crate) fn reserve_checkpoint(
+        &self,
+        store: &Store,
+        dir: &Path,
+        is_wanted: &dyn Fn() -> bool,
+    ) -> Reservation {
+        let reservation = self.reserve(Writer::Checkpoint, dir, store.unflushed_bytes(), is_wanted);
+        reservation.grant();
+        reservation
+    }
+
+    /// Free bytes on the fuller disk, if known.
     pub(crate) fn disk_free(&self) -> Option<u64> {
-        Some(self.disk_plan().free).filter(|free| *free != u64::MAX)
+        let reading = self.readings.latest();
+        Some(reading.data.volume.free.min(reading.log.volume.free)).filter(|free| *free != u64::MAX)
     }
 
     /// Makes a flush that can also wait, unless it may not fit: one that fails would stop the member. Returns whether it has.
     pub(crate) fn flush_if_fits(&self, store: &Store) -> Result<bool, StoreError> {
-        Ok(self.disk_plan().flush_bytes() > 0 && store.flush_if_space_is_ample()?)
+        Ok(self.readings.latest().data.flush_bytes() > 0 && store.flush_if_space_is_ample()?)
     }
 
     /// While dead rows are being measured or merged away, those that may be dead do not count towards the quota.
-    pub(crate) fn set_reclaiming(&self, is_reclaiming: bool) {
+    pub(super) fn set_reclaiming(&self, is_reclaiming: bool) {
         self.is_reclaiming.store(is_reclaiming, Ordering::Relaxed);
     }
 
-    /// Publishes a plan, and returns the one before.
-    pub(super) fn replace_disk_plan(&self, plan: DiskPlan) -> DiskPlan {
-        let mut published = self.disk_plan.lock();
-        self.disk_low.store(plan.is_low(), Ordering::Relaxed);
-        std::mem::replace(&mut published, plan)
+    pub(super) fn apply_plans(&self, data: &VolumePlan, log: &VolumePlan) {
+        self.disk_low.store(data.is_low() || log.is_low(), Ordering::Relaxed);
+        let is_reserved = data.is_reserved() || log.is_reserved();
+        if self.reserved.swap(is_reserved, Ordering::Relaxed) && !is_reserved {
+            self.reservation_ended.notify_waiters();
+        }
+    }
+
+    /// Tells whether compacted history is being removed. Returns the previous value.
+    pub(crate) fn set_sweeping(&self, is_sweeping: bool) -> bool {
+        self.is_sweeping.swap(is_sweeping, Ordering::Relaxed)
+    }
+
+    /// Tells that the WAL has been asked to release what the reading with this `sequence` number allows.
+    pub(crate) fn record_wal_release(&self, sequence: u64) {
+        self.wal_release_sequence.store(sequence, Ordering::Release);
+    }
+
+    /// The delayed writes, whether history is being removed, and the last argument of [`Self::record_wal_release`].
+    pub(super) fn progress(&self) -> (u64, bool, u64) {
+        let (delayed, is_sweeping) =
+            (self.delayed_writes.load(Ordering::Relaxed), self.is_sweeping.load(Ordering::Relaxed));
+        (delayed, is_sweeping, self.wal_release_sequence.load(Ordering::Acquire))
     }
 
     /// Whether writes that need space must be rejected.
@@ -139,14 +202,7 @@ impl SpaceBudget {
     /// Whether a v2 write must be rejected. Deletes and refreshes of a TTL never are. A full budget rejects only a write that
     /// `grows` the tree, because clients renew their locks by writing the same value.
     pub(crate) fn rejects_v2_write(&self, write: &Write, grows: impl FnOnce() -> bool) -> bool {
-        let has_value = match write {
-            Write::Set { refresh, .. }
-            | Write::Update { refresh, .. }
-            | Write::CompareAndSwap { refresh, .. } => !refresh,
-            Write::Create { .. } => true,
-            Write::Delete { .. } | Write::CompareAndDelete { .. } | Write::Expire { .. } => false,
-        };
-        has_value && (self.is_disk_low() || self.v2_full.load(Ordering::Relaxed) && grows())
+        has_v2_value(write) && (self.is_disk_low() || self.v2_full.load(Ordering::Relaxed) && grows())
     }
 
     /// The budget of v2, if there is a quota.
@@ -164,7 +220,7 @@ impl SpaceBudget {
     }
 
     /// From now on, [`MEMTABLE_BLOCK_BYTES`] of the memtables of v2 do not count.
-    pub(crate) fn record_v2_compaction(&self, replicated: &ReplicatedState) {
+    pub(super) fn record_v2_compaction(&self, replicated: &ReplicatedState) {
         self.v2_was_compacted.store(true, Ordering::Relaxed);
         self.measure_v2_size(replicated);
     }
@@ -207,18 +263,21 @@ impl SpaceBudget {
     }
 }
 
-/// The two sizes of the v2 keyspace.
-#[derive(Clone, Copy)]
-pub(crate) struct V2Size {
-    pub(crate) node_bytes: u64,
-    /// Memtables and files. The event history in the files is left out, because a deleted value moves there.
-    pub(crate) stored_bytes: u64,
+/// Whether a command is refused on a disk without room for the writes of clients.
+pub(crate) fn needs_space(command: &Command) -> bool {
+    match command {
+        Command::V2 { write, .. } => has_v2_value(write),
+        _ => apply::is_refused_under_nospace(command),
+    }
 }
 
-impl V2Size {
-    /// What counts towards the budget. The rows can be smaller than the nodes, by compression, and larger, by overwrites.
-    pub(crate) fn counted_bytes(self) -> u64 {
-        self.node_bytes.min(self.stored_bytes)
+fn has_v2_value(write: &Write) -> bool {
+    match write {
+        Write::Set { refresh, .. }
+        | Write::Update { refresh, .. }
+        | Write::CompareAndSwap { refresh, .. } => !refresh,
+        Write::Create { .. } => true,
+        Write::Delete { .. } | Write::CompareAndDelete { .. } | Write::Expire { .. } => false,
     }
 }
 
@@ -233,19 +292,30 @@ mod tests {
     use store::{Family, Options};
 
     use super::*;
-    use crate::space::plan::DiskReading;
+    use crate::space::ledger::Reserved;
+    use crate::space::plan::tests::steady_plan;
 
     #[test]
     fn disk_that_has_space_again_raises_no_alarm() {
         let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
         let write_space = SpaceBudget::new(Some(1 << 20));
-        let full =
-            DiskReading { free: 0, size: 1 << 30, unflushed: 0, reserved: None, is_memory_full: false };
-        write_space.replace_disk_plan(DiskPlan::UNLIMITED.next(full, || 0));
+        write_space.apply_plans(&VolumePlan::default(), &steady_plan(0));
         write_space.measure_v3_size(&store);
         assert!(write_space.is_full() && !write_space.needs_alarm());
-        write_space.replace_disk_plan(DiskPlan::UNLIMITED);
+        write_space.apply_plans(&VolumePlan::default(), &VolumePlan::default());
         assert!(!write_space.is_full() && !write_space.needs_alarm());
+    }
+
+    #[tokio::test]
+    async fn write_waits_for_a_reservation_without_an_alarm_and_is_refused_if_that_lasts() {
+        let (write_space, free) = (SpaceBudget::new(Some(1 << 20)), steady_plan(100));
+        let reserved = free.next(free.volume, Reserved { firm: 90 << 20, ..Reserved::default() }, true);
+        write_space.apply_plans(&reserved, &reserved);
+        assert!(write_space.is_reserved() && !write_space.is_full() && !write_space.needs_alarm());
+        assert!(!write_space.wait_for_reserved_space().await);
+        let end = async { write_space.apply_plans(&free, &free) };
+        assert!(tokio::join!(biased; write_space.wait_for_reserved_space(), end).0);
+        assert_eq!(write_space.progress().0, 2);
     }
 
     #[test]
@@ -269,6 +339,7 @@ mod tests {
     fn writes_between_measurements_count_towards_quota() {
         let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
         let write_space = SpaceBudget::new(Some(1 << 20));
+        write_space.set_reclaiming(false);
         let write = |row: u8| {
             let mut batch = store.batch();
             batch.put(Family::Keys, &[row], &vec![row; 100 << 10]);

@@ -1,4 +1,9 @@
-//! The space on the disks of a member, and within its quota.
+//! The space on the volumes of a member, and within its quota.
+//!
+//! The thread `disk` ([`monitor`]) takes a [`reading`] five times per second. It has a [`plan`] for each volume, which gives
+//! every kind of writer a floor of free space ([`limits`]). Jobs that write much reserve their space in the [`ledger`]
+//! first. The [`policy`] decides from the readings which job runs, and the [`worker`] runs it. Requests check only the
+//! flags of the [`budget`].
 //!
 //! A nearly full disk affects the cluster as little as possible. First, this member rejects its clients' writes, and
 //! omits what can wait. When almost nothing is left, it transfers the leadership if it has it, and accepts only
@@ -7,9 +12,12 @@
 //! fails.
 
 pub(crate) mod budget;
-pub(crate) mod gc_schedule;
+pub(crate) mod ledger;
+pub(crate) mod limits;
+pub(crate) mod log_disk;
+pub(crate) mod merge;
 pub(crate) mod monitor;
 pub(crate) mod plan;
-pub(crate) mod reclaim_schedule;
-pub(crate) mod v2_compaction;
-pub(crate) mod wal_retention;
+pub(crate) mod policy;
+pub(crate) mod reading;
+pub(crate) mod worker;

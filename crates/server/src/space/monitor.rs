@@ -1,139 +1,184 @@
-//! Measures the disks that this member writes to, publishes the plan, and applies it to the store. It also measures
-//! the sizes that the quota and the budget of v2 limit.
+//! Takes the readings, and applies their plans to the store.
 //!
 //! INVARIANT: the thread `disk` never waits for a flush, because writes go on during one.
 
-use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
-use stdx::DiskSpace;
-use store::Store;
+use store::{Family, SizeScope, Store};
 use wal::WalReader;
 
 use crate::memory::MemoryState;
 use crate::space::budget::SpaceBudget;
-use crate::space::plan::{self, DiskPlan, DiskReading, SpaceLevel};
+use crate::space::ledger::{Reservation, Volume, Writer};
+use crate::space::limits::{
+    ALLOWANCE_BYTES_MAX, READING_INTERVAL, UNFLUSHED_BYTES_MAX, backup_floor, reserve,
+};
+use crate::space::plan::{SpaceLevel, VolumePlan};
+use crate::space::reading::Reading;
 use crate::state::replicated::ReplicatedStateCell;
 use crate::state::status::SharedStatus;
-use crate::state::stop_signal::StopSignal;
 
-/// How often the disks and the sizes are measured.
-pub(crate) const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// A disk also counts as full when rows that cannot be flushed fill the memory, or exceed this many bytes.
-const UNFLUSHED_BYTES_MAX: u64 = 128 << 20;
-/// A deletion can exceed that by itself. So this many bytes of entries may still follow, such as its compaction.
-const EXCESS_WAL_BYTES_MAX: u64 = 4 << 20;
-
-/// The space that backups may use on the disk of `dir`, in bytes.
-pub(crate) fn backup_free_bytes(dir: &Path) -> io::Result<u64> {
-    DiskSpace::measure(dir).map(|space| plan::backup_bytes(space.free, space.size))
-}
-
-/// Which entries a member accepts until the next check.
-#[derive(Clone, Copy)]
-pub(crate) enum EntryLimit {
-    Unlimited,
-    /// Its disk is full.
-    Bytes(u64),
-}
-
-/// The free space on the disks of a member.
+/// Measures the volumes and the database of a member.
 pub(crate) struct DiskMonitor {
-    dirs: Vec<PathBuf>,
+    /// A directory on the volume of the database, and that of the WAL. `None` if they are in memory.
+    dirs: Option<[PathBuf; 2]>,
     wal: WalReader,
+    state: Arc<ReplicatedStateCell>,
+    shared: Arc<SharedStatus>,
     budget: Arc<SpaceBudget>,
     memory: Arc<MemoryState>,
+    interval_end: Instant,
+    /// That of RocksDB's own compaction, while one runs.
+    compaction: Option<Reservation>,
     /// The applied bytes of the WAL when the unflushed rows were last within their limit.
     applied_bytes_within_limit: u64,
 }
 
 impl DiskMonitor {
-    /// Watches the disks that contain these directories.
+    /// Takes the first reading.
     pub(crate) fn new(
-        dirs: Vec<PathBuf>,
+        dirs: Option<[PathBuf; 2]>,
         wal: WalReader,
+        state: Arc<ReplicatedStateCell>,
+        shared: Arc<SharedStatus>,
         budget: Arc<SpaceBudget>,
         memory: Arc<MemoryState>,
     ) -> Self {
-        Self { dirs, wal, budget, memory, applied_bytes_within_limit: 0 }
+        let (interval_end, compaction, applied_bytes_within_limit) = (Instant::now(), None, 0);
+        let mut monitor = Self {
+            dirs,
+            wal,
+            state,
+            shared,
+            budget,
+            memory,
+            interval_end,
+            compaction,
+            applied_bytes_within_limit,
+        };
+        monitor.take_reading(0);
+        monitor
     }
 
-    /// Runs until the member stops. `limit_entries` gets the result of each check.
-    pub(crate) fn run(
-        mut self,
-        state: &ReplicatedStateCell,
-        shared: &SharedStatus,
-        stop: &StopSignal,
-        mut limit_entries: impl FnMut(EntryLimit),
-    ) {
-        let mut next = Instant::now();
-        while stop.sleep_until(next) {
-            let replicated = state.load_full();
-            let store = &replicated.store;
-            let limit = self.check_disks(store, shared.applied_wal_bytes());
-            self.budget.measure_v3_size(store);
-            replicated.v2.set_disk_low(self.budget.is_disk_low());
-            self.budget.measure_v2_size(&replicated);
-            if let Some(limit) = limit {
-                limit_entries(limit);
+    /// Runs until the member stops. After each reading, `limit_entries` gets the bytes of entries that a full disk accepts until the next.
+    pub(crate) fn run(mut self, mut limit_entries: impl FnMut(Option<u64>)) {
+        while let Some(sequence) = self.budget.readings.begin(self.interval_end) {
+            limit_entries(self.take_reading(sequence));
+        }
+    }
+
+    fn take_reading(&mut self, sequence: u64) -> Option<u64> {
+        let (replicated, before) = (self.state.load_full(), self.budget.readings.latest());
+        let (store, ends_interval) = (&*replicated.store, Instant::now() >= self.interval_end);
+        let (applied, applied_wal_bytes) = (self.shared.applied_index(), self.shared.applied_wal_bytes());
+        let (unflushed, are_flushes_paused) = (store.unflushed_bytes(), store.are_flushes_paused());
+        if !are_flushes_paused || unflushed < UNFLUSHED_BYTES_MAX {
+            self.applied_bytes_within_limit = applied_wal_bytes;
+        }
+        let is_over_limit = applied_wal_bytes - self.applied_bytes_within_limit > ALLOWANCE_BYTES_MAX;
+        let (delayed_writes, is_sweeping, released_at) = self.budget.progress();
+        let is_released = self.wal.has_released(self.shared.wal_released_index().0);
+
+        self.record_compactions(store, &before.data);
+        let (data, log) = self.dirs.as_ref().map_or_else(Default::default, |[data_dir, log_dir]| {
+            let is_memory_full = is_over_limit || self.memory.is_filled_by_unflushed(store);
+            let data = self.next_plan(data_dir, &before.data, ends_interval);
+            let data = data.with_rows(unflushed, is_memory_full, || self.memory.room_for_rows(store));
+            let log = self.next_plan(log_dir, &before.log, ends_interval);
+            log_changes(data_dir, &before.data, &data);
+            if log.volume.id != data.volume.id {
+                log_changes(log_dir, &before.log, &log);
             }
-            next = Instant::now() + POLL_INTERVAL;
+            (data, log)
+        });
+        self.budget.apply_plans(&data, &log);
+        if self.dirs.is_some() {
+            store.try_limit_background_writes(data.automatic_flush_bytes(), data.compaction_bytes());
+            // Near the quota, dead rows are merged by their measured size, which costs nothing while all are live.
+            store.fit_levels(data.maintenance_bytes(), None);
         }
+        replicated.v2.set_disk_low(data.is_low());
+        self.budget.measure_v3_size(store);
+        self.budget.measure_v2_size(&replicated);
+        let room = data.maintenance_bytes().saturating_sub(unflushed);
+        self.budget.readings.publish(&Reading {
+            sequence,
+            generation: replicated.generation,
+            data,
+            log,
+            delayed_writes,
+            quota: self.budget.quota_bytes(),
+            is_sweeping,
+            v3: store.dead_rows(SizeScope::Quota),
+            database: store.dead_rows(SizeScope::Disk),
+            v2: self.budget.v2_size(&replicated),
+            v2_budget: self.budget.v2_budget_bytes(&replicated),
+            merge_output: store.compaction_space_estimate(),
+            fits_v2_merge: !data.is_low() && store.has_space_to_compact(Family::V2, room),
+            has_view: store.has_read_only_view(),
+            unflushed,
+            is_amid_large_entry: store.extra_memtable_bytes() > 0,
+            are_flushes_paused,
+            applied,
+            applied_wal_bytes,
+            wal_released_at: if is_released { released_at } else { before.wal_released_at },
+        });
+        if ends_interval {
+            self.interval_end = Instant::now() + READING_INTERVAL;
+        }
+        let preallocated = self.wal.preallocated_bytes();
+        let bytes = data.entry_bytes(preallocated).or(log.entry_bytes(preallocated))?;
+        Some(if is_over_limit || self.memory.is_exhausted(store) { 0 } else { bytes })
     }
 
-    /// Makes the next plan, and puts it into effect. `None` if no disk can be measured.
-    pub(crate) fn check_disks(&mut self, store: &Store, applied_bytes: u64) -> Option<EntryLimit> {
-        if !store.are_flushes_paused() || store.unflushed_bytes() < UNFLUSHED_BYTES_MAX {
-            self.applied_bytes_within_limit = applied_bytes;
-        }
-        let is_over_limit = applied_bytes - self.applied_bytes_within_limit > EXCESS_WAL_BYTES_MAX;
-        let (dir, plan) = self.measure(store, is_over_limit || self.memory.is_filled_by_unflushed(store))?;
-        let before = self.budget.replace_disk_plan(plan);
-        store.try_limit_background_writes(plan.automatic_flush_bytes(), plan.compaction_bytes());
-        // Near the quota, dead rows are merged by their measured size, which costs nothing while all are live.
-        store.fit_levels(plan.compaction_bytes(), None);
-        log_level_change(dir, before.level, &plan);
-        Some(match plan.entry_bytes(self.wal.preallocated_bytes()) {
-            None => EntryLimit::Unlimited,
-            Some(_) if is_over_limit || self.memory.is_exhausted(store) => EntryLimit::Bytes(0),
-            Some(bytes) => EntryLimit::Bytes(bytes),
-        })
+    /// Tells the ledger what the running step of a merge, or RocksDB's own compaction, will still write.
+    fn record_compactions(&mut self, store: &Store, plan: &VolumePlan) {
+        let (ledger, Volume { id, free, size }) = (&self.budget.ledger, plan.volume);
+        let is_merging = ledger.record_merge_progress(|| store.measure_reserved_bytes());
+        // The measurement lists all files, which is not worth the time if a copy of the database would harm nobody.
+        let needed =
+            ledger.reserved(id).requested.saturating_add(store.size_bytes() + 2 * backup_floor(size));
+        let running = (!is_merging && free < needed).then(|| store.measure_running_compaction()).flatten();
+        self.compaction = running.map(|(bytes, unwritten)| {
+            let reservation =
+                self.compaction.take().unwrap_or_else(|| ledger.request(Writer::Compaction, id, 0));
+            reservation.record_compaction(bytes, unwritten);
+            reservation
+        });
     }
 
-    /// The directory with the least free space, and the plan for it.
-    fn measure(&self, store: &Store, is_memory_full: bool) -> Option<(&Path, DiskPlan)> {
-        // First, so that what is written meanwhile counts twice rather than not at all.
-        let reserved = store.measure_reserved_bytes();
-        // If a disk cannot be checked, the next write to it reports the error.
-        let disks = self.dirs.iter().filter_map(|dir| Some((dir, DiskSpace::measure_if_known(dir)?)));
-        let (dir, DiskSpace { free, size, .. }) = disks.min_by_key(|(_, space)| space.free)?;
-        // The reservation concerns only the disk of the database, which need not be the fullest.
-        let reserved = reserved.map(|bytes| bytes.saturating_sub(store.disk_space().0.saturating_sub(free)));
-        let reading =
-            DiskReading { free, size, unflushed: store.unflushed_bytes(), reserved, is_memory_full };
-        Some((dir, self.budget.disk_plan().next(reading, || self.memory.room_for_rows(store))))
+    fn next_plan(&self, dir: &Path, before: &VolumePlan, ends_interval: bool) -> VolumePlan {
+        let reserved = self.budget.ledger.reserved(before.volume.id);
+        before.next(Volume::measure(dir), reserved, ends_interval)
     }
 }
 
-fn log_level_change(dir: &Path, before: SpaceLevel, plan: &DiskPlan) {
-    let (dir, now) = (dir.display(), plan.level);
-    if before == SpaceLevel::Fine && now > SpaceLevel::Fine {
+fn log_changes(dir: &Path, before: &VolumePlan, plan: &VolumePlan) {
+    let (dir, Volume { free, size, .. }) = (dir.display(), plan.volume);
+    if !before.is_low() && plan.is_low() {
         tracing::error!(
-            folder = %dir, { "free-bytes" } = plan.free, { "reserve-bytes" } = plan.reserve,
+            folder = %dir, { "free-bytes" } = free, { "reserve-bytes" } = reserve(size),
             "the disk is almost full: this member rejects writes that need space, and still answers \
              reads; free some space, and it accepts writes again"
         );
     }
-    if before < SpaceLevel::Full && now == SpaceLevel::Full {
+    if before.level < SpaceLevel::Full && plan.level == SpaceLevel::Full {
         tracing::error!(
-            folder = %dir, { "free-bytes" } = plan.free,
+            folder = %dir, { "free-bytes" } = free,
             "the disk is full: this member accepts only the entries that its log has room for, and then the others \
              continue without it; free some space, and it catches up"
         );
     }
-    if before > SpaceLevel::Fine && now == SpaceLevel::Fine {
-        tracing::info!(folder = %dir, { "free-bytes" } = plan.free, "the disk has free space again: accepting writes");
+    if before.is_low() && !plan.is_low() {
+        tracing::info!(folder = %dir, { "free-bytes" } = free, "the disk has free space again: accepting writes");
+    }
+    if !before.is_reserved() && plan.is_reserved() {
+        tracing::warn!(
+            folder = %dir, { "free-bytes" } = free, { "reserved-bytes" } = plan.reserved.firm,
+            "a merge of the database's files, or a snapshot from the leader, needs the rest of the disk: until it ends, \
+             writes that need space wait for a second, and are then rejected; enlarge the disk"
+        );
     }
 }

@@ -3,6 +3,7 @@
 //! INVARIANT: a reader of one [`ReplicatedState`] sees one database, whatever is installed meanwhile.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use apply::{EtcdConversionRecord, Fingerprints, StateMachine};
 use arc_swap::{ArcSwap, Guard};
@@ -17,6 +18,8 @@ use v2store::V2Store;
 
 /// The state that one state machine writes.
 pub(crate) struct ReplicatedState {
+    /// Tells this database from those that it has replaced.
+    pub(crate) generation: u64,
     pub(crate) store: Arc<Store>,
     pub(crate) mvcc: Arc<Mvcc>,
     pub(crate) v2: Arc<V2Store>,
@@ -37,10 +40,12 @@ pub(crate) struct ReplicatedStateCell(ArcSwap<ReplicatedState>);
 
 impl ReplicatedState {
     pub(crate) fn new(machine: &StateMachine) -> Arc<Self> {
+        static GENERATIONS: AtomicU64 = AtomicU64::new(0);
         // If the row cannot be read, the next read of another one reports the damage.
         let is_from_etcd =
             matches!(machine.store().get(Family::Meta, EtcdConversionRecord::INDEX_ROW), Ok(Some(_)));
         Arc::new(Self {
+            generation: GENERATIONS.fetch_add(1, Ordering::Relaxed),
             imported_v2_bytes: if is_from_etcd { machine.v2().node_bytes() as u64 } else { 0 },
             lease_cutoff: apply::load_recovery_record(machine.store())
                 .ok()

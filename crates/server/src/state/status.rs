@@ -196,7 +196,6 @@ impl SharedStatus {
     }
 
     /// The last log entry that was deleted since the start.
-    #[cfg(test)]
     pub(crate) fn wal_released_index(&self) -> Index {
         Index(self.wal_released_index.load(Ordering::Relaxed))
     }

@@ -248,6 +248,11 @@ impl KeyIndexCacheWriter {
         let is_other = |store: &Weak<Store>| !std::ptr::eq(store.as_ptr(), Arc::as_ptr(&replicated.store));
         self.partial.take_if(|(store, _)| is_other(store));
         self.known.take_if(|(store, _)| is_other(store));
+        // The file can wait, so it leaves the space that a merge needs.
+        if write_space.is_reserved() {
+            self.partial = None;
+            return false;
+        }
         if self.partial.is_none() && !self.is_write_due(replicated, write_space) {
             return false;
         }

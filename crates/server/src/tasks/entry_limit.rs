@@ -7,7 +7,6 @@ use std::time::{Duration, Instant};
 use types::MemberId;
 
 use crate::node::Node;
-use crate::space::monitor::EntryLimit;
 
 /// When a failed leadership transfer is tried again. During a transfer, no write is accepted.
 const TRANSFER_RETRY_INTERVAL: Duration = Duration::from_secs(30);
@@ -19,12 +18,13 @@ pub(crate) struct EntryLimiter {
 }
 
 impl EntryLimiter {
-    pub(crate) fn apply(&mut self, node: &Node, member: MemberId, limit: EntryLimit) {
-        let is_full = matches!(limit, EntryLimit::Bytes(_));
+    /// `limit` has the bytes of entries that are accepted until the next call, if the disk is full.
+    pub(crate) fn apply(&mut self, node: &Node, member: MemberId, limit: Option<u64>) {
+        let is_full = limit.is_some();
         if std::mem::replace(&mut self.is_disk_full, is_full) != is_full {
             node.driver.set_disk_full(is_full);
         }
-        let EntryLimit::Bytes(bytes) = limit else { return };
+        let Some(bytes) = limit else { return };
         node.driver.set_full_disk_allowance(bytes as usize);
         if self.last_transfer.is_none_or(|since| since.elapsed() > TRANSFER_RETRY_INTERVAL)
             && node.shared.is_leader()

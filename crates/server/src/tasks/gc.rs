@@ -1,32 +1,25 @@
 //! Frees disk space in the background: flushes the database so that the WAL can be deleted, deletes the WAL that no
 //! member is likely to need, and removes compacted history in small steps.
 
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apply::Position;
 use mvcc::Mvcc;
 use stdx::{Clock, error_chain};
-use store::Store;
-use telemetry::Histogram;
 use types::{Index, Revision};
 
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::node::Node;
 use crate::raft::snapshot_send::OutgoingSnapshots;
-use crate::space::gc_schedule::{FlushState, GcSchedule, ReplayEstimate, wal_release_end};
-use crate::space::v2_compaction::V2CompactionSchedule;
-use crate::space::wal_retention::{WalRetention, WalState};
+use crate::space::policy::flush::{FlushSchedule, ReplayEstimate, wal_release_end};
+use crate::space::policy::wal_retention::WalRetention;
+use crate::space::reading::Reading;
 use crate::state::replicated::ReplicatedState;
-use crate::state::stop_signal::StopSignal;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
-use crate::tasks::defragment::Defragmenter;
 use crate::tasks::quota::SpaceMonitor;
-use crate::tasks::reclaim::Reclaimer;
 use crate::watch::dispatcher::WatchDispatcher;
 
-/// The interval between two rounds if there is no history to remove.
-const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The pause between two steps that remove history, in which waiting writes get their turn.
 const SWEEP_PAUSE: Duration = Duration::from_micros(50);
 /// Versions that one step removes. They are a single write, which other writes wait for: with 250, p99 of puts tripled
@@ -38,8 +31,6 @@ const SWEEP_REMOVED_MAX_IDLE: usize = 500;
 const SWEEP_CHANGES_MAX: usize = 4000;
 /// Steps that follow each other without the rest of a round, which costs more than a step.
 const SWEEP_STEPS_MAX: usize = 64;
-/// Dead rows are reclaimed when a sweep has ended, so that one merge gets them all, or when it has run for this long.
-const SWEEP_WAIT_MAX: Duration = Duration::from_secs(5);
 /// The interval between two searches for expired tokens, for which requests with a token wait.
 const TOKEN_SWEEP_INTERVAL: Duration = Duration::from_secs(5);
 /// The pause between two chunks of a key index cache.
@@ -54,9 +45,7 @@ pub(crate) struct CompactionMetrics {
 /// The components that the thread `gc` drives.
 pub(crate) struct GcComponents {
     pub(crate) sweeps: CompactionMetrics,
-    pub(crate) defragmenter: Arc<Defragmenter>,
     pub(crate) watch_queue: Arc<WatchDispatcher>,
-    pub(crate) defrag_seconds: Histogram,
     pub(crate) space_monitor: SpaceMonitor,
     pub(crate) inventory_writer: KeyIndexCacheWriter,
 }
@@ -68,37 +57,33 @@ pub(crate) fn run(
     replay_bytes_max: u64,
     wal_retention: WalRetention,
     components: GcComponents,
-    stop: &StopSignal,
 ) {
     let mut gc = GarbageCollector {
         node,
         outgoing_snapshots,
-        schedule: GcSchedule::new(Instant::now(), replay_bytes_max),
+        schedule: FlushSchedule::new(Instant::now(), replay_bytes_max),
         wal_retention,
         released: Index(0),
         replay: ReplayEstimate::default(),
         swept: None,
         sweeping: None,
-        reclaimer: Reclaimer::new(),
-        v2_compaction: V2CompactionSchedule::default(),
-        v2_store: Weak::new(),
+        handled: None,
         components,
     };
-    let (mut next, mut token_sweep) = (Instant::now(), Instant::now());
-    while stop.sleep_until(next) {
-        if next >= token_sweep {
+    let (mut pause, mut token_sweep) = (Some(Duration::ZERO), Instant::now());
+    let readings = &node.write_space.readings;
+    while let Some(reading) =
+        readings.after(gc.handled.unwrap_or(0), pause.map(|pause| Instant::now() + pause))
+    {
+        if Instant::now() >= token_sweep {
             node.authenticator.remove_expired_tokens();
-            token_sweep = next + TOKEN_SWEEP_INTERVAL;
+            token_sweep = Instant::now() + TOKEN_SWEEP_INTERVAL;
         }
-        match gc.run_once() {
-            Ok(pause) => next = Instant::now() + pause,
-            Err(error) => {
-                node.shared.stop_with_failure(error_chain(&error));
-                break;
-            }
+        match gc.run_once(&reading) {
+            Ok(next) => pause = next,
+            Err(error) => return node.shared.stop_with_failure(error_chain(&error)),
         }
     }
-    gc.reclaimer.join();
 }
 
 /// Why the collection cannot go on.
@@ -115,84 +100,76 @@ enum GcError {
 struct GarbageCollector<'a> {
     node: &'a Arc<Node>,
     outgoing_snapshots: &'a OutgoingSnapshots,
-    schedule: GcSchedule,
+    schedule: FlushSchedule,
     wal_retention: WalRetention,
     released: Index,
     replay: ReplayEstimate,
-    // The last compaction whose history was removed, and its database: installing a snapshot brings another one.
-    swept: Option<(Revision, Weak<Store>)>,
+    // The last compaction whose history was removed, and the generation of its database: installing a snapshot brings another one.
+    swept: Option<(Revision, u64)>,
     // The start of the current removal.
     sweeping: Option<Instant>,
-    reclaimer: Reclaimer,
-    v2_compaction: V2CompactionSchedule,
-    // The database that it has measured, which a snapshot replaces.
-    v2_store: Weak<Store>,
+    // The sequence number of the last reading that has been acted on.
+    handled: Option<u64>,
     components: GcComponents,
 }
 
 impl GarbageCollector<'_> {
-    fn run_once(&mut self) -> Result<Duration, GcError> {
-        let replicated = self.node.state.load_full();
-        let (applied, applied_bytes) =
-            (self.node.shared.applied_index(), self.node.shared.applied_wal_bytes());
-        self.components.space_monitor.check_if_due(self.node, &replicated);
-        self.flush_if_due(&replicated, applied, applied_bytes)?;
-        let (database_bytes, is_disk_low) =
-            (replicated.store.size_bytes(), self.node.write_space.is_disk_low());
-        let spare_bytes = if is_disk_low { 0 } else { self.node.write_space.disk_plan().maintenance_bytes };
-        let state = WalState { applied, applied_bytes, database_bytes, spare_bytes, is_disk_low };
-        self.release_wal(&replicated, state)?;
-        self.report_space_to_watches(&replicated, state);
-        self.compact_v2_if_due(&replicated);
-        if self.components.inventory_writer.write_if_due(&replicated, &self.node.write_space) {
-            // Removing history has to wait, because a start needs it to update the key index cache.
-            return Ok(INVENTORY_PAUSE);
-        }
-        drop(replicated);
-        let pause = self.run_physical_compaction()?;
-        if pause != SWEEP_PAUSE || self.sweeping.is_none_or(|began| began.elapsed() > SWEEP_WAIT_MAX) {
-            let GcComponents { defragmenter, defrag_seconds, .. } = &self.components;
-            if let Err(error) = self.reclaimer.poll(self.node, defragmenter, defrag_seconds) {
-                tracing::warn!(%error, "cannot start a thread for the automatic defragmentation");
+    /// Returns the pause before the next round, if that should not wait for the next reading.
+    fn run_once(&mut self, reading: &Reading) -> Result<Option<Duration>, GcError> {
+        let mut reading = *reading;
+        let (replicated, space) = (self.node.state.load_full(), &self.node.write_space);
+        if self.handled < Some(reading.sequence) {
+            self.components.space_monitor.check(self.node, &replicated);
+            if self.flush_if_due(&replicated, &reading)? {
+                reading = space.readings.fresh().unwrap_or(reading);
             }
+            self.release_wal(&replicated, &reading)?;
+            // A revision that is pinned for a watch is such a view.
+            let is_kept =
+                replicated.mvcc.history_start() < replicated.mvcc.compacted_revision() || reading.has_view;
+            let is_short = self.schedule.is_space_short(&reading, is_kept);
+            self.components.watch_queue.history_demands.set_space_short(is_short);
+            space.record_wal_release(reading.sequence);
+            self.handled = Some(reading.sequence);
         }
-        Ok(pause)
+        if self.components.inventory_writer.write_if_due(&replicated, space) {
+            // Removing history has to wait, because a start needs it to update the key index cache.
+            return Ok(Some(INVENTORY_PAUSE));
+        }
+        let continues = self.run_physical_compaction(&replicated)?;
+        if space.set_sweeping(continues && self.sweeping.is_some()) && !continues {
+            // The policy need not wait for the next regular reading, but the next removal does, because it reads the whole database.
+            self.handled = space.readings.fresh().map(|reading| reading.sequence);
+        }
+        Ok(continues.then_some(SWEEP_PAUSE))
     }
 
-    fn flush_if_due(
-        &mut self,
-        replicated: &Arc<ReplicatedState>,
-        applied: Index,
-        applied_bytes: u64,
-    ) -> Result<(), GcError> {
+    /// Returns whether it has flushed.
+    fn flush_if_due(&mut self, replicated: &ReplicatedState, reading: &Reading) -> Result<bool, GcError> {
         replicated.store.start_postponed_flush()?;
-        let state = FlushState {
-            applied,
-            replay_bytes: self.replay.bytes(applied_bytes),
-            unflushed_bytes: replicated.store.unflushed_bytes(),
-            is_amid_large_entry: replicated.store.extra_memtable_bytes() > 0,
-            are_flushes_paused: replicated.store.are_flushes_paused(),
-            defers_flushes: self.node.write_space.disk_plan().defers_flushes,
-        };
-        let began = Instant::now();
+        let (began, replay_bytes) = (Instant::now(), self.replay.bytes(reading.applied_wal_bytes));
         // Until it fits, the WAL contains everything.
-        if self.schedule.is_flush_due(began, state)
-            && self.node.write_space.flush_if_fits(&replicated.store)?
-        {
+        let has_flushed = self.schedule.is_flush_due(began, reading, replay_bytes)
+            && self.node.write_space.flush_if_fits(&replicated.store)?;
+        if has_flushed {
             self.components.sweeps.work.backend_commit.record(began.elapsed());
-            self.replay.reset(applied_bytes);
+            self.replay.reset(reading.applied_wal_bytes);
         }
-        Ok(())
+        Ok(has_flushed)
     }
 
-    fn release_wal(&mut self, replicated: &ReplicatedState, state: WalState) -> Result<(), GcError> {
-        let releasable = self.releasable_index(state);
+    fn release_wal(&mut self, replicated: &ReplicatedState, reading: &Reading) -> Result<(), GcError> {
+        let releasable = self.releasable_index(reading);
         // RocksDB also flushes on its own when its memtables are full.
         let Some(flushed) = Position::load_flushed(&replicated.store)? else { return Ok(()) };
-        self.replay.update(flushed.index, state.applied, state.applied_bytes);
+        self.replay.update(flushed.index, reading.applied, reading.applied_wal_bytes);
         let releasable = (replicated.members.list().len() != 1).then_some(releasable);
-        let end =
-            wal_release_end(flushed.index, releasable, self.node.shared.archived_index(), state.is_disk_low);
+        let end = wal_release_end(
+            flushed.index,
+            releasable,
+            self.node.shared.archived_index(),
+            reading.log.is_low(),
+        );
         if end > self.released {
             self.released = end;
             self.node.driver.release_wal_entries(end);
@@ -201,78 +178,37 @@ impl GarbageCollector<'_> {
         Ok(())
     }
 
-    fn report_space_to_watches(
-        &mut self,
-        ReplicatedState { mvcc, store, .. }: &ReplicatedState,
-        state: WalState,
-    ) {
-        // A revision that is pinned for a watch is such a view.
-        let is_kept = mvcc.history_start() < mvcc.compacted_revision() || store.has_read_only_view();
-        let is_short = self.schedule.is_space_short(
-            state,
-            is_kept,
-            store.db_size_bytes(),
-            self.node.write_space.quota_bytes(),
-        );
-        self.components.watch_queue.history_demands.set_space_short(is_short);
-    }
-
-    fn compact_v2_if_due(&mut self, replicated: &ReplicatedState) {
-        let (space, defragmenter) = (&self.node.write_space, &self.components.defragmenter);
-        let Some(budget) = space.v2_budget_bytes(replicated).filter(|_| defragmenter.is_idle()) else {
-            return;
-        };
-        let measured = std::mem::replace(&mut self.v2_store, Arc::downgrade(&replicated.store));
-        if defragmenter.take_incomplete_v2_compaction() || !measured.ptr_eq(&self.v2_store) {
-            self.v2_compaction.forget_measurements();
-        }
-        let (now, size) = (Instant::now(), space.v2_size(replicated));
-        if self.v2_compaction.is_due(now, size, budget) {
-            match defragmenter.start_v2_compaction(self.node) {
-                Ok(true) => self.v2_compaction.record_start(now, size),
-                Ok(false) => {}
-                Err(error) => {
-                    tracing::warn!(%error, "cannot start a thread for the automatic defragmentation");
-                }
-            }
-        }
-    }
-
     /// The last log entry that other members do not need: those that lag continue from the WAL unless they are too
     /// far behind, and those that fetch a snapshot continue after that.
-    fn releasable_index(&mut self, state: WalState) -> Index {
+    fn releasable_index(&mut self, reading: &Reading) -> Index {
         let (peers, released) = (self.node.driver.status().peers, self.released);
         let matched = peers.iter().map(|peer| peer.matched).filter(|matched| *matched >= released);
-        let kept = self.wal_retention.releasable_index(state, matched);
-        self.outgoing_snapshots.abandon_slow_transfers(state.applied_bytes, state.spare_bytes);
+        let kept = self.wal_retention.releasable_index(reading, matched);
+        // The checkpoint of a transfer also keeps replaced files on the volume of the database.
+        let spare = reading.log.spare_bytes().min(reading.data.spare_bytes());
+        self.outgoing_snapshots.abandon_slow_transfers(reading.applied_wal_bytes, spare);
         self.outgoing_snapshots.oldest_needed_index().map_or(kept, |offered| kept.min(offered))
     }
 
-    fn run_physical_compaction(&mut self) -> Result<Duration, GcError> {
-        let replicated = self.node.state.load_full();
+    /// Removes some compacted history. Returns whether more can be removed now.
+    fn run_physical_compaction(&mut self, replicated: &ReplicatedState) -> Result<bool, GcError> {
         let compacted = replicated.mvcc.compacted_revision();
-        let is_swept = self.swept.as_ref().is_some_and(|(revision, store)| {
-            *revision == compacted && std::ptr::eq(store.as_ptr(), Arc::as_ptr(&replicated.store))
-        });
-        if is_swept || self.node.memory.is_exhausted(&replicated.store) {
-            return Ok(POLL_INTERVAL);
+        if self.swept == Some((compacted, replicated.generation))
+            || self.node.memory.is_exhausted(&replicated.store)
+        {
+            return Ok(false);
         }
         let is_retained = replicated.mvcc.history_start() < compacted;
-        if !self.run_compaction_steps(&replicated.mvcc)? {
-            return Ok(SWEEP_PAUSE);
+        let is_done = self.run_compaction_steps(&replicated.mvcc)?;
+        if is_done && !is_retained {
+            if let Some(began) = self.sweeping.take() {
+                let CompactionMetrics { work, clock } = &self.components.sweeps;
+                work.record_physical_compaction(began.elapsed(), clock.wall_ns());
+            }
+            self.swept = Some((compacted, replicated.generation));
+            self.node.shared.set_physically_compacted(compacted);
         }
-        if is_retained {
-            return Ok(POLL_INTERVAL);
-        }
-        if let Some(began) = self.sweeping.take() {
-            self.components
-                .sweeps
-                .work
-                .record_physical_compaction(began.elapsed(), self.components.sweeps.clock.wall_ns());
-        }
-        self.swept = Some((compacted, Arc::downgrade(&replicated.store)));
-        self.node.shared.set_physically_compacted(compacted);
-        Ok(POLL_INTERVAL)
+        Ok(!is_done)
     }
 
     /// Returns whether the sweep is done.
@@ -287,6 +223,7 @@ impl GarbageCollector<'_> {
                 fail::fail_point!("amid-compaction");
                 self.components.sweeps.work.record_compaction_step(began.elapsed(), step.removed);
                 self.sweeping.get_or_insert(began);
+                self.node.write_space.set_sweeping(true);
             }
             if step.done {
                 return Ok(true);
@@ -296,4 +233,25 @@ impl GarbageCollector<'_> {
         }
         Ok(false)
     }
+}
+
+/// Waits until the history that is compacted now has been removed. As in etcd, it must be gone after a defragmentation.
+pub(crate) fn wait_for_compacted_history(node: &Node, watch_queue: &WatchDispatcher) {
+    let (shared, compacted) = (&node.shared, node.state.load().mvcc.compacted_revision());
+    watch_queue.release_history();
+    if node.state.load().mvcc.history_start() < compacted {
+        tracing::info!(
+            { "compact-revision" } = compacted.0,
+            "the defragmentation waits for watches that still read compacted history"
+        );
+    }
+    let mut next = node.write_space.readings.fresh();
+    while let Some(reading) = next
+        && shared.physically_compacted_revision() < compacted
+        && !shared.has_failed_or_was_removed()
+    {
+        next = node.write_space.readings.after(reading.sequence, None);
+    }
+    // A revision may have been pinned meanwhile.
+    watch_queue.release_history();
 }

@@ -3,8 +3,6 @@
 pub(crate) mod background;
 pub(crate) mod control_file;
 pub(crate) mod corrupt_check;
-pub(crate) mod defragment;
-pub(crate) mod defragment_steps;
 pub(crate) mod entry_limit;
 pub(crate) mod gc;
 pub(crate) mod lease_expiry;
@@ -12,7 +10,6 @@ pub(crate) mod memory_capacity;
 pub(crate) mod peer_monitor;
 pub(crate) mod periodic;
 pub(crate) mod quota;
-pub(crate) mod reclaim;
 pub(crate) mod recovery;
 pub(crate) mod sites;
 pub(crate) mod upgrade;

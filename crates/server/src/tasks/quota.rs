@@ -6,7 +6,6 @@
 
 use std::fmt::Write as _;
 use std::sync::Arc;
-use std::time::Instant;
 
 use command::Command;
 use consensus::ProposalKind;
@@ -17,7 +16,7 @@ use types::{Alarm, AlarmKind, MemberId};
 
 use crate::node::Node;
 use crate::space::budget::raise_alarm_command;
-use crate::space::monitor::POLL_INTERVAL;
+use crate::space::limits::BLOATED_DIVISOR;
 use crate::state::replicated::ReplicatedState;
 use crate::state::ticket::WriteTicket;
 
@@ -29,8 +28,6 @@ const SHARE_PERCENT: u64 = 10;
 const PREFIXES_NAMED: usize = 3;
 /// If the history uses more than this, in percent, a compaction is recommended.
 const HISTORY_PERCENT: u64 = 20;
-/// If more than one part in this many can be freed by a defragmentation, that is recommended.
-const DEAD_DIVISOR: u64 = 5;
 
 /// The configuration of the monitor.
 pub(crate) struct SpaceMonitorOptions {
@@ -43,7 +40,6 @@ pub(crate) struct SpaceMonitorOptions {
 pub(crate) struct SpaceMonitor {
     options: SpaceMonitorOptions,
     level: Option<QuotaMonitor>,
-    next: Instant,
     // The quota was reached, and the alarm has to be raised.
     alarm_wanted: bool,
     was_raised: bool,
@@ -54,23 +50,11 @@ impl SpaceMonitor {
     /// Compares the size of the database with `quota_bytes`.
     pub(crate) fn new(options: SpaceMonitorOptions, quota_bytes: Option<u64>) -> Self {
         let level = quota_bytes.map(QuotaMonitor::new);
-        Self {
-            options,
-            level,
-            next: Instant::now(),
-            alarm_wanted: false,
-            was_raised: false,
-            proposal: ProposalTracker::default(),
-        }
+        Self { options, level, alarm_wanted: false, was_raised: false, proposal: ProposalTracker::default() }
     }
 
-    /// Checks the size, if it is time to.
-    pub(crate) fn check_if_due(&mut self, node: &Node, replicated: &Arc<ReplicatedState>) {
-        let now = Instant::now();
-        if now < self.next {
-            return;
-        }
-        self.next = now + POLL_INTERVAL;
+    /// Checks the size. Call it after each reading.
+    pub(crate) fn check(&mut self, node: &Node, replicated: &Arc<ReplicatedState>) {
         let Some(level) = &mut self.level else { return };
         let quota = node.write_space.quota_bytes().unwrap_or_default();
         let alarm = Alarm { member: self.options.member, kind: AlarmKind::NoSpace };
@@ -135,7 +119,7 @@ fn log_quota_threshold(mark: Threshold, size: u64, quota: u64, replicated: &Repl
     let history = survey.history_percent();
     let (most, next) = (
         largest_prefixes(&survey),
-        operator_advice(mark, history, reclaimable > size / DEAD_DIVISOR, replicated),
+        operator_advice(mark, history, reclaimable > size / BLOATED_DIVISOR, replicated),
     );
     macro_rules! say {
         ($say:ident, $text:literal) => {

@@ -92,6 +92,18 @@ fn one_large_row_does_not_make_each_removal_a_lookup() {
 }
 
 #[test]
+fn files_whose_counts_are_not_loaded_may_gain_from_a_compaction() {
+    let options = Options::in_memory();
+    let store = Store::open_in_memory(&options).expect("opens");
+    store.limit_compactions(0);
+    (0..60).for_each(|row| remove(&store, row..row + 1));
+    drop(store);
+    // Such a store limits its open files.
+    let store = Store::open_read_only(crate::IN_MEMORY_PATH.as_ref(), &options).expect("opens");
+    assert_eq!(store.smallest_compaction_steps(Family::Keys).expect("readable").len(), 60);
+}
+
+#[test]
 fn overwritten_rows_of_v2_are_dead_on_the_disk_only() {
     let store = open();
     (0..3).for_each(|_| put(&store, Family::V2, 0..10, 100_000, 100_000));
@@ -102,6 +114,7 @@ fn overwritten_rows_of_v2_are_dead_on_the_disk_only() {
 }
 
 #[test]
+#[expect(deprecated, reason = "it joins the bound and the reservation, as its callers do")]
 fn compaction_needs_room_for_the_live_rows_and_no_snapshot_of_the_dead_ones() {
     let store = open();
     put(&store, Family::Keys, 0..100, 100_000, 20_000);

@@ -17,16 +17,16 @@ use rand::rngs::StdRng;
 
 use super::TIMEOUT;
 
-fn noise(bytes: usize) -> String {
+pub(super) fn noise(bytes: usize) -> String {
     Alphanumeric.sample_string(&mut StdRng::seed_from_u64(1), bytes)
 }
 
-fn prepare_member(flags: &[&str]) -> anyhow::Result<Cluster> {
+pub(super) fn prepare_member(flags: &[&str]) -> anyhow::Result<Cluster> {
     Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_flags(flags))
 }
 
 /// Writes `versions` of each of `keys` large keys, and a hundred small keys beside each version.
-fn write_history(member: &Member, keys: u32, versions: u32, value: &str) -> anyhow::Result<()> {
+pub(super) fn write_history(member: &Member, keys: u32, versions: u32, value: &str) -> anyhow::Result<()> {
     let mut client = KvClient::new(lazy_channel(member.address(), TIMEOUT)?);
     let put = |key: String, value: &str| {
         let put = PutRequest { key: key.into(), value: value.to_owned().into(), ..Default::default() };
@@ -42,12 +42,12 @@ fn write_history(member: &Member, keys: u32, versions: u32, value: &str) -> anyh
     json::call_v3_with_timeout(member.address(), "maintenance/defragment", &defragment, TIMEOUT).map(drop)
 }
 
-fn compact(member: &Member) -> anyhow::Result<()> {
+pub(super) fn compact(member: &Member) -> anyhow::Result<()> {
     let client = member.client()?;
     client.compact(client.status()?.header.context("a header")?.revision)
 }
 
-fn wait_size_below(member: &Member, bytes: i64) -> anyhow::Result<()> {
+pub(super) fn wait_size_below(member: &Member, bytes: i64) -> anyhow::Result<()> {
     let client = member.client()?;
     let status = until(TIMEOUT, || client.status().ok().filter(|status| status.db_size < bytes));
     status.map(drop).with_context(|| format!("the database does not shrink: {:?}", client.status()))

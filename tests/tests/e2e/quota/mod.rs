@@ -9,6 +9,7 @@ mod from_etcd;
 mod full_disk;
 mod nospace;
 mod reclaim;
+mod shared_volume;
 mod slow_watchers;
 pub(crate) mod v2_budget;
 

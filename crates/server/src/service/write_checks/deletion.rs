@@ -12,7 +12,7 @@ use types::{KeyRange, RangeQuery, SPILL_LEVEL, TxnOp};
 use super::estimate_txn;
 use crate::memory::MemoryState;
 use crate::memory::responses::GUARDED_BYTES_MIN;
-use crate::space::plan;
+use crate::space::limits;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 
 /// What each of the two rows takes besides its key.
@@ -65,7 +65,7 @@ pub(super) fn check_deletion_fits(
 fn room_for_deletion(memory: &MemoryState, store: &Store) -> u64 {
     let unflushed = store.unflushed_bytes();
     let file_bytes = store.size_bytes().saturating_sub(unflushed);
-    plan::deletion_bytes(store.disk_space(), unflushed, file_bytes, memory.room_for_rows(store))
+    limits::deletion_bytes(store.disk_space(), unflushed, file_bytes, memory.room_for_rows(store))
         .max(GUARDED_ROWS_BYTES_MIN)
 }
 

@@ -4,7 +4,8 @@
 //!
 //! 1. **Corruption.** A corrupt member refuses every write, except those with which an operator repairs the cluster.
 //! 2. **Credentials** of v3. They come before space, so that an invalid token raises no alarm.
-//! 3. **Space** on the disk, in the quota, and in the budget of v2. An exceeded quota raises NOSPACE.
+//! 3. **Space** on the disk, in the quota, and in the budget of v2. An exceeded quota raises NOSPACE. A write that lacks only
+//!    the space that a job has reserved waits for up to a second, and raises no alarm.
 //! 4. **Permissions** of v3. They come after space, as they do when the write is applied.
 //! 5. **The rows of a deletion** must fit on the disk or into memory ([`deletion`]).
 //! 6. **The response** waits for its memory. Previous values that can never fit are refused.
@@ -31,7 +32,7 @@ use crate::auth::authenticator;
 use crate::member::Member;
 use crate::metrics::durations::RequestTimer;
 use crate::service::admission_control::{first_command_key, set_request_key_prefix};
-use crate::space::budget::raise_alarm_command;
+use crate::space::budget::{needs_space, raise_alarm_command};
 
 /// Who asks for a write.
 #[derive(Clone, Copy)]
@@ -96,6 +97,11 @@ impl Member {
     }
 
     async fn check_space(&self, command: &Command) -> Result<(), ApiError> {
+        let space = &self.node.write_space;
+        // Boxed, so that other writes need no memory for it.
+        if space.is_reserved() && needs_space(command) && !Box::pin(space.wait_for_reserved_space()).await {
+            return Err(ApiError::NoSpace);
+        }
         if !self.lacks_space_for(command) {
             return Ok(());
         }

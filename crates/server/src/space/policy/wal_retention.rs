@@ -7,6 +7,8 @@ use std::collections::VecDeque;
 
 use types::Index;
 
+use crate::space::reading::Reading;
+
 /// The amount of kept WAL is known with an accuracy of one part in this many.
 const MILESTONES: u64 = 16;
 /// While the disk is almost full, only one part in this many is kept.
@@ -24,18 +26,6 @@ pub(crate) struct WalRetention {
     initial_bytes: u64,
 }
 
-/// What the decision depends on.
-#[derive(Clone, Copy)]
-pub(crate) struct WalState {
-    pub(crate) applied: Index,
-    /// The bytes of WAL that were applied since the start.
-    pub(crate) applied_bytes: u64,
-    pub(crate) database_bytes: u64,
-    /// The free space of the disk above its reserve. Lagging members get no more than remains of it.
-    pub(crate) spare_bytes: u64,
-    pub(crate) is_disk_low: bool,
-}
-
 impl WalRetention {
     /// Measures a WAL that was applied up to `applied`.
     pub(crate) fn measure(wal: &wal::WalReader, applied: Index, kept: u64) -> Self {
@@ -50,22 +40,22 @@ impl WalRetention {
         Self { kept, milestones, initial_bytes }
     }
 
-    /// Records the state, and returns the last entry that need not be kept. `matched` has the last entry of each member
+    /// Records the reading, and returns the last entry that need not be kept. `matched` has the last entry of each member
     /// that can continue from this WAL.
     pub(crate) fn releasable_index(
         &mut self,
-        state: WalState,
+        reading: &Reading,
         matched: impl Iterator<Item = Index>,
     ) -> Index {
-        let bytes = self.initial_bytes + state.applied_bytes;
+        let bytes = self.initial_bytes + reading.applied_wal_bytes;
         if self.milestones.back().is_none_or(|(_, last)| bytes > last + self.kept / MILESTONES) {
-            self.milestones.push_back((state.applied, bytes));
+            self.milestones.push_back((reading.applied, bytes));
         }
-        let (kept, kept_max) = if state.is_disk_low {
+        let (kept, kept_max) = if reading.log.is_low() {
             (self.kept / KEPT_DIVISOR_LOW_DISK, self.kept / KEPT_DIVISOR_LOW_DISK)
         } else {
-            let wanted = self.kept.saturating_mul(state.database_bytes / DATABASE_BYTES_PER_KEPT);
-            (self.kept, wanted.min(state.spare_bytes).max(self.kept))
+            let wanted = self.kept.saturating_mul(reading.database.total / DATABASE_BYTES_PER_KEPT);
+            (self.kept, wanted.min(reading.log.spare_bytes()).max(self.kept))
         };
         while self.milestones.get(1).is_some_and(|(_, next)| bytes - next >= kept_max) {
             self.milestones.pop_front();
@@ -82,22 +72,24 @@ impl WalRetention {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::space::plan::tests::steady_plan;
 
     const MIB: u64 = 1 << 20;
 
     /// The result after 1,000 entries of 5 MiB, where one follower has them all.
     fn releasable(database_mib: u64, is_disk_low: bool, slowest: u64) -> u64 {
-        releasable_with_spare(database_mib, if is_disk_low { 0 } else { u64::MAX }, slowest)
+        releasable_with_free(database_mib, if is_disk_low { 10 } else { 99_999 }, slowest)
     }
 
-    fn releasable_with_spare(database_mib: u64, spare_bytes: u64, slowest: u64) -> u64 {
-        let (database_bytes, is_disk_low) = (database_mib * MIB, spare_bytes == 0);
+    fn releasable_with_free(database_mib: u64, free_mib: u64, slowest: u64) -> u64 {
+        let mut reading = Reading { log: steady_plan(free_mib), ..Reading::default() };
+        reading.database.total = database_mib * MIB;
         let mut retention =
             WalRetention { kept: 64 * MIB, milestones: [(Index(0), 0)].into(), initial_bytes: 0 };
         let results = (1..=1000).map(|index| {
-            let (applied, applied_bytes) = (Index(index), index * 5 * MIB);
-            let state = WalState { applied, applied_bytes, database_bytes, spare_bytes, is_disk_low };
-            retention.releasable_index(state, [applied, applied.min(Index(slowest))].into_iter()).0
+            let applied = Index(index);
+            (reading.applied, reading.applied_wal_bytes) = (applied, index * 5 * MIB);
+            retention.releasable_index(&reading, [applied, applied.min(Index(slowest))].into_iter()).0
         });
         results.collect::<Vec<_>>()[999]
     }
@@ -115,10 +107,7 @@ mod tests {
 
     #[test]
     fn lagging_member_keeps_no_more_than_the_disk_can_spare() {
-        assert_eq!(
-            [500, 495].map(|spare_mib| releasable_with_spare(10_240, spare_mib * MIB, 900)),
-            [900, 987]
-        );
+        assert_eq!([500, 495].map(|spare_mib| releasable_with_free(10_240, spare_mib + 64, 900)), [900, 987]);
     }
 
     #[test]

@@ -1,4 +1,4 @@
-//! Decides when the thread `gc` flushes the database, and releases the WAL or the history. It reads no clock and no disk.
+//! Decides when the thread `gc` flushes the database, and releases the WAL or the history.
 //!
 //! INVARIANT: the WAL is never released beyond the flushed index.
 
@@ -7,19 +7,15 @@ use std::time::{Duration, Instant};
 
 use types::Index;
 
-use crate::space::plan::is_short_for_history;
-use crate::space::wal_retention::WalState;
+use crate::space::limits::{GAIN_BYTES_MIN, NEAR_QUOTA_PERCENT};
+use crate::space::reading::Reading;
 
-/// The quota is nearly reached from this percentage on.
-const NEAR_QUOTA_PERCENT: u128 = 80;
 /// While watches keep history, the database may grow by one part in this many of its free quota. The writes need the rest until
 /// that history is removed, and its files are rewritten.
 const RETAINED_GROWTH_DIVISOR: u64 = 8;
 
-/// An idle member flushes if this many bytes are only in memory: once the disk is full, there may be no space for that,
-/// and nothing can be freed without a flush.
-const IDLE_FLUSH_BYTES: u64 = 4 << 20;
-/// A member is idle after this time without a write.
+/// After this time without a write, a member flushes: once the disk is full, there may be no space for that, and nothing can
+/// be freed without a flush.
 const IDLE_AFTER: Duration = Duration::from_secs(2);
 /// The applied index is noted after this many bytes of WAL, and at most this many times between two flushes.
 const MARK_BYTES: u64 = 1 << 20;
@@ -56,21 +52,7 @@ impl ReplayEstimate {
     }
 }
 
-/// What the decision to flush depends on.
-#[derive(Clone, Copy, Default)]
-pub(crate) struct FlushState {
-    pub(crate) applied: Index,
-    /// The bytes of WAL that were applied since the last flush.
-    pub(crate) replay_bytes: u64,
-    pub(crate) unflushed_bytes: u64,
-    pub(crate) is_amid_large_entry: bool,
-    /// RocksDB's own flushes wait for space for full memtables. Smaller ones may still fit.
-    pub(crate) are_flushes_paused: bool,
-    /// See [`crate::space::plan::DiskPlan::defers_flushes`].
-    pub(crate) defers_flushes: bool,
-}
-
-pub(crate) struct GcSchedule {
+pub(crate) struct FlushSchedule {
     /// The database is flushed when this many bytes of WAL would have to be replayed.
     replay_bytes_max: u64,
     /// The applied index, and since when it has not changed.
@@ -79,34 +61,35 @@ pub(crate) struct GcSchedule {
     unretained_bytes: u64,
 }
 
-impl GcSchedule {
+impl FlushSchedule {
     pub(crate) fn new(now: Instant, replay_bytes_max: u64) -> Self {
         Self { replay_bytes_max, active: (Index(0), now), unretained_bytes: 0 }
     }
 
-    pub(crate) fn is_flush_due(&mut self, now: Instant, state: FlushState) -> bool {
-        if self.active.0 != state.applied || state.is_amid_large_entry {
-            self.active = (state.applied, now);
+    /// `replay_bytes` is the WAL that was applied since the last flush.
+    pub(crate) fn is_flush_due(&mut self, now: Instant, reading: &Reading, replay_bytes: u64) -> bool {
+        if self.active.0 != reading.applied || reading.is_amid_large_entry {
+            self.active = (reading.applied, now);
         }
-        state.replay_bytes > self.replay_bytes_max
-            || (now - self.active.1 > IDLE_AFTER || state.are_flushes_paused)
-                && state.unflushed_bytes >= IDLE_FLUSH_BYTES
-                && (state.replay_bytes >= IDLE_FLUSH_BYTES || !state.defers_flushes)
+        // On a volume of its own, the log gets room only by a flush, which takes none there.
+        let is_log_short = reading.log.volume.id != reading.data.volume.id
+            && replay_bytes > reading.log.spare_bytes().max(GAIN_BYTES_MIN);
+        replay_bytes > self.replay_bytes_max
+            || is_log_short
+            || (now - self.active.1 > IDLE_AFTER || reading.are_flushes_paused)
+                && reading.unflushed >= GAIN_BYTES_MIN
+                && (replay_bytes >= GAIN_BYTES_MIN || !reading.data.defers_flushes)
     }
 
-    /// Whether there is no space for the history of slow watchers. `counted` is the size that counts towards the `quota`.
-    pub(crate) fn is_space_short(
-        &mut self,
-        state: WalState,
-        is_history_kept: bool,
-        counted: u64,
-        quota: Option<u64>,
-    ) -> bool {
+    /// Whether there is no space for the history of slow watchers, because it could take that of a merge or of the clients.
+    pub(crate) fn is_space_short(&mut self, reading: &Reading, is_history_kept: bool) -> bool {
+        let counted = reading.v3.total;
         self.unretained_bytes = if is_history_kept { self.unretained_bytes.min(counted) } else { counted };
         let growth = counted - self.unretained_bytes;
-        is_short_for_history(state.spare_bytes, state.database_bytes)
-            || quota.is_some_and(|quota| {
-                is_near_quota(counted, quota) || growth > (quota - counted) / RETAINED_GROWTH_DIVISOR
+        reading.data.spare_bytes() <= reading.database.total
+            || reading.quota.is_some_and(|quota| {
+                u128::from(counted) * 100 >= u128::from(quota) * u128::from(NEAR_QUOTA_PERCENT)
+                    || growth > (quota - counted) / RETAINED_GROWTH_DIVISOR
             })
     }
 }
@@ -123,34 +106,32 @@ pub(crate) fn wal_release_end(
     if is_disk_low { end } else { end.min(archived) }
 }
 
-fn is_near_quota(counted: u64, quota: u64) -> bool {
-    u128::from(counted) * 100 >= u128::from(quota) * NEAR_QUOTA_PERCENT
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::space::plan::tests::steady_plan;
 
     const MIB: u64 = 1 << 20;
 
-    fn written(replay_mib: u64, unflushed_mib: u64) -> FlushState {
-        FlushState {
-            replay_bytes: replay_mib * MIB,
-            unflushed_bytes: unflushed_mib * MIB,
-            ..FlushState::default()
-        }
+    fn written(replay_mib: u64, unflushed_mib: u64) -> Reading {
+        Reading { applied_wal_bytes: replay_mib * MIB, unflushed: unflushed_mib * MIB, ..Reading::default() }
     }
 
     /// The first second in which a flush is due, if the writes go on for ten seconds.
-    fn flush_second(state: FlushState) -> Option<u64> {
+    fn flush_second(mut reading: Reading) -> Option<u64> {
         let start = Instant::now();
-        let mut schedule = GcSchedule::new(start, 64 * MIB);
+        let mut schedule = FlushSchedule::new(start, 64 * MIB);
         (0..100).find(|&second| {
-            schedule.is_flush_due(
-                start + Duration::from_secs(second),
-                FlushState { applied: Index(second.min(10)), ..state },
-            )
+            reading.applied = Index(second.min(10));
+            schedule.is_flush_due(start + Duration::from_secs(second), &reading, reading.applied_wal_bytes)
         })
+    }
+
+    #[test]
+    fn log_on_its_own_volume_is_released_before_it_fills_that() {
+        let second =
+            |(replay_mib, free)| flush_second(Reading { log: steady_plan(free), ..written(replay_mib, 0) });
+        assert_eq!([(30, 94), (30, 93), (4, 10), (5, 10)].map(second), [None, Some(0), None, Some(0)]);
     }
 
     #[test]
@@ -174,13 +155,15 @@ mod tests {
             [written(65, 0), written(64, 4), written(64, 3)].map(flush_second),
             [Some(0), Some(13), None]
         );
-        assert_eq!(flush_second(FlushState { is_amid_large_entry: true, ..written(64, 4) }), None);
+        assert_eq!(flush_second(Reading { is_amid_large_entry: true, ..written(64, 4) }), None);
     }
 
     #[test]
     fn almost_full_disk_flushes_at_once_but_defers_rows_that_free_little_wal() {
         let paused = |replay_mib, defers_flushes| {
-            flush_second(FlushState { are_flushes_paused: true, defers_flushes, ..written(replay_mib, 4) })
+            let mut reading = Reading { are_flushes_paused: true, ..written(replay_mib, 4) };
+            reading.data.defers_flushes = defers_flushes;
+            flush_second(reading)
         };
         assert_eq!([paused(3, false), paused(3, true), paused(4, true)], [Some(0), None, Some(0)]);
     }
@@ -202,8 +185,8 @@ mod tests {
 
     #[test]
     fn space_is_short_near_the_quota_or_the_end_of_the_disk_and_if_kept_history_grows() {
-        let mut schedule = GcSchedule::new(Instant::now(), u64::MAX);
-        for (is_kept, size, spare_bytes, is_short) in [
+        let mut schedule = FlushSchedule::new(Instant::now(), u64::MAX);
+        for (is_kept, size, spare, is_short) in [
             (false, 60, 99, false),
             (true, 64, 99, false),
             (true, 65, 99, true),
@@ -211,14 +194,10 @@ mod tests {
             (false, 80, 99, true),
             (false, 9, 9, true),
         ] {
-            let state = WalState {
-                applied: Index(0),
-                applied_bytes: 0,
-                database_bytes: size,
-                spare_bytes,
-                is_disk_low: false,
-            };
-            assert_eq!(schedule.is_space_short(state, is_kept, size, Some(100)), is_short, "{size}");
+            let mut reading =
+                Reading { data: steady_plan(spare + 64), quota: Some(100 * MIB), ..Reading::default() };
+            (reading.v3.total, reading.database.total) = (size * MIB, size * MIB);
+            assert_eq!(schedule.is_space_short(&reading, is_kept), is_short, "{size}");
         }
     }
 }

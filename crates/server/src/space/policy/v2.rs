@@ -7,22 +7,19 @@
 
 use std::time::{Duration, Instant};
 
-use crate::space::budget::V2Size;
-use crate::space::plan::DEAD_BYTES_MIN;
+use crate::space::limits::{DEAD_BYTES_MIN, NEAR_QUOTA_PERCENT};
+use crate::space::reading::V2Size;
 
-/// Nothing is compacted below this percentage of the budget.
-const NEAR_BUDGET_PERCENT: u64 = 80;
-/// From there on, deleted and overwritten rows may have this fraction of the budget.
+/// Near the budget, deleted and overwritten rows may have this fraction of the budget.
 const DEAD_DIVISOR: u64 = 10;
 /// While the budget is full, deleting this fraction of it is enough.
 const DELETED_DIVISOR: u64 = 100;
-/// The pause after a compaction is this many times its duration, and at least [`PAUSE_MIN`].
-const PAUSE_FACTOR: u32 = 2;
+/// The pause after a compaction is twice its duration, and at least this.
 const PAUSE_MIN: Duration = Duration::from_secs(1);
 
 /// What has happened to the v2 keyspace since its last compaction.
 #[derive(Default)]
-pub(crate) struct V2CompactionSchedule {
+pub(super) struct V2Schedule {
     /// The largest size of the nodes since that compaction began. `None` before the first measurement.
     node_bytes_max: Option<u64>,
     /// The least by which the rows have exceeded the nodes since it ended. What they have gained on that is dead.
@@ -33,13 +30,9 @@ pub(crate) struct V2CompactionSchedule {
     paused_until: Option<Instant>,
 }
 
-impl V2CompactionSchedule {
+impl V2Schedule {
     /// Takes a measurement from a time when no compaction runs, and returns whether to start one.
-    pub(crate) fn is_due(&mut self, now: Instant, size: V2Size, budget: u64) -> bool {
-        if let Some(began) = self.running_since.take() {
-            self.paused_until = Some(now + PAUSE_MIN.max((now - began) * PAUSE_FACTOR));
-            (self.overhead_min, self.has_stayed_full) = (None, true);
-        }
+    pub(super) fn is_due(&mut self, now: Instant, size: V2Size, budget: u64) -> bool {
         let is_full = size.counted_bytes() >= budget;
         self.has_stayed_full &= is_full;
         // Any of the rows that the first measurement finds may be dead.
@@ -49,20 +42,22 @@ impl V2CompactionSchedule {
         let overhead_min = self.overhead_min.unwrap_or(overhead).min(overhead);
         (self.node_bytes_max, self.overhead_min) = (Some(peak), Some(overhead_min));
 
-        let is_near = size.node_bytes >= budget && size.stored_bytes >= budget / 100 * NEAR_BUDGET_PERCENT;
+        let is_near = size.node_bytes >= budget && size.stored_bytes >= budget / 100 * NEAR_QUOTA_PERCENT;
         let has_deleted = peak - size.node_bytes > budget / DELETED_DIVISOR;
         let has_dead_rows = overhead - overhead_min > DEAD_BYTES_MIN.max(budget / DEAD_DIVISOR).into();
         (is_full && has_deleted || is_near && has_dead_rows && !self.has_stayed_full)
             && self.paused_until.is_none_or(|end| now >= end)
     }
 
-    /// The files may have dead rows that no measurement has shown.
-    pub(crate) fn forget_measurements(&mut self) {
-        self.node_bytes_max = None;
+    pub(super) fn record_start(&mut self, now: Instant, size: V2Size) {
+        (self.running_since, self.node_bytes_max) = (Some(now), Some(size.node_bytes));
     }
 
-    pub(crate) fn record_start(&mut self, now: Instant, size: V2Size) {
-        (self.running_since, self.node_bytes_max) = (Some(now), Some(size.node_bytes));
+    pub(super) fn record_end(&mut self, now: Instant, is_complete: bool) {
+        self.paused_until = self.running_since.take().map(|began| now + PAUSE_MIN.max(2 * (now - began)));
+        (self.overhead_min, self.has_stayed_full) = (None, true);
+        // Otherwise the files may have dead rows that no measurement shows.
+        self.node_bytes_max.take_if(|_| !is_complete);
     }
 }
 
@@ -73,12 +68,13 @@ mod tests {
 
     /// The seconds in which compactions start, given the MiB of nodes and of rows in each, and a budget of 100 MiB.
     fn starts(sizes: &[(u64, u64)]) -> Vec<u64> {
-        let (mut schedule, zero, mut seconds) = (V2CompactionSchedule::default(), Instant::now(), Vec::new());
+        let (mut schedule, zero, mut seconds) = (V2Schedule::default(), Instant::now(), Vec::new());
         for (second, (nodes, rows)) in (0..).zip(sizes) {
             let size = V2Size { node_bytes: nodes << 20, stored_bytes: rows << 20 };
             let now = zero + Duration::from_secs(second);
             if schedule.is_due(now, size, 100 << 20) {
                 schedule.record_start(now, size);
+                schedule.record_end(now + Duration::from_secs(1), true);
                 seconds.push(second);
             }
         }

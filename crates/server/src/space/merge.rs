@@ -1,0 +1,272 @@
+//! One merge: a flush, and a compaction of each family in steps. It returns the space of dead rows to the file system.
+//!
+//! INVARIANT: a step runs only if an upper bound of what it writes is reserved in the ledger.
+
+use std::time::Instant;
+
+use stdx::error_chain;
+use store::{CompactionBound, Family, SizeScope, Span, Store, StoreError};
+
+use crate::space::ledger::Reservation;
+use crate::space::limits::{
+    DEAD_BYTES_MIN, RECLAIM_MARGIN_BYTES, RESERVATION_WAIT_MAX, is_short_for_flush, reserve,
+};
+use crate::space::policy::{Policy, Step, Trigger, Verdict};
+use crate::space::reading::Reading;
+use crate::space::worker::WorkerContext;
+use crate::state::replicated::ReplicatedState;
+
+/// Why a merge did not finish.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DefragmentError {
+    #[error(
+        "the disk has no room for a copy of the remaining keys: free about {missing_mib} MiB more, or delete and compact more; \
+         the keys of the last deletion also remain until a later revision is compacted, so put any key with an empty value, \
+         and compact again"
+    )]
+    NoRoom { missing_mib: u64 },
+    #[error(
+        "the disk has no room for a copy of the database, and a snapshot or a long read still needs the removed keys: try \
+         again when it has ended"
+    )]
+    SnapshotInUse,
+    #[error("the member is stopping")]
+    Stopping,
+    #[error("the database could not rewrite its files: check the disk")]
+    Compaction,
+    #[error(transparent)]
+    Store(#[from] StoreError),
+}
+
+/// Its methods return `Ok(false)` if the policy has deferred it.
+pub(super) struct Merge<'a> {
+    pub(super) context: &'a WorkerContext,
+    pub(super) policy: &'a mut Policy,
+    pub(super) replicated: &'a ReplicatedState,
+    pub(super) trigger: Trigger,
+    /// Where a deferred merge has stopped. An optional one continues there, so that it gets to its last step.
+    pub(super) resume_at: &'a mut Option<(Family, Vec<u8>)>,
+}
+
+impl<'a> Merge<'a> {
+    fn store(&self) -> &'a Store {
+        &self.replicated.store
+    }
+
+    fn fresh_reading(&self) -> Result<Reading, DefragmentError> {
+        let reading = self.context.budget.readings.fresh();
+        reading.filter(|_| !self.context.has_ended()).ok_or(DefragmentError::Stopping)
+    }
+
+    /// Whether its largest step would be deferred, so that its flush would be in vain.
+    pub(super) fn is_deferred(&mut self) -> Result<bool, DefragmentError> {
+        let families = self.trigger.families().iter().copied();
+        let largest = families.max_by_key(|family| self.store().family_bytes(*family));
+        let bound = self.store().compaction_bound(largest.unwrap_or(Family::Keys))?;
+        Ok(self.request_step(bound, false)?.0 == Verdict::Defer)
+    }
+
+    pub(super) fn defragment(&mut self) -> Result<bool, DefragmentError> {
+        let (store, context) = (self.store(), self.context);
+        let (began, before, errors) = (Instant::now(), store.db_size_bytes(), store.background_errors());
+        tracing::info!({ "current-db-size-bytes" } = before, "defragmenting");
+        if !self.trigger.is_optional() {
+            (context.await_compacted_history)();
+        }
+        (context.finish_running_hash)();
+        let result = self.flush().and_then(|()| self.compact_families());
+        // The caller may disarm the alarm and write at once.
+        context.budget.measure_v3_size(store);
+        if store.background_errors() > errors && !context.has_ended() {
+            return Err(DefragmentError::Compaction);
+        }
+        if matches!(result, Ok(true)) {
+            tracing::info!(
+                { "current-db-size-bytes-before" } = before, { "current-db-size-bytes" } = store.db_size_bytes(),
+                took = ?began.elapsed(), "finished defragmenting"
+            );
+        }
+        result
+    }
+
+    pub(super) fn compact_v2(&mut self) -> Result<bool, DefragmentError> {
+        let (store, budget) = (self.store(), &self.context.budget);
+        let (began, before) = (Instant::now(), store.family_bytes(Family::V2));
+        (self.context.finish_running_hash)();
+        // All families are flushed together, or a crash would leave v2 ahead of the applied index.
+        let is_complete = self.stop_on_failure(budget.flush_if_fits(store))? && self.compact_families()?;
+        if is_complete {
+            budget.record_v2_compaction(self.replicated);
+            tracing::info!(
+                { "bytes-before" } = before, bytes = store.family_bytes(Family::V2), took = ?began.elapsed(),
+                "compacted the files of v2"
+            );
+        }
+        Ok(is_complete)
+    }
+
+    fn stop_on_failure(&self, flushed: Result<bool, StoreError>) -> Result<bool, DefragmentError> {
+        match flushed {
+            // A stopping member flushes by itself, and then cancels this flush.
+            Err(_) if self.context.has_ended() => Err(DefragmentError::Stopping),
+            flushed => {
+                Ok(flushed.inspect_err(|error| self.context.shared.stop_with_failure(error_chain(error)))?)
+            }
+        }
+    }
+
+    fn flush(&mut self) -> Result<(), DefragmentError> {
+        let (store, mut reading) = (self.store(), self.fresh_reading()?);
+        let dead_bytes = || store.usage().reclaimable_bytes() + store.dead_rows(SizeScope::Quota).removed;
+        if reading.data.is_low() && dead_bytes() >= DEAD_BYTES_MIN {
+            self.context.wal.remove_spare_segments();
+            reading = self.fresh_reading()?;
+        }
+        let (is_short, mut kept) = (is_short_for_flush(store.disk_space().0, store.unflushed_bytes()), 0);
+        if is_short {
+            kept = self.space_to_keep(&reading)?.ok_or_else(|| self.no_room())?;
+            store.coalesce_tombstones()?;
+        }
+        if !self.stop_on_failure(store.flush_if_fits(kept + RECLAIM_MARGIN_BYTES))? {
+            return Err(self.no_room());
+        }
+        if is_short || reading.data.is_low() {
+            // The steps can use the space of the WAL that this flush has made unnecessary.
+            let (flushed, deadline) = (self.fresh_reading()?.sequence, Instant::now() + RESERVATION_WAIT_MAX);
+            while reading.wal_released_at < flushed && Instant::now() < deadline {
+                reading = self
+                    .context
+                    .budget
+                    .readings
+                    .after(reading.sequence, None)
+                    .ok_or(DefragmentError::Stopping)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// The free space that the flush has to leave for the first step. `None` if no step could follow it.
+    fn space_to_keep(&self, reading: &Reading) -> Result<Option<u64>, StoreError> {
+        let (store, budget) = (self.store(), reading.data.maintenance_bytes());
+        if !reading.data.defers_flushes
+            || store.live_rows_fit_on_disk(Family::Keys, &Span::default(), budget / 4)?
+        {
+            return Ok(Some(0));
+        }
+        let [keys, v2] = [Family::Keys, Family::V2]
+            .map(|family| store.cheapest_compaction_bytes(family, DEAD_BYTES_MIN, budget));
+        let unusable = store.disk_space().0.saturating_sub(budget);
+        // A compaction may use half of the free space in any case.
+        Ok(keys?.into_iter().chain(v2?).min().map(|bytes| bytes + bytes.min(unusable)))
+    }
+
+    fn no_room(&self) -> DefragmentError {
+        let (copy, volume) =
+            (self.store().compaction_space_estimate(), self.context.budget.readings.latest().data.volume);
+        let needed = copy + self.store().unflushed_bytes() + reserve(volume.size);
+        // The copy is estimated, so the operator is told to free an eighth of it more.
+        let missing = needed.saturating_sub(volume.free) + copy / 8;
+        DefragmentError::NoRoom { missing_mib: missing.div_ceil(1 << 20) }
+    }
+
+    fn compact_families(&mut self) -> Result<bool, DefragmentError> {
+        if !self.policy.is_merge_due(&self.fresh_reading()?) {
+            return Ok(true);
+        }
+        let mut result = Ok(true);
+        for &family in self.trigger.families() {
+            let had_view = self.store().has_read_only_view();
+            self.store().begin_full_compaction();
+            match self.compact_family(family)? {
+                Verdict::Run if had_view => {}
+                Verdict::Run => self.store().record_full_compaction(family),
+                Verdict::Defer => return Ok(false),
+                Verdict::InUse => result = Err(DefragmentError::SnapshotInUse),
+                _ => result = result.and(Err(self.no_room())),
+            }
+        }
+        result
+    }
+
+    /// Compacts as much of a family as fits. Returns [`Verdict::Run`] if that was all.
+    fn compact_family(&mut self, family: Family) -> Result<Verdict, DefragmentError> {
+        let resumed = self.resume_at.take_if(|(stopped, _)| *stopped == family);
+        let start = resumed.filter(|_| self.trigger.is_optional()).map(|(_, key)| key);
+        let steps = self.store().compaction_steps(family).into_iter();
+        for span in steps.filter(|span| span.upper.is_none() || span.upper >= start) {
+            let verdict = self.run_step(family, &span, self.store().compaction_bound(family)?, false)?;
+            match verdict {
+                Verdict::Run => continue,
+                Verdict::MeasureLiveRows(_) => return self.compact_live_rows(family),
+                _ => *self.resume_at = span.lower.map(|key| (family, key)),
+            }
+            return Ok(verdict);
+        }
+        Ok(Verdict::Run)
+    }
+
+    /// For a volume that has no room for a copy of the files. Groups of files that do not overlap need the least space, but
+    /// concurrent writes can tie them together.
+    fn compact_live_rows(&mut self, family: Family) -> Result<Verdict, DefragmentError> {
+        let groups = self.store().smallest_compaction_steps(family)?;
+        let mut verdict =
+            if groups.is_empty() { Verdict::Run } else { self.run_live_step(family, &Span::default())? };
+        if verdict == Verdict::NoRoom {
+            verdict = Verdict::Run;
+            for span in groups {
+                match self.run_live_step(family, &span)? {
+                    Verdict::Run => {}
+                    Verdict::NoRoom => verdict = Verdict::NoRoom,
+                    end => return Ok(end),
+                }
+            }
+        }
+        Ok(verdict)
+    }
+
+    fn run_live_step(&mut self, family: Family, span: &Span) -> Result<Verdict, DefragmentError> {
+        let mut unknown = CompactionBound::default();
+        unknown.output = u64::MAX;
+        let Verdict::MeasureLiveRows(bytes_max) = self.request_step(unknown, false)?.0 else {
+            return Ok(Verdict::Defer);
+        };
+        match self.store().live_compaction_bound(family, span, bytes_max)? {
+            Some(bound) => self.run_step(family, span, bound, true),
+            None => Ok(Verdict::InUse),
+        }
+    }
+
+    fn run_step(
+        &mut self,
+        family: Family,
+        span: &Span,
+        bound: CompactionBound,
+        is_live_bound: bool,
+    ) -> Result<Verdict, DefragmentError> {
+        let (verdict, reservation) = self.request_step(bound, is_live_bound)?;
+        if verdict == Verdict::Run {
+            reservation.grant();
+            self.context.budget.readings.request();
+            self.store().compact_reserved(family, span, bound.output);
+            fail::fail_point!("amid-defragmentation");
+        }
+        Ok(verdict)
+    }
+
+    fn request_step(
+        &mut self,
+        bound: CompactionBound,
+        is_live_bound: bool,
+    ) -> Result<(Verdict, Reservation), DefragmentError> {
+        let reading = self.fresh_reading()?;
+        let reservation = self.context.budget.ledger.request_merge(reading.data.volume.id, bound);
+        // In this order, no checkpoint is missed: it leaves the ledger only when its links exist.
+        let ahead = reservation.ahead();
+        let is_pinned = ahead.has_checkpoint || self.store().has_linked_files();
+        if is_pinned {
+            reservation.pin_merges();
+        }
+        let step = Step { bound, is_live_bound, ahead, free: self.store().disk_space().0, is_pinned };
+        Ok((self.policy.admit_step(Instant::now(), &reading, step), reservation))
+    }
+}
