@@ -16,7 +16,7 @@ use types::{Access, AlarmKind, MemberRecord};
 
 use crate::external_sort::{SortedRows, Sorter};
 use crate::revision::{self, EtcdRevision};
-use crate::{buckets, key_bucket, kvorum_bucket, messages};
+use crate::{buckets, key_bucket, kvorum_bucket, messages, pipeline};
 
 /// From this average size of a version on, a block has so few that lookups are as cheap as a sort.
 const SORTED_VERSION_BYTES_MAX: u64 = 3 << 10;
@@ -131,12 +131,15 @@ impl PreparedExport {
         Ok(self.sorted.is_some())
     }
 
-    /// Writes the file to `sink`.
-    pub fn write<W: Write>(&self, store: &Store, sink: W) -> Result<W, ExportError> {
-        let file = Writer::begin(sink, self.layout)?;
-        let (sink, _) = write_buckets(store, &self.head, self.history, file, |file| match &self.sorted {
-            Some(sorted) => Ok(sorted.for_each(|key, row| file.put(key, row))?),
-            None => key_bucket::write(store, file).map(drop),
+    /// Writes the file to `sink`. A second thread reads the rows meanwhile.
+    pub fn write<W: Write>(&self, store: &Store, mut sink: W) -> Result<W, ExportError> {
+        pipeline::write_concurrently(&mut sink, |pipe| {
+            let file = Writer::begin(pipe, self.layout)?;
+            let written = write_buckets(store, &self.head, self.history, file, |file| match &self.sorted {
+                Some(sorted) => Ok(sorted.for_each(|key, row| file.put(key, row))?),
+                None => key_bucket::write(store, file).map(drop),
+            });
+            written.map(drop)
         })?;
         Ok(sink)
     }

@@ -16,6 +16,7 @@ mod import;
 mod key_bucket;
 mod kvorum_bucket;
 mod messages;
+mod pipeline;
 mod revision;
 
 #[doc(hidden)]
