@@ -2,9 +2,11 @@
 //!
 //! A file written by Kvorum is restored row by row. From any other file, etcd's buckets are imported.
 
-use std::io::{self, Read};
+use std::io;
 use std::os::unix::fs::FileExt;
 use std::path::Path;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::thread;
 
 use apply::Position;
 use bolt::{BoltError, ReadAt, Reader};
@@ -21,7 +23,7 @@ const CHECKSUM_BYTES: u64 = 32;
 /// By etcd's rule, a file has a checksum if its length is a multiple of this plus the size of the checksum.
 const ALIGN_BYTES: u64 = 512;
 /// The size of a read while computing the checksum, in bytes.
-const READ_BYTES: usize = 1 << 20;
+const READ_BYTES: usize = 256 << 10;
 
 impl ReadAt for &SnapshotSource {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
@@ -38,31 +40,57 @@ impl ReadAt for &SnapshotSource {
     }
 }
 
+/// A file whose reads fail as soon as another thread has found it damaged.
+struct UnverifiedFile<'a> {
+    source: &'a SnapshotSource,
+    is_damaged: &'a AtomicBool,
+}
+
+impl ReadAt for UnverifiedFile<'_> {
+    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        if self.is_damaged.load(Ordering::Relaxed) {
+            return Err(io::ErrorKind::InvalidData.into());
+        }
+        self.source.read_at(offset, into)
+    }
+
+    fn bytes(&self) -> u64 {
+        ReadAt::bytes(&self.source)
+    }
+}
+
 impl SnapshotSource {
-    /// Checks that the file is complete and, unless `skip` is set, that its checksum is present and correct.
-    pub(crate) fn verify_bolt_file(&mut self, skip: bool) -> Result<(), SourceError> {
-        let reader = Reader::open(&*self).map_err(|error| self.bolt_error(error))?;
+    /// Checks that the file is complete, and that its checksum is present and correct.
+    pub(crate) fn verify_bolt_file(&self) -> Result<(), SourceError> {
+        self.check_bolt_length(false)?;
+        self.verify_checksum()
+    }
+
+    /// Checks that the file is complete and, unless `may_lack_checksum`, that it has a checksum.
+    pub(crate) fn check_bolt_length(&self, may_lack_checksum: bool) -> Result<(), SourceError> {
+        let reader = Reader::open(self).map_err(|error| self.bolt_error(error))?;
         let is_ours = etcdfile::read_header(&reader).map_err(|error| self.bolt_error(error))?.is_some();
         let bytes = reader.bytes();
         if is_ours && SnapshotSource::size_bytes(self) > bytes + CHECKSUM_BYTES {
             return Err(self.damage_error("there is extra data at its end"));
         }
-        match (skip, self.has_checksum()) {
-            (true, _) => Ok(()),
-            (false, true) => self.verify_checksum(),
-            (false, false) if is_ours => Err(self.damage_error("it is cut off")),
-            (false, false) => Err(SourceError::Unsummed(self.path.clone())),
+        if may_lack_checksum || self.has_checksum() {
+            Ok(())
+        } else if is_ours {
+            Err(self.damage_error("it is cut off"))
+        } else {
+            Err(SourceError::Unsummed(self.path.clone()))
         }
     }
 
     /// Summarizes the file like etcdctl.
-    pub(crate) fn bolt_file_digest(&mut self) -> Result<Digest, SourceError> {
-        match self.verify_bolt_file(false) {
+    pub(crate) fn bolt_file_digest(&self) -> Result<Digest, SourceError> {
+        match self.verify_bolt_file() {
             // Like etcdctl, also accept files without a checksum.
             Ok(()) | Err(SourceError::Unsummed(_)) => {}
             Err(error) => return Err(error),
         }
-        let reader = Reader::open(&*self).map_err(|error| self.bolt_error(error))?;
+        let reader = Reader::open(self).map_err(|error| self.bolt_error(error))?;
         let found = etcdfile::digest(&reader).map_err(|error| self.bolt_error(error))?;
         let etcdfile::Digest { hash, revision, rows, bytes } = found;
         Ok(Digest { revision: Revision(revision), rows, hash, bytes })
@@ -78,10 +106,27 @@ impl SnapshotSource {
             .map_err(|error| self.bolt_error(error))
     }
 
+    /// Like [`Self::import_bolt_file`], while a second thread verifies the checksum. A wrong one outranks the import's error.
+    pub(crate) fn import_and_verify_bolt_file(&self, received: &Path) -> Result<Origin, RestoreError> {
+        let is_damaged = AtomicBool::new(false);
+        let verify = || self.verify_checksum().inspect_err(|_| is_damaged.store(true, Ordering::Relaxed));
+        thread::scope(|scope| {
+            let verifier = scope.spawn(verify);
+            let imported = self.import_until_damaged(received, &is_damaged);
+            verifier.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            imported
+        })
+    }
+
     /// Imports the file into a new database in the directory `received`, which must not exist.
     pub(crate) fn import_bolt_file(&self, received: &Path) -> Result<Origin, RestoreError> {
+        self.import_until_damaged(received, &AtomicBool::new(false))
+    }
+
+    fn import_until_damaged(&self, received: &Path, is_damaged: &AtomicBool) -> Result<Origin, RestoreError> {
         let store = open_store(received)?;
-        let reader = Reader::open(self).map_err(|error| self.bolt_error(error))?;
+        let file = UnverifiedFile { source: self, is_damaged };
+        let reader = Reader::open(file).map_err(|error| self.bolt_error(error))?;
         if let Some(head) = etcdfile::read_header(&reader).map_err(|error| self.bolt_error(error))? {
             etcdfile::import_bucket(&reader, &store).map_err(|error| self.import_error(error))?;
             return Ok(Origin::Kvorum(head));
@@ -115,23 +160,18 @@ impl SnapshotSource {
         SnapshotSource::size_bytes(self) % ALIGN_BYTES == CHECKSUM_BYTES
     }
 
-    fn verify_checksum(&mut self) -> Result<(), SourceError> {
-        let failed = |source: &Self, error| {
-            if source.progress.is_stopped() { SourceError::Stopped } else { source.io_error(error) }
+    fn verify_checksum(&self) -> Result<(), SourceError> {
+        let read_at = |offset, into: &mut [u8]| {
+            ReadAt::read_at(&self, offset, into).map_err(|error| self.bolt_error(error.into()))
         };
-        let (mut sum, mut left) =
-            (Sha256::new(), SnapshotSource::size_bytes(self).saturating_sub(CHECKSUM_BYTES));
-        let mut buffer = vec![0; READ_BYTES];
-        io::Seek::seek(&mut self.file, io::SeekFrom::Start(0)).map_err(|error| failed(self, error))?;
-        while left > 0 {
-            let length = left.min(READ_BYTES as u64) as usize;
-            let Some(buffer) = buffer.get_mut(..length) else { break };
-            self.read_exact(buffer).map_err(|error| failed(self, error))?;
-            sum.update(buffer);
-            left -= length as u64;
+        let (mut sum, mut buffer, end) = (Sha256::new(), vec![0; READ_BYTES], ReadAt::bytes(&self));
+        for offset in (0..end).step_by(READ_BYTES) {
+            buffer.truncate((end - offset).min(READ_BYTES as u64) as usize);
+            read_at(offset, &mut buffer)?;
+            sum.update(&buffer);
         }
         let mut stored = [0; CHECKSUM_BYTES as usize];
-        self.read_exact(&mut stored).map_err(|error| failed(self, error))?;
+        read_at(end, &mut stored)?;
         if sum.finalize() == stored { Ok(()) } else { Err(self.damage_error("its SHA-256 does not match")) }
     }
 

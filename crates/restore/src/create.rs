@@ -209,10 +209,11 @@ pub(crate) fn restore_snapshot<E: From<RestoreError>>(
     })
 }
 
+/// Runs the checks that come before the import. A bbolt file's checksum is left to [`import_snapshot`].
 pub(crate) fn verify_snapshot(source: &mut SnapshotSource, plan: &RestorePlan) -> Result<(), RestoreError> {
     match source.format() {
         FileFormat::Archive => Ok(source.verify_archive()?),
-        FileFormat::Bolt => Ok(source.verify_bolt_file(plan.skip_hash_check)?),
+        FileFormat::Bolt => Ok(source.check_bolt_length(plan.skip_hash_check)?),
     }
 }
 
@@ -224,7 +225,8 @@ pub(crate) fn import_snapshot(
 ) -> Result<Origin, RestoreError> {
     match source.format() {
         FileFormat::Archive => import_snapshot_archive(source, received, plan),
-        FileFormat::Bolt => source.import_bolt_file(received),
+        FileFormat::Bolt if plan.skip_hash_check => source.import_bolt_file(received),
+        FileFormat::Bolt => source.import_and_verify_bolt_file(received),
     }
 }
 

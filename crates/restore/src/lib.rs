@@ -5,7 +5,7 @@
 //! continues after them. The difference is the membership, which is replaced by that of the plan. This crate does not
 //! parse flags, and uses the network only to read backups from a bucket.
 //!
-//! INVARIANT: the whole snapshot file is read and checked before anything is written.
+//! INVARIANT: the whole snapshot file is checked before an archive is replayed on it, or its data is put in place.
 //! INVARIANT: the directory `member` is created by a rename, complete and durable, or not at all. Existing files are
 //! not changed. Only a [`Conversion`] takes the place of an existing `member`, and the caller of
 //! [`MemberSpec::stage`] may do so with its result.

@@ -74,8 +74,8 @@ pub struct RehearsalReport {
 impl EtcdSnapshot {
     /// Checks and hashes a file. `progress` cancels this, and all later work.
     pub fn open(path: &Path, progress: Progress) -> Result<Self, RehearsalError> {
-        let mut source = SnapshotSource::open(path, progress).map_err(to_rehearsal_error)?;
-        source.verify_bolt_file(false).map_err(to_rehearsal_error)?;
+        let source = SnapshotSource::open(path, progress).map_err(to_rehearsal_error)?;
+        source.verify_bolt_file().map_err(to_rehearsal_error)?;
         if Reader::open(&source)
             .and_then(|file| etcdfile::read_header(&file))
             .is_ok_and(|head| head.is_some())
