@@ -5,11 +5,13 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, bail, ensure};
 use clap::builder::PossibleValuesParser;
+use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use crate::compare::{
-    BenchSuite, Conditions, DowntimeSettings, ProxySettings, RowSizes, SYSTEM_NAMES, Settings, SitesSettings,
-    headline_line_names, row_names, scenario_names, training_settings,
+    BenchSuite, Conditions, DEFAULT_SEEDS, DowntimeSettings, ProxySettings, RowSizes, SYSTEM_NAMES,
+    SeedSettings, Settings, SitesSettings, feature_names, headline_line_names, row_names, scenario_names,
+    training_settings,
 };
 use crate::floor;
 use crate::load::{CONNECTIONS, EndCondition, LoadPlan};
@@ -309,7 +311,7 @@ fn compare_command() -> Command {
         )
         .arg(systems_arg())
         .arg(text_arg("media", "NAMES", "Any of tmpfs, disk [default: both, disk for a suite]"))
-        .arg(text_arg("only", "GROUPS", "Any of put, read, txn, json, v2, million, watch; for clusters: put, read, join; for headline and regression: their lines [default: all]"))
+        .arg(text_arg("only", "GROUPS", "Any of put, read, txn, json, v2, million, watch; for clusters: put, read, join; for headline and regression: their lines; for background: its seeds [default: all]"))
         .arg(
             number_arg("cluster", "1", "Members per cluster; 1 compares single servers")
                 .value_parser(value_parser!(u64).range(1..=7)),
@@ -343,10 +345,54 @@ fn compare_command() -> Command {
             number_arg("size", "2000", "The growth suite measures this number of keys, and ten times as many")
                 .value_parser(value_parser!(u64).range(100..=20_000)),
         )
+        .args(seed_args())
         .arg(number_arg("million", "1000000", "Number of keys in the groups million and join"))
         .arg(scale_arg())
         .arg(text_arg("results", "FOLDER", "Folder for the result files").default_value("bench/results"))
         .arg(text_arg("label", "NAME", "Name of the result files [default: the suite, or full, quick, clusterN-full …]"))
+}
+
+/// The flags of the background suite.
+fn seed_args() -> [Arg; 6] {
+    [
+        text_arg("seed", "N", "The first seed of the background suite [default: 590]")
+            .value_parser(value_parser!(u32))
+            .conflicts_with("only"),
+        optional_number_arg("seeds", "N", 10_000, "Number of its seeds [default: 20]").conflicts_with("only"),
+        optional_number_arg("parallel", "N", 64, "How many of its seeds run at the same time [default: 2]"),
+        text_arg("without", "FEATURES", "Leave these features out of its seeds, to find the cause of a flag")
+            .value_delimiter(',')
+            .value_parser(PossibleValuesParser::new(feature_names())),
+        flag_arg("both-ways", "Let it also flag the second system against the first"),
+        flag_arg("dry-run", "Only print what its seeds draw"),
+    ]
+}
+
+fn parse_seed_args(matches: &ArgMatches, listed: &[String]) -> Result<SeedSettings> {
+    for name in
+        ["media", "memory-limit", "disk-rate", "client-delay", "peer-delay", "rounds", "duration", "quick"]
+    {
+        ensure!(
+            !is_given(matches, name),
+            "the background suite has no --{name}: its seeds draw the machine and the work"
+        );
+    }
+    let first = matches.get_one::<u32>("seed").map_or(DEFAULT_SEEDS.start, |seed| u64::from(*seed));
+    let count = matches.get_one::<u64>("seeds").copied().unwrap_or(DEFAULT_SEEDS.end - DEFAULT_SEEDS.start);
+    let listed =
+        listed.iter().map(|seed| seed.parse().with_context(|| format!("the seed {seed} is not a number")));
+    let listed: Vec<u64> = listed.collect::<Result<_>>()?;
+    Ok(SeedSettings {
+        seeds: if listed.is_empty() { (first..first + count).collect() } else { listed },
+        parallel: matches.get_one::<u64>("parallel").map_or(2, |count| *count as usize),
+        without: matches.get_many("without").map(|names| names.cloned().collect()).unwrap_or_default(),
+        is_both_ways: matches.get_flag("both-ways"),
+        is_dry_run: matches.get_flag("dry-run"),
+    })
+}
+
+fn is_given(matches: &ArgMatches, name: &str) -> bool {
+    matches.value_source(name) == Some(ValueSource::CommandLine)
 }
 
 fn parse_conditions(matches: &ArgMatches) -> Conditions {
@@ -383,12 +429,18 @@ fn parse_compare_args(matches: &ArgMatches) -> Result<Settings> {
     let members = matches.get_one::<u64>("cluster").map_or(1, |&members| members as usize);
     let thorough = if quick { "quick" } else { "full" };
     let profile = if members == 1 { thorough.to_owned() } else { format!("cluster{members}-{thorough}") };
-    let only = comma_separated_values(matches, "only");
+    let mut only = comma_separated_values(matches, "only");
+    let mut background = SeedSettings::default();
+    if suite == Some(BenchSuite::Background) {
+        background = parse_seed_args(matches, &std::mem::take(&mut only))?;
+    } else if let Some(flag) = seed_args().iter().find(|flag| is_given(matches, flag.get_id().as_str())) {
+        bail!("only the background suite has --{}", flag.get_id());
+    }
     let (case_groups, loads) = if suite.is_some() { (Vec::new(), only) } else { (only, Vec::new()) };
     for name in &loads {
         ensure!(
             matches!(suite, Some(BenchSuite::Headline | BenchSuite::Regression)),
-            "among the suites, only headline and regression have --only"
+            "among the suites, only headline, regression and background have --only"
         );
         let names = headline_line_names();
         ensure!(names.contains(&name.as_str()), "unknown line {name}: use one of {}", names.join(", "));
@@ -415,6 +467,7 @@ fn parse_compare_args(matches: &ArgMatches) -> Result<Settings> {
         kvorumctl: None,
         conditions: parse_conditions(matches),
         row_sizes: RowSizes::default(),
+        background,
         scale: matches.get_one::<u64>("scale").copied().unwrap_or(1),
         results: PathBuf::from(word("results").unwrap_or_default()),
     })

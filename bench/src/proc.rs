@@ -1,4 +1,4 @@
-//! CPU time and memory of processes, from /proc.
+//! CPU time, memory and I/O of processes, from /proc.
 
 use std::collections::HashMap;
 use std::fs;
@@ -76,11 +76,42 @@ impl CpuTimeReading {
     }
 }
 
+/// The bytes that a process has passed to system calls such as `pread` and `write`, including those that the page cache served.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct IoBytes {
+    pub(crate) read: u64,
+    pub(crate) written: u64,
+}
+
+impl std::ops::Add for IoBytes {
+    type Output = Self;
+
+    fn add(self, other: Self) -> Self {
+        Self { read: self.read + other.read, written: self.written + other.written }
+    }
+}
+
+/// What `pid` has read and written since its start.
+pub(crate) fn io_bytes(pid: u32) -> Result<IoBytes> {
+    let text = fs::read_to_string(format!("/proc/{pid}/io")).context("cannot read the server's /proc/io")?;
+    let count = |name: &str| {
+        let count = text.lines().find_map(|line| line.strip_prefix(name)?.parse().ok());
+        count.context("cannot parse the server's /proc/io")
+    };
+    Ok(IoBytes { read: count("rchar: ")?, written: count("wchar: ")? })
+}
+
 /// The bytes that `pid` has read with `read` and `pread`, including those from the page cache.
 pub(crate) fn bytes_read(pid: u32) -> Result<u64> {
-    let text = fs::read_to_string(format!("/proc/{pid}/io")).context("cannot read the server's /proc/io")?;
-    let count = text.lines().find_map(|line| line.strip_prefix("rchar: ")?.parse().ok());
-    count.context("cannot parse the server's /proc/io")
+    Ok(io_bytes(pid)?.read)
+}
+
+/// Whether a thread of `pid` runs, or waits for a core.
+pub(crate) fn has_runnable_thread(pid: u32) -> Result<bool> {
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).context("cannot list the server's threads")?;
+    // A thread can end between the listing and the read.
+    let mut stats = tasks.filter_map(|task| fs::read_to_string(task.ok()?.path().join("stat")).ok());
+    Ok(stats.any(|text| text.rsplit_once(") ").is_some_and(|(_, rest)| rest.starts_with('R'))))
 }
 
 /// The current memory of `pid`.

@@ -1,5 +1,7 @@
 //! A small tmpfs that can be filled, to test full disks. Mounting needs root, so the name of a test that uses it
 //! ends in `_needs_root`.
+//!
+//! `bench` includes this module with `#[path]`. Use only dependencies that both have.
 
 use std::fs;
 use std::io::Write as _;
@@ -35,7 +37,7 @@ impl TmpfsDisk {
         fs::create_dir_all(dir)?;
         mount.arg(dir);
         let output = mount.output().context("run mount")?;
-        ensure!(output.status.success(), "this test needs root: {}", String::from_utf8_lossy(&output.stderr));
+        ensure!(output.status.success(), "mounting needs root: {}", String::from_utf8_lossy(&output.stderr));
         Ok(Self { dir: dir.to_owned() })
     }
 

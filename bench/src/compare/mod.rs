@@ -21,7 +21,7 @@ mod table;
 use std::process::ExitCode;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Result, bail, ensure};
 
 use self::cluster::Cluster;
 pub(crate) use self::conditions::Conditions;
@@ -30,6 +30,7 @@ pub(crate) use self::proxy::{ProxySettings, run as run_proxy};
 
 use self::cases::{ClientRouting, LoadCaseGroup};
 pub(crate) use self::settings::{BenchSuite, Settings};
+pub(crate) use self::suite::background::{DEFAULT_SEEDS, SeedSettings, feature_names};
 pub(crate) use self::suite::sites::{SitesSettings, run as run_sites};
 pub(crate) use self::suite::{RowSizes, headline_line_names, row_names, scenario_names, training_settings};
 pub(crate) use self::systems::SYSTEM_NAMES;
@@ -85,6 +86,9 @@ pub(crate) async fn run(settings: &Settings) -> Result<ExitCode> {
     }
     for system in &mut systems {
         system.conditions = settings.conditions;
+    }
+    if settings.suite == Some(BenchSuite::Background) {
+        return suite::background::run(settings, &systems).await;
     }
     let describe = |system: &ServerProgram| format!("{}{}", system.version, system.conditions);
     let mut results = ComparisonResults {
@@ -194,11 +198,8 @@ async fn measure_case_group(
 fn write_results(settings: &Settings, results: &ComparisonResults) -> Result<ExitCode> {
     let markdown = results.to_markdown(suite::render_tables);
     output::print_line(&markdown);
-    std::fs::create_dir_all(&settings.results).context("cannot create the folder for results")?;
-    for (extension, text) in [("md", markdown), ("json", serde_json::to_string_pretty(results)? + "\n")] {
-        let path = settings.results.join(format!("{}.{extension}", settings.profile));
-        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))?;
-    }
+    settings.write_result_file("md", &markdown)?;
+    settings.write_result_file("json", &(serde_json::to_string_pretty(results)? + "\n"))?;
     let failures: u64 = results.samples.iter().map(|sample| sample.report.failures).sum();
     if failures > 0 || !results.broken.is_empty() {
         bail!("{failures} calls and {} groups failed; the report shows where", results.broken.len());

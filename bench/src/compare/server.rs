@@ -41,6 +41,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(2);
 pub(super) struct MemberConfig {
     name: String,
     dir: PathBuf,
+    data_dir: PathBuf,
     client_port: u16,
     peer_port: u16,
     /// With TLS: the port for TLS clients, and the flags for the certificates. `client_port` then serves only the checks
@@ -76,6 +77,7 @@ impl MemberConfig {
         Ok(Self {
             name: name.to_owned(),
             dir: dir.to_owned(),
+            data_dir: dir.join(machine.relative_data_dir()),
             client_port,
             peer_port,
             tls: certificates.map(|certificates| (tls_port, certificates.server_flags())),
@@ -93,6 +95,11 @@ impl MemberConfig {
         Ok(Self { relays: Arc::new([(self.peer_port, relay)].into()), ..self })
     }
 
+    /// Keeps its data in `data_dir`, apart from its log.
+    pub(super) fn with_data_dir(self, data_dir: PathBuf) -> Self {
+        Self { data_dir, ..self }
+    }
+
     /// The URL for other members.
     pub(super) fn peer_url(&self) -> String {
         format!("{}://{}", self.peer_scheme(), self.address_for_callers(self.peer_port))
@@ -108,7 +115,7 @@ impl MemberConfig {
     }
 
     pub(super) fn data_dir(&self) -> PathBuf {
-        self.dir.join(self.machine.relative_data_dir())
+        self.data_dir.clone()
     }
 
     /// The command with which `tool` restores `snapshot` for this member alone.
@@ -218,6 +225,16 @@ impl ServerProcess {
         }
     }
 
+    /// The same if it exits within this `time`.
+    pub(super) async fn check_alive_for(&mut self, time: Duration) -> Result<()> {
+        let begin = Instant::now();
+        while begin.elapsed() < time {
+            self.check_alive()?;
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     /// Stops it with SIGTERM, and waits until it has exited.
     pub(super) async fn stop(&mut self) -> Result<()> {
         self.terminate()?;
@@ -324,7 +341,10 @@ fn spawn(
         None => (plain, [].as_slice()),
     };
     let peer = format!("{}://127.0.0.1:{}", config.peer_scheme(), config.peer_port);
-    let mut command = config.logged_command(&system.program)?;
+    let mut command = config.logged_command(system.launcher.first().map_or(&system.program, Path::new))?;
+    if let [_, arguments @ ..] = &system.launcher[..] {
+        command.args(arguments).arg(&system.program);
+    }
     command
         .args(["--name", &config.name, "--data-dir"])
         .arg(config.data_dir())

@@ -10,6 +10,7 @@ use tempfile::TempDir;
 use super::cases::{CLUSTER_GROUPS, ClientRouting, GROUPS, JOIN, LoadCase, LoadCaseGroup, MILLION};
 use super::conditions::Conditions;
 use super::suite::RowSizes;
+use super::suite::background::SeedSettings;
 
 pub(super) const TMPFS: &str = "/dev/shm";
 
@@ -20,6 +21,8 @@ pub(crate) enum BenchSuite {
     Headline,
     /// The same for two builds, in short turns.
     Regression,
+    /// The background work of two builds, under seeded workloads.
+    Background,
     /// A few requests per second.
     Everyday,
     /// Reads of a large database, right after it was written and later.
@@ -42,9 +45,10 @@ pub(crate) enum BenchSuite {
 
 impl BenchSuite {
     /// The suites of `compare --suite`.
-    pub(crate) const ALL: [Self; 7] = [
+    pub(crate) const ALL: [Self; 8] = [
         Self::Headline,
         Self::Regression,
+        Self::Background,
         Self::Everyday,
         Self::ColdReads,
         Self::Kubernetes,
@@ -57,6 +61,7 @@ impl BenchSuite {
         match self {
             Self::Headline => "headline",
             Self::Regression => "regression",
+            Self::Background => "background",
             Self::Kubernetes => "kubernetes",
             Self::Everyday => "everyday",
             Self::ColdReads => "cold-reads",
@@ -97,6 +102,8 @@ pub(crate) struct Settings {
     pub(crate) conditions: Conditions,
     /// The sizes of the rows of the machines suite.
     pub(crate) row_sizes: RowSizes,
+    /// The seeds of the background suite.
+    pub(crate) background: SeedSettings,
     /// A directory on the real disk.
     pub(crate) disk: PathBuf,
     /// Number of repetitions of each measurement.
@@ -155,6 +162,13 @@ impl Settings {
             .prefix("kvorum-bench-")
             .tempdir_in(parent)
             .context("cannot create a data folder")
+    }
+
+    /// Writes the result file with this `extension`.
+    pub(super) fn write_result_file(&self, extension: &str, text: &str) -> Result<()> {
+        std::fs::create_dir_all(&self.results).context("cannot create the folder for results")?;
+        let path = self.results.join(format!("{}.{extension}", self.profile));
+        std::fs::write(&path, text).with_context(|| format!("cannot write {}", path.display()))
     }
 
     /// The only medium of a suite.

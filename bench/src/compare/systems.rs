@@ -26,6 +26,8 @@ pub(super) struct ServerProgram {
     pub(super) program: PathBuf,
     /// Flags in addition to addresses and directories.
     pub(super) flags: Vec<String>,
+    /// A program with its arguments, such as `strace`, that runs it with the same process id. Usually there is none.
+    pub(super) launcher: Vec<String>,
     /// The conditions under which its members run.
     pub(super) conditions: Conditions,
 }
@@ -128,6 +130,7 @@ fn find_program(entry: &str, kvorum: Option<&Path>) -> Result<ServerProgram> {
         version,
         program,
         flags: found.server_flags(),
+        launcher: Vec::new(),
         conditions: Conditions::default(),
     })
 }

@@ -23,12 +23,17 @@ pub(crate) struct HttpConnection {
 impl HttpConnection {
     /// Connects to `authority`, a `host:port`.
     pub(crate) async fn connect(authority: &str) -> Result<Self> {
+        Self::connect_keeping(authority, BODY_BYTES_MAX).await
+    }
+
+    /// The same, but it keeps `body_bytes_max` of each response.
+    pub(crate) async fn connect_keeping(authority: &str, body_bytes_max: usize) -> Result<Self> {
         let socket = TcpStream::connect(authority).await?;
         socket.set_nodelay(true)?;
         Ok(Self {
             socket,
             host: authority.to_owned(),
-            codec: Http1Codec::new(BODY_BYTES_MAX),
+            codec: Http1Codec::new(body_bytes_max),
             input: BytesMut::new(),
         })
     }
@@ -41,6 +46,21 @@ impl HttpConnection {
     /// Sends a request, and waits for the whole response.
     pub(crate) async fn send(&mut self, method: &str, target: &str) -> Result<CallResult> {
         let request = format!("{method} {target} HTTP/1.1\r\nHost: {}\r\n\r\n", self.host);
+        self.round_trip(&request).await
+    }
+
+    /// The same with a `form`, which is already encoded, as its body.
+    pub(crate) async fn send_form(&mut self, method: &str, target: &str, form: &str) -> Result<CallResult> {
+        let request = format!(
+            "{method} {target} HTTP/1.1\r\nHost: {}\r\nContent-Type: application/x-www-form-urlencoded\r\n\
+             Content-Length: {}\r\n\r\n{form}",
+            self.host,
+            form.len()
+        );
+        self.round_trip(&request).await
+    }
+
+    async fn round_trip(&mut self, request: &str) -> Result<CallResult> {
         let broken = |WireError(text)| anyhow!(text);
         self.codec.start_request(0, request.as_bytes()).map_err(broken)?;
         while self.codec.output_buffer().has_remaining() {

@@ -6,6 +6,7 @@
 
 mod cgroup;
 mod memory;
+mod throttle;
 mod volume;
 
 use std::path::{Path, PathBuf};
@@ -13,14 +14,19 @@ use std::process::Command;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use self::memory::MemoryCgroup;
+pub use self::throttle::ThreadThrottle;
 use self::volume::ThrottledVolume;
 
 /// Joins the cgroups whose files are named before `--`, and runs the rest with the same process id.
 const JOIN_AND_EXEC: &str =
     r#"while [ "$1" != -- ]; do echo $$ > "$1" || exit; shift; done; shift; exec "$@""#;
 
-/// The number of machines that this process has created, for unique names.
+/// The number of machines and throttles that this process has created, for unique names.
 static CREATED: AtomicU64 = AtomicU64::new(0);
+
+fn unique_name() -> String {
+    format!("kvorum-{}-{}", std::process::id(), CREATED.fetch_add(1, Ordering::Relaxed))
+}
 
 /// The limits of a machine. The default has none.
 #[derive(Clone, Copy, Debug, Default)]
@@ -52,7 +58,7 @@ pub struct SmallMachine {
 impl SmallMachine {
     /// Creates a machine for a server whose files are in `dir`. Only the data is on the volume, so the log outlives it.
     pub fn create(dir: &Path, limits: MachineLimits) -> anyhow::Result<Self> {
-        let name = format!("kvorum-{}-{}", std::process::id(), CREATED.fetch_add(1, Ordering::Relaxed));
+        let name = unique_name();
         let memory = limits.memory_bytes.map(|bytes| MemoryCgroup::create(&name, bytes)).transpose()?;
         let mount = |rate| ThrottledVolume::mount(&name, &dir.join("volume"), rate);
         Ok(Self { volume: limits.disk_bytes_per_second.map(mount).transpose()?, memory })

@@ -1,7 +1,9 @@
 //! Suites: fixed sets of measurements with a table of their own, for `compare --suite`, `overload`, `size`, `machines` and `train`.
 //!
 //! A suite records its figures as `ScenarioRun`s. If a system fails, the error is recorded, and the others are still measured.
+//! Only the background suite has a report of its own, because it ends with a verdict.
 
+pub(super) mod background;
 mod client;
 mod cold_reads;
 mod common_requests;
@@ -39,6 +41,7 @@ pub(super) async fn measure_suite(
             BenchSuite::Headline => common_requests::measure_suite(settings, systems, results).await,
             BenchSuite::Kubernetes => kubernetes::measure_suite(settings, systems, results).await,
             BenchSuite::Regression => regression::measure_suite(settings, systems, results).await,
+            BenchSuite::Background => unreachable!("it has a report of its own"),
             BenchSuite::Everyday => everyday::measure_suite(settings, systems, results).await,
             BenchSuite::ColdReads => cold_reads::measure_suite(settings, systems, results).await,
             BenchSuite::Growth => growth::measure_suite(settings, systems, results).await,
@@ -70,6 +73,6 @@ pub(super) fn render_tables(results: &ComparisonResults, out: &mut String) {
         Some(BenchSuite::Queue) => streams::render_table(results, "Queues of v2, one member", out),
         Some(BenchSuite::Overload) => overload::render(results, out),
         Some(BenchSuite::Machines) => machines::render(results, out),
-        Some(BenchSuite::Size | BenchSuite::Train) => {}
+        Some(BenchSuite::Background | BenchSuite::Size | BenchSuite::Train) => {}
     }
 }

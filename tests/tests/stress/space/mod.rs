@@ -4,6 +4,7 @@
 //! quota, a quarter of the volume, or both. Each round replaces a twentieth and compacts, and no write may be refused.
 
 mod mix;
+mod prefix;
 mod writer;
 
 use std::thread;

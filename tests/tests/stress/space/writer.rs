@@ -10,85 +10,57 @@ use anyhow::{Context as _, ensure};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
-use rand::distr::{Alphanumeric, SampleString as _};
+use rand::SeedableRng as _;
 use rand::rngs::StdRng;
-use rand::seq::index::sample;
-use rand::{RngExt as _, SeedableRng as _};
 
 use super::TIMEOUT;
-use super::mix::{Churn, Mix, Prefix};
+use super::mix::Mix;
+use super::prefix::{Change, Churn, Prefix, text_pool};
 
-const POOL_BYTES: usize = 2 << 20;
 const TXN_BYTES_MAX: u64 = 900_000;
 const TXN_OPS_MAX: u64 = 128;
 const LEASE_SECONDS: i64 = 3;
-/// Keys get a lease in one of this many rounds, and are created again in the last of them.
-const LEASE_ROUNDS: u64 = 8;
 
 pub(super) struct Writer {
     address: SocketAddr,
     random: StdRng,
-    /// Text that does not compress.
     pool: String,
     round: u64,
     v2_queue: VecDeque<String>,
 }
 
-#[derive(Clone, Copy)]
-enum Change {
-    Put,
-    PutWithLease,
-    Delete,
-}
-
 impl Writer {
     pub(super) fn new(address: SocketAddr, seed: u64) -> Self {
         let mut random = StdRng::seed_from_u64(seed);
-        let pool = Alphanumeric.sample_string(&mut random, POOL_BYTES);
+        let pool = text_pool(&mut random);
         Self { address, random, pool, round: 0, v2_queue: VecDeque::new() }
     }
 
     pub(super) fn load(&mut self, mix: &Mix) -> anyhow::Result<()> {
         for named @ (_, prefix) in mix.prefixes.iter().enumerate() {
-            let keys = sample(&mut self.random, prefix.keys as usize, prefix.keys as usize).into_vec();
-            match prefix.churn {
-                Churn::V2Overwrite | Churn::V2Queue => self.write_v2(prefix, &keys)?,
-                _ => self.write_v3(named, &keys, Change::Put)?,
-            }
+            let keys = prefix.shuffled_keys(&mut self.random);
+            self.write(named, &keys, Change::Put)?;
         }
         Ok(())
     }
 
     pub(super) fn write_round(&mut self, mix: &Mix) -> anyhow::Result<()> {
         for named @ (_, prefix) in mix.prefixes.iter().enumerate() {
-            let (all, count) = (prefix.keys as usize, prefix.keys_per_round as usize);
-            let keys = sample(&mut self.random, all, count).into_vec();
-            let from = |first: usize| (first..first + count).collect::<Vec<_>>();
-            match (prefix.churn, self.round % LEASE_ROUNDS + 1) {
-                (Churn::Cold, _) => {}
-                (Churn::Expire, 1) => self.write_v3(named, &from(0), Change::PutWithLease)?,
-                (Churn::Expire, LEASE_ROUNDS) => self.write_v3(named, &from(0), Change::Put)?,
-                (Churn::Overwrite | Churn::Expire, _) => self.write_v3(named, &keys, Change::Put)?,
-                (Churn::Recreate, _) => {
-                    self.write_v3(named, &keys, Change::Delete)?;
-                    self.write_v3(named, &keys, Change::Put)?;
-                }
-                (Churn::Queue, _) => {
-                    let oldest = self.round as usize * count;
-                    self.write_v3(named, &from(oldest), Change::Delete)?;
-                    self.write_v3(named, &from(oldest + all), Change::Put)?;
-                }
-                (Churn::V2Overwrite | Churn::V2Queue, _) => self.write_v2(prefix, &keys)?,
+            for (change, keys) in prefix.changes(self.round, &mut self.random) {
+                self.write(named, &keys, change)?;
             }
         }
         self.round += 1;
         Ok(())
     }
 
-    fn value(&mut self, prefix: &Prefix) -> String {
-        let noise = (prefix.value_bytes / prefix.compression) as usize;
-        let start = self.random.random_range(0..POOL_BYTES - noise);
-        "a".repeat(prefix.value_bytes as usize - noise) + &self.pool[start..start + noise]
+    fn write(
+        &mut self,
+        named @ (_, prefix): (usize, &Prefix),
+        keys: &[usize],
+        change: Change,
+    ) -> anyhow::Result<()> {
+        if prefix.is_v2() { self.write_v2(prefix, keys) } else { self.write_v3(named, keys, change) }
     }
 
     fn write_v3(
@@ -109,7 +81,7 @@ impl Writer {
                 } else {
                     Request::RequestPut(PutRequest {
                         key,
-                        value: self.value(prefix).into(),
+                        value: prefix.value(&self.pool, &mut self.random).into(),
                         lease,
                         ..Default::default()
                     })
@@ -130,7 +102,7 @@ impl Writer {
             response.node("key").as_str().map(str::to_owned).context("the response has no key")
         };
         for key in keys {
-            let value = self.value(prefix);
+            let value = prefix.value(&self.pool, &mut self.random);
             if prefix.churn == Churn::V2Overwrite {
                 request("PUT", &format!("/state/{key}"), &[("value", &value)])?;
                 continue;
