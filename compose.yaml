@@ -43,6 +43,8 @@ x-cluster: &cluster
   # These are off unless you set the variables: docs/operations/compose.md#change-an-option.
   # Without compaction, v3's history grows until the NOSPACE alarm. A value such as 8h deletes older revisions.
   ETCD_AUTO_COMPACTION_RETENTION: "${KVORUM_AUTO_COMPACTION_RETENTION:-}"
+  # With true, history that nears the quota is deleted before its retention ends.
+  ETCD_AUTO_COMPACTION_AT_QUOTA: "${KVORUM_AUTO_COMPACTION_AT_QUOTA:-}"
   ETCD_MAX_LEVEL: "${KVORUM_MAX_LEVEL:-}"
   ETCD_ARCHIVE_DIR: "${KVORUM_ARCHIVE_DIR:-}"
   ETCD_SNAPSHOT_EVERY: "${KVORUM_SNAPSHOT_EVERY:-}"

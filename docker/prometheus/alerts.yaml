@@ -193,6 +193,15 @@ groups:
         annotations:
           description: "{{ $labels.job }}: member {{ $labels.server_id }} has raised the alarm {{ $labels.alarm_type }}. It stays active until it is disarmed."
           runbook: "NOSPACE rejects writes: docs/operations/failures.md, Leave NOSPACE. CORRUPT: docs/operations/failures.md, The CORRUPT alarm."
+      - alert: kvorumHistoryCutShort
+        # Only the member that has compacted knows why. The one that has run longest knows best how much history is left.
+        expr: |-
+          max without (instance) (kvorum_history_seconds{job=~".*etcd.*"})
+          and max without (instance) (kvorum_history_cut_short{job=~".*etcd.*"}) > 0
+        labels: {severity: warning}
+        annotations:
+          description: "{{ $labels.job }}: the history was cut short to stay within the quota. It reaches back at least {{ $value | humanizeDuration }}."
+          runbook: "If clients need more history, raise the quota, delete keys, or write less: docs/operations/storage.md, Compaction at the quota."
       - alert: kvorumDiskNearlyFull
         # In a short history, a single write looks like a steep trend. So a third of the free space must also be gone.
         expr: |-

@@ -655,3 +655,21 @@ tests:
             exp_annotations:
               description: "etcd: the p99 latency of v2 PUT on a is 256ms."
               runbook: "The log has a line for each slow request, with the time of each step: docs/operations/monitoring.md, Slow requests."
+
+  - name: b compacts for its quota soon after its restart, and then needs no compaction for an hour
+    interval: 1m
+    input_series:
+      - {series: 'kvorum_history_cut_short{job="etcd", instance="a"}', values: '0x70'}
+      - {series: 'kvorum_history_cut_short{job="etcd", instance="b"}', values: '0x4 1x59 0x5'}
+      - {series: 'kvorum_history_seconds{job="etcd", instance="a"}', values: '3600+60x4 1800+60x65'}
+      - {series: 'kvorum_history_seconds{job="etcd", instance="b"}', values: '0+60x70'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: kvorumHistoryCutShort}
+      - eval_time: 5m
+        alertname: kvorumHistoryCutShort
+        exp_alerts:
+          - exp_labels: {job: etcd, severity: warning}
+            exp_annotations:
+              description: "etcd: the history was cut short to stay within the quota. It reaches back at least 30m 0s."
+              runbook: "If clients need more history, raise the quota, delete keys, or write less: docs/operations/storage.md, Compaction at the quota."
+      - {eval_time: 65m, alertname: kvorumHistoryCutShort}

@@ -71,6 +71,8 @@ pub struct StartOptions {
     pub allows_large_v2_listings: bool,
     /// Whether keys and leases may grow beyond what fits into the memory of this member and of the voters.
     pub allows_growth: bool,
+    /// Whether this member, as a voter, compacts the history when its size in use passes two thirds of its quota.
+    pub compacts_at_quota: bool,
 }
 
 /// The configuration of a member.

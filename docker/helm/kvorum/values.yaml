@@ -44,6 +44,8 @@ compaction:
   retention: ""
   # `periodic` for a time, `revision` for a number of revisions.
   mode: periodic
+  # Deletes the older half of the history whenever a member uses more than two thirds of its quota, whatever the retention is.
+  atQuota: false
 
 tls:
   # It cannot change while the volumes exist.

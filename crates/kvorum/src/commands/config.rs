@@ -131,13 +131,14 @@ pub(super) fn settings_notices(settings: &Settings) -> Vec<(bool, String)> {
 
 fn valid_config_text(config: &MemberConfig, settings: &Settings) -> String {
     let mut text = String::new();
-    let peer_port = config.peer_port_warning().map(|warning| (true, warning.to_owned()));
+    let warnings = [config.peer_port_warning(), config.compaction_warning()];
+    let warnings = warnings.into_iter().flatten().map(|warning| (true, warning.to_owned()));
     let ignored = config.startup.ignored_settings.clone().map(|warning| (true, warning));
     let config = &config.base;
     let hosts = config.client_security.missing_hosts(&config.advertise_client_urls);
     let hosts = hosts.chain(config.peer_security.missing_hosts(&config.advertise_peer_urls));
     for (is_warning, notice) in
-        hosts.map(|warning| (true, warning)).chain(peer_port).chain(ignored).chain(settings_notices(settings))
+        hosts.map(|warning| (true, warning)).chain(warnings).chain(ignored).chain(settings_notices(settings))
     {
         let _ = writeln!(text, "{}: {notice}", if is_warning { "warning" } else { "note" });
     }

@@ -188,6 +188,9 @@ fn run_member(mut settings: Settings, invocation: Invocation, restart: &RestartS
     if let Some(reason) = &member_config.startup.ignored_settings {
         warn!(reason, "this member ignores settings that were made for another image");
     }
+    if let Some(warning) = member_config.compaction_warning() {
+        warn!("{warning}");
+    }
     if !settings.is_set("data-dir") {
         warn!({ "data-dir" } = %config.data_dir.display(), "'data-dir' was empty; using default");
     }

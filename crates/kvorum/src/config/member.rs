@@ -43,6 +43,8 @@ pub(crate) struct MemberConfig {
     pub(crate) shrinks_caches: bool,
     /// `--refuse-growth=false`.
     pub(crate) allows_growth: bool,
+    /// `--auto-compaction-at-quota`.
+    pub(crate) compacts_at_quota: bool,
 }
 
 /// A member would start empty beside the data that it should take over.
@@ -85,6 +87,7 @@ impl From<Config> for MemberConfig {
             budgets: None,
             shrinks_caches: false,
             allows_growth: false,
+            compacts_at_quota: false,
         }
     }
 }
@@ -134,6 +137,7 @@ impl MemberConfig {
         config.memory_limit = memory::memory_limit(settings);
         config.shrinks_caches = !settings.is_set("database-memory");
         config.allows_growth = !bool_flag(settings, "refuse-growth");
+        config.compacts_at_quota = bool_flag(settings, "auto-compaction-at-quota");
         let budgets = config.budgets.insert(memory::MemoryBudgets::new(&config.base, settings));
         (config.base.database_memory_bytes, config.base.gateway_limits) = budgets.fit(config.memory_limit);
         config.base.traces = traces::read_settings(settings, environment)?;
@@ -154,6 +158,13 @@ impl MemberConfig {
         (has_tls && self.peer_port_check()()).then_some(
             "the peer port may accept clients, who can then act as members: use only https there, with --peer-trusted-ca-file and \
              --peer-cert-allowed-cn",
+        )
+    }
+
+    /// For a flag that has nothing to act on.
+    pub(crate) fn compaction_warning(&self) -> Option<&'static str> {
+        (self.compacts_at_quota && self.base.quota_bytes.is_none()).then_some(
+            "--auto-compaction-at-quota has no effect, because a negative --quota-backend-bytes turns the quota off",
         )
     }
 

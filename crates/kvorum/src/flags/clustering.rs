@@ -203,6 +203,14 @@ pub(super) static FLAGS: &[Flag] = &[
         "History to keep: hours (1) or a duration (5m, 72h); in revision mode, a number of revisions.\n\
          0 disables automatic compaction: unless a client compacts, the history grows until the NOSPACE alarm.",
     ),
+    supported_flag(
+        Clustering,
+        "auto-compaction-at-quota",
+        Bool,
+        "false",
+        "Compact the older half of the history whenever this voter uses more than two thirds of its quota.\n\
+         It overrides the retention, but keeps at least the last ten seconds.",
+    ),
     ignored_flag(
         Clustering,
         "compaction-batch-limit",

@@ -355,6 +355,7 @@ fn start_options(config: &MemberConfig) -> Result<server::StartOptions, LaunchFa
     options.level_max = config.level_max;
     options.waives_v2_root = config.waives_v2_root;
     options.allows_growth = config.allows_growth;
+    options.compacts_at_quota = config.compacts_at_quota;
     options.site =
         config.startup.site.clone().map(|site| types::MemberSite::new(site, !config.startup.params.joins));
     options.cluster_token.clone_from(&config.base.token);

@@ -152,6 +152,17 @@ fn config_show_prints_the_origin_of_each_value() {
 }
 
 #[test]
+fn config_check_warns_of_compaction_at_quota_only_without_a_quota() {
+    for (quota, warns) in [("-1", true), ("0", false), ("64MiB", false)] {
+        let line = format!("check --quota-backend-bytes={quota}");
+        let CommandOutput { text, status, .. } =
+            run_config_command(&line, &[("ETCD_AUTO_COMPACTION_AT_QUOTA", "true")]);
+        assert_eq!(status, 0);
+        assert_eq!(text.starts_with("warning: --auto-compaction-at-quota has no effect"), warns, "{text}");
+    }
+}
+
+#[test]
 fn config_check_reports_errors_and_ignored_flags() {
     let CommandOutput { text, complaint, status } =
         run_config_command("check --snapshot-count=5", &[("ETCD_NOSUCH", "1")]);

@@ -513,6 +513,8 @@ impl Member {
                 .map_or(FINGERPRINT_CHECK_INTERVAL, |every| every.min(FINGERPRINT_CHECK_INTERVAL)),
             hash_every: config.corrupt_check_every.unwrap_or(CONTENT_CHECK_INTERVAL),
             retention: config.retention,
+            compacts_at_quota: options.compacts_at_quota,
+            registry: config.registry.clone(),
         };
         threads.push(
             self.start_thread("periodic", move || periodic::run(&node, &periodic_config, &stop_signal))?,

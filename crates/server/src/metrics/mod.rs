@@ -1,6 +1,7 @@
 //! The member's metrics, with etcd's names. Events are counted when they happen.
 
 pub(crate) mod durations;
+pub(crate) mod history;
 pub(crate) mod maintenance;
 pub(crate) mod operations;
 pub(crate) mod recent_durations;

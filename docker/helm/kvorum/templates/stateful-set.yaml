@@ -108,6 +108,9 @@ spec:
             - --auto-compaction-mode={{ $compaction.mode | default "periodic" }}
             - {{ printf "--auto-compaction-retention=%v" (kindIs "string" . | ternary . (int64 .)) | quote }}
             {{- end }}
+            {{- if .atQuota }}
+            - --auto-compaction-at-quota
+            {{- end }}
             {{- end }}
             {{- with .Values.backup }}
             {{- if .location }}

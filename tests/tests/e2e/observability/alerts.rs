@@ -42,6 +42,7 @@ const QUOTA: &[&str] = &[
     "etcdDatabaseQuotaLowSpace critical",
     "kvorumAlarmRaised critical",
 ];
+const SHORT_HISTORY: &[&str] = &["kvorumHistoryCutShort warning"];
 const FULL_DISK: &[&str] = &["kvorumDiskNearlyFull warning", "kvorumDiskNearlyFull critical"];
 const SPLIT_BRAIN: &[&str] = &["kvorumSplitBrain critical"];
 const LEARNER_BEHIND: &[&str] = &["kvorumLearnerBehind warning"];
@@ -172,6 +173,8 @@ scenarios! {
     #[ignore = "make test-full PART=monitoring: takes long"]
     alerts_fire_while_the_quota_fills: fill_quota => QUOTA;
     #[ignore = "make test-full PART=monitoring: takes long"]
+    alerts_fire_while_the_quota_cuts_the_history_short: cut_history_short => SHORT_HISTORY;
+    #[ignore = "make test-full PART=monitoring: takes long"]
     alerts_fire_while_the_disk_fills_needs_root: fill_disk => FULL_DISK;
     #[ignore = "make test-full PART=monitoring: takes long"]
     alerts_fire_for_a_split_brain: force_member_behind_partition => SPLIT_BRAIN;
@@ -253,6 +256,17 @@ fn fill_quota() -> anyhow::Result<AlertSet> {
     let random = |length| rand::rng().sample_iter(rand::distr::Alphanumeric).take(length).map(char::from);
     let fired = expect_alerts(&prometheus, QUOTA, || {
         drop(client.put(&random(8).collect::<String>(), &random(50_000).collect::<String>()));
+    })?;
+    cluster.mark_passed().map(|()| fired)
+}
+
+fn cut_history_short() -> anyhow::Result<AlertSet> {
+    let flags = ["--quota-backend-bytes=3000000", "--auto-compaction-at-quota"];
+    let cluster = Cluster::start(&cluster_config(1)?.with_flags(&flags))?;
+    let (prometheus, client) = (start_prometheus(&cluster)?, cluster.member(0).client()?);
+    let random = |length| rand::rng().sample_iter(rand::distr::Alphanumeric).take(length).map(char::from);
+    let fired = expect_alerts(&prometheus, SHORT_HISTORY, || {
+        drop(client.put("key", &random(50_000).collect::<String>()));
     })?;
     cluster.mark_passed().map(|()| fired)
 }

@@ -4,6 +4,7 @@
 //! `CLUSTER_OF=etcd` runs the steps with etcd, to check that they are correct.
 
 mod cleanup;
+mod compaction_at_quota;
 mod dead_rows;
 mod from_etcd;
 mod full_disk;

@@ -3,6 +3,7 @@
 //! A seed gives the data. Its size after a full defragmentation, with the history of one round, is then made two thirds of the
 //! quota, a quarter of the volume, or both. Each round replaces a twentieth and compacts, and no write may be refused.
 
+mod history;
 mod mix;
 mod prefix;
 mod writer;

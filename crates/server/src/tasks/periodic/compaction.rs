@@ -27,6 +27,7 @@ impl AutoCompaction {
         &mut self,
         now: Duration,
         revision: Revision,
+        compacted: Revision,
         is_leader: bool,
         status: ProposalStatus,
     ) -> (Option<Revision>, Duration) {
@@ -42,6 +43,11 @@ impl AutoCompaction {
         let Some(target) = self.schedule.revision_to_compact(now, revision, is_leader) else {
             return (None, now.saturating_add(self.schedule.time_until_check(now)));
         };
+        if target <= compacted {
+            // A client or `--auto-compaction-at-quota` has compacted further than the retention asks for.
+            self.schedule.record_compaction(now, target);
+            return (None, now.saturating_add(self.schedule.time_until_check(now)));
+        }
         tracing::info!(revision = target.0, "starting auto compaction");
         self.proposal.start(now, target);
         (Some(target), now + FAST_POLL_INTERVAL)

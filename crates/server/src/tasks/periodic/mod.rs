@@ -1,29 +1,35 @@
 //! Work that depends on the time. On the leader: removing expired v2 nodes, raising the cluster's level, comparing the
 //! members regularly, and compacting old history. On every member: publishing its name and URLs, comparing its data after the start,
-//! recording events, and stopping after it was removed.
+//! recording events, and stopping after it was removed. On every voter: compacting when its database nears the quota.
 //!
 //! Each job is a function from the time and an observation to a command and a deadline. This file observes, and proposes.
 
 mod checks;
 mod compaction;
 mod membership;
+mod quota_compaction;
 #[cfg(test)]
 mod tests;
+mod timeline;
 
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use command::{Command, CommandError};
 use consensus::{Mailbox, ProposalKind};
 use quota::Retention;
 use stdx::{Clock, ProposalStatus};
+use store::{SizeScope, Store};
+use telemetry::Registry;
 use types::v2::Timestamp;
-use types::{MemberId, MemberRecord};
+use types::{AlarmKind, MemberId, MemberRecord};
 use v2store::V2Expirer;
 
 use self::checks::{Check, CheckObservation, CheckSchedule};
 use self::compaction::AutoCompaction;
 use self::membership::{Membership, MembershipAction, OwnRecord};
+use self::quota_compaction::{QuotaAction, QuotaCompaction, QuotaObservation};
+use crate::metrics::history::HistoryMetrics;
 use crate::node::Node;
 use crate::raft::background_job::BackgroundJob;
 use crate::state::events::Observation;
@@ -51,11 +57,17 @@ pub(crate) struct PeriodicConfig {
     pub(crate) founders: Option<Vec<String>>,
     /// How much history is kept.
     pub(crate) retention: Retention,
+    /// See [`crate::StartOptions::compacts_at_quota`].
+    pub(crate) compacts_at_quota: bool,
+    pub(crate) registry: Registry,
 }
 
 /// Runs until the member stops.
 pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &StopSignal) {
     let started = config.clock.now();
+    let quota = node.write_space.quota_bytes().filter(|_| config.compacts_at_quota);
+    let history_metrics = HistoryMetrics::new(&config.registry);
+    history_metrics.is_enabled.set(f64::from(quota.is_some()));
     let mut tasks = PeriodicTasks {
         node,
         config,
@@ -65,6 +77,9 @@ pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &StopSignal) {
             AutoCompaction::new(config.retention, node.state.load().mvcc.revision()),
             OutcomeReceiver::default(),
         ),
+        quota_compaction: (QuotaCompaction::new(quota), OutcomeReceiver::default()),
+        observed_store: Weak::new(),
+        history_metrics,
         checks: CheckSchedule::new(config.compare_every, config.hash_every),
         has_short_list: false,
     };
@@ -73,6 +88,7 @@ pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &StopSignal) {
         let (now, record) = (config.clock.now().saturating_duration_since(started), tasks.own_record());
         let mut deadline =
             tasks.publish_or_stop(now, record).min(tasks.expire_v2_nodes(now)).min(tasks.auto_compact(now));
+        tasks.compact_at_quota(started);
         tasks.record_events();
         if record == OwnRecord::Published {
             tasks.check_founders();
@@ -90,6 +106,10 @@ struct PeriodicTasks<'a> {
     membership: (Membership, OutcomeReceiver),
     v2_expiry: (V2Expirer, [OutcomeReceiver; V2Expirer::ENTRIES_MAX]),
     compaction: (AutoCompaction, OutcomeReceiver),
+    quota_compaction: (QuotaCompaction, OutcomeReceiver),
+    /// The database that `quota_compaction` has last seen. Installing a snapshot replaces it.
+    observed_store: Weak<Store>,
+    history_metrics: HistoryMetrics,
     checks: CheckSchedule,
     has_short_list: bool,
 }
@@ -195,7 +215,9 @@ impl PeriodicTasks<'_> {
             _ => ProposalStatus::Rejected,
         };
         let term = node.shared.confirmed_term();
-        let (target, deadline) = job.step(now, node.state.load().mvcc.revision(), term.is_some(), status);
+        let mvcc = Arc::clone(&node.state.load().mvcc);
+        let (target, deadline) =
+            job.step(now, mvcc.revision(), mvcc.compacted_revision(), term.is_some(), status);
         if let Some((target, term)) = target.zip(term) {
             node.propose_background(
                 &Command::Compact(target.to_wire()),
@@ -204,6 +226,63 @@ impl PeriodicTasks<'_> {
             );
         }
         deadline
+    }
+
+    fn observe_quota(&mut self) -> QuotaObservation {
+        let (node, (job, outcome)) = (self.node, &mut self.quota_compaction);
+        // Each of these is read before those that follow from it: the outcome, the compaction, the removal, and the size.
+        let status = match outcome.poll() {
+            (_, Some(Err(_))) => ProposalStatus::Rejected,
+            (status, _) => status,
+        };
+        let replicated = node.state.load_full();
+        let (compacted, revision) = (replicated.mvcc.compacted_revision(), replicated.mvcc.revision());
+        if job.quota().is_none() {
+            return QuotaObservation { revision, compacted, ..QuotaObservation::default() };
+        }
+        let store = &replicated.store;
+        let observed = std::mem::replace(&mut self.observed_store, Arc::downgrade(store));
+        let is_voter = replicated.members.get(self.config.this_member.id).is_some_and(|own| !own.learner);
+        QuotaObservation {
+            revision,
+            compacted,
+            physically_compacted: node.shared.physically_compacted_revision(),
+            has_unmeasured_removals: store.dead_rows(SizeScope::Quota).removed > 0,
+            in_use: store.db_size_in_use_bytes(),
+            written: store.keyspace_logical_bytes_written(),
+            is_new_database: !observed.ptr_eq(&self.observed_store),
+            may_propose: is_voter && node.shared.leader() != MemberId(0) && !node.shared.is_corrupt(),
+            has_nospace: replicated.alarms.is_raised(AlarmKind::NoSpace),
+            status,
+        }
+    }
+
+    /// It has no deadline, because the sizes change without notice.
+    fn compact_at_quota(&mut self, started: Instant) {
+        let seen = self.observe_quota();
+        // With the time at which the round began, a stall of this thread would make new revisions look old.
+        let now = self.config.clock.now().saturating_duration_since(started);
+        let ((job, outcome), metrics) = (&mut self.quota_compaction, &self.history_metrics);
+        let action = job.step(now, seen);
+        let history = job.history_age(now).as_secs();
+        metrics.seconds.set(history as f64);
+        metrics.is_cut_short.set(f64::from(job.is_cut_short(now, self.config.retention)));
+        match action {
+            Some(QuotaAction::Propose(target)) => {
+                let command = Command::Compact(target.to_wire());
+                self.node.propose_background(&command, ProposalKind::Normal, outcome.new_ticket());
+            }
+            Some(QuotaAction::Report(revision)) => {
+                metrics.compactions.increment(1);
+                tracing::warn!(
+                    revision = revision.0,
+                    { "history-left-seconds" } = history,
+                    { "quota-size-bytes" } = job.quota(),
+                    "the history was cut short, because the size in use has passed two thirds of --quota-backend-bytes"
+                );
+            }
+            None => {}
+        }
     }
 
     fn record_events(&self) {

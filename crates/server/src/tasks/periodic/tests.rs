@@ -38,8 +38,17 @@ fn compaction_is_repeated_at_the_next_check_until_it_is_applied() {
     let mut job = AutoCompaction::new(Retention::Revisions(10), Revision(1));
     let steps =
         [(299, Pending), (300, Pending), (301, Rejected), (600, Pending), (601, Applied), (900, Pending)];
-    let targets = steps.map(|(seconds, status)| job.step(at(seconds), Revision(50), true, status).0);
+    let targets =
+        steps.map(|(seconds, status)| job.step(at(seconds), Revision(50), Revision(0), true, status).0);
     assert_eq!(targets, [None, Some(Revision(40)), None, Some(Revision(40)), None, None]);
+}
+
+#[test]
+fn retention_proposes_no_revision_that_is_already_compacted() {
+    let mut job = AutoCompaction::new(Retention::Revisions(10), Revision(1));
+    let targets = [(300, 50), (600, 55), (900, 56)]
+        .map(|(seconds, revision)| job.step(at(seconds), Revision(revision), Revision(45), true, Pending).0);
+    assert_eq!(targets, [None, None, Some(Revision(46))]);
 }
 
 #[test]

@@ -112,10 +112,13 @@ fn check_compaction(release: &Release) -> anyhow::Result<()> {
         ("--set=compaction.retention=1h", "mode=periodic retention=1h"),
         ("--set=compaction.retention=1h,compaction.mode=null", "mode=periodic retention=1h"),
         ("--values=revisions.json", "mode=revision retention=10000000"),
+        ("--set=compaction.atQuota=true", "at-quota"),
+        ("--set=compaction.atQuota=true,compaction.retention=1h", "mode=periodic retention=1h at-quota"),
     ] {
         let found = flags(words)?;
         ensure!(found == expected, "{words}: {found}");
     }
+    ensure_refused(flags("--set-string=compaction.atQuota=false"), "compaction/atQuota")?;
     ensure_refused(flags("--set=compaction.mode=hourly"), "compaction/mode")?;
     ensure_refused(flags("--set=compaction.retension=1h"), "retension")?;
     ensure_refused(flags("--set=backup.recipient=age1"), "recipient")

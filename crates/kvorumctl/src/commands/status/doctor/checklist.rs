@@ -24,7 +24,8 @@ pub(super) fn run_checks(facts: &ClusterFacts, now: f64) -> Vec<Finding> {
     let authentication = check_authentication(facts.v3_auth_enabled, &facts.probed);
     // The metrics of a gRPC proxy say nothing about the settings of the members.
     let members = if facts.members.is_empty() { &[] } else { facts.probed.as_slice() };
-    [authentication, check_peer_port(facts, members), check_compaction(members, now), check_backups(members)]
+    let (compaction, history) = (check_compaction(members, now), check_history(members));
+    [authentication, check_peer_port(facts, members), compaction, history, check_backups(members)]
         .into_iter()
         .flatten()
         .collect()
@@ -47,7 +48,11 @@ fn check_compaction(members: &[MemberFacts], now: f64) -> Option<Finding> {
         matching.map(|member| member.name.as_str()).collect()
     };
     let (on, off) = (names_with(true), names_with(false));
-    let (level, text) = if on.is_empty() {
+    let at_quota = voters_with(members, "kvorum_auto_compaction_at_quota_enabled");
+    let (level, text) = if on.is_empty() && !at_quota.is_empty() {
+        let voters = pluralize(at_quota.len() as u64, "voter");
+        (Severity::Fine, format!("the history is compacted at two thirds of the quota ({voters})"))
+    } else if on.is_empty() {
         History::of(members, now)?.evaluate(off.len() == all_metrics(members).count())
     } else if off.is_empty() {
         (Severity::Fine, format!("automatic compaction is on ({})", pluralize(on.len() as u64, "member")))
@@ -60,6 +65,31 @@ fn check_compaction(members: &[MemberFacts], now: f64) -> Option<Finding> {
     };
     let hint = (level > Severity::Fine).then_some(COMPACTION_HINT);
     Some(Finding::of_cluster(level, "compaction", text, hint))
+}
+
+/// The names of the voters at which a metric is not zero.
+fn voters_with<'a>(members: &'a [MemberFacts], name: &str) -> Vec<&'a str> {
+    let has = |member: &MemberFacts, name: &str| {
+        member.metrics.as_ref().and_then(|metrics| metrics.sum(name)) > Some(0.0)
+    };
+    let matching =
+        members.iter().filter(|member| has(member, name) && !has(member, "etcd_server_is_learner"));
+    matching.map(|member| member.name.as_str()).collect()
+}
+
+/// Only the member that has compacted knows that its quota was the reason.
+fn check_history(members: &[MemberFacts]) -> Option<Finding> {
+    let names = voters_with(members, "kvorum_history_cut_short");
+    // Each member reports a lower bound, and the one that has run longest has the best.
+    let left = highest(members, "kvorum_history_seconds").filter(|_| !names.is_empty())?;
+    let text = format!(
+        "the history was cut short within the last hour, because {} passed two thirds of the quota; it reaches back at least {}",
+        names.join(", "),
+        format_age(left)
+    );
+    let hint = "if clients need more history, raise --quota-backend-bytes, delete keys, or write less; see \
+                docs/operations/storage.md";
+    Some(Finding::of_cluster(Severity::Warning, "compaction", text, Some(hint)))
 }
 
 /// What the metrics say about the history of v3.
@@ -310,6 +340,31 @@ mod tests {
         // During an upgrade, the older member may be the one that compacts.
         assert_eq!([check(ON, "").level, check(OFF, "").level], [Severity::Fine, Severity::Note]);
         assert_eq!(check_compaction(&[MemberFacts::default()], NOW), None);
+    }
+
+    #[test]
+    fn compaction_at_the_quota_counts_only_on_a_voter() {
+        let page =
+            history(900_000, 0, 300.0, Some(NOW)) + OFF + "\nkvorum_auto_compaction_at_quota_enabled 1";
+        let levels = [0, 1].map(|is_learner| {
+            let members = [member("a", &format!("{page}\netcd_server_is_learner {is_learner}"))];
+            check_compaction(&members, NOW).expect("a finding").level
+        });
+        assert_eq!(levels, [Severity::Fine, Severity::Warning]);
+    }
+
+    #[test]
+    fn history_that_was_cut_short_is_a_warning_with_the_time_that_is_left() {
+        let with = |name, is_cut: u8, seconds: u32| {
+            member(name, &format!("kvorum_history_cut_short {is_cut}\nkvorum_history_seconds {seconds}"))
+        };
+        assert_eq!(check_history(&[with("a", 0, 600), member("etcd", "")]), None);
+        let finding = check_history(&[with("a", 0, 600), with("b", 1, 10)]).expect("a finding");
+        assert_eq!(finding.level, Severity::Warning);
+        assert!(
+            finding.text.contains("because b passed") && finding.text.ends_with("10 minutes"),
+            "{finding:?}"
+        );
     }
 
     #[test]

@@ -605,7 +605,8 @@ impl Findings<'_> {
             let hint = if free as f64 > size as f64 * FREE_RATIO_MIN {
                 "more than half is free space: `defrag` returns it to the disk"
             } else {
-                "compact old revisions, delete keys, or raise --quota-backend-bytes; `keys stat` shows what is large"
+                "compact old revisions, delete keys, or raise --quota-backend-bytes; `keys stat` shows what is large, and \
+                 --auto-compaction-at-quota compacts in time"
             };
             self.add_measured(
                 severity_by_thresholds(part, QUOTA_WARNING, QUOTA_BAD),
