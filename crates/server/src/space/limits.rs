@@ -43,7 +43,7 @@ pub(crate) const fn borrowing_floor(size: u64) -> u64 {
     reserve(size) / 2
 }
 
-/// With less than this, a volume is full. On a large one, that is a segment of the WAL.
+/// With less than this, a volume is full.
 pub(crate) const fn entry_floor(size: u64) -> u64 {
     reserve(size) / 4
 }
@@ -67,6 +67,8 @@ pub(super) const STEADY_INTERVALS_MIN: u64 = 15;
 pub(super) const ALLOWANCE_BYTES_MAX: u64 = 4 << 20;
 /// The same while rows fill the memory, so that their compaction can still be committed.
 pub(super) const ALLOWANCE_BYTES_MIN: u64 = 4 << 10;
+/// The size of a segment of the WAL, unless a test has chosen a smaller one.
+pub(super) const SEGMENT_BYTES: u64 = 16 << 20;
 /// Preallocated WAL that is kept for votes and for the entries of a leader, in bytes.
 pub(super) const WAL_RESERVE_BYTES: u64 = 1 << 20;
 /// A volume also counts as full when rows that cannot be flushed exceed this many bytes. A deletion can exceed that by
@@ -118,6 +120,7 @@ const _: () = {
     assert!(backup_floor(size) > reserve(size) && reserve(size) > live_merge_floor(size));
     assert!(live_merge_floor(size) > borrowing_floor(size) && borrowing_floor(size) > entry_floor(size));
     assert!(entry_floor(size) > Store::FLUSH_MARGIN_BYTES && Store::FLUSH_MARGIN_BYTES >= OPEN_BYTES_MIN);
+    assert!(borrowing_floor(size) >= 2 * SEGMENT_BYTES && entry_floor(size) >= SEGMENT_BYTES);
     assert!(OPEN_BYTES_MIN > DEAD_BYTES_MIN && DEAD_BYTES_MIN > RECLAIM_MARGIN_BYTES);
     assert!(EXEMPT_DIVISOR < BLOATED_DIVISOR && BLOATED_DIVISOR < WORTHWHILE_DIVISOR);
     assert!(READING_INTERVAL.as_millis() < RESERVATION_WAIT_MAX.as_millis());

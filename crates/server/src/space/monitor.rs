@@ -15,7 +15,7 @@ use crate::space::ledger::{Reservation, Volume, Writer};
 use crate::space::limits::{
     ALLOWANCE_BYTES_MAX, READING_INTERVAL, UNFLUSHED_BYTES_MAX, backup_floor, reserve,
 };
-use crate::space::plan::{SpaceLevel, VolumePlan};
+use crate::space::plan::{SpaceLevel, VolumePlan, entry_bytes};
 use crate::space::reading::Reading;
 use crate::state::replicated::ReplicatedStateCell;
 use crate::state::status::SharedStatus;
@@ -128,8 +128,7 @@ impl DiskMonitor {
         if ends_interval {
             self.interval_end = Instant::now() + READING_INTERVAL;
         }
-        let preallocated = self.wal.preallocated_bytes();
-        let bytes = data.entry_bytes(preallocated).or(log.entry_bytes(preallocated))?;
+        let bytes = entry_bytes(&data, &log, self.wal.preallocated_bytes())?;
         Some(if is_over_limit || self.memory.is_exhausted(store) { 0 } else { bytes })
     }
 

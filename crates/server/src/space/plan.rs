@@ -7,8 +7,9 @@ use store::Store;
 
 use crate::space::ledger::{Reserved, Volume};
 use crate::space::limits::{
-    ALLOWANCE_BYTES_MAX, ALLOWANCE_BYTES_MIN, FILLING_BYTES_MIN, RECLAIM_MARGIN_BYTES, STEADY_INTERVALS_MIN,
-    WAL_RESERVE_BYTES, backup_floor, borrowing_floor, entry_floor, live_merge_floor, reserve,
+    ALLOWANCE_BYTES_MAX, ALLOWANCE_BYTES_MIN, FILLING_BYTES_MIN, RECLAIM_MARGIN_BYTES, SEGMENT_BYTES,
+    STEADY_INTERVALS_MIN, WAL_RESERVE_BYTES, backup_floor, borrowing_floor, entry_floor, live_merge_floor,
+    reserve,
 };
 
 /// How much space is left.
@@ -166,15 +167,21 @@ impl VolumePlan {
         }
     }
 
-    /// The entries that a full volume accepts until the next reading, while any memory is left. `None` if it is not full.
-    pub(super) fn entry_bytes(&self, preallocated_wal: u64) -> Option<u64> {
-        // Half, because a write that does not fit into the rest of a segment leaves that unused.
-        let fits = preallocated_wal.saturating_sub(WAL_RESERVE_BYTES) / 2;
-        let allowance = if self.is_memory_full { ALLOWANCE_BYTES_MIN } else { ALLOWANCE_BYTES_MAX };
-        let is_full =
-            self.level == SpaceLevel::Full || self.unreserved_bytes() < entry_floor(self.volume.size);
-        is_full.then_some(fits.min(allowance))
+    fn is_full(&self) -> bool {
+        self.level == SpaceLevel::Full || self.unreserved_bytes() < entry_floor(self.volume.size)
     }
+}
+
+/// The entries that a member with a full volume accepts until the next reading, while any memory is left. `None` if it has none.
+pub(super) fn entry_bytes(data: &VolumePlan, log: &VolumePlan, preallocated_wal: u64) -> Option<u64> {
+    // With less than two segments free, the WAL prepares none. A flush could then take the space of the one that it needs next.
+    let lacks_segment = (log.is_low() || log.is_reserved())
+        && preallocated_wal < SEGMENT_BYTES
+        && log.unreserved_bytes() < 2 * SEGMENT_BYTES;
+    // Half, because a write that does not fit into the rest of a segment leaves that unused.
+    let fits = preallocated_wal.saturating_sub(WAL_RESERVE_BYTES) / 2;
+    let allowance = if data.is_memory_full { ALLOWANCE_BYTES_MIN } else { ALLOWANCE_BYTES_MAX };
+    (data.is_full() || log.is_full() || lacks_segment).then_some(fits.min(allowance))
 }
 
 #[cfg(test)]
@@ -235,9 +242,11 @@ pub(super) mod tests {
     #[test]
     fn full_disk_accepts_the_entries_that_fit_its_log_and_its_memory() {
         let entries = |free, is_memory_full, wal| {
-            steady_plan(free).with_rows(UNFLUSHED, is_memory_full, || 0).entry_bytes(wal * MIB)
+            let plan = steady_plan(free).with_rows(UNFLUSHED, is_memory_full, || 0);
+            entry_bytes(&plan, &plan, wal * MIB)
         };
-        assert_eq!(entries(16, false, 64), None);
+        assert_eq!([entries(16, false, 64), entries(31, false, 16), entries(32, false, 3)], [None; 3]);
+        assert_eq!(entries(31, false, 3), Some(MIB));
         assert_eq!([64, 3, 1].map(|wal| entries(15, false, wal)), [4 * MIB, MIB, 0].map(Some));
         assert_eq!(entries(500, true, 64), Some(4 << 10));
     }
@@ -267,7 +276,7 @@ pub(super) mod tests {
                 Reserved { firm: (260 - written) * MIB, returning: written * MIB, ..Reserved::default() };
             let limits = |free: u64| {
                 let plan = plan.next(volume(free - written, 1000), reserved, true);
-                (plan.level, plan.is_reserved(), plan.entry_bytes(0).is_some())
+                (plan.level, plan.is_reserved(), entry_bytes(&plan, &plan, 32 * MIB).is_some())
             };
             assert_eq!(
                 [292, 291, 275].map(limits),

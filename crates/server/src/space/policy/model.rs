@@ -11,10 +11,10 @@ use rand::{RngExt as _, SeedableRng as _};
 use super::flush::FlushSchedule;
 use super::*;
 use crate::space::ledger::{Ledger, Reservation, Volume, Writer};
-use crate::space::limits::{READING_INTERVAL, reserve};
+use crate::space::limits::{READING_INTERVAL, SEGMENT_BYTES, reserve};
+use crate::space::plan::entry_bytes;
 
 const MIB: u64 = 1 << 20;
-const SEGMENT: u64 = 16 * MIB;
 const MEMTABLES: u64 = 16 * MIB;
 const DATA: usize = 0;
 /// Clients write during these ticks. As many follow in which nothing new begins.
@@ -90,7 +90,7 @@ impl Model {
             live,
             dead: 0,
             unflushed: 0,
-            log: (0, 3 * SEGMENT),
+            log: (0, 3 * SEGMENT_BYTES),
             pinned: 0,
             download_until: 0,
             merge: None,
@@ -132,23 +132,23 @@ impl Model {
         if is_reserved || data.is_low() || log.is_low() {
             bytes /= 8;
         }
-        bytes = bytes.min(data.entry_bytes(self.log.1).or(log.entry_bytes(self.log.1)).unwrap_or(u64::MAX));
+        bytes = bytes.min(entry_bytes(&data, &log, self.log.1).unwrap_or(u64::MAX));
         if bytes > self.log.1 {
-            assert!(self.unreserved(self.log_volume) >= SEGMENT, "the log has its next segment");
+            assert!(self.unreserved(self.log_volume) >= SEGMENT_BYTES, "the log has its next segment");
             self.add_segment();
         }
         self.log = (self.log.0 + bytes, self.log.1 - bytes);
         self.unflushed += bytes;
         self.reading.applied.0 += 1;
         self.reading.applied_wal_bytes += bytes;
-        while self.log.1 <= 2 * SEGMENT && self.unreserved(self.log_volume) >= 2 * SEGMENT {
+        while self.log.1 <= 2 * SEGMENT_BYTES && self.unreserved(self.log_volume) >= 2 * SEGMENT_BYTES {
             self.add_segment();
         }
     }
 
     fn add_segment(&mut self) {
-        self.log.1 += SEGMENT;
-        self.client_bytes += if self.log_volume == DATA { SEGMENT } else { 0 };
+        self.log.1 += SEGMENT_BYTES;
+        self.client_bytes += if self.log_volume == DATA { SEGMENT_BYTES } else { 0 };
     }
 
     /// Like the store, it measures again, and flushes only what fits.
@@ -157,7 +157,7 @@ impl Model {
             let dead = self.unflushed * self.overwritten_percent / 100;
             (self.live, self.dead) = (self.live + self.unflushed - dead, self.dead + dead);
             self.client_bytes += std::mem::take(&mut self.unflushed);
-            self.log.0 %= SEGMENT;
+            self.log.0 %= SEGMENT_BYTES;
         }
     }
 
@@ -254,6 +254,10 @@ impl Model {
                     self.others[at].client_bytes_at_start = self.client_bytes;
                     Some(0)
                 }
+                (Some(written), _) if written == job.bytes => {
+                    self.counts.finished_jobs += 1;
+                    None
+                }
                 (Some(_), _) if job.writer != Writer::Fetch && job.reservation.must_yield(|| volume) => {
                     let taken = self.client_bytes - job.client_bytes_at_start;
                     assert!(
@@ -261,10 +265,6 @@ impl Model {
                         "no optional job takes another's space"
                     );
                     self.counts.yields += 1;
-                    None
-                }
-                (Some(written), _) if written == job.bytes => {
-                    self.counts.finished_jobs += 1;
                     None
                 }
                 (Some(written), _) => Some(job.bytes.min(written + 8 * MIB)),
