@@ -266,7 +266,15 @@ impl<'a> Merge<'a> {
         if is_pinned {
             reservation.pin_merges();
         }
-        let step = Step { bound, is_live_bound, ahead, free: self.store().disk_space().0, is_pinned };
+        let mut free = self.store().disk_space().0;
+        // The step runs after RocksDB's own compaction, which the flush often starts. If that has just ended, its space is in `free` already.
+        if ahead.returning > 0
+            && !is_pinned
+            && let Some((bytes, unwritten)) = self.store().measure_running_compaction()
+        {
+            free += ahead.returning.min(bytes - unwritten);
+        }
+        let step = Step { bound, is_live_bound, ahead, free, is_pinned };
         Ok((self.policy.admit_step(Instant::now(), &reading, step), reservation))
     }
 }
