@@ -69,11 +69,12 @@ ssize_t pread64(int file, void *bytes, size_t length, off64_t offset) {
 }
 
 // The sync of a file that matches TESTS_HELD_SYNCS waits while the file `held` exists. Any sync then fails if `full` does.
-// TESTS_HELD_THREAD limits that to the threads of this name.
+// TESTS_HELD_THREAD limits that to the threads of this name, and TESTS_HELD_BYTES_MIN to the files that are written this far.
 static int hold_sync(int file) {
     char thread[16] = { 0 };
     const char *only = getenv("TESTS_HELD_THREAD");
     if (!getenv("TESTS_HELD_SYNCS") || (only && !prctl(PR_GET_NAME, thread) && strcmp(thread, only))) return 0;
+    if (getenv("TESTS_HELD_BYTES_MIN") && lseek(file, 0, SEEK_CUR) < variable("TESTS_HELD_BYTES_MIN")) return 0;
     while (fails("TESTS_HELD_SYNCS", file) && !access("held", F_OK)) lag("held", 10);
     return !access("full", F_OK) && (errno = ENOSPC);
 }

@@ -84,6 +84,11 @@ pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
             "Free space on the disk of the database or of the log, whichever has less, in bytes.",
             free as f64,
         );
+        gauge(
+            "kvorum_disk_reserved_bytes",
+            "Free space on the disk of the database that a running merge, or a snapshot from the leader, will still take, in bytes.",
+            member.node.write_space.reserved_bytes() as f64,
+        );
     }
 }
 

@@ -146,6 +146,11 @@ impl SpaceBudget {
         Some(reading.data.volume.free.min(reading.log.volume.free)).filter(|free| *free != u64::MAX)
     }
 
+    /// The firm reservations on the volume of the database.
+    pub(crate) fn reserved_bytes(&self) -> u64 {
+        self.readings.latest().data.reserved.firm
+    }
+
     /// Makes a flush that can also wait, unless it may not fit: one that fails would stop the member. Returns whether it has.
     pub(crate) fn flush_if_fits(&self, store: &Store) -> Result<bool, StoreError> {
         Ok(self.readings.latest().data.flush_bytes() > 0 && store.flush_if_space_is_ample()?)

@@ -17,28 +17,39 @@ const MIB: u64 = 1 << 20;
 const DATA: &str = "--data-dir=disk/data";
 const DEFERRED: &str = "the defragmentation waits, because the disk has no room";
 
-/// A member whose files have 80 MB of live values and as many in their history. It has `free_mib` beside them, and holds
-/// the syncs of `thread`.
-fn start_with_history(free_mib: u64, thread: &str, flags: &[&str]) -> anyhow::Result<(Cluster, TmpfsDisk)> {
-    let mut cluster = prepare_member(&[DATA])?;
+/// A stopped member whose files have 80 MB of live values, and as many in their history.
+fn prepare_history(flags: &[&str]) -> anyhow::Result<(Cluster, TmpfsDisk)> {
+    let mut cluster = prepare_member(flags)?;
     let disk = TmpfsDisk::mount(&cluster.member(0).dir().join("disk"), 1024 * MIB)?;
     cluster.start_all()?;
     write_history(cluster.member(0), 80, 2, &noise(1_000_000))?;
     cluster.member_mut(0).terminate()?;
-    disk.fill_except(free_mib * MIB)?;
-    LagInjector::compile_library(cluster.dir())?.set_ld_preload(&mut cluster.member_mut(0).setup);
-    let setup = &mut cluster.member_mut(0).setup;
-    setup.flags.extend(flags.iter().map(|flag| (*flag).to_owned()));
-    let held = [("TESTS_HELD_SYNCS", "/disk/"), ("TESTS_HELD_THREAD", thread)];
-    setup.environment.extend(held.map(|(name, value)| (name.to_owned(), value.to_owned())));
-    fs::write(cluster.member(0).dir().join("held"), "")?;
-    cluster.restart(0)?;
     Ok((cluster, disk))
 }
 
-fn wait_until_held(member: &Member) -> anyhow::Result<()> {
-    until(TIMEOUT, || member.dir().join("held.count").exists().then_some(()))
-        .context("the job does not begin")
+/// Starts the member, and holds the syncs that `thread` makes of large files whose paths contain `path`.
+fn start_holding(cluster: &mut Cluster, thread: &str, path: &str) -> anyhow::Result<()> {
+    LagInjector::compile_library(cluster.dir())?.set_ld_preload(&mut cluster.member_mut(0).setup);
+    let held =
+        [("TESTS_HELD_SYNCS", path), ("TESTS_HELD_THREAD", thread), ("TESTS_HELD_BYTES_MIN", "1000000")];
+    cluster
+        .member_mut(0)
+        .setup
+        .environment
+        .extend(held.map(|(name, value)| (name.to_owned(), value.to_owned())));
+    fs::write(cluster.member(0).dir().join("held"), "")?;
+    cluster.restart(0)
+}
+
+/// A member that has begun a backup of 160 MB, on a volume that had `free_mib` before.
+fn start_backup(free_mib: u64) -> anyhow::Result<(Cluster, TmpfsDisk)> {
+    let (mut cluster, disk) = prepare_history(&[DATA, "--wal-dir=wal"])?;
+    disk.fill_except(free_mib * MIB)?;
+    cluster.member_mut(0).setup.flags.push("--snapshot-dir=disk/backups".to_owned());
+    start_holding(&mut cluster, "snapshots", "/backups/")?;
+    let count = cluster.member(0).dir().join("held.count");
+    until(TIMEOUT, || count.exists().then_some(())).context("the backup does not begin")?;
+    Ok((cluster, disk))
 }
 
 fn release(member: &Member) -> anyhow::Result<()> {
@@ -52,10 +63,13 @@ fn metric(member: &Member, name: &str) -> u64 {
 #[test]
 #[ignore = "make test-interop: needs root"]
 fn clients_leave_the_space_of_a_running_merge_without_an_alarm_needs_root() -> anyhow::Result<()> {
-    let (cluster, disk) = start_with_history(260, "rocksdb:low", &[])?;
+    let (mut cluster, disk) = prepare_history(&[DATA])?;
+    start_holding(&mut cluster, "rocksdb:low", ".sst")?;
+    disk.fill_except(260 * MIB)?;
     let (member, client, value) = (cluster.member(0), cluster.member(0).client()?, noise(1_000_000));
     compact(member)?;
-    wait_until_held(member)?;
+    until(TIMEOUT, || (metric(member, "kvorum_disk_reserved_bytes") > 50_000_000).then_some(()))
+        .context("no merge begins")?;
     let refusal = (0..300).find_map(|key| client.put(&format!("new/{key}"), &value).err());
     ensure!(refusal.is_some_and(|error| format!("{error:#}").contains("database space exceeded")));
     let response = V2Client::new(&[member.address()], TIMEOUT).request("PUT", "/new", &[("value", "v")])?;
@@ -76,10 +90,8 @@ fn clients_leave_the_space_of_a_running_merge_without_an_alarm_needs_root() -> a
 #[ignore = "make test-interop: needs root"]
 fn merge_waits_for_a_backup_only_if_both_do_not_fit_needs_root() -> anyhow::Result<()> {
     for (free_mib, fits_both) in [(340, false), (600, true)] {
-        let (cluster, disk) =
-            start_with_history(free_mib, "snapshots", &["--snapshot-dir=disk/backups"])?;
+        let (cluster, disk) = start_backup(free_mib)?;
         let member = cluster.member(0);
-        wait_until_held(member)?;
         compact(member)?;
         if fits_both {
             wait_size_below(member, 90_000_000)?;
@@ -107,10 +119,9 @@ fn merge_waits_for_a_backup_only_if_both_do_not_fit_needs_root() -> anyhow::Resu
 #[test]
 #[ignore = "make test-interop: needs root"]
 fn backup_is_given_up_before_a_client_is_refused_needs_root() -> anyhow::Result<()> {
-    let (cluster, disk) = start_with_history(340, "snapshots", &["--snapshot-dir=disk/backups"])?;
+    let (cluster, disk) = start_backup(340)?;
     let (member, client, value) = (cluster.member(0), cluster.member(0).client()?, noise(1_000_000));
-    wait_until_held(member)?;
-    (0..140).try_for_each(|key| client.put(&format!("new/{key}"), &value).map(drop))?;
+    (0..160).try_for_each(|key| client.put(&format!("new/{key}"), &value).map(drop))?;
     release(member)?;
     member.wait_log_text(&["the snapshot was given up"])?;
     client.put("after", "v")?;
@@ -122,8 +133,8 @@ fn backup_is_given_up_before_a_client_is_refused_needs_root() -> anyhow::Result<
 #[test]
 #[ignore = "make test-interop: needs root"]
 fn small_volume_of_the_log_causes_no_merge_and_no_refusal_needs_root() -> anyhow::Result<()> {
-    let mut cluster = prepare_member(&["--wal-dir=log/wal"])?;
-    let disk = TmpfsDisk::mount(&cluster.member(0).dir().join("log"), 256 * MIB)?;
+    let mut cluster = prepare_member(&["--wal-dir=small/wal"])?;
+    let disk = TmpfsDisk::mount(&cluster.member(0).dir().join("small"), 256 * MIB)?;
     cluster.start_all()?;
     let (member, client, value) = (cluster.member(0), cluster.member(0).client()?, noise(1_000_000));
     write_history(member, 200, 1, &value)?;
