@@ -130,8 +130,8 @@ mod tests {
         let _reader = store.scan(Family::Keys, &Span::default(), Direction::Forward);
         store.compact(Family::Keys, &Span::default());
         assert_eq!((store.unfinished_file_bytes(), store.has_linked_files()), (0, false));
-        std::fs::write(dir.path().join("db/999999.sst"), [0; 700]).expect("written");
         store.checkpoint(&dir.path().join("copy")).expect("linked");
+        std::fs::write(dir.path().join("db/999999.sst"), [0; 700]).expect("written");
         assert_eq!((store.unfinished_file_bytes(), store.has_linked_files()), (700, true));
     }
 }

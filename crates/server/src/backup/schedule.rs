@@ -344,6 +344,10 @@ impl SnapshotWriter {
             let (dir, bytes) = (&self.backups.snapshots, copy.snapshot_size_bytes());
             space.resize(bytes);
             self.node.write_space.wait_for_room(space, dir, &|| !stop.is_stopped());
+            // A wait that was cut short would take the space of a running merge for missing, and delete old snapshots.
+            if stop.is_stopped() {
+                return Err(BackupError::Cancelled);
+            }
             self.prune_for_space(space, bytes)?;
             space.grant();
         }

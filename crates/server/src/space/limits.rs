@@ -3,7 +3,7 @@
 //!
 //! | writer | floor |
 //! |---|---|
-//! | backups and sorts at their start, and automatic merges beside another job | [`backup_floor`] |
+//! | backups and sorts at their start, and merges beside another job | [`backup_floor`] |
 //! | writes of clients, running backups and sorts, merges, a snapshot from the leader | the [`reserve`] |
 //! | a merge that has room only for the live rows | [`live_merge_floor`] |
 //! | writes of clients and checkpoints, while a merge runs | [`borrowing_floor`] |

@@ -45,7 +45,7 @@ pub(super) struct Merge<'a> {
     pub(super) replicated: &'a ReplicatedState,
     pub(super) trigger: Trigger,
     /// Where a deferred merge has stopped. An optional one continues there, so that it gets to its last step.
-    pub(super) resume_at: &'a mut Option<(Family, Vec<u8>)>,
+    pub(super) resume_at: &'a mut Option<(Family, Option<Vec<u8>>)>,
 }
 
 impl<'a> Merge<'a> {
@@ -77,7 +77,11 @@ impl<'a> Merge<'a> {
         let result = self.flush().and_then(|()| self.compact_families());
         // The caller may disarm the alarm and write at once.
         context.budget.measure_v3_size(store);
-        if store.background_errors() > errors && !context.has_ended() {
+        // A stop ends a step early.
+        if context.has_ended() {
+            return result.and(Err(DefragmentError::Stopping));
+        }
+        if store.background_errors() > errors {
             return Err(DefragmentError::Compaction);
         }
         if matches!(result, Ok(true)) {
@@ -173,12 +177,21 @@ impl<'a> Merge<'a> {
         if !self.policy.is_merge_due(&self.fresh_reading()?) {
             return Ok(true);
         }
+        let families = self.trigger.families();
+        // A merge of v2 leaves the position alone, because it is that of a larger merge.
+        let resumed = self
+            .resume_at
+            .take_if(|_| self.trigger != Trigger::V2Budget)
+            .filter(|_| self.trigger.is_optional());
+        let (first, mut start) = resumed
+            .and_then(|(stopped, key)| Some((families.iter().position(|family| *family == stopped)?, key)))
+            .unwrap_or_default();
         let mut result = Ok(true);
-        for &family in self.trigger.families() {
-            let had_view = self.store().has_read_only_view();
+        for &family in &families[first..] {
+            let leaves_dead_rows = self.store().has_read_only_view() || start.is_some();
             self.store().begin_full_compaction();
-            match self.compact_family(family)? {
-                Verdict::Run if had_view => {}
+            match self.compact_family(family, start.take().as_ref())? {
+                Verdict::Run if leaves_dead_rows => {}
                 Verdict::Run => self.store().record_full_compaction(family),
                 Verdict::Defer => return Ok(false),
                 Verdict::InUse => result = Err(DefragmentError::SnapshotInUse),
@@ -189,16 +202,20 @@ impl<'a> Merge<'a> {
     }
 
     /// Compacts as much of a family as fits. Returns [`Verdict::Run`] if that was all.
-    fn compact_family(&mut self, family: Family) -> Result<Verdict, DefragmentError> {
-        let resumed = self.resume_at.take_if(|(stopped, _)| *stopped == family);
-        let start = resumed.filter(|_| self.trigger.is_optional()).map(|(_, key)| key);
+    fn compact_family(
+        &mut self,
+        family: Family,
+        start: Option<&Vec<u8>>,
+    ) -> Result<Verdict, DefragmentError> {
         let steps = self.store().compaction_steps(family).into_iter();
-        for span in steps.filter(|span| span.upper.is_none() || span.upper >= start) {
-            let verdict = self.run_step(family, &span, self.store().compaction_bound(family)?, false)?;
-            match verdict {
+        for span in steps.filter(|span| span.upper.is_none() || span.upper.as_ref() >= start) {
+            let verdict = match self.run_step(family, &span, self.store().compaction_bound(family)?, false)? {
                 Verdict::Run => continue,
-                Verdict::MeasureLiveRows(_) => return self.compact_live_rows(family),
-                _ => *self.resume_at = span.lower.map(|key| (family, key)),
+                Verdict::MeasureLiveRows(_) => self.compact_live_rows(family)?,
+                verdict => verdict,
+            };
+            if verdict == Verdict::Defer && self.trigger != Trigger::V2Budget {
+                *self.resume_at = Some((family, span.lower));
             }
             return Ok(verdict);
         }

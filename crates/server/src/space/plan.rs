@@ -174,10 +174,9 @@ impl VolumePlan {
 
 /// The entries that a member with a full volume accepts until the next reading, while any memory is left. `None` if it has none.
 pub(super) fn entry_bytes(data: &VolumePlan, log: &VolumePlan, preallocated_wal: u64) -> Option<u64> {
-    // With less than two segments free, the WAL prepares none. A flush could then take the space of the one that it needs next.
-    let lacks_segment = (log.is_low() || log.is_reserved())
-        && preallocated_wal < SEGMENT_BYTES
-        && log.unreserved_bytes() < 2 * SEGMENT_BYTES;
+    // A segment that the WAL needs and cannot create stops the member. Beside a reservation, a flush may take the space of one.
+    let segments = if log.is_reserved() { 2 } else { 1 };
+    let lacks_segment = preallocated_wal < SEGMENT_BYTES && log.unreserved_bytes() < segments * SEGMENT_BYTES;
     // Half, because a write that does not fit into the rest of a segment leaves that unused.
     let fits = preallocated_wal.saturating_sub(WAL_RESERVE_BYTES) / 2;
     let allowance = if data.is_memory_full { ALLOWANCE_BYTES_MIN } else { ALLOWANCE_BYTES_MAX };
@@ -245,8 +244,9 @@ pub(super) mod tests {
             let plan = steady_plan(free).with_rows(UNFLUSHED, is_memory_full, || 0);
             entry_bytes(&plan, &plan, wal * MIB)
         };
-        assert_eq!([entries(16, false, 64), entries(31, false, 16), entries(32, false, 3)], [None; 3]);
-        assert_eq!(entries(31, false, 3), Some(MIB));
+        assert_eq!([entries(16, false, 64), entries(16, false, 3)], [None; 2]);
+        let small = after(&VolumePlan::default(), 15, 128);
+        assert_eq!([16, 3].map(|wal| entry_bytes(&small, &small, wal * MIB)), [None, Some(MIB)]);
         assert_eq!([64, 3, 1].map(|wal| entries(15, false, wal)), [4 * MIB, MIB, 0].map(Some));
         assert_eq!(entries(500, true, 64), Some(4 << 10));
     }

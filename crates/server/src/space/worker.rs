@@ -100,7 +100,7 @@ struct Worker<'a> {
     policy: Policy,
     /// Those who wait for the requested defragmentation.
     replies: Vec<Reply>,
-    resume_at: Option<(Family, Vec<u8>)>,
+    resume_at: Option<(Family, Option<Vec<u8>>)>,
     was_deferred: bool,
 }
 

@@ -112,6 +112,8 @@ pub(super) struct Policy {
     sweeping_since: Option<Instant>,
     /// When the last merge was deferred, while it is still wanted.
     deferred_at: Option<Instant>,
+    /// A merge is due, but another job has reserved the rest of the volume.
+    waits_for_reservation: bool,
     /// When the live rows were last read for a merge that was then deferred.
     measured_in_vain_at: Option<Instant>,
 }
@@ -127,6 +129,7 @@ impl Policy {
             delayed_writes: 0,
             sweeping_since: None,
             deferred_at: None,
+            waits_for_reservation: false,
             measured_in_vain_at: None,
         }
     }
@@ -168,20 +171,24 @@ impl Policy {
             return Some(Job::Merge(Trigger::Request));
         }
         let is_reserved = reading.data.is_reserved();
+        self.waits_for_reservation = is_reserved && reading.scope_to_merge().is_some();
         let is_v2_due = reading.v2_budget.is_some_and(|budget| self.v2.is_due(now, reading.v2, budget));
-        if is_v2_due && reading.fits_v2_merge && !is_reserved {
+        if is_v2_due && reading.fits_v2_merge && !is_reserved && !(is_scanning && self.v2.was_incomplete) {
             self.v2.record_start(now, reading.v2);
             return Some(Job::Merge(Trigger::V2Budget));
         }
         if self.sweeping_since.is_some_and(|since| now - since <= SWEEP_WAIT_MAX) {
             return None;
         }
-        self.dead_rows.next_job(now, reading, is_scanning, self.deferred_at.is_none() && !is_reserved)
+        // On an almost full volume, a merge is not optional.
+        let may_merge = reading.data.is_low() || self.deferred_at.is_none() && !is_reserved;
+        self.dead_rows.next_job(now, reading, is_scanning, may_merge)
     }
 
     /// Whether dead rows are about to go, so that they should not raise NOSPACE.
     pub(super) fn is_reclaiming(&self) -> bool {
-        self.running.is_some_and(|job| job != Job::Merge(Trigger::V2Budget))
+        self.running.is_some()
+            || self.waits_for_reservation
             || self.sweeping_since.is_some()
             || self.deferred_at.is_some()
     }
@@ -205,7 +212,7 @@ impl Policy {
         let (plan, left) = (&reading.data, free.saturating_sub(ahead.requested).saturating_sub(kept));
         let is_shared = is_pinned || ahead.requested > 0;
         let room = |is_live_bound| {
-            if is_shared && (trigger.is_optional() || ahead.requested > 0) {
+            if ahead.requested > 0 {
                 left.saturating_sub(backup_floor(plan.volume.size))
             } else if is_shared && is_live_bound && plan.is_low() {
                 // It would take the last free space, and return none.

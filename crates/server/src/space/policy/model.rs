@@ -113,9 +113,9 @@ impl Model {
         self.volume(id).free.saturating_sub(self.ledger.reserved(id as u64).firm)
     }
 
-    fn measure(&mut self) {
+    fn measure(&mut self, ends_interval: bool) {
         let [data, log] = [(self.reading.data, DATA), (self.reading.log, self.log_volume)]
-            .map(|(plan, id)| plan.next(self.volume(id), self.ledger.reserved(id as u64), true));
+            .map(|(plan, id)| plan.next(self.volume(id), self.ledger.reserved(id as u64), ends_interval));
         let reading = &mut self.reading;
         (reading.data, reading.log, reading.unflushed) = (data, log, self.unflushed);
         (reading.v3.total, reading.v3.likely) = (self.live + self.dead, self.dead);
@@ -151,13 +151,14 @@ impl Model {
         self.client_bytes += if self.log_volume == DATA { SEGMENT_BYTES } else { 0 };
     }
 
-    /// Like the store, it measures again, and flushes only what fits.
+    /// Like the store, it measures again, and flushes only what fits. A reading follows.
     fn flush(&mut self) {
         if self.unflushed + store::Store::FLUSH_MARGIN_BYTES <= self.unreserved(DATA) {
             let dead = self.unflushed * self.overwritten_percent / 100;
             (self.live, self.dead) = (self.live + self.unflushed - dead, self.dead + dead);
             self.client_bytes += std::mem::take(&mut self.unflushed);
             self.log.0 %= SEGMENT_BYTES;
+            self.measure(false);
         }
     }
 
@@ -186,7 +187,8 @@ impl Model {
                     return;
                 }
                 Verdict::Defer => {
-                    let needed = files + ahead.requested + backup_floor(self.sizes[DATA]);
+                    let floor = if ahead.requested > 0 { backup_floor } else { reserve };
+                    let needed = files + ahead.requested + floor(self.sizes[DATA]).max(self.unflushed + MIB);
                     assert!(
                         (is_pinned || ahead.requested > 0) && free < needed,
                         "a merge is deferred for a reason"
@@ -279,13 +281,13 @@ impl Model {
 
     fn tick(&mut self, tick: u64) {
         self.now += READING_INTERVAL;
-        self.measure();
+        self.measure(true);
         match self.policy.step(self.now, Event::Measured(&self.reading)) {
             Some(Job::Scan(_)) => drop(self.policy.step(self.now, Event::ScanEnded)),
             Some(Job::Merge(_)) => {
                 self.flush();
-                self.measure();
                 self.start_merge(tick);
+                self.measure(false);
             }
             None => {}
         }

@@ -35,9 +35,9 @@ fn step_is_deferred_only_if_the_volume_lacks_room_for_both() {
         (None, 163, 0, false, [measure(123), measure(123)]),
         (Some(70), 110, 0, false, [Run, Run]),
         (Some(70), 109, 0, false, [NoRoom, NoRoom]),
-        (None, 238, 0, true, [Run, Run]),
-        (None, 237, 0, true, [measure(99), Run]),
-        (None, 207, 0, true, [Defer, Run]),
+        (None, 174, 0, true, [Run, Run]),
+        (None, 173, 0, true, [measure(99), measure(133)]),
+        (None, 143, 0, true, [Defer, measure(103)]),
         (Some(70), 143, 0, true, [Defer, InUse]),
         (None, 438, 200, true, [Run, Run]),
         (None, 407, 200, true, [Defer, Defer]),
@@ -79,6 +79,19 @@ fn deferred_merge_raises_no_alarm_lets_scans_finish_and_returns() {
     assert_eq!(at(&mut policy, 10, 0), Some(AUTOMATIC));
     policy.step(start, Event::MergeEnded(MergeResult::Done));
     assert!(!policy.is_reclaiming());
+}
+
+#[test]
+fn dead_rows_raise_no_alarm_while_their_merge_waits_for_a_reservation_or_for_v2() {
+    let (now, bloated) = (Instant::now(), reading(30, 0, 999, 9999));
+    let all = Reserved { firm: bloated.data.volume.free, ..Reserved::default() };
+    let reserved = Reading { data: bloated.data.next(bloated.data.volume, all, true), ..bloated };
+    let mut v2_full = Reading { v2_budget: Some(MIB), fits_v2_merge: true, ..bloated };
+    (v2_full.v2.node_bytes, v2_full.v2.stored_bytes) = (MIB, MIB);
+    for (reading, job) in [(reserved, None), (v2_full, Some(Job::Merge(Trigger::V2Budget)))] {
+        let mut policy = Policy::new(now);
+        assert_eq!((policy.step(now, Event::Measured(&reading)), policy.is_reclaiming()), (job, true));
+    }
 }
 
 #[test]

@@ -26,6 +26,8 @@ pub(super) struct V2Schedule {
     overhead_min: Option<i128>,
     /// The budget has been full ever since it ended.
     has_stayed_full: bool,
+    /// The last one was deferred, or has found no room.
+    pub(super) was_incomplete: bool,
     running_since: Option<Instant>,
     paused_until: Option<Instant>,
 }
@@ -55,7 +57,7 @@ impl V2Schedule {
 
     pub(super) fn record_end(&mut self, now: Instant, is_complete: bool) {
         self.paused_until = self.running_since.take().map(|began| now + PAUSE_MIN.max(2 * (now - began)));
-        (self.overhead_min, self.has_stayed_full) = (None, true);
+        (self.overhead_min, self.has_stayed_full, self.was_incomplete) = (None, true, !is_complete);
         // Otherwise the files may have dead rows that no measurement shows.
         self.node_bytes_max.take_if(|_| !is_complete);
     }
