@@ -355,7 +355,7 @@ fn compare_command() -> Command {
 /// The flags of the background suite.
 fn seed_args() -> [Arg; 6] {
     [
-        text_arg("seed", "N", "The first seed of the background suite [default: 590]")
+        text_arg("seed", "N", "The first seed of the background suite [default: 20721]")
             .value_parser(value_parser!(u32))
             .conflicts_with("only"),
         optional_number_arg("seeds", "N", 10_000, "Number of its seeds [default: 20]").conflicts_with("only"),

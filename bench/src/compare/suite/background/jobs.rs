@@ -92,15 +92,7 @@ async fn backup_results(member: &Member<'_>) -> Result<[u64; 2]> {
     member.metrics(["kvorum_snapshots_saved_total", "kvorum_snapshots_failed_total"]).await
 }
 
-/// Waits until the scheduled backup writes its file, or has failed before that.
-pub(super) async fn wait_for_backup_start(member: &Member<'_>) -> Result<()> {
-    wait_until("the backup begins", POLL_INTERVAL, async || {
-        let has_file = std::fs::read_dir(member.backup_dir()).is_ok_and(|mut files| files.next().is_some());
-        Ok(has_file || backup_results(member).await? != [0, 0])
-    })
-    .await
-}
-
+/// Waits until the scheduled backup has ended.
 pub(super) async fn wait_for_backup(member: &Member<'_>) -> Result<()> {
     wait_until("the backup ends", SCRAPE_INTERVAL, async || Ok(backup_results(member).await? != [0, 0]))
         .await?;

@@ -155,7 +155,7 @@ impl<'a> Member<'a> {
         self.throttle.iter().try_for_each(ThreadThrottle::release)
     }
 
-    pub(super) fn backup_dir(&self) -> PathBuf {
+    fn backup_dir(&self) -> PathBuf {
         let is_shared = self.scenario.has(Feature::SharedVolume);
         if is_shared { &self.data_volume } else { &self.other_volume }.dir().join("backups")
     }

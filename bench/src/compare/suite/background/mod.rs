@@ -31,7 +31,7 @@ use crate::prefix::text_pool;
 
 /// The seeds of a release. They were chosen because they have many of the combinations in which earlier releases had faults. After a
 /// change of the draw, choose such seeds again.
-pub(crate) const DEFAULT_SEEDS: Range<u64> = 590..610;
+pub(crate) const DEFAULT_SEEDS: Range<u64> = 20_721..20_741;
 
 /// The settings that only this suite has.
 #[derive(Clone, Default)]

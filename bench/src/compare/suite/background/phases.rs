@@ -149,10 +149,16 @@ impl Driver<'_> {
     /// The member gets the time for its background work after each compaction, so the counts do not depend on its speed.
     async fn churn(&mut self, tally: &Tally) -> Result<()> {
         let client = self.member.connect().await?;
-        for _ in 0..self.scenario.compactions {
-            let written = self.writer.write_rounds(&client, self.scenario.rounds_per_compaction).await;
-            let is_compacted = tally.check(Count::Refusals, written)
-                && tally.check(Count::FailedJobs, jobs::compact(&client, true).await);
+        let Scenario { compactions, rounds_per_compaction, retained_rounds, .. } = *self.scenario;
+        for _ in 0..compactions {
+            let mut revision = 0;
+            let writes = async {
+                self.writer.write_rounds(&client, rounds_per_compaction - retained_rounds).await?;
+                revision = client.current_revision().await?;
+                self.writer.write_rounds(&client, retained_rounds).await
+            };
+            let is_compacted = tally.check(Count::Refusals, writes.await)
+                && tally.check(Count::FailedJobs, client.compact(revision, true).await);
             if !(tally.check(Count::FailedJobs, self.member.wait_until_idle().await) && is_compacted) {
                 break;
             }
@@ -160,12 +166,9 @@ impl Driver<'_> {
         Ok(())
     }
 
-    /// A compaction follows the start of the backup, and a restart interrupts both. Then all other jobs run at once.
+    /// The backup and a compaction begin right after the start, and a restart interrupts them. Then all other jobs run at once.
     async fn run_jobs(&mut self, tally: &Tally) -> Result<()> {
         let Self { scenario, member, writer } = self;
-        if scenario.has(Feature::Backup) {
-            tally.check(Count::FailedJobs, jobs::wait_for_backup_start(member).await);
-        }
         tally.check(Count::FailedJobs, jobs::compact(&member.connect().await?, false).await);
         if scenario.has(Feature::Restart) {
             member.stop(scenario.is_killed).await?;

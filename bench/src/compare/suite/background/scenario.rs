@@ -100,6 +100,8 @@ pub(super) struct Scenario {
     pub(super) import: Prefix,
     pub(super) compactions: u64,
     pub(super) rounds_per_compaction: u64,
+    /// The last rounds before a compaction, whose history it keeps.
+    pub(super) retained_rounds: u64,
     /// The rounds whose history is compacted when the jobs begin.
     pub(super) rounds_before_jobs: u64,
     pub(super) memory_mib: u64,
@@ -150,6 +152,7 @@ impl Scenario {
             sync_delay: Duration::from_millis(random.random_range(35..=60)),
             merge_cpu_percent: random.random_range(2..=4),
             is_killed: random.random(),
+            retained_rounds: choose(random, &[0, 1, 1, 1]),
         }
     }
 
@@ -161,7 +164,7 @@ impl Scenario {
     pub(super) fn quota_bytes(&self, phase: Phase) -> Option<u64> {
         let data = match phase {
             Phase::Load => return None,
-            Phase::Churn => self.stored_bytes(self.rounds_per_compaction),
+            Phase::Churn => self.churn_bytes(),
             Phase::Jobs => self.stored_bytes(self.rounds_before_jobs + 1) + self.imported_bytes(),
         };
         self.has(Feature::Quota).then_some(data * self.quota_percent / 100)
@@ -173,7 +176,7 @@ impl Scenario {
         let needed = match phase {
             Phase::Load => return None,
             // Dead rows wait for their merge, and the log and the memtables hold the same writes meanwhile.
-            Phase::Churn => WRITE_FLOOR_BYTES + 2 * self.stored_bytes(self.rounds_per_compaction),
+            Phase::Churn => WRITE_FLOOR_BYTES + 2 * self.churn_bytes(),
             Phase::Jobs => {
                 let merge = WRITE_FLOOR_BYTES + self.stored_bytes(1);
                 let has_backup = self.has(Feature::Backup) && self.has(Feature::SharedVolume);
@@ -191,6 +194,11 @@ impl Scenario {
     /// The compressed size of the live data, with the history of so many `rounds`.
     fn stored_bytes(&self, rounds: u64) -> u64 {
         self.sum_over_versions(rounds, |prefix| prefix.value_bytes / prefix.compression)
+    }
+
+    /// The same just before a compaction.
+    fn churn_bytes(&self) -> u64 {
+        self.stored_bytes(self.rounds_per_compaction + self.retained_rounds)
     }
 
     /// A snapshot is not compressed, and its pages are not full.
@@ -253,8 +261,8 @@ impl fmt::Display for Scenario {
         writeln!(f, "- data: {} MiB in {}", self.stored_bytes(0) >> 20, prefixes.join(", "))?;
         writeln!(
             f,
-            "- rounds: {} before each of {} compactions, and {} before the jobs",
-            self.rounds_per_compaction, self.compactions, self.rounds_before_jobs
+            "- rounds: {} before each of {} compactions, and {} before the jobs; a compaction keeps {}",
+            self.rounds_per_compaction, self.compactions, self.rounds_before_jobs, self.retained_rounds
         )?;
         let by_phase = |bytes: fn(&Self, Phase) -> Option<u64>| {
             let [churn, jobs] =
@@ -321,7 +329,12 @@ mod tests {
             });
         }
         assert_varies("compression", &|it| it.prefixes.iter().any(|prefix| prefix.compression > 1));
-        assert_varies("only small values", &|it| it.prefixes.iter().all(|prefix| prefix.value_bytes < 2000));
+        let has_small_values = |it: &Scenario| {
+            let largest = it.prefixes.iter().max_by_key(|prefix| prefix.keys * prefix.value_bytes);
+            largest.is_some_and(|prefix| prefix.value_bytes < 2000)
+        };
+        assert_varies("small values in the largest prefix", &has_small_values);
+        assert_varies("a retention", &|it| it.retained_rounds > 0);
         assert_varies("little memory", &|it| it.memory_mib == 128);
         assert_varies("frequent compactions", &|it| it.rounds_per_compaction == 1);
         assert_varies("rare compactions", &|it| it.rounds_per_compaction >= 3);
