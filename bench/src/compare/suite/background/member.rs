@@ -32,6 +32,8 @@ const LOG_FREE_BYTES_MIN: u64 = 112 << 20;
 const IDLE_TIME: Duration = Duration::from_millis(800);
 const IDLE_BYTES: u64 = 1 << 20;
 const MERGE_THREADS: &str = "rocksdb:low";
+/// The threads that it starts stay in its cgroup.
+const BACKUP_THREAD: &str = "snapshots";
 
 /// The words before a program that make each of its syncs take longer. With `-D`, the program keeps the process id.
 fn slow_sync_launcher(delay: Duration) -> Vec<String> {
@@ -44,8 +46,8 @@ fn slow_sync_launcher(delay: Duration) -> Vec<String> {
 /// Fails if this machine cannot provide what one of the `scenarios` has drawn.
 pub(super) fn check_machine(dir: &Path, scenarios: &[Scenario]) -> Result<()> {
     TmpfsDisk::mount(&dir.join("volume"), AMPLE_VOLUME_BYTES).context("the suite must mount a tmpfs")?;
-    if scenarios.iter().any(|scenario| scenario.has(Feature::SlowMerges)) {
-        ThreadThrottle::create().context("slow merges need a cgroup")?;
+    if scenarios.iter().any(|scenario| scenario.has(Feature::SlowMerges) || scenario.has(Feature::Backup)) {
+        ThreadThrottle::create().context("slow merges and backups need a cgroup")?;
     }
     if let Some(scenario) = scenarios.iter().find(|scenario| scenario.has(Feature::SlowSyncs)) {
         let words = slow_sync_launcher(scenario.sync_delay);
@@ -61,6 +63,7 @@ pub(super) fn check_machine(dir: &Path, scenarios: &[Scenario]) -> Result<()> {
 pub(super) struct Member<'a> {
     pub(super) process: ServerProcess,
     throttle: Option<ThreadThrottle>,
+    backup_throttle: Option<ThreadThrottle>,
     data_volume: TmpfsDisk,
     log_volume: Option<TmpfsDisk>,
     /// It holds the learner, and the backups that do not share the data's volume.
@@ -93,6 +96,7 @@ impl<'a> Member<'a> {
         let mut member = Self {
             process,
             throttle: scenario.has(Feature::SlowMerges).then(ThreadThrottle::create).transpose()?,
+            backup_throttle: scenario.has(Feature::Backup).then(ThreadThrottle::create).transpose()?,
             data_volume,
             log_volume,
             other_volume,
@@ -145,6 +149,9 @@ impl<'a> Member<'a> {
         }
         self.process.relaunch(&system)?;
         self.process.wait_ready(&system).await?;
+        if let Some(throttle) = self.backup_throttle.as_ref().filter(|_| phase == Phase::Jobs) {
+            throttle.limit(self.process.pid(), BACKUP_THREAD, self.scenario.backup_cpu_percent)?;
+        }
         let mut throttle = self.throttle.iter().filter(|_| phase == Phase::Jobs);
         throttle
             .try_for_each(|it| it.limit(self.process.pid(), MERGE_THREADS, self.scenario.merge_cpu_percent))

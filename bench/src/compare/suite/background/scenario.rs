@@ -113,6 +113,8 @@ pub(super) struct Scenario {
     pub(super) sync_delay: Duration,
     /// The percentage of a core that slow merges get.
     pub(super) merge_cpu_percent: u64,
+    /// The same for a backup, so that it lasts long enough to meet the other jobs, as in a large database.
+    pub(super) backup_cpu_percent: u64,
     /// Whether the restart uses SIGKILL.
     pub(super) is_killed: bool,
 }
@@ -153,6 +155,7 @@ impl Scenario {
             merge_cpu_percent: random.random_range(2..=4),
             is_killed: random.random(),
             retained_rounds: choose(random, &[0, 1, 1, 1]),
+            backup_cpu_percent: random.random_range(10..=20),
         }
     }
 
@@ -178,7 +181,8 @@ impl Scenario {
             // Dead rows wait for their merge, and the log and the memtables hold the same writes meanwhile.
             Phase::Churn => WRITE_FLOOR_BYTES + 2 * self.churn_bytes(),
             Phase::Jobs => {
-                let merge = WRITE_FLOOR_BYTES + self.stored_bytes(1);
+                // A merge may ask for the size of its files, with their history. The log holds the last round once more.
+                let merge = WRITE_FLOOR_BYTES + self.stored_bytes(self.rounds_before_jobs + 3);
                 let has_backup = self.has(Feature::Backup) && self.has(Feature::SharedVolume);
                 let kept =
                     if has_backup { BACKUP_FLOOR_BYTES + self.snapshot_bytes() } else { WRITE_FLOOR_BYTES };
@@ -278,6 +282,7 @@ impl fmt::Display for Scenario {
                 Feature::LogVolume => write!(f, " ({} MiB)", self.log_volume_bytes >> 20),
                 Feature::SlowSyncs => write!(f, " ({} ms)", self.sync_delay.as_millis()),
                 Feature::SlowMerges => write!(f, " ({} % of a core)", self.merge_cpu_percent),
+                Feature::Backup => write!(f, " ({} % of a core)", self.backup_cpu_percent),
                 Feature::Restart => write!(f, " ({})", if self.is_killed { "SIGKILL" } else { "SIGTERM" }),
                 Feature::Import => write!(f, " ({} MiB)", self.imported_bytes() >> 20),
                 _ => Ok(()),
