@@ -80,6 +80,7 @@ async fn member_in(conditions: &[&str]) -> (Arc<Member>, Caller) {
         let began = Instant::now();
         while !space.is_full() || !has("bridge") && !space.rejects_v2_write(&write, || true) {
             assert!(began.elapsed() < Duration::from_mins(1), "the sizes are never measured");
+            // Reason to sleep: the pause between two checks of the condition.
             tokio::time::sleep(Duration::from_millis(5)).await;
         }
     }
