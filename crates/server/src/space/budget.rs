@@ -26,6 +26,7 @@ use crate::space::limits::{EXEMPT_DIVISOR, RESERVATION_WAIT_MAX};
 use crate::space::plan::VolumePlan;
 use crate::space::reading::{Readings, V2Size};
 use crate::state::replicated::ReplicatedState;
+use crate::state::status::SharedStatus;
 
 /// v2 data from etcd raises the budget by at most this many bytes, however often the member is restarted.
 const IMPORTED_V2_BYTES_MAX: u64 = 8 << 30;
@@ -158,7 +159,8 @@ impl SpaceBudget {
 
     /// While dead rows are being measured or merged away, those that may be dead do not count towards the quota.
     pub(super) fn set_reclaiming(&self, is_reclaiming: bool) {
-        self.is_reclaiming.store(is_reclaiming, Ordering::Relaxed);
+        self.is_reclaiming
+            .store(is_reclaiming || self.is_sweeping.load(Ordering::Relaxed), Ordering::Relaxed);
     }
 
     pub(super) fn apply_plans(&self, data: &VolumePlan, log: &VolumePlan) {
@@ -171,6 +173,7 @@ impl SpaceBudget {
 
     /// Tells whether compacted history is being removed. Returns the previous value.
     pub(crate) fn set_sweeping(&self, is_sweeping: bool) -> bool {
+        self.is_reclaiming.fetch_or(is_sweeping, Ordering::Relaxed);
         self.is_sweeping.swap(is_sweeping, Ordering::Relaxed)
     }
 
@@ -194,6 +197,19 @@ impl SpaceBudget {
     /// Whether a rejected write raises the alarm. A disk that is or was almost full does not: it concerns one member.
     pub(crate) fn needs_alarm(&self) -> bool {
         self.over_quota.load(Ordering::Relaxed) && !self.is_disk_low()
+    }
+
+    /// Whether the removal of compacted history may soon bring the database below its quota. A member that catches up applies
+    /// the writes faster than it removes their history, and must not stop the cluster for that. It still refuses its own clients.
+    pub(crate) fn is_about_to_shrink(&self, replicated: &ReplicatedState, shared: &SharedStatus) -> bool {
+        let compacted = replicated.mvcc.compacted_revision();
+        if shared.physically_compacted_revision() < compacted {
+            return true;
+        }
+        let rows = replicated.store.dead_rows(SizeScope::Quota);
+        compacted.0 > 0
+            && self.is_reclaiming.load(Ordering::Relaxed)
+            && Some(rows.total.saturating_sub(rows.measured + rows.removed)) < self.quota_bytes
     }
 
     /// Records [`Store::keyspace_logical_bytes_written`].

@@ -63,7 +63,13 @@ impl SpaceMonitor {
         let size = if is_raised {
             replicated.store.db_size_bytes()
         } else {
-            node.write_space.measure_v3_size(&replicated.store)
+            match node.write_space.measure_v3_size(&replicated.store) {
+                size if size >= quota && node.write_space.is_about_to_shrink(replicated, &node.shared) => {
+                    self.was_raised = false;
+                    return;
+                }
+                size => size,
+            }
         };
         // A write raises the alarm by an estimate, which can be a little above the measured size.
         let was_refused = is_raised && !self.was_raised && size >= quota - quota / 10;

@@ -68,6 +68,24 @@ fn few_large_removed_values_are_reclaimed_without_further_writes() -> anyhow::Re
 }
 
 #[test]
+fn member_that_catches_up_raises_no_alarm_for_compacted_history() -> anyhow::Result<()> {
+    let config = ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_flags(&["--quota-backend-bytes=8MiB"]);
+    let mut cluster = Cluster::start(&config)?;
+    cluster.member_mut(2).terminate()?;
+    let (client, value) = (cluster.member(0).client()?, noise(1_000_000));
+    for _ in 0..8 {
+        (0..3).try_for_each(|_| client.put("large", &value).map(drop))?;
+        compact(cluster.member(0))?;
+        (0..2).try_for_each(|member| wait_size_below(cluster.member(member), 4_000_000))?;
+    }
+    cluster.restart(2)?;
+    wait_size_below(cluster.member(2), 4_000_000)?;
+    client.put("after", "v")?;
+    ensure!(!cluster.member(2).log().contains("raising the NOSPACE alarm"), "it has stopped the cluster");
+    cluster.mark_passed()
+}
+
+#[test]
 #[ignore = "make test-interop: needs root"]
 fn bloated_directory_names_the_missing_space_and_shrinks_when_it_gets_that_needs_root() -> anyhow::Result<()>
 {

@@ -134,7 +134,10 @@ impl Member {
     /// Raises the alarm if it is the quota of a voter that is exceeded.
     async fn raise_no_space_alarm(&self) {
         let (alarm, space) = (Alarm { member: self.id, kind: AlarmKind::NoSpace }, &self.node.write_space);
-        if !space.needs_alarm() || self.node.state.load().members.is_learner(self.id) {
+        if !space.needs_alarm()
+            || self.node.state.load().members.is_learner(self.id)
+            || space.is_about_to_shrink(&self.node.state.load(), &self.node.shared)
+        {
             return;
         }
         let is_raised = self.node.state.load().alarms.contains(alarm);
