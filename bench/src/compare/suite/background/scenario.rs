@@ -155,7 +155,7 @@ impl Scenario {
             merge_cpu_percent: random.random_range(2..=4),
             is_killed: random.random(),
             retained_rounds: choose(random, &[0, 1, 1, 1]),
-            backup_cpu_percent: random.random_range(10..=20),
+            backup_cpu_percent: random.random_range(4..=6),
         }
     }
 

@@ -101,7 +101,17 @@ pub(super) fn worse_lines(runs: &[Run], candidate: usize) -> Vec<(Phase, Count)>
     let is_worse = |run: &Run, phase: Phase, count| {
         run[candidate][phase as usize].is_worse(&run[1 - candidate][phase as usize], count)
     };
-    lines.filter(|&(phase, count)| runs.iter().all(|run| is_worse(run, phase, count))).collect()
+    // When two jobs take the same space, a race decides which of them fails, so any fault repeats another.
+    let is_repeated = |run: &Run, phase: Phase, count| {
+        is_worse(run, phase, count)
+            || Count::FAULTS.contains(&count)
+                && Count::FAULTS.into_iter().any(|fault| is_worse(run, phase, fault))
+    };
+    let is_flagged = |&(phase, count): &(Phase, Count)| {
+        runs.iter().any(|run| is_worse(run, phase, count))
+            && runs.iter().all(|run| is_repeated(run, phase, count))
+    };
+    lines.filter(is_flagged).collect()
 }
 
 /// The same, once there are enough runs to flag a line.
@@ -154,6 +164,12 @@ mod tests {
         for fault in Count::FAULTS {
             assert_eq!(worse(&[(Written, 900 * MIB)], &[(Written, 100 * MIB), (fault, 1)]), []);
         }
+    }
+
+    #[test]
+    fn one_kind_of_fault_repeats_another() {
+        let runs = [run(&[(Refusals, 9)], &[]), run(&[(FailedJobs, 1)], &[])];
+        assert_eq!(flagged_lines(&runs, 0), [(Phase::Jobs, Refusals), (Phase::Jobs, FailedJobs)]);
     }
 
     #[test]
