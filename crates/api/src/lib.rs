@@ -157,6 +157,11 @@ pub trait Member: Send + Sync + 'static {
         None
     }
 
+    /// Why this member answers only probes, if it requires authentication and an API that it serves has none.
+    fn waiting_for_auth(&self) -> Option<types::MemberCondition> {
+        None
+    }
+
     /// Whether this member knows that it was removed from the cluster, and is about to exit.
     fn is_removed(&self) -> bool {
         false

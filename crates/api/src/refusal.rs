@@ -12,6 +12,8 @@ use crate::{ApiError, Code};
 const INTERNAL_SERVER_ERROR: u16 = 500;
 /// Clients try the next member after this status too, but the Go client names it.
 const INSUFFICIENT_STORAGE: u16 = 507;
+/// etcd's status for a change of users that is never allowed.
+const FORBIDDEN: u16 = 403;
 
 macro_rules! refusal_kinds {
     ($($(#[$doc:meta])* $name:ident = $code:ident, $status:ident, $text:expr;)*) => {
@@ -52,6 +54,13 @@ refusal_kinds! {
         "kvorum: permission denied: only v2 has users, so this call needs a root of v2; use `kvorumctl --user` with its correct password; \
          etcdctl cannot send a v2 password, and needs a client certificate with the common name of a root of v2; \
          --require-v2-root=false on the members admits everybody to this call, and so to all v2 data";
+    /// See [`crate::Member::waiting_for_auth`].
+    AuthOff = Unavailable, INTERNAL_SERVER_ERROR,
+        "kvorum: authentication is off, so this member with --initial-root-password-file has not executed the request";
+    /// The member requires authentication, and was asked to turn it off.
+    AuthRequired = FailedPrecondition, FORBIDDEN,
+        "kvorum: authentication cannot be disabled at a member with --initial-root-password-file; restart all members without \
+         that setting first";
 }
 
 impl RefusalKind {
@@ -60,11 +69,13 @@ impl RefusalKind {
         ApiError::Broken(format!("{} {details}", self.text()))
     }
 
-    pub(crate) fn without_details(self) -> ApiError {
+    /// The error of this kind.
+    pub fn without_details(self) -> ApiError {
         ApiError::Broken(self.text().to_owned())
     }
 
-    pub(crate) fn of(error: &ApiError) -> Option<Self> {
+    /// The kind of `error`, if it is a refusal.
+    pub fn of(error: &ApiError) -> Option<Self> {
         let ApiError::Broken(text) = error else { return None };
         Self::ALL.iter().copied().find(|kind| text.starts_with(kind.text()))
     }

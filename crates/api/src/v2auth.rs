@@ -36,6 +36,11 @@ pub trait V2Auth: Send + Sync {
     /// Whether authentication is enabled.
     fn is_enabled(&self) -> bool;
 
+    /// Whether [`V2Auth::permits`] must be asked even while authentication is disabled, because it then refuses everybody.
+    fn is_required(&self) -> bool {
+        false
+    }
+
     /// Whether `caller` is allowed to do `access`. A password check takes a while the first time, and fails if too many
     /// checks are in progress.
     async fn permits(&self, caller: V2Caller, access: Access) -> Result<bool, ApiError>;

@@ -8,7 +8,7 @@ use auth::tokens::Tokens;
 use quota::Retention;
 use stdx::Clock;
 use telemetry::Registry;
-use types::{ClusterId, Limits, MemberId, MemberRecord};
+use types::{ClusterId, Limits, MemberId, MemberRecord, Secret};
 
 /// What a member does if its data directory is empty. Otherwise it continues with its data.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,6 +32,18 @@ pub struct BackupConfig {
     pub archive: Option<PathBuf>,
 }
 
+/// The password that root gets in each API whose authentication is off.
+#[derive(Clone, Debug)]
+#[non_exhaustive]
+pub enum InitialRootPassword {
+    /// The password itself.
+    Plain(Secret),
+    /// Its bcrypt hash.
+    Hash(Secret),
+    /// Why there is none. The member requires authentication all the same, but cannot turn it on.
+    Unusable(String),
+}
+
 /// Settings for which [`Config`] has no field.
 #[derive(Clone, Debug, Default)]
 #[non_exhaustive]
@@ -47,6 +59,8 @@ pub struct StartOptions {
     pub is_peer_port_open: Arc<std::sync::atomic::AtomicBool>,
     /// Whether anybody may save a snapshot while only v2 has users.
     pub waives_v2_root: bool,
+    /// With this, the member serves no clients while an API that it serves has no authentication. As the leader, it turns that on.
+    pub initial_root_password: Option<InitialRootPassword>,
     /// The highest level to which this member lets its cluster rise.
     pub level_max: Option<u32>,
     /// A member that joins must have the same `--initial-cluster-token`.

@@ -45,12 +45,13 @@ pub use auth::passwords;
 pub use bootstrap::StartError;
 pub use bootstrap::force_new_cluster::ForceClusterError;
 pub use bootstrap::stopped::stopped_member_status;
-pub use config::{BackupConfig, Config, InitialClusterState, StartOptions};
+pub use config::{BackupConfig, Config, InitialClusterState, InitialRootPassword, StartOptions};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use member::Member;
 pub use quota::Retention;
 pub use state::status::StopReason;
+pub use storage::log_auth::{StoredAuth, read_stored_auth};
 
 #[cfg(test)]
 mod tests;

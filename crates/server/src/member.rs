@@ -33,6 +33,8 @@ use crate::watch::dispatcher::WatchDispatcher;
 
 /// The polling interval while waiting for rare events.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
+/// The same while waiting for an operator.
+const OPERATOR_POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long a stop waits for the current backup.
 const BACKUP_STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// After a write has missed a file, the deletion of its directory gets this much time to become visible.
@@ -165,6 +167,9 @@ impl Member {
 
     /// Waits until this member can serve clients: it has applied everything that was committed when it started, and
     /// the cluster knows its name and URLs. Before that, its keys, users and members may be those of any earlier time.
+    ///
+    /// If it requires authentication, this also waits while the leader turns that on. It does not wait for an operator, as
+    /// [`Self::wait_for_required_auth`] does.
     pub async fn wait_ready(&self) {
         let ready = async {
             // Raft gives up on a read index if there is no leader for a long time.
@@ -182,16 +187,24 @@ impl Member {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             token_sync.wait_for_full_fetch(None).await;
+            while self.node.waiting_for_auth().is_some_and(|now| now.next_step == types::NextStep::None) {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
         };
         let mut ready = pin!(ready);
         while tokio::time::timeout(STARTUP_LOG_INTERVAL, &mut ready).await.is_err() {
             self.log_not_ready();
         }
         self.node.shared.is_ready.store(true, std::sync::atomic::Ordering::Release);
-        self.node
-            .peers
-            .condition
-            .send_replace(types::MemberState::Serving.because("", types::NextStep::None));
+        let serving = types::MemberState::Serving.because("", types::NextStep::None);
+        self.node.peers.condition.send_replace(self.node.with_auth_condition(serving));
+    }
+
+    /// Waits while this member refuses its clients because of [`crate::StartOptions::initial_root_password`].
+    pub async fn wait_for_required_auth(&self) {
+        while self.node.lacks_required_auth() {
+            tokio::time::sleep(OPERATOR_POLL_INTERVAL).await;
+        }
     }
 
     /// Whether the cluster knows this member's client URLs, and the initial corruption check, if any, has run.

@@ -50,8 +50,11 @@ pub(crate) fn intercept<B>(
         return Some(probes::handle_while_starting(shared, request));
     };
     shared.scheduler.set_memory_percent(member.working_memory_percent());
-    if is_starting(shared, connection) && !probes::is_probe(request.uri().path()) {
+    let is_probe = || probes::is_probe(request.uri().path());
+    if is_starting(shared, connection) && !is_probe() {
         Some(rejection::not_serving(request, &shared.condition().unwrap_or_default()))
+    } else if let Some(condition) = member.waiting_for_auth().filter(|_| !is_probe()) {
+        Some(rejection::not_serving(request, &condition))
     } else if let Some(reason) = member.unavailable_reason() {
         let condition = shared.condition();
         let accepts_logins = condition.as_ref().is_none_or(|now| now.accepts_local_logins);

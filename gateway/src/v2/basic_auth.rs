@@ -1,6 +1,6 @@
 //! Authentication and authorization for v2: HTTP basic authentication, as parsed by Go.
 //!
-//! INVARIANT: while authentication is disabled, only that state is checked.
+//! INVARIANT: while authentication is disabled and not required, only that state is checked.
 
 use api::{ApiError, V2Caller};
 use http::HeaderMap;
@@ -24,7 +24,7 @@ impl AccessCheck {
     /// Whether the access is currently allowed.
     pub(crate) async fn is_allowed(&self, shared: &GatewayState) -> bool {
         match shared.member.v2_auth() {
-            Some(auth) if auth.is_enabled() => {
+            Some(auth) if auth.is_enabled() || auth.is_required() => {
                 auth.permits(self.caller.clone(), self.access.clone()).await.unwrap_or(false)
             }
             _ => true,
@@ -33,7 +33,7 @@ impl AccessCheck {
 }
 
 /// Whether a request with these headers is allowed on this connection. `access` is only called if authentication is
-/// enabled.
+/// enabled or required.
 pub(crate) async fn is_request_permitted(
     shared: &GatewayState,
     headers: &HeaderMap,
@@ -41,7 +41,9 @@ pub(crate) async fn is_request_permitted(
     access: impl FnOnce() -> Access,
 ) -> Result<bool, ApiError> {
     match shared.member.v2_auth() {
-        Some(auth) if auth.is_enabled() => auth.permits(identify_caller(headers, connection), access()).await,
+        Some(auth) if auth.is_enabled() || auth.is_required() => {
+            auth.permits(identify_caller(headers, connection), access()).await
+        }
         _ => Ok(true),
     }
 }

@@ -1,6 +1,6 @@
 //! Errors of `/v2/members` and `/v2/auth`: a status and a message in JSON.
 
-use api::ApiError;
+use api::{ApiError, RefusalKind};
 use http::{Response, StatusCode};
 
 use crate::body::Body;
@@ -18,7 +18,8 @@ impl HttpError {
         Self { status, message: message.into() }
     }
 
-    /// Internal errors are hidden from the client, except for "too many requests" and "request is too large".
+    /// Internal errors are hidden from the client, except for "too many requests", "request is too large", and those that name
+    /// `--initial-root-password-file`.
     pub(super) fn internal(fault: &ApiError) -> Self {
         tracing::debug!(%fault, "a request for v2 failed");
         if fault.is_denial() {
@@ -27,6 +28,9 @@ impl HttpError {
         }
         let message = match fault {
             ApiError::RequestTooLarge | ApiError::TooManyRequests => fault.text(),
+            _ if matches!(RefusalKind::of(fault), Some(RefusalKind::AuthOff | RefusalKind::AuthRequired)) => {
+                fault.text()
+            }
             _ => "Internal Server Error",
         };
         Self::new(status_of(fault, true), message)

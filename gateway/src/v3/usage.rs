@@ -29,6 +29,9 @@ pub(crate) async fn usage(
     if !is_v2_root || member.auth_enabled() {
         member.require_root().await?;
     }
+    if member.waiting_for_auth().is_some() {
+        return Err(api::RefusalKind::AuthOff.without_details().into());
+    }
     let shows_v2 = is_v2_root || was_checked && is_checked();
     let heaviest = call.scheduler().top_usage(usize::MAX);
     let clients =

@@ -11,7 +11,7 @@ use crate::flags::parse::{ParsedArgs, parse};
 use crate::flags::settings::{Notice, Origin, Settings};
 use crate::flags::{Effect, Flag};
 use crate::proxy::v2::ProcessRole;
-use crate::runtime::preflight;
+use crate::runtime::{preflight, root_password};
 
 /// The usage.
 const USAGE: &str = "usage: kvorum config show [--origin] [flags of a member]\n       kvorum config check [flags of a member]\n";
@@ -134,6 +134,9 @@ fn valid_config_text(config: &MemberConfig, settings: &Settings) -> String {
     let warnings = [config.peer_port_warning(), config.compaction_warning()];
     let warnings = warnings.into_iter().flatten().map(|warning| (true, warning.to_owned()));
     let ignored = config.startup.ignored_settings.clone().map(|warning| (true, warning));
+    let password =
+        [root_password::check_file(config).ok().flatten(), root_password::closed_api_warning(config)];
+    let warnings = warnings.chain(password.into_iter().flatten().map(|warning| (true, warning)));
     let config = &config.base;
     let hosts = config.client_security.missing_hosts(&config.advertise_client_urls);
     let hosts = hosts.chain(config.peer_security.missing_hosts(&config.advertise_peer_urls));

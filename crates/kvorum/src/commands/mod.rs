@@ -194,7 +194,7 @@ fn run_member(mut settings: Settings, invocation: Invocation, restart: &RestartS
     if !settings.is_set("data-dir") {
         warn!({ "data-dir" } = %config.data_dir.display(), "'data-dir' was empty; using default");
     }
-    allocator::fit_to_limit(member_config.memory_limit);
+    allocator::fit_to_limit(member_config.options.memory_limit);
     rlimit::raise_open_files_limit();
     crate::runtime::failpoint::enable_from_env(&invocation.environment);
     // This runtime accepts connections and waits for signals. Clients are served by the workers.
@@ -285,14 +285,19 @@ async fn serve_member(
     if !has_summary {
         log_urls(config, &member);
     }
+    let ready = async {
+        member.wait_ready().await;
+        // If only an operator can bring about authentication, clients get that reason at once, and do not wait.
+        running.serve_clients();
+        member.wait_for_required_auth().await;
+    };
     let ended = tokio::select! {
-        () = member.wait_ready() => None,
+        () = ready => None,
         ended = wait_for_member_stop(&member, member_config, &mut signals) => Some(ended),
     };
     let ended = if let Some(ended) = ended {
         ended
     } else {
-        running.serve_clients();
         if has_summary {
             flush_log();
             write_ignoring_errors(

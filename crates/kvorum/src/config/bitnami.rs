@@ -9,8 +9,8 @@ const PASSWORD_VARIABLES: [&str; 2] = ["ETCD_ROOT_PASSWORD", "ETCD_ROOT_PASSWORD
 #[derive(Debug, thiserror::Error)]
 enum IgnoredSetting<'a> {
     #[error(
-        "{0} is a setting of Bitnami's image, and does not enable authentication in Kvorum. Remove it, and create the users as \
-        docs/operations/users.md describes before clients can reach the cluster"
+        "{0} is a setting of Bitnami's image, and does not enable authentication in Kvorum. Remove it, and name a file with \
+        root's password in ETCD_INITIAL_ROOT_PASSWORD_FILE, as docs/operations/users.md describes"
     )]
     Password(&'a str),
     #[error(

@@ -18,14 +18,10 @@ use crate::flags::settings::Settings;
 pub(crate) struct MemberConfig {
     pub(crate) base: Config,
     pub(crate) startup: StartupSettings,
-    /// `--auto-rejoin`, which allows more than [`StartupSettings::rejoins`].
-    pub(crate) admits_new_names: bool,
+    /// What the server gets beyond `base`. A start adds what exists only while the member runs.
+    pub(crate) options: server::StartOptions,
     /// `--peer-network-trusted`.
     trusts_peer_network: bool,
-    /// `--require-v2-root=false`.
-    pub(crate) waives_v2_root: bool,
-    /// `--max-level`.
-    pub(crate) level_max: Option<u32>,
     pub(crate) has_console: bool,
     /// `AWS_CA_BUNDLE`, if backups go to a bucket.
     pub(crate) bucket_ca: Option<PathBuf>,
@@ -35,16 +31,8 @@ pub(crate) struct MemberConfig {
     pub(crate) has_force_flag: bool,
     pub(crate) audit: Option<audit::AuditSettings>,
     pub(crate) compact_hash_check: Option<Duration>,
-    /// The limit that the budgets of `base` were fitted to.
-    pub(crate) memory_limit: stdx::MemoryLimit,
-    /// What they were before. `None` if they stay as they are.
+    /// The budgets of `base` before they were fitted to the memory limit. `None` if they stay as they are.
     pub(crate) budgets: Option<memory::MemoryBudgets>,
-    /// Whether the caches of the database shrink when that limit is nearly reached.
-    pub(crate) shrinks_caches: bool,
-    /// `--refuse-growth=false`.
-    pub(crate) allows_growth: bool,
-    /// `--auto-compaction-at-quota`.
-    pub(crate) compacts_at_quota: bool,
 }
 
 /// A member would start empty beside the data that it should take over.
@@ -70,24 +58,20 @@ impl From<Config> for MemberConfig {
             (startup.snapshot_dir, startup.archive_dir) =
                 (Some(backups.snapshots.clone()), backups.archive.clone());
         }
+        let mut options = server::StartOptions::default();
+        options.cluster_token.clone_from(&base.token);
         Self {
             has_force_flag: base.force_new_cluster,
             base,
             startup,
-            admits_new_names: false,
+            options,
             trusts_peer_network: false,
-            waives_v2_root: false,
-            level_max: None,
             has_console: false,
             bucket_ca: None,
             refuses_stale_reads: false,
             audit: None,
             compact_hash_check: None,
-            memory_limit: stdx::MemoryLimit::default(),
             budgets: None,
-            shrinks_caches: false,
-            allows_growth: false,
-            compacts_at_quota: false,
         }
     }
 }
@@ -106,6 +90,7 @@ impl MemberConfig {
             return Err(format!("the metrics URL {url} needs --cert-file and --key-file").into());
         }
         config.startup.backup_access = backup_access(settings, &config.base, environment)?;
+        config.options.backup_access = config.startup.backup_access.clone();
         config.startup.ignored_settings =
             bitnami::ignored_settings(&config.base.data_dir, bitnami::DATA_DIR.as_ref(), environment);
         let has_bucket = config
@@ -120,26 +105,34 @@ impl MemberConfig {
             .map(|(_, path)| path.trim().into());
         discovery::read_settings(settings, &mut config.startup)?;
         config.trusts_peer_network = bool_flag(settings, "peer-network-trusted");
-        config.waives_v2_root = !bool_flag(settings, "require-v2-root");
-        config.level_max = u32::try_from(u64_flag(settings, "max-level")).ok().filter(|level| *level > 0);
-        config.admits_new_names = bool_flag(settings, "auto-rejoin");
-        config.startup.rejoins = config.admits_new_names || bool_flag(settings, "auto-replace");
+        config.options.waives_v2_root = !bool_flag(settings, "require-v2-root");
+        config.options.initial_root_password = super::root_password::read(settings);
+        config.options.level_max =
+            u32::try_from(u64_flag(settings, "max-level")).ok().filter(|level| *level > 0);
+        config.options.auto_rejoin = bool_flag(settings, "auto-rejoin");
+        config.startup.rejoins = config.options.auto_rejoin || bool_flag(settings, "auto-replace");
+        config.options.auto_replace = config.startup.rejoins;
         if config.startup.rejoins {
             config.check_rejoin()?;
         }
         let site = Some(settings.value("site").to_owned()).filter(|name| !name.is_empty());
         config.startup.site =
             site.map(TryInto::try_into).transpose().map_err(|error| format!("--site: {error}"))?;
+        let may_bootstrap = !config.startup.params.joins;
+        config.options.site =
+            config.startup.site.clone().map(|site| types::MemberSite::new(site, may_bootstrap));
         config.refuses_stale_reads = !bool_flag(settings, "standby-stale-reads");
         config.has_console = bool_flag(settings, "enable-ui");
         config.audit = super::audit::read_settings(settings, &config.base.log)?;
         config.compact_hash_check = compact_hash_check_interval(settings, &config.base.gates);
-        config.memory_limit = memory::memory_limit(settings);
-        config.shrinks_caches = !settings.is_set("database-memory");
-        config.allows_growth = !bool_flag(settings, "refuse-growth");
-        config.compacts_at_quota = bool_flag(settings, "auto-compaction-at-quota");
+        config.options.memory_limit = memory::memory_limit(settings);
+        config.options.shrinks_caches = !settings.is_set("database-memory");
+        config.options.allows_growth = !bool_flag(settings, "refuse-growth");
+        config.options.compacts_at_quota = bool_flag(settings, "auto-compaction-at-quota");
         let budgets = config.budgets.insert(memory::MemoryBudgets::new(&config.base, settings));
-        (config.base.database_memory_bytes, config.base.gateway_limits) = budgets.fit(config.memory_limit);
+        config.options.allows_large_v2_listings = budgets.flags.responses.is_none();
+        (config.base.database_memory_bytes, config.base.gateway_limits) =
+            budgets.fit(config.options.memory_limit);
         config.base.traces = traces::read_settings(settings, environment)?;
         Ok(config)
     }
@@ -163,7 +156,7 @@ impl MemberConfig {
 
     /// For a flag that has nothing to act on.
     pub(crate) fn compaction_warning(&self) -> Option<&'static str> {
-        (self.compacts_at_quota && self.base.quota_bytes.is_none()).then_some(
+        (self.options.compacts_at_quota && self.base.quota_bytes.is_none()).then_some(
             "--auto-compaction-at-quota has no effect, because a negative --quota-backend-bytes turns the quota off",
         )
     }
@@ -178,7 +171,7 @@ impl MemberConfig {
         // Its cluster needs it, and it refuses the joins instead.
         let has_data = folder::has_wal(&base.data_dir)
             && base.peer_security.requires_certificates(&base.listen_peer_urls);
-        if self.admits_new_names && !has_data && self.peer_port_check()() {
+        if self.options.auto_rejoin && !has_data && self.peer_port_check()() {
             return Err(RejoinConfigError::OpenPeerPort);
         }
         Ok(())

@@ -8,6 +8,7 @@ mod bitnami;
 mod discovery;
 pub(crate) mod member;
 pub(crate) mod memory;
+pub(crate) mod root_password;
 pub(crate) mod storage;
 pub mod tls;
 pub mod tokens;

@@ -59,6 +59,7 @@ pub(crate) fn file_overrides_env_var(name: &str, file: &Settings, all: &Settings
         | "peer-cert-allowed-hostname"
         | "cipher-suites"
         | "auth-token"
+        | "initial-root-password-file"
         | "cors"
         | "ui-cert-users"
         | "host-whitelist"

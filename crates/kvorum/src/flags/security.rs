@@ -7,6 +7,14 @@ use crate::flags::{Flag, SECONDS, ignored_flag, renamed_flag, supported_flag};
 pub(super) static FLAGS: &[Flag] = &[
     supported_flag(
         Security,
+        "initial-root-password-file",
+        Text,
+        "",
+        "File with a password, or a bcrypt hash of one. The leader gives it to root in each API that has no authentication,\n\
+         and turns that on. Until then, this member serves no clients. For new and restored clusters.",
+    ),
+    supported_flag(
+        Security,
         "require-v2-root",
         Bool,
         "true",

@@ -33,7 +33,8 @@ impl ClientPorts {
         tracer: Option<Tracer>,
         options: &server::StartOptions,
     ) -> std::io::Result<Self> {
-        let &MemberConfig { base: ref config, has_console, memory_limit, .. } = member_config;
+        let &MemberConfig { base: ref config, has_console, .. } = member_config;
+        let memory_limit = options.memory_limit;
         let workers = thread::available_parallelism().map_or(2, usize::from).min(memory_limit.plan().workers);
         let workers = Workers::start((0..workers).map(|number| format!("worker-{number}")))?;
         let (limits, is_open) = (config.gateway_limits, watch::Sender::new(false));

@@ -28,7 +28,7 @@ use crate::runtime::clients::ClientPorts;
 use crate::runtime::listen::{BoundListener, ListenError, Port, listen_to_clients, ports, socket_path};
 use crate::runtime::tls_configs::{TlsConfigs, follow_peer_port};
 use crate::runtime::workers::Workers;
-use crate::runtime::{bootstrap_peer, memory_limit};
+use crate::runtime::{bootstrap_peer, memory_limit, root_password};
 
 /// The interval at which the remaining TTL of leases is recorded, as in etcd.
 const LEASE_CHECKPOINT_EVERY: Duration = Duration::from_mins(5);
@@ -81,6 +81,8 @@ pub(crate) enum LaunchFailure {
     Launch(LaunchError),
     #[error(transparent)]
     Startup(#[from] StartupError),
+    #[error(transparent)]
+    RootPassword(#[from] root_password::UnusablePasswordError),
     #[error("--{0}: {1}")]
     LogFile(&'static str, String),
 }
@@ -143,6 +145,9 @@ impl RunningMember {
     ) -> Result<Self, LaunchFailure> {
         let config = &member_config.base;
         let tokens = Arc::new(crate::config::tokens::token_provider(config)?);
+        if let Some(reason) = root_password::check_file(member_config)? {
+            warn!(reason, "starting without root's initial password");
+        }
         // An etcd that still runs here also has the ports, which would be the less helpful error.
         let mut startup = Startup::new(member_config.startup.clone())?.with_condition(condition.clone());
         if TlsConfigs::are_generated(config) {
@@ -166,7 +171,7 @@ impl RunningMember {
         let [peer_runtime] = peer_worker.handles() else { unreachable!("one name, one thread") };
         report_feature_gates(&registry, &config.gates);
         super::etcd_package::report_risk_of_purge(config, &registry);
-        if let Some(limit) = member_config.memory_limit.bytes() {
+        if let Some(limit) = member_config.options.memory_limit.bytes() {
             memory_limit::log_budgets(limit, config.database_memory_bytes, &config.gateway_limits);
         }
         let routes = startup.routes();
@@ -213,7 +218,7 @@ impl RunningMember {
         }
         if let Some(budgets) = member_config.budgets {
             let (limit, fitted) =
-                (member_config.memory_limit, (config.database_memory_bytes, config.gateway_limits));
+                (member_config.options.memory_limit, (config.database_memory_bytes, config.gateway_limits));
             let gateway = client_ports.client_gateway();
             tasks.spawn(memory_limit::follow(limit, budgets, fitted, Arc::clone(&member), gateway));
         }
@@ -344,21 +349,9 @@ fn report_feature_gates(registry: &Registry, gates: &Gates) {
     }
 }
 
-/// Opens the audit log.
+/// The options of `config`, with the audit log opened.
 fn start_options(config: &MemberConfig) -> Result<server::StartOptions, LaunchFailure> {
-    let mut options = server::StartOptions::default();
-    options.backup_access = config.startup.backup_access.clone();
-    (options.auto_rejoin, options.auto_replace) = (config.admits_new_names, config.startup.rejoins);
-    (options.memory_limit, options.shrinks_caches) = (config.memory_limit, config.shrinks_caches);
-    options.allows_large_v2_listings =
-        config.budgets.is_some_and(|budgets| budgets.flags.responses.is_none());
-    options.level_max = config.level_max;
-    options.waives_v2_root = config.waives_v2_root;
-    options.allows_growth = config.allows_growth;
-    options.compacts_at_quota = config.compacts_at_quota;
-    options.site =
-        config.startup.site.clone().map(|site| types::MemberSite::new(site, !config.startup.params.joins));
-    options.cluster_token.clone_from(&config.base.token);
+    let mut options = config.options.clone();
     let audit =
         config.audit.as_ref().map(|audit| audit::AuditLog::open(audit, &config.base.name)).transpose();
     options.audit = audit.map_err(|error| LaunchFailure::LogFile("audit-log-path", error.to_string()))?;

@@ -12,6 +12,7 @@ pub(crate) mod lost_directory;
 mod memory_limit;
 pub(crate) mod preflight;
 pub(crate) mod rlimit;
+pub(crate) mod root_password;
 pub mod systemd;
 mod tls_configs;
 pub mod workers;

@@ -27,6 +27,7 @@ pub(crate) fn check_files(config: &MemberConfig) -> Result<(), LaunchFailure> {
         }
     }
     token_provider(&config.base)?;
+    super::root_password::check_file(config)?;
     if !TlsConfigs::are_generated(&config.base) {
         TlsConfigs::read(&config.base, &Registry::new())?;
     }

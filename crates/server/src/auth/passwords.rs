@@ -58,6 +58,16 @@ pub struct BusyError;
 #[deprecated(note = "use `BusyError`")]
 pub use BusyError as Busy;
 
+/// Whether `text` is a bcrypt hash that a password can match.
+pub fn is_valid_hash(text: &str) -> bool {
+    text.parse::<bcrypt::HashParts>().is_ok_and(|parts| (4..=31).contains(&parts.get_cost()))
+}
+
+/// Whether `hash` is that of `password`. It compares in constant time, and blocks the thread for as long as bcrypt takes.
+pub fn matches_hash(password: &Secret, hash: &str) -> bool {
+    bcrypt::verify(password.expose(), hash).unwrap_or(false)
+}
+
 /// An attempt to log in.
 #[derive(Clone, Debug)]
 pub struct Login {
@@ -237,8 +247,7 @@ fn run_bcrypt_jobs(hash_queue: &BcryptQueue) {
                 }
             }
             BcryptJob::Verify { password, hash, cache_key } => {
-                // This compares in constant time.
-                let matches = bcrypt::verify(password.expose(), &hash).unwrap_or(false);
+                let matches = matches_hash(&password, &hash);
                 hash_queue.state.lock().notify_waiters(&cache_key, matches);
             }
         }

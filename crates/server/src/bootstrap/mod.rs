@@ -39,8 +39,10 @@ use crate::member::Member;
 use crate::memory::{MemoryState, monitor, wait_until_rows_fit_at_start};
 use crate::metrics::{LeaseMetrics, Metrics, set_info_gauges};
 use crate::node::Node;
+use crate::node::required_auth::RequiredAuthState;
 use crate::raft::applier::{Applier, ApplyContext};
 use crate::raft::background_job::BackgroundJob;
+use crate::raft::components::Components;
 use crate::raft::content_hash::ContentHashes;
 use crate::raft::messages::{RaftReceiver, RaftSender};
 use crate::raft::snapshot_recv::SnapshotFetcher;
@@ -334,25 +336,28 @@ impl Member {
                     config.heartbeat,
                     &config.registry,
                 );
-                let context = ApplyContext {
-                    member: id,
+                let components = Components {
+                    state,
                     shared: Arc::clone(&shared),
                     write_space,
                     memory,
+                    transport,
+                    v2_watches,
+                    v2_bridge,
                     leader_leases,
-                    state,
+                    authenticator,
+                    content_hashes,
+                };
+                let context = ApplyContext {
+                    member: id,
+                    components,
                     watch_queue: Arc::clone(&watch_queue),
                     replica_handle,
-                    transport,
                     raft_sender,
                     operations: Arc::clone(&metrics.operations),
                     work: metrics.work.clone(),
                     fetcher,
                     background_jobs: Arc::clone(&base.background_jobs),
-                    v2_watches,
-                    v2_bridge,
-                    authenticator,
-                    content_hashes,
                     databases: base.databases.clone(),
                 };
                 let applier = Arc::new(Applier::new(machine, context));
@@ -362,18 +367,19 @@ impl Member {
             shared.shared_applied_index(),
         )?;
         let applier = created.expect("the driver creates its sink before it runs");
-        let node = Self::build_node(config, options, &base, driver, peers, applier.context());
+        let node =
+            Self::build_node(config, options, &base, driver, peers, applier.context().components.clone());
         peer_api.attach_node(&node);
         if options.auto_rejoin || options.auto_replace {
-            peer_api.enable_joins(JoinHandler::new(config.election, config.peer_tls.clone(), options));
+            peer_api.enable_joins(JoinHandler::new(config.election, config.peer_tls.clone()));
         }
         let member = Arc::new(Self::from_components(
             config,
             base,
             RaftDriverComponents { node, watch_queue, applier },
         ));
-        member.start_backups(config, options, wal_reader.clone())?;
-        member.start_threads(config, options, wal_retention, wal_reader)?;
+        member.start_backups(config, wal_reader.clone())?;
+        member.start_threads(config, wal_retention, wal_reader)?;
         member.warn_if_v2_lacks_auth();
         Ok(member)
     }
@@ -385,33 +391,20 @@ impl Member {
         base: &BaseComponents,
         driver: Driver<WriteTicket, ReadTicket>,
         peers: Arc<PeerRegistry>,
-        context: &ApplyContext,
+        components: Components,
     ) -> Arc<Node> {
-        let (transport, shared) = (Arc::clone(&context.transport), Arc::clone(&context.shared));
-        let lease_forwarder =
-            LeaseForwarder::new(Arc::clone(&transport), Arc::clone(&shared), config.peers.clone());
+        let (transport, shared) = (Arc::clone(&components.transport), Arc::clone(&components.shared));
         Arc::new(Node {
+            components,
+            options: options.clone(),
             driver,
-            state: Arc::clone(&context.state),
-            shared,
-            write_space: Arc::clone(&context.write_space),
-            memory: Arc::clone(&context.memory),
-            transport,
             peers,
-            v2_watches: Arc::clone(&context.v2_watches),
-            v2_bridge: Arc::clone(&context.v2_bridge),
-            leader_leases: Arc::clone(&context.leader_leases),
-            lease_forwarder: Arc::new(lease_forwarder),
-            authenticator: Arc::clone(&context.authenticator),
-            content_hashes: Arc::clone(&context.content_hashes),
+            lease_forwarder: Arc::new(LeaseForwarder::new(transport, shared, config.peers.clone())),
             in_flight: Arc::default(),
             read_batcher: Arc::default(),
             events: parking_lot::Mutex::default(),
-            site: options.site.clone(),
-            waives_v2_root: options.waives_v2_root,
-            announced_level: options.level_max.unwrap_or(types::LEVEL).min(types::LEVEL),
+            required_auth: RequiredAuthState::new(config),
             site_survey: parking_lot::Mutex::default(),
-            audit: options.audit.clone(),
             provisional_history: base.provisional_history,
         })
     }
@@ -445,16 +438,15 @@ impl Member {
     fn start_threads(
         &self,
         config: &Config,
-        options: &StartOptions,
         wal_retention: WalRetention,
         wal_reader: WalReader,
     ) -> Result<(), StartError> {
         self.start_token_sync();
         let mut threads = self.threads.lock();
         let (node, tls) = (Arc::clone(&self.node), config.peer_tls.clone());
-        let (monitored, election) = (Arc::new(options.clone()), self.settings.election);
+        let election = self.settings.election;
         threads.push(self.start_thread("peer-monitor", move || {
-            peer_monitor::run(&node, tls, monitored, election);
+            peer_monitor::run(&node, tls, election);
         })?);
         let watches = Arc::clone(&self.watch_queue);
         let (node, stop) = (Arc::clone(&self.node), Arc::clone(&self.stop_signal));
@@ -504,7 +496,6 @@ impl Member {
         threads.push(self.start_thread("leases", move || lease_expiry::run(&node, &stop_signal))?);
         let (node, stop_signal) = (Arc::clone(&self.node), Arc::clone(&self.stop_signal));
         let periodic_config = PeriodicConfig {
-            founders: options.founders.clone(),
             clock: Arc::clone(&self.clock),
             this_member: self.local_member_record(config),
             background_jobs: Arc::clone(&self.background_jobs),
@@ -513,7 +504,6 @@ impl Member {
                 .map_or(FINGERPRINT_CHECK_INTERVAL, |every| every.min(FINGERPRINT_CHECK_INTERVAL)),
             hash_every: config.corrupt_check_every.unwrap_or(CONTENT_CHECK_INTERVAL),
             retention: config.retention,
-            compacts_at_quota: options.compacts_at_quota,
             registry: config.registry.clone(),
         };
         threads.push(
@@ -581,12 +571,8 @@ impl Member {
     }
 
     /// Starts the automatic snapshots and the archive, if they are enabled.
-    fn start_backups(
-        &self,
-        config: &Config,
-        options: &StartOptions,
-        wal: WalReader,
-    ) -> Result<(), StartError> {
+    fn start_backups(&self, config: &Config, wal: WalReader) -> Result<(), StartError> {
+        let options = &self.node.options;
         let Some(backups) = &config.backups else { return Ok(()) };
         let Some(snap) = self.outgoing_snapshots.dir() else { return Ok(()) };
         let mut threads = self.backup_threads.lock();

@@ -21,6 +21,7 @@ impl Node {
     pub(crate) fn identify_caller(&self, caller: &Caller) -> Result<Author, ApiError> {
         let replicated = self.state.load();
         if !replicated.auth.is_enabled() {
+            self.check_may_serve_without_auth()?;
             return Ok(Author::Nobody);
         }
         let revision = replicated.auth.revision();
@@ -41,10 +42,12 @@ impl Node {
         let replicated = self.state.load();
         let stamp = replicated.auth.revision_if_enabled();
         if stamp.is_none() {
+            self.check_may_serve_without_auth()?;
             return Ok(Authorization { author: Author::Nobody, permissions: Permissions::All, stamp });
         }
         let author = self.identify_caller(caller)?;
         let permissions = replicated.auth.authorize(&author).map_err(auth_error)?;
+        self.check_required_v3_auth()?;
         Ok(Authorization { author, permissions, stamp })
     }
 
@@ -63,19 +66,21 @@ impl Node {
     pub(crate) fn require_root(&self, caller: &Caller) -> Result<Author, ApiError> {
         let author = self.identify_caller(caller)?;
         self.state.load().auth.require_root(&author).map_err(auth_error)?;
+        self.check_required_v3_auth()?;
         Ok(author)
     }
 
     /// See [`api::Member::requires_v2_root`].
     pub(crate) fn requires_v2_root(&self) -> bool {
         let replicated = self.state.load();
-        replicated.v2_auth.is_enabled() && !replicated.auth.is_enabled() && !self.waives_v2_root
+        replicated.v2_auth.is_enabled() && !replicated.auth.is_enabled() && !self.options.waives_v2_root
     }
 
     /// Admits only callers that are users.
     pub(crate) fn require_user(&self, caller: &Caller) -> Result<Author, ApiError> {
         let author = self.identify_caller(caller)?;
         self.state.load().auth.require_user(&author).map_err(auth_error)?;
+        self.check_required_v3_auth()?;
         Ok(author)
     }
 }

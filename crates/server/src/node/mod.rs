@@ -2,7 +2,9 @@
 
 pub(crate) mod authorize;
 pub(crate) mod lease;
+pub(crate) mod required_auth;
 
+use std::ops::Deref;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
@@ -12,57 +14,49 @@ use consensus::{Driver, ProposalKind, QueueError};
 use mvcc::ReadError;
 use stdx::error_chain;
 use tokio::sync::oneshot;
-use transport::Transport;
-use types::{Author, MemberHealth, MemberId, MemberSite, MembershipError, SiteSurvey};
+use types::{Author, MemberHealth, MemberId, MembershipError, SiteSurvey};
 
-use crate::auth::authenticator::Authenticator;
+use crate::config::StartOptions;
 use crate::lease::forward::LeaseForwarder;
-use crate::lease::lessor::LeaderLeases;
-use crate::memory::MemoryState;
-use crate::raft::content_hash::ContentHashes;
-use crate::space::budget::SpaceBudget;
+use crate::node::required_auth::RequiredAuthState;
+use crate::raft::components::Components;
 use crate::state::events::EventLog;
 use crate::state::in_flight::InFlightRequests;
 use crate::state::peer_registry::PeerRegistry;
 use crate::state::read_batch::ReadBatcher;
-use crate::state::replicated::ReplicatedStateCell;
-use crate::state::status::SharedStatus;
 use crate::state::ticket::{ConfirmedLeader, ReadTicket, WriteTicket};
-use crate::watch::v2::V2Watches;
-use crate::watch::v2_bridge::V2Bridge;
 
 /// The components of a member that requests and background tasks share: state, Raft, connections, and more.
 pub(crate) struct Node {
+    pub(crate) components: Components,
+    pub(crate) options: StartOptions,
     pub(crate) driver: Driver<WriteTicket, ReadTicket>,
-    pub(crate) state: Arc<ReplicatedStateCell>,
-    pub(crate) shared: Arc<SharedStatus>,
-    pub(crate) write_space: Arc<SpaceBudget>,
-    pub(crate) memory: Arc<MemoryState>,
-    pub(crate) transport: Arc<Transport>,
     pub(crate) peers: Arc<PeerRegistry>,
-    pub(crate) v2_watches: Arc<V2Watches>,
-    pub(crate) v2_bridge: Arc<V2Bridge>,
-    pub(crate) leader_leases: Arc<LeaderLeases>,
     pub(crate) lease_forwarder: Arc<LeaseForwarder>,
-    pub(crate) authenticator: Arc<Authenticator>,
-    pub(crate) content_hashes: Arc<ContentHashes>,
     pub(crate) in_flight: Arc<InFlightRequests>,
     pub(crate) read_batcher: Arc<ReadBatcher>,
     pub(crate) events: parking_lot::Mutex<EventLog>,
-    /// See [`crate::StartOptions::site`].
-    pub(crate) site: Option<MemberSite>,
-    /// See [`crate::StartOptions::waives_v2_root`].
-    pub(crate) waives_v2_root: bool,
-    /// [`types::LEVEL`], or a lower [`crate::StartOptions::level_max`].
-    pub(crate) announced_level: u32,
+    pub(crate) required_auth: RequiredAuthState,
     /// The last survey of the sites, for the metrics.
     pub(crate) site_survey: parking_lot::Mutex<SiteSurvey>,
-    pub(crate) audit: Option<Arc<audit::AuditLog>>,
     /// The id that backups have until the cluster has given its history one.
     pub(crate) provisional_history: types::HistoryId,
 }
 
+impl Deref for Node {
+    type Target = Components;
+
+    fn deref(&self) -> &Components {
+        &self.components
+    }
+}
+
 impl Node {
+    /// [`types::LEVEL`], or a lower [`StartOptions::level_max`].
+    pub(crate) fn announced_level(&self) -> u32 {
+        self.options.level_max.unwrap_or(types::LEVEL).min(types::LEVEL)
+    }
+
     /// Waits until this member has applied everything that was committed at the time of the call. Returns which
     /// leader was confirmed meanwhile, or `None` if none was confirmed in time.
     pub(crate) async fn read_index(&self) -> Result<Option<ConfirmedLeader>, QueueError> {
@@ -81,7 +75,7 @@ impl Node {
     ) -> Option<Arc<audit::Record>> {
         let mut origin = audit::Origin::default();
         origin.api = api;
-        let record = audit::Record::new(Arc::clone(self.audit.as_ref()?), origin);
+        let record = audit::Record::new(Arc::clone(self.options.audit.as_ref()?), origin);
         record.entry().set_operation(operation);
         record.entry().answer(audit::Verdict::Ok);
         Some(record)
@@ -125,7 +119,8 @@ impl Node {
         (health.applied, health.lag) = (self.shared.applied_index(), self.peers.lag());
         health.is_full = self.write_space.is_full() || self.memory.is_too_small_to_vote();
         health.is_corrupt = self.shared.is_corrupt();
-        let allowed = self.state.load().members.validate_site(self.peers.identity.member, self.site.as_ref());
+        let allowed =
+            self.state.load().members.validate_site(self.peers.identity.member, self.options.site.as_ref());
         let sites = self.state.load().members.sites();
         health.unreached =
             sites.site_peers(self.peers.identity.member).find(|peer| self.connected_since(*peer).is_none());

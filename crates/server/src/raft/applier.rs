@@ -6,6 +6,7 @@
 //! INVARIANT: only the holder of the state machine's lock takes entries out, so they are applied in order.
 //! INVARIANT: a read is released when its read index is applied, and not before.
 
+use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;
 use std::sync::Arc;
@@ -21,26 +22,21 @@ use mvcc::{Changes, ReadError};
 use parking_lot::{Mutex, MutexGuard};
 use snap::SnapshotId;
 use stdx::{error_chain, panic_text};
-use transport::{Peer, Transport};
+use transport::Peer;
 use types::{Alarm, AlarmKind, AuthOutcome, MemberId};
 
-use crate::auth::authenticator::Authenticator;
-use crate::lease::lessor::LeaderLeases;
-use crate::memory::{ApplyCanceled, MemoryState};
+use crate::memory::ApplyCanceled;
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::metrics::operations::{OperationCounters, rejected_v2_actions};
 use crate::raft::background_job::BackgroundJob;
-use crate::raft::content_hash::ContentHashes;
+use crate::raft::components::Components;
 use crate::raft::messages::RaftSender;
 use crate::raft::snapshot_recv::SnapshotFetcher;
-use crate::space::budget::SpaceBudget;
-use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
-use crate::state::status::{SharedStatus, StopCause};
+use crate::state::replicated::ReplicatedState;
+use crate::state::status::StopCause;
 use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::DatabaseGenerations;
 use crate::watch::dispatcher::{DispatcherMessage, WatchDispatcher};
-use crate::watch::v2::V2Watches;
-use crate::watch::v2_bridge::V2Bridge;
 
 /// The maximum size of a batch, in bytes of entries: its database batch is held in memory, and its tickets wait for all
 /// of it.
@@ -65,25 +61,24 @@ pub(crate) struct Applier {
 /// The components of the member that need to know what was applied.
 pub(crate) struct ApplyContext {
     pub(crate) member: MemberId,
-    pub(crate) shared: Arc<SharedStatus>,
-    pub(crate) write_space: Arc<SpaceBudget>,
-    pub(crate) memory: Arc<MemoryState>,
-    pub(crate) leader_leases: Arc<LeaderLeases>,
-    pub(crate) state: Arc<ReplicatedStateCell>,
+    pub(crate) components: Components,
     pub(crate) watch_queue: Arc<WatchDispatcher>,
     pub(crate) replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
-    pub(crate) transport: Arc<Transport>,
     pub(crate) raft_sender: RaftSender,
     pub(crate) operations: Arc<OperationCounters>,
     pub(crate) work: MaintenanceMetrics,
     pub(crate) fetcher: Arc<SnapshotFetcher>,
     pub(crate) background_jobs: Arc<Mailbox<BackgroundJob>>,
-    pub(crate) v2_watches: Arc<V2Watches>,
-    pub(crate) v2_bridge: Arc<V2Bridge>,
-    pub(crate) authenticator: Arc<Authenticator>,
-    pub(crate) content_hashes: Arc<ContentHashes>,
     // `None` if the database is in memory, as in tests.
     pub(crate) databases: Option<Arc<DatabaseGenerations>>,
+}
+
+impl Deref for ApplyContext {
+    type Target = Components;
+
+    fn deref(&self) -> &Components {
+        &self.components
+    }
 }
 
 impl ApplyContext {

@@ -3,6 +3,7 @@
 pub(crate) mod applier;
 mod audit;
 pub(crate) mod background_job;
+pub(crate) mod components;
 pub(crate) mod content_hash;
 pub(crate) mod messages;
 pub(crate) mod peer_version;

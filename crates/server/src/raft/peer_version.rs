@@ -17,6 +17,8 @@ pub(crate) struct PeerVersion {
     pub(crate) health: Option<MemberHealth>,
     pub(crate) memory_capacity: Option<usize>,
     pub(crate) resident_bytes: Option<usize>,
+    /// Whether it has a usable `--initial-root-password-file`.
+    pub(crate) enables_auth: Option<bool>,
 }
 
 pub(crate) async fn query_peer_version(transport: &Transport, peer: MemberId) -> Option<PeerVersion> {

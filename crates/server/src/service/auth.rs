@@ -53,7 +53,14 @@ impl Member {
                 }
                 AuthChange::Enable
             }
-            AuthRequest::Disable => AuthChange::Disable,
+            AuthRequest::Disable => {
+                if let Err(refusal) = self.node.check_auth_may_be_disabled() {
+                    // Others than root get their usual error.
+                    self.node.require_root(caller)?;
+                    return Err(refusal);
+                }
+                AuthChange::Disable
+            }
             AuthRequest::UserAdd { name, password } => {
                 let hash = match password {
                     Some(password) => Some(self.hash_password(caller, &name, password).await?),
@@ -121,7 +128,9 @@ impl Member {
     /// Warns if v3 requires authentication, but v2, which has its own users, does not.
     pub(crate) fn warn_if_v2_lacks_auth(&self) {
         let replicated = self.node.state.load();
-        if self.settings.v2_enabled && replicated.auth.is_enabled() && !replicated.v2_auth.is_enabled() {
+        let is_v2_open =
+            self.settings.v2_enabled && !replicated.v2_auth.is_enabled() && !self.node.requires_auth();
+        if is_v2_open && replicated.auth.is_enabled() {
             tracing::warn!(
                 { "shows-v3-keys" } = self.node.v2_bridge.key_layout().is_some(),
                 "authentication is enabled for v3, but v2 is open to everybody: enable it for v2 too, or start \

@@ -19,7 +19,6 @@ use tokio::time::timeout;
 use transport::{FetchError, JoinRequest};
 use types::{Author, MemberId, MemberRecord, MemberSite, parse_urls};
 
-use crate::config::StartOptions;
 use crate::node::Node;
 use crate::service::cluster::peer_connectivity;
 use crate::service::error::map_command_error;
@@ -62,13 +61,12 @@ pub(crate) enum JoinError {
 pub(crate) struct JoinHandler {
     election: Duration,
     tls: Option<Arc<tls::Client>>,
-    options: StartOptions,
     progress: Mutex<JoinTracker>,
 }
 
 impl JoinHandler {
-    pub(crate) fn new(election: Duration, tls: Option<Arc<tls::Client>>, options: &StartOptions) -> Self {
-        Self { election, tls, options: options.clone(), progress: Mutex::default() }
+    pub(crate) fn new(election: Duration, tls: Option<Arc<tls::Client>>) -> Self {
+        Self { election, tls, progress: Mutex::default() }
     }
 
     /// Returns the new id, and all members.
@@ -78,7 +76,7 @@ impl JoinHandler {
         request: JoinRequest,
     ) -> Result<(MemberId, Vec<MemberRecord>), JoinError> {
         let mut progress = self.progress.try_lock().map_err(|_| JoinError::Busy)?;
-        if request.token != self.options.cluster_token {
+        if request.token != node.options.cluster_token {
             return Err(JoinError::OtherToken);
         }
         if !node.shared.is_confirmed_leader()
@@ -101,7 +99,7 @@ impl JoinHandler {
             return Err(JoinError::NoTls);
         }
         let old = match context.plan(&request.name, &new) {
-            Err(RejoinDenial::NoSuchVoter) if self.options.auto_rejoin => {
+            Err(RejoinDenial::NoSuchVoter) if node.options.auto_rejoin => {
                 return Err(JoinError::OpenPeerPort);
             }
             old => old?,
@@ -149,9 +147,9 @@ impl JoinHandler {
             }
         }
         context.peers = peer_connectivity(node, node.peers.identity.member);
-        context.admits_new_names = self.options.auto_rejoin
-            && !self.options.is_peer_port_open.load(std::sync::atomic::Ordering::Relaxed);
-        context.founders.clone_from(&self.options.founders);
+        context.admits_new_names = node.options.auto_rejoin
+            && !node.options.is_peer_port_open.load(std::sync::atomic::Ordering::Relaxed);
+        context.founders.clone_from(&node.options.founders);
         context
     }
 

@@ -138,7 +138,7 @@ impl Member {
         may: impl FnOnce(&Permissions, &Leases) -> bool,
     ) -> Result<(), ApiError> {
         let replicated = self.node.state.load();
-        if !replicated.auth.is_enabled() || self.node.require_root(caller).is_ok() {
+        if self.node.require_root(caller).is_ok() {
             return Ok(());
         }
         let authorization = self.node.authorize(caller)?;

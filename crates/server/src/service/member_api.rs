@@ -35,7 +35,7 @@ enum RequiredAuth {
     Root,
     /// The caller must be a user. A direct call of [`Member`] is not checked: the public HTTP endpoints make it.
     User,
-    /// Nothing: the handler gets the caller, and checks its permissions.
+    /// No permission: the handler gets the caller, and checks its permissions.
     InHandler,
 }
 
@@ -43,7 +43,8 @@ impl Member {
     fn authorize_anonymous_call(&self, check: RequiredAuth) -> Result<(), ApiError> {
         match check {
             RequiredAuth::Root => self.node.require_root(&ANONYMOUS).map(drop),
-            RequiredAuth::User | RequiredAuth::InHandler => Ok(()),
+            RequiredAuth::User => Ok(()),
+            RequiredAuth::InHandler => self.node.check_required_v3_auth(),
         }
     }
 }
@@ -54,7 +55,7 @@ impl AuthenticatedMember {
         match check {
             RequiredAuth::Root => self.member.node.require_root(&self.caller).map(drop),
             RequiredAuth::User => self.member.node.require_user(&self.caller).map(drop),
-            RequiredAuth::InHandler => Ok(()),
+            RequiredAuth::InHandler => self.member.node.check_required_v3_auth(),
         }
     }
 }
@@ -231,12 +232,13 @@ implement_calls! {
         fn unreleased_key_memory_bytes() -> usize = member.node.memory.fragmented_bytes();
         fn working_memory_percent() -> usize = member.node.memory.plan().queue_percent;
         fn unavailable_reason() -> Option<&str> = member.node.shared.unavailable_reason();
+        fn waiting_for_auth() -> Option<types::MemberCondition> = member.node.waiting_for_auth();
         fn is_removed() -> bool = member.node.shared.is_removed();
         fn has_failed() -> bool = member.node.shared.has_failed_or_was_removed();
         fn is_cut_off() -> bool = member.node.shared.is_cut_off();
         fn requires_v2_root() -> bool = member.node.requires_v2_root();
         fn has_leader() -> bool = member.node.shared.leader() != MemberId(0);
-        fn is_learner() -> bool = member.node.site.is_none() && member.node.state.load().members.is_learner(member.id);
+        fn is_learner() -> bool = member.node.options.site.is_none() && member.node.state.load().members.is_learner(member.id);
         fn auth_enabled() -> bool = member.node.state.load().auth.is_enabled();
         // For callers that use the deprecated name.
         fn guards() -> bool = member.auth_enabled();

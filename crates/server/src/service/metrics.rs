@@ -152,7 +152,7 @@ const POLLED_GAUGES: &[PolledGauge] = &[
     (
         "kvorum_announced_level",
         "The highest level that this member supports, and that --max-level allows.",
-        |member| member.node.announced_level.into(),
+        |member| member.node.announced_level().into(),
     ),
     (
         "kvorum_api_without_auth",
@@ -258,7 +258,7 @@ impl Metrics {
             .counter("kvorum_log_lines_dropped_total", help, &[])
             .absolute(telemetry::dropped_log_lines());
         let help = "Lines that the audit log did not get, because its output was too slow or failed.";
-        let lost = member.node.audit.as_ref().map_or(0, |audit| audit.lost_lines());
+        let lost = member.node.options.audit.as_ref().map_or(0, |audit| audit.lost_lines());
         self.registry.counter("kvorum_audit_lines_lost_total", help, &[]).absolute(lost);
         update_storage_gauges(&self.registry, member);
         update_limit_gauges(&self.registry, member);
@@ -276,7 +276,7 @@ impl Metrics {
         for site in &*shown {
             let (label, members) = (site.to_string(), survey.members_of(Some(site)));
             let gauge = |name, help, value| self.registry.gauge(name, help, &[("site", &label)]).set(value);
-            if member.node.site.as_ref().is_some_and(|own| own.name == *site) {
+            if member.node.options.site.as_ref().is_some_and(|own| own.name == *site) {
                 gauge("kvorum_site_info", "1 for the site of this member.", 1.0);
             }
             let is_active = survey.sites.active.as_ref() == Some(site);

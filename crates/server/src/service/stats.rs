@@ -89,6 +89,11 @@ impl Member {
         if consistency == Consistency::Linearizable && !self.has_joined() {
             return Err("kvorum: this member does not serve clients yet".to_owned());
         }
+        if let Some(condition) =
+            self.node.waiting_for_auth().filter(|_| consistency == Consistency::Linearizable)
+        {
+            return Err(format!("kvorum: this member is {condition}"));
+        }
         Ok(())
     }
 

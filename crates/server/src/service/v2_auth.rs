@@ -58,10 +58,14 @@ impl V2Auth for Member {
         self.node.state.load().v2_auth.is_enabled()
     }
 
+    fn is_required(&self) -> bool {
+        self.node.requires_auth()
+    }
+
     async fn permits(&self, caller: V2Caller, access: Access) -> Result<bool, ApiError> {
         let users = || self.node.state.load();
         if !users().v2_auth.is_enabled() {
-            return Ok(true);
+            return self.node.check_may_serve_without_auth().map(|()| true);
         }
         Ok(match caller {
             V2Caller::Unreadable => false,
@@ -109,6 +113,9 @@ impl V2Auth for Member {
         mut change: Change,
         password: Option<Secret>,
     ) -> Result<Result<ChangeResult, V2AuthError>, ApiError> {
+        if change == Change::Disable {
+            self.node.check_auth_may_be_disabled()?;
+        }
         if let Some(password) = password.filter(|password| !password.is_empty()) {
             change =
                 change.with_password_hash(self.passwords.hash(password, COST).await.map_err(map_busy_error)?);

@@ -51,7 +51,7 @@ impl WatchAuthorizer {
 
     /// Whether a watch may be created. A refusal is kept for [`WatchAuthorizer::take_create_rejection`].
     pub(crate) fn authorize_create(&mut self, node: &Node, range: &KeyRange) -> bool {
-        if !node.state.load().auth.is_enabled() {
+        if !node.state.load().auth.is_enabled() && !node.requires_auth() {
             record_watch(range, None);
             self.untracked = true;
             match &mut self.tracked {
@@ -100,6 +100,7 @@ impl WatchAuthorizer {
         }
         self.stamp = stamp;
         if stamp.is_none() {
+            node.check_may_serve_without_auth()?;
             return Ok(Vec::new());
         }
         if self.untracked {

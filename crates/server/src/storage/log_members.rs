@@ -9,7 +9,7 @@ use types::{Index, MemberRecord, Sites};
 use wal::WalReader;
 
 /// The WAL is read in parts of this size, in bytes.
-const READ_BYTES: u64 = 1 << 20;
+pub(super) const READ_BYTES: u64 = 1 << 20;
 
 /// The members after the entry `commit`, and as learners those that later entries add, with their sites. Nothing is written.
 pub(crate) fn members_at_log_end(

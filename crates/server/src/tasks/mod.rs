@@ -5,6 +5,7 @@ pub(crate) mod control_file;
 pub(crate) mod corrupt_check;
 pub(crate) mod entry_limit;
 pub(crate) mod gc;
+pub(crate) mod initial_auth;
 pub(crate) mod lease_expiry;
 pub(crate) mod memory_capacity;
 pub(crate) mod peer_monitor;

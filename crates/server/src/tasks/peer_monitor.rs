@@ -12,7 +12,6 @@ use stdx::error_chain;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
 
-use crate::config::StartOptions;
 use crate::node::Node;
 use crate::state::peer_registry::wall_ms;
 use crate::tasks::{recovery, sites};
@@ -27,7 +26,6 @@ const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 struct PeerMonitor<'a> {
     node: &'a Arc<Node>,
     tls: Option<Arc<tls::Client>>,
-    options: Arc<StartOptions>,
     election: Duration,
     poller: StatusPoller,
     /// Each announces to one URL, so one that hangs delays no other.
@@ -40,12 +38,7 @@ struct PeerMonitor<'a> {
 }
 
 /// Runs until the member stops.
-pub(crate) fn run(
-    node: &Arc<Node>,
-    tls: Option<Arc<tls::Client>>,
-    options: Arc<StartOptions>,
-    election: Duration,
-) {
+pub(crate) fn run(node: &Arc<Node>, tls: Option<Arc<tls::Client>>, election: Duration) {
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => return node.shared.stop_with_failure(error_chain(&error)),
@@ -55,7 +48,6 @@ pub(crate) fn run(
     let mut monitor = PeerMonitor {
         node,
         tls,
-        options,
         election,
         poller,
         announcers,
@@ -67,6 +59,7 @@ pub(crate) fn run(
         tokio::select! {
             () = monitor.watch() => {}
             () = super::memory_capacity::run(node) => {}
+            () = super::initial_auth::run(node) => {}
             () = node.shared.wait_stopping() => {}
         }
     });
@@ -115,13 +108,13 @@ impl PeerMonitor<'_> {
         seen.is_ready = node.shared.is_ready.load(Ordering::Acquire);
         seen.is_leader = node.shared.is_confirmed_leader();
         seen.health = node.health();
-        seen.site.clone_from(&node.site);
+        seen.site.clone_from(&node.options.site);
         seen.has_sites_level = node.state.load().level() >= types::SITES_LEVEL;
         seen
     }
 
     fn execute(&mut self, action: RunAction) {
-        let (node, tls, options) = (Arc::clone(self.node), self.tls.clone(), Arc::clone(&self.options));
+        let (node, tls) = (Arc::clone(self.node), self.tls.clone());
         if matches!(action, RunAction::Supersede(..) | RunAction::Fence(_) | RunAction::Exit(_)) {
             // Open requests may take some seconds, in which it must not vote.
             node.transport.stop();
@@ -168,10 +161,11 @@ impl PeerMonitor<'_> {
             }
             RunAction::StopReplication => node.driver.stop_replication(),
             RunAction::Report(condition) => {
+                let condition = node.with_auth_condition(condition);
                 node.peers.condition.send_if_modified(|shown| std::mem::replace(shown, condition) != *shown);
             }
             RunAction::Survey(request) => self.spawn(async move {
-                match recovery::survey(&node, tls, request, &options).await {
+                match recovery::survey(&node, tls, request).await {
                     Ok(survey) => RunEvent::Surveyed(Box::new(survey)),
                     Err(error) => RunEvent::RequestFailed(error.to_string()),
                 }

@@ -47,8 +47,8 @@ pub(super) async fn survey(
     node: &Node,
     tls: Option<Arc<tls::Client>>,
     request: u64,
-    options: &crate::config::StartOptions,
 ) -> Result<Survey, RequestError> {
+    let options = &node.options;
     let (replicated, mut survey) = (node.state.load_full(), Survey::default());
     let (members, sites) =
         members_at_log_end(&replicated.store, &node.peers.wal, node.shared.commit_index())?;

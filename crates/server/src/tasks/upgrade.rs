@@ -10,7 +10,7 @@ use consensus::ProposalKind;
 use tokio::task::JoinSet;
 use types::{FIRST_LEVEL, HISTORY_LEVEL, HistoryId, HistoryState, MemberId};
 
-use crate::config::VERSION;
+use crate::config::{InitialRootPassword, VERSION};
 use crate::node::Node;
 use crate::raft::peer_version::{PeerVersion, query_peer_version};
 
@@ -20,28 +20,31 @@ const PEER_TIMEOUT: Duration = Duration::from_secs(2);
 const OVERVIEW_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The body of `/version` on the peer port: etcd's fields, and this member's version, level, progress, origin of data, memory,
-/// and whether it must not be promoted.
+/// whether it must not be promoted, and whether it would turn authentication on.
 pub(crate) fn version_json(
     node: Option<&Node>,
     restore_hash: Option<u64>,
     history: Option<HistoryState>,
 ) -> String {
     let (server, cluster, storage) = (api::version::SERVER, api::version::CLUSTER, api::version::STORAGE);
-    let fields = serde_json::json!({
+    let mut fields = serde_json::json!({
         "etcdserver": server, "etcdcluster": cluster, "storage": storage, "kvorum": VERSION,
-        "kvorumLevel": node.map(|node| node.announced_level),
+        "kvorumLevel": node.map(Node::announced_level),
         "applied": node.map(|node| node.shared.applied_index().0), "restoreHash": restore_hash,
         "history": history.map(|history| history.to_string()), "unfitToVote": node.map(Node::is_unfit_to_vote),
         "health": node.map(Node::health), "memoryCapacity": node.and_then(|node| node.memory.capacity()),
         "residentBytes": node.map(|node| node.memory.resident_bytes()),
     });
+    if let Some(password) = node.and_then(|node| node.options.initial_root_password.as_ref()) {
+        fields["enablesAuth"] = (!matches!(password, InitialRootPassword::Unusable(_))).into();
+    }
     fields.to_string()
 }
 
 /// Asks all other members, and proposes the lowest level that they support if it is higher than the cluster's.
 pub(crate) async fn negotiate_level(node: &Node, me: MemberId) {
     let members = node.state.load().members.list();
-    let mut level = node.announced_level;
+    let mut level = node.announced_level();
     for peer in members.iter().filter(|member| member.id != me) {
         let answer = tokio::time::timeout(PEER_TIMEOUT, query_peer_version(&node.transport, peer.id)).await;
         level =

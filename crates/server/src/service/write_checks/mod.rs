@@ -6,7 +6,8 @@
 //! 2. **Credentials** of v3. They come before space, so that an invalid token raises no alarm.
 //! 3. **Space** on the disk, in the quota, and in the budget of v2. An exceeded quota raises NOSPACE. A write that lacks only
 //!    the space that a job has reserved waits for up to a second, and raises no alarm.
-//! 4. **Permissions** of v3. They come after space, as they do when the write is applied.
+//! 4. **Permissions** of v3. They come after space, as they do when the write is applied. A member that requires authentication
+//!    then refuses the write if that is off.
 //! 5. **The rows of a deletion** must fit on the disk or into memory ([`deletion`]).
 //! 6. **The response** waits for its memory. Previous values that can never fit are refused.
 //!
@@ -83,6 +84,9 @@ impl Member {
             && self.node.authorize_command(&checked.author, command).is_err()
         {
             checked.author = self.authorize_after_catching_up(caller, command).await?;
+        }
+        if origin.caller().is_some() {
+            self.node.check_required_v3_auth()?;
         }
         set_request_key_prefix(first_command_key(command));
         deletion::check_deletion_fits(&self.node.state, &self.node.memory, command)?;

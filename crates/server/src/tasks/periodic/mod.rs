@@ -53,19 +53,15 @@ pub(crate) struct PeriodicConfig {
     pub(crate) compare_every: Duration,
     /// How often it has them compare their content.
     pub(crate) hash_every: Duration,
-    /// See [`crate::StartOptions::founders`].
-    pub(crate) founders: Option<Vec<String>>,
     /// How much history is kept.
     pub(crate) retention: Retention,
-    /// See [`crate::StartOptions::compacts_at_quota`].
-    pub(crate) compacts_at_quota: bool,
     pub(crate) registry: Registry,
 }
 
 /// Runs until the member stops.
 pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &StopSignal) {
     let started = config.clock.now();
-    let quota = node.write_space.quota_bytes().filter(|_| config.compacts_at_quota);
+    let quota = node.write_space.quota_bytes().filter(|_| node.options.compacts_at_quota);
     let history_metrics = HistoryMetrics::new(&config.registry);
     history_metrics.is_enabled.set(f64::from(quota.is_some()));
     let mut tasks = PeriodicTasks {
@@ -147,7 +143,7 @@ impl PeriodicTasks<'_> {
     }
 
     fn check_founders(&mut self) {
-        let Some(founders) = &self.config.founders else { return };
+        let Some(founders) = &self.node.options.founders else { return };
         let members = self.node.state.load().members.list();
         // A member that has not started has no name yet.
         let is_short =
@@ -167,7 +163,7 @@ impl PeriodicTasks<'_> {
             has_leader: node.shared.leader() != MemberId(0),
             is_leader: node.shared.is_confirmed_leader(),
             is_busy: !config.background_jobs.is_empty(),
-            may_raise_level: level < node.announced_level
+            may_raise_level: level < node.announced_level()
                 && node.transport.peers().iter().all(|peer| peer.connected_since.is_some()),
             is_hash_due: level >= HASH_LEVEL
                 && node.content_hashes.is_check_due(config.hash_every, replicated.mvcc.compacted_revision())

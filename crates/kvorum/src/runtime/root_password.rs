@@ -1,0 +1,77 @@
+//! Compares `--initial-root-password-file` with the data directory, for a start and for `config check`.
+//!
+//! INVARIANT: nothing is created or changed.
+
+use server::{InitialRootPassword, StoredAuth};
+
+use crate::config::InitialState;
+use crate::config::member::MemberConfig;
+
+/// The file cannot be used, and the member would need it.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}; it must have root's password, or a bcrypt hash of it, until authentication is on")]
+pub(crate) struct UnusablePasswordError(String);
+
+/// What the data directory says about authentication.
+enum DataState {
+    Empty,
+    Known(StoredAuth),
+    /// It has etcd's data, or cannot be read.
+    Unknown,
+}
+
+impl DataState {
+    fn read(config: &MemberConfig) -> Self {
+        let (path, wal_dir) = (&config.base.data_dir, config.base.wal_dir.as_deref());
+        if folder::has_etcd_data(path, wal_dir) {
+            return Self::Unknown;
+        }
+        server::read_stored_auth(path, wal_dir)
+            .map_or(Self::Unknown, |auth| auth.map_or(Self::Empty, Self::Known))
+    }
+}
+
+/// The names of the APIs that the member serves, and that have no authentication.
+fn open_apis(config: &MemberConfig, auth: StoredAuth) -> Vec<&'static str> {
+    let v2 = (config.base.enable_v2 && !auth.is_v2_enabled).then_some("v2");
+    v2.into_iter().chain((!auth.is_v3_enabled).then_some("v3")).collect()
+}
+
+/// Fails if the file is unusable and needed. Returns a warning if it is only unusable.
+pub(crate) fn check_file(config: &MemberConfig) -> Result<Option<String>, UnusablePasswordError> {
+    let Some(InitialRootPassword::Unusable(why)) = &config.options.initial_root_password else {
+        return Ok(None);
+    };
+    let is_needed = match DataState::read(config) {
+        // A replacement gets the users of its cluster. If that has none, the member still serves nobody.
+        DataState::Empty => config.base.initial_state != InitialState::Existing,
+        DataState::Known(auth) => !open_apis(config, auth).is_empty(),
+        DataState::Unknown => true,
+    };
+    if is_needed {
+        return Err(UnusablePasswordError(why.clone()));
+    }
+    Ok(Some(format!(
+        "{why}; this member can serve a cluster that has authentication, but cannot turn that on"
+    )))
+}
+
+/// A warning if the setting would lock out the clients of an API that serves today.
+pub(crate) fn closed_api_warning(config: &MemberConfig) -> Option<String> {
+    const ADVICE: &str = "Clients without a password then lose their access. The setting is for new and restored clusters; \
+                          see docs/operations/users.md";
+    config.options.initial_root_password.as_ref()?;
+    match DataState::read(config) {
+        DataState::Known(auth) if auth.has_run => {
+            let open = Some(open_apis(config, auth).join(" and ")).filter(|open| !open.is_empty())?;
+            Some(format!(
+                "--initial-root-password-file would turn authentication on for {open}, where it is off today. {ADVICE}"
+            ))
+        }
+        DataState::Unknown => Some(format!(
+            "--initial-root-password-file turns authentication on wherever it is off, and this check cannot read the users in the \
+             data directory. {ADVICE}"
+        )),
+        DataState::Known(_) | DataState::Empty => None,
+    }
+}

@@ -1,0 +1,71 @@
+//! Whether a data directory has authentication, according to its database and its WAL together. After a crash, or while the
+//! member runs, only the WAL may have the entries that turned it on.
+//!
+//! INVARIANT: nothing in the directory is changed or locked.
+
+use std::error::Error;
+use std::path::Path;
+
+use apply::{ApplyError, Position};
+use auth::Auth;
+use command::{Command, EntryItem, decode_entry_items};
+use folder::Generations;
+use store::{Options, Store};
+use types::Index;
+use v2auth::V2Auth;
+
+use super::log_members::READ_BYTES;
+
+/// Memory for reading the database, in bytes.
+const MEMORY_BYTES: usize = 16 << 20;
+
+/// The state of authentication at the end of a member's log.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct StoredAuth {
+    /// Whether v3 has authentication.
+    pub is_v3_enabled: bool,
+    /// Whether v2 has authentication.
+    pub is_v2_enabled: bool,
+    /// Whether a cluster has run with this data since it was created or restored.
+    pub has_run: bool,
+}
+
+/// Reads the data directory at `path`, for a start with `wal_dir` as `--wal-dir`. `None` if it has no WAL. While its member
+/// runs, this can fail because a file has just been deleted.
+pub fn read_stored_auth(
+    path: &Path,
+    wal_dir: Option<&Path>,
+) -> Result<Option<StoredAuth>, Box<dyn Error + Send + Sync>> {
+    let wal_path = folder::find_wal(path, wal_dir);
+    if !wal_path.try_exists()? {
+        return Ok(None);
+    }
+    let Some(log) = wal::inspect(wal_path)? else { return Ok(None) };
+    log.found?;
+    let Some(wal) = log.reader else { return Ok(None) };
+    let options = Options { memory_bytes: MEMORY_BYTES, ..Options::default() };
+    let store = Store::open_read_only(&Generations::new(folder::member_dir(path)).current()?.path, &options)?;
+    let (v3, v2, mut unwritten) = (Auth::open(&store)?, V2Auth::open(&store)?, store.batch());
+    let (mut next, end) = (Position::load(&store)?.unwrap_or_default().index.0 + 1, wal.last_index() + 1);
+    while next < end {
+        for entry in wal.entries(next, end, READ_BYTES)? {
+            let index = Index(next);
+            next += 1;
+            let items = decode_entry_items(consensus::entry_commands(entry));
+            for item in items.map_err(|source| ApplyError::Entry { index, source })? {
+                let EntryItem::Command(authored) = item else { continue };
+                match authored.command {
+                    Command::Auth(change) if v3.require_root(&authored.author).is_ok() => {
+                        let _refused = v3.apply(change, index, &mut unwritten);
+                    }
+                    Command::V2Auth(change) => drop(v2.apply(&change, &mut unwritten)),
+                    _ => {}
+                }
+            }
+        }
+    }
+    // A restore leaves the log at the index after that of a bootstrap. A cluster adds at least two entries before it serves.
+    let has_run = wal.last_index() > consensus::BOOTSTRAP_INDEX + 1;
+    Ok(Some(StoredAuth { is_v3_enabled: v3.is_enabled(), is_v2_enabled: v2.is_enabled(), has_run }))
+}
