@@ -19,7 +19,7 @@ use crate::create::{
 };
 use crate::{
     BackupSource, Backups, OldData, Origin, PlanError, Progress, RecoveryError, RestoreError, RestorePlan,
-    RestoreReport, SourceError,
+    RestoreReport, RestoredAuth, SourceError,
 };
 
 /// A bucket that only serves as evidence must not hold up a restore from a file.
@@ -60,6 +60,8 @@ pub struct StagedRestore {
     pub plan: RestorePlan,
     /// Its content.
     pub report: RestoreReport,
+    /// Who may use it.
+    pub auth: RestoredAuth,
     /// What could not be checked, and why.
     pub unchecked: Vec<String>,
 }
@@ -189,6 +191,7 @@ impl MemberSpec {
         let hash = apply::content_hash(&machine.store().snapshot(), &mut || !progress.is_stopped())
             .map_err(|error| failed(std::io::Error::other(error)))?
             .ok_or(RestoreError::Source(SourceError::Stopped))?;
+        let auth = RestoredAuth::of(&machine);
         drop(machine);
         let term = restored_position(target.term, Some(self.bump)).term;
         let derived = format!("{}-restored-{hash:08x}-{}-{term}-{}", self.token, target.revision, self.bump);
@@ -207,7 +210,7 @@ impl MemberSpec {
             });
         }
         let report = create_member(&folder, &received, origin, &plan)?;
-        Ok(StagedRestore { plan, report, unchecked })
+        Ok(StagedRestore { plan, report, auth, unchecked })
     }
 
     fn list_of_one(&self) -> String {

@@ -10,10 +10,12 @@ use std::path::{Path, PathBuf};
 use bootstrap::{BootstrapParams, InitialClusterSource};
 use members::{InitialCluster, MemberUrl};
 use restore::{MemberSpec, OldData};
+use server::InitialRootPassword;
 
 use super::CommandError;
 use super::options::{RestoreOptions, absolute};
 use super::unit::{UNIT, Unit};
+use crate::config::root_password;
 use crate::flags::parse::{ParsedArgs, parse};
 use crate::flags::precedence;
 use crate::flags::settings::{Origin, Settings};
@@ -25,6 +27,7 @@ pub(super) struct ConfiguredMember {
     pub(super) wal_dir: Option<PathBuf>,
     pub(super) snapshot_dir: Option<PathBuf>,
     pub(super) archive_dir: Option<PathBuf>,
+    pub(super) root_password: Option<InitialRootPassword>,
     /// It has the credentials for buckets.
     pub(super) environment: BTreeMap<String, String>,
     /// Whether a setting names the data directory.
@@ -131,6 +134,7 @@ impl ConfiguredMember {
             wal_dir: path("wal-dir"),
             snapshot_dir,
             archive_dir,
+            root_password: root_password::read(&settings),
             environment,
             is_located: settings.is_set("data-dir") || settings.is_set("config-file"),
             is_named: settings.is_set("name"),

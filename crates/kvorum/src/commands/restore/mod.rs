@@ -3,6 +3,7 @@
 //! The crate `restore` stages and checks the new data, and `folder::Replacement` exchanges it for the old. This module finds the
 //! member's settings, and talks to the operator.
 
+mod auth_report;
 mod interrupt;
 mod member;
 mod options;
@@ -176,6 +177,7 @@ impl RestoreCommand {
         let old = self.read_old_data((!is_running).then(|| scratch.path()));
         let staged = self.stage(&old, (scratch.path(), None))?;
         say(&format!("dry run: {} would be {}", self.member.spec.name, describe(&staged)));
+        self.report_auth(&staged);
         Ok(())
     }
 
@@ -220,6 +222,7 @@ impl RestoreCommand {
                 "The backup has active alarms. Run `kvorumctl alarm disarm` when all members run, as the user root if there are users.",
             );
         }
+        self.report_auth(&staged);
         // After a repeated restore, the data to go back to is that before the first one.
         self.report_old_data(&kept, old.last_served.filter(|dir| *dir != self.member.data_dir).as_ref());
         Ok(())
@@ -295,6 +298,12 @@ impl RestoreCommand {
         })?;
         say(if had_old_data { "The old data is deleted." } else { "No old data is left from restores." });
         Ok(())
+    }
+
+    fn report_auth(&self, staged: &StagedRestore) {
+        for line in auth_report::lines(&staged.auth, self.member.root_password.as_ref()) {
+            say(&line);
+        }
     }
 
     fn report_old_data(&self, kept: &[PathBuf], earlier: Option<&PathBuf>) {
