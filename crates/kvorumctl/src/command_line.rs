@@ -61,6 +61,7 @@ const GROUPS: [(&str, &[&str]); 6] = [
     (
         "Cluster",
         &[
+            "cluster",
             "status",
             "member",
             "endpoint",

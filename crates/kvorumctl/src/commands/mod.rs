@@ -12,7 +12,7 @@ pub(crate) mod support;
 use clap::{Command, Subcommand};
 
 use self::auth::{enable, role, user};
-use self::cluster::{downgrade, member, migrate, move_leader, site};
+use self::cluster::{downgrade, member, migrate, move_leader, setup, site};
 use self::concurrency::{elect, lease, lock};
 use self::kv::{compaction, del, get, keys, ls, make_mirror, put, transfer, txn, watch};
 use self::local::{completion, context, man, options, tls, version};
@@ -100,6 +100,9 @@ pub(crate) enum CliCommand {
     /// Measure performance, or memory use.
     #[command(subcommand)]
     Check(check::CheckCommand),
+    /// Prepare the machines of a cluster, and keep them current.
+    #[command(subcommand)]
+    Cluster(setup::ClusterCommand),
     /// Create a CA and certificates.
     #[command(subcommand)]
     Tls(tls::TlsCommand),
@@ -124,6 +127,7 @@ impl CliCommand {
             Self::Snapshot(snapshot::SnapshotCommand::Status(_) | snapshot::SnapshotCommand::Restore(_))
                 | Self::Backup(_)
                 | Self::Hashkv(_)
+                | Self::Cluster(_)
                 | Self::Tls(_)
                 | Self::Version(_)
                 | Self::Completion(_)
@@ -163,6 +167,7 @@ impl CliCommand {
             Self::User(action) => action.run(session).await,
             Self::Role(action) => action.run(session).await,
             Self::Check(action) => action.run(session).await,
+            Self::Cluster(action) => action.run(session).await,
             Self::Tls(action) => action.run(session),
             Self::Version(_) => version::VersionArgs::run(session.name),
             Self::Completion(action) => action.run(definition(session.name)),

@@ -261,18 +261,7 @@ impl ReplaceMemberArgs {
         let peers = urls.join(",");
         let flags =
             || AddMemberArgs { args: vec![name.clone()], peer_urls: peers.clone(), learner: old.is_learner };
-        let mut added = add_member(session, flags()).await;
-        for _ in 1..ADD_ATTEMPTS_MAX {
-            // The other members only count as healthy after they have been connected for some seconds.
-            let is_transient = |failure: &CliError| {
-                failure.text.as_ref().is_some_and(|text| text.contains("unhealthy cluster"))
-            };
-            if !added.as_ref().is_err_and(is_transient) {
-                break;
-            }
-            tokio::time::sleep(ADD_PAUSE).await;
-            added = add_member(session, flags()).await;
-        }
+        let added = repeat_while_unhealthy(|| add_member(session, flags())).await;
         added.map_err(|mut failure| {
             failure.details.push(format!(
                 "the old member is removed, the new one is not added yet: run `member add {name} --peer-urls={peers}`"
@@ -282,9 +271,24 @@ impl ReplaceMemberArgs {
     }
 }
 
+/// Repeats a change of the members, because the others only count as healthy after they have been connected for some seconds.
+pub(super) async fn repeat_while_unhealthy<T, F: Future<Output = Result<T, CliError>>>(
+    change: impl Fn() -> F,
+) -> Result<T, CliError> {
+    let is_transient =
+        |failure: &CliError| failure.text.as_ref().is_some_and(|text| text.contains("unhealthy cluster"));
+    for _ in 1..ADD_ATTEMPTS_MAX {
+        match change().await {
+            Err(failure) if is_transient(&failure) => tokio::time::sleep(ADD_PAUSE).await,
+            result => return result,
+        }
+    }
+    change().await
+}
+
 /// Whether something accepts connections at one of a member's advertised client URLs. This needs no certificate or
 /// password, whose absence must not make a healthy member count as lost.
-async fn is_reachable(member: &Member) -> bool {
+pub(super) async fn is_reachable(member: &Member) -> bool {
     for endpoint in member.client_ur_ls.iter().filter_map(|url| Endpoint::parse(url).ok()) {
         if client::is_listening(&endpoint, CONNECT_TIMEOUT).await {
             return true;

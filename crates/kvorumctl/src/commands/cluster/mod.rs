@@ -1,7 +1,8 @@
-//! Commands that change the members of a cluster, or their version.
+//! Commands that set up a cluster, or change its members or their version.
 
 pub(crate) mod downgrade;
 pub(crate) mod member;
 pub(crate) mod migrate;
 pub(crate) mod move_leader;
+pub(crate) mod setup;
 pub(crate) mod site;

@@ -1,0 +1,207 @@
+//! The secrets in the administrator's folder: the CA, root's password, and what the members get of them.
+//!
+//! INVARIANT: the CA and the password are created once, with the folder. If one is missing later, that is an error, because
+//! members with a new one could not work with the others.
+
+use std::fs;
+use std::path::Path;
+use std::time::{Duration, UNIX_EPOCH};
+
+use rand::distr::{Alphanumeric, SampleString as _};
+use tls::{CertRequest, generate_certs};
+
+use super::description::Description;
+use super::directory::{
+    ClusterDir, PASSWORD_FILE, PRIVATE, PRIVATE_EXECUTABLE, create_dir, failed, invalid, partial_path,
+    read_text, sync_parent, write_file,
+};
+use super::settings::PASSWORD_HASH_FILE;
+use crate::error::{CliError, CliResult};
+use crate::output::eprint_line;
+
+pub(super) const CA_CERT: &str = "ca.pem";
+const CA_FILES: [&str; 2] = [CA_CERT, "ca-key.pem"];
+/// The members share these certificates. They are kept, so that an edit of the description changes none.
+const MEMBER_CERTS: &str = "member-certs";
+const MEMBER_FILES: [&str; 4] = ["server.pem", "server-key.pem", "peer.pem", "peer-key.pem"];
+/// The administrator needs this certificate if the members have `--client-cert-auth`.
+pub(super) const CLIENT_FILES: [&str; 2] = ["client.pem", "client-key.pem"];
+/// The hosts for which these certificates were made, one per line.
+const HOSTS_FILE: &str = "hosts";
+
+/// About 190 bits.
+const PASSWORD_LENGTH: usize = 32;
+/// The default of `--bcrypt-cost`.
+const BCRYPT_COST: u32 = 10;
+const VALIDITY: Duration = Duration::from_hours(24 * 1825);
+const CA_VALIDITY: Duration = Duration::from_hours(24 * 3650);
+const EXPIRY_WARNING: Duration = Duration::from_hours(24 * 90);
+
+/// When the members get new certificates.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Renewal {
+    /// If the hosts have changed.
+    IfNeeded,
+    Always,
+}
+
+pub(super) struct Credentials {
+    pub(super) password: String,
+    /// The files of each machine's folder `certs`, by name.
+    pub(super) member_files: Vec<(&'static str, Vec<u8>)>,
+}
+
+pub(super) fn random_password() -> String {
+    Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_LENGTH)
+}
+
+impl Credentials {
+    /// Creates the administrator's folder with the CA in `ca_dir`, or a new one. An interrupted command may have done so already.
+    pub(super) fn create(dir: &ClusterDir, ca_dir: Option<&Path>, password: &str) -> CliResult {
+        let admin = dir.admin();
+        if admin.exists() {
+            return ca_dir.map_or(Ok(()), |ca_dir| require_same_ca(&admin.join(CA_CERT), ca_dir));
+        }
+        let staged = partial_path(&admin);
+        create_empty_dir(&staged)?;
+        let signed = staged.join(MEMBER_CERTS);
+        // This also shows that an existing CA can sign.
+        sign(ca_dir, &signed, Vec::new())?;
+        copy(&CA_FILES, &signed, &staged)?;
+        fs::remove_dir_all(&signed).map_err(failed("remove", &signed))?;
+        write_password(&staged, password)?;
+        rename(&staged, &admin)
+    }
+
+    /// Fails if the CA could not sign a certificate.
+    pub(super) fn check_ca(dir: &ClusterDir) -> CliResult {
+        let signed = partial_path(&dir.admin().join(MEMBER_CERTS));
+        sign(Some(&dir.admin()), &signed, Vec::new())?;
+        fs::remove_dir_all(&signed).map_err(failed("remove", &signed))
+    }
+
+    pub(super) fn load(
+        dir: &ClusterDir,
+        description: &Description,
+        renewal: Renewal,
+    ) -> Result<Self, CliError> {
+        let admin = dir.admin();
+        let password = read_password(&admin)?;
+        let mut member_files = vec![
+            (CA_CERT, read(&admin.join(CA_CERT))?),
+            (PASSWORD_HASH_FILE, password_hash(&admin, &password)?),
+        ];
+        let certs = admin.join(MEMBER_CERTS);
+        let hosts = description.members.iter().map(|member| member.host.to_string());
+        let hosts: Vec<String> = hosts.chain(description.extra_hosts.clone()).collect();
+        let is_current = fs::read_to_string(certs.join(HOSTS_FILE))
+            .is_ok_and(|listed| listed.lines().eq(&hosts))
+            && MEMBER_FILES.iter().all(|name| certs.join(name).exists())
+            && CLIENT_FILES.iter().all(|name| admin.join(name).exists());
+        if renewal == Renewal::Always || !is_current {
+            renew(&admin, hosts)?;
+        }
+        for name in MEMBER_FILES {
+            member_files.push((name, read(&certs.join(name))?));
+        }
+        warn_of_expiry(&admin.join(CA_CERT), "Replace the CA: see docs/operations/tls.md");
+        warn_of_expiry(&certs.join(MEMBER_FILES[0]), "Run `kvorumctl cluster renew`");
+        Ok(Self { password, member_files })
+    }
+}
+
+pub(super) fn require_same_ca(certificate: &Path, ca_dir: &Path) -> CliResult {
+    let other = ca_dir.join(CA_CERT);
+    if read_text(certificate)?.split_whitespace().eq(read_text(&other)?.split_whitespace()) {
+        Ok(())
+    } else {
+        Err(invalid(certificate, &format!("this is another CA than {}", other.display())))
+    }
+}
+
+pub(super) fn read_password(admin: &Path) -> Result<String, CliError> {
+    let path = admin.join(PASSWORD_FILE);
+    let password = read_text(&path)?.trim_end_matches(['\r', '\n']).to_owned();
+    if password.is_empty() || password.contains(char::is_control) {
+        return Err(invalid(&path, "the file must have root's password, on one line"));
+    }
+    Ok(password)
+}
+
+pub(super) fn write_password(admin: &Path, password: &str) -> CliResult {
+    write_file(&admin.join(PASSWORD_FILE), format!("{password}\n").as_bytes(), PRIVATE)
+}
+
+/// A hash has a random salt. So it is kept while it fits, and a restore can tell that a backup has the same password.
+fn password_hash(admin: &Path, password: &str) -> Result<Vec<u8>, CliError> {
+    let path = admin.join(PASSWORD_HASH_FILE);
+    let kept = fs::read_to_string(&path).unwrap_or_default();
+    if bcrypt::verify(password, kept.trim_end()).unwrap_or(false) {
+        return Ok(kept.into());
+    }
+    let hash = bcrypt::hash(password, BCRYPT_COST)
+        .map_err(|error| invalid(&admin.join(PASSWORD_FILE), &error.to_string()))?;
+    let line = format!("{hash}\n").into_bytes();
+    write_file(&path, &line, PRIVATE)?;
+    Ok(line)
+}
+
+fn renew(admin: &Path, hosts: Vec<String>) -> CliResult {
+    let certs = admin.join(MEMBER_CERTS);
+    let (signed, listed) = (partial_path(&certs), hosts.join("\n") + "\n");
+    sign(Some(admin), &signed, hosts)?;
+    // Without the list of hosts, the next command signs again, so no mix of old and new files is ever used.
+    create_empty_dir(&certs)?;
+    copy(&MEMBER_FILES, &signed, &certs)?;
+    copy(&CLIENT_FILES, &signed, admin)?;
+    write_file(&certs.join(HOSTS_FILE), listed.as_bytes(), PRIVATE)?;
+    fs::remove_dir_all(&signed).map_err(failed("remove", &signed))
+}
+
+/// Fills `target` with the CA of `ca_dir`, or a new one, and with new certificates.
+fn sign(ca_dir: Option<&Path>, target: &Path, hosts: Vec<String>) -> CliResult {
+    create_empty_dir(target)?;
+    if let Some(ca_dir) = ca_dir {
+        copy(&CA_FILES, ca_dir, target)?;
+    }
+    let request = CertRequest {
+        folder: target.to_owned(),
+        hosts,
+        client: "client".to_owned(),
+        validity: VALIDITY,
+        authority_validity: CA_VALIDITY,
+    };
+    generate_certs(&request).map(drop).map_err(|error| {
+        let original = ca_dir.unwrap_or(target).to_string_lossy();
+        CliError::io(error.to_string().replace(&*target.to_string_lossy(), &original))
+    })
+}
+
+fn warn_of_expiry(certificate: &Path, advice: &str) {
+    let soon = (UNIX_EPOCH.elapsed().unwrap_or_default() + EXPIRY_WARNING).as_secs().cast_signed();
+    if tls::not_after(certificate).unwrap_or_default().first().is_some_and(|(_, end)| *end < soon) {
+        eprint_line(&format!(
+            "warning: {} expires within 90 days, or has expired. {advice}",
+            certificate.display()
+        ));
+    }
+}
+
+fn read(path: &Path) -> Result<Vec<u8>, CliError> {
+    fs::read(path).map_err(failed("read", path))
+}
+
+fn copy(names: &[&str], source: &Path, target: &Path) -> CliResult {
+    names.iter().try_for_each(|name| write_file(&target.join(name), &read(&source.join(name))?, PRIVATE))
+}
+
+fn create_empty_dir(path: &Path) -> CliResult {
+    if path.exists() {
+        fs::remove_dir_all(path).map_err(failed("remove", path))?;
+    }
+    create_dir(path, PRIVATE_EXECUTABLE)
+}
+
+fn rename(from: &Path, to: &Path) -> CliResult {
+    fs::rename(from, to).and_then(|()| sync_parent(to)).map_err(failed("create", to))
+}

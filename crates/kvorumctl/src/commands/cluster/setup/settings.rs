@@ -1,0 +1,225 @@
+//! The variables with which a member of a description starts.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+
+use super::description::{Description, Member, Platform, unknown_key};
+
+/// The flags of a member, one per line. This program does not link the member, so a test keeps the list current.
+const NAMES: &str = include_str!("setting_names.txt");
+
+/// The flags that follow from the rest of the description, or that would damage a cluster at every start.
+const RESERVED: [&str; 21] = [
+    "name",
+    "advertise-client-urls",
+    "initial-advertise-peer-urls",
+    "listen-client-urls",
+    "listen-peer-urls",
+    "listen-metrics-urls",
+    "initial-cluster",
+    "initial-cluster-state",
+    "initial-cluster-token",
+    "initial-root-password-file",
+    "cert-file",
+    "key-file",
+    "peer-cert-file",
+    "peer-key-file",
+    "peer-trusted-ca-file",
+    "peer-client-cert-auth",
+    "peer-cert-allowed-cn",
+    "config-file",
+    "force-new-cluster",
+    "discovery",
+    "discovery-srv",
+];
+
+const DIR_SETTINGS: [&str; 4] = ["data-dir", "wal-dir", "snapshot-dir", "archive-dir"];
+/// The member can write here under both platforms.
+const STATE_DIR: &str = "/var/lib/kvorum";
+const DEFAULT_DATA_DIR: &str = "/var/lib/kvorum/data";
+/// The volume for backups in the Compose file.
+const BACKUP_VOLUME: &str = "/backups";
+
+/// The file in a machine's folder `certs` that has the hash of root's password.
+pub(super) const PASSWORD_HASH_FILE: &str = "root-password.bcrypt";
+
+pub(super) fn names<'a>() -> impl Iterator<Item = &'a str> {
+    NAMES.lines()
+}
+
+pub(super) fn is_known(name: &str) -> bool {
+    names().any(|known| known == name)
+}
+
+/// Checks the names. The values are left to `config check`, which the script runs before it stops a member.
+pub(super) fn check(description: &Description) -> Result<(), String> {
+    for (name, value) in &description.settings {
+        if !is_known(name) {
+            return Err(unknown_key(name, names()));
+        }
+        if RESERVED.contains(&name.as_str()) {
+            return Err(format!("{name:?} cannot be set, because the folders and their script decide it"));
+        }
+        let is_path = value.starts_with('/') && !value.contains(['"', '\\', '%']);
+        if DIR_SETTINGS.contains(&name.as_str())
+            && !(value.is_empty() || is_path || value.starts_with("s3://"))
+        {
+            return Err(format!(
+                "{name} must be an absolute path without \", \\ and %, or a bucket for backups"
+            ));
+        }
+    }
+    for (name, _) in &description.environment {
+        let is_name = name.starts_with(|first: char| first.is_ascii_alphabetic())
+            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+        if name.starts_with("ETCD_") {
+            return Err(format!(
+                "{name} is a setting of the members, so write it as a flag below \"settings\""
+            ));
+        } else if !is_name {
+            return Err(format!("environment: {name:?} is not the name of a variable"));
+        }
+    }
+    Ok(())
+}
+
+fn given<'a>(description: &'a Description, name: &str) -> Option<&'a str> {
+    description.setting(name).filter(|value| !value.is_empty())
+}
+
+pub(super) fn is_on(description: &Description, name: &str) -> bool {
+    given(description, name)
+        .is_some_and(|value| ["1", "t", "true"].contains(&value.to_ascii_lowercase().as_str()))
+}
+
+pub(super) fn data_dir(description: &Description) -> &str {
+    given(description, "data-dir").unwrap_or(DEFAULT_DATA_DIR)
+}
+
+/// An archive has the snapshots too, and is of no use without them. So this default gives way to `archive-dir`.
+fn default_snapshot_dir(description: &Description) -> Option<&'static str> {
+    let has_place = given(description, "snapshot-dir").or(given(description, "archive-dir")).is_some();
+    given(description, "snapshot-every").filter(|_| !has_place).map(|_| match description.platform {
+        Platform::Compose => "/backups/snapshots",
+        Platform::Systemd => "/var/lib/kvorum/backups",
+    })
+}
+
+/// The directory or bucket with the snapshots.
+pub(super) fn backup_dir(description: &Description) -> Option<&str> {
+    given(description, "snapshot-dir")
+        .or(given(description, "archive-dir"))
+        .or(default_snapshot_dir(description))
+}
+
+/// The directories of the machine that the member must be given access to.
+pub(super) fn other_dirs(description: &Description) -> Vec<&str> {
+    let mut provided = vec![STATE_DIR];
+    if description.platform == Platform::Compose {
+        provided.push(BACKUP_VOLUME);
+        let volumes = description
+            .compose
+            .get("services")
+            .and_then(|services| services["member"]["volumes"].as_sequence());
+        provided.extend(volumes.into_iter().flatten().filter_map(|volume| {
+            volume.as_str().map_or_else(|| volume["target"].as_str(), |short| short.split(':').nth(1))
+        }));
+    }
+    let mut dirs: Vec<&str> = DIR_SETTINGS.iter().filter_map(|name| given(description, name)).collect();
+    dirs.retain(|dir| {
+        dir.starts_with('/') && !provided.iter().any(|parent| Path::new(dir).starts_with(parent))
+    });
+    dirs.dedup();
+    dirs
+}
+
+/// All variables of a member whose folder `certs` is installed as `certs_dir`.
+pub(super) fn variables(
+    description: &Description,
+    member: &Member,
+    certs_dir: &str,
+) -> BTreeMap<String, String> {
+    let file = |name: &str| format!("{certs_dir}/{name}");
+    let mut flags = vec![
+        ("name", member.name.clone()),
+        ("data-dir", DEFAULT_DATA_DIR.to_owned()),
+        ("advertise-client-urls", member.host.client_url()),
+        ("initial-advertise-peer-urls", description.peer_url(&member.host)),
+        ("listen-client-urls", description.bind_host(member).client_url()),
+        // As in Go, this wildcard takes IPv6 too.
+        ("listen-peer-urls", "https://0.0.0.0:2380".to_owned()),
+        ("listen-metrics-urls", "http://127.0.0.1:2381,https://0.0.0.0:2382".to_owned()),
+        ("initial-cluster", description.initial_cluster()),
+        ("initial-cluster-state", "existing".to_owned()),
+        ("initial-cluster-token", description.token.clone()),
+        ("cert-file", file("server.pem")),
+        ("key-file", file("server-key.pem")),
+        ("peer-cert-file", file("peer.pem")),
+        ("peer-key-file", file("peer-key.pem")),
+        ("peer-trusted-ca-file", file("ca.pem")),
+        ("peer-client-cert-auth", "true".to_owned()),
+        ("peer-cert-allowed-cn", "peer".to_owned()),
+        // The Compose file turns it on by default.
+        ("auto-replace", "false".to_owned()),
+    ];
+    if description.has_initial_root_password {
+        flags.push(("initial-root-password-file", file(PASSWORD_HASH_FILE)));
+    }
+    if is_on(description, "client-cert-auth") {
+        flags.push(("trusted-ca-file", file("ca.pem")));
+    }
+    flags.extend(default_snapshot_dir(description).map(|dir| ("snapshot-dir", dir.to_owned())));
+    let given = description.settings.iter().filter(|(_, value)| !value.is_empty());
+    flags.extend(given.map(|(name, value)| (name.as_str(), value.clone())));
+    let variable = |name: &str| format!("ETCD_{}", name.to_ascii_uppercase().replace('-', "_"));
+    flags
+        .into_iter()
+        .map(|(name, value)| (variable(name), value))
+        .chain(description.environment.clone())
+        .collect()
+}
+
+/// The flag that a variable of a member sets, unless the folders decide that flag.
+pub(super) fn flag_of_variable(variable: &str) -> Option<String> {
+    let flag = variable.strip_prefix("ETCD_")?.to_ascii_lowercase().replace('_', "-");
+    (is_known(&flag) && !RESERVED.contains(&flag.as_str())).then_some(flag)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(more: &str) -> Description {
+        Description::parse(&format!("token: t\nmembers: {{a: one}}\n{more}")).expect("a description")
+    }
+
+    #[test]
+    fn reserved_settings_are_flags() {
+        assert_eq!(RESERVED.iter().chain(&DIR_SETTINGS).find(|name| !is_known(name)), None);
+    }
+
+    #[test]
+    fn snapshots_follow_the_archive() {
+        let snapshot_dir = |description: &Description| {
+            variables(description, &description.members[0], "/certs").get("ETCD_SNAPSHOT_DIR").cloned()
+        };
+        assert_eq!(
+            snapshot_dir(&parse("settings: {snapshot-every: 6h}")).as_deref(),
+            Some("/backups/snapshots")
+        );
+        assert_eq!(snapshot_dir(&parse("settings: {snapshot-every: 6h, archive-dir: 's3://a/b'}")), None);
+        assert_eq!(snapshot_dir(&parse("")), None);
+    }
+
+    #[test]
+    fn only_directories_without_a_volume_are_mounted() {
+        let settings = "settings: {archive-dir: /backups/1, snapshot-dir: /mnt/a, wal-dir: /fast/wal}\n";
+        assert_eq!(other_dirs(&parse(settings)), ["/fast/wal", "/mnt/a"]);
+        let compose = "compose: {services: {member: {volumes: ['/nvme:/fast']}}}";
+        assert_eq!(other_dirs(&parse(&format!("{settings}{compose}"))), ["/mnt/a"]);
+        assert_eq!(
+            other_dirs(&parse(&format!("{settings}for: systemd"))),
+            ["/fast/wal", "/mnt/a", "/backups/1"]
+        );
+    }
+}
