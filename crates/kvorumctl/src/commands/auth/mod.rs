@@ -2,4 +2,5 @@
 
 pub(crate) mod enable;
 pub(crate) mod role;
+mod setup;
 pub(crate) mod user;

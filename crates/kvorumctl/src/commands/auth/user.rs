@@ -8,6 +8,7 @@ use proto::etcdserverpb::{
 };
 
 use crate::commands::auth::role::RoleOutput;
+use crate::commands::auth::setup::SetupUserArgs;
 use crate::commands::support::common::{NoArguments, TextReply, single_arg};
 use crate::error::{CliError, CliResult};
 use crate::output::print_line;
@@ -18,6 +19,8 @@ use crate::session::Session;
 pub(crate) enum UserCommand {
     /// Add a user.
     Add(AddUserArgs),
+    /// Give an application a user with rights to one prefix, in v2 and v3.
+    Setup(SetupUserArgs),
     /// Delete a user.
     Delete(UserArgs),
     /// Show the roles of a user.
@@ -80,7 +83,7 @@ pub(crate) struct PasswdArgs {
 }
 
 #[derive(Debug, Args)]
-struct PasswordInputArgs {
+pub(super) struct PasswordInputArgs {
     /// Ask for the password on the terminal; =false reads one line from stdin.
     #[arg(long, default_value_t = true, action = clap::ArgAction::Set, num_args = 0..=1, require_equals = true,
           default_missing_value = "true", hide_possible_values = true, value_name = "true|false")]
@@ -91,6 +94,7 @@ impl UserCommand {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         match self {
             Self::Add(flags) => add_user(session, flags).await,
+            Self::Setup(flags) => Box::pin(flags.run(session)).await,
             Self::Delete(UserArgs { args }) => {
                 let name = single_arg(&args, "user delete command requires user name as its argument")?;
                 let reply = session.call(AuthUserDeleteRequest { name: name.clone() }).await?;
@@ -164,7 +168,7 @@ async fn add_user(session: &Session, flags: AddUserArgs) -> CliResult {
 }
 
 /// The password of a user: typed twice, or a line from stdin.
-fn read_password(name: &str, input: &PasswordInputArgs) -> Result<String, CliError> {
+pub(super) fn read_password(name: &str, input: &PasswordInputArgs) -> Result<String, CliError> {
     if !input.interactive {
         return password::read_line()
             .map_err(|error| CliError::io(format!("cannot read the password: {error}")));
