@@ -4,6 +4,7 @@
 mod advisories;
 mod generator;
 mod hashed_password;
+mod initial_root_password;
 mod jwt;
 mod members;
 mod model;
