@@ -26,7 +26,7 @@ use crate::session::Session;
 )]
 pub(crate) struct SetupUserArgs {
     #[arg(value_name = "NAME[:PASSWORD]")]
-    user: String,
+    name: String,
     /// The user gets all keys that begin with this text: /app includes /apple, and /app/ does not.
     #[arg(long, value_name = "PREFIX")]
     prefix: String,
@@ -117,14 +117,14 @@ impl SetupUserArgs {
     }
 
     fn into_application(self) -> Result<Application, CliError> {
-        let (name, password) = match (self.user.split_once(':'), self.new_user_password) {
+        let (name, password) = match (self.name.split_once(':'), self.new_user_password) {
             (Some(_), Some(_)) => {
                 return Err(CliError::bad_arguments(
                     "the password is given both after the name and with --new-user-password",
                 ));
             }
             (Some((name, password)), None) => (name, Some(password.to_owned())),
-            (None, password) => (self.user.as_str(), password),
+            (None, password) => (self.name.as_str(), password),
         };
         check_names(name, &self.prefix, self.api).map_err(CliError::bad_arguments)?;
         let password = password.map_or_else(|| read_password(name, &self.input), Ok)?;
