@@ -161,6 +161,15 @@ fn renew(admin: &Path, hosts: Vec<String>) -> CliResult {
 /// Fills `target` with the CA of `ca_dir`, or a new one, and with new certificates.
 fn sign(ca_dir: Option<&Path>, target: &Path, hosts: Vec<String>) -> CliResult {
     create_empty_dir(target)?;
+    let signed = sign_in_empty_dir(ca_dir, target, hosts);
+    if signed.is_err() {
+        // The next command would remove what is left, so the first error is the one to report.
+        drop(fs::remove_dir_all(target));
+    }
+    signed
+}
+
+fn sign_in_empty_dir(ca_dir: Option<&Path>, target: &Path, hosts: Vec<String>) -> CliResult {
     if let Some(ca_dir) = ca_dir {
         copy(&CA_FILES, ca_dir, target)?;
     }

@@ -99,7 +99,10 @@ impl Description {
     }
 
     pub(super) fn parse(text: &str) -> Result<Self, String> {
-        let file: Value = serde_norway::from_str(text).map_err(|error| error.to_string())?;
+        let file: Value = serde_norway::from_str(text).map_err(|error| syntax_error(text, &error))?;
+        if file.is_null() {
+            return Err("the file is empty".to_owned());
+        }
         for (key, _) in entries(&file, "the file")? {
             if !KEYS.contains(&key.as_str()) {
                 return Err(if settings::is_known(&key) {
@@ -281,6 +284,17 @@ pub(super) fn unknown_key<'a>(key: &str, known: impl Iterator<Item = &'a str>) -
     format!("unknown key {key:?}: did you mean {:?}?", nearest.unwrap_or_default())
 }
 
+/// The parser's message does not name characters that look like spaces.
+fn syntax_error(text: &str, error: &serde_norway::Error) -> String {
+    let is_false_space = |char: char| char.is_whitespace() && char != ' ';
+    match (1..).zip(text.lines()).find(|(_, line)| line.contains(is_false_space)) {
+        Some((number, _)) => {
+            format!("{error}. Line {number} has a tab or a no-break space: use plain spaces")
+        }
+        None => error.to_string(),
+    }
+}
+
 /// A text as a YAML scalar on one line.
 fn yaml(text: &str) -> String {
     let plain = serde_norway::to_string(text).unwrap_or_default();
@@ -292,6 +306,10 @@ pub(super) fn scalar(value: &Value, key: &str) -> Result<String, String> {
     let text = match value {
         Value::Null => String::new(),
         Value::Bool(value) => value.to_string(),
+        // A key such as 12e3 would become 12000.0.
+        Value::Number(number) if number.is_f64() => {
+            return Err(format!("write the value of {key:?} in quotes"));
+        }
         Value::Number(number) => number.to_string(),
         Value::String(text) => text.clone(),
         Value::Sequence(list) => {
@@ -416,6 +434,8 @@ mod tests {
             ("snapshot-keep: 4", "cors: \"a\\nb\"", "line break"),
             ("environment:", "environment: {ETCD_NAME: a}", "below \"settings\""),
             ("10.0.0.2", "DB1.example.com", "same name or host"),
+            ("environment:", "environment: {KEY: 12e3}", "in quotes"),
+            ("  node2", "\tnode2", "has a tab"),
             ("10.0.0.2", "localhost", "cannot reach"),
             ("node2", "../node2", "name of a member's folder"),
             ("node2", "admin", "name of a member's folder"),
