@@ -1,11 +1,11 @@
 //! Helpers for the tests of several topics.
 
-use std::fs;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
-use std::process::Child;
+use std::process::{Child, Command};
 use std::sync::Arc;
 use std::time::Duration;
+use std::{env, fs, thread};
 
 use ::tests::client::{lazy_channel, runtime};
 use ::tests::cluster::Member;
@@ -30,6 +30,21 @@ impl Drop for KillOnDrop {
     fn drop(&mut self) {
         drop(self.0.kill().and_then(|()| self.0.wait()));
     }
+}
+
+/// Runs the current test again in a network namespace of its own, and `test` in that process.
+pub(crate) fn in_network_namespace(test: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    const INSIDE: &str = "TESTS_OWN_NETWORK";
+    if env::var_os(INSIDE).is_some() {
+        return test();
+    }
+    let name = thread::current().name().context("the name of the test")?.to_owned();
+    let mut command = Command::new("unshare");
+    command.args(["--net", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"]).arg(env::current_exe()?);
+    let output = command.args(["--include-ignored", "--exact", &name]).env(INSIDE, "1").output()?;
+    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+    ensure!(output.status.success() && text.contains("1 passed"), "{text}");
+    Ok(())
 }
 
 /// Transfers leadership until `target` leads. On a busy machine, a transfer can time out, or the old leader is elected

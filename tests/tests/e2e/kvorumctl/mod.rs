@@ -2,6 +2,7 @@
 //! manual. Also how its long-running commands behave when they are interrupted or fail.
 
 mod checklist;
+mod cluster;
 mod contexts;
 mod diagnostics;
 mod endpoints;
@@ -11,6 +12,7 @@ mod help;
 mod inspection;
 mod interruptions;
 mod srv;
+mod user_setup;
 mod v2_keys;
 
 use std::ffi::OsStr;

@@ -1,9 +1,9 @@
 //! The v2 proxy and the gateway in front of a member whose packets are dropped.
 
+use std::fs;
 use std::io::{Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::Command;
-use std::{env, fs, thread};
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::node::cache_dir;
@@ -12,22 +12,7 @@ use anyhow::{Context, ensure};
 
 use crate::proxy::tls::{CERTIFICATES, run_script};
 use crate::proxy::{ChildProcess, Proxy, ProxyKind, TIMEOUT, start_node};
-use crate::support::make_leader;
-
-/// Runs the current test again in a network namespace of its own, and `test` in that process.
-fn in_network_namespace(test: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
-    const INSIDE: &str = "TESTS_OWN_NETWORK";
-    if env::var_os(INSIDE).is_some() {
-        return test();
-    }
-    let name = thread::current().name().context("the name of the test")?.to_owned();
-    let mut command = Command::new("unshare");
-    command.args(["--net", "sh", "-c", "ip link set lo up && exec \"$@\"", "sh"]).arg(env::current_exe()?);
-    let output = command.args(["--include-ignored", "--exact", &name]).env(INSIDE, "1").output()?;
-    let text = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    ensure!(output.status.success() && text.contains("1 passed"), "{text}");
-    Ok(())
-}
+use crate::support::{in_network_namespace, make_leader};
 
 fn drop_packets(ports: &[u16]) -> anyhow::Result<()> {
     let ports = ports.iter().map(u16::to_string).collect::<Vec<_>>().join(",");
