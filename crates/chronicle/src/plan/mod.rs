@@ -64,6 +64,9 @@ pub struct Plan {
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[non_exhaustive]
 pub enum PlanError {
+    /// The location has no snapshot at all.
+    #[error("there is no snapshot in {0}: check the path, and that its volume is mounted")]
+    NoSnapshot(PathBuf),
     /// No snapshot is from before the target.
     #[error("no snapshot in {0} is old enough: specify a snapshot or a later target")]
     NoBase(PathBuf),
@@ -209,7 +212,7 @@ impl Catalog {
         let (mut meant, without_snapshots): (Vec<_>, Vec<_>) =
             existing.iter().copied().filter(is_current).partition(|history| history.has_snapshots());
         meant.sort_by_key(|history| history.end_seconds());
-        let Some(&newest) = meant.last() else { return Err(PlanError::NoBase(self.location.clone()).into()) };
+        let Some(&newest) = meant.last() else { return Err(self.explain_missing_base(target).into()) };
 
         // These may have had the data at the time of the target, although they cannot be restored to it.
         let end = newest.end_seconds().saturating_add(CLOCK_SKEW_MAX.as_secs());
@@ -232,6 +235,18 @@ impl Catalog {
             }
         }
         Err(Refusal { error: PlanError::SeveralHistories, choices })
+    }
+
+    /// Why no history has a snapshot for the target. The target is blamed only if a later one can help.
+    fn explain_missing_base(&self, target: Target) -> PlanError {
+        let location = self.location.clone();
+        if self.snapshots.is_empty() {
+            PlanError::NoSnapshot(location)
+        } else if target == Target::End || !self.snapshots.iter().any(ListedSnapshot::is_usable) {
+            PlanError::NoIntactBase(location)
+        } else {
+            PlanError::NoBase(location)
+        }
     }
 }
 

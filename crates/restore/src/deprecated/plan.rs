@@ -38,7 +38,9 @@ impl From<RecoveryError> for RestoreError {
 
 fn released_error(refusal: Refusal) -> ArchiveError {
     match (refusal.error, &refusal.choices[..]) {
-        (PlanError::NoBase(path) | PlanError::NoIntactBase(path), _) => ArchiveError::NoBase(path),
+        (PlanError::NoSnapshot(path) | PlanError::NoBase(path) | PlanError::NoIntactBase(path), _) => {
+            ArchiveError::NoBase(path)
+        }
         (PlanError::SeveralHistories, [.., other, newest]) => {
             ArchiveError::Several(newest.snapshot.clone(), other.snapshot.clone())
         }

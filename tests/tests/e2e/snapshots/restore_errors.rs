@@ -116,3 +116,15 @@ fn restore_refuses_non_empty_dirs_and_invalid_flags() -> anyhow::Result<()> {
     ensure!(restore(&[&data])?.contains("not empty"));
     cluster.mark_passed()
 }
+
+#[test]
+fn empty_archive_is_refused_without_blaming_the_target() -> anyhow::Result<()> {
+    let (archive, dir) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let archive = format!("--archive-dir={}", archive.path().display());
+    let data = format!("--data-dir={}", dir.path().join("data").display());
+    for target in [&[][..], &["--to-revision=5"], &["--to-time=2020-01-01T00:00:00Z"]] {
+        let error = expect_kvorumctl_error(&[&["snapshot", "restore", &archive, &data], target].concat())?;
+        ensure!(error.contains("there is no snapshot in") && !error.contains("later target"), "{error}");
+    }
+    Ok(())
+}
