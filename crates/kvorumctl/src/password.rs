@@ -15,6 +15,15 @@ pub(crate) fn prompt(words: &str) -> Result<String, CliError> {
     read_line().map_err(failed)
 }
 
+/// Asks for a new password. On a terminal, where a typing error stays unseen, it must be typed twice.
+pub(crate) fn prompt_new() -> Result<String, CliError> {
+    let password = prompt("New password: ")?;
+    if io::stdin().is_terminal() && prompt("Type the password again for confirmation: ")? != password {
+        return Err(CliError::general("the two passwords differ; nothing was changed"));
+    }
+    Ok(password)
+}
+
 /// Reads a line from stdin, without its newline.
 pub(crate) fn read_line() -> io::Result<String> {
     let mut line = String::new();

@@ -53,7 +53,7 @@ impl UserCommand {
                 let given = user_arg(&words.args)?;
                 let (name, password) = match given.split_once(':') {
                     Some((name, password)) => (name.to_owned(), password.to_owned()),
-                    None => (given.clone(), password::prompt("New password: ")?),
+                    None => (given.clone(), password::prompt_new()?),
                 };
                 put_user(session, &name, json!({"user": name, "password": password})).await?;
                 print_line(&format!("User {name} created"))
@@ -94,7 +94,7 @@ impl UserCommand {
                 let reply =
                     session.send(Method::GET, &resource_path(USERS_PATH, &name), RequestBody::Empty).await?;
                 check_reply(reply)?;
-                let password = password::prompt("New password: ")?;
+                let password = password::prompt_new()?;
                 put_user(session, &name, json!({"user": name, "password": password})).await?;
                 print_line("Password updated")
             }

@@ -67,3 +67,21 @@ fn top_exits_cleanly_on_q() -> anyhow::Result<()> {
     )
     .map(drop)
 }
+
+#[test]
+#[ignore = "make test-interop: needs script"]
+fn v2_password_is_typed_twice_on_a_terminal_and_piped_once() -> anyhow::Result<()> {
+    let node = StandaloneServer::start(&ServerBinary::kvorum()?, &[])?;
+    let ctl =
+        format!("ETCDCTL_API=2 {} --endpoints={} user", etcdctl::kvorumctl_path()?.display(), node.url());
+    // The terminal keeps what is typed before the prompt.
+    let run = |command: String, keys, code| {
+        run_on_terminal(&format!("sh -c 'echo ready; {command}'"), "ready", keys, code)
+    };
+    run(format!("{ctl} add ana"), "mistyped\nintended\n", 1)?;
+    run(format!("{ctl} get ana"), "", 1)?;
+    run(format!("{ctl} add ana"), "intended\nintended\n", 0)?;
+    run(format!("{ctl} passwd ana"), "mistyped\nchanged\n", 1)?;
+    run(format!("{ctl} passwd ana"), "changed\nchanged\n", 0)?;
+    run(format!("echo piped | {ctl} add bob"), "", 0).map(drop)
+}
