@@ -33,7 +33,9 @@ impl RefuseReason {
             Self::Bootstrap(BootstrapError::OtherCluster { .. })
             | Self::OtherRestore(_)
             | Self::OtherHistory(_) => NextStep::ChooseHistory,
-            Self::Bootstrap(_) | Self::IgnoredSettings(_) => NextStep::CorrectFlags,
+            Self::Bootstrap(_) | Self::IgnoredSettings(_) | Self::OtherAttributes { .. } => {
+                NextStep::CorrectFlags
+            }
             Self::BackupsExist { .. } => NextStep::Restore,
             Self::QuorumExists(_) | Self::ForceRefusedBefore(_) | Self::OtherIsForced(_) => {
                 NextStep::RemoveForceFlag
@@ -147,8 +149,11 @@ pub(super) fn explain_missing_leader(
 ) -> Option<MemberCondition> {
     let peers = || answers.iter().filter_map(Answer::status).filter(|peer| !own.conflicts_with(peer));
     let url = &at_own_urls(own, answers).next()?.url;
-    let own_failures: Option<Vec<_>> = at_own_urls(own, answers).map(describe_failure).collect();
-    let (reason, step) = if let Some(failures) = own_failures {
+    // Its own request can fail where those of its peers succeed: behind NAT, or if only this machine resolves the name to loopback.
+    let is_confirmed = peers().any(|peer| {
+        peer.has_leader() || peer.peer_failures.iter().any(|text| is_about_own_url(own, answers, text))
+    });
+    let (reason, step) = if let Some(failures) = own_failures(own, answers).filter(|_| is_confirmed) {
         (
             format!(
                 "it has no leader, and cannot reach itself at its recorded peer URL {}",
@@ -178,6 +183,26 @@ pub(super) fn explain_missing_leader(
     Some(MemberState::Waiting.because(reason, step))
 }
 
+/// What to add to the reason for a missing quorum, if the member's address may have changed, and no peer can confirm that.
+pub(super) fn moved_member_hint(own: &MemberStatus, answers: &[Answer]) -> &'static str {
+    let is_unanswered = own_failures(own, answers).is_some_and(|failures| !failures.is_empty());
+    if is_unanswered && !own.has_had_leader {
+        " (if they run, check whether the addresses have changed, because its own peer URL does not answer either)"
+    } else {
+        ""
+    }
+}
+
+/// Why the requests to the member's own URLs have failed, if all have.
+fn own_failures(own: &MemberStatus, answers: &[Answer]) -> Option<Vec<String>> {
+    at_own_urls(own, answers).map(describe_failure).collect()
+}
+
+/// Whether one of a peer's [`MemberStatus::peer_failures`] is about this member.
+fn is_about_own_url(own: &MemberStatus, answers: &[Answer], failure: &str) -> bool {
+    at_own_urls(own, answers).any(|to| failure.contains(&format!(" at {}: ", to.url)))
+}
+
 /// `URL: CAUSE`, if the request has failed.
 pub(super) fn describe_failure(answer: &Answer) -> Option<String> {
     let Reply::Silent(cause) = &answer.reply else { return None };
@@ -201,9 +226,7 @@ pub(super) fn with_peer_failures(
             .iter()
             .filter_map(Answer::status)
             .flat_map(|peer| peer.peer_failures.iter().map(|text| (text.clone(), !peer.is_learner())))
-            .filter(|(text, _)| {
-                at_own_urls(own, answers).any(|to| text.contains(&format!(" at {}: ", to.url)))
-            });
+            .filter(|(text, _)| is_about_own_url(own, answers, text));
         add_causes(&mut condition, outgoing.iter().cloned().chain(incoming));
     }
     condition.peer_failures = outgoing.into_iter().map(|(text, _)| text).collect();
@@ -228,4 +251,61 @@ fn at_own_urls<'a>(own: &'a MemberStatus, answers: &'a [Answer]) -> impl Iterato
     answers.iter().filter(|answer| {
         own.member_with_id(own.member).is_some_and(|member| member.peer_urls.contains(&answer.url))
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use types::{MemberId, MemberRecord};
+
+    use super::*;
+
+    fn url(number: u64) -> String {
+        format!("https://m{number}:2380")
+    }
+
+    fn status(number: u64) -> MemberStatus {
+        let record = |number| MemberRecord {
+            id: MemberId(number),
+            name: format!("m{number}"),
+            peer_urls: vec![url(number)],
+            client_urls: Vec::new(),
+            learner: false,
+        };
+        MemberStatus {
+            member: MemberId(number),
+            members: (1..=5).map(record).collect(),
+            ..MemberStatus::default()
+        }
+    }
+
+    /// Only the second member may answer.
+    fn answers(second: Option<&MemberStatus>) -> Vec<Answer> {
+        let reply = |number| match second.cloned().filter(|_| number == 2) {
+            Some(status) => Reply::Status(Box::new(status)),
+            None => Reply::Silent("connection closed".to_owned()),
+        };
+        (1..=5).map(|number| Answer::new(&url(number), reply(number))).collect()
+    }
+
+    #[test]
+    fn own_peer_url_is_blamed_only_if_a_peer_confirms_it() {
+        let step = |second: Option<MemberStatus>| {
+            explain_missing_leader(&status(1), &answers(second.as_ref()), false).map(|it| it.next_step)
+        };
+        let failing = |to| MemberStatus {
+            peer_failures: vec![format!("m2 cannot reach m{to} at {}: connection refused", url(to))],
+            ..status(2)
+        };
+        assert_eq!([step(None), step(Some(status(2))), step(Some(failing(3)))], [None; 3]);
+        assert_eq!(step(Some(failing(1))), Some(NextStep::CheckPeerUrl));
+        let led = MemberStatus { leader_urls: vec![url(3)], ..status(2) };
+        assert_eq!(step(Some(led)), Some(NextStep::CheckPeerUrl));
+    }
+
+    #[test]
+    fn changed_addresses_are_suggested_only_before_the_first_leader() {
+        assert!(moved_member_hint(&status(1), &answers(None)).contains("addresses have changed"));
+        let served = MemberStatus { has_had_leader: true, ..status(1) };
+        assert_eq!(moved_member_hint(&served, &answers(None)), "");
+    }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use types::{MemberCondition, MemberState, NextStep};
 
 use super::Observation;
-use super::advice::{explain_missing_leader, find_displacement};
+use super::advice::{explain_missing_leader, find_displacement, moved_member_hint};
 use crate::decision::{Decision, WaitReason};
 use crate::recovery::join_names;
 
@@ -68,8 +68,10 @@ impl ConditionReporter {
                      for good, run `kvorum recover --lost=NAMES` beside this member"
                 );
             }
-            let reason =
-                format!("it has no leader and no quorum, because it has no connection to {unreachable}");
+            let hint = if is_lasting { moved_member_hint(&seen.own, &seen.answers) } else { "" };
+            let reason = format!(
+                "it has no leader and no quorum, because it has no connection to {unreachable}{hint}"
+            );
             return cause.unwrap_or(MemberState::Waiting.because(reason, NextStep::StartMembers));
         } else if let Some(cause) = cause {
             return cause;
