@@ -48,12 +48,12 @@ pub use nested_data_dir::{NESTED, is_link_or_mount, link_inner_data_dir, member_
 pub use os_error::find_os_error;
 pub use owner::{check_readable, create_data_dir_as_owner, create_files_as_owner_of};
 pub use peers::{read_peers, write_peers};
-pub use read_only::{ReadOnlyDataDir, find_wal, open_read_only};
+pub use read_only::{ReadOnlyDataDir, find_wal, open_read_only, open_unlocked};
 pub use recovery::{RecoveryFile, lock_for_recovery, remove_fence};
 pub use replace::{
     RESTORE_STAGING, ReplaceError, Replacement, is_being_replaced, remove_replaced, replaced_data_dirs,
 };
-pub use wal_dir::is_same_file;
+pub use wal_dir::{check_wal_dir, is_same_file};
 
 /// The highest format version that this version writes. Data with a higher number is rejected.
 pub const FORMAT: u32 = types::LEVEL;

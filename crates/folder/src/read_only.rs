@@ -1,4 +1,4 @@
-//! Read-only access to the data directory of a stopped member.
+//! Read-only access to the data directory of a member, which is usually stopped.
 //!
 //! INVARIANT: nothing is created, written or removed, not even the content of the lock file.
 
@@ -11,7 +11,8 @@ use crate::{
     refuse_foreign_data,
 };
 
-/// A data directory in which no member can start until this value is dropped. Several processes can have one.
+/// A data directory in which no member can start until this value is dropped, unless it is from [`open_unlocked`]. Several
+/// processes can have one.
 #[derive(Debug)]
 pub struct ReadOnlyDataDir {
     member_dir: PathBuf,
@@ -21,6 +22,18 @@ pub struct ReadOnlyDataDir {
 
 /// Opens the data directory at `path`.
 pub fn open_read_only(path: &Path) -> Result<ReadOnlyDataDir, DataDirError> {
+    open_with_lock(path, |member_dir| lock_shared(path, member_dir))
+}
+
+/// Like [`open_read_only`], for a directory in which a member may run. That can change or delete a file while it is read.
+pub fn open_unlocked(path: &Path) -> Result<ReadOnlyDataDir, DataDirError> {
+    open_with_lock(path, |_| Ok(None))
+}
+
+fn open_with_lock(
+    path: &Path,
+    lock: impl FnOnce(&Path) -> Result<Option<File>, DataDirError>,
+) -> Result<ReadOnlyDataDir, DataDirError> {
     let absent = || DataDirError::Absent { path: path.to_owned() };
     match std::fs::metadata(path) {
         Ok(found) if !found.is_dir() => return Err(DataDirError::NotAFolder { path: path.to_owned() }),
@@ -34,7 +47,7 @@ pub fn open_read_only(path: &Path) -> Result<ReadOnlyDataDir, DataDirError> {
         return Err(absent());
     }
     refuse_foreign_data(path, &member_dir)?;
-    let lock = lock_shared(path, &member_dir)?;
+    let lock = lock(&member_dir)?;
     if read_format(path, &member_dir)?.is_none() {
         return Err(absent());
     }

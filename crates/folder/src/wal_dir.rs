@@ -50,6 +50,22 @@ pub(crate) fn find_wal_dir(member: &Path, wanted: Option<&Path>) -> PathBuf {
     wanted.map(|wanted| converted_wal_dir(&at, wanted)).filter(has_moved).unwrap_or_else(|| at.clone())
 }
 
+/// Fails if a start with `wanted` as `--wal-dir` would, because the data directory at `path` has its WAL elsewhere. Changes
+/// nothing.
+pub fn check_wal_dir(path: &Path, wanted: &Path) -> Result<(), DataDirError> {
+    let member = crate::member_dir(path);
+    let at = member.join("wal");
+    let wanted = converted_wal_dir(&at, wanted);
+    let is_elsewhere = member.join(WAL_MARKER).exists()
+        && wal::read_identity(&at).is_some()
+        && !is_same_file(&find_wal_dir(&member, Some(&wanted)), &wanted);
+    if !is_elsewhere {
+        return Ok(());
+    }
+    let found = at.canonicalize().map_err(io_error("find the directory", &at))?;
+    Err(DataDirError::LogElsewhere { wanted, found, at })
+}
+
 /// Creates or links the directory of the WAL, and locks it.
 pub(crate) fn open(path: &Path, member: &Path, wanted: Option<&Path>) -> Result<File, DataDirError> {
     if let Some(wanted) =

@@ -5,6 +5,7 @@
 //!
 //! INVARIANT: silence never counts as an answer, and an answer counts only for the member that gave it.
 
+mod attributes;
 mod lost_directory;
 mod reason;
 #[cfg(test)]
@@ -34,6 +35,12 @@ pub struct StartFlags {
     pub name: String,
     /// The peer URLs that the flags give this member.
     pub own_urls: Vec<String>,
+    /// `--advertise-client-urls`.
+    pub client_urls: Vec<String>,
+    /// The TCP ports on which it listens for clients.
+    pub client_ports: Vec<u16>,
+    /// The members at the end of its log. They may be left out if its database has its name and its client URLs.
+    pub logged_members: Vec<MemberRecord>,
     /// The cluster that the flags would bootstrap.
     pub cluster: ClusterId,
     /// The id that this member would have in it.

@@ -124,6 +124,19 @@ pub enum RefuseReason {
          move this one aside and replace the member"
     )]
     OtherMember(String),
+    /// It would publish the name or the client URL of another member.
+    #[error(
+        "it belongs to the member {owner}, and {setting} is that of the member {other}; nothing was changed. Give {owner} its own \
+         name and addresses back, and use these settings on the other member's machine"
+    )]
+    OtherAttributes {
+        /// The member that has this directory.
+        owner: String,
+        /// The flag, with its value.
+        setting: String,
+        /// The other member, with its peer URLs.
+        other: String,
+    },
     /// The original answers at this URL.
     #[error(
         "this member already runs at {0}, so this data directory is a copy: leave it stopped, or start it with \

@@ -18,6 +18,7 @@ pub(super) fn decide(flags: &StartFlags, own: &MemberStatus, peers: Peers<'_>) -
     let objection = if own.phase == Phase::Opening {
         check_force(flags, Some(own), peers)
             .or_else(|| check_copy(flags, own, peers))
+            .or_else(|| super::attributes::check(flags, own, peers))
             .or_else(|| check_listed_cluster(flags, own, peers))
     } else {
         check_recoveries(own, peers)
@@ -104,13 +105,12 @@ pub fn refused_forces(own: &MemberStatus, answers: &[Answer]) -> Vec<MemberId> {
 fn check_copy(flags: &StartFlags, own: &MemberStatus, peers: Peers<'_>) -> Option<Decision> {
     let owner = own.member_with_id(own.member).filter(|_| !flags.forces && own.members.len() > 1)?;
     let is_named = |other: &&MemberRecord| other.name == flags.name && other.name != owner.name;
-    if own
-        .members
-        .iter()
-        .filter(is_named)
-        .flat_map(|other| &other.peer_urls)
-        .any(|url| flags.own_urls.contains(url))
-    {
+    let lists_other = |members: &[MemberRecord]| {
+        let others = members.iter().filter(is_named).filter(|other| other.id != own.member);
+        others.flat_map(|other| &other.peer_urls).any(|url| flags.own_urls.contains(url))
+    };
+    // After a crash, only the log may know that the other member was renamed or removed.
+    if lists_other(&own.members) && (flags.logged_members.is_empty() || lists_other(&flags.logged_members)) {
         return Some(Decision::Refuse(RefuseReason::OtherMember(describe_member(owner))));
     }
     // While its own URL does not answer, no peer could reach it either.

@@ -1,5 +1,6 @@
 //! Tests of the decision, for a cluster of the members 1, 2 and 3.
 
+mod attributes;
 mod enumeration;
 mod lost_directory;
 mod recovery;
