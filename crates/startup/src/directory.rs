@@ -2,16 +2,17 @@
 //!
 //! INVARIANT: nothing is created or changed.
 
-use std::io::{self, ErrorKind};
-use std::path::Path;
-
 use bootstrap::decision::DirectoryState;
-use bootstrap::{MemberStatus, PeerRecords};
+use bootstrap::{BootstrapError, MemberStatus, PeerRecords};
 use folder::DataDirError;
+use members::InitialClusterError;
 use survey::VerifyError;
-use types::ClusterId;
+use types::{ClusterId, MemberRecord};
 
-use crate::{StartupError, StartupSettings};
+use crate::{StartupError, StartupSettings, check_writable_dir};
+
+/// The files of a running member are read so many times at most, because it may change them meanwhile.
+const READ_ATTEMPTS_MAX: usize = 3;
 
 /// Checks the data as far as a start depends on it, which reads the whole WAL.
 pub(crate) fn inspect(settings: &StartupSettings) -> Result<DirectoryState, StartupError> {
@@ -35,7 +36,7 @@ pub(crate) fn inspect(settings: &StartupSettings) -> Result<DirectoryState, Star
         return Ok(DirectoryState::Damaged(format!("the {} is damaged: {damage}", damage.part.name())));
     }
     let Some(log) = found.log else {
-        bootstrap::validate_params(&settings.params)?;
+        bootstrap::validate_params(&settings.params).map_err(|error| blame_default_route(settings, error))?;
         check_new_dirs(settings)?;
         return Ok(DirectoryState::Empty);
     };
@@ -48,13 +49,67 @@ pub(crate) fn inspect(settings: &StartupSettings) -> Result<DirectoryState, Star
     Ok(DirectoryState::Intact(Box::new(status)))
 }
 
+/// The identity of the member that has the directory, and the members at the end of its log. It takes no lock, so that member
+/// may be running.
+pub(crate) fn read_unlocked(settings: &StartupSettings) -> Option<MemberStatus> {
+    let dir = folder::open_unlocked(&settings.data_dir).ok()?;
+    let stored = (0..READ_ATTEMPTS_MAX).find_map(|_| server::stopped_member_status(&dir).ok())?;
+    let mut status = MemberStatus::default();
+    (status.cluster, status.member, status.members) = (stored.cluster, stored.member, stored.members);
+    Some(status)
+}
+
+/// See [`bootstrap::decision::StartFlags::logged_members`]. After a crash, only the WAL may have the latest changes. It is read
+/// again only if the flags differ from the database.
+pub(crate) fn logged_members(settings: &StartupSettings, directory: &DirectoryState) -> Vec<MemberRecord> {
+    let DirectoryState::Intact(own) = directory else { return Vec::new() };
+    let is_unchanged = |member: &MemberRecord| {
+        member.id == own.member
+            && member.name == settings.params.name
+            && member.client_urls == settings.client_urls
+    };
+    if own.members.iter().any(is_unchanged) {
+        return Vec::new();
+    }
+    read_unlocked(settings).map(|status| status.members).unwrap_or_default()
+}
+
+/// Fails if the member could not open its intact data for writing.
+pub(crate) fn check_reopens(
+    StartupSettings { data_dir, wal_dir, .. }: &StartupSettings,
+) -> Result<(), DataDirError> {
+    if let Some(wanted) = wal_dir {
+        folder::check_wal_dir(data_dir, wanted)?;
+    }
+    for path in [folder::member_dir(data_dir), folder::find_wal(data_dir, wal_dir.as_deref())] {
+        check_writable_dir(&path).map_err(|source| DataDirError::Io {
+            act: "write to the directory",
+            path,
+            source,
+        })?;
+    }
+    Ok(())
+}
+
+/// The operator cannot make two URLs equal without knowing that the member has chosen one of them.
+fn blame_default_route(settings: &StartupSettings, mut error: BootstrapError) -> BootstrapError {
+    if let BootstrapError::List {
+        error: InitialClusterError::NotAdvertised { .. } | InitialClusterError::NotInCluster { .. },
+        hint,
+    } = &mut error
+        && settings.has_default_route_url
+    {
+        "; the default of --initial-advertise-peer-urls, http://localhost:2380, was replaced by the address of the default route, \
+         because --listen-peer-urls has 0.0.0.0. Give this member another URL than that default, and the same in both flags"
+            .clone_into(hint);
+    }
+    error
+}
+
 /// Fails if no member can be created in the directories. That must be known before it costs the old identity.
 fn check_new_dirs(StartupSettings { data_dir, wal_dir, .. }: &StartupSettings) -> Result<(), StartupError> {
     for dir in wal_dir.iter().chain([data_dir]) {
-        let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(Path::new("."));
-        let checked =
-            if existing.is_dir() { check_writable(existing) } else { Err(ErrorKind::NotADirectory.into()) };
-        checked.map_err(|source| DataDirError::Io {
+        check_writable_dir(dir).map_err(|source| DataDirError::Io {
             act: "create the directory",
             path: dir.clone(),
             source,
@@ -68,16 +123,4 @@ fn check_new_dirs(StartupSettings { data_dir, wal_dir, .. }: &StartupSettings) -
         }
         _ => Ok(()),
     }
-}
-
-/// Fails unless this process may write to `path`, or create it in a directory that exists.
-pub fn check_writable(path: &Path) -> io::Result<()> {
-    let path = std::path::absolute(path)?;
-    let existing = if path.try_exists()? { &path } else { path.parent().unwrap_or(&path) };
-    Ok(rustix::fs::accessat(
-        rustix::fs::CWD,
-        existing,
-        rustix::fs::Access::WRITE_OK,
-        rustix::fs::AtFlags::EACCESS,
-    )?)
 }

@@ -13,8 +13,9 @@ pub mod peer_port;
 mod run;
 mod settings;
 mod v3_discovery;
+mod writable;
 
-pub use directory::check_writable;
 pub use error::StartupError;
 pub use run::{StartMode, Startup, check_locally};
 pub use settings::{StartupSettings, V3DiscoverySettings};
+pub use writable::{check_writable, check_writable_dir};

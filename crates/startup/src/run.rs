@@ -53,13 +53,18 @@ pub async fn check_locally(settings: &StartupSettings) -> Result<(), StartupErro
     let mut settings = settings.clone();
     bootstrap::align_own_urls(&mut settings.params).await;
     let directory = match directory::inspect(&settings) {
-        Err(StartupError::Folder(DataDirError::InUse { .. })) => return Ok(()),
+        Err(StartupError::Folder(DataDirError::InUse { .. })) => {
+            let Some(running) = directory::read_unlocked(&settings) else { return Ok(()) };
+            DirectoryState::Intact(Box::new(running))
+        }
         directory => directory?,
     };
-    let flags = start_flags(&settings, bootstrap::config_from_flags(&settings.params), 0);
+    let mut flags = start_flags(&settings, bootstrap::config_from_flags(&settings.params), 0);
+    flags.logged_members = directory::logged_members(&settings, &directory);
     let unasked = Answer::new("", bootstrap::decision::Reply::Pending);
     match decide(&flags, &directory, &[unasked], &BackupState::Unlisted) {
         Decision::Refuse(reason) => Err(refusal(&settings, reason)),
+        _ if matches!(directory, DirectoryState::Intact(_)) => Ok(directory::check_reopens(&settings)?),
         _ => Ok(()),
     }
 }
@@ -207,6 +212,8 @@ impl Startup {
             bootstrap::config_from_flags(&self.settings.params)
         };
         let mut flags = start_flags(&self.settings, planned, self.process);
+        let (settings, found) = (self.settings.clone(), directory.clone());
+        flags.logged_members = spawn_blocking(move || directory::logged_members(&settings, &found)).await?;
         let (unlisted, is_listed) =
             (backups::unlisted(&self.settings), self.settings.params.source != InitialClusterSource::Alone);
         let mut machine =
@@ -258,7 +265,7 @@ impl Startup {
                             Err(reason) => outcome = Some(StartEvent::IdentityRefused(reason.to_string())),
                         }
                     }
-                    StartAction::Open => return Ok(Some(StartMode::Restart)),
+                    StartAction::Open => return Ok(Some(restart(&flags, &machine.status()))),
                     StartAction::Create(initial) => return Ok(Some(create(initial))),
                     StartAction::Convert => return self.convert().await,
                     StartAction::MoveAside => return self.move_aside().map(|()| None),
@@ -342,8 +349,21 @@ fn start_flags(settings: &StartupSettings, planned: BootstrapConfig, process: u6
     (flags.rejoins, flags.forces, flags.process) = (settings.rejoins, settings.force_new_cluster, process);
     (flags.successor, flags.has_site) = (settings.successor(), settings.site.is_some());
     flags.kind = settings.kind;
+    flags.client_urls.clone_from(&settings.client_urls);
+    flags.client_ports.clone_from(&settings.client_ports);
     flags.ignored_settings.clone_from(&settings.ignored_settings);
     flags
+}
+
+fn restart(flags: &StartFlags, own: &MemberStatus) -> StartMode {
+    if let Some((url, other)) = flags.find_shared_client_url(own).filter(|_| !flags.forces) {
+        warn!(
+            url,
+            other = other.name,
+            "another member already advertises this client URL; check --advertise-client-urls"
+        );
+    }
+    StartMode::Restart
 }
 
 fn create(initial: BootstrapConfig) -> StartMode {

@@ -13,6 +13,12 @@ use folder::RecoveryFile;
 pub struct StartupSettings {
     /// Its name, and its initial cluster.
     pub params: BootstrapParams,
+    /// Whether its peer URL has the address of the default route, in place of the flag's default.
+    pub has_default_route_url: bool,
+    /// `--advertise-client-urls`.
+    pub client_urls: Vec<String>,
+    /// The TCP ports on which it listens for clients.
+    pub client_ports: Vec<u16>,
     /// `--data-dir`.
     pub data_dir: PathBuf,
     /// `--wal-dir`.
@@ -65,6 +71,9 @@ impl StartupSettings {
     pub fn new(params: BootstrapParams, data_dir: PathBuf) -> Self {
         Self {
             params,
+            has_default_route_url: false,
+            client_urls: Vec::new(),
+            client_ports: Vec::new(),
             data_dir,
             wal_dir: None,
             force_new_cluster: false,

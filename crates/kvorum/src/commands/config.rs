@@ -11,6 +11,7 @@ use crate::flags::parse::{ParsedArgs, parse};
 use crate::flags::settings::{Notice, Origin, Settings};
 use crate::flags::{Effect, Flag};
 use crate::proxy::v2::ProcessRole;
+use crate::runtime::listener_plan::ListenerPlan;
 use crate::runtime::{preflight, root_password};
 
 /// The usage.
@@ -76,8 +77,12 @@ pub(super) fn validate(
     let mut check = || {
         let (role, config) = read_role_and_config(settings, environment)?;
         preflight::check_files(&config)?;
-        if !matches!(role, ProcessRole::Proxy(_)) {
+        if matches!(role, ProcessRole::Proxy(_)) {
+            ListenerPlan::of_v2_proxy(&config.base).check_overlaps()?;
+        } else {
+            ListenerPlan::of_member(&config.base).check_overlaps()?;
             preflight::check_data_dir(&config)?;
+            preflight::check_backup_dirs(&config.base)?;
         }
         Ok::<_, Box<dyn Error>>(config)
     };
@@ -138,6 +143,9 @@ fn valid_config_text(config: &MemberConfig, settings: &Settings) -> String {
         [root_password::check_file(config).ok().flatten(), root_password::closed_api_warning(config)];
     let warnings = warnings.chain(password.into_iter().flatten().map(|warning| (true, warning)));
     let config = &config.base;
+    let listeners = ListenerPlan::of_member(config);
+    let backups = preflight::check_backup_dirs(config).ok().flatten().map(|error| error.to_string());
+    let warnings = warnings.chain(listeners.socket_warnings().chain(backups).map(|warning| (true, warning)));
     let hosts = config.client_security.missing_hosts(&config.advertise_client_urls);
     let hosts = hosts.chain(config.peer_security.missing_hosts(&config.advertise_peer_urls));
     for (is_warning, notice) in

@@ -191,6 +191,11 @@ fn run_member(mut settings: Settings, invocation: Invocation, restart: &RestartS
     if let Some(warning) = member_config.compaction_warning() {
         warn!("{warning}");
     }
+    if let Some(url) =
+        config.advertise_peer_urls.first().filter(|_| member_config.startup.has_default_route_url)
+    {
+        info!(host = url.host(), "detected default host for advertise");
+    }
     if !settings.is_set("data-dir") {
         warn!({ "data-dir" } = %config.data_dir.display(), "'data-dir' was empty; using default");
     }

@@ -57,6 +57,9 @@ impl RestartState {
         let state = Self { kind, file_text, log_level: watch::Sender::new(log_level) };
         settings.apply_file_text(state.file_text.as_deref())?;
         if let Some((flag, level)) = Flag::named("log-level").zip(state.log_level.borrow().clone()) {
+            if level != "debug" {
+                settings.unset("debug");
+            }
             settings.set(flag, level, Origin::Flag);
         }
         Ok(state)

@@ -54,6 +54,9 @@ impl From<Config> for MemberConfig {
         };
         let mut startup = StartupSettings::new(params, base.data_dir.clone());
         (startup.wal_dir, startup.force_new_cluster) = (base.wal_dir.clone(), base.force_new_cluster);
+        startup.client_urls = base.advertise_client_urls.iter().map(ToString::to_string).collect();
+        let listened = base.listen_client_urls.iter().chain(&base.listen_client_http_urls);
+        startup.client_ports = listened.filter_map(super::urls::tcp_port).collect();
         if let Some(backups) = &base.backups {
             (startup.snapshot_dir, startup.archive_dir) =
                 (Some(backups.snapshots.clone()), backups.archive.clone());
@@ -85,6 +88,8 @@ impl MemberConfig {
             return Err(IgnoredEtcdDataError(path).into());
         }
         let mut config = Self::from(Config::read(settings)?);
+        config.startup.has_default_route_url =
+            super::urls::is_peer_url_replaced(settings, &config.base.advertise_peer_urls);
         let secure_metrics = config.base.listen_metrics_urls.iter().find(|url| url.scheme().is_tls());
         if let Some(url) = secure_metrics.filter(|_| !config.base.client_security.has_certificate()) {
             return Err(format!("the metrics URL {url} needs --cert-file and --key-file").into());

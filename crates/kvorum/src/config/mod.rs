@@ -573,8 +573,8 @@ fn millis_flag(settings: &Settings, flag: &str) -> u64 {
 fn log_settings(settings: &Settings) -> Result<LogSettings, ConfigError> {
     let outputs = log_outputs(settings.value("log-outputs"))?;
     let level = settings.value("log-level").parse().unwrap_or_default();
-    // The old flag applies only if the new one is not set.
-    let debug = bool_flag(settings, "debug") && !settings.is_set("log-level");
+    // The old flag applies only if the new one is at its default.
+    let debug = bool_flag(settings, "debug") && settings.value("log-level") == "info";
     let rotation =
         bool_flag(settings, "enable-log-rotation").then(|| settings.value("log-rotation-config-json"));
     let rotation = rotation.map(Rotation::parse).transpose().map_err(ConfigError::Rotation)?;

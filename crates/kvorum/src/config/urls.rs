@@ -6,10 +6,12 @@ use members::MemberUrl;
 
 use crate::config::{ConfigError, urls_flag};
 use crate::flags::Flag;
+use crate::flags::defaults::lists_only_localhost;
 use crate::flags::settings::Settings;
 use crate::flags::values::parse_urls;
 
 /// The URLs in `flag`. As in etcd, the default is the address of the default route, if the member listens on all addresses.
+/// Unlike in etcd, a member keeps the default peer URL if `--initial-cluster` has only that.
 pub(crate) fn advertised_urls(
     settings: &Settings,
     flag: &'static str,
@@ -21,6 +23,7 @@ pub(crate) fn advertised_urls(
         url.check_advertisable().map_err(refused)?;
     }
     let is_default = Flag::named(flag).is_some_and(|flag| settings.value(flag.name) == flag.default);
+    let is_default = is_default && !(flag == PEER_FLAG && lists_only_localhost(settings));
     let listened = crate::config::urls_flag(settings, listen_flag)?;
     let Some(listened) = listened.first().filter(|url| is_default && url.host() == ANY_ADDRESS) else {
         return Ok(urls);
@@ -30,6 +33,18 @@ pub(crate) fn advertised_urls(
         default_route_address().and_then(|address| parse_urls(&format!("http://{address}:{port}")).ok());
     Ok(found.unwrap_or(urls))
 }
+
+/// Whether [`advertised_urls`] has put `advertised` in place of the peer URLs in the settings.
+pub(crate) fn is_peer_url_replaced(settings: &Settings, advertised: &[MemberUrl]) -> bool {
+    urls_flag(settings, PEER_FLAG).is_ok_and(|given| given != advertised)
+}
+
+/// The port of a URL, unless that is a Unix socket.
+pub(crate) fn tcp_port(url: &MemberUrl) -> Option<u16> {
+    url.address().rsplit(':').next().filter(|_| !url.scheme().is_file())?.parse().ok()
+}
+
+const PEER_FLAG: &str = "initial-advertise-peer-urls";
 
 /// All addresses of IPv4.
 const ANY_ADDRESS: &str = "0.0.0.0";

@@ -138,7 +138,9 @@ impl Settings {
 
     pub(crate) fn apply_file_text(&mut self, text: Option<&str>) -> Result<(), FileError> {
         let path = self.value("config-file").to_owned();
-        text.map_or(Ok(()), |text| self.apply_file(&path, text))
+        text.map_or(Ok(()), |text| self.apply_file(&path, text))?;
+        super::defaults::unset_defaults(self);
+        Ok(())
     }
 
     /// The content of `--config-file`, if that is set.

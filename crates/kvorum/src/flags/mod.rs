@@ -8,6 +8,7 @@
 pub(crate) mod arguments;
 pub(crate) mod clustering;
 pub mod config_file;
+pub(crate) mod defaults;
 pub mod feature_gates;
 pub mod help;
 pub(crate) mod member;
@@ -137,13 +138,29 @@ impl Flag {
     pub(crate) fn is_alias_for_default(&self, value: &str) -> bool {
         const EMPTY: [&str; 6] =
             ["auto-compaction-mode", "log-format", "log-level", "log-outputs", "logger", "metrics"];
-        const ZERO: [&str; 3] =
-            ["auth-token-ttl", "max-concurrent-streams", "warning-unary-request-duration"];
+        const ZERO: [&str; 4] = [
+            "auth-token-ttl",
+            "backend-batch-interval",
+            "max-concurrent-streams",
+            "warning-unary-request-duration",
+        ];
+        // Flags without effect, whose default is another one in some release of etcd.
+        const OF_ETCD: [(&str, &str); 8] = [
+            ("backend-batch-interval", ""),
+            ("backend-bbolt-freelist-type", "array"),
+            ("compaction-batch-limit", "1000"),
+            ("compaction-sleep-interval", "10ms"),
+            ("logger", "capnslog"),
+            ("snapshot-count", "100000"),
+            ("v2-deprecation", "not-yet"),
+            ("v2-deprecation", "write-only"),
+        ];
         let name = if let Effect::Older(newer) = self.effect { newer } else { self.name };
         let is_zero =
             values::parse_unsigned(value) == Some(0) || values::parse_duration(value) == Some(Time::ZERO);
         value.is_empty() && (EMPTY.contains(&name) || self.kind == Kind::Urls)
             || is_zero && ZERO.contains(&name)
+            || OF_ETCD.contains(&(name, value))
     }
 
     /// Whether the value is secret, so that it is never printed or logged.

@@ -22,6 +22,9 @@ pub(crate) fn file_overrides_env_var(name: &str, file: &Settings, all: &Settings
     match name {
         "data-dir" => hides_data(),
         "name" => !file.is_set("data-dir") && hides_data(),
+        "initial-cluster" => {
+            file.is_set(name) && value != wanted && super::defaults::has_unused_initial_cluster(all)
+        }
         "wal-dir" => {
             data_dir(file).join("member").exists()
                 && is_empty_dir(value)

@@ -146,7 +146,9 @@ impl Settings {
                 let (other_value, other) = self.value_and_origin.get(newer)?;
                 // etcd 3.3 took both names of the CA file.
                 let is_same_file = older.ends_with("ca-file") && value == other_value;
-                (origin.precedence_rank() == other.precedence_rank() && !is_same_file)
+                // Only for its experimental names does etcd look at which flags are given, and not at their values.
+                let is_unused = !older.starts_with("experimental-") && value == Flag::named(older)?.default;
+                (origin.precedence_rank() == other.precedence_rank() && !is_same_file && !is_unused)
                     .then_some((*older, newer))
             }
             _ => None,
@@ -197,6 +199,11 @@ impl Settings {
             };
             self.notices.push(Notice::Overruled { name, loser, winner });
         }
+    }
+
+    /// Forgets a setting that has no old name.
+    pub(crate) fn unset(&mut self, name: &str) {
+        self.value_and_origin.remove(name);
     }
 
     pub(crate) fn set(&mut self, flag: &'static Flag, value: String, origin: Origin) {

@@ -17,6 +17,7 @@ use crate::flags::{Effect, Flag};
 use crate::proxy::{RunningProxy, StartError, cert_common_name};
 use crate::runtime::launch::LaunchFailure;
 use crate::runtime::listen::{listen_to_clients, ports};
+use crate::runtime::listener_plan::ListenerPlan;
 
 /// The flags that a proxy uses, and the beginnings of the names of others.
 const USED_FLAGS: [&str; 26] = [
@@ -120,7 +121,8 @@ impl Options {
         };
         let honoured = Flag::all().filter(|flag| matches!(flag.effect, Effect::Honoured));
         let given = honoured
-            .filter(|flag| !matches!(settings.origin(flag.name), Origin::Default | Origin::Package(_)));
+            .filter(|flag| !matches!(settings.origin(flag.name), Origin::Default | Origin::Package(_)))
+            .filter(|flag| settings.value(flag.name) != flag.default);
         Self {
             is_readonly: settings.value("proxy") == "readonly",
             failure_wait: duration_flag(settings, "proxy-failure-wait"),
@@ -167,6 +169,7 @@ pub(crate) async fn start(
             listening.into_iter().map(|port| Port::new(port.listener, port.tls)).collect::<Vec<_>>(),
         )
     };
+    ListenerPlan::of_v2_proxy(config).check_overlaps()?;
     let clients = bind(&urls, "listen-client-urls").await?;
     let monitors = bind(&config.listen_metrics_urls, "listen-metrics-urls").await?;
     let peer_urls = if let Some(known) = known {

@@ -26,6 +26,7 @@ use crate::config::tls::SecurityError;
 use crate::flags::feature_gates::Gates;
 use crate::runtime::clients::ClientPorts;
 use crate::runtime::listen::{BoundListener, ListenError, Port, listen_to_clients, ports, socket_path};
+use crate::runtime::listener_plan::{ListenerPlan, has_twin, merge_twins};
 use crate::runtime::tls_configs::{TlsConfigs, follow_peer_port};
 use crate::runtime::workers::Workers;
 use crate::runtime::{bootstrap_peer, memory_limit, root_password};
@@ -286,6 +287,7 @@ struct MemberListeners {
 
 impl MemberListeners {
     async fn open(config: &Config) -> Result<Self, ListenError> {
+        ListenerPlan::of_member(config).check_overlaps()?;
         let reuse_port = config.reuse_port;
         let peers = listen_to_clients(&config.listen_peer_urls, "listen-peer-urls", reuse_port).await?;
         let (mut clients, mut also_plain) = (Vec::new(), Vec::new());
@@ -293,14 +295,9 @@ impl MemberListeners {
             (&config.listen_client_urls, "listen-client-urls"),
             (&config.listen_client_http_urls, "listen-client-http-urls"),
         ] {
-            // As in etcd, one port serves http and https if both are listed.
-            let has_twin = |url: &MemberUrl, scheme| {
-                !url.scheme().is_file()
-                    && urls.iter().any(|other| other.scheme() == scheme && other.address() == url.address())
-            };
-            let mut bound = urls.clone();
-            bound.retain(|url| url.scheme().is_tls() || !has_twin(url, Scheme::Https));
-            also_plain.extend(bound.iter().map(|url| url.scheme().is_tls() && has_twin(url, Scheme::Http)));
+            let bound = merge_twins(urls);
+            also_plain
+                .extend(bound.iter().map(|url| url.scheme().is_tls() && has_twin(urls, url, Scheme::Http)));
             clients.extend(listen_to_clients(&bound, flag, reuse_port).await?);
         }
         let monitors =

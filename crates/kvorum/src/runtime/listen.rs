@@ -25,12 +25,28 @@ const KEEPALIVE: Duration = Duration::from_secs(30);
 
 /// A listener could not be bound.
 #[derive(Debug, thiserror::Error)]
-#[error("cannot listen on {url} (--{flag}): {source}; {}", bind_error_hint(source))]
+#[error("cannot listen on {url} (--{flag}): {source}; {hint}")]
 pub struct ListenError {
     url: String,
     flag: &'static str,
     #[source]
     source: io::Error,
+    hint: &'static str,
+}
+
+impl ListenError {
+    fn new(url: &MemberUrl, flag: &'static str, source: io::Error) -> Self {
+        Self { url: url.to_string(), flag, hint: bind_error_hint(&source), source }
+    }
+
+    /// `url` cannot be bound, because this process also listens on `other`.
+    pub(super) fn overlap(url: &MemberUrl, flag: &'static str, other: &MemberUrl, other_flag: &str) -> Self {
+        let source = io::Error::other(format!("it overlaps with {other} (--{other_flag})"));
+        Self {
+            hint: "remove one of the two URLs, or give it a port of its own",
+            ..Self::new(url, flag, source)
+        }
+    }
 }
 
 fn bind_error_hint(error: &io::Error) -> &'static str {
@@ -75,7 +91,7 @@ pub async fn listen(
     let mut listeners = Vec::with_capacity(urls.len());
     for url in urls {
         let bound = bind(url.address(), reuse_port).await;
-        let listener = bound.map_err(|source| ListenError { url: url.to_string(), flag, source })?;
+        let listener = bound.map_err(|source| ListenError::new(url, flag, source))?;
         listeners.push(BoundListener { listener, is_tls: url.scheme().is_tls() });
     }
     Ok(listeners)
@@ -95,7 +111,7 @@ pub async fn listen_to_clients(
         } else {
             bind(url.address(), reuse_port).await.map(Listener::Tcp)
         };
-        let listener = bound.map_err(|source| ListenError { url: url.to_string(), flag, source })?;
+        let listener = bound.map_err(|source| ListenError::new(url, flag, source))?;
         listeners.push(BoundListener { listener, is_tls: url.scheme().is_tls() });
     }
     Ok(listeners)
@@ -138,16 +154,22 @@ fn resolve_localhost(address: &str) -> Option<SocketAddr> {
     Some((Ipv4Addr::LOCALHOST, port).into())
 }
 
-/// `localhost` may have several addresses. As in Go, the first IPv4 address is used, and 0.0.0.0 means all addresses, also
-/// those of IPv6 if the system has it.
-async fn bind(address: &str, reuse_port: bool) -> io::Result<TcpListener> {
-    let addresses = match lookup_host(address).await {
+/// The address to bind, of those that a lookup has found. `localhost` may have several. As in Go, the first IPv4 address is used.
+pub(super) fn choose_address(
+    address: &str,
+    lookup: io::Result<impl Iterator<Item = SocketAddr>>,
+) -> io::Result<SocketAddr> {
+    let addresses = match lookup {
         Ok(found) => found.collect(),
         Err(error) => vec![resolve_localhost(address).ok_or(error)?],
     };
     let address = addresses.iter().find(|address| address.is_ipv4()).or(addresses.first());
-    let address =
-        *address.ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the host name has no address"))?;
+    address.copied().ok_or_else(|| io::Error::new(io::ErrorKind::NotFound, "the host name has no address"))
+}
+
+/// As in Go, 0.0.0.0 means all addresses, also those of IPv6 if the system has it.
+async fn bind(address: &str, reuse_port: bool) -> io::Result<TcpListener> {
+    let address = choose_address(address, lookup_host(address).await)?;
     if address.ip() == Ipv4Addr::UNSPECIFIED {
         match bind_tcp((Ipv6Addr::UNSPECIFIED, address.port()).into(), reuse_port) {
             Err(error) if error.kind() != io::ErrorKind::AddrInUse => {}

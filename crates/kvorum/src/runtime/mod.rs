@@ -8,6 +8,7 @@ mod etcd_package;
 pub(crate) mod failpoint;
 pub mod launch;
 pub mod listen;
+pub(crate) mod listener_plan;
 pub(crate) mod lost_directory;
 mod memory_limit;
 pub(crate) mod preflight;

@@ -3,9 +3,11 @@
 //! INVARIANT: nothing is created or changed.
 
 use std::io::ErrorKind;
+use std::path::PathBuf;
 
 use telemetry::{LogOutput, Registry};
 
+use crate::config::Config;
 use crate::config::member::MemberConfig;
 use crate::config::tokens::token_provider;
 use crate::runtime::launch::{LaunchError, LaunchFailure};
@@ -32,6 +34,38 @@ pub(crate) fn check_files(config: &MemberConfig) -> Result<(), LaunchFailure> {
         TlsConfigs::read(&config.base, &Registry::new())?;
     }
     Ok(())
+}
+
+/// A directory for backups in which the member cannot write.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "no backup can be written to {} (--{flag}): {source}; use a directory that this user can write to or create, or mount its volume",
+    path.display()
+)]
+pub(crate) struct BackupDirError {
+    flag: &'static str,
+    path: PathBuf,
+    source: std::io::Error,
+}
+
+/// Fails if a new member could never write a backup. A member with data serves without backups, and its cluster may need it,
+/// so then the error is returned as a warning. Buckets are not asked.
+pub(crate) fn check_backup_dirs(config: &Config) -> Result<Option<BackupDirError>, BackupDirError> {
+    let Some(backups) = &config.backups else { return Ok(None) };
+    let dirs = backups
+        .archive
+        .iter()
+        .map(|path| ("archive-dir", path))
+        .chain([("snapshot-dir", &backups.snapshots)]);
+    let error = dirs.filter(|(_, path)| !bucket::is_url(path)).find_map(|(flag, path)| {
+        Some(BackupDirError { flag, path: path.clone(), source: startup::check_writable_dir(path).err()? })
+    });
+    let has_data = folder::has_wal(&config.data_dir)
+        || folder::has_etcd_data(&config.data_dir, config.wal_dir.as_deref());
+    match error {
+        Some(error) if !has_data => Err(error),
+        warning => Ok(warning),
+    }
 }
 
 /// Fails if the data directory cannot be used, or if it is empty and the bootstrap flags contradict each other.

@@ -530,6 +530,8 @@ fn zero_empty_and_repeated_values_behave_as_in_etcd() {
     for (line, same_as) in [
         ("--max-concurrent-streams=0 --auth-token-ttl=0 --warning-unary-request-duration=0s", ""),
         ("--auto-compaction-mode= --log-level= --log-outputs= --logger= --metrics= --initial-cluster=", ""),
+        ("--debug --log-level=info", "--debug"),
+        ("--ca-file= --trusted-ca-file=ca.pem", "--trusted-ca-file=ca.pem"),
         ("--listen-peer-urls= --listen-metrics-urls=", ""),
         ("--snapshot-count=1 --snapshot-count=10_000", "--snapshot-count=10000"),
         ("--grpc-keepalive-timeout=0", "--grpc-keepalive-interval=0"),

@@ -71,7 +71,8 @@ pub(super) fn read_plan(options: Options, settings: &Settings, config: Option<Co
     let path = |flag: &str| settings.path_value(flag);
     let pair = |prefix| path(&format!("{prefix}cert-file")).zip(path(&format!("{prefix}key-file")));
     // The default of the advertised URLs could be another etcd on this machine.
-    let advertised = Some("advertise-client-urls").filter(|flag| settings.is_set(flag));
+    let advertised = Some("advertise-client-urls")
+        .filter(|name| Flag::named(name).is_some_and(|flag| settings.value(name) != flag.default));
     let url_flags = ["listen-client-urls"].into_iter().chain(advertised);
 
     let mut plan = Plan::default();

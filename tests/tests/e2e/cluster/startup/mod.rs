@@ -1,8 +1,10 @@
 //! A starting member never endangers its cluster, whatever is on its disk. These tests run with Kvorum only.
 
+mod attributes;
 mod auto_replace;
 mod config_check;
 mod copies;
+mod defaults;
 mod fencing;
 mod first_start;
 mod forced;
