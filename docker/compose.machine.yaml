@@ -1,5 +1,5 @@
-# One member of a cluster that has a machine for each member. Every machine gets this file as compose.yaml, and has its own
-# settings in .env. docs/operations/compose-machines.md has the steps. It needs Compose 2.23.1 or newer.
+# One member of a cluster that has a machine for each member. `kvorumctl cluster init` gives every machine this file as compose.yaml,
+# and writes its settings beside it. docs/operations/compose-machines.md has the steps. It needs Compose 2.23.1 or newer.
 #
 # Give the member its settings as variables, and never under `command:`, which `docker compose run member restore` replaces.
 

@@ -12,6 +12,8 @@ FILES_CONTAINER=kvorum-machine-files
 CONTAINER_USER=65532
 # A member reads this file only when its process starts. A variable would stay with the container.
 BOOTSTRAP_FILE=bootstrap.yaml
+# Compose would warn of the container for the files.
+export COMPOSE_IGNORE_ORPHANS=true
 
 require_platform() {
   docker compose version > /dev/null || fail "this folder needs Docker with Compose 2.23.1 or newer"
