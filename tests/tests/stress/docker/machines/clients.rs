@@ -1,4 +1,4 @@
-//! The clients on the workstation: an application that has root's password, and a client that has none.
+//! The clients on the workstation: an application with the page's user, and a client that has none.
 
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::mpsc::{RecvTimeoutError, sync_channel};
@@ -13,9 +13,11 @@ use super::network::{Network, WORKSTATION};
 use super::operator::PASSWORD;
 use crate::docker::TIMEOUT;
 
-const CURL: &str = "curl --silent --connect-timeout 1 --max-time 5 --cacert ~/kvorum-setup/ca/ca.pem";
+const CURL: &str = "curl --silent --globoff --connect-timeout 1 --max-time 5 --cacert prod/admin/ca.pem";
 /// The machines from 1 to this one may have a member.
-const LAST_MACHINE: u8 = 4;
+const LAST_MACHINE: u8 = 7;
+/// The members on later machines have certificates for their IPv6 addresses.
+const LAST_IPV4_MACHINE: u8 = 4;
 const ROUND_INTERVAL: Duration = Duration::from_secs(1);
 /// Of the lock and of the lease. Neither is ever acquired again.
 const TTL_SECONDS: u32 = 60;
@@ -41,7 +43,7 @@ pub(super) fn repeat_during(
 }
 
 /// Fails if any machine serves keys without a password, or answers on its peer port. Returns how many requests were
-/// refused with status 400 or 401, which only an open client port does.
+/// refused with status 400 or 401, which only an open client port does. The folder `probe` must have a client's certificate.
 pub(super) fn probe_without_password(network: &Network) -> anyhow::Result<usize> {
     let hosts = format!("10.0.0.[1-{LAST_MACHINE}]");
     let requests = [
@@ -57,7 +59,7 @@ pub(super) fn probe_without_password(network: &Network) -> anyhow::Result<usize>
     let options = r"--silent --insecure --connect-timeout 1 --max-time 6 -w '%{stderr}%{http_code} %{url}\n'";
     let requests = requests.map(|request| format!("{options} {request}")).join(" --next ");
     let script = format!(
-        "cd ~/kvorum-setup/ca; test -s client-key.pem; curl --parallel --parallel-immediate --no-progress-meter {requests} > /dev/null || true"
+        "cd probe; test -s client-key.pem; curl --parallel --parallel-immediate --no-progress-meter {requests} > /dev/null || true"
     );
     let answers = network.shell(WORKSTATION, &script)?;
     ensure!(answers.contains(":2380/version"), "curl has sent nothing: {answers}");
@@ -114,7 +116,7 @@ impl<'a> Application<'a> {
         if self.renew().and_then(|()| self.write()).is_ok() {
             progress.0.fetch_add(1, Ordering::Relaxed);
         } else {
-            (self.machine, self.token) = (self.machine % LAST_MACHINE + 1, None);
+            (self.machine, self.token) = (self.machine % LAST_IPV4_MACHINE + 1, None);
         }
     }
 
@@ -129,10 +131,35 @@ impl<'a> Application<'a> {
         self.attempts += 1;
         let key = format!("written/{}", self.attempts);
         self.v2(&format!("{key} -X PUT -d value=1"))?;
-        self.acknowledged_v2.push(format!("/{key}"));
+        let key = format!("/app/{key}");
+        self.acknowledged_v2.push(key.clone());
         let key = BASE64_STANDARD.encode(key);
         self.v3("kv/put", &json!({"key": key}))?;
         self.acknowledged_v3.push(key);
+        Ok(())
+    }
+
+    /// Flannel reads its configuration, takes a subnet with a TTL, lists all subnets, and waits for changes.
+    pub(super) fn check_flannel_requests(&self) -> anyhow::Result<()> {
+        self.v2("network/config -X PUT -d value=10.5.0.0/16")?;
+        ensure!(self.v2("network/config?quorum=true")?["node"]["value"] == "10.5.0.0/16");
+        let taken =
+            self.v2("network/subnets/10.5.1.0-24 -X PUT -d prevExist=false -d ttl=86400 -d value=a")?;
+        let listed = self.v2("network/subnets?recursive=true")?;
+        ensure!(listed["node"]["nodes"][0]["key"] == taken["node"]["key"], "{listed}");
+        let index = &taken["node"]["modifiedIndex"];
+        let event = self.v2(&format!("network/subnets'?wait=true&recursive=true&waitIndex={index}'"))?;
+        ensure!(event["action"] == "create", "{event}");
+        Ok(())
+    }
+
+    /// The user has no rights beside its prefix.
+    pub(super) fn check_limits_of_user(&mut self) -> anyhow::Result<()> {
+        let v2 = self.send(&format!("v2/keys/apple -X PUT -d value=1 -u app:{PASSWORD}"));
+        let v3 = self.v3("kv/put", &json!({"key": BASE64_STANDARD.encode("/apple")}));
+        for (reply, refusal) in [(v2, r#""errorCode":110"#), (v3, "permission denied")] {
+            ensure!(reply.as_ref().is_err_and(|error| error.to_string().contains(refusal)), "{reply:?}");
+        }
         Ok(())
     }
 
@@ -141,7 +168,9 @@ impl<'a> Application<'a> {
         for machine in machines {
             (self.machine, self.token) = (*machine, None);
             let v2 = self.v2("written?quorum=true")?["node"]["nodes"].take();
-            let v3 = self.v3("kv/range", &json!({"key": "AA==", "range_end": "AA=="}))?["kvs"].take();
+            let range =
+                json!({"key": BASE64_STANDARD.encode("/app/"), "range_end": BASE64_STANDARD.encode("/app0")});
+            let v3 = self.v3("kv/range", &range)?["kvs"].take();
             for (found, keys) in [(v2, &self.acknowledged_v2), (v3, &self.acknowledged_v3)] {
                 let found = found.as_array().context("there are no keys")?;
                 for key in keys {
@@ -157,12 +186,12 @@ impl<'a> Application<'a> {
     }
 
     fn v2(&self, request: &str) -> anyhow::Result<Value> {
-        self.send(&format!("v2/keys/{request} -u root:{PASSWORD}"))
+        self.send(&format!("v2/keys/app/{request} -u app:{PASSWORD}"))
     }
 
     fn v3(&mut self, path: &str, body: &Value) -> anyhow::Result<Value> {
         if self.token.is_none() {
-            let login = json!({"name": "root", "password": PASSWORD});
+            let login = json!({"name": "app", "password": PASSWORD});
             self.token = self.send(&format!("v3/auth/authenticate -d '{login}'"))?["token"]
                 .as_str()
                 .map(str::to_owned);
@@ -172,7 +201,13 @@ impl<'a> Application<'a> {
     }
 
     fn send(&self, request: &str) -> anyhow::Result<Value> {
-        let script = format!("{CURL} --fail-with-body https://10.0.0.{}:2379/{request}", self.machine);
+        let machine = self.machine;
+        let host = if machine > LAST_IPV4_MACHINE {
+            format!("[fd00::{machine}]")
+        } else {
+            format!("10.0.0.{machine}")
+        };
+        let script = format!("{CURL} --fail-with-body 'https://{host}:2379/'{request}");
         Ok(serde_json::from_str(&self.network.shell(WORKSTATION, &script)?)?)
     }
 }

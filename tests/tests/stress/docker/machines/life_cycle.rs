@@ -1,18 +1,18 @@
-//! A cluster with IP addresses goes from empty machines through maintenance and failures to the loss of all its volumes.
+//! A cluster with IPv4 addresses goes from empty machines through maintenance and failures, and is restored onto new machines with IPv6.
 
 use anyhow::{Context as _, ensure};
 
 use super::clients::{Application, Progress, probe_without_password, repeat_during};
 use super::network::{Network, WORKSTATION};
-use super::operator::{Operator, PASSWORD, expect_refusal, wait_for};
+use super::operator::{Operator, ensure_no_finding, expect_refusal, wait_for};
 use super::{
-    MACHINES, MOVE, OPEN, PAGE, PREPARE, START, copy_folder, install, member_logs, monitor,
-    open_client_ports, start_members, turn_on_users,
+    CHANGE, MACHINES, PAGE, REPLACE, RESTORE, START, copy_image, edit_description, member_logs,
+    member_variables, monitor, write_folders,
 };
 
-const REPLACE: &str = "Replace a dead machine";
-const RESTORE: &str = "Restore";
 const AFTER_REPLACEMENT: [u8; 3] = [1, 2, 4];
+const AFTER_RESTORE: [u8; 3] = [5, 6, 7];
+const NEW_IMAGE: &str = "kvorum:upgraded";
 const IS_READY: &str = "curl -fsS --max-time 5 127.0.0.1:2381/readyz";
 
 #[test]
@@ -20,105 +20,128 @@ const IS_READY: &str = "curl -fsS --max-time 5 127.0.0.1:2381/readyz";
 fn three_machines_keep_writes_and_locks_through_every_procedure_needs_root() -> anyhow::Result<()> {
     let network = &Network::start(&MACHINES)?;
     let operator = &mut Operator::new(network, PAGE)?;
-    operator.run(&[WORKSTATION], PREPARE, &[1, 2])?;
+    copy_image(operator, &MACHINES, "kvorum")?;
+    write_folders(operator)?;
     repeat_during(|| probe_without_password(network).map(drop), || operate(operator))
         .with_context(|| member_logs(network))?;
-    operator.ensure_all_run(|heading| heading != MOVE)
+    operator.ensure_all_run()
 }
 
 fn operate(operator: &mut Operator) -> anyhow::Result<()> {
     let network = operator.network;
-    install(operator, "10.0.0.")?;
-    for variable in ["KVORUM_NAME", "KVORUM_ADVERTISE_HOST", "KVORUM_INITIAL_CLUSTER"] {
-        expect_refusal(
-            network,
-            1,
-            &format!("{variable}= docker compose up -d"),
-            &format!("{variable} is missing"),
-        )?;
-    }
-    // As an editor on Windows saves it: with a byte order mark and CRLF, and without an end of the last line.
-    network.shell(
-        2,
-        r#"sed -i '/^$/d' .env; sed -i '1s/^/\xef\xbb\xbf/; s/=\(.*\)/="\1"\r/' .env; truncate -s -2 .env"#,
-    )?;
-    start_members(operator, &MACHINES)?;
-    turn_on_users(operator)?;
-    check_guest_keeps_port_closed(network)?;
-    open_client_ports(operator, &MACHINES)?;
-    network.control("monitoring", 1, &[])?;
-    monitor(operator, ["10.0.0.1", "10.0.0.2", "10.0.0.3"])?;
-    check_restart_with_nospace(network)?;
-
+    start(operator)?;
+    refuse_wrong_commands(network)?;
+    operator.run(&[WORKSTATION], "Add a user", &[1])?;
     let (mut application, progress) = (Application::acquire(network)?, Progress::default());
+    application.check_flannel_requests()?;
+    application.check_limits_of_user()?;
     let round = || {
         application.run_round(&progress);
         Ok(())
     };
     repeat_during(round, || {
-        change_options_and_upgrade(operator)?;
+        change_setting_and_upgrade(operator)?;
+        renew_certificates(operator)?;
         cut_off_and_reboot(network, &progress)?;
-        replace_machine(operator, &progress)?;
-        network.shell(2, "docker compose down -v; ./restart-member")?;
+        replace_machines(operator, &progress)?;
         progress.wait()
     })?;
     application.check_writes(&AFTER_REPLACEMENT)?;
-    back_up_and_lose_all_volumes(operator)?;
-    restore_snapshot(operator)?;
-    application.check_writes(&AFTER_REPLACEMENT)?;
-    restore_archive_over_running_cluster(operator)?;
-    application.check_writes(&AFTER_REPLACEMENT)
+    operator.run(&[WORKSTATION], "Back up", &[1, 2])?;
+    restore_onto_new_machines(operator)?;
+    application.check_writes(&AFTER_RESTORE)?;
+    repeat_restore(network)?;
+    application.check_writes(&AFTER_RESTORE)?;
+    network.control("monitoring", 5, &[NEW_IMAGE])?;
+    monitor(operator, 5, ["[fd00::5]", "[fd00::6]", "[fd00::7]"])
 }
 
-fn check_guest_keeps_port_closed(network: &Network) -> anyhow::Result<()> {
-    let v2 =
-        "docker compose exec -e ETCDCTL_API=2 member kvorumctl --no-sync --endpoints=https://127.0.0.1:2379";
-    for access in ["read", "write"] {
-        let change = |verb: &str| {
-            network.shell(1, &format!("{v2} -u root:{PASSWORD} role {verb} guest --path '/*' --{access}"))
-        };
-        change("grant")?;
-        expect_refusal(network, 1, "KVORUM_BIND_ADDRESS=0.0.0.0 ./restart-member", "of v2 need no password")?;
-        change("revoke")?;
+/// `cluster init` and the first bootstrap run twice.
+fn start(operator: &mut Operator) -> anyhow::Result<()> {
+    let network = operator.network;
+    network.shell(WORKSTATION, "scp -rp prod/node1 prod/node2 10.0.0.1:")?;
+    expect_refusal(network, 1, "node2/member bootstrap", "not an address of this machine")?;
+    expect_refusal(network, 1, "node1/member", "node1 has no data")?;
+    let printed = operator.run_matching(WORKSTATION, START, "node1/member")?;
+    ensure!(printed.contains("node1 waits for the other members"), "{printed}");
+
+    let printed = operator.run(&[WORKSTATION], START, &[1])?;
+    ensure!(printed.contains("node3 serves"), "{printed}");
+    ensure_no_finding(&printed, "warning")?;
+    ensure!(probe_without_password(network)? > 0, "the client without a password reaches no member");
+
+    let password = network.shell(WORKSTATION, "cat prod/admin/root-password")?;
+    let find = format!(
+        "find node? -maxdepth 0 -perm /077; find node? -name ca-key.pem -o -name '*-key.pem' -perm /077; ! grep -rl {} node?",
+        password.trim()
+    );
+    for machine in MACHINES {
+        let exposed = network.shell(machine, &find)?;
+        ensure!(exposed.is_empty(), "machine {machine} has {exposed}");
+    }
+    network
+        .shell(
+            WORKSTATION,
+            "curl -fsS -K prod/admin/curlrc --cacert prod/admin/ca.pem https://10.0.0.2:2379/v2/keys/",
+        )
+        .map(drop)
+}
+
+fn refuse_wrong_commands(network: &Network) -> anyhow::Result<()> {
+    expect_refusal(network, 1, "node1/member bootstrap", "this machine has data")?;
+    expect_refusal(network, 1, "node2/member", "this machine has the data of node1")?;
+    network.shell(
+        WORKSTATION,
+        "prod/admin/kvorumctl cluster init --dir=other --hosts=10.0.0.1; scp -rp other 10.0.0.1:",
+    )?;
+    expect_refusal(network, 1, "other/node1/member", "the data of another cluster")?;
+    expect_refusal(
+        network,
+        1,
+        "truncate -s 100 node1/certs/peer.pem; node1/member",
+        "this folder is incomplete",
+    )?;
+
+    edit_description(network, "'s/retention: 8h/retention: wrong/'")?;
+    network
+        .shell(WORKSTATION, "prod/admin/kvorumctl cluster update --dir=prod; scp -rp prod/node1 10.0.0.1:")?;
+    expect_refusal(network, 1, "node1/member", "could not start with these settings")
+}
+
+fn change_setting_and_upgrade(operator: &mut Operator) -> anyhow::Result<()> {
+    let network = operator.network;
+    network.shell(
+        WORKSTATION,
+        &format!(r"printf 'FROM kvorum\nLABEL build=upgraded\n' | docker build -t {NEW_IMAGE} -"),
+    )?;
+    copy_image(operator, &MACHINES, NEW_IMAGE)?;
+    let edits = format!(
+        "-e 's/^image: .*/image: {NEW_IMAGE}/; s/: wrong/: 8h/' -e '$a\\  quota-backend-bytes: 4GiB'"
+    );
+    edit_description(network, &edits)?;
+    // As an editor on Windows saves it.
+    edit_description(network, r"'1s/^/\xef\xbb\xbf/; s/$/\r/'")?;
+    operator.run(&[WORKSTATION], CHANGE, &[1, 2])?;
+    for machine in MACHINES {
+        network.shell(machine, "docker ps --filter label=build=upgraded | grep member")?;
+        let variables = member_variables(network, machine)?;
+        ensure!(variables.contains("ETCD_QUOTA_BACKEND_BYTES=4GiB\n"), "{variables}");
     }
     Ok(())
 }
 
-fn check_restart_with_nospace(network: &Network) -> anyhow::Result<()> {
-    let kvorumctl = format!("docker compose exec member kvorumctl --user root:{PASSWORD}");
-    network.shell(3, "echo 'services: {member: {environment: {ETCD_QUOTA_BACKEND_BYTES: 1}}}' > compose.override.yaml; ./restart-member")?;
-    expect_refusal(network, 3, &format!("{kvorumctl} put key value"), "database space exceeded")?;
-    wait_for(network, 1, "curl -s 127.0.0.1:2381/health | grep NOSPACE")?;
-    network
-        .shell(3, &format!("rm compose.override.yaml; ./restart-member; {kvorumctl} alarm disarm"))
-        .map(drop)
-}
-
-fn change_options_and_upgrade(operator: &mut Operator) -> anyhow::Result<()> {
+fn renew_certificates(operator: &mut Operator) -> anyhow::Result<()> {
     let network = operator.network;
-    for (setting, text) in [
-        ("KVORUM_AUTO_COMPACTION_RETENTION=wrong", "could not start with these settings"),
-        ("KVORUM_NAME=wrong", "KVORUM_INITIAL_CLUSTER lacks wrong="),
-    ] {
-        expect_refusal(network, 1, &format!("{setting} ./restart-member"), text)?;
-    }
-    operator.run(&MACHINES, "Change an option", &[1])?;
-
-    let image = concat!("kvorum:", env!("CARGO_PKG_VERSION"));
-    network.shell(
-        WORKSTATION,
-        &format!(r"printf 'FROM kvorum\nLABEL build=upgraded\n' | docker build -t {image} -"),
-    )?;
-    operator.run_replacing(
-        &[WORKSTATION],
-        PREPARE,
-        &[1],
-        &[("image.tar kvorum", &format!("image.tar {image}"))],
-    )?;
-    copy_folder(network, &MACHINES)?;
+    let served = |machine: u8| {
+        let request = format!("curl -fsS --cacert probe/ca.pem https://10.0.0.{machine}:2379/livez");
+        network.shell(WORKSTATION, &format!("{request} -w '%{{certs}}' | sed -n '/BEGIN/,/END/p'"))
+    };
+    let old = served(1)?;
+    operator.run(&[WORKSTATION], "Renew the certificates", &[1])?;
+    operator.run(&[WORKSTATION], CHANGE, &[2])?;
     for machine in MACHINES {
-        operator.run(&[machine], "Upgrade and roll back", &[1])?;
-        network.shell(machine, "docker ps --filter label=build=upgraded | grep member")?;
+        let new = served(machine)?;
+        ensure!(new.contains("CERTIFICATE") && new != old, "machine {machine} serves {new}");
     }
     Ok(())
 }
@@ -126,11 +149,10 @@ fn change_options_and_upgrade(operator: &mut Operator) -> anyhow::Result<()> {
 fn cut_off_and_reboot(network: &Network, progress: &Progress) -> anyhow::Result<()> {
     network.control("link", 1, &["down"])?;
     progress.wait()?;
-    expect_refusal(network, 2, "./restart-member", "node1 does not serve")?;
     // The member that is cut off may restart, although it reaches no other.
-    let container = || network.shell(1, "docker compose ps --quiet member");
+    let container = || network.shell(1, "docker ps --quiet --filter name=member");
     let before = container()?;
-    let printed = network.shell(1, "! KVORUM_START_TIMEOUT=1 ./restart-member")?;
+    let printed = network.shell(1, "! KVORUM_START_TIMEOUT=1 node1/member")?;
     ensure!(container()? != before, "node1 was not restarted: {printed}");
     network.control("link", 1, &["up"])?;
     wait_for(network, 1, IS_READY)?;
@@ -141,80 +163,63 @@ fn cut_off_and_reboot(network: &Network, progress: &Progress) -> anyhow::Result<
     wait_for(network, 2, IS_READY)
 }
 
-fn replace_machine(operator: &mut Operator, progress: &Progress) -> anyhow::Result<()> {
+fn replace_machines(operator: &mut Operator, progress: &Progress) -> anyhow::Result<()> {
     let network = operator.network;
-    network.control("kill", 3, &[])?;
+    network.control("destroy", 2, &[])?;
+    network.control("start", 2, &[])?;
+    copy_image(operator, &[2], NEW_IMAGE)?;
+    operator.run(&[WORKSTATION], REPLACE, &[1])?;
+
+    let refusal = operator
+        .run_matching(WORKSTATION, REPLACE, "cluster replace")
+        .err()
+        .context("a live member is replaced")?;
+    ensure!(refusal.to_string().contains("node3 still answers"), "{refusal}");
+    network.control("destroy", 3, &[])?;
     progress.wait()?;
-    expect_refusal(network, 1, "./restart-member", "node3 does not serve")?;
-
+    expect_refusal(network, 1, "node1/member", "node3 does not serve")?;
     network.control("start", 4, &[])?;
-    operator.run(&[WORKSTATION], "Renew the certificates", &[1])?;
-    operator.run_replacing(&[WORKSTATION], PREPARE, &[2], &[("10.0.0.3", "10.0.0.4")])?;
-    copy_folder(network, &AFTER_REPLACEMENT)?;
-    operator.run(&[1, 2], START, &[2])?;
-    // Only the renewed certificate is valid for that address.
-    wait_for(
-        network,
-        1,
-        "curl -fsS --cacert certs/ca.pem --connect-to ::10.0.0.2: https://10.0.0.4:2379/version",
-    )?;
-
-    operator.run(&[4], START, &[1, 2])?;
-    network.copy((1, "kvorum/.env"), (4, "kvorum/.env"))?;
-    operator.run(&[1], REPLACE, &[1])?;
-    operator.run(&[4], REPLACE, &[2])?;
-    operator.run(&[1, 2], REPLACE, &[3])?;
-    monitor(operator, ["10.0.0.1", "10.0.0.2", "10.0.0.4"])
+    copy_image(operator, &[4], NEW_IMAGE)?;
+    operator.run_matching(WORKSTATION, REPLACE, "cluster replace")?;
+    network.shell(WORKSTATION, "scp -rp prod/node3 10.0.0.1:")?;
+    expect_refusal(network, 1, "node3/member", "this machine has the data of node1")?;
+    operator.run(&[WORKSTATION], REPLACE, &[2])?;
+    let members = network.shell(WORKSTATION, "prod/admin/kvorumctl member list")?;
+    ensure!(members.lines().count() == 3 && members.matches(", started, ").count() == 3, "{members}");
+    Ok(())
 }
 
-fn back_up_and_lose_all_volumes(operator: &mut Operator) -> anyhow::Result<()> {
+/// The image and the token are those of the description, so the operator has to remember neither.
+fn restore_onto_new_machines(operator: &mut Operator) -> anyhow::Result<()> {
     let network = operator.network;
-    operator.run(&[1], "Back up", &[1, 2])?;
-    // Only the archive of a stopped member is sure to have the last writes.
-    network.shell(1, "rm -r archive-*; docker compose stop member")?;
-    operator.run(&[1], "Back up", &[2])?;
-    network.shell(1, "mv archive-* archive")?;
-    for machine in [2, 4] {
-        for path in ["kvorum/backup.db", "kvorum/archive"] {
-            network.copy((1, path), (machine, path))?;
-        }
+    for (old, new) in AFTER_REPLACEMENT.into_iter().zip(AFTER_RESTORE) {
+        network.control("destroy", old, &[])?;
+        network.control("start", new, &[])?;
+        edit_description(network, &format!("'s/: 10.0.0.{old}/: FD00::{new}/'"))?;
     }
-    // The empty members start with open client ports, and must not bootstrap a cluster without users.
-    for script in ["docker compose --profile monitoring down -v", "docker compose up -d"] {
-        AFTER_REPLACEMENT.iter().try_for_each(|machine| network.shell(*machine, script).map(drop))?;
-    }
-    wait_for(network, 1, "docker compose logs member | grep 'kvorum restore'")?;
-    probe_without_password(network).map(drop)
+    copy_image(operator, &AFTER_RESTORE, NEW_IMAGE)?;
+    let ipv6 = [("ssh 10.0.0.", "ssh fd00::"), (": &&", "]:' &&"), ("10.0.0.", "'[fd00::")];
+    let printed = operator.run_replacing(&[WORKSTATION], RESTORE, &[1], &ipv6)?;
+    ensure!(
+        !printed.contains("v2's guest may") && !printed.contains("password of root replaces"),
+        "{printed}"
+    );
+    Ok(())
 }
 
-/// Two machines serve clients again before the third is restored.
-fn restore_snapshot(operator: &mut Operator) -> anyhow::Result<()> {
-    let (network, (first, late)) = (operator.network, AFTER_REPLACEMENT.split_at(2));
-    operator.run(&AFTER_REPLACEMENT, RESTORE, &[1])?;
-    operator.run(first, RESTORE, &[2, 4])?;
-    start_members(operator, first)?;
-    expect_refusal(network, 1, "./restart-member", "run: docker compose stop member")?;
-    for machine in first {
-        network.shell(*machine, "docker compose stop member")?;
-        operator.run(&[*machine], OPEN, &[1])?;
-    }
-    operator.run(late, RESTORE, &[2, 4])?;
-    operator.run(late, START, &[4, 5])?;
-    open_client_ports(operator, late)
-}
-
-/// The cluster was restored since this backup, so the restore asks for an option.
-fn restore_archive_over_running_cluster(operator: &mut Operator) -> anyhow::Result<()> {
-    operator.run(&AFTER_REPLACEMENT, RESTORE, &[1])?;
-    let refusal = operator.run(&[1], RESTORE, &[3]).err().context("the revision goes back")?.to_string();
-    let option = refusal.split_whitespace().find(|word| word.starts_with("--bump-revision="));
-    let options = format!("--yes {}", option.with_context(|| refusal.clone())?);
-    operator.run_replacing(
-        &AFTER_REPLACEMENT,
-        RESTORE,
-        &[3, 4],
-        &[("--yes", &options), ("/backups/2", "/backups/3")],
+/// Neither the same restore nor an unconfirmed or impossible one stops a member.
+fn repeat_restore(network: &Network) -> anyhow::Result<()> {
+    network.shell(WORKSTATION, "prod/admin/kvorumctl put after restore; scp -rp backups '[fd00::5]:'")?;
+    let printed = network.shell(WORKSTATION, "ssh fd00::5 node1/member restore backup.db --yes")?;
+    ensure!(printed.contains("has restored this backup before"), "{printed}");
+    expect_refusal(
+        network,
+        5,
+        "head -c 999 backup.db > cut.db; node1/member restore cut.db --yes",
+        "node1 was not stopped",
     )?;
-    start_members(operator, &AFTER_REPLACEMENT)?;
-    open_client_ports(operator, &AFTER_REPLACEMENT)
+    expect_refusal(network, 5, "node1/member restore backups --bump-revision=3000000000", "not confirmed")?;
+    network
+        .shell(WORKSTATION, "prod/admin/kvorumctl --endpoints='[fd00::5]:2379' get after | grep restore")
+        .map(drop)
 }

@@ -1,7 +1,8 @@
-//! Runs every command of the page "Compose on three machines", with a Docker engine for each machine.
+//! Runs every command of the page "Compose on three machines" and of its reference, with a Docker engine for each machine.
 //!
 //! This file has the page's procedures that several tests follow.
 
+mod adoption;
 mod clients;
 mod life_cycle;
 mod network;
@@ -10,70 +11,69 @@ mod operator;
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
-use tests::until;
+use tests::{repository_root, until};
 
-use self::clients::probe_without_password;
 use self::network::{Network, WORKSTATION};
 use self::operator::{Operator, expect_refusal};
 use super::TIMEOUT;
+use super::page::read_steps;
 
 const PAGE: &str = "operations/compose-machines.md";
-const PREPARE: &str = "Prepare the files";
 const START: &str = "Start the cluster";
-const OPEN: &str = "Open the client port";
-const MONITOR: &str = "Monitor the cluster";
-const MOVE: &str = "Move from the cluster on one machine";
+const CHANGE: &str = "Change a setting";
+const REPLACE: &str = "Replace a dead machine";
+const RESTORE: &str = "Restore";
 
 const MACHINES: [u8; 3] = [1, 2, 3];
 
-fn copy_folder(network: &Network, machines: &[u8]) -> anyhow::Result<()> {
-    machines
-        .iter()
-        .try_for_each(|machine| network.copy((WORKSTATION, "kvorum-setup/kvorum"), (*machine, "kvorum")))
-}
-
-/// Steps 1 to 3 of the start. A machine's host is `prefix` and its number.
-fn install(operator: &mut Operator, prefix: &str) -> anyhow::Result<()> {
-    copy_folder(operator.network, &MACHINES)?;
-    for machine in MACHINES {
-        let identity = |number: u8| format!("node{number} KVORUM_ADVERTISE_HOST={prefix}{number}");
-        operator.run_replacing(&[machine], START, &[1, 2, 3], &[(&identity(1), &identity(machine))])?;
-        let exposed = operator.network.shell(
-            machine,
-            "find . -name ca-key.pem -o -name 'client*.pem' -o -name '*-key.pem' -perm /077",
-        )?;
-        ensure!(exposed.is_empty(), "machine {machine} has {exposed}");
+#[test]
+fn page_for_three_machines_stays_short() -> anyhow::Result<()> {
+    let words =
+        std::fs::read_to_string(repository_root().join("docs").join(PAGE))?.split_whitespace().count();
+    ensure!(words <= 1000, "the page has {words} words");
+    let steps = read_steps(PAGE)?;
+    for (heading, commands_max) in [(START, 8), (REPLACE, 10), (RESTORE, 10)] {
+        let section = steps.iter().filter(|step| step.heading == heading);
+        let commands: usize = section.map(|step| step.command.split("&&").count()).sum();
+        ensure!((1..=commands_max).contains(&commands), "{heading:?} has {commands} commands");
     }
     Ok(())
 }
 
-/// Steps 4 and 5 of the start, after which no client port may be open.
-fn start_members(operator: &mut Operator, machines: &[u8]) -> anyhow::Result<()> {
-    operator.run(machines, START, &[4])?;
-    operator.run(machines, START, &[5])?;
-    ensure!(probe_without_password(operator.network)? == 0, "a client port is open");
+fn copy_image(operator: &mut Operator, machines: &[u8], image: &str) -> anyhow::Result<()> {
+    for machine in machines {
+        let changes = [("kvorum", image), ("1 docker", &format!("{machine} docker"))];
+        operator.run_replacing(&[WORKSTATION], "Copy the image", &[1], &changes)?;
+    }
     Ok(())
 }
 
-fn turn_on_users(operator: &mut Operator) -> anyhow::Result<()> {
-    let (open, refusal) = ("KVORUM_BIND_ADDRESS=0.0.0.0 ./restart-member", "v3 and v2 need no password");
-    expect_refusal(operator.network, 1, open, refusal)?;
-    let printed = operator.network.shell(1, &format!("docker compose rm --stop --force member; ! {open}"))?;
-    ensure!(printed.contains(refusal), "{printed}");
-    operator.run(&[1], "Turn on users", &[1])
+/// Runs only `cluster init`, and gives the client without a password a certificate from the new CA.
+fn write_folders(operator: &mut Operator) -> anyhow::Result<()> {
+    operator.run_matching(WORKSTATION, START, "cluster init")?;
+    let script = "mkdir probe; cp prod/admin/ca*.pem probe; prod/admin/kvorumctl tls init --dir=probe --hosts=localhost";
+    operator.network.shell(WORKSTATION, script).map(drop)
 }
 
-fn open_client_ports(operator: &mut Operator, machines: &[u8]) -> anyhow::Result<()> {
-    operator.run(machines, OPEN, &[1])?;
-    operator.run(&machines[..1], OPEN, &[2])?;
-    ensure!(probe_without_password(operator.network)? > 0, "the client without a password reaches no member");
-    Ok(())
+/// Edits the description with these arguments of sed.
+fn edit_description(network: &Network, arguments: &str) -> anyhow::Result<()> {
+    network.shell(WORKSTATION, &format!("sed -i {arguments} prod/cluster.yaml")).map(drop)
 }
 
-/// Starts or updates the monitoring on machine 1. Prometheus must have the alerts, and exactly these healthy targets.
-fn monitor(operator: &mut Operator, hosts: [&str; 3]) -> anyhow::Result<()> {
-    operator.run(&[1], MONITOR, &[1])?;
-    let get = |path: &str| operator.network.shell(1, &format!("curl -fsS 127.0.0.1:9090/api/v1/{path}"));
+/// The variables with which the machine's member runs.
+fn member_variables(network: &Network, machine: u8) -> anyhow::Result<String> {
+    network.shell(
+        machine,
+        "docker inspect --format '{{range .Config.Env}}{{println .}}{{end}}' kvorum-machine-member-1",
+    )
+}
+
+/// Starts or updates the monitoring of node1. Prometheus must have the alerts, and exactly these healthy targets.
+fn monitor(operator: &mut Operator, machine: u8, hosts: [&str; 3]) -> anyhow::Result<()> {
+    let changes = [("1 node1", &*format!("{machine} node1"))];
+    operator.run_replacing(&[WORKSTATION], "Monitor the cluster", &[1], &changes)?;
+    let get =
+        |path: &str| operator.network.shell(machine, &format!("curl -fsS 127.0.0.1:9090/api/v1/{path}"));
     let are_up = || {
         let reply: Value = serde_json::from_str(&get("targets").ok()?).ok()?;
         let targets = reply["data"]["activeTargets"].as_array()?;
@@ -87,11 +87,16 @@ fn monitor(operator: &mut Operator, hosts: [&str; 3]) -> anyhow::Result<()> {
     until(TIMEOUT, are_up).with_context(|| format!("the targets are {:?}", get("targets")))?;
     ensure!(get("rules")?.contains("etcdNoLeader"), "Prometheus has no alerts");
     // Prometheus has no /health, so its 404 shows that Grafana's container reaches the data source.
-    let reach = "docker compose exec grafana kvorum health --endpoint http://prometheus:9090";
-    expect_refusal(operator.network, 1, reach, "404 page not found")
+    let reach = "docker exec kvorum-machine-grafana-1 kvorum health --endpoint http://prometheus:9090";
+    expect_refusal(operator.network, machine, reach, "404 page not found")
 }
 
 fn member_logs(network: &Network) -> String {
-    let logs = [1, 2, 3, 4].map(|machine| network.shell(machine, "docker compose logs --tail 15 member"));
-    logs.map(Result::unwrap_or_default).join("\n")
+    let logs = (1..WORKSTATION).map(|machine| {
+        network.shell(
+            machine,
+            "docker logs kvorum-machine-member-1 2>&1 | grep -v 'rejected connection' | tail -n 15",
+        )
+    });
+    logs.flatten().collect::<Vec<_>>().join("\n")
 }

@@ -1,4 +1,4 @@
-//! The machines of `tests/docker/machines`. Machine N has the address 10.0.0.N, and the name `machineN`.
+//! The machines of `tests/docker/machines`. Machine N has the addresses 10.0.0.N and `fd00::N`, and the name `machineN`.
 //!
 //! INVARIANT: dropping [`Network`] ends all their processes and deletes their disks, also if the test fails.
 
@@ -11,7 +11,7 @@ use tests::{ServerBinary, repository_root};
 
 use crate::docker::engine::{print_uncaptured, run_command};
 
-/// The machine that has the checkout and the CA, and runs the clients.
+/// The machine that has the CA, and runs the clients.
 pub(super) const WORKSTATION: u8 = 9;
 
 pub(super) struct Network {
@@ -19,7 +19,7 @@ pub(super) struct Network {
 }
 
 impl Network {
-    /// Starts these machines empty, and the workstation with the image and a checkout.
+    /// Starts these machines empty, and the workstation with only the image.
     pub(super) fn start(machines: &[u8]) -> anyhow::Result<Self> {
         let network = Self { dir: tempfile::Builder::new().prefix("kvorum-machines-").tempdir()? };
         for machine in machines.iter().chain(&[WORKSTATION]) {
@@ -27,26 +27,26 @@ impl Network {
         }
         let (server, client) = (ServerBinary::kvorum()?.path, kvorumctl_path()?);
         network.control("image", WORKSTATION, &[&server.to_string_lossy(), &client.to_string_lossy()])?;
-        std::fs::create_dir(network.work_dir(WORKSTATION))?;
-        network.check_out_current()?;
         Ok(network)
     }
 
-    /// Gives the workstation's checkout today's files for Compose.
+    /// Gives the workstation a checkout with today's files for Compose.
     pub(super) fn check_out_current(&self) -> anyhow::Result<()> {
         self.copy_from_repository(r#"cp -r compose.yaml docker "$0""#)
     }
 
-    /// Gives it those of a release, and that release's page for Compose.
-    pub(super) fn check_out_release(&self, commit: &str) -> anyhow::Result<()> {
+    /// Gives it those of a release, and returns the path of that release's `page`.
+    pub(super) fn check_out_release(&self, commit: &str, page: &str) -> anyhow::Result<String> {
         self.copy_from_repository(&format!(
-            r#"git archive {commit} compose.yaml docker docs/operations/compose.md | tar -xC "$0""#
-        ))
+            r#"git archive {commit} compose.yaml docker docs/{page} | tar -xC "$0""#
+        ))?;
+        Ok(format!("{}/docs/{page}", self.checkout().display()))
     }
 
     fn copy_from_repository(&self, script: &str) -> anyhow::Result<()> {
+        std::fs::create_dir_all(self.checkout())?;
         let mut bash = Command::new("bash");
-        bash.args(["-c", script]).arg(self.work_dir(WORKSTATION)).current_dir(repository_root());
+        bash.args(["-c", script]).arg(self.checkout()).current_dir(repository_root());
         run_command(&mut bash).map(drop)
     }
 
@@ -55,24 +55,13 @@ impl Network {
         run_command(self.script().args([action, &machine.to_string()]).args(arguments))
     }
 
-    /// Runs a script in the machine's working directory, and returns all that it has printed.
+    /// Runs a script in the machine's home, or in its folder `kvorum` if it has one. Returns all that it has printed.
     pub(super) fn shell(&self, machine: u8, script: &str) -> anyhow::Result<String> {
-        self.control("run", machine, &[&format!("exec 2>&1; cd kvorum\n{script}")])
+        self.control("run", machine, &[&format!("exec 2>&1; [[ ! -d kvorum ]] || cd kvorum\n{script}")])
     }
 
-    /// Copies a file or folder between machines. Both paths start at the home directory.
-    pub(super) fn copy(&self, (from, source): (u8, &str), (to, target): (u8, &str)) -> anyhow::Result<()> {
-        let paths = [self.home(from).join(source), self.home(to).join(target)];
-        run_command(Command::new("cp").args(["-rT", "--preserve=mode"]).args(paths)).map(drop)
-    }
-
-    /// The workstation's checkout, or the folder that a member's machine has received.
-    pub(super) fn work_dir(&self, machine: u8) -> PathBuf {
-        self.home(machine).join("kvorum")
-    }
-
-    fn home(&self, machine: u8) -> PathBuf {
-        self.dir.path().join(format!("{machine}/home"))
+    pub(super) fn checkout(&self) -> PathBuf {
+        self.dir.path().join(format!("{WORKSTATION}/home/kvorum"))
     }
 
     fn script(&self) -> Command {

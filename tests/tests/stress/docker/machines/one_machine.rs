@@ -5,11 +5,8 @@ use anyhow::{Context as _, ensure};
 
 use super::clients::{probe_without_password, repeat_during};
 use super::network::{Network, WORKSTATION};
-use super::operator::{Operator, PASSWORD, expect_refusal};
-use super::{
-    MACHINES, MOVE, PAGE, PREPARE, START, install, member_logs, monitor, open_client_ports, start_members,
-    turn_on_users,
-};
+use super::operator::{Operator, expect_refusal};
+use super::{MACHINES, PAGE, RESTORE, START, copy_image, member_logs, monitor, write_folders};
 
 const ONE_MACHINE_PAGE: &str = "operations/compose.md";
 const TLS: &str = "Turn on TLS";
@@ -20,6 +17,7 @@ const RELEASE: &str = "f295f13";
 #[ignore = "make test-full PART=compose-machines: needs Docker"]
 fn tls_steps_keep_the_override_file_needs_root() -> anyhow::Result<()> {
     let network = &Network::start(&[])?;
+    network.check_out_current()?;
     let operator = &mut Operator::new(network, ONE_MACHINE_PAGE)?;
     network.shell(WORKSTATION, "echo KVORUM_ADVERTISE_HOST=127.0.0.1 > .env")?;
     start_with_override(operator)?;
@@ -38,9 +36,7 @@ fn tls_steps_keep_the_override_file_needs_root() -> anyhow::Result<()> {
 #[ignore = "make test-full PART=compose-machines: needs Docker"]
 fn released_tls_cluster_keeps_its_settings_and_moves_to_three_machines_needs_root() -> anyhow::Result<()> {
     let network = &Network::start(&MACHINES)?;
-    network.check_out_release(RELEASE)?;
-    let page = network.work_dir(WORKSTATION).join("docs").join(ONE_MACHINE_PAGE);
-    let released = &mut Operator::new(network, &page.to_string_lossy())?;
+    let released = &mut Operator::new(network, &network.check_out_release(RELEASE, ONE_MACHINE_PAGE)?)?;
     network.shell(WORKSTATION, "echo KVORUM_AUTO_COMPACTION_RETENTION=8h > .env")?;
     start_with_override(released)?;
     released.run(&[WORKSTATION], TLS, &[1, 2, 3, 4])?;
@@ -55,47 +51,45 @@ fn released_tls_cluster_keeps_its_settings_and_moves_to_three_machines_needs_roo
     Operator::new(network, ONE_MACHINE_PAGE)?.run(&[WORKSTATION], "Save a snapshot", &[1])?;
     network.shell(WORKSTATION, "docker compose --profile monitoring down")?;
     let operator = &mut Operator::new(network, PAGE)?.with_host_names();
-    operator.run(&[WORKSTATION], PREPARE, &[1, 2])?;
+    copy_image(operator, &MACHINES, "kvorum")?;
+    write_folders(operator)?;
     repeat_during(|| probe_without_password(network).map(drop), || move_to_machines(operator))
-        .with_context(|| member_logs(network))?;
-    operator.ensure_all_run(|heading| heading == MOVE)
+        .with_context(|| member_logs(network))
 }
 
 fn start_with_override(operator: &mut Operator) -> anyhow::Result<()> {
     let options = "services: {infra0: &all {environment: {ETCD_QUOTA_BACKEND_BYTES: 8GiB}}, infra1: *all, infra2: *all}";
-    std::fs::write(operator.network.work_dir(WORKSTATION).join("compose.override.yaml"), options)?;
+    std::fs::write(operator.network.checkout().join("compose.override.yaml"), options)?;
     operator.run_replacing(&[WORKSTATION], START, &[1], &[("--build", "--no-build")])?;
     let write = "docker compose exec infra0 kvorumctl put key kept; curl -fsS 127.0.0.1:2379/v2/keys/key -X PUT -d value=kept";
     operator.network.shell(WORKSTATION, write).map(drop)
 }
 
-/// The variables and mounts of all members.
+/// The variables and mounts of all members. An empty variable counts as unset.
 fn container_settings(network: &Network) -> anyhow::Result<String> {
     let template = "{{range .Config.Env}}{{println $.Name .}}{{end}}{{range .Mounts}}{{println $.Name .Source .Destination}}{{end}}";
     network.shell(
         WORKSTATION,
-        &format!("set -o pipefail; docker inspect --format '{template}' $(docker compose ps -q) | sort"),
+        &format!("set -o pipefail; docker inspect --format '{template}' $(docker compose ps -q) | grep -v '=$' | sort"),
     )
 }
 
-/// The snapshot has no users.
+/// The snapshot has no users. It is restored onto empty machines, and then over the running cluster.
 fn move_to_machines(operator: &mut Operator) -> anyhow::Result<()> {
     let network = operator.network;
-    install(operator, "machine")?;
-    for machine in MACHINES {
-        network.copy((WORKSTATION, "kvorum/backup.db"), (machine, "kvorum/backup.db"))?;
-    }
-    operator.run(&MACHINES, MOVE, &[1])?;
-    start_members(operator, &MACHINES)?;
-    turn_on_users(operator)?;
-    open_client_ports(operator, &MACHINES)?;
+    let mut changes = vec![("machine5", "machine1"), ("machine6", "machine2"), ("machine7", "machine3")];
+    operator.run_replacing(&[WORKSTATION], RESTORE, &[1], &changes)?;
+    network.shell(WORKSTATION, "prod/admin/kvorumctl put key overwritten")?;
+    changes.push(("restore backup.db", "restore backup.db --yes --bump-revision=2000000000"));
+    operator.run_replacing(&[WORKSTATION], RESTORE, &[1], &changes)?;
     for machine in MACHINES {
         let read = format!(
-            "docker compose exec member kvorumctl --user root:{PASSWORD} get key | grep kept
-            curl -fsS --cacert certs/ca.pem -u root:{PASSWORD} https://machine{machine}:2379/v2/keys/key | grep kept"
+            "prod/admin/kvorumctl --endpoints=machine{machine}:2379 get key | grep kept
+            curl -fsS -K prod/admin/curlrc --cacert prod/admin/ca.pem https://machine{machine}:2379/v2/keys/key | grep kept"
         );
-        network.shell(machine, &read)?;
+        network.shell(WORKSTATION, &read)?;
     }
-    network.control("monitoring", 1, &[])?;
-    monitor(operator, ["machine1", "machine2", "machine3"])
+    ensure!(probe_without_password(network)? > 0, "the client without a password reaches no member");
+    network.control("monitoring", 1, &["kvorum"])?;
+    monitor(operator, 1, ["machine1", "machine2", "machine3"])
 }

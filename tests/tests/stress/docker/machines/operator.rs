@@ -9,7 +9,7 @@ use super::network::Network;
 use crate::docker::TIMEOUT;
 use crate::docker::page::{Step, read_steps};
 
-/// What the operator types when a command asks for root's password.
+/// What the operator types when a command asks for a password.
 pub(super) const PASSWORD: &str = "typed-password";
 
 pub(super) struct Operator<'a> {
@@ -30,8 +30,8 @@ impl<'a> Operator<'a> {
         self
     }
 
-    /// Runs the blocks with these numbers below `heading` on one machine after the other.
-    pub(super) fn run(&mut self, machines: &[u8], heading: &str, blocks: &[usize]) -> anyhow::Result<()> {
+    /// Runs the blocks with these numbers below `heading` on one machine after the other. Returns what they have printed.
+    pub(super) fn run(&mut self, machines: &[u8], heading: &str, blocks: &[usize]) -> anyhow::Result<String> {
         self.run_replacing(machines, heading, blocks, &[])
     }
 
@@ -42,47 +42,69 @@ impl<'a> Operator<'a> {
         heading: &str,
         blocks: &[usize],
         changes: &[(&str, &str)],
-    ) -> anyhow::Result<()> {
+    ) -> anyhow::Result<String> {
         let section: Vec<Step> = self.steps.iter().filter(|step| step.heading == heading).cloned().collect();
+        let mut printed = String::new();
         for machine in machines {
             for number in blocks {
                 let block = section.chunk_by(|one, next| one.position.0 == next.position.0).nth(number - 1);
-                self.run_block(
-                    *machine,
-                    block.with_context(|| format!("{heading:?} has no block {number}"))?,
-                    changes,
-                )?;
+                let block = block.with_context(|| format!("{heading:?} has no block {number}"))?;
+                printed += &self.run_block(*machine, block, changes)?;
             }
         }
-        Ok(())
+        Ok(printed)
     }
 
-    fn run_block(&mut self, machine: u8, block: &[Step], changes: &[(&str, &str)]) -> anyhow::Result<()> {
-        let mut functions = String::new();
+    /// Runs only the first command below `heading` that contains `text`.
+    pub(super) fn run_matching(&mut self, machine: u8, heading: &str, text: &str) -> anyhow::Result<String> {
+        let step = self.steps.iter().find(|step| step.heading == heading && step.command.contains(text));
+        let step = step.with_context(|| format!("{heading:?} has no command with {text:?}"))?.clone();
+        self.run_block(machine, &[step], &[])
+    }
+
+    fn run_block(&mut self, machine: u8, block: &[Step], changes: &[(&str, &str)]) -> anyhow::Result<String> {
+        let (mut functions, mut all_printed) = (String::new(), String::new());
         for step in block {
             let step = changes.iter().fold(step.clone(), |step, (from, to)| step.replace(from, to));
             eprintln!("machine{machine}$ {}", step.command);
-            let script = format!("exec <<< '{PASSWORD}\n{PASSWORD}'\n{functions}{}", step.command);
+            // Its exit status also depends on the speed of the machine.
+            let is_doctor = step.command.ends_with(" doctor");
+            let ending = if is_doctor { " || true" } else { "" };
+            let script = format!("exec <<< '{PASSWORD}\n{PASSWORD}'\n{functions}{}{ending}", step.command);
             let run = || self.network.shell(machine, &script);
             let printed =
                 step.is_repeated.then(|| until(TIMEOUT, || run().ok())).flatten().map_or_else(run, Ok)?;
-            ensure!(step.accepts(true, &printed), "`{}` prints\n{printed}", step.command);
-            ensure!(!printed.contains("restart-member: warning"), "{printed}");
+            eprint!("{printed}");
+            ensure!(step.accepts(true, &printed), "`{}` prints something else", step.command);
+            ensure!(!printed.contains("member: warning"), "`{}` warns", step.command);
+            if is_doctor {
+                ensure_no_finding(&printed, "bad")?;
+            }
             if step.command.contains("() {") {
                 functions.extend([step.command.as_str(), "\n"]);
             }
             self.done.insert(step.position);
+            all_printed += &printed;
         }
-        Ok(())
+        Ok(all_printed)
     }
 
-    /// Fails if a command below one of the selected headings has not run.
-    pub(super) fn ensure_all_run(&self, is_selected: impl Fn(&str) -> bool) -> anyhow::Result<()> {
-        let is_left = |step: &&Step| is_selected(&step.heading) && !self.done.contains(&step.position);
-        let left: Vec<_> = self.steps.iter().filter(is_left).collect();
+    /// Fails if a command of the page has not run.
+    pub(super) fn ensure_all_run(&self) -> anyhow::Result<()> {
+        let left: Vec<_> = self.steps.iter().filter(|step| !self.done.contains(&step.position)).collect();
         ensure!(left.is_empty(), "these commands were not run: {left:?}");
         Ok(())
     }
+}
+
+/// `doctor` must have seen all members, and have no finding of this level, except those that depend on the speed of the machine.
+pub(super) fn ensure_no_finding(printed: &str, level: &str) -> anyhow::Result<()> {
+    ensure!(printed.contains("3 voters, 0 learners; 0 down"), "doctor does not see three members");
+    let is_about_speed = |line: &&str| line.contains("round trip") || line.contains("log syncs");
+    let found: Vec<_> =
+        printed.lines().filter(|line| line.starts_with(level) && !is_about_speed(line)).collect();
+    ensure!(found.is_empty(), "doctor finds {found:?}");
+    Ok(())
 }
 
 /// The script must fail with `text`, and leave all containers of the machine as they are.
