@@ -32,6 +32,15 @@ pub(super) fn check(flags: &StartFlags, own: &MemberStatus, peers: Peers<'_>) ->
     let others: Vec<_> = members.iter().filter(|other| other.id != own.member).collect();
     let (setting, other) =
         find_taken_name(flags, owner, &others).or_else(|| find_taken_client_url(flags, owner, &others))?;
+    // After all addresses have changed, a member can have the former address of another one. Its peer URL then leads here.
+    let may_have_moved = owner.name == flags.name
+        && !other.client_urls.is_empty()
+        && other.peer_urls.iter().any(|url| flags.own_urls.contains(url));
+    if may_have_moved && peers.is_reached_at(&other.peer_urls) {
+        return None;
+    } else if may_have_moved && peers.is_pending() {
+        return Some(Decision::Wait(WaitReason::FirstAnswers));
+    }
     Some(Decision::Refuse(RefuseReason::OtherAttributes {
         owner: describe_member(owner),
         setting,

@@ -45,6 +45,16 @@ fn member_that_has_never_started_is_recognized_by_its_peer_url() {
 }
 
 #[test]
+fn member_can_move_to_the_former_address_of_another() {
+    let flags = StartFlags { own_urls: vec![url(2)], ..renamed("m1", &["http://m2:2379"]) };
+    let this_process = MemberStatus { process: Some(flags.process), phase: Phase::Opening, ..running(1, 20) };
+    check(&flags, &[answer(1, None), answer(2, this_process), answer(3, None)], "Restart");
+    check(&flags, &[Answer::new("", Reply::Pending)], "Wait(FirstAnswers");
+    check(&flags, &[answer(1, None), answer(2, running(2, 20)), answer(3, None)], REFUSED);
+    check(&flags, &[answer(1, None), answer(2, None), answer(3, None)], REFUSED);
+}
+
+#[test]
 fn published_duplicates_still_start() {
     let mut flags = renamed("m2", &["http://m2:2379"]);
     flags.logged_members[0] = MemberRecord { id: MemberId(1), peer_urls: vec![url(1)], ..record(2, true) };

@@ -91,3 +91,38 @@ fn members_can_be_renamed_and_share_the_url_of_a_balancer() -> anyhow::Result<()
     ensure!(list.matches("balancer").count() == 3 && !list.contains(", m2, "), "{list}");
     cluster.mark_passed()
 }
+
+/// Gives member N the addresses of the machine `N + shift`, and keeps its name.
+fn assign_machines(cluster: &mut Cluster, ports: [u16; 3], shift: usize) {
+    let machine = |number: usize| {
+        (["127.0.0.2", "127.0.0.3", "127.0.0.4"][(number + shift) % 3], ports[(number + shift) % 3])
+    };
+    let list =
+        ALL.map(|number| format!("m{}=http://{}:{}", number + 1, machine(number).0, machine(number).1));
+    for number in ALL {
+        let (setup, (host, port)) = (&mut cluster.member_mut(number).setup, machine(number));
+        (setup.peer_host, setup.peer_port, setup.advertised_port) = (host, port, port);
+        setup.initial_cluster = list.join(",");
+        setup.flags.push(format!("--listen-peer-urls=http://127.0.0.1:{port},http://{host}:{port}"));
+        setup.flags.push(format!("--advertise-client-urls=http://{host}:2379"));
+    }
+}
+
+#[test]
+fn members_that_have_exchanged_their_machines_start_for_a_recovery() -> anyhow::Result<()> {
+    let mut cluster = Cluster::new_unstarted(&config()?)?;
+    let ports = ALL.map(|number| cluster.member(number).setup.peer_port);
+    assign_machines(&mut cluster, ports, 0);
+    cluster.start_all()?;
+    write(&cluster, &ALL, "first")?;
+    cluster.kill_members(&ALL)?;
+    assign_machines(&mut cluster, ports, 1);
+    for number in ALL {
+        expect_valid(cluster.member(number))?;
+        cluster.spawn_member(number)?;
+        let member = cluster.member(number);
+        until(TIMEOUT, || member.has_started_raft().then_some(()))
+            .with_context(|| member.log_since_start())?;
+    }
+    cluster.mark_passed()
+}
