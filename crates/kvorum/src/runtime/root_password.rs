@@ -2,10 +2,14 @@
 //!
 //! INVARIANT: nothing is created or changed.
 
+use bootstrap::decision::StartKind;
 use server::{InitialRootPassword, StoredAuth};
 
 use crate::config::InitialState;
 use crate::config::member::MemberConfig;
+
+/// The files of a running member are read so many times at most, because it may change them meanwhile.
+const READ_ATTEMPTS_MAX: usize = 3;
 
 /// The file cannot be used, and the member would need it.
 #[derive(Debug, thiserror::Error)]
@@ -16,18 +20,19 @@ pub(crate) struct UnusablePasswordError(String);
 enum DataState {
     Empty,
     Known(StoredAuth),
-    /// It has etcd's data, or cannot be read.
-    Unknown,
+    Etcd,
+    Unreadable,
 }
 
 impl DataState {
     fn read(config: &MemberConfig) -> Self {
         let (path, wal_dir) = (&config.base.data_dir, config.base.wal_dir.as_deref());
         if folder::has_etcd_data(path, wal_dir) {
-            return Self::Unknown;
+            return Self::Etcd;
         }
-        server::read_stored_auth(path, wal_dir)
-            .map_or(Self::Unknown, |auth| auth.map_or(Self::Empty, Self::Known))
+        (0..READ_ATTEMPTS_MAX)
+            .find_map(|_| server::read_stored_auth(path, wal_dir).ok())
+            .map_or(Self::Unreadable, |auth| auth.map_or(Self::Empty, Self::Known))
     }
 }
 
@@ -44,9 +49,13 @@ pub(crate) fn check_file(config: &MemberConfig) -> Result<Option<String>, Unusab
     };
     let is_needed = match DataState::read(config) {
         // A replacement gets the users of its cluster. If that has none, the member still serves nobody.
-        DataState::Empty => config.base.initial_state != InitialState::Existing,
+        DataState::Empty => {
+            config.base.initial_state != InitialState::Existing && config.startup.kind == StartKind::Requested
+        }
         DataState::Known(auth) => !open_apis(config, auth).is_empty(),
-        DataState::Unknown => true,
+        DataState::Etcd => true,
+        // The check of the directory names the damage.
+        DataState::Unreadable => false,
     };
     if is_needed {
         return Err(UnusablePasswordError(why.clone()));
@@ -68,7 +77,7 @@ pub(crate) fn closed_api_warning(config: &MemberConfig) -> Option<String> {
                 "--initial-root-password-file would turn authentication on for {open}, where it is off today. {ADVICE}"
             ))
         }
-        DataState::Unknown => Some(format!(
+        DataState::Etcd | DataState::Unreadable => Some(format!(
             "--initial-root-password-file turns authentication on wherever it is off, and this check cannot read the users in the \
              data directory. {ADVICE}"
         )),

@@ -31,8 +31,8 @@ pub struct StoredAuth {
     pub has_run: bool,
 }
 
-/// Reads the data directory at `path`, for a start with `wal_dir` as `--wal-dir`. `None` if it has no WAL. While its member
-/// runs, this can fail because a file has just been deleted.
+/// Reads the data directory at `path`, for a start with `wal_dir` as `--wal-dir`. `None` if it has no WAL, or has
+/// received nothing since its creation. While its member runs, this can fail because a file has just been deleted.
 pub fn read_stored_auth(
     path: &Path,
     wal_dir: Option<&Path>,
@@ -43,7 +43,9 @@ pub fn read_stored_auth(
     }
     let Some(log) = wal::inspect(wal_path)? else { return Ok(None) };
     log.found?;
-    let Some(wal) = log.reader else { return Ok(None) };
+    let Some(wal) = log.reader.filter(|wal| wal.last_index() > consensus::BOOTSTRAP_INDEX) else {
+        return Ok(None);
+    };
     let options = Options { memory_bytes: MEMORY_BYTES, ..Options::default() };
     let store = Store::open_read_only(&Generations::new(folder::member_dir(path)).current()?.path, &options)?;
     let (v3, v2, mut unwritten) = (Auth::open(&store)?, V2Auth::open(&store)?, store.batch());

@@ -7,7 +7,7 @@ use std::thread;
 
 use ::tests::cluster::{ClusterConfig, Member};
 use ::tests::json::base64;
-use ::tests::operator_actions::save_snapshot;
+use ::tests::operator_actions::{register_member, save_snapshot};
 use ::tests::{Cluster, ServerBinary, http1, until};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
@@ -370,6 +370,25 @@ fn unusable_file_stops_the_start_but_only_warns_once_authentication_is_on() -> a
         member.kill()?;
     }
     ensure!(!member.log().contains(PASSWORD));
+    cluster.mark_passed()
+}
+
+#[test]
+fn new_member_that_has_received_nothing_restarts_without_the_file() -> anyhow::Result<()> {
+    let mut cluster = new_cluster(1, &[])?;
+    cluster.start_all()?;
+    fs::remove_file(cluster.dir().join("password"))?;
+    let number = register_member(&mut cluster, &[0], &["--learner"])?;
+    let member = cluster.member_mut(number);
+    member.setup.flags.push(SETTING.to_owned());
+    // The leader sends to the advertised port, where nobody listens.
+    member.setup.peer_port = ::tests::free_port()?;
+    for _ in 0..2 {
+        member.spawn()?;
+        until(TIMEOUT, || member.has_started_raft().then_some(()))
+            .with_context(|| member.log_since_start())?;
+        member.kill()?;
+    }
     cluster.mark_passed()
 }
 
