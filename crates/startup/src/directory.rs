@@ -74,12 +74,17 @@ pub(crate) fn logged_members(settings: &StartupSettings, directory: &DirectorySt
     read_unlocked(settings).map(|status| status.members).unwrap_or_default()
 }
 
-/// Fails if the member could not open its intact data for writing.
+/// Fails if the member could not open its intact data for writing. A running member shows that it can write, even if the caller
+/// cannot.
 pub(crate) fn check_reopens(
     StartupSettings { data_dir, wal_dir, .. }: &StartupSettings,
+    is_running: bool,
 ) -> Result<(), DataDirError> {
     if let Some(wanted) = wal_dir {
         folder::check_wal_dir(data_dir, wanted)?;
+    }
+    if is_running {
+        return Ok(());
     }
     for path in [folder::member_dir(data_dir), folder::find_wal(data_dir, wal_dir.as_deref())] {
         check_writable_dir(&path).map_err(|source| DataDirError::Io {

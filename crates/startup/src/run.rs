@@ -52,19 +52,21 @@ pub struct Startup {
 pub async fn check_locally(settings: &StartupSettings) -> Result<(), StartupError> {
     let mut settings = settings.clone();
     bootstrap::align_own_urls(&mut settings.params).await;
-    let directory = match directory::inspect(&settings) {
+    let (directory, is_running) = match directory::inspect(&settings) {
         Err(StartupError::Folder(DataDirError::InUse { .. })) => {
             let Some(running) = directory::read_unlocked(&settings) else { return Ok(()) };
-            DirectoryState::Intact(Box::new(running))
+            (DirectoryState::Intact(Box::new(running)), true)
         }
-        directory => directory?,
+        directory => (directory?, false),
     };
     let mut flags = start_flags(&settings, bootstrap::config_from_flags(&settings.params), 0);
     flags.logged_members = directory::logged_members(&settings, &directory);
     let unasked = Answer::new("", bootstrap::decision::Reply::Pending);
     match decide(&flags, &directory, &[unasked], &BackupState::Unlisted) {
         Decision::Refuse(reason) => Err(refusal(&settings, reason)),
-        _ if matches!(directory, DirectoryState::Intact(_)) => Ok(directory::check_reopens(&settings)?),
+        _ if matches!(directory, DirectoryState::Intact(_)) => {
+            Ok(directory::check_reopens(&settings, is_running)?)
+        }
         _ => Ok(()),
     }
 }

@@ -20,9 +20,10 @@ pub(super) fn unset_defaults(settings: &mut Settings) {
     if has_unused_initial_cluster(settings) && !hides_list {
         settings.unset("initial-cluster");
     }
-    let is_alone = settings.value("initial-cluster").is_empty();
+    // Otherwise the URL stays a given one, to which a recovery or a restore moves the member.
     if settings.value("initial-advertise-peer-urls") == PEER_URL
-        && (is_alone || listens_everywhere(settings, "listen-peer-urls") && !lists_only_localhost(settings))
+        && listens_everywhere(settings, "listen-peer-urls")
+        && !lists_only_localhost(settings)
     {
         settings.unset("initial-advertise-peer-urls");
     }

@@ -107,6 +107,10 @@ pub struct Settings {
     pub notices: Vec<Notice>,
 }
 
+fn is_default(flag: &str, value: &str) -> bool {
+    Flag::named(flag).is_some_and(|flag| flag.default == value)
+}
+
 impl Settings {
     /// The value of a setting, or its default.
     pub fn value(&self, name: &str) -> &str {
@@ -147,7 +151,8 @@ impl Settings {
                 // etcd 3.3 took both names of the CA file.
                 let is_same_file = older.ends_with("ca-file") && value == other_value;
                 // Only for its experimental names does etcd look at which flags are given, and not at their values.
-                let is_unused = !older.starts_with("experimental-") && value == Flag::named(older)?.default;
+                let is_unused = !older.starts_with("experimental-")
+                    && (is_default(older, value) || is_default(newer, other_value));
                 (origin.precedence_rank() == other.precedence_rank() && !is_same_file && !is_unused)
                     .then_some((*older, newer))
             }
@@ -155,13 +160,14 @@ impl Settings {
         })
     }
 
-    /// The value under this name or an old one, from the source with the highest precedence.
+    /// The value under this name or an old one, from the source with the highest precedence. Within one source, a default counts last.
     fn value_and_origin(&self, name: &str) -> Option<&(String, Origin)> {
         let older = Flag::all().filter(|flag| matches!(flag.effect, Effect::Older(newer) if newer == name));
         let names = older.map(|flag| flag.name).chain([name]);
         names
-            .filter_map(|name| self.value_and_origin.get(name))
-            .max_by_key(|(_, origin)| origin.precedence_rank())
+            .filter_map(|name| self.value_and_origin.get_key_value(name))
+            .max_by_key(|(name, (value, origin))| (origin.precedence_rank(), !is_default(name, value)))
+            .map(|(_, given)| given)
     }
 
     /// A copy without what the environment's `ETCD_` variables have set.

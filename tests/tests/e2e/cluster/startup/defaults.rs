@@ -56,6 +56,16 @@ fn defaults_of_etcd_pass_the_check_without_a_warning() -> anyhow::Result<()> {
 }
 
 #[test]
+fn old_name_counts_beside_the_default_of_the_new_one() -> anyhow::Result<()> {
+    let text = run_config(kvorum()?, "show --log-output=member.log --log-outputs=default")?;
+    ensure!(
+        text.lines().any(|line| line.starts_with("log-outputs") && line.contains("member.log")),
+        "{text}"
+    );
+    Ok(())
+}
+
+#[test]
 fn default_initial_cluster_never_replaces_a_real_list_by_none() -> anyhow::Result<()> {
     let mut command = kvorum()?;
     command.env("ETCD_INITIAL_CLUSTER", "default=http://localhost:2380");
