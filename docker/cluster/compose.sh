@@ -5,6 +5,7 @@
 # container that has the member's volumes.
 
 PROGRAM='the image'
+STOP_COMMAND="(cd $(printf %q "$PWD") && docker compose stop member)"
 STOP_AND_START="(cd $(printf %q "$PWD") && docker compose stop member && ./member)"
 # It is external to the project, so that `docker compose down -v` leaves a member that can start.
 CERTS_VOLUME=kvorum-machine-certs
@@ -78,14 +79,17 @@ allow_bootstrap() {
   export KVORUM_INITIAL_CLUSTER_STATE='' KVORUM_CONFIG_FILE=/certs/$BOOTSTRAP_FILE
 }
 
-forbid_bootstrap() { write_record $BOOTSTRAP_FILE 'initial-cluster-state: existing'; }
+# The member needs this file for each start, so it is not replaced without a reason.
+forbid_bootstrap() {
+  local line='initial-cluster-state: existing'
+  [[ $(read_record $BOOTSTRAP_FILE) == "$line" ]] || write_record $BOOTSTRAP_FILE "$line"
+}
 
-# Compose reads the settings from the folder.
-install_settings() { :; }
-
-start_member() {
-  record_member
-  docker compose up -d --no-deps --force-recreate member
+# A restore stops with these settings installed, so they must not open a client port that has no users.
+install_settings() {
+  local variables=()
+  $waits_for_users || variables=(KVORUM_BIND_ADDRESS=127.0.0.1)
+  env "${variables[@]}" docker compose up --no-start --no-deps --force-recreate member
   find_container
 }
 

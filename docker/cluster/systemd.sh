@@ -4,7 +4,8 @@
 # The package's own files stay as they are. A drop-in makes the unit read the settings of the folder after them.
 
 PROGRAM='the installed package'
-STOP_AND_START="systemctl stop kvorum && $(printf %q "$PWD/member")"
+STOP_COMMAND='systemctl stop kvorum'
+STOP_AND_START="$STOP_COMMAND && $(printf %q "$PWD/member")"
 UNIT=kvorum.service
 PACKAGE_SETTINGS=/etc/kvorum/kvorum.conf
 SETTINGS=/etc/kvorum/cluster.conf
@@ -97,7 +98,6 @@ write_settings() {
 # A blocking start would return only when the member has a quorum.
 restart_unit() {
   local previous end=$((SECONDS + START_SECONDS))
-  record_member
   systemctl --quiet is-enabled $UNIT || systemctl --quiet enable $UNIT
   systemctl reset-failed $UNIT 2> /dev/null || true
   previous="$(unit_property InvocationID)"

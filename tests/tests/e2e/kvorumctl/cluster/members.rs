@@ -41,7 +41,9 @@ fn admin(workstation: &Workstation, words: &[&str]) -> anyhow::Result<Output> {
     let program = kvorumctl_path()?;
     let path = format!("{}:{}", program.parent().context("a directory")?.display(), env::var("PATH")?);
     let mut command = Command::new(workstation.path("admin/kvorumctl"));
-    Ok(command.args(words).env_clear().env("PATH", path).stdin(Stdio::null()).output()?)
+    // The caller's login for another cluster must have no effect.
+    command.env_clear().env("PATH", path).env("KVORUMCTL_USER", "other:wrong");
+    Ok(command.args(words).stdin(Stdio::null()).output()?)
 }
 
 fn wait_for_admin(

@@ -102,6 +102,17 @@ fn refuse_wrong_commands(network: &Network) -> anyhow::Result<()> {
         "this folder is incomplete",
     )?;
 
+    let with_setting = |setting: &str, script: &str, text: &str| {
+        let write = format!(
+            "rm -rf edited; cp -rp prod edited; echo '  {setting}' >> edited/cluster.yaml
+            prod/admin/kvorumctl cluster update --dir=edited; scp -rp edited 10.0.0.1:"
+        );
+        network.shell(WORKSTATION, &write)?;
+        expect_refusal(network, 1, &format!("edited/node1/member {script}"), text)
+    };
+    with_setting("data-dir: /var/lib/kvorum/empty", "bootstrap", "with another data directory")?;
+    with_setting("archive-dir: s3://backups/prod", "restore s3://backups/prod/ --yes", "Name a new prefix")?;
+
     edit_description(network, "'s/retention: 8h/retention: wrong/'")?;
     network
         .shell(WORKSTATION, "prod/admin/kvorumctl cluster update --dir=prod; scp -rp prod/node1 10.0.0.1:")?;

@@ -205,7 +205,7 @@ fn describe(variables: &BTreeMap<String, String>) -> Result<Description, String>
     Ok(description)
 }
 
-/// Moves the member's variables into the description's own keys, and keeps the rest of the file for Compose.
+/// Moves the member's image and variables into the description's own keys, and keeps the rest of the file for Compose.
 fn add_override(description: &mut Description, text: &str) -> Result<(), String> {
     let mut file: Value = serde_norway::from_str(text).map_err(|error| error.to_string())?;
     file.apply_merge().map_err(|error| error.to_string())?;
@@ -213,10 +213,13 @@ fn add_override(description: &mut Description, text: &str) -> Result<(), String>
     if flat.contains('$') || [" ./", " ../"].iter().any(|relative| flat.contains(relative)) {
         return Err("variables and relative paths would mean something else in the new folders. Write their values and absolute paths".to_owned());
     }
-    let member = file
+    let mut member = file
         .get_mut("services")
         .and_then(|services| services.get_mut("member"))
         .and_then(Value::as_mapping_mut);
+    if let Some(image) = member.as_mut().and_then(|member| member.shift_remove("image")) {
+        description.image = scalar(&image, "image")?;
+    }
     let variables: Vec<(String, String)> = match member.and_then(|member| member.shift_remove("environment"))
     {
         Some(Value::Mapping(map)) => map
@@ -309,8 +312,7 @@ mod tests {
     fn options_and_overrides_are_carried_over() {
         let env = "export KVORUM_SNAPSHOT_KEEP=8 # two days\nAWS_SECRET_ACCESS_KEY='a$b'\nKVORUM_BIND_ADDRESS=10.0.0.1\nCOMPOSE_PROJECT_NAME=db";
         let mut description = adopt(env).expect("adopted");
-        let file =
-            "services: {member: {mem_limit: 1g, environment: {ETCD_QUOTA_BACKEND_BYTES: 8GiB, TZ: UTC}}}";
+        let file = "services: {member: {image: own, mem_limit: 1g, environment: {ETCD_QUOTA_BACKEND_BYTES: 8GiB, TZ: UTC}}}";
         add_override(&mut description, file).expect("merged");
         let description = Description::parse(&description.to_text()).expect("valid");
         let variables = settings::variables(&description, &description.members[1], "/certs");
@@ -325,7 +327,8 @@ mod tests {
         }
         let compose =
             serde_norway::from_str("{name: db, services: {member: {mem_limit: 1g}}}").expect("YAML");
-        assert_eq!(description.compose, compose);
+        assert_eq!((&description.compose, description.image.as_str()), (&compose, "own"));
+        assert!(Description::parse(&description.to_text().replace("mem_limit", "image")).is_err());
     }
 
     #[test]

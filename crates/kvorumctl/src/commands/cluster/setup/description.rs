@@ -165,6 +165,12 @@ impl Description {
                     .to_owned(),
             );
         }
+        if self.compose.get("services").is_some_and(|services| !services["member"]["image"].is_null()) {
+            return Err(
+                "the member's image below \"compose\" would override \"image\", so name it only there"
+                    .to_owned(),
+            );
+        }
         for member in &self.members {
             if let host @ Host::Name(_) = self.bind_host(member)
                 && !host.is_local()
