@@ -6,6 +6,7 @@
 
 PROGRAM='the image'
 STOP_COMMAND="(cd $(printf %q "$PWD") && docker compose stop member)"
+DISCARD_DATA="(cd $(printf %q "$PWD") && docker compose down -v)"
 STOP_AND_START="(cd $(printf %q "$PWD") && docker compose stop member && ./member)"
 # It is external to the project, so that `docker compose down -v` leaves a member that can start.
 CERTS_VOLUME=kvorum-machine-certs
@@ -28,7 +29,7 @@ open_machine() {
   docker volume create $CERTS_VOLUME > /dev/null
   remove_files_container
   output="$(docker compose run --no-deps -T --name $FILES_CONTAINER -v $CERTS_VOLUME:/install -v /input member version 2>&1 < /dev/null)" ||
-    fail "the image cannot be run. Load it on this machine, or correct cluster.yaml:"$'\n'"$output"
+    fail "Docker cannot run the member. Load the image or create the directory that it names below, or correct cluster.yaml:"$'\n'"$output"
   # An earlier run may have been killed.
   forbid_bootstrap
 }
@@ -87,14 +88,15 @@ forbid_bootstrap() {
 
 # A restore stops with these settings installed, so they must not open a client port that has no users.
 install_settings() {
-  local variables=()
-  $waits_for_users || variables=(KVORUM_BIND_ADDRESS=127.0.0.1)
-  env "${variables[@]}" docker compose up --no-start --no-deps --force-recreate member
+  local recreate=(compose_uninterrupted up --no-start --no-deps --force-recreate member)
+  if $waits_for_users; then "${recreate[@]}"; else KVORUM_BIND_ADDRESS=127.0.0.1 "${recreate[@]}"; fi
   find_container
 }
 
-stop_member() { docker compose stop member; }
-resume_member() { docker start "$container"; }
+resume_member() {
+  find_container
+  docker start "$container"
+}
 
 # Makes a file or a folder readable for `run_restore`, and prints its path there.
 import_path() {

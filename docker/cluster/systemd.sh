@@ -6,6 +6,7 @@
 PROGRAM='the installed package'
 STOP_COMMAND='systemctl stop kvorum'
 STOP_AND_START="$STOP_COMMAND && $(printf %q "$PWD/member")"
+DISCARD_DATA="mv $(printf %q "$DATA_DIR") $(printf %q "$DATA_DIR.fenced-$(date +%s)")"
 UNIT=kvorum.service
 PACKAGE_SETTINGS=/etc/kvorum/kvorum.conf
 SETTINGS=/etc/kvorum/cluster.conf

@@ -161,6 +161,9 @@ fn names_ipv4_and_ipv6_reach_urls_and_certificates() -> anyhow::Result<()> {
             ensure!(workstation.certificate_has_host("node3", host), "{host}");
         }
         ensure!(!workstation.certificate_has_host("node3", "10.0.0.4"));
+        ensure!(workstation.succeed("update", &[])?.contains("mix IPv4 and IPv6"));
+        workstation.edit("extra-hosts: []", "extra-hosts: ['fd00::2', 10.0.0.3]")?;
+        ensure!(!workstation.succeed("update", &[])?.contains("mix IPv4 and IPv6"));
     }
     Ok(())
 }

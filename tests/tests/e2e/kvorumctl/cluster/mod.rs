@@ -119,7 +119,9 @@ impl Workstation {
         }
         let file: serde_norway::Value =
             serde_norway::from_str(&self.read(&format!("{member}/compose.cluster.yaml"))?)?;
-        Ok(serde_norway::from_value(file["services"]["member"]["environment"].clone())?)
+        let variables: BTreeMap<String, Option<String>> =
+            serde_norway::from_value(file["services"]["member"]["environment"].clone())?;
+        Ok(variables.into_iter().filter_map(|(name, value)| Some((name, value?))).collect())
     }
 
     /// What no command after the first may change.

@@ -53,7 +53,17 @@ fn operate(operator: &mut Operator) -> anyhow::Result<()> {
     repeat_restore(network)?;
     application.check_writes(&AFTER_RESTORE)?;
     network.control("monitoring", 5, &[NEW_IMAGE])?;
-    monitor(operator, 5, ["[fd00::5]", "[fd00::6]", "[fd00::7]"])
+    monitor(operator, 5, ["[fd00::5]", "[fd00::6]", "[fd00::7]"])?;
+    require_client_certificates(network)
+}
+
+/// The script must still see that the member asks for a password.
+fn require_client_certificates(network: &Network) -> anyhow::Result<()> {
+    edit_description(network, "'$a\\  client-cert-auth: true'")?;
+    let apply = "prod/admin/kvorumctl cluster update --dir=prod; scp -rp prod/node2 '[fd00::6]:'; ssh fd00::6 node2/member";
+    let printed = network.shell(WORKSTATION, apply)?;
+    ensure!(printed.contains("node2 serves") && !printed.contains("need no password"), "{printed}");
+    Ok(())
 }
 
 /// `cluster init` and the first bootstrap run twice.
@@ -158,10 +168,21 @@ fn renew_certificates(operator: &mut Operator) -> anyhow::Result<()> {
 }
 
 fn cut_off_and_reboot(network: &Network, progress: &Progress) -> anyhow::Result<()> {
+    let container = || network.shell(1, "docker ps --quiet --filter name=member");
+    let before = container()?;
+    // Ctrl-C reaches the whole process group, as soon as Compose has begun to replace the container.
+    network.shell(
+        1,
+        "set -m; node1/member &
+        until docker ps --all | grep -q _kvorum-machine-member; do kill -0 $!; done
+        kill -INT -- -$!; ! wait $!",
+    )?;
+    ensure!(container()? != before, "node1 was not restarted");
+    wait_for(network, 1, IS_READY)?;
+
     network.control("link", 1, &["down"])?;
     progress.wait()?;
     // The member that is cut off may restart, although it reaches no other.
-    let container = || network.shell(1, "docker ps --quiet --filter name=member");
     let before = container()?;
     let printed = network.shell(1, "! KVORUM_START_TIMEOUT=1 node1/member")?;
     ensure!(container()? != before, "node1 was not restarted: {printed}");
@@ -186,7 +207,7 @@ fn replace_machines(operator: &mut Operator, progress: &Progress) -> anyhow::Res
         .err()
         .context("a live member is replaced")?;
     ensure!(refusal.to_string().contains("node3 still answers"), "{refusal}");
-    network.control("destroy", 3, &[])?;
+    network.control("kill", 3, &[])?;
     progress.wait()?;
     expect_refusal(network, 1, "node1/member", "node3 does not serve")?;
     network.control("start", 4, &[])?;
@@ -197,7 +218,16 @@ fn replace_machines(operator: &mut Operator, progress: &Progress) -> anyhow::Res
     operator.run(&[WORKSTATION], REPLACE, &[2])?;
     let members = network.shell(WORKSTATION, "prod/admin/kvorumctl member list")?;
     ensure!(members.lines().count() == 3 && members.matches(", started, ").count() == 3, "{members}");
-    Ok(())
+
+    network.control("start", 3, &[])?;
+    wait_for(network, 3, "docker logs kvorum-machine-member-1 2>&1 | grep 'this member is fenced'")?;
+    let printed = network.shell(3, "! node3/member")?;
+    ensure!(printed.contains("docker compose down -v"), "{printed}");
+    ensure!(
+        network.shell(3, "docker ps --quiet")?.is_empty(),
+        "the replaced member is still being restarted"
+    );
+    network.control("destroy", 3, &[]).map(drop)
 }
 
 /// The image and the token are those of the description, so the operator has to remember neither.

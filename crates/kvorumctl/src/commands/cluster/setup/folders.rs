@@ -159,6 +159,8 @@ fn add_compose_files(
     let variables = settings::variables(description, member, certs_dir);
     let mut environment: serde_json::Map<_, _> =
         variables.into_iter().map(|(name, value)| (name, literal(&value))).collect();
+    // The Compose file would set it to nothing, and an image before 0.9.0 warns of that.
+    environment.entry("ETCD_AUTO_COMPACTION_AT_QUOTA").or_insert(Value::Null);
     // The script changes these for one start.
     environment.shift_remove("ETCD_LISTEN_CLIENT_URLS");
     environment

@@ -125,12 +125,25 @@ impl DirArg {
     }
 }
 
-/// Writes all folders, and returns a line that says so.
+/// Writes all folders, and returns a text that says so.
 fn write_folders(dir: &ClusterDir, description: &Description, renewal: Renewal) -> Result<String, CliError> {
     let credentials = Credentials::load(dir, description, renewal)?;
     folders::write(dir, description, &credentials)?;
     let names: Vec<&str> = description.members.iter().map(|member| member.name.as_str()).collect();
-    Ok(format!("Wrote the folders admin, {} in {}.\n", names.join(", "), dir.path().display()))
+    let mut text = format!("Wrote the folders admin, {} in {}.\n", names.join(", "), dir.path().display());
+    let has_address = |is_v4: bool| {
+        description
+            .members
+            .iter()
+            .any(|member| matches!(member.host, Host::Address(address) if address.is_ipv4() == is_v4))
+    };
+    if has_address(true) && has_address(false) && description.extra_hosts.is_empty() {
+        text.push_str(
+            "\nThe hosts mix IPv4 and IPv6, and a member refuses a peer whose address is not in the certificates. So first list the other \
+             address of each machine as extra-hosts in cluster.yaml, and run `kvorumctl cluster update`.\n",
+        );
+    }
+    Ok(text)
 }
 
 fn restart_steps<'a>(
