@@ -16,6 +16,12 @@ const PEER_TIMEOUT_HEARTBEATS: u32 = 10;
 /// Maximum pause between connection attempts.
 pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(1);
 
+/// Time limit for the TLS handshake, and again for the first response. Each takes up to two round trips, because a TCP proxy
+/// accepts a connection before it has opened its own.
+pub(crate) fn handshake_timeout(dial_timeout: Duration) -> Duration {
+    2 * dial_timeout
+}
+
 /// The configuration of the transport.
 #[derive(Clone, Debug)]
 pub struct Config {
@@ -54,7 +60,7 @@ impl Config {
         self.heartbeat.min(BACKOFF_MAX)
     }
 
-    /// Time limit for a connection attempt, including the first response.
+    /// Time limit for a TCP connection, which takes one round trip.
     pub(crate) fn dial_timeout(&self) -> Duration {
         (self.heartbeat * PEER_TIMEOUT_HEARTBEATS).clamp(BACKOFF_MAX, Duration::from_secs(5))
     }

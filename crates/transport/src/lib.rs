@@ -21,6 +21,7 @@ mod peer_conn;
 mod peer_headers;
 mod pool;
 mod port;
+mod progress;
 mod queue;
 mod receiver;
 mod remote_peer;

@@ -18,6 +18,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
 
+use crate::config::handshake_timeout;
+
 /// The first bytes of an HTTP/2 connection, which distinguish it from HTTP/1.
 const HTTP2_PREFACE: &[u8] = b"PRI ";
 
@@ -114,7 +116,7 @@ pub(crate) struct PeerConn {
 }
 
 impl PeerConn {
-    /// Connects to `address` within `time_max`. `tls` is needed for https. The connection is closed if sent data is not
+    /// Connects to `address` within `time_max`, after which TLS has [its own limit](handshake_timeout). `tls` is needed for https. The connection is closed if sent data is not
     /// acknowledged for `peer_timeout`.
     pub(crate) async fn dial(
         address: &Address,
@@ -122,25 +124,20 @@ impl PeerConn {
         time_max: Duration,
         peer_timeout: Duration,
     ) -> io::Result<Self> {
-        let connected = timeout(time_max, Self::connect(address, tls, peer_timeout)).await;
-        connected.map_err(|_| {
-            io::Error::new(io::ErrorKind::TimedOut, format!("no connection within {time_max:?}"))
-        })?
-    }
-
-    async fn connect(address: &Address, tls: Option<&Client>, peer_timeout: Duration) -> io::Result<Self> {
+        let handshake_max = handshake_timeout(time_max);
         if address.is_unix {
-            return Self::start_tls(
-                UnixStream::connect(&address.authority).await?,
-                address,
-                tls,
-                peer_timeout,
+            let socket = within(time_max, "connection", UnixStream::connect(&address.authority)).await?;
+            return within(
+                handshake_max,
+                "TLS handshake",
+                Self::start_tls(socket, address, tls, peer_timeout),
             )
             .await;
         }
-        let socket = dial::connect_from(LOCAL_ADDRESS.get().copied(), &address.authority).await?;
+        let connecting = dial::connect_from(LOCAL_ADDRESS.get().copied(), &address.authority);
+        let socket = within(time_max, "connection", connecting).await?;
         socket.set_nodelay(true)?;
-        Self::start_tls(socket, address, tls, peer_timeout).await
+        within(handshake_max, "TLS handshake", Self::start_tls(socket, address, tls, peer_timeout)).await
     }
 
     async fn start_tls(
@@ -194,6 +191,15 @@ impl PeerConn {
         self.peeked = peeked.freeze();
         Ok(self.peeked.starts_with(HTTP2_PREFACE))
     }
+}
+
+async fn within<T>(
+    time_max: Duration,
+    what: &str,
+    step: impl Future<Output = io::Result<T>>,
+) -> io::Result<T> {
+    let timed_out = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no {what} within {time_max:?}"));
+    timeout(time_max, step).await.map_err(timed_out)?
 }
 
 impl AsyncRead for PeerConn {

@@ -23,6 +23,7 @@ use crate::frame::FrameDecoder;
 use crate::peer_conn::{ByteCounters, PeerConn};
 use crate::peer_headers::{self, PeerHistory, PeerIdentity};
 use crate::port::InboundConn;
+use crate::progress::{ProgressInterval, ProgressSocket};
 use crate::remote_peer::RemotePeer;
 use crate::state::TransportState;
 use crate::{Channel, handlers, response_body};
@@ -50,10 +51,18 @@ pub(crate) async fn serve_http2_connection(
         .max_frame_size(DATA_BYTES_MAX)
         .max_concurrent_streams(REQUESTS_MAX)
         .max_header_list_size(HEADERS_BYTES_MAX);
-    match builder.handshake(stream).await {
+    let progress_interval = ProgressInterval::default();
+    match builder.handshake(ProgressSocket::new(stream, Arc::clone(&progress_interval))).await {
         Ok(connection) => {
-            let mut receiver =
-                Http2Receiver { shared, conn, counters, connection, stream: None, ready: Vec::new() };
+            let mut receiver = Http2Receiver {
+                shared,
+                conn,
+                counters,
+                progress_interval,
+                connection,
+                stream: None,
+                ready: Vec::new(),
+            };
             poll_fn(|context| receiver.poll(context)).await;
         }
         Err(error) => tracing::debug!(%error, "a peer connection ended early"),
@@ -83,7 +92,8 @@ struct Http2Receiver<'a> {
     shared: &'a Arc<TransportState>,
     conn: &'a Arc<InboundConn>,
     counters: Arc<ByteCounters>,
-    connection: server::Connection<PeerConn, Bytes>,
+    progress_interval: ProgressInterval,
+    connection: server::Connection<ProgressSocket<PeerConn>, Bytes>,
     stream: Option<InboundStream<'a>>,
     ready: Vec<Bytes>,
 }
@@ -152,6 +162,10 @@ impl Http2Receiver<'_> {
         };
         self.conn.authenticate();
         self.close_when_silent();
+        // On the vital channel, a message that is seconds late is of no use.
+        if channel == Channel::Bulk {
+            self.progress_interval.get_or_init(|| self.shared.config.peer_timeout() / 2);
+        }
         let mut head = Response::new(());
         head.headers_mut().extend(peer_headers::history_header(&*self.shared.peer_api));
         head.headers_mut().extend(peer_headers::handshake_header(&*self.shared.peer_api));

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, watch};
 use tokio_util::sync::CancellationToken;
 use types::MemberId;
 
@@ -20,6 +20,9 @@ pub(crate) struct RemotePeer {
     urls: Mutex<Arc<[String]>>,
     /// The URLs that the peer reported when it last connected.
     reported: Mutex<Vec<String>>,
+    /// The URL of the last stream.
+    working_url: Mutex<Option<String>>,
+    admission: watch::Sender<Admission>,
     vital: SendQueue,
     bulk: SendQueue,
     status: Mutex<ConnectionStatus>,
@@ -31,6 +34,16 @@ pub(crate) struct RemotePeer {
     /// Notified when the peer is reachable, so that a pause before the next connection attempt can end.
     pub(crate) retry_now: Notify,
     pub(crate) stop: CancellationToken,
+}
+
+/// Whether the peer and this member have accepted each other's handshake on the vital channel.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Admission {
+    /// Not all URLs have been tried since the start, or since the last stream.
+    #[default]
+    Pending,
+    Since(Instant),
+    Failed,
 }
 
 #[derive(Debug, Default)]
@@ -57,6 +70,8 @@ impl RemotePeer {
             id,
             urls: Mutex::new(urls.into()),
             reported: Mutex::default(),
+            working_url: Mutex::default(),
+            admission: watch::Sender::default(),
             vital: SendQueue::new(config.queue_bytes_max),
             bulk: SendQueue::new(config.queue_bytes_max),
             status: Mutex::default(),
@@ -76,12 +91,14 @@ impl RemotePeer {
         }
     }
 
-    /// The URLs to try: the configured ones, and then those that the peer reported. It may have moved while this member
+    /// The URLs to try: the one that worked last, the configured ones, and then those that the peer reported. It may have moved while this member
     /// was away, which this member learns only from the log that it needs the peer for.
     pub(crate) fn urls(&self) -> Vec<String> {
         let mut urls = self.urls.lock().to_vec();
         let reported = self.reported.lock();
         urls.extend(reported.iter().filter(|url| !urls.contains(url)).cloned().collect::<Vec<_>>());
+        let working = self.working_url.lock();
+        urls.sort_by_key(|url| Some(url) != working.as_ref());
         urls
     }
 
@@ -107,9 +124,11 @@ impl RemotePeer {
     }
 
     /// A stream to the peer was established.
-    pub(crate) fn on_stream_opened(&self, channel: Channel) {
+    pub(crate) fn on_stream_opened(&self, channel: Channel, url: &str) {
         self.send_queue(channel).open();
+        *self.working_url.lock() = Some(url.to_owned());
         if channel == Channel::Vital {
+            self.admission.send_replace(Admission::Since(Instant::now()));
             let mut status = self.status.lock();
             status.connected_since = Some(Instant::now());
             status.last_error = None;
@@ -127,11 +146,32 @@ impl RemotePeer {
             self.losses.fetch_add(status.connected_since.is_some().into(), Ordering::Relaxed);
             *status =
                 ConnectionStatus { last_error: status.last_error.take(), ..ConnectionStatus::default() };
+            let was_admitted = matches!(*self.admission.borrow(), Admission::Since(_));
+            if was_admitted {
+                self.admission.send_replace(Admission::Pending);
+            }
         }
         let queue = self.send_queue(channel);
         let was_open = queue.is_open();
         queue.close();
         was_open
+    }
+
+    /// No URL has given a stream.
+    pub(crate) fn on_all_urls_failed(&self, channel: Channel) {
+        if channel == Channel::Vital {
+            self.admission.send_replace(Admission::Failed);
+        }
+    }
+
+    /// See [`crate::Transport::wait_for_stream`].
+    pub(crate) async fn wait_for_stream(&self) -> Option<Instant> {
+        let mut admission = self.admission.subscribe();
+        let decided = admission.wait_for(|admission| *admission != Admission::Pending);
+        match *self.stop.run_until_cancelled(decided).await?.ok()? {
+            Admission::Since(since) => Some(since),
+            Admission::Pending | Admission::Failed => None,
+        }
     }
 
     /// Logs why there is no stream, unless the reason is the same as before.

@@ -19,7 +19,7 @@ use h2::{Ping, PingPong, RecvStream, SendStream};
 use http::{Method, Request, StatusCode};
 use tokio::time::{Instant, Interval, MissedTickBehavior, interval, sleep, timeout};
 
-use crate::config::BACKOFF_MAX;
+use crate::config::{BACKOFF_MAX, handshake_timeout};
 use crate::frame::FrameEncoder;
 use crate::peer_conn::{Address, PeerConn};
 use crate::peer_headers::PeerHistory;
@@ -98,6 +98,9 @@ async fn reconnect_loop(shared: &TransportState, peer: &RemotePeer, channel: Cha
                 backoff = shared.config.backoff_min();
             }
         }
+        if !broke {
+            peer.on_all_urls_failed(channel);
+        }
         if probes > 0 && refused && channel == Channel::Vital {
             shared.inbox.peer_down(peer.id);
         }
@@ -118,13 +121,11 @@ async fn reconnect_loop(shared: &TransportState, peer: &RemotePeer, channel: Cha
 
 /// Runs one stream from beginning to end.
 async fn run_stream(shared: &TransportState, peer: &RemotePeer, channel: Channel, url: &str) -> StreamError {
-    let time_max = shared.config.dial_timeout();
-    let mut outbound = match timeout(time_max, OutboundStream::connect(shared, peer, channel, url)).await {
-        Ok(Ok(outbound)) => outbound,
-        Ok(Err(failure)) => return failure,
-        Err(_) => return StreamError::Other(format!("no response from {url} within {time_max:?}")),
+    let mut outbound = match OutboundStream::connect(shared, peer, channel, url).await {
+        Ok(outbound) => outbound,
+        Err(failure) => return failure,
     };
-    peer.on_stream_opened(channel);
+    peer.on_stream_opened(channel, url);
     shared.inbox.reached(peer.id);
     poll_fn(|context| outbound.poll(context)).await
 }
@@ -164,6 +165,22 @@ impl<'a> OutboundStream<'a> {
         let (tls, dial_timeout) = (config.tls.as_deref(), config.dial_timeout());
         let conn =
             PeerConn::dial(&address, tls, dial_timeout, config.peer_timeout()).await.map_err(unreachable)?;
+        let time_max = handshake_timeout(dial_timeout);
+        let opened = timeout(time_max, Self::open(shared, peer, channel, (url, &address), conn)).await;
+        opened.unwrap_or_else(|_| {
+            Err(StreamError::Other(format!("no response from {url} within {time_max:?}")))
+        })
+    }
+
+    /// Opens the stream on a new connection.
+    async fn open(
+        shared: &'a TransportState,
+        peer: &'a RemotePeer,
+        channel: Channel,
+        (url, address): (&str, &Address),
+        conn: PeerConn,
+    ) -> Result<Self, StreamError> {
+        let config = &shared.config;
         let counters = Arc::clone(conn.counters());
         let broken = |error: h2::Error| {
             StreamError::from_h2(&format!("{url} is starting, or does not respond like a member"), &error)
@@ -173,7 +190,7 @@ impl<'a> OutboundStream<'a> {
         let (mut requests, mut connection) = builder.handshake(conn).await.map_err(broken)?;
         let pings = connection.ping_pong().expect("called only once");
         let (response, body) = requests
-            .send_request(build_stream_request(shared, peer, channel, &address), false)
+            .send_request(build_stream_request(shared, peer, channel, address), false)
             .map_err(broken)?;
         let response = tokio::select! {
             response = response => response.map_err(broken)?,

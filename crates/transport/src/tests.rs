@@ -617,6 +617,76 @@ async fn receiver_closes_streams_whose_frames_a_relay_holds_back() {
     wait_until("the receiver closes both", || responses.iter().all(JoinHandle::is_finished)).await;
 }
 
+/// A TCP proxy before a link. It takes all bytes at once, and forwards `CHUNK_BYTES` in each `pause`. Its own connection takes
+/// `setup_time`.
+async fn slow_proxy(to: String, setup_time: Duration, pause: Duration) -> String {
+    const CHUNK_BYTES: usize = 4096;
+    const BUFFER_BYTES: usize = 4 << 20;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let url = format!("http://{}", listener.local_addr().expect("bound"));
+    let forward = move |near: TcpStream, to: String| async move {
+        // Reason to sleep: it stands for the link, here and below.
+        sleep(setup_time).await;
+        let far = TcpStream::connect(to.trim_start_matches("http://")).await?;
+        let ((mut near_read, mut near_write), (mut far_read, mut far_write)) =
+            (near.into_split(), far.into_split());
+        let (mut buffer_write, mut buffer_read) = tokio::io::duplex(BUFFER_BYTES);
+        let link = async {
+            let mut chunk = [0; CHUNK_BYTES];
+            loop {
+                let length = buffer_read.read(&mut chunk).await?;
+                far_write.write_all(&chunk[..length]).await?;
+                sleep(pause).await;
+            }
+        };
+        tokio::select! {
+            ended = tokio::io::copy(&mut near_read, &mut buffer_write) => ended,
+            ended = tokio::io::copy(&mut far_read, &mut near_write) => ended,
+            ended = link => ended,
+        }
+    };
+    tokio::spawn(async move {
+        while let Ok((near, _)) = listener.accept().await {
+            tokio::spawn(forward(near, to.clone()));
+        }
+    });
+    url
+}
+
+#[tokio::test]
+async fn frame_that_takes_longer_than_the_peer_timeout_arrives_through_a_proxy() {
+    let (a, b) = (Node::start(config(1)).await, Node::start(config(2)).await);
+    a.set_peers(&[(2, &slow_proxy(b.url.clone(), Duration::ZERO, Duration::from_millis(50)).await)]);
+    // It takes five seconds.
+    let frame = numbered_frame(1, 400 << 10);
+    wait_until("the stream is open", || a.send(2, Channel::Bulk, frame.clone())).await;
+    wait_until("the frame arrives", || b.recorder.frame_count(1) > 0).await;
+    assert!(b.recorder.take_frames(1) == [frame]);
+}
+
+#[tokio::test]
+async fn stream_opens_through_a_proxy_whose_handshake_takes_two_long_round_trips() {
+    let (a, b) = (Node::start(config(1)).await, Node::start(config(2)).await);
+    a.set_peers(&[(2, &slow_proxy(b.url.clone(), Duration::from_millis(1200), Duration::ZERO).await)]);
+    a.wait_connected(2).await;
+}
+
+#[tokio::test]
+async fn waiting_for_a_stream_ends_with_the_first_url_that_works_or_the_last_that_fails() {
+    let (a, b) = (Node::start(config(1)).await, Node::start(config(2)).await);
+    let foreign = Node::start(Config { cluster: ClusterId(0xdef), ..config(3) }).await;
+    a.transport.set_peers(vec![
+        Peer { id: MemberId(2), urls: vec![foreign.url.clone(), b.url.clone()] },
+        Peer { id: MemberId(3), urls: vec![foreign.url.clone()] },
+    ]);
+    assert!(a.transport.wait_for_stream(MemberId(2)).await.is_some());
+    // The first URL would refuse it.
+    assert!(a.transport.query_peer(MemberId(2), Bytes::from_static(b"echo x")).await.is_ok());
+    for peer in [3, 4] {
+        assert_eq!(a.transport.wait_for_stream(MemberId(peer)).await, None);
+    }
+}
+
 #[tokio::test]
 async fn idle_unauthenticated_connection_is_closed() {
     let node = Node::start(config(1)).await;

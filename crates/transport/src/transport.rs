@@ -1,7 +1,7 @@
 //! The public API of the transport: start, set peers, send, serve and stop.
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tls::Listener;
@@ -78,6 +78,13 @@ impl Transport {
     /// Like [`Self::serve`], on a Unix socket.
     pub async fn serve_unix(self: Arc<Self>, listener: UnixListener, tls: Option<Arc<tls::Server>>) {
         self.shared.stop.run_until_cancelled(port::serve(&self.shared, Listener::Unix(listener), tls)).await;
+    }
+
+    /// Waits for a stream to `peer`, and returns when that was established. Unlike the answer to a request, a stream shows that both
+    /// members have the same history. `None` if all URLs of the peer have failed since its last stream, or if it is no peer.
+    pub async fn wait_for_stream(&self, peer: MemberId) -> Option<Instant> {
+        let remote = self.shared.peers.read().get(&peer).cloned();
+        remote?.wait_for_stream().await
     }
 
     /// Requests `path` from `peer`, trying its URLs in turn. It is aborted if there is no progress within the time
