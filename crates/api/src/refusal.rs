@@ -57,6 +57,9 @@ refusal_kinds! {
     /// See [`crate::Member::waiting_for_auth`].
     AuthOff = Unavailable, INTERNAL_SERVER_ERROR,
         "kvorum: authentication is off, so this member with --initial-root-password-file has not executed the request";
+    /// The member does not know a simple token, and still fetches those of its peers.
+    TokensPending = Unavailable, INTERNAL_SERVER_ERROR,
+        "kvorum: this member is still fetching the tokens of the other members, and has not executed the request";
     /// The member requires authentication, and was asked to turn it off.
     AuthRequired = FailedPrecondition, FORBIDDEN,
         "kvorum: authentication cannot be disabled at a member with --initial-root-password-file; restart all members without \

@@ -6,7 +6,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{ApiError, Caller};
+use api::{ApiError, Caller, RefusalKind};
 use auth::Auth;
 use auth::tokens::Tokens;
 use stdx::Clock;
@@ -55,12 +55,16 @@ impl Authenticator {
         token: &Secret,
         revision: u64,
     ) -> Result<Identity, ApiError> {
+        // Read first, because the fetch may find the token and end in between.
+        let is_pending = self.token_sync.is_pending();
         let text = std::str::from_utf8(token.expose()).ok();
         let proof = text.and_then(|token| match self.tokens() {
             Tokens::Simple(simple) => simple.owner_of(token, self.clock.now()),
             Tokens::Signed(signer) => signer.verify(token, self.now_s()),
         });
-        let proof = proof.ok_or(ApiError::InvalidAuthToken)?;
+        let proof = proof.ok_or_else(|| {
+            if is_pending { RefusalKind::TokensPending.without_details() } else { ApiError::InvalidAuthToken }
+        })?;
         let still_proves = auth.is_identity_valid(&proof);
         match self.tokens() {
             // The token is about to be removed.
@@ -79,16 +83,18 @@ impl Authenticator {
         index.is_some_and(|index| index > applied)
     }
 
-    /// Updates the tokens after an auth command was applied.
-    pub(crate) fn apply_auth_outcome(&self, done: &AuthOutcome) {
+    /// Updates the tokens after an auth command was applied. `is_starting` is whether the member replays its log, or catches up
+    /// before it serves.
+    pub(crate) fn apply_auth_outcome(&self, done: &AuthOutcome, is_starting: bool) {
         let Tokens::Simple(simple) = self.tokens() else { return };
+        // If an old login is still in use, or only looks old by this clock, a start fetches its token from the peers.
+        let margin_s = if is_starting { 0 } else { CLOCK_SKEW_MAX_S };
         match done {
             AuthOutcome::Changed => {}
             AuthOutcome::Ended { user } => simple.remove_user(user),
             AuthOutcome::Disabled => simple.clear(),
-            // A member that replays its log after a crash, or catches up, finds tokens that have ended long ago.
             AuthOutcome::Token { issued_s, .. }
-                if *issued_s > 0 && self.now_s() - issued_s > simple.ttl_s() + CLOCK_SKEW_MAX_S => {}
+                if *issued_s > 0 && self.now_s() - issued_s > simple.ttl_s() + margin_s => {}
             AuthOutcome::Token { user, revision, token, issued_s } => {
                 let owner = Identity { user: user.clone(), revision: *revision };
                 let age = Duration::from_secs(self.now_s().abs_diff(*issued_s));

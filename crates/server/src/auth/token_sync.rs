@@ -4,6 +4,7 @@
 //! that were used, so that a token in use expires nowhere.
 //!
 //! INVARIANT: nothing is sent without authentication, or with signed tokens. No request of a client causes a fetch.
+//! INVARIANT: tokens are taken only from a peer with a Raft stream, because only its handshake shows that the peer has this history.
 
 use std::collections::HashSet;
 use std::sync::{Arc, Weak};
@@ -19,6 +20,9 @@ use types::MemberId;
 
 /// How long a start, or a caller with an unknown token, waits for a fetch of all tokens.
 const WAIT_MAX: Duration = Duration::from_secs(1);
+/// For how long after the beginning of that fetch an unknown token may still arrive. Go's client logs in again only when it is
+/// told that its token is invalid, so this must end.
+const PENDING_MAX: Duration = Duration::from_secs(10);
 /// The time between two fetches from a peer, unless a quarter of the TTL is shorter.
 const INTERVAL_MAX: Duration = Duration::from_secs(5);
 /// The pause after a failed fetch. It doubles up to that interval.
@@ -42,7 +46,17 @@ struct FullFetch {
     number: u64,
     /// The peers that have neither answered nor failed.
     awaited: Vec<MemberId>,
-    deadline: Option<Instant>,
+    /// It is `None` without authentication.
+    began: Option<Instant>,
+}
+
+impl FullFetch {
+    /// The end of `time_max`, if the fetch still runs before it.
+    fn deadline(&self, time_max: Duration) -> Option<Instant> {
+        self.began
+            .map(|began| began + time_max)
+            .filter(|end| !self.awaited.is_empty() && Instant::now() < *end)
+    }
 }
 
 enum PassError {
@@ -88,17 +102,19 @@ impl TokenSync {
         let awaited = transport.peers().iter().map(|peer| peer.id).collect();
         self.full_fetch.send_modify(|fetch| {
             change(table);
-            let deadline = table.auth_revision().map(|_| Instant::now() + WAIT_MAX);
-            *fetch = FullFetch { number: fetch.number + 1, awaited, deadline };
+            let began = table.auth_revision().map(|_| Instant::now());
+            *fetch = FullFetch { number: fetch.number + 1, awaited, began };
         });
+    }
+
+    /// Whether a token that is unknown now may still be fetched.
+    pub(crate) fn is_pending(&self) -> bool {
+        self.full_fetch.borrow().deadline(PENDING_MAX).is_some()
     }
 
     /// Waits until the fetch of all tokens has ended, has found `token`, or has taken [`WAIT_MAX`].
     pub(crate) async fn wait_for_full_fetch(&self, token: Option<&[u8]>) {
-        let deadline = {
-            let fetch = self.full_fetch.borrow();
-            fetch.deadline.filter(|deadline| !fetch.awaited.is_empty() && Instant::now() < *deadline)
-        };
+        let deadline = self.full_fetch.borrow().deadline(WAIT_MAX);
         let Some(deadline) = deadline else { return };
         let owner = || self.table()?.owner_of(std::str::from_utf8(token?).ok()?, self.clock.now());
         let mut fetch = self.full_fetch.subscribe();
@@ -165,10 +181,18 @@ impl TokenSync {
         let transport = transport.upgrade().ok_or(PassError::NotAPeer)?;
         let table =
             self.table().filter(|table| table.auth_revision().is_some()).ok_or(PassError::OtherRevision)?;
+        let Some(stream) = transport.wait_for_stream(peer).await else {
+            let is_peer = transport.peers().iter().any(|known| known.id == peer);
+            return Err(if is_peer { PassError::Failed } else { PassError::NotAPeer });
+        };
         loop {
             let (path, asked) = (format!("/kvorum/tokens?{}", cursor.query()), self.clock.now());
             let page = async { transport.get(peer, &path).await?.read_to_end(RESPONSE_BYTES_MAX).await };
             let merged = match page.await {
+                // Another process may have answered.
+                Ok(_) if transport.wait_for_stream(peer).await != Some(stream) => {
+                    return Err(PassError::Failed);
+                }
                 Ok(page) => table.merge(cursor, &page, asked),
                 // The peer has an earlier version, or signed tokens.
                 Err(FetchError::Refused { status: 404, .. }) => return Ok(()),

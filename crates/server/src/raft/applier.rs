@@ -428,7 +428,8 @@ impl Applier {
             }
             self.context.v2_bridge.warn_on_prefix_mismatch(outcome);
             if let Ok(Effect::Auth(done)) = &outcome.result {
-                self.context.authenticator.apply_auth_outcome(done);
+                let is_starting = !self.context.shared.is_ready.load(std::sync::atomic::Ordering::Acquire);
+                self.context.authenticator.apply_auth_outcome(done, is_starting);
                 users |= !matches!(done, AuthOutcome::Token { .. });
             }
             members |= matches!(outcome.result, Ok(Effect::Members(_)));

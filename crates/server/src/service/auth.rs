@@ -202,7 +202,7 @@ impl Member {
             let token = format!("{token}.{}", self.node.shared.applied_index());
             let issued =
                 AuthOutcome::Token { user: name.to_owned(), revision, token: token.clone(), issued_s };
-            self.node.authenticator.apply_auth_outcome(&issued);
+            self.node.authenticator.apply_auth_outcome(&issued, false);
             return Ok(AuthReply::Token(token));
         }
         let change = AuthChange::Authenticate { user: name.to_owned(), token, revision, issued_s };

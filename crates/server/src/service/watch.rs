@@ -51,6 +51,13 @@ impl Member {
         if requires_leader && shared.leader() == MemberId(0) {
             return Err(ApiError::NoLeader);
         }
+        // Clients open a stream again after this error, but would not repeat the creation of a watch.
+        if self.node.authenticator.token_sync.is_pending()
+            && let Err(error) = self.node.identify_caller(&caller)
+            && api::RefusalKind::of(&error) == Some(api::RefusalKind::TokensPending)
+        {
+            return Err(error);
+        }
         Ok(MemberWatchStream {
             client: self.watch_queue.open_stream(requires_leader)?,
             watch_queue: Arc::clone(&self.watch_queue),

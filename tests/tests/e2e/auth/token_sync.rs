@@ -1,6 +1,7 @@
 //! Which simple tokens a member learns from its peers.
 
 use ::tests::cluster::{ClusterConfig, LinkState, program_under_test};
+use ::tests::operator_actions::restore_snapshot;
 use ::tests::{Cluster, http1, until};
 use anyhow::{Context, ensure};
 use serde_json::json;
@@ -9,6 +10,7 @@ use crate::auth::user_client::{TIMEOUT, UserClient, enable_auth};
 use crate::support::{make_leader, write_until_wal_truncated};
 
 const PASSWORD: &str = "long-Password-3141";
+const UNAVAILABLE: u16 = 14;
 const UNAUTHENTICATED: u16 = 16;
 
 fn start_cluster(ttl: &str) -> anyhow::Result<Cluster> {
@@ -35,6 +37,12 @@ fn read_code(cluster: &Cluster, number: usize, user: &UserClient) -> anyhow::Res
     Ok(user.with_member_address(cluster.member(number).address()).get("a")?.code)
 }
 
+/// The code of a read, once the member has fetched all tokens that it can.
+fn final_code(cluster: &Cluster, number: usize, user: &UserClient) -> anyhow::Result<u16> {
+    until(TIMEOUT, || read_code(cluster, number, user).ok().filter(|code| *code != UNAVAILABLE))
+        .context("no answer")
+}
+
 #[test]
 fn rolling_restart_keeps_logins_but_none_that_has_ended() -> anyhow::Result<()> {
     let mut cluster = start_cluster("300")?;
@@ -54,7 +62,7 @@ fn rolling_restart_keeps_logins_but_none_that_has_ended() -> anyhow::Result<()> 
         cluster.restart(number)?;
         ensure!(read_code(&cluster, number, &root)? == 0);
         for ended in [&before_disable, &old_password, &deleted] {
-            ensure!(read_code(&cluster, number, ended)? == UNAUTHENTICATED);
+            ensure!(final_code(&cluster, number, ended)? == UNAUTHENTICATED);
         }
     }
     cluster.mark_passed()
@@ -75,7 +83,7 @@ fn snapshot_ends_the_logins_whose_end_a_running_member_has_missed() -> anyhow::R
     until(TIMEOUT, || read_code(&cluster, 2, &current).ok().filter(|code| *code == 0))
         .context("the member does not learn of the new login")?;
     for number in 0..3 {
-        ensure!(read_code(&cluster, number, &ended)? == UNAUTHENTICATED);
+        ensure!(final_code(&cluster, number, &ended)? == UNAUTHENTICATED);
     }
     cluster.mark_passed()
 }
@@ -103,6 +111,77 @@ fn token_in_use_at_one_member_expires_at_none() -> anyhow::Result<()> {
         ensure!(read_code(&cluster, number, &used)? == 0);
         ensure!(read_code(&cluster, number, &unused)? == UNAUTHENTICATED);
     }
+    cluster.mark_passed()
+}
+
+#[test]
+fn crash_does_not_revive_an_expired_token() -> anyhow::Result<()> {
+    let mut cluster = start_cluster("2")?;
+    let (used, expired) = (log_in(&cluster, "root")?, log_in(&cluster, "root")?);
+    used.call_json("Lease/LeaseGrant", &json!({"ID": 1, "TTL": 4}))?.into_body()?;
+    let has_ended = || {
+        let lease =
+            log_in(&cluster, "root").ok()?.call_json("Lease/LeaseTimeToLive", &json!({"ID": 1})).ok()?;
+        (lease.body["TTL"] == "-1").then_some(())
+    };
+    until(TIMEOUT, has_ended).context("the lease stays")?;
+    cluster.kill_members(&[2])?;
+    cluster.restart(2)?;
+    ensure!(final_code(&cluster, 2, &expired)? == UNAUTHENTICATED);
+    cluster.mark_passed()
+}
+
+#[test]
+fn restored_members_take_no_token_from_the_history_that_was_given_up() -> anyhow::Result<()> {
+    let mut cluster = start_cluster("300")?;
+    let file = cluster.dir().join("snapshot.db");
+    let (endpoint, user) =
+        (format!("--endpoints={}", cluster.member(0).address()), format!("--user=root:{PASSWORD}"));
+    ::tests::etcdctl::kvorumctl(&[
+        &endpoint,
+        &user,
+        "--dial-timeout=30s",
+        "snapshot",
+        "save",
+        &file.to_string_lossy(),
+    ])?;
+    let restore = |cluster: &mut Cluster, numbers: &[usize]| {
+        cluster.kill_members(numbers)?;
+        for number in numbers {
+            cluster.member(*number).wipe()?;
+            restore_snapshot(cluster, *number, &file, "restored")?;
+        }
+        cluster.start_members(numbers)
+    };
+    restore(&mut cluster, &[0, 1, 2])?;
+    let given_up = log_in(&cluster, "root")?;
+    ensure!(read_code(&cluster, 2, &given_up)? == 0);
+    cluster.member(2).wait_history_id()?;
+    restore(&mut cluster, &[0, 1])?;
+    for number in [0, 1] {
+        ensure!(final_code(&cluster, number, &given_up)? == UNAUTHENTICATED);
+    }
+    cluster.mark_passed()
+}
+
+#[test]
+fn member_that_still_fetches_calls_no_token_invalid_and_serves_logins() -> anyhow::Result<()> {
+    let flags = ["--bcrypt-cost=4", "--heartbeat-interval=500", "--election-timeout=2500"];
+    let mut cluster =
+        Cluster::start(&ClusterConfig::new(&program_under_test()?, 3).with_links().with_flags(&flags))?;
+    make_leader(&mut cluster, 0)?;
+    enable_auth(cluster.member(0).address(), PASSWORD, PASSWORD)?;
+    let (root, ended) = (log_in(&cluster, "root")?, log_in(&cluster, "alice")?);
+    root.call_json("Auth/UserChangePassword", &json!({"name": "alice", "password": PASSWORD}))?
+        .into_body()?;
+    cluster.member_mut(2).terminate()?;
+    // With these timers, the attempt to reach that peer takes ten seconds.
+    cluster.links().set_both_directions(1, 2, LinkState::Silent);
+    cluster.restart(2)?;
+    ensure!(read_code(&cluster, 2, &ended)? == UNAVAILABLE);
+    ensure!(read_code(&cluster, 2, &root)? == 0);
+    UserClient::log_in(cluster.member(2).address(), "alice", PASSWORD)?;
+    ensure!(final_code(&cluster, 2, &ended)? == UNAUTHENTICATED);
     cluster.mark_passed()
 }
 
