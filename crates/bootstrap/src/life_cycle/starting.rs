@@ -260,7 +260,16 @@ impl Starting {
         let recorded =
             statuses.flat_map(|status| &status.members).flat_map(|member| member.peer_urls.clone());
         let itself = own.members.iter().filter(|member| member.id == own.member && own.members.len() > 1);
-        flags.other_urls().chain(recorded).chain(itself.flat_map(|member| member.peer_urls.clone())).collect()
+        // The answer there shows whether this member has moved to the former address of another one.
+        let others = flags.logged_members.iter().filter(|member| member.id != own.member);
+        let taken =
+            others.flat_map(|member| member.peer_urls.clone()).filter(|url| flags.own_urls.contains(url));
+        flags
+            .other_urls()
+            .chain(recorded)
+            .chain(itself.flat_map(|member| member.peer_urls.clone()))
+            .chain(taken)
+            .collect()
     }
 
     /// Reasons with the same `key` count as repetitions in the log.
