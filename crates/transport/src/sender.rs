@@ -165,6 +165,10 @@ impl<'a> OutboundStream<'a> {
         let (tls, dial_timeout) = (config.tls.as_deref(), config.dial_timeout());
         let conn =
             PeerConn::dial(&address, tls, dial_timeout, config.peer_timeout()).await.map_err(unreachable)?;
+        if channel == Channel::Bulk {
+            // The kernel also counts the time for which a proxy's buffer is full, and that is long before a slow link.
+            conn.set_tcp_user_timeout(Duration::ZERO).map_err(unreachable)?;
+        }
         let time_max = handshake_timeout(dial_timeout);
         let opened = timeout(time_max, Self::open(shared, peer, channel, (url, &address), conn)).await;
         opened.unwrap_or_else(|_| {
@@ -336,7 +340,7 @@ struct Keepalive {
     sent_at: Option<Instant>,
     ticks: Interval,
     counters: Arc<crate::peer_conn::ByteCounters>,
-    /// On a channel with long transfers, written data also counts as a sign of life.
+    /// On a channel with long transfers, room in a full send buffer also counts as a sign of life.
     writes_count: bool,
     last_bytes: u64,
     silent_ticks: u32,
@@ -385,7 +389,7 @@ impl Keepalive {
         }
         while self.ticks.poll_tick(context).is_ready() {
             let seen = self.counters.bytes_read()
-                + if self.writes_count { self.counters.bytes_written() } else { 0 };
+                + if self.writes_count { self.counters.resumed_writes() } else { 0 };
             self.silent_ticks = if seen == self.last_bytes { self.silent_ticks + 1 } else { 0 };
             self.last_bytes = seen;
             if self.silent_ticks > self.silent_ticks_max {

@@ -594,6 +594,16 @@ async fn silent_peer_times_out_and_reconnects() {
 }
 
 #[tokio::test]
+async fn small_writes_do_not_keep_a_silent_bulk_stream_open() {
+    let (a, b) = (Node::start(config(1)).await, Node::start(config(2)).await);
+    let (url, frozen) = freezable_proxy(b.url.clone()).await;
+    a.set_peers(&[(2, &url)]);
+    a.wait_connected(2).await;
+    frozen.store(true, Ordering::Relaxed);
+    wait_until("it is given up", || !a.send(2, Channel::Bulk, "x")).await;
+}
+
+#[tokio::test]
 async fn receiver_closes_streams_whose_frames_a_relay_holds_back() {
     let (a, b) = (Node::start(config(1)).await, Node::start(config(2)).await);
     let relay = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -625,7 +635,7 @@ async fn slow_proxy(to: String, setup_time: Duration, pause: Duration) -> String
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));
     let forward = move |near: TcpStream, to: String| async move {
-        // Reason to sleep: it stands for the link, here and below.
+        // Reason to sleep: it stands for the round trips of the link.
         sleep(setup_time).await;
         let far = TcpStream::connect(to.trim_start_matches("http://")).await?;
         let ((mut near_read, mut near_write), (mut far_read, mut far_write)) =
@@ -636,6 +646,7 @@ async fn slow_proxy(to: String, setup_time: Duration, pause: Duration) -> String
             loop {
                 let length = buffer_read.read(&mut chunk).await?;
                 far_write.write_all(&chunk[..length]).await?;
+                // Reason to sleep: it limits the rate.
                 sleep(pause).await;
             }
         };
