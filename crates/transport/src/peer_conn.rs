@@ -1,7 +1,6 @@
 //! A connection between members, with TLS if the URL asks for it.
 //!
-//! INVARIANT: if the other side stops acknowledging data, the connection is closed after a limited time. The kernel does that, except for the
-//! outgoing bulk channel, whose sender does.
+//! INVARIANT: if the other side stops acknowledging data, the kernel closes the connection after a limited time.
 
 use std::io;
 use std::net::IpAddr;
@@ -94,8 +93,6 @@ impl Address {
 pub(crate) struct ByteCounters {
     bytes_read: AtomicU64,
     bytes_written: AtomicU64,
-    /// How often a write has gone on after the send buffer was full. Unlike other writes, that shows that the other side reads.
-    resumed_writes: AtomicU64,
 }
 
 impl ByteCounters {
@@ -105,10 +102,6 @@ impl ByteCounters {
 
     pub(crate) fn bytes_written(&self) -> u64 {
         self.bytes_written.load(Ordering::Relaxed)
-    }
-
-    pub(crate) fn resumed_writes(&self) -> u64 {
-        self.resumed_writes.load(Ordering::Relaxed)
     }
 }
 
@@ -120,8 +113,6 @@ pub(crate) struct PeerConn {
     /// Data that was read to detect the protocol, and is not consumed yet.
     peeked: Bytes,
     counters: Arc<ByteCounters>,
-    /// The last write has found the send buffer full.
-    is_write_blocked: bool,
 }
 
 impl PeerConn {
@@ -169,30 +160,23 @@ impl PeerConn {
         revoked: Option<CertRevokedFuture>,
         peer_timeout: Duration,
     ) -> io::Result<Self> {
-        let conn =
-            Self { socket, revoked, peeked: Bytes::new(), counters: Arc::default(), is_write_blocked: false };
+        let conn = Self { socket, revoked, peeked: Bytes::new(), counters: Arc::default() };
         conn.set_tcp_user_timeout(peer_timeout)?;
         Ok(conn)
     }
 
     /// Closes the connection if sent data is not acknowledged for `peer_timeout`. The kernel's default is a quarter of
     /// an hour, and after a network failure its retries become rare, so a new connection is faster than waiting for
-    /// recovery. Zero restores the default.
+    /// recovery.
     pub(crate) fn set_tcp_user_timeout(&self, peer_timeout: Duration) -> io::Result<()> {
         self.socket
             .as_tcp_stream()
             .map_or(Ok(()), |tcp| SockRef::from(tcp).set_tcp_user_timeout(Some(peer_timeout)))
     }
 
-    fn record_write(&mut self, result: Poll<io::Result<usize>>) -> Poll<io::Result<usize>> {
-        let was_blocked = std::mem::replace(&mut self.is_write_blocked, result.is_pending());
-        if let Poll::Ready(Ok(written)) = result {
-            self.counters.bytes_written.fetch_add(written as u64, Ordering::Relaxed);
-            if was_blocked {
-                self.counters.resumed_writes.fetch_add(1, Ordering::Relaxed);
-            }
-        }
-        result
+    /// Another handle of the TCP socket, with which its options can be changed once HTTP/2 owns the connection.
+    pub(crate) fn duplicate_tcp_socket(&self) -> io::Result<Option<socket2::Socket>> {
+        self.socket.as_tcp_stream().map(|tcp| SockRef::from(tcp).try_clone()).transpose()
     }
 
     /// The byte counters, which can outlive the connection.
@@ -253,8 +237,9 @@ impl AsyncWrite for PeerConn {
         context: &mut Context<'_>,
         bytes: &[u8],
     ) -> Poll<io::Result<usize>> {
-        let result = Pin::new(&mut self.socket).poll_write(context, bytes);
-        self.record_write(result)
+        let written = ready!(Pin::new(&mut self.socket).poll_write(context, bytes))?;
+        self.counters.bytes_written.fetch_add(written as u64, Ordering::Relaxed);
+        Poll::Ready(Ok(written))
     }
 
     fn poll_write_vectored(
@@ -262,8 +247,9 @@ impl AsyncWrite for PeerConn {
         context: &mut Context<'_>,
         chunks: &[io::IoSlice<'_>],
     ) -> Poll<io::Result<usize>> {
-        let result = Pin::new(&mut self.socket).poll_write_vectored(context, chunks);
-        self.record_write(result)
+        let written = ready!(Pin::new(&mut self.socket).poll_write_vectored(context, chunks))?;
+        self.counters.bytes_written.fetch_add(written as u64, Ordering::Relaxed);
+        Poll::Ready(Ok(written))
     }
 
     fn is_write_vectored(&self) -> bool {

@@ -1,4 +1,4 @@
-//! Tells the sender of a long transfer that its data still arrives.
+//! Keeps a long transfer open while its data still arrives.
 //!
 //! The sender takes any bytes from the receiver as a sign of life, and asks for them with pings. But a ping waits behind the data in
 //! the buffers of a TCP proxy, and HTTP/2 sends a window update only after half of the window. So a receiver that reads, and has not
@@ -87,5 +87,34 @@ impl<S: AsyncWrite + Unpin> AsyncWrite for ProgressSocket<S> {
 
     fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
         Pin::new(&mut self.socket).poll_shutdown(context)
+    }
+}
+
+/// Suspends `TCP_USER_TIMEOUT` at the sender while the receiver shows signs of life. That limit also counts the time for which the
+/// window is closed, and a proxy before a slow link closes it for long.
+pub(crate) struct UserTimeout {
+    tcp: socket2::Socket,
+    peer_timeout: Duration,
+    bytes_read: u64,
+    silence: Duration,
+    is_suspended: bool,
+}
+
+impl UserTimeout {
+    pub(crate) fn new(tcp: socket2::Socket, peer_timeout: Duration) -> Self {
+        Self { tcp, peer_timeout, bytes_read: 0, silence: Duration::ZERO, is_suspended: false }
+    }
+
+    /// To be called once in each `period`, with all bytes that were read so far.
+    pub(crate) fn update(&mut self, bytes_read: u64, period: Duration) {
+        self.silence = if bytes_read == self.bytes_read { self.silence + period } else { Duration::ZERO };
+        self.bytes_read = bytes_read;
+        // Progress frames come every half of the timeout. The kernel counts from the oldest unacknowledged byte, so it acts in time.
+        let is_alive = self.silence < self.peer_timeout * 3 / 4;
+        if is_alive != self.is_suspended
+            && self.tcp.set_tcp_user_timeout((!is_alive).then_some(self.peer_timeout)).is_ok()
+        {
+            self.is_suspended = is_alive;
+        }
     }
 }

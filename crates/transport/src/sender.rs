@@ -23,6 +23,7 @@ use crate::config::{BACKOFF_MAX, handshake_timeout};
 use crate::frame::FrameEncoder;
 use crate::peer_conn::{Address, PeerConn};
 use crate::peer_headers::PeerHistory;
+use crate::progress::UserTimeout;
 use crate::remote_peer::RemotePeer;
 use crate::state::TransportState;
 use crate::{Channel, peer_headers};
@@ -165,10 +166,6 @@ impl<'a> OutboundStream<'a> {
         let (tls, dial_timeout) = (config.tls.as_deref(), config.dial_timeout());
         let conn =
             PeerConn::dial(&address, tls, dial_timeout, config.peer_timeout()).await.map_err(unreachable)?;
-        if channel == Channel::Bulk {
-            // The kernel also counts the time for which a proxy's buffer is full, and that is long before a slow link.
-            conn.set_tcp_user_timeout(Duration::ZERO).map_err(unreachable)?;
-        }
         let time_max = handshake_timeout(dial_timeout);
         let opened = timeout(time_max, Self::open(shared, peer, channel, (url, &address), conn)).await;
         opened.unwrap_or_else(|_| {
@@ -186,6 +183,8 @@ impl<'a> OutboundStream<'a> {
     ) -> Result<Self, StreamError> {
         let config = &shared.config;
         let counters = Arc::clone(conn.counters());
+        // Without a free file descriptor, the kernel keeps its time limit.
+        let tcp = (channel == Channel::Bulk).then(|| conn.duplicate_tcp_socket().ok()).flatten().flatten();
         let broken = |error: h2::Error| {
             StreamError::from_h2(&format!("{url} is starting, or does not respond like a member"), &error)
         };
@@ -217,8 +216,9 @@ impl<'a> OutboundStream<'a> {
             .check(config, &*shared.peer_api)
             .and_then(|()| peer_headers::check_handshake(&head.headers, peer.id, config, &*shared.peer_api))
             .map_err(|error| StreamError::Other(error.to_string()))?;
-        let keepalive =
+        let mut keepalive =
             Keepalive::new(pings, counters, channel, config.ping_interval(), config.peer_timeout());
+        keepalive.user_timeout = tcp.map(|tcp| UserTimeout::new(tcp, config.peer_timeout()));
         let (frames, encoder) = (Vec::new(), FrameEncoder::default());
         Ok(Self {
             shared,
@@ -340,11 +340,12 @@ struct Keepalive {
     sent_at: Option<Instant>,
     ticks: Interval,
     counters: Arc<crate::peer_conn::ByteCounters>,
-    /// On a channel with long transfers, room in a full send buffer also counts as a sign of life.
+    /// On a channel with long transfers, written data also counts as a sign of life.
     writes_count: bool,
     last_bytes: u64,
     silent_ticks: u32,
     silent_ticks_max: u32,
+    user_timeout: Option<UserTimeout>,
 }
 
 enum PingStatus {
@@ -375,6 +376,7 @@ impl Keepalive {
             last_bytes: 0,
             silent_ticks: 0,
             silent_ticks_max,
+            user_timeout: None,
         }
     }
 
@@ -389,9 +391,12 @@ impl Keepalive {
         }
         while self.ticks.poll_tick(context).is_ready() {
             let seen = self.counters.bytes_read()
-                + if self.writes_count { self.counters.resumed_writes() } else { 0 };
+                + if self.writes_count { self.counters.bytes_written() } else { 0 };
             self.silent_ticks = if seen == self.last_bytes { self.silent_ticks + 1 } else { 0 };
             self.last_bytes = seen;
+            if let Some(user_timeout) = &mut self.user_timeout {
+                user_timeout.update(self.counters.bytes_read(), self.ticks.period());
+            }
             if self.silent_ticks > self.silent_ticks_max {
                 return PingStatus::TimedOut;
             }

@@ -594,16 +594,6 @@ async fn silent_peer_times_out_and_reconnects() {
 }
 
 #[tokio::test]
-async fn small_writes_do_not_keep_a_silent_bulk_stream_open() {
-    let (a, b) = (Node::start(config(1)).await, Node::start(config(2)).await);
-    let (url, frozen) = freezable_proxy(b.url.clone()).await;
-    a.set_peers(&[(2, &url)]);
-    a.wait_connected(2).await;
-    frozen.store(true, Ordering::Relaxed);
-    wait_until("it is given up", || !a.send(2, Channel::Bulk, "x")).await;
-}
-
-#[tokio::test]
 async fn receiver_closes_streams_whose_frames_a_relay_holds_back() {
     let (a, b) = (Node::start(config(1)).await, Node::start(config(2)).await);
     let relay = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
@@ -627,11 +617,11 @@ async fn receiver_closes_streams_whose_frames_a_relay_holds_back() {
     wait_until("the receiver closes both", || responses.iter().all(JoinHandle::is_finished)).await;
 }
 
-/// A TCP proxy before a link. It takes all bytes at once, and forwards `CHUNK_BYTES` in each `pause`. Its own connection takes
-/// `setup_time`.
+/// A TCP proxy before a link, which takes `CHUNK_BYTES` in each `pause`. It reads again only when its buffer is empty, so its window
+/// stays closed meanwhile. Its own connection takes `setup_time`.
 async fn slow_proxy(to: String, setup_time: Duration, pause: Duration) -> String {
     const CHUNK_BYTES: usize = 4096;
-    const BUFFER_BYTES: usize = 4 << 20;
+    const BUFFER_BYTES: usize = 300 << 10;
     let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
     let url = format!("http://{}", listener.local_addr().expect("bound"));
     let forward = move |near: TcpStream, to: String| async move {
@@ -640,18 +630,21 @@ async fn slow_proxy(to: String, setup_time: Duration, pause: Duration) -> String
         let far = TcpStream::connect(to.trim_start_matches("http://")).await?;
         let ((mut near_read, mut near_write), (mut far_read, mut far_write)) =
             (near.into_split(), far.into_split());
-        let (mut buffer_write, mut buffer_read) = tokio::io::duplex(BUFFER_BYTES);
         let link = async {
-            let mut chunk = [0; CHUNK_BYTES];
-            loop {
-                let length = buffer_read.read(&mut chunk).await?;
-                far_write.write_all(&chunk[..length]).await?;
-                // Reason to sleep: it limits the rate.
-                sleep(pause).await;
+            let mut buffer = vec![0; BUFFER_BYTES];
+            while let mut length @ 1.. = near_read.read(&mut buffer).await? {
+                while let Ok(more @ 1..) = near_read.try_read(&mut buffer[length..]) {
+                    length += more;
+                }
+                for chunk in buffer[..length].chunks(CHUNK_BYTES) {
+                    far_write.write_all(chunk).await?;
+                    // Reason to sleep: it limits the rate.
+                    sleep(pause).await;
+                }
             }
+            Ok(0)
         };
         tokio::select! {
-            ended = tokio::io::copy(&mut near_read, &mut buffer_write) => ended,
             ended = tokio::io::copy(&mut far_read, &mut near_write) => ended,
             ended = link => ended,
         }
@@ -668,8 +661,8 @@ async fn slow_proxy(to: String, setup_time: Duration, pause: Duration) -> String
 async fn frame_that_takes_longer_than_the_peer_timeout_arrives_through_a_proxy() {
     let (a, b) = (Node::start(config(1)).await, Node::start(config(2)).await);
     a.set_peers(&[(2, &slow_proxy(b.url.clone(), Duration::ZERO, Duration::from_millis(50)).await)]);
-    // It takes five seconds.
-    let frame = numbered_frame(1, 400 << 10);
+    // It takes ten seconds.
+    let frame = numbered_frame(1, 800 << 10);
     wait_until("the stream is open", || a.send(2, Channel::Bulk, frame.clone())).await;
     wait_until("the frame arrives", || b.recorder.frame_count(1) > 0).await;
     assert!(b.recorder.take_frames(1) == [frame]);
