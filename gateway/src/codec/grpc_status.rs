@@ -21,9 +21,13 @@ const MESSAGE_ESCAPES: &AsciiSet = &CONTROLS.add(b'%');
 /// The headers or trailers for an error.
 #[expect(clippy::missing_panics_doc, reason = "the text is escaped")]
 pub fn status_headers(error: &RpcError) -> HeaderMap {
-    if error.code == api::Code::Unavailable && error.text == api::ApiError::CUT_OFF {
+    let is_unexecuted = || {
+        error.text == api::ApiError::CUT_OFF
+            || error.text == api::RefusalKind::TokensPending.without_details().text()
+    };
+    if error.code == api::Code::Unavailable && is_unexecuted() {
         let mut headers = status_headers(&RpcError::new(error.code, NOT_SENT));
-        headers.insert(REASON, HeaderValue::from_static(api::ApiError::CUT_OFF));
+        headers.insert(REASON, HeaderValue::from_str(&error.text).expect("both texts are visible ASCII"));
         return headers;
     }
     let text = utf8_percent_encode(&error.text, MESSAGE_ESCAPES).to_string();

@@ -178,7 +178,9 @@ fn member_that_still_fetches_calls_no_token_invalid_and_serves_logins() -> anyho
     // With these timers, the attempt to reach that peer takes ten seconds.
     cluster.links().set_both_directions(1, 2, LinkState::Silent);
     cluster.restart(2)?;
-    ensure!(read_code(&cluster, 2, &ended)? == UNAVAILABLE);
+    let put = ended.with_member_address(cluster.member(2).address()).put("a")?;
+    // Only after this text does Go's client repeat a write.
+    ensure!(put.code == UNAVAILABLE && put.text == "there is no connection available", "{put:?}");
     ensure!(read_code(&cluster, 2, &root)? == 0);
     UserClient::log_in(cluster.member(2).address(), "alice", PASSWORD)?;
     ensure!(final_code(&cluster, 2, &ended)? == UNAUTHENTICATED);

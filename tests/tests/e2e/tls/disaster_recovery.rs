@@ -292,7 +292,10 @@ fn check_recovery_with_users(pki: &Pki, auth_token: &str, is_stopped: bool) -> a
         assert_eq!(value.as_deref(), Some("key-1\nkept\n"));
         ensure!(run_kvorumctl(pki, at, &["--user=ana:word", "put", "key-1", "x"]).is_err(), "ana is root");
         for token in [&early, &late] {
-            let error = read_error(pki, member, token)?.context("an old token is accepted")?;
+            let is_final =
+                |error: &Option<String>| error.as_ref().is_none_or(|error| !error.contains("still fetching"));
+            let error = until(TIMEOUT, || read_error(pki, member, token).ok().filter(is_final));
+            let error = error.context("no answer")?.context("an old token is accepted")?;
             ensure!(error.contains("invalid auth token") || error.contains("auth store is old"), "{error}");
         }
         assert_eq!(read_error(pki, member, &log_in(pki, member)?)?, None);
