@@ -68,7 +68,8 @@ pub(crate) fn logged_members(settings: &StartupSettings, directory: &DirectorySt
             && member.name == settings.params.name
             && member.client_urls == settings.client_urls
     };
-    if own.members.iter().any(is_unchanged) {
+    // A recovery removes the other members, and frees their names.
+    if own.members.iter().any(is_unchanged) || settings.would_continue_recovery() {
         return Vec::new();
     }
     read_unlocked(settings).map(|status| status.members).unwrap_or_default()

@@ -33,7 +33,9 @@ pub fn check_writable_dir(dir: &Path) -> io::Result<()> {
                 return check_creates_files(path).and_then(|()| check_access(path, Access::READ_OK));
             }
             Ok(_) => return check_creates_files(path),
-            Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
+            Err(error) if !matches!(error.kind(), ErrorKind::NotFound | ErrorKind::NotADirectory) => {
+                return Err(error);
+            }
             Err(_) if path.is_symlink() => {
                 return Err(io::Error::other(format!("{} is a link to a missing path", path.display())));
             }
