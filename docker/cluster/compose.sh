@@ -6,7 +6,6 @@
 
 PROGRAM='the image'
 STOP_COMMAND="(cd $(printf %q "$PWD") && docker compose stop member)"
-DISCARD_DATA="(cd $(printf %q "$PWD") && docker compose down -v)"
 STOP_AND_START="(cd $(printf %q "$PWD") && docker compose stop member && ./member)"
 # It is external to the project, so that `docker compose down -v` leaves a member that can start.
 CERTS_VOLUME=kvorum-machine-certs
@@ -88,6 +87,8 @@ forbid_bootstrap() {
 
 # A restore stops with these settings installed, so they must not open a client port that has no users.
 install_settings() {
+  # Such a container protects any data, and can go on as it was if the restore fails.
+  [[ -z $(previous_setting ETCD_INITIAL_ROOT_PASSWORD_FILE) ]] || return 0
   local recreate=(compose_uninterrupted up --no-start --no-deps --force-recreate member)
   if $waits_for_users; then "${recreate[@]}"; else KVORUM_BIND_ADDRESS=127.0.0.1 "${recreate[@]}"; fi
   find_container

@@ -6,7 +6,6 @@
 PROGRAM='the installed package'
 STOP_COMMAND='systemctl stop kvorum'
 STOP_AND_START="$STOP_COMMAND && $(printf %q "$PWD/member")"
-DISCARD_DATA="mv $(printf %q "$DATA_DIR") $(printf %q "$DATA_DIR.fenced-$(date +%s)")"
 UNIT=kvorum.service
 PACKAGE_SETTINGS=/etc/kvorum/kvorum.conf
 SETTINGS=/etc/kvorum/cluster.conf
@@ -112,6 +111,7 @@ restart_unit() {
 start_member() { write_settings ''; restart_unit; }
 start_member_on_loopback() { write_settings "$LOOPBACK_CLIENT_URL"; restart_unit; }
 stop_member() { systemctl stop $UNIT; }
+discard_command() { printf 'mv %q %q' "$DATA_DIR/member" "$DATA_DIR/removed-$(date +%s)"; }
 resume_member() { systemctl start --no-block $UNIT; }
 show_log() { journalctl --no-pager --lines 10 --unit $UNIT; }
 

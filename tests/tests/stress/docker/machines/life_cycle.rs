@@ -222,7 +222,7 @@ fn replace_machines(operator: &mut Operator, progress: &Progress) -> anyhow::Res
     network.control("start", 3, &[])?;
     wait_for(network, 3, "docker logs kvorum-machine-member-1 2>&1 | grep 'this member is fenced'")?;
     let printed = network.shell(3, "! node3/member")?;
-    ensure!(printed.contains("docker compose down -v"), "{printed}");
+    ensure!(printed.contains("docker volume rm kvorum-machine_data"), "{printed}");
     ensure!(
         network.shell(3, "docker ps --quiet")?.is_empty(),
         "the replaced member is still being restarted"
