@@ -105,8 +105,9 @@ fn adopt(reference: &mut Operator) -> anyhow::Result<()> {
     Operator::new(network, PAGE)?.run(&[WORKSTATION], CHANGE, &[2])?;
     for machine in MACHINES {
         let variables = member_variables(network, machine)?;
-        let is_set =
-            |name: &str| variables.lines().any(|line| line.starts_with(name) && !line.ends_with('='));
+        // Docker lists a variable that is unset by its name alone.
+        let pairs = || variables.lines().filter_map(|line| line.split_once('='));
+        let is_set = |name: &str| pairs().any(|(found, value)| found.starts_with(name) && !value.is_empty());
         ensure!(is_set("ETCD_AUTO_COMPACTION_RETENTION"), "{variables}");
         ensure!(!is_set("ETCD_INITIAL_ROOT") && !is_set("ETCD_AUTO_COMPACTION_AT_QUOTA"), "{variables}");
         network.shell(
