@@ -44,7 +44,7 @@ pub use poller::{StatusPoller, announce_status, fetch_status, status_path_from_m
 pub use srv::SrvError;
 pub use status::{DirectoryMismatch, Handshake, MemberStatus, PeerRecords, Phase, Successor};
 
-/// Time limit for the responses of other members at a start. Members that are not running refuse the connection
+/// Time limit for each step of a request to another member at a start. Members that are not running refuse the connection
 /// immediately, but busy ones may need some time.
 const PEER_TIMEOUT: Duration = Duration::from_secs(3);
 

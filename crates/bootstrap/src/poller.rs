@@ -44,9 +44,17 @@ impl StatusPoller {
         Self { tls, interval, first_answer_timeout, path, sender, receiver, tasks: JoinSet::new() }
     }
 
-    /// Asks each URL once. A slow process gets more time than at a start, because its answer cannot come later.
+    /// Waits for the first answer of a URL for half of this election timeout, if that is more than a second. That is five round trips
+    /// of a distant member, which would otherwise count as silent at every start.
+    #[must_use]
+    pub fn with_election_timeout(self, election: Duration) -> Self {
+        Self { first_answer_timeout: (election / 2).clamp(FIRST_ANSWER_TIMEOUT, 2 * PEER_TIMEOUT), ..self }
+    }
+
+    /// Asks each URL once. A slow process gets more time than at a start, because its answer cannot come later: enough for a
+    /// connection and a response.
     pub async fn ask_once(tls: Option<Arc<tls::Client>>, urls: Vec<String>) -> Vec<Answer> {
-        let mut poller = Self { first_answer_timeout: PEER_TIMEOUT, ..Self::new(tls, PEER_TIMEOUT) };
+        let mut poller = Self { first_answer_timeout: 2 * PEER_TIMEOUT, ..Self::new(tls, PEER_TIMEOUT) };
         poller.ask(urls);
         while poller.answers().iter().any(|answer| matches!(answer.reply, Reply::Pending)) {
             poller.changed().await;
@@ -76,7 +84,10 @@ impl StatusPoller {
 
     /// Forgets all URLs and answers.
     pub fn clear(&mut self) {
-        *self = Self::new(self.tls.take(), self.interval);
+        *self = Self {
+            first_answer_timeout: self.first_answer_timeout,
+            ..Self::new(self.tls.take(), self.interval)
+        };
     }
 
     /// The latest answer of each URL.

@@ -413,3 +413,49 @@ async fn srv_records_give_the_initial_cluster() {
         assert!(text.starts_with(&format!("{start}{expect}")), "{text}");
     }
 }
+
+#[tokio::test]
+async fn distant_member_is_not_silent_if_the_election_timeout_allows_for_it() {
+    let status = MemberStatus { name: Some("far".to_owned()), ..MemberStatus::default() };
+    let body = serde_json::to_string(&status).expect("it is JSON");
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
+    let url = format!("http://{}", listener.local_addr().expect("bound"));
+    tokio::spawn(async move {
+        let (socket, _) = listener.accept().await.expect("a connection");
+        // Reason to sleep: it stands for two round trips of 600 ms.
+        tokio::time::sleep(Duration::from_millis(1200)).await;
+        let service = service_fn(|_| {
+            let response = Response::new(http_body_util::Full::new(Bytes::from(body.clone())));
+            std::future::ready(Ok::<_, std::convert::Infallible>(response))
+        });
+        hyper::server::conn::http1::Builder::new().serve_connection(TokioIo::new(socket), service).await
+    });
+    let mut poller = StatusPoller::new(None, PEER_TIMEOUT).with_election_timeout(Duration::from_secs(6));
+    poller.clear();
+    poller.ask([url]);
+    while matches!(poller.answers()[0].reply, decision::Reply::Pending) {
+        poller.changed().await;
+    }
+    assert!(poller.answers()[0].status().is_some());
+}
+
+#[test]
+fn listing_of_the_backups_outlasts_the_wait_for_distant_members() {
+    use decision::{Answer, BackupState, DirectoryState, Reply, StartFlags};
+    use life_cycle::{StartAction, StartEvent, Starting};
+
+    let began = std::time::Instant::now();
+    let mut start =
+        Starting::new(began, StartFlags::default(), DirectoryState::Empty, BackupState::Unlisted, false);
+    start.step(began, StartEvent::Listed(BackupState::Unreadable("no bucket".to_owned())));
+    let mut tick = |second, reply| {
+        let event =
+            StartEvent::Tick(vec![Answer::new("http://far:2380", reply)], std::collections::BTreeMap::new());
+        start.step(began + Duration::from_secs(second), event)
+    };
+    for second in 0..5 {
+        assert!(tick(second, Reply::Pending).is_empty());
+    }
+    let actions = tick(5, Reply::Silent(String::new()));
+    assert!(matches!(actions[..], [StartAction::Report(_)]), "{actions:?}");
+}

@@ -220,7 +220,8 @@ impl Startup {
             (backups::unlisted(&self.settings), self.settings.params.source != InitialClusterSource::Alone);
         let mut machine =
             Starting::new(Instant::now(), flags.clone(), directory.clone(), unlisted, is_listed);
-        let mut poller = StatusPoller::new(self.settings.params.tls.clone(), POLL_INTERVAL);
+        let mut poller = StatusPoller::new(self.settings.params.tls.clone(), POLL_INTERVAL)
+            .with_election_timeout(self.settings.election);
         let mut outcome = None;
         loop {
             let answers = poller.answers();

@@ -43,6 +43,8 @@ pub struct StartupSettings {
     pub discovery_proxy: Option<String>,
     /// See [`bootstrap::decision::StartFlags::ignored_settings`].
     pub ignored_settings: Option<String>,
+    /// `--election-timeout`, which tells how distant the other members may be.
+    pub election: Duration,
 }
 
 /// A cluster in whose v3 keys the initial members register.
@@ -86,6 +88,7 @@ impl StartupSettings {
             v3_discovery: None,
             discovery_proxy: None,
             ignored_settings: None,
+            election: Duration::from_secs(1),
         }
     }
 

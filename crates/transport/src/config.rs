@@ -15,6 +15,15 @@ const PEER_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 const PEER_TIMEOUT_HEARTBEATS: u32 = 10;
 /// Maximum pause between connection attempts.
 pub(crate) const BACKOFF_MAX: Duration = Duration::from_secs(1);
+/// The round trips of a request on a new connection: TCP to a proxy and from it, TLS, the request, and two for the peer to ask a quorum.
+pub(crate) const REQUEST_ROUND_TRIPS: u32 = 6;
+/// The share of one transfer in a link of 512 kbit/s that carries four.
+const BYTES_PER_SECOND_MIN: f64 = 16_000.0;
+
+/// The time that so many bytes need on the slowest link.
+pub(crate) fn transfer_time_max(bytes: usize) -> Duration {
+    Duration::from_secs_f64(bytes as f64 / BYTES_PER_SECOND_MIN)
+}
 
 /// Time limit for the TLS handshake, and again for the first response. Each takes up to two round trips, because a TCP proxy
 /// accepts a connection before it has opened its own.

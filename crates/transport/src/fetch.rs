@@ -1,8 +1,9 @@
 //! Requests to other members over HTTP/1.1: GET, or POST for inquiries.
 //!
-//! INVARIANT: the time limit and the maximum size of every response are constants.
+//! INVARIANT: every response has a maximum size, and ends when nothing arrives for a limited time.
 
 use std::collections::VecDeque;
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -14,9 +15,10 @@ use serde::{Deserialize, Serialize};
 use stdx::SyncBoxFuture;
 use tls::Client;
 use tokio::runtime::Handle;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
 use types::{ClusterId, MemberId, MemberRecord};
 
+use crate::config::transfer_time_max;
 use crate::frame::{FrameDecoder, FrameError};
 use crate::peer_conn::{Address, AddressError};
 use crate::peer_headers;
@@ -129,7 +131,8 @@ impl From<MemberRecord> for MemberJson {
 }
 
 /// Requests `path` from `url`, of which only scheme, host and port are used. This works without a transport, and does
-/// not identify the sender. `tls` is needed for https. After the lookup, it takes at most `time_max`.
+/// not identify the sender. `tls` is needed for https. `time_max` applies to each step after the lookup: the connection
+/// with its TLS handshake, the head of the response, and the body, which gets more time while it arrives.
 pub async fn get_url(
     url: &str,
     path: &str,
@@ -163,14 +166,20 @@ pub(crate) fn request_url<'a>(
         if !address.is_unix {
             dial::prefetch(address.host()).await;
         }
-        let request = async {
-            let pool = ConnectionPool::new(&Handle::current(), tls.cloned(), DIAL_TIMEOUT.min(time_max));
-            let mut response = Response::send_request(&pool, url, path, body, HeaderMap::new()).await?;
-            let (status, cluster) = (response.status.as_u16(), response.cluster);
-            let body = response.collect_body(RESPONSE_BYTES_MAX).await?;
-            Ok(FullResponse { status, cluster, body })
+        let pool = ConnectionPool::new(&Handle::current(), tls.cloned(), DIAL_TIMEOUT.min(time_max));
+        let step_max = time_max.min(READ_TIMEOUT);
+        let mut request = pin!(Response::send_request(&pool, url, path, body, HeaderMap::new()));
+        let mut response = loop {
+            tokio::select! {
+                biased;
+                response = &mut request => break response?,
+                () = pool.connected() => {}
+                () = sleep(step_max) => return Err(FetchError::Silence(step_max)),
+            }
         };
-        timeout(time_max, request).await.unwrap_or(Err(FetchError::Silence(time_max)))
+        let (status, cluster) = (response.status.as_u16(), response.cluster);
+        let body = response.collect_body(RESPONSE_BYTES_MAX, Some(time_max)).await?;
+        Ok(FullResponse { status, cluster, body })
     })
 }
 
@@ -224,7 +233,9 @@ pub(crate) async fn request_peer(
     });
     for url in &peer.urls() {
         let headers = shared.request_headers(peer.id);
-        match Response::send_request(&pool, url, path, inquiry.clone(), headers).await {
+        let request =
+            timeout(READ_TIMEOUT, Response::send_request(&pool, url, path, inquiry.clone(), headers));
+        match request.await.unwrap_or(Err(FetchError::Silence(READ_TIMEOUT))) {
             Ok(response) => return response.error_for_status().await,
             Err(error) => last = error,
         }
@@ -264,8 +275,7 @@ impl Response {
         let request = if inquiry.is_some() { Request::post(uri) } else { Request::get(uri) };
         let mut request = request.body(Full::new(inquiry.unwrap_or_default()))?;
         *request.headers_mut() = headers;
-        let response = timeout(READ_TIMEOUT, pool.request(request)).await;
-        let response = response.map_err(|_| FetchError::Silence(READ_TIMEOUT))?;
+        let response = pool.request(request).await;
         let unreachable =
             |error| FetchError::Dial { url: url.to_owned(), source: source_as_io_error(&error) };
         let (parts, body) = response.map_err(unreachable)?.into_parts();
@@ -284,7 +294,7 @@ impl Response {
         if self.status == StatusCode::OK {
             return Ok(self);
         }
-        let body = self.collect_body(ERROR_BYTES_MAX).await.unwrap_or_default();
+        let body = self.collect_body(ERROR_BYTES_MAX, None).await.unwrap_or_default();
         let reason = String::from_utf8_lossy(&body).trim().to_owned();
         Err(FetchError::Refused { status: self.status.as_u16(), reason })
     }
@@ -309,12 +319,28 @@ impl Response {
 
     /// Reads the whole body, without frames. Fails if it is longer than `bytes_max`.
     pub async fn read_to_end(mut self, bytes_max: usize) -> Result<Bytes, FetchError> {
-        self.collect_body(bytes_max).await
+        self.collect_body(bytes_max, None).await
     }
 
-    async fn collect_body(&mut self, bytes_max: usize) -> Result<Bytes, FetchError> {
-        let mut body = Vec::new();
-        while let Some(data) = self.next_http_data_frame().await? {
+    /// The bytes that have arrived extend `time_max` by their time on the slowest link. So a sender that trickles is still cut off.
+    async fn collect_body(
+        &mut self,
+        bytes_max: usize,
+        time_max: Option<Duration>,
+    ) -> Result<Bytes, FetchError> {
+        let (began, mut body) = (Instant::now(), Vec::new());
+        loop {
+            let data = match time_max {
+                Some(time_max) => {
+                    let left = time_max
+                        .saturating_add(transfer_time_max(body.len()))
+                        .saturating_sub(began.elapsed());
+                    let next = timeout(left.min(time_max), self.next_http_data_frame());
+                    next.await.map_err(|_| FetchError::Silence(time_max))??
+                }
+                None => self.next_http_data_frame().await?,
+            };
+            let Some(data) = data else { break };
             if body.len() + data.len() > bytes_max {
                 return Err(FetchError::Long(bytes_max));
             }

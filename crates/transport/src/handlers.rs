@@ -14,6 +14,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use bytes::Bytes;
 use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue, ORIGIN};
@@ -137,6 +138,7 @@ async fn read_anonymous_body(request: &request::Parts, body: Incoming, bytes_max
 /// Answers a member that has no data.
 pub(crate) async fn handle_join(
     shared: &TransportState,
+    conn: &InboundConn,
     request: &request::Parts,
     body: Incoming,
 ) -> Response<ResponseBody> {
@@ -154,6 +156,7 @@ pub(crate) async fn handle_join(
     let Some(joining) = shared.peer_api.join(request) else {
         return error_response(StatusCode::FORBIDDEN, "the leader runs without --auto-rejoin");
     };
+    conn.is_joining.store(true, Ordering::Relaxed);
     match joining.await {
         Ok((id, members)) => respond(serde_json::to_string(&JoinResponse {
             id: id.0,

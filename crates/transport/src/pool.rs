@@ -13,6 +13,7 @@ use hyper_util::client::legacy::connect::{Connected, Connection};
 use hyper_util::client::legacy::{Builder, Error, ResponseFuture};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use tokio::runtime::Handle;
+use tokio::sync::Notify;
 use tokio_util::task::AbortOnDropHandle;
 
 use crate::peer_conn::{Address, PeerConn};
@@ -24,28 +25,37 @@ const IDLE_TIME_MAX: Duration = Duration::from_secs(20);
 
 /// The connections. Clones share them.
 #[derive(Clone)]
-pub(crate) struct ConnectionPool(Arc<dyn Fn(Request<Full<Bytes>>) -> ResponseFuture + Send + Sync>);
+pub(crate) struct ConnectionPool {
+    send: Arc<dyn Fn(Request<Full<Bytes>>) -> ResponseFuture + Send + Sync>,
+    connected: Arc<Notify>,
+}
 
 impl ConnectionPool {
     /// Creates a pool whose connections belong to the runtime of `handle`, whichever runtime sends a request.
     pub(crate) fn new(handle: &Handle, tls: Option<tls::Client>, dial_timeout: Duration) -> Self {
-        let runtime = handle.clone();
+        let (runtime, connected) = (handle.clone(), Arc::new(Notify::new()));
+        let notifier = Arc::clone(&connected);
         let connector = tower::service_fn(move |uri: Uri| {
-            let tls = tls.clone();
+            let (tls, notifier) = (tls.clone(), Arc::clone(&notifier));
             let dialing = AbortOnDropHandle::new(runtime.spawn(async move {
                 let address = Address::parse(&uri.to_string()).map_err(std::io::Error::other)?;
                 PeerConn::dial(&address, tls.as_ref(), dial_timeout, TCP_USER_TIMEOUT).await
             }));
-            Box::pin(async move { dialing.await?.map(TokioIo::new) })
+            Box::pin(async move { dialing.await?.map(TokioIo::new).inspect(|_| notifier.notify_one()) })
         });
         let mut builder = Builder::new(RuntimeExecutor(handle.clone()));
         let client = builder.pool_timer(TokioTimer::new()).pool_idle_timeout(IDLE_TIME_MAX).build(connector);
-        Self(Arc::new(move |request| client.request(request)))
+        Self { send: Arc::new(move |request| client.request(request)), connected }
+    }
+
+    /// Waits until a new connection is established, which includes TLS.
+    pub(crate) async fn connected(&self) {
+        self.connected.notified().await;
     }
 
     /// Sends a request with an absolute URI.
     pub(crate) async fn request(&self, request: Request<Full<Bytes>>) -> Result<Response<Incoming>, Error> {
-        (self.0)(request).await
+        (self.send)(request).await
     }
 }
 

@@ -29,6 +29,8 @@ use crate::{handlers, receiver};
 const UNAUTHENTICATED_MAX: usize = 64;
 /// Maximum duration of a connection that is not authenticated.
 const AUTH_TIMEOUT: Duration = Duration::from_secs(5);
+/// A connection gets this much longer if the leader works on its request to join, which takes up to eight round trips.
+const JOIN_TIMEOUT: Duration = Duration::from_secs(5);
 /// A member's connection is closed if it transfers nothing for this long. Members send pings far more often.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(30);
 
@@ -38,6 +40,8 @@ pub(crate) struct InboundConn {
     /// Its slot among the unauthenticated connections.
     slot: Mutex<Option<OwnedSemaphorePermit>>,
     is_member: AtomicBool,
+    /// Whether it has asked to join. The leader works on one such request at a time, and refuses the others at once.
+    pub(crate) is_joining: AtomicBool,
     pub(crate) stop: CancellationToken,
 }
 
@@ -87,6 +91,7 @@ async fn accept_connection(shared: Arc<TransportState>, socket: AcceptedSocket, 
             let conn = Arc::new(InboundConn {
                 slot: Mutex::new(Some(slot)),
                 is_member: AtomicBool::new(false),
+                is_joining: AtomicBool::new(false),
                 stop: shared.stop.child_token(),
             });
             let watch = close_on_timeout(Arc::clone(&conn), Arc::clone(stream.counters()));
@@ -119,7 +124,7 @@ async fn serve_http1(shared: &Arc<TransportState>, stream: PeerConn, conn: &Arc<
         } else if parts.method == Method::POST && parts.uri.path() == crate::STATUS_PATH {
             handlers::handle_announcement(shared, conn, &parts, body).await
         } else if parts.uri.path() == crate::JOIN_PATH {
-            handlers::handle_join(shared, &parts, body).await
+            handlers::handle_join(shared, conn, &parts, body).await
         } else {
             handlers::handle_get(shared, conn, &parts).await
         };
@@ -142,6 +147,9 @@ async fn serve_http1(shared: &Arc<TransportState>, stream: PeerConn, conn: &Arc<
 async fn close_on_timeout(conn: Arc<InboundConn>, counters: Arc<ByteCounters>) {
     let too_long = async {
         sleep(AUTH_TIMEOUT).await;
+        if conn.is_joining.load(Ordering::Relaxed) {
+            sleep(JOIN_TIMEOUT).await;
+        }
         let mut seen = 0;
         while conn.is_member.load(Ordering::Relaxed)
             && seen != counters.bytes_read() + counters.bytes_written()

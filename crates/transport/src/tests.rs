@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::io;
+use std::pin::Pin;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
@@ -19,8 +20,8 @@ use types::{ClusterId, HistoryId, HistoryState, Index, MemberId, MemberRecord};
 
 use crate::peer_conn::{Address, ByteCounters, PeerConn};
 use crate::{
-    Channel, Config, FetchError, Inbox, InquiryFuture, Peer, PeerApi, Transport, get_members, get_url,
-    peer_headers,
+    Channel, Config, FetchError, Inbox, InquiryFuture, JoinRequest, JoinResult, Peer, PeerApi, Transport,
+    get_members, get_url, peer_headers,
 };
 
 /// Time limit for a condition, long enough for a busy machine.
@@ -118,6 +119,14 @@ impl PeerApi for RecordingInbox {
 
     fn inquire(&self, inquiry: Bytes) -> InquiryFuture {
         Box::pin(async move { inquiry.strip_prefix(b"echo ").map(Bytes::copy_from_slice) })
+    }
+
+    fn join(&self, _: JoinRequest) -> Option<Pin<Box<dyn Future<Output = JoinResult> + Send>>> {
+        Some(Box::pin(async {
+            // Reason to sleep: it stands for the leader's round trips, which take longer than an anonymous connection may last.
+            sleep(Duration::from_millis(5500)).await;
+            Ok((MemberId(9), Vec::new()))
+        }))
     }
 
     fn snapshot(&self, _member: MemberId, id: &str) -> io::Result<Option<Bytes>> {
@@ -673,6 +682,55 @@ async fn stream_opens_through_a_proxy_whose_handshake_takes_two_long_round_trips
     let (a, b) = (Node::start(config(1)).await, Node::start(config(2)).await);
     a.set_peers(&[(2, &slow_proxy(b.url.clone(), Duration::from_millis(1200), Duration::ZERO).await)]);
     a.wait_connected(2).await;
+}
+
+#[tokio::test]
+async fn request_to_join_may_take_longer_than_other_anonymous_requests() {
+    let leader = Node::start(config(1)).await;
+    let (_, id, _) = JoinRequest::default().send(&leader.url, None, TIMEOUT).await.expect("an identity");
+    assert_eq!(id, MemberId(9));
+}
+
+/// A server that answers one request with 40 chunks of this size, in four seconds.
+async fn slow_server(chunk_bytes: usize) -> String {
+    const CHUNKS: usize = 40;
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
+    let url = format!("http://{}", listener.local_addr().expect("bound"));
+    tokio::spawn(async move {
+        let (mut socket, _) = listener.accept().await?;
+        let mut request = Vec::new();
+        while !request.ends_with(b"\r\n\r\n") {
+            request.push(socket.read_u8().await?);
+        }
+        let head = format!("HTTP/1.1 200 OK\r\nContent-Length: {}\r\n\r\n", CHUNKS * chunk_bytes);
+        socket.write_all(head.as_bytes()).await?;
+        for _ in 0..CHUNKS {
+            // Reason to sleep: it limits the rate.
+            sleep(Duration::from_millis(100)).await;
+            socket.write_all(&vec![0; chunk_bytes]).await?;
+        }
+        io::Result::Ok(())
+    });
+    url
+}
+
+#[tokio::test]
+async fn response_may_outlast_the_time_limit_unless_it_trickles() {
+    let time_max = Duration::from_secs(3);
+    let (slow, trickling) = (slow_server(6400).await, slow_server(1).await);
+    let (slow, trickling) =
+        tokio::join!(get_url(&slow, "/", None, time_max), get_url(&trickling, "/", None, time_max));
+    assert_eq!(slow.expect("the whole response").body.len(), 256_000);
+    assert!(matches!(trickling, Err(FetchError::Silence(_))), "{trickling:?}");
+}
+
+#[tokio::test]
+async fn time_limits_grow_by_the_round_trips_of_connected_peers_only() {
+    let (a, b) = connected_pair().await;
+    let time_max = Duration::from_secs(1);
+    wait_until("a round trip counts", || a.transport.with_round_trips(time_max) > time_max).await;
+    b.transport.stop();
+    wait_until("it counts no more", || a.transport.with_round_trips(time_max) == time_max).await;
 }
 
 #[tokio::test]

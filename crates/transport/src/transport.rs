@@ -9,6 +9,7 @@ use tokio::net::{TcpListener, UnixListener};
 use tokio::runtime::Handle;
 use types::MemberId;
 
+use crate::config::{REQUEST_ROUND_TRIPS, transfer_time_max};
 use crate::fetch::{self, FetchError, Response};
 use crate::handlers::{INQUIRY_BYTES_MAX, INQUIRY_PATH};
 use crate::state::TransportState;
@@ -64,6 +65,13 @@ impl Transport {
         remotes.values().filter_map(|remote| Some((remote.id, remote.lowest_round_trip()?))).collect()
     }
 
+    /// Extends a time limit that suits a local network by the round trips of a request to the most distant peer. It uses the latest
+    /// measurements, which include the queues of a busy link. A peer without a stream adds nothing.
+    pub fn with_round_trips(&self, time_max: Duration) -> Duration {
+        let longest = self.shared.peers.read().values().filter_map(|remote| remote.health().round_trip).max();
+        time_max + REQUEST_ROUND_TRIPS * longest.unwrap_or_default()
+    }
+
     /// How far the wall clock of `peer` is ahead of this member's, at least; zero if that is not known.
     pub fn clock_offset_seconds(&self, peer: MemberId) -> f64 {
         self.shared.peers.read().get(&peer).map_or(0.0, |remote| remote.clock_offset_seconds())
@@ -99,6 +107,8 @@ impl Transport {
     pub async fn query_peer(&self, peer: MemberId, inquiry: Bytes) -> Result<Bytes, FetchError> {
         let remote = self.shared.peers.read().get(&peer).cloned();
         let remote = remote.ok_or(FetchError::Unknown(peer))?;
+        // The answer is about as long as the inquiry.
+        let transfer_time = transfer_time_max(2 * inquiry.len());
         let request = async {
             fetch::request_peer(&self.shared, &remote, INQUIRY_PATH, Some(inquiry))
                 .await?
@@ -106,7 +116,8 @@ impl Transport {
                 .await
         };
         // A connection that was kept open may be dead by now.
-        let time_max = self.shared.config.peer_timeout() + self.shared.config.dial_timeout();
+        let config = &self.shared.config;
+        let time_max = self.with_round_trips(config.peer_timeout() + config.dial_timeout()) + transfer_time;
         tokio::time::timeout(time_max, request).await.unwrap_or(Err(FetchError::Silence(time_max)))
     }
 

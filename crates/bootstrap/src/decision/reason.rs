@@ -165,7 +165,7 @@ pub enum RefuseReason {
 #[derive(Debug, thiserror::Error)]
 #[non_exhaustive]
 pub enum WaitReason {
-    /// This takes a second at most.
+    /// This takes a second at most, or some more with a long election timeout.
     #[error("the other members are being asked")]
     FirstAnswers,
     /// The caller has to list the backups, and then ask the peers again.

@@ -15,7 +15,7 @@ use crate::{BootstrapConfig, MemberStatus, Phase};
 const REJOIN_INTERVAL: Duration = Duration::from_millis(500);
 /// A refusal to join is final after this time, because not all members know a new one immediately.
 const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
-/// A listing of the backups counts for this long.
+/// A listing of the backups counts for this long after the answers that follow it.
 const LISTING_LIFETIME: Duration = Duration::from_secs(3);
 /// How long a refused forced start goes on answering, so that the others, which ask twice per second, learn of it.
 const REFUSAL_NOTICE: Duration = Duration::from_millis(1500);
@@ -217,7 +217,13 @@ impl Starting {
             Decision::Resume(successor) => return Some(StartAction::Resume(successor)),
             Decision::Convert => return Some(StartAction::Convert),
             Decision::MoveAside => return Some(StartAction::MoveAside),
-            Decision::Wait(WaitReason::FirstAnswers) => return None,
+            Decision::Wait(WaitReason::FirstAnswers) => {
+                // Each listing discards the answers. If it expired before those of distant members came, that would never end.
+                if let Some((_, at)) = &mut self.listing {
+                    *at = now;
+                }
+                return None;
+            }
             Decision::Wait(WaitReason::BackupListing) => return Some(StartAction::ListBackups),
             Decision::Wait(WaitReason::ClusterHasGrown) if now - self.called_at >= CALL_TIMEOUT => {
                 let age = stdx::format_duration(Duration::from_secs((now - self.called_at).as_secs()));

@@ -91,7 +91,10 @@ pub(super) fn are_voters_spread(own: &crate::MemberStatus) -> Option<bool> {
 }
 
 /// The leader checks that it has the log.
-fn promotes_itself(Observation { own, site, health, is_ready, .. }: &Observation) -> bool {
+fn promotes_itself(Observation { own, site, health, is_ready, election, .. }: &Observation) -> bool {
+    // A measurement of the lag takes two round trips, which between distant members would always be too much.
+    let mut health = *health;
+    health.lag = health.lag.map(|lag| if lag <= *election / 4 { Duration::ZERO } else { lag });
     // Before the cluster can record sites, only a voter's replacement can have joined by itself with one.
     let is_left_to_leader = own.sites.active.is_some()
         || own.sites.site_of(own.member).is_some()

@@ -54,6 +54,7 @@ impl From<Config> for MemberConfig {
         };
         let mut startup = StartupSettings::new(params, base.data_dir.clone());
         (startup.wal_dir, startup.force_new_cluster) = (base.wal_dir.clone(), base.force_new_cluster);
+        startup.election = base.election;
         startup.client_urls = base.advertise_client_urls.iter().map(ToString::to_string).collect();
         let listened = base.listen_client_urls.iter().chain(&base.listen_client_http_urls);
         startup.client_ports = listened.filter_map(super::urls::tcp_port).collect();

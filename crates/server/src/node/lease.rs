@@ -53,7 +53,12 @@ const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) async fn answer_peer_query(node: &Node, me: MemberId, query: Bytes) -> Option<Bytes> {
     let (query, ids) = decode_query(query)?;
     let confirmation = async {
-        timeout(READ_INDEX_TIMEOUT, node.read_index()).await.ok().and_then(Result::ok).flatten().ok_or(())
+        timeout(node.transport.with_round_trips(READ_INDEX_TIMEOUT), node.read_index())
+            .await
+            .ok()
+            .and_then(Result::ok)
+            .flatten()
+            .ok_or(())
     };
     let answers = answer_as_leader(node, me, (query, &ids), confirmation).await.ok()??;
     Some(encode_answers(&answers))

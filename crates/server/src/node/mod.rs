@@ -154,7 +154,7 @@ impl Node {
         self.propose_and_step(command.encode_with_author(&Author::Member), kind, ticket);
     }
 
-    /// Proposes an entry of the member's own. `None` if it is refused, or has no outcome within `time_max`.
+    /// Proposes an entry of the member's own. `None` if it is refused, or has no outcome within `time_max` and the round trips.
     pub(crate) async fn propose_within(
         &self,
         time_max: Duration,
@@ -163,7 +163,7 @@ impl Node {
     ) -> Option<command::Outcome> {
         let (reply, outcome) = oneshot::channel();
         self.propose_and_step(data, kind, WriteTicket::with_reply(reply));
-        tokio::time::timeout(time_max, outcome).await.ok()?.ok()?.ok()
+        tokio::time::timeout(self.transport.with_round_trips(time_max), outcome).await.ok()?.ok()?.ok()
     }
 
     pub(crate) fn propose_and_step(&self, data: bytes::Bytes, kind: ProposalKind, ticket: WriteTicket) {

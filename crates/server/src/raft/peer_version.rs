@@ -1,5 +1,7 @@
 //! Asks a peer for the `/version` of its peer port.
 
+use std::time::Duration;
+
 use transport::Transport;
 use types::{Index, MemberHealth, MemberId};
 
@@ -21,7 +23,13 @@ pub(crate) struct PeerVersion {
     pub(crate) enables_auth: Option<bool>,
 }
 
-pub(crate) async fn query_peer_version(transport: &Transport, peer: MemberId) -> Option<PeerVersion> {
-    let answer = transport.get(peer, "/version").await.ok()?.read_to_end(ANSWER_BYTES_MAX).await.ok()?;
+/// `None` without an answer within `time_max` and the round trips.
+pub(crate) async fn query_peer_version(
+    transport: &Transport,
+    peer: MemberId,
+    time_max: Duration,
+) -> Option<PeerVersion> {
+    let request = async { transport.get(peer, "/version").await?.read_to_end(ANSWER_BYTES_MAX).await };
+    let answer = tokio::time::timeout(transport.with_round_trips(time_max), request).await.ok()?.ok()?;
     serde_json::from_slice(&answer).ok()
 }

@@ -219,8 +219,7 @@ impl SnapshotFetcher {
 
     /// The memory of the sender's state, which is about that of its snapshot. Versions before 0.5 do not tell.
     async fn query_resident_bytes(&self, offer: &SnapshotOffer) -> Option<usize> {
-        let answer = tokio::time::timeout(QUERY_TIMEOUT, query_peer_version(&self.transport, offer.from));
-        answer.await.ok()??.resident_bytes
+        query_peer_version(&self.transport, offer.from, QUERY_TIMEOUT).await?.resident_bytes
     }
 
     async fn fetch_with_retries(

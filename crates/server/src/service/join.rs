@@ -15,6 +15,7 @@ use consensus::{MemberChange, ProposalKind};
 use members::{RejoinContext, RejoinDenial, rejoined_member_id};
 use stdx::error_chain;
 use tokio::sync::Mutex;
+use tokio::task::JoinSet;
 use tokio::time::timeout;
 use transport::{FetchError, JoinRequest};
 use types::{Author, MemberId, MemberRecord, MemberSite, parse_urls};
@@ -23,7 +24,7 @@ use crate::node::Node;
 use crate::service::cluster::peer_connectivity;
 use crate::service::error::map_command_error;
 
-/// The time limit for each step.
+/// The time limit for each step, without its round trips.
 const STEP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Why a request to join has failed. Its sender logs that, and asks again.
@@ -80,7 +81,10 @@ impl JoinHandler {
             return Err(JoinError::OtherToken);
         }
         if !node.shared.is_confirmed_leader()
-            || !matches!(timeout(STEP_TIMEOUT, node.read_index()).await, Ok(Ok(Some(_))))
+            || !matches!(
+                timeout(node.transport.with_round_trips(STEP_TIMEOUT), node.read_index()).await,
+                Ok(Ok(Some(_)))
+            )
         {
             return Err(JoinError::NotLeader);
         }
@@ -153,15 +157,21 @@ impl JoinHandler {
         context
     }
 
+    /// Asks all URLs at once, so that a dead one uses up none of the sender's time.
     async fn fetch_status(&self, urls: &[String]) -> Result<MemberStatus, FetchError> {
-        let silence = || Err(FetchError::Silence(STEP_TIMEOUT));
-        let mut result = silence();
-        for url in urls {
-            result = timeout(STEP_TIMEOUT, bootstrap::fetch_status(url, self.tls.as_deref()))
-                .await
-                .unwrap_or_else(|_| silence());
-            if result.is_ok() {
-                break;
+        // No stream has measured the distance of that process, but the election timeout allows for it.
+        let time_max = STEP_TIMEOUT.max(self.election);
+        let ask = |url: &String| {
+            let (url, tls) = (url.clone(), self.tls.clone());
+            async move { timeout(time_max, bootstrap::fetch_status(&url, tls.as_deref())).await }
+        };
+        let mut requests: JoinSet<_> = urls.iter().map(ask).collect();
+        let mut result = Err(FetchError::Silence(time_max));
+        while result.is_err()
+            && let Some(ended) = requests.join_next().await
+        {
+            if let Ok(Ok(answer)) = ended {
+                result = answer;
             }
         }
         result

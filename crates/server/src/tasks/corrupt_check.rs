@@ -71,7 +71,7 @@ pub(crate) async fn initial_check(node: &Node, me: MemberId) {
             compare_content_hashes(node, me, index).await;
             break;
         }
-        if proposed.is_none_or(|at| at.elapsed() > PEER_TIMEOUT)
+        if proposed.is_none_or(|at| at.elapsed() > node.transport.with_round_trips(PEER_TIMEOUT))
             && hashes.is_check_due(Duration::ZERO, Revision(0))
         {
             node.propose_encoded_entry(command::encode_hash_check());
@@ -118,7 +118,7 @@ async fn raise_corrupt_alarms(node: &Node, index: Index, verdict: HashVerdict, o
         let (reply, outcome) = oneshot::channel();
         node.propose_background(&command, ProposalKind::Normal, WriteTicket::with_reply(reply));
         // If it is not raised, the next comparison tries again.
-        drop(tokio::time::timeout(PEER_TIMEOUT, outcome).await);
+        drop(tokio::time::timeout(node.transport.with_round_trips(PEER_TIMEOUT), outcome).await);
     }
 }
 
@@ -143,7 +143,8 @@ async fn query_peer_hashes(node: &Node, path: &str) -> impl Iterator<Item = (Mem
     let (members, mut queries) = (node.state.load().members.list(), JoinSet::new());
     for peer in members.iter().map(|member| member.id).filter(|peer| *peer != node.peers.identity.member) {
         let query = query_hash(Arc::clone(&node.transport), peer, path.to_owned());
-        queries.spawn(async move { Some((peer, tokio::time::timeout(PEER_TIMEOUT, query).await.ok()??)) });
+        let time_max = node.transport.with_round_trips(PEER_TIMEOUT);
+        queries.spawn(async move { Some((peer, tokio::time::timeout(time_max, query).await.ok()??)) });
     }
     queries.join_all().await.into_iter().flatten()
 }

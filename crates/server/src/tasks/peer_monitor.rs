@@ -130,7 +130,8 @@ impl PeerMonitor<'_> {
                     urls.into_iter().map(|url| announce(Arc::clone(&node), url, tls.clone())).collect();
             }
             RunAction::ConfirmQuorum => self.spawn(async move {
-                RunEvent::QuorumChecked(timeout(CONFIRM_TIMEOUT, is_current(&node)).await == Ok(true))
+                let time_max = node.transport.with_round_trips(CONFIRM_TIMEOUT);
+                RunEvent::QuorumChecked(timeout(time_max, is_current(&node)).await == Ok(true))
             }),
             RunAction::MeasureLag => {
                 self.spawn(async move { RunEvent::LagMeasured(is_current(&node).await) });

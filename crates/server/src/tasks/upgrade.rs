@@ -46,9 +46,8 @@ pub(crate) async fn negotiate_level(node: &Node, me: MemberId) {
     let members = node.state.load().members.list();
     let mut level = node.announced_level();
     for peer in members.iter().filter(|member| member.id != me) {
-        let answer = tokio::time::timeout(PEER_TIMEOUT, query_peer_version(&node.transport, peer.id)).await;
-        level =
-            level.min(answer.ok().flatten().and_then(|version| version.kvorum_level).unwrap_or(FIRST_LEVEL));
+        let answer = query_peer_version(&node.transport, peer.id, PEER_TIMEOUT).await;
+        level = level.min(answer.and_then(|version| version.kvorum_level).unwrap_or(FIRST_LEVEL));
     }
     let replicated = node.state.load_full();
     let is_asked = |id| members.iter().any(|member| member.id == id);
@@ -75,8 +74,8 @@ pub(crate) async fn is_fit_to_vote(node: &Node, learner: MemberId) -> bool {
     if learner == node.peers.identity.member {
         return !node.is_unfit_to_vote();
     }
-    let answer = tokio::time::timeout(PEER_TIMEOUT, query_peer_version(&node.transport, learner)).await;
-    answer.ok().flatten().is_some_and(|version| version.unfit_to_vote != Some(true))
+    let answer = query_peer_version(&node.transport, learner, PEER_TIMEOUT).await;
+    answer.is_some_and(|version| version.unfit_to_vote != Some(true))
 }
 
 /// The [`version_json`] of those `peers` that answer in time.
@@ -87,12 +86,9 @@ pub(crate) async fn query_peer_versions(
     let mut queries = JoinSet::new();
     for peer in peers {
         let transport = Arc::clone(&node.transport);
-        queries.spawn(async move {
-            Some((
-                peer,
-                tokio::time::timeout(OVERVIEW_TIMEOUT, query_peer_version(&transport, peer)).await.ok()??,
-            ))
-        });
+        queries.spawn(
+            async move { Some((peer, query_peer_version(&transport, peer, OVERVIEW_TIMEOUT).await?)) },
+        );
     }
     queries.join_all().await.into_iter().flatten().collect()
 }
