@@ -105,6 +105,14 @@ fn snapshot_commands_print_log_lines_and_storage_version() -> anyhow::Result<()>
 }
 
 #[test]
+fn status_fields_have_the_raft_term_only_in_the_header() -> anyhow::Result<()> {
+    let (stdout, _) = CliFixture::start()?.run_shell_line("etcdctl endpoint status -w fields")?;
+    let (header, status) = stdout.split_once("\"Version\" : ").unwrap_or_default();
+    ensure!(header.contains("\"RaftTerm\" : ") && !status.contains("\"RaftTerm\""), "{stdout}");
+    Ok(())
+}
+
+#[test]
 fn kvorumctl_prints_the_fields_added_by_etcdctl_3_7() -> anyhow::Result<()> {
     let tools = CliFixture::start()?;
     let client = Client::new(tools.node.address())?;

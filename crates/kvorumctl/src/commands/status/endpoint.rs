@@ -274,7 +274,6 @@ impl Printable for EndpointStatuses {
             fields.push_value("Leader", status.leader);
             fields.push_value("IsLearner", status.is_learner);
             fields.push_value("RaftIndex", status.raft_index);
-            fields.push_value("RaftTerm", status.raft_term);
             fields.push_value("RaftAppliedIndex", status.raft_applied_index);
             fields.push_value("Errors", format!("[{}]", status.errors.join(" ")));
             fields.push_quoted("Endpoint", endpoint.as_bytes());
