@@ -25,3 +25,4 @@ mod slow_dns_and_logging;
 mod snapshot_install;
 mod snapshot_transfer;
 mod startup;
+mod streamed_lists;
