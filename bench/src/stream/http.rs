@@ -11,6 +11,7 @@ use crate::wire::{CallResult, UnaryCodec as _, WireError};
 const READ_BYTES: usize = 16 << 10;
 /// How much of a response body is kept.
 const BODY_BYTES_MAX: usize = 4096;
+const GZIP_MAGIC: [u8; 2] = [0x1f, 0x8b];
 
 /// A connection; see the module documentation.
 pub(crate) struct HttpConnection {
@@ -49,7 +50,17 @@ impl HttpConnection {
         self.round_trip(&request).await
     }
 
-    /// The same with a `form`, which is already encoded, as its body.
+    /// Gets `target`, and accepts gzip, as Prometheus does. Returns whether the response was compressed.
+    pub(crate) async fn get_accepting_gzip(&mut self, target: &str) -> Result<bool> {
+        let request =
+            format!("GET {target} HTTP/1.1\r\nHost: {}\r\nAccept-Encoding: gzip\r\n\r\n", self.host);
+        if let Some(failure) = self.round_trip(&request).await?.failure {
+            bail!("a GET failed: {failure}");
+        }
+        Ok(self.response_body().starts_with(&GZIP_MAGIC))
+    }
+
+    /// Like [`Self::send`], with a `form`, which is already encoded, as its body.
     pub(crate) async fn send_form(&mut self, method: &str, target: &str, form: &str) -> Result<CallResult> {
         let request = format!(
             "{method} {target} HTTP/1.1\r\nHost: {}\r\nContent-Type: application/x-www-form-urlencoded\r\n\

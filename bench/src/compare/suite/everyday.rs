@@ -40,15 +40,17 @@ const TRAINING_RATE: u32 = 100;
 enum Load {
     Idle,
     Scrape,
+    CompressedScrape,
     Get,
     Waits,
     Put,
 }
 
 /// Titles and requests per second. Puts come last, because a key with a TTL causes background work.
-const LOADS: [(&str, Load, u32); 6] = [
+const LOADS: [(&str, Load, u32); 7] = [
     ("idle", Load::Idle, 1),
     ("one scrape per second", Load::Scrape, 1),
+    ("compressed scrapes, 10 per second", Load::CompressedScrape, 10),
     ("v2 get on a new connection, 50 per second", Load::Get, 50),
     ("250 v2 waits, 2 changes per second", Load::Waits, 2),
     ("v2 put with TTL, 2 per second", Load::Put, 2),
@@ -147,6 +149,12 @@ async fn measure_load(
         match load {
             Load::Idle => break,
             Load::Scrape => send(connection, "GET", "/metrics").await?,
+            Load::CompressedScrape => {
+                // Older builds do not compress. That must not fail the round, which would lose their other loads too.
+                if !connection.get_accepting_gzip("/metrics").await? && number == 0 {
+                    eprintln!("bench: WARNING: {} does not compress its metrics", endpoints[member]);
+                }
+            }
             Load::Get => send(&mut HttpConnection::connect(&endpoints[member]).await?, "GET", &key).await?,
             Load::Put => send(connection, "PUT", &(put() + "&ttl=30")).await?,
             Load::Waits => {
