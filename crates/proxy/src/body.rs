@@ -10,7 +10,6 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full};
-use telemetry::Registry;
 use tokio::sync::{Semaphore, SemaphorePermit};
 
 use crate::request_body::RequestBody;
@@ -113,14 +112,6 @@ pub(crate) fn http_error(status: StatusCode, message: &str) -> Response<Body> {
 
 pub(crate) fn not_found_response() -> Response<Body> {
     text_response(StatusCode::NOT_FOUND, "text/plain; charset=utf-8", "404 page not found\n")
-}
-
-pub(crate) fn metrics_response(text: impl Into<Bytes>) -> Response<Body> {
-    text_response(StatusCode::OK, "text/plain; version=0.0.4", text)
-}
-
-pub(crate) fn proxy_metrics_response(registry: &Registry) -> Response<Body> {
-    metrics_response(registry.render())
 }
 
 /// The response of `/health`.

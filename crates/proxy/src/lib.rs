@@ -12,6 +12,7 @@ mod uri_escape;
 
 mod discovery;
 mod request_body;
+mod scrape;
 mod server;
 
 mod grpc;

@@ -153,18 +153,8 @@ impl Server {
         );
     }
 
-    /// Answers requests for metrics and health with `handler`, which gets the path. They are also answered while there
-    /// are too many clients.
+    /// Answers requests for metrics and health with `handler`. They are also answered while there are too many clients.
     pub(crate) fn serve_metrics<H, F>(&self, port: Port, handler: H)
-    where
-        H: Fn(String) -> F + Send + Sync + 'static,
-        F: Future<Output = Response<Body>> + Send + 'static,
-    {
-        self.serve_metrics_requests(port, move |request| handler(request.uri().path().to_owned()));
-    }
-
-    /// Like [`Self::serve_metrics`], with the whole request.
-    pub(crate) fn serve_metrics_requests<H, F>(&self, port: Port, handler: H)
     where
         H: Fn(Request<RequestBody>) -> F + Send + Sync + 'static,
         F: Future<Output = Response<Body>> + Send + 'static,

@@ -83,6 +83,8 @@ pub(crate) async fn handle(
     let without_body = request.method() == Method::HEAD;
     let mut response = if request.method() == Method::OPTIONS {
         Response::new(Body::default())
+    } else if probes::is_scrape_while_starting(shared, &request) {
+        Box::pin(probes::handle_scrape_while_starting(shared, &request)).await
     } else if let Some(response) = readiness::intercept(shared, &request, connection) {
         if is_console_path(request.uri().path()) { console::with_headers(response) } else { response }
     } else {

@@ -1,10 +1,11 @@
 //! The plain HTTP endpoints: version, health, metrics, and the descriptions of the JSON API.
 
-use std::sync::LazyLock;
+use std::sync::{Arc, LazyLock};
 
 use api::{ApiError, Consistency, Member, Reply, Status};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
+use telemetry::Scrape;
 use tracing::{error, warn};
 use types::{MemberCondition, MemberState};
 
@@ -33,7 +34,8 @@ pub(crate) async fn handle(
     match endpoint {
         MonitoringEndpoint::Metrics => {
             shared.monitored.get().unwrap_or(&shared.scheduler).update_metrics();
-            metrics_response(shared.member.metrics())
+            let member = Arc::clone(&shared.member);
+            Box::pin(metrics_response(Scrape::new(request.headers()), move || member.metrics())).await
         }
         MonitoringEndpoint::Version => version_response(),
         MonitoringEndpoint::DebugVars => expvar::handle(shared.member.as_ref()),
@@ -47,12 +49,26 @@ pub(crate) async fn handle(
     }
 }
 
-/// Answers before the member exists. The process is alive, so no liveness probe fails: a restart would only begin a long
-/// conversion or replay again. Older manifests use `/health?serializable=true` for that.
+/// Whether this is a scrape that arrives before the member exists.
+pub(crate) fn is_scrape_while_starting(shared: &GatewayState, request: &Request<()>) -> bool {
+    shared.member.0.get().is_none()
+        && matches!(MonitoringEndpoint::find(request.uri().path()), Some(MonitoringEndpoint::Metrics))
+}
+
+/// Answers such a scrape with the metrics that are already registered.
+pub(crate) async fn handle_scrape_while_starting(
+    shared: &GatewayState,
+    request: &Request<()>,
+) -> Response<Body> {
+    let registry = shared.registry.clone();
+    metrics_response(Scrape::new(request.headers()), move || registry.render()).await
+}
+
+/// Answers other requests before the member exists. The process is alive, so no liveness probe fails: a restart would only
+/// begin a long conversion or replay again. Older manifests use `/health?serializable=true` for that.
 pub(crate) fn handle_while_starting<B>(shared: &GatewayState, request: &Request<B>) -> Response<Body> {
     let condition = shared.condition().unwrap_or_default();
     match MonitoringEndpoint::find(request.uri().path()) {
-        Some(MonitoringEndpoint::Metrics) => metrics_response(shared.registry.render()),
         Some(MonitoringEndpoint::Probe(ProbeRequest { kind: "livez", .. })) => {
             text::ok_response(TEXT_PLAIN, "ok\n")
         }
@@ -125,8 +141,12 @@ impl MonitoringEndpoint {
     }
 }
 
-fn metrics_response(body: String) -> Response<Body> {
-    text::ok_response("text/plain; version=0.0.4; charset=utf-8", body)
+async fn metrics_response(
+    scrape: Scrape,
+    render: impl FnOnce() -> String + Send + 'static,
+) -> Response<Body> {
+    let response = scrape.respond("text/plain; version=0.0.4; charset=utf-8", || render().into_bytes());
+    response.await.map(Body::from_bytes)
 }
 
 fn version_response() -> Response<Body> {

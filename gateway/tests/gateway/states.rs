@@ -53,6 +53,7 @@ async fn every_guard_holds_in_every_state() {
             request("GET /metrics", "Origin: http://page\r\n"),
             "Access-Control-Allow-Origin: http://page",
         ),
+        ("compression", request("GET /metrics", "Accept-Encoding: gzip\r\n"), "Content-Encoding: gzip"),
         ("header fields", request("PUT /v2/keys/a", &"A: b\r\n".repeat(101)), "HTTP/1.1 431"),
         (
             "header size",

@@ -16,6 +16,7 @@ mod platforms;
 mod procedures;
 mod proxy;
 mod quota;
+mod scrape;
 mod slow_machines;
 mod snapshots;
 mod storage;

@@ -1,15 +1,17 @@
 //! A mirror with a position never destroys its copy: not after a failover, and not when the source has another history.
 
 use std::fs;
+use std::net::SocketAddr;
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl_path;
-use ::tests::{Client, Cluster, EtcdRelease, ServerBinary, until};
+use ::tests::{Client, Cluster, EtcdRelease, ServerBinary, free_port, until};
 use anyhow::{Context as _, ensure};
 use proto::mvccpb::KeyValue;
 
+use crate::scrape::check_content_codings;
 use crate::support::KillOnDrop;
 
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -132,6 +134,16 @@ impl Sites {
         self.primary.mark_passed()?;
         self.standby.mark_passed()
     }
+}
+
+#[test]
+fn mirror_compresses_its_metrics() -> anyhow::Result<()> {
+    let mut sites = Sites::start(&ServerBinary::kvorum()?)?;
+    let address = SocketAddr::from(([127, 0, 0, 1], free_port()?));
+    sites.start_mirror(&[&format!("--metrics-listen={address}")])?;
+    until(TIMEOUT, || sites.log().contains("metrics: http://").then_some(())).with_context(|| sites.log())?;
+    check_content_codings(address, "/metrics", "kvorumctl_mirror_keys_written_total")?;
+    sites.mark_passed()
 }
 
 #[test]

@@ -35,6 +35,7 @@ use crate::grpc::watch::Hub;
 use crate::loop_detection::LOOP_ERROR;
 use crate::members::Health;
 use crate::request_body::RequestBody;
+use crate::scrape::MetricsRequest;
 use crate::server::{Port, Server};
 
 /// Time limit for a member's answer to `/health` or `/metrics`.
@@ -129,7 +130,7 @@ impl GrpcProxy {
             });
             if let Some(monitor) = monitor {
                 let handler = Arc::clone(&handler);
-                server.serve_metrics(monitor, move |path| Arc::clone(&handler).handle_http(path));
+                server.serve_metrics(monitor, move |request| Arc::clone(&handler).handle_http(request));
             }
             server.serve(port, move |request, _| Arc::clone(&handler).handle(request));
             Ok(())
@@ -144,8 +145,7 @@ impl Handler {
             return body::unavailable_response(request.headers(), LOOP_ERROR.to_owned());
         }
         if !body::is_grpc(request.headers()) {
-            let path = path.to_owned();
-            return self.handle_http(path).await;
+            return self.handle_http(request).await;
         }
         // A method that is not known could not be kept within the namespace.
         let Some(method) = upstream::find_method(path) else {
@@ -223,10 +223,11 @@ impl Handler {
         Ok(RelayBody::limit_and_rewrite(reply, reply_bytes_max, rewrite))
     }
 
-    async fn handle_http(self: Arc<Self>, path: String) -> Response<Body> {
-        match path.as_str() {
+    async fn handle_http(self: Arc<Self>, request: Request<RequestBody>) -> Response<Body> {
+        let scrape = MetricsRequest::new(&request);
+        match request.uri().path() {
             "/health" | "/proxy/health" => body::health_response(self.check_health().await),
-            "/proxy/metrics" => body::proxy_metrics_response(&self.registry),
+            "/proxy/metrics" => scrape.respond_with_registry(&self.registry).await,
             // As in etcd, these are the metrics of a member.
             "/metrics" => {
                 let mut members = self.upstream.members.in_failover_order();
@@ -238,7 +239,7 @@ impl Handler {
                 let (config, reply_bytes_max) = (self.upstream.config.clone(), METRICS_BYTES_MAX);
                 let client = client::Client::new(client::Config { endpoints, reply_bytes_max, ..config });
                 match client.http_get("/metrics", None, Some(HTTP_TIME_MAX)).await {
-                    Ok(page) if page.status == 200 => body::metrics_response(page.body),
+                    Ok(page) if page.status == 200 => scrape.respond_with_page(page.body).await,
                     Ok(page) => body::text_response(StatusCode::BAD_GATEWAY, "text/plain", page.body),
                     Err(error) => body::http_error(StatusCode::BAD_GATEWAY, &error.to_string()),
                 }

@@ -16,6 +16,7 @@ use crate::body;
 use crate::discovery::{Endpoints, EndpointsError};
 use crate::loop_detection;
 use crate::members::{self, Health, Member, Members, PROBE_TIME_MAX};
+use crate::scrape::MetricsRequest;
 use crate::server::{Port, Server};
 use crate::tcp::probe::{ConnectionTracker, Prober};
 
@@ -72,11 +73,12 @@ impl TcpProxy {
             forwarder.members.set_endpoints(self.endpoints.resolve_and_validate().await?);
             if let Some(monitor) = monitor {
                 let forwarder = Arc::clone(&forwarder);
-                server.serve_metrics(monitor, move |path| {
+                server.serve_metrics(monitor, move |request| {
                     let forwarder = Arc::clone(&forwarder);
                     async move {
-                        match path.as_str() {
-                            "/metrics" => body::proxy_metrics_response(forwarder.server.registry()),
+                        let scrape = MetricsRequest::new(&request);
+                        match request.uri().path() {
+                            "/metrics" => scrape.respond_with_registry(forwarder.server.registry()).await,
                             "/health" => body::health_response(forwarder.check_health().await),
                             _ => body::not_found_response(),
                         }

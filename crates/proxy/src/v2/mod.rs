@@ -22,6 +22,7 @@ use telemetry::{Buckets, Registry};
 use crate::body::{self, Body, MemoryBudget, ReadError};
 use crate::members::Health;
 use crate::request_body::RequestBody;
+use crate::scrape::MetricsRequest;
 use crate::server::{Port, Server};
 use crate::v2::cluster::MemberRefresher;
 pub use crate::v2::cluster::{ClusterFile, ClusterFileError};
@@ -127,9 +128,7 @@ impl V2Proxy {
             }
             for port in monitors {
                 let (port, handler) = (port.with_cors(&handler.cors), Arc::clone(&handler));
-                server.serve_metrics_requests(port, move |request| {
-                    Arc::clone(&handler).handle_metrics(request)
-                });
+                server.serve_metrics(port, move |request| Arc::clone(&handler).handle_metrics(request));
             }
         })
     }
@@ -147,7 +146,9 @@ impl Handler {
         let origin = self.cors.origin(&request);
         let empty = |status| body::text_response(status, "text/plain; charset=utf-8", "");
         let mut response = match (request.method(), request.uri().path()) {
-            (_, "/metrics") => return body::proxy_metrics_response(&self.registry),
+            (_, "/metrics") => {
+                return MetricsRequest::new(&request).respond_with_registry(&self.registry).await;
+            }
             (_, path) if wire::is_console_path(path) => body::http_error(
                 StatusCode::NOT_FOUND,
                 "httpproxy: the console is not served through a proxy; open /ui/ at a member",
@@ -180,7 +181,7 @@ impl Handler {
             return failure;
         }
         match request.uri().path() {
-            "/metrics" => body::proxy_metrics_response(&self.registry),
+            "/metrics" => MetricsRequest::new(&request).respond_with_registry(&self.registry).await,
             "/health" => {
                 let mut outgoing = OutgoingRequest::get("/health");
                 let earlier = request.headers().get_all(header::VIA).iter();

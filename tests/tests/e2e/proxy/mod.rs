@@ -4,6 +4,7 @@ mod doctor;
 mod dropped_packets;
 mod failures;
 mod grpc;
+mod metrics;
 mod prefix_stats;
 mod routing;
 mod srv;

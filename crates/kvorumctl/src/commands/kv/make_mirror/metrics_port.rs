@@ -1,14 +1,18 @@
 //! Serves the metrics of a mirror over HTTP.
 
-use std::future::{pending, ready};
+use std::future::pending;
 use std::sync::Arc;
 use std::time::Duration;
 
+use bytes::Bytes;
+use http_body_util::Full;
+use hyper::body::Incoming;
 use hyper::header::CONTENT_TYPE;
 use hyper::server::conn::http1;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::TokioIo;
+use telemetry::Scrape;
 use tls::{Listener, PortKind};
 use tokio::net::TcpListener;
 use tokio::time::timeout;
@@ -17,6 +21,7 @@ use super::progress::Progress;
 use crate::error::{CliError, CliResult};
 use crate::output::eprint_line;
 
+const TEXT_FORMAT: &str = "text/plain; version=0.0.4";
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Serves one request at a time. Never returns, also without an address.
@@ -32,17 +37,21 @@ pub(super) async fn serve(listen: Option<String>, progress: Arc<Progress>) -> Cl
     http.keep_alive(false).half_close(true).title_case_headers(true);
     loop {
         let Some(socket) = listener.accept(PortKind::Client).await.open(None).await else { continue };
-        let service = service_fn(|request| ready(respond(&request, &progress)));
+        let service = service_fn(|request| respond(request, Arc::clone(&progress)));
         // After a failure, the client tries again.
         drop(timeout(REQUEST_TIMEOUT, http.serve_connection(TokioIo::new(socket.stream), service)).await);
     }
 }
 
-fn respond<B>(request: &Request<B>, progress: &Progress) -> hyper::http::Result<Response<String>> {
-    let response = Response::builder().header(CONTENT_TYPE, "text/plain; version=0.0.4");
-    if request.method() == Method::GET && request.uri().path() == "/metrics" {
-        response.body(progress.metrics())
-    } else {
-        response.status(StatusCode::NOT_FOUND).body("404 page not found\n".to_owned())
+async fn respond(
+    request: Request<Incoming>,
+    progress: Arc<Progress>,
+) -> hyper::http::Result<Response<Full<Bytes>>> {
+    if !matches!(*request.method(), Method::GET | Method::HEAD) || request.uri().path() != "/metrics" {
+        let response = Response::builder().header(CONTENT_TYPE, TEXT_FORMAT).status(StatusCode::NOT_FOUND);
+        return response.body("404 page not found\n".into());
     }
+    let response =
+        Scrape::new(request.headers()).respond(TEXT_FORMAT, move || progress.metrics().into_bytes());
+    Ok(response.await.map(Full::from))
 }
