@@ -11,7 +11,8 @@
 # To use an image that you already have, name it in KVORUM_IMAGE, and run `docker compose up -d --no-build`.
 #
 # The members have no TLS and no users, so all ports are published on loopback only. KVORUM_BIND_ADDRESS=0.0.0.0 opens
-# them to everybody who can reach this machine. docs/operations/compose.md has the steps for TLS, backups and upgrades.
+# all but Grafana's to everybody who can reach this machine. docs/operations/compose.md has the steps for TLS, backups and
+# upgrades.
 
 x-member: &member
   image: "${KVORUM_IMAGE:-kvorum}"
@@ -127,7 +128,8 @@ services:
     environment:
       GF_AUTH_ANONYMOUS_ENABLED: "true"
       GF_DASHBOARDS_DEFAULT_HOME_DASHBOARD_PATH: /var/lib/grafana/dashboards/kvorum.json
-    ports: ["${KVORUM_BIND_ADDRESS:-127.0.0.1}:3000:3000"]
+    # Grafana's administrator starts with the password `admin`. Change it before you set this variable.
+    ports: ["${KVORUM_GRAFANA_BIND_ADDRESS:-127.0.0.1}:3000:3000"]
     volumes:
       - "grafana:/var/lib/grafana"
       - "./docker/grafana/dashboards:/var/lib/grafana/dashboards:ro,z"
