@@ -141,6 +141,35 @@ groups:
           runbook: "The space is reclaimed automatically. `etcdctl defrag` does it at once, without blocking requests."
   - name: kvorum
     rules:
+      # A rule is silent if its metrics are absent. etcdMembersDown reports a target that does not answer, and the next three
+      # rules report the other causes.
+      - alert: kvorumNoTargets
+        # absent() alone would miss a cluster that has vanished beside another one.
+        expr: |-
+          group by (job) (last_over_time(up{job=~".*etcd.*"}[4h])) unless group by (job) (up{job=~".*etcd.*"})
+          or on () absent(up{job=~".*etcd.*"})
+        for: 5m
+        labels: {severity: critical}
+        annotations:
+          description: "Prometheus has no target in {{ with $labels.job }}the job {{ . }}{{ else }}any job with etcd in its name{{ end }}, so no other alert can fire."
+          runbook: "Check the job's name and its service discovery: docs/operations/monitoring.md, Missing metrics."
+      - alert: kvorumTargetMissing
+        expr: max by (job) (sum by (job, instance) (etcd_network_known_peers{job=~".*etcd.*"})) - count by (job) (up{job=~".*etcd.*"}) > 0
+        for: 20m
+        labels: {severity: warning}
+        annotations:
+          description: "{{ $labels.job }}: members for which Prometheus has no target: {{ $value }}."
+          runbook: "Compare the job's targets with `kvorumctl member list`: docs/operations/monitoring.md, Missing metrics."
+      - alert: kvorumWrongTarget
+        # A member that has not opened its data has only its state, and a proxy has neither of the first two metrics.
+        expr: |-
+          up{job=~".*etcd.*"} == 1
+          unless on (job, instance) {__name__=~"etcd_server_has_leader|kvorum_member_state|kvorum_proxy_connections", job=~".*etcd.*"}
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          description: "{{ $labels.job }}: {{ $labels.instance }} answers, but not with the metrics of a member or a proxy."
+          runbook: "Correct the target's port, or move it to another job: docs/operations/monitoring.md, Missing metrics."
       - alert: kvorumSplitBrain
         expr: kvorum_split_brain{job=~".*etcd.*"} > 0
         labels: {severity: critical}

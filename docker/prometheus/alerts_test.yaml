@@ -583,6 +583,8 @@ tests:
   - name: one download and one import soon after the start are no trend, and a wait for a lock is no slow call
     interval: 1m
     input_series:
+      - {series: 'up{job="etcd", instance="a"}', values: '1x60'}
+      - {series: 'etcd_server_has_leader{job="etcd", instance="a"}', values: '1x60'}
       - {series: 'kvorum_disk_free_bytes{job="etcd", instance="a"}', values: '40000000000+0x3 30000000000+0x60'}
       - {series: 'etcd_mvcc_db_total_size_in_bytes{job="etcd", instance="a"}', values: '0+0x3 400000000+0x60'}
       - {series: 'etcd_server_quota_backend_bytes{job="etcd", instance="a"}', values: '2000000000+0x60'}
@@ -673,3 +675,71 @@ tests:
               description: "etcd: the history was cut short to stay within the quota. It reaches back at least 30m 0s."
               runbook: "If clients need more history, raise the quota, delete keys, or write less: docs/operations/storage.md, Compaction at the quota."
       - {eval_time: 65m, alertname: kvorumHistoryCutShort}
+
+  - name: no job has etcd in its name
+    interval: 1m
+    input_series:
+      - {series: 'up{job="store", instance="a"}', values: '1x10'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: kvorumNoTargets}
+      - eval_time: 6m
+        alertname: kvorumNoTargets
+        exp_alerts:
+          - exp_labels: {severity: critical}
+            exp_annotations:
+              description: "Prometheus has no target in any job with etcd in its name, so no other alert can fire."
+              runbook: "Check the job's name and its service discovery: docs/operations/monitoring.md, Missing metrics."
+
+  - name: the targets of one of two clusters vanish
+    interval: 1m
+    input_series:
+      - {series: 'up{job="etcd", instance="a"}', values: '0x260'}
+      - {series: 'up{job="other-etcd", instance="b"}', values: '1x9 stale'}
+    alert_rule_test:
+      - {eval_time: 9m, alertname: kvorumNoTargets}
+      - eval_time: 16m
+        alertname: kvorumNoTargets
+        exp_alerts:
+          - exp_labels: {job: other-etcd, severity: critical}
+            exp_annotations:
+              description: "Prometheus has no target in the job other-etcd, so no other alert can fire."
+              runbook: "Check the job's name and its service discovery: docs/operations/monitoring.md, Missing metrics."
+      - {eval_time: 255m, alertname: kvorumNoTargets}
+
+  - name: b has no target, and is then removed from the cluster
+    interval: 1m
+    input_series:
+      - {series: 'up{job="etcd", instance="a"}', values: '1x30'}
+      - {series: 'etcd_network_known_peers{job="etcd", instance="a", Local="a", Remote="a"}', values: '1x30'}
+      - {series: 'etcd_network_known_peers{job="etcd", instance="a", Local="a", Remote="b"}', values: '1x24 0x5'}
+    alert_rule_test:
+      - {eval_time: 19m, alertname: kvorumTargetMissing}
+      - eval_time: 21m
+        alertname: kvorumTargetMissing
+        exp_alerts:
+          - exp_labels: {job: etcd, severity: warning}
+            exp_annotations:
+              description: "etcd: members for which Prometheus has no target: 1."
+              runbook: "Compare the job's targets with `kvorumctl member list`: docs/operations/monitoring.md, Missing metrics."
+      - {eval_time: 26m, alertname: kvorumTargetMissing}
+
+  - name: a serves, b waits without data, c is a proxy, d is down, and e is another program
+    interval: 1m
+    input_series:
+      - {series: 'up{job="etcd", instance="a"}', values: '1x10'}
+      - {series: 'up{job="etcd", instance="b"}', values: '1x10'}
+      - {series: 'up{job="etcd", instance="c"}', values: '1x10'}
+      - {series: 'up{job="etcd", instance="d"}', values: '0x10'}
+      - {series: 'up{job="etcd", instance="e"}', values: '1x10'}
+      - {series: 'etcd_server_has_leader{job="etcd", instance="a"}', values: '1x10'}
+      - {series: 'kvorum_member_state{job="etcd", instance="b", state="waiting", next_step="restore"}', values: '1x10'}
+      - {series: 'kvorum_proxy_connections{job="etcd", instance="c"}', values: '0x10'}
+    alert_rule_test:
+      - {eval_time: 4m, alertname: kvorumWrongTarget}
+      - eval_time: 6m
+        alertname: kvorumWrongTarget
+        exp_alerts:
+          - exp_labels: {job: etcd, instance: e, severity: warning}
+            exp_annotations:
+              description: "etcd: e answers, but not with the metrics of a member or a proxy."
+              runbook: "Correct the target's port, or move it to another job: docs/operations/monitoring.md, Missing metrics."

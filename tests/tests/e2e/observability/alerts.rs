@@ -32,6 +32,8 @@ const NO_MAJORITY: &[&str] = &[
     "etcdGRPCRequestsSlow critical",
     "etcdHighNumberOfFailedProposals warning",
 ];
+const NO_TARGETS: &[&str] = &["kvorumNoTargets critical"];
+const WRONG_TARGETS: &[&str] = &["kvorumTargetMissing warning", "kvorumWrongTarget warning"];
 const SLOW_DISK: &[&str] =
     &["etcdHighFsyncDurations warning", "etcdHighFsyncDurations critical", "etcdHighCommitDurations warning"];
 const SLOW_NETWORK: &[&str] = &["etcdMemberCommunicationSlow warning"];
@@ -81,6 +83,10 @@ pub(super) fn read_alert_rules() -> anyhow::Result<String> {
 }
 
 fn start_prometheus(cluster: &Cluster) -> anyhow::Result<PrometheusProcess> {
+    scrape(&(0..cluster.len()).map(|number| cluster.member(number).address()).collect::<Vec<_>>())
+}
+
+fn scrape(targets: &[SocketAddr]) -> anyhow::Result<PrometheusProcess> {
     let rules = read_alert_rules()?;
     let lines =
         rules.lines().map(|line| if line.trim().starts_with("for: ") { "        for: 1s" } else { line });
@@ -91,9 +97,7 @@ fn start_prometheus(cluster: &Cluster) -> anyhow::Result<PrometheusProcess> {
     }
     let lag = r#"kvorum_learner_lag_seconds{job=~".*etcd.*"} > "#;
     rules = rules.replace(&format!("{lag}60"), &format!("{lag}10"));
-    let targets: Vec<SocketAddr> =
-        (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
-    PrometheusProcess::start(&targets, &rules, "500ms")
+    PrometheusProcess::start(targets, &rules, "500ms")
 }
 
 fn firing_alerts(prometheus: &PrometheusProcess) -> Option<AlertSet> {
@@ -168,6 +172,8 @@ scenarios! {
     alerts_are_silent_until_a_member_and_then_the_majority_is_down:
         trigger_member_down_alerts => MEMBER_DOWN, NO_MAJORITY;
     #[ignore = "make test-full PART=monitoring: takes long"]
+    alerts_fire_for_missing_and_wrong_targets: misconfigure_targets => NO_TARGETS, WRONG_TARGETS;
+    #[ignore = "make test-full PART=monitoring: takes long"]
     alerts_fire_for_slowness_elections_and_clock_drift_needs_cc:
         trigger_slow_cluster_alerts => SLOW_DISK, SLOW_NETWORK, LEADER_CHANGES, WRONG_CLOCK;
     #[ignore = "make test-full PART=monitoring: takes long"]
@@ -220,6 +226,16 @@ fn trigger_member_down_alerts() -> anyhow::Result<AlertSet> {
     cluster.member_mut(1).kill()?;
     let clients = || thread::scope(|scope| (0..12).for_each(|_| drop(scope.spawn(|| try_put(&cluster, 0)))));
     fired.extend(expect_alerts(&prometheus, NO_MAJORITY, clients)?);
+    cluster.mark_passed().map(|()| fired)
+}
+
+fn misconfigure_targets() -> anyhow::Result<AlertSet> {
+    let cluster = Cluster::start(&cluster_config(3)?)?;
+    let without_targets = scrape(&[])?;
+    let mut fired = expect_alerts(&without_targets, NO_TARGETS, || {})?;
+    // The first Prometheus stands in for another program at a member's port.
+    let prometheus = scrape(&[cluster.member(0).address(), without_targets.address()])?;
+    fired.extend(expect_alerts(&prometheus, WRONG_TARGETS, || {})?);
     cluster.mark_passed().map(|()| fired)
 }
 

@@ -3,6 +3,7 @@
 mod alerts;
 mod dashboard;
 mod failures;
+mod grafana;
 mod probes;
 mod prometheus;
 mod sites;

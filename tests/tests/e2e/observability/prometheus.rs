@@ -21,6 +21,14 @@ const STARTS_MAX: usize = 3;
 
 /// This metric is queried, but only exists with TLS.
 const TLS_METRIC: &str = "kvorum_tls_certificate_not_after_seconds";
+/// This metric is queried, but only exists at proxies.
+const PROXY_METRIC: &str = "kvorum_proxy_connections";
+/// These queries have a result only if a member's metrics are absent.
+const ABSENCE_QUERIES: [&str; 3] = [
+    "State of the members: {{instance}}: unreachable",
+    "State of the members: {{instance}}: reports no state",
+    "State of the members: Prometheus has no target in this job",
+];
 
 /// A Prometheus process, which is stopped when this is dropped.
 pub(super) struct PrometheusProcess {
@@ -69,6 +77,10 @@ impl PrometheusProcess {
             .spawn()
             .context("start prometheus; `make test-interop` installs it")?;
         Ok(Self { child: KillOnDrop(child), address, _folder: dir })
+    }
+
+    pub(super) fn address(&self) -> SocketAddr {
+        self.address
     }
 
     pub(super) fn get_json(&self, path: &str) -> anyhow::Result<Value> {
@@ -203,11 +215,17 @@ fn prometheus_has_data_for_every_dashboard_query() -> anyhow::Result<()> {
     let known = server.get_json("/api/v1/label/__name__/values")?;
     let known: BTreeSet<&str> = known.as_array().context("names")?.iter().filter_map(Value::as_str).collect();
     let queried = queried_metrics()?;
-    let missing: Vec<&String> =
-        queried.iter().filter(|name| !known.contains(name.as_str()) && *name != TLS_METRIC).collect();
+    let missing: Vec<&String> = queried
+        .iter()
+        .filter(|name| !known.contains(name.as_str()) && ![TLS_METRIC, PROXY_METRIC].contains(&name.as_str()))
+        .collect();
     ensure!(missing.is_empty(), "queried, but missing at all members: {missing:?}");
     for (panel, query) in panel_queries()? {
-        server.count_series(&query).with_context(|| format!("{panel}: {query}"))?;
+        let count = server.count_series(&query).with_context(|| format!("{panel}: {query}"))?;
+        if ABSENCE_QUERIES.contains(&panel.as_str()) {
+            ensure!(count == 0, "{panel:?} is shown for a healthy cluster");
+            continue;
+        }
         // A quantile is empty unless there were requests between two samples.
         let is_filled = || {
             load().ok()?;
