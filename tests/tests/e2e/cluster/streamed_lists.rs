@@ -14,10 +14,12 @@ use ::tests::cluster::{ClusterConfig, Member};
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 use proto::etcdserverpb::kv_client::KvClient;
+use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::etcdserverpb::{
-    RangeRequest, RangeResponse, RangeStreamResponse, WatchCreateRequest, WatchRequest, WatchResponse,
+    PutRequest, RangeRequest, RangeResponse, RangeStreamResponse, RequestOp, TxnRequest, WatchCreateRequest,
+    WatchRequest, WatchResponse,
 };
 use tokio::time::timeout;
 use tokio_stream::StreamExt as _;
@@ -30,6 +32,7 @@ const PREFIX: &str = "/registry/pods/";
 const PREFIX_END: &str = "/registry/pods0";
 const PODS: usize = 1200;
 const POD_BYTES: usize = 6000;
+const PODS_PER_TXN: usize = 100;
 /// The page size of kubectl and of client-go's pager.
 const PAGE: usize = 500;
 
@@ -48,8 +51,17 @@ fn pod_value(number: usize) -> String {
 fn start_with_pods(size: usize, pods: usize) -> anyhow::Result<(Cluster, i64)> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, size))?;
     let leader = cluster.wait_leader()?;
-    let client = cluster.member(leader).client()?;
-    let revision = (0..pods).try_fold(0, |_, number| client.put(&pod_key(number), &pod_value(number)))?;
+    let (mut client, mut revision) = (KvClient::new(connect(cluster.member(leader))?), 0);
+    for numbers in Vec::from_iter(0..pods).chunks(PODS_PER_TXN) {
+        let puts = numbers.iter().map(|number| {
+            let (key, value) = (pod_key(*number).into(), pod_value(*number).into());
+            RequestOp {
+                request: Some(Request::RequestPut(PutRequest { key, value, ..PutRequest::default() })),
+            }
+        });
+        let txn = TxnRequest { success: puts.collect(), ..TxnRequest::default() };
+        revision = runtime().block_on(client.txn(txn))?.into_inner().header.context("no header")?.revision;
+    }
     Ok((cluster, revision))
 }
 
