@@ -15,6 +15,7 @@ use super::*;
 use crate::driver::QueueError;
 
 mod cluster;
+mod distant_elections;
 mod idle_ticks;
 mod interleavings;
 mod lagging_follower;

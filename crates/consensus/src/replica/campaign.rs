@@ -45,7 +45,7 @@ impl<W, R> Replica<W, R> {
             return;
         }
         self.node.raft.election_elapsed = 0;
-        self.election.randomize();
+        self.election.begin_campaign();
         if let Err(error) = self.node.campaign() {
             tracing::warn!(%error, "raft refused to start an election");
         }

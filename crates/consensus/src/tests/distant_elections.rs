@@ -1,0 +1,52 @@
+//! Elections among members whose messages take several ticks.
+
+use std::collections::VecDeque;
+
+use types::MemberId;
+
+use super::sim_cluster::SimCluster;
+
+const HEARTBEAT_TICKS: usize = 15;
+const ELECTION_TICKS: usize = 10 * HEARTBEAT_TICKS;
+
+/// Ticks until one of `members` leads, and returns it with the number of ticks. Each message takes `delay` ticks.
+fn run_until_elected(sim: &mut SimCluster, members: &[u64], delay: usize) -> (u64, usize) {
+    let mut on_their_way: VecDeque<Vec<_>> = (0..delay).map(|_| Vec::new()).collect();
+    for ticks in 1..100 * ELECTION_TICKS {
+        on_their_way.pop_front().into_iter().flatten().for_each(|message| sim.deliver(&message));
+        sim.tick_once();
+        sim.drain_all_outputs();
+        on_their_way.push_back(sim.in_flight.drain(..).collect());
+        if let Some(leader) = members.iter().find(|id| sim.replica(**id).raft_state().confirmed) {
+            sim.in_flight.extend(on_their_way.into_iter().flatten());
+            return (*leader, ticks);
+        }
+    }
+    panic!("no member was elected");
+}
+
+#[test]
+fn end_of_a_distant_leader_costs_less_than_an_election_timeout() {
+    let (mut sim, all) = (SimCluster::new(5), [1, 2, 3, 4, 5]);
+    sim.heartbeat_ticks = HEARTBEAT_TICKS;
+    for id in all {
+        sim.crash(id);
+        sim.start(id);
+    }
+    let (mut leader, _) = run_until_elected(&mut sim, &all, 1);
+    let mut late = 0;
+    for _ in 0..100 {
+        sim.tick(2 * HEARTBEAT_TICKS);
+        let lost = leader;
+        let others: Vec<u64> = all.into_iter().filter(|id| *id != lost).collect();
+        sim.crash(lost);
+        for id in &others {
+            sim.replica(*id).report_peer_down(MemberId(lost));
+        }
+        // A round trip of a tenth of the election timeout, as the manual advises.
+        let (elected, ticks) = run_until_elected(&mut sim, &others, ELECTION_TICKS / 20);
+        (leader, late) = (elected, late + usize::from(ticks >= ELECTION_TICKS));
+        sim.start(lost);
+    }
+    assert!(late <= 10, "{late} of 100 elections took an election timeout");
+}
