@@ -23,6 +23,12 @@ impl Socket for UnixStream {
     }
 }
 
+impl Socket for Box<dyn Socket> {
+    fn as_tcp_stream(&self) -> Option<&TcpStream> {
+        (**self).as_tcp_stream()
+    }
+}
+
 impl<S: Socket> Socket for ClientStream<S> {
     fn as_tcp_stream(&self) -> Option<&TcpStream> {
         self.get_ref().0.as_tcp_stream()
