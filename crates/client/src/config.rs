@@ -85,11 +85,11 @@ impl Tls {
 pub struct Config {
     /// The endpoints; at least one.
     pub endpoints: Vec<Endpoint>,
-    /// The timeout for opening a connection.
+    /// The timeout for each step of opening a connection: TCP, TLS, and the member's first frame.
     pub dial_timeout: Duration,
     /// The interval of keepalive pings on a connection without traffic. Zero disables them.
     pub keepalive_time: Duration,
-    /// The timeout for the response to a ping.
+    /// The timeout for the response to a ping. It begins anew whenever data moves.
     pub keepalive_timeout: Duration,
     /// The TLS configuration. Without it, `https` endpoints cannot be used.
     pub tls: Option<Tls>,

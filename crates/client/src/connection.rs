@@ -11,7 +11,8 @@ use std::time::Duration;
 
 use hyper::body::Incoming;
 use hyper::client::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use socket::ProgressSocket;
 use socket2::{SockRef, TcpKeepalive};
 use stdx::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -67,12 +68,10 @@ where
     B: hyper::body::Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + Unpin + 'static,
 {
     let handshake = async {
-        let stream = connect_transport(endpoint, config, Protocol::Grpc)
-            .await
-            .map_err(|error| format!("connect: {error}"))?;
+        let (stream, ping_timer) = ProgressSocket::new(open(endpoint, config, Protocol::Grpc).await?);
         let mut builder = http2::Builder::new(TokioExecutor::new());
         builder
-            .timer(TokioTimer::new())
+            .timer(ping_timer)
             .initial_stream_window_size(WINDOW_BYTES)
             .initial_connection_window_size(WINDOW_BYTES);
         if !config.keepalive_time.is_zero() {
@@ -88,10 +87,11 @@ where
         // If the connection fails, the pending requests return the error.
         tokio::spawn(async move { drop(connection.await) });
         // The kernel also accepts connections for a process that hangs. But a member sends its settings first.
-        first_read.await.map_err(|_| "connect: the connection was closed".to_owned())?;
+        let settings = async { first_read.await.map_err(|_| io::Error::other("the connection was closed")) };
+        with_dial_timeout(config, settings).await.map_err(|error| format!("connect: {error}"))?;
         Ok(sender)
     };
-    with_dial_timeout(endpoint, config, Box::pin(handshake)).await
+    Box::pin(handshake).await
 }
 
 /// Opens the transport for HTTP/1.
@@ -109,29 +109,23 @@ async fn open(
     config: &Config,
     protocol: Protocol,
 ) -> Result<Box<dyn Transport>, String> {
-    let opening = async {
-        connect_transport(endpoint, config, protocol).await.map_err(|error| format!("connect: {error}"))
-    };
-    with_dial_timeout(endpoint, config, Box::pin(opening)).await
+    prefetch_dns(endpoint).await;
+    connect_transport(endpoint, config, protocol).await.map_err(|error| format!("connect: {error}"))
 }
 
-/// Applies the timeout for opening a connection, after the lookup.
-async fn with_dial_timeout<T>(
-    endpoint: &Endpoint,
-    config: &Config,
-    opening: impl Future<Output = Result<T, String>>,
-) -> Result<T, String> {
-    prefetch_dns(endpoint).await;
+/// Limits one step of opening a connection: TCP, TLS or the member's first frame. Each takes a round trip of its own.
+async fn with_dial_timeout<T>(config: &Config, step: impl Future<Output = io::Result<T>>) -> io::Result<T> {
     let within = config.dial_timeout;
     if within.is_zero() {
-        return opening.await;
+        return step.await;
     }
-    timeout(within, opening).await.map_err(|_| format!("connect: no answer within {within:?}"))?
+    let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {within:?}"));
+    timeout(within, step).await.map_err(late)?
 }
 
 /// A stream that reports when the first bytes arrive.
 struct FirstReadNotifier {
-    stream: Box<dyn Transport>,
+    stream: ProgressSocket<Box<dyn Transport>>,
     first_read: Option<oneshot::Sender<()>>,
 }
 
@@ -225,21 +219,22 @@ fn connect_transport<'a>(
     Box::pin(async move {
         let socket: Box<dyn Transport> = match endpoint.address() {
             Address::Tcp(host) => {
-                let socket = dial::connect(host).await?;
+                let socket = with_dial_timeout(config, dial::connect(host)).await?;
                 socket.set_nodelay(true)?;
                 // Otherwise, a client that only waits would not notice that the machine of the member is gone.
                 let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE);
                 SockRef::from(&socket).set_tcp_keepalive(&keepalive)?;
                 Box::new(socket)
             }
-            Address::Unix(path) => Box::new(UnixStream::connect(path).await?),
+            Address::Unix(path) => Box::new(with_dial_timeout(config, UnixStream::connect(path)).await?),
         };
         if protocol == Protocol::Opaque || !endpoint.is_secure(config.prefers_tls) {
             return Ok(socket);
         }
         let Some(tls) = &config.tls else { return Err(io::Error::other("TLS is not configured")) };
         let tls = if protocol == Protocol::Grpc { &tls.grpc } else { &tls.http1 };
-        Ok(Box::new(tls.connect_stream(endpoint.host(), socket).await?))
+        let handshake = async { Ok(tls.connect_stream(endpoint.host(), socket).await?) };
+        Ok(Box::new(with_dial_timeout(config, handshake).await?))
     })
 }
 
