@@ -16,9 +16,10 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
 use parking_lot::Mutex;
+use socket::{LingeringSocket, ProgressSocket};
 use stdx::MemoryLimit;
 use telemetry::{Registry, Tracer};
-use tls::{AcceptedSocket, Listener, PortKind, Server, Session};
+use tls::{AcceptedSocket, Listener, PortKind, Server, Session, Socket};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpStream, UnixStream};
 use tokio::runtime::Handle;
@@ -58,6 +59,12 @@ const HEADER_FIELDS_MAX: usize = 100;
 trait ByteStream: AsyncRead + AsyncWrite + Unpin + Send {}
 
 impl<S: AsyncRead + AsyncWrite + Unpin + Send> ByteStream for S {}
+
+/// The connection of a listener, whose last response a stop must not lose.
+fn with_lingering_close(socket: impl Socket + 'static, drain: &ConnectionDrain) -> Box<dyn ByteStream> {
+    let shutdown = drain.shutdown.clone();
+    Box::new(LingeringSocket::new(socket, move || shutdown.has_begun()))
+}
 
 /// The part of an address that tells clients apart. An IPv6 client usually has a whole /64 network.
 fn client_network(address: IpAddr) -> IpAddr {
@@ -379,7 +386,8 @@ impl Gateway {
         let budget = Arc::clone(&self.send_budget);
         match tls.filter(|_| !is_plain) {
             None => {
-                self.serve_connection(Box::new(BudgetedSocket::new(stream, budget, 0)), plain, drain).await;
+                let stream = with_lingering_close(BudgetedSocket::new(stream, budget, 0), &drain);
+                self.serve_connection(stream, plain, drain).await;
             }
             // Boxed, so that connections without TLS do not need memory for it.
             Some(tls) => {
@@ -399,7 +407,7 @@ impl Gateway {
         drain: ConnectionDrain,
     ) {
         match tls {
-            None => self.serve_connection(Box::new(stream), plain, drain).await,
+            None => self.serve_connection(with_lingering_close(stream, &drain), plain, drain).await,
             Some(tls) => self.serve_tls(&tls, tls.accept_unix(stream), plain, drain).await,
         }
     }
@@ -411,7 +419,7 @@ impl Gateway {
         plain: Connection,
         drain: ConnectionDrain,
     ) where
-        S: AsyncRead + AsyncWrite + Unpin + Send + 'static,
+        S: Socket + 'static,
     {
         let account = self.shared.scheduler.open_memory_account(plain.address);
         let charge = account.hold(2 * CONNECTION_BYTES);
@@ -427,9 +435,10 @@ impl Gateway {
         let revoked = tls.wait_revoked(&stream);
         let has_certificate = stream.get_ref().1.peer_certificates().is_some();
         let connection = Connection { peer_name, has_certificate, is_encrypted: true, ..plain };
+        let stream = with_lingering_close(stream, &drain);
         tokio::select! {
             biased;
-            () = Box::pin(self.serve_connection(Box::new(stream), connection, drain)) => {}
+            () = Box::pin(self.serve_connection(stream, connection, drain)) => {}
             () = revoked => {}
         }
     }
@@ -463,7 +472,9 @@ impl Gateway {
         let Some(received) = self.wait_for_request(&mut stream, &connection, &drain.shutdown).await else {
             return;
         };
-        let server = self.server.lock().clone();
+        let mut server = self.server.lock().clone();
+        let (stream, ping_timer) = ProgressSocket::new(stream);
+        server.http2().timer(ping_timer);
         let limits = self.shared.limits;
         let account = self.shared.scheduler.open_memory_account(connection.address);
         let activity = Arc::new(ConnectionActivity::new(Arc::clone(&self.shared.call_limit), account));
@@ -621,7 +632,6 @@ fn connection_builder(limits: &Limits) -> auto::Builder<TokioExecutor> {
         .title_case_headers(true);
     server
         .http2()
-        .timer(TokioTimer::new())
         .max_header_list_size(limits.header_bytes_max)
         .max_concurrent_streams(limits.streams_max)
         .initial_stream_window_size(limits.stream_window_bytes)

@@ -11,6 +11,7 @@ use http::{HeaderMap, HeaderValue, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, Full};
 use tokio::sync::{Semaphore, SemaphorePermit};
+use tokio::time::{Instant, timeout_at};
 
 use crate::request_body::RequestBody;
 
@@ -21,8 +22,9 @@ pub(crate) const GRPC_CONTENT_TYPE: HeaderValue = HeaderValue::from_static("appl
 
 /// Maximum size of all requests that are buffered, so that they can be sent to another member.
 const BUFFERED_BYTES_MAX: usize = 256 << 20;
-/// Maximum time for the body of a request to arrive.
-const BODY_TIME_MAX: Duration = Duration::from_mins(1);
+/// Maximum time for the next [`STEP_BYTES`] of a request's body to arrive, as at a member.
+const STEP_TIME_MAX: Duration = Duration::from_mins(1);
+const STEP_BYTES: usize = 64 << 10;
 
 /// Why the body of a request was not read.
 #[derive(Debug, thiserror::Error)]
@@ -57,23 +59,25 @@ impl MemoryBudget {
         bytes_max: usize,
     ) -> Result<BufferedBody<'_>, ReadError> {
         let take = |bytes: usize| self.0.try_acquire_many(bytes as u32).map_err(|_| ReadError::TooMany);
-        let reading = async {
-            let (mut bytes, mut permit) = (BytesMut::new(), take(0)?);
-            while let Some(frame) = body.frame().await {
-                let Ok(chunk) = frame.map_err(|_| ReadError::Incomplete)?.into_data() else { continue };
-                if bytes.len() + chunk.len() > bytes_max {
-                    let mut start = bytes.iter().chain(&chunk).copied();
-                    return Err(ReadError::TooLarge(
-                        bytes_max,
-                        std::array::from_fn(|_| start.next().unwrap_or(0)),
-                    ));
-                }
-                permit.merge(take(chunk.len())?);
-                bytes.extend_from_slice(&chunk);
+        let (mut bytes, mut permit) = (BytesMut::new(), take(0)?);
+        let mut deadline = Instant::now() + STEP_TIME_MAX;
+        while let Some(frame) = timeout_at(deadline, body.frame()).await.map_err(|_| ReadError::Incomplete)? {
+            let Ok(chunk) = frame.map_err(|_| ReadError::Incomplete)?.into_data() else { continue };
+            let length = bytes.len() + chunk.len();
+            if length > bytes_max {
+                let mut start = bytes.iter().chain(&chunk).copied();
+                return Err(ReadError::TooLarge(
+                    bytes_max,
+                    std::array::from_fn(|_| start.next().unwrap_or(0)),
+                ));
             }
-            Ok(BufferedBody { bytes: bytes.freeze(), _permit: permit })
-        };
-        tokio::time::timeout(BODY_TIME_MAX, reading).await.unwrap_or(Err(ReadError::Incomplete))
+            if length / STEP_BYTES > bytes.len() / STEP_BYTES {
+                deadline = Instant::now() + STEP_TIME_MAX;
+            }
+            permit.merge(take(chunk.len())?);
+            bytes.extend_from_slice(&chunk);
+        }
+        Ok(BufferedBody { bytes: bytes.freeze(), _permit: permit })
     }
 }
 

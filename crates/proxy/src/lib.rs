@@ -11,6 +11,7 @@ mod members;
 mod uri_escape;
 
 mod discovery;
+mod drain;
 mod request_body;
 mod scrape;
 mod server;

@@ -57,6 +57,8 @@ pub(crate) struct Member<C> {
     target: WeightedEndpoint,
     pub(crate) connections: C,
     state: Mutex<HealthState>,
+    /// The last two that were measured.
+    round_trips: Mutex<[Duration; 2]>,
     /// Announces every change of health.
     changes: watch::Sender<()>,
 }
@@ -67,7 +69,22 @@ struct HealthState {
     failure: Option<(Instant, String)>,
 }
 
+/// The round trips of a probe that needs new connections: two for these, and one for a request.
+const PROBE_ROUND_TRIPS: u32 = 3;
+
 impl<C> Member<C> {
+    /// Records how long a TCP handshake of a probe has taken.
+    pub(crate) fn record_round_trip(&self, time: Duration) {
+        let mut round_trips = self.round_trips.lock();
+        *round_trips = [round_trips[1], time];
+    }
+
+    /// [`PROBE_TIME_MAX`] and the time for the distance, if that is measured. One slow handshake may be a lost packet.
+    pub(crate) fn probe_time_max(&self) -> Duration {
+        let [earlier, later] = *self.round_trips.lock();
+        PROBE_TIME_MAX + earlier.min(later).min(PROBE_TIME_MAX) * PROBE_ROUND_TRIPS
+    }
+
     pub(crate) fn endpoint(&self) -> &Endpoint {
         &self.target.endpoint
     }
@@ -156,6 +173,7 @@ impl<C: Default> Members<C> {
                 target,
                 connections: C::default(),
                 state: Mutex::new(HealthState { health: Health::Unknown, failure: None }),
+                round_trips: Mutex::default(),
                 changes: self.changes.clone(),
             }),
         };
@@ -264,7 +282,7 @@ impl<C: Default> Members<C> {
 }
 
 impl<C: Default + Send + Sync + 'static> Members<C> {
-    /// Probes each member again and again, forever. A probe that does not end within [`PROBE_TIME_MAX`] marks its member
+    /// Probes each member again and again, forever. A probe that does not end within [`Member::probe_time_max`] marks its member
     /// unreachable, but goes on: a slow handshake must be able to finish.
     pub(crate) async fn run_probes<F>(&self, probe: impl Fn(Arc<Member<C>>) -> F + Clone + Send + 'static)
     where
@@ -300,11 +318,12 @@ async fn probe_loop<C, F: Future<Output = ProbeResult>>(
     const LATE_TIME_MAX: Duration = Duration::from_secs(5);
     loop {
         let mut probing = std::pin::pin!(probe(Arc::clone(&member)));
-        match tokio::time::timeout(PROBE_TIME_MAX, &mut probing).await {
+        let time_max = member.probe_time_max();
+        match tokio::time::timeout(time_max, &mut probing).await {
             Ok(Ok(())) => member.mark_healthy(),
             Ok(Err((health, reason))) => drop(member.mark_failed(health, &reason)),
             Err(_) => {
-                member.mark_unreachable(&format!("no answer within {PROBE_TIME_MAX:?}"));
+                member.mark_unreachable(&format!("no answer within {time_max:.1?}"));
                 // Its result is too old to count.
                 drop(tokio::time::timeout(LATE_TIME_MAX, probing).await);
             }

@@ -12,11 +12,11 @@ use client::Transport;
 use gateway::wire::AuthorityFixer;
 use gateway::{CorsConfig, Limits};
 use http::{Request, Response, Version};
-use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use socket::{LingeringSocket, ProgressSocket};
 use telemetry::Registry;
 use tls::{AcceptedSocket, Listener, PortKind, Socket};
 use tokio::runtime::Handle;
@@ -24,14 +24,13 @@ use tokio::sync::Semaphore;
 use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
-use tracing::debug;
+use tracing::{debug, warn};
 
 use crate::body::{self, Body, ReadError};
+use crate::drain::{ConnectionDrain, FLUSH_TIME};
 use crate::request_body::{self, RequestBody};
 use crate::uri_escape::EscapingStream;
 
-/// At a stop, the time for sending the last responses. Streams do not end by themselves, and are cut after it.
-const FLUSH_TIME_MAX: Duration = Duration::from_millis(250);
 /// Maximum size of what an HTTP/2 stream buffers for a client that does not read, besides its last chunk.
 const SEND_BUFFER_BYTES_MAX: usize = 64 * 1024;
 
@@ -74,6 +73,8 @@ struct ServerState {
     slots: Arc<Semaphore>,
     calls: Arc<Semaphore>,
     stop: CancellationToken,
+    /// Follows `stop` when all requests are answered. Until then, their clients may need their streams, to keep a lease.
+    end_streams: CancellationToken,
     connections: TaskTracker,
     /// Requests whose response has not begun.
     unanswered: TaskTracker,
@@ -108,20 +109,35 @@ impl Server {
             slots: Arc::new(Semaphore::new(limits.connections_max)),
             calls: Arc::new(Semaphore::new(limits.calls_max)),
             stop: CancellationToken::new(),
+            end_streams: CancellationToken::new(),
             connections: TaskTracker::new(),
             unanswered: TaskTracker::new(),
         }))
     }
 
-    /// Stops accepting connections, and waits a limited time for the requests in progress.
+    /// Stops accepting connections, and waits a limited time for the requests in progress and their responses.
     pub async fn stop(&self) {
-        let ServerState { stop, connections, unanswered, limits, .. } = &*self.0;
+        let ServerState { stop, end_streams, connections, unanswered, limits, .. } = &*self.0;
         stop.cancel();
         connections.close();
         unanswered.close();
-        // What has not ended in time is cut when the runtimes stop.
-        drop(timeout(limits.drain_time_max, unanswered.wait()).await);
-        drop(timeout(FLUSH_TIME_MAX, connections.wait()).await);
+        let ended = async {
+            unanswered.wait().await;
+            end_streams.cancel();
+            connections.wait().await;
+        };
+        if timeout(limits.drain_time_max, ended).await.is_err() {
+            // They are cut when the runtimes stop.
+            warn!(
+                connections = connections.len(),
+                "closing connections whose requests did not finish in time"
+            );
+        }
+    }
+
+    /// Returns when the stop has begun.
+    pub(crate) async fn wait_for_stop(&self) {
+        self.0.stop.cancelled().await;
     }
 
     pub(crate) fn registry(&self) -> &Registry {
@@ -222,7 +238,12 @@ impl Server {
             let cors = Arc::clone(&cors);
             async move {
                 let address = accepted.remote_address().map(|remote| remote.ip());
-                let Some(socket) = accepted.open(tls.as_deref()).await else { return };
+                let socket = tokio::select! {
+                    biased;
+                    socket = accepted.open(tls.as_deref()) => socket,
+                    () = async { shared.end_streams.cancelled().await; sleep(FLUSH_TIME).await } => None,
+                };
+                let Some(socket) = socket else { return };
                 let cors = socket.has_certificate.then_some(cors);
                 socket
                     .serve_until_revoked(|stream| shared.serve_connection(stream, address, cors, handler))
@@ -247,8 +268,11 @@ impl ServerState {
         let limits = Arc::new(self.limits);
         let is_answered = Arc::new(AtomicBool::new(false));
         let answered = Arc::clone(&is_answered);
+        let drain = ConnectionDrain::new();
+        let calls_of_drain = Arc::clone(&drain);
         let service = service_fn(move |request: Request<Incoming>| {
             used.store(true, Ordering::Relaxed);
+            let open_call = calls_of_drain.begin_call(request.version());
             let (request, unread) = request_body::split_off_unread_body(request);
             let answered = (request.version() != Version::HTTP_2).then(|| Arc::clone(&answered));
             let call = match Arc::clone(&calls).try_acquire_owned() {
@@ -261,12 +285,7 @@ impl ServerState {
             let (token, limits) = (unanswered.token(), Arc::clone(&limits));
             async move {
                 let response = match call {
-                    Ok((answering, permit)) => answering.await.map(|body| {
-                        body::into_boxed_body(body.map_frame(move |frame| {
-                            let _held_until_the_end = &permit;
-                            frame
-                        }))
-                    }),
+                    Ok((answering, permit)) => open_call.track(answering.await, permit),
                     Err(failure) => failure,
                 };
                 unread.discard(&limits).await;
@@ -277,8 +296,13 @@ impl ServerState {
                 Ok::<_, Infallible>(response)
             }
         });
+        let stop = self.stop.clone();
+        let (stream, ping_timer) =
+            ProgressSocket::new(LingeringSocket::new(stream, move || stop.is_cancelled()));
         let stream = AuthorityFixer::new(EscapingStream::new(stream, is_answered));
-        let mut serving = pin!(self.http.serve_connection(TokioIo::new(stream), service));
+        let mut http = self.http.clone();
+        http.http2().timer(ping_timer);
+        let mut serving = pin!(http.serve_connection(TokioIo::new(stream), service));
         let unused = async {
             sleep(self.limits.idle_time_max).await;
             if is_used.load(Ordering::Relaxed) {
@@ -291,7 +315,11 @@ impl ServerState {
             () = unused => return,
             () = self.stop.cancelled() => {
                 serving.as_mut().graceful_shutdown();
-                serving.await
+                tokio::select! {
+                    biased;
+                    ended = serving => ended,
+                    () = async { self.end_streams.cancelled().await; drain.finish().await } => return,
+                }
             }
         };
         if let Err(error) = ended {

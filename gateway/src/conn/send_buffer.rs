@@ -169,6 +169,12 @@ impl BudgetedSocket {
     }
 }
 
+impl tls::Socket for BudgetedSocket {
+    fn as_tcp_stream(&self) -> Option<&TcpStream> {
+        Some(&self.socket)
+    }
+}
+
 impl AsyncRead for BudgetedSocket {
     fn poll_read(
         mut self: Pin<&mut Self>,

@@ -8,6 +8,7 @@ mod golden;
 mod grpc;
 mod json_streams;
 mod limits;
+mod pings;
 mod queues;
 mod shutdown;
 mod states;

@@ -25,6 +25,7 @@ use telemetry::Registry;
 
 use crate::body::{self, Body, MemoryBudget, ReadError};
 use crate::discovery::{Endpoints, EndpointsError};
+use crate::drain::Endless;
 use crate::grpc::member_list::ProxyRegistry;
 pub use crate::grpc::member_list::Registration;
 use crate::grpc::metrics::CallMetricsGuard;
@@ -152,8 +153,12 @@ impl Handler {
             return body::grpc_error(&RpcError::new(Code::Unimplemented, format!("unknown method {path}")));
         };
         let measured = CallMetricsGuard::begin(&self.registry, method);
-        measured
-            .finish(self.forward_call(method, request).await.unwrap_or_else(|error| body::grpc_error(&error)))
+        let mut response =
+            self.forward_call(method, request).await.unwrap_or_else(|error| body::grpc_error(&error));
+        if method.streams_in || matches!(method.name, "Observe" | "Watch") {
+            response.extensions_mut().insert(Endless::Stream);
+        }
+        measured.finish(response)
     }
 
     async fn forward_call(

@@ -21,9 +21,11 @@ use crate::members::{Health, Member, PROBE_TIME_MAX, ProbeResult};
 pub(super) async fn probe_member(upstream: &Upstream, member: &Arc<Member<Pool>>) -> ProbeResult {
     member.connections.close_unused();
     // Before the probe's timeout, so that the cause can be reported.
-    let end = Instant::now() + PROBE_TIME_MAX * 9 / 10;
+    let began = Instant::now();
+    let end = began + PROBE_TIME_MAX * 9 / 10;
     upstream.acquire_stream_slot(member).await.map_err(|reason| (Health::Unreachable, reason))?;
-    let end = end.max(Instant::now() + PROBE_TIME_MAX / 2);
+    // A new connection has taken at least two round trips, and the read gets as long. Otherwise it would be retired unused.
+    let end = end.max(Instant::now() + began.elapsed().max(PROBE_TIME_MAX / 2));
     let mut linearizable = pin!(probe_with_range(upstream, member, false));
     if let Ok(probed) = timeout(PROBE_TIME_MAX / 4, &mut linearizable).await {
         return probed;

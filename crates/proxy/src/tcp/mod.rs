@@ -1,5 +1,6 @@
 //! etcd's "gateway": forwards each TCP connection to one member, without reading it. TLS ends at the member.
 
+mod drain;
 mod probe;
 
 use std::io;
@@ -18,6 +19,7 @@ use crate::loop_detection;
 use crate::members::{self, Health, Member, Members, PROBE_TIME_MAX};
 use crate::scrape::MetricsRequest;
 use crate::server::{Port, Server};
+use crate::tcp::drain::ClientSocket;
 use crate::tcp::probe::{ConnectionTracker, Prober};
 
 /// The buffer of a connection in each direction.
@@ -98,8 +100,7 @@ impl TcpProxy {
             });
             server.accept(port, move |accepted| {
                 let forwarder = Arc::clone(&forwarder);
-                // If one side fails, both are closed, which is all that a client can be told.
-                async move { drop(forwarder.forward(accepted).await) }
+                async move { forwarder.serve_connection(accepted).await }
             });
             Ok(())
         })
@@ -155,9 +156,19 @@ impl Forwarder {
         Err(Self::unreachable_message(failures))
     }
 
-    async fn forward(&self, accepted: AcceptedSocket) -> io::Result<()> {
-        let Some(socket) = accepted.open(None).await else { return Ok(()) };
-        let (from_client, mut to_client) = split(socket.stream);
+    async fn serve_connection(&self, accepted: AcceptedSocket) {
+        let Some(socket) = accepted.open(None).await else { return };
+        let client = ClientSocket::new(socket.stream);
+        tokio::select! {
+            biased;
+            // If one side fails, both are closed, which is all that a client can be told.
+            _ = self.forward(client.clone()) => {}
+            () = async { self.server.wait_for_stop().await; client.wait_until_quiet().await } => {}
+        }
+    }
+
+    async fn forward(&self, client: ClientSocket) -> io::Result<()> {
+        let (from_client, mut to_client) = (client.clone(), client.clone());
         let mut from_client = BufReader::with_capacity(BUFFER_BYTES, from_client);
         // Clients speak first in TLS and in HTTP.
         let start = timeout(self.server.limits().idle_time_max, from_client.fill_buf()).await??;
@@ -195,15 +206,17 @@ impl Forwarder {
         tokio::select! {
             biased;
             copied = async { tokio::try_join!(requests, responses) } => copied.map(drop),
-            () = self.wait_until_member_hangs(&member) => Ok(()),
+            () = self.wait_until_member_hangs(&member, &client) => Ok(()),
         }
     }
 
     /// Returns when the connections to `member` hang, and their clients would get a healthy one.
-    async fn wait_until_member_hangs(&self, member: &Member<ConnectionTracker>) {
+    async fn wait_until_member_hangs(&self, member: &Member<ConnectionTracker>, client: &ClientSocket) {
         let mut are_lost = member.connections.are_lost.subscribe();
         while are_lost.wait_for(|are_lost| *are_lost).await.is_ok() {
             self.members.wait_for_failover(member).await;
+            // Probes also fail on a slow link that this connection fills.
+            client.wait_for_end_of_transfer().await;
             if *are_lost.borrow() {
                 return;
             }

@@ -9,7 +9,7 @@
 use std::io::{self, ErrorKind};
 use std::net::SocketAddr;
 use std::pin::pin;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use client::Endpoint;
 use http::HeaderMap;
@@ -21,7 +21,7 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 
 use crate::loop_detection::{LOOP_ERROR, ViaHeader};
-use crate::members::{Health, Member, PROBE_TIME_MAX, ProbeResult};
+use crate::members::{Health, Member, ProbeResult};
 
 /// After this many connections without an answer, later ones wait until the member answers one of them, or a probe.
 const UNANSWERED_MAX: usize = 8;
@@ -97,12 +97,14 @@ impl Prober {
             // A slow name server is no reason to close connections.
             dial::prefetch(member.endpoint().host()).await;
         }
+        let (began, time_max) = (Instant::now(), member.probe_time_max());
         let mut probing = pin!(async {
             if let Err(error) = check_port(member.endpoint()).await {
                 let is_lost =
                     matches!(error.kind(), ErrorKind::HostUnreachable | ErrorKind::NetworkUnreachable);
                 return (Err((Health::Unreachable, format!("connect: {error}"))), is_lost);
             }
+            member.record_round_trip(began.elapsed());
             if member.health() == Health::Healthy && connections.wait_all_answered().await {
                 return (Ok(()), false);
             }
@@ -112,7 +114,7 @@ impl Prober {
             }
             (probed, false)
         });
-        let (probed, is_lost) = if let Ok(ended) = timeout(PROBE_TIME_MAX * 9 / 10, &mut probing).await {
+        let (probed, is_lost) = if let Ok(ended) = timeout(time_max * 9 / 10, &mut probing).await {
             ended
         } else {
             connections.set_hanging(true);

@@ -20,6 +20,7 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use telemetry::{Buckets, Registry};
 
 use crate::body::{self, Body, MemoryBudget, ReadError};
+use crate::drain::Endless;
 use crate::members::Health;
 use crate::request_body::RequestBody;
 use crate::scrape::MetricsRequest;
@@ -244,12 +245,18 @@ impl Handler {
                     self.registry.histogram("etcd_proxy_handling_duration_seconds", help, &[method], buckets);
                 time.record(started.elapsed());
                 remove_hop_headers(reply.response.headers_mut());
+                let path = head.uri.path();
+                if path.starts_with("/v3") && ["/watch", "/observe"].iter().any(|call| path.ends_with(call)) {
+                    reply.response.extensions_mut().insert(Endless::Stream);
+                }
                 let Some(wait) = ResumableWatch::from_response(outgoing, &reply.response) else {
                     return self.relay_response(reply);
                 };
                 let headers = std::mem::take(reply.response.headers_mut());
+                let kind = if wait.is_stream { Endless::Stream } else { Endless::UntilEvent };
                 let mut response = Response::new(wait.into_response_body(Arc::clone(&self.upstream), reply));
                 *response.headers_mut() = headers;
+                response.extensions_mut().insert(kind);
                 response
             }
             Err(error) => {

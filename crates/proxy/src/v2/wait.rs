@@ -31,7 +31,7 @@ pub(super) struct ResumableWatch {
     request: OutgoingRequest,
     /// The target of the request without `waitIndex`.
     target: String,
-    is_stream: bool,
+    pub(super) is_stream: bool,
     /// The lowest index of the next event.
     next: u64,
 }

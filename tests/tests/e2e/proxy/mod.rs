@@ -8,6 +8,7 @@ mod metrics;
 mod prefix_stats;
 mod routing;
 mod srv;
+mod stop;
 mod tcp;
 mod tls;
 mod usage;

@@ -1,0 +1,161 @@
+//! When the gateway closes a connection at a stop.
+//!
+//! It sees only bytes, which may be encrypted, so it judges by their amount and direction. Recent bytes of the client may be a
+//! request. Much data in either direction is a transfer, and a few small events are none.
+//!
+//! INVARIANT: after the stop has begun, only a transfer prolongs it.
+
+use std::io;
+use std::pin::Pin;
+use std::sync::Arc;
+use std::task::{Context, Poll, ready};
+use std::time::Duration;
+
+use parking_lot::Mutex;
+use tls::Socket;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::time::{Instant, sleep};
+
+/// The time that a member gets for a request.
+const ANSWER_TIME: Duration = Duration::from_secs(1);
+/// The longest pause within a transfer: a round trip of the most distant link that is tested, with a margin.
+const TRANSFER_PAUSE: Duration = Duration::from_millis(750);
+/// A transfer begins with a burst of ten packets. At this multiple of their time on the slowest link, they cover a whole pause.
+const PAUSE_FACTOR: u32 = 4;
+/// More than the frames with which a client of HTTP/2 reacts to a response.
+const UPLOAD_BYTES_MIN: usize = 1024;
+const POLL_INTERVAL: Duration = Duration::from_millis(25);
+
+/// A client's connection, which records its traffic. Its clones read and write the same socket.
+#[derive(Clone)]
+pub(super) struct ClientSocket(Arc<(Mutex<Box<dyn Socket>>, Traffic)>);
+
+/// The recent traffic of one connection.
+struct Traffic(Mutex<TrafficState>);
+
+struct TrafficState {
+    is_stopping: bool,
+    /// Until when the answer to the client's last bytes is waited for.
+    answer_until: Instant,
+    transfer_until: Instant,
+}
+
+impl Traffic {
+    fn new() -> Self {
+        let now = Instant::now();
+        Self(Mutex::new(TrafficState { is_stopping: false, answer_until: now, transfer_until: now }))
+    }
+
+    fn record(&self, bytes: usize, is_from_client: bool) {
+        let (now, mut state) = (Instant::now(), self.0.lock());
+        if is_from_client && (!state.is_stopping || bytes >= UPLOAD_BYTES_MIN) {
+            state.answer_until = now + ANSWER_TIME;
+        }
+        let until = state.transfer_until.max(now) + socket::time_on_slowest_link(bytes) * PAUSE_FACTOR;
+        state.transfer_until = until.min(now + TRANSFER_PAUSE);
+    }
+
+    /// `is_sending` tells whether data waits in the kernel.
+    async fn wait_until_quiet(&self, is_sending: impl Fn() -> bool) {
+        self.0.lock().is_stopping = true;
+        while self.is_busy(is_sending()) {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    fn is_busy(&self, is_sending: bool) -> bool {
+        let (now, mut state) = (Instant::now(), self.0.lock());
+        if is_sending {
+            state.transfer_until = now + TRANSFER_PAUSE;
+        }
+        now < state.answer_until.max(state.transfer_until)
+    }
+}
+
+impl ClientSocket {
+    pub(super) fn new(socket: Box<dyn Socket>) -> Self {
+        Self(Arc::new((Mutex::new(socket), Traffic::new())))
+    }
+
+    /// Returns when no transfer runs.
+    pub(super) async fn wait_for_end_of_transfer(&self) {
+        let (_, traffic) = &*self.0;
+        while Instant::now() < traffic.0.lock().transfer_until {
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// To be called at the stop. Returns when no response seems to be on its way.
+    pub(super) async fn wait_until_quiet(&self) {
+        let (socket, traffic) = &*self.0;
+        traffic.wait_until_quiet(|| socket.lock().as_tcp_stream().is_some_and(socket::has_unsent_data)).await;
+    }
+}
+
+impl AsyncRead for ClientSocket {
+    fn poll_read(
+        self: Pin<&mut Self>,
+        cx: &mut Context<'_>,
+        buffer: &mut ReadBuf<'_>,
+    ) -> Poll<io::Result<()>> {
+        let ((socket, traffic), before) = (&*self.0, buffer.filled().len());
+        ready!(Pin::new(&mut *socket.lock()).poll_read(cx, buffer))?;
+        traffic.record(buffer.filled().len() - before, true);
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for ClientSocket {
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, bytes: &[u8]) -> Poll<io::Result<usize>> {
+        let (socket, traffic) = &*self.0;
+        let written = ready!(Pin::new(&mut *socket.lock()).poll_write(cx, bytes))?;
+        traffic.record(written, false);
+        Poll::Ready(Ok(written))
+    }
+
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.0.lock()).poll_flush(cx)
+    }
+
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.0.0.lock()).poll_shutdown(cx)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::time::interval;
+
+    use super::*;
+
+    /// The milliseconds for which a stop waits, if `before` precedes it, and `during` follows 20 times at intervals of 100 ms.
+    async fn stop_millis(before: fn(&Traffic), during: fn(&Traffic)) -> u128 {
+        let (traffic, began) = (Traffic::new(), Instant::now());
+        before(&traffic);
+        let stopping = async {
+            traffic.wait_until_quiet(|| false).await;
+            began.elapsed().as_millis()
+        };
+        let running = async {
+            let mut ticks = interval(Duration::from_millis(100));
+            for _ in 0..=20 {
+                ticks.tick().await;
+                during(&traffic);
+            }
+        };
+        tokio::join!(biased; stopping, running).0
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn stop_waits_for_requests_and_transfers_but_not_for_events() {
+        let request = |traffic: &Traffic| traffic.record(100, true);
+        let event_and_window_update = |traffic: &Traffic| {
+            traffic.record(1000, false);
+            traffic.record(30, true);
+        };
+        assert_eq!(stop_millis(|_| (), |_| ()).await, 0);
+        assert_eq!(stop_millis(request, |_| ()).await, 1000);
+        assert!((1000..=1100).contains(&stop_millis(request, event_and_window_update).await));
+        assert_eq!(stop_millis(request, |traffic| traffic.record(6400, false)).await, 2750);
+    }
+}
