@@ -12,10 +12,11 @@ use std::future::{Future, poll_fn};
 use std::mem;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use admission::{MemoryCharge, Request, UnsentEvents};
+use admission::{MemoryCharge, Request, UnsentEvents, WholeResponse};
 use api::{ApiError, Code, Member};
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue};
@@ -100,7 +101,7 @@ pub(crate) enum ResponseFormat {
         gzip: bool,
     },
     /// A line of JSON for each response.
-    Json(json_codec::LineEncoder),
+    Json(json_codec::LineEncoder, activity::LineFraming),
 }
 
 /// The destination of a call's responses. They are collected until [`ResponseWriter::flush`].
@@ -122,11 +123,16 @@ pub(crate) struct ResponseWriter {
     /// The number and size of responses that are not counted yet, because all connections share the counters.
     uncounted: (u64, u64),
     flush_count: u64,
-    pending_output: PendingOutput,
+    pending_output: Arc<PendingOutput>,
 }
 
 /// The data on its way from a call to its connection.
-type PendingOutput = Arc<Mutex<VecDeque<Bytes>>>;
+#[derive(Default)]
+struct PendingOutput {
+    chunks: Mutex<VecDeque<Bytes>>,
+    /// See [`ResponseWriter::set_writing_large_response`].
+    is_writing_large_response: AtomicBool,
+}
 
 impl ResponseWriter {
     pub(crate) fn new(
@@ -135,7 +141,7 @@ impl ResponseWriter {
         format: ResponseFormat,
         charge: MemoryCharge,
     ) -> Self {
-        let pending_output = PendingOutput::default();
+        let pending_output = Arc::default();
         let (buffer, chunks) = (BytesMut::new(), VecDeque::new());
         Self {
             shared,
@@ -154,7 +160,8 @@ impl ResponseWriter {
         }
     }
 
-    fn count_response(&mut self, bytes: usize) {
+    /// For a response that was not written with [`Self::write`] or [`Self::begin_message`].
+    pub(crate) fn count_response(&mut self, bytes: usize) {
         self.uncounted.0 += 1;
         self.uncounted.1 += bytes as u64;
     }
@@ -178,6 +185,11 @@ impl ResponseWriter {
         self.unsent = Some(Box::pin(request.admit_events(bytes, on_disk)).await);
     }
 
+    /// Tells whether the call is within a response that takes it many steps. A stop lets it complete that.
+    pub(crate) fn set_writing_large_response(&self, is_writing: bool) {
+        self.pending_output.is_writing_large_response.store(is_writing, Ordering::Relaxed);
+    }
+
     fn report_backpressure(&self, is_waiting: bool) {
         self.on_backpressure.iter().for_each(|listener| listener(is_waiting));
     }
@@ -196,7 +208,7 @@ impl ResponseWriter {
                 grpc_frame::put_message(&mut self.buffer, answer, *gzip);
                 self.buffer.len() - before - grpc_frame::PREFIX_BYTES
             }
-            ResponseFormat::Json(lines) => {
+            ResponseFormat::Json(lines, _) => {
                 lines.put_line(&mut self.buffer, answer)?;
                 // As in etcd, each line is an HTTP chunk of its own: some clients expect one response per chunk.
                 self.finish_chunk();
@@ -208,25 +220,24 @@ impl ResponseWriter {
     }
 
     pub(crate) fn is_json(&self) -> bool {
-        matches!(self.format, ResponseFormat::Json(_))
+        matches!(self.format, ResponseFormat::Json(..))
     }
 
-    /// Writes the line of JSON for a response without its `start` and its `end`. With its start, it counts as a response.
-    pub(crate) fn write_part_of_line(
-        &mut self,
-        answer: &impl Message,
-        start: &[u8],
-        end: &[u8],
-    ) -> Result<(), RpcError> {
-        let mut line = BytesMut::new();
-        if let ResponseFormat::Json(lines) = &self.format {
-            lines.put_line(&mut line, answer)?;
+    /// How lines are encoded and framed, if the responses are JSON.
+    pub(crate) fn json_format(&self) -> Option<(json_codec::LineEncoder, activity::LineFraming)> {
+        match &self.format {
+            ResponseFormat::Json(lines, framing) => Some((lines.clone(), framing.clone())),
+            ResponseFormat::Grpc { .. } => None,
         }
-        let part = line.strip_prefix(start).and_then(|rest| rest.strip_suffix(end));
-        self.buffer.put_slice(part.expect("the caller knows the fields of its response"));
-        self.uncounted.0 += u64::from(start.is_empty());
-        self.uncounted.1 += answer.encoded_len() as u64;
-        Ok(())
+    }
+
+    /// Waits for the memory to write a line of `bytes` as one chunk. `None` if the member cannot hold it, which is reported.
+    pub(crate) async fn reserve_whole_response(&mut self, bytes: usize) -> Option<WholeResponse> {
+        let reservation = self.request.as_ref()?.reserve_whole_response(bytes).await;
+        if reservation.is_none() {
+            self.shared.metrics.split_watch_responses.increment(1);
+        }
+        reservation
     }
 
     /// Whether responses can be written in chunks that are already encoded.
@@ -346,7 +357,7 @@ impl ResponseWriter {
             audit::with_current(audit::Entry::report_start);
         }
         // The pending output is empty, or this would not be polled. Its memory is reused for later responses.
-        mem::swap(&mut *self.pending_output.lock(), &mut self.chunks);
+        mem::swap(&mut *self.pending_output.chunks.lock(), &mut self.chunks);
         // The task that polls this call checks that output after each poll, and polls again when it is empty.
         let mut left = false;
         poll_fn(|_| if mem::replace(&mut left, true) { Poll::Ready(()) } else { Poll::Pending }).await;
@@ -359,7 +370,7 @@ impl ResponseWriter {
 /// The body of a streaming call's response: the call itself, and its data that is not sent yet.
 pub(crate) struct StreamBody {
     future: Option<CallFuture>,
-    pending_output: PendingOutput,
+    pending_output: Arc<PendingOutput>,
     /// Tells whether the connection is about to be closed.
     charge: MemoryCharge,
     json: bool,
@@ -425,7 +436,7 @@ impl StreamBody {
             poll => poll,
         })
         .await;
-        if self.pending_output.lock().is_empty()
+        if self.pending_output.chunks.lock().is_empty()
             && let Some(Err(error)) = &self.outcome
         {
             self.counter.code = error.code as usize;
@@ -436,7 +447,7 @@ impl StreamBody {
 
     /// Whether there are responses to send.
     pub(crate) fn has_output(&self) -> bool {
-        !self.pending_output.lock().is_empty()
+        !self.pending_output.chunks.lock().is_empty()
     }
 
     /// Ready when there is data to send, or the call has ended.
@@ -469,6 +480,9 @@ impl StreamBody {
         std::task::ready!(shutdown.poll(cx));
         if !shutdown.is_graceful() || !matches!(self.counter.rpc, Rpc::Watch | Rpc::LeaseKeepAlive) {
             return Poll::Ready(());
+        }
+        if self.pending_output.is_writing_large_response.load(Ordering::Relaxed) {
+            return Poll::Pending;
         }
         let timer = self.finish_timer.get_or_insert_with(|| {
             // The shutdown may have begun after the call looked.
@@ -523,7 +537,7 @@ impl BodyStream for StreamBody {
         if self.poll_output(cx).is_pending() {
             return Poll::Pending;
         }
-        let chunk = self.pending_output.lock().pop_front();
+        let chunk = self.pending_output.chunks.lock().pop_front();
         if let Some(chunk) = chunk {
             self.begun = true;
             return Poll::Ready(Some(Ok(Frame::data(chunk))));
@@ -532,7 +546,7 @@ impl BodyStream for StreamBody {
     }
 
     fn is_done(&self) -> bool {
-        self.future.is_none() && self.outcome.is_none() && self.pending_output.lock().is_empty()
+        self.future.is_none() && self.outcome.is_none() && self.pending_output.chunks.lock().is_empty()
     }
 
     fn attach_call_guard(&mut self, guard: activity::CallGuard) {

@@ -24,6 +24,7 @@ mod request;
 mod scheduler;
 mod usage;
 mod wfq;
+mod whole_response;
 mod write_stall;
 mod write_window;
 
@@ -35,3 +36,4 @@ pub use pool::{Permit, QueueFull};
 pub use request::Request;
 pub use scheduler::{Config, QueueKind, Scheduler, rejection_counter};
 pub use usage::{KeyPrefix, TopUsage, Usage};
+pub use whole_response::WholeResponse;

@@ -5,8 +5,8 @@
 
 use std::io;
 use std::pin::Pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
@@ -17,7 +17,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep};
 
 use crate::conn::request_target::RequestLine;
-use crate::conn::upgrade::WebSocketUpgrade;
+use crate::conn::upgrade::{NextFrameLength, WebSocketUpgrade};
 use crate::limits::Limits;
 use crate::limits::call_limit::CallLimit;
 use crate::limits::memory::{CALL_BYTES, CONNECTION_BYTES, REQUEST_COPIES, ReadMeter};
@@ -54,6 +54,15 @@ pub(crate) enum ConnectionPhase {
     IdleSince(Instant),
 }
 
+/// What has to contain a whole line of JSON on a connection.
+#[derive(Clone, Debug)]
+pub(crate) enum LineFraming {
+    /// Nothing, because the clients of HTTP/2 do not see its frames.
+    None,
+    HttpChunk,
+    WebSocketFrame(NextFrameLength),
+}
+
 /// The state of one connection, shared by its socket and its requests.
 #[derive(Debug)]
 pub(crate) struct ConnectionActivity {
@@ -84,6 +93,8 @@ pub(crate) struct ConnectionActivity {
     pub(crate) account: Arc<MemoryAccount>,
     /// What the connection becomes when its last request is answered.
     upgrade: Mutex<Option<WebSocketUpgrade>>,
+    /// Set when it has become a WebSocket.
+    next_frame_length: OnceLock<NextFrameLength>,
 }
 
 impl ConnectionActivity {
@@ -105,6 +116,7 @@ impl ConnectionActivity {
             unanswered: no(),
             account,
             upgrade: Mutex::default(),
+            next_frame_length: OnceLock::new(),
         }
     }
 
@@ -139,7 +151,16 @@ impl ConnectionActivity {
 
     /// Turns the connection into a WebSocket after the response.
     pub(crate) fn set_upgrade(&self, session: WebSocketUpgrade) {
+        self.next_frame_length.get_or_init(|| session.next_frame_length.clone());
         *self.upgrade.lock() = Some(session);
+    }
+
+    pub(crate) fn line_framing(&self) -> LineFraming {
+        match self.next_frame_length.get() {
+            Some(length) => LineFraming::WebSocketFrame(length.clone()),
+            None if self.http2.load(Ordering::Relaxed) => LineFraming::None,
+            None => LineFraming::HttpChunk,
+        }
     }
 
     /// The session of a WebSocket that follows.

@@ -11,7 +11,7 @@ use std::time::Duration;
 use admission::{MemoryCharge, Scheduler};
 use api::{Caller, Member};
 
-use crate::conn::activity::ConnectionActivity;
+use crate::conn::activity::{ConnectionActivity, LineFraming};
 use crate::cors::CorsConfig;
 use crate::limits::Limits;
 use crate::limits::call_limit::CallLimit;
@@ -48,6 +48,10 @@ pub struct Connection {
 }
 
 impl Connection {
+    pub(crate) fn line_framing(&self) -> LineFraming {
+        self.activity.as_ref().map_or(LineFraming::None, |activity| activity.line_framing())
+    }
+
     /// An empty charge on its account.
     pub(crate) fn new_memory_charge(&self) -> MemoryCharge {
         self.activity.as_ref().map(|activity| activity.account.new_charge()).unwrap_or_default()

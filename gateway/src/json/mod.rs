@@ -127,7 +127,7 @@ async fn handle_stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>,
         responses: ResponseWriter::new(
             Arc::clone(&shared),
             rpc,
-            stream::ResponseFormat::Json(lines),
+            stream::ResponseFormat::Json(lines, request.connection.line_framing()),
             request.connection.new_memory_charge(),
         ),
         requests: RequestReader::Json(values),

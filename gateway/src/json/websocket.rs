@@ -1,5 +1,5 @@
 //! WebSockets on the JSON API, mostly for clients in browsers. As in etcd, each message is a request, and each line of
-//! the response becomes a message.
+//! the response becomes a message of one frame.
 //!
 //! A call that has only one request ends after its response, like in etcd 3.4. In 3.5 it never gets one.
 
@@ -10,7 +10,7 @@ use std::sync::Arc;
 use crate::json::websocket_frames::{FIN, FrameDecoder, FrameEvent, ProtocolError, opcode};
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
-use bytes::{Buf as _, Bytes};
+use bytes::Bytes;
 use http::header::{
     AUTHORIZATION, CONNECTION, HeaderValue, SEC_WEBSOCKET_ACCEPT, SEC_WEBSOCKET_KEY, SEC_WEBSOCKET_PROTOCOL,
     SEC_WEBSOCKET_VERSION, UPGRADE,
@@ -25,7 +25,7 @@ use tokio::sync::mpsc;
 
 use crate::body::request::RequestBody;
 use crate::body::{Body, text};
-use crate::conn::upgrade::WebSocketUpgrade;
+use crate::conn::upgrade::{NextFrameLength, WebSocketUpgrade};
 use crate::context::{Connection, GatewayState};
 use crate::json;
 use crate::rpc::Rpc;
@@ -73,7 +73,12 @@ pub(crate) fn accept(mut request: Request<()>, path: &str, connection: &Connecti
         headers.insert(AUTHORIZATION, token);
         response.headers_mut().insert(SEC_WEBSOCKET_PROTOCOL, HeaderValue::from_static(BEARER));
     }
-    activity.set_upgrade(WebSocketUpgrade { path: path.to_owned(), headers, upgrade });
+    activity.set_upgrade(WebSocketUpgrade {
+        path: path.to_owned(),
+        headers,
+        upgrade,
+        next_frame_length: NextFrameLength::default(),
+    });
     response
 }
 
@@ -96,7 +101,7 @@ fn bearer_token(protocols: &HeaderValue) -> Option<HeaderValue> {
 impl WebSocketUpgrade {
     /// Serves the call until it ends, or the client closes the connection.
     pub(crate) async fn run(self, shared: &Arc<GatewayState>, connection: &Connection, shutdown: &Shutdown) {
-        let Self { path, headers, upgrade } = self;
+        let Self { path, headers, upgrade, next_frame_length } = self;
         let Ok(upgraded) = upgrade.await else { return };
         let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
         let (data, body) = mpsc::channel(1);
@@ -109,7 +114,8 @@ impl WebSocketUpgrade {
             is_single: Rpc::from_json_path(&path).is_none_or(|rpc| !many.contains(&rpc)),
             shutdown: shutdown.signal(),
         };
-        let mut outbound = MessageWriter { writer: BufWriter::new(writer), in_message: false };
+        let mut outbound =
+            MessageWriter { writer: BufWriter::new(writer), next_frame_length, missing_bytes: 0 };
         let mut upload = RequestBody::from_websocket(body);
         let (method, upload) = (&Method::POST, &mut upload);
         let (path, headers) = (&path, &headers);
@@ -154,10 +160,14 @@ async fn serve_call(
         response.body_mut().charge_response_to_request(shared, &request);
     }
     let mut body = response.into_body();
+    if matches!(body, Body::Large(_)) {
+        outbound.next_frame_length.announce(body.len());
+    }
     loop {
         tokio::select! {
             biased;
-            control = inbound.next() => {
+            // No other frame can interrupt one that has begun.
+            control = inbound.next(), if outbound.missing_bytes == 0 => {
                 if let Some(reason) = outbound.handle_control(control).await? {
                     return Ok(reason);
                 }
@@ -234,8 +244,9 @@ impl MessageReader {
 /// Sends messages.
 struct MessageWriter {
     writer: BufWriter<WriteHalf<TokioIo<Upgraded>>>,
-    /// The next frame continues a message.
-    in_message: bool,
+    next_frame_length: NextFrameLength,
+    /// What the frame that has begun still lacks.
+    missing_bytes: usize,
 }
 
 impl MessageWriter {
@@ -252,30 +263,33 @@ impl MessageWriter {
         }
     }
 
-    /// Sends lines as messages. A line that arrives in chunks is sent in as many frames.
+    /// Sends each line as a frame. `data` ends with a line, unless the length of that line was announced.
     async fn send_lines(&mut self, mut data: Bytes) -> io::Result<()> {
-        while !data.is_empty() {
-            let end = data.iter().position(|byte| *byte == b'\n');
-            let line = data.split_to(end.unwrap_or(data.len()));
-            if end.is_some() {
-                data.advance(1);
-            }
-            if !line.is_empty() || self.in_message {
-                self.write_fragment(&line, end.is_some()).await?;
-            }
+        if let Some(length) = self.next_frame_length.take() {
+            self.write_frame_header(FIN | opcode::TEXT, length).await?;
+            self.missing_bytes = length;
+        }
+        let part = data.split_to(self.missing_bytes.min(data.len()));
+        if part.contains(&b'\n') {
+            // An error has ended the line early, and the frame cannot be completed.
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        self.missing_bytes -= part.len();
+        self.writer.write_all(&part).await?;
+        for line in data.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
+            self.write_frame(FIN | opcode::TEXT, line).await?;
         }
         self.writer.flush().await
     }
 
-    async fn write_fragment(&mut self, data: &[u8], is_last: bool) -> io::Result<()> {
-        let kind = if self.in_message { opcode::CONTINUATION } else { opcode::TEXT };
-        self.in_message = !is_last;
-        self.write_frame(if is_last { FIN | kind } else { kind }, data).await
+    async fn write_frame(&mut self, first: u8, data: &[u8]) -> io::Result<()> {
+        self.write_frame_header(first, data.len()).await?;
+        self.writer.write_all(data).await
     }
 
-    async fn write_frame(&mut self, first: u8, data: &[u8]) -> io::Result<()> {
+    async fn write_frame_header(&mut self, first: u8, length: usize) -> io::Result<()> {
         self.writer.write_u8(first).await?;
-        match data.len() {
+        match length {
             length @ ..=125 => self.writer.write_u8(length as u8).await?,
             length @ ..=0xffff => {
                 self.writer.write_u8(126).await?;
@@ -286,12 +300,12 @@ impl MessageWriter {
                 self.writer.write_u64(length as u64).await?;
             }
         }
-        self.writer.write_all(data).await
+        Ok(())
     }
 
     async fn close(&mut self, reason: u16) -> io::Result<()> {
-        if self.in_message {
-            self.write_fragment(b"", true).await?;
+        if self.missing_bytes > 0 {
+            return Err(io::ErrorKind::UnexpectedEof.into());
         }
         self.write_frame(FIN | opcode::CLOSE, &reason.to_be_bytes()).await?;
         self.writer.flush().await

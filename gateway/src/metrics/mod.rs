@@ -42,6 +42,7 @@ pub(crate) struct Metrics {
     stream_versions: ApiVersionCounters,
     pub(crate) health_success: Counter,
     pub(crate) health_failures: Counter,
+    pub(crate) split_watch_responses: Counter,
     pub(crate) v2: V2Metrics,
     pub(crate) limits: LimitMetrics,
     pub(crate) checks: HealthCheckMetrics,
@@ -164,6 +165,11 @@ impl Metrics {
             health_failures: network(
                 "etcd_server_health_failures",
                 "The total number of failed health checks",
+            ),
+            split_watch_responses: registry.counter(
+                "kvorum_watch_split_responses_total",
+                "Responses of JSON watches that were sent in several HTTP chunks, because they did not fit into the memory.",
+                &[],
             ),
             v2: V2Metrics::register(registry),
             limits: LimitMetrics::register(registry),

@@ -4,6 +4,7 @@
 //! An event is encoded once and shared by all watchers: a response has a small head of its own, followed by events.
 
 mod delay;
+mod json_line;
 mod stored;
 
 use std::future::{Future, poll_fn};
@@ -22,6 +23,7 @@ use tokio::time::Instant;
 use types::{Event, EventKind, Key, KeyRange, Revision};
 
 use self::delay::DelayedRequests;
+use self::json_line::EventSource;
 use crate::context::GatewayState;
 use crate::limits::memory::WATCH_BYTES;
 use crate::status::RpcError;
@@ -44,6 +46,8 @@ const PENDING_CREATES_MAX: usize = 256;
 const ADMITTED_BYTES: usize = 64 * WATCH_BYTES;
 /// Revisions share a response only below this size: half of what gRPC clients accept by default.
 const BATCH_BYTES_MAX: usize = 2 << 20;
+/// What a part of a large revision counts for before it is read.
+const UNREAD_EVENTS_BYTES: usize = BATCH_BYTES_MAX / 4;
 
 /// Serves the watches of one stream until the client disconnects, the member stops or the leader is lost.
 pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
@@ -114,8 +118,10 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
                     counts.update_from_reply(&answer.body);
                     let flushes = responses.flush_count();
                     if let Some(events) = watches.take_stored_events() {
+                        responses.set_writing_large_response(true);
                         // Boxed, so that other streams need no memory for it.
                         Box::pin(stored::write(&mut responses, &answer, events)).await?;
+                        responses.set_writing_large_response(false);
                         break;
                     }
                     write_reply(&mut responses, &answer, message_bytes_max).await?;
@@ -347,9 +353,9 @@ async fn write_events(
     fragment_bytes: Option<usize>,
 ) -> Result<(), RpcError> {
     let accepts_chunks = responses.accepts_chunks();
-    responses
-        .admit_events(|| events.iter().map(|event| copied_bytes(event, accepts_chunks)).sum(), false)
-        .await;
+    let size =
+        |events: &[Arc<SharedEvent>]| events.iter().map(|event| copied_bytes(event, accepts_chunks)).sum();
+    responses.admit_events(|| size(events), false).await;
     let is_shared = events.first().is_some_and(|event| event.wire.get().is_some());
     loop {
         head.fragment = true;
@@ -361,7 +367,18 @@ async fn write_events(
         };
         let (now, later) = events.split_at(count);
         head.fragment = fragment_bytes.is_some() && !later.is_empty();
-        write_message(responses, &head, now, bytes, is_shared).await?;
+        if bytes > BATCH_BYTES_MAX
+            && let Some(format) = responses.json_format()
+        {
+            responses.flush_events().await;
+            responses.set_writing_large_response(true);
+            // Boxed, so that other streams need no memory for it.
+            Box::pin(json_line::write(responses, format, head.clone(), EventSource::Memory(now, 0))).await?;
+            responses.set_writing_large_response(false);
+            responses.admit_events(|| size(later), false).await;
+        } else {
+            write_message(responses, &head, now, bytes, is_shared).await?;
+        }
         events = later;
         if events.is_empty() {
             return Ok(());

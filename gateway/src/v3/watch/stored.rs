@@ -6,15 +6,13 @@ use api::{ApiError, StoredEvents, WatchBody, WatchReply};
 use prost::Message as _;
 use proto::etcdserverpb::WatchResponse;
 
+use super::json_line::{self, EventSource};
 use super::{event_to_proto, response_head};
 use crate::status::RpcError;
 use crate::stream::ResponseWriter;
 
 /// The largest gRPC message that clients can read.
 const MESSAGE_BYTES_MAX: usize = i32::MAX as usize;
-/// What surrounds the events in a line of JSON that has nothing else. They are the last field of any line.
-const JSON_START: &[u8] = br#"{"result":{"events":["#;
-const JSON_END: &[u8] = b"]}}\n";
 
 pub(super) async fn write(
     responses: &mut ResponseWriter,
@@ -24,10 +22,10 @@ pub(super) async fn write(
     // Earlier responses do not wait for the disk.
     responses.flush_events().await;
     let (head, events) = (response_head(reply), events.as_mut());
-    match reply.body {
-        WatchBody::Events { fragment: true, .. } => write_fragments(responses, head, events).await,
-        _ if responses.is_json() => write_line(responses, head, events).await,
-        _ => write_message(responses, head, events).await,
+    match (&reply.body, responses.json_format()) {
+        (WatchBody::Events { fragment: true, .. }, _) => write_fragments(responses, head, events).await,
+        (_, Some(format)) => json_line::write(responses, format, head, EventSource::History(events)).await,
+        (_, None) => write_message(responses, head, events).await,
     }
 }
 
@@ -44,7 +42,7 @@ async fn admit_piece(
     responses: &mut ResponseWriter,
     events: &mut dyn StoredEvents,
 ) -> Result<Option<WatchResponse>, ApiError> {
-    responses.admit_events(|| super::BATCH_BYTES_MAX / 4, true).await;
+    responses.admit_events(|| super::UNREAD_EVENTS_BYTES, true).await;
     next_piece(events).await
 }
 
@@ -88,30 +86,4 @@ async fn write_message(
         responses.flush().await;
     }
     Ok(())
-}
-
-async fn write_line(
-    responses: &mut ResponseWriter,
-    head: WatchResponse,
-    events: &mut dyn StoredEvents,
-) -> Result<(), RpcError> {
-    let Some(first) = admit_piece(responses, events).await? else { return Ok(()) };
-    responses.write_part_of_line(&WatchResponse { events: first.events, ..head }, b"", JSON_END)?;
-    loop {
-        if responses.is_full() {
-            responses.flush().await;
-        }
-        match admit_piece(responses, events).await {
-            Ok(Some(piece)) => {
-                responses.buffer().extend_from_slice(b",");
-                responses.write_part_of_line(&piece, JSON_START, JSON_END)?;
-            }
-            end => {
-                // After an error, the line stays invalid, and the error gets one of its own.
-                responses.buffer().extend_from_slice(if end.is_ok() { JSON_END } else { b"\n" });
-                responses.flush().await;
-                return Ok(end.map(drop)?);
-            }
-        }
-    }
 }

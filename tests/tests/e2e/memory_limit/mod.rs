@@ -5,6 +5,7 @@ mod client_pool;
 mod connections;
 mod containers;
 mod growth;
+mod json_watches;
 mod large_entries;
 mod plan_table;
 mod responses;

@@ -1,0 +1,159 @@
+//! Sends a large revision as one line of JSON, which is encoded part by part.
+//!
+//! Clients rely on etcd's framing, in which a line is one HTTP chunk or one WebSocket frame. Both begin with their length, so the
+//! events are encoded twice. A frame is then streamed. hyper takes a chunk only as a whole, so that one waits for its memory.
+//!
+//! INVARIANT: a line is cut into several chunks only if the member cannot hold it.
+
+use std::sync::Arc;
+
+use api::{SharedEvent, StoredEvents};
+use bytes::{Buf as _, BufMut as _, BytesMut};
+use prost::Message as _;
+use proto::etcdserverpb::WatchResponse;
+
+use super::{copied_bytes, event_to_proto};
+use crate::codec::json_codec::LineEncoder;
+use crate::conn::activity::LineFraming;
+use crate::conn::upgrade::NextFrameLength;
+use crate::status::RpcError;
+use crate::stream::ResponseWriter;
+
+/// What surrounds the events in a line that has nothing else. They are the last field of any line.
+const LINE_START: &[u8] = br#"{"result":{"events":["#;
+const LINE_END: &[u8] = b"]}}\n";
+/// The size of a part of the events that are in memory. Other connections get a turn after each.
+const PART_BYTES: usize = 256 << 10;
+
+/// Where the events of the revision are.
+pub(super) enum EventSource<'e> {
+    History(&'e mut dyn StoredEvents),
+    /// With the number of those that were read.
+    Memory(&'e [Arc<SharedEvent>], usize),
+}
+
+impl EventSource<'_> {
+    async fn next(&mut self) -> Result<Option<Arc<[Arc<SharedEvent>]>>, RpcError> {
+        match self {
+            Self::History(events) => Ok(events.next().await?),
+            Self::Memory(events, position) => {
+                tokio::task::yield_now().await;
+                let mut bytes = 0;
+                let fits = |event: &&Arc<SharedEvent>| {
+                    let before = bytes;
+                    bytes += copied_bytes(event, false);
+                    before < PART_BYTES
+                };
+                let part: Arc<[_]> = events[*position..].iter().take_while(fits).cloned().collect();
+                *position += part.len();
+                Ok(Some(part).filter(|part| !part.is_empty()))
+            }
+        }
+    }
+}
+
+/// The line in parts, without [`LINE_END`].
+struct LineParts<'e> {
+    encoder: LineEncoder,
+    head: WatchResponse,
+    events: EventSource<'e>,
+    /// The size of the parts so far in protobuf, which is what the metrics count.
+    message_bytes: usize,
+}
+
+impl LineParts<'_> {
+    async fn next(&mut self) -> Result<Option<BytesMut>, RpcError> {
+        let Some(events) = self.events.next().await? else { return Ok(None) };
+        let is_first = self.message_bytes == 0;
+        let head = if is_first { self.head.clone() } else { WatchResponse::default() };
+        let events = events.iter().map(|shared| event_to_proto(&shared.event)).collect();
+        let (response, mut part) = (WatchResponse { events, ..head }, BytesMut::new());
+        self.encoder.put_line(&mut part, &response)?;
+        self.message_bytes += response.encoded_len();
+        debug_assert!(part.ends_with(LINE_END) && (is_first || part.starts_with(LINE_START)));
+        part.truncate(part.len() - LINE_END.len());
+        if !is_first {
+            part.advance(LINE_START.len() - 1);
+            part[0] = b',';
+        }
+        Ok(Some(part))
+    }
+
+    /// The length of the whole line; `None` if the watch has no events in this revision.
+    async fn measure(&mut self) -> Result<Option<usize>, RpcError> {
+        let mut bytes = 0;
+        while let Some(part) = self.next().await? {
+            bytes += part.len();
+        }
+        self.message_bytes = 0;
+        match &mut self.events {
+            EventSource::History(events) => events.rewind(),
+            EventSource::Memory(_, position) => *position = 0,
+        }
+        Ok((bytes > 0).then_some(bytes + LINE_END.len()))
+    }
+}
+
+/// Earlier responses must have been flushed.
+pub(super) async fn write(
+    responses: &mut ResponseWriter,
+    (encoder, framing): (LineEncoder, LineFraming),
+    head: WatchResponse,
+    events: EventSource<'_>,
+) -> Result<(), RpcError> {
+    let mut parts = LineParts { encoder, head, events, message_bytes: 0 };
+    let frame = match framing {
+        LineFraming::None => None,
+        LineFraming::WebSocketFrame(length) => {
+            let Some(bytes) = parts.measure().await? else { return Ok(()) };
+            Some((length, bytes - b"\n".len()))
+        }
+        LineFraming::HttpChunk => {
+            let Some(bytes) = parts.measure().await? else { return Ok(()) };
+            if let EventSource::History(events) = &mut parts.events {
+                events.report_wait_for_memory();
+            }
+            if let Some(reservation) = responses.reserve_whole_response(bytes).await {
+                let mut line = BytesMut::with_capacity(bytes);
+                while let Some(part) = parts.next().await? {
+                    line.put(part);
+                }
+                line.put(LINE_END);
+                responses.count_response(parts.message_bytes);
+                responses.write_chunk(&reservation.attach_to(line.freeze()));
+                responses.flush().await;
+                return Ok(());
+            }
+            None
+        }
+    };
+    write_in_parts(responses, parts, frame).await
+}
+
+/// The length of a `frame` is announced only with its first part, so that an earlier error gets a frame of its own.
+async fn write_in_parts(
+    responses: &mut ResponseWriter,
+    mut parts: LineParts<'_>,
+    mut frame: Option<(NextFrameLength, usize)>,
+) -> Result<(), RpcError> {
+    let ended = loop {
+        if responses.is_full() {
+            responses.flush().await;
+        }
+        responses.admit_events(|| super::UNREAD_EVENTS_BYTES, true).await;
+        match parts.next().await {
+            Ok(Some(part)) => responses.buffer().put(part),
+            ended => break ended.map(drop),
+        }
+        if let Some((length, bytes)) = frame.take() {
+            length.announce(bytes);
+        }
+    };
+    if parts.message_bytes > 0 {
+        // After an error, the line stays invalid, and the error gets one of its own.
+        responses.buffer().put(if ended.is_ok() { LINE_END } else { b"\n" });
+        responses.count_response(parts.message_bytes);
+        responses.flush().await;
+    }
+    ended
+}
