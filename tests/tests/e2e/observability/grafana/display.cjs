@@ -36,16 +36,20 @@ async function ask(prometheus, route, parameters) {
 }
 
 /**
- * Grafana selects the first value of the variable, or else the empty string.
+ * Grafana selects the first value of the variable, or else the empty string. The hidden variable stands for all of its values.
  * @param {string} prometheus
  * @param {KvorumDashboard} dashboard
  * @returns {Promise<string>}
  */
 async function selectJob(prometheus, dashboard) {
-  const query = dashboard.templating?.list?.find(({ name }) => name === "job")?.query;
-  const selector = /^label_values\((.+), job\)$/.exec(String(query))?.[1];
-  assert.ok(selector, `cannot evaluate the variable ${query}`);
-  const jobs = await ask(prometheus, "label/job/values", { "match[]": selector });
+  /** @type {(variable: string, memberJobs: string[]) => Promise<string[]>} */
+  const valuesOf = (variable, memberJobs) => {
+    const query = dashboard.templating?.list?.find(({ name }) => name === variable)?.query;
+    const selector = /^label_values\((.+), job\)$/.exec(String(query))?.[1];
+    assert.ok(selector, `cannot evaluate the variable ${query}`);
+    return ask(prometheus, "label/job/values", { "match[]": selector.replace("$member_jobs", `(${memberJobs.join("|")})`) });
+  };
+  const jobs = await valuesOf("job", await valuesOf("member_jobs", []));
   return jobs[0] ?? "";
 }
 
