@@ -87,8 +87,9 @@ where
         // If the connection fails, the pending requests return the error.
         tokio::spawn(async move { drop(connection.await) });
         // The kernel also accepts connections for a process that hangs. But a member sends its settings first.
-        let settings = async { first_read.await.map_err(|_| io::Error::other("the connection was closed")) };
-        with_dial_timeout(config, settings).await.map_err(|error| format!("connect: {error}"))?;
+        let settings = with_dial_timeout(config, async { Ok(first_read.await) }).await;
+        let settings = settings.map_err(|error| format!("connect: {error}"))?;
+        settings.map_err(|_| "connect: the connection was closed".to_owned())?;
         Ok(sender)
     };
     Box::pin(handshake).await

@@ -165,6 +165,7 @@ mod tests {
         let ((ours, mut peer), began) = (duplex(BUFFER_BYTES), Instant::now());
         let (mut socket, timer) = ProgressSocket::new(ours);
         let timeout = async {
+            // Reason to sleep: this timer is what is tested, and the clock is simulated.
             timer.sleep(3 * SECOND).await;
             began.elapsed().as_secs()
         };
