@@ -1,7 +1,7 @@
 //! A response split into named parts for comparison. Values that always differ between two servers are replaced.
 //!
-//! Replaced are: ids, raft index and term, dates, and the server's ports. Everything else must be equal, including
-//! revisions, v2 indexes, texts, order and spacing.
+//! Replaced are: ids, raft index and term, dates, and the server's ports. The field `hint`, which only Kvorum adds to
+//! errors, is removed. Everything else must be equal, including revisions, v2 indexes, texts, order and spacing.
 
 use std::collections::BTreeMap;
 
@@ -104,7 +104,7 @@ pub fn differences<'a>(
 }
 
 fn normalise_body(body: &str, (client, peer): (u16, u16)) -> String {
-    let mut body = body
+    let mut body = without_hint(body)
         .replace(&format!("127.0.0.1:{client}"), "127.0.0.1:<client port>")
         .replace(&format!("127.0.0.1:{peer}"), "127.0.0.1:<peer port>");
     for (prefix, blank) in JSON_NUMBERS {
@@ -119,6 +119,16 @@ fn normalise_body(body: &str, (client, peer): (u16, u16)) -> String {
         "\"",
         "<time>",
     )
+}
+
+/// Removes the field `hint`, which is the last one of an error.
+fn without_hint(body: &str) -> String {
+    let Some((before, rest)) = body.split_once(",\"hint\":") else { return body.to_owned() };
+    let mut values = serde_json::Deserializer::from_str(rest).into_iter::<String>();
+    match values.next() {
+        Some(Ok(_)) => [before, &rest[values.byte_offset()..]].concat(),
+        _ => body.to_owned(),
+    }
 }
 
 /// Sorts members by their normalised content. Servers list them by id, and ids differ between servers.
@@ -229,6 +239,7 @@ mod tests {
             normalised_part("body", r#"{"members":[{"id":"b1","name":"z"},{"id":"c2","name":"a"}]}"#),
             r#"{"members":[{"id":"<member>","name":"a"},{"id":"<member>","name":"z"}]}"#
         );
+        assert_eq!(normalised_part("body", r#"{"code":3,"hint":"a \"}\""}"#), r#"{"code":3}"#);
         assert_eq!(normalised_part("header x-etcd-index", "4"), "4");
         assert_eq!(normalised_part("header x-raft-index", "4"), "<index>");
         assert_eq!(normalised_part("header x-etcd-cluster-id", "0a"), "0a");

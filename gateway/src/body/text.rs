@@ -1,7 +1,7 @@
 //! Responses with a fixed body, and errors as plain text in the format of Go's HTTP server.
 
 use bytes::Bytes;
-use http::header::{ALLOW, CONTENT_TYPE, HeaderName, HeaderValue};
+use http::header::{ALLOW, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER_AGENT};
 use http::{Response, StatusCode};
 
 use crate::body::Body;
@@ -29,6 +29,16 @@ pub(crate) fn error_response(status: StatusCode, text: &str) -> Response<Body> {
 /// The response for an unknown path.
 pub(crate) fn not_found() -> Response<Body> {
     error_response(StatusCode::NOT_FOUND, "404 page not found")
+}
+
+/// The same with advice in a second line. Plain text has no further field, and client libraries may compare all of it, so
+/// only curl gets that line.
+pub(crate) fn not_found_with_hint(request_headers: &HeaderMap, hint: &str) -> Response<Body> {
+    if request_headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"curl/")) {
+        error_response(StatusCode::NOT_FOUND, &format!("404 page not found\nhint: {hint}"))
+    } else {
+        not_found()
+    }
 }
 
 /// The response for a method that the path does not support; `allowed` are the supported ones.

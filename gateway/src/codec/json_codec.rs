@@ -7,17 +7,21 @@ use std::sync::{LazyLock, OnceLock};
 use api::Code;
 use bytes::{Bytes, BytesMut};
 use prost::Message;
-use prost_reflect::{DeserializeOptions, DynamicMessage, MessageDescriptor};
+use prost_reflect::{DynamicMessage, MessageDescriptor};
 use proto::mvccpb::KeyValue;
+use types::Limits;
 
-use crate::codec::{json_base64, json_transcode};
+use crate::codec::json_tokens::Tokens;
+use crate::codec::{json_base64, json_diagnosis, json_numbers, json_transcode};
 use crate::descriptors::POOL;
+use crate::limits::txn_size;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
 
 /// Converts the messages of one call from and to JSON.
 #[derive(Clone, Debug)]
 pub(crate) struct JsonCodec {
+    rpc: Rpc,
     request: MessageDescriptor,
     /// The layout of the response, for [`json_transcode::put_json`].
     response: usize,
@@ -39,6 +43,7 @@ impl JsonCodec {
         let service = POOL.get_service_by_name(service).expect("the services are built in");
         let method = service.methods().find(|known| known.name() == method).expect("a known method");
         Self {
+            rpc,
             request: method.input(),
             response: json_transcode::layout_index(&method.output()),
             bytes_fields: OnceLock::new(),
@@ -46,27 +51,37 @@ impl JsonCodec {
     }
 
     /// Converts a request body to protobuf. An empty body and `null` are the empty message.
-    pub(crate) fn transcode_request(&self, body: &[u8]) -> Result<Bytes, RpcError> {
+    pub(crate) fn transcode_request(&self, body: &[u8], limits: Limits) -> Result<Bytes, RpcError> {
         let body = body.trim_ascii();
         if body.is_empty() || body.starts_with(b"null") {
             return Ok(Bytes::new());
         }
-        Ok(self.parse(body)?.encode_to_vec().into())
+        Ok(self.parse(body, limits)?.encode_to_vec().into())
     }
 
-    /// Parses a JSON object.
-    pub(crate) fn parse(&self, object: &[u8]) -> Result<DynamicMessage, RpcError> {
-        self.parse_strictly(object).or_else(|error| {
+    /// Parses a JSON object, unless it has more values than the limits allow.
+    pub(crate) fn parse(&self, object: &[u8], limits: Limits) -> Result<DynamicMessage, RpcError> {
+        let (mut objects, mut commas, mut has_floats) = (0, 0, false);
+        for token in Tokens::new(object) {
+            match token {
+                b"{" => objects += 1,
+                b"," => commas += 1,
+                _ => has_floats |= json_numbers::needs_rewrite(token),
+            }
+        }
+        txn_size::check_json_op_count(self.rpc, objects, commas, limits)?;
+        // A valid text has at most one number more than it has commas.
+        let rewritten = has_floats.then(|| json_numbers::with_plain_integers(object, commas + 1));
+        let object = rewritten.as_deref().unwrap_or(object);
+        json_diagnosis::deserialize(&self.request, object).or_else(|error| {
+            let explain = |json: &[u8], error| {
+                invalid_argument(&json_diagnosis::explain(self.rpc, &self.request, json, &error))
+            };
             let fields = self.bytes_fields.get_or_init(|| json_base64::bytes_field_names(&self.request));
-            self.parse_strictly(&json_base64::without_line_breaks(object, fields).ok_or(error)?)
+            let joined =
+                json_base64::without_line_breaks(object, fields).ok_or_else(|| explain(object, error))?;
+            json_diagnosis::deserialize(&self.request, &joined).map_err(|error| explain(&joined, error))
         })
-    }
-
-    fn parse_strictly(&self, object: &[u8]) -> Result<DynamicMessage, RpcError> {
-        let options = DeserializeOptions::new().deny_unknown_fields(false);
-        let mut source = serde_json::Deserializer::from_slice(object);
-        DynamicMessage::deserialize_with_options(self.request.clone(), &mut source, &options)
-            .map_err(|error| invalid_argument(&error))
     }
 
     /// The empty message.

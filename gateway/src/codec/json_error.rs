@@ -4,6 +4,7 @@ use api::Code;
 use bytes::Bytes;
 use http::StatusCode;
 
+use crate::codec::json_hint;
 use crate::status::RpcError;
 
 /// The last line of a failed stream, with all keys that different versions of clients read.
@@ -11,8 +12,11 @@ pub(crate) fn error_line(error: &RpcError) -> Bytes {
     let (code, text) = (error.code as u8, serde_json::Value::from(&*error.text));
     let status = http_status(error.code);
     let (number, name) = (status.as_u16(), status.canonical_reason().unwrap_or_default());
-    let grpc = format!(r#""grpc_code":{code},"http_code":{number},"message":{text},"http_status":"{name}""#);
-    Bytes::from(format!("{{\"error\":{{{grpc},\"code\":{code}}}}}\n"))
+    let mut fields = format!(
+        r#""grpc_code":{code},"http_code":{number},"message":{text},"http_status":"{name}","code":{code}"#
+    );
+    json_hint::push_field(&mut fields, json_hint::for_error(error, None).as_deref());
+    Bytes::from(format!("{{\"error\":{{{fields}}}}}\n"))
 }
 
 /// The HTTP status of a gRPC code, as in the latest etcd.

@@ -15,9 +15,9 @@ use prost_reflect::DynamicMessage;
 
 use crate::body::request::RequestStream;
 use crate::codec::json_codec::JsonCodec;
+use crate::codec::json_diagnosis;
 use crate::context::GatewayState;
 use crate::limits::REUSED_BYTES_MAX;
-use crate::limits::txn_size;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
 
@@ -48,7 +48,7 @@ impl JsonReader {
             rpc,
             body,
             codec,
-            objects: ObjectSplitter::new(bytes_max),
+            objects: ObjectSplitter::new(rpc, bytes_max),
             first: None,
             charge,
             ended: false,
@@ -106,9 +106,7 @@ impl JsonReader {
                 }
                 Some(object) => {
                     self.charge.resize(self.objects.buffer.len() + object.len());
-                    let checked =
-                        txn_size::check_json_op_count(self.rpc, &object, self.shared.member.limits());
-                    let parsed = checked.and_then(|()| self.codec.parse(&object));
+                    let parsed = self.codec.parse(&object, self.shared.member.limits());
                     return Poll::Ready(parsed.map(Some).map_err(|error| invalid_value(&error.text)));
                 }
                 None => {}
@@ -122,7 +120,8 @@ impl JsonReader {
                 }
                 Some(Err(_)) => return Poll::Ready(Err(RpcError::canceled())),
                 None if self.objects.has_partial_value() => {
-                    return Poll::Ready(Err(invalid_value("unexpected EOF")));
+                    let text = json_diagnosis::explain_truncated(self.rpc, &self.objects.buffer);
+                    return Poll::Ready(Err(invalid_value(&text)));
                 }
                 None => self.ended = true,
             }
@@ -137,6 +136,7 @@ fn invalid_value(text: &str) -> RpcError {
 
 /// Finds the ends of objects. Each byte is checked only once, regardless of the chunks.
 struct ObjectSplitter {
+    rpc: Rpc,
     buffer: BytesMut,
     /// The number of bytes in `buffer` that were checked.
     scanned: usize,
@@ -147,8 +147,16 @@ struct ObjectSplitter {
 }
 
 impl ObjectSplitter {
-    fn new(bytes_max: usize) -> Self {
-        Self { buffer: BytesMut::new(), scanned: 0, depth: 0, in_string: false, escaped: false, bytes_max }
+    fn new(rpc: Rpc, bytes_max: usize) -> Self {
+        Self {
+            rpc,
+            buffer: BytesMut::new(),
+            scanned: 0,
+            depth: 0,
+            in_string: false,
+            escaped: false,
+            bytes_max,
+        }
     }
 
     fn push(&mut self, chunk: &[u8]) {
@@ -173,11 +181,7 @@ impl ObjectSplitter {
                     return Ok(Some(self.buffer.split_to(NULL.len()).freeze()));
                 }
                 Some(_) if NULL.starts_with(&self.buffer) => return Ok(None),
-                Some(other) => {
-                    let text =
-                        format!("invalid character {:?} looking for beginning of value", char::from(*other));
-                    return Err(invalid_value(&text));
-                }
+                Some(_) => return Err(invalid_value(&json_diagnosis::explain_start(self.rpc, &self.buffer))),
             }
         }
         while let Some(byte) = self.buffer.get(self.scanned).copied() {
@@ -221,7 +225,7 @@ mod tests {
     use super::*;
 
     fn split_objects(text: &[u8], size: usize) -> (Vec<String>, bool) {
-        let mut objects = ObjectSplitter::new(100);
+        let mut objects = ObjectSplitter::new(Rpc::Watch, 100);
         let mut found = Vec::new();
         for chunk in text.chunks(size) {
             objects.push(chunk);

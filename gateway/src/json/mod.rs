@@ -4,6 +4,7 @@
 //! of a call with a single request is ignored.
 
 pub(crate) mod openapi;
+mod route_hint;
 mod unary;
 pub(crate) mod websocket;
 pub(crate) mod websocket_frames;
@@ -20,6 +21,7 @@ use crate::body::receive::BodyError;
 use crate::body::request::RequestBody;
 use crate::codec::json_codec::{JsonCodec, LineEncoder};
 use crate::codec::json_error::{error_line, http_status};
+use crate::codec::json_hint;
 use crate::codec::json_messages::JsonReader;
 use crate::codec::metadata::Metadata;
 use crate::context::{Connection, GatewayState};
@@ -54,15 +56,19 @@ pub(crate) struct Request<'a> {
 
 /// Answers a request.
 pub(crate) async fn handle(request: Request<'_>) -> Response<Body> {
-    let rpc = match find_rpc(request.method, request.path) {
-        Ok(rpc) => rpc,
-        Err(error) => return error_response(&error),
+    let Some(rpc) = Rpc::from_json_path(request.path) else {
+        let error = RpcError::new(Code::NotFound, "Not Found");
+        return error_response_with_hint(&error, Some(&route_hint::for_path(request.path)));
     };
+    if request.method != Method::POST {
+        let error = RpcError::new(Code::Unimplemented, "Method Not Allowed");
+        return error_response_with_hint(&error, Some(&route_hint::for_method(rpc)));
+    }
     audit::begin_call(rpc, "json");
     let refuse = |error: RpcError| {
         // A call that was executed has its answer already.
         audit::end_unreadable_call();
-        error_response(&error)
+        error_response_with_hint(&error, json_hint::for_error(&error, Some(rpc)).as_deref())
     };
     if rpc.is_streaming() {
         return handle_stream(rpc, request).await.unwrap_or_else(refuse);
@@ -76,14 +82,6 @@ pub(crate) async fn handle(request: Request<'_>) -> Response<Body> {
         }
         Err(error) => refuse(error),
     }
-}
-
-fn find_rpc(method: &Method, path: &str) -> Result<Rpc, RpcError> {
-    let found = Rpc::from_json_path(path).ok_or_else(|| RpcError::new(Code::NotFound, "Not Found"))?;
-    if method != Method::POST {
-        return Err(RpcError::new(Code::Unimplemented, "Method Not Allowed"));
-    }
-    Ok(found)
 }
 
 async fn handle_unary(rpc: Rpc, request: Request<'_>) -> Result<Body, RpcError> {
@@ -181,8 +179,14 @@ fn body_bytes_max(shared: &GatewayState) -> usize {
 
 /// An error response with all three keys that different versions of clients read.
 pub(crate) fn error_response(error: &RpcError) -> Response<Body> {
+    error_response_with_hint(error, None)
+}
+
+fn error_response_with_hint(error: &RpcError, hint: Option<&str>) -> Response<Body> {
     let text = serde_json::Value::from(&*error.text);
-    let body = format!(r#"{{"error":{text},"code":{},"message":{text}}}"#, error.code as u8);
+    let mut body = format!(r#"{{"error":{text},"code":{},"message":{text}"#, error.code as u8);
+    json_hint::push_field(&mut body, hint);
+    body.push('}');
     let mut response = Response::new(Body::from_bytes(body));
     *response.status_mut() = http_status(error.code);
     response.headers_mut().insert(CONTENT_TYPE, JSON);

@@ -16,7 +16,6 @@ use crate::codec::json_codec::{JsonCodec, invalid_argument};
 use crate::codec::metadata::Metadata;
 use crate::context::GatewayState;
 use crate::context::measured_call::MeasuredCall;
-use crate::limits::txn_size;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
 use crate::v3::audit::{self, Audited};
@@ -56,8 +55,7 @@ impl UnaryCall<'_> {
         let Self { shared, rpc, ref metadata, .. } = *self;
         let limits = shared.member.limits();
         let parsing = offload_if_large(body.len(), LARGE_BYTES_MIN, move || {
-            txn_size::check_json_op_count(rpc, &body, limits)?;
-            JsonCodec::for_rpc(rpc).transcode_request(&body)
+            JsonCodec::for_rpc(rpc).transcode_request(&body, limits)
         });
         let message = parsing.await??;
         let (bytes, authenticated) = (message.len(), OnceLock::new());

@@ -25,17 +25,17 @@ pub(crate) fn check_protobuf_op_count(txn: &[u8], limits: Limits) -> Result<(), 
     }
 }
 
-/// Checks the JSON form of any request. In a transaction, each operation has one or two objects, and each object a few
-/// fields. Other requests have fewer. In base64, there are no braces or commas.
-pub(crate) fn check_json_op_count(rpc: Rpc, request: &[u8], limits: Limits) -> Result<(), RpcError> {
+/// Checks the JSON form of any request by the numbers of its objects and commas. In a transaction, each operation has one
+/// or two objects, and each object a few fields. Other requests have fewer.
+pub(crate) fn check_json_op_count(
+    rpc: Rpc,
+    objects: usize,
+    commas: usize,
+    limits: Limits,
+) -> Result<(), RpcError> {
     const FIELDS_MAX: usize = 8;
     let objects_max = 2 * operations_max(limits);
-    let (mut objects, mut fields) = (0, 0);
-    for byte in request {
-        objects += usize::from(*byte == b'{');
-        fields += usize::from(*byte == b',');
-    }
-    if objects <= objects_max && fields <= objects_max * FIELDS_MAX {
+    if objects <= objects_max && commas <= objects_max * FIELDS_MAX {
         Ok(())
     } else if rpc == Rpc::Txn {
         Err(ApiError::TooManyOps.into())
@@ -149,13 +149,10 @@ mod tests {
         for nonsense in [&[0x12][..], &[0x12, 9, 1], &[255; 20], &[7]] {
             assert_eq!(check_protobuf_op_count(nonsense, limits), Ok(()));
         }
-        let json = |count: usize| format!(r#"{{"success":[{}{{}}]}}"#, "{},".repeat(count));
-        assert_eq!(check_json_op_count(Rpc::Txn, json(OPERATIONS_MIN).as_bytes(), limits), Ok(()));
-        let refused = check_json_op_count(Rpc::Txn, json(2 * OPERATIONS_MIN).as_bytes(), limits);
+        assert_eq!(check_json_op_count(Rpc::Txn, OPERATIONS_MIN + 2, OPERATIONS_MIN, limits), Ok(()));
+        let refused = check_json_op_count(Rpc::Txn, 2 * OPERATIONS_MIN + 2, 2 * OPERATIONS_MIN, limits);
         assert_eq!(refused, Err(ApiError::TooManyOps.into()));
-        let filters = format!(r#"{{"create_request":{{"filters":[{}0]}}}}"#, "0,".repeat(200_000));
-        let refused =
-            check_json_op_count(Rpc::Watch, filters.as_bytes(), limits).expect_err("too many values");
+        let refused = check_json_op_count(Rpc::Watch, 2, 200_000, limits).expect_err("too many values");
         assert_eq!(refused.text, "too many values in the request");
     }
 }

@@ -14,12 +14,13 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_e
 
 use crate::body::Body;
 use crate::body::request::RequestBody;
-use crate::body::text::{TEXT_PLAIN, error_response, not_found, ok_response};
+use crate::body::text::{TEXT_PLAIN, error_response, not_found_with_hint, ok_response};
 use crate::context::audit::record_denial;
 use crate::context::{Connection, GatewayState};
 use crate::cors::CorsConfig;
 use crate::json;
 use crate::json::websocket;
+use crate::rpc::Rpc;
 use crate::shutdown::Shutdown;
 use crate::v2;
 
@@ -131,7 +132,10 @@ async fn route(
         return if is_served {
             probes::handle(shared, path, &request, connection).await
         } else {
-            not_found()
+            not_found_with_hint(
+                request.headers(),
+                "this port serves only metrics and health checks; use a client URL",
+            )
         };
     }
     if connection.has_console && console::is_console_request(path, &request) {
@@ -139,7 +143,10 @@ async fn route(
     }
     if let Some(path) = path.strip_prefix("/v3").filter(|path| path.starts_with('/')) {
         if connection.is_json_shut {
-            return not_found();
+            return not_found_with_hint(
+                request.headers(),
+                "this member runs with --enable-grpc-gateway=false, so it serves v3 only over gRPC",
+            );
         }
         // Otherwise the client might assume that the certificate authenticates it.
         if connection.peer_name.as_ref().is_some_and(|name| !name.is_empty()) && shared.member.auth_enabled()
@@ -167,8 +174,20 @@ async fn route(
     match path {
         "/v3" => redirect(&request, b"/v3/"),
         _ if path.starts_with("/v2/") => route_v2(shared, path, request, upload, connection, shutdown).await,
-        _ => probes::handle(shared, path, &request, connection).await,
+        _ => {
+            let response = probes::handle(shared, path, &request, connection).await;
+            if response.status() == StatusCode::NOT_FOUND { unknown_path(&request, path) } else { response }
+        }
     }
+}
+
+/// The response for a path outside of all APIs, which often lacks only its version.
+fn unknown_path(request: &Request<()>, path: &str) -> Response<Body> {
+    let hint = match Rpc::from_json_path(path) {
+        Some(_) => format!("use POST /v3{path}"),
+        None => "the keys of v2 are below /v2/keys/, and GET /openapi.json lists the routes of v3".to_owned(),
+    };
+    not_found_with_hint(request.headers(), &hint)
 }
 
 async fn route_v2(
@@ -215,7 +234,7 @@ async fn route_v2_by_path(
     }
     match path {
         "/v2/machines" => v2::members::handle_machines(shared, request.method()).await,
-        _ => not_found(),
+        _ => not_found_with_hint(request.headers(), "the keys of v2 are below /v2/keys/"),
     }
 }
 

@@ -5,17 +5,26 @@ use http::{Response, StatusCode};
 
 use crate::body::Body;
 use crate::body::text::{JSON, ok_response};
+use crate::codec::json_hint;
+use crate::v2::hint;
 use crate::v2::response::write_string;
 
 /// An error with its HTTP status.
 pub(super) struct HttpError {
     status: StatusCode,
     message: String,
+    hint: Option<&'static str>,
 }
 
 impl HttpError {
     pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        Self { status, message: message.into() }
+        let message = message.into();
+        Self { status, hint: hint::for_http_error(status, &message), message }
+    }
+
+    /// Adds advice that only the caller can give.
+    pub(super) fn with_hint(self, hint: &'static str) -> Self {
+        Self { hint: Some(hint), ..self }
     }
 
     /// Internal errors are hidden from the client, except for "too many requests", "request is too large", and those that name
@@ -39,6 +48,7 @@ impl HttpError {
     pub(super) fn into_response(self) -> Response<Body> {
         let mut text = String::from("{\"message\":");
         write_string(&mut text, self.message.as_bytes());
+        json_hint::push_field(&mut text, self.hint);
         json_response(self.status, text + "}")
     }
 }

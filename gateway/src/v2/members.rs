@@ -13,6 +13,7 @@ use crate::body::text::TEXT_PLAIN;
 use crate::body::{Body, text};
 use crate::context::{Connection, GatewayState};
 use crate::v2::error::{HttpError, json_response};
+use crate::v2::hint;
 use crate::v2::response::{add_cluster_id, write_list, write_string};
 use crate::v2::{JSON_BYTES_MAX, basic_auth, users};
 
@@ -29,7 +30,7 @@ pub(crate) async fn handle(
     connection: &Connection,
 ) -> Response<Body> {
     if !shared.member.v2_enabled() {
-        return text::not_found();
+        return text::not_found_with_hint(request.headers(), hint::DISABLED);
     }
     if !matches!(*request.method(), Method::GET | Method::POST | Method::DELETE | Method::PUT) {
         return text::method_not_allowed("GET,POST,DELETE,PUT");
@@ -175,6 +176,7 @@ async fn read_peer_urls(
             BodyError::Broken => "unexpected EOF".to_owned(),
         })
     })?;
+    let invalid = |message: String| invalid(message).with_hint(hint::MEMBER_BODY);
     let value: Value = serde_json::from_slice(&body).map_err(|error| invalid(error.to_string()))?;
     let texts = parse_peer_urls_field(value).map_err(invalid)?;
     parse_urls(texts.iter().map(String::as_str)).map_err(|error| invalid(error.to_string()))

@@ -5,6 +5,7 @@ pub(crate) mod auth_json;
 pub(crate) mod basic_auth;
 pub(crate) mod error;
 pub(crate) mod form;
+mod hint;
 pub(crate) mod key_stats;
 mod listing;
 pub(crate) mod members;
@@ -48,7 +49,7 @@ pub(crate) async fn handle_keys(
     shutdown: &Shutdown,
 ) -> Response<Body> {
     if !shared.member.v2_enabled() {
-        return text::not_found();
+        return text::not_found_with_hint(request.headers(), hint::DISABLED);
     }
     let (head, ()) = request.into_parts();
     let method = &head.method;

@@ -10,6 +10,7 @@ use crate::body::{Body, text};
 use crate::context::{Connection, GatewayState};
 use crate::v2::auth_json::{RoleRequest, UserRequest, write_role, write_user, write_user_with_roles};
 use crate::v2::error::{HttpError, json_response};
+use crate::v2::hint;
 use crate::v2::{JSON_BYTES_MAX, basic_auth, response, user_list};
 
 /// The subject of a request.
@@ -135,13 +136,13 @@ async fn handle_put(
     let (change, password, status) = match subject {
         AuthResource::User(name) => {
             let request = UserRequest::parse(&read().await?)
-                .ok_or_else(|| bad_request("Invalid JSON in request body."))?;
+                .ok_or_else(|| bad_request("Invalid JSON in request body.").with_hint(hint::USER_BODY))?;
             let (change, password) = change_from_user_request(&name, request)?;
             (change, password, StatusCode::OK)
         }
         AuthResource::Role(name) => {
             let request = RoleRequest::parse(&read().await?)
-                .ok_or_else(|| bad_request("Invalid JSON in request body."))?;
+                .ok_or_else(|| bad_request("Invalid JSON in request body.").with_hint(hint::ROLE_BODY))?;
             let change = change_from_role_request(&name, request)?;
             let creates = matches!(change, Change::CreateRole(_));
             (change, None, if creates { StatusCode::CREATED } else { StatusCode::OK })

@@ -172,3 +172,23 @@ async fn bad_handshake_and_malformed_frame_are_refused() {
     drop(socket);
     closing.await.expect("closed");
 }
+
+#[tokio::test]
+async fn malformed_first_message_is_explained() {
+    let gateway = TestGateway::start(Limits::default()).await;
+    for (path, message, expected) in [
+        (
+            "/v3/watch",
+            r#"{"create_request":{"key":"a.b"}}"#,
+            "field create_request.key takes a string in base64",
+        ),
+        ("/v3/kv/put", "key=a", "must be a JSON object"),
+        ("/v3/kv/get", "{}", "POST /v3/kv/range"),
+    ] {
+        let (mut socket, _) = WebSocketClient::open(&gateway, path, "").await;
+        socket.send_frame(FIN | TEXT, message).await;
+        let (_, error) = socket.next_message().await;
+        assert!(error.contains(expected), "{error}");
+    }
+    gateway.stop().await;
+}

@@ -1,0 +1,69 @@
+//! Advice for the errors of v2, whose texts must stay as in etcd. It is sent in the further field `hint`.
+//!
+//! Errors that are ordinary results, such as a missing key or a failed comparison, get none.
+//!
+//! INVARIANT: a hint contains nothing of the request.
+
+use http::StatusCode;
+use types::v2::V2Error;
+
+/// The advice while the v2 API is off.
+pub(super) const DISABLED: &str =
+    "this member runs with --enable-v2=false; use v3, for example POST /v3/kv/range";
+
+pub(super) const MEMBER_BODY: &str =
+    r#"the body must be JSON, as in curl -d '{"peerURLs":["http://HOST:2380"]}'"#;
+pub(super) const USER_BODY: &str =
+    r#"the body must be JSON, as in curl -d '{"user":"NAME","password":"PASSWORD"}'"#;
+pub(super) const ROLE_BODY: &str =
+    r#"the body must be JSON, as in curl -d '{"role":"NAME","permissions":{"kv":{"read":["/app/*"]}}}'"#;
+
+const LOGIN: &str =
+    "pass the name and the password of a v2 user who may do this, with curl as -u NAME:PASSWORD";
+
+/// The advice for an error of the keyspace.
+pub(super) fn for_key_error(error: &V2Error) -> Option<&'static str> {
+    let cause = error.cause.as_str();
+    Some(match error.code {
+        102 => {
+            "this is a directory; write to a key below it, change its TTL with dir=true and prevExist=true, or delete \
+             it with ?recursive=true and without prevIndex or prevValue"
+        }
+        104 => {
+            "a part of the path is a key; to set a key, use curl -X PUT, because POST adds a key to a directory"
+        }
+        107 => "name a key after /v2/keys/",
+        108 => "add ?recursive=true to delete the directory with all that it contains",
+        110 => LOGIN,
+        201 => "leave out prevValue, or use prevExist=false to require that the key is missing",
+        202 => "ttl takes whole seconds without a unit, as in -d ttl=60",
+        203 => "prevIndex and waitIndex take a decimal number, such as the modifiedIndex of a response",
+        209 if cause.starts_with("invalid value for") && cause.contains("limit") => {
+            "limit takes a decimal number above 0"
+        }
+        209 if cause.starts_with("invalid value for") => {
+            "this parameter takes true or false; separate parameters with &, and put the URL in quotes"
+        }
+        210 if cause.starts_with("invalid URL escape") || cause.starts_with("invalid semicolon") => {
+            "a form must be URL-encoded; with curl, use --data-urlencode value=TEXT instead of -d"
+        }
+        210 if cause.starts_with("mime: ") => {
+            "send the header Content-Type: application/x-www-form-urlencoded"
+        }
+        211 | 212 => "a refresh takes a ttl and no value, as in -d refresh=true -d ttl=60 -d prevExist=true",
+        401 => "read the key again, and wait from the X-Etcd-Index of that response plus 1",
+        _ => return None,
+    })
+}
+
+/// The advice for an error of `/v2/members` or `/v2/auth`.
+pub(super) fn for_http_error(status: StatusCode, message: &str) -> Option<&'static str> {
+    Some(match status {
+        StatusCode::UNAUTHORIZED => LOGIN,
+        StatusCode::UNSUPPORTED_MEDIA_TYPE => "add -H 'Content-Type: application/json'",
+        StatusCode::NOT_FOUND if message.starts_with("No such member") => {
+            "end the path with the hexadecimal id that GET /v2/members shows"
+        }
+        _ => return None,
+    })
+}
