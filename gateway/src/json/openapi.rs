@@ -19,6 +19,8 @@ pub(crate) static OPENAPI: LazyLock<Bytes> = LazyLock::new(|| SpecBuilder::build
 /// Swagger 2.0.
 pub(crate) static SWAGGER: LazyLock<Bytes> = LazyLock::new(|| SpecBuilder::build(Dialect::Swagger));
 
+const HINT_DESCRIPTION: &str = "What to correct. It is written for people, and its wording may change.";
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Dialect {
     OpenApi,
@@ -31,6 +33,22 @@ impl Dialect {
         match self {
             Self::OpenApi => json!({ "$ref": format!("#/components/schemas/{name}") }),
             Self::Swagger => json!({ "$ref": format!("#/definitions/{name}") }),
+        }
+    }
+
+    /// The error of a streaming call. A request that is refused before the stream starts gets an ordinary error. After
+    /// that, the error has the form of the stream's last line, even if it is the only one.
+    fn failed_stream_schema(self) -> Value {
+        match self {
+            Self::OpenApi => {
+                let properties = json!({ "error": self.schema_reference("StreamError") });
+                let line = json!({ "type": "object", "required": ["error"], "properties": properties });
+                json!({ "oneOf": [self.schema_reference("Error"), line] })
+            }
+            // Swagger has no alternatives, so the type stays open.
+            Self::Swagger => error_schema(&json!({
+                "description": "A string if the request was refused before the stream started, or else a StreamError.",
+            })),
         }
     }
 
@@ -54,14 +72,18 @@ struct SpecBuilder {
 impl SpecBuilder {
     fn build(dialect: Dialect) -> Bytes {
         let mut description = Self { dialect, schemas: BTreeMap::new() };
-        description.schemas.insert("Error".to_owned(), error_schema());
+        description.schemas.insert("Error".to_owned(), error_schema(&json!({ "type": "string" })));
+        description.schemas.insert("StreamError".to_owned(), stream_error_schema());
         let mut paths = Map::new();
         for rpc in Rpc::ALL {
             let (service, method) = rpc.service_and_method();
             let service = POOL.get_service_by_name(service).expect("the services are built in");
             let Some(method) = service.methods().find(|known| known.name() == method) else { continue };
             for (number, path) in rpc.json_paths().iter().enumerate() {
-                let operation = description.operation_object(&method, number);
+                let mut operation = description.operation_object(&method, number);
+                if *rpc == Rpc::Authenticate {
+                    operation["security"] = json!([]);
+                }
                 paths.insert(format!("/v3{path}"), json!({ "post": operation }));
             }
         }
@@ -75,12 +97,21 @@ impl SpecBuilder {
                             the body, and return one line per response. /v3beta and /v3alpha are aliases of /v3.",
             "version": api::version::SERVER,
         });
+        // The scheme has the same name as in etcd's description, so that generated clients keep their settings.
+        let schemes = json!({ "ApiKey": {
+            "type": "apiKey",
+            "in": "header",
+            "name": "Authorization",
+            "description": "The token from /v3/auth/authenticate. It is needed only while authentication is enabled.",
+        } });
         match self.dialect {
             Dialect::OpenApi => json!({
                 "openapi": "3.0.3",
                 "info": info,
                 "paths": paths,
-                "components": { "schemas": self.schemas },
+                "components": { "schemas": self.schemas, "securitySchemes": schemes },
+                // The empty requirement makes the token optional.
+                "security": [{ "ApiKey": [] }, {}],
             }),
             Dialect::Swagger => json!({
                 "swagger": "2.0",
@@ -89,6 +120,8 @@ impl SpecBuilder {
                 "produces": ["application/json"],
                 "paths": paths,
                 "definitions": self.schemas,
+                "securityDefinitions": schemes,
+                "security": [{ "ApiKey": [] }],
             }),
         }
     }
@@ -102,9 +135,11 @@ impl SpecBuilder {
         }
         let request = self.message_schema(&method.input());
         let mut answer = self.message_schema(&method.output());
-        let error = self.dialect.schema_reference("Error");
+        let mut error = self.dialect.schema_reference("Error");
         if method.is_server_streaming() {
-            answer = json!({ "type": "object", "properties": { "result": answer, "error": error } });
+            let last = self.dialect.schema_reference("StreamError");
+            answer = json!({ "type": "object", "properties": { "result": answer, "error": last } });
+            error = self.dialect.failed_stream_schema();
         }
         let responses = json!({
             "200": self.dialect.response_object("The response.", &answer),
@@ -169,13 +204,30 @@ fn schema_name(full_name: &str) -> String {
     full_name.replace('.', "")
 }
 
-fn error_schema() -> Value {
+/// An error whose field `error` has this schema.
+fn error_schema(error: &Value) -> Value {
     json!({
         "type": "object",
         "properties": {
-            "error": { "type": "string" },
+            "error": error,
             "code": { "type": "integer", "format": "int32" },
             "message": { "type": "string" },
+            "hint": { "type": "string", "description": HINT_DESCRIPTION },
+        },
+    })
+}
+
+/// The field `error` in the last line of a failed stream.
+fn stream_error_schema() -> Value {
+    json!({
+        "type": "object",
+        "properties": {
+            "grpc_code": { "type": "integer", "format": "int32" },
+            "http_code": { "type": "integer", "format": "int32" },
+            "message": { "type": "string" },
+            "http_status": { "type": "string" },
+            "code": { "type": "integer", "format": "int32" },
+            "hint": { "type": "string", "description": HINT_DESCRIPTION },
         },
     })
 }

@@ -92,7 +92,7 @@ async fn check_golden_file_with_gateway(gateway: TestGateway, file: &str) {
 }
 
 /// Method, target, headers, and the body without the final line break of the file.
-fn parse_request(request: &str) -> (&str, &str, Vec<(&str, &str)>, &str) {
+pub(crate) fn parse_request(request: &str) -> (&str, &str, Vec<(&str, &str)>, &str) {
     let (head, body) = request.split_once("\n\n").unwrap_or((request.trim_end_matches('\n'), ""));
     let mut lines = head.lines();
     let (method, target) = lines.next().and_then(|line| line.split_once(' ')).expect("method and target");
@@ -100,7 +100,7 @@ fn parse_request(request: &str) -> (&str, &str, Vec<(&str, &str)>, &str) {
     (method, target, headers, body.trim_end_matches('\n'))
 }
 
-async fn send_http1(gateway: &TestGateway, request: &str) -> String {
+pub(crate) async fn send_http1(gateway: &TestGateway, request: &str) -> String {
     let (method, target, headers, body) = parse_request(request);
     let mut text = format!("{method} {target} HTTP/1.1\r\nHost: localhost\r\nConnection: close\r\n");
     for (name, value) in headers {

@@ -1,6 +1,7 @@
 //! Tests of the gateway with a fake member, over real sockets: what clients send, what reaches the member, and the
 //! responses.
 
+mod descriptions;
 mod fake;
 mod fake_watches;
 mod floods;
@@ -8,6 +9,7 @@ mod golden;
 mod grpc;
 mod json_streams;
 mod limits;
+mod mistakes;
 mod pings;
 mod queues;
 mod shutdown;
