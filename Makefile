@@ -94,7 +94,7 @@ test-e2e:
 test-interop:
 	.ci/test interop $(FLAGS)
 
-PARTS := models storage faults recovery sites standby overload queues memory soak week proxies migration upgrades old-upgrades \
+PARTS := models storage faults recovery sites standby links overload queues memory soak week proxies migration upgrades old-upgrades \
   clients maintenance monitoring kubernetes kubelet compose compose-machines compose-memory systemd
 
 test-parts:

@@ -7,6 +7,7 @@
 mod lag;
 pub mod links;
 mod member;
+mod packet_link;
 mod proxy;
 pub mod sites;
 mod sockets;
@@ -23,6 +24,7 @@ use tempfile::TempDir;
 pub use lag::{LagInjector, LagKind};
 pub use links::{LinkState, PeerLinks};
 pub use member::{Member, MemberConfig};
+pub use packet_link::{Machine, PacketLink};
 pub use proxy::{Proxy, ProxyKind};
 pub use tls::MemberTls;
 pub use writer::{BackgroundWriter, WriteReport};

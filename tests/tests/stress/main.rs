@@ -3,6 +3,7 @@
 mod crowds;
 mod docker;
 mod kubernetes;
+mod links;
 mod list_watch;
 mod maintenance;
 mod mirror;
