@@ -34,11 +34,16 @@ pub(crate) fn not_found() -> Response<Body> {
 /// The same with advice in a second line. Plain text has no further field, and client libraries may compare all of it, so
 /// only curl gets that line.
 pub(crate) fn not_found_with_hint(request_headers: &HeaderMap, hint: &str) -> Response<Body> {
-    if request_headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"curl/")) {
+    if is_from_curl(request_headers) {
         error_response(StatusCode::NOT_FOUND, &format!("404 page not found\nhint: {hint}"))
     } else {
         not_found()
     }
+}
+
+/// Whether a person is likely to read the response.
+pub(crate) fn is_from_curl(request_headers: &HeaderMap) -> bool {
+    request_headers.get(USER_AGENT).is_some_and(|agent| agent.as_bytes().starts_with(b"curl/"))
 }
 
 /// The response for a method that the path does not support; `allowed` are the supported ones.

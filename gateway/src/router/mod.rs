@@ -14,7 +14,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_e
 
 use crate::body::Body;
 use crate::body::request::RequestBody;
-use crate::body::text::{TEXT_PLAIN, error_response, not_found_with_hint, ok_response};
+use crate::body::text::{TEXT_PLAIN, error_response, is_from_curl, not_found_with_hint, ok_response};
 use crate::context::audit::record_denial;
 use crate::context::{Connection, GatewayState};
 use crate::cors::CorsConfig;
@@ -199,7 +199,11 @@ async fn route_v2(
     shutdown: &Shutdown,
 ) -> Response<Body> {
     audit::with_current(|entry| v2::audit::describe_request(entry, request.method(), path));
-    let response = route_v2_by_path(shared, path, request, upload, connection, shutdown).await;
+    let wants_hint = is_from_curl(request.headers());
+    let mut response = route_v2_by_path(shared, path, request, upload, connection, shutdown).await;
+    if wants_hint {
+        v2::hint::add_to_body(&mut response);
+    }
     v2::audit::record_answer(response.status(), response.status().canonical_reason().unwrap_or_default());
     response
 }

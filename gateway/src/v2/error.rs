@@ -5,7 +5,6 @@ use http::{Response, StatusCode};
 
 use crate::body::Body;
 use crate::body::text::{JSON, ok_response};
-use crate::codec::json_hint;
 use crate::v2::hint;
 use crate::v2::response::write_string;
 
@@ -48,8 +47,9 @@ impl HttpError {
     pub(super) fn into_response(self) -> Response<Body> {
         let mut text = String::from("{\"message\":");
         write_string(&mut text, self.message.as_bytes());
-        json_hint::push_field(&mut text, self.hint);
-        json_response(self.status, text + "}")
+        let mut response = json_response(self.status, text + "}");
+        hint::attach(&mut response, self.hint);
+        response
     }
 }
 

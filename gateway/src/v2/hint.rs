@@ -1,11 +1,16 @@
 //! Advice for the errors of v2, whose texts must stay as in etcd. It is sent in the further field `hint`.
 //!
+//! Only curl gets it. Some libraries, such as older versions of etcd4j, fail on an error with a field that they do not know.
+//!
 //! Errors that are ordinary results, such as a missing key or a failed comparison, get none.
 //!
 //! INVARIANT: a hint contains nothing of the request.
 
-use http::StatusCode;
+use http::{Response, StatusCode};
 use types::v2::V2Error;
+
+use crate::body::Body;
+use crate::codec::json_hint;
 
 /// The advice while the v2 API is off.
 pub(super) const DISABLED: &str =
@@ -20,6 +25,30 @@ pub(super) const ROLE_BODY: &str =
 
 const LOGIN: &str =
     "pass the name and the password of a v2 user who may do this, with curl as -u NAME:PASSWORD";
+
+/// An extension of an error response, whose body is one JSON object.
+#[derive(Clone, Copy)]
+struct Hint(&'static str);
+
+/// Keeps `hint` with its response, until [`add_to_body`] is called for a client that wants it.
+pub(super) fn attach(response: &mut Response<Body>, hint: Option<&'static str>) {
+    if let Some(hint) = hint {
+        response.extensions_mut().insert(Hint(hint));
+    }
+}
+
+/// Makes the response's hint, if it has one, the last field of its error.
+pub(crate) fn add_to_body(response: &mut Response<Body>) {
+    if let Some(&Hint(hint)) = response.extensions().get()
+        && let Body::Complete { data: Some(error), .. } = response.body()
+        && let Some((fields, end)) = std::str::from_utf8(error).ok().and_then(|error| error.rsplit_once('}'))
+    {
+        let mut fields = fields.to_owned();
+        json_hint::push_field(&mut fields, Some(hint));
+        let body = format!("{fields}}}{end}");
+        *response.body_mut() = Body::from_bytes(body);
+    }
+}
 
 /// The advice for an error of the keyspace.
 pub(super) fn for_key_error(error: &V2Error) -> Option<&'static str> {

@@ -5,7 +5,7 @@ pub(crate) mod auth_json;
 pub(crate) mod basic_auth;
 pub(crate) mod error;
 pub(crate) mod form;
-mod hint;
+pub(crate) mod hint;
 pub(crate) mod key_stats;
 mod listing;
 pub(crate) mod members;

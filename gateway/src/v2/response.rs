@@ -13,7 +13,6 @@ use types::v2::{Action, Event, Node, Timestamp, V2Error};
 use types::{ClusterId, Index, Term};
 
 use crate::body::Body;
-use crate::codec::json_hint;
 use crate::context::GatewayState;
 use crate::v2::hint;
 use crate::v2::listing::listing_body;
@@ -86,10 +85,9 @@ fn error_response_with_status(cluster: ClusterId, error: &V2Error, status: Statu
         body.push_str(",\"cause\":");
         write_string(&mut body, error.cause.as_bytes());
     }
-    let _ = write!(body, ",\"index\":{}", error.index);
-    json_hint::push_field(&mut body, hint::for_key_error(error));
-    body.push_str("}\n");
+    let _ = writeln!(body, ",\"index\":{}}}", error.index);
     let mut response = Response::new(Body::from_bytes(body));
+    hint::attach(&mut response, hint::for_key_error(error));
     *response.status_mut() = status;
     crate::v2::audit::record_answer(response.status(), error_message(error.code));
     add_common_headers(response.headers_mut(), cluster, error.index);

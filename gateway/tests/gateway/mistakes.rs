@@ -115,16 +115,37 @@ async fn etcd_text_stays_and_the_hint_has_the_advice() {
         ("POST /v3/kv/get", "Not Found", "POST /v3/kv/range"),
         ("GET /v3/health", "Not Found", "GET /health"),
         ("POST /v3/kv/range?key=YQ==", "etcdserver: key is not provided", "not in the URL"),
-        ("PUT /v2/keys/a?ttl=60s", "The given TTL in POST form is not a number", "whole seconds"),
-        ("GET /v2/keys/a?wait=true?recursive=true", "Invalid field", "separate parameters with &"),
-        ("PUT /v2/keys/a?value=100%", "Invalid POST form", "--data-urlencode"),
-        ("POST /v2/members\n\n{}", "Bad Content-Type , accept application/json", "-H 'Content-Type"),
     ] {
         let answer = call(&gateway, request).await.1.remove(0);
         assert!(
             answer["message"] == message && answer["hint"].to_string().contains(hint),
             "{request}: {answer}"
         );
+    }
+    gateway.stop().await;
+}
+
+#[tokio::test]
+async fn v2_error_has_a_hint_only_for_curl() {
+    let gateway = TestGateway::start(Limits::default()).await;
+    for (request, message, hint) in [
+        ("PUT /v2/keys/a?ttl=60s", "The given TTL in POST form is not a number", "whole seconds"),
+        ("GET /v2/keys/a?wait=true?recursive=true", "Invalid field", "separate parameters with &"),
+        ("PUT /v2/keys/a?value=100%", "Invalid POST form", "--data-urlencode"),
+        ("POST /v2/members", "Bad Content-Type , accept application/json", "-H 'Content-Type"),
+    ] {
+        for (agent, has_hint) in [("curl/8.5.0", true), ("etcd4j", false)] {
+            let answer = send_http1(&gateway, &format!("{request}\nUser-Agent: {agent}")).await;
+            let body = answer.lines().find(|line| line.starts_with('{')).expect("it has an error");
+            let error: serde_json::Value =
+                serde_json::from_str(body.trim_end_matches('\\')).expect("it is JSON");
+            assert_eq!(error["message"], message);
+            assert_eq!(
+                error.get("hint").map(|text| text.to_string().contains(hint)),
+                has_hint.then_some(true),
+                "{answer}"
+            );
+        }
     }
     gateway.stop().await;
 }
