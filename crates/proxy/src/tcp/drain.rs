@@ -38,18 +38,28 @@ struct TrafficState {
     /// Until when the answer to the client's last bytes is waited for.
     answer_until: Instant,
     transfer_until: Instant,
+    /// When the member's bytes were last passed on.
+    last_response: Instant,
 }
 
 impl Traffic {
     fn new() -> Self {
         let now = Instant::now();
-        Self(Mutex::new(TrafficState { is_stopping: false, answer_until: now, transfer_until: now }))
+        Self(Mutex::new(TrafficState {
+            is_stopping: false,
+            answer_until: now,
+            transfer_until: now,
+            last_response: now,
+        }))
     }
 
     fn record(&self, bytes: usize, is_from_client: bool) {
         let (now, mut state) = (Instant::now(), self.0.lock());
         if is_from_client && (!state.is_stopping || bytes >= UPLOAD_BYTES_MIN) {
             state.answer_until = now + ANSWER_TIME;
+        }
+        if !is_from_client {
+            state.last_response = now;
         }
         let until = state.transfer_until.max(now) + socket::time_on_slowest_link(bytes) * PAUSE_FACTOR;
         state.transfer_until = until.min(now + TRANSFER_PAUSE);
@@ -77,10 +87,10 @@ impl ClientSocket {
         Self(Arc::new((Mutex::new(socket), Traffic::new())))
     }
 
-    /// Returns when no transfer runs.
-    pub(super) async fn wait_for_end_of_transfer(&self) {
+    /// Returns when nothing comes from the member. The client's bytes do not count, because the kernel of a frozen member takes them too.
+    pub(super) async fn wait_until_member_is_silent(&self) {
         let (_, traffic) = &*self.0;
-        while Instant::now() < traffic.0.lock().transfer_until {
+        while traffic.0.lock().last_response.elapsed() < TRANSFER_PAUSE {
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -124,6 +134,7 @@ impl AsyncWrite for ClientSocket {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::time::interval;
 
     use super::*;
@@ -144,6 +155,29 @@ mod tests {
             }
         };
         tokio::join!(biased; stopping, running).0
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn busy_client_does_not_hide_a_silent_member() -> io::Result<()> {
+        let (mut client, socket) = tokio::net::UnixStream::pair()?;
+        let (mut socket, began) = (ClientSocket::new(Box::new(socket)), Instant::now());
+        let mut ticks = interval(Duration::from_millis(100));
+        for _ in 0..=10 {
+            ticks.tick().await;
+            socket.write_u8(0).await?;
+        }
+        for _ in 0..10 {
+            ticks.tick().await;
+            client.write_all(&[0; 10_000]).await?;
+            socket.read_exact(&mut [0; 10_000]).await?;
+        }
+        let last_request = began.elapsed();
+        socket.wait_until_member_is_silent().await;
+        assert_eq!(began.elapsed(), last_request);
+        socket.write_u8(0).await?;
+        socket.wait_until_member_is_silent().await;
+        assert_eq!(began.elapsed(), last_request + TRANSFER_PAUSE);
+        Ok(())
     }
 
     #[tokio::test(start_paused = true)]

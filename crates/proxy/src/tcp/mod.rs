@@ -216,7 +216,7 @@ impl Forwarder {
         while are_lost.wait_for(|are_lost| *are_lost).await.is_ok() {
             self.members.wait_for_failover(member).await;
             // Probes also fail on a slow link that this connection fills.
-            client.wait_for_end_of_transfer().await;
+            client.wait_until_member_is_silent().await;
             if *are_lost.borrow() {
                 return;
             }
