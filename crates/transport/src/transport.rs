@@ -117,7 +117,8 @@ impl Transport {
         };
         // A connection that was kept open may be dead by now.
         let config = &self.shared.config;
-        let time_max = self.with_round_trips(config.peer_timeout() + config.dial_timeout()) + transfer_time;
+        let round_trips = REQUEST_ROUND_TRIPS * remote.health().round_trip.unwrap_or_default();
+        let time_max = config.peer_timeout() + config.dial_timeout() + round_trips + transfer_time;
         tokio::time::timeout(time_max, request).await.unwrap_or(Err(FetchError::Silence(time_max)))
     }
 
