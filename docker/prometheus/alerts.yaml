@@ -161,10 +161,10 @@ groups:
           description: "{{ $labels.job }}: members for which Prometheus has no target: {{ $value }}."
           runbook: "Compare the job's targets with `kvorumctl member list`: docs/operations/monitoring.md, Missing metrics."
       - alert: kvorumWrongTarget
-        # A member that has not opened its data has only its state, and a proxy has neither of the first two metrics.
+        # A member that has not opened its data has only its state. Proxies, mirrors and blackbox probes often share the name.
         expr: |-
           up{job=~".*etcd.*"} == 1
-          unless on (job, instance) {__name__=~"etcd_server_has_leader|kvorum_member_state|kvorum_proxy_connections", job=~".*etcd.*"}
+          unless on (job, instance) {__name__=~"etcd_server_has_leader|kvorum_member_state|kvorum_proxy_connections|kvorumctl_mirror_source_up|probe_success", job=~".*etcd.*"}
         for: 5m
         labels: {severity: warning}
         annotations:

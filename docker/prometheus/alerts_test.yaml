@@ -723,7 +723,7 @@ tests:
               runbook: "Compare the job's targets with `kvorumctl member list`: docs/operations/monitoring.md, Missing metrics."
       - {eval_time: 26m, alertname: kvorumTargetMissing}
 
-  - name: a serves, b waits without data, c is a proxy, d is down, and e is another program
+  - name: a serves, b waits without data, c is a proxy, d is down, e is another program, f is a mirror, and g a probe
     interval: 1m
     input_series:
       - {series: 'up{job="etcd", instance="a"}', values: '1x10'}
@@ -734,6 +734,10 @@ tests:
       - {series: 'etcd_server_has_leader{job="etcd", instance="a"}', values: '1x10'}
       - {series: 'kvorum_member_state{job="etcd", instance="b", state="waiting", next_step="restore"}', values: '1x10'}
       - {series: 'kvorum_proxy_connections{job="etcd", instance="c"}', values: '0x10'}
+      - {series: 'up{job="etcd-mirror", instance="f"}', values: '1x10'}
+      - {series: 'kvorumctl_mirror_source_up{job="etcd-mirror", instance="f"}', values: '1x10'}
+      - {series: 'up{job="etcd-probe", instance="g"}', values: '1x10'}
+      - {series: 'probe_success{job="etcd-probe", instance="g"}', values: '1x10'}
     alert_rule_test:
       - {eval_time: 4m, alertname: kvorumWrongTarget}
       - eval_time: 6m
