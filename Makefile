@@ -138,6 +138,8 @@ lint:
 	fi
 	echo 'lint: console'
 	npm run --silent --prefix gateway/console lint
+	echo 'lint: tests of the dashboard'
+	npm run --silent --prefix gateway/console lint-dashboard
 	echo 'lint: clippy'
 	cargo clippy --locked --workspace --all-targets --features rust-client/etcd-client -- -D warnings
 	if cargo deny --version > /dev/null 2>&1; then
