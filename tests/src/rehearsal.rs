@@ -1,4 +1,4 @@
-//! Runs `kvorum rehearse` beside a running etcd, as docs/operations/rehearsal.md describes it.
+//! Runs `kvorum rehearse` beside a running etcd, as docs/operations/migration.md describes it.
 
 use std::fs;
 use std::path::Path;
