@@ -18,7 +18,11 @@ use anyhow::ensure;
 
 const TUTORIAL: &str = "tutorial.md";
 const RECOVERY: &str = "operations/failures.md";
-const RARE_FAILURES: &str = "reference/rare-failures.md";
+const RARE_FAILURES: &str = "reference/recovery.md";
+
+/// The sections whose commands run in the tests of other sections, or in the tests of the Helm chart.
+const TESTED_ELSEWHERE: [&str; 3] =
+    [site::CHECK, "Read the lost writes", "Force a new cluster in the Helm chart"];
 
 /// The limit of every wait. Only a failing test reaches it.
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -30,7 +34,8 @@ fn every_recovery_procedure_has_a_test() -> anyhow::Result<()> {
     let steps = [page::read_steps(RECOVERY)?, page::read_steps(RARE_FAILURES)?].concat();
     for page::Step { heading, command, .. } in steps {
         let has_test = tests.iter().any(|source| source.contains(&format!(".finish({heading:?})")));
-        ensure!(has_test || heading == site::CHECK, "no test runs `{command}` of {heading:?}");
+        let is_tested = has_test || TESTED_ELSEWHERE.contains(&heading.as_str());
+        ensure!(is_tested, "no test runs `{command}` of {heading:?}");
     }
     Ok(())
 }

@@ -23,8 +23,7 @@ pub(super) const NODE3: usize = 2;
 pub(super) const ALL: [usize; 3] = [NODE1, NODE2, NODE3];
 
 /// The recovery page, and the pages whose procedures it links to.
-const PAGES: [&str; 5] =
-    [RECOVERY, RARE_FAILURES, "operations/members.md", "operations/backup.md", "reference/recovery.md"];
+const PAGES: [&str; 4] = [RECOVERY, RARE_FAILURES, "operations/members.md", "operations/backup.md"];
 
 pub(super) struct Site {
     pub(super) cluster: Cluster,
