@@ -1,16 +1,38 @@
-//! The examples of the API guide give the answers that it shows, and the references of flags, commands and metrics
-//! are the programs' own.
+//! The examples of the API pages give the answers that they show and leave nothing behind, and the references of flags,
+//! commands and metrics are the programs' own.
 
 use std::collections::BTreeMap;
 use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use ::tests::{ServerBinary, StandaloneServer, http1, repository_root};
+use ::tests::cluster::ClusterConfig;
+use ::tests::{Cluster, ServerBinary, StandaloneServer, http1, repository_root};
 use anyhow::{Context as _, ensure};
 
 /// Printed after each command.
 const SEPARATOR: &str = "-- end of example --";
+
+/// The pages use the ports of the Compose cluster.
+const COMPOSE_URLS: [&str; 3] = ["http://127.0.0.1:2379", "http://127.0.0.1:22379", "http://127.0.0.1:32379"];
+
+/// Prints all keys of both APIs, the leases, and whether authentication is on.
+const PRINT_STATE: &str = "set -e
+curl -sSf 'http://127.0.0.1:2379/v2/keys/?recursive=true&sorted=true&quorum=true'
+curl -sSf http://127.0.0.1:2379/v2/auth/enable
+kvorumctl get '' --prefix
+kvorumctl lease list
+kvorumctl auth status";
+
+/// Sets up what the section on tokens asks of its reader.
+const ENABLE_USERS: &str = "set -e
+kvorumctl user add root:$PASSWORD
+kvorumctl user grant-role root root
+kvorumctl role add app
+kvorumctl role grant-permission app read /app/ --prefix
+kvorumctl user add app:$PASSWORD
+kvorumctl user grant-role app app
+kvorumctl auth enable";
 
 /// The commands of all `console` blocks, each with its answer.
 fn parse_console_examples(guide: &str) -> Vec<(String, String)> {
@@ -27,30 +49,60 @@ fn parse_console_examples(guide: &str) -> Vec<(String, String)> {
     examples
 }
 
-#[test]
-#[ignore = "make test-interop: needs curl"]
-fn api_guide_examples_match_real_responses() -> anyhow::Result<()> {
+/// Runs a script that is written for the Compose cluster, and returns all that it prints.
+fn run_script(cluster: &Cluster, script: &str) -> anyhow::Result<String> {
+    let mut script = format!("exec 2>&1\n{script}");
+    for (number, url) in COMPOSE_URLS.into_iter().enumerate() {
+        script = script.replace(url, &cluster.member(number).client_url());
+    }
     let program = ServerBinary::kvorum()?;
-    let node = StandaloneServer::start(&program, &["--bcrypt-cost=4"])?;
-    let guide = fs::read_to_string(repository_root().join("docs/API.md"))?
-        .replace("http://127.0.0.1:2379", &node.url());
-    let examples = parse_console_examples(&guide);
-    let script: Vec<String> =
-        examples.iter().map(|(command, _)| format!("{command}\necho '{SEPARATOR}'")).collect();
     let programs = program.path.parent().context("a directory")?.display();
     let output = Command::new("bash")
-        .args(["-c", &format!("exec 2>&1\n{}", script.join("\n"))])
+        .args(["-c", &script])
         .env("PATH", format!("{programs}:{}", std::env::var("PATH")?))
-        .env("ETCDCTL_ENDPOINTS", node.url())
+        .env("ETCDCTL_ENDPOINTS", cluster.member(0).client_url())
+        .env("PASSWORD", "secret")
         .env("no_proxy", "*")
         .output()?;
-    let output = String::from_utf8(output.stdout)?;
-    ensure!(output.matches(SEPARATOR).count() == examples.len() && examples.len() > 30, "{output}");
+    let printed = String::from_utf8(output.stdout)?;
+    ensure!(output.status.success(), "{script}\nfails with\n{printed}");
+    Ok(printed)
+}
+
+/// Runs the examples of `text` in one shell, and compares their answers. There must be at least `count_min`.
+fn check_examples(cluster: &Cluster, text: &str, count_min: usize) -> anyhow::Result<()> {
+    let examples = parse_console_examples(text);
+    let script: Vec<String> =
+        examples.iter().map(|(command, _)| format!("{command}\necho '{SEPARATOR}'")).collect();
+    let output = run_script(cluster, &script.join("\n"))?;
+    ensure!(output.matches(SEPARATOR).count() == examples.len() && examples.len() >= count_min, "{output}");
     for ((command, shown), answer) in examples.iter().zip(output.split(SEPARATOR)) {
         let rest = shown.split(['…', '\n']).try_fold(answer, |rest, part| Some(rest.split_once(part)?.1));
-        ensure!(rest.is_some(), "`{command}` answers\n{answer}\nand the guide shows\n{shown}");
+        let is_as_shown = if shown.is_empty() { answer.trim().is_empty() } else { rest.is_some() };
+        ensure!(is_as_shown, "`{command}` answers\n{answer}\nand the page shows\n{shown}");
     }
     Ok(())
+}
+
+#[test]
+#[ignore = "make test-interop: needs curl"]
+fn api_examples_match_real_responses_and_leave_nothing_behind() -> anyhow::Result<()> {
+    let read = |page: &str| fs::read_to_string(repository_root().join("docs").join(page));
+    let config = ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_flags(&["--bcrypt-cost=4"]);
+    let cluster = Cluster::start(&config)?;
+    // This writes Flannel's real key in both APIs, which the other pages must not touch.
+    check_examples(&cluster, &read("operations/clients.md")?, 4)?;
+    let before = run_script(&cluster, PRINT_STATE)?;
+    let (v2, v3) = (read("api-v2.md")?, read("api-v3.md")?);
+    let (v3, tokens) = v3.split_once("\n## Users and tokens\n").context("the section on tokens")?;
+    for text in [v2.as_str(), v3] {
+        check_examples(&cluster, text, 30)?;
+        let after = run_script(&cluster, PRINT_STATE)?;
+        ensure!(after == before, "the examples change\n{before}\ninto\n{after}");
+    }
+    run_script(&cluster, ENABLE_USERS)?;
+    check_examples(&cluster, tokens, 4)?;
+    cluster.mark_passed()
 }
 
 #[test]
