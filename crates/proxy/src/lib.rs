@@ -11,7 +11,9 @@ mod members;
 mod uri_escape;
 
 mod discovery;
+mod drain;
 mod request_body;
+mod scrape;
 mod server;
 
 mod grpc;

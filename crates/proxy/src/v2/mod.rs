@@ -20,8 +20,10 @@ use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
 use telemetry::{Buckets, Registry};
 
 use crate::body::{self, Body, MemoryBudget, ReadError};
+use crate::drain::Endless;
 use crate::members::Health;
 use crate::request_body::RequestBody;
+use crate::scrape::MetricsRequest;
 use crate::server::{Port, Server};
 use crate::v2::cluster::MemberRefresher;
 pub use crate::v2::cluster::{ClusterFile, ClusterFileError};
@@ -127,9 +129,7 @@ impl V2Proxy {
             }
             for port in monitors {
                 let (port, handler) = (port.with_cors(&handler.cors), Arc::clone(&handler));
-                server.serve_metrics_requests(port, move |request| {
-                    Arc::clone(&handler).handle_metrics(request)
-                });
+                server.serve_metrics(port, move |request| Arc::clone(&handler).handle_metrics(request));
             }
         })
     }
@@ -147,7 +147,9 @@ impl Handler {
         let origin = self.cors.origin(&request);
         let empty = |status| body::text_response(status, "text/plain; charset=utf-8", "");
         let mut response = match (request.method(), request.uri().path()) {
-            (_, "/metrics") => return body::proxy_metrics_response(&self.registry),
+            (_, "/metrics") => {
+                return MetricsRequest::new(&request).respond_with_registry(&self.registry).await;
+            }
             (_, path) if wire::is_console_path(path) => body::http_error(
                 StatusCode::NOT_FOUND,
                 "httpproxy: the console is not served through a proxy; open /ui/ at a member",
@@ -180,7 +182,7 @@ impl Handler {
             return failure;
         }
         match request.uri().path() {
-            "/metrics" => body::proxy_metrics_response(&self.registry),
+            "/metrics" => MetricsRequest::new(&request).respond_with_registry(&self.registry).await,
             "/health" => {
                 let mut outgoing = OutgoingRequest::get("/health");
                 let earlier = request.headers().get_all(header::VIA).iter();
@@ -243,12 +245,18 @@ impl Handler {
                     self.registry.histogram("etcd_proxy_handling_duration_seconds", help, &[method], buckets);
                 time.record(started.elapsed());
                 remove_hop_headers(reply.response.headers_mut());
+                let path = head.uri.path();
+                if path.starts_with("/v3") && ["/watch", "/observe"].iter().any(|call| path.ends_with(call)) {
+                    reply.response.extensions_mut().insert(Endless::Stream);
+                }
                 let Some(wait) = ResumableWatch::from_response(outgoing, &reply.response) else {
                     return self.relay_response(reply);
                 };
                 let headers = std::mem::take(reply.response.headers_mut());
+                let kind = if wait.is_stream { Endless::Stream } else { Endless::UntilEvent };
                 let mut response = Response::new(wait.into_response_body(Arc::clone(&self.upstream), reply));
                 *response.headers_mut() = headers;
+                response.extensions_mut().insert(kind);
                 response
             }
             Err(error) => {
