@@ -52,7 +52,7 @@ services:
       ETCD_PEER_CERT_ALLOWED_CN: peer
       # Set it to true if the members reach each other through NAT.
       ETCD_PEER_SKIP_CLIENT_SAN_VERIFICATION: "${KVORUM_PEER_SKIP_CLIENT_SAN_VERIFICATION:-}"
-      # The options of the cluster on one machine: docs/reference/installation.md#options-of-the-compose-cluster.
+      # The options of the cluster on one machine: docs/operations/compose.md#settings.
       ETCD_AUTO_REPLACE: "${KVORUM_AUTO_REJOIN:-true}"
       ETCD_AUTO_REJOIN: "${KVORUM_AUTO_REJOIN:-}"
       ETCD_AUTO_COMPACTION_RETENTION: "${KVORUM_AUTO_COMPACTION_RETENTION:-}"

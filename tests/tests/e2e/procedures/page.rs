@@ -1,7 +1,7 @@
 //! Reads the commands in the code blocks of a page, and compares what they print with what the page shows.
 //!
 //! A `sh` block has only commands, which must succeed. In a `console` block, a command follows `$ `, and the other lines
-//! are its output, in which `…` stands for any text. A `text` block is a diagram, and has no commands.
+//! are its output, in which `…` stands for any text. A `text` or `yaml` block has no commands.
 //!
 //! `<!-- repeat: TEXT -->` marks commands of the next block that the operator must repeat: those that are `TEXT`, or else
 //! those that contain it.
@@ -93,7 +93,7 @@ fn mark_repeated(block: &mut [Step], text: &str) -> anyhow::Result<()> {
 }
 
 fn parse_block(heading: &str, block: usize, language: &str, content: &str) -> anyhow::Result<Vec<Step>> {
-    if language == "text" {
+    if ["text", "yaml"].contains(&language) {
         return Ok(Vec::new());
     }
     ensure!(["sh", "console"].contains(&language), "{heading:?} has a block in {language:?}");
