@@ -11,7 +11,8 @@ permissions:
   contents: read
 
 concurrency:
-  group: ci-${{ github.ref }}
+  # If another workflow calls this one, `github.workflow` is its name. So a push to main does not cancel the weekly run.
+  group: ci-${{ github.workflow }}-${{ github.ref }}
   cancel-in-progress: true
 
 env:
@@ -30,8 +31,8 @@ jobs:
     env:
       KVORUM_CACHE: /var/cache/kvorum
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/cache@v4
+      - uses: actions/checkout@v7
+      - uses: actions/cache@v5
         with:
           path: |
             /var/cache/kvorum
@@ -40,7 +41,7 @@ jobs:
           restore-keys: gate-
       - run: rustup component add clippy rustfmt
       # MinIO comes from conda-forge.
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: .ci/run
       - run: make doc
 
@@ -58,8 +59,8 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/cache@v4
+      - uses: actions/checkout@v7
+      - uses: actions/cache@v5
         with:
           path: |
             ~/.cache/kvorum
@@ -78,7 +79,7 @@ jobs:
     timeout-minutes: 30
     container: rust:1.95-bookworm
     steps:
-      - uses: actions/checkout@v4
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: actions/checkout@v7
+      - uses: mamba-org/setup-micromamba@v3
       - run: micromamba create --yes --prefix /opt/deny --override-channels --channel conda-forge cargo-deny
       - run: /opt/deny/bin/cargo-deny check

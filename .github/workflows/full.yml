@@ -24,7 +24,7 @@ jobs:
     outputs:
       names: ${{ steps.list.outputs.names }}
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
       - id: list
         shell: bash
         run: make test-parts | jq --raw-input --raw-output '"names=\(split(" ") - ["kubelet"])"' >> "$GITHUB_OUTPUT"
@@ -46,17 +46,17 @@ jobs:
       options: --privileged --init --volume /tmp --cgroupns host --shm-size 8g
     steps:
       # The upgrade tests build earlier releases from the history.
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v7
         with:
           fetch-depth: 0
       - run: git config --global --add safe.directory "$GITHUB_WORKSPACE"
-      - uses: actions/cache@v4
+      - uses: actions/cache@v5
         with:
           path: |
             /var/cache/kvorum/rocksdb-*
             /var/cache/kvorum/released
           key: full-${{ endsWith(matrix.part, 'upgrades') && matrix.part }}-${{ hashFiles('Cargo.lock', '.ci/released', '.ci/rocksdb') }}
           restore-keys: full-
-      - uses: mamba-org/setup-micromamba@v2
+      - uses: mamba-org/setup-micromamba@v3
       - run: echo '+memory +io' > /sys/fs/cgroup/cgroup.subtree_control
       - run: make test-full PART="$PART"
