@@ -24,16 +24,12 @@ fn column(limit: usize) -> Vec<(&'static str, String)> {
         ("**program**", size(program)),
         ("**log** entries in memory", size(log)),
         ("**keys** at most: the capacity", size(keys)),
-        ("keys above which a member restarts to load a snapshot", size(plan.keys_beside_snapshot)),
         ("**database** without keys", size(database)),
         ("database at the capacity", size(shrunk)),
         ("**clients** without keys", size(rest - database)),
         ("clients at the capacity", size(rest - shrunk - keys)),
         ("the smallest pool for clients", size(plan.clients_min)),
-        ("free memory below which caches shrink", size(plan.cache_reserve)),
-        ("free memory below which senders wait", size(plan.growth_reserve + plan.step)),
         ("free memory below which new work is refused", size(plan.growth_reserve)),
-        ("free memory below which connections may be closed", size(plan.growth_reserve - plan.step)),
         ("client connections", plan.connections.to_string()),
         ("watches", plan.watches.to_string()),
         ("one page of a range request with a `limit`", size(plan.page)),
@@ -43,11 +39,8 @@ fn column(limit: usize) -> Vec<(&'static str, String)> {
         ("the flow control window of a request", size(plan.stream_window)),
         ("the queue `uploads`", size(plan.uploads)),
         ("the queue `huge-responses`", size(plan.responses)),
-        ("what these two queues keep at the capacity", format!("{} %", full.queue_percent)),
         ("events that wait for one watch stream", size(plan.watch_outbox)),
-        ("messages that wait for one peer", size(plan.peer_queue)),
         ("previous values in the events of v2", size(plan.v2_history.min(64 << 20))),
-        ("those from a single write", size(plan.v2_history_row.min(64 << 20))),
     ]
 }
 
