@@ -37,22 +37,25 @@ pub(crate) fn find_broken_links(root: &Path, documents: &[SourceFile]) -> Vec<Li
 }
 
 /// The anchors that GitHub and mdBook derive from the headings of a file.
-fn read_anchors(path: &Path) -> HashSet<String> {
+pub(crate) fn read_anchors(path: &Path) -> HashSet<String> {
     let (mut anchors, mut heading) = (HashSet::new(), None::<String>);
     for event in Parser::new(&fs::read_to_string(path).unwrap_or_default()) {
         match (event, &mut heading) {
             (Event::Start(Tag::Heading { .. }), _) => heading = Some(String::new()),
             (Event::Text(words) | Event::Code(words), Some(heading)) => {
-                let words = words.to_lowercase().replace(' ', "-");
-                heading.extend(
-                    words.chars().filter(|letter| letter.is_alphanumeric() || "-_".contains(*letter)),
-                );
+                heading.push_str(&to_anchor(&words));
             }
             (Event::End(TagEnd::Heading(_)), _) => anchors.extend(heading.take()),
             _ => {}
         }
     }
     anchors
+}
+
+/// The anchor of a heading with this text.
+pub(crate) fn to_anchor(words: &str) -> String {
+    let words = words.to_lowercase().replace(' ', "-");
+    words.chars().filter(|letter| letter.is_alphanumeric() || "-_".contains(*letter)).collect()
 }
 
 #[test]

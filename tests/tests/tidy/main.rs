@@ -4,6 +4,7 @@
 //! longer works is noticed.
 
 mod advisories;
+mod citations;
 mod doc_references;
 mod errors;
 mod imports;
@@ -96,6 +97,19 @@ fn every_name_in_the_design_docs_exists() {
 #[test]
 fn every_link_in_the_docs_has_a_target() {
     assert_no_findings(&links::find_broken_links(&::tests::repository_root(), &read_tree().documents));
+}
+
+#[test]
+fn every_cited_page_and_heading_exists() {
+    let root = ::tests::repository_root();
+    let mut files = citations::read_citing_files(&root, read_tree().sources).expect("they can be read");
+    let mut released = std::fs::read_to_string(root.join(citations::LIST)).expect("it can be read");
+    if std::env::var_os("RECORD_CITATIONS").is_some() {
+        released = citations::extend_list(&released, &files);
+        std::fs::write(root.join(citations::LIST), &released).expect("it can be written");
+    }
+    files.push(SourceFile { path: citations::LIST.to_owned(), text: released });
+    assert_no_findings(&citations::find_broken_citations(&root, &files));
 }
 
 #[test]
