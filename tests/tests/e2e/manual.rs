@@ -53,14 +53,14 @@ fn parse_console_examples(guide: &str) -> Vec<(String, String)> {
 fn run_script(cluster: &Cluster, script: &str) -> anyhow::Result<String> {
     let mut script = format!("exec 2>&1\n{script}");
     for (number, url) in COMPOSE_URLS.into_iter().enumerate() {
-        script = script.replace(url, &cluster.member(number).client_url());
+        script = script.replace(url, &cluster.member(number).setup.client_url());
     }
     let program = ServerBinary::kvorum()?;
     let programs = program.path.parent().context("a directory")?.display();
     let output = Command::new("bash")
         .args(["-c", &script])
         .env("PATH", format!("{programs}:{}", std::env::var("PATH")?))
-        .env("ETCDCTL_ENDPOINTS", cluster.member(0).client_url())
+        .env("ETCDCTL_ENDPOINTS", cluster.member(0).setup.client_url())
         .env("PASSWORD", "secret")
         .env("no_proxy", "*")
         .output()?;
