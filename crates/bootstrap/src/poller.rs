@@ -34,6 +34,7 @@ pub struct StatusPoller {
     sender: watch::Sender<Vec<Answer>>,
     receiver: watch::Receiver<Vec<Answer>>,
     tasks: JoinSet<()>,
+    end_pauses: watch::Sender<()>,
 }
 
 impl StatusPoller {
@@ -41,7 +42,16 @@ impl StatusPoller {
     pub fn new(tls: Option<Arc<tls::Client>>, interval: Duration) -> Self {
         let (sender, receiver) = watch::channel(Vec::new());
         let (path, first_answer_timeout) = (STATUS_PATH.to_owned(), FIRST_ANSWER_TIMEOUT);
-        Self { tls, interval, first_answer_timeout, path, sender, receiver, tasks: JoinSet::new() }
+        Self {
+            tls,
+            interval,
+            first_answer_timeout,
+            path,
+            sender,
+            receiver,
+            tasks: JoinSet::new(),
+            end_pauses: watch::Sender::new(()),
+        }
     }
 
     /// Waits for the first answer of a URL for half of this election timeout, if that is more than a second. That is five round trips
@@ -78,8 +88,20 @@ impl StatusPoller {
             let sender = self.sender.clone();
             let report = move |reply| sender.send_modify(|answers| answers[number].reply = reply);
             let times = (self.first_answer_timeout, self.interval);
-            self.tasks.spawn(poll_url(url, self.path.clone(), self.tls.clone(), times, report));
+            self.tasks.spawn(poll_url(
+                url,
+                self.path.clone(),
+                self.tls.clone(),
+                times,
+                self.end_pauses.subscribe(),
+                report,
+            ));
         }
+    }
+
+    /// Asks each URL again after the shortest pause, because its last answer may be outdated.
+    pub fn ask_again_soon(&self) {
+        self.end_pauses.send_replace(());
     }
 
     /// Forgets all URLs and answers.
@@ -111,6 +133,7 @@ async fn poll_url(
     path: String,
     tls: Option<Arc<tls::Client>>,
     (first_answer_timeout, interval): (Duration, Duration),
+    mut end_pause: watch::Receiver<()>,
     report: impl Fn(Reply),
 ) {
     let mut first = fetch_status_at(&url, &path, tls.as_deref());
@@ -134,7 +157,11 @@ async fn poll_url(
             Err(error) => report(Reply::Silent(describe_failure(&url, &error))),
         }
         let is_quick = is_closed || (1..=QUICK_RETRIES_MAX).contains(&failures);
-        sleep(if is_quick { CLOSED_PORT_INTERVAL } else { interval }).await;
+        sleep(if is_quick { CLOSED_PORT_INTERVAL } else { interval.min(CLOSED_PORT_INTERVAL) }).await;
+        if !is_quick {
+            drop(timeout(interval.saturating_sub(CLOSED_PORT_INTERVAL), end_pause.changed()).await);
+        }
+        end_pause.mark_unchanged();
         result = fetch_status_at(&url, &path, tls.as_deref()).await;
     }
 }

@@ -459,3 +459,25 @@ fn listing_of_the_backups_outlasts_the_wait_for_distant_members() {
     let actions = tick(5, Reply::Silent(String::new()));
     assert!(matches!(actions[..], [StartAction::Report(_)]), "{actions:?}");
 }
+
+#[tokio::test]
+async fn pause_of_the_poller_can_be_ended() {
+    let body = serde_json::to_string(&MemberStatus { name: Some("m".to_owned()), ..MemberStatus::default() })
+        .expect("it is JSON");
+    let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await.expect("a free port");
+    let mut poller = StatusPoller::new(None, Duration::from_hours(1));
+    poller.ask([format!("http://{}", listener.local_addr().expect("bound"))]);
+    let (socket, _) = listener.accept().await.expect("a connection");
+    let service = service_fn(|_| {
+        let response = Response::new(http_body_util::Full::new(Bytes::from(body.clone())));
+        std::future::ready(Ok::<_, std::convert::Infallible>(response))
+    });
+    let mut http = hyper::server::conn::http1::Builder::new();
+    http.keep_alive(false).serve_connection(TokioIo::new(socket), service).await.expect("it is answered");
+    while poller.answers()[0].status().is_none() {
+        poller.changed().await;
+    }
+    poller.ask_again_soon();
+    let again = tokio::time::timeout(Duration::from_mins(1), listener.accept()).await;
+    assert!(again.is_ok(), "it was not asked again");
+}

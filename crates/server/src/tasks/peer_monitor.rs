@@ -28,6 +28,8 @@ struct PeerMonitor<'a> {
     tls: Option<Arc<tls::Client>>,
     election: Duration,
     poller: StatusPoller,
+    /// The number of peers with a stream at the last tick.
+    connected_count: usize,
     /// Each announces to one URL, so one that hangs delays no other.
     announcers: JoinSet<()>,
     /// The actions that are under way: at most one of each kind.
@@ -50,6 +52,7 @@ pub(crate) fn run(node: &Arc<Node>, tls: Option<Arc<tls::Client>>, election: Dur
         tls,
         election,
         poller,
+        connected_count: 0,
         announcers,
         outcomes,
         has_save_failed: false,
@@ -102,6 +105,10 @@ impl PeerMonitor<'_> {
         seen.own = node.peers.status();
         let connected = node.transport.peers().into_iter().filter(|peer| peer.connected_since.is_some());
         seen.connected = connected.map(|peer| peer.id).collect();
+        if seen.connected.len() < std::mem::replace(&mut self.connected_count, seen.connected.len()) {
+            // A peer that starts again without data waits only briefly for a call, and for less than the usual pause.
+            self.poller.ask_again_soon();
+        }
         seen.removed = node.state.load().members.removed_ids().into_iter().collect();
         seen.is_ahead = !seen.own.has_leader() && node.driver.is_ahead_of_leader();
         seen.election = self.election;
