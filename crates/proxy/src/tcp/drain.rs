@@ -1,7 +1,7 @@
 //! When the gateway closes a connection at a stop.
 //!
 //! It sees only bytes, which may be encrypted, so it judges by their amount and direction. Recent bytes of the client may be a
-//! request. Much data in either direction is a transfer, and a few small events are none.
+//! request. A long burst in one direction is a transfer. Small events and small requests are none, however many there are.
 //!
 //! INVARIANT: after the stop has begun, only a transfer prolongs it.
 
@@ -20,10 +20,10 @@ use tokio::time::{Instant, sleep};
 const ANSWER_TIME: Duration = Duration::from_secs(1);
 /// The longest pause within a transfer: a round trip of the most distant link that is tested, with a margin.
 const TRANSFER_PAUSE: Duration = Duration::from_millis(750);
-/// A transfer begins with a burst of ten packets. At this multiple of their time on the slowest link, they cover a whole pause.
-const PAUSE_FACTOR: u32 = 4;
-/// More than the frames with which a client of HTTP/2 reacts to a response.
-const UPLOAD_BYTES_MIN: usize = 1024;
+/// A transfer sends more than this at once: the first ten packets of TCP, or a part of the window of HTTP/2.
+const BURST_BYTES_MIN: usize = 8 << 10;
+/// The longest pause within a burst. The slowest link that is tested needs 24 ms for a packet.
+const BURST_PAUSE: Duration = Duration::from_millis(40);
 const POLL_INTERVAL: Duration = Duration::from_millis(25);
 
 /// A client's connection, which records its traffic. Its clones read and write the same socket.
@@ -40,6 +40,14 @@ struct TrafficState {
     transfer_until: Instant,
     /// When the member's bytes were last passed on.
     last_response: Instant,
+    burst: Burst,
+}
+
+/// The latest bytes that went in one direction, without a pause.
+struct Burst {
+    is_from_client: bool,
+    bytes: usize,
+    last_at: Instant,
 }
 
 impl Traffic {
@@ -50,19 +58,25 @@ impl Traffic {
             answer_until: now,
             transfer_until: now,
             last_response: now,
+            burst: Burst { is_from_client: true, bytes: 0, last_at: now },
         }))
     }
 
     fn record(&self, bytes: usize, is_from_client: bool) {
         let (now, mut state) = (Instant::now(), self.0.lock());
-        if is_from_client && (!state.is_stopping || bytes >= UPLOAD_BYTES_MIN) {
-            state.answer_until = now + ANSWER_TIME;
+        let burst = &mut state.burst;
+        let continues = burst.is_from_client == is_from_client && now - burst.last_at <= BURST_PAUSE;
+        *burst =
+            Burst { is_from_client, bytes: bytes + if continues { burst.bytes } else { 0 }, last_at: now };
+        let is_transfer = burst.bytes >= BURST_BYTES_MIN;
+        if is_transfer {
+            state.transfer_until = now + TRANSFER_PAUSE;
         }
         if !is_from_client {
             state.last_response = now;
+        } else if is_transfer || !state.is_stopping {
+            state.answer_until = now + ANSWER_TIME;
         }
-        let until = state.transfer_until.max(now) + socket::time_on_slowest_link(bytes) * PAUSE_FACTOR;
-        state.transfer_until = until.min(now + TRANSFER_PAUSE);
     }
 
     /// `is_sending` tells whether data waits in the kernel.
@@ -181,15 +195,19 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn stop_waits_for_requests_and_transfers_but_not_for_events() {
+    async fn stop_waits_for_requests_and_transfers_but_not_for_steady_traffic() {
         let request = |traffic: &Traffic| traffic.record(100, true);
-        let event_and_window_update = |traffic: &Traffic| {
-            traffic.record(1000, false);
-            traffic.record(30, true);
+        let event = |traffic: &Traffic| traffic.record(4000, false);
+        let many_puts = |traffic: &Traffic| {
+            for _ in 0..20 {
+                traffic.record(2000, true);
+                traffic.record(100, false);
+            }
         };
-        assert_eq!(stop_millis(|_| (), |_| ()).await, 0);
+        let packets = |traffic: &Traffic| (0..10).for_each(|_| traffic.record(1400, false));
+        assert_eq!(stop_millis(|_| (), event).await, 0);
         assert_eq!(stop_millis(request, |_| ()).await, 1000);
-        assert!((1000..=1100).contains(&stop_millis(request, event_and_window_update).await));
-        assert_eq!(stop_millis(request, |traffic| traffic.record(6400, false)).await, 2750);
+        assert_eq!(stop_millis(request, many_puts).await, 1000);
+        assert_eq!(stop_millis(request, packets).await, 2750);
     }
 }
