@@ -144,10 +144,10 @@ groups:
       # A rule is silent if its metrics are absent. etcdMembersDown reports a target that does not answer, and the next three
       # rules report the other causes.
       - alert: kvorumNoTargets
-        # absent() alone would miss a cluster that has vanished beside another one.
+        # absent() alone would miss a cluster that has vanished beside another one. It takes any series, because federation may bring no `up`.
         expr: |-
           group by (job) (last_over_time(up{job=~".*etcd.*"}[4h])) unless group by (job) (up{job=~".*etcd.*"})
-          or on () absent(up{job=~".*etcd.*"})
+          or on () absent({job=~".*etcd.*"})
         for: 5m
         labels: {severity: critical}
         annotations:
