@@ -380,9 +380,19 @@ impl<W, R> Replica<W, R> {
         if self.removed_leader == Some((message.from, message.term)) {
             return;
         }
+        let (kind, was_leader) = (message.get_msg_type(), self.is_leader());
+        // Otherwise this member would refuse every election for a whole timeout, in favour of a leader that has given up.
+        if kind == MessageType::MsgRequestPreVote && message.term > self.node.raft.term {
+            self.forget_leader(MemberId(message.from));
+        }
         // raft returns an error for messages from removed members and outdated messages, and ignores them.
         if let Err(error) = self.node.step(message) {
             tracing::debug!(%error, "raft ignored a message");
+        }
+        // A candidate whose campaign crossed this member's victory has raised the term, but nobody who follows this member votes for it.
+        // A request for a vote deposes a leader only in a transfer, which has a successor.
+        if was_leader && self.leader() == MemberId(0) && kind != MessageType::MsgRequestVote {
+            self.election.use_fast_timeouts();
         }
     }
 
@@ -415,6 +425,11 @@ impl<W, R> Replica<W, R> {
     /// still hear from the leader, and the leader's next heartbeat restores the normal state.
     pub fn report_peer_down(&mut self, member: MemberId) {
         self.report_unreachable(member);
+        self.forget_leader(member);
+    }
+
+    /// Prepares a quick election if this member follows `member`, which leads no more.
+    fn forget_leader(&mut self, member: MemberId) {
         let raft = &mut self.node.raft;
         if raft.state == StateRole::Follower && raft.leader_id == member.0 {
             let term = raft.term;

@@ -50,3 +50,21 @@ fn end_of_a_distant_leader_costs_less_than_an_election_timeout() {
     }
     assert!(late <= 10, "{late} of 100 elections took an election timeout");
 }
+
+#[test]
+fn leader_that_a_late_candidate_has_deposed_is_replaced_before_the_election_timeout() {
+    let mut sim = SimCluster::new(5);
+    sim.heartbeat_ticks = HEARTBEAT_TICKS;
+    for id in 1..=5 {
+        sim.crash(id);
+        sim.start(id);
+    }
+    let (leader, _) = run_until_elected(&mut sim, &[1, 2, 3, 4, 5], 1);
+    sim.tick(HEARTBEAT_TICKS);
+    let raft = &mut sim.replica(leader % 5 + 1).node.raft;
+    let raised = raft.term + 1;
+    raft.become_follower(raised, raft::INVALID_ID);
+    sim.tick(ELECTION_TICKS / 2);
+    let states = [1, 2, 3, 4, 5].map(|id| sim.replica(id).raft_state());
+    assert!(states.iter().any(|state| state.confirmed && state.term.0 > raised), "{states:?}");
+}
