@@ -47,7 +47,8 @@ async function selectJob(prometheus, dashboard) {
     const query = dashboard.templating?.list?.find(({ name }) => name === variable)?.query;
     const selector = /^label_values\((.+), job\)$/.exec(String(query))?.[1];
     assert.ok(selector, `cannot evaluate the variable ${query}`);
-    return ask(prometheus, "label/job/values", { "match[]": selector.replace("$member_jobs", `(${memberJobs.join("|")})`) });
+    const matched = selector.replace("$member_jobs", `(${memberJobs.join("|")})`);
+    return ask(prometheus, "label/job/values", { "match[]": matched });
   };
   const jobs = await valuesOf("job", await valuesOf("member_jobs", []));
   return jobs[0] ?? "";
