@@ -52,7 +52,7 @@ fn start_with_pods(size: usize, pods: usize) -> anyhow::Result<(Cluster, i64)> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, size))?;
     let leader = cluster.wait_leader()?;
     let (mut client, mut revision) = (KvClient::new(connect(cluster.member(leader))?), 0);
-    for numbers in Vec::from_iter(0..pods).chunks(PODS_PER_TXN) {
+    for numbers in (0..pods).collect::<Vec<_>>().chunks(PODS_PER_TXN) {
         let puts = numbers.iter().map(|number| {
             let (key, value) = (pod_key(*number).into(), pod_value(*number).into());
             RequestOp {
