@@ -49,7 +49,8 @@ fn responses_per_certificate(pki: &Pki, program: &ServerBinary) -> anyhow::Resul
                 ("DELETE", "members/1"),
             ] {
                 let url = format!("{}/v2/{path}", member.https_url());
-                let mut arguments = vec!["-w", " %{http_code}", "-X", method, &url];
+                // Libraries get exactly etcd's errors. Under its own name, curl would get a hint too.
+                let mut arguments = vec!["-A", "library", "-w", " %{http_code}", "-X", method, &url];
                 arguments.extend(header.into_iter().flat_map(|header| ["-H", header]));
                 let answer = run_curl(pki, Some(certificate), &arguments)?;
                 response.push((format!("{certificate} {header:?} {method} {path}"), answer.body));
