@@ -1,10 +1,11 @@
-//! CPU time, memory and I/O of processes, from /proc.
+//! CPU time, memory and I/O of processes.
 
-use std::collections::HashMap;
 use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result};
+use nix::time::ClockId;
+use nix::unistd::Pid;
 use serde::{Deserialize, Serialize};
 
 /// Clock ticks per second in /proc. Linux uses 100 on all common machines.
@@ -35,45 +36,10 @@ impl std::iter::Sum for MemoryUsage {
     }
 }
 
-/// The CPU time of all threads of `pid`, including ended ones, with a resolution of ten milliseconds.
+/// The CPU time of all threads of `pid`, including ended ones, with a resolution of nanoseconds.
 pub(crate) fn cpu_time(pid: u32) -> Result<Duration> {
-    let text =
-        fs::read_to_string(format!("/proc/{pid}/stat")).context("cannot read the server's /proc/stat")?;
-    parse_stat_cpu_time(&text).context("cannot parse the server's /proc/stat")
-}
-
-/// A reading of a process's CPU time with a resolution of nanoseconds, for operations that take less than a tick.
-pub(crate) struct CpuTimeReading {
-    /// The run time of each living thread, by its id.
-    threads: HashMap<u32, Duration>,
-    /// See [`cpu_time`].
-    tick_time: Duration,
-}
-
-impl CpuTimeReading {
-    /// Reads the clock of `pid`.
-    pub(crate) fn read(pid: u32) -> Result<Self> {
-        let tasks = fs::read_dir(format!("/proc/{pid}/task")).context("cannot list the server's threads")?;
-        // A thread can end between the listing and the read.
-        let threads: HashMap<u32, Duration> = tasks
-            .filter_map(|task| {
-                let task = task.ok()?;
-                let text = fs::read_to_string(task.path().join("schedstat")).ok()?;
-                let ns = text.split(' ').next()?.parse().ok()?;
-                Some((task.file_name().to_str()?.parse().ok()?, Duration::from_nanos(ns)))
-            })
-            .collect();
-        anyhow::ensure!(!threads.is_empty(), "this kernel has no /proc/PID/task/TID/schedstat");
-        Ok(Self { threads, tick_time: cpu_time(pid)? })
-    }
-
-    /// The CPU time since `earlier`. Threads that have ended meanwhile are only part of the ticks, which therefore
-    /// give a lower bound: user and system time can each be one tick too high.
-    pub(crate) fn cpu_time_since(&self, earlier: &Self) -> Duration {
-        let before = |id| earlier.threads.get(id).copied().unwrap_or_default();
-        let living: Duration = self.threads.iter().map(|(id, time)| time.saturating_sub(before(id))).sum();
-        living.max(self.tick_time.saturating_sub(earlier.tick_time).saturating_sub(ticks_to_duration(2)))
-    }
+    let clock = ClockId::pid_cpu_clock_id(Pid::from_raw(pid.try_into()?));
+    Ok(clock.and_then(ClockId::now).context("cannot read the server's CPU clock")?.into())
 }
 
 /// The bytes that a process has passed to system calls such as `pread` and `write`, including those that the page cache served.
@@ -136,15 +102,6 @@ fn ticks_to_duration(count: u64) -> Duration {
     Duration::from_millis(count * (1000 / TICKS_PER_SECOND))
 }
 
-fn parse_stat_cpu_time(text: &str) -> Option<Duration> {
-    // The second field is the program's name in parentheses, which can itself contain spaces and parentheses.
-    let (_, rest) = text.rsplit_once(')')?;
-    let mut fields = rest.split_ascii_whitespace().skip(11);
-    let user: u64 = fields.next()?.parse().ok()?;
-    let system: u64 = fields.next()?.parse().ok()?;
-    Some(ticks_to_duration(user + system))
-}
-
 fn parse_memory_usage(text: &str) -> MemoryUsage {
     let kib = |name: &str| {
         let line = text.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(':'));
@@ -171,14 +128,6 @@ mod tests {
     use super::*;
 
     #[test]
-    fn stat_parses_process_name_with_parentheses() {
-        let text = "4242 (a) b (c)) S 1 4242 4242 0 -1 4194560 1 2 3 4 150 50 9 9 20 0 8 0 100 1 2";
-        assert_eq!(parse_stat_cpu_time(text), Some(Duration::from_secs(2)));
-        assert_eq!(parse_stat_cpu_time("4242 (x) S 1"), None);
-        assert_eq!(parse_stat_cpu_time(""), None);
-    }
-
-    #[test]
     fn memory_is_parsed_from_proc_status() {
         let text = "Name:\tetcd\nVmHWM:\t  3000 kB\nVmRSS:\t  2000 kB\nRssAnon:\t 500 kB\nRssFile:\t 1400 kB\n\
                     RssShmem:\t 100 kB\nThreads:\t9\n";
@@ -188,15 +137,12 @@ mod tests {
     }
 
     #[test]
-    fn cpu_clock_counts_new_and_ended_threads() {
-        let ms = Duration::from_millis;
-        let clock = |threads: &[(u32, u64)], ticked| CpuTimeReading {
-            threads: threads.iter().map(|&(id, time)| (id, ms(time))).collect(),
-            tick_time: ms(ticked),
-        };
-        let before = clock(&[(1, 100), (2, 500)], 600);
-        assert_eq!(clock(&[(1, 101), (3, 2)], 610).cpu_time_since(&before), ms(3));
-        assert_eq!(clock(&[(1, 101)], 900).cpu_time_since(&before), ms(280));
+    fn cpu_time_includes_ended_threads() {
+        let work = Duration::from_millis(3);
+        let thread_time = || Duration::from(ClockId::CLOCK_THREAD_CPUTIME_ID.now().expect("Linux has it"));
+        let before = cpu_time(std::process::id()).expect("it is running");
+        std::thread::spawn(move || while thread_time() < work {}).join().expect("it does not panic");
+        assert!(cpu_time(std::process::id()).expect("it is running") >= before + work);
     }
 
     #[test]

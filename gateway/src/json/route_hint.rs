@@ -64,7 +64,7 @@ fn nearest_call(path: &str) -> Option<Rpc> {
         let distances = tails
             .map(|(tail, rpc)| (letters(tail), rpc))
             .filter(|(tail, _)| tail.len().abs_diff(asked.len()) <= distance_max)
-            .map(|(tail, rpc)| (edit_distance(&asked, &tail), rpc));
+            .map(|(tail, rpc)| (strsim::levenshtein(&asked, &tail), rpc));
         let best = distances.min_by_key(|(distance, _)| *distance);
         best.filter(|(distance, _)| *distance <= distance_max).map(|(_, rpc)| rpc)
     };
@@ -72,25 +72,9 @@ fn nearest_call(path: &str) -> Option<Rpc> {
     nearest(path).or_else(|| starts.filter_map(nearest).last())
 }
 
-fn letters(path: &str) -> Vec<u8> {
-    path.bytes()
-        .filter(u8::is_ascii_alphabetic)
-        .take(LETTERS_MAX)
-        .map(|byte| byte.to_ascii_lowercase())
-        .collect()
-}
-
-/// The Levenshtein distance.
-fn edit_distance(left: &[u8], right: &[u8]) -> usize {
-    let mut row: Vec<usize> = (0..=right.len()).collect();
-    for (done, letter) in left.iter().enumerate() {
-        let mut diagonal = std::mem::replace(&mut row[0], done + 1);
-        for (at, other) in right.iter().enumerate() {
-            let best = (diagonal + usize::from(letter != other)).min(row[at].min(row[at + 1]) + 1);
-            diagonal = std::mem::replace(&mut row[at + 1], best);
-        }
-    }
-    row[right.len()]
+fn letters(path: &str) -> String {
+    let letters = path.chars().filter(char::is_ascii_alphabetic);
+    letters.take(LETTERS_MAX).map(|letter| letter.to_ascii_lowercase()).collect()
 }
 
 #[cfg(test)]

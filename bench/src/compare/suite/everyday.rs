@@ -18,7 +18,7 @@ use crate::compare::settings::Settings;
 use crate::compare::systems::ServerProgram;
 use crate::compare::table::{ComparisonResults, ScenarioRun, TextTable, format_median_and_range, to_strings};
 use crate::load::{CallStats, LatencyPercentiles};
-use crate::proc::CpuTimeReading;
+use crate::proc;
 use crate::stream::{HttpConnection, Measurement, PerformanceGoal};
 
 pub(super) const CPU: &str = "server CPU ms/s";
@@ -140,7 +140,7 @@ async fn measure_load(
         }
     }
     sleep_until(start).await;
-    let read_cpu = || pids.iter().map(|pid| CpuTimeReading::read(*pid)).collect::<Result<Vec<_>>>();
+    let read_cpu = || pids.iter().map(|pid| proc::cpu_time(*pid)).sum::<Result<Duration>>();
     let (before, began) = (read_cpu()?, Instant::now());
     for number in 0..count {
         sleep_until(start + period * number).await;
@@ -170,7 +170,7 @@ async fn measure_load(
             failed??;
         }
     }
-    let cpu: Duration = read_cpu()?.iter().zip(&before).map(|(now, before)| now.cpu_time_since(before)).sum();
+    let cpu = read_cpu()?.saturating_sub(before);
     Ok(cpu_and_latency(CPU, 1000.0 * cpu.div_duration_f64(began.elapsed()), &latencies.borrow().latency()))
 }
 

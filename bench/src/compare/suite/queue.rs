@@ -12,7 +12,7 @@ use crate::compare::settings::Settings;
 use crate::compare::systems::ServerProgram;
 use crate::compare::table::{ComparisonResults, ScenarioRun, kib_to_mib};
 use crate::load::{self, EndCondition, LoadPlan};
-use crate::proc::{CpuTimeReading, reset_peak_memory};
+use crate::proc::{cpu_time, reset_peak_memory};
 use crate::stream::{HttpConnection, Measurement, PerformanceGoal};
 use crate::workload::LoadKind;
 
@@ -83,11 +83,11 @@ async fn measure_first_job(settings: &Settings, system: &ServerProgram) -> Resul
     for _ in 0..TURNS {
         for ((server, _), mean) in queues.iter().zip(&mut cpu_us) {
             let mut connection = HttpConnection::connect(&server.client_address()).await?;
-            let before = CpuTimeReading::read(server.pid())?;
+            let before = cpu_time(server.pid())?;
             for _ in 0..TURN_JOBS {
                 take_first_job(&mut connection).await?;
             }
-            let used = CpuTimeReading::read(server.pid())?.cpu_time_since(&before);
+            let used = cpu_time(server.pid())?.saturating_sub(before);
             *mean += used.as_secs_f64() * 1e6 / (TURNS * TURN_JOBS) as f64;
             post_jobs(server, TURN_JOBS, SMALL_JOB_BYTES).await?;
         }

@@ -7,7 +7,7 @@ use tokio::time::{sleep, timeout};
 
 use super::probe::LatencyProbe;
 use crate::compare::table::kib_to_mib;
-use crate::proc::{self, CpuTimeReading};
+use crate::proc;
 use crate::stream::{Measurement, PerformanceGoal};
 
 pub(super) const CPU: &str = "server CPU ms";
@@ -74,14 +74,14 @@ impl OperationCostMeter<'_> {
         } else {
             proc::reset_peak_memory(self.pid)?;
             let (memory, read, clock) =
-                (proc::memory_usage(self.pid)?, proc::bytes_read(self.pid)?, CpuTimeReading::read(self.pid)?);
+                (proc::memory_usage(self.pid)?, proc::bytes_read(self.pid)?, proc::cpu_time(self.pid)?);
             work.await?;
             if writes {
                 self.wait_until_idle().await?;
             } else {
                 sleep(CLOCK_LAG).await;
             }
-            let cpu = CpuTimeReading::read(self.pid)?.cpu_time_since(&clock);
+            let cpu = proc::cpu_time(self.pid)?.saturating_sub(clock);
             let peak_kib = proc::memory_usage(self.pid)?.peak_kib;
             vec![
                 (CPU, cpu.as_secs_f64() * 1e3),
@@ -100,11 +100,9 @@ impl OperationCostMeter<'_> {
     pub(super) async fn wait_until_idle(&self) -> Result<()> {
         let begin = Instant::now();
         loop {
-            let before = CpuTimeReading::read(self.pid)?;
+            let before = proc::cpu_time(self.pid)?;
             sleep(IDLE_INTERVAL).await;
-            if CpuTimeReading::read(self.pid)?.cpu_time_since(&before) < IDLE_CPU
-                || begin.elapsed() > IDLE_TIMEOUT
-            {
+            if proc::cpu_time(self.pid)?.saturating_sub(before) < IDLE_CPU || begin.elapsed() > IDLE_TIMEOUT {
                 return Ok(());
             }
         }
