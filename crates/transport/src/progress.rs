@@ -22,7 +22,7 @@ const PROGRESS_FRAME: &[u8] = &[0, 0, 0, 0xf0, 0, 0, 0, 0, 0];
 pub(crate) type ProgressInterval = Arc<OnceLock<Duration>>;
 
 /// The socket of an incoming HTTP/2 connection.
-pub(crate) struct ProgressSocket<S> {
+pub(crate) struct ProgressWriter<S> {
     socket: S,
     interval: ProgressInterval,
     /// When the last frame was complete. It is `None` from a write to its flush, because a frame may be unfinished.
@@ -31,7 +31,7 @@ pub(crate) struct ProgressSocket<S> {
     unwritten: &'static [u8],
 }
 
-impl<S: AsyncWrite + Unpin> ProgressSocket<S> {
+impl<S: AsyncWrite + Unpin> ProgressWriter<S> {
     pub(crate) fn new(socket: S, interval: ProgressInterval) -> Self {
         Self { socket, interval, silent_since: None, unwritten: &[] }
     }
@@ -48,7 +48,7 @@ impl<S: AsyncWrite + Unpin> ProgressSocket<S> {
     }
 }
 
-impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ProgressSocket<S> {
+impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ProgressWriter<S> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -67,7 +67,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for ProgressSocket<S> {
     }
 }
 
-impl<S: AsyncWrite + Unpin> AsyncWrite for ProgressSocket<S> {
+impl<S: AsyncWrite + Unpin> AsyncWrite for ProgressWriter<S> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,

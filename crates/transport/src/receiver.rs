@@ -23,7 +23,7 @@ use crate::frame::FrameDecoder;
 use crate::peer_conn::{ByteCounters, PeerConn};
 use crate::peer_headers::{self, PeerHistory, PeerIdentity};
 use crate::port::InboundConn;
-use crate::progress::{ProgressInterval, ProgressSocket};
+use crate::progress::{ProgressInterval, ProgressWriter};
 use crate::remote_peer::RemotePeer;
 use crate::state::TransportState;
 use crate::{Channel, handlers, response_body};
@@ -52,7 +52,7 @@ pub(crate) async fn serve_http2_connection(
         .max_concurrent_streams(REQUESTS_MAX)
         .max_header_list_size(HEADERS_BYTES_MAX);
     let progress_interval = ProgressInterval::default();
-    match builder.handshake(ProgressSocket::new(stream, Arc::clone(&progress_interval))).await {
+    match builder.handshake(ProgressWriter::new(stream, Arc::clone(&progress_interval))).await {
         Ok(connection) => {
             let mut receiver = Http2Receiver {
                 shared,
@@ -93,7 +93,7 @@ struct Http2Receiver<'a> {
     conn: &'a Arc<InboundConn>,
     counters: Arc<ByteCounters>,
     progress_interval: ProgressInterval,
-    connection: server::Connection<ProgressSocket<PeerConn>, Bytes>,
+    connection: server::Connection<ProgressWriter<PeerConn>, Bytes>,
     stream: Option<InboundStream<'a>>,
     ready: Vec<Bytes>,
 }
