@@ -19,8 +19,8 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 const LISTING_LIFETIME: Duration = Duration::from_secs(3);
 /// How long a refused forced start goes on answering, so that the others, which ask twice per second, learn of it.
 const REFUSAL_NOTICE: Duration = Duration::from_millis(1500);
-/// A member that lists only itself can ask nobody. If its cluster has grown, the others usually find it within this time, and
-/// otherwise stop it later.
+/// A member that lists only itself can ask nobody. If its cluster has grown, the others usually find it within this time.
+/// Later they stop it only if they have a leader without it.
 const SOLE_MEMBER_PAUSE: Duration = Duration::from_millis(400);
 /// The members of a cluster call a missing peer twice per second. After this time without a call, they count as silent.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
