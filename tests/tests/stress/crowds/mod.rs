@@ -1,7 +1,31 @@
 //! Searches for crowds of clients that kill a member with a memory limit, or that it does not recover from.
 //!
-//! A seed gives a mix of clients, whose number rises in steps. At some step the member pushes back: it refuses, closes connections
-//! or makes clients wait. That is no failure, unless a control program has served that step, or a bystander is harmed.
+//! A seed gives a mix of idle connections, partial requests, waits, watches, keep-alives, lock waiters, readers and writers over v2,
+//! JSON and gRPC. Some of them stop reading. The seed also chooses TLS, an empty or a full store, short losses of the quorum, and a
+//! cgroup of 128 or 256 MiB.
+//!
+//! The crowd grows by half in each of eight steps, up to about 10,000 connections and 100,000 calls. At some step the member pushes
+//! back: it refuses, closes connections or makes clients wait. That alone is no failure. After it, every second step is left out.
+//! Each step prints the crowd's size, the member's peak of anonymous memory, and how it pushed back.
+//!
+//! Four *bystanders* connect before the crowd: a v3 watch, a v2 wait that is repeated after each event, a lock with its lease, and a
+//! TTL refresh. Seeds that end in 3 or 7 have 700 idle watchers as further bystanders. Instead of a crowd, one very large list or
+//! another process in the cgroup fills their memory.
+//!
+//! A seed fails in these cases:
+//!
+//! - A bystander loses its connection, an event or its key.
+//! - The member dies, or does not serve a read, a write and a new watch after the crowd has left.
+//! - A watcher that reads, and whose stream the member has not ended, gets too few events.
+//! - The member pushes back in a step that the program in `SOAK_CONTROL` serves within three quarters of the limit.
+//!
+//! | variable | meaning | default in `make soak`, as root |
+//! |---|---|---|
+//! | `SOAK_SEED` | the first seed | 0 |
+//! | `SOAK_CROWDS` | the number of seeds. Add `SOAK_CYCLES=0` to run only crowds | 50 |
+//! | `SOAK_CONTROL` | the absolute path of another `kvorum`, such as the last release, which gets each crowd first | none |
+//!
+//! A seed fixes the crowd, but not the order in which its requests arrive. So the result of a step near a limit can differ between runs.
 
 mod bystanders;
 mod client;

@@ -1,5 +1,9 @@
 //! A member behind a slow or distant link is restarted, cut off and replaced, beside large and small writes. After each step, all
 //! members must catch up in the time that [`Plan::catch_up_time_max`] allows, and in the end have every acknowledged write.
+//! That time is three times what the link needs, plus two election timeouts and the reconnection.
+//!
+//! A seed gives the link: a round trip of up to 600 ms, a rate from 512 kbit/s, TLS, a TCP proxy, and a dead first peer URL.
+//! The seeds 0 to 3 are the extremes. The test needs root, and runs eight seeds side by side.
 //!
 //! `LINKS_SEED` is the first seed, and `LINKS_SEEDS` their number.
 

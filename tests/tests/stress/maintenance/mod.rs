@@ -1,7 +1,15 @@
 //! Real clients keep their logins, leases, locks and watches while one member at a time is restarted or replaced.
 //!
-//! Failed requests are printed, but do not fail the test, because docs/guarantees.md does not rule them out.
-//! CONTRIBUTING.md explains the variables, and how to get the counts of etcd.
+//! The test prints what each of seven applications has noticed. It fails if one of them hangs, if it loses a login, a lease, a lock
+//! or a watch, or if an event or a write is lost or repeated. Failed requests are only counted, because docs/guarantees.md does not
+//! rule them out. The part installs HAProxy and nginx's stream module from Debian, and etcd3 from npm.
+//!
+//! | variable | meaning | default |
+//! |---|---|---|
+//! | `MAINTENANCE_RESTARTS` | the number of rolling restarts, each followed by `move-leader` | 20 |
+//! | `MAINTENANCE_REPLACEMENTS` | the number of replacements, of the leader and of a follower in turn | 5 |
+//!
+//! With `CLUSTER_OF=etcd`, the same workload runs against the program in `ETCD_BINARY`. The test then prints etcd's counts, and fails.
 
 mod application;
 mod balancer;

@@ -1,8 +1,21 @@
 //! Searches for requests that get right answers, but whose cost follows the past instead of the live data.
 //!
-//! A seed gives a short cycle of requests that leaves the live data unchanged. A real member serves it N and 10 N times,
-//! and its costs are compared. A cost that has grown may belong to a cache that was not full yet, so it is reported
-//! if it grows again in 40 N rounds.
+//! A seed gives a short cycle of v2, bridged or v3 requests that leaves the live data unchanged. One member with
+//! `--memory-limit=128MiB` serves it N times, and then 10 N times. It gets one request at a time, and v3 as JSON. After each
+//! stage it flushes, saves a snapshot, compacts, is killed and starts again.
+//!
+//! If its memory, work per request, start cost or disk use has grown, a stage of 40 N rounds shows whether only a cache was
+//! filling. A cycle is reported if that cost grows again, if the peak memory rises by more than 24 MiB, or if the member needs
+//! more than 128 MiB. The report has the cycle's requests as a script for curl. The tolerances are in `judge.rs`.
+//!
+//! | variable | meaning | default in `make soak` |
+//! |---|---|---|
+//! | `SOAK_SEED` | the first seed | 0 |
+//! | `SOAK_CYCLES` | the number of seeds; each takes about three seconds of CPU time | 200 |
+//! | `SOAK_ROUNDS` | N | as many rounds as have 700 requests |
+//! | `SOAK_CPU_TIME` | 0 judges only counts, as `make test-e2e` does for six seeds | 1 |
+//!
+//! By default, memory that no metric counts shows from about 1 KiB for each request. Raise `SOAK_ROUNDS` to find smaller leaks.
 
 mod administration;
 mod client;

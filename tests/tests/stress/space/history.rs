@@ -1,6 +1,10 @@
 //! With `--auto-compaction-at-quota`, history alone never stops writes.
 //!
-//! Live keys take a third of the quota. A writer that needs 40 s for the quota's size overwrites them with ten times the quota.
+//! Live keys take a third of the quota of three members. A writer that needs 40 s for the quota's size overwrites them with ten
+//! times the quota, and the leader is restarted halfway. The test takes seven minutes, and fails if a put is refused, or a
+//! watch misses a revision.
+//!
+//! `HISTORY_QUOTA_MIB` sets the quota, which is 64 MiB by default.
 
 use std::thread;
 use std::time::{Duration, Instant};

@@ -1,7 +1,13 @@
 //! Searches for mixes of data whose dead rows fill the quota or the volume.
 //!
-//! A seed gives the data. Its size after a full defragmentation, with the history of one round, is then made two thirds of the
-//! quota, a quarter of the volume, or both. Each round replaces a twentieth and compacts, and no write may be refused.
+//! A seed gives the data: values from 50 bytes to 1 MB, compressible or not, under prefixes that stay unchanged, are
+//! overwritten, are deleted, expire, or are queues, also in v2. The seed also chooses the member's memory and its restarts.
+//!
+//! The size of the data after a full defragmentation, with the history of one round, is then made two thirds of the quota, a
+//! quarter of the volume, or both. Each of 24 rounds replaces a twentieth of the data, and compacts. A seed fails if a write is
+//! refused, or if the size in use is wrong by more than a fifth.
+//!
+//! Each seed takes most of a minute, and needs root. `SPACE_SEED` is the first seed, and `SPACE_SEEDS` their number.
 
 mod history;
 mod mix;

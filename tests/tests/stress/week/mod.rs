@@ -1,7 +1,20 @@
 //! A cluster lives through seven days with the default values of all long intervals. `WEEK_SEED` chooses its options.
 //!
-//! The clock jumps by twelve minutes, and after each jump every client does its work and checks the result. So the clock never
-//! runs away from a busy machine. A leader takes a jump for a stall, and ends no lease, so the last two hours have small steps.
+//! Three members, both proxies and a mirror run. A preloaded library sets the clock of the members and the proxies ahead, so the
+//! product has no code for this test. The clock jumps by twelve minutes, and after each jump every client does its work and checks
+//! the result. So the clock never runs away from a busy machine. A leader takes a jump for a stall, and extends its leases, so
+//! two more hours follow in steps of 0.2 s.
+//!
+//! The test fails in these cases:
+//!
+//! - A write, an event or the lock is lost, or a key ends too early or never.
+//! - A timed job does not run on the last day, or the last backup does not restore.
+//! - Memory, open files, threads, metric series or the data directory keep growing.
+//! - A healthy cluster logs a warning that the jumps do not explain.
+//!
+//! The seed also chooses whether a member is killed each day. With `WEEK_SEED=N`, the part runs the seeds N and N + 1. The default
+//! is 1, which turns everything on. The seeds from 1 to 8 have each pair of options in all four combinations. Run them after you
+//! add a timed job.
 
 mod clock;
 mod jobs;
