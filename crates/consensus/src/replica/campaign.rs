@@ -29,7 +29,8 @@ impl<W, R> Replica<W, R> {
         let is_early = self.take_early_election();
         let raft = &self.node.raft;
         if raft.state == StateRole::Leader {
-            return;
+            // After a transfer, a short timeout would let this member depose a distant successor.
+            return self.election.use_normal_timeouts();
         }
         let situation = (raft.term, raft.leader_id, raft.state as u8);
         let has_expired = self.election.has_expired(raft.election_elapsed, situation);

@@ -42,6 +42,11 @@ impl ElectionTimer {
         self.fast_range = Some(self.fast_ticks_max.max(FAST_TICKS_MIN));
     }
 
+    /// Ends the short timeouts, because this member has won.
+    pub(crate) fn use_normal_timeouts(&mut self) {
+        self.fast_range = None;
+    }
+
     /// Chooses the timeout after which a campaign that begins now has failed.
     ///
     /// Between distant members, short timeouts collide, and end before the votes arrive. The distance is not known here, so each

@@ -68,3 +68,32 @@ fn leader_that_a_late_candidate_has_deposed_is_replaced_before_the_election_time
     let states = [1, 2, 3, 4, 5].map(|id| sim.replica(id).raft_state());
     assert!(states.iter().any(|state| state.confirmed && state.term.0 > raised), "{states:?}");
 }
+
+#[test]
+fn winner_of_a_quick_election_waits_for_its_distant_successor() {
+    let mut sim = SimCluster::new(3);
+    sim.heartbeat_ticks = HEARTBEAT_TICKS;
+    for id in 1..=3 {
+        sim.crash(id);
+        sim.start(id);
+    }
+    let (lost, _) = run_until_elected(&mut sim, &[1, 2, 3], 1);
+    sim.tick(2 * HEARTBEAT_TICKS);
+    sim.crash(lost);
+    let others = [lost % 3 + 1, (lost + 1) % 3 + 1];
+    for id in others {
+        sim.replica(id).report_peer_down(MemberId(lost));
+    }
+    let (winner, _) = run_until_elected(&mut sim, &others, 1);
+    sim.tick(2 * HEARTBEAT_TICKS);
+    sim.replica(winner).transfer_leadership(MemberId(others[0] + others[1] - winner));
+    // The order to campaign, and the request for the vote. The successor's first append is still on its way after that.
+    for _ in 0..2 {
+        sim.drain_all_outputs();
+        std::mem::take(&mut sim.in_flight).into_iter().for_each(|message| sim.deliver(&message));
+    }
+    for _ in 0..ELECTION_TICKS / 2 {
+        sim.tick_once();
+        assert_eq!(sim.replica(winner).node.raft.state, raft::StateRole::Follower);
+    }
+}
