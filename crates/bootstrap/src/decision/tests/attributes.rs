@@ -65,6 +65,15 @@ fn published_duplicates_still_start() {
 }
 
 #[test]
+fn several_members_can_restart_without_a_name() {
+    for (client_url, expected) in [("http://m1:2379", "Restart"), ("http://m2:2379", REFUSED)] {
+        let mut flags = renamed("default", &[client_url]);
+        flags.logged_members[1].name.clone_from(&flags.name);
+        check(&flags, &[], expected);
+    }
+}
+
+#[test]
 fn members_can_come_to_share_client_urls() {
     let all = ["http://m1:2379", "http://m2:2379", "http://m3:2379"];
     for shared in [&[BALANCER][..], &["http://localhost:2379"], &all] {
