@@ -90,7 +90,9 @@ fn winner_of_a_quick_election_waits_for_its_distant_successor() {
     // The order to campaign, and the request for the vote. The successor's first append is still on its way after that.
     for _ in 0..2 {
         sim.drain_all_outputs();
-        std::mem::take(&mut sim.in_flight).into_iter().for_each(|message| sim.deliver(&message));
+        for message in std::mem::take(&mut sim.in_flight) {
+            sim.deliver(&message);
+        }
     }
     for _ in 0..ELECTION_TICKS / 2 {
         sim.tick_once();
