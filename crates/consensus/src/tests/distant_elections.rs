@@ -9,6 +9,18 @@ use super::sim_cluster::SimCluster;
 const HEARTBEAT_TICKS: usize = 15;
 const ELECTION_TICKS: usize = 10 * HEARTBEAT_TICKS;
 
+/// Starts `size` members with the ticks of a real one, and returns them with their first leader.
+fn start_and_elect(size: u64) -> (SimCluster, u64) {
+    let (mut sim, all) = (SimCluster::new(size), Vec::from_iter(1..=size));
+    sim.heartbeat_ticks = HEARTBEAT_TICKS;
+    for id in 1..=size {
+        sim.crash(id);
+        sim.start(id);
+    }
+    let (leader, _) = run_until_elected(&mut sim, &all, 1);
+    (sim, leader)
+}
+
 /// Ticks until one of `members` leads, and returns it with the number of ticks. Each message takes `delay` ticks.
 fn run_until_elected(sim: &mut SimCluster, members: &[u64], delay: usize) -> (u64, usize) {
     let mut on_their_way: VecDeque<Vec<_>> = (0..delay).map(|_| Vec::new()).collect();
@@ -27,18 +39,12 @@ fn run_until_elected(sim: &mut SimCluster, members: &[u64], delay: usize) -> (u6
 
 #[test]
 fn end_of_a_distant_leader_costs_less_than_an_election_timeout() {
-    let (mut sim, all) = (SimCluster::new(5), [1, 2, 3, 4, 5]);
-    sim.heartbeat_ticks = HEARTBEAT_TICKS;
-    for id in all {
-        sim.crash(id);
-        sim.start(id);
-    }
-    let (mut leader, _) = run_until_elected(&mut sim, &all, 1);
+    let (mut sim, mut leader) = start_and_elect(5);
     let mut late = 0;
     for _ in 0..100 {
         sim.tick(2 * HEARTBEAT_TICKS);
         let lost = leader;
-        let others: Vec<u64> = all.into_iter().filter(|id| *id != lost).collect();
+        let others: Vec<u64> = (1..=5).filter(|id| *id != lost).collect();
         sim.crash(lost);
         for id in &others {
             sim.replica(*id).report_peer_down(MemberId(lost));
@@ -53,13 +59,7 @@ fn end_of_a_distant_leader_costs_less_than_an_election_timeout() {
 
 #[test]
 fn leader_that_a_late_candidate_has_deposed_is_replaced_before_the_election_timeout() {
-    let mut sim = SimCluster::new(5);
-    sim.heartbeat_ticks = HEARTBEAT_TICKS;
-    for id in 1..=5 {
-        sim.crash(id);
-        sim.start(id);
-    }
-    let (leader, _) = run_until_elected(&mut sim, &[1, 2, 3, 4, 5], 1);
+    let (mut sim, leader) = start_and_elect(5);
     sim.tick(HEARTBEAT_TICKS);
     let raft = &mut sim.replica(leader % 5 + 1).node.raft;
     let raised = raft.term + 1;
@@ -71,13 +71,7 @@ fn leader_that_a_late_candidate_has_deposed_is_replaced_before_the_election_time
 
 #[test]
 fn winner_of_a_quick_election_waits_for_its_distant_successor() {
-    let mut sim = SimCluster::new(3);
-    sim.heartbeat_ticks = HEARTBEAT_TICKS;
-    for id in 1..=3 {
-        sim.crash(id);
-        sim.start(id);
-    }
-    let (lost, _) = run_until_elected(&mut sim, &[1, 2, 3], 1);
+    let (mut sim, lost) = start_and_elect(3);
     sim.tick(2 * HEARTBEAT_TICKS);
     sim.crash(lost);
     let others = [lost % 3 + 1, (lost + 1) % 3 + 1];
