@@ -40,7 +40,7 @@ pub use kv::{
 };
 pub use level::{FIRST_LEVEL, LEVEL, LEVEL_ROW, SNAPSHOT_STORAGE_VERSION, SPILL_LEVEL};
 pub use limits::Limits;
-pub use member::{Alarm, AlarmKind, MemberRecord, MembershipError};
+pub use member::{Alarm, AlarmKind, DEFAULT_MEMBER_NAME, MemberRecord, MembershipError};
 pub use prefix_stats::{KeyGroup, KeyGroups, KeyStats, PrefixStatsPage, PrefixStatsQuery};
 pub use revision::{FORCED_TERMS, Index, Revision, Term};
 pub use secret::Secret;

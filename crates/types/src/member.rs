@@ -4,6 +4,9 @@ use std::fmt;
 
 use crate::MemberId;
 
+/// The name of a member that starts without `--name`, as in etcd.
+pub const DEFAULT_MEMBER_NAME: &str = "default";
+
 /// A member in the member list.
 #[derive(Clone, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 pub struct MemberRecord {

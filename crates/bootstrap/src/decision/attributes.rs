@@ -5,13 +5,10 @@
 //! INVARIANT: only a change is refused. A member always starts with the name and the client URLs that it has published.
 
 use members::MemberUrl;
-use types::MemberRecord;
+use types::{DEFAULT_MEMBER_NAME, MemberRecord};
 
 use super::{Answer, Decision, Peers, RefuseReason, Reply, StartFlags, WaitReason, describe_member};
 use crate::status::{MemberStatus, Phase};
-
-/// The name of every member that starts without `--name`. It points to no other member's settings.
-const DEFAULT_NAME: &str = "default";
 
 /// Objects if the flags change the member's name or its client URLs to those of another member.
 pub(super) fn check(flags: &StartFlags, own: &MemberStatus, peers: Peers<'_>) -> Option<Decision> {
@@ -76,7 +73,8 @@ fn find_taken_name<'a>(
     owner: &MemberRecord,
     others: &[&'a MemberRecord],
 ) -> Option<(String, &'a MemberRecord)> {
-    let has_name = |other: &MemberRecord| other.name == flags.name && other.name != DEFAULT_NAME;
+    // The default name points to no other member's settings.
+    let has_name = |other: &MemberRecord| other.name == flags.name && other.name != DEFAULT_MEMBER_NAME;
     let other = others.iter().find(|other| has_name(other) || flags.are_of_unstarted(other))?;
     (owner.name != flags.name).then(|| (format!("--name={}", flags.name), *other))
 }

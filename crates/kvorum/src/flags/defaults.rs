@@ -36,7 +36,8 @@ pub(super) fn has_unused_initial_cluster(settings: &Settings) -> bool {
         .iter()
         .any(|flag| !settings.value(flag).is_empty());
     settings.value("initial-cluster") == INITIAL_CLUSTER
-        && (uses_discovery || settings.value("name") != "default" && settings.value("proxy") == "off")
+        && (uses_discovery
+            || settings.value("name") != types::DEFAULT_MEMBER_NAME && settings.value("proxy") == "off")
 }
 
 /// Whether `--initial-cluster` has only this member, at the default peer URL.

@@ -1,5 +1,7 @@
 //! Flags of the member itself: directories, listeners and limits.
 
+use types::DEFAULT_MEMBER_NAME;
+
 use crate::flags::Kind::{Bool, Bytes, Choice, Duration, Signed, SignedBytes, Text, Unsigned, Urls};
 use crate::flags::Section::Member;
 use crate::flags::{Flag, MILLISECONDS, ignored_flag, renamed_flag, supported_flag, unsupported_flag};
@@ -8,7 +10,13 @@ const BBOLT: &str = "it configures bbolt, which is not used here";
 const RAFT: &str = "lost connections between members are detected by missing heartbeats";
 
 pub(super) static FLAGS: &[Flag] = &[
-    supported_flag(Member, "name", Text, "default", "Name of this member, as used in --initial-cluster."),
+    supported_flag(
+        Member,
+        "name",
+        Text,
+        DEFAULT_MEMBER_NAME,
+        "Name of this member, as used in --initial-cluster.",
+    ),
     supported_flag(
         Member,
         "data-dir",

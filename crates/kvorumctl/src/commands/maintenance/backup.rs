@@ -6,13 +6,12 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use restore::{Progress, RestoreError, RestorePlan, data_dir_owner, is_kvorum_dir, restore_data_dir};
 use stdx::error_chain;
+use types::DEFAULT_MEMBER_NAME;
 
 use crate::commands::support::blocking::{run_with_progress_bar, warn_of_root_files};
 use crate::error::{CliError, CliResult};
 use crate::output::eprint_line;
 
-/// The member name if the directory does not contain one, as with etcd.
-const DEFAULT_NAME: &str = "default";
 const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 
 #[derive(Debug, Args)]
@@ -88,8 +87,8 @@ fn member_name_and_peer_urls(dir: &Path, log: Option<&Path>) -> Result<(String, 
     };
     Ok(match member {
         Some(member) if member.is_started() => (member.name, member.peer_urls),
-        Some(member) => (DEFAULT_NAME.to_owned(), member.peer_urls),
-        None => (DEFAULT_NAME.to_owned(), vec![DEFAULT_PEER_URL.to_owned()]),
+        Some(member) => (DEFAULT_MEMBER_NAME.to_owned(), member.peer_urls),
+        None => (DEFAULT_MEMBER_NAME.to_owned(), vec![DEFAULT_PEER_URL.to_owned()]),
     })
 }
 

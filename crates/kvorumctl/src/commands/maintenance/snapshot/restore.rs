@@ -12,14 +12,13 @@ use restore::{
     SourceError, check_data_dir, format_time_ns, is_kvorum_dir, parse_time, restore_data_dir,
 };
 use stdx::error_chain;
-use types::{Index, Revision};
+use types::{DEFAULT_MEMBER_NAME, Index, Revision};
 
 use super::location::{IdentityArgs, off_thread};
 use crate::commands::support::blocking::{run_with_progress_bar, warn_of_root_files};
 use crate::error::{CliError, CliResult, exit};
 use crate::output::{eprint_line, etcdctl_compat, print_line};
 
-const DEFAULT_NAME: &str = "default";
 const DEFAULT_CLUSTER: &str = "default=http://localhost:2380";
 const DEFAULT_TOKEN: &str = "etcd-cluster";
 const DEFAULT_PEER_URLS: &str = "http://localhost:2380";
@@ -281,7 +280,7 @@ impl RestoreArgs {
                 "if any flags in the group [bump-revision mark-compacted] are set they must all be set; missing [{missing}]"
             )));
         }
-        let name = self.name.as_deref().unwrap_or(DEFAULT_NAME);
+        let name = self.name.as_deref().unwrap_or(DEFAULT_MEMBER_NAME);
         let data_dir = match self.data_dir.as_str() {
             "" => PathBuf::from(format!("{name}.etcd")),
             dir => PathBuf::from(dir),
@@ -311,7 +310,7 @@ fn belongs_to_larger_cluster(data_dir: &Path, environment: &BTreeMap<String, Str
         let path = std::path::absolute(path).ok()?;
         path.ancestors().find_map(|dir| Some(dir.canonicalize().ok()?.join(path.strip_prefix(dir).ok()?)))
     };
-    let default = format!("{}.etcd", setting("NAME").unwrap_or(DEFAULT_NAME));
+    let default = format!("{}.etcd", setting("NAME").unwrap_or(DEFAULT_MEMBER_NAME));
     let pairs =
         setting("INITIAL_CLUSTER").unwrap_or_default().split(',').filter_map(|pair| pair.split_once('='));
     let names: BTreeSet<_> = pairs.map(|(name, _)| name.trim()).collect();
