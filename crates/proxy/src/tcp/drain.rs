@@ -22,7 +22,8 @@ const ANSWER_TIME: Duration = Duration::from_secs(1);
 const TRANSFER_PAUSE: Duration = Duration::from_millis(750);
 /// A transfer sends more than this at once: the first ten packets of TCP, or a part of the window of HTTP/2.
 const BURST_BYTES_MIN: usize = 8 << 10;
-/// A transfer fills its packets, which hold at least this much on a path with the smallest MTU of IPv6.
+/// A download fills its packets, which hold at least this much on a path with the smallest MTU of IPv6. Smaller pieces are events.
+/// An upload needs no such limit, because the answers to small requests end their burst.
 const PACKET_BYTES_MIN: usize = 1200;
 /// The longest pause within a burst. The slowest link that is tested needs 24 ms for a packet.
 const BURST_PAUSE: Duration = Duration::from_millis(40);
@@ -45,7 +46,7 @@ struct TrafficState {
     burst: Burst,
 }
 
-/// The latest bytes that went in one direction, in full packets and without a pause.
+/// The latest bytes that went in one direction without a pause.
 struct Burst {
     is_from_client: bool,
     bytes: usize,
@@ -68,7 +69,7 @@ impl Traffic {
         let (now, mut state) = (Instant::now(), self.0.lock());
         let burst = &mut state.burst;
         let continues = burst.is_from_client == is_from_client
-            && bytes >= PACKET_BYTES_MIN
+            && (is_from_client || bytes >= PACKET_BYTES_MIN)
             && now - burst.last_at <= BURST_PAUSE;
         *burst =
             Burst { is_from_client, bytes: bytes + if continues { burst.bytes } else { 0 }, last_at: now };
@@ -210,10 +211,12 @@ mod tests {
         };
         let packets = |traffic: &Traffic| (0..10).for_each(|_| traffic.record(1400, false));
         let small_events = |traffic: &Traffic| (0..100).for_each(|_| traffic.record(300, false));
+        let upload_in_small_packets = |traffic: &Traffic| (0..20).for_each(|_| traffic.record(536, true));
         assert_eq!(stop_millis(|_| (), event).await, 0);
         assert_eq!(stop_millis(small_events, small_events).await, 0);
         assert_eq!(stop_millis(request, |_| ()).await, 1000);
         assert_eq!(stop_millis(request, many_puts).await, 1000);
         assert_eq!(stop_millis(request, packets).await, 2750);
+        assert_eq!(stop_millis(request, upload_in_small_packets).await, 3000);
     }
 }
