@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
-use ::tests::{Cluster, etcdctl, until};
+use ::tests::{Cluster, etcdctl, http1, until};
 use anyhow::{Context, bail, ensure};
 use parking_lot::Mutex;
 use rand::SeedableRng as _;
@@ -45,15 +45,23 @@ impl BackgroundLoad {
     pub(crate) fn start(cluster: &Cluster, seed: u64, at_each_member: bool) -> anyhow::Result<Self> {
         let members: Vec<_> = (0..cluster.len()).map(|number| cluster.member(number).address()).collect();
         etcdctl::create_users(|words| cluster.etcdctl(&[0], words).map(drop))?;
-        let mut session = FailoverClient::new(members.clone(), 0);
+        // v2 ignores `--bcrypt-cost`, so a busy machine needs longer for the hash than a failover client waits.
+        let credentials = [("Authorization".to_owned(), V2_ROOT.to_owned())];
         for (method, path, body) in [
             ("PUT", "users/root", r#"{"user":"root","password":"secret"}"#),
             ("PUT", "enable", ""),
             ("DELETE", "roles/guest", ""),
         ] {
-            let reply = session.send(method, &format!("/v2/auth/{path}"), V2_ROOT, body);
-            ensure!(reply.as_ref().is_some_and(|reply| reply.status < 300), "{path}: {reply:?}");
+            let request = http1::encode_request(
+                method,
+                &format!("/v2/auth/{path}"),
+                &credentials,
+                Some(body.as_bytes()),
+            );
+            let reply = http1::send_on_new_connection(members[0], &request, TIMEOUT).context(path)?;
+            ensure!(reply.status < 300, "{path}: {} {}", reply.status, reply.body_text());
         }
+        let mut session = FailoverClient::new(members.clone(), 0);
         let mut load = Self { members: members.clone(), shared: Arc::default(), threads: Vec::new() };
         for number in 0..OWNERS {
             let rng = StdRng::seed_from_u64(seed.wrapping_add(number));
