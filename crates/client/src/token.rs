@@ -65,5 +65,7 @@ pub(crate) fn is_auth_disabled(status: &Status) -> bool {
 
 /// Whether the token was rejected or is missing, and the request itself was not rejected.
 pub(crate) fn is_token_error(status: &Status) -> bool {
-    status.code() == Code::Unauthenticated || [OLD_REVISION, INVALID, NO_USER].contains(&status.message())
+    // The reason of a canceled watch has the code in front of the message.
+    let names_token = |text| status.message().ends_with(text);
+    status.code() == Code::Unauthenticated || [OLD_REVISION, INVALID, NO_USER].into_iter().any(names_token)
 }

@@ -12,8 +12,8 @@ use proto::etcdserverpb::{WatchCreateRequest, WatchProgressRequest, WatchRequest
 use tokio::sync::mpsc;
 use tokio::time::sleep;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::Code;
 use tonic::codec::Streaming;
+use tonic::{Code, Status};
 
 use crate::client::Client;
 use crate::error::{AttemptError, ClientError};
@@ -32,6 +32,10 @@ const REQUESTS_MAX: usize = 16;
 
 /// The pause before a broken stream is reopened.
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
+
+/// How often in a row a watch logs in again. A token can end between the login and the creation of the watch, but a member
+/// that refuses every new token will not change its mind.
+const TOKEN_RENEWALS_MAX: usize = 3;
 
 /// The responses of a watch, in order. Unless it does not resume, the last one is an error or has `canceled` set.
 #[derive(Debug)]
@@ -141,6 +145,7 @@ async fn run(
     shared: StreamState,
     answers: mpsc::Sender<Result<WatchResponse, ClientError>>,
 ) {
+    let mut renewals = 0;
     loop {
         let outgoing = || {
             let (sender, receiver) = mpsc::channel(REQUESTS_MAX);
@@ -159,15 +164,20 @@ async fn run(
         match followed {
             StreamEndReason::Done => return,
             StreamEndReason::Broken if resume_after == ResumePolicy::Never => return,
-            StreamEndReason::Broken => sleep(RECONNECT_DELAY).await,
+            StreamEndReason::Broken => renewals = 0,
+            StreamEndReason::TokenRefused(_) if renewals < TOKEN_RENEWALS_MAX => renewals += 1,
+            StreamEndReason::TokenRefused(answer) => return drop(answers.send(Ok(answer)).await),
             StreamEndReason::Refused(error) => return drop(answers.send(Err(error)).await),
         }
+        sleep(RECONNECT_DELAY).await;
     }
 }
 
 enum StreamEndReason {
     Done,
     Broken,
+    /// The watch was not created, and a new token may help.
+    TokenRefused(WatchResponse),
     Refused(ClientError),
 }
 
@@ -192,6 +202,12 @@ async fn deliver_responses(
                 _ => return StreamEndReason::Broken,
             },
         };
+        if answer.created
+            && answer.canceled
+            && client.should_renew_token(&Status::unknown(&answer.cancel_reason))
+        {
+            return StreamEndReason::TokenRefused(answer);
+        }
         if checks && answer.created && !answer.canceled {
             trusts_progress =
                 client.orders_progress_after_events(answer.header.unwrap_or_default().member_id).await;

@@ -17,3 +17,4 @@ mod short_key;
 mod token_sync;
 mod user_client;
 mod watch_order;
+mod watch_renewal;
