@@ -11,7 +11,7 @@ const ELECTION_TICKS: usize = 10 * HEARTBEAT_TICKS;
 
 /// Starts `size` members with the ticks of a real one, and returns them with their first leader.
 fn start_and_elect(size: u64) -> (SimCluster, u64) {
-    let (mut sim, all) = (SimCluster::new(size), Vec::from_iter(1..=size));
+    let (mut sim, all) = (SimCluster::new(size), (1..=size).collect::<Vec<_>>());
     sim.heartbeat_ticks = HEARTBEAT_TICKS;
     for id in 1..=size {
         sim.crash(id);
