@@ -33,8 +33,8 @@ const REQUESTS_MAX: usize = 16;
 /// The pause before a broken stream is reopened.
 const RECONNECT_DELAY: Duration = Duration::from_millis(200);
 
-/// How often in a row a watch logs in again. A token can end between the login and the creation of the watch, but a member
-/// that refuses every new token will not change its mind.
+/// How often in a row a watch logs in again, because a token can end between the login and the creation of the watch.
+/// If more tokens are refused, the watch reports that instead of repeating forever.
 const TOKEN_RENEWALS_MAX: usize = 3;
 
 /// The responses of a watch, in order. Unless it does not resume, the last one is an error or has `canceled` set.
