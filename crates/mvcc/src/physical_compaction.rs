@@ -9,7 +9,7 @@
 //! Each call writes one batch with the deletions and the new progress, so after a crash either both exist or neither. A
 //! sweep never touches rows after the compacted revision, so it does not conflict with readers or the writer.
 
-use store::{Batch, Direction, Family, Span, Store, StoreError};
+use store::{Batch, Direction, Family, Span, Store};
 use types::Revision;
 
 use crate::hash::HistoryHash;
@@ -79,7 +79,6 @@ impl Mvcc {
             if !self.step_pre_compaction_hash(hash, swept_revision)? {
                 return Ok(CompactionStepResult::default());
             }
-            self.store.begin_removals();
             // Deletions at the old target were kept. They are now before the new target.
             progress.next = progress.next.min(ChangePosition::new(before.swept_revision.0, 0));
         } else if progress.next >= end {
@@ -87,8 +86,7 @@ impl Mvcc {
         }
         let end = end.max(progress.next);
         let mut swept = CompactionStepResult::default();
-        let mut removal =
-            DeleteBatch { store: &self.store, batch: self.store.batch(), row_key: Vec::new(), versions: 0 };
+        let mut removal = DeleteBatch { batch: self.store.batch(), row_key: Vec::new(), versions: 0 };
         let span =
             Span { lower: Some(progress.next.to_row_key().to_vec()), upper: Some(end.to_row_key().to_vec()) };
         let mut changes = self.store.scan(Family::Revisions, &span, Direction::Forward);
@@ -100,10 +98,10 @@ impl Mvcc {
             let (position, event) = EventRecord::decode(row_key, record)?;
             // Changes before the previous position were already processed; only their deletions are checked again.
             if event.kind != ChangeKind::Created && position >= before.next {
-                removal.delete_version(event.key, event.replaced)?;
+                removal.delete_version(event.key, event.replaced);
             }
             if event.kind == ChangeKind::Deleted && position.revision() < swept_revision {
-                removal.delete_version(event.key, position)?;
+                removal.delete_version(event.key, position);
             }
             swept.changes += 1;
             progress.next = ChangePosition::new(position.main, position.sub.saturating_add(1));
@@ -188,7 +186,6 @@ pub(crate) fn physically_compacted_revision(store: &Store) -> Result<Revision, O
 
 /// A batch that deletes versions.
 struct DeleteBatch<'a> {
-    store: &'a Store,
     batch: Batch<'a>,
     row_key: Vec<u8>,
     versions: usize,
@@ -196,12 +193,10 @@ struct DeleteBatch<'a> {
 
 impl DeleteBatch<'_> {
     /// Deletes the row of a version, and the row of the change that made it.
-    fn delete_version(&mut self, key: &[u8], position: ChangePosition) -> Result<(), StoreError> {
+    fn delete_version(&mut self, key: &[u8], position: ChangePosition) {
         row::row_key(key, position, &mut self.row_key);
-        self.store.sample_removal(&self.row_key)?;
         self.batch.delete(Family::Keys, &self.row_key);
         self.batch.delete(Family::Revisions, &position.to_row_key());
         self.versions += 1;
-        Ok(())
     }
 }

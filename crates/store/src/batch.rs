@@ -4,6 +4,7 @@ use rocksdb::WriteBatch;
 
 use crate::flush_size::DeletedKeyLengths;
 use crate::quota::WrittenRowBytes;
+use crate::row_sample::RowHash;
 use crate::{Family, Store};
 
 /// Changes that are written together. If a key is changed more than once, the last change wins.
@@ -12,6 +13,8 @@ pub struct Batch<'a> {
     inner: WriteBatch,
     pub(crate) put_bytes: WrittenRowBytes,
     pub(crate) deleted: DeletedKeyLengths,
+    /// The rows that it removes from [`Family::Keys`].
+    pub(crate) removed_keys: Vec<RowHash>,
 }
 
 impl<'a> Batch<'a> {
@@ -21,6 +24,7 @@ impl<'a> Batch<'a> {
             inner: WriteBatch::default(),
             put_bytes: WrittenRowBytes::default(),
             deleted: DeletedKeyLengths::default(),
+            removed_keys: Vec::new(),
         }
     }
 
@@ -39,12 +43,18 @@ impl<'a> Batch<'a> {
     /// Sets a row.
     pub fn put(&mut self, family: Family, key: &[u8], value: &[u8]) {
         self.put_bytes.add(family, key, value);
+        if family == Family::Keys {
+            self.store.dead_rows.sample.offer(key, (key.len() + value.len()) as u64);
+        }
         self.inner.put_cf(self.store.cf_handle(family), key, value);
     }
 
     /// Removes a row. It does not have to exist.
     pub fn delete(&mut self, family: Family, key: &[u8]) {
         self.deleted.record_key_length(family, key.len());
+        if family == Family::Keys {
+            self.removed_keys.push(RowHash::of(key));
+        }
         self.inner.delete_cf(self.store.cf_handle(family), key);
     }
 

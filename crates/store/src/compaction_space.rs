@@ -3,11 +3,19 @@
 //! A compaction cannot be stopped, and the store fails if it finds the disk full. It writes its new files before it deletes
 //! the old ones, so it needs its whole output at its end, and then returns that space.
 
+use std::cell::LazyCell;
 use std::collections::HashSet;
+use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use stdx::DiskSpace;
 
 use crate::reclaim::LAST_LEVEL;
 use crate::{Family, Span, Store};
+
+/// A file can exceed its size by less than this for other reasons, such as whole blocks.
+const SPECULATIVE_BYTES_MIN: u64 = 512 << 10;
 
 /// The space of a running [`Store::compact_reserved`].
 pub(crate) struct Reservation {
@@ -64,12 +72,32 @@ impl Store {
         self.table_files().iter().any(|path| path.metadata().is_ok_and(|file| file.nlink() > 1))
     }
 
-    /// The size of the tables that are being written. Replaced ones that a reader still holds are not among them.
-    fn unfinished_file_bytes(&self) -> u64 {
+    /// What the tables that are being written have allocated beyond their ends, if they are on the volume of `dir`. XFS allocates up
+    /// to a file's size there, and no option of RocksDB prevents that. It shows the space as used, but returns it when a write needs it.
+    pub fn speculative_bytes(&self, dir: &Path) -> u64 {
+        let is_writing =
+            self.is_compacting() || self.int_property(Family::Meta, "rocksdb.num-running-flushes") > 0;
+        if !is_writing || DiskSpace::volume_id(dir).ok() != DiskSpace::volume_id(self.db.path()).ok() {
+            return 0;
+        }
+        let excess =
+            |(path, file): (PathBuf, Metadata)| (path, (file.blocks() * 512).saturating_sub(file.len()));
+        let tables = self.stored_tables().map(excess).filter(|(_, bytes)| *bytes >= SPECULATIVE_BYTES_MIN);
+        let finished = LazyCell::new(|| self.table_files());
+        tables.filter(|(path, _)| !finished.contains(path)).map(|(_, bytes)| bytes).sum()
+    }
+
+    /// All tables in the directory, including those that are being written or were replaced.
+    fn stored_tables(&self) -> impl Iterator<Item = (PathBuf, Metadata)> {
         let entries = std::fs::read_dir(self.db.path()).into_iter().flatten().flatten();
         let tables =
             entries.filter(|entry| entry.path().extension().is_some_and(|extension| extension == "sst"));
-        let all: u64 = tables.filter_map(|entry| Some(entry.metadata().ok()?.len())).sum();
+        tables.filter_map(|entry| Some((entry.path(), entry.metadata().ok()?)))
+    }
+
+    /// The size of the tables that are being written. Replaced ones that a reader still holds are not among them.
+    fn unfinished_file_bytes(&self) -> u64 {
+        let all: u64 = self.stored_tables().map(|(_, file)| file.len()).sum();
         let in_use = |family| self.int_property(family, "rocksdb.total-sst-files-size");
         let obsolete = self.int_property(Family::Meta, "rocksdb.obsolete-sst-files-size");
         all.saturating_sub(Family::ALL.into_iter().map(in_use).sum::<u64>() + obsolete)

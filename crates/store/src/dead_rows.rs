@@ -1,27 +1,18 @@
 //! How much of the database is dead: removed or overwritten, but not merged away yet.
 //!
 //! A [scan](crate::live_rows) measures the live rows, and the rest is dead. Until the next scan, that figure only falls, as
-//! merges shrink the database. What has died meanwhile is estimated twice: from a sample of the removed rows, and from the growth.
+//! merges shrink the database. What has died meanwhile is estimated twice: by [a sample](crate::row_sample) of the rows, and from the growth.
 //!
 //! INVARIANT: nothing of this is stored, so it is right after an upgrade or a rollback.
-
-use std::sync::atomic::{AtomicU64, Ordering};
 
 use parking_lot::Mutex;
 
 use crate::live_rows::{LiveRows, scale};
 use crate::options::ARENA_BLOCK_BYTES_MAX;
 use crate::quota::{EMPTY_BYTES, QUOTA_FAMILIES};
+use crate::row_sample::{RowHash, RowSample};
 use crate::usage::MEMTABLES_SIZE;
 use crate::{Family, Store, StoreError};
-
-/// If all rows were as large as the largest, this many would be sampled while all are removed.
-const REMOVAL_SAMPLES: u64 = 128;
-/// Each sample reads a block. So one compaction of the history takes at most this many for each doubling of the rows that it
-/// has removed, however much their sizes differ: about 3,000 for a million rows.
-const SAMPLES_PER_DOUBLING: u64 = 256;
-/// It stands for the largest row during the first scan.
-const LARGE_ROW_BYTES: u64 = 256 << 10;
 
 /// A part of the database, and how its size is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -85,7 +76,7 @@ impl Measurement {
 #[derive(Clone, Copy, Default)]
 struct Removals {
     rows: u64,
-    /// Extrapolated from the samples.
+    /// Estimated by the sample.
     bytes: u64,
 }
 
@@ -95,13 +86,7 @@ struct ScanResults {
     quota: Option<Measurement>,
     /// `None` until the keys were read, which takes a removal.
     keys: Option<LiveRows>,
-    /// Their size when that first began.
-    first_scan_bytes: Option<u64>,
     removals: Removals,
-    /// The removed rows when the current compaction of the history began.
-    rows_before_compaction: u64,
-    /// The removed rows at the last sample.
-    rows_at_sample: u64,
     /// Those that the last scan has covered. Their bytes also include those of a later merge.
     removals_before_scan: Removals,
     removed_bytes_before_merge: u64,
@@ -129,14 +114,16 @@ impl ScanResults {
 #[derive(Default)]
 pub(crate) struct DeadRowState {
     results: Mutex<ScanResults>,
-    /// The largest row that was set since the last scan began.
-    largest_new_row_bytes: AtomicU64,
+    pub(crate) sample: RowSample,
 }
 
 impl DeadRowState {
-    pub(crate) fn record_row_bytes(&self, bytes: u64) {
-        if bytes > self.largest_new_row_bytes.load(Ordering::Relaxed) {
-            self.largest_new_row_bytes.fetch_max(bytes, Ordering::Relaxed);
+    /// Call it when these rows of [`Family::Keys`] have been removed.
+    pub(crate) fn record_removals(&self, rows: &[RowHash]) {
+        if !rows.is_empty() {
+            let (bytes, removals) = (self.sample.remove(rows), &mut self.results.lock().removals);
+            removals.rows += rows.len() as u64;
+            removals.bytes += bytes;
         }
     }
 
@@ -183,40 +170,6 @@ impl Store {
         sum
     }
 
-    /// Call it before the first [`Self::sample_removal`] for a compaction of the history, which gets its own budget of samples.
-    pub fn begin_removals(&self) {
-        let results = &mut *self.dead_rows.results.lock();
-        results.rows_before_compaction = results.removals.rows;
-    }
-
-    /// Call it for each row of [`Family::Keys`] before its removal is written. It reads a few of them, because the number
-    /// of removals says nothing about their size.
-    pub fn sample_removal(&self, key: &[u8]) -> Result<(), StoreError> {
-        let mut results = self.dead_rows.results.lock();
-        results.removals.rows += 1;
-        let scanned = results.keys.map(|keys| (keys.raw_bytes, keys.largest_row_bytes));
-        let guessed = results.first_scan_bytes.map(|bytes| (bytes, LARGE_ROW_BYTES));
-        let Some((all, largest)) = scanned.or(guessed) else {
-            results.rows_at_sample = results.removals.rows;
-            return Ok(());
-        };
-        let largest = largest.max(self.dead_rows.largest_new_row_bytes.load(Ordering::Relaxed));
-        // The database may have grown much since the scan.
-        let removed = results.removals.bytes - results.removals_before_scan.bytes;
-        let wanted = all.max(removed) / REMOVAL_SAMPLES / largest.max(1);
-        let rows = results.removals.rows - results.rows_before_compaction;
-        let affordable = (1 << rows.ilog2()) / SAMPLES_PER_DOUBLING;
-        // It is odd, because large and small rows often alternate.
-        let stride = wanted.max(affordable) | 1;
-        if results.removals.rows - results.rows_at_sample >= stride {
-            results.rows_at_sample = results.removals.rows;
-            drop(results);
-            let bytes = self.get(Family::Keys, key)?.map_or(0, |value| key.len() + value.len());
-            self.dead_rows.results.lock().removals.bytes += bytes as u64 * stride;
-        }
-        Ok(())
-    }
-
     /// Call it before all of a family is compacted.
     pub fn begin_full_compaction(&self) {
         let mut results = self.dead_rows.results.lock();
@@ -260,8 +213,7 @@ impl Store {
         let sizes = QUOTA_FAMILIES.map(|family| self.family_bytes(family));
         let (mut found, mut quota) = (sizes.map(Measurement::all_live), Measurement::all_live(counted));
         if QUOTA_FAMILIES.into_iter().any(|family| self.has_tombstones(family)) {
-            self.dead_rows.results.lock().first_scan_bytes.get_or_insert(sizes[0]);
-            self.dead_rows.largest_new_row_bytes.store(0, Ordering::Relaxed);
+            self.dead_rows.sample.reset_threshold();
             let Some((keys, rows)) = self.scan_family(Family::Keys, proceed)? else { return Ok(()) };
             let Some((revisions, changes)) = self.scan_family(Family::Revisions, proceed)? else {
                 return Ok(());

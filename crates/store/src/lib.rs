@@ -28,6 +28,7 @@ mod quota;
 mod read_only_view;
 mod read_stats;
 mod reclaim;
+mod row_sample;
 mod snapshot;
 mod usage;
 mod write_stall;
@@ -224,16 +225,16 @@ impl Store {
     ///
     /// # Panics
     /// If the store is the result of [`Store::read_only_view`].
-    pub fn write(&self, batch: Batch<'_>) -> Result<(), StoreError> {
+    pub fn write(&self, mut batch: Batch<'_>) -> Result<(), StoreError> {
         assert!(self.frozen.is_none(), "a frozen store is read-only");
         self.wait_until_writable()?;
         let _writing = self.check_space();
         batch.deleted.merge_into_maxima(&self.deleted_key_bytes_max);
         self.written.fetch_add(batch.size_bytes() as u64, Ordering::Relaxed);
-        let put_bytes = batch.put_bytes;
+        let (put_bytes, removed_keys) = (batch.put_bytes, std::mem::take(&mut batch.removed_keys));
         self.db.write_opt(batch.into_inner(), &self.write_options).map_err(StoreError::Write)?;
         self.put_totals.add(put_bytes);
-        self.dead_rows.record_row_bytes(put_bytes.largest);
+        self.dead_rows.record_removals(&removed_keys);
         Ok(())
     }
 

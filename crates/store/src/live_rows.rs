@@ -31,7 +31,6 @@ pub(crate) struct LiveRows {
     count: u64,
     /// Keys and values.
     pub(crate) raw_bytes: u64,
-    pub(crate) largest_row_bytes: u64,
     /// See [`crate::quota`].
     pub(crate) logical_bytes: u64,
     /// Compressed, with indexes and filters.
@@ -62,7 +61,6 @@ impl RowMeter<'_> {
         let bytes = (key.len() + value.len()) as u64;
         self.rows.count += 1;
         self.rows.raw_bytes += bytes;
-        self.rows.largest_row_bytes = self.rows.largest_row_bytes.max(bytes);
         self.rows.logical_bytes += logical_row_bytes(value);
         if self.run.1 >= RUN_BYTES {
             self.run = (self.run.0.wrapping_add(GOLDEN_STEP), 0);
@@ -165,6 +163,9 @@ impl Store {
         while let Some((key, value)) = cursor.row() {
             if meter.rows.raw_bytes >= end {
                 return Ok(Some(key.to_vec()));
+            }
+            if family == Family::Keys {
+                self.dead_rows.sample.offer(key, (key.len() + value.len()) as u64);
             }
             meter.add(key, value).map_err(StoreError::Read)?;
             cursor.step();

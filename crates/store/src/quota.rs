@@ -38,15 +38,12 @@ pub(crate) fn logical_row_bytes(value: &[u8]) -> u64 {
 pub(crate) struct WrittenRowBytes {
     physical: u64,
     logical: u64,
-    pub(crate) largest: u64,
 }
 
 impl WrittenRowBytes {
     pub(crate) fn add(&mut self, family: Family, key: &[u8], value: &[u8]) {
         if QUOTA_FAMILIES.contains(&family) {
-            let bytes = (key.len() + value.len()) as u64;
-            self.physical += bytes;
-            self.largest = self.largest.max(bytes);
+            self.physical += (key.len() + value.len()) as u64;
             self.logical += logical_row_bytes(value);
         }
     }

@@ -9,7 +9,11 @@ use super::*;
 use crate::{CompactionOutcome, Options, ReadStats, Span};
 
 fn open() -> Store {
-    let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
+    open_with(&Options::in_memory())
+}
+
+fn open_with(options: &Options) -> Store {
+    let store = Store::open_in_memory(options).expect("opens");
     store.limit_compactions(0);
     store
 }
@@ -27,11 +31,7 @@ fn put(store: &Store, family: Family, rows: Range<u32>, bytes: usize, noise: usi
 
 fn remove(store: &Store, rows: Range<u32>) {
     let mut batch = store.batch();
-    store.begin_removals();
-    for key in rows.map(u32::to_be_bytes) {
-        store.sample_removal(&key).expect("readable");
-        batch.delete(Family::Keys, &key);
-    }
+    rows.for_each(|row| batch.delete(Family::Keys, &row.to_be_bytes()));
     store.write(batch).expect("written");
     store.flush().expect("flushed");
 }
@@ -76,17 +76,46 @@ fn keys_are_read_only_after_removals_and_removals_count_by_their_size() {
 }
 
 #[test]
-fn one_large_row_does_not_make_each_removal_a_lookup() {
+fn removed_bytes_are_known_without_a_read_in_any_order_of_sizes() {
+    let (small, large) = (0..60_000, 60_000..60_010);
+    for order in [[small.clone(), large.clone()], [large.clone(), small.clone()]] {
+        // The sample learns of the large rows from a scan, or from their write.
+        for is_scanned in [true, false] {
+            let options = Options::in_memory();
+            let store = open_with(&options);
+            put(&store, Family::Keys, 100_000..101_000, 5000, 5000);
+            put(&store, Family::Keys, small.clone(), 60, 60);
+            if is_scanned {
+                put(&store, Family::Keys, large.clone(), 500_000, 500_000);
+            }
+            remove(&store, 100_000..100_001);
+            drop(store);
+            let store = open_with(&options);
+            scan(&store, SizeScope::Quota);
+            if !is_scanned {
+                put(&store, Family::Keys, large.clone(), 500_000, 500_000);
+            }
+            let mut expected = 0;
+            for rows in order.clone() {
+                expected += if rows == small { 60_000 * 64 } else { 10 * 500_000 };
+                assert_eq!(ReadStats::measure(|| remove(&store, rows)).1.total(), 0);
+                let removed = store.dead_rows(SizeScope::Quota).removed;
+                assert!(removed.abs_diff(expected) < expected / 8, "{order:?}: {removed} of {expected}");
+            }
+        }
+    }
+}
+
+#[test]
+fn removals_are_estimated_after_a_scan_that_has_ended_early() {
     let store = open();
-    put(&store, Family::Keys, 0..1, 900_000, 900_000);
-    put(&store, Family::Keys, 1..80_000, 400, 400);
-    remove(&store, 1..2);
+    put(&store, Family::Keys, 0..80_000, 400, 400);
+    remove(&store, 0..1);
     scan(&store, SizeScope::Quota);
-    // Each row is in another block than the last one, and the cache holds few of them.
-    let scattered = (0..40_000_u32).map(|number| (2 + number * 7919 % 79_997).to_be_bytes());
-    let sample = || scattered.for_each(|key| store.sample_removal(&key).expect("readable"));
-    let blocks = ReadStats::measure(sample).1.blocks;
-    assert!(blocks < 5000, "{blocks}");
+    remove(&store, 1..2);
+    let mut chunks = 0..1;
+    store.scan_dead_rows(SizeScope::Quota, &mut || chunks.next().is_some()).expect("readable");
+    remove(&store, 20_000..60_000);
     let rows = store.dead_rows(SizeScope::Quota);
     assert!(rows.removed.abs_diff(rows.total / 2) < rows.total / 20, "{rows:?}");
 }
@@ -94,8 +123,7 @@ fn one_large_row_does_not_make_each_removal_a_lookup() {
 #[test]
 fn files_whose_counts_are_not_loaded_may_gain_from_a_compaction() {
     let options = Options::in_memory();
-    let store = Store::open_in_memory(&options).expect("opens");
-    store.limit_compactions(0);
+    let store = open_with(&options);
     (0..60).for_each(|row| remove(&store, row..row + 1));
     drop(store);
     // Such a store limits its open files.

@@ -25,13 +25,24 @@ pub(super) fn prepare_member(flags: &[&str]) -> anyhow::Result<Cluster> {
     Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_flags(flags))
 }
 
+fn put(key: String, value: &str) -> RequestOp {
+    let put = PutRequest { key: key.into(), value: value.to_owned().into(), ..Default::default() };
+    RequestOp { request: Some(Request::RequestPut(put)) }
+}
+
+/// Writes the keys from `{prefix}0` on.
+fn put_keys(member: &Member, prefix: &str, keys: usize, value: &str) -> anyhow::Result<()> {
+    let mut client = KvClient::new(lazy_channel(member.address(), TIMEOUT)?);
+    let puts: Vec<_> = (0..keys).map(|key| put(format!("{prefix}{key}"), value)).collect();
+    for success in puts.chunks((1_000_000 / value.len()).min(100)) {
+        runtime().block_on(client.txn(TxnRequest { success: success.to_vec(), ..Default::default() }))?;
+    }
+    Ok(())
+}
+
 /// Writes `versions` of each of `keys` large keys, and a hundred small keys beside each version.
 pub(super) fn write_history(member: &Member, keys: u32, versions: u32, value: &str) -> anyhow::Result<()> {
     let mut client = KvClient::new(lazy_channel(member.address(), TIMEOUT)?);
-    let put = |key: String, value: &str| {
-        let put = PutRequest { key: key.into(), value: value.to_owned().into(), ..Default::default() };
-        RequestOp { request: Some(Request::RequestPut(put)) }
-    };
     for number in 0..keys * versions {
         let large = format!("{:03}", number % keys);
         let small = (0..100).map(|small| put(format!("{large}/{number}/{small}"), "v"));
@@ -64,6 +75,26 @@ fn few_large_removed_values_are_reclaimed_without_further_writes() -> anyhow::Re
     (0..10).try_for_each(|key| member.client()?.delete(&format!("{key:03}")).map(drop))?;
     compact(member)?;
     wait_size_below(member, 6_000_000)?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn large_values_that_are_removed_after_many_small_ones_are_reclaimed() -> anyhow::Result<()> {
+    let mut cluster = prepare_member(&[])?;
+    cluster.start_all()?;
+    let (member, value) = (cluster.member(0), noise(1_000_000));
+    let client = member.client()?;
+    put_keys(member, "static/", 10, &value)?;
+    put_keys(member, "small/", 17_000, "v")?;
+    put_keys(member, "large/", 20, &value)?;
+    // The member measures its rows after this first removal.
+    put_keys(member, "static/", 10, &value)?;
+    compact(member)?;
+    wait_size_below(member, 34_000_000)?;
+    put_keys(member, "small/", 17_000, "w")?;
+    (0..20).try_for_each(|key| client.delete(&format!("large/{key}")).map(drop))?;
+    compact(member)?;
+    wait_size_below(member, 14_000_000)?;
     cluster.mark_passed()
 }
 
