@@ -61,7 +61,7 @@ struct SyncingWriter<'a> {
 
 impl Write for SyncingWriter<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let taken = self.file.write(bytes)?;
+        let taken = stdx::Appender(self.file).write(bytes)?;
         self.pacer.record_write(taken, || self.file.sync_data())?;
         Ok(taken)
     }

@@ -50,7 +50,7 @@ impl Writer {
     /// Appends entries that directly follow the previous ones, and syncs them to disk.
     pub fn append(&mut self, wall_ns: i64, entries: &[Entry]) -> io::Result<()> {
         let (chunk, crc) = encode(self.crc, wall_ns, entries);
-        self.file.write_all(&chunk)?;
+        stdx::Appender(&self.file).write_all(&chunk)?;
         self.file.sync_data()?;
         self.crc = crc;
         self.bytes += chunk.len() as u64;

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::BinaryHeap;
 use std::collections::binary_heap::PeekMut;
 use std::fs::File;
-use std::io;
+use std::io::{self, Write as _};
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 
@@ -89,7 +89,7 @@ impl<'a> Sorter<'a> {
                 let (mut head, body) = block.split_at_mut(HEAD_BYTES);
                 head.put_u32(body.len() as u32);
                 head.put_u32(crc32c::crc32c(body));
-                file.write_all_at(&block, end)?;
+                stdx::Appender(file).write_all(&block)?;
                 // Otherwise the kernel writes gigabytes at once, while the WAL waits for the same disk.
                 self.pacer.record_write(block.len(), || file.sync_data())?;
                 end += block.len() as u64;

@@ -190,7 +190,11 @@ struct CancellableFile {
 
 impl Write for CancellableFile {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        if self.progress.is_stopped() { Err(io::Error::other("stopped")) } else { self.file.write(bytes) }
+        if self.progress.is_stopped() {
+            Err(io::Error::other("stopped"))
+        } else {
+            stdx::Appender(&self.file).write(bytes)
+        }
     }
 
     fn flush(&mut self) -> io::Result<()> {

@@ -147,7 +147,7 @@ impl SnapshotSource {
             if progress.is_stopped() {
                 return Err(SourceError::Stopped);
             }
-            file.write_all(&part).map_err(no_copy)?;
+            stdx::Appender(&file).write_all(&part).map_err(no_copy)?;
             progress.add_read_bytes(part.len());
             part.clear();
         }

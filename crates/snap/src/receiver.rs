@@ -257,8 +257,9 @@ impl Receiver {
             Some(file) => file,
             None => open_truncated(&path, (chunk * CHUNK_BYTES) as u64).map_err(disk_error("open", &path))?,
         };
-        // If this fails, the file is reopened and truncated for the next attempt.
-        file.write_all(bytes).map_err(disk_error("write", &path))?;
+        // If this fails, the file is reopened and truncated for the next attempt. See `stdx::Appender` for why the length goes first.
+        let end = (chunk * CHUNK_BYTES + bytes.len()) as u64;
+        file.set_len(end).and_then(|()| file.write_all(bytes)).map_err(disk_error("write", &path))?;
         if let Err(error) = self.pacer.record_write(bytes.len(), || sync_or_remove(&file, &path)) {
             self.restart_file(self.current);
             return Err(error);

@@ -4,6 +4,7 @@
 //!
 //! Code that reads the time gets an `Arc<dyn Clock>`, so that tests can control it.
 
+mod appender;
 mod clock;
 #[doc(hidden)]
 mod deprecated;
@@ -22,6 +23,7 @@ mod text;
 mod wake_batch;
 mod write_pacer;
 
+pub use appender::Appender;
 pub use clock::{Clock, ManualClock, SystemClock};
 #[doc(hidden)]
 pub use deprecated::*;

@@ -100,6 +100,7 @@ fn open_for_append(path: &Path, mode: u32) -> io::Result<File> {
 
 /// Writes all of `lines` or, if the disk is full, none: a part would spoil the next line too.
 fn append(file: &mut File, lines: &[u8]) -> io::Result<()> {
+    stdx::Appender(file).preallocate(lines.len());
     let mut rest = lines;
     while !rest.is_empty() {
         let error = match file.write(rest) {
@@ -220,12 +221,13 @@ fn compress(path: &Path) -> io::Result<()> {
     let compressed = PathBuf::from(format!("{}.gz", path.display()));
     let mode = fs::metadata(path)?.permissions().mode();
     let file = OpenOptions::new().write(true).create(true).truncate(true).mode(mode).open(&compressed)?;
-    let mut out = GzEncoder::new(file, Compression::default());
+    let mut out = GzEncoder::new(stdx::Appender(&file), Compression::default());
     let input = File::open(path)?;
     while io::copy(&mut (&input).take(COMPRESSED_PIECE_BYTES), &mut out)? == COMPRESSED_PIECE_BYTES {
-        out.get_ref().sync_data()?;
+        file.sync_data()?;
     }
-    out.finish()?.sync_all()?;
+    out.finish()?;
+    file.sync_all()?;
     fs::remove_file(path)
 }
 

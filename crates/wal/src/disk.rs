@@ -58,6 +58,12 @@ pub trait File: Send + Sync {
         false
     }
 
+    /// Announces that zeros up to `bytes` follow, and may extend the file with a hole. XFS would otherwise allocate as much again
+    /// beyond its end: see [`stdx::Appender`].
+    fn announce_len(&self, _bytes: u64) -> io::Result<()> {
+        Ok(())
+    }
+
     /// Writes zeros over `source..target`. Not a hole, because later writes must not need to allocate blocks.
     fn zero_fill(&self, source: u64, target: u64) -> io::Result<()> {
         let zeros = vec![0; ZERO_BYTES.min(target.saturating_sub(source) as usize)];
@@ -173,6 +179,10 @@ impl Disk for OsDisk {
 struct OsFile(fs::File);
 
 impl File for OsFile {
+    fn announce_len(&self, bytes: u64) -> io::Result<()> {
+        self.0.set_len(bytes)
+    }
+
     fn fallocate(&self, source: u64, target: u64) -> io::Result<()> {
         // Not every file system has this call. A full or broken disk refuses the zeros too.
         fallocate(&self.0, FallocateFlags::empty(), source, target.saturating_sub(source))

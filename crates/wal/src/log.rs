@@ -268,7 +268,7 @@ impl Wal {
         self.name = segment_name(segment.id);
         let needed = needed + START_BYTES as u64;
         if segment.bytes < needed {
-            segment.file.zero_fill(segment.bytes, needed).context("fill", &self.name)?;
+            segment.file.fallocate(segment.bytes, needed).context("fill", &self.name)?;
             self.preallocated.fetch_add(needed - segment.bytes, Ordering::Relaxed);
             segment.bytes = needed;
         }

@@ -136,6 +136,7 @@ impl SegmentAllocator {
 
     fn create_zeroed(&self, is_awaited: &dyn Fn() -> bool) -> Result<Arc<dyn File>, DiskError> {
         let file = self.disk.create(SEGMENT_NEW).context("create", SEGMENT_NEW)?;
+        file.announce_len(self.segment_bytes).context("fill", SEGMENT_NEW)?;
         let mut pacer = stdx::WritePacer::default();
         // The WAL needs the other half of its space while this file and its name are synced.
         let preallocated_min = self.preallocated.load(Ordering::Relaxed) / 2;

@@ -129,7 +129,8 @@ fn create_empty_wal(disk: &dyn Disk, config: &Config, names: &[String]) -> Resul
     meta.pwrite(0, &config.identity.encode()).context("write", META_NEW)?;
     meta.fdatasync().context("sync", META_NEW)?;
     let segment = disk.create(SEGMENT_NEW).context("create", SEGMENT_NEW)?;
-    segment.zero_fill(0, config.segment_bytes.min(FIRST_SEGMENT_BYTES)).context("fill", SEGMENT_NEW)?;
+    let bytes = config.segment_bytes.min(FIRST_SEGMENT_BYTES);
+    segment.announce_len(bytes).and_then(|()| segment.zero_fill(0, bytes)).context("fill", SEGMENT_NEW)?;
     let seed = CrcSeed::new(&config.identity);
     let mut start = Vec::new();
     let nothing = SegmentStart {

@@ -425,5 +425,10 @@ fn temp_root(on_disk: bool) -> PathBuf {
     let is_usable = statvfs(preferred).is_ok_and(|mount| {
         mount.f_blocks * mount.f_frsize >= BYTES_MIN && !mount.f_flag.contains(StatVfsMountFlags::NOEXEC)
     });
-    if is_usable { preferred.to_owned() } else { std::env::temp_dir() }
+    // With this variable, `.ci/test` has mounted such a file system as the temporary directory.
+    if is_usable && std::env::var_os("TEST_FILE_SYSTEM").is_none() {
+        preferred.to_owned()
+    } else {
+        std::env::temp_dir()
+    }
 }

@@ -364,7 +364,8 @@ impl SnapshotWriter {
         );
         let written = self.location.write(&path, copy.snapshot_size_bytes(), |file| {
             let space = reservation.as_ref().map(|reservation| (reservation, &*self.backups.snapshots));
-            copy.write_to(StoppableWriter { file, stop, space, written: 0 }).map_err(io::Error::other)
+            copy.write_to(StoppableWriter { file, stop, node: &self.node, space, written: 0 })
+                .map_err(io::Error::other)
         });
         // It has written the same state within this second.
         if written.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::AlreadyExists) {
@@ -415,6 +416,7 @@ fn is_dated_in_future(file: &SnapshotFile, wall_s: u64) -> bool {
 struct StoppableWriter<'a> {
     file: &'a mut dyn Write,
     stop: &'a StopSignal,
+    node: &'a Node,
     /// The reservation for the file, and its directory.
     space: Option<(&'a Reservation, &'a Path)>,
     written: u64,
@@ -430,7 +432,7 @@ impl Write for StoppableWriter<'_> {
         if let Some((reservation, dir)) = self.space.filter(|_| self.written >> 20 > before >> 20) {
             // This runs once for each mebibyte.
             reservation.record_progress(self.written);
-            if reservation.must_yield(|| Volume::measure(dir)) {
+            if reservation.must_yield(|| Volume::measure_beside(dir, &self.node.state.load().store)) {
                 return Err(io::Error::other(BackupError::Yielded));
             }
         }

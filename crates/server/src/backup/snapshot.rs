@@ -201,7 +201,7 @@ fn sort_if_fits(
     dir: &Path,
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<bool, BackupError> {
-    let (bytes, measure) = (export.file_bytes(), || Volume::measure(dir));
+    let (bytes, measure) = (export.file_bytes(), || Volume::measure_beside(dir, &node.state.load().store));
     let reservation = node.write_space.ledger.request(Writer::Sort, measure().id, bytes);
     // Space for a whole file also stays free, because a client may save the snapshot on this volume.
     let fits = reservation.room(measure).0 >= bytes && measure().backup_bytes() >= 2 * bytes;

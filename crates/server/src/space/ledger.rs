@@ -12,7 +12,7 @@ use std::sync::Arc;
 
 use parking_lot::Mutex;
 use stdx::DiskSpace;
-use store::CompactionBound;
+use store::{CompactionBound, Store};
 
 use crate::space::limits::{backup_floor, borrowing_floor, reserve};
 
@@ -35,6 +35,13 @@ impl Volume {
             io::Result::Ok(Self { id: DiskSpace::volume_id(dir)?, free, size })
         };
         measure().unwrap_or(Self::UNLIMITED)
+    }
+
+    /// Like [`Self::measure`], but counts [`Store::speculative_bytes`] as free, unless they were returned meanwhile.
+    pub(crate) fn measure_beside(dir: &Path, store: &Store) -> Self {
+        let (before, volume) = (store.speculative_bytes(dir), Self::measure(dir));
+        let bytes = if before > 0 { before.min(store.speculative_bytes(dir)) } else { 0 };
+        Self { free: volume.free.saturating_add(bytes), ..volume }
     }
 
     /// What backups may write to it.

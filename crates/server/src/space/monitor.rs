@@ -150,7 +150,7 @@ impl DiskMonitor {
 
     fn next_plan(&self, dir: &Path, before: &VolumePlan, ends_interval: bool) -> VolumePlan {
         let reserved = self.budget.ledger.reserved(before.volume.id);
-        before.next(Volume::measure(dir), reserved, ends_interval)
+        before.next(Volume::measure_beside(dir, &self.state.load().store), reserved, ends_interval)
     }
 }
 

@@ -161,7 +161,7 @@ impl PartialFile {
         for number in [length, crc32c::crc32c(&self.chunk)] {
             self.file.write_all(&number.to_le_bytes())?;
         }
-        self.file.write_all(&self.chunk)?;
+        stdx::Appender(&self.file).write_all(&self.chunk)?;
         self.chunks += 1;
         Ok(self.next.is_some())
     }

@@ -2,6 +2,7 @@
 
 mod deleted_directory;
 mod ownership;
+mod xfs;
 
 use std::fs;
 use std::process::Command;

@@ -14,6 +14,7 @@ mod mix;
 mod prefix;
 mod writer;
 
+use std::process::Command;
 use std::thread;
 use std::time::{Duration, Instant};
 
@@ -71,6 +72,15 @@ fn defragment(member: &Member) -> anyhow::Result<u64> {
     db_size(member)
 }
 
+/// A tmpfs, unless `TEST_FILE_SYSTEM` names another kind.
+fn mount_volume(member: &Member, name: &str, bytes: u64) -> anyhow::Result<TmpfsDisk> {
+    let dir = member.dir().join(name);
+    match std::env::var("TEST_FILE_SYSTEM") {
+        Ok(kind) => TmpfsDisk::mount_image(&dir, &kind, bytes),
+        Err(_) => TmpfsDisk::mount(&dir, bytes),
+    }
+}
+
 fn check_seed(seed: u64) -> anyhow::Result<()> {
     let mut random = StdRng::seed_from_u64(seed);
     let mix = Mix::draw(&mut random);
@@ -78,7 +88,7 @@ fn check_seed(seed: u64) -> anyhow::Result<()> {
     let flags = ["--data-dir=disk/data", &format!("--memory-limit={}MiB", mix.memory_mib)];
     let config = ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_flags(&flags);
     let mut cluster = Cluster::new_unstarted(&config)?;
-    let disk = TmpfsDisk::mount(&cluster.member(0).dir().join("disk"), 8 << 30)?;
+    let mut disk = mount_volume(cluster.member(0), "disk", 8 << 30)?;
     cluster.start_all()?;
     let mut writer = Writer::new(cluster.member(0).address(), seed);
     writer.load(&mix)?;
@@ -87,7 +97,14 @@ fn check_seed(seed: u64) -> anyhow::Result<()> {
     let with_history = |bytes: u64| bytes + bytes / ROUND_DIVISOR;
     if mix.is_volume_tight {
         let physical = metric(cluster.member(0), "kvorum_database_physical_bytes")?;
-        disk.resize(VOLUME_BYTES_MIN.max(4 * with_history(physical)))?;
+        // The data moves to another volume, because XFS cannot shrink.
+        let tight =
+            mount_volume(cluster.member(0), "tight", VOLUME_BYTES_MIN.max(4 * with_history(physical)))?;
+        cluster.member_mut(0).terminate()?;
+        ensure!(Command::new("mv").arg(disk.dir().join("data")).arg(tight.dir()).status()?.success());
+        cluster.member_mut(0).setup.flags.push("--data-dir=tight/data".to_owned());
+        cluster.restart(0)?;
+        disk = tight;
     }
     if mix.is_quota_tight {
         let quota = QUOTA_BYTES_MIN.max(with_history(live) / 2 * 3);

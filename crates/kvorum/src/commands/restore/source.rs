@@ -76,7 +76,8 @@ fn choose(
 }
 
 fn copy_pipe(pipe: &Path, copy: &Path) -> io::Result<u64> {
-    let mut copy = File::create(copy)?;
+    let file = File::create(copy)?;
+    let mut copy = stdx::Appender(&file);
     if !is_standard_input(pipe) {
         io::copy(&mut File::open(pipe)?, &mut copy)
     } else if io::IsTerminal::is_terminal(&io::stdin()) {

@@ -135,7 +135,7 @@ impl ExportSink {
         match self {
             Self::Stdout => print(lines),
             Self::File(file) => {
-                let done = file.write_all(lines);
+                let done = stdx::Appender(file.as_file()).write_all(lines);
                 done.map_err(|error| CliError::io(format!("nothing was exported: {error}")))
             }
         }

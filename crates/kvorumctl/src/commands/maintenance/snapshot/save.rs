@@ -154,7 +154,9 @@ impl SnapshotSink {
 
     async fn write(&mut self, chunk: Bytes, total_bytes: u64) -> CliResult {
         match self {
-            Self::File(part) => part.file.write_all(&chunk).map_err(|error| part.io_error("write", &error)),
+            Self::File(part) => {
+                stdx::Appender(&part.file).write_all(&chunk).map_err(|error| part.io_error("write", &error))
+            }
             // The thread has the reason.
             Self::Location(sender, _) => sender
                 .send(Some((chunk, total_bytes)))
