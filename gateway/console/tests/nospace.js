@@ -11,10 +11,16 @@ await assert.rejects(async () => {
 await inBrowser(async ({ page, click, confirm, see }) => {
   await click("Resolve");
   await see("the cluster refuses writes");
+  // First, because the step is gone as soon as the member has reclaimed the compacted history by itself.
+  await Promise.all([page.waitForResponse("**/defragment"), click("Defragment")]);
+  await page.locator('[aria-busy="true"]').waitFor({ state: "detached" });
   await click("Compact");
   await confirm("Compact");
   await page.getByRole("dialog").waitFor({ state: "detached" });
-  await Promise.all([page.waitForResponse("**/defragment"), click("Defragment")]);
+  await call("maintenance/defragment", {});
+  await page.reload();
+  await see("This member has room, and needs no compaction.");
+  assert.equal(await page.getByRole("button", { name: "Defragment" }).count(), 0);
   // The other members raise the alarm again until they have reclaimed their space.
   while (!(await put("again", "works").catch(() => false))) {
     await page.reload();

@@ -1,11 +1,13 @@
 //! Monitors the size of the database. Warns before the quota is reached, and says what uses the space and what to do.
 //! Raises this member's alarm when the quota is reached, and disarms it again if that is enabled. A learner raises none, so
-//! that it cannot stop the voters.
+//! that it cannot stop the voters. An alarm that stays although there is room is reported once. It is not ended, because an
+//! operator may have raised it, and other members may be full.
 //!
 //! This runs on the thread `gc`.
 
 use std::fmt::Write as _;
 use std::sync::Arc;
+use std::time::Duration;
 
 use command::Command;
 use consensus::ProposalKind;
@@ -28,6 +30,8 @@ const SHARE_PERCENT: u64 = 10;
 const PREFIXES_NAMED: usize = 3;
 /// If the history uses more than this, in percent, a compaction is recommended.
 const HISTORY_PERCENT: u64 = 20;
+/// How long an alarm must be active beside enough room until that is reported. A replay of the log passes through old alarms.
+const LEFTOVER_DELAY: Duration = Duration::from_secs(2);
 
 /// The configuration of the monitor.
 pub(crate) struct SpaceMonitorOptions {
@@ -39,24 +43,35 @@ pub(crate) struct SpaceMonitorOptions {
 /// Monitors the size of the database.
 pub(crate) struct SpaceMonitor {
     options: SpaceMonitorOptions,
-    level: Option<QuotaMonitor>,
+    level: QuotaMonitor,
     // The quota was reached, and the alarm has to be raised.
     alarm_wanted: bool,
     was_raised: bool,
     proposal: ProposalTracker,
+    leftover: Leftover,
+}
+
+/// The state of a NOSPACE alarm that is active although this member has room.
+#[derive(Clone, Copy)]
+enum Leftover {
+    Absent,
+    /// Since this uptime.
+    Since(Duration),
+    Reported,
 }
 
 impl SpaceMonitor {
     /// Compares the size of the database with `quota_bytes`.
     pub(crate) fn new(options: SpaceMonitorOptions, quota_bytes: Option<u64>) -> Self {
-        let level = quota_bytes.map(QuotaMonitor::new);
-        Self { options, level, alarm_wanted: false, was_raised: false, proposal: ProposalTracker::default() }
+        let (level, proposal) =
+            (QuotaMonitor::new(quota_bytes.unwrap_or(u64::MAX)), ProposalTracker::default());
+        Self { options, level, alarm_wanted: false, was_raised: false, proposal, leftover: Leftover::Absent }
     }
 
     /// Checks the size. Call it after each reading.
     pub(crate) fn check(&mut self, node: &Node, replicated: &Arc<ReplicatedState>) {
-        let Some(level) = &mut self.level else { return };
-        let quota = node.write_space.quota_bytes().unwrap_or_default();
+        // An alarm can be left from a time when there was a quota.
+        let quota = node.write_space.quota_bytes().unwrap_or(u64::MAX);
         let alarm = Alarm { member: self.options.member, kind: AlarmKind::NoSpace };
         let is_raised = replicated.alarms.contains(alarm);
         // A running merge can prevent the alarm, but may still fail, so it does not end one.
@@ -74,7 +89,7 @@ impl SpaceMonitor {
         // A write raises the alarm by an estimate, which can be a little above the measured size.
         let was_refused = is_raised && !self.was_raised && size >= quota - quota / 10;
         self.was_raised = is_raised;
-        let verdict = level.check_size(if was_refused { size.max(quota) } else { size });
+        let verdict = self.level.check_size(if was_refused { size.max(quota) } else { size });
         let is_learner = replicated.members.is_learner(self.options.member);
         if let Some(mark) = verdict.reached {
             self.alarm_wanted |= mark == Threshold::Full;
@@ -92,6 +107,7 @@ impl SpaceMonitor {
         if is_raised || verdict.has_room {
             self.alarm_wanted = false;
         }
+        self.report_leftover_alarm(node, replicated, verdict.has_room.then_some(size));
         // The list of alarms shows the outcome. Waiting for the timeout in any case keeps the alarm from flapping.
         self.proposal.finish(node.shared.uptime(), ProposalStatus::Pending);
         let is_free = self.proposal.is_idle();
@@ -107,6 +123,34 @@ impl SpaceMonitor {
                 &Command::Alarm { raise: false, member: alarm.member, kind: alarm.kind },
             );
         }
+    }
+
+    /// `size` is given if the database has room. Each member speaks for its own alarm, and for those of ids that no member has.
+    fn report_leftover_alarm(&mut self, node: &Node, replicated: &ReplicatedState, size: Option<u64>) {
+        let SpaceMonitorOptions { member, auto_disarm } = self.options;
+        let stays = |alarm: &Alarm| {
+            alarm.kind == AlarmKind::NoSpace
+                && if alarm.member == member {
+                    !auto_disarm
+                } else {
+                    !replicated.members.contains(alarm.member)
+                }
+        };
+        let now = node.shared.uptime();
+        self.leftover = match (self.leftover, size) {
+            _ if !replicated.alarms.list().iter().any(stays) => Leftover::Absent,
+            (Leftover::Absent, Some(_)) => Leftover::Since(now),
+            (Leftover::Since(_), None) => Leftover::Absent,
+            (Leftover::Since(began), Some(size)) if now >= began + LEFTOVER_DELAY => {
+                tracing::warn!(
+                    { "current-db-size-bytes" } = size,
+                    "the NOSPACE alarm still rejects writes, although this member's database is below its quota: if \
+                     `kvorumctl doctor` finds no other member full, only `kvorumctl alarm disarm` is needed"
+                );
+                Leftover::Reported
+            }
+            (unchanged, _) => unchanged,
+        };
     }
 
     fn propose_command(&mut self, node: &Node, command: &Command) {

@@ -13,6 +13,8 @@ import { space, v2Space } from "./space.js";
 
 const CHECKSUM_BYTES = 32;
 const REVISIONS_KEPT = 1000;
+/** Below this part of its quota, a member has room again, as for `--auto-disarm` and `kvorumctl doctor`. */
+const ROOM_RATIO = 0.9;
 
 /** Offers the file only after its last byte has arrived. @param {AbortSignal} signal */
 function snapshot(signal) {
@@ -89,9 +91,9 @@ function leadership({ status, members }, reload) {
   );
 }
 
-/** @param {any} status @param {() => void} reload */
-function recovery(status, reload) {
-  const [used, quota] = [Number(status.dbSize ?? 0), Number(status.dbSizeQuota ?? 0)];
+/** @param {import("./cluster.js").Facts} facts @param {() => void} reload */
+function recovery({ status, members }, reload) {
+  const [used, quota] = [Number(status.dbSize ?? 0), Number(status.dbSizeQuota ?? 0) || Infinity];
   const disarm = async () => {
     const now = Number((await v3("maintenance/status")).dbSize ?? 0);
     // The sizes of the members differ a little, and each can raise the alarm.
@@ -115,11 +117,12 @@ function recovery(status, reload) {
     ),
     step("Accept writes again.", button("Disarm the alarm", disarm, "primary")),
   ];
-  const problem = notice(
-    "bad",
-    `NOSPACE: the cluster refuses writes. This member uses ${size(used)} of ${size(quota)}.`,
-  );
-  return card("The database is full", problem, h("ol", {}, steps));
+  const usage = `This member uses ${size(used)}${quota < Infinity ? ` of ${size(quota)}` : ", and has no quota"}.`;
+  const problem = notice("bad", `NOSPACE: the cluster refuses writes. ${usage}`);
+  if (used >= ROOM_RATIO * quota) return card("The database is full", problem, h("ol", {}, steps));
+  const others = members.length > 1 ? " Check with “kvorumctl doctor” that the other members have room too." : "";
+  const advice = muted(`This member has room, and needs no compaction. An alarm stays until it is disarmed.${others}`);
+  return card("The alarm is still active", problem, advice, h("ol", {}, steps.slice(-1)));
 }
 
 /** @param {Context} context */
@@ -131,7 +134,7 @@ export async function maintenance(context) {
     heading("Maintenance", curlButton(v3Command("maintenance/alarm", { action: "GET" }))),
     alarms.includes("CORRUPT") &&
       notice("bad", "CORRUPT: a member's data differs. “kvorumctl alarm list” names it; replace that member."),
-    alarms.includes("NOSPACE") && recovery(facts.status, reload),
+    alarms.includes("NOSPACE") && recovery(facts, reload),
     box("pair", compaction(facts.status, reload), snapshot(signal), leadership(facts, reload)),
     context.session.v2 && v2Space(context),
     space(context),

@@ -8,6 +8,7 @@ mod compaction_at_quota;
 mod dead_rows;
 mod from_etcd;
 mod full_disk;
+mod leftover_alarm;
 mod nospace;
 mod reclaim;
 mod shared_volume;

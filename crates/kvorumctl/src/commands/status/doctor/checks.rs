@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::facts::{ClusterFacts, MemberFacts, NO_USER};
-use super::{Finding, Severity, checklist, memory, sites};
+use super::{Finding, Severity, alarms, checklist, memory, sites};
 use crate::commands::status::condition::split_condition;
 use crate::commands::status::limits;
 use crate::commands::status::topology::PeerState;
@@ -76,7 +76,7 @@ pub(super) fn run_checks(facts: &ClusterFacts, session: &Session) -> Vec<Finding
         .iter_mut()
         .filter(|finding| finding.member.is_empty())
         .for_each(|finding| finding.note_unchecked(facts));
-    findings.check_alarms();
+    findings.all.extend(alarms::check_alarms(facts));
     findings.check_local_certs();
     findings.check_encryption(session);
     for member in &facts.probed {
@@ -279,27 +279,6 @@ impl Findings<'_> {
                     "an election is in progress, or the network is partitioned",
                 );
             }
-        }
-    }
-
-    fn check_alarms(&mut self) {
-        let Some(alarms) = &self.facts.alarms else {
-            self.add(
-                Severity::Note,
-                "alarms",
-                None,
-                "unknown: no member with a leader has listed them".to_owned(),
-                "",
-            );
-            return;
-        };
-        let alarms: Vec<String> =
-            alarms.iter().map(|(member, kind)| format!("{kind} on member {member:x}")).collect();
-        if alarms.is_empty() {
-            self.add(Severity::Fine, "alarms", None, "none".to_owned(), "");
-        } else {
-            let hint = "NOSPACE: run `compaction`, `defrag`, then `alarm disarm`. CORRUPT: `endpoint hashkv --cluster` shows which member differs";
-            self.add(Severity::Bad, "alarms", None, alarms.join(", "), hint);
         }
     }
 
@@ -588,13 +567,9 @@ impl Findings<'_> {
 
     fn check_quota(&mut self, member: &MemberFacts) {
         let Some(status) = &member.status else { return };
-        let reported =
-            member.metrics.as_ref().and_then(|metrics| metrics.sum("etcd_server_quota_backend_bytes"));
-        let quota =
-            if status.db_size_quota > 0 { status.db_size_quota as f64 } else { reported.unwrap_or(0.0) };
         let (size, used) = (status.db_size, status.db_size_in_use);
         let free = size - used;
-        if quota > 0.0 {
+        if let Some(quota) = member.quota_bytes().filter(|quota| quota.is_finite()) {
             let part = size as f64 / quota;
             let text = format!(
                 "v3 uses {} of {} ({:.0} %)",

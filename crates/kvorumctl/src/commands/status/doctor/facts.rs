@@ -58,6 +58,14 @@ pub(super) struct MemberFacts {
 }
 
 impl MemberFacts {
+    /// Infinite if it has no quota. Before 3.6, etcd tells it only in its metrics.
+    pub(super) fn quota_bytes(&self) -> Option<f64> {
+        let status =
+            self.status.as_ref().map(|status| status.db_size_quota as f64).filter(|quota| *quota > 0.0);
+        let quota = status.or_else(|| self.metrics.as_ref()?.sum("etcd_server_quota_backend_bytes"))?;
+        Some(if quota > 0.0 { quota } else { f64::INFINITY })
+    }
+
     /// A fenced member may still answer, but takes no part in Raft.
     pub(super) fn is_fenced(&self) -> bool {
         matches!(self.condition.as_deref().and_then(split_condition), Some(("fenced", _)))

@@ -3,6 +3,7 @@
 //! INVARIANT: the report contains no keys, values, passwords or tokens, and nothing is changed.
 //! INVARIANT: a line that stands for all members is `ok` only if all of them were checked.
 
+mod alarms;
 mod checklist;
 mod checks;
 mod facts;
