@@ -9,9 +9,9 @@ use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 
 use crate::compare::{
-    BenchSuite, Conditions, DEFAULT_SEEDS, DowntimeSettings, ProxySettings, RowSizes, SYSTEM_NAMES,
-    SeedSettings, Settings, SitesSettings, feature_names, headline_line_names, row_names, scenario_names,
-    training_settings,
+    BenchSuite, Conditions, DowntimeSettings, FIRST_MIXED_SEED, MIXED_SEED_COUNT, ProxySettings, RowSizes,
+    SYSTEM_NAMES, Seed, SeedSettings, Settings, SitesSettings, feature_names, headline_line_names, row_names,
+    scenario_names, training_settings,
 };
 use crate::floor;
 use crate::load::{CONNECTIONS, EndCondition, LoadPlan};
@@ -311,7 +311,7 @@ fn compare_command() -> Command {
         )
         .arg(systems_arg())
         .arg(text_arg("media", "NAMES", "Any of tmpfs, disk [default: both, disk for a suite]"))
-        .arg(text_arg("only", "GROUPS", "Any of put, read, txn, json, v2, million, watch; for clusters: put, read, join; for headline and regression: their lines; for background: its seeds [default: all]"))
+        .arg(text_arg("only", "GROUPS", "Any of put, read, txn, json, v2, million, watch; for clusters: put, read, join; for headline and regression: their lines; for background: its seeds or their kinds [default: all]"))
         .arg(
             number_arg("cluster", "1", "Members per cluster; 1 compares single servers")
                 .value_parser(value_parser!(u64).range(1..=7)),
@@ -355,12 +355,12 @@ fn compare_command() -> Command {
 /// The flags of the background suite.
 fn seed_args() -> [Arg; 6] {
     [
-        text_arg("seed", "N", "The first seed of the background suite [default: 20721]")
-            .value_parser(value_parser!(u32))
+        text_arg("seed", "SEED", "The background suite runs consecutive seeds from this one, such as 500 or xfs-10 [default with --seeds: 20721]")
+            .value_parser(value_parser!(Seed))
             .conflicts_with("only"),
-        optional_number_arg("seeds", "N", 10_000, "Number of its seeds [default: 20]").conflicts_with("only"),
+        optional_number_arg("seeds", "N", 10_000, "Number of those seeds [default with --seed: 20]").conflicts_with("only"),
         optional_number_arg("parallel", "N", 64, "How many of its seeds run at the same time [default: 2]"),
-        text_arg("without", "FEATURES", "Leave these features out of its seeds, to find the cause of a flag")
+        text_arg("without", "FEATURES", "Leave these features out of its mixed seeds, to find the cause of a flag")
             .value_delimiter(',')
             .value_parser(PossibleValuesParser::new(feature_names())),
         flag_arg("both-ways", "Let it also flag the second system against the first"),
@@ -377,13 +377,13 @@ fn parse_seed_args(matches: &ArgMatches, listed: &[String]) -> Result<SeedSettin
             "the background suite has no --{name}: its seeds draw the machine and the work"
         );
     }
-    let first = matches.get_one::<u32>("seed").map_or(DEFAULT_SEEDS.start, |seed| u64::from(*seed));
-    let count = matches.get_one::<u64>("seeds").copied().unwrap_or(DEFAULT_SEEDS.end - DEFAULT_SEEDS.start);
-    let listed =
-        listed.iter().map(|seed| seed.parse().with_context(|| format!("the seed {seed} is not a number")));
-    let listed: Vec<u64> = listed.collect::<Result<_>>()?;
+    let seeds = match (matches.get_one::<Seed>("seed").copied(), matches.get_one::<u64>("seeds").copied()) {
+        (None, None) if listed.is_empty() => Seed::defaults(),
+        (None, None) => Seed::parse_list(listed)?,
+        (first, count) => first.unwrap_or(FIRST_MIXED_SEED).and_following(count.unwrap_or(MIXED_SEED_COUNT)),
+    };
     Ok(SeedSettings {
-        seeds: if listed.is_empty() { (first..first + count).collect() } else { listed },
+        seeds,
         parallel: matches.get_one::<u64>("parallel").map_or(2, |count| *count as usize),
         without: matches.get_many("without").map(|names| names.cloned().collect()).unwrap_or_default(),
         is_both_ways: matches.get_flag("both-ways"),

@@ -57,6 +57,14 @@ impl std::ops::Add for IoBytes {
     }
 }
 
+impl std::ops::Sub for IoBytes {
+    type Output = Self;
+
+    fn sub(self, other: Self) -> Self {
+        Self { read: self.read - other.read, written: self.written - other.written }
+    }
+}
+
 /// What `pid` has read and written since its start.
 pub(crate) fn io_bytes(pid: u32) -> Result<IoBytes> {
     let text = fs::read_to_string(format!("/proc/{pid}/io")).context("cannot read the server's /proc/io")?;

@@ -30,7 +30,9 @@ pub(crate) use self::proxy::{ProxySettings, run as run_proxy};
 
 use self::cases::{ClientRouting, LoadCaseGroup};
 pub(crate) use self::settings::{BenchSuite, Settings};
-pub(crate) use self::suite::background::{DEFAULT_SEEDS, SeedSettings, feature_names};
+pub(crate) use self::suite::background::{
+    FIRST_MIXED_SEED, MIXED_SEED_COUNT, Seed, SeedSettings, feature_names,
+};
 pub(crate) use self::suite::sites::{SitesSettings, run as run_sites};
 pub(crate) use self::suite::{RowSizes, headline_line_names, row_names, scenario_names, training_settings};
 pub(crate) use self::systems::SYSTEM_NAMES;

@@ -21,6 +21,7 @@ use proto::etcdserverpb::{
 };
 use proto::mvccpb::Event;
 use rustls::pki_types::ServerName;
+use tokio::io::DuplexStream;
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 use tokio_stream::StreamExt as _;
@@ -50,10 +51,7 @@ impl Client {
         tls: Option<&TlsConnector>,
         timeout: Duration,
     ) -> Result<Self> {
-        let endpoint = Endpoint::from_shared(format!("http://{authority}"))?
-            .initial_stream_window_size(WINDOW_BYTES)
-            .initial_connection_window_size(WINDOW_BYTES)
-            .timeout(timeout);
+        let endpoint = endpoint(authority, timeout)?;
         let Some(tls) = tls.cloned() else { return Ok(Self(endpoint.connect().await?)) };
         let authority = authority.to_owned();
         let connector = tower::service_fn(move |_| {
@@ -66,6 +64,21 @@ impl Client {
             }
         });
         Ok(Self(endpoint.connect_with_connector(connector).await?))
+    }
+
+    /// Uses the stream that `connect` returns as its connection to `authority`.
+    pub(super) async fn connect_through<F>(
+        authority: &str,
+        connect: impl Fn() -> F + Send + 'static,
+    ) -> Result<Self>
+    where
+        F: Future<Output = std::io::Result<DuplexStream>> + Send + 'static,
+    {
+        let connector = tower::service_fn(move |_| {
+            let stream = connect();
+            async move { stream.await.map(TokioIo::new) }
+        });
+        Ok(Self(endpoint(authority, RESPONSE_TIMEOUT)?.connect_with_connector(connector).await?))
     }
 
     pub(super) fn kv_client(&self) -> KvClient<Channel> {
@@ -140,6 +153,13 @@ impl Client {
         ensure!(watch.next_response().await?.created, "the watch was not created");
         Ok(watch)
     }
+}
+
+fn endpoint(authority: &str, timeout: Duration) -> Result<Endpoint> {
+    Ok(Endpoint::from_shared(format!("http://{authority}"))?
+        .initial_stream_window_size(WINDOW_BYTES)
+        .initial_connection_window_size(WINDOW_BYTES)
+        .timeout(timeout))
 }
 
 /// A running watch.

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use proto::etcdserverpb::alarm_request::AlarmAction;
-use proto::etcdserverpb::{AlarmRequest, DefragmentRequest, SnapshotRequest, StatusRequest};
+use proto::etcdserverpb::{AlarmRequest, DefragmentRequest, PutRequest, SnapshotRequest, StatusRequest};
 use tokio::time::{sleep, timeout};
 
 use super::member::{Member, POLL_INTERVAL, TIMEOUT};
@@ -28,6 +28,13 @@ async fn wait_until(
         Ok(())
     };
     timeout(TIMEOUT, poll).await.with_context(|| format!("waited {} s until {what}", TIMEOUT.as_secs()))?
+}
+
+/// It makes a new revision, so that a compaction covers all earlier ones.
+pub(super) async fn small_put(client: &Client) -> Result<()> {
+    let put = PutRequest { key: "probe".into(), value: "probe".into(), ..PutRequest::default() };
+    client.kv_client().put(put).await?;
+    Ok(())
 }
 
 /// Compacts all history. With `physical`, it also waits until the rows are removed.
@@ -64,7 +71,7 @@ pub(super) async fn download_snapshot(client: &Client) -> Result<()> {
 }
 
 /// Adds a learner, waits until it has what the `member` had then, and removes it again.
-pub(super) async fn catch_up(member: &Member<'_>, client: &Client) -> Result<()> {
+pub(super) async fn catch_up(member: &Member, client: &Client) -> Result<()> {
     let applied = async |client: &Client| {
         anyhow::Ok(
             client.maintenance_client().status(StatusRequest {}).await?.into_inner().raft_applied_index,
@@ -88,12 +95,12 @@ pub(super) async fn catch_up(member: &Member<'_>, client: &Client) -> Result<()>
 }
 
 /// The numbers of scheduled backups that were saved, and that have failed.
-async fn backup_results(member: &Member<'_>) -> Result<[u64; 2]> {
+async fn backup_results(member: &Member) -> Result<[u64; 2]> {
     member.metrics(["kvorum_snapshots_saved_total", "kvorum_snapshots_failed_total"]).await
 }
 
 /// Waits until the scheduled backup has ended.
-pub(super) async fn wait_for_backup(member: &Member<'_>) -> Result<()> {
+pub(super) async fn wait_for_backup(member: &Member) -> Result<()> {
     wait_until("the backup ends", SCRAPE_INTERVAL, async || Ok(backup_results(member).await? != [0, 0]))
         .await?;
     let [_, failed] = backup_results(member).await?;
@@ -102,10 +109,26 @@ pub(super) async fn wait_for_backup(member: &Member<'_>) -> Result<()> {
 }
 
 /// Waits until the member merges its files, or has nothing left to do.
-pub(super) async fn wait_for_merge_or_idle(member: &Member<'_>) -> Result<()> {
+pub(super) async fn wait_for_merge_or_idle(member: &Member) -> Result<()> {
     let is_merging = async || Ok(member.metrics(["etcd_disk_defrag_inflight"]).await? != [0]);
     tokio::select! {
         result = wait_until("a merge begins", SCRAPE_INTERVAL, is_merging) => result,
         result = member.wait_until_idle() => result,
     }
+}
+
+/// Waits until the member has reclaimed so much that its DB size is below `bytes`. It fails when the member is idle after `limit`.
+pub(super) async fn wait_for_size_below(member: &Member, bytes: u64, limit: Duration) -> Result<()> {
+    let is_below = async || anyhow::Ok(member.metrics(["etcd_mvcc_db_total_size_in_bytes"]).await? < [bytes]);
+    if let Ok(ended) = timeout(limit, wait_until("the DB size falls", SCRAPE_INTERVAL, &is_below)).await {
+        return ended;
+    }
+    member.wait_until_idle().await?;
+    ensure!(
+        is_below().await?,
+        "the DB size has not fallen below {} MiB in {} s",
+        bytes >> 20,
+        limit.as_secs()
+    );
+    Ok(())
 }

@@ -1,90 +1,109 @@
-//! The member of one run on its drawn machine: its volumes, its limits, and the counters of its processes.
+//! The member of one run on its drawn machine: its volumes, and the counters of its processes.
 
 use std::cell::Cell;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use tempfile::TempDir;
 use tokio::time::{Instant, sleep};
 
-use super::scenario::{Feature, Phase, Scenario};
-use super::writer::TXN_OPS_MAX;
-use crate::child::isolated_command;
+use super::keys::TXN_OPS_MAX;
+use super::space::SpaceGauge;
 use crate::compare::conditions::Conditions;
 use crate::compare::server::{InitialCluster, MemberConfig, ServerProcess};
+use crate::compare::settings::Settings;
 use crate::compare::suite::client::Client;
 use crate::compare::systems::ServerProgram;
 use crate::disk::TmpfsDisk;
 use crate::proc::{self, IoBytes};
-use crate::small_machine::ThreadThrottle;
 use crate::stream::HttpConnection;
 
 /// No request, job or wait may take longer.
 pub(super) const TIMEOUT: Duration = Duration::from_mins(3);
 pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 /// The size of a volume that is not tight. A tmpfs takes only the memory that its files need.
-const AMPLE_VOLUME_BYTES: u64 = 8 << 30;
-/// A small log volume has at least this much free space when a phase begins, so that the member accepts writes.
-const LOG_FREE_BYTES_MIN: u64 = 112 << 20;
+pub(super) const AMPLE_VOLUME_BYTES: u64 = 8 << 30;
+/// The size of a volume with XFS, which is a sparse file.
+const XFS_VOLUME_BYTES: u64 = 2 << 30;
+/// About what a version takes in the database or in a snapshot, beside its value.
+pub(super) const VERSION_OVERHEAD_BYTES: u64 = 50;
+/// The free space that a member leaves beside a backup, as the manual states it.
+pub(super) const BACKUP_FLOOR_BYTES: u64 = 128 << 20;
 /// A member is idle if it has read and written less than `IDLE_BYTES` for this long, and none of its threads waits for a core. The
 /// time is longer than the pauses within its background jobs.
 const IDLE_TIME: Duration = Duration::from_millis(800);
 const IDLE_BYTES: u64 = 1 << 20;
-const MERGE_THREADS: &str = "rocksdb:low";
-/// The threads that it starts stay in its cgroup.
-const BACKUP_THREAD: &str = "snapshots";
+/// A member flushes its memtables after 2 s without a write.
+const FLUSH_PAUSE: Duration = Duration::from_millis(2500);
 
-/// The words before a program that make each of its syncs take longer. With `-D`, the program keeps the process id.
-fn slow_sync_launcher(delay: Duration) -> Vec<String> {
-    let inject = format!("inject=fdatasync:delay_exit={}", delay.as_micros());
-    let words =
-        ["strace", "-D", "-f", "--seccomp-bpf", "-o", "/dev/null", "-e", "trace=fdatasync", "-e", &inject];
-    words.map(str::to_owned).into()
+/// The program that a run measures, with what all runs share.
+#[derive(Clone, Copy)]
+pub(super) struct Subject<'a> {
+    pub(super) system: &'a ServerProgram,
+    pub(super) settings: &'a Settings,
+    /// The text from which values are cut.
+    pub(super) pool: &'a str,
 }
 
-/// Fails if this machine cannot provide what one of the `scenarios` has drawn.
-pub(super) fn check_machine(dir: &Path, scenarios: &[Scenario]) -> Result<()> {
-    TmpfsDisk::mount(&dir.join("volume"), AMPLE_VOLUME_BYTES).context("the suite must mount a tmpfs")?;
-    if scenarios.iter().any(|scenario| scenario.has(Feature::SlowMerges) || scenario.has(Feature::Backup)) {
-        ThreadThrottle::create().context("slow merges and backups need a cgroup")?;
-    }
-    if let Some(scenario) = scenarios.iter().find(|scenario| scenario.has(Feature::SlowSyncs)) {
-        let words = slow_sync_launcher(scenario.sync_delay);
-        let output = isolated_command(Path::new(&words[0])).args(&words[1..]).arg("/bin/true").output();
-        let output = output.context("slow syncs need strace")?;
-        let complaint = String::from_utf8_lossy(&output.stderr);
-        ensure!(output.status.success() && complaint.is_empty(), "strace cannot delay syncs: {complaint}");
-    }
-    Ok(())
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum FileSystem {
+    Tmpfs,
+    Xfs,
 }
 
-/// The fields are dropped in this order, so the process has exited before its cgroup and its volumes are removed.
-pub(super) struct Member<'a> {
+impl FileSystem {
+    pub(super) fn mount(self, dir: &Path) -> Result<TmpfsDisk> {
+        match self {
+            Self::Tmpfs => TmpfsDisk::mount(dir, AMPLE_VOLUME_BYTES),
+            Self::Xfs => TmpfsDisk::mount_image(dir, "xfs", XFS_VOLUME_BYTES),
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Machine {
+    pub(super) memory_mib: u64,
+    /// That of all its volumes.
+    pub(super) file_system: FileSystem,
+    pub(super) has_log_volume: bool,
+}
+
+impl Machine {
+    pub(super) fn on_tmpfs(memory_mib: u64) -> Self {
+        Self { memory_mib, file_system: FileSystem::Tmpfs, has_log_volume: false }
+    }
+}
+
+/// The fields are dropped in this order, so the process has exited before its volumes are removed.
+pub(super) struct Member {
     pub(super) process: ServerProcess,
-    throttle: Option<ThreadThrottle>,
-    backup_throttle: Option<ThreadThrottle>,
-    data_volume: TmpfsDisk,
-    log_volume: Option<TmpfsDisk>,
+    pub(super) data_volume: TmpfsDisk,
+    pub(super) log_volume: Option<TmpfsDisk>,
     /// It holds the learner, and the backups that do not share the data's volume.
     other_volume: TmpfsDisk,
     _dir: TempDir,
     /// The program, with the flags of all phases.
     system: ServerProgram,
-    scenario: &'a Scenario,
+    gauge: SpaceGauge,
     /// What the processes that have ended had read and written.
     ended_io: Cell<IoBytes>,
+    /// What the running process had read and written at the last reset.
+    io_before_reset: IoBytes,
 }
 
-impl<'a> Member<'a> {
-    /// Starts a new member without limits, with its volumes in `dir`.
-    pub(super) async fn start(system: &ServerProgram, scenario: &'a Scenario, dir: TempDir) -> Result<Self> {
-        let mount = |name: &str| TmpfsDisk::mount(&dir.path().join(name), AMPLE_VOLUME_BYTES);
+impl Member {
+    /// Starts a new member without a quota, on large volumes.
+    pub(super) async fn start(subject: Subject<'_>, machine: Machine) -> Result<Self> {
+        let dir = subject.settings.temp_dir("disk")?;
+        let mount = |name: &str| machine.file_system.mount(&dir.path().join(name));
         let (data_volume, other_volume) = (mount("data")?, mount("other")?);
-        let log_volume = scenario.has(Feature::LogVolume).then(|| mount("wal")).transpose()?;
-        let mut system = system.clone();
+        let log_volume = machine.has_log_volume.then(|| mount("wal")).transpose()?;
+        let counted = log_volume.iter().chain([&data_volume]).map(|volume| volume.dir().to_owned());
+        let gauge = SpaceGauge::on_empty_volumes(counted.collect())?;
+        let mut system = subject.system.clone();
         // The files of a tmpfs would count towards the limit of a cgroup, so the member is told its memory instead.
-        system.flags.push(format!("--memory-limit={}MiB", scenario.memory_mib));
+        system.flags.push(format!("--memory-limit={}MiB", machine.memory_mib));
         // Each start waits for an election.
         system.flags.extend(["--heartbeat-interval=40", "--election-timeout=200"].map(str::to_owned));
         system.flags.push(format!("--max-txn-ops={TXN_OPS_MAX}"));
@@ -95,15 +114,14 @@ impl<'a> Member<'a> {
             ServerProcess::launch(&with_log_volume(&system, log_volume.as_ref()), &config, &cluster)?;
         let mut member = Self {
             process,
-            throttle: scenario.has(Feature::SlowMerges).then(ThreadThrottle::create).transpose()?,
-            backup_throttle: scenario.has(Feature::Backup).then(ThreadThrottle::create).transpose()?,
             data_volume,
             log_volume,
             other_volume,
             _dir: dir,
             system,
-            scenario,
+            gauge,
             ended_io: Cell::default(),
+            io_before_reset: IoBytes::default(),
         };
         member.process.wait_ready(&member.system).await?;
         Ok(member)
@@ -111,7 +129,6 @@ impl<'a> Member<'a> {
 
     /// Ends the process, unless it has exited by itself.
     pub(super) async fn stop(&mut self, is_killed: bool) -> Result<()> {
-        self.release_merges()?;
         if self.process.check_alive().is_err() {
             return Ok(());
         }
@@ -119,52 +136,33 @@ impl<'a> Member<'a> {
         if is_killed { self.process.kill() } else { self.process.stop().await }
     }
 
-    /// Gives the volumes the sizes of the `phase`.
-    pub(super) fn resize_volumes(&self, phase: Phase) -> Result<()> {
-        if let Some(volume) = &self.log_volume {
-            // The log may have grown while its volume was large.
-            let bytes = self.scenario.log_volume_bytes.max(used_bytes(volume.dir())? + LOG_FREE_BYTES_MIN);
-            volume.resize(if phase == Phase::Load { AMPLE_VOLUME_BYTES } else { bytes })?;
-        }
-        let used = used_bytes(self.data_volume.dir())?;
-        self.data_volume
-            .resize(self.scenario.free_bytes(phase).map_or(AMPLE_VOLUME_BYTES, |free| used + free))
-    }
-
-    /// Starts the stopped member with the settings of the `phase`.
-    pub(super) async fn start_for(&mut self, phase: Phase) -> Result<()> {
-        let mut system = with_log_volume(&self.system, self.log_volume.as_ref());
-        if let Some(bytes) = self.scenario.quota_bytes(phase) {
-            system.flags.retain(|flag| !flag.starts_with("--quota-backend-bytes="));
-            system.flags.push(format!("--quota-backend-bytes={bytes}"));
-        }
-        let has = |feature| phase == Phase::Jobs && self.scenario.has(feature);
-        if has(Feature::Backup) {
-            // The first backup is due at once, and no second one within the run.
-            system.flags.push(format!("--snapshot-dir={}", self.backup_dir().display()));
-            system.flags.push("--snapshot-every=6h".to_owned());
-        }
-        if has(Feature::SlowSyncs) {
-            system.launcher = slow_sync_launcher(self.scenario.sync_delay);
-        }
+    /// Starts the stopped member through the `launcher`, if that has words. The `flags` replace those with the same names.
+    pub(super) async fn restart(&mut self, flags: &[String], launcher: Vec<String>) -> Result<()> {
+        let mut system =
+            ServerProgram { launcher, ..with_log_volume(&self.system, self.log_volume.as_ref()) };
+        system.flags.retain(|old| flags.iter().all(|new| new.split('=').next() != old.split('=').next()));
+        system.flags.extend_from_slice(flags);
         self.process.relaunch(&system)?;
-        self.process.wait_ready(&system).await?;
-        if let Some(throttle) = self.backup_throttle.as_ref().filter(|_| phase == Phase::Jobs) {
-            throttle.limit(self.process.pid(), BACKUP_THREAD, self.scenario.backup_cpu_percent)?;
-        }
-        let mut throttle = self.throttle.iter().filter(|_| phase == Phase::Jobs);
-        throttle
-            .try_for_each(|it| it.limit(self.process.pid(), MERGE_THREADS, self.scenario.merge_cpu_percent))
+        self.process.wait_ready(&system).await
     }
 
-    /// Lets slow merges run at full speed.
-    pub(super) fn release_merges(&self) -> Result<()> {
-        self.throttle.iter().try_for_each(ThreadThrottle::release)
+    fn backup_volume(&self, is_shared: bool) -> &TmpfsDisk {
+        if is_shared { &self.data_volume } else { &self.other_volume }
     }
 
-    fn backup_dir(&self) -> PathBuf {
-        let is_shared = self.scenario.has(Feature::SharedVolume);
-        if is_shared { &self.data_volume } else { &self.other_volume }.dir().join("backups")
+    /// With these flags, the first backup is due at once, and no second one within the run. `is_shared` chooses the data's volume.
+    pub(super) fn backup_flags(&self, is_shared: bool) -> [String; 2] {
+        let dir = self.backup_volume(is_shared).dir().join("backups");
+        [format!("--snapshot-dir={}", dir.display()), "--snapshot-every=6h".to_owned()]
+    }
+
+    /// Leaves `free_bytes` on the volume of the backups. The member must be stopped.
+    pub(super) fn fill_backup_volume(&mut self, is_shared: bool, free_bytes: u64) -> Result<()> {
+        let volume = self.backup_volume(is_shared);
+        // XFS frees the space of deleted files in the background.
+        rustix::fs::syncfs(std::fs::File::open(volume.dir())?)?;
+        self.gauge = self.gauge.ignoring(|| volume.fill_except(free_bytes))?;
+        Ok(())
     }
 
     /// The program and the settings of a second member.
@@ -173,9 +171,8 @@ impl<'a> Member<'a> {
         Ok((&self.system, MemberConfig::new("learner", &dir, None, Conditions::default())?))
     }
 
-    /// The volumes whose space is counted.
-    pub(super) fn volume_dirs(&self) -> Vec<PathBuf> {
-        self.log_volume.iter().chain([&self.data_volume]).map(|volume| volume.dir().to_owned()).collect()
+    pub(super) fn space_gauge(&self) -> SpaceGauge {
+        self.gauge.clone()
     }
 
     pub(super) async fn connect(&self) -> Result<Client> {
@@ -202,14 +199,24 @@ impl<'a> Member<'a> {
         Ok(())
     }
 
-    /// Forgets the counters of the processes that have ended.
-    pub(super) fn reset_io(&self) {
+    /// Forgets what its processes have read and written so far.
+    pub(super) fn reset_io(&mut self) -> Result<()> {
         self.ended_io.take();
+        let is_running = self.process.check_alive().is_ok();
+        self.io_before_reset =
+            if is_running { proc::io_bytes(self.process.pid())? } else { IoBytes::default() };
+        Ok(())
     }
 
     /// What all its processes have read and written since [`Self::reset_io`].
     pub(super) fn io_bytes(&self) -> Result<IoBytes> {
-        Ok(self.ended_io.get() + proc::io_bytes(self.process.pid())?)
+        Ok(self.ended_io.get() + proc::io_bytes(self.process.pid())? - self.io_before_reset)
+    }
+
+    /// Waits until it has also done the work that a pause of the writes starts.
+    pub(super) async fn wait_until_flushed(&self) -> Result<()> {
+        sleep(FLUSH_PAUSE).await;
+        self.wait_until_idle().await
     }
 
     /// Waits until its background work has ended.
@@ -239,10 +246,4 @@ fn with_log_volume(system: &ServerProgram, volume: Option<&TmpfsDisk>) -> Server
     let mut system = system.clone();
     system.flags.extend(volume.map(|volume| format!("--wal-dir={}", volume.dir().join("wal").display())));
     system
-}
-
-/// The used space of the volume at `dir`, which includes temporary files without a name.
-pub(super) fn used_bytes(dir: &Path) -> Result<u64> {
-    let space = rustix::fs::statvfs(dir)?;
-    Ok((space.f_blocks - space.f_bfree) * space.f_frsize)
 }

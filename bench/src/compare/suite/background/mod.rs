@@ -4,12 +4,19 @@
 //! the lines that are worse both times are flagged.
 
 mod jobs;
+mod keys;
 mod member;
-mod phases;
+mod mixed;
+mod removals;
 mod report;
 mod scenario;
+mod seed;
+mod short_lived;
+mod slow_watchers;
+mod space;
+mod tally;
 mod verdict;
-mod writer;
+mod xfs;
 
 use std::ops::Range;
 use std::process::ExitCode;
@@ -20,27 +27,25 @@ use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use tokio::task::{JoinSet, LocalSet};
 
-use self::report::{SeedResult, render_flags};
-use self::scenario::Scenario;
-pub(crate) use self::scenario::feature_names;
+use self::member::Subject;
+pub(crate) use self::mixed::feature_names;
+use self::report::{SeedResult, render_draw, render_flags};
+use self::scenario::{Scenario, check_machine};
+pub(crate) use self::seed::{FIRST_MIXED_SEED, MIXED_SEED_COUNT, Seed};
 use self::verdict::{RUNS, flagged_lines, worse_lines};
 use crate::compare::settings::Settings;
 use crate::compare::systems::ServerProgram;
 use crate::output::print_line;
 use crate::prefix::text_pool;
 
-/// The seeds of a release. They were chosen because they have many of the combinations in which earlier releases had faults. After a
-/// change of the draw, choose such seeds again.
-pub(crate) const DEFAULT_SEEDS: Range<u64> = 20_721..20_741;
-
 /// The settings that only this suite has.
 #[derive(Clone, Default)]
 pub(crate) struct SeedSettings {
     /// The seeds to run.
-    pub(crate) seeds: Vec<u64>,
+    pub(crate) seeds: Vec<Seed>,
     /// How many of them run at the same time.
     pub(crate) parallel: usize,
-    /// The names of the features that are left out of every seed.
+    /// The names of the features that are left out of every mixed seed.
     pub(crate) without: Vec<String>,
     /// Whether the control is also judged against the candidate.
     pub(crate) is_both_ways: bool,
@@ -61,11 +66,11 @@ impl Comparison {
         0..if self.settings.background.is_both_ways { 2 } else { 1 }
     }
 
-    async fn measure_seed(self: Rc<Self>, scenario: Scenario) -> Result<SeedResult> {
-        let measure = async |build: &ServerProgram| {
-            let dir = self.settings.temp_dir("disk")?;
-            let counts = Box::pin(phases::measure(build, &scenario, &self.pool, dir)).await;
-            counts.with_context(|| format!("seed {} could not be measured on {}", scenario.seed, build.name))
+    async fn measure_seed(self: Rc<Self>, seed: Seed, scenario: Scenario) -> Result<SeedResult> {
+        let measure = async |system: &ServerProgram| {
+            let counts =
+                scenario.measure(Subject { system, settings: &self.settings, pool: &self.pool }).await;
+            counts.with_context(|| format!("seed {seed} could not be measured on {}", system.name))
         };
         let mut runs = Vec::new();
         while runs.len() < RUNS {
@@ -74,7 +79,7 @@ impl Comparison {
                 break;
             }
         }
-        Ok(SeedResult { scenario, runs })
+        Ok(SeedResult { seed, scenario, runs })
     }
 }
 
@@ -87,10 +92,11 @@ pub(in crate::compare) async fn run(settings: &Settings, systems: &[ServerProgra
     let SeedSettings { seeds, parallel, without, is_dry_run, .. } = &settings.background;
     let scenarios: Vec<Scenario> = seeds.iter().map(|seed| Scenario::draw(*seed, without)).collect();
     if *is_dry_run {
-        print_line(scenarios.iter().map(Scenario::to_string).collect::<Vec<_>>().join("\n").trim_end());
+        let draws = seeds.iter().zip(&scenarios).map(|(seed, scenario)| render_draw(*seed, scenario));
+        print_line(draws.collect::<String>().trim_end());
         return Ok(ExitCode::SUCCESS);
     }
-    member::check_machine(settings.temp_dir("disk")?.path(), &scenarios)?;
+    check_machine(settings.temp_dir("disk")?.path(), &scenarios)?;
     let comparison = Rc::new(Comparison {
         settings: settings.clone(),
         builds: [candidate.clone(), control.clone()],
@@ -99,10 +105,10 @@ pub(in crate::compare) async fn run(settings: &Settings, systems: &[ServerProgra
     let names = [candidate.name.as_str(), control.name.as_str()];
     let (mut results, mut errors) = (Vec::new(), Vec::new());
     let measure_all = async {
-        let (mut waiting, mut running) = (scenarios.into_iter(), JoinSet::new());
+        let (mut waiting, mut running) = (seeds.iter().zip(scenarios), JoinSet::new());
         loop {
-            for scenario in waiting.by_ref().take(parallel - running.len()) {
-                running.spawn_local(Rc::clone(&comparison).measure_seed(scenario));
+            for (seed, scenario) in waiting.by_ref().take(parallel - running.len()) {
+                running.spawn_local(Rc::clone(&comparison).measure_seed(*seed, scenario));
             }
             let Some(ended) = running.join_next().await else { return anyhow::Ok(()) };
             match ended? {
@@ -119,7 +125,7 @@ pub(in crate::compare) async fn run(settings: &Settings, systems: &[ServerProgra
     };
     LocalSet::new().run_until(measure_all).await?;
 
-    results.sort_by_key(|result| result.scenario.seed);
+    results.sort_by_key(|result| result.seed);
     let flags = comparison.candidates().map(|candidate| render_flags(&results, names, candidate));
     let summary = flags.collect::<String>() + &errors.concat();
     print_line(summary.trim_end());

@@ -1,27 +1,21 @@
-//! Writes the data of a scenario, and changes it. No request is repeated.
+//! Writes the data of a mixed seed, and changes it. No request is repeated.
 
 use std::collections::VecDeque;
 
 use anyhow::{Context as _, Result, bail};
-use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{DeleteRangeRequest, LeaseRevokeRequest, RequestOp, TxnRequest};
+use proto::etcdserverpb::LeaseRevokeRequest;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use serde_json::Value;
 
-use super::scenario::{Feature, Scenario};
+use super::scenario::{Feature, Mixed};
+use crate::compare::suite::background::keys::{LEASE_SECONDS, delete_op, for_each_key};
 use crate::compare::suite::client::{Client, put_op};
 use crate::prefix::{Change, Churn, Prefix};
 use crate::stream::HttpConnection;
 
-const TXN_BYTES_MAX: u64 = 900_000;
-/// It is above the default limit, so that small keys need few syncs.
-pub(super) const TXN_OPS_MAX: u64 = 1024;
-/// A lease is revoked instead of expiring, so that the time of a run does not change its work.
-const LEASE_SECONDS: i64 = 3600;
-
 pub(super) struct Writer<'a> {
-    scenario: &'a Scenario,
+    scenario: &'a Mixed,
     address: String,
     pool: &'a str,
     random: StdRng,
@@ -30,7 +24,7 @@ pub(super) struct Writer<'a> {
 }
 
 impl<'a> Writer<'a> {
-    pub(super) fn new(scenario: &'a Scenario, address: String, pool: &'a str) -> Self {
+    pub(super) fn new(scenario: &'a Mixed, address: String, pool: &'a str) -> Self {
         let random = StdRng::seed_from_u64(scenario.seed);
         Self { scenario, address, pool, random, round: 0, v2_queue: VecDeque::new() }
     }
@@ -56,7 +50,7 @@ impl<'a> Writer<'a> {
     }
 
     pub(super) async fn import(&mut self, client: &Client) -> Result<()> {
-        let Scenario { import, prefixes, .. } = self.scenario;
+        let Mixed { import, prefixes, .. } = self.scenario;
         let keys = import.shuffled_keys(&mut self.random);
         self.write(client, prefixes.len(), import, Change::Put, keys).await
     }
@@ -76,18 +70,13 @@ impl<'a> Writer<'a> {
             return self.write_v2(prefix, &keys).await;
         }
         let lease = if change == Change::PutWithLease { client.grant_lease(LEASE_SECONDS).await? } else { 0 };
-        for keys in keys.chunks((TXN_BYTES_MAX / prefix.value_bytes).clamp(1, TXN_OPS_MAX) as usize) {
-            let operation = |number: &usize| {
-                let key = format!("/{name}/{number:08}").into();
-                if change == Change::Delete {
-                    let request = DeleteRangeRequest { key, ..DeleteRangeRequest::default() };
-                    return RequestOp { request: Some(Request::RequestDeleteRange(request)) };
-                }
+        let operation = |key| match change {
+            Change::Delete => delete_op(key),
+            Change::Put | Change::PutWithLease => {
                 put_op(key, prefix.value(self.pool, &mut self.random).into(), lease)
-            };
-            let success = keys.iter().map(operation).collect();
-            client.kv_client().txn(TxnRequest { success, ..TxnRequest::default() }).await?;
-        }
+            }
+        };
+        for_each_key(client, &format!("/{name}"), &keys, prefix.value_bytes, operation).await?;
         if change == Change::PutWithLease {
             client.lease_client().lease_revoke(LeaseRevokeRequest { id: lease }).await?;
         }
