@@ -32,8 +32,8 @@ pub struct Mvcc {
     pub(crate) writer_lock: Mutex<()>,
     /// Held for writing while the store has uncommitted rows.
     pub(crate) spill_lock: RwLock<()>,
-    /// Held by the sweep.
-    pub(crate) sweep_state: Mutex<crate::physical_compaction::PhysicalCompactionState>,
+    /// Held by the sweep. It has the hash that is computed before the rows are removed.
+    pub(crate) sweep_hash: Mutex<Option<crate::hash::HistoryHash>>,
     // Copies of values in `state` that can be read without waiting.
     revision: AtomicU64,
     compacted_revision: AtomicU64,
@@ -113,7 +113,7 @@ impl Mvcc {
             released_revision: AtomicU64::new(u64::MAX),
             state: RwLock::new(state),
             writer_lock: Mutex::new(()),
-            sweep_state: Mutex::default(),
+            sweep_hash: Mutex::default(),
         };
         mvcc.update_revision_atomics(&mvcc.state.read());
         mvcc

@@ -16,9 +16,7 @@ use crate::hash::HistoryHash;
 use crate::row::{self, ChangeKind, ChangePosition, EventRecord};
 use crate::{Damage, Mvcc, OpenError, PhysicalCompactionError};
 
-/// After this many deleted versions, a sweep starts a flush instead of waiting for RocksDB to do it.
-const FLUSH_VERSIONS_MIN: usize = 50_000;
-/// A step also ends when its batch has this size, because keys can be long.
+/// A step ends when its batch has this size, because keys can be long.
 const STEP_BYTES_MAX: usize = 1 << 20;
 
 /// The result of one step of a sweep.
@@ -34,14 +32,6 @@ pub struct CompactionStepResult {
 
 /// Before a sweep, the hash is computed in steps of this many bytes.
 const HASH_STEP_BYTES: usize = 1 << 20;
-
-/// What a sweep keeps in memory between its steps.
-#[derive(Default)]
-pub(crate) struct PhysicalCompactionState {
-    /// The versions removed since the last flush.
-    unflushed: usize,
-    hash: Option<HistoryHash>,
-}
 
 /// The position of the sweep.
 #[derive(Clone, Copy)]
@@ -68,7 +58,7 @@ impl Mvcc {
         changes_max: usize,
         removed_max: usize,
     ) -> Result<CompactionStepResult, PhysicalCompactionError> {
-        let PhysicalCompactionState { unflushed, hash } = &mut *self.sweep_state.lock();
+        let hash = &mut *self.sweep_hash.lock();
         let swept_revision = self.state.read().compacted.unwrap_or_default();
         let before = self.read_compaction_progress()?;
         let start = self.history_start();
@@ -119,12 +109,6 @@ impl Mvcc {
         drop(changes);
         swept.removed = removal.versions;
         self.store.write(removal.batch)?;
-        *unflushed = unflushed.saturating_add(swept.removed);
-        if swept.done && *unflushed >= FLUSH_VERSIONS_MIN {
-            // RocksDB drops deleted rows only when it merges files. Until then, cursors have to step over them.
-            self.store.start_background_flush()?;
-            *unflushed = 0;
-        }
         Ok(swept)
     }
 

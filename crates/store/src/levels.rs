@@ -16,6 +16,9 @@ const MEMORY_BYTES_PER_FILE: u64 = (8 << 20) / 3;
 const HEADROOM_FILES: u64 = 8;
 /// The next level holds [`MERGED_FILES_MAX`] memtables, but at most this much, or half of it without ample room.
 const BASE_LEVEL_BYTES_MAX: u64 = 512 << 20;
+/// It replaces that limit while all keys are smaller. Only tombstones could reach the limit then, because RocksDB counts each as
+/// two average values. A few small removals among large values would rewrite all of them.
+const UNLIMITED_BYTES: u64 = 1 << 50;
 
 /// When the upper levels of the keys are merged.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -72,11 +75,15 @@ impl Store {
         if self.compactions_paused[Family::Keys as usize].load(Ordering::Relaxed) {
             return;
         }
-        let output = self.compaction_output_max(Family::Keys, self.family_bytes(Family::Keys));
+        let bytes = self.family_bytes(Family::Keys);
+        let output = self.compaction_output_max(Family::Keys, bytes);
         // Growth takes free space, and also makes the compaction larger.
         let disk_room = compaction_bytes.saturating_sub(output) / 2;
         let quota_room = quota.map_or(u64::MAX, |quota| quota.saturating_sub(self.db_size_bytes()));
-        let sizes = self.current_options().level_sizes(disk_room.min(quota_room));
+        let mut sizes = self.current_options().level_sizes(disk_room.min(quota_room));
+        if bytes < sizes.base_level_bytes {
+            sizes.base_level_bytes = UNLIMITED_BYTES;
+        }
         let mut current = self.level_sizes.lock().unwrap_or_else(PoisonError::into_inner);
         if std::mem::replace(&mut *current, sizes) != sizes {
             let settings = sizes.settings();

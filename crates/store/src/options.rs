@@ -12,9 +12,6 @@ use stdx::MemoryPlan;
 use crate::Family;
 use crate::manifest::MANIFEST_BYTES_MAX;
 
-/// A file is compacted soon if it has [many removals](deletion_ratio) among this many consecutive rows, or among all.
-const DELETION_WINDOW_ROWS: usize = 512;
-
 /// The limit of the memtables while the disk has no space for them. It is the most that RocksDB accepts.
 pub(crate) const PAUSED_MEMTABLES_BYTES: usize = 64 << 30;
 /// Memtables grow in steps of this fraction of their limit, because each family wastes up to one step,
@@ -230,6 +227,9 @@ impl Options {
     ) -> Result<RocksOptions, rocksdb::Error> {
         // The blocks of replaced files leave the cache, so that it follows the size of the data. RocksDB suggests this value.
         let mut options = RocksOptions::default().get_options_from_string("uncache_aggressiveness=300")?;
+        // RocksDB would rewrite each new file that has no rows below it once any snapshot ends, whether it has dead rows or not.
+        options =
+            options.get_options_from_string(format!("bottommost_file_compaction_delay={}", u32::MAX))?;
         for (name, value) in self.sized_settings(family) {
             options = options.get_options_from_string(format!("{name}={value}"))?;
         }
@@ -260,13 +260,6 @@ impl Options {
         options.set_block_based_table_factory(&table);
         // Also on the upper levels, whose rows are rewritten most often: volumes limit the bytes per second.
         options.set_compression_type(DBCompressionType::Lz4);
-        // Cursors skip removed rows one by one until a compaction drops them. Files with many removals are therefore
-        // compacted early, not only when their level is full.
-        options.add_compact_on_deletion_collector_factory(
-            DELETION_WINDOW_ROWS,
-            (DELETION_WINDOW_ROWS as f64 * deletion_ratio(family)) as usize,
-            deletion_ratio(family),
-        );
         // Flushes are started by the common limit of all families, which can be changed without writing a file.
         options.set_write_buffer_size(PAUSED_MEMTABLES_BYTES);
         if family == Family::Keys {
@@ -277,12 +270,6 @@ impl Options {
         options.set_level_compaction_dynamic_level_bytes(true);
         Ok(options)
     }
-}
-
-/// The fraction of removals from which a file is compacted early.
-fn deletion_ratio(family: Family) -> f64 {
-    // Overwrites of v3 keys add one version and remove another. That slows no cursor down, and is not worth rewriting the values.
-    if family == Family::Keys { 2.0 / 3.0 } else { 0.5 }
 }
 
 /// The length of the key prefix within which rows are written next to each other. The memtable then starts its search

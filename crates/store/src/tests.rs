@@ -160,11 +160,7 @@ fn deleted_rows_count_as_unused_until_compaction_frees_them() {
     check(0.25, "removed in memory");
     let before = store.size_bytes();
     store.flush().expect("flushed");
-    // RocksDB may already have compacted files with so many removals by itself.
-    let usage = store.usage();
-    if usage.total > before / 3 {
-        assert!((share(usage) - 0.25).abs() < 0.1, "removed in a file: {usage:?}");
-    }
+    check(0.25, "removed in a file");
     store.compact(Family::Keys, &Span::default());
     check(1.0, "compacted");
     assert!(store.size_bytes() < before / 3, "{} bytes, {before} before", store.size_bytes());

@@ -121,6 +121,25 @@ fn removals_are_estimated_after_a_scan_that_has_ended_early() {
 }
 
 #[test]
+fn few_removals_rewrite_no_live_row() {
+    for family in [Family::Keys, Family::V2] {
+        let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
+        store.fit_levels(u64::MAX, None);
+        // The end of a snapshot makes RocksDB look at the files that have no rows below them.
+        put(&store, family, 0..15, 100_000, 100_000);
+        let loaded = store.table_files();
+        drop(store.snapshot());
+        let mut batch = store.batch();
+        let jobs = if family == Family::Keys { 5000 } else { 600 };
+        (0..jobs).for_each(|job: u32| batch.delete(family, &[job % 15, job].map(u32::to_be_bytes).concat()));
+        store.write(batch).expect("written");
+        store.flush().expect("flushed");
+        store.database().wait_for_compact(&rocksdb::WaitForCompactOptions::default()).expect("ends");
+        assert!(loaded.iter().all(|file| store.table_files().contains(file)), "{family:?}");
+    }
+}
+
+#[test]
 fn files_whose_counts_are_not_loaded_may_gain_from_a_compaction() {
     let options = Options::in_memory();
     let store = open_with(&options);

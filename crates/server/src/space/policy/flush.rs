@@ -17,6 +17,11 @@ const RETAINED_GROWTH_DIVISOR: u64 = 8;
 /// After this time without a write, a member flushes: once the disk is full, there may be no space for that, and nothing can
 /// be freed without a flush.
 const IDLE_AFTER: Duration = Duration::from_secs(2);
+/// That flush waits until the memtables have this fraction of the database. Each flush writes rows that might soon have died in
+/// memory, and adds a file to level 0, whose merge rewrites the rows below it.
+const IDLE_DATABASE_DIVISOR: u64 = 8;
+/// With little room, this fraction of the spare space is enough.
+const IDLE_SPARE_DIVISOR: u64 = 64;
 /// The applied index is noted after this many bytes of WAL, and at most this many times between two flushes.
 const MARK_BYTES: u64 = 1 << 20;
 const MARKS_MAX: usize = 128;
@@ -74,10 +79,12 @@ impl FlushSchedule {
         // On a volume of its own, the log gets room only by a flush, which takes none there.
         let is_log_short = reading.log.volume.id != reading.data.volume.id
             && replay_bytes > reading.log.spare_bytes().max(GAIN_BYTES_MIN);
+        let worthwhile = (reading.database.total / IDLE_DATABASE_DIVISOR)
+            .min(reading.data.spare_bytes().min(reading.log.spare_bytes()) / IDLE_SPARE_DIVISOR);
         replay_bytes > self.replay_bytes_max
             || is_log_short
             || (now - self.active.1 > IDLE_AFTER || reading.are_flushes_paused)
-                && reading.unflushed >= GAIN_BYTES_MIN
+                && reading.unflushed >= worthwhile.max(GAIN_BYTES_MIN)
                 && (replay_bytes >= GAIN_BYTES_MIN || !reading.data.defers_flushes)
     }
 
@@ -156,6 +163,22 @@ mod tests {
             [Some(0), Some(13), None]
         );
         assert_eq!(flush_second(Reading { is_amid_large_entry: true, ..written(64, 4) }), None);
+    }
+
+    #[test]
+    fn idle_flush_waits_for_a_share_of_the_database_only_with_ample_room() {
+        let least_mib = |(database, spare): (u64, u64)| {
+            (0..64).find(|mib| {
+                let plan = steady_plan(spare + 64);
+                let mut reading = Reading { data: plan, log: plan, ..written(*mib, *mib) };
+                reading.database.total = database * MIB;
+                flush_second(reading).is_some()
+            })
+        };
+        assert_eq!(
+            [(10, 9999), (160, 9999), (160, 640), (160, 200)].map(least_mib),
+            [4, 20, 10, 4].map(Some)
+        );
     }
 
     #[test]
