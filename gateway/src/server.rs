@@ -32,6 +32,7 @@ use crate::body::request::RequestBody;
 use crate::body::{Body, text};
 use crate::conn::activity::{CloseReason, ConnectionActivity, MonitoredSocket};
 use crate::conn::authority::AuthorityFixer;
+use crate::conn::chunk_merger::ChunkMerger;
 use crate::conn::drain::ConnectionDrain;
 use crate::conn::send_buffer::{BudgetedSocket, SendBudget};
 use crate::conn::startup;
@@ -479,12 +480,9 @@ impl Gateway {
         let account = self.shared.scheduler.open_memory_account(connection.address);
         let activity = Arc::new(ConnectionActivity::new(Arc::clone(&self.shared.call_limit), account));
         connection.activity = Some(Arc::clone(&activity));
-        let io = TokioIo::new(AuthorityFixer::new(MonitoredSocket::new(
-            stream,
-            received,
-            Arc::clone(&activity),
-            &limits,
-        )));
+        let socket = MonitoredSocket::new(stream, received, Arc::clone(&activity), &limits);
+        let socket = ChunkMerger::new(socket, Arc::clone(&activity.next_chunk_length));
+        let io = TokioIo::new(AuthorityFixer::new(socket));
         let service = service_fn(|request: Request<Incoming>| {
             let (shared, shutdown) = (Arc::clone(&self.shared), drain.shutdown.clone());
             let is_http1 = request.version() != Version::HTTP_2;

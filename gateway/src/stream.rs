@@ -16,7 +16,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use admission::{MemoryCharge, Request, UnsentEvents, WholeResponse};
+use admission::{MemoryCharge, Request, UnsentEvents};
 use api::{ApiError, Code, Member};
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue};
@@ -190,7 +190,8 @@ impl ResponseWriter {
         self.pending_output.is_writing_large_response.store(is_writing, Ordering::Relaxed);
     }
 
-    fn report_backpressure(&self, is_waiting: bool) {
+    /// Tells whether the call waits for its client.
+    pub(crate) fn report_backpressure(&self, is_waiting: bool) {
         self.on_backpressure.iter().for_each(|listener| listener(is_waiting));
     }
 
@@ -229,15 +230,6 @@ impl ResponseWriter {
             ResponseFormat::Json(lines, framing) => Some((lines.clone(), framing.clone())),
             ResponseFormat::Grpc { .. } => None,
         }
-    }
-
-    /// Waits for the memory to write a line of `bytes` as one chunk. `None` if the member cannot hold it, which is reported.
-    pub(crate) async fn reserve_whole_response(&mut self, bytes: usize) -> Option<WholeResponse> {
-        let reservation = self.request.as_ref()?.reserve_whole_response(bytes).await;
-        if reservation.is_none() {
-            self.shared.metrics.split_watch_responses.increment(1);
-        }
-        reservation
     }
 
     /// Whether responses can be written in chunks that are already encoded.

@@ -108,11 +108,6 @@ impl ClientPool {
         if self.is_limited() { self.queue_percent.load(Relaxed) } else { 100 }
     }
 
-    /// Whether so many steps of the memory would still be free after allocating `bytes`.
-    pub(crate) fn leaves_steps_free(&self, bytes: usize, steps: usize) -> bool {
-        self.measure().is_none_or(|free| free >= bytes + steps * self.step.load(Relaxed))
-    }
-
     pub(crate) fn has_room_for(&self, account: &MemoryAccount) -> bool {
         self.room.load(Relaxed) >= self.room_kept_from(account.total_bytes())
     }

@@ -24,7 +24,6 @@ mod request;
 mod scheduler;
 mod usage;
 mod wfq;
-mod whole_response;
 mod write_stall;
 mod write_window;
 
@@ -36,4 +35,3 @@ pub use pool::{Permit, QueueFull};
 pub use request::Request;
 pub use scheduler::{Config, QueueKind, Scheduler, rejection_counter};
 pub use usage::{KeyPrefix, TopUsage, Usage};
-pub use whole_response::WholeResponse;

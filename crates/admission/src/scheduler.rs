@@ -320,11 +320,6 @@ impl Scheduler {
         fill("backlog", self.backlog.used_bytes(), self.backlog.bytes_max());
     }
 
-    /// See [`Config::response_bytes`].
-    pub(crate) fn response_bytes(&self) -> usize {
-        self.config.lock().response_bytes
-    }
-
     pub(crate) fn permit_pool(&self, queue: QueueKind) -> &Arc<PermitPool> {
         &self.pools[queue as usize]
     }

@@ -55,9 +55,6 @@ pub trait StoredEvents: Send {
 
     /// Starts again with the first event.
     fn rewind(&mut self);
-
-    /// Tells that the next events will be read when the member has memory for them. Until then, the client does not count as slow.
-    fn report_wait_for_memory(&mut self) {}
 }
 
 /// All watches of one stream. Dropping it ends them.

@@ -12,10 +12,12 @@ use std::time::Duration;
 
 use admission::{MemoryAccount, MemoryCharge};
 use bytes::{Bytes, BytesMut};
+use http::Version;
 use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, MissedTickBehavior, Sleep, interval, sleep};
 
+use crate::conn::chunk_merger::NextChunkLength;
 use crate::conn::request_target::RequestLine;
 use crate::conn::upgrade::{NextFrameLength, WebSocketUpgrade};
 use crate::limits::Limits;
@@ -57,9 +59,9 @@ pub(crate) enum ConnectionPhase {
 /// What has to contain a whole line of JSON on a connection.
 #[derive(Clone, Debug)]
 pub(crate) enum LineFraming {
-    /// Nothing, because the clients of HTTP/2 do not see its frames.
+    /// Nothing, because HTTP/1.0 has no chunks, and the clients of HTTP/2 do not see its frames.
     None,
-    HttpChunk,
+    HttpChunk(Arc<NextChunkLength>),
     WebSocketFrame(NextFrameLength),
 }
 
@@ -95,6 +97,7 @@ pub(crate) struct ConnectionActivity {
     upgrade: Mutex<Option<WebSocketUpgrade>>,
     /// Set when it has become a WebSocket.
     next_frame_length: OnceLock<NextFrameLength>,
+    pub(crate) next_chunk_length: Arc<NextChunkLength>,
 }
 
 impl ConnectionActivity {
@@ -117,6 +120,7 @@ impl ConnectionActivity {
             account,
             upgrade: Mutex::default(),
             next_frame_length: OnceLock::new(),
+            next_chunk_length: Arc::default(),
         }
     }
 
@@ -155,11 +159,13 @@ impl ConnectionActivity {
         *self.upgrade.lock() = Some(session);
     }
 
-    pub(crate) fn line_framing(&self) -> LineFraming {
+    pub(crate) fn line_framing(&self, version: Version) -> LineFraming {
         match self.next_frame_length.get() {
             Some(length) => LineFraming::WebSocketFrame(length.clone()),
-            None if self.http2.load(Ordering::Relaxed) => LineFraming::None,
-            None => LineFraming::HttpChunk,
+            None if version == Version::HTTP_11 => {
+                LineFraming::HttpChunk(Arc::clone(&self.next_chunk_length))
+            }
+            None => LineFraming::None,
         }
     }
 

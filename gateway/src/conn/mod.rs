@@ -2,6 +2,7 @@
 
 pub(crate) mod activity;
 pub(crate) mod authority;
+pub(crate) mod chunk_merger;
 pub(crate) mod drain;
 pub(crate) mod read_ahead;
 pub(crate) mod request_target;

@@ -48,8 +48,8 @@ pub struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn line_framing(&self) -> LineFraming {
-        self.activity.as_ref().map_or(LineFraming::None, |activity| activity.line_framing())
+    pub(crate) fn line_framing(&self, version: http::Version) -> LineFraming {
+        self.activity.as_ref().map_or(LineFraming::None, |activity| activity.line_framing(version))
     }
 
     /// An empty charge on its account.

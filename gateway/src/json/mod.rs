@@ -14,7 +14,7 @@ use std::sync::Arc;
 use api::Code;
 use bytes::Bytes;
 use http::header::{CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, WWW_AUTHENTICATE};
-use http::{Method, Response};
+use http::{Method, Response, Version};
 
 use crate::body::Body;
 use crate::body::receive::BodyError;
@@ -42,6 +42,7 @@ const METADATA_VALUE: HeaderValue = HeaderValue::from_static("application/grpc")
 /// A JSON request.
 pub(crate) struct Request<'a> {
     pub(crate) shared: &'a Arc<GatewayState>,
+    pub(crate) version: Version,
     pub(crate) method: &'a Method,
     /// The path without the version prefix.
     pub(crate) path: &'a str,
@@ -125,7 +126,7 @@ async fn handle_stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>,
         responses: ResponseWriter::new(
             Arc::clone(&shared),
             rpc,
-            stream::ResponseFormat::Json(lines, request.connection.line_framing()),
+            stream::ResponseFormat::Json(lines, request.connection.line_framing(request.version)),
             request.connection.new_memory_charge(),
         ),
         requests: RequestReader::Json(values),

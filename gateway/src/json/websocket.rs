@@ -120,8 +120,17 @@ impl WebSocketUpgrade {
         let (method, upload) = (&Method::POST, &mut upload);
         let (path, headers) = (&path, &headers);
         let record = crate::context::audit::begin_record(shared, headers, connection);
-        let request =
-            json::Request { shared, method, path, headers, peer_name: None, upload, connection, shutdown };
+        let request = json::Request {
+            shared,
+            version: Version::HTTP_11,
+            method,
+            path,
+            headers,
+            peer_name: None,
+            upload,
+            connection,
+            shutdown,
+        };
         // If the connection is broken, no close frame can be sent.
         if let Ok(reason) =
             audit::Record::scope_if_any(record, serve_call(request, &mut inbound, &mut outbound)).await

@@ -42,7 +42,6 @@ pub(crate) struct Metrics {
     stream_versions: ApiVersionCounters,
     pub(crate) health_success: Counter,
     pub(crate) health_failures: Counter,
-    pub(crate) split_watch_responses: Counter,
     pub(crate) v2: V2Metrics,
     pub(crate) limits: LimitMetrics,
     pub(crate) checks: HealthCheckMetrics,
@@ -145,6 +144,9 @@ impl Metrics {
             if times_by_method { metrics.with_histogram(registry, service, kind) } else { metrics }
         });
         let network = |name, help| registry.counter(name, help, &[]);
+        // Dashboards and alerts of users may query it.
+        let help = "Always 0, because no response of a JSON watch is split into several HTTP chunks.";
+        drop(registry.counter("kvorum_watch_split_responses_total", help, &[]));
         Self {
             calls: calls.collect(),
             for_unimplemented_rpc: unimplemented_call_metrics(registry),
@@ -165,11 +167,6 @@ impl Metrics {
             health_failures: network(
                 "etcd_server_health_failures",
                 "The total number of failed health checks",
-            ),
-            split_watch_responses: registry.counter(
-                "kvorum_watch_split_responses_total",
-                "Responses of JSON watches that were sent in several HTTP chunks, because they did not fit into the memory.",
-                &[],
             ),
             v2: V2Metrics::register(registry),
             limits: LimitMetrics::register(registry),

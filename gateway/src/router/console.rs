@@ -109,6 +109,7 @@ pub(super) async fn handle(
             let path = path.strip_prefix("/v3").unwrap_or_default();
             json::handle(json::Request {
                 shared,
+                version: request.version(),
                 method,
                 path,
                 headers,

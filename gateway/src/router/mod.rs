@@ -161,6 +161,7 @@ async fn route(
         let (method, headers, peer_name) = (request.method(), request.headers(), None);
         return json::handle(json::Request {
             shared,
+            version: request.version(),
             method,
             path,
             headers,

@@ -44,7 +44,7 @@ const NO_WATCH: i64 = -1;
 const PENDING_CREATES_MAX: usize = 256;
 /// So many bytes of watches were admitted with their stream, and never wait for memory.
 const ADMITTED_BYTES: usize = 64 * WATCH_BYTES;
-/// Revisions share a response only below this size: half of what gRPC clients accept by default.
+/// Revisions share a gRPC message only below this size: half of what gRPC clients accept by default.
 const BATCH_BYTES_MAX: usize = 2 << 20;
 /// What a part of a large revision counts for before it is read.
 const UNREAD_EVENTS_BYTES: usize = BATCH_BYTES_MAX / 4;
@@ -352,30 +352,33 @@ async fn write_events(
     mut events: &[Arc<SharedEvent>],
     fragment_bytes: Option<usize>,
 ) -> Result<(), RpcError> {
-    let accepts_chunks = responses.accepts_chunks();
-    let size =
-        |events: &[Arc<SharedEvent>]| events.iter().map(|event| copied_bytes(event, accepts_chunks)).sum();
-    responses.admit_events(|| size(events), false).await;
+    let (accepts_chunks, is_json) = (responses.accepts_chunks(), responses.is_json());
+    if !is_json {
+        let size = || events.iter().map(|event| copied_bytes(event, accepts_chunks)).sum();
+        responses.admit_events(size, false).await;
+    }
     let is_shared = events.first().is_some_and(|event| event.wire.get().is_some());
+    let field_bytes = |event: &SharedEvent| {
+        let length =
+            if is_json { event_to_proto(&event.event).encoded_len() } else { encoded_event(event).len() };
+        key_len(EVENTS) + encoded_len_varint(length as u64) + length
+    };
     loop {
         head.fragment = true;
-        let (count, bytes) = match fragment_bytes {
-            Some(bytes_max) => {
-                count_events_within_limit(events.chunks(1), bytes_max.saturating_sub(head.encoded_len()))
-            }
-            None => count_events_within_limit(events.chunk_by(is_same_revision), BATCH_BYTES_MAX),
+        let revisions = events.chunk_by(is_same_revision);
+        let (count, bytes) = match fragment_bytes.map(|bytes| bytes.saturating_sub(head.encoded_len())) {
+            Some(bytes_max) => count_events_within_limit(events.chunks(1), field_bytes, bytes_max),
+            None if is_json => count_events_within_limit(
+                revisions,
+                |event| copied_bytes(event, false),
+                json_line::PART_BYTES,
+            ),
+            None => count_events_within_limit(revisions, field_bytes, BATCH_BYTES_MAX),
         };
         let (now, later) = events.split_at(count);
         head.fragment = fragment_bytes.is_some() && !later.is_empty();
-        if bytes > BATCH_BYTES_MAX
-            && let Some(format) = responses.json_format()
-        {
-            responses.flush_events().await;
-            responses.set_writing_large_response(true);
-            // Boxed, so that other streams need no memory for it.
-            Box::pin(json_line::write(responses, format, head.clone(), EventSource::Memory(now, 0))).await?;
-            responses.set_writing_large_response(false);
-            responses.admit_events(|| size(later), false).await;
+        if is_json {
+            write_line(responses, &head, now).await?;
         } else {
             write_message(responses, &head, now, bytes, is_shared).await?;
         }
@@ -383,8 +386,36 @@ async fn write_events(
         if events.is_empty() {
             return Ok(());
         }
-        responses.flush().await;
+        if is_json { responses.flush_events().await } else { responses.flush().await }
     }
+}
+
+/// Streams do not share their JSON. So each admits and encodes only about one part at a time, which is all that a slow client holds.
+async fn write_line(
+    responses: &mut ResponseWriter,
+    head: &pb::WatchResponse,
+    events: &[Arc<SharedEvent>],
+) -> Result<(), RpcError> {
+    let bytes = events.iter().map(|event| copied_bytes(event, false)).sum();
+    if bytes > json_line::PART_BYTES
+        && events.len() > 1
+        && let Some(format) = responses.json_format()
+    {
+        responses.flush_events().await;
+        responses.set_writing_large_response(true);
+        // Boxed, so that other streams need no memory for it.
+        Box::pin(json_line::write(responses, format, head.clone(), EventSource::Memory(events, 0))).await?;
+        responses.set_writing_large_response(false);
+        responses.flush_events().await;
+        return Ok(());
+    }
+    responses.admit_events(|| bytes, false).await;
+    responses.write(&response_with_events(head, events))
+}
+
+fn response_with_events(head: &pb::WatchResponse, events: &[Arc<SharedEvent>]) -> pb::WatchResponse {
+    let events = events.iter().map(|event| event_to_proto(&event.event)).collect();
+    pb::WatchResponse { events, ..head.clone() }
 }
 
 /// About how much memory a stream needs to send an event.
@@ -403,15 +434,12 @@ fn is_same_revision(one: &Arc<SharedEvent>, other: &Arc<SharedEvent>) -> bool {
 /// The number and the size of the events in as many of `groups` as stay below `bytes_max`, but in one at least.
 fn count_events_within_limit<'e>(
     groups: impl Iterator<Item = &'e [Arc<SharedEvent>]>,
+    size: impl Fn(&SharedEvent) -> usize,
     bytes_max: usize,
 ) -> (usize, usize) {
-    let size = |event: &Arc<SharedEvent>| {
-        let length = encoded_event(event).len();
-        key_len(EVENTS) + encoded_len_varint(length as u64) + length
-    };
     let (mut count, mut bytes) = (0, 0);
     for group in groups {
-        let more: usize = group.iter().map(size).sum();
+        let more: usize = group.iter().map(|event| size(event)).sum();
         if count > 0 && bytes + more >= bytes_max {
             break;
         }
@@ -428,8 +456,7 @@ async fn write_message(
     is_shared: bool,
 ) -> Result<(), RpcError> {
     if !responses.accepts_chunks() {
-        let events = events.iter().map(|event| event_to_proto(&event.event)).collect();
-        return responses.write(&pb::WatchResponse { events, ..head.clone() });
+        return responses.write(&response_with_events(head, events));
     }
     responses.begin_message(head.encoded_len() + bytes);
     head.encode_raw(responses.buffer());

@@ -248,10 +248,6 @@ impl api::StoredEvents for StoredEventsReader {
     fn rewind(&mut self) {
         (self.rest, self.operations) = (self.start.clone(), None);
     }
-
-    fn report_wait_for_memory(&mut self) {
-        self.client.outbox.set_reading_history(true);
-    }
 }
 
 fn event_count(reply: &Reply) -> usize {

@@ -1,9 +1,9 @@
 //! Sends a large revision as one line of JSON, which is encoded part by part.
 //!
 //! Clients rely on etcd's framing, in which a line is one HTTP chunk or one WebSocket frame. Both begin with their length, so the
-//! events are encoded twice. A frame is then streamed. hyper takes a chunk only as a whole, so that one waits for its memory.
+//! events are encoded twice. The line is then streamed like a gRPC message, so a slow client holds no more than a slow gRPC client.
 //!
-//! INVARIANT: a line is cut into several chunks only if the member cannot hold it.
+//! INVARIANT: a line is one chunk or frame. If an error ends it early, the connection breaks.
 
 use std::sync::Arc;
 
@@ -15,15 +15,14 @@ use proto::etcdserverpb::WatchResponse;
 use super::{copied_bytes, event_to_proto};
 use crate::codec::json_codec::LineEncoder;
 use crate::conn::activity::LineFraming;
-use crate::conn::upgrade::NextFrameLength;
 use crate::status::RpcError;
 use crate::stream::ResponseWriter;
 
 /// What surrounds the events in a line that has nothing else. They are the last field of any line.
 const LINE_START: &[u8] = br#"{"result":{"events":["#;
 const LINE_END: &[u8] = b"]}}\n";
-/// The size of a part of the events that are in memory. Other connections get a turn after each.
-const PART_BYTES: usize = 256 << 10;
+/// How much of the events in memory is encoded at once. Revisions share a line only below this size.
+pub(super) const PART_BYTES: usize = 256 << 10;
 
 /// Where the events of the revision are.
 pub(super) enum EventSource<'e> {
@@ -102,40 +101,16 @@ pub(super) async fn write(
     events: EventSource<'_>,
 ) -> Result<(), RpcError> {
     let mut parts = LineParts { encoder, head, events, message_bytes: 0 };
-    let frame = match framing {
-        LineFraming::None => None,
-        LineFraming::WebSocketFrame(length) => {
-            let Some(bytes) = parts.measure().await? else { return Ok(()) };
-            Some((length, bytes - b"\n".len()))
-        }
-        LineFraming::HttpChunk => {
-            let Some(bytes) = parts.measure().await? else { return Ok(()) };
-            if let EventSource::History(events) = &mut parts.events {
-                events.report_wait_for_memory();
-            }
-            if let Some(reservation) = responses.reserve_whole_response(bytes).await {
-                let mut line = BytesMut::with_capacity(bytes);
-                while let Some(part) = parts.next().await? {
-                    line.put(part);
-                }
-                line.put(LINE_END);
-                responses.count_response(parts.message_bytes);
-                responses.write_chunk(&reservation.attach_to(line.freeze()));
-                responses.flush().await;
-                return Ok(());
-            }
-            None
-        }
-    };
-    write_in_parts(responses, parts, frame).await
-}
-
-/// The length of a `frame` is announced only with its first part, so that an earlier error gets a frame of its own.
-async fn write_in_parts(
-    responses: &mut ResponseWriter,
-    mut parts: LineParts<'_>,
-    mut frame: Option<(NextFrameLength, usize)>,
-) -> Result<(), RpcError> {
+    if let LineFraming::HttpChunk(length) = &framing {
+        responses.report_backpressure(true);
+        length.wait_flushed().await;
+        responses.report_backpressure(false);
+    }
+    let mut unannounced = None;
+    if !matches!(framing, LineFraming::None) {
+        let Some(bytes) = parts.measure().await? else { return Ok(()) };
+        unannounced = Some(bytes);
+    }
     let ended = loop {
         if responses.is_full() {
             responses.flush().await;
@@ -145,8 +120,11 @@ async fn write_in_parts(
             Ok(Some(part)) => responses.buffer().put(part),
             ended => break ended.map(drop),
         }
-        if let Some((length, bytes)) = frame.take() {
-            length.announce(bytes);
+        // Only with the first part, so that an earlier error gets a chunk or frame of its own.
+        match (&framing, unannounced.take()) {
+            (LineFraming::HttpChunk(length), Some(bytes)) => length.announce(bytes),
+            (LineFraming::WebSocketFrame(length), Some(bytes)) => length.announce(bytes - b"\n".len()),
+            _ => {}
         }
     };
     if parts.message_bytes > 0 {

@@ -104,6 +104,20 @@ def watches():
     assert event["kv"]["key"] == b"prefix/a"
 
 
+def large_revision():
+    """The client parses each HTTP chunk by itself, so this needs a chunk of 5 MB."""
+    for number in range(8):
+        two.put(f"large/{number}", "v" * 500_000)
+    events, cancel = one.watch_prefix("large/", prev_kv=True, filters=["NOPUT"])
+    timer = threading.Timer(20, cancel)
+    timer.start()
+    assert two.delete_prefix("large/")
+    keys = [event["kv"]["key"] for _, event in zip(range(8), events)]
+    timer.cancel()
+    cancel()
+    assert keys == [b"large/%d" % number for number in range(8)], keys
+
+
 def cluster():
     assert len(one.members()) == 3
     assert one.status()["version"].startswith("3.")
@@ -114,6 +128,6 @@ def cluster():
         pass
 
 
-for part in (keys, leases, transactions, locks, watches, cluster):
+for part in (keys, leases, transactions, locks, watches, large_revision, cluster):
     part()
     print(part.__name__, "as documented", flush=True)

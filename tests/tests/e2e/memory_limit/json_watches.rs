@@ -1,8 +1,8 @@
 //! A large revision reaches a JSON watcher as one HTTP chunk or one WebSocket frame, because clients parse each by itself.
+//! It is streamed, so no watcher waits for another one.
 
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
-use std::thread;
 
 use ::tests::json::{base64, metric_sum};
 use ::tests::{ServerBinary, StandaloneServer, http1};
@@ -14,20 +14,26 @@ use super::{TIMEOUT, call, prefix, put_keys};
 /// Their deletion takes 12 MiB as JSON.
 const KEYS: usize = 930;
 const VALUE_BYTES: usize = 10_000;
-const SPLIT_RESPONSES: &str = "kvorum_watch_split_responses_total";
 
 #[derive(Clone, Copy, Debug)]
 enum Framing {
     Chunks,
     WebSocket,
+    /// HTTP/1.0 has only lines.
+    None,
 }
 
 struct Watcher(BufReader<TcpStream>, Framing);
 
 impl Watcher {
     fn open(address: SocketAddr, framing: Framing) -> anyhow::Result<Self> {
+        Self::open_at(address, framing, 0)
+    }
+
+    fn open_at(address: SocketAddr, framing: Framing, start_revision: i64) -> anyhow::Result<Self> {
         let mut create = prefix("app");
         create["prev_kv"] = true.into();
+        create["start_revision"] = start_revision.into();
         let body = json!({ "create_request": create }).to_string().into_bytes();
         let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
@@ -36,6 +42,10 @@ impl Watcher {
         stream.write_all(&match framing {
             Framing::Chunks => http1::encode_request("POST", "/v3/watch", &[], Some(&body)),
             Framing::WebSocket => upgrade.into(),
+            Framing::None => {
+                let head = format!("POST /v3/watch HTTP/1.0\r\nContent-Length: {}\r\n\r\n", body.len());
+                [head.as_bytes(), &body].concat()
+            }
         })?;
         let mut watcher = Self(BufReader::new(stream), framing);
         while !watcher.read_line()?.is_empty() {}
@@ -63,20 +73,33 @@ impl Watcher {
         Ok(self.read_bytes(length)?.into_iter().fold(0, |number, byte| number << 8 | usize::from(byte)))
     }
 
-    /// The next chunk or frame.
-    fn read_unit(&mut self) -> anyhow::Result<Vec<u8>> {
+    /// Reads the beginning of a chunk or frame, and returns its length.
+    fn read_length(&mut self) -> anyhow::Result<usize> {
         if matches!(self.1, Framing::Chunks) {
-            let length = usize::from_str_radix(&self.read_line()?, 16)?;
-            let chunk = self.read_bytes(length)?;
-            return self.read_line().map(|_| chunk);
+            return Ok(usize::from_str_radix(&self.read_line()?, 16)?);
         }
         ensure!(self.read_number(1)? == 0x81, "the frame is not a whole text message");
-        let length = match self.read_number(1)? {
-            126 => self.read_number(2)?,
-            127 => self.read_number(8)?,
-            length => length,
-        };
-        self.read_bytes(length)
+        match self.read_number(1)? {
+            126 => self.read_number(2),
+            127 => self.read_number(8),
+            length => Ok(length),
+        }
+    }
+
+    /// Reads the rest of that chunk or frame.
+    fn read_data(&mut self, length: usize) -> anyhow::Result<Vec<u8>> {
+        let data = self.read_bytes(length)?;
+        ensure!(!matches!(self.1, Framing::Chunks) || self.read_bytes(2)? == b"\r\n", "the chunk is longer");
+        Ok(data)
+    }
+
+    /// The next chunk, frame or line.
+    fn read_unit(&mut self) -> anyhow::Result<Vec<u8>> {
+        if matches!(self.1, Framing::None) {
+            return Ok(self.read_line()?.into_bytes());
+        }
+        let length = self.read_length()?;
+        self.read_data(length)
     }
 }
 
@@ -96,43 +119,83 @@ fn delete_keys_and_put_one(address: SocketAddr) -> anyhow::Result<()> {
     call(address, "kv/put", &json!({"key": base64("app/next")})).map(drop)
 }
 
+fn open_watchers(address: SocketAddr, framings: &[Framing]) -> anyhow::Result<Vec<Watcher>> {
+    framings.iter().map(|framing| Watcher::open(address, *framing)).collect()
+}
+
 #[test]
-fn large_revision_is_one_chunk_or_frame_also_beside_a_watcher_that_does_not_read() -> anyhow::Result<()> {
+fn large_revision_is_one_chunk_or_frame_and_paused_watchers_hold_up_nobody() -> anyhow::Result<()> {
     // With the second limit, the revision is held in memory, and not read from the history.
     for limit in ["--memory-limit=128MiB", "--memory-limit=8GiB"] {
         let server = start_with_keys(&[limit])?;
-        let _not_reading = Watcher::open(server.address(), Framing::Chunks)?;
-        let framings = [Framing::Chunks, Framing::Chunks, Framing::Chunks, Framing::WebSocket];
-        let watchers: Vec<_> = framings
-            .map(|framing| Watcher::open(server.address(), framing))
-            .into_iter()
-            .collect::<Result<_, _>>()?;
-        let read = |mut watcher: Watcher| {
-            thread::spawn(move || anyhow::Ok([watcher.read_unit()?, watcher.read_unit()?]))
-        };
-        let readers: Vec<_> = watchers.into_iter().map(read).collect();
+        let mut paused =
+            open_watchers(server.address(), &[Framing::Chunks, Framing::Chunks, Framing::WebSocket])?;
+        let others = open_watchers(server.address(), &[Framing::Chunks, Framing::WebSocket, Framing::None])?;
         delete_keys_and_put_one(server.address())?;
-        for (reader, framing) in readers.into_iter().zip(framings) {
-            let [deletion, put] = reader.join().expect("it does not panic")?;
-            ensure!(deletion.len() > 12 << 20, "{limit}, {framing:?}: {} bytes", deletion.len());
-            ensure!([count_events(&deletion)?, count_events(&put)?] == [KEYS, 1], "{limit}, {framing:?}");
+        let lengths: Vec<_> = paused.iter_mut().map(Watcher::read_length).collect::<Result<_, _>>()?;
+        for mut watcher in others {
+            let counts = [count_events(&watcher.read_unit()?)?, count_events(&watcher.read_unit()?)?];
+            ensure!(counts == [KEYS, 1], "{limit}, {:?}: {counts:?}", watcher.1);
         }
-        ensure!(metric_sum(server.address(), SPLIT_RESPONSES, "")? as u64 == 0);
+        for (mut watcher, length) in paused.into_iter().zip(lengths) {
+            let counts = [count_events(&watcher.read_data(length)?)?, count_events(&watcher.read_unit()?)?];
+            ensure!(counts == [KEYS, 1], "{limit}, paused, {:?}: {counts:?}", watcher.1);
+        }
     }
     Ok(())
 }
 
 #[test]
-fn response_above_the_memory_for_responses_is_one_line_in_several_chunks_and_counted() -> anyhow::Result<()> {
+fn paused_watchers_hold_only_a_part_of_a_medium_revision_or_of_a_batch() -> anyhow::Result<()> {
+    const WATCHERS: usize = 8;
+    // All of it takes 2.4 MB as JSON. The second start is that of the puts, whose revisions are in the history.
+    for (start, first_lines) in [(0, 1), (2, 4)] {
+        let (keys, server) = (180, StandaloneServer::start(&ServerBinary::kvorum()?, &[])?);
+        put_keys(server.address(), "app/", keys, VALUE_BYTES, 0)?;
+        let open = |_| Watcher::open_at(server.address(), Framing::Chunks, start);
+        let mut watchers: Vec<_> = (0..WATCHERS).map(open).collect::<Result<_, _>>()?;
+        delete_keys_and_put_one(server.address())?;
+        let lengths: Vec<_> = watchers.iter_mut().map(Watcher::read_length).collect::<Result<_, _>>()?;
+        let backlog = metric_sum(server.address(), "kvorum_queue_used", "backlog")? as usize;
+        ensure!(backlog < WATCHERS << 20, "from {start}: the backlog has {backlog} bytes");
+        for (mut watcher, length) in watchers.into_iter().zip(lengths) {
+            let mut events = count_events(&watcher.read_data(length)?)?;
+            for _ in 1..first_lines {
+                events += count_events(&watcher.read_unit()?)?;
+            }
+            ensure!(events == keys, "from {start}: {events} events");
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn response_above_the_memory_for_responses_is_one_chunk() -> anyhow::Result<()> {
     let server = start_with_keys(&["--memory-limit=128MiB"])?;
     put_keys(server.address(), "app/more/", 2 * KEYS, VALUE_BYTES, 0)?;
     let mut watcher = Watcher::open(server.address(), Framing::Chunks)?;
     delete_keys_and_put_one(server.address())?;
-    let mut line = Vec::new();
-    while !line.ends_with(b"\n") {
-        line.extend(watcher.read_unit()?);
+    ensure!([count_events(&watcher.read_unit()?)?, count_events(&watcher.read_unit()?)?] == [3 * KEYS, 1]);
+    Ok(())
+}
+
+#[test]
+fn defragmentation_breaks_the_chunk_or_frame_of_a_paused_watcher() -> anyhow::Result<()> {
+    let server = start_with_keys(&["--memory-limit=128MiB"])?;
+    let address = server.address();
+    let mut paused = open_watchers(address, &[Framing::Chunks, Framing::Chunks, Framing::WebSocket])?;
+    let revision = call(address, "kv/deleterange", &prefix("app"))?["header"]["revision"].take();
+    let lengths: Vec<_> = paused.iter_mut().map(Watcher::read_length).collect::<Result<_, _>>()?;
+    call(address, "kv/compaction", &json!({"revision": revision, "physical": true}))?;
+    call(address, "maintenance/defragment", &json!({}))?;
+    for (mut watcher, length) in paused.into_iter().zip(lengths) {
+        let mut rest = String::new();
+        watcher.0.read_to_string(&mut rest).context("the connection is not closed")?;
+        ensure!(rest.len() < length, "{:?}: the response is complete", watcher.1);
+        if matches!(watcher.1, Framing::Chunks) {
+            let error: Value = serde_json::from_str(rest.lines().nth(1).context("there is no error")?)?;
+            ensure!(error["error"]["message"] == "etcdserver: request timed out", "{error}");
+        }
     }
-    ensure!([count_events(&line)?, count_events(&watcher.read_unit()?)?] == [3 * KEYS, 1]);
-    ensure!(metric_sum(server.address(), SPLIT_RESPONSES, "")? as u64 == 1);
     Ok(())
 }

@@ -71,6 +71,9 @@ fn check_space_returns(
     let _readers = [
         read_slowly(&server, &watch(2))?,
         read_slowly(&server, &watch(revision - 1))?,
+        // Their responses would not fit into the memory together.
+        read_slowly(&server, &watch(revision - 1))?,
+        read_slowly(&server, &watch(revision - 1))?,
         read_slowly(&server, &wait)?,
     ];
     compact(&server, revision)?;
