@@ -30,6 +30,19 @@ pub enum V2Caller {
     Unreadable,
 }
 
+/// What a response is going to copy.
+#[derive(Clone, Copy, Debug)]
+pub enum V2AuthRead<'a> {
+    /// All users, and their roles.
+    Users,
+    /// A user, and the roles of that user.
+    User(&'a str),
+    /// All roles.
+    Roles,
+    /// A role.
+    Role(&'a str),
+}
+
 /// Users and roles of v2. Reads return what this member has applied.
 #[async_trait]
 pub trait V2Auth: Send + Sync {
@@ -48,6 +61,11 @@ pub trait V2Auth: Send + Sync {
     /// Whether `caller` has proven to be a user, whatever that user may do. It costs as much as [`V2Auth::permits`].
     async fn is_user(&self, caller: V2Caller) -> Result<bool, ApiError> {
         self.permits(caller, Access::Root).await
+    }
+
+    /// Waits for the memory of a response, before its users and roles are read.
+    async fn reserve_response(&self, _read: V2AuthRead<'_>) -> Result<(), ApiError> {
+        Ok(())
     }
 
     /// All visible users.

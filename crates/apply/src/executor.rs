@@ -1,5 +1,9 @@
-//! Executes one command or control item of an entry.
+//! Executes the commands and control items of one entry.
+//!
+//! INVARIANT: the batch gets the row of a user or role once per entry, however many commands change it. The same holds for
+//! changes of a member's URLs and name.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use auth::Auth;
@@ -14,11 +18,14 @@ use members::{Change, Members};
 use mvcc::{KeyEdit, LeaseMove, Writer};
 use quota::Alarms;
 use store::{Batch, Store};
-use types::{Alarm, AlarmKind, Index, LeaseId, Revision, Txn, TxnOp, v2};
+use types::{Alarm, AlarmKind, Index, LeaseId, MemberId, Revision, Txn, TxnOp, v2};
 use v2auth::V2Auth;
 use v2store::V2Store;
 
 use crate::{ApplyError, apply_site_change, authorize, conversion, fork, history, level};
+
+/// The list is added later: see [`crate::Records`].
+const MEMBERS_CHANGED: Effect = Effect::Members(Vec::new());
 
 pub(crate) struct CommandExecutor<'a, 'w> {
     pub(crate) index: Index,
@@ -29,6 +36,15 @@ pub(crate) struct CommandExecutor<'a, 'w> {
     pub(crate) alarms: &'a Alarms,
     pub(crate) leases: &'a Leases,
     pub(crate) auth: &'a Auth,
+    pub(crate) changed: ChangedRecords,
+}
+
+/// The records whose rows are not in the batch yet.
+#[derive(Default)]
+pub(crate) struct ChangedRecords {
+    auth: auth::ChangedRows,
+    v2_auth: v2auth::ChangedRows,
+    members: BTreeSet<MemberId>,
 }
 
 impl<'w> CommandExecutor<'_, 'w> {
@@ -49,6 +65,15 @@ impl<'w> CommandExecutor<'_, 'w> {
         Ok(Outcome { revision: self.revision(), result, lacks_rows: self.writer.take_rows_omitted_flag() })
     }
 
+    /// Ends the entry, and stages the rows of the records that it has changed.
+    pub(crate) fn finish(self, batch: &mut Batch<'_>) {
+        self.auth.stage(&self.changed.auth, batch);
+        self.v2_auth.stage(&self.changed.v2_auth, batch);
+        for id in self.changed.members {
+            self.members.stage(id, batch);
+        }
+    }
+
     /// Executes an item that is not a command.
     pub(crate) fn apply_control_item(
         &self,
@@ -65,7 +90,7 @@ impl<'w> CommandExecutor<'_, 'w> {
             EntryItem::Site(author, change) => {
                 result = self.auth.require_root(&author).map_err(CommandError::Auth).and_then(|()| {
                     apply_site_change(self.members, change, batch).map_err(CommandError::Member)?;
-                    Ok(Effect::Members(self.members.list()))
+                    Ok(MEMBERS_CHANGED)
                 });
             }
             _ => {
@@ -100,7 +125,7 @@ impl<'w> CommandExecutor<'_, 'w> {
             }
             Command::V2 { write, now } => Ok(Effect::V2(self.v2.apply(&write, now, batch))),
             Command::V2Auth(change) => {
-                let verdict = self.v2_auth.apply(&change, batch);
+                let verdict = self.v2_auth.apply(&change, &mut self.changed.v2_auth);
                 self.v2.skip_indexes(verdict.indexes);
                 Ok(Effect::V2Auth(verdict.result))
             }
@@ -111,7 +136,8 @@ impl<'w> CommandExecutor<'_, 'w> {
                 self.expire_bridged_v2_keys(prefix, &leases, batch)?
             }
             Command::SetMember(member) => {
-                let done = self.members.apply_member_attributes(&member, batch);
+                let done = self.members.apply_member_attributes(&member);
+                self.changed.members.extend(done.is_ok().then_some(member.id));
                 batch.delete(store::Family::Meta, &conversion::unpublished_member_key(member.id));
                 done.map(|()| Effect::SetMember).map_err(CommandError::Member)
             }
@@ -124,7 +150,9 @@ impl<'w> CommandExecutor<'_, 'w> {
             }
             Command::PromoteMember(id) => self.change_members(&Change::Promote(id), batch),
             Command::UpdateMember { id, peer_urls } => {
-                self.change_members(&Change::Update { id, peer_urls }, batch)
+                let done = self.members.apply_peer_urls(id, peer_urls);
+                self.changed.members.extend(done.is_ok().then_some(id));
+                done.map(|()| MEMBERS_CHANGED).map_err(CommandError::Member)
             }
             Command::RemoveMember(id) => {
                 let done = self.change_members(&Change::Remove(id), batch);
@@ -146,7 +174,8 @@ impl<'w> CommandExecutor<'_, 'w> {
                 Ok(Effect::Checkpointed(leases))
             }
             Command::Auth(change) => {
-                self.auth.apply(change, self.index, batch).map(Effect::Auth).map_err(CommandError::Auth)
+                let done = self.auth.apply(change, self.index, &mut self.changed.auth);
+                done.map(Effect::Auth).map_err(CommandError::Auth)
             }
         })
     }
@@ -227,7 +256,7 @@ impl<'w> CommandExecutor<'_, 'w> {
 
     fn change_members(&self, change: &Change, batch: &mut Batch<'_>) -> Result<Effect, CommandError> {
         self.members.apply_change(change, batch).map_err(CommandError::Member)?;
-        Ok(Effect::Members(self.members.list()))
+        Ok(MEMBERS_CHANGED)
     }
 
     fn revision(&self) -> Revision {

@@ -120,10 +120,11 @@ impl FingerprintHasher {
         self.0 = mixed ^ (mixed >> 29);
     }
 
-    fn add_bytes(&mut self, bytes: &[u8]) {
+    pub(crate) fn add_bytes(&mut self, bytes: &[u8]) {
         self.add_number((bytes.len() as u64) << 32 | u64::from(crc32c::crc32c(bytes)));
     }
 
+    /// The record that the outcome reports must follow: see [`crate::Records`].
     pub(crate) fn add_outcome(&mut self, outcome: &Outcome) {
         self.add_number(outcome.revision.0);
         match &outcome.result {
@@ -164,12 +165,7 @@ impl FingerprintHasher {
                 }
             }
             Effect::SetMember => self.add_number(6),
-            Effect::Members(members) => {
-                self.add_number(7);
-                for member in members {
-                    self.add_member(member);
-                }
-            }
+            Effect::Members(_) => self.add_number(7),
             Effect::Alarms(alarms) => {
                 self.add_number(8);
                 for alarm in alarms {
@@ -249,13 +245,10 @@ impl FingerprintHasher {
             Ok(ChangeResult::User { user, created }) => {
                 self.add_number(1 + u64::from(*created));
                 self.add_bytes(user.name.as_bytes());
-                user.roles.iter().flatten().for_each(|role| self.add_bytes(role.as_bytes()));
             }
             Ok(ChangeResult::Role(role)) => {
                 self.add_number(3);
                 self.add_bytes(role.name.as_bytes());
-                let patterns = role.rights.read.iter().chain(&role.rights.write).flatten();
-                patterns.for_each(|pattern| self.add_bytes(pattern.as_bytes()));
             }
             Ok(ChangeResult::Done) => self.add_number(4),
             Err(refusal) => {
@@ -288,7 +281,7 @@ impl FingerprintHasher {
     }
 
     // Names are omitted: initial members found by DNS know each other by other names until the real ones are published.
-    fn add_member(&mut self, member: &MemberRecord) {
+    pub(crate) fn add_member(&mut self, member: &MemberRecord) {
         self.add_number(member.id.0);
         self.add_number(u64::from(member.learner));
         member.peer_urls.iter().for_each(|url| self.add_bytes(url.as_bytes()));

@@ -20,6 +20,7 @@ mod history;
 mod level;
 mod position;
 mod rebase;
+mod records;
 mod site;
 
 use std::sync::Arc;
@@ -37,7 +38,7 @@ use v2auth::V2Auth;
 use v2store::V2Store;
 
 use budget::{ENTRY_ROWS_BYTES_MAX, limit_v2_rows, v2_history_bytes};
-use executor::{CommandExecutor, move_leased_keys};
+use executor::{ChangedRecords, CommandExecutor, move_leased_keys};
 
 pub use authorize::{authorize, authorize_txn};
 pub use budget::MemoryBudget;
@@ -54,6 +55,7 @@ pub use level::cluster_level;
 pub use mvcc::{IndexPart, KeyIndexLoader, LoadedIndexPart};
 pub use position::{Position, PositionError};
 pub use rebase::restored_data_hash;
+pub use records::{RECORD_BYTES_MAX, Records};
 pub use site::apply_site_change;
 
 /// A committed entry of the log.
@@ -159,10 +161,11 @@ impl StateMachine {
         self.budget = budget;
     }
 
-    /// The approximate size of what always stays in memory: the index of keys, the leases with their keys, and the v2 tree.
-    /// The history of v2 has its own bound, and is left out, so that every deletion lowers the result. Cheap.
+    /// The approximate size of what always stays in memory: the index of keys, the leases with their keys, the v2 tree, users
+    /// and roles. The history of v2 has its own bound, and is left out, so that every deletion lowers the result. Cheap.
     pub fn resident_bytes(&self) -> usize {
-        self.mvcc.index_bytes() + self.leases.memory_bytes() + self.v2.tree_bytes()
+        let accounts_bytes = self.auth.memory_bytes() + self.v2_auth.memory_bytes();
+        self.mvcc.index_bytes() + self.leases.memory_bytes() + self.v2.tree_bytes() + accounts_bytes
     }
 
     /// Initializes the state of a new cluster with its members and `position`. Repeating this is harmless.
@@ -318,6 +321,7 @@ impl StateMachine {
         let mut fingerprints = Vec::new();
         let mut outcomes_bytes = 0;
         let mut is_hash_due = false;
+        let records = Records { members: &self.members, v2_auth: &self.v2_auth };
         self.command_labels.clear();
         for entry in run {
             let is_full = writer.has_spilled()
@@ -343,35 +347,37 @@ impl StateMachine {
                 alarms: &self.alarms,
                 leases: &self.leases,
                 auth: &self.auth,
+                changed: ChangedRecords::default(),
             };
             let mut done = Vec::with_capacity(commands.len());
             for (number, step) in commands.into_iter().enumerate() {
                 if end.is_some_and(|end| executor.writer.revision() >= end) {
                     break;
                 }
-                let EntryItem::Command(authored) = step else {
-                    is_hash_due |= !matches!(step, EntryItem::Site(..));
-                    self.command_labels.push(None);
-                    let outcome = executor.apply_control_item(step, &self.store, &mut batch)?;
-                    digest.add_outcome(&outcome);
-                    done.push(outcome);
-                    continue;
-                };
-                self.command_labels.push(authored.command.label());
                 let is_awaited = entry.awaited.binary_search(&number).is_ok();
                 let rows_max = if is_awaited { rows_left.clamp(ROWS_BYTES_MIN, ROWS_BYTES_MAX) } else { 0 };
                 match response_memory {
                     Some(_) => executor.writer.limit_response_memory(rows_max),
                     None => executor.writer.limit_response_bytes(rows_max),
                 }
-                let mut outcome = executor.apply(authored, &mut batch).map_err(failed)?;
+                let mut outcome = if let EntryItem::Command(authored) = step {
+                    self.command_labels.push(authored.command.label());
+                    executor.apply(authored, &mut batch).map_err(failed)?
+                } else {
+                    is_hash_due |= !matches!(step, EntryItem::Site(..));
+                    self.command_labels.push(None);
+                    executor.apply_control_item(step, &self.store, &mut batch)?
+                };
                 digest.add_outcome(&outcome);
+                records.add_to_fingerprint(&outcome, &mut digest);
                 let rows_bytes = rows_max - executor.writer.response_bytes_left()
+                    + records.copy_if_small(&mut outcome, rows_max.min(rows_left))
                     + limit_v2_rows(&mut outcome, rows_max.max(UNAWAITED_V2_BYTES_MAX));
                 rows_left = rows_left.saturating_sub(rows_bytes);
                 outcomes_bytes += rows_bytes + v2_history_bytes(&outcome);
                 done.push(outcome);
             }
+            executor.finish(&mut batch);
             writer
                 .for_each_change_after(revision_before, &mut |change| digest.add_change(change))
                 .map_err(failed)?;

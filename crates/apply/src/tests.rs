@@ -4,6 +4,7 @@ mod auth;
 mod budget;
 mod history;
 mod leases;
+mod records;
 
 use command::{Command, CommandError, Effect, Revocation};
 use store::{Options, Store};

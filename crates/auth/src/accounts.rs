@@ -1,11 +1,20 @@
 //! The users and roles in memory, and the rules for changes.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::sync::OnceLock;
+use std::ops::Range;
+use std::sync::{Arc, OnceLock};
 
+use bytes::Bytes;
 use types::{Access, AuthOpError, Key, KeyRange, Permission, ROOT, RangeEnd};
 
-use crate::{NAMES_MAX, Ranges, Rights};
+use crate::{NAMES_MAX, Ranges};
+
+/// A name or key counts this many times: it is in memory, and while its row is rewritten, also in the batch and in a memtable.
+const TEXT_COPIES: usize = 3;
+/// What a user or a role needs besides its name, with a password hash and its row.
+const ACCOUNT_BYTES: usize = 512;
+/// The same for a permission, or for a role of a user.
+const GRANT_BYTES: usize = 128;
 
 /// A user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,7 +27,7 @@ pub(crate) struct User {
 }
 
 /// The permissions of a role, sorted by key. Permissions with equal keys are in the order in which they were granted.
-#[derive(Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Role {
     pub(crate) permissions: Vec<Permission>,
     /// The readable and the writable keys, if a user has needed them since the permissions changed.
@@ -26,7 +35,25 @@ pub(crate) struct Role {
 }
 
 impl Role {
-    fn ranges(&self) -> &[Ranges; 2] {
+    /// The positions of the permissions that begin at `key`.
+    fn positions_of(&self, key: &[u8]) -> Range<usize> {
+        let start = self.permissions.partition_point(|old| *old.key < *key);
+        start..self.permissions.partition_point(|old| *old.key <= *key)
+    }
+
+    /// The position of the first permission for exactly this range.
+    fn find(&self, key: &[u8], range_end: &[u8]) -> Option<usize> {
+        self.positions_of(key).find(|at| self.permissions[*at].range_end == range_end)
+    }
+
+    /// The permissions of a role for a change, which a reader that is merging them does not see.
+    fn permissions_mut(role: &mut Arc<Self>) -> &mut Vec<Permission> {
+        let role = Arc::make_mut(role);
+        role.merged.take();
+        &mut role.permissions
+    }
+
+    pub(crate) fn ranges(&self) -> &[Ranges; 2] {
         let merge = |without: Access| {
             let allowed = self.permissions.iter().filter(|permission| permission.access != without);
             let allowed: Vec<KeyRange> = allowed.filter_map(permission_range).collect();
@@ -41,8 +68,13 @@ impl Role {
 pub(crate) struct Accounts {
     pub(crate) enabled: bool,
     pub(crate) revision: u64,
-    pub(crate) users: BTreeMap<String, User>,
-    pub(crate) roles: BTreeMap<String, Role>,
+    pub(crate) users: BTreeMap<Arc<str>, User>,
+    /// A reader merges the permissions of a role without the lock, so that changes do not wait for it.
+    pub(crate) roles: BTreeMap<String, Arc<Role>>,
+    /// The users of each role that has any, so that deleting a role does not visit all users.
+    pub(crate) role_users: BTreeMap<String, BTreeSet<Arc<str>>>,
+    /// See [`crate::Auth::memory_bytes`].
+    pub(crate) memory_bytes: usize,
 }
 
 impl User {
@@ -80,15 +112,45 @@ impl Accounts {
             return Err(AuthOpError::TooMany);
         }
         let since = self.next_revision();
-        self.users.insert(name.to_owned(), User { hash, roles: BTreeSet::new(), since });
+        self.insert_user(name.into(), User { hash, roles: BTreeSet::new(), since });
         Ok(())
+    }
+
+    pub(crate) fn insert_user(&mut self, name: Arc<str>, user: User) {
+        for role in &user.roles {
+            self.add_role_user(role, Arc::clone(&name));
+        }
+        self.memory_bytes += account_bytes(&name);
+        self.users.insert(name, user);
+    }
+
+    pub(crate) fn insert_role(&mut self, name: String, role: Role) {
+        self.memory_bytes += role_bytes(&name, &role);
+        self.roles.insert(name, Arc::new(role));
+    }
+
+    fn add_role_user(&mut self, role: &str, user: Arc<str>) {
+        if self.role_users.entry(role.to_owned()).or_default().insert(user) {
+            self.memory_bytes += grant_bytes(role.len());
+        }
+    }
+
+    fn remove_role_user(&mut self, role: &str, user: &str) {
+        self.memory_bytes -= grant_bytes(role.len());
+        if self.role_users.get_mut(role).is_some_and(|users| users.remove(user) && users.is_empty()) {
+            self.role_users.remove(role);
+        }
     }
 
     pub(crate) fn delete_user(&mut self, name: &str) -> Result<(), AuthOpError> {
         if self.enabled && name == ROOT {
             return Err(AuthOpError::InvalidManagement);
         }
-        self.users.remove(name).map(drop).ok_or(AuthOpError::UserNotFound)
+        for role in self.users.remove(name).ok_or(AuthOpError::UserNotFound)?.roles {
+            self.remove_role_user(&role, name);
+        }
+        self.memory_bytes -= account_bytes(name);
+        Ok(())
     }
 
     pub(crate) fn set_password(&mut self, name: &str, hash: String) -> Result<(), AuthOpError> {
@@ -103,19 +165,23 @@ impl Accounts {
 
     /// Returns whether this changed anything. The role root can be granted without existing.
     pub(crate) fn grant_role(&mut self, user: &str, role: &str) -> Result<bool, AuthOpError> {
-        let user = self.users.get_mut(user).ok_or(AuthOpError::UserNotFound)?;
+        let (name, _) = self.users.get_key_value(user).ok_or(AuthOpError::UserNotFound)?;
         if role != ROOT && !self.roles.contains_key(role) {
             return Err(AuthOpError::RoleNotFound);
         }
-        Ok(user.roles.insert(role.to_owned()))
+        self.add_role_user(role, Arc::clone(name));
+        Ok(self.users.get_mut(user).is_some_and(|user| user.roles.insert(role.to_owned())))
     }
 
     pub(crate) fn revoke_role(&mut self, user: &str, role: &str) -> Result<(), AuthOpError> {
         if self.enabled && user == ROOT && role == ROOT {
             return Err(AuthOpError::InvalidManagement);
         }
-        let user = self.users.get_mut(user).ok_or(AuthOpError::UserNotFound)?;
-        if user.roles.remove(role) { Ok(()) } else { Err(AuthOpError::RoleNotGranted) }
+        if !self.users.get_mut(user).ok_or(AuthOpError::UserNotFound)?.roles.remove(role) {
+            return Err(AuthOpError::RoleNotGranted);
+        }
+        self.remove_role_user(role, user);
+        Ok(())
     }
 
     pub(crate) fn add_role(&mut self, name: &str) -> Result<(), AuthOpError> {
@@ -128,37 +194,44 @@ impl Accounts {
         if self.roles.len() >= NAMES_MAX {
             return Err(AuthOpError::TooMany);
         }
-        self.roles.insert(name.to_owned(), Role::default());
+        self.insert_role(name.to_owned(), Role::default());
         Ok(())
     }
 
     /// Returns the users who had the role.
-    pub(crate) fn delete_role(&mut self, name: &str) -> Result<Vec<String>, AuthOpError> {
+    pub(crate) fn delete_role(&mut self, name: &str) -> Result<BTreeSet<Arc<str>>, AuthOpError> {
         if self.enabled && name == ROOT {
             return Err(AuthOpError::InvalidManagement);
         }
-        self.roles.remove(name).ok_or(AuthOpError::RoleNotFound)?;
-        let had = self.users.iter_mut().filter_map(|(user, of)| of.roles.remove(name).then(|| user.clone()));
-        Ok(had.collect())
+        let role = self.roles.remove(name).ok_or(AuthOpError::RoleNotFound)?;
+        let users = self.role_users.remove(name).unwrap_or_default();
+        self.memory_bytes -= role_bytes(name, &role) + users.len() * grant_bytes(name.len());
+        for user in &users {
+            if let Some(user) = self.users.get_mut(user) {
+                user.roles.remove(name);
+            }
+        }
+        Ok(users)
     }
 
-    pub(crate) fn grant_permission(&mut self, role: &str, new: Permission) -> Result<(), AuthOpError> {
+    pub(crate) fn grant_permission(&mut self, role: &str, new: &Permission) -> Result<(), AuthOpError> {
         // The checks are in the same order as in the latest etcd.
-        if !is_valid_range(&new) {
+        if !is_valid_range(new) {
             return Err(AuthOpError::InvalidManagement);
         }
         let role = self.roles.get_mut(role).ok_or(AuthOpError::RoleNotFound)?;
-        role.merged.take();
-        let is_same = |old: &&mut Permission| old.key == new.key && old.range_end == new.range_end;
-        if let Some(old) = role.permissions.iter_mut().find(is_same) {
-            old.access = new.access;
+        if let Some(at) = role.find(&new.key, &new.range_end) {
+            Role::permissions_mut(role)[at].access = new.access;
             return Ok(());
         }
         if role.permissions.len() >= NAMES_MAX {
             return Err(AuthOpError::TooMany);
         }
-        let at = role.permissions.partition_point(|old| old.key <= new.key);
-        role.permissions.insert(at, new);
+        // The keys of a command are slices of its log entry, all of which they would keep in memory.
+        let (key, range_end) = (Bytes::copy_from_slice(&new.key), Bytes::copy_from_slice(&new.range_end));
+        let at = role.positions_of(&key).end;
+        Role::permissions_mut(role).insert(at, Permission { access: new.access, key, range_end });
+        self.memory_bytes += permission_bytes(new);
         Ok(())
     }
 
@@ -169,19 +242,30 @@ impl Accounts {
         range_end: &[u8],
     ) -> Result<(), AuthOpError> {
         let role = self.roles.get_mut(role).ok_or(AuthOpError::RoleNotFound)?;
-        role.merged.take();
-        let before = role.permissions.len();
-        role.permissions.retain(|old| old.key != key || old.range_end != range_end);
-        if role.permissions.len() == before { Err(AuthOpError::PermissionNotGranted) } else { Ok(()) }
+        let first = role.find(key, range_end).ok_or(AuthOpError::PermissionNotGranted)?;
+        // Data from etcd can have the same range several times.
+        let positions = first..role.positions_of(key).end;
+        for revoked in Role::permissions_mut(role).extract_if(positions, |old| old.range_end == range_end) {
+            self.memory_bytes -= permission_bytes(&revoked);
+        }
+        Ok(())
     }
+}
 
-    /// The combined rights of all roles of a user.
-    pub(crate) fn merged_permissions(&self, user: &User) -> Rights {
-        let roles = || user.roles.iter().filter_map(|role| self.roles.get(role)).map(Role::ranges);
-        let read = Ranges::union(roles().map(|[read, _]| read));
-        let write = Ranges::union(roles().map(|[_, write]| write));
-        Rights { is_root: user.is_root(), since: user.since, read, write }
-    }
+fn account_bytes(name: &str) -> usize {
+    ACCOUNT_BYTES + TEXT_COPIES * name.len()
+}
+
+fn grant_bytes(text_bytes: usize) -> usize {
+    GRANT_BYTES + TEXT_COPIES * text_bytes
+}
+
+fn permission_bytes(permission: &Permission) -> usize {
+    grant_bytes(permission.key.len() + permission.range_end.len())
+}
+
+fn role_bytes(name: &str, role: &Role) -> usize {
+    account_bytes(name) + role.permissions.iter().map(permission_bytes).sum::<usize>()
 }
 
 fn permission_range(permission: &Permission) -> Option<KeyRange> {

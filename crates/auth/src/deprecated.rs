@@ -64,11 +64,6 @@ impl SimpleTokens {
         self.insert(token, owner, now);
     }
 
-    #[deprecated(note = "use `remove_user`")]
-    pub fn forget(&self, user: &str) {
-        self.remove_user(user);
-    }
-
     #[deprecated(note = "use `clear`")]
     pub fn forget_all(&self) {
         self.clear();

@@ -1,6 +1,7 @@
 //! Export and import of users and roles.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use store::{Batch, Family};
 use types::Permission;
@@ -33,8 +34,8 @@ impl Auth {
     /// All users, sorted by name.
     pub fn user_records(&self) -> Vec<UserRecord> {
         let accounts = self.read_accounts();
-        let record = |(name, user): (&String, &User)| UserRecord {
-            name: name.clone(),
+        let record = |(name, user): (&Arc<str>, &User)| UserRecord {
+            name: name.to_string(),
             hash: user.hash.clone(),
             roles: user.roles.clone(),
         };
@@ -44,7 +45,7 @@ impl Auth {
     /// All roles, sorted by name.
     pub fn role_records(&self) -> Vec<RoleRecord> {
         let accounts = self.read_accounts();
-        let record = |(name, role): (&String, &Role)| RoleRecord {
+        let record = |(name, role): (&String, &Arc<Role>)| RoleRecord {
             name: name.clone(),
             permissions: role.permissions.clone(),
         };

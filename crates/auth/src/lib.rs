@@ -4,7 +4,7 @@
 //! is applied. Users and roles are replicated; tokens are local to each member. The time is always an argument. Signing
 //! keys are passed in, and random numbers for signatures come from the crypto library.
 //!
-//! INVARIANT: the rows on disk and the data in memory are equal.
+//! INVARIANT: once the changed rows are staged and written, the rows on disk and the data in memory are equal.
 //! INVARIANT: every change of permissions increases the revision, and invalidates earlier decisions.
 
 #[doc(hidden)]
@@ -12,6 +12,7 @@ mod deprecated;
 mod state;
 
 mod accounts;
+mod changed_rows;
 mod export_import;
 mod ranges;
 mod rights;
@@ -19,6 +20,7 @@ mod row;
 
 pub mod tokens;
 
+pub use changed_rows::ChangedRows;
 pub use export_import::{RoleRecord, UserRecord, stage_role, stage_state, stage_user};
 pub use ranges::Ranges;
 pub use rights::{Permissions, Rights};

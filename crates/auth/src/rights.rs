@@ -9,7 +9,7 @@ use crate::Ranges;
 /// The combined permissions of all roles of a user.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Rights {
-    /// The user has the role root, and therefore all permissions.
+    /// The user has the role root, and therefore all permissions. The ranges are then empty.
     pub is_root: bool,
     /// Authentications from before this revision are invalid.
     pub since: u64,

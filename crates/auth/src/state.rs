@@ -10,7 +10,7 @@ use types::{AuthChange, AuthOpError, AuthOutcome, Author, Identity, Index, Permi
 
 use crate::accounts::{Accounts, Role};
 use crate::rights::{Permissions, Rights};
-use crate::{Ranges, row};
+use crate::{ChangedRows, Ranges, row};
 
 /// The initial revision, as in etcd.
 const FIRST_REVISION: u64 = 1;
@@ -54,13 +54,13 @@ impl Auth {
         scan_rows(store, row::USERS, row::USERS_END, |key, row| {
             let user = row::decode_name(row::USERS, key).zip(row::decode_user(key, row));
             let (name, user) = user.ok_or_else(|| damaged(key))?;
-            accounts.users.insert(name, user);
+            accounts.insert_user(name.into(), user);
             Ok(())
         })?;
         scan_rows(store, row::ROLES, row::ROLES_END, |key, row| {
             let role = row::decode_name(row::ROLES, key).zip(row::decode_role(key, row));
             let (name, role) = role.ok_or_else(|| damaged(key))?;
-            accounts.roles.insert(name, role);
+            accounts.insert_role(name, role);
             Ok(())
         })?;
         Ok(Self {
@@ -114,11 +114,12 @@ impl Auth {
         match author {
             Author::Member => Ok(()),
             Author::User(identity) if !identity.user.is_empty() => {
-                let rights = self.rights(&identity.user).ok_or(AuthOpError::UserNotFound)?;
-                if identity.revision < rights.since {
+                let accounts = self.accounts.read();
+                let user = accounts.user(&identity.user)?;
+                if identity.revision < user.since {
                     return Err(AuthOpError::OldRevision);
                 }
-                if rights.is_root { Ok(()) } else { Err(AuthOpError::Denied) }
+                if user.is_root() { Ok(()) } else { Err(AuthOpError::Denied) }
             }
             Author::User(_) | Author::Nobody => Err(AuthOpError::UserEmpty),
         }
@@ -133,8 +134,7 @@ impl Auth {
             Author::Member => Ok(()),
             // A certificate may name a user that does not exist.
             Author::User(identity) if !identity.user.is_empty() => {
-                let rights = self.rights(&identity.user);
-                let is_old = rights.is_some_and(|rights| identity.revision < rights.since);
+                let is_old = self.valid_since(&identity.user).is_some_and(|since| identity.revision < since);
                 if is_old { Err(AuthOpError::OldRevision) } else { Ok(()) }
             }
             Author::User(_) | Author::Nobody => Err(AuthOpError::UserEmpty),
@@ -143,22 +143,45 @@ impl Auth {
 
     /// Whether an authentication is still valid. It is not if the user has been deleted since, or has a new password.
     pub fn is_identity_valid(&self, identity: &Identity) -> bool {
-        match self.rights(&identity.user) {
-            Some(rights) => identity.revision >= rights.since,
-            None => identity.revision >= self.revision(),
-        }
+        identity.revision >= self.valid_since(&identity.user).unwrap_or_else(|| self.revision())
     }
 
-    /// The permissions of a user; `None` if the user does not exist.
+    /// The first revision at which an authentication of this user is valid; `None` if the user does not exist.
+    fn valid_since(&self, user: &str) -> Option<u64> {
+        self.accounts.read().users.get(user).map(|user| user.since)
+    }
+
+    /// The permissions of a user; `None` if the user does not exist. The first call after a change of a role merges all
+    /// permissions of that role, so checks that need no keys must not use this.
     pub fn rights(&self, user: &str) -> Option<Arc<Rights>> {
         if let Some(known) = self.rights.read().get(user) {
             return Some(Arc::clone(known));
         }
+        let accounts = self.accounts.read();
+        let of = accounts.users.get(user)?;
+        let (revision, is_root, since) = (accounts.revision, of.is_root(), of.since);
+        let roles: Vec<Arc<Role>> = of
+            .roles
+            .iter()
+            .filter(|_| !is_root)
+            .filter_map(|role| accounts.roles.get(role))
+            .cloned()
+            .collect();
+        drop(accounts);
+        let [read, write] = [0, 1].map(|kind| Ranges::union(roles.iter().map(|role| &role.ranges()[kind])));
+        let rights = Arc::new(Rights { is_root, since, read, write });
         // Keep `accounts` locked until the rights are stored, so that it cannot change in between.
         let accounts = self.accounts.read();
-        let rights = Arc::new(accounts.merged_permissions(accounts.users.get(user)?));
-        self.rights.write().insert(user.to_owned(), Arc::clone(&rights));
+        if accounts.revision == revision {
+            self.rights.write().insert(user.to_owned(), Arc::clone(&rights));
+        }
         Some(rights)
+    }
+
+    /// The approximate memory of all users and roles, in bytes. It includes what an entry needs that rewrites all their rows,
+    /// because a few bytes of commands can do that. Cheap.
+    pub fn memory_bytes(&self) -> usize {
+        self.accounts.read().memory_bytes
     }
 
     /// The memory of the merged permissions of roles and users.
@@ -182,7 +205,7 @@ impl Auth {
 
     /// All users, sorted.
     pub fn users(&self) -> Vec<String> {
-        self.accounts.read().users.keys().cloned().collect()
+        self.accounts.read().users.keys().map(ToString::to_string).collect()
     }
 
     /// All roles, sorted.
@@ -195,6 +218,27 @@ impl Auth {
         let accounts = self.accounts.read();
         let of: &Role = accounts.roles.get(role).ok_or(AuthOpError::RoleNotFound)?;
         Ok(of.permissions.clone())
+    }
+
+    /// The approximate memory of what [`Self::users`] returns, in bytes.
+    pub fn users_bytes(&self) -> usize {
+        names_bytes(self.accounts.read().users.keys())
+    }
+
+    /// The same for [`Self::roles`].
+    pub fn roles_bytes(&self) -> usize {
+        names_bytes(self.accounts.read().roles.keys())
+    }
+
+    /// The same for [`Self::user_roles`].
+    pub fn user_roles_bytes(&self, user: &str) -> usize {
+        self.accounts.read().users.get(user).map_or(0, |user| names_bytes(user.roles.iter()))
+    }
+
+    /// The same for [`Self::permissions`], including the keys.
+    pub fn permissions_bytes(&self, role: &str) -> usize {
+        let bytes = |of: &Permission| size_of::<Permission>() + of.key.len() + of.range_end.len();
+        self.accounts.read().roles.get(role).map_or(0, |role| role.permissions.iter().map(bytes).sum())
     }
 
     /// The password hash of a user and the current revision. The hash is `None` if the user has no password.
@@ -211,20 +255,29 @@ impl Auth {
         self.accounts.read()
     }
 
-    /// Makes a change and stages its rows. `index` is that of the log entry.
+    /// Makes a change, and adds its rows to `changed`. `index` is that of the log entry.
     pub fn apply(
         &self,
         change: AuthChange,
         index: Index,
-        batch: &mut Batch<'_>,
+        changed: &mut ChangedRows,
     ) -> Result<AuthOutcome, AuthOpError> {
         let mut accounts = self.accounts.write();
-        let done = Self::apply_change(&mut accounts, change, index, batch)?;
-        self.rights.write().clear();
+        let done = Self::apply_change(&mut accounts, change, index, changed)?;
+        if accounts.revision != self.revision() {
+            self.rights.write().clear();
+        }
         // Store the revision first: a reader that sees the new `enabled` must also see the revision that belongs to it.
         self.revision.store(accounts.revision, Ordering::Release);
         self.enabled.store(accounts.enabled, Ordering::Release);
         Ok(done)
+    }
+
+    /// Stages the current content of the changed rows.
+    pub fn stage(&self, changed: &ChangedRows, batch: &mut Batch<'_>) {
+        if changed.state {
+            changed.stage(&self.accounts.read(), batch);
+        }
     }
 
     /// Raises the revision by `revisions`, and makes every token with a lower one invalid. Stages the rows.
@@ -233,8 +286,8 @@ impl Auth {
         let revision = accounts.revision.saturating_add(revisions);
         accounts.revision = revision;
         accounts.users.values_mut().for_each(|user| user.since = revision);
-        accounts.users.keys().for_each(|name| stage_user(&accounts, name, batch));
-        stage_state(&accounts, batch);
+        let users = accounts.users.keys().cloned().collect();
+        ChangedRows { state: true, users, ..ChangedRows::default() }.stage(&accounts, batch);
         self.rights.write().clear();
         self.revision.store(revision, Ordering::Release);
     }
@@ -243,11 +296,11 @@ impl Auth {
         accounts: &mut Accounts,
         change: AuthChange,
         index: Index,
-        batch: &mut Batch<'_>,
+        changed: &mut ChangedRows,
     ) -> Result<AuthOutcome, AuthOpError> {
         let mut done = AuthOutcome::Changed;
         match change {
-            AuthChange::Enable => return enable_auth(accounts, batch),
+            AuthChange::Enable => return enable_auth(accounts, changed),
             AuthChange::Authenticate { user, token, revision, issued_s } => {
                 check_login(accounts, &user, revision)?;
                 return Ok(AuthOutcome::Token {
@@ -264,59 +317,57 @@ impl Auth {
             }
             AuthChange::AddUser { name, hash } => {
                 accounts.add_user(&name, hash)?;
-                stage_user(accounts, &name, batch);
+                changed.users.insert(name.as_str().into());
             }
             AuthChange::DeleteUser { name } => {
                 accounts.delete_user(&name)?;
-                stage_user(accounts, &name, batch);
+                changed.users.insert(name.as_str().into());
                 done = AuthOutcome::Ended { user: name };
             }
             AuthChange::SetPassword { name, hash } => {
                 accounts.set_password(&name, hash)?;
-                stage_user(accounts, &name, batch);
+                changed.users.insert(name.as_str().into());
                 done = AuthOutcome::Ended { user: name };
             }
             AuthChange::GrantRole { user, role } => {
                 if !accounts.grant_role(&user, &role)? {
                     return Ok(AuthOutcome::Changed);
                 }
-                stage_user(accounts, &user, batch);
+                changed.users.insert(user.as_str().into());
             }
             AuthChange::RevokeRole { user, role } => {
                 accounts.revoke_role(&user, &role)?;
-                stage_user(accounts, &user, batch);
+                changed.users.insert(user.as_str().into());
             }
             AuthChange::AddRole { name } => {
                 accounts.add_role(&name)?;
-                stage_role(accounts, &name, batch);
+                changed.roles.insert(name);
             }
             AuthChange::DeleteRole { name } => {
-                for user in accounts.delete_role(&name)? {
-                    stage_user(accounts, &user, batch);
-                }
-                stage_role(accounts, &name, batch);
+                changed.users.extend(accounts.delete_role(&name)?);
+                changed.roles.insert(name);
             }
             AuthChange::GrantPermission { role, permission } => {
-                accounts.grant_permission(&role, permission)?;
-                stage_role(accounts, &role, batch);
+                accounts.grant_permission(&role, &permission)?;
+                changed.roles.insert(role);
             }
             AuthChange::RevokePermission { role, key, range_end } => {
                 accounts.revoke_permission(&role, &key, &range_end)?;
-                stage_role(accounts, &role, batch);
+                changed.roles.insert(role);
             }
         }
         accounts.revision += 1;
-        stage_state(accounts, batch);
+        changed.state = true;
         Ok(done)
     }
 }
 
 /// Enabling authentication changes no permissions, so it does not increase the revision.
-fn enable_auth(accounts: &mut Accounts, batch: &mut Batch<'_>) -> Result<AuthOutcome, AuthOpError> {
+fn enable_auth(accounts: &mut Accounts, changed: &mut ChangedRows) -> Result<AuthOutcome, AuthOpError> {
     if !accounts.enabled {
         accounts.check_root_user()?;
         accounts.enabled = true;
-        stage_state(accounts, batch);
+        changed.state = true;
     }
     Ok(AuthOutcome::Changed)
 }
@@ -335,24 +386,8 @@ fn check_login(accounts: &Accounts, user: &str, revision: u64) -> Result<(), Aut
     Ok(())
 }
 
-fn stage_state(accounts: &Accounts, batch: &mut Batch<'_>) {
-    batch.put(Family::Meta, row::STATE, &row::encode_auth_state(accounts.enabled, accounts.revision));
-}
-
-fn stage_user(accounts: &Accounts, name: &str, batch: &mut Batch<'_>) {
-    let key = row::row_key(row::USERS, name);
-    match accounts.users.get(name) {
-        Some(user) => batch.put(Family::Meta, &key, &row::encode_user(&key, user)),
-        None => batch.delete(Family::Meta, &key),
-    }
-}
-
-fn stage_role(accounts: &Accounts, name: &str, batch: &mut Batch<'_>) {
-    let key = row::row_key(row::ROLES, name);
-    match accounts.roles.get(name) {
-        Some(role) => batch.put(Family::Meta, &key, &row::encode_role(&key, role)),
-        None => batch.delete(Family::Meta, &key),
-    }
+fn names_bytes(names: impl Iterator<Item = impl AsRef<str>>) -> usize {
+    names.map(|name| size_of::<String>() + name.as_ref().len()).sum()
 }
 
 fn scan_rows(

@@ -162,7 +162,9 @@ impl Applier {
             self.auth = Auth::open(store).map_err(OpenError::Auth)?;
             return Ok(());
         }
-        let _refused_in_etcd_too = self.auth.apply(change, index, &mut batch);
+        let mut changed = auth::ChangedRows::default();
+        let _refused_in_etcd_too = self.auth.apply(change, index, &mut changed);
+        self.auth.stage(&changed, &mut batch);
         Ok(store.write(batch)?)
     }
 }

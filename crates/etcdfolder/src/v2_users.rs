@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use serde::Deserialize;
 use store::Batch;
 use types::v2auth::{Change, GUEST, Rights, Role};
-use v2auth::V2Auth;
+use v2auth::{ChangedRows, V2Auth};
 
 use crate::messages::V2Request;
 
@@ -69,6 +69,7 @@ impl V2AuthTree {
 
     /// Stages all users and roles. On failure, returns the path of the invalid one.
     pub(crate) fn stage_users_and_roles(&self, auth: &V2Auth, batch: &mut Batch<'_>) -> Result<(), String> {
+        let mut changed = ChangedRows::default();
         for (path, value) in &self.nodes {
             let change = if let Some(name) = path.strip_prefix("/roles/") {
                 let role: RoleJson = serde_json::from_str(value).map_err(|_| path.clone())?;
@@ -84,16 +85,17 @@ impl V2AuthTree {
             } else {
                 continue;
             };
-            auth.apply(&change, batch).result.map_err(|_| path.clone())?;
+            auth.apply(&change, &mut changed).result.map_err(|_| path.clone())?;
         }
         if self.nodes.get("/enabled").is_some_and(|enabled| enabled == "true") {
-            auth.apply(&Change::Enable, batch).result.map_err(|_| "/enabled".to_owned())?;
+            auth.apply(&Change::Enable, &mut changed).result.map_err(|_| "/enabled".to_owned())?;
             // Enabling creates this role with all rights.
             let guest = format!("/roles/{GUEST}");
             if !self.nodes.contains_key(&guest) {
-                auth.apply(&Change::DeleteRole(GUEST.to_owned()), batch).result.map_err(|_| guest)?;
+                auth.apply(&Change::DeleteRole(GUEST.to_owned()), &mut changed).result.map_err(|_| guest)?;
             }
         }
+        auth.stage(&changed, batch);
         Ok(())
     }
 }

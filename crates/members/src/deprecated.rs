@@ -25,15 +25,6 @@ impl Members {
         self.validate_change(change)
     }
 
-    #[deprecated(note = "use `apply_member_attributes`")]
-    pub fn apply_self_description(
-        &self,
-        member: &MemberRecord,
-        batch: &mut Batch<'_>,
-    ) -> Result<(), MembershipError> {
-        self.apply_member_attributes(member, batch)
-    }
-
     #[deprecated(note = "use `remove_all_except`")]
     pub fn apply_solitude(&self, id: MemberId, batch: &mut Batch<'_>) -> Result<(), MembershipError> {
         self.remove_all_except(id, batch)

@@ -56,6 +56,21 @@ impl Members {
         self.member_list.read().records.values().cloned().collect()
     }
 
+    /// Visits the members of [`Self::list`] without copying them.
+    pub fn for_each(&self, visit: impl FnMut(&MemberRecord)) {
+        self.member_list.read().records.values().for_each(visit);
+    }
+
+    /// The approximate memory of what [`Self::list`] returns, in bytes.
+    pub fn list_bytes(&self) -> usize {
+        let bytes = |member: &MemberRecord| {
+            let urls = member.peer_urls.iter().chain(&member.client_urls);
+            let urls_bytes: usize = urls.map(|url| size_of::<String>() + url.len()).sum();
+            size_of::<MemberRecord>() + member.name.len() + urls_bytes
+        };
+        self.member_list.read().records.values().map(bytes).sum()
+    }
+
     /// The member with this id.
     pub fn get(&self, id: MemberId) -> Option<MemberRecord> {
         self.member_list.read().records.get(&id).cloned()
@@ -123,20 +138,32 @@ impl Members {
         Ok(())
     }
 
-    /// Updates the name and the client URLs of a member, and adds its row to the batch. The peer URLs and the learner
+    /// Like [`Self::apply_change`] for [`Change::Update`], which one log entry can have many times. [`Self::stage`] writes
+    /// the row.
+    pub fn apply_peer_urls(&self, id: MemberId, peer_urls: Vec<String>) -> Result<(), MembershipError> {
+        let mut member_list = self.member_list.write();
+        member_list.validate_update(id, &peer_urls)?;
+        member_list.records.entry(id).and_modify(|record| record.peer_urls = peer_urls);
+        Ok(())
+    }
+
+    /// Updates the name and the client URLs of a member. [`Self::stage`] writes the row. The peer URLs and the learner
     /// flag in `published` are ignored, because they may be older than the last membership change.
-    pub fn apply_member_attributes(
-        &self,
-        published: &MemberRecord,
-        batch: &mut Batch<'_>,
-    ) -> Result<(), MembershipError> {
+    pub fn apply_member_attributes(&self, published: &MemberRecord) -> Result<(), MembershipError> {
         let mut member_list = self.member_list.write();
         member_list.require_member(published.id)?;
-        update_record(&mut member_list, published.id, batch, |record| {
+        member_list.records.entry(published.id).and_modify(|record| {
             record.name.clone_from(&published.name);
             record.client_urls.clone_from(&published.client_urls);
         });
         Ok(())
+    }
+
+    /// Adds the current row of a member to the batch, unless it was removed.
+    pub fn stage(&self, id: MemberId, batch: &mut Batch<'_>) {
+        if let Some(record) = self.member_list.read().records.get(&id) {
+            batch.put(Family::Members, &row::key(id), &row::encode(record));
+        }
     }
 
     /// Keeps only one member, as a voter, and removes all others. This is for an operator who has permanently lost a
@@ -274,11 +301,10 @@ mod tests {
         assert_eq!(members.apply_change(&Change::Promote(MemberId(3)), &mut batch), Ok(()));
         // Its published attributes are older than its promotion.
         let published = MemberRecord { learner: true, ..member_record(3, "c") };
-        assert_eq!(members.apply_member_attributes(&published, &mut batch), Ok(()));
-        assert_eq!(
-            members.apply_member_attributes(&member_record(2, "b"), &mut batch),
-            Err(MembershipError::Removed)
-        );
+        assert_eq!(members.apply_member_attributes(&published), Ok(()));
+        members.stage(MemberId(3), &mut batch);
+        members.stage(MemberId(2), &mut batch);
+        assert_eq!(members.apply_member_attributes(&member_record(2, "b")), Err(MembershipError::Removed));
         store.write(batch).expect("write");
         let before = members.list();
         assert_eq!(before[1].peer_urls, ["http://c:1"]);

@@ -51,11 +51,13 @@ impl MemberList {
                 let is_last = votes && self.records.values().filter(|member| !member.learner).count() == 1;
                 if is_last { Err(MembershipError::LastVoter) } else { Ok(()) }
             }
-            Change::Update { id, peer_urls } => {
-                self.require_member(*id)?;
-                self.validate_urls(*id, peer_urls)
-            }
+            Change::Update { id, peer_urls } => self.validate_update(*id, peer_urls),
         }
+    }
+
+    pub(crate) fn validate_update(&self, id: MemberId, peer_urls: &[String]) -> Result<(), MembershipError> {
+        self.require_member(id)?;
+        self.validate_urls(id, peer_urls)
     }
 
     fn validate_add(&self, member: &MemberRecord) -> Result<(), MembershipError> {
@@ -75,6 +77,7 @@ impl MemberList {
     }
 
     fn validate_urls(&self, id: MemberId, peer_urls: &[String]) -> Result<(), MembershipError> {
+        let peer_urls: BTreeSet<&String> = peer_urls.iter().collect();
         let mut others = self.records.values().filter(|other| other.id != id);
         if others.any(|other| other.peer_urls.iter().any(|url| peer_urls.contains(url))) {
             Err(MembershipError::UrlExists)

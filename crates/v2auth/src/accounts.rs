@@ -5,7 +5,8 @@ use std::sync::Arc;
 
 use types::v2auth::{Access, Change, ChangeResult, GUEST, ROOT, Rights, Role, User, V2AuthError};
 
-use crate::row::RowWriter;
+use crate::list_update::ListUpdate;
+use crate::row::ChangedRows;
 use crate::{ApplyResult, NAMES_MAX, rights};
 
 /// All users and roles.
@@ -16,6 +17,8 @@ pub(crate) struct Accounts {
     pub(crate) enabled: bool,
     pub(crate) users: BTreeMap<String, UserEntry>,
     pub(crate) roles: BTreeMap<String, Rights>,
+    /// The current result of [`Self::count_bytes`].
+    pub(crate) bytes: usize,
 }
 
 /// A user.
@@ -73,9 +76,11 @@ impl Accounts {
         self.roles.get(GUEST).is_some_and(|rights| cover(rights, path, *write))
     }
 
-    pub(crate) fn apply(&mut self, change: &Change, rows: &mut RowWriter<'_, '_>) -> ApplyResult {
+    pub(crate) fn apply(&mut self, change: &Change, rows: &mut ChangedRows) -> ApplyResult {
         let before = self.has_dirs;
+        self.bytes -= self.bytes_affected_by(change);
         let done = self.apply_change(change, rows);
+        self.bytes += self.bytes_affected_by(change);
         let dirs = if self.has_dirs && !before { AUTH_DIRS_INDEXES } else { 0 };
         let (result, own) = match done {
             Ok((changed, indexes)) => (Ok(changed), indexes),
@@ -88,19 +93,19 @@ impl Accounts {
     fn apply_change(
         &mut self,
         change: &Change,
-        rows: &mut RowWriter<'_, '_>,
+        rows: &mut ChangedRows,
     ) -> Result<(ChangeResult, u64), V2AuthError> {
         let changed = match change {
             Change::PutUser { name, hash, .. } if self.users.contains_key(name) => {
                 self.update_user(name, hash.as_deref(), &[], &[], rows)?
             }
             Change::PutUser { name, hash, listed } => {
-                let user = self.create_user(name, hash.as_deref(), listed.then(Vec::new), rows)?;
-                ChangeResult::User { user, created: true }
+                self.create_user(name, hash.as_deref(), listed.then(Vec::new), rows)?;
+                user_result(name, true)
             }
             Change::CreateUser { name, hash, roles } => {
-                let user = self.create_user(name, hash.as_deref(), Some(roles.clone()), rows)?;
-                ChangeResult::User { user, created: false }
+                self.create_user(name, hash.as_deref(), Some(roles.clone()), rows)?;
+                user_result(name, false)
             }
             Change::UpdateUser { name, hash, grant, revoke } => {
                 self.update_user(name, hash.as_deref(), grant, revoke, rows)?
@@ -126,8 +131,8 @@ impl Accounts {
         name: &str,
         hash: Option<&str>,
         mut roles: Option<Vec<String>>,
-        rows: &mut RowWriter<'_, '_>,
-    ) -> Result<User, V2AuthError> {
+        rows: &mut ChangedRows,
+    ) -> Result<(), V2AuthError> {
         if name == ROOT {
             add_root_role(&mut roles);
         }
@@ -139,8 +144,9 @@ impl Accounts {
         if self.users.len() >= NAMES_MAX {
             return Err(V2AuthError::TooMany);
         }
-        self.put_user(name, UserEntry { hash: hash.into(), roles: roles.clone() }, rows);
-        Ok(User { name: name.to_owned(), roles })
+        self.users.insert(name.to_owned(), UserEntry { hash: hash.into(), roles });
+        rows.users.insert(name.to_owned());
+        Ok(())
     }
 
     fn update_user(
@@ -149,50 +155,46 @@ impl Accounts {
         hash: Option<&str>,
         grant: &[String],
         revoke: &[String],
-        rows: &mut RowWriter<'_, '_>,
+        rows: &mut ChangedRows,
     ) -> Result<ChangeResult, V2AuthError> {
-        let no_such = || V2AuthError::NoUserToUpdate(name.to_owned());
-        let old = UserEntry {
-            roles: self.user(name).ok_or_else(no_such)?.roles,
-            hash: self.password_hash(name).ok_or_else(no_such)?,
-        };
-        let mut roles: BTreeSet<String> = old.roles.iter().flatten().cloned().collect();
-        for role in grant {
-            if !roles.insert(role.clone()) {
-                return Err(V2AuthError::DuplicateRole { role: role.clone(), user: name.to_owned() });
-            }
+        let user = self.users.get_mut(name).ok_or_else(|| V2AuthError::NoUserToUpdate(name.to_owned()))?;
+        // The user root has the role root even after it was revoked.
+        let mut roles_of_root = None;
+        if name == ROOT && !user.roles.iter().flatten().any(|role| role == ROOT) {
+            roles_of_root.clone_from(&user.roles);
+            add_root_role(&mut roles_of_root);
         }
-        for role in revoke {
-            if !roles.remove(role) {
-                return Err(V2AuthError::UngrantedRole { role: role.clone(), user: name.to_owned() });
-            }
+        let update = ListUpdate::new(roles_of_root.as_deref().or(user.roles.as_deref()), grant, revoke)
+            .map_err(|role| V2AuthError::DuplicateRole { role: role.clone(), user: name.to_owned() })?;
+        if let Some(role) = update.first_missing {
+            return Err(V2AuthError::UngrantedRole { role: role.clone(), user: name.to_owned() });
         }
-        let roles: Option<Vec<String>> = Some(roles.into_iter().collect());
-        let new = UserEntry { hash: hash.map_or_else(|| Arc::clone(&old.hash), Arc::from), roles };
-        if new == old {
+        if update.is_empty() && hash.is_none_or(|hash| *hash == *user.hash) {
             return Err(V2AuthError::SameUser);
         }
+        if roles_of_root.is_some() {
+            user.roles = roles_of_root;
+        }
+        update.apply(&mut user.roles);
+        if let Some(hash) = hash {
+            user.hash = hash.into();
+        }
         self.mark_auth_dirs_created(rows);
-        let user = User { name: name.to_owned(), roles: new.roles.clone() };
-        self.put_user(name, new, rows);
-        Ok(ChangeResult::User { user, created: false })
+        rows.users.insert(name.to_owned());
+        Ok(user_result(name, false))
     }
 
-    fn delete_user(&mut self, name: &str, rows: &mut RowWriter<'_, '_>) -> Result<ChangeResult, V2AuthError> {
+    fn delete_user(&mut self, name: &str, rows: &mut ChangedRows) -> Result<ChangeResult, V2AuthError> {
         if self.enabled && name == ROOT {
             return Err(V2AuthError::RootStays);
         }
         self.mark_auth_dirs_created(rows);
         self.users.remove(name).ok_or_else(|| V2AuthError::NoUserToDelete(name.to_owned()))?;
-        rows.remove_user(name);
+        rows.users.insert(name.to_owned());
         Ok(ChangeResult::Done)
     }
 
-    fn create_role(
-        &mut self,
-        role: &Role,
-        rows: &mut RowWriter<'_, '_>,
-    ) -> Result<ChangeResult, V2AuthError> {
+    fn create_role(&mut self, role: &Role, rows: &mut ChangedRows) -> Result<ChangeResult, V2AuthError> {
         reject_root_role(&role.name)?;
         self.mark_auth_dirs_created(rows);
         if self.roles.contains_key(&role.name) {
@@ -202,7 +204,7 @@ impl Accounts {
             return Err(V2AuthError::TooMany);
         }
         self.put_role(&role.name, role.rights.clone(), rows);
-        Ok(ChangeResult::Role(role.clone()))
+        Ok(role_result(&role.name))
     }
 
     fn update_role(
@@ -210,28 +212,25 @@ impl Accounts {
         name: &str,
         grant: Option<&Rights>,
         revoke: Option<&Rights>,
-        rows: &mut RowWriter<'_, '_>,
+        rows: &mut ChangedRows,
     ) -> Result<ChangeResult, V2AuthError> {
         reject_root_role(name)?;
-        let old = self.roles.get(name).ok_or_else(|| V2AuthError::NoRoleToUpdate(name.to_owned()))?;
-        let new = rights::revoke(rights::grant(old.clone(), grant)?, revoke);
-        if new == *old {
-            return Err(V2AuthError::SameRole);
-        }
+        let role = self.roles.get_mut(name).ok_or_else(|| V2AuthError::NoRoleToUpdate(name.to_owned()))?;
+        rights::update(role, grant, revoke)?;
         self.mark_auth_dirs_created(rows);
-        self.put_role(name, new.clone(), rows);
-        Ok(ChangeResult::Role(Role { name: name.to_owned(), rights: new }))
+        rows.roles.insert(name.to_owned());
+        Ok(role_result(name))
     }
 
-    fn delete_role(&mut self, name: &str, rows: &mut RowWriter<'_, '_>) -> Result<ChangeResult, V2AuthError> {
+    fn delete_role(&mut self, name: &str, rows: &mut ChangedRows) -> Result<ChangeResult, V2AuthError> {
         reject_root_role(name)?;
         self.mark_auth_dirs_created(rows);
         self.roles.remove(name).ok_or_else(|| V2AuthError::NoRoleToDelete(name.to_owned()))?;
-        rows.remove_role(name);
+        rows.roles.insert(name.to_owned());
         Ok(ChangeResult::Done)
     }
 
-    fn enable_auth(&mut self, rows: &mut RowWriter<'_, '_>) -> Result<(ChangeResult, u64), V2AuthError> {
+    fn enable_auth(&mut self, rows: &mut ChangedRows) -> Result<(ChangeResult, u64), V2AuthError> {
         if self.enabled {
             return Err(V2AuthError::AlreadyEnabled);
         }
@@ -246,27 +245,30 @@ impl Accounts {
         Ok((ChangeResult::Done, 1 + u64::from(makes_guest)))
     }
 
-    fn mark_auth_dirs_created(&mut self, rows: &mut RowWriter<'_, '_>) {
+    fn mark_auth_dirs_created(&mut self, rows: &mut ChangedRows) {
         if !self.has_dirs {
             self.has_dirs = true;
-            rows.put_auth_flags(self.has_dirs, self.enabled);
+            rows.state = true;
         }
     }
 
-    fn set_enabled(&mut self, enabled: bool, rows: &mut RowWriter<'_, '_>) {
+    fn set_enabled(&mut self, enabled: bool, rows: &mut ChangedRows) {
         self.enabled = enabled;
-        rows.put_auth_flags(self.has_dirs, enabled);
+        rows.state = true;
     }
 
-    fn put_user(&mut self, name: &str, entry: UserEntry, rows: &mut RowWriter<'_, '_>) {
-        rows.put_user(name, &entry);
-        self.users.insert(name.to_owned(), entry);
-    }
-
-    fn put_role(&mut self, name: &str, rights: Rights, rows: &mut RowWriter<'_, '_>) {
-        rows.put_role(name, &rights);
+    fn put_role(&mut self, name: &str, rights: Rights, rows: &mut ChangedRows) {
+        rows.roles.insert(name.to_owned());
         self.roles.insert(name.to_owned(), rights);
     }
+}
+
+fn user_result(name: &str, created: bool) -> ChangeResult {
+    ChangeResult::User { user: User { name: name.to_owned(), roles: None }, created }
+}
+
+fn role_result(name: &str) -> ChangeResult {
+    ChangeResult::Role(Role { name: name.to_owned(), rights: Rights::default() })
 }
 
 fn reject_root_role(role: &str) -> Result<(), V2AuthError> {

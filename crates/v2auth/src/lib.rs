@@ -3,14 +3,16 @@
 //! This crate stores them and checks permissions. It only sees password hashes; callers compare the passwords. The v3
 //! API has separate users and roles.
 //!
-//! INVARIANT: the rows on disk and the data in memory are equal.
+//! INVARIANT: once the changed rows are staged and written, the rows on disk and the data in memory are equal.
 //! INVARIANT: a rejected change modifies nothing, except that it may set `Accounts::has_dirs`.
 
 mod accounts;
 #[doc(hidden)]
 mod deprecated;
+mod list_update;
 mod rights;
 mod row;
+mod sizes;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -22,8 +24,7 @@ use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
 use accounts::Accounts;
 #[doc(hidden)]
 pub use deprecated::*;
-pub use row::Damage;
-use row::RowWriter;
+pub use row::{ChangedRows, Damage};
 
 /// The maximum number of users, and of roles.
 pub const NAMES_MAX: usize = 100_000;
@@ -58,7 +59,7 @@ pub enum OpenError {
 /// The result of a change.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ApplyResult {
-    /// What was changed, or why the change was rejected.
+    /// What was changed, or why the change was rejected. A user or role has only its name: see [`V2Auth::complete_result`].
     pub result: Result<ChangeResult, V2AuthError>,
     /// The number of v2 indexes used: etcd stores users in the v2 keyspace, where each write takes an index.
     pub indexes: u64,
@@ -125,12 +126,49 @@ impl V2Auth {
         self.accounts.read().permits_guest(access)
     }
 
-    /// Makes a change and stages its rows.
-    pub fn apply(&self, change: &Change, batch: &mut Batch<'_>) -> ApplyResult {
+    /// Makes a change, and adds its rows to `changed`.
+    pub fn apply(&self, change: &Change, changed: &mut ChangedRows) -> ApplyResult {
         let mut accounts = self.accounts.write();
-        let outcome = accounts.apply(change, &mut RowWriter::new(batch));
+        let outcome = accounts.apply(change, changed);
         self.enabled.store(accounts.enabled, Ordering::Release);
         outcome
+    }
+
+    /// Stages the current content of the changed rows.
+    pub fn stage(&self, changed: &ChangedRows, batch: &mut Batch<'_>) {
+        if !changed.is_empty() {
+            changed.stage(&self.accounts.read(), batch);
+        }
+    }
+
+    /// Copies the current roles of a user, or the current rights of a role, into the result that names it. Returns whether
+    /// it still exists.
+    pub fn complete_result(&self, result: &mut ChangeResult) -> bool {
+        let accounts = self.accounts.read();
+        match result {
+            ChangeResult::User { user, .. } => {
+                accounts.users.get(&user.name).map(|stored| user.roles.clone_from(&stored.roles)).is_some()
+            }
+            ChangeResult::Role(role) => {
+                accounts.roles.get(&role.name).map(|stored| role.rights.clone_from(stored)).is_some()
+            }
+            ChangeResult::Done => true,
+        }
+    }
+
+    /// Visits what [`Self::complete_result`] would copy: the roles of a user, or the read and then the write patterns of a role.
+    pub fn visit_result(&self, result: &ChangeResult, visit: impl FnMut(&String)) {
+        let accounts = self.accounts.read();
+        match result {
+            ChangeResult::User { user, .. } => {
+                accounts.users.get(&user.name).iter().flat_map(|user| &user.roles).flatten().for_each(visit);
+            }
+            ChangeResult::Role(role) => {
+                let Some(rights) = accounts.roles.get(&role.name) else { return };
+                rights.read.iter().chain(&rights.write).flatten().for_each(visit);
+            }
+            ChangeResult::Done => {}
+        }
     }
 }
 

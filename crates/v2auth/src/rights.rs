@@ -1,8 +1,8 @@
 //! Matching of rights with keys, and granting and revoking rights.
 
-use std::collections::BTreeSet;
-
 use types::v2auth::{Rights, V2AuthError};
+
+use crate::list_update::ListUpdate;
 
 /// The rights of the root role, and the initial rights of guests.
 pub(crate) fn full_access() -> Rights {
@@ -24,33 +24,29 @@ pub(crate) fn matches_subtree(rights: &Rights, key: &str, write: bool) -> bool {
     read_or_write_patterns(rights, write).iter().any(begins)
 }
 
-/// Adds rights. Fails if one of them is already granted.
-pub(crate) fn grant(rights: Rights, more: Option<&Rights>) -> Result<Rights, V2AuthError> {
-    let Some(more) = more else { return Ok(rights) };
-    let add = |list: Option<Vec<String>>, more: &Option<Vec<String>>, twice: fn(String) -> V2AuthError| {
-        let mut set: BTreeSet<String> = list.into_iter().flatten().collect();
-        for pattern in more.iter().flatten() {
-            if !set.insert(pattern.clone()) {
-                return Err(twice(pattern.clone()));
-            }
-        }
-        Ok(Some(set.into_iter().collect()))
+/// Grants rights, and then revokes rights. Fails if a granted one is there already, or if nothing would change. Revoked ones
+/// that are missing are ignored.
+pub(crate) fn update(
+    rights: &mut Rights,
+    grant: Option<&Rights>,
+    revoke: Option<&Rights>,
+) -> Result<(), V2AuthError> {
+    if grant.is_none() && revoke.is_none() {
+        return Err(V2AuthError::SameRole);
+    }
+    let check = |list: Option<&[String]>, write| {
+        let [grant, revoke] =
+            [grant, revoke].map(|given| given.map_or(&[][..], |given| read_or_write_patterns(given, write)));
+        ListUpdate::new(list, grant, revoke).map_err(String::clone)
     };
-    Ok(Rights {
-        read: add(rights.read, &more.read, V2AuthError::DuplicateRead)?,
-        write: add(rights.write, &more.write, V2AuthError::DuplicateWrite)?,
-    })
-}
-
-/// Removes rights. Missing ones are ignored.
-pub(crate) fn revoke(rights: Rights, less: Option<&Rights>) -> Rights {
-    let Some(less) = less else { return rights };
-    let take = |list: Option<Vec<String>>, less: &Option<Vec<String>>| {
-        let mut set: BTreeSet<String> = list.into_iter().flatten().collect();
-        set.retain(|pattern| !less.iter().flatten().any(|less| less == pattern));
-        Some(set.into_iter().collect())
-    };
-    Rights { read: take(rights.read, &less.read), write: take(rights.write, &less.write) }
+    let read = check(rights.read.as_deref(), false).map_err(V2AuthError::DuplicateRead)?;
+    let write = check(rights.write.as_deref(), true).map_err(V2AuthError::DuplicateWrite)?;
+    if read.is_empty() && write.is_empty() {
+        return Err(V2AuthError::SameRole);
+    }
+    read.apply(&mut rights.read);
+    write.apply(&mut rights.write);
+    Ok(())
 }
 
 fn read_or_write_patterns(rights: &Rights, write: bool) -> &[String] {

@@ -1,5 +1,7 @@
 //! The format of users and roles on disk. docs/FORMATS.md describes it byte by byte.
 
+use std::collections::BTreeSet;
+
 use store::{Batch, CHECKSUM_BYTES, Direction, Family, Span, Store, append_checksum, strip_checksum};
 use types::v2auth::Rights;
 
@@ -40,47 +42,54 @@ pub enum Damage {
     Key,
 }
 
-/// Writes users and roles to the batch of a log entry.
-pub(crate) struct RowWriter<'a, 's> {
-    batch: &'a mut Batch<'s>,
+/// The rows that changes have outdated. [`crate::V2Auth::stage`] writes them.
+///
+/// A row holds a whole user or role, and one log entry can change the same one thousands of times. So changes only note
+/// their rows, and each of those is encoded once.
+#[derive(Debug, Default)]
+pub struct ChangedRows {
+    pub(crate) state: bool,
+    pub(crate) users: BTreeSet<String>,
+    pub(crate) roles: BTreeSet<String>,
 }
 
-impl<'a, 's> RowWriter<'a, 's> {
-    pub(crate) fn new(batch: &'a mut Batch<'s>) -> Self {
-        Self { batch }
+impl ChangedRows {
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.state && self.users.is_empty() && self.roles.is_empty()
     }
 
-    pub(crate) fn put_auth_flags(&mut self, has_dirs: bool, enabled: bool) {
-        let flags = if has_dirs { HAS_DIRS } else { 0 } | if enabled { ENABLED } else { 0 };
-        self.put(STATE, vec![flags]);
+    pub(crate) fn stage(&self, accounts: &Accounts, batch: &mut Batch<'_>) {
+        let mut stage = |key: &[u8], row: Option<Vec<u8>>| match row {
+            Some(row) => batch.put(Family::Meta, key, &append_checksum(key, row)),
+            None => batch.delete(Family::Meta, key),
+        };
+        if self.state {
+            let flags =
+                if accounts.has_dirs { HAS_DIRS } else { 0 } | if accounts.enabled { ENABLED } else { 0 };
+            stage(STATE, Some(vec![flags]));
+        }
+        for name in &self.users {
+            stage(row_key(USER, name).as_bytes(), accounts.users.get(name).map(encode_user));
+        }
+        for name in &self.roles {
+            stage(row_key(ROLE, name).as_bytes(), accounts.roles.get(name).map(encode_role));
+        }
     }
+}
 
-    pub(crate) fn put_user(&mut self, name: &str, user: &UserEntry) {
-        let mut row = vec![if user.roles.is_some() { HAS_FIRST_LIST } else { 0 }];
-        encode_string(&mut row, &user.hash);
-        encode_list(&mut row, user.roles.as_deref());
-        self.put(row_key(USER, name).as_bytes(), row);
-    }
+fn encode_user(user: &UserEntry) -> Vec<u8> {
+    let mut row = vec![if user.roles.is_some() { HAS_FIRST_LIST } else { 0 }];
+    encode_string(&mut row, &user.hash);
+    encode_list(&mut row, user.roles.as_deref());
+    row
+}
 
-    pub(crate) fn put_role(&mut self, name: &str, rights: &Rights) {
-        let flag = |list: &Option<Vec<String>>, flag: u8| if list.is_some() { flag } else { 0 };
-        let mut row = vec![flag(&rights.read, HAS_FIRST_LIST) | flag(&rights.write, HAS_SECOND_LIST)];
-        encode_list(&mut row, rights.read.as_deref());
-        encode_list(&mut row, rights.write.as_deref());
-        self.put(row_key(ROLE, name).as_bytes(), row);
-    }
-
-    pub(crate) fn remove_user(&mut self, name: &str) {
-        self.batch.delete(Family::Meta, row_key(USER, name).as_bytes());
-    }
-
-    pub(crate) fn remove_role(&mut self, name: &str) {
-        self.batch.delete(Family::Meta, row_key(ROLE, name).as_bytes());
-    }
-
-    fn put(&mut self, key: &[u8], row: Vec<u8>) {
-        self.batch.put(Family::Meta, key, &append_checksum(key, row));
-    }
+fn encode_role(rights: &Rights) -> Vec<u8> {
+    let flag = |list: &Option<Vec<String>>, flag: u8| if list.is_some() { flag } else { 0 };
+    let mut row = vec![flag(&rights.read, HAS_FIRST_LIST) | flag(&rights.write, HAS_SECOND_LIST)];
+    encode_list(&mut row, rights.read.as_deref());
+    encode_list(&mut row, rights.write.as_deref());
+    row
 }
 
 /// Loads all rows.
@@ -94,6 +103,7 @@ pub(crate) fn load_accounts(store: &Store) -> Result<Accounts, OpenError> {
         cursor.step();
     }
     cursor.finish()?;
+    accounts.bytes = accounts.count_bytes();
     Ok(accounts)
 }
 

@@ -31,8 +31,9 @@ fn key_access(path: &str, write: bool, recursive: bool) -> Access {
 
 /// Applies one change as one batch.
 fn apply(auth: &V2Auth, store: &Store, change: &Change) -> ApplyResult {
-    let mut batch = store.batch();
-    let outcome = auth.apply(change, &mut batch);
+    let (mut batch, mut changed) = (store.batch(), ChangedRows::default());
+    let outcome = auth.apply(change, &mut changed);
+    auth.stage(&changed, &mut batch);
     store.write(batch).expect("write");
     outcome
 }

@@ -72,17 +72,6 @@ pub(crate) fn write_user(out: &mut String, user: &User) {
     out.push('}');
 }
 
-/// Encodes a user with the permissions of the roles.
-pub(crate) fn write_user_with_roles(out: &mut String, name: &str, roles: &[&Role]) {
-    out.push_str("{\"user\":");
-    write_string(out, name.as_bytes());
-    for (at, role) in roles.iter().enumerate() {
-        out.push_str(if at == 0 { ",\"roles\":[" } else { "," });
-        write_role(out, role);
-    }
-    out.push_str(if roles.is_empty() { "}" } else { "]}" });
-}
-
 /// Encodes a role.
 pub(crate) fn write_role(out: &mut String, role: &Role) {
     out.push_str("{\"role\":");

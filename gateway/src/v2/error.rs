@@ -35,8 +35,12 @@ impl HttpError {
             audit::with_current(|entry| entry.answer(audit::Verdict::Denied(fault.text().to_owned().into())));
         }
         let message = match fault {
-            ApiError::RequestTooLarge | ApiError::TooManyRequests => fault.text(),
-            _ if matches!(RefusalKind::of(fault), Some(RefusalKind::AuthOff | RefusalKind::AuthRequired)) => {
+            ApiError::RequestTooLarge | ApiError::TooManyRequests | ApiError::Unsent => fault.text(),
+            _ if matches!(
+                RefusalKind::of(fault),
+                Some(RefusalKind::AuthOff | RefusalKind::AuthRequired | RefusalKind::NoMemory)
+            ) =>
+            {
                 fault.text()
             }
             _ => "Internal Server Error",

@@ -1,14 +1,16 @@
 //! `/v2/auth`: the state of authentication, users and roles, with etcd's error texts.
 
-use api::V2Auth;
+use api::{ApiError, V2Auth, V2AuthRead};
 use http::{Method, Request, Response, StatusCode};
 use types::Secret;
 use types::v2auth::{Access, Change, ChangeResult, Role, V2AuthError};
 
+use crate::body::receive::BodyError;
 use crate::body::request::RequestBody;
 use crate::body::{Body, text};
 use crate::context::{Connection, GatewayState};
-use crate::v2::auth_json::{RoleRequest, UserRequest, write_role, write_user, write_user_with_roles};
+use crate::status::RpcError;
+use crate::v2::auth_json::{RoleRequest, UserRequest, write_role, write_user};
 use crate::v2::error::{HttpError, json_response};
 use crate::v2::hint;
 use crate::v2::{JSON_BYTES_MAX, basic_auth, response, user_list};
@@ -57,7 +59,7 @@ pub(crate) async fn handle(
         }
     }
     let done = match *method {
-        Method::GET => handle_get(shared, auth, &subject),
+        Method::GET => handle_get(shared, auth, &subject).await,
         Method::PUT => handle_put(shared, auth, subject, upload).await,
         _ => handle_delete(auth, subject).await,
     };
@@ -89,7 +91,7 @@ fn parse_resource(rest: &str) -> Option<AuthResource> {
     })
 }
 
-fn handle_get(
+async fn handle_get(
     shared: &GatewayState,
     auth: &dyn V2Auth,
     subject: &AuthResource,
@@ -97,25 +99,29 @@ fn handle_get(
     let missing = |what: &str, name: &str| {
         HttpError::new(StatusCode::NOT_FOUND, format!("auth: {what} {name} does not exist."))
     };
+    let internal = |error| HttpError::internal(&error);
     let mut text = String::new();
     match subject {
         AuthResource::Enabled => text = format!("{{\"enabled\":{}}}", auth.is_enabled()),
         AuthResource::Users => {
+            auth.reserve_response(V2AuthRead::Users).await.map_err(internal)?;
             let none = json_response(StatusCode::OK, "{\"users\":null}\n".to_owned());
-            return Ok(none.map(|none| user_list::body(shared, auth).unwrap_or(none)));
+            return Ok(none.map(|none| user_list::all_users(shared, auth).unwrap_or(none)));
         }
         AuthResource::User(name) => {
+            auth.reserve_response(V2AuthRead::User(name)).await.map_err(internal)?;
             let user = auth.user(name).ok_or_else(|| missing("User", name))?;
-            let find = |role: &String| auth.role(role).ok_or_else(|| missing("Role", role));
-            let roles: Vec<Role> = user.roles.iter().flatten().map(find).collect::<Result<_, _>>()?;
-            write_user_with_roles(&mut text, &user.name, &roles.iter().collect::<Vec<_>>());
+            let body = user_list::one_user(shared, auth, &user).map_err(|role| missing("Role", role))?;
+            return Ok(json_response(StatusCode::OK, text).map(|_| body));
         }
         AuthResource::Roles => {
+            auth.reserve_response(V2AuthRead::Roles).await.map_err(internal)?;
             text.push_str("{\"roles\":");
             write_list(&mut text, &auth.roles(), write_role);
             text.push('}');
         }
         AuthResource::Role(name) => {
+            auth.reserve_response(V2AuthRead::Role(name)).await.map_err(internal)?;
             write_role(&mut text, &auth.role(name).ok_or_else(|| missing("Role", name))?);
         }
         AuthResource::Invalid => {}
@@ -131,7 +137,14 @@ async fn handle_put(
 ) -> Result<Response<Body>, HttpError> {
     let mut read = async || {
         let body = upload.collect(JSON_BYTES_MAX, shared, || ()).await;
-        body.map_err(|_| bad_request("Invalid JSON in request body."))
+        body.map_err(|error| match error {
+            BodyError::TooMany => HttpError::internal(&ApiError::TooManyRequests),
+            BodyError::NoMemory => {
+                let refusal = RpcError::no_memory(shared.scheduler.client_pool());
+                HttpError::new(StatusCode::SERVICE_UNAVAILABLE, refusal.text)
+            }
+            _ => bad_request("Invalid JSON in request body."),
+        })
     };
     let (change, password, status) = match subject {
         AuthResource::User(name) => {
@@ -229,7 +242,6 @@ fn http_status(error: &V2AuthError) -> StatusCode {
     }
 }
 
-/// Encodes a user with the permissions of those roles that exist.
 /// Go encodes an empty list as `null`.
 fn write_list<T>(out: &mut String, items: &[T], write: impl Fn(&mut String, &T)) {
     if items.is_empty() {

@@ -11,9 +11,9 @@ use super::*;
 
 const NOW: Timestamp = Timestamp(1_800_000_000_000_000_000);
 
-type Rows = Vec<(Family, Vec<u8>, Vec<u8>)>;
+pub(super) type Rows = Vec<(Family, Vec<u8>, Vec<u8>)>;
 
-fn read_rows(store: &Store) -> Rows {
+pub(super) fn read_rows(store: &Store) -> Rows {
     let mut rows = Vec::new();
     for family in Family::ALL {
         let mut cursor = store.scan(family, &Span::default(), Direction::Forward);
@@ -25,7 +25,7 @@ fn read_rows(store: &Store) -> Rows {
     rows
 }
 
-fn open_rows(rows: &Rows) -> Result<StateMachine, OpenError> {
+pub(super) fn open_rows(rows: &Rows) -> Result<StateMachine, OpenError> {
     let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
     let mut batch = store.batch();
     for (family, key, value) in rows {
@@ -43,13 +43,16 @@ fn spilling_at(bytes: usize) -> MemoryBudget {
     MemoryBudget { old_level_spill_bytes: bytes, ..MemoryBudget::default() }
 }
 
-fn next_entry(machine: &StateMachine, commands: impl IntoIterator<Item = Command>) -> Entry {
+pub(super) fn next_entry(machine: &StateMachine, commands: impl IntoIterator<Item = Command>) -> Entry {
     let encoded: Vec<Bytes> = commands.into_iter().map(|command| command.encode()).collect();
     let (index, awaited) = (Index(machine.position().index.0 + 1), (0..encoded.len()).collect());
     Entry { index, term: Term(2), data: encoded.concat().into(), awaited }
 }
 
-fn apply_entry(machine: &mut StateMachine, commands: impl IntoIterator<Item = Command>) -> AppliedBatch {
+pub(super) fn apply_entry(
+    machine: &mut StateMachine,
+    commands: impl IntoIterator<Item = Command>,
+) -> AppliedBatch {
     let entry = next_entry(machine, commands);
     machine.apply([&entry]).expect("well-formed")
 }

@@ -4,7 +4,7 @@
 
 mod listing;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use aws_lc_rs::digest::{SHA256, digest};
@@ -99,11 +99,11 @@ impl SimpleTokens {
         self.table.lock().tokens.retain(|_, token| token.expires > now);
     }
 
-    /// Removes all tokens of a user. Nothing is listed or merged until [`Self::set_auth_revision`].
-    pub fn remove_user(&self, user: &str) {
+    /// Removes all tokens of these users. Nothing is listed or merged until [`Self::set_auth_revision`].
+    pub fn remove_users(&self, users: &BTreeSet<&str>) {
         let mut table = self.table.lock();
         table.auth_revision = None;
-        table.tokens.retain(|_, token| *token.user != *user);
+        table.tokens.retain(|_, token| !users.contains(&*token.user));
     }
 
     /// Removes all tokens. Nothing is listed or merged until [`Self::set_auth_revision`].
@@ -176,7 +176,7 @@ mod tests {
         assert_eq!(owner("A.1", after(18)), None);
         tokens.insert("a.3".into(), user_identity("alice"), after(18));
         tokens.insert("b.4".into(), user_identity("bob"), after(18));
-        tokens.remove_user("alice");
+        tokens.remove_users(&["alice"].into());
         assert_eq!(owner("a.1", after(19)), None);
         assert_eq!(owner("a.3", after(19)), None);
         assert_eq!(owner("b.4", after(19)), Some(user_identity("bob")));

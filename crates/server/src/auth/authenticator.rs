@@ -3,6 +3,7 @@
 //!
 //! INVARIANT: while authentication is disabled, it costs a request no more than checking one flag.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -83,23 +84,35 @@ impl Authenticator {
         index.is_some_and(|index| index > applied)
     }
 
-    /// Updates the tokens after an auth command was applied. `is_starting` is whether the member replays its log, or catches up
+    /// Updates the tokens after auth commands were applied. `is_starting` is whether the member replays its log, or catches up
     /// before it serves.
-    pub(crate) fn apply_auth_outcome(&self, done: &AuthOutcome, is_starting: bool) {
+    pub(crate) fn apply_auth_outcomes(&self, outcomes: &[&AuthOutcome], is_starting: bool) {
         let Tokens::Simple(simple) = self.tokens() else { return };
         // If an old login is still in use, or only looks old by this clock, a start fetches its token from the peers.
         let margin_s = if is_starting { 0 } else { CLOCK_SKEW_MAX_S };
-        match done {
-            AuthOutcome::Changed => {}
-            AuthOutcome::Ended { user } => simple.remove_user(user),
-            AuthOutcome::Disabled => simple.clear(),
-            AuthOutcome::Token { issued_s, .. }
-                if *issued_s > 0 && self.now_s() - issued_s > simple.ttl_s() + margin_s => {}
-            AuthOutcome::Token { user, revision, token, issued_s } => {
-                let owner = Identity { user: user.clone(), revision: *revision };
-                let age = Duration::from_secs(self.now_s().abs_diff(*issued_s));
-                simple.insert_with_age(token, owner, age, self.clock.now());
+        // Ending tokens visits all of them, so that is done once for all users up to the next login.
+        let mut ended = BTreeSet::new();
+        for done in outcomes {
+            if matches!(done, AuthOutcome::Token { .. }) && !ended.is_empty() {
+                simple.remove_users(&std::mem::take(&mut ended));
             }
+            match done {
+                AuthOutcome::Changed => {}
+                AuthOutcome::Ended { user } => {
+                    ended.insert(user.as_str());
+                }
+                AuthOutcome::Disabled => simple.clear(),
+                AuthOutcome::Token { issued_s, .. }
+                    if *issued_s > 0 && self.now_s() - issued_s > simple.ttl_s() + margin_s => {}
+                AuthOutcome::Token { user, revision, token, issued_s } => {
+                    let owner = Identity { user: user.clone(), revision: *revision };
+                    let age = Duration::from_secs(self.now_s().abs_diff(*issued_s));
+                    simple.insert_with_age(token, owner, age, self.clock.now());
+                }
+            }
+        }
+        if !ended.is_empty() {
+            simple.remove_users(&ended);
         }
     }
 
@@ -110,7 +123,7 @@ impl Authenticator {
         }
     }
 
-    /// To be called when [`Self::apply_auth_outcome`] has seen all changes that led to `auth`.
+    /// To be called when [`Self::apply_auth_outcomes`] has seen all changes that led to `auth`.
     pub(crate) fn record_auth_revision(&self, auth: &Auth) {
         if let Tokens::Simple(simple) = self.tokens() {
             simple.set_auth_revision(auth.revision_if_enabled());

@@ -1,7 +1,7 @@
 //! How the replicated state fits the memory of this member and of the other voters.
 //!
-//! All members have the same keys, leases and v2 nodes in memory. So each compares its own count with the capacity of the
-//! smallest voter, and needs no fresh figure from it.
+//! All members have the same keys, leases, v2 nodes, users and roles in memory. So each compares its own count with the
+//! capacity of the smallest voter, and needs no fresh figure from it.
 
 mod cache_sizer;
 pub(crate) mod monitor;
@@ -100,7 +100,10 @@ impl MemoryState {
         let capacity = self.plan().keys?;
         // The resident bytes would show a deletion only at the end of its batch.
         capacity.checked_signed_diff(
-            state.mvcc.index_bytes() + state.leases.memory_bytes() + state.v2.tree_bytes(),
+            state.mvcc.index_bytes()
+                + state.leases.memory_bytes()
+                + state.v2.tree_bytes()
+                + state.accounts_bytes(),
         )
     }
 

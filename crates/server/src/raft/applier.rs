@@ -415,6 +415,7 @@ impl Applier {
             }
         }
         let (mut members, mut alarms, mut users) = (false, false, false);
+        let mut auth_outcomes = Vec::new();
         for outcome in outcomes.iter().flatten() {
             match &outcome.result {
                 // If v2 shows v3 keys, events of v2's own keyspace are not delivered.
@@ -428,8 +429,7 @@ impl Applier {
             }
             self.context.v2_bridge.warn_on_prefix_mismatch(outcome);
             if let Ok(Effect::Auth(done)) = &outcome.result {
-                let is_starting = !self.context.shared.is_ready.load(std::sync::atomic::Ordering::Acquire);
-                self.context.authenticator.apply_auth_outcome(done, is_starting);
+                auth_outcomes.push(done);
                 users |= !matches!(done, AuthOutcome::Token { .. });
             }
             members |= matches!(outcome.result, Ok(Effect::Members(_)));
@@ -437,6 +437,10 @@ impl Applier {
             if let Ok(Effect::V2(Ok(events))) = &outcome.result {
                 self.context.shared.v2_stats.count_applied_writes(events);
             }
+        }
+        if !auth_outcomes.is_empty() {
+            let is_starting = !self.context.shared.is_ready.load(std::sync::atomic::Ordering::Acquire);
+            self.context.authenticator.apply_auth_outcomes(&auth_outcomes, is_starting);
         }
         if users {
             self.context.authenticator.record_auth_revision(&self.context.state.load().auth);

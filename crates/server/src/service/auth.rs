@@ -2,6 +2,7 @@
 //!
 //! INVARIANT: passwords are hashed and compared on separate threads, and only hashes enter the log.
 
+use std::sync::Arc;
 use std::time::Instant;
 
 use api::{ApiError, AuthReply, AuthRequest, Caller, Consistency, Reply};
@@ -202,7 +203,7 @@ impl Member {
             let token = format!("{token}.{}", self.node.shared.applied_index());
             let issued =
                 AuthOutcome::Token { user: name.to_owned(), revision, token: token.clone(), issued_s };
-            self.node.authenticator.apply_auth_outcome(&issued, false);
+            self.node.authenticator.apply_auth_outcomes(&[&issued], false);
             return Ok(AuthReply::Token(token));
         }
         let change = AuthChange::Authenticate { user: name.to_owned(), token, revision, issued_s };
@@ -226,8 +227,8 @@ impl Member {
         self.wait_for_consistency(Consistency::Linearizable).await?;
         timer.record_success(Instant::now());
         let author = self.node.identify_caller(caller)?;
-        let replicated = self.node.state.load_full();
-        let auth = &replicated.auth;
+        // Only the users and roles are kept while the request waits for memory, and not the database.
+        let auth = Arc::clone(&self.node.state.load().auth);
         let root = auth.require_root(&author);
         let user = match &author {
             Author::User(identity) => identity.user.as_str(),
@@ -240,19 +241,23 @@ impl Member {
             }
             AuthRequest::UserList => {
                 root.map_err(auth_error)?;
+                self.reserve_records(|_| auth.users_bytes()).await?;
                 AuthReply::Names(auth.users())
             }
             AuthRequest::RoleList => {
                 root.map_err(auth_error)?;
+                self.reserve_records(|_| auth.roles_bytes()).await?;
                 AuthReply::Names(auth.roles())
             }
             // Users may see their own roles and permissions.
             AuthRequest::UserGet { name } => {
                 require_root_or_self(root, name == user)?;
+                self.reserve_records(|_| auth.user_roles_bytes(&name)).await?;
                 AuthReply::Names(auth.user_roles(&name).map_err(auth_error)?)
             }
             AuthRequest::RoleGet { role } => {
                 require_root_or_self(root, auth.has_role(user, &role))?;
+                self.reserve_records(|_| auth.permissions_bytes(&role)).await?;
                 let granted = auth.permissions(&role).map_err(auth_error)?;
                 AuthReply::Permissions(if role == ROOT { vec![root_permission()] } else { granted })
             }

@@ -30,6 +30,10 @@ impl Member {
         consistency: Consistency,
     ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
         self.wait_until_caught_up(consistency).await?;
+        // A list of usual size never waits, because health checks and clients that look for other members need it.
+        if self.node.state.load().members.list_bytes() > apply::RECORD_BYTES_MAX {
+            self.reserve_records(|state| state.members.list_bytes()).await?;
+        }
         // The header of the Cluster service carries no revision.
         Ok(self.build_reply(Revision::default(), self.node.state.load().members.list()))
     }
@@ -128,7 +132,7 @@ impl Member {
     }
 
     fn check_strict_reconfig(&self, change: &Change) -> Result<(), ApiError> {
-        if !self.settings.strict_reconfiguration {
+        if !self.settings.strict_reconfiguration || matches!(change, Change::Update { .. }) {
             return Ok(());
         }
         let members = self.node.state.load_full().members.list();

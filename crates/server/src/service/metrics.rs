@@ -18,6 +18,7 @@ pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
         ("value_cache", replicated.mvcc.cache_bytes()),
         ("key_index", replicated.mvcc.index_bytes() as u64),
         ("leases", replicated.leases.memory_bytes() as u64),
+        ("accounts", replicated.accounts_bytes() as u64),
         ("permissions", replicated.auth.rights_bytes() as u64),
         ("v2_tree", replicated.v2.tree_bytes() as u64),
         ("v2_history", replicated.v2.history_bytes() as u64),

@@ -16,6 +16,7 @@ pub(crate) mod peer;
 pub(crate) mod propose;
 pub(crate) mod range_stream;
 pub(crate) mod read;
+mod records;
 pub(crate) mod sites;
 mod stats;
 pub(crate) mod v2;

@@ -5,6 +5,7 @@ use std::time::Instant;
 
 use admission::{Permit, QueueKind};
 use api::{ApiError, Caller};
+use apply::Records;
 use bytes::Bytes;
 use command::{Command, CommandError, Outcome};
 use consensus::{ProposalKind, ProposeError};
@@ -55,7 +56,7 @@ impl Member {
     ) -> Result<Outcome, ApiError> {
         let mut checked = self.check_write(origin, &command).await?;
         let mut attempts = 1..AUTH_ATTEMPTS_MAX;
-        let outcome = loop {
+        let mut outcome = loop {
             let data = match origin {
                 WriteOrigin::V2 => {
                     command.encode_with_weight(hidden_v2_bytes(&self.node.state.load(), &command))
@@ -73,6 +74,10 @@ impl Member {
             }
             checked.author = again;
         };
+        if outcome.lacks_rows {
+            // Boxed, so that other writes need no memory for it.
+            Box::pin(self.copy_reported_record(&mut outcome, checked.record_bytes)).await?;
+        }
         if let Some(timer) = checked.timer {
             timer.record_success(Instant::now());
         }
@@ -139,7 +144,9 @@ impl Member {
             }
         };
         match outcome {
-            Ok(Ok(Ok(outcome))) if outcome.lacks_rows => Err(ApiError::Unsent),
+            Ok(Ok(Ok(outcome))) if outcome.lacks_rows && !Records::is_reported_by(&outcome) => {
+                Err(ApiError::Unsent)
+            }
             Ok(Ok(Ok(outcome))) => Ok(outcome),
             Ok(Ok(Err(why))) => {
                 self.metrics.proposals_failed.increment(1);

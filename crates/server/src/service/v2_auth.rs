@@ -4,7 +4,7 @@
 
 use std::sync::Arc;
 
-use api::{ApiError, V2Auth, V2Caller};
+use api::{ApiError, V2Auth, V2AuthRead, V2Caller};
 use async_trait::async_trait;
 use command::{Command, Effect};
 use types::Secret;
@@ -69,7 +69,7 @@ impl V2Auth for Member {
         }
         Ok(match caller {
             V2Caller::Unreadable => false,
-            V2Caller::Certificate(name) if users().v2_auth.user(&name).is_some() => {
+            V2Caller::Certificate(name) if users().v2_auth.password_hash(&name).is_some() => {
                 set_request_user(&name);
                 users().v2_auth.permits_authenticated(&name, &access)
             }
@@ -85,11 +85,21 @@ impl V2Auth for Member {
     async fn is_user(&self, caller: V2Caller) -> Result<bool, ApiError> {
         Ok(match caller {
             V2Caller::Unreadable | V2Caller::Guest => false,
-            V2Caller::Certificate(name) => self.user(&name).is_some(),
+            V2Caller::Certificate(name) => self.node.state.load().v2_auth.password_hash(&name).is_some(),
             V2Caller::Password { name, password, address } => {
                 self.verify_v2_password(&Login { name, password, address }).await?.is_some()
             }
         })
+    }
+
+    async fn reserve_response(&self, read: V2AuthRead<'_>) -> Result<(), ApiError> {
+        self.reserve_records(|state| match read {
+            V2AuthRead::Users => state.v2_auth.total_bytes(),
+            V2AuthRead::User(name) => state.v2_auth.user_bytes(name) + state.v2_auth.user_roles_bytes(name),
+            V2AuthRead::Roles => state.v2_auth.roles_bytes(),
+            V2AuthRead::Role(name) => state.v2_auth.role_bytes(name),
+        })
+        .await
     }
 
     fn users(&self) -> Vec<User> {

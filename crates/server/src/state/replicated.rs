@@ -63,6 +63,11 @@ impl ReplicatedState {
         })
     }
 
+    /// What the users and roles of v2 and v3 count in [`StateMachine::resident_bytes`].
+    pub(crate) fn accounts_bytes(&self) -> usize {
+        self.auth.memory_bytes() + self.v2_auth.memory_bytes()
+    }
+
     /// The level that all members support. If its row cannot be read, nothing new is used.
     pub(crate) fn level(&self) -> u32 {
         apply::cluster_level(&self.store).unwrap_or(types::FIRST_LEVEL)

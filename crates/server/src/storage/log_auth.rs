@@ -48,7 +48,7 @@ pub fn read_stored_auth(
     };
     let options = Options { memory_bytes: MEMORY_BYTES, ..Options::default() };
     let store = Store::open_read_only(&Generations::new(folder::member_dir(path)).current()?.path, &options)?;
-    let (v3, v2, mut unwritten) = (Auth::open(&store)?, V2Auth::open(&store)?, store.batch());
+    let (v3, v2) = (Auth::open(&store)?, V2Auth::open(&store)?);
     let (mut next, end) = (Position::load(&store)?.unwrap_or_default().index.0 + 1, wal.last_index() + 1);
     while next < end {
         for entry in wal.entries(next, end, READ_BYTES)? {
@@ -59,9 +59,9 @@ pub fn read_stored_auth(
                 let EntryItem::Command(authored) = item else { continue };
                 match authored.command {
                     Command::Auth(change) if v3.require_root(&authored.author).is_ok() => {
-                        let _refused = v3.apply(change, index, &mut unwritten);
+                        let _refused = v3.apply(change, index, &mut auth::ChangedRows::default());
                     }
-                    Command::V2Auth(change) => drop(v2.apply(&change, &mut unwritten)),
+                    Command::V2Auth(change) => drop(v2.apply(&change, &mut v2auth::ChangedRows::default())),
                     _ => {}
                 }
             }

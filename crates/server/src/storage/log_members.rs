@@ -40,10 +40,11 @@ pub(crate) fn members_at_log_end(
                     Command::PromoteMember(id) if is_committed => Change::Promote(id),
                     Command::RemoveMember(id) if is_committed => Change::Remove(id),
                     Command::UpdateMember { id, peer_urls } if is_committed => {
-                        Change::Update { id, peer_urls }
+                        let _refused = members.apply_peer_urls(id, peer_urls);
+                        continue;
                     }
                     Command::SetMember(published) => {
-                        let _refused = members.apply_member_attributes(&published, &mut unwritten);
+                        let _refused = members.apply_member_attributes(&published);
                         continue;
                     }
                     _ => continue,

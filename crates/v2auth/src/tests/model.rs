@@ -204,7 +204,7 @@ proptest! {
                         change => change,
                     };
                     let expect = model.apply_change(&change);
-                    let outcome = auth.apply(&change, &mut store.batch());
+                    let outcome = auth.apply(&change, &mut ChangedRows::default());
                     prop_assert_eq!(outcome.result.is_ok(), expect, "{:?}: {:?}", change, outcome);
                     prop_assert_eq!(auth.is_enabled(), model.enabled);
                 }

@@ -7,6 +7,7 @@ mod containers;
 mod growth;
 mod json_watches;
 mod large_entries;
+mod large_records;
 mod plan_table;
 mod responses;
 

@@ -212,7 +212,7 @@ mod tests {
 
     #[test]
     fn page_from_before_the_end_of_a_token_is_refused() {
-        for end in [SimpleTokens::clear as fn(&SimpleTokens), |table| table.remove_user("alice")] {
+        for end in [SimpleTokens::clear as fn(&SimpleTokens), |table| table.remove_users(&["alice"].into())] {
             let (([one, other], now), mut cursor) = (tables(), TokenCursor::default());
             one.insert("t.1".into(), alice(), now);
             let page = one.list(1, &cursor.query(), now).expect("a valid query");

@@ -9,7 +9,8 @@ use bridge::Layout;
 use command::Command;
 use stdx::MemoryPlan;
 use types::v2::{Expiry, Path, Write};
-use types::{Key, KeyRange, LeaseId, Put, RangeQuery, Txn, TxnOp};
+use types::v2auth::Change;
+use types::{AuthChange, Key, KeyRange, LeaseId, Put, RangeQuery, Txn, TxnOp};
 
 use super::estimate_txn;
 use crate::member::Member;
@@ -31,7 +32,8 @@ const LONG_KEYS_FACTOR: usize = 10;
 enum Growth {
     #[default]
     None,
-    /// An existing key gets a lease, or a slightly longer v2 value.
+    /// An existing key gets a lease, or a slightly longer v2 value. Users and roles count as small too, so that an operator
+    /// can still grant permissions while keys fill the memory.
     Small,
     Any,
 }
@@ -81,7 +83,14 @@ impl Member {
         let name =
             state.members.list().into_iter().find(|member| member.id == voter).map(|member| member.name);
         let (name, used) = (name.unwrap_or_default(), bytes >> 20);
+        let accounts = state.accounts_bytes();
         Err(RefusalKind::NoMemory.error(match fragmented {
+            None if accounts > bytes / 2 => format!(
+                "for more keys, users and roles: users and roles use {} MiB, and member {name} ({voter}) has room for {} MiB; \
+                 nothing was written; delete users, roles or permissions, or raise the memory limit of that member",
+                accounts >> 20,
+                capacity >> 20
+            ),
             None => format!(
                 "for more keys: keys and leases use {used} MiB, and member {name} ({voter}) has room for {} MiB; \
                  nothing was written; delete keys, or raise the memory limit of that member; `kvorumctl keys stat` shows where the keys are",
@@ -128,6 +137,13 @@ fn growth(state: &ReplicatedState, command: &Command) -> Growth {
         Command::Put(put) => put_growth(state, put),
         Command::Txn(txn) => max_of_puts(txn, |put| put_growth(state, put)),
         Command::GrantLease { .. } => Growth::Any,
+        Command::Auth(
+            AuthChange::AddUser { .. }
+            | AuthChange::AddRole { .. }
+            | AuthChange::GrantRole { .. }
+            | AuthChange::GrantPermission { .. },
+        ) => Growth::Small,
+        Command::V2Auth(change) if grows_v2_accounts(state, change) => Growth::Small,
         Command::V2 { write, .. } => tree_growth(state, write),
         Command::BridgedV2 { prefix, write, .. } => v2_growth(write, |path, _, expiry| {
             let layout = Layout::new(prefix.clone());
@@ -137,6 +153,16 @@ fn growth(state: &ReplicatedState, command: &Command) -> Growth {
                 .find_map(|key| replacement_growth(state, Key::new(key)?, has_lease))
         }),
         _ => Growth::None,
+    }
+}
+
+fn grows_v2_accounts(state: &ReplicatedState, change: &Change) -> bool {
+    match change {
+        Change::PutUser { name, .. } => state.v2_auth.password_hash(name).is_none(),
+        Change::CreateUser { .. } | Change::CreateRole(_) => true,
+        Change::UpdateUser { grant, .. } => !grant.is_empty(),
+        Change::UpdateRole { grant, .. } => grant.as_ref().is_some_and(|rights| !rights.is_empty()),
+        Change::DeleteUser(_) | Change::DeleteRole(_) | Change::Enable | Change::Disable => false,
     }
 }
 

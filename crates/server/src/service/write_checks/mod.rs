@@ -14,7 +14,7 @@
 //! [`super::propose`] then encodes the write, refuses it if it is too large or if the member has stopped, and waits for a place
 //! in Raft. The writes ahead of it use memory meanwhile, so [`Member::check_admitted_write`] runs the rest only after that wait:
 //!
-//! 7. **Growth** of the keys, leases and v2 nodes must fit the smallest voter ([`growth`]).
+//! 7. **Growth** of the keys, leases, v2 nodes, users and roles must fit the smallest voter ([`growth`]).
 //! 8. **Very long keys** must leave memory for merging the files. This check counts the keys that pass, so it is the last.
 //!
 //! The gateway has checked the users of v2. Applying checks the permissions of v3 again, and refuses writes under NOSPACE.
@@ -61,6 +61,8 @@ pub(super) struct CheckedWrite<'a> {
     pub(super) author: Author,
     /// The member measures a write of v3 from the moment at which it knows the caller.
     pub(super) timer: Option<RequestTimer<'a>>,
+    /// The memory that is reserved for the user, role or member list in its response.
+    pub(super) record_bytes: usize,
 }
 
 impl Member {
@@ -73,7 +75,7 @@ impl Member {
         if self.node.shared.is_corrupt() && !matches!(origin, WriteOrigin::Operator(_)) {
             return Err(ApiError::Corrupt);
         }
-        let mut checked = CheckedWrite { author: Author::Nobody, timer: None };
+        let mut checked = CheckedWrite { author: Author::Nobody, timer: None, record_bytes: 0 };
         if let Some(caller) = origin.caller() {
             checked.author = self.node.identify_caller(caller)?;
             checked.timer = command.label().map(|label| self.metrics.work.durations.start_request(label));
@@ -91,6 +93,7 @@ impl Member {
         set_request_key_prefix(first_command_key(command));
         deletion::check_deletion_fits(&self.node.state, &self.node.memory, command)?;
         self.reserve_write_response(command).await?;
+        checked.record_bytes = self.reserve_reported_record(command).await?;
         Ok(checked)
     }
 
