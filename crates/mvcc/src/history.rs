@@ -99,17 +99,8 @@ pub(crate) fn scan_at_revision(
     }
 }
 
-/// Like [`scan_at_revision`] forward, for rows that are unlikely to be read again soon.
-pub(crate) fn scan_uncached(
-    snapshot: &ReadSnapshot<'_>,
-    range: &KeyRange,
-    at: Revision,
-    visit: &mut KeyVisitor<'_>,
-) -> Result<(), ReadError> {
-    scan_forward(snapshot.scan_uncached(Family::Keys, &row_span(range)), at, u64::MAX, visit).map(drop)
-}
-
-/// Like [`scan_at_revision`] forward. After `absent_max` keys that do not exist at `at`, it returns the rest of the range instead.
+/// Like [`scan_at_revision`] forward. It returns the rest of the range instead after `absent_max` keys that do not exist at `at`,
+/// or after about as many consecutive rows that a compaction has removed, but RocksDB has not dropped yet.
 pub(crate) fn scan_with_skip_limit(
     snapshot: &ReadSnapshot<'_>,
     range: &KeyRange,
@@ -117,13 +108,22 @@ pub(crate) fn scan_with_skip_limit(
     absent_max: u64,
     visit: &mut KeyVisitor<'_>,
 ) -> Result<Option<KeyRange>, ReadError> {
-    let next = scan_forward(
-        snapshot.scan(Family::Keys, &row_span(range), Direction::Forward),
-        at,
-        absent_max,
-        visit,
-    )?;
-    Ok(next.map(|start| KeyRange { start, end: range.end.clone() }))
+    scan_forward(snapshot, range, at, SkipLimits { absent_keys: absent_max, removed_rows: absent_max }, visit)
+}
+
+/// What a scan steps over before it leaves the rest of its range to the index.
+#[derive(Clone, Copy)]
+pub(crate) struct SkipLimits {
+    /// Keys that have rows, but do not exist at the revision.
+    pub(crate) absent_keys: u64,
+    /// Consecutive rows that were removed. It must not be 0.
+    pub(crate) removed_rows: u64,
+}
+
+/// The part of a range that follows one of its keys.
+pub(crate) fn range_after(range: &KeyRange, key: &[u8]) -> Option<KeyRange> {
+    let rest = KeyRange { start: [key, b"\0"].concat().into(), end: range.end.clone() };
+    (range.as_single().is_none() && !rest.is_empty()).then_some(rest)
 }
 
 /// Moves a forward cursor past the rows of the current user key.
@@ -152,20 +152,28 @@ fn advance_to_row(cursor: &mut Cursor<'_>, wanted: &[u8]) {
     }
 }
 
-/// Returns the next key if `absent_left` is used up.
-fn scan_forward(
-    mut cursor: Cursor<'_>,
+/// Like [`scan_at_revision`] forward. Returns the rest of the range if a limit is reached. That may be the whole range.
+pub(crate) fn scan_forward(
+    snapshot: &ReadSnapshot<'_>,
+    range: &KeyRange,
     at: Revision,
-    mut absent_left: u64,
+    limits: SkipLimits,
     visit: &mut KeyVisitor<'_>,
-) -> Result<Option<Bytes>, ReadError> {
+) -> Result<Option<KeyRange>, ReadError> {
+    let mut cursor = snapshot.scan_with_tombstone_limit(
+        Family::Keys,
+        &row_span(range),
+        Direction::Forward,
+        limits.removed_rows,
+    );
     let (mut prefix, mut key, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut absent_left, mut is_visited) = (limits.absent_keys, false);
     while let Some(row_key) = cursor.key() {
         prefix.clear();
         prefix.extend_from_slice(row::user_key_prefix(row_key)?);
+        is_visited = false;
         if absent_left == 0 {
-            row::unescape_user_key(&prefix, &mut key)?;
-            return Ok(Some(key.into()));
+            break;
         }
         absent_left -= 1;
         row::row_key_from_prefix(&prefix, ChangePosition::last_in_revision(at), &mut wanted);
@@ -181,10 +189,24 @@ fn scan_forward(
         if visit_row(&prefix, row_key, record, &mut key, present)?.is_break() {
             return Ok(None);
         }
+        is_visited = true;
         skip_key(&mut cursor, &prefix);
     }
-    cursor.finish()?;
-    Ok(None)
+    // A read that must not wait for the disk ends with the same status, which is an error if nobody continues the range.
+    let hit_limit = limits.removed_rows < u64::MAX && cursor.hit_skip_limit();
+    if cursor.key().is_none() && !hit_limit {
+        cursor.finish()?;
+        return Ok(None);
+    }
+    if prefix.is_empty() {
+        return Ok(Some(range.clone()));
+    }
+    row::unescape_user_key(&prefix, &mut key)?;
+    Ok(if is_visited {
+        range_after(range, &key)
+    } else {
+        Some(KeyRange { start: key.into(), end: range.end.clone() })
+    })
 }
 
 /// Uses two cursors, since the newest row of a key comes first: one finds the keys, the other the versions.

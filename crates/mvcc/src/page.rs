@@ -1,20 +1,23 @@
 //! Paged reads: as many pairs of a range as fit into a page, and the start of the next page.
 //!
-//! Pages are read from the rows instead of the index. So the cost of a page depends only on its content, and all pages
-//! of a revision are consistent, whatever is written in the meantime.
+//! Pages are read from the rows, so their cost does not depend on what is written in the meantime. The index only finds the
+//! next key behind a long run of removed rows.
 
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
-use store::Direction;
+use store::{Direction, Family};
 use types::{KeyRange, KeyValue, Revision};
 
-use crate::range_query::{BytesArena, KeySource, RangeEntry};
-use crate::view::resolve_revision;
-use crate::{Mvcc, ReadError, history};
+use crate::history::SkipLimits;
+use crate::range_query::{BytesArena, KeySource, KeyVisitor, RangeEntry};
+use crate::view::{KeyspaceView, resolve_revision};
+use crate::{Damage, Mvcc, ReadError, history};
 
 /// The approximate overhead of a pair, in bytes.
 const PAIR_BYTES: usize = 64;
+/// Stepping over this many removed rows costs more than a lookup in the index and a new cursor.
+const SKIP_LIMITS: SkipLimits = SkipLimits { absent_keys: u64::MAX, removed_rows: 256 };
 
 /// The limits of a page. It always contains at least one pair, if there is one.
 #[derive(Clone, Copy, Debug)]
@@ -66,8 +69,35 @@ impl Mvcc {
         if limits.keys_only {
             view.at_revision(at).visit_range(range, Direction::Forward, &mut visit)?;
         } else {
-            history::scan_uncached(&view.snapshot, range, at, &mut visit)?;
+            self.visit_rows(&view, range, at, &mut visit)?;
         }
         Ok(page)
+    }
+
+    /// Visits the keys of a range with their values, without filling the caches.
+    fn visit_rows(
+        &self,
+        view: &KeyspaceView<'_>,
+        range: &KeyRange,
+        at: Revision,
+        visit: &mut KeyVisitor<'_>,
+    ) -> Result<(), ReadError> {
+        let (rows, index, mut rest) =
+            (view.snapshot.without_cache_fill(), view.at_revision(at), range.clone());
+        while let Some(left) = history::scan_forward(&rows, &rest, at, SKIP_LIMITS, visit)? {
+            let mut next = None;
+            index.visit_range(&left, Direction::Forward, &mut |key, meta, _| {
+                next = Some((key.to_vec(), meta));
+                ControlFlow::Break(())
+            })?;
+            let Some((key, meta)) = next else { break };
+            // A new cursor could stop before this key again, because it also counts the rows that are newer than the view.
+            let version = self.read_version(Some(&rows), &key, meta.modified)?;
+            let version = version.ok_or_else(|| Damage::missing_row(Family::Keys, &key))?;
+            let flow = visit(&key, meta, Some(&version.value));
+            let Some(after) = history::range_after(range, &key).filter(|_| flow.is_continue()) else { break };
+            rest = after;
+        }
+        Ok(())
     }
 }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use mvcc::{Change, Mvcc};
+use mvcc::{Change, Mvcc, PageLimits};
 use store::{Options, ReadStats, Store};
 use types::{DeleteRange, Key, KeyRange, LeaseId, Put, RangeEnd, RangeQuery, Revision, SortOrder};
 
@@ -51,6 +51,21 @@ impl Keyspace {
         writer.stage(&mut batch);
         self.store.write(batch).expect("write");
         writer.publish();
+    }
+
+    /// Compacts all history, and returns the number of versions that this has removed.
+    fn compact(&self) -> u64 {
+        let mut writer = self.mvcc.begin_write();
+        writer.compact(self.mvcc.revision().to_wire()).expect("compact");
+        self.publish(writer);
+        let mut removed = 0;
+        loop {
+            let swept = self.mvcc.physical_compaction_step(1_000).expect("sweep");
+            removed += swept.removed as u64;
+            if swept.done {
+                return removed;
+            }
+        }
     }
 
     fn range(&self, query: &RangeQuery) -> (types::RangeReply, u64) {
@@ -156,22 +171,48 @@ fn compacted_rows_barely_raise_read_cost() {
     for _ in 0..200 {
         keyspace.put((0..KEYS).map(key_name));
     }
-    let revision = keyspace.mvcc.revision();
-    let mut writer = keyspace.mvcc.begin_write();
-    writer.compact(revision.to_wire()).expect("compact");
-    keyspace.publish(writer);
-    let mut removed = 0;
-    loop {
-        let swept = keyspace.mvcc.physical_compaction_step(1_000).expect("sweep");
-        removed += swept.removed as u64;
-        if swept.done {
-            break;
-        }
-    }
-    assert_eq!(removed, KEYS * 199);
+    assert_eq!(keyspace.compact(), KEYS * 199);
     let (reply, cost) = keyspace.range(&RangeQuery::new(KeyRange::all()));
     assert_eq!(reply.count, KEYS);
     assert!(cost <= KEYS * 3, "19,900 dead rows, {cost} steps");
+}
+
+#[test]
+fn pages_and_old_revisions_skip_long_runs_of_compacted_keys() {
+    const JOBS: u64 = 60_000;
+    // Without later writes, with a few, and with so many that an old revision is read from the rows first.
+    for later_writes in [0, 10, 1_100] {
+        let keyspace = Keyspace::new();
+        let kept = [20_000, 20_001, 40_000];
+        keyspace.put((0..JOBS).map(key_name));
+        keyspace.delete((0..JOBS).filter(|number| !kept.contains(number)).map(key_name));
+        keyspace.put(["other".to_owned()].into_iter());
+        keyspace.compact();
+        let at = keyspace.mvcc.revision();
+        let query = RangeQuery { at: Some(at), ..RangeQuery::new(KeyRange::with_prefix("key-".into())) };
+        let expected = keyspace.range(&query).0.kvs;
+        assert!(
+            expected.iter().map(|kv| &kv.key).eq(kept.map(|number| Bytes::from(key_name(number))).iter())
+        );
+        let changed = [20_000, 30_000].into_iter().cycle().take(later_writes);
+        keyspace.put_all(changed.map(key_name), &Bytes::from_static(b"later"));
+
+        let (reply, cost) = keyspace.range(&query);
+        assert_eq!((&reply.kvs, reply.count), (&expected, 3));
+        assert!(cost < JOBS / 6, "{later_writes} later writes: a range takes {cost} steps");
+        for keys_max in [1, 100] {
+            let limits = PageLimits { keys_max, bytes_max: usize::MAX, keys_only: false };
+            let (mut rest, mut kvs) = (Some(query.range.clone()), Vec::new());
+            while let Some(range) = rest {
+                let (page, cost) =
+                    ReadStats::measure(|| keyspace.mvcc.page(&range, at, limits).expect("page"));
+                assert!(cost.total() < JOBS / 6, "{later_writes} later writes: a page takes {cost:?}");
+                kvs.extend(page.kvs);
+                rest = page.rest;
+            }
+            assert_eq!(kvs, expected);
+        }
+    }
 }
 
 #[test]
