@@ -313,7 +313,9 @@ impl ArchiveState<'_> {
             let firm = self.archiver.node.write_space.ledger.reserved(volume.id).firm;
             volume.backup_bytes() > 0 && volume.free.saturating_sub(firm) > entry_floor(volume.size)
         };
-        if !location.is_bucket() && !has_room(Volume::measure(dir)) {
+        let measure_beside = || Volume::measure_beside(dir, &self.archiver.node.state.load().store);
+        // The second measurement can list all table files.
+        if !location.is_bucket() && !has_room(Volume::measure(dir)) && !has_room(measure_beside()) {
             return Err(BackupError::NoSpaceForArchive);
         }
         let last = Index(first.0 + entries.len() as u64 - 1);

@@ -36,7 +36,8 @@ impl SnapshotWriter {
         bytes: u64,
     ) -> Result<usize, BackupError> {
         let own = self.own_snapshots()?;
-        let (spare, _) = reservation.room(|| Volume::measure(&self.backups.snapshots));
+        let (spare, _) = reservation
+            .room(|| Volume::measure_beside(&self.backups.snapshots, &self.node.state.load().store));
         let size = |file: &SnapshotFile| fs::metadata(&file.path).map_or(0, |about| about.len());
         let mut sizes: Vec<u64> = own.iter().map(size).collect();
         if self.has_pruned_for_space.load(Ordering::Relaxed) {
