@@ -137,8 +137,11 @@ impl SpaceMonitor {
                 }
         };
         let now = node.shared.uptime();
+        let alarms = replicated.alarms.list();
         self.leftover = match (self.leftover, size) {
-            _ if !replicated.alarms.list().iter().any(stays) => Leftover::Absent,
+            _ if !alarms.iter().any(stays) => Leftover::Absent,
+            // `alarm disarm` would end that alarm too.
+            _ if alarms.iter().any(|alarm| alarm.kind == AlarmKind::Corrupt) => Leftover::Absent,
             (Leftover::Absent, Some(_)) => Leftover::Since(now),
             (Leftover::Since(_), None) => Leftover::Absent,
             (Leftover::Since(began), Some(size)) if now >= began + LEFTOVER_DELAY => {
