@@ -46,6 +46,8 @@ pub struct DeadRows {
     pub likely: u64,
     /// The v3 rows that were removed since the scan, and not merged. What was never scanned counts completely.
     pub removed: u64,
+    /// The same, if the removed rows did not compress at all.
+    pub removed_max: u64,
     /// The growth since the scan, if rows were also removed or overwritten.
     pub grown: u64,
 }
@@ -99,12 +101,16 @@ impl ScanResults {
         self.removals.rows > self.removals_before_scan.rows
     }
 
+    fn new_removed_bytes(&self) -> u64 {
+        self.removals.bytes - self.removals_before_scan.bytes
+    }
+
     /// The part of `total` that was removed since the scan found `live`.
     fn removed_bytes(&self, live: u64, total: u64) -> u64 {
         match self.keys {
             _ if !self.has_new_removals() => 0,
             Some(keys) if keys.raw_bytes > 0 => {
-                scale(live, self.removals.bytes - self.removals_before_scan.bytes, keys.raw_bytes).min(total)
+                scale(live, self.new_removed_bytes(), keys.raw_bytes).min(total)
             }
             _ => total,
         }
@@ -157,6 +163,7 @@ impl Store {
             sum.measured += dead;
             sum.likely += dead + if is_sampled { removed.min(grown) } else { 0 };
             sum.removed += removed;
+            sum.removed_max += if is_v3 { results.new_removed_bytes().min(total) } else { 0 };
             sum.grown += grown;
         };
         match scope {
@@ -185,6 +192,13 @@ impl Store {
             results.removals_before_scan.bytes = results.removed_bytes_before_merge;
             results.was_merged = true;
         }
+    }
+
+    /// Call it instead if a snapshot may have kept dead rows. The family then counts as never scanned.
+    pub fn forget_dead_rows(&self, family: Family) {
+        let results = &mut *self.dead_rows.results.lock();
+        results.families[family as usize] = None;
+        results.quota.take_if(|_| QUOTA_FAMILIES.contains(&family));
     }
 
     /// Measures [`Self::dead_rows`] again. The v3 keyspace is read only if it has changed, and holds removals. `proceed` is

@@ -151,10 +151,15 @@ impl Store {
     }
 }
 
-/// Whether any compaction of the closed database in `path` fits on its disk, whatever its levels hold.
-pub(crate) fn fits_any_compaction(path: &std::path::Path) -> bool {
+/// The size of the closed database in `path`.
+pub(crate) fn file_bytes(path: &std::path::Path) -> u64 {
     let files = std::fs::read_dir(path).into_iter().flatten().filter_map(|file| file.ok()?.metadata().ok());
-    measure(path).0 >= files.map(|file| file.len()).sum::<u64>().max(OUTPUT_BYTES_MAX)
+    files.map(|file| file.len()).sum()
+}
+
+/// Whether any compaction of that database fits on its disk, whatever its levels hold.
+pub(crate) fn fits_any_compaction(path: &std::path::Path, file_bytes: u64) -> bool {
+    measure(path).0 >= file_bytes.max(OUTPUT_BYTES_MAX)
 }
 
 /// See [`Store::disk_space`].

@@ -99,7 +99,7 @@ impl Store {
     }
 
     fn build_files(&self, family: Family, chunks: Receiver<RowChunk>) -> BuiltFiles {
-        let mut options = self.options.cf_options(family, &self.budget)?;
+        let mut options = self.options.cf_options(family, u64::MAX, &self.budget)?;
         if let Some(env) = &self.options.env {
             options.set_env(env);
         }

@@ -16,11 +16,15 @@ const MEMORY_BYTES_PER_FILE: u64 = (8 << 20) / 3;
 const HEADROOM_FILES: u64 = 8;
 /// The next level holds [`MERGED_FILES_MAX`] memtables, but at most this much, or half of it without ample room.
 const BASE_LEVEL_BYTES_MAX: u64 = 512 << 20;
-/// It replaces that limit while all keys are smaller. Only tombstones could reach the limit then, because RocksDB counts each as
+/// The keys of v2 are read only at a start, but their files hold many overwritten values. These are RocksDB's defaults.
+const V2_SIZES: LevelSizes = LevelSizes { merged_files: 4, base_level_bytes: 256 << 20 };
+/// The families that hold values.
+pub(crate) const FAMILIES: [Family; 2] = [Family::Keys, Family::V2];
+/// It replaces the limit of that level while the whole family is smaller. Only tombstones could reach the limit then, because RocksDB counts each as
 /// two average values. A few small removals among large values would rewrite all of them.
 const UNLIMITED_BYTES: u64 = 1 << 50;
 
-/// When the upper levels of the keys are merged.
+/// When the upper levels of a family are merged.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) struct LevelSizes {
     merged_files: u64,
@@ -37,8 +41,18 @@ impl LevelSizes {
 }
 
 impl Options {
+    /// The sizes for one of [`FAMILIES`] that has at most `bytes`.
+    pub(crate) fn family_level_sizes(&self, family: Family, bytes: u64, room: u64) -> LevelSizes {
+        let sizes = if family == Family::V2 { V2_SIZES } else { self.level_sizes(room) };
+        if bytes < sizes.base_level_bytes {
+            LevelSizes { base_level_bytes: UNLIMITED_BYTES, ..sizes }
+        } else {
+            sizes
+        }
+    }
+
     /// Level 0 gets up to half of the `room` by which the keys may still grow.
-    pub(crate) fn level_sizes(&self, room: u64) -> LevelSizes {
+    fn level_sizes(&self, room: u64) -> LevelSizes {
         let memtables = self.memtables_bytes().max(1) as u64;
         // A power of two, so that it rarely changes.
         let files = 1 << (room / 2 / memtables).clamp(MERGED_FILES_MIN, MERGED_FILES_MAX).ilog2();
@@ -72,24 +86,22 @@ impl Store {
     /// Merges the keys sooner as they approach the `quota`, or the size at which `compaction_bytes` no longer hold a compaction.
     /// Call it regularly.
     pub fn fit_levels(&self, compaction_bytes: u64, quota: Option<u64>) {
-        if self.compactions_paused[Family::Keys as usize].load(Ordering::Relaxed) {
-            return;
-        }
-        let bytes = self.family_bytes(Family::Keys);
-        let output = self.compaction_output_max(Family::Keys, bytes);
-        // Growth takes free space, and also makes the compaction larger.
-        let disk_room = compaction_bytes.saturating_sub(output) / 2;
         let quota_room = quota.map_or(u64::MAX, |quota| quota.saturating_sub(self.db_size_bytes()));
-        let mut sizes = self.current_options().level_sizes(disk_room.min(quota_room));
-        if bytes < sizes.base_level_bytes {
-            sizes.base_level_bytes = UNLIMITED_BYTES;
-        }
-        let mut current = self.level_sizes.lock().unwrap_or_else(PoisonError::into_inner);
-        if std::mem::replace(&mut *current, sizes) != sizes {
-            let settings = sizes.settings();
-            let settings = settings.each_ref().map(|(name, value)| (*name, value.as_str()));
-            // They take effect also if RocksDB cannot record them.
-            drop(self.db.set_options_cf(self.cf_handle(Family::Keys), &settings));
+        let mut all = self.level_sizes.lock().unwrap_or_else(PoisonError::into_inner);
+        for (family, current) in FAMILIES.into_iter().zip(&mut *all) {
+            if self.compactions_paused[family as usize].load(Ordering::Relaxed) {
+                continue;
+            }
+            let bytes = self.family_bytes(family);
+            // Growth takes free space, and also makes the compaction larger.
+            let disk_room = compaction_bytes.saturating_sub(self.compaction_output_max(family, bytes)) / 2;
+            let sizes = self.current_options().family_level_sizes(family, bytes, disk_room.min(quota_room));
+            if current.replace(sizes) != Some(sizes) {
+                let settings = sizes.settings();
+                let settings = settings.each_ref().map(|(name, value)| (*name, value.as_str()));
+                // They take effect also if RocksDB cannot record them.
+                drop(self.db.set_options_cf(self.cf_handle(family), &settings));
+            }
         }
     }
 }

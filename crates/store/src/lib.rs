@@ -105,7 +105,7 @@ pub struct Store {
     unstalled_memtable_bytes: AtomicUsize,
     is_write_waiting: AtomicBool,
     flush_timer: Mutex<write_stall::FlushTimer>,
-    level_sizes: Mutex<levels::LevelSizes>,
+    level_sizes: Mutex<[Option<levels::LevelSizes>; levels::FAMILIES.len()]>,
     is_flush_postponed: AtomicBool,
     is_canceled: AtomicBool,
     space: parking_lot::Mutex<disk_space::SpaceState>,
@@ -152,12 +152,14 @@ impl Store {
         respects_free_space: bool,
         open: OpenDatabaseFn,
     ) -> Result<Self, StoreError> {
-        let pauses_compactions = respects_free_space && !disk_space::fits_any_compaction(path);
+        // Only a member fits its levels to their growth.
+        let file_bytes = if respects_free_space { disk_space::file_bytes(path) } else { u64::MAX };
+        let pauses_compactions = respects_free_space && !disk_space::fits_any_compaction(path, file_bytes);
         let budget = options.memory_budget();
         let refused = |source| StoreError::Open { path: path.to_owned(), source };
         let db_options = options.db_options(&budget).map_err(refused)?;
         let descriptor = |family: &Family| {
-            options.cf_options(*family, &budget).map(|mut family_options| {
+            options.cf_options(*family, file_bytes, &budget).map(|mut family_options| {
                 family_options.set_disable_auto_compactions(pauses_compactions);
                 write_stall::configure(&mut family_options, respects_free_space);
                 ColumnFamilyDescriptor::new(family.name(), family_options)
@@ -179,7 +181,7 @@ impl Store {
         Self {
             db,
             frozen: None,
-            level_sizes: Mutex::new(options.level_sizes(u64::MAX)),
+            level_sizes: Mutex::default(),
             options,
             write_options,
             written: AtomicU64::new(0),

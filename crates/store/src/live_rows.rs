@@ -131,7 +131,8 @@ impl Store {
         stride: u64,
         proceed: &mut dyn FnMut(&LiveRows) -> bool,
     ) -> Result<Option<LiveRows>, StoreError> {
-        let mut options = self.options.cf_options(family, &self.budget).map_err(StoreError::Read)?;
+        let mut options =
+            self.options.cf_options(family, u64::MAX, &self.budget).map_err(StoreError::Read)?;
         options.set_env(&Env::mem_env().map_err(StoreError::Read)?);
         let rows = LiveRows::default();
         let mut meter =

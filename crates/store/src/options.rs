@@ -9,8 +9,8 @@ use rocksdb::{
 };
 use stdx::MemoryPlan;
 
-use crate::Family;
 use crate::manifest::MANIFEST_BYTES_MAX;
+use crate::{Family, levels};
 
 /// The limit of the memtables while the disk has no space for them. It is the most that RocksDB accepts.
 pub(crate) const PAUSED_MEMTABLES_BYTES: usize = 64 << 30;
@@ -220,9 +220,11 @@ impl Options {
         Ok(options)
     }
 
+    /// The family has at most `file_bytes` until its levels are [fitted](crate::Store::fit_levels).
     pub(crate) fn cf_options(
         &self,
         family: Family,
+        file_bytes: u64,
         budget: &MemoryBudget,
     ) -> Result<RocksOptions, rocksdb::Error> {
         // The blocks of replaced files leave the cache, so that it follows the size of the data. RocksDB suggests this value.
@@ -262,8 +264,8 @@ impl Options {
         options.set_compression_type(DBCompressionType::Lz4);
         // Flushes are started by the common limit of all families, which can be changed without writing a file.
         options.set_write_buffer_size(PAUSED_MEMTABLES_BYTES);
-        if family == Family::Keys {
-            for (name, value) in self.level_sizes(u64::MAX).settings() {
+        if levels::FAMILIES.contains(&family) {
+            for (name, value) in self.family_level_sizes(family, file_bytes, u64::MAX).settings() {
                 options = options.get_options_from_string(format!("{name}={value}"))?;
             }
         }

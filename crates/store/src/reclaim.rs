@@ -141,7 +141,7 @@ impl Store {
     }
 
     /// Returns whether no snapshot can see a row any more that is dead now.
-    fn wait_for_older_snapshots(&self) -> bool {
+    pub fn wait_for_older_snapshots(&self) -> bool {
         let (now, deadline) = (self.db.latest_sequence_number(), Instant::now() + SNAPSHOT_TIMEOUT);
         // The property is zero without snapshots.
         while (1..now).contains(&self.int_property(Family::Meta, "rocksdb.oldest-snapshot-sequence")) {

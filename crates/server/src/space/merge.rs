@@ -186,12 +186,14 @@ impl<'a> Merge<'a> {
         let (first, mut start) = resumed
             .and_then(|(stopped, key)| Some((families.iter().position(|family| *family == stopped)?, key)))
             .unwrap_or_default();
+        let is_held_by_read = !self.store().has_read_only_view() && !self.store().wait_for_older_snapshots();
         let mut result = Ok(true);
         for &family in &families[first..] {
             let leaves_dead_rows = self.store().has_read_only_view() || start.is_some();
             self.store().begin_full_compaction();
             match self.compact_family(family, start.take().as_ref())? {
                 Verdict::Run if leaves_dead_rows => {}
+                Verdict::Run if is_held_by_read => self.store().forget_dead_rows(family),
                 Verdict::Run => self.store().record_full_compaction(family),
                 Verdict::Defer => return Ok(false),
                 Verdict::InUse => result = Err(DefragmentError::SnapshotInUse),

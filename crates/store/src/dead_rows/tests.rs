@@ -123,20 +123,54 @@ fn removals_are_estimated_after_a_scan_that_has_ended_early() {
 #[test]
 fn few_removals_rewrite_no_live_row() {
     for family in [Family::Keys, Family::V2] {
-        let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
+        let (options, path) = (Options::in_memory(), std::path::Path::new(crate::IN_MEMORY_PATH));
+        let store = Store::open(path, &options).expect("opens");
         store.fit_levels(u64::MAX, None);
         // The end of a snapshot makes RocksDB look at the files that have no rows below them.
         put(&store, family, 0..15, 100_000, 100_000);
         let loaded = store.table_files();
         drop(store.snapshot());
         let mut batch = store.batch();
-        let jobs = if family == Family::Keys { 5000 } else { 600 };
-        (0..jobs).for_each(|job: u32| batch.delete(family, &[job % 15, job].map(u32::to_be_bytes).concat()));
+        (0..5000).for_each(|job: u32| batch.delete(family, &[job % 15, job].map(u32::to_be_bytes).concat()));
         store.write(batch).expect("written");
         store.flush().expect("flushed");
-        store.database().wait_for_compact(&rocksdb::WaitForCompactOptions::default()).expect("ends");
-        assert!(loaded.iter().all(|file| store.table_files().contains(file)), "{family:?}");
+        let check = |store: Store| {
+            store.database().wait_for_compact(&rocksdb::WaitForCompactOptions::default()).expect("ends");
+            assert!(loaded.iter().all(|file| store.table_files().contains(file)), "{family:?}");
+        };
+        check(store);
+        let restarted = Store::open_within_free_space(path, &options).expect("opens");
+        check(restarted);
     }
+}
+
+#[test]
+fn rows_that_a_read_has_kept_from_a_merge_are_found_again() {
+    let store = open();
+    put(&store, Family::Keys, 0..40, 100_000, 100_000);
+    let read = store.snapshot();
+    remove(&store, 0..20);
+    scan(&store, SizeScope::Quota);
+    store.compact(Family::Keys, &Span::default());
+    store.forget_dead_rows(Family::Keys);
+    drop(read);
+    let rows = store.dead_rows(SizeScope::Quota);
+    assert_eq!((rows.likely, rows.removed), (0, rows.total), "a scan is due, and no merge");
+    scan(&store, SizeScope::Quota);
+    let rows = store.dead_rows(SizeScope::Quota);
+    assert!(rows.measured.abs_diff(rows.total / 2) < rows.total / 20, "{rows:?}");
+}
+
+#[test]
+fn removed_rows_are_bounded_if_only_the_live_ones_compress() {
+    let store = open();
+    put(&store, Family::Keys, 0..21, 100_000, 100_000);
+    put(&store, Family::Keys, 21..421, 100_000, 5000);
+    remove(&store, 0..1);
+    scan(&store, SizeScope::Quota);
+    remove(&store, 1..21);
+    let rows = store.dead_rows(SizeScope::Quota);
+    assert!(rows.removed < 1_000_000 && rows.removed_max >= 2_000_000, "{rows:?}");
 }
 
 #[test]

@@ -19,6 +19,8 @@ use crate::space::reading::Reading;
 
 /// A scan is also made after this time, because the estimate of the removals can be too low.
 const SCAN_INTERVAL: Duration = Duration::from_hours(1);
+/// If the removed rows would matter unless they compress well, that time is one second for this much of v3.
+const SCAN_BYTES_PER_SECOND: u64 = 4 << 20;
 
 impl Reading {
     /// Each scope with its allowance. The wider one comes first.
@@ -44,6 +46,16 @@ impl Reading {
             rows.likely >= DEAD_BYTES_MIN && (self.data.is_low() || rows.likely >= *allowed)
         };
         self.allowances().into_iter().find(is_due).map(|(scope, ..)| scope)
+    }
+
+    fn scan_interval(&self) -> Duration {
+        let [_, (_, rows, allowed)] = self.allowances();
+        let may_matter = rows.removed_max >= DEAD_BYTES_MIN.max(allowed.saturating_sub(rows.likely));
+        if may_matter {
+            SCAN_INTERVAL.min(Duration::from_secs(rows.total / SCAN_BYTES_PER_SECOND))
+        } else {
+            SCAN_INTERVAL
+        }
     }
 
     fn scope_to_scan(&self, v2_removed: u64) -> Option<SizeScope> {
@@ -117,7 +129,7 @@ impl DeadRowSchedule {
         }
         let changed = reading.scope_to_scan(self.v2_node_bytes_max - node_bytes);
         let hourly = if is_low { SizeScope::Disk } else { SizeScope::Quota };
-        let scope = changed.or((now - self.scanned_at >= SCAN_INTERVAL).then_some(hourly))?;
+        let scope = changed.or((now - self.scanned_at >= reading.scan_interval()).then_some(hourly))?;
         self.scanned_at = now;
         if scope == SizeScope::Disk {
             self.v2_node_bytes_max = node_bytes;
@@ -196,6 +208,16 @@ pub(super) mod tests {
             let merge = (0..99).find(|mib| reading(*mib, 0, quota, spare).scope_to_merge().is_some());
             assert_eq!([scan, merge], expected.map(Some), "{quota}, {spare}");
         }
+    }
+
+    #[test]
+    fn removals_that_may_not_have_compressed_are_scanned_soon() {
+        let first_scan = |removed_max: u64| {
+            let mut reading = reading(0, 2, 999, 999);
+            reading.v3.removed_max = removed_max * MIB;
+            jobs(MergeResult::Done, |_| reading).first().copied()
+        };
+        assert_eq!([19, 20].map(first_scan), [None, Some(25)]);
     }
 
     #[test]

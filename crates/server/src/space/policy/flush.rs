@@ -22,6 +22,8 @@ const IDLE_AFTER: Duration = Duration::from_secs(2);
 const IDLE_DATABASE_DIVISOR: u64 = 8;
 /// With little room, this fraction of the spare space is enough.
 const IDLE_SPARE_DIVISOR: u64 = 64;
+/// It waits for no longer than this, because another program can fill the disk in one step.
+const IDLE_WAIT_MAX: Duration = Duration::from_mins(1);
 /// The applied index is noted after this many bytes of WAL, and at most this many times between two flushes.
 const MARK_BYTES: u64 = 1 << 20;
 const MARKS_MAX: usize = 128;
@@ -81,10 +83,12 @@ impl FlushSchedule {
             && replay_bytes > reading.log.spare_bytes().max(GAIN_BYTES_MIN);
         let worthwhile = (reading.database.total / IDLE_DATABASE_DIVISOR)
             .min(reading.data.spare_bytes().min(reading.log.spare_bytes()) / IDLE_SPARE_DIVISOR);
+        let idle = now - self.active.1;
         replay_bytes > self.replay_bytes_max
             || is_log_short
-            || (now - self.active.1 > IDLE_AFTER || reading.are_flushes_paused)
-                && reading.unflushed >= worthwhile.max(GAIN_BYTES_MIN)
+            || (idle > IDLE_AFTER || reading.are_flushes_paused)
+                && reading.unflushed >= GAIN_BYTES_MIN
+                && (reading.unflushed >= worthwhile || idle > IDLE_WAIT_MAX)
                 && (replay_bytes >= GAIN_BYTES_MIN || !reading.data.defers_flushes)
     }
 
@@ -167,14 +171,14 @@ mod tests {
 
     #[test]
     fn idle_flush_waits_for_a_share_of_the_database_only_with_ample_room() {
-        let least_mib = |(database, spare): (u64, u64)| {
-            (0..64).find(|mib| {
-                let plan = steady_plan(spare + 64);
-                let mut reading = Reading { data: plan, log: plan, ..written(*mib, *mib) };
-                reading.database.total = database * MIB;
-                flush_second(reading).is_some()
-            })
+        let second = |database: u64, spare: u64, mib: u64| {
+            let plan = steady_plan(spare + 64);
+            let mut reading = Reading { data: plan, log: plan, ..written(mib, mib) };
+            reading.database.total = database * MIB;
+            flush_second(reading)
         };
+        let least_mib = |(database, spare)| (0..64).find(|mib| second(database, spare, *mib) == Some(13));
+        assert_eq!([3, 4].map(|mib| second(160, 9999, mib)), [None, Some(71)]);
         assert_eq!(
             [(10, 9999), (160, 9999), (160, 640), (160, 200)].map(least_mib),
             [4, 20, 10, 4].map(Some)
