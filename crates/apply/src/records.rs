@@ -7,7 +7,7 @@
 
 use command::{Command, Effect, Outcome};
 use members::Members;
-use types::v2auth::{Change, ChangeResult};
+use types::v2auth::ChangeResult;
 use v2auth::V2Auth;
 
 use crate::fingerprint::FingerprintHasher;
@@ -40,10 +40,7 @@ impl Records<'_> {
             | Command::PromoteMember(_)
             | Command::RemoveMember(_)
             | Command::UpdateMember { .. } => self.members.list_bytes(),
-            Command::V2Auth(Change::PutUser { name, .. } | Change::UpdateUser { name, .. }) => {
-                self.v2_auth.user_bytes(name)
-            }
-            Command::V2Auth(Change::UpdateRole { name, .. }) => self.v2_auth.role_bytes(name),
+            Command::V2Auth(change) => self.v2_auth.rewritten_bytes(change),
             _ => 0,
         }
     }

@@ -42,7 +42,7 @@ impl Role {
     }
 
     /// The position of the first permission for exactly this range.
-    fn find(&self, key: &[u8], range_end: &[u8]) -> Option<usize> {
+    pub(crate) fn find(&self, key: &[u8], range_end: &[u8]) -> Option<usize> {
         self.positions_of(key).find(|at| self.permissions[*at].range_end == range_end)
     }
 

@@ -17,6 +17,7 @@ mod export_import;
 mod ranges;
 mod rights;
 mod row;
+mod row_cost;
 
 pub mod tokens;
 

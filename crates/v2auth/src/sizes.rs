@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use types::v2auth::{Change, GUEST, Rights, Role, User};
+use types::v2auth::{Change, GUEST, ROOT, Rights, Role, User};
 
 use crate::V2Auth;
 use crate::accounts::{Accounts, UserEntry};
@@ -40,6 +40,34 @@ impl V2Auth {
         RECORD_COPIES * self.accounts.read().bytes
     }
 
+    /// Whether the change adds a user or a role, or grants more than it revokes. Creating root does not count, because
+    /// authentication needs it.
+    pub fn is_growth(&self, change: &Change) -> bool {
+        let accounts = self.accounts.read();
+        match change {
+            Change::PutUser { name, .. } | Change::CreateUser { name, .. } => {
+                name != ROOT && !accounts.users.contains_key(name)
+            }
+            Change::CreateRole(role) => !accounts.roles.contains_key(&role.name),
+            Change::UpdateUser { grant, revoke, .. } => {
+                texts_bytes(grant.iter()) > texts_bytes(revoke.iter())
+            }
+            Change::UpdateRole { grant, revoke, .. } => {
+                grant.as_ref().map_or(0, rights_bytes) > revoke.as_ref().map_or(0, rights_bytes)
+            }
+            Change::DeleteUser(_) | Change::DeleteRole(_) | Change::Enable | Change::Disable => false,
+        }
+    }
+
+    /// The bytes of the existing user or role that the change writes again.
+    pub fn rewritten_bytes(&self, change: &Change) -> usize {
+        match change {
+            Change::PutUser { name, .. } | Change::UpdateUser { name, .. } => self.user_bytes(name),
+            Change::UpdateRole { name, .. } => self.role_bytes(name),
+            _ => 0,
+        }
+    }
+
     /// The bytes of a user with the names of the roles; 0 if there is no such user.
     pub fn user_bytes(&self, name: &str) -> usize {
         self.accounts.read().users.get_key_value(name).map_or(0, user_bytes)
@@ -74,7 +102,11 @@ fn user_bytes((name, user): (&String, &UserEntry)) -> usize {
 }
 
 fn role_bytes((name, rights): (&String, &Rights)) -> usize {
-    size_of::<Role>() + name.len() + texts_bytes(rights.read.iter().chain(&rights.write).flatten())
+    size_of::<Role>() + name.len() + rights_bytes(rights)
+}
+
+fn rights_bytes(rights: &Rights) -> usize {
+    texts_bytes(rights.read.iter().chain(&rights.write).flatten())
 }
 
 fn texts_bytes<'a>(texts: impl Iterator<Item = &'a String>) -> usize {

@@ -26,7 +26,7 @@ impl HttpError {
         Self { hint: Some(hint), ..self }
     }
 
-    /// Internal errors are hidden from the client, except for "too many requests", "request is too large", and those that name
+    /// Internal errors are hidden from the client, except for those that report a limit, and those that name
     /// `--initial-root-password-file`.
     pub(super) fn internal(fault: &ApiError) -> Self {
         tracing::debug!(%fault, "a request for v2 failed");
@@ -35,7 +35,9 @@ impl HttpError {
             audit::with_current(|entry| entry.answer(audit::Verdict::Denied(fault.text().to_owned().into())));
         }
         let message = match fault {
-            ApiError::RequestTooLarge | ApiError::TooManyRequests | ApiError::Unsent => fault.text(),
+            ApiError::RequestTooLarge | ApiError::TooManyRequests | ApiError::Unsent | ApiError::NoSpace => {
+                fault.text()
+            }
             _ if matches!(
                 RefusalKind::of(fault),
                 Some(RefusalKind::AuthOff | RefusalKind::AuthRequired | RefusalKind::NoMemory)
@@ -46,6 +48,11 @@ impl HttpError {
             _ => "Internal Server Error",
         };
         Self::new(status_of(fault, true), message)
+    }
+
+    /// Like [`Self::internal`], for a request that changes nothing.
+    pub(super) fn of_read(fault: &ApiError) -> Self {
+        Self { status: status_of(fault, false), ..Self::internal(fault) }
     }
 
     pub(super) fn into_response(self) -> Response<Body> {

@@ -99,7 +99,7 @@ async fn handle_get(
     let missing = |what: &str, name: &str| {
         HttpError::new(StatusCode::NOT_FOUND, format!("auth: {what} {name} does not exist."))
     };
-    let internal = |error| HttpError::internal(&error);
+    let internal = |error| HttpError::of_read(&error);
     let mut text = String::new();
     match subject {
         AuthResource::Enabled => text = format!("{{\"enabled\":{}}}", auth.is_enabled()),

@@ -2,7 +2,6 @@
 //!
 //! INVARIANT: passwords are hashed and compared on separate threads, and only hashes enter the log.
 
-use std::sync::Arc;
 use std::time::Instant;
 
 use api::{ApiError, AuthReply, AuthRequest, Caller, Consistency, Reply};
@@ -16,6 +15,7 @@ use crate::auth::authenticator::{ANONYMOUS, auth_error};
 use crate::auth::passwords::{BusyError, Login, PASSWORD_BYTES_MAX};
 use crate::member::Member;
 use crate::service::error::{map_command_error, unexpected_outcome};
+use crate::state::replicated::ReplicatedState;
 
 /// How often a password is compared again because users or roles changed meanwhile.
 const LOGIN_ATTEMPTS_MAX: usize = 8;
@@ -226,38 +226,26 @@ impl Member {
         let timer = self.metrics.work.durations.start_request(label);
         self.wait_for_consistency(Consistency::Linearizable).await?;
         timer.record_success(Instant::now());
-        let author = self.node.identify_caller(caller)?;
-        // Only the users and roles are kept while the request waits for memory, and not the database.
-        let auth = Arc::clone(&self.node.state.load().auth);
-        let root = auth.require_root(&author);
-        let user = match &author {
-            Author::User(identity) => identity.user.as_str(),
-            Author::Nobody | Author::Member => "",
-        };
+        self.authorize_auth_read(caller, &request)?;
+        self.reserve_records(|ReplicatedState { auth, .. }| match &request {
+            AuthRequest::UserList => auth.users_bytes(),
+            AuthRequest::RoleList => auth.roles_bytes(),
+            AuthRequest::UserGet { name } => auth.user_roles_bytes(name),
+            AuthRequest::RoleGet { role } => auth.permissions_bytes(role),
+            _ => 0,
+        })
+        .await?;
+        // The caller may have lost the permission during that wait.
+        self.authorize_auth_read(caller, &request)?;
+        let auth = &self.node.state.load().auth;
         let body = match request {
-            // Everybody may ask whether a token is needed.
             AuthRequest::Status => {
                 AuthReply::Status { enabled: auth.is_enabled(), revision: auth.revision() }
             }
-            AuthRequest::UserList => {
-                root.map_err(auth_error)?;
-                self.reserve_records(|_| auth.users_bytes()).await?;
-                AuthReply::Names(auth.users())
-            }
-            AuthRequest::RoleList => {
-                root.map_err(auth_error)?;
-                self.reserve_records(|_| auth.roles_bytes()).await?;
-                AuthReply::Names(auth.roles())
-            }
-            // Users may see their own roles and permissions.
-            AuthRequest::UserGet { name } => {
-                require_root_or_self(root, name == user)?;
-                self.reserve_records(|_| auth.user_roles_bytes(&name)).await?;
-                AuthReply::Names(auth.user_roles(&name).map_err(auth_error)?)
-            }
+            AuthRequest::UserList => AuthReply::Names(auth.users()),
+            AuthRequest::RoleList => AuthReply::Names(auth.roles()),
+            AuthRequest::UserGet { name } => AuthReply::Names(auth.user_roles(&name).map_err(auth_error)?),
             AuthRequest::RoleGet { role } => {
-                require_root_or_self(root, auth.has_role(user, &role))?;
-                self.reserve_records(|_| auth.permissions_bytes(&role)).await?;
                 let granted = auth.permissions(&role).map_err(auth_error)?;
                 AuthReply::Permissions(if role == ROOT { vec![root_permission()] } else { granted })
             }
@@ -265,15 +253,28 @@ impl Member {
         };
         Ok(self.build_reply(self.revision(), body))
     }
+
+    fn authorize_auth_read(&self, caller: &Caller, request: &AuthRequest) -> Result<(), ApiError> {
+        let author = self.node.identify_caller(caller)?;
+        let auth = &self.node.state.load().auth;
+        let user = match &author {
+            Author::User(identity) => identity.user.as_str(),
+            Author::Nobody | Author::Member => "",
+        };
+        match request {
+            // Everybody may ask whether a token is needed.
+            AuthRequest::Status => Ok(()),
+            // Users may see their own roles and permissions.
+            AuthRequest::UserGet { name } if name == user => Ok(()),
+            AuthRequest::RoleGet { role } if auth.has_role(user, role) => Ok(()),
+            _ => auth.require_root(&author).map_err(auth_error),
+        }
+    }
 }
 
 /// What the role root permits, whatever was granted to it.
 fn root_permission() -> Permission {
     Permission { access: Access::ReadWrite, key: Bytes::new(), range_end: Bytes::from_static(b"\0") }
-}
-
-fn require_root_or_self(root: Result<(), AuthOpError>, is_own: bool) -> Result<(), ApiError> {
-    if is_own { Ok(()) } else { root.map_err(auth_error) }
 }
 
 pub(crate) fn map_busy_error(_: BusyError) -> ApiError {

@@ -12,8 +12,6 @@ use types::{LeaseId, MemberId};
 use crate::lease::forward::FORWARDED_IDS_MAX;
 use crate::lease::lessor::{LeaseQuery, MISSING, RETRY};
 use crate::member::Member;
-use crate::memory::read_cost::ReadCost;
-use crate::memory::responses;
 use crate::node::lease::answer_as_leader;
 use crate::service::admission_control::reserve_response_memory;
 use crate::service::error::{map_command_error, unexpected_outcome};
@@ -105,7 +103,8 @@ impl Member {
         if let (Some(info), Some(left)) = (info, left.filter(|left| *left != MISSING)) {
             (status.ttl, status.granted_ttl) = (left, info.ttl);
             if keys {
-                status.keys = self.attached_keys(id).await?;
+                self.reserve_records(|state| state.leases.keys_memory_bytes(id)).await?;
+                status.keys = self.node.state.load().leases.keys(id);
             }
         }
         if keys {
@@ -116,19 +115,6 @@ impl Member {
             })?;
         }
         Ok(self.build_reply(self.revision(), status))
-    }
-
-    /// The keys of a lease, as soon as there is memory for them.
-    async fn attached_keys(&self, id: LeaseId) -> Result<Vec<bytes::Bytes>, ApiError> {
-        // The keys, and their encoding.
-        let bytes = 2 * self.node.state.load().leases.keys_memory_bytes(id);
-        reserve_response_memory(bytes).await?;
-        let claim =
-            responses::claim_response_memory(&self.node.memory, ReadCost { bytes, ..ReadCost::default() });
-        if claim.as_ref().is_some_and(|claim| bytes > claim.response_bytes_max) {
-            return Err(ApiError::Unsent);
-        }
-        Ok(self.node.state.load().leases.keys(id))
     }
 
     /// Checks the caller's permissions for keys of leases. Root has all permissions, so no key is checked.

@@ -1,9 +1,9 @@
-//! Memory for responses that copy users, roles or the member list. Such a record can have megabytes, however small the request
+//! Memory for responses that copy users, roles, the member list or the keys of a lease. Such a record can have megabytes, however small the request
 //! is. So the request waits in a queue for responses before the copy is made, as a range request does.
 
 use admission::QueueKind;
 use api::ApiError;
-use apply::Records;
+use apply::{RECORD_BYTES_MAX, Records};
 use command::{Command, Outcome};
 
 use crate::member::Member;
@@ -33,12 +33,14 @@ impl Member {
     /// Waits for memory for the record that the outcome of `command` will report, and returns how much that is. This also
     /// limits how many such commands an entry has, for each of which every member hashes the whole record.
     pub(super) async fn reserve_reported_record(&self, command: &Command) -> Result<usize, ApiError> {
-        let bytes = COPIES * records(&self.node.state.load()).bytes_for_command(command);
-        if bytes > 0 {
-            // Boxed, so that other writes need no memory for it.
-            Box::pin(reserve_response_memory(bytes)).await?;
+        let bytes = records(&self.node.state.load()).bytes_for_command(command);
+        // With a member list of usual size, a repair of the cluster does not wait behind slow readers.
+        if bytes == 0 || bytes <= RECORD_BYTES_MAX && !matches!(command, Command::V2Auth(_)) {
+            return Ok(0);
         }
-        Ok(bytes)
+        // Boxed, so that other writes need no memory for it.
+        Box::pin(reserve_response_memory(COPIES * bytes)).await?;
+        Ok(COPIES * bytes)
     }
 
     /// Gives an outcome the record that was too large to copy while it was applied. The record may include later changes.
@@ -47,8 +49,10 @@ impl Member {
         outcome: &mut Outcome,
         reserved_bytes: usize,
     ) -> Result<(), ApiError> {
+        // Any other error would tell the client that nothing was executed.
         self.reserve_records_beyond(reserved_bytes, |state| records(state).bytes_for_outcome(outcome))
-            .await?;
+            .await
+            .map_err(|_| ApiError::Unsent)?;
         records(&self.node.state.load()).copy_into(outcome);
         if outcome.lacks_rows { Err(ApiError::Unsent) } else { Ok(()) }
     }

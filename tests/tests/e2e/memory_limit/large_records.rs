@@ -3,10 +3,11 @@
 use std::net::SocketAddr;
 
 use ::tests::cluster::ClusterConfig;
+use ::tests::disk::TmpfsDisk;
 use ::tests::http1::{self, LineStream, Reply};
 use ::tests::json::{base64, metric_sum};
 use ::tests::small_machine::MachineLimits;
-use ::tests::{Client, Cluster, ServerBinary, StandaloneServer};
+use ::tests::{Client, Cluster, ServerBinary, StandaloneServer, until};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
@@ -153,9 +154,68 @@ fn full_member_refuses_more_users_and_roles_until_some_are_deleted() -> anyhow::
         let refusal = "not enough memory for more keys, users and roles";
         expect_error((0..20).try_for_each(|number| send(address, &grant(number)).map(drop)), refusal)?;
         expect_error(call(address, "auth/role/add", &json!({"name": "more"})), refusal)?;
+        expect_error(call(address, "auth/role/add", &json!({"name": "large"})), "already exists")?;
+        call(address, "auth/user/add", &json!({"name": "root", "options": {"no_password": true}}))?;
+        call(address, "auth/user/grant", &json!({"user": "root", "role": "root"}))?;
+        call(address, "auth/user/delete", &json!({"name": "root"}))?;
         call(address, "auth/role/delete", &json!({"role": "large"}))?;
         send(address, &v2_request("DELETE", "roles/large", &Value::Null))?;
         client.put("key", "value")?;
     }
     Ok(())
+}
+
+/// A role of v3 and one of v2, both named `large`, with the request that grants each a key.
+fn add_large_roles(address: SocketAddr) -> anyhow::Result<[fn(String) -> Vec<u8>; 2]> {
+    call(address, "auth/role/add", &json!({"name": "large"}))?;
+    send(address, &v2_request("PUT", "roles/large", &json!({"role": "large"})))?;
+    Ok([|key| grant_permission("large", &key), |key| grant_patterns(&[key])])
+}
+
+/// Takes the key away from both roles.
+fn revoke_from_large_roles(address: SocketAddr, key: &str) -> anyhow::Result<()> {
+    call(address, "auth/role/revoke", &json!({"role": "large", "key": base64(key)}))?;
+    let revocation = json!({"role": "large", "revoke": {"kv": {"read": [key]}}});
+    send(address, &v2_request("PUT", "roles/large", &revocation)).map(drop)
+}
+
+#[test]
+fn role_stops_growing_at_a_sixteenth_of_the_capacity() -> anyhow::Result<()> {
+    let server = StandaloneServer::start(&ServerBinary::kvorum()?, &["--memory-limit=128MiB"])?;
+    let (address, long) = (server.address(), |number: usize| item(number).repeat(500));
+    for grant in add_large_roles(address)? {
+        (0..9).try_for_each(|number| send(address, &grant(long(number))).map(drop))?;
+        expect_error(send(address, &grant(item(0))), "for a larger user or role: this one has 4 MiB")?;
+    }
+    // It changes the access to a key that the role has.
+    send(address, &grant_permission("large", &long(0)))?;
+    call(address, "auth/role/add", &json!({"name": "other"}))?;
+    send(address, &grant_permission("other", &long(0)))?;
+    revoke_from_large_roles(address, &long(0))?;
+    send(address, &grant_permission("large", &item(0))).map(drop)
+}
+
+#[test]
+#[ignore = "make test-interop: needs root"]
+fn full_disk_refuses_grants_to_large_roles_but_no_revocation_needs_root() -> anyhow::Result<()> {
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
+    let disk = TmpfsDisk::mount(&cluster.member(0).dir().join("disk"), 300 << 20)?;
+    cluster.member_mut(0).setup.flags.push("--data-dir=disk/data".to_owned());
+    cluster.start_all()?;
+    let (address, long) = (cluster.member(0).address(), item(0).repeat(100));
+    let grants = add_large_roles(address)?;
+    grants.iter().try_for_each(|grant| send(address, &grant(long.clone())).map(drop))?;
+    disk.fill()?;
+    for grant in grants {
+        let mut keys = (1..).map(item);
+        let refused = until(TIMEOUT, || send(address, &grant(keys.next()?)).err());
+        let refused = refused.context("all grants are accepted")?.to_string();
+        ensure!(refused.contains("database space exceeded"), "{refused}");
+    }
+    call(address, "auth/role/add", &json!({"name": "small"}))?;
+    send(address, &grant_permission("small", "key"))?;
+    revoke_from_large_roles(address, &long)?;
+    cluster.member_mut(0).kill()?;
+    drop(disk);
+    cluster.mark_passed()
 }

@@ -50,7 +50,7 @@ pub(super) fn check_deletion_fits(
             free >> 20
         )));
     }
-    let room = room_for_deletion(memory, &state.store);
+    let room = room_for_rows(memory, &state.store).max(GUARDED_ROWS_BYTES_MIN);
     if rows > room {
         return Err(RefusalKind::DeletionTooLarge.error(format!(
             "the disk is short of space; recording the deletion takes {} MiB, and there \
@@ -62,11 +62,11 @@ pub(super) fn check_deletion_fits(
     Ok(())
 }
 
-fn room_for_deletion(memory: &MemoryState, store: &Store) -> u64 {
+/// The bytes of rows that one command may write, to the disk or else into memory.
+pub(super) fn room_for_rows(memory: &MemoryState, store: &Store) -> u64 {
     let unflushed = store.unflushed_bytes();
     let file_bytes = store.size_bytes().saturating_sub(unflushed);
     limits::deletion_bytes(store.disk_space(), unflushed, file_bytes, memory.room_for_rows(store))
-        .max(GUARDED_ROWS_BYTES_MIN)
 }
 
 fn command_rows_bytes(ReplicatedState { mvcc, leases, .. }: &ReplicatedState, command: &Command) -> u64 {

@@ -9,9 +9,9 @@ use bridge::Layout;
 use command::Command;
 use stdx::MemoryPlan;
 use types::v2::{Expiry, Path, Write};
-use types::v2auth::Change;
-use types::{AuthChange, Key, KeyRange, LeaseId, Put, RangeQuery, Txn, TxnOp};
+use types::{Key, KeyRange, LeaseId, Put, RangeQuery, Txn, TxnOp};
 
+use super::accounts::grows_accounts;
 use super::estimate_txn;
 use crate::member::Member;
 use crate::state::replicated::ReplicatedState;
@@ -137,13 +137,7 @@ fn growth(state: &ReplicatedState, command: &Command) -> Growth {
         Command::Put(put) => put_growth(state, put),
         Command::Txn(txn) => max_of_puts(txn, |put| put_growth(state, put)),
         Command::GrantLease { .. } => Growth::Any,
-        Command::Auth(
-            AuthChange::AddUser { .. }
-            | AuthChange::AddRole { .. }
-            | AuthChange::GrantRole { .. }
-            | AuthChange::GrantPermission { .. },
-        ) => Growth::Small,
-        Command::V2Auth(change) if grows_v2_accounts(state, change) => Growth::Small,
+        Command::Auth(_) | Command::V2Auth(_) if grows_accounts(state, command) => Growth::Small,
         Command::V2 { write, .. } => tree_growth(state, write),
         Command::BridgedV2 { prefix, write, .. } => v2_growth(write, |path, _, expiry| {
             let layout = Layout::new(prefix.clone());
@@ -153,16 +147,6 @@ fn growth(state: &ReplicatedState, command: &Command) -> Growth {
                 .find_map(|key| replacement_growth(state, Key::new(key)?, has_lease))
         }),
         _ => Growth::None,
-    }
-}
-
-fn grows_v2_accounts(state: &ReplicatedState, change: &Change) -> bool {
-    match change {
-        Change::PutUser { name, .. } => state.v2_auth.password_hash(name).is_none(),
-        Change::CreateUser { .. } | Change::CreateRole(_) => true,
-        Change::UpdateUser { grant, .. } => !grant.is_empty(),
-        Change::UpdateRole { grant, .. } => grant.as_ref().is_some_and(|rights| !rights.is_empty()),
-        Change::DeleteUser(_) | Change::DeleteRole(_) | Change::Enable | Change::Disable => false,
     }
 }
 

@@ -15,11 +15,13 @@
 //! in Raft. The writes ahead of it use memory meanwhile, so [`Member::check_admitted_write`] runs the rest only after that wait:
 //!
 //! 7. **Growth** of the keys, leases, v2 nodes, users and roles must fit the smallest voter ([`growth`]).
-//! 8. **Very long keys** must leave memory for merging the files. This check counts the keys that pass, so it is the last.
+//! 8. **The row of a large user or role** must fit into memory when it is written again ([`accounts`]).
+//! 9. **Very long keys** must leave memory for merging the files. This check counts the keys that pass, so it is the last.
 //!
 //! The gateway has checked the users of v2. Applying checks the permissions of v3 again, and refuses writes under NOSPACE.
 //! While nothing is short, no check looks up a single key, so that an ordinary put only reads a few flags.
 
+mod accounts;
 mod deletion;
 pub(super) mod growth;
 
@@ -97,9 +99,10 @@ impl Member {
         Ok(checked)
     }
 
-    /// Runs the checks 7 and 8.
+    /// Runs the checks 7 to 9.
     pub(super) fn check_admitted_write(&self, command: &Command) -> Result<(), ApiError> {
         self.check_growth(command)?;
+        self.check_account_rows(command)?;
         self.check_key_lengths(command)
     }
 
