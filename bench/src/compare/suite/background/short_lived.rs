@@ -21,7 +21,7 @@ pub(super) struct ShortLived {
     /// Each group has keys of both kinds, so that they alternate in the order of the keys.
     groups: u64,
     cold_keys_per_group: u64,
-    short_lived_keys_per_group: u64,
+    new_keys_per_group: u64,
     value_bytes: u64,
     rounds: u64,
     removal: Removal,
@@ -38,7 +38,7 @@ impl ShortLived {
             memory_mib: choose(random, &[256, 1024, 4096]),
             groups,
             cold_keys_per_group,
-            short_lived_keys_per_group: (cold_keys_per_group * random.random_range(4_u64..=7)).div_ceil(100),
+            new_keys_per_group: (cold_keys_per_group * random.random_range(4_u64..=7)).div_ceil(100),
             value_bytes,
             rounds: random.random_range(4_u64..=5),
             removal: choose(random, &[Removal::DeleteKeys, Removal::DeletePrefix, Removal::RevokeLease]),
@@ -81,7 +81,7 @@ impl ShortLived {
     async fn write_round(&self, member: &Member, writer: &mut KeyWriter<'_>, round: u64) -> Result<()> {
         let (name, mut batches) = (if self.reuses_names { 0 } else { round }, Vec::new());
         for group in 0..self.groups {
-            let (prefix, keys) = (format!("/{group:02}/short/{name}"), self.short_lived_keys_per_group);
+            let (prefix, keys) = (format!("/{group:02}/short/{name}"), self.new_keys_per_group);
             batches.push(writer.put_batch(prefix, keys, self.value_bytes, self.removal).await?);
         }
         member.wait_until_flushed().await?;
@@ -95,7 +95,7 @@ impl ShortLived {
 impl fmt::Display for ShortLived {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { groups, value_bytes, rounds, removal, .. } = self;
-        let [cold, short_lived] = [self.cold_keys_per_group, self.short_lived_keys_per_group]
+        let [cold, short_lived] = [self.cold_keys_per_group, self.new_keys_per_group]
             .map(|keys| format!("{} MiB in {groups} x {keys} x {value_bytes} B", self.bytes(keys) >> 20));
         let names = if self.reuses_names { "the same" } else { "new" };
         writeln!(f, "- unchanged: {cold}")?;
@@ -112,7 +112,7 @@ mod tests {
     fn round_is_a_small_share_of_the_data() {
         for scenario in (0..200).map(ShortLived::draw) {
             let cold = scenario.bytes(scenario.cold_keys_per_group);
-            let round = scenario.bytes(scenario.short_lived_keys_per_group);
+            let round = scenario.bytes(scenario.new_keys_per_group);
             assert!(cold > 120 << 20 && (cold / 30..cold / 10).contains(&round), "{scenario}");
         }
     }
