@@ -165,8 +165,11 @@ fn full_member_refuses_more_users_and_roles_until_some_are_deleted() -> anyhow::
     Ok(())
 }
 
-/// A role of v3 and one of v2, both named `large`, with the request that grants each a key.
-fn add_large_roles(address: SocketAddr) -> anyhow::Result<[fn(String) -> Vec<u8>; 2]> {
+/// Returns the request that grants a key.
+type GrantFn = fn(String) -> Vec<u8>;
+
+/// Adds a role of v3 and one of v2, both named `large`.
+fn add_large_roles(address: SocketAddr) -> anyhow::Result<[GrantFn; 2]> {
     call(address, "auth/role/add", &json!({"name": "large"}))?;
     send(address, &v2_request("PUT", "roles/large", &json!({"role": "large"})))?;
     Ok([|key| grant_permission("large", &key), |key| grant_patterns(&[key])])
