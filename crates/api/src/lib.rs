@@ -29,7 +29,7 @@ pub use stats::{
 };
 pub use types::{Secret, SharedEvent, WatchId, WatchSpec};
 pub use v2::{V2Events, V2Reply, V2SharedEvent, V2Ttl, V2Watcher};
-pub use v2auth::{V2Auth, V2AuthRead, V2Caller};
+pub use v2auth::{NodeKinds, PathRights, V2Auth, V2AuthRead, V2Caller};
 pub use watch::{StoredEvents, WatchBody, WatchReply, WatchStream};
 
 use std::sync::Arc;

@@ -6,6 +6,7 @@ use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use types::Secret;
+use types::v2::Path;
 use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
 
 use crate::ApiError;
@@ -26,8 +27,33 @@ pub enum V2Caller {
     },
     /// The common name of a verified certificate. If there is no such user, the caller is a guest.
     Certificate(String),
+    /// The token of a v3 login, which the console sends while v2 follows v3.
+    Token(Secret),
     /// The credentials are malformed.
     Unreadable,
+}
+
+/// The kinds of node for which a permission holds.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct NodeKinds {
+    /// A file at the path.
+    pub file: bool,
+    /// A directory at the path, with all that it can contain.
+    pub directory: bool,
+}
+
+impl NodeKinds {
+    /// Whatever is at the path.
+    pub const BOTH: Self = Self { file: true, directory: true };
+}
+
+/// What the permissions of v3 allow at one path of v2.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PathRights {
+    /// What may be read.
+    pub read: NodeKinds,
+    /// What may be written.
+    pub write: NodeKinds,
 }
 
 /// What a response is going to copy.
@@ -46,8 +72,20 @@ pub enum V2AuthRead<'a> {
 /// Users and roles of v2. Reads return what this member has applied.
 #[async_trait]
 pub trait V2Auth: Send + Sync {
-    /// Whether authentication is enabled.
+    /// Whether v2 has authentication, its own or that of v3.
     fn is_enabled(&self) -> bool;
+
+    /// Whether the users of v3 count, because only v3 has authentication.
+    fn follows_v3(&self) -> bool;
+
+    /// What `caller` may do at `path` while v2 follows v3. It costs as much as [`V2Auth::permits`].
+    async fn path_rights(&self, caller: V2Caller, path: &Path) -> Result<PathRights, ApiError>;
+
+    /// A number that changes after each change of the users or roles of either API.
+    fn revision(&self) -> u64;
+
+    /// Waits until [`V2Auth::revision`] differs from `seen`.
+    async fn wait_for_change(&self, seen: u64);
 
     /// Whether [`V2Auth::permits`] must be asked even while authentication is disabled, because it then refuses everybody.
     fn is_required(&self) -> bool {

@@ -18,9 +18,9 @@ pub fn authorize(
         return Ok(());
     }
     match command {
-        Command::Put(put) => authorize_put(&auth.authorize(author)?, leases, put),
-        Command::DeleteRange(delete) => authorize_delete(&auth.authorize(author)?, delete),
-        Command::Txn(txn) => authorize_txn(&auth.authorize(author)?, leases, txn),
+        Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => {
+            authorize_keys(&auth.authorize(author)?, leases, command)
+        }
         Command::GrantLease { .. } => auth.require_user(author),
         Command::RevokeLeases(revoked) => {
             auth.require_user(author)?;
@@ -45,6 +45,23 @@ pub fn authorize(
     }
 }
 
+/// Checks only whether `permissions` cover the v3 keys that a command reads or changes.
+pub fn authorize_keys(
+    permissions: &Permissions,
+    leases: &Leases,
+    command: &Command,
+) -> Result<(), AuthOpError> {
+    match command {
+        Command::Put(put) => authorize_put(permissions, leases, put),
+        Command::DeleteRange(delete) => authorize_delete(permissions, delete),
+        Command::Txn(txn) => authorize_txn(permissions, leases, txn),
+        Command::RevokeLeases(revoked) => {
+            revoked.iter().try_for_each(|lease| authorize_lease_end(permissions, leases, lease.id))
+        }
+        _ => Ok(()),
+    }
+}
+
 /// Checks whether a transaction may be executed: both branches, whichever of them will run.
 // The depth is limited, because that of transactions is.
 pub fn authorize_txn(permissions: &Permissions, leases: &Leases, txn: &Txn) -> Result<(), AuthOpError> {
@@ -60,9 +77,8 @@ pub fn authorize_txn(permissions: &Permissions, leases: &Leases, txn: &Txn) -> R
 fn authorize_put(permissions: &Permissions, leases: &Leases, put: &Put) -> Result<(), AuthOpError> {
     let range = || KeyRange::single(put.key.clone());
     permissions.check_write(&range())?;
-    // When the lease ends, all its keys are deleted. So the user must be allowed to write all of them.
-    if put.lease != LeaseId::NONE && !permissions.can_write_all(|from| leases.seek_key(put.lease, from)) {
-        return Err(AuthOpError::Denied);
+    if put.lease != LeaseId::NONE {
+        authorize_lease_end(permissions, leases, put.lease)?;
     }
     if put.prev_kv { permissions.check_read(&range()) } else { Ok(()) }
 }
@@ -76,7 +92,11 @@ fn authorize_revoke(auth: &Auth, leases: &Leases, author: &Author, id: LeaseId) 
     if leases.key_count(id) == 0 || auth.require_root(author).is_ok() {
         return Ok(());
     }
-    let permissions = auth.authorize(author)?;
+    authorize_lease_end(&auth.authorize(author)?, leases, id)
+}
+
+/// When a lease ends, all its keys are deleted. So the user must be allowed to write all of them.
+fn authorize_lease_end(permissions: &Permissions, leases: &Leases, id: LeaseId) -> Result<(), AuthOpError> {
     if permissions.can_write_all(|from| leases.seek_key(id, from)) {
         Ok(())
     } else {

@@ -40,7 +40,7 @@ use v2store::V2Store;
 use budget::{ENTRY_ROWS_BYTES_MAX, limit_v2_rows, v2_history_bytes};
 use executor::{ChangedRecords, CommandExecutor, move_leased_keys};
 
-pub use authorize::{authorize, authorize_txn};
+pub use authorize::{authorize, authorize_keys, authorize_txn};
 pub use budget::MemoryBudget;
 pub use content_hash::{HASH_STEP_BYTES, content_hash};
 pub use conversion::EtcdConversionRecord;

@@ -28,6 +28,12 @@ pub enum Permissions {
     Some(Arc<Rights>),
 }
 
+impl From<Arc<Rights>> for Permissions {
+    fn from(rights: Arc<Rights>) -> Self {
+        if rights.is_root { Self::All } else { Self::Some(rights) }
+    }
+}
+
 impl Permissions {
     /// Whether `range` may be read.
     pub fn check_read(&self, range: &KeyRange) -> Result<(), AuthOpError> {

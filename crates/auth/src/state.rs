@@ -102,8 +102,7 @@ impl Auth {
         if identity.revision < self.revision() {
             return Err(AuthOpError::OldRevision);
         }
-        let rights = self.rights(&identity.user).ok_or(AuthOpError::Denied)?;
-        Ok(if rights.is_root { Permissions::All } else { Permissions::Some(rights) })
+        self.rights(&identity.user).map(Permissions::from).ok_or(AuthOpError::Denied)
     }
 
     /// Whether `author` can do what requires root.
@@ -176,6 +175,13 @@ impl Auth {
             self.rights.write().insert(user.to_owned(), Arc::clone(&rights));
         }
         Some(rights)
+    }
+
+    /// The permissions of one role, which are none if it does not exist.
+    pub fn role_rights(&self, role: &str) -> Rights {
+        let role = self.accounts.read().roles.get(role).cloned();
+        let [read, write] = role.map(|role| role.ranges().clone()).unwrap_or_default();
+        Rights { read, write, ..Rights::default() }
     }
 
     /// The approximate memory of all users and roles, in bytes. It includes what an entry needs that rewrites all their rows,

@@ -23,7 +23,7 @@ pub(crate) struct NodePath {
 
 impl Layout {
     /// The tree of all keys that begin with `prefix`.
-    pub fn new(prefix: Bytes) -> Self {
+    pub const fn new(prefix: Bytes) -> Self {
         Self { prefix }
     }
 
@@ -49,6 +49,11 @@ impl Layout {
         }
         // `0` is the character after the slash.
         KeyRange { start: self.dir_marker_key(path), end: RangeEnd::Before(self.key_with_suffix(path, b"0")) }
+    }
+
+    /// The key for the text of a path, or for its beginning. The text is not cleaned.
+    pub fn key_of_text(&self, path: &str) -> Bytes {
+        [&self.prefix, path.strip_prefix('/').unwrap_or(path).as_bytes()].concat().into()
     }
 
     /// The range of the single key of a file. The path must not be the root.

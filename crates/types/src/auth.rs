@@ -27,6 +27,9 @@ pub struct Permission {
 /// The name of the user and of the role with all permissions.
 pub const ROOT: &str = "root";
 
+/// The role of v3 whose permissions the clients of v2 have without credentials, while v2 has no authentication of its own.
+pub const V2_ANONYMOUS_ROLE: &str = "v2-anonymous";
+
 /// A change to users, roles or authentication, as stored in the log.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AuthChange {

@@ -25,7 +25,9 @@ mod v2_sizes;
 pub mod v2auth;
 mod watch;
 
-pub use auth::{Access, AuthChange, AuthOpError, AuthOutcome, Author, Identity, Permission, ROOT};
+pub use auth::{
+    Access, AuthChange, AuthOpError, AuthOutcome, Author, Identity, Permission, ROOT, V2_ANONYMOUS_ROLE,
+};
 pub use condition::{MemberCondition, MemberState, NextStep};
 #[doc(hidden)]
 pub use deprecated::*;

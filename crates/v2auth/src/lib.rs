@@ -15,7 +15,7 @@ mod row;
 mod sizes;
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
 use parking_lot::RwLock;
 use store::{Batch, Store, StoreError};
@@ -36,7 +36,14 @@ pub struct V2Auth {
     // A copy of `Accounts::enabled` that is read without the lock, for the many requests while authentication is
     // disabled.
     enabled: AtomicBool,
+    revision: AtomicU64,
     accounts: RwLock<Accounts>,
+}
+
+/// Counts for the whole process, so that the state from a snapshot does not repeat a revision of the one that it replaces.
+fn next_revision() -> u64 {
+    static LAST: AtomicU64 = AtomicU64::new(0);
+    LAST.fetch_add(1, Ordering::Relaxed)
 }
 
 /// Why the users and roles cannot be opened.
@@ -69,7 +76,16 @@ impl V2Auth {
     /// Loads all rows into memory and validates them.
     pub fn open(store: &Store) -> Result<Self, OpenError> {
         let accounts = row::load_accounts(store)?;
-        Ok(Self { enabled: AtomicBool::new(accounts.enabled), accounts: RwLock::new(accounts) })
+        Ok(Self {
+            enabled: accounts.enabled.into(),
+            revision: next_revision().into(),
+            accounts: RwLock::new(accounts),
+        })
+    }
+
+    /// A number that changes with each change. It is not stored, and differs between members.
+    pub fn revision(&self) -> u64 {
+        self.revision.load(Ordering::Acquire)
     }
 
     /// Whether authentication is enabled.
@@ -130,6 +146,7 @@ impl V2Auth {
     pub fn apply(&self, change: &Change, changed: &mut ChangedRows) -> ApplyResult {
         let mut accounts = self.accounts.write();
         let outcome = accounts.apply(change, changed);
+        self.revision.store(next_revision(), Ordering::Release);
         self.enabled.store(accounts.enabled, Ordering::Release);
         outcome
     }

@@ -40,15 +40,15 @@ impl V2Auth {
         RECORD_COPIES * self.accounts.read().bytes
     }
 
-    /// Whether the change adds a user or a role, or grants more than it revokes. Creating root does not count, because
-    /// authentication needs it.
+    /// Whether the change adds a user or a role, or grants more than it revokes. Creating root or the guest does not count,
+    /// because authentication needs them.
     pub fn is_growth(&self, change: &Change) -> bool {
         let accounts = self.accounts.read();
         match change {
             Change::PutUser { name, .. } | Change::CreateUser { name, .. } => {
                 name != ROOT && !accounts.users.contains_key(name)
             }
-            Change::CreateRole(role) => !accounts.roles.contains_key(&role.name),
+            Change::CreateRole(role) => role.name != GUEST && !accounts.roles.contains_key(&role.name),
             Change::UpdateUser { grant, revoke, .. } => {
                 texts_bytes(grant.iter()) > texts_bytes(revoke.iter())
             }

@@ -8,7 +8,7 @@ export { ApiError };
 /** @typedef {import("./bytes.js").Bytes} Bytes */
 /** @typedef {import("./errors.js").Api} Api */
 /** @typedef {{key: Bytes, value: Bytes, created: string, modified: string, version: number, lease: string}} Pair */
-/** @typedef {{v2: boolean, auth: boolean, hasCertificate: boolean, certificate: string | null, unlistedCertificate: string | null}} Session */
+/** @typedef {{v2: boolean, auth: boolean, v2FollowsV3: boolean, hasCertificate: boolean, certificate: string | null, unlistedCertificate: string | null}} Session */
 /** @typedef {{method?: string, body?: BodyInit, signal?: AbortSignal}} Options */
 /** An existing lease, or the seconds of a new one. @typedef {{lease?: string, ttl?: string}} Expiry */
 
@@ -84,21 +84,26 @@ export async function isPublicApiServed(api) {
 /** @param {string} basic @returns {Record<string, string>} */
 const basicHeader = (basic) => (basic ? { authorization: basic } : {});
 
-/** @param {string} basic @returns {Promise<boolean>} */
-const isV2User = async (basic) =>
-  (await jsonOf(await request("v2-login", basicHeader(basic), { method: "POST" }))).valid;
+/** @param {Record<string, string>} credentials @returns {Promise<boolean>} */
+const isV2User = async (credentials) =>
+  (await jsonOf(await request("v2-login", credentials, { method: "POST" }))).valid;
+
+/** The API whose users count for v2's keys. @returns {Api} */
+export const v2LoginApi = () => (environment.session?.v2FollowsV3 ? "v3" : "v2");
 
 /** @param {string} path @param {Options} options */
 async function requestV2(path, options) {
+  const api = v2LoginApi();
+  const credentials = api === "v3" ? tokenHeader() : basicHeader(account.basic);
   try {
-    return await request(`v2/${path}`, basicHeader(account.basic), options);
+    return await request(`v2/${path}`, credentials, options);
   } catch (error) {
     if (!(error instanceof ApiError && error.needsLogin)) throw error;
     // The API has one answer for a wrong password and for a missing permission.
-    const cause = (await isV2User(account.basic))
-      ? new ApiError("Your v2 roles do not allow this: permission denied", 403)
+    const cause = (await isV2User(credentials))
+      ? new ApiError(`Your ${api} roles do not allow this: permission denied`, 403)
       : error;
-    throw Object.assign(cause, { api: "v2" });
+    throw Object.assign(cause, { api });
   }
 }
 
@@ -163,7 +168,7 @@ export async function v2Stream(path, signal) {
 export async function logIn(api, name, password) {
   if (api === "v2") {
     const basic = `Basic ${btoa(fromText(`${name}:${password}`))}`;
-    if (!(await isV2User(basic))) throw new Error("No v2 user has this name and password. The users of v3 are others.");
+    if (!(await isV2User(basicHeader(basic)))) throw new Error("No v2 user has this name and password. The users of v3 are others.");
     account.basic = basic;
     return;
   }

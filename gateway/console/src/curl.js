@@ -1,6 +1,6 @@
 // "Copy as curl". Commands name credentials by shell variables, and quote everything else.
 
-import { account, CONSOLE_HEADER, environment, isPublicApiServed } from "./api.js";
+import { account, CONSOLE_HEADER, environment, isPublicApiServed, v2LoginApi } from "./api.js";
 import { box, button, checkbox, dialog, h, muted } from "./dom.js";
 
 /** @typedef {{api: import("./api.js").Api, path: string, body?: object}} Command */
@@ -18,7 +18,8 @@ export const v2Command = (path) => ({ api: "v2", path });
 function commandText({ api, path, body }, isPublic, options) {
   const base = new URL(`${isPublic ? ".." : "api"}/${api}/`, location.href);
   const curl = `curl -sSN -g${options}${isPublic || api === "v2" ? "" : ` -H '${CONSOLE_HEADER}: 1'`}`;
-  if (api === "v2") return `${curl}${account.basic ? ' -u "$NAME:$PASSWORD"' : ""} ${quote(base + path)}`;
+  const hasV2Login = v2LoginApi() === "v3" ? account.token : account.basic;
+  if (api === "v2") return `${curl}${hasV2Login ? ' -u "$NAME:$PASSWORD"' : ""} ${quote(base + path)}`;
   const request = `${quote(base + path)} -d ${quote(JSON.stringify(body))}`;
   if (!account.token) return `${curl} ${request}`;
   const password = String.raw`"$(printf %s "$PASSWORD" | sed 's/["\]/\\&/g')"`;

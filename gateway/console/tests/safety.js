@@ -83,7 +83,7 @@ await inBrowser(async ({ page, open, click, confirm, see, row, type, logIn }) =>
   await logIn("ana", "wrong");
   await see("No v2 user has this name and password.");
   await logIn("ana", "word");
-  await see("Your login is valid, but your v2 roles do not permit this path.");
+  await see("Your login is valid, but your roles do not permit this path.");
   await type("Path or prefix", "/team/plan");
   await click("Show");
   await click("Edit");

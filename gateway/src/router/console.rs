@@ -169,6 +169,7 @@ fn session_info(shared: &GatewayState, connection: &Connection, unlisted: Option
     let session = json!({
         "v2": shared.member.v2_enabled(),
         "auth": shared.member.auth_enabled(),
+        "v2FollowsV3": shared.member.v2_auth().is_some_and(api::V2Auth::follows_v3),
         "hasCertificate": connection.has_certificate,
         "certificate": connection.peer_name.as_deref(),
         "unlistedCertificate": unlisted,

@@ -2,34 +2,23 @@
 //!
 //! INVARIANT: while authentication is disabled and not required, only that state is checked.
 
-use api::{ApiError, V2Caller};
-use http::HeaderMap;
+use std::sync::{Arc, Once};
+
+use api::{ApiError, Caller, Member, Secret, V2Auth, V2Caller};
 use http::header::AUTHORIZATION;
+use http::{HeaderMap, Response};
 use types::v2auth::Access;
 
+use crate::body::Body;
 use crate::context::{Connection, GatewayState};
+use crate::v2::hint;
 
-/// The credentials and the requested access of a request that runs for a long time.
-pub(crate) struct AccessCheck {
-    caller: V2Caller,
-    access: Access,
-}
+/// The console sends its v3 login here, because a proxy may want `Authorization` for its own.
+const TOKEN_HEADER: &str = "grpc-metadata-token";
 
-impl AccessCheck {
-    /// Creates the claim of a request with these headers on this connection.
-    pub(crate) fn new(headers: &HeaderMap, connection: &Connection, access: Access) -> Self {
-        Self { caller: identify_caller(headers, connection), access }
-    }
-
-    /// Whether the access is currently allowed.
-    pub(crate) async fn is_allowed(&self, shared: &GatewayState) -> bool {
-        match shared.member.v2_auth() {
-            Some(auth) if auth.is_enabled() || auth.is_required() => {
-                auth.permits(self.caller.clone(), self.access.clone()).await.unwrap_or(false)
-            }
-            _ => true,
-        }
-    }
+/// `None` while every request is permitted.
+pub(crate) fn active_auth(shared: &GatewayState) -> Option<&dyn V2Auth> {
+    shared.member.v2_auth().filter(|auth| auth.is_enabled() || auth.is_required())
 }
 
 /// Whether a request with these headers is allowed on this connection. `access` is only called if authentication is
@@ -40,15 +29,59 @@ pub(crate) async fn is_request_permitted(
     connection: &Connection,
     access: impl FnOnce() -> Access,
 ) -> Result<bool, ApiError> {
-    match shared.member.v2_auth() {
-        Some(auth) if auth.is_enabled() || auth.is_required() => {
-            auth.permits(identify_caller(headers, connection), access()).await
-        }
-        _ => Ok(true),
+    match active_auth(shared) {
+        Some(auth) => auth.permits(identify_caller(headers, connection), access()).await,
+        None => Ok(true),
     }
 }
 
+/// The member on behalf of a root of v2, for a call that v3 checks again. `None` if the caller is no root.
+pub(crate) async fn member_for_root(
+    shared: &GatewayState,
+    headers: &HeaderMap,
+    connection: &Connection,
+) -> Result<Option<Arc<dyn Member>>, ApiError> {
+    let anonymous = Arc::clone(&shared.member);
+    let Some(auth) = active_auth(shared) else { return Ok(Some(anonymous)) };
+    // If each API has its own users, a name of v2 proves nothing in v3.
+    let has_two_sets = || shared.member.auth_enabled() && !auth.follows_v3();
+    let (had_two_sets, caller) = (has_two_sets(), identify_caller(headers, connection));
+    if !auth.permits(caller.clone(), Access::Root).await? {
+        return Ok(None);
+    }
+    let (token, peer_name) = match caller {
+        _ if had_two_sets || has_two_sets() => return Ok(Some(anonymous)),
+        V2Caller::Password { name, .. } | V2Caller::Certificate(name) => (None, Some(name.into())),
+        V2Caller::Token(token) => (Some(token), None),
+        V2Caller::Guest | V2Caller::Unreadable => (None, None),
+    };
+    Ok(Some(shared.authenticated_member(Caller { token, peer_name, address: connection.address })))
+}
+
+/// Adds the cause to a refusal for lack of permission, if that cause is the authentication of v3.
+pub(crate) fn explain_denial(
+    shared: &GatewayState,
+    connection: &Connection,
+    mut denial: Response<Body>,
+) -> Response<Body> {
+    static LOGGED: Once = Once::new();
+    if shared.member.v2_auth().is_some_and(V2Auth::follows_v3) {
+        hint::attach(&mut denial, Some(hint::V3_LOGIN));
+        LOGGED.call_once(|| {
+            tracing::warn!(
+                client = connection.address.map(tracing::field::display),
+                "refused a v2 request, because v3's authentication also protects v2: give the client a v3 user, or open its \
+                 prefix with `kvorumctl user setup --anonymous`; further refusals are not logged"
+            );
+        });
+    }
+    denial
+}
+
 pub(crate) fn identify_caller(headers: &HeaderMap, connection: &Connection) -> V2Caller {
+    if let Some(token) = headers.get(TOKEN_HEADER) {
+        return V2Caller::Token(Secret::new(token.as_bytes()));
+    }
     let header = headers.get(AUTHORIZATION).map(|value| value.as_bytes().trim_ascii());
     if let Some(header) = header.filter(|header| !header.is_empty()) {
         return V2Caller::from_authorization(header, connection.address);
@@ -75,7 +108,7 @@ mod tests {
                     format!("{name} {}", password.expose().escape_ascii())
                 }
                 V2Caller::Certificate(name) => format!("certificate of {name}"),
-                V2Caller::Unreadable => "unreadable".to_owned(),
+                V2Caller::Token(_) | V2Caller::Unreadable => "unreadable".to_owned(),
             };
             assert_eq!(shown, expect, "{}", header.escape_ascii());
         };

@@ -75,7 +75,7 @@ async fn answer(
     audit::with_current(|entry| entry.add_v2_path(query.directory.as_str()));
     let listing = || Access::Key { path: query.prefix(), write: false, recursive: true };
     if !is_request_permitted(shared, request.headers(), connection, listing).await? {
-        return Ok(super::error_response(shared, RequestError::new(110, "Insufficient credentials")));
+        return Ok(super::insufficient_credentials(shared, connection));
     }
     let is_root = is_request_permitted(shared, request.headers(), connection, || Access::Root).await?;
     query.includes_hidden = is_root;

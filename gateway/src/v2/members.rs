@@ -1,10 +1,11 @@
 //! The cluster's members in v2: `/v2/members` and `/v2/machines`, with etcd's error texts.
 
-use api::{ApiError, Consistency};
+use std::sync::Arc;
+
+use api::{ApiError, Consistency, Member};
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use serde_json::Value;
-use types::v2auth::Access;
 use types::{MemberId, MemberRecord, MemberUrl, parse_urls};
 
 use crate::body::receive::BodyError;
@@ -35,10 +36,11 @@ pub(crate) async fn handle(
     if !matches!(*request.method(), Method::GET | Method::POST | Method::DELETE | Method::PUT) {
         return text::method_not_allowed("GET,POST,DELETE,PUT");
     }
+    let mut member = Arc::clone(&shared.member);
     if *request.method() != Method::GET {
-        match basic_auth::is_request_permitted(shared, request.headers(), connection, || Access::Root).await {
-            Ok(true) => {}
-            Ok(false) => return users::insufficient_credentials(),
+        match basic_auth::member_for_root(shared, request.headers(), connection).await {
+            Ok(Some(of_root)) => member = of_root,
+            Ok(None) => return users::insufficient_credentials(shared, connection),
             Err(error) => return HttpError::internal(&error).into_response(),
         }
     }
@@ -46,17 +48,19 @@ pub(crate) async fn handle(
     let (head, ()) = request.into_parts();
     let mut response = match head.method {
         Method::GET => list_members_or_leader(shared, rest).await.unwrap_or_else(HttpError::into_response),
-        Method::POST => add(shared, &head.headers, upload).await.unwrap_or_else(HttpError::into_response),
+        Method::POST => {
+            add(shared, &*member, &head.headers, upload).await.unwrap_or_else(HttpError::into_response)
+        }
         // Without an id, methods that need one are not allowed.
         _ if rest.is_empty() => {
             let mut response = text::method_not_allowed("");
             response.headers_mut().remove(ALLOW);
             response
         }
-        Method::PUT => {
-            update(shared, rest, &head.headers, upload).await.unwrap_or_else(HttpError::into_response)
-        }
-        _ => remove(shared, rest).await.unwrap_or_else(HttpError::into_response),
+        Method::PUT => update(shared, &*member, rest, &head.headers, upload)
+            .await
+            .unwrap_or_else(HttpError::into_response),
+        _ => remove(&*member, rest).await.unwrap_or_else(HttpError::into_response),
     };
     add_cluster_id(response.headers_mut(), shared.member.header().cluster);
     response
@@ -102,12 +106,13 @@ async fn list_members_or_leader(shared: &GatewayState, rest: &str) -> Result<Res
 
 async fn add(
     shared: &GatewayState,
+    member: &dyn Member,
     headers: &HeaderMap,
     upload: &mut RequestBody,
 ) -> Result<Response<Body>, HttpError> {
     let peer_urls = read_peer_urls(shared, headers, upload).await?;
     let conflict = |message| HttpError::new(StatusCode::CONFLICT, message);
-    let added = shared.member.member_add(peer_urls, false).await.map_err(|error| match error {
+    let added = member.member_add(peer_urls, false).await.map_err(|error| match error {
         ApiError::MemberExists => conflict("membership: ID exists"),
         ApiError::PeerUrlExists => conflict("membership: peerURL exists"),
         error => change_failed(&error),
@@ -119,13 +124,14 @@ async fn add(
 
 async fn update(
     shared: &GatewayState,
+    member: &dyn Member,
     id: &str,
     headers: &HeaderMap,
     upload: &mut RequestBody,
 ) -> Result<Response<Body>, HttpError> {
     let known = parse_id(id)?;
     let peer_urls = read_peer_urls(shared, headers, upload).await?;
-    shared.member.member_update(known, peer_urls).await.map_err(|error| match error {
+    member.member_update(known, peer_urls).await.map_err(|error| match error {
         ApiError::PeerUrlExists => HttpError::new(StatusCode::CONFLICT, "membership: peerURL exists"),
         ApiError::MemberNotFound => no_such_member(id),
         error => change_failed(&error),
@@ -133,8 +139,8 @@ async fn update(
     Ok(no_content())
 }
 
-async fn remove(shared: &GatewayState, id: &str) -> Result<Response<Body>, HttpError> {
-    shared.member.member_remove(parse_id(id)?).await.map_err(|error| match error {
+async fn remove(member: &dyn Member, id: &str) -> Result<Response<Body>, HttpError> {
+    member.member_remove(parse_id(id)?).await.map_err(|error| match error {
         ApiError::MemberRemoved => {
             HttpError::new(StatusCode::GONE, format!("Member permanently removed: {id}"))
         }

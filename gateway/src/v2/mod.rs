@@ -6,6 +6,7 @@ pub(crate) mod basic_auth;
 pub(crate) mod error;
 pub(crate) mod form;
 pub(crate) mod hint;
+mod key_access;
 pub(crate) mod key_stats;
 mod listing;
 pub(crate) mod members;
@@ -18,10 +19,10 @@ pub(crate) mod watch;
 
 use std::sync::Arc;
 
-use api::{ApiError, Consistency, V2Ttl};
+use api::{ApiError, Consistency, V2Reply, V2Ttl};
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, request};
-use types::v2::{Get, Page, V2Error, Watch};
+use types::v2::{Get, Page, V2Error, Watch, Write};
 use types::v2auth::Access;
 
 use crate::body::receive::BodyError;
@@ -31,8 +32,8 @@ use crate::context::measured_call::MeasuredV2Call;
 use crate::context::{Connection, GatewayState};
 use crate::shutdown::Shutdown;
 
-use basic_auth::AccessCheck;
 use form::{Form, MediaType};
+use key_access::{Grant, KeyAccess};
 use params::{KeyOperation, RequestError};
 use watch::Watcher;
 
@@ -70,29 +71,67 @@ pub(crate) async fn handle_keys(
     if let KeyOperation::Write { ttl: V2Ttl::Seconds(seconds), .. } = &operation {
         ::audit::with_current(|entry| entry.add_number("ttl", i64::try_from(*seconds).unwrap_or(i64::MAX)));
     }
-    let access = || Access::Key {
-        path: key.to_owned(),
-        write: !matches!(*method, Method::GET | Method::HEAD),
-        recursive: params::is_recursive(&form),
-    };
-    match basic_auth::is_request_permitted(shared, &head.headers, connection, access).await {
-        Ok(true) => {}
-        Ok(false) => return error_response(shared, RequestError::new(110, "Insufficient credentials")),
-        Err(error) => return error_response(shared, RequestError::new(300, error.text())),
+    // Authentication can be enabled while a wait runs.
+    let auth = basic_auth::active_auth(shared);
+    let access = (auth.is_some() || matches!(operation, KeyOperation::Watch(_))).then(|| {
+        let (write, recursive) =
+            (!matches!(*method, Method::GET | Method::HEAD), params::is_recursive(&form));
+        let caller = basic_auth::identify_caller(&head.headers, connection);
+        KeyAccess::new(caller, Access::Key { path: key.to_owned(), write, recursive }, &operation)
+    });
+    let mut grant = Grant::ALL;
+    if let (Some(auth), Some(access)) = (auth, &access) {
+        match access.check(auth).await {
+            Ok(Some(granted)) => grant = granted,
+            Ok(None) => return insufficient_credentials(shared, connection),
+            Err(error) => return error_response(shared, RequestError::new(300, error.text())),
+        }
+        if let KeyOperation::Write { write, .. } = &operation
+            && grant.depends_on_node()
+            // Boxed, so that other requests need no memory for it.
+            && let Some(refusal) = Box::pin(check_written_node(shared, connection, access, grant, write)).await
+        {
+            return refusal;
+        }
     }
     admission::Request::with_current(|request| {
         request.set_usage_prefix(admission::KeyPrefix::from_v2_path(key));
     });
-    let reader = || Watcher {
-        shared: Arc::clone(shared),
-        access: AccessCheck::new(&head.headers, connection, access()),
-        record: ::audit::current(),
-        request: admission::Request::current(),
-    };
     if !params::is_wait(&form) {
         shared.metrics.v2.count_received_request(operation.metric_label(method));
     }
-    execute_key_operation(shared, method, operation, reader, shutdown).await
+    let reader = || Watcher {
+        shared: Arc::clone(shared),
+        access: access.expect("every wait has one"),
+        record: ::audit::current(),
+        request: admission::Request::current(),
+    };
+    execute_key_operation(shared, (method, connection), operation, grant, reader, shutdown).await
+}
+
+/// The answer to a write that must not be executed, because its caller may not change the kind of node that is at its path.
+async fn check_written_node(
+    shared: &GatewayState,
+    connection: &Connection,
+    access: &KeyAccess,
+    grant: Grant,
+    write: &Write,
+) -> Option<Response<Body>> {
+    let cluster = shared.member.header().cluster;
+    match access.look_up(shared).await {
+        Ok(found) if !grant.permits_result(&found) => Some(insufficient_credentials(shared, connection)),
+        // The write would fail in the same way, unless a node of either kind appears meanwhile.
+        Ok(V2Reply { result: Err(error), .. }) if !matches!(write, Write::Set { .. }) => {
+            Some(response::error_response(cluster, &error))
+        }
+        Ok(_) => None,
+        Err(error) => Some(response::api_error_response(cluster, &error, false)),
+    }
+}
+
+fn insufficient_credentials(shared: &GatewayState, connection: &Connection) -> Response<Body> {
+    let denial = error_response(shared, RequestError::new(110, "Insufficient credentials"));
+    basic_auth::explain_denial(shared, connection, denial)
 }
 
 /// Answers a request whose path is not UTF-8. Keys are text here; etcd accepts any bytes, but returns them incorrectly.
@@ -144,8 +183,9 @@ async fn read_body(shared: &GatewayState, upload: &mut RequestBody) -> Option<(F
 /// `reader` is only called for watches.
 async fn execute_key_operation(
     shared: &GatewayState,
-    method: &Method,
+    (method, connection): (&Method, &Connection),
     operation: KeyOperation,
+    grant: Grant,
     reader: impl FnOnce() -> Watcher,
     shutdown: &Shutdown,
 ) -> Response<Body> {
@@ -156,14 +196,22 @@ async fn execute_key_operation(
         KeyOperation::Get { get, page, quorum } => {
             measured = MeasuredV2Call::start(shared, name);
             let consistency = if quorum { Consistency::Linearizable } else { Consistency::Serializable };
-            read(shared, get, page, consistency)
-                .await
-                .map_err(|error| listing::explain_refusal(shared, error))
+            match read(shared, get, page, consistency).await {
+                Ok((reply, _)) if !grant.permits_result(&reply) => {
+                    Ok(insufficient_credentials(shared, connection))
+                }
+                Ok((reply, has_more)) => response::event_response(shared, reply, false, has_more).await,
+                Err(error) => Err(error),
+            }
+            .map_err(|error| listing::explain_refusal(shared, error))
         }
         KeyOperation::Write { write, ttl, quiet } => {
             measured = MeasuredV2Call::start(shared, name);
             match shared.member.v2_write(write, ttl).await {
-                Ok(reply) => response::event_response(shared, reply, quiet, None).await,
+                Ok(mut reply) => {
+                    grant.hide_previous_value(&mut reply);
+                    response::event_response(shared, reply, quiet, None).await
+                }
                 Err(error) => Err(error),
             }
         }
@@ -181,16 +229,15 @@ async fn read(
     get: Get,
     page: Option<Page>,
     consistency: Consistency,
-) -> Result<Response<Body>, ApiError> {
-    let (reply, has_more) = match page {
+) -> Result<(V2Reply, Option<bool>), ApiError> {
+    Ok(match page {
         None => (shared.member.v2_get(get, consistency).await?, None),
         Some(page) => shared
             .member
             .v2_get_page(get, page, consistency)
             .await
             .map(|(reply, more)| (reply, Some(more)))?,
-    };
-    response::event_response(shared, reply, false, has_more).await
+    })
 }
 
 fn error_response(shared: &GatewayState, RequestError { code, cause }: RequestError) -> Response<Body> {

@@ -54,7 +54,7 @@ pub(crate) async fn handle(
     if !is_open {
         match basic_auth::is_request_permitted(shared, request.headers(), connection, || Access::Root).await {
             Ok(true) => {}
-            Ok(false) => return insufficient_credentials(),
+            Ok(false) => return insufficient_credentials(shared, connection),
             Err(error) => return HttpError::internal(&error).into_response(),
         }
     }
@@ -69,8 +69,9 @@ pub(crate) async fn handle(
 }
 
 /// The caller is not authenticated, or does not have the permission.
-pub(crate) fn insufficient_credentials() -> Response<Body> {
-    HttpError::new(StatusCode::UNAUTHORIZED, "Insufficient credentials").into_response()
+pub(crate) fn insufficient_credentials(shared: &GatewayState, connection: &Connection) -> Response<Body> {
+    let denial = HttpError::new(StatusCode::UNAUTHORIZED, "Insufficient credentials").into_response();
+    basic_auth::explain_denial(shared, connection, denial)
 }
 
 fn parse_resource(rest: &str) -> Option<AuthResource> {
@@ -102,7 +103,9 @@ async fn handle_get(
     let internal = |error| HttpError::of_read(&error);
     let mut text = String::new();
     match subject {
-        AuthResource::Enabled => text = format!("{{\"enabled\":{}}}", auth.is_enabled()),
+        AuthResource::Enabled if auth.follows_v3() => text.push_str(r#"{"enabled":true,"users":"v3"}"#),
+        AuthResource::Enabled if auth.is_enabled() => text.push_str(r#"{"enabled":true,"users":"v2"}"#),
+        AuthResource::Enabled => text.push_str(r#"{"enabled":false}"#),
         AuthResource::Users => {
             auth.reserve_response(V2AuthRead::Users).await.map_err(internal)?;
             let none = json_response(StatusCode::OK, "{\"users\":null}\n".to_owned());
@@ -227,7 +230,14 @@ async fn apply_change(
 ) -> Result<ChangeResult, HttpError> {
     audit::with_current(|entry| crate::v2::audit::describe_change(entry, &change));
     let done = auth.change(change, password).await.map_err(|api_error| HttpError::internal(&api_error))?;
-    done.map_err(|error| HttpError::new(http_status(&error), error.to_string()))
+    done.map_err(|error| {
+        let refusal = HttpError::new(http_status(&error), error.to_string());
+        if error == V2AuthError::AlreadyDisabled && auth.follows_v3() {
+            refusal.with_hint(hint::FOLLOWS_V3)
+        } else {
+            refusal
+        }
+    })
 }
 
 fn http_status(error: &V2AuthError) -> StatusCode {

@@ -2,7 +2,7 @@
 //!
 //! INVARIANT: an event is encoded once for all watches.
 //! INVARIANT: the response is complete only after the single event that was asked for. Every other end breaks it.
-//! INVARIANT: a client that loses the permission to read gets no further events.
+//! INVARIANT: a client that loses the permission to read gets no further events. A change of users or roles ends its wait at once.
 
 use std::future::Future;
 use std::pin::Pin;
@@ -21,7 +21,8 @@ use crate::body::{Body, BodyStream, TruncatedError};
 use crate::conn::activity;
 use crate::context::GatewayState;
 use crate::shutdown::{Shutdown, ShutdownSignal};
-use crate::v2::basic_auth::AccessCheck;
+use crate::v2::basic_auth::active_auth;
+use crate::v2::key_access::KeyAccess;
 use crate::v2::response;
 
 type AdmittedEvent = (Arc<V2SharedEvent>, Option<UnsentEvents>);
@@ -30,7 +31,7 @@ type NextEventFuture = Pin<Box<dyn Future<Output = (Option<AdmittedEvent>, Box<d
 /// The client of a watch, whose permission is checked for each event.
 pub(crate) struct Watcher {
     pub(crate) shared: Arc<GatewayState>,
-    pub(crate) access: AccessCheck,
+    pub(crate) access: KeyAccess,
     pub(crate) record: Option<Arc<audit::Record>>,
     pub(crate) request: Option<Arc<Request>>,
 }
@@ -79,7 +80,15 @@ pub(crate) fn watch_response(
 
 fn next_permitted_event(mut events: Box<dyn V2Events>, reader: Arc<Watcher>) -> NextEventFuture {
     Box::pin(async move {
-        let event = events.next().await;
+        let (event, mut is_denied) = match active_auth(&reader.shared) {
+            None => (events.next().await, false),
+            // Boxed, so that other waits need no memory for it.
+            Some(auth) => tokio::select! {
+                biased;
+                event = events.next() => (event, false),
+                () = Box::pin(reader.access.wait_until_denied(auth)) => (None, true),
+            },
+        };
         let mut unsent = None;
         if let (Some(event), Some(request)) = (&event, &reader.request)
             && request.scheduler().client_pool().is_limited()
@@ -89,11 +98,13 @@ fn next_permitted_event(mut events: Box<dyn V2Events>, reader: Arc<Watcher>) -> 
             let bytes = shared.unwrap_or_else(|| size_of::<types::v2::Event>() + event.event.value_bytes());
             unsent = Some(Box::pin(request.admit_events(bytes, false)).await);
         }
-        let may = event.is_some() && reader.access.is_allowed(&reader.shared).await;
-        if let Some(record) = reader.record.as_ref().filter(|_| event.is_some() && !may) {
+        if let Some(shared) = &event {
+            is_denied = !reader.access.permits_event(&reader.shared, &shared.event).await;
+        }
+        if let Some(record) = reader.record.as_ref().filter(|_| is_denied) {
             record.entry().deny_running_stream("the permission has ended");
         }
-        (event.filter(|_| may).map(|event| (event, unsent)), events)
+        (event.filter(|_| !is_denied).map(|event| (event, unsent)), events)
     })
 }
 

@@ -218,6 +218,26 @@ impl V2Auth for FakeMember {
         true
     }
 
+    fn follows_v3(&self) -> bool {
+        false
+    }
+
+    async fn path_rights(
+        &self,
+        _caller: V2Caller,
+        _path: &types::v2::Path,
+    ) -> Result<api::PathRights, ApiError> {
+        Err(ApiError::AuthNotEnabled)
+    }
+
+    fn revision(&self) -> u64 {
+        0
+    }
+
+    async fn wait_for_change(&self, _seen: u64) {
+        std::future::pending::<()>().await;
+    }
+
     async fn permits(&self, caller: V2Caller, _access: Access) -> Result<bool, ApiError> {
         LAST_V2_CALLER.set(Some(caller));
         Ok(true)

@@ -26,7 +26,11 @@ pub(super) fn ready_text(config: &Config, member: &server::Member, has_console: 
     };
     let on = |is_on: bool| if is_on { "on" } else { "off" };
     let v2 = api::Member::v2_auth(member).filter(|_| config.enable_v2);
-    let v2 = v2.map(|auth| format!(", v2 {}", on(auth.is_enabled()))).unwrap_or_default();
+    let v2 = v2
+        .map(|auth| {
+            format!(", v2 {}", if auth.follows_v3() { "with the users of v3" } else { on(auth.is_enabled()) })
+        })
+        .unwrap_or_default();
     let web = config.listen_client_urls.iter().find(|url| has_console && !url.scheme().is_file());
     let web =
         web.map(|url| url.to_string().replace("//0.0.0.0:", "//127.0.0.1:").replace("//[::]:", "//[::1]:"));

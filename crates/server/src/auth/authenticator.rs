@@ -30,12 +30,14 @@ pub(crate) struct Authenticator {
     tokens: Arc<Tokens>,
     clock: Arc<dyn Clock>,
     pub(crate) token_sync: Arc<TokenSync>,
+    /// Counts the changes of the users and roles of both APIs, for the waits of v2.
+    pub(crate) user_changes: tokio::sync::watch::Sender<u64>,
 }
 
 impl Authenticator {
     pub(crate) fn new(tokens: Arc<Tokens>, clock: Arc<dyn Clock>) -> Self {
         let token_sync = Arc::new(TokenSync::new(Arc::clone(&tokens), Arc::clone(&clock)));
-        Self { tokens, clock, token_sync }
+        Self { tokens, clock, token_sync, user_changes: tokio::sync::watch::Sender::new(0) }
     }
 
     /// The token provider.

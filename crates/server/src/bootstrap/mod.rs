@@ -39,6 +39,7 @@ use crate::member::Member;
 use crate::memory::{MemoryState, monitor, wait_until_rows_fit_at_start};
 use crate::metrics::{LeaseMetrics, Metrics, set_info_gauges};
 use crate::node::Node;
+use crate::node::bridge_guard::GuestRightsCache;
 use crate::node::required_auth::RequiredAuthState;
 use crate::raft::applier::{Applier, ApplyContext};
 use crate::raft::background_job::BackgroundJob;
@@ -380,7 +381,6 @@ impl Member {
         ));
         member.start_backups(config, wal_reader.clone())?;
         member.start_threads(config, wal_retention, wal_reader)?;
-        member.warn_if_v2_lacks_auth();
         Ok(member)
     }
 
@@ -404,6 +404,7 @@ impl Member {
             read_batcher: Arc::default(),
             events: parking_lot::Mutex::default(),
             required_auth: RequiredAuthState::new(config),
+            guest_rights: GuestRightsCache::default(),
             site_survey: parking_lot::Mutex::default(),
             provisional_history: base.provisional_history,
         })

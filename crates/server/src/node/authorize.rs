@@ -13,7 +13,23 @@ use crate::node::Node;
 pub(crate) struct Authorization {
     pub(crate) author: Author,
     pub(crate) permissions: Permissions,
-    stamp: Option<u64>,
+    stamp: AuthStamp,
+}
+
+/// Whose permissions count for the keys of v3, and in which state.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(crate) enum AuthStamp {
+    Open,
+    /// Those of v3's users, at this revision.
+    V3(u64),
+    /// Those of v2's guest on the bridged keys, at this revision of v2's users.
+    Bridge(u64),
+}
+
+/// Tells the scheduler and the audit log whose request this is.
+pub(crate) fn record_v3_user(name: &str) {
+    Request::with_current(|request| request.set_user(ClientIdentity::User(name.into())));
+    audit::with_current(|entry| entry.set_user(name));
 }
 
 impl Node {
@@ -30,36 +46,50 @@ impl Node {
             (None, Some(name)) => Identity { user: name.to_string(), revision },
             (None, None) => return Ok(Author::Nobody),
         };
-        Request::with_current(|request| {
-            request.set_user(ClientIdentity::User(identity.user.as_str().into()));
-        });
-        audit::with_current(|entry| entry.set_user(&identity.user));
+        record_v3_user(&identity.user);
         Ok(Author::User(identity))
+    }
+
+    pub(crate) fn auth_stamp(&self) -> AuthStamp {
+        let replicated = self.state.load();
+        match replicated.auth.revision_if_enabled() {
+            Some(revision) => AuthStamp::V3(revision),
+            None if self.guarded_bridge().is_some() => AuthStamp::Bridge(replicated.v2_auth.revision()),
+            None => AuthStamp::Open,
+        }
     }
 
     /// Returns the caller's current permissions for keys.
     pub(crate) fn authorize(&self, caller: &Caller) -> Result<Authorization, ApiError> {
-        let replicated = self.state.load();
-        let stamp = replicated.auth.revision_if_enabled();
-        if stamp.is_none() {
+        let stamp = self.auth_stamp();
+        if !matches!(stamp, AuthStamp::V3(_)) {
             self.check_may_serve_without_auth()?;
-            return Ok(Authorization { author: Author::Nobody, permissions: Permissions::All, stamp });
+            let permissions = self.bridge_permissions(caller).unwrap_or(Permissions::All);
+            return Ok(Authorization { author: Author::Nobody, permissions, stamp });
         }
         let author = self.identify_caller(caller)?;
-        let permissions = replicated.auth.authorize(&author).map_err(auth_error)?;
+        let permissions = self.state.load().auth.authorize(&author).map_err(auth_error)?;
         self.check_required_v3_auth()?;
         Ok(Authorization { author, permissions, stamp })
     }
 
     /// Whether users and roles have not changed since the caller was authorized.
     pub(crate) fn is_authorization_current(&self, authorization: &Authorization) -> bool {
-        self.state.load().auth.revision_if_enabled() == authorization.stamp
+        self.auth_stamp() == authorization.stamp
     }
 
-    /// Checks a command against the local state. It is checked again when it is applied.
-    pub(crate) fn authorize_command(&self, author: &Author, command: &Command) -> Result<(), AuthOpError> {
+    /// Checks a command against the local state. The permissions of v3 are checked again when it is applied.
+    pub(crate) fn authorize_command(
+        &self,
+        caller: &Caller,
+        author: &Author,
+        command: &Command,
+    ) -> Result<(), AuthOpError> {
         let replicated = self.state.load();
-        apply::authorize(&replicated.auth, &replicated.leases, author, command)
+        match self.bridge_permissions(caller) {
+            Some(permissions) => apply::authorize_keys(&permissions, &replicated.leases, command),
+            None => apply::authorize(&replicated.auth, &replicated.leases, author, command),
+        }
     }
 
     /// Admits only callers with all permissions.

@@ -1,6 +1,7 @@
 //! The components of a member that requests and background tasks share, and their access to Raft.
 
 pub(crate) mod authorize;
+pub(crate) mod bridge_guard;
 pub(crate) mod lease;
 pub(crate) mod required_auth;
 
@@ -37,6 +38,7 @@ pub(crate) struct Node {
     pub(crate) read_batcher: Arc<ReadBatcher>,
     pub(crate) events: parking_lot::Mutex<EventLog>,
     pub(crate) required_auth: RequiredAuthState,
+    pub(crate) guest_rights: bridge_guard::GuestRightsCache,
     /// The last survey of the sites, for the metrics.
     pub(crate) site_survey: parking_lot::Mutex<SiteSurvey>,
     /// The id that backups have until the cluster has given its history one.

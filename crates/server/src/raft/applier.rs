@@ -217,7 +217,7 @@ impl Applier {
         apply_state.machine = self.context.fit_to_memory(machine);
         self.context.watch_queue.replace_mvcc(apply_state.machine.mvcc());
         self.context.write_space.measure_v3_size(apply_state.machine.store());
-        self.context.watch_queue.request_permission_recheck();
+        self.request_permission_recheck();
         self.update_peers();
         self.check_corrupt_alarm();
         self.context.shared.set_applied_index(id.index, 0);
@@ -432,6 +432,7 @@ impl Applier {
                 auth_outcomes.push(done);
                 users |= !matches!(done, AuthOutcome::Token { .. });
             }
+            users |= matches!(outcome.result, Ok(Effect::V2Auth(Ok(_))));
             members |= matches!(outcome.result, Ok(Effect::Members(_)));
             alarms |= matches!(outcome.result, Ok(Effect::Alarms(_)));
             if let Ok(Effect::V2(Ok(events))) = &outcome.result {
@@ -444,7 +445,7 @@ impl Applier {
         }
         if users {
             self.context.authenticator.record_auth_revision(&self.context.state.load().auth);
-            self.context.watch_queue.request_permission_recheck();
+            self.request_permission_recheck();
         }
         if members {
             self.update_peers();
@@ -476,6 +477,12 @@ impl Applier {
                 error_chain(&error)
             ));
         }
+    }
+
+    /// Makes the watches of v3 and the waits of v2 check their permissions again.
+    fn request_permission_recheck(&self) {
+        self.context.watch_queue.request_permission_recheck();
+        self.context.authenticator.user_changes.send_modify(|count| *count += 1);
     }
 
     fn update_peers(&self) {

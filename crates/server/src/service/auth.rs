@@ -49,9 +49,6 @@ impl Member {
             AuthRequest::Enable => {
                 // This member may not know of the users of v2 yet.
                 self.wait_for_consistency(Consistency::Linearizable).await?;
-                if self.node.requires_v2_root() {
-                    self.require_root_of_either_api(caller).await?;
-                }
                 AuthChange::Enable
             }
             AuthRequest::Disable => {
@@ -82,7 +79,7 @@ impl Member {
             AuthRequest::RoleAdd { name } => AuthChange::AddRole { name },
             AuthRequest::RoleDelete { role } => AuthChange::DeleteRole { name: role },
             AuthRequest::RoleGrantPermission { role, permission } => {
-                let author = self.node.require_root(caller);
+                let author = self.require_root_of_either_api(caller).await;
                 let permission = author.and(permission.ok_or(ApiError::PermissionNotGiven))?;
                 AuthChange::GrantPermission { role, permission }
             }
@@ -113,36 +110,17 @@ impl Member {
         caller: &Caller,
         change: AuthChange,
     ) -> Result<Reply<AuthReply>, ApiError> {
-        let is_enabling = matches!(change, AuthChange::Enable);
+        self.require_v2_root(caller).await?;
         let outcome = self.write_as_caller(caller, Command::Auth(change)).await?;
         match map_command_error(outcome.result)? {
-            Effect::Auth(_) => {
-                if is_enabling {
-                    self.warn_if_v2_lacks_auth();
-                }
-                Ok(self.build_reply(outcome.revision, AuthReply::Done))
-            }
+            Effect::Auth(_) => Ok(self.build_reply(outcome.revision, AuthReply::Done)),
             _ => Err(unexpected_outcome()),
-        }
-    }
-
-    /// Warns if v3 requires authentication, but v2, which has its own users, does not.
-    pub(crate) fn warn_if_v2_lacks_auth(&self) {
-        let replicated = self.node.state.load();
-        let is_v2_open =
-            self.settings.v2_enabled && !replicated.v2_auth.is_enabled() && !self.node.requires_auth();
-        if is_v2_open && replicated.auth.is_enabled() {
-            tracing::warn!(
-                { "shows-v3-keys" } = self.node.v2_bridge.key_layout().is_some(),
-                "authentication is enabled for v3, but v2 is open to everybody: enable it for v2 too, or start \
-                 with --enable-v2=false"
-            );
         }
     }
 
     /// Hashes a password if the caller may set it. Other callers must not cause this work.
     async fn hash_password(&self, caller: &Caller, name: &str, password: Secret) -> Result<String, ApiError> {
-        self.node.require_root(caller)?;
+        self.require_root_of_either_api(caller).await?;
         let bytes = password.expose().len();
         if bytes > PASSWORD_BYTES_MAX {
             return Err(ApiError::PasswordTooLong);

@@ -45,6 +45,7 @@ impl Member {
         peer_urls: &[MemberUrl],
         learner: bool,
     ) -> Result<Reply<AddedMember>, ApiError> {
+        self.require_v2_root(caller).await?;
         if peer_urls.is_empty() {
             return Err(ApiError::BadMemberUrls);
         }
@@ -75,12 +76,12 @@ impl Member {
         caller: &Caller,
         change: Change,
     ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
-        self.node.require_root(caller)?;
+        self.require_root_of_either_api(caller).await?;
         // First checked on the local state, as in etcd: a cluster that waits for a member to start then reports this
         // immediately, and not a timeout.
         self.check_strict_reconfig(&change)?;
         self.wait_until_caught_up(Consistency::Linearizable).await?;
-        self.node.require_root(caller)?;
+        self.require_root_of_either_api(caller).await?;
         self.validate_member_change(&change)?;
         self.check_strict_reconfig(&change)?;
         let (command, kind) = match change {

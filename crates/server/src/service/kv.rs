@@ -244,7 +244,7 @@ impl Member {
             AlarmAction::Lower(alarm) => (false, alarm),
         };
         let command = Command::Alarm { raise, member: alarm.member, kind: alarm.kind };
-        self.node.require_root(caller)?;
+        self.require_root_of_either_api(caller).await?;
         let outcome = self.write(WriteOrigin::Operator(caller), command, ProposalKind::Normal).await?;
         match map_command_error(outcome.result)? {
             Effect::Alarms(alarms) => Ok(self.build_reply(outcome.revision, alarms)),

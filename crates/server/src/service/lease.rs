@@ -55,10 +55,12 @@ impl Member {
         // The id, and its encoding.
         let bytes = self.node.state.load().leases.len() * 3 * size_of::<LeaseId>();
         reserve_response_memory(bytes).await?;
-        // The caller must be allowed to read every key that is attached to any lease.
-        self.authorize_lease_keys(caller, |permissions, leases| {
-            leases.all_attached_keys_match(|key| permissions.can_read_key(key))
-        })?;
+        // A user must be allowed to read every key that is attached to any lease. The TTLs of bridged keys hide no lease of v3.
+        if self.node.guarded_bridge().is_none() {
+            self.authorize_lease_keys(caller, |permissions, leases| {
+                leases.all_attached_keys_match(|key| permissions.can_read_key(key))
+            })?;
+        }
         let mut ids = self.node.state.load().leases.ids();
         self.node.leader_leases.sort_by_time_left(&mut ids);
         Ok(self.build_reply(self.revision(), ids))
@@ -124,7 +126,7 @@ impl Member {
         may: impl FnOnce(&Permissions, &Leases) -> bool,
     ) -> Result<(), ApiError> {
         let replicated = self.node.state.load();
-        if self.node.require_root(caller).is_ok() {
+        if self.node.guarded_bridge().is_none() && self.node.require_root(caller).is_ok() {
             return Ok(());
         }
         let authorization = self.node.authorize(caller)?;

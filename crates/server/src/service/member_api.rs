@@ -196,7 +196,10 @@ implement_calls! {
         InHandler alarm(action: AlarmAction) -> Reply<Vec<Alarm>> = member.handle_alarm(caller, action).await;
         Root hash() -> Reply<u32> = member.hash_keyspace().await;
         Root hash_kv(revision: Option<Revision>) -> Reply<KvHash> = member.hash_history(revision).await;
-        Root move_leader(target: MemberId) -> () = member.transfer_leadership(target).await;
+        InHandler move_leader(target: MemberId) -> () = {
+            member.require_root_of_either_api(caller).await?;
+            member.transfer_leadership(target).await
+        };
         InHandler snapshot() -> Box<dyn SnapshotStream> = {
             member.require_root_of_either_api(caller).await?;
             member.export_snapshot().await
@@ -205,7 +208,7 @@ implement_calls! {
         Root downgrade(action: Downgrade) -> Reply<String> = member.handle_downgrade(&action);
     }
 
-    // v2 has its own users, and health, statistics and metrics are public.
+    // The gateway checks the callers of v2. Health, statistics and metrics are public.
     unchecked {
         async fn v2_get(get: v2::Get, consistency: Consistency) -> Result<V2Reply, ApiError> =
             member.handle_v2_get(get, v2::Page::ALL, consistency).await.map(|(reply, _)| reply);

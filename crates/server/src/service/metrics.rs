@@ -155,16 +155,12 @@ const POLLED_GAUGES: &[PolledGauge] = &[
         "The highest level that this member supports, and that --max-level allows.",
         |member| member.node.announced_level().into(),
     ),
-    (
-        "kvorum_api_without_auth",
-        "1 if v2 and v3 are served, and only one of them requires authentication.",
-        |member| {
-            let replicated = member.node.state.load();
-            bool_to_gauge(
-                member.settings.v2_enabled && replicated.auth.is_enabled() != replicated.v2_auth.is_enabled(),
-            )
-        },
-    ),
+    ("kvorum_api_without_auth", "1 if v2 is served and has authentication, but v3 has none.", |member| {
+        let replicated = member.node.state.load();
+        bool_to_gauge(
+            member.settings.v2_enabled && replicated.v2_auth.is_enabled() && !replicated.auth.is_enabled(),
+        )
+    }),
     (
         "kvorum_auto_compaction_enabled",
         "1 if this member has --auto-compaction-retention, else 0.",

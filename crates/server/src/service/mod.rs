@@ -22,6 +22,7 @@ mod stats;
 pub(crate) mod v2;
 pub(crate) mod v2_auth;
 pub(crate) mod v2_bridge;
+mod v2_v3_users;
 pub(crate) mod watch;
 pub(crate) mod watch_auth;
 mod write_checks;

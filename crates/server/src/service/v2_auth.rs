@@ -4,11 +4,12 @@
 
 use std::sync::Arc;
 
-use api::{ApiError, V2Auth, V2AuthRead, V2Caller};
+use api::{ApiError, Consistency, PathRights, V2Auth, V2AuthRead, V2Caller};
 use async_trait::async_trait;
 use command::{Command, Effect};
 use types::Secret;
-use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
+use types::v2::Path;
+use types::v2auth::{Access, Change, ChangeResult, GUEST, ROOT, Rights, Role, User, V2AuthError};
 
 use crate::auth::passwords::{COST, Login};
 use crate::member::Member;
@@ -26,8 +27,14 @@ fn set_request_user(name: &str) {
 impl Member {
     /// Admits only root: that of v2 while only v2 has users. Its password comes in the place of a token.
     pub(crate) async fn require_root_of_either_api(&self, caller: &api::Caller) -> Result<(), ApiError> {
+        self.require_v2_root(caller).await?;
+        self.node.require_root(caller).map(drop)
+    }
+
+    /// Admits only a root of v2 while only v2 has users, and otherwise everybody.
+    pub(crate) async fn require_v2_root(&self, caller: &api::Caller) -> Result<(), ApiError> {
         if !self.node.requires_v2_root() {
-            return self.node.require_root(caller).map(drop);
+            return Ok(());
         }
         let caller = match (&caller.token, &caller.peer_name) {
             (Some(token), _) => V2Caller::from_authorization(token.expose(), caller.address),
@@ -50,12 +57,72 @@ impl Member {
         }
         Ok(is_right.then_some(hash))
     }
+
+    async fn propose_v2_auth_change(
+        &self,
+        change: Change,
+    ) -> Result<Result<ChangeResult, V2AuthError>, ApiError> {
+        let outcome = self.write_v2(Command::V2Auth(change)).await?;
+        match map_command_error(outcome.result)? {
+            Effect::V2Auth(result) => Ok(result),
+            _ => Err(unexpected_outcome()),
+        }
+    }
+
+    /// The command gives a missing guest all rights, as old logs need. So the guest is created first, without any.
+    async fn enable_v2_auth(&self) -> Result<Result<ChangeResult, V2AuthError>, ApiError> {
+        self.wait_for_consistency(Consistency::Linearizable).await?;
+        let users = Arc::clone(&self.node.state.load().v2_auth);
+        if users.is_enabled() {
+            return Ok(Err(V2AuthError::AlreadyEnabled));
+        }
+        if users.password_hash(ROOT).is_none() {
+            return Ok(Err(V2AuthError::NoRoot));
+        }
+        if users.role_bytes(GUEST) == 0 {
+            let rights = Rights { read: Some(Vec::new()), write: Some(Vec::new()) };
+            let guest = Change::CreateRole(Role { name: GUEST.to_owned(), rights });
+            match self.propose_v2_auth_change(guest).await? {
+                Ok(_) | Err(V2AuthError::RoleExists(_)) => {}
+                Err(refusal) => return Ok(Err(refusal)),
+            }
+        }
+        self.propose_v2_auth_change(Change::Enable).await
+    }
+}
+
+/// Whether the change only takes from the guest what etcd gives it at first. Every guide to etcd has that step.
+fn closes_guest(change: &Change) -> bool {
+    let Change::UpdateRole { name, grant, revoke: Some(revoke) } = change else { return false };
+    name == GUEST
+        && grant.as_ref().is_none_or(Rights::is_empty)
+        && revoke.read.iter().chain(&revoke.write).flatten().all(|pattern| pattern == "/*")
 }
 
 #[async_trait]
 impl V2Auth for Member {
     fn is_enabled(&self) -> bool {
-        self.node.state.load().v2_auth.is_enabled()
+        let replicated = self.node.state.load();
+        replicated.v2_auth.is_enabled() || replicated.auth.is_enabled()
+    }
+
+    fn follows_v3(&self) -> bool {
+        let replicated = self.node.state.load();
+        !replicated.v2_auth.is_enabled() && replicated.auth.is_enabled()
+    }
+
+    async fn path_rights(&self, caller: V2Caller, path: &Path) -> Result<PathRights, ApiError> {
+        self.v3_path_rights(caller, path).await
+    }
+
+    fn revision(&self) -> u64 {
+        *self.node.authenticator.user_changes.borrow()
+    }
+
+    async fn wait_for_change(&self, seen: u64) {
+        // The sender lives as long as this member.
+        let _changed =
+            self.node.authenticator.user_changes.subscribe().wait_for(|count| *count != seen).await.is_ok();
     }
 
     fn is_required(&self) -> bool {
@@ -65,10 +132,13 @@ impl V2Auth for Member {
     async fn permits(&self, caller: V2Caller, access: Access) -> Result<bool, ApiError> {
         let users = || self.node.state.load();
         if !users().v2_auth.is_enabled() {
+            if users().auth.is_enabled() {
+                return self.v3_permits(caller, &access).await;
+            }
             return self.node.check_may_serve_without_auth().map(|()| true);
         }
         Ok(match caller {
-            V2Caller::Unreadable => false,
+            V2Caller::Unreadable | V2Caller::Token(_) => false,
             V2Caller::Certificate(name) if users().v2_auth.password_hash(&name).is_some() => {
                 set_request_user(&name);
                 users().v2_auth.permits_authenticated(&name, &access)
@@ -83,8 +153,11 @@ impl V2Auth for Member {
     }
 
     async fn is_user(&self, caller: V2Caller) -> Result<bool, ApiError> {
+        if self.follows_v3() {
+            return Ok(self.v3_user_permissions(caller).await?.is_some());
+        }
         Ok(match caller {
-            V2Caller::Unreadable | V2Caller::Guest => false,
+            V2Caller::Unreadable | V2Caller::Token(_) | V2Caller::Guest => false,
             V2Caller::Certificate(name) => self.node.state.load().v2_auth.password_hash(&name).is_some(),
             V2Caller::Password { name, password, address } => {
                 self.verify_v2_password(&Login { name, password, address }).await?.is_some()
@@ -123,17 +196,22 @@ impl V2Auth for Member {
         mut change: Change,
         password: Option<Secret>,
     ) -> Result<Result<ChangeResult, V2AuthError>, ApiError> {
-        if change == Change::Disable {
-            self.node.check_auth_may_be_disabled()?;
+        match change {
+            Change::Enable => return self.enable_v2_auth().await,
+            // v2 then follows v3.
+            Change::Disable => self.node.check_required_v3_auth()?,
+            _ => {}
         }
         if let Some(password) = password.filter(|password| !password.is_empty()) {
             change =
                 change.with_password_hash(self.passwords.hash(password, COST).await.map_err(map_busy_error)?);
         }
-        let outcome = self.write_v2(Command::V2Auth(change)).await?;
-        match map_command_error(outcome.result)? {
-            Effect::V2Auth(result) => Ok(result),
-            _ => Err(unexpected_outcome()),
-        }
+        let may_change_nothing = closes_guest(&change);
+        Ok(match self.propose_v2_auth_change(change).await? {
+            Err(V2AuthError::SameRole) if may_change_nothing => {
+                self.role(GUEST).map(ChangeResult::Role).ok_or(V2AuthError::SameRole)
+            }
+            result => result,
+        })
     }
 }

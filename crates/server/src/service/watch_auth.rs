@@ -1,27 +1,29 @@
 //! Authorization of watches: checked when a watch is created, and again when users or roles change.
 //!
-//! Watches that are created while authentication is disabled are not tracked. If it is enabled later, streams with
-//! such watches end.
+//! If authentication is enabled later, streams with watches from before end. So those watches are not tracked, unless the member
+//! has a bridge, whose keys v2's authentication can close.
 //!
 //! INVARIANT: after a change of permissions is applied, nothing that it forbids leaves the stream.
 
 use std::collections::{HashMap, HashSet, VecDeque};
 
 use api::{ApiError, Caller};
+use auth::Permissions;
 use types::{Author, Identity, KeyRange, WatchId};
 use watch::{Body, Reply};
 
 use crate::auth::authenticator::auth_error;
 use crate::node::Node;
+use crate::node::authorize::AuthStamp;
 
 /// Checks the permissions of one stream.
 pub(crate) struct WatchAuthorizer {
     caller: Caller,
     /// The state of users and roles at the last check.
-    stamp: Option<u64>,
+    stamp: AuthStamp,
     /// There are watches from when authentication was disabled.
-    untracked: bool,
-    /// Creations of such watches that are not answered yet.
+    has_anonymous_watches: bool,
+    /// Creations of untracked watches that are not answered yet.
     untracked_pending: usize,
     tracked: Option<Box<TrackedWatches>>,
 }
@@ -45,15 +47,21 @@ enum PendingCreateVerdict {
 
 impl WatchAuthorizer {
     pub(crate) fn new(caller: Caller, node: &Node) -> Self {
-        let stamp = node.state.load().auth.revision_if_enabled();
-        Self { caller, stamp, untracked: false, untracked_pending: 0, tracked: None }
+        Self {
+            caller,
+            stamp: node.auth_stamp(),
+            has_anonymous_watches: false,
+            untracked_pending: 0,
+            tracked: None,
+        }
     }
 
     /// Whether a watch may be created. A refusal is kept for [`WatchAuthorizer::take_create_rejection`].
     pub(crate) fn authorize_create(&mut self, node: &Node, range: &KeyRange) -> bool {
-        if !node.state.load().auth.is_enabled() && !node.requires_auth() {
+        let is_anonymous = !node.state.load().auth.is_enabled() && !node.requires_auth();
+        self.has_anonymous_watches |= is_anonymous;
+        if is_anonymous && node.v2_bridge.key_layout().is_none() {
             record_watch(range, None);
-            self.untracked = true;
             match &mut self.tracked {
                 Some(tracked) if !tracked.pending.is_empty() => {
                     tracked.pending.push_back(PendingCreateVerdict::Untracked);
@@ -93,28 +101,22 @@ impl WatchAuthorizer {
 
     /// Checks for changes, and returns the watches that are no longer permitted. An error ends the stream.
     pub(crate) fn recheck_permissions(&mut self, node: &Node) -> Result<Vec<WatchId>, ApiError> {
-        let replicated = node.state.load();
-        let stamp = replicated.auth.revision_if_enabled();
-        if stamp == self.stamp {
+        let stamp = node.auth_stamp();
+        if std::mem::replace(&mut self.stamp, stamp) == stamp {
             return Ok(Vec::new());
         }
-        self.stamp = stamp;
-        if stamp.is_none() {
+        let permissions = if matches!(stamp, AuthStamp::V3(_)) {
+            if self.has_anonymous_watches {
+                return Err(ApiError::UserEmpty);
+            }
+            self.user_permissions(node)
+        } else {
             node.check_may_serve_without_auth()?;
-            return Ok(Vec::new());
-        }
-        if self.untracked {
-            return Err(ApiError::UserEmpty);
-        }
-        let Some(tracked) = &mut self.tracked else { return Ok(Vec::new()) };
-        // A token becomes invalid with the user's password; a certificate stands for a name in any case.
-        let is_known =
-            |user: &&Identity| self.caller.token.is_none() || replicated.auth.is_identity_valid(user);
-        let rights =
-            tracked.user.as_ref().filter(is_known).and_then(|user| replicated.auth.rights(&user.user));
-        let may = |range: &KeyRange| {
-            rights.as_ref().is_some_and(|rights| rights.is_root || rights.read.cover(range))
+            node.bridge_permissions(&self.caller).or(Some(Permissions::All))
         };
+        let Some(tracked) = &mut self.tracked else { return Ok(Vec::new()) };
+        let may =
+            |range: &KeyRange| permissions.as_ref().is_some_and(|granted| granted.check_read(range).is_ok());
         // A watch that is still being created cannot be canceled, so the whole stream ends.
         if tracked
             .pending
@@ -132,6 +134,14 @@ impl WatchAuthorizer {
         }
         tracked.denied.extend(&denied);
         Ok(denied)
+    }
+
+    /// `None` if the stream's user is no longer valid.
+    fn user_permissions(&self, node: &Node) -> Option<Permissions> {
+        let (auth, user) = (&node.state.load().auth, self.tracked.as_ref()?.user.as_ref()?);
+        // A token becomes invalid with the user's password; a certificate stands for a name in any case.
+        let is_known = self.caller.token.is_none() || auth.is_identity_valid(user);
+        auth.rights(&user.user).filter(|_| is_known).map(Permissions::from)
     }
 
     /// Records a reply. Returns `false` if the client is no longer allowed to see it.

@@ -106,7 +106,7 @@ function userTable({ users, roles }, key) {
 /** @param {Context} context */
 export async function access(context) {
   const { params, signal, session } = context;
-  const isV2 = params.api === "v2";
+  const isV2 = params.api === "v2" && !session.v2FollowsV3;
   const isOn = isV2 ? (await v2("auth/enable", { signal })).enabled : session.auth;
   let directory, remark;
   try {
@@ -120,7 +120,10 @@ export async function access(context) {
     if (isV2 || !(error instanceof ApiError && error.isDenied)) throw error;
     [directory, remark] = [await readOwn(context), muted("Only the role root can see other users.")];
   }
-  const other = session.v2 && link(isV2 ? "v3 users" : "v2 users", "access", { api: isV2 ? "" : "v2" }, "button");
+  const other =
+    session.v2 &&
+    !session.v2FollowsV3 &&
+    link(isV2 ? "v3 users" : "v2 users", "access", { api: isV2 ? "" : "v2" }, "button");
   const guest = isV2 && isOn && directory.roles.has("guest") ? [{ name: "(not logged in)", roles: ["guest"] }] : [];
   return [
     heading(

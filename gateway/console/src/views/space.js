@@ -1,6 +1,6 @@
 // The part of the maintenance page that shows what uses the space. The member adds it up, for v3 page by page.
 
-import { ApiError, prefixRange, range, v2Sizes, v3 } from "../api.js";
+import { ApiError, prefixRange, range, v2LoginApi, v2Sizes, v3 } from "../api.js";
 import { fromText } from "../bytes.js";
 import { box, button, card, code, fill, h, link, messageOf, muted, notice, state, tableOf } from "../dom.js";
 import { counted, size } from "../format.js";
@@ -138,7 +138,7 @@ export function v2Space({ params, signal, reload }) {
   const element = Object.assign(card("Largest v2 directories", crumbs, content), { hidden: !prefix });
   const login = box(
     "actions",
-    button("Log in to v2", async () => (await loginDialog("v2")) && reload()),
+    button("Log in to v2", async () => (await loginDialog(v2LoginApi())) && reload()),
   );
   const run = async () => {
     try {

@@ -116,7 +116,7 @@ export async function v2Keys({ params, signal, reload }) {
     if (!(error instanceof ApiError && error.isDenied)) throw error;
     const denied = state(
       "Not allowed",
-      "Your login is valid, but your v2 roles do not permit this path. Type one that they do.",
+      "Your login is valid, but your roles do not permit this path. Type one that they do.",
     );
     return [heading("v2 keys"), ...top, card(null, denied)];
   }

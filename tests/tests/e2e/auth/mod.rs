@@ -16,5 +16,6 @@ mod shared_roles;
 mod short_key;
 mod token_sync;
 mod user_client;
+mod v2_follows_v3;
 mod watch_order;
 mod watch_renewal;

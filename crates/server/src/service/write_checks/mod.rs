@@ -85,7 +85,7 @@ impl Member {
         self.check_space(command).await?;
         // Unauthorized clients must not fill the log.
         if let Some(caller) = origin.caller()
-            && self.node.authorize_command(&checked.author, command).is_err()
+            && self.node.authorize_command(caller, &checked.author, command).is_err()
         {
             checked.author = self.authorize_after_catching_up(caller, command).await?;
         }
@@ -167,7 +167,7 @@ impl Member {
         // Boxed, so that other writes need no memory for it.
         Box::pin(self.wait_until_caught_up(Consistency::Linearizable)).await?;
         let author = self.node.identify_caller(caller)?;
-        match self.node.authorize_command(&author, command) {
+        match self.node.authorize_command(caller, &author, command) {
             Ok(()) => Ok(author),
             // Users or roles have just changed. A signed token keeps its revision, and stays refused.
             Err(AuthOpError::OldRevision) if self.node.identify_caller(caller)? != author => Ok(author),
