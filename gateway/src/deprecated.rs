@@ -1,26 +1,14 @@
 //! Names of earlier releases.
 
-use http::{HeaderMap, HeaderValue};
+use http::HeaderValue;
 use telemetry::Tracer;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::watch;
 
 use crate::codec::grpc_frame::Encoding;
 use crate::context::Connection;
-use crate::cors::CorsConfig;
 use crate::limits::Limits;
 use crate::server::Gateway;
-
-#[deprecated(note = "use `CorsConfig`")]
-pub type Browsers = CorsConfig;
-
-#[doc(hidden)]
-impl CorsConfig {
-    #[deprecated(note = "use `add_headers`")]
-    pub fn allow(&self, origin: Option<&HeaderValue>, headers: &mut HeaderMap) {
-        self.add_headers(origin, headers);
-    }
-}
 
 #[doc(hidden)]
 impl Encoding {

@@ -9,7 +9,6 @@
 //! INVARIANT: a slow or malicious client uses no more resources than [`Limits`] allows, and delays no other client.
 
 // Each group uses only those above it.
-mod cors;
 mod descriptors;
 mod rpc;
 mod shutdown;
@@ -46,8 +45,6 @@ mod deprecated;
 
 pub use context::Connection;
 pub use cors::CorsConfig;
-#[doc(hidden)]
-pub use deprecated::*;
 pub use limits::Limits;
 pub use server::Gateway;
 pub use tls::Listener;

@@ -10,6 +10,7 @@ use std::time::Duration;
 use admission::Scheduler;
 use api::{Code, Member};
 use bytes::BytesMut;
+use cors::CorsConfig;
 use http::{Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -38,7 +39,6 @@ use crate::conn::send_buffer::{BudgetedSocket, SendBudget};
 use crate::conn::startup;
 use crate::context::audit::{begin_record, record_denial, record_early_denial};
 use crate::context::{Connection, GatewayState, MemberCell};
-use crate::cors::CorsConfig;
 use crate::grpc;
 use crate::limits::Limits;
 use crate::limits::call_limit::CallLimit;
@@ -725,9 +725,10 @@ fn dispatch_by_protocol<'a>(
         return respond_after_body(shared, request, response);
     }
     if is_grpc {
-        if connection.has_certificate && shared.cors.is_cross_origin_cert_use(&request) {
-            record_denial(CorsConfig::CERTIFICATE_MISUSED);
-            let error = RpcError::new(Code::PermissionDenied, CorsConfig::CERTIFICATE_MISUSED);
+        if let Err(error) = shared.cors.check_origin(&request, connection.kind()) {
+            let text = error.to_string();
+            record_denial(&text);
+            let error = RpcError::new(Code::PermissionDenied, text);
             return respond_after_body(shared, request, grpc::error_response(&error));
         }
         let answer = move |request| match readiness::intercept(shared, &request, connection) {

@@ -152,10 +152,11 @@ pub(crate) fn unavailable_response(headers: &HeaderMap, text: String) -> Respons
     http_error(StatusCode::SERVICE_UNAVAILABLE, &text)
 }
 
-/// Refuses a request with these headers for good, in its protocol.
-pub(crate) fn forbidden_response(headers: &HeaderMap, text: &'static str) -> Response<Body> {
+/// Refuses a browser's request with these headers, in its protocol.
+pub(crate) fn browser_error_response(headers: &HeaderMap, error: &cors::BrowserError) -> Response<Body> {
+    let text = error.to_string();
     if is_grpc(headers) {
         return grpc_error(&RpcError::new(Code::PermissionDenied, text));
     }
-    http_error(StatusCode::FORBIDDEN, text)
+    http_error(error.status(), &text)
 }

@@ -14,6 +14,9 @@ mod discovery;
 mod drain;
 mod request_body;
 mod scrape;
+
+mod browsers;
+
 mod server;
 
 mod grpc;

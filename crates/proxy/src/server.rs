@@ -9,8 +9,9 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use client::Transport;
+use cors::{ConnectionKind, CorsConfig};
+use gateway::Limits;
 use gateway::wire::AuthorityFixer;
-use gateway::{CorsConfig, Limits};
 use http::{Request, Response, Version};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
@@ -27,6 +28,7 @@ use tokio_util::task::TaskTracker;
 use tracing::{debug, warn};
 
 use crate::body::{self, Body, ReadError};
+use crate::browsers::{BrowserPolicy, UsersQuery};
 use crate::drain::{ConnectionDrain, FLUSH_TIME};
 use crate::request_body::{self, RequestBody};
 use crate::uri_escape::EscapingStream;
@@ -45,18 +47,26 @@ type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 pub struct Port {
     listener: Listener,
     tls: Option<Arc<tls::Server>>,
-    cors: Arc<CorsConfig>,
+    browsers: BrowserPolicy,
 }
 
 impl Port {
     /// A port on which TLS is required if `tls` is given.
     pub fn new(listener: impl Into<Listener>, tls: Option<Arc<tls::Server>>) -> Self {
-        Self { listener: listener.into(), tls, cors: Arc::default() }
+        Self { listener: listener.into(), tls, browsers: BrowserPolicy::default() }
     }
 
-    /// Lets pages of the origins that `cors` names use a client certificate. By default, none may.
-    pub(crate) fn with_cors(self, cors: &CorsConfig) -> Self {
-        Self { cors: Arc::new(cors.clone()), ..self }
+    /// Sets the origins and host names that browsers may use.
+    #[must_use]
+    pub fn with_cors(mut self, cors: &CorsConfig) -> Self {
+        self.browsers.cors = Arc::new(cors.clone());
+        self
+    }
+
+    /// Lets browsers use any host name while the cluster has users.
+    pub(crate) fn with_users_query(mut self, has_users: UsersQuery) -> Self {
+        self.browsers.has_users = Some(has_users);
+        self
     }
 }
 
@@ -164,6 +174,7 @@ impl Server {
     {
         self.serve_with_limit(
             port,
+            ConnectionKind::default(),
             Arc::clone(&self.0.slots),
             Arc::new(move |request, address| Box::pin(handler(request, address))),
         );
@@ -176,7 +187,8 @@ impl Server {
         F: Future<Output = Response<Body>> + Send + 'static,
     {
         let slots = Arc::new(Semaphore::new(self.0.limits.metrics_connections_max()));
-        self.serve_with_limit(port, slots, Arc::new(move |request, _| Box::pin(handler(request))));
+        let kind = ConnectionKind { is_monitor: true, ..ConnectionKind::default() };
+        self.serve_with_limit(port, kind, slots, Arc::new(move |request, _| Box::pin(handler(request))));
     }
 
     /// Answers each request with an error for `time`, and then closes the connection.
@@ -231,11 +243,12 @@ impl Server {
         tokio::spawn(self.0.stop.clone().run_until_cancelled_owned(accepting));
     }
 
-    fn serve_with_limit(&self, Port { listener, tls, cors }: Port, slots: Arc<Semaphore>, handler: Handler) {
+    fn serve_with_limit(&self, port: Port, kind: ConnectionKind, slots: Arc<Semaphore>, handler: Handler) {
+        let Port { listener, tls, browsers } = port;
         let shared = Arc::clone(&self.0);
         self.accept_with_limit(listener, slots, move |accepted| {
             let (shared, tls, handler) = (Arc::clone(&shared), tls.clone(), handler.clone());
-            let cors = Arc::clone(&cors);
+            let browsers = browsers.clone();
             async move {
                 let address = accepted.remote_address().map(|remote| remote.ip());
                 let socket = tokio::select! {
@@ -244,9 +257,15 @@ impl Server {
                     () = async { shared.end_streams.cancelled().await; sleep(FLUSH_TIME).await } => None,
                 };
                 let Some(socket) = socket else { return };
-                let cors = socket.has_certificate.then_some(cors);
+                let kind = ConnectionKind {
+                    is_encrypted: tls.is_some(),
+                    has_certificate: socket.has_certificate,
+                    ..kind
+                };
                 socket
-                    .serve_until_revoked(|stream| shared.serve_connection(stream, address, cors, handler))
+                    .serve_until_revoked(|stream| {
+                        shared.serve_connection(stream, address, kind, browsers, handler)
+                    })
                     .await;
             }
         });
@@ -254,12 +273,12 @@ impl Server {
 }
 
 impl ServerState {
-    /// `cors` is given if the client has shown a certificate.
     async fn serve_connection(
         &self,
         stream: Box<dyn Socket>,
         address: Option<IpAddr>,
-        cors: Option<Arc<CorsConfig>>,
+        kind: ConnectionKind,
+        browsers: BrowserPolicy,
         handler: Handler,
     ) {
         let is_used = Arc::new(AtomicBool::new(false));
@@ -276,10 +295,10 @@ impl ServerState {
             let (request, unread) = request_body::split_off_unread_body(request);
             let answered = (request.version() != Version::HTTP_2).then(|| Arc::clone(&answered));
             let call = match Arc::clone(&calls).try_acquire_owned() {
-                _ if cors.as_ref().is_some_and(|cors| cors.is_cross_origin_cert_use(&request)) => {
-                    Err(body::forbidden_response(request.headers(), CorsConfig::CERTIFICATE_MISUSED))
+                Ok(permit) => {
+                    let handler = Arc::clone(&handler);
+                    Ok((browsers.answer(request, kind, move |request| handler(request, address)), permit))
                 }
-                Ok(permit) => Ok((handler(request, address), permit)),
                 Err(_) => Err(body::unavailable_response(request.headers(), ReadError::TooMany.to_string())),
             };
             let (token, limits) = (unanswered.token(), Arc::clone(&limits));

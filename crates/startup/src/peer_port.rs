@@ -21,6 +21,8 @@ use tokio::task::JoinSet;
 use tokio::time::timeout;
 use types::ClusterId;
 
+const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
+
 /// Maximum number of concurrent connections. Further ones are closed.
 const CONNECTIONS_MAX: usize = 64;
 /// Maximum duration of a connection, which has only one request.
@@ -70,7 +72,10 @@ async fn serve_http(stream: Box<dyn tls::Socket>, pages: &RouteHandler) {
         response.header("x-etcd-cluster-id", cluster.to_string()).body(Full::new(body)).ok()
     };
     let service = service_fn(|request| {
-        ready(Ok::<_, Infallible>(page(&request).unwrap_or_else(|| default_response(&request))))
+        ready(Ok::<_, Infallible>(match cors::check_internal_port(&request) {
+            Ok(()) => page(&request).unwrap_or_else(|| default_response(&request)),
+            Err(error) => text_response(error.status(), PLAIN_TEXT, format!("{error}\n")),
+        }))
     });
     let mut server = http1::Builder::new();
     server.timer(TokioTimer::new()).header_read_timeout(CONNECTION_TIME_MAX).keep_alive(false);
@@ -80,15 +85,16 @@ async fn serve_http(stream: Box<dyn tls::Socket>, pages: &RouteHandler) {
 }
 
 fn default_response<B>(request: &Request<B>) -> Response<Full<Bytes>> {
-    let (status, kind, text) = match (request.uri().path(), request.method()) {
-        ("/version", &Method::GET) => (StatusCode::OK, "application/json", version_json()),
+    match (request.uri().path(), request.method()) {
+        ("/version", &Method::GET) => text_response(StatusCode::OK, "application/json", version_json()),
         ("/version", _) => {
-            (StatusCode::METHOD_NOT_ALLOWED, "text/plain; charset=utf-8", "Method Not Allowed\n".into())
+            text_response(StatusCode::METHOD_NOT_ALLOWED, PLAIN_TEXT, "Method Not Allowed\n".into())
         }
-        _ => {
-            (StatusCode::SERVICE_UNAVAILABLE, "text/plain; charset=utf-8", "this member is starting\n".into())
-        }
-    };
+        _ => text_response(StatusCode::SERVICE_UNAVAILABLE, PLAIN_TEXT, "this member is starting\n".into()),
+    }
+}
+
+fn text_response(status: StatusCode, kind: &'static str, text: String) -> Response<Full<Bytes>> {
     let mut response = Response::new(Full::new(Bytes::from(text)));
     *response.status_mut() = status;
     response.headers_mut().insert(CONTENT_TYPE, hyper::header::HeaderValue::from_static(kind));

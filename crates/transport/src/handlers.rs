@@ -347,7 +347,7 @@ fn not_found(what: &str) -> Response<ResponseBody> {
 }
 
 /// An error in the format of Go's HTTP server.
-fn error_response(status: StatusCode, message: &str) -> Response<ResponseBody> {
+pub(crate) fn error_response(status: StatusCode, message: &str) -> Response<ResponseBody> {
     let mut response = text_response(status, PLAIN, format!("{message}\n"));
     let nosniff = HeaderValue::from_static("nosniff");
     response.headers_mut().insert(HeaderName::from_static("x-content-type-options"), nosniff);

@@ -118,8 +118,11 @@ async fn serve_http1(shared: &Arc<TransportState>, stream: PeerConn, conn: &Arc<
         return;
     }
     let service = service_fn(|request: Request<Incoming>| async {
+        let checked = cors::check_internal_port(&request);
         let (parts, body) = request.into_parts();
-        let mut response = if parts.method == Method::POST && parts.uri.path() == handlers::INQUIRY_PATH {
+        let mut response = if let Err(error) = checked {
+            handlers::error_response(error.status(), &error.to_string())
+        } else if parts.method == Method::POST && parts.uri.path() == handlers::INQUIRY_PATH {
             handlers::handle_peer_query(shared, conn, &parts, body).await
         } else if parts.method == Method::POST && parts.uri.path() == crate::STATUS_PATH {
             handlers::handle_announcement(shared, conn, &parts, body).await

@@ -75,7 +75,7 @@ export async function v3(path, body = {}, signal) {
 
 /** Whether the routes of etcd answer this caller. A proxy, a flag or a certificate can prevent it. @param {Api} api */
 export async function isPublicApiServed(api) {
-  const call = { method: "POST", body: "{}", headers: tokenHeader() };
+  const call = { method: "POST", body: "{}", headers: { [CONSOLE_HEADER]: "1", ...tokenHeader() } };
   const response = api === "v2" ? fetch("../v2/stats/self") : fetch("../v3/maintenance/status", call);
   const body = await response.then(jsonOf).catch(() => ({}));
   return Boolean(body.header ?? body.state);

@@ -14,8 +14,11 @@ writeFileSync(
   "nginx.conf",
   `daemon off; master_process off; pid pid; events {}
   http { access_log off; ${temporary.join(" ")}
+    upstream members { server ${new URL(follower.url).host}; }
     server { listen 127.0.0.1:${port};
       location /kv/ { proxy_pass ${follower.url}/; }
+      location /upstream/ { proxy_pass http://members/; }
+      location /same-host/ { proxy_pass ${follower.url}/; proxy_set_header Host $host; }
       location = /gated/ { return 302 ui/; absolute_redirect off; }
       location /gated/ui/ { proxy_pass ${follower.url}/ui/; auth_basic gate; auth_basic_user_file users; }
       location /gated/ { return 404; }
@@ -33,6 +36,10 @@ const env = { PATH: process.env.PATH, PASSWORD, PROXY_LOGIN: "gate:keeper" };
 const local = (command, options = "") =>
   command.replaceAll("curl ", `curl --resolve console.test:${port}:127.0.0.1 ${options} `);
 const root = (...words) => kvorumctl(`--user=root:${PASSWORD}`, ...words);
+
+// Without users, and with a Host that is not the member's.
+for (const path of ["upstream", "same-host"])
+  await inBrowser(({ see }) => see("1 more may fail"), `http://console.test:${port}/${path}`);
 
 await inBrowser(async ({ page, open, click, confirm, see, row, type, input, logIn, command, downloaded }) => {
   await see("1 more may fail");

@@ -45,6 +45,6 @@ pub(crate) fn record_early_denial<B>(
 }
 
 /// For such a refusal with another status.
-pub(crate) fn record_denial(reason: &'static str) {
-    audit::with_current(|entry| entry.answer(Verdict::Denied(reason.into())));
+pub(crate) fn record_denial(reason: &str) {
+    audit::with_current(|entry| entry.answer(Verdict::Denied(reason.to_owned().into())));
 }

@@ -10,9 +10,9 @@ use std::time::Duration;
 
 use admission::{MemoryCharge, Scheduler};
 use api::{Caller, Member};
+use cors::{ConnectionKind, CorsConfig};
 
 use crate::conn::activity::{ConnectionActivity, LineFraming};
-use crate::cors::CorsConfig;
 use crate::limits::Limits;
 use crate::limits::call_limit::CallLimit;
 use crate::metrics::Metrics;
@@ -48,6 +48,11 @@ pub struct Connection {
 }
 
 impl Connection {
+    pub(crate) fn kind(&self) -> ConnectionKind {
+        let Self { is_encrypted, has_certificate, is_monitor, .. } = *self;
+        ConnectionKind { is_encrypted, has_certificate, is_monitor }
+    }
+
     pub(crate) fn line_framing(&self, version: http::Version) -> LineFraming {
         self.activity.as_ref().map_or(LineFraming::None, |activity| activity.line_framing(version))
     }

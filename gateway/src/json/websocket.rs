@@ -45,14 +45,6 @@ const NORMAL_CLOSURE: u16 = 1000;
 const GOING_AWAY: u16 = 1001;
 const PROTOCOL_ERROR: u16 = 1002;
 
-/// Whether a client asks for a WebSocket.
-pub(crate) fn is_upgrade_request<B>(request: &Request<B>) -> bool {
-    let is_named = |value: &HeaderValue| value.as_bytes().eq_ignore_ascii_case(b"websocket");
-    request.method() == Method::GET
-        && request.version() == Version::HTTP_11
-        && request.headers().get(UPGRADE).is_some_and(is_named)
-}
-
 /// Answers a request for a WebSocket. The connection then continues with the [`WebSocketUpgrade`].
 pub(crate) fn accept(mut request: Request<()>, path: &str, connection: &Connection) -> Response<Body> {
     let upgrade = hyper::upgrade::on(&mut request);

@@ -8,6 +8,7 @@
 use std::sync::Arc;
 
 use api::{ClusterEventKind, Code, Consistency, Member};
+use cors::is_console_call;
 use http::header::{
     ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, LOCATION, ORIGIN,
     REFERRER_POLICY, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
@@ -19,7 +20,6 @@ use crate::body::request::RequestBody;
 use crate::body::{Body, text};
 use crate::codec::metadata::Metadata;
 use crate::context::{Connection, GatewayState};
-use crate::cors::is_console_call;
 use crate::json;
 use crate::shutdown::Shutdown;
 use crate::status::RpcError;

@@ -1,4 +1,4 @@
-//! Routes plain HTTP requests by their paths, like Go's mux, and adds etcd's CORS headers to every response.
+//! Routes plain HTTP requests by their paths, like Go's mux, after the checks against web pages.
 
 mod console;
 pub(crate) mod expvar;
@@ -8,8 +8,9 @@ pub(crate) mod rejection;
 
 use std::sync::Arc;
 
+use cors::BrowserError;
 use http::header::{CONTENT_LENGTH, HeaderValue, LOCATION};
-use http::{Method, Request, Response, StatusCode};
+use http::{Method, Request, Response, StatusCode, Version};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 use crate::body::Body;
@@ -17,7 +18,6 @@ use crate::body::request::RequestBody;
 use crate::body::text::{TEXT_PLAIN, error_response, is_from_curl, not_found_with_hint, ok_response};
 use crate::context::audit::record_denial;
 use crate::context::{Connection, GatewayState};
-use crate::cors::CorsConfig;
 use crate::json;
 use crate::json::websocket;
 use crate::rpc::Rpc;
@@ -44,9 +44,6 @@ const PATH_ESCAPES: &AsciiSet = &NON_ALPHANUMERIC
 const COMMON_NAME_IGNORED: &str =
     "CommonName of client sending a request against gateway will be ignored and not used as expected";
 
-/// The response to a web page whose origin is not allowed to write.
-const FORBIDDEN_ORIGIN: &str = "kvorum: the origin of this request is not listed in --cors";
-
 /// Answers a request.
 pub(crate) async fn handle(
     shared: &Arc<GatewayState>,
@@ -55,24 +52,10 @@ pub(crate) async fn handle(
     connection: &Connection,
     shutdown: &Shutdown,
 ) -> Response<Body> {
-    // Probes of metrics listeners use whatever address the member has.
-    if !connection.is_encrypted
-        && !connection.is_monitor
-        && let Some(text) = shared.cors.check_host(&request)
+    if let Err(error) = shared.cors.check(&request, connection.kind())
+        && !is_exempt(shared, &request, connection, &error)
     {
-        return error_response(StatusCode::MISDIRECTED_REQUEST, &text);
-    }
-    if connection.has_certificate
-        && shared.cors.is_cross_origin_cert_use(&request)
-        && !(connection.has_console && console::is_link_to_start_page(&request))
-    {
-        return error_response(StatusCode::FORBIDDEN, CorsConfig::CERTIFICATE_MISUSED);
-    }
-    // Safe methods, including OPTIONS, change nothing, and the browser does not let the page read the response. But it
-    // lets every page use a WebSocket.
-    let is_safe = request.method().is_safe() && !websocket::is_upgrade_request(&request);
-    if !is_safe && shared.cors.is_forbidden_origin(&request) {
-        return error_response(StatusCode::FORBIDDEN, FORBIDDEN_ORIGIN);
+        return error_response(error.status(), &error.to_string());
     }
     if readiness::is_starting(shared, connection) {
         Box::pin(
@@ -80,7 +63,7 @@ pub(crate) async fn handle(
         )
         .await;
     }
-    let origin = shared.cors.origin(&request);
+    let cors_headers = shared.cors.response_headers(&request);
     let without_body = request.method() == Method::HEAD;
     let mut response = if request.method() == Method::OPTIONS {
         Response::new(Body::default())
@@ -94,8 +77,33 @@ pub(crate) async fn handle(
             None => bad_request(),
         }
     };
-    shared.cors.add_headers(origin.as_ref(), response.headers_mut());
+    if let Some(headers) = cors_headers {
+        headers.add_to(response.headers_mut());
+    }
     if without_body { head_response(response) } else { response }
+}
+
+/// Whether a request is served although a check against web pages has failed.
+fn is_exempt(
+    shared: &GatewayState,
+    request: &Request<()>,
+    connection: &Connection,
+    error: &BrowserError,
+) -> bool {
+    match error {
+        BrowserError::Certificate => connection.has_console && console::is_link_to_start_page(request),
+        BrowserError::UntrustedHost(_) => {
+            // Users of v2 alone leave the keys of v3 open.
+            let has_users = shared.member.0.get().is_some_and(|member| member.auth_enabled());
+            // No browser speaks HTTP/1.0, but nginx does by default. The host is then whatever that proxy has chosen, such
+            // as the name of its upstream. A page can forge `X-Forwarded-*`, and a forward proxy also adds `Via`.
+            let is_proxied_console = request.version() == Version::HTTP_10
+                && connection.has_console
+                && console::is_console_request(request.uri().path(), request);
+            has_users || is_proxied_console
+        }
+        _ => false,
+    }
 }
 
 /// The response to HEAD: the headers of the corresponding GET, including its length. hyper only omits the body by
@@ -154,7 +162,7 @@ async fn route(
             record_denial(COMMON_NAME_IGNORED);
             return error_response(StatusCode::BAD_REQUEST, COMMON_NAME_IGNORED);
         }
-        if websocket::is_upgrade_request(&request) {
+        if cors::is_websocket_upgrade(&request) {
             return websocket::accept(request, path, connection);
         }
         // As in etcd, a client certificate authenticates gRPC calls, but not these.

@@ -43,7 +43,9 @@ impl TestGateway {
     async fn start(limits: Limits) -> Self {
         let (fake, registry) = (FakeMember::new(), Registry::new());
         let member: Arc<dyn api::Member> = fake.clone();
-        let gateway = Gateway::new(member, &registry, limits, CorsConfig::default(), &[]);
+        // The default of etcd.
+        let cors = CorsConfig::new(Vec::new(), vec!["*".to_owned()]);
+        let gateway = Gateway::new(member, &registry, limits, cors, &[]);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("a bound listener");
         let (shutdown, asked) = oneshot::channel::<()>();

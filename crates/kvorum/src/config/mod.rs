@@ -433,15 +433,26 @@ fn is_feature_enabled(
 }
 
 fn cors_config(settings: &Settings) -> Result<gateway::CorsConfig, ConfigError> {
-    let origins = settings.list_value("cors");
+    let mut urls = advertised_urls(settings, "advertise-client-urls", "listen-client-urls")?;
+    urls.extend(advertised_urls(settings, "initial-advertise-peer-urls", "listen-peer-urls")?);
+    // The URLs to listen on have no names besides localhost.
+    Ok(parse_cors(settings.list_value("host-whitelist"), settings.list_value("cors"))?
+        .with_own_urls(urls.iter().map(MemberUrl::address))
+        .with_certificate_users(settings.list_value("ui-cert-users")))
+}
+
+/// Checks the values of `--host-whitelist` and `--cors`.
+pub(crate) fn parse_cors(
+    hosts: Vec<String>,
+    origins: Vec<String>,
+) -> Result<gateway::CorsConfig, ConfigError> {
     let is_origin = |word: &&String| {
         let rest = word.strip_prefix("http://").or_else(|| word.strip_prefix("https://"));
         word.as_str() == "*" || rest.is_some_and(|host| !host.is_empty() && !host.contains('/'))
     };
     match origins.iter().find(|word| !is_origin(word)) {
         Some(word) => Err(ConfigError::Origin(word.clone())),
-        None => Ok(gateway::CorsConfig::new(settings.list_value("host-whitelist"), origins)
-            .with_certificate_users(settings.list_value("ui-cert-users"))),
+        None => Ok(gateway::CorsConfig::new(hosts, origins)),
     }
 }
 

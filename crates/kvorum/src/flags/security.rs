@@ -54,16 +54,17 @@ pub(super) static FLAGS: &[Flag] = &[
         Security,
         "host-whitelist",
         Text,
-        "*",
-        "Host names, without ports, that are accepted in http requests; * accepts all. Protects\n\
-         against DNS rebinding. gRPC and https are not checked.",
+        "",
+        "The only host names and addresses, without ports, that clients may use in http requests; * accepts all.\n\
+         gRPC and https are not checked. If it is empty, programs may use any name. Without users, browsers\n\
+         must then use an IP address, localhost, or a host of the member's URLs. Protects against DNS rebinding.",
     ),
     supported_flag(
         Security,
         "cors",
         Text,
-        "*",
-        "Origins whose web pages may read HTTP responses, as https://host:port; * allows all.\n\
+        "",
+        "Other origins whose web pages may read and change data, as https://host:port; * allows all.\n\
          Only origins that are listed by name may use a browser's client certificate.",
     ),
     supported_flag(

@@ -19,7 +19,7 @@ use crate::flags::values::{
 };
 use crate::flags::{Effect, Flag, Section};
 
-const LIST_FLAGS: [&str; 2] = ["endpoints", "listen-cipher-suites"];
+const LIST_FLAGS: [&str; 4] = ["cors", "endpoints", "host-whitelist", "listen-cipher-suites"];
 
 const fn supported_flag(name: &'static str, kind: Kind, default: &'static str, help: &'static str) -> Flag {
     Flag { name, section: Section::Clustering, kind, default, help, effect: Effect::Honoured }
@@ -36,6 +36,18 @@ const COMMON_FLAGS: &[Flag] = &[
     supported_flag("discovery-srv-name", Text, "", "Suffix of the service name in the SRV records."),
     supported_flag("insecure-discovery", Bool, "false", "Also accept records for endpoints without TLS."),
     supported_flag("metrics-addr", Text, "", "URL to listen on for metrics and health checks."),
+    supported_flag(
+        "cors",
+        Text,
+        "",
+        "Other origins whose web pages may use the proxy's own HTTP routes; * allows all.",
+    ),
+    supported_flag(
+        "host-whitelist",
+        Text,
+        "",
+        "Host names that clients may use for those routes without TLS; * accepts all. If empty, only browsers are checked.",
+    ),
 ];
 
 const GATEWAY_FLAGS: &[Flag] = &[

@@ -49,7 +49,8 @@ pub(crate) async fn start(options: &Options) -> Result<RunningProxy, StartError>
     };
     let running = RunningProxy::new(&registry, &limits)?;
     let monitor = options.metrics_port(tls.as_ref()).await?;
-    proxy.start(&running.server, Port::new(listener, tls), monitor).await?;
+    let port = Port::new(listener, tls).with_cors(&options.cors_config()?);
+    proxy.start(&running.server, port, monitor).await?;
     info!(address, "listening for gRPC proxy client requests");
     info!(address, "started gRPC proxy");
     Ok(running)

@@ -15,6 +15,7 @@ use client::{Endpoint, EndpointError};
 use telemetry::Registry;
 use tokio::net::TcpListener;
 
+use crate::config::parse_cors;
 use crate::config::tls::{SecurityError, TlsFlagError};
 use crate::flags::values::parse_urls;
 use crate::proxy::flags::Options;
@@ -110,7 +111,18 @@ impl Options {
                 ));
             }
         };
-        Ok(Some(Port::new(self.bind_listener(FLAG, address.trim_end_matches('/')).await?, tls)))
+        let listener = self.bind_listener(FLAG, address.trim_end_matches('/')).await?;
+        Ok(Some(Port::new(listener, tls).with_cors(&self.cors_config()?)))
+    }
+
+    /// The rules for browsers at the routes that the proxy answers itself.
+    fn cors_config(&self) -> Result<gateway::CorsConfig, StartError> {
+        let list = |flag| self.list_value(flag).map(str::to_owned).collect();
+        let config = parse_cors(list("host-whitelist"), list("cors"))
+            .or(Err(self.value_error("cors", "an origin is of the form https://host:port")))?;
+        Ok(config.with_own_urls(
+            ["listen-addr", "metrics-addr", "advertise-client-url"].map(|flag| self.text_value(flag)),
+        ))
     }
 
     fn endpoints(&self, own: SocketAddr) -> Result<Endpoints, StartError> {

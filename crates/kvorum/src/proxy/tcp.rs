@@ -34,6 +34,12 @@ pub(crate) async fn start(options: &Options) -> Result<RunningProxy, StartError>
                 .run(registry.clone()),
         );
     }
+    if options.text_value("metrics-addr").is_empty() {
+        options.warn_if_set(
+            &["cors", "host-whitelist"],
+            "it applies only to --metrics-addr; set it at the members",
+        );
+    }
     let running = RunningProxy::new(&registry, &gateway::Limits::default())?;
     let proxy = TcpProxy::new(endpoints, options.duration_value("retry-delay").unwrap_or_default());
     proxy.start(&running.server, Port::new(listener, None), options.metrics_port(None).await?).await?;

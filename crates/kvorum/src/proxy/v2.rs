@@ -20,7 +20,8 @@ use crate::runtime::listen::{listen_to_clients, ports};
 use crate::runtime::listener_plan::ListenerPlan;
 
 /// The flags that a proxy uses, and the beginnings of the names of others.
-const USED_FLAGS: [&str; 26] = [
+const USED_FLAGS: [&str; 28] = [
+    "advertise-client-urls",
     "auto-tls",
     "cert-file",
     "cipher-suites",
@@ -37,6 +38,7 @@ const USED_FLAGS: [&str; 26] = [
     "discovery-srv-name",
     "enable-log-rotation",
     "enable-v2",
+    "host-whitelist",
     "initial-cluster",
     "key-file",
     "listen-client-http-urls",
@@ -166,7 +168,10 @@ pub(crate) async fn start(
     let bind = async |urls, flag| {
         let listening = ports(listen_to_clients(urls, flag, config.reuse_port).await?, tls.as_ref());
         Ok::<_, StartError>(
-            listening.into_iter().map(|port| Port::new(port.listener, port.tls)).collect::<Vec<_>>(),
+            listening
+                .into_iter()
+                .map(|port| Port::new(port.listener, port.tls).with_cors(&config.browsers))
+                .collect::<Vec<_>>(),
         )
     };
     ListenerPlan::of_v2_proxy(config).check_overlaps()?;
@@ -186,7 +191,6 @@ pub(crate) async fn start(
     (proxy.failure_wait, proxy.refresh_interval) = (options.failure_wait, options.refresh_interval);
     (proxy.read_timeout, proxy.write_timeout) = (options.read_timeout, options.write_timeout);
     proxy.dial_timeout = options.dial_timeout;
-    proxy.browsers = config.browsers.clone();
     proxy.peer_tls =
         config.peer_security.client_tls(&config.advertise_peer_urls, &folder, None, &registry)?;
     proxy.client_tls = if options.uses_peer_tls {

@@ -1,6 +1,6 @@
 //! The v2 proxy: forwards HTTP requests to the members, which it learns from their peer ports.
 //!
-//! INVARIANT: no request reaches a member's console, which may take the proxy's certificate for a v3 user.
+//! INVARIANT: no request of a client reaches a member's console, which may take the proxy's certificate for a v3 user.
 
 mod cluster;
 mod probe;
@@ -13,7 +13,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use gateway::{CorsConfig, wire};
+use gateway::wire;
 use http::header::{self, HeaderName};
 use http::uri::PathAndQuery;
 use http::{HeaderMap, HeaderValue, Method, Request, Response, StatusCode};
@@ -65,15 +65,12 @@ pub struct V2Proxy {
     pub client_tls: Option<Arc<tls::Client>>,
     /// TLS for their peer URLs.
     pub peer_tls: Option<Arc<tls::Client>>,
-    /// The origins that may read responses.
-    pub browsers: CorsConfig,
     peer_urls: Vec<String>,
     file: ClusterFile,
 }
 
 struct Handler {
     is_readonly: bool,
-    cors: CorsConfig,
     upstream: Arc<Upstream>,
     budget: MemoryBudget,
     body_bytes_max: usize,
@@ -92,7 +89,6 @@ impl V2Proxy {
             read_timeout: Duration::ZERO,
             client_tls: None,
             peer_tls: None,
-            browsers: CorsConfig::default(),
             peer_urls,
             file,
         }
@@ -117,18 +113,19 @@ impl V2Proxy {
             tokio::spawn(cluster.run(self.refresh_interval));
             let handler = Arc::new(Handler {
                 is_readonly: self.is_readonly,
-                cors: self.browsers,
                 upstream,
                 budget: MemoryBudget::new(),
                 body_bytes_max: server.limits().body_bytes_max,
                 registry: server.registry().clone(),
             });
             for port in ports {
-                let (port, handler) = (port.with_cors(&handler.cors), Arc::clone(&handler));
+                let (upstream, handler) = (Arc::clone(&handler.upstream), Arc::clone(&handler));
+                let port = port
+                    .with_users_query(Arc::new(move || Box::pin(probe::has_users(Arc::clone(&upstream)))));
                 server.serve(port, move |request, address| Arc::clone(&handler).handle(request, address));
             }
             for port in monitors {
-                let (port, handler) = (port.with_cors(&handler.cors), Arc::clone(&handler));
+                let handler = Arc::clone(&handler);
                 server.serve_metrics(port, move |request| Arc::clone(&handler).handle_metrics(request));
             }
         })
@@ -144,7 +141,6 @@ impl Handler {
         if let Some(error) = self.upstream.loop_detected_response(request.headers()) {
             return error;
         }
-        let origin = self.cors.origin(&request);
         let empty = |status| body::text_response(status, "text/plain; charset=utf-8", "");
         let mut response = match (request.method(), request.uri().path()) {
             (_, "/metrics") => {
@@ -171,9 +167,7 @@ impl Handler {
             // A member would read such a target as a URL, with another path than the one that was checked.
             _ => body::not_found_response(),
         };
-        // The proxy's own list of origins decides.
-        response.headers_mut().remove(header::ACCESS_CONTROL_ALLOW_ORIGIN);
-        self.cors.add_headers(origin.as_ref(), response.headers_mut());
+        cors::ResponseHeaders::remove_from(response.headers_mut());
         response
     }
 
@@ -188,7 +182,10 @@ impl Handler {
                 let earlier = request.headers().get_all(header::VIA).iter();
                 outgoing.headers.extend(earlier.map(|entry| (header::VIA, entry.clone())));
                 match self.upstream.send(&outgoing).await {
-                    Ok(reply) => self.relay_response(reply),
+                    Ok(mut reply) => {
+                        cors::ResponseHeaders::remove_from(reply.response.headers_mut());
+                        self.relay_response(reply)
+                    }
                     Err(error) => body::health_response(Err(error.to_string())),
                 }
             }
@@ -204,8 +201,7 @@ impl Handler {
     }
 
     async fn forward(&self, request: Request<RequestBody>, address: Option<IpAddr>) -> Response<Body> {
-        let (started, (mut head, body)) = (Instant::now(), request.into_parts());
-        self.cors.strip_listed_origin(&mut head.headers);
+        let (started, (head, body)) = (Instant::now(), request.into_parts());
         // Clients choose the method, so others are not labels.
         let methods = ["GET", "PUT", "POST", "DELETE", "HEAD"];
         let method = ("method", methods.into_iter().find(|name| head.method == *name).unwrap_or("other"));

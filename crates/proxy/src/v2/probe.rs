@@ -1,4 +1,5 @@
-//! Finds out whether a member works, by its `/health`. That needs no user, and an answer of the leader.
+//! Finds out whether a member works, by its `/health`. That needs no user, and an answer of the leader. Also finds out
+//! whether the cluster has users.
 //!
 //! A member that was just cut off does not answer it in time. `/version` tells such a member from one that hangs.
 
@@ -59,6 +60,21 @@ pub(super) async fn probe_member(upstream: &Upstream, member: &Arc<Member<IdleCo
         probed = late => probed,
     };
     probed.inspect_err(|_| report_failure())
+}
+
+/// Whether a member says that v3's authentication is on. Only the console has a route that tells this without a login.
+pub(super) async fn has_users(upstream: Arc<Upstream>) -> bool {
+    let session = async {
+        let reply = upstream.send(&OutgoingRequest::get("/ui/api/session")).await.ok()?;
+        let body = Limited::new(reply.response.into_body(), RESPONSE_BYTES_MAX).collect().await.ok()?;
+        serde_json::from_slice::<serde_json::Value>(&body.to_bytes()).ok()
+    };
+    session.await.is_some_and(|session| {
+        // If the proxy's certificate has a name, a caller without credentials may be that user.
+        session["auth"] == true
+            && session["certificate"].is_null()
+            && session["unlistedCertificate"].is_null()
+    })
 }
 
 async fn http_get(

@@ -247,6 +247,10 @@ impl Upstream {
         *request.method_mut() = outgoing.method.clone();
         *request.uri_mut() = outgoing.target.clone().into();
         request.headers_mut().clone_from(&outgoing.headers);
+        // Over TLS, the member judges an origin that the proxy does not list, because the proxy may show a certificate.
+        if !member.endpoint().is_secure(self.config.prefers_tls) {
+            cors::strip_browser_headers(request.headers_mut());
+        }
         self.via.add_to_headers(request.headers_mut());
         if let Ok(host) = member.endpoint().authority().parse() {
             request.headers_mut().entry(HOST).or_insert(host);

@@ -29,7 +29,7 @@ fn send_http_request(
 }
 
 /// A foreign web page must not be able to write through the browser of a user who can reach this member, using
-/// requests that browsers send without a preflight. If `--cors` names origins, only these and the member's own origin
+/// requests that browsers send without a preflight. Only the origins in `--cors` and the member's own origin
 /// may write.
 #[test]
 fn cve_2018_1098_cross_origin_write_is_refused() -> anyhow::Result<()> {
@@ -62,13 +62,9 @@ fn cve_2018_1098_cross_origin_write_is_refused() -> anyhow::Result<()> {
     let socket = [("Connection", "Upgrade"), ("Upgrade", "websocket"), ("Origin", "http://evil.example")];
     let reply = send_http_request(&node, "GET", "/v3/kv/put", &socket, "")?;
     ensure!(reply.status == 403, "a WebSocket: {}", reply.status);
-    let read = send_http_request(
-        &node,
-        "GET",
-        "/v2/keys/?recursive=true",
-        &[("Origin", "http://evil.example")],
-        "",
-    )?;
+    let read = send_http_request(&node, "GET", "/v2/keys/", &[("Origin", "http://evil.example")], "")?;
+    ensure!(read.status == 403, "a read: {}", read.status);
+    let read = send_http_request(&node, "GET", "/v2/keys/?recursive=true", &[], "")?;
     ensure!(!read.body_text().contains("queue"), "something was written: {}", read.body_text());
     ensure!(read.header("access-control-allow-origin").is_none(), "a foreign page may read the response");
     for origin in [known, own.as_str()] {

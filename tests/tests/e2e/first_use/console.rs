@@ -37,6 +37,12 @@ fn sizes_restores_deletions_and_refusals_do_not_mislead() -> anyhow::Result<()> 
 }
 
 #[test]
+#[ignore = "make test-interop: needs Chromium"]
+fn pages_of_other_origins_and_rebound_names_neither_read_nor_write() -> anyhow::Result<()> {
+    run_browser_test("origins.js", &[])
+}
+
+#[test]
 #[ignore = "make test-interop: needs Chromium and nginx"]
 fn console_works_behind_nginx_and_refuses_other_sites() -> anyhow::Result<()> {
     run_browser_test("nginx.js", &["--bcrypt-cost=4"])
@@ -127,7 +133,7 @@ fn console_redirects_only_browsers_and_can_be_disabled() -> anyhow::Result<()> {
 fn console_routes_refuse_anonymous_callers_and_other_sites() -> anyhow::Result<()> {
     const OWN: (&str, &str) = ("X-Kvorum-Console", "1");
     const OTHER: (&str, &str) = ("Origin", "http://wiki.example");
-    let node = StandaloneServer::start(&ServerBinary::kvorum()?, &["--bcrypt-cost=4"])?;
+    let node = StandaloneServer::start(&ServerBinary::kvorum()?, &["--bcrypt-cost=4", "--cors=*"])?;
     etcdctl::create_users(|words| etcdctl::run(&node.url(), words).map(drop))?;
     for (path, (name, value), expected) in [
         ("v3/cluster/events", OWN, "user name is empty"),

@@ -1,5 +1,6 @@
 //! The three proxies as processes, in front of real members. docs/operations/proxies.md describes them.
 
+mod browsers;
 mod doctor;
 mod dropped_packets;
 mod failures;

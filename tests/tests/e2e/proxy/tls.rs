@@ -292,7 +292,8 @@ fn other_origins_cannot_use_a_client_certificate_at_proxies() -> anyhow::Result<
     let (peers, peer_flags) =
         (std::slice::from_ref(&secured.peer_url), secured.server_flags("peer-", "member"));
     let _v2 = Proxy::start(ProxyKind::V2, peers, &as_strs(&[peer_flags.clone(), listener, own].concat()))?;
-    let plain = Proxy::start(ProxyKind::V2, peers, &as_strs(&peer_flags))?;
+    let plain =
+        Proxy::start(ProxyKind::V2, peers, &as_strs(&[peer_flags, vec!["--cors=*".to_owned()]].concat()))?;
     let (key, range) =
         (format!("{url}/v2/keys/k"), format!("https://{}/etcdserverpb.KV/Range", grpc.address));
     let requests: [&[&str]; 5] = [

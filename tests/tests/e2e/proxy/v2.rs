@@ -25,9 +25,7 @@ fn readonly_proxy_forwards_only_reads() -> anyhow::Result<()> {
         reply.body == http_request(node.address(), "GET", "/v2/keys/k")?.body
             && reply.body_text().contains(r#""value":"1""#)
     );
-    ensure!(
-        reply.header("X-Etcd-Index").is_some() && reply.header("Access-Control-Allow-Origin") == Some("*")
-    );
+    ensure!(reply.header("X-Etcd-Index").is_some() && reply.header("Access-Control-Allow-Origin").is_none());
     let endpoints = proxy.http_request("GET", "/v2/config/local/proxy")?.body_text();
     ensure!(endpoints == format!(r#"{{"endpoints":["{}"]}}"#, node.url()), "{endpoints}");
     proxy.process.wait_for_output("quota-backend-bytes")?;

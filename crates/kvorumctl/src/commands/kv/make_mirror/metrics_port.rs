@@ -47,6 +47,10 @@ async fn respond(
     request: Request<Incoming>,
     progress: Arc<Progress>,
 ) -> hyper::http::Result<Response<Full<Bytes>>> {
+    if let Err(error) = cors::check_internal_port(&request) {
+        let response = Response::builder().header(CONTENT_TYPE, TEXT_FORMAT).status(error.status());
+        return response.body(format!("{error}\n").into());
+    }
     if !matches!(*request.method(), Method::GET | Method::HEAD) || request.uri().path() != "/metrics" {
         let response = Response::builder().header(CONTENT_TYPE, TEXT_FORMAT).status(StatusCode::NOT_FOUND);
         return response.body("404 page not found\n".into());
