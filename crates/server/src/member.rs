@@ -186,7 +186,7 @@ impl Member {
             while !self.has_joined() {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
-            token_sync.wait_for_full_fetch(None).await;
+            token_sync.wait_for_fetch(None).await;
             while self.node.waiting_for_auth().is_some_and(|now| now.next_step == types::NextStep::None) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }

@@ -1,5 +1,8 @@
 //! Random tokens. Each member keeps their hashes in memory with their users, for as long as they are used.
 //!
+//! A member that applies a login late gives its token only the rest of the first TTL. That rests on the wall clocks of two members,
+//! and the token may be in use elsewhere. So it then stays for a while as *unconfirmed*: it is not valid, but worth asking the peers.
+//!
 //! INVARIANT: there are at most [`TOKENS_MAX`] tokens; if there are more, the ones that expire first are removed.
 
 mod listing;
@@ -34,6 +37,8 @@ struct TokenTable {
     auth_revision: Option<u64>,
     /// How often this member's clients have used a token.
     uses: u64,
+    /// No token is unconfirmed from then on.
+    unconfirmed_until: Option<Instant>,
 }
 
 struct TokenEntry {
@@ -41,8 +46,8 @@ struct TokenEntry {
     /// The auth revision at which the token was issued.
     revision: u64,
     expires: Instant,
-    /// Peers are told of the token until then. That is before `expires` if it was found late in the log.
-    listed_until: Instant,
+    /// If this is after `expires`, the token is unconfirmed in between.
+    kept_until: Instant,
     /// [`TokenTable::uses`] after its last use at this member.
     last_use: u64,
 }
@@ -64,39 +69,71 @@ impl SimpleTokens {
         self.insert_with_age(&token, owner, Duration::ZERO, now);
     }
 
-    /// Adds a token that was issued `age` ago. It gets a whole TTL here, because the age rests on the clocks of two members.
-    /// But it may have expired everywhere else, so it is listed only for the rest of its first TTL.
+    /// Adds a token that was issued `age` ago. It is valid for the rest of its TTL, and then unconfirmed until one TTL from now.
     pub fn insert_with_age(&self, token: &str, owner: Identity, age: Duration, now: Instant) {
+        let kept_until = now + self.ttl;
         let entry = TokenEntry {
             user: owner.user.into(),
             revision: owner.revision,
-            expires: now + self.ttl,
-            listed_until: now + self.ttl.saturating_sub(age),
+            expires: now + self.ttl.saturating_sub(age),
+            kept_until,
             last_use: 0,
         };
-        self.table.lock().insert(hash(token), entry, now);
+        let mut table = self.table.lock();
+        if !age.is_zero() {
+            table.unconfirmed_until = Some(kept_until);
+        }
+        table.insert(hash(token), entry, now);
     }
 
     /// The user and revision of a token. Extends the token's validity.
     pub fn owner_of(&self, token: &str, now: Instant) -> Option<Identity> {
+        self.extend_if(token, now, |found| found.expires > now)
+    }
+
+    /// Counts as the first use of a token that this member is about to give to its client, even if the token is unconfirmed.
+    pub fn record_login(&self, token: &str, now: Instant) {
+        self.extend_if(token, now, |_| true);
+    }
+
+    fn extend_if(
+        &self,
+        token: &str,
+        now: Instant,
+        is_valid: impl FnOnce(&TokenEntry) -> bool,
+    ) -> Option<Identity> {
         let hash = hash(token);
         let TokenTable { tokens, uses, .. } = &mut *self.table.lock();
         let found = tokens.get_mut(&hash)?;
-        if found.expires <= now {
-            tokens.remove(&hash);
+        if !is_valid(found) {
+            if found.kept_until <= now {
+                tokens.remove(&hash);
+            }
             return None;
         }
-        found.expires = now + self.ttl;
-        if found.listed_until > now {
-            *uses += 1;
-            (found.listed_until, found.last_use) = (found.expires, *uses);
-        }
+        *uses += 1;
+        (found.expires, found.kept_until, found.last_use) = (now + self.ttl, now + self.ttl, *uses);
         Some(Identity { user: String::from(&*found.user), revision: found.revision })
+    }
+
+    /// Whether only the peers can tell that this token is still valid.
+    pub fn is_unconfirmed(&self, token: &str, now: Instant) -> bool {
+        let table = self.table.lock();
+        // Each request asks this, so the hash is avoided while logins are applied in time.
+        table.unconfirmed_until.is_some_and(|end| end > now)
+            && table.tokens.get(&hash(token)).is_some_and(|found| found.is_unconfirmed(now))
+    }
+
+    /// Removes a token if it is unconfirmed, and returns whether it was.
+    pub fn remove_unconfirmed(&self, token: &str, now: Instant) -> bool {
+        let (hash, mut table) = (hash(token), self.table.lock());
+        table.tokens.get(&hash).is_some_and(|found| found.is_unconfirmed(now))
+            && table.tokens.remove(&hash).is_some()
     }
 
     /// Frees the memory of expired tokens. This visits all tokens.
     pub fn remove_expired(&self, now: Instant) {
-        self.table.lock().tokens.retain(|_, token| token.expires > now);
+        self.table.lock().tokens.retain(|_, token| token.kept_until > now);
     }
 
     /// Removes all tokens of these users. Nothing is listed or merged until [`Self::set_auth_revision`].
@@ -124,12 +161,18 @@ impl SimpleTokens {
     }
 }
 
+impl TokenEntry {
+    fn is_unconfirmed(&self, now: Instant) -> bool {
+        (self.expires..self.kept_until).contains(&now)
+    }
+}
+
 impl TokenTable {
     /// A token that is already known keeps the later of its times.
     fn insert(&mut self, hash: TokenHash, entry: TokenEntry, now: Instant) {
         if let Some(known) = self.tokens.get_mut(&hash) {
             known.expires = known.expires.max(entry.expires);
-            known.listed_until = known.listed_until.max(entry.listed_until);
+            known.kept_until = known.kept_until.max(entry.kept_until);
             return;
         }
         if self.tokens.len() >= TOKENS_MAX {
@@ -182,6 +225,27 @@ mod tests {
         assert_eq!(owner("b.4", after(19)), Some(user_identity("bob")));
         tokens.clear();
         assert_eq!(owner("b.4", after(19)), None);
+    }
+
+    #[test]
+    fn late_login_gets_only_the_rest_of_its_ttl() {
+        let (tokens, began) = (SimpleTokens::new(Duration::from_secs(10)), Instant::now());
+        let after = |seconds| began + Duration::from_secs(seconds);
+        for (token, age) in [("used.1", 7), ("unused.2", 7), ("expired.3", 11), ("own.4", 11)] {
+            tokens.insert_with_age(token, user_identity("u"), Duration::from_secs(age), began);
+        }
+        tokens.record_login("own.4", began);
+        assert!(tokens.owner_of("used.1", after(2)).is_some());
+        tokens.remove_expired(after(3));
+        for (token, is_valid) in
+            [("used.1", true), ("unused.2", false), ("expired.3", false), ("own.4", true)]
+        {
+            assert_eq!(tokens.owner_of(token, after(3)).is_some(), is_valid, "{token}");
+            assert_eq!(tokens.is_unconfirmed(token, after(3)), !is_valid, "{token}");
+        }
+        assert!(!tokens.remove_unconfirmed("used.1", after(3)));
+        assert_eq!([(); 2].map(|()| tokens.remove_unconfirmed("expired.3", after(3))), [true, false]);
+        assert!(!tokens.is_unconfirmed("unused.2", after(10)));
     }
 
     #[test]

@@ -18,10 +18,6 @@ use crate::auth::token_sync::TokenSync;
 /// How often a request is tried if users or roles keep changing meanwhile.
 pub(crate) const AUTH_ATTEMPTS_MAX: usize = 8;
 
-/// The clocks of two members may differ by this many seconds, without effect on simple tokens: a wrong time zone is a common
-/// mistake.
-const CLOCK_SKEW_MAX_S: i64 = 24 * 3600;
-
 /// An unauthenticated caller.
 pub(crate) static ANONYMOUS: Caller = Caller { token: None, peer_name: None, address: None };
 
@@ -90,8 +86,6 @@ impl Authenticator {
     /// before it serves.
     pub(crate) fn apply_auth_outcomes(&self, outcomes: &[&AuthOutcome], is_starting: bool) {
         let Tokens::Simple(simple) = self.tokens() else { return };
-        // If an old login is still in use, or only looks old by this clock, a start fetches its token from the peers.
-        let margin_s = if is_starting { 0 } else { CLOCK_SKEW_MAX_S };
         // Ending tokens visits all of them, so that is done once for all users up to the next login.
         let mut ended = BTreeSet::new();
         for done in outcomes {
@@ -104,11 +98,13 @@ impl Authenticator {
                     ended.insert(user.as_str());
                 }
                 AuthOutcome::Disabled => simple.clear(),
+                // If an old login is still in use, or only looks old by this clock, a start fetches its token from the peers.
                 AuthOutcome::Token { issued_s, .. }
-                    if *issued_s > 0 && self.now_s() - issued_s > simple.ttl_s() + margin_s => {}
+                    if is_starting && self.now_s() - issued_s > simple.ttl_s() => {}
                 AuthOutcome::Token { user, revision, token, issued_s } => {
                     let owner = Identity { user: user.clone(), revision: *revision };
-                    let age = Duration::from_secs(self.now_s().abs_diff(*issued_s));
+                    // Both times are whole seconds, so they can differ by one although the login has just happened.
+                    let age = Duration::from_secs(self.now_s().abs_diff(*issued_s).saturating_sub(1));
                     simple.insert_with_age(token, owner, age, self.clock.now());
                 }
             }
@@ -135,7 +131,7 @@ impl Authenticator {
     /// Counts a login as the first use of its token. Peers whose clocks make the token seem old then learn that it is not.
     pub(crate) fn record_login(&self, token: &str) {
         if let Tokens::Simple(simple) = self.tokens() {
-            simple.owner_of(token, self.clock.now());
+            simple.record_login(token, self.clock.now());
         }
     }
 }

@@ -1,9 +1,10 @@
 //! Fetches the hashes of simple tokens from the other members, so that a login outlives the restart of any one of them.
 //!
 //! A member fetches all of them when it starts and after it has installed a snapshot. From then on it regularly fetches those
-//! that were used, so that a token in use expires nowhere.
+//! that were used, so that a token in use expires nowhere. It does so at once if a client sends an unconfirmed token, whose
+//! login the member has applied late, or with another clock.
 //!
-//! INVARIANT: nothing is sent without authentication, or with signed tokens. No request of a client causes a fetch.
+//! INVARIANT: nothing is sent without authentication, or with signed tokens. Clients cause at most one fetch for each login.
 //! INVARIANT: tokens are taken only from a peer with a Raft stream, because only its handshake shows that the peer has this history.
 
 use std::collections::HashSet;
@@ -14,11 +15,11 @@ use auth::tokens::{MergeError, SimpleTokens, TokenCursor, Tokens};
 use stdx::Clock;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
-use tokio::time::{Instant, sleep, timeout, timeout_at};
+use tokio::time::{Instant, timeout, timeout_at};
 use transport::{FetchError, Transport};
 use types::MemberId;
 
-/// How long a start, or a caller with an unknown token, waits for a fetch of all tokens.
+/// How long a start, or a caller with an unknown token, waits for a fetch.
 const WAIT_MAX: Duration = Duration::from_secs(1);
 /// For how long after the beginning of that fetch an unknown token may still arrive. Go's client logs in again only when it is
 /// told that its token is invalid, so this must end.
@@ -36,27 +37,47 @@ pub(crate) struct TokenSync {
     clock: Arc<dyn Clock>,
     /// Tells peers that this member has restarted.
     process: u64,
-    full_fetch: watch::Sender<FullFetch>,
+    fetch: watch::Sender<AwaitedFetch>,
 }
 
-/// The latest fetch of all tokens.
+/// The latest fetch that callers wait for.
 #[derive(Default)]
-struct FullFetch {
-    /// It is 0 before the first one.
+struct AwaitedFetch {
+    /// Counts the fetches of all tokens. It is 0 before the first one.
     number: u64,
+    /// Counts those, and the fetches for unconfirmed tokens.
+    round: u64,
     /// The peers that have neither answered nor failed.
     awaited: Vec<MemberId>,
     /// It is `None` without authentication.
     began: Option<Instant>,
 }
 
-impl FullFetch {
+impl AwaitedFetch {
+    fn begin_round(&mut self, table: &SimpleTokens, awaited: Vec<MemberId>) {
+        self.round += 1;
+        self.awaited = awaited;
+        self.began = table.auth_revision().map(|_| Instant::now());
+    }
+
     /// The end of `time_max`, if the fetch still runs before it.
     fn deadline(&self, time_max: Duration) -> Option<Instant> {
         self.began
             .map(|began| began + time_max)
             .filter(|end| !self.awaited.is_empty() && Instant::now() < *end)
     }
+}
+
+/// How far the tokens of one peer were read.
+#[derive(Default)]
+struct PeerCursor {
+    /// When the Raft stream began during which they were read.
+    stream: Option<std::time::Instant>,
+    tokens: TokenCursor,
+}
+
+fn peer_ids(transport: &Transport) -> Vec<MemberId> {
+    transport.peers().iter().map(|peer| peer.id).collect()
 }
 
 enum PassError {
@@ -68,7 +89,7 @@ enum PassError {
 
 impl TokenSync {
     pub(crate) fn new(tokens: Arc<Tokens>, clock: Arc<dyn Clock>) -> Self {
-        Self { tokens, clock, process: rand::random::<u64>().max(1), full_fetch: watch::Sender::default() }
+        Self { tokens, clock, process: rand::random::<u64>().max(1), fetch: watch::Sender::default() }
     }
 
     fn table(&self) -> Option<&SimpleTokens> {
@@ -99,25 +120,43 @@ impl TokenSync {
     /// Callers see the result of `change` only together with the fetch.
     fn start_full_fetch_after(&self, transport: &Transport, change: impl FnOnce(&SimpleTokens)) {
         let Some(table) = self.table() else { return };
-        let awaited = transport.peers().iter().map(|peer| peer.id).collect();
-        self.full_fetch.send_modify(|fetch| {
+        let awaited = peer_ids(transport);
+        self.fetch.send_modify(|fetch| {
             change(table);
-            let began = table.auth_revision().map(|_| Instant::now());
-            *fetch = FullFetch { number: fetch.number + 1, awaited, began };
+            fetch.number += 1;
+            fetch.begin_round(table, awaited);
+        });
+    }
+
+    /// Begins a fetch if `token` is unconfirmed. The token is then unknown, unless a peer lists it.
+    pub(crate) fn fetch_if_unconfirmed(&self, transport: &Transport, token: &[u8]) {
+        let (Some(table), Ok(token)) = (self.table(), std::str::from_utf8(token)) else { return };
+        let now = self.clock.now();
+        if !table.is_unconfirmed(token, now) {
+            return;
+        }
+        let awaited = peer_ids(transport);
+        // Other callers with this token see its removal only together with the fetch.
+        self.fetch.send_if_modified(|fetch| {
+            let is_first = table.remove_unconfirmed(token, now);
+            if is_first {
+                fetch.begin_round(table, awaited);
+            }
+            is_first
         });
     }
 
     /// Whether a token that is unknown now may still be fetched.
     pub(crate) fn is_pending(&self) -> bool {
-        self.full_fetch.borrow().deadline(PENDING_MAX).is_some()
+        self.fetch.borrow().deadline(PENDING_MAX).is_some()
     }
 
-    /// Waits until the fetch of all tokens has ended, has found `token`, or has taken [`WAIT_MAX`].
-    pub(crate) async fn wait_for_full_fetch(&self, token: Option<&[u8]>) {
-        let deadline = self.full_fetch.borrow().deadline(WAIT_MAX);
+    /// Waits until the fetch has ended, has found `token`, or has taken [`WAIT_MAX`].
+    pub(crate) async fn wait_for_fetch(&self, token: Option<&[u8]>) {
+        let deadline = self.fetch.borrow().deadline(WAIT_MAX);
         let Some(deadline) = deadline else { return };
         let owner = || self.table()?.owner_of(std::str::from_utf8(token?).ok()?, self.clock.now());
-        let mut fetch = self.full_fetch.subscribe();
+        let mut fetch = self.fetch.subscribe();
         // Boxed, so that calls which do not wait need no memory for it.
         let ended = Box::pin(timeout_at(
             deadline,
@@ -130,7 +169,7 @@ impl TokenSync {
     pub(crate) async fn run(self: Arc<Self>, transport: Weak<Transport>) {
         let Some(ttl_s) = self.table().map(SimpleTokens::ttl_s) else { return };
         let interval = (Duration::from_secs(ttl_s.unsigned_abs().max(1)) / 4).min(INTERVAL_MAX);
-        let mut fetches = self.full_fetch.subscribe();
+        let mut fetches = self.fetch.subscribe();
         let (mut number, mut tasks, mut followed) = (0, JoinSet::new(), HashSet::new());
         loop {
             if let Ok(Ok(fetch)) = timeout(interval, fetches.wait_for(|fetch| fetch.number != number)).await {
@@ -154,12 +193,17 @@ impl TokenSync {
         number: u64,
         interval: Duration,
     ) -> MemberId {
-        let (mut cursor, mut backoff) = (TokenCursor::default(), BACKOFF_MIN);
+        let (mut cursor, mut backoff) = (PeerCursor::default(), BACKOFF_MIN);
+        let mut fetches = self.fetch.subscribe();
         loop {
+            let round = fetches.borrow().round;
             let result = self.fetch_pass(&transport, peer, &mut cursor).await;
             if !matches!(result, Err(PassError::OtherRevision)) {
-                self.full_fetch.send_if_modified(|fetch| {
-                    fetch.number == number && fetch.awaited.extract_if(.., |id| *id == peer).count() > 0
+                // A pass that began before the latest round does not count for it, but may have found a caller's token.
+                self.fetch.send_modify(|fetch| {
+                    if (fetch.number, fetch.round) == (number, round) {
+                        fetch.awaited.retain(|id| *id != peer);
+                    }
                 });
             }
             let pause;
@@ -168,7 +212,7 @@ impl TokenSync {
                 Err(PassError::NotAPeer) => return peer,
                 Err(_) => (backoff, interval.min(2 * backoff)),
             };
-            sleep(pause).await;
+            drop(timeout(pause, fetches.wait_for(|fetch| fetch.round != round)).await);
         }
     }
 
@@ -176,7 +220,7 @@ impl TokenSync {
         &self,
         transport: &Weak<Transport>,
         peer: MemberId,
-        cursor: &mut TokenCursor,
+        cursor: &mut PeerCursor,
     ) -> Result<(), PassError> {
         let transport = transport.upgrade().ok_or(PassError::NotAPeer)?;
         let table =
@@ -185,6 +229,11 @@ impl TokenSync {
             let is_peer = transport.peers().iter().any(|known| known.id == peer);
             return Err(if is_peer { PassError::Failed } else { PassError::NotAPeer });
         };
+        // After a partition, this peer may be the only one that answers yet. Only a first pass has the uses at the others.
+        if cursor.stream.replace(stream) != Some(stream) {
+            cursor.tokens = TokenCursor::default();
+        }
+        let cursor = &mut cursor.tokens;
         loop {
             let (path, asked) = (format!("/kvorum/tokens?{}", cursor.query()), self.clock.now());
             let page = async { transport.get(peer, &path).await?.read_to_end(RESPONSE_BYTES_MAX).await };

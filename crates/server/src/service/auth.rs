@@ -270,6 +270,8 @@ impl Member {
             // If this fails, the caller's request fails with the right error.
             let _ = self.wait_until_caught_up(Consistency::Linearizable).await;
         }
-        self.node.authenticator.token_sync.wait_for_full_fetch(Some(token.expose())).await;
+        let token_sync = &self.node.authenticator.token_sync;
+        token_sync.fetch_if_unconfirmed(&self.node.transport, token.expose());
+        token_sync.wait_for_fetch(Some(token.expose())).await;
     }
 }

@@ -7,7 +7,7 @@ use types::{Access, Permission, PutReply, Secret};
 use super::watches::watch_spec;
 use super::*;
 
-async fn auth_request(
+pub(super) async fn auth_request(
     member: &Arc<Member>,
     caller: &Caller,
     request: AuthRequest,
@@ -16,7 +16,7 @@ async fn auth_request(
     as_caller.auth(request).await.map(|reply| reply.body)
 }
 
-async fn sign_in(member: &Arc<Member>, name: &str) -> Caller {
+pub(super) async fn sign_in(member: &Arc<Member>, name: &str) -> Caller {
     let password = Secret::new(format!("{name}-password"));
     let request = AuthRequest::Authenticate { name: name.into(), password };
     let AuthReply::Token(token) = auth_request(member, &Caller::default(), request).await.expect("a token")

@@ -5,6 +5,7 @@ mod corruption;
 mod leases;
 mod membership;
 mod snapshots;
+mod tokens;
 mod watches;
 
 use std::net::TcpListener;

@@ -131,6 +131,59 @@ fn crash_does_not_revive_an_expired_token() -> anyhow::Result<()> {
     cluster.mark_passed()
 }
 
+/// Member 2 is absent while two users log in, until the token of one has expired. It then gets both logins from the log.
+fn check_catch_up(
+    leave: impl FnOnce(&mut Cluster) -> anyhow::Result<()>,
+    come_back: impl FnOnce(&mut Cluster) -> anyhow::Result<()>,
+) -> anyhow::Result<()> {
+    let flags = ["--bcrypt-cost=4", "--auth-token-ttl=5"];
+    let mut cluster =
+        Cluster::start(&ClusterConfig::new(&program_under_test()?, 3).with_links().with_flags(&flags))?;
+    make_leader(&mut cluster, 0)?;
+    enable_auth(cluster.member(0).address(), PASSWORD, PASSWORD)?;
+    leave(&mut cluster)?;
+    let (used, expired) = (log_in(&cluster, "root")?, log_in(&cluster, "root")?);
+    used.call_json("Lease/LeaseGrant", &json!({"ID": 1, "TTL": 7}))?.into_body()?;
+    let lease = || used.call_json("Lease/LeaseTimeToLive", &json!({"ID": 1}));
+    until(TIMEOUT, || lease().ok().filter(|lease| lease.body["TTL"] == "-1")).context("the lease stays")?;
+    come_back(&mut cluster)?;
+    // Meanwhile, the token stays in use.
+    until(TIMEOUT, || (lease().is_ok() && cluster.member(2).is_healthy()).then_some(()))
+        .context("it stays behind")?;
+    let code = until(TIMEOUT, || {
+        lease().and_then(|_| read_code(&cluster, 2, &used)).ok().filter(|code| *code != UNAVAILABLE)
+    });
+    ensure!(code == Some(0), "{code:?}");
+    for number in [2, 0, 1] {
+        ensure!(final_code(&cluster, number, &expired)? == UNAUTHENTICATED);
+    }
+    cluster.mark_passed()
+}
+
+#[test]
+fn member_accepts_only_tokens_in_use_after_a_partition() -> anyhow::Result<()> {
+    check_catch_up(
+        |cluster| {
+            cluster.links().partition(&[2], &[0, 1], LinkState::Cut);
+            Ok(())
+        },
+        |cluster| {
+            cluster.links().heal();
+            Ok(())
+        },
+    )
+}
+
+#[test]
+fn member_accepts_only_tokens_in_use_after_a_pause() -> anyhow::Result<()> {
+    check_catch_up(|cluster| cluster.member_mut(2).pause(), |cluster| cluster.member_mut(2).resume())
+}
+
+#[test]
+fn member_accepts_only_tokens_in_use_after_a_restart() -> anyhow::Result<()> {
+    check_catch_up(|cluster| cluster.kill_members(&[2]), |cluster| cluster.member_mut(2).spawn())
+}
+
 #[test]
 fn restored_members_take_no_token_from_the_history_that_was_given_up() -> anyhow::Result<()> {
     let mut cluster = start_cluster("300")?;

@@ -69,8 +69,8 @@ impl SimpleTokens {
         let (mut entries, mut last) = (Vec::new(), None);
         if table.auth_revision.is_some() && position != since {
             for (visited, (hash, token)) in (1..).zip(table.tokens.range((after, Bound::Unbounded))) {
-                if token.listed_until > now && (since.process != process || token.last_use > since.uses) {
-                    let idle = self.ttl.saturating_sub(token.listed_until - now);
+                if token.expires > now && (since.process != process || token.last_use > since.uses) {
+                    let idle = self.ttl.saturating_sub(token.expires - now);
                     entries.put_slice(hash);
                     entries.put_u64(token.revision);
                     entries.put_u64(idle.as_nanos().div_ceil(1_000_000) as u64);
@@ -141,7 +141,7 @@ impl TokenPage {
             let expires = asked + ttl.saturating_sub(Duration::from_millis(bytes.try_get_u64().ok()?));
             let length = bytes.try_get_u32().ok()? as usize;
             let user = std::str::from_utf8(bytes.split_off(..length)?).ok()?.into();
-            tokens.push((hash, TokenEntry { user, revision, expires, listed_until: expires, last_use: 0 }));
+            tokens.push((hash, TokenEntry { user, revision, expires, kept_until: expires, last_use: 0 }));
         }
         Some(Self { auth_revision, position, last, tokens })
     }
@@ -225,18 +225,20 @@ mod tests {
     }
 
     #[test]
-    fn old_token_from_the_log_is_listed_only_after_a_peer_has_listed_it() {
+    fn old_token_from_the_log_is_valid_only_after_a_peer_has_listed_it() {
         let ([replayed, running, new], now) = tables();
         for token in ["expired.1", "used.2"] {
             replayed.insert_with_age(token, alice(), 10 * SECOND, now);
-            assert!(replayed.owner_of(token, now).is_some());
+            assert!(replayed.owner_of(token, now).is_none());
         }
         replayed.insert_with_age("recent.3", alice(), 9 * SECOND, now);
         running.insert("used.2".into(), alice(), now);
         fetch_all(&running, &replayed, now);
         fetch_all(&replayed, &new, now);
-        let known = ["expired.1", "used.2", "recent.3"].map(|token| new.owner_of(token, now).is_some());
-        assert_eq!(known, [false, true, true]);
+        for table in [replayed, new] {
+            let known = ["expired.1", "used.2", "recent.3"].map(|token| table.owner_of(token, now).is_some());
+            assert_eq!(known, [false, true, true]);
+        }
     }
 
     #[test]

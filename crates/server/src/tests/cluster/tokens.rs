@@ -1,0 +1,36 @@
+//! Tests simple tokens in a cluster whose members have different clocks.
+
+use std::sync::atomic::{AtomicI64, Ordering};
+
+use api::{AuthRequest, Caller, Member as _};
+use stdx::ManualClock;
+use types::Secret;
+
+use super::super::auth::{auth_request, sign_in};
+use super::*;
+
+#[tokio::test]
+async fn new_token_works_at_once_at_members_whose_clocks_differ_by_days() {
+    const TWO_DAYS_NS: i64 = 48 * 3600 * 1_000_000_000;
+    static MEMBERS: AtomicI64 = AtomicI64::new(1);
+    let cluster = Cluster::start_with(3, |config| {
+        let clock = ManualClock::new(MEMBERS.fetch_add(1, Ordering::Relaxed) * TWO_DAYS_NS);
+        Config { clock: Arc::new(clock), ..config }
+    })
+    .await;
+    for request in [
+        AuthRequest::UserAdd { name: "root".into(), password: Some(Secret::new("root-password")) },
+        AuthRequest::UserGrantRole { user: "root".into(), role: "root".into() },
+        AuthRequest::Enable,
+    ] {
+        auth_request(cluster.member(0), &Caller::default(), request).await.expect("legal");
+    }
+    cluster.wait_converged().await;
+    for issuer in 0..3 {
+        let root = sign_in(cluster.member(issuer), "root").await;
+        for number in 0..3 {
+            let as_root = Arc::clone(cluster.member(number)).for_caller(root.clone());
+            assert_eq!(as_root.status().await.map(drop), Ok(()), "from {issuer} at {number}");
+        }
+    }
+}
