@@ -55,7 +55,7 @@ pub enum AuthRequest {
     UserChangePassword {
         /// The user's name.
         name: String,
-        /// The new password. If it is empty, the user cannot log in with a password.
+        /// The new password. An empty one is refused.
         password: Secret,
     },
     /// Grants a role to a user.

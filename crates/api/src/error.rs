@@ -213,6 +213,9 @@ api_errors! {
     VerifyOnly = Unknown, "auth: token signing attempted with verify-only key";
     /// bcrypt uses only the first 72 bytes of a password.
     PasswordTooLong = Unknown, "bcrypt: password length exceeds 72 bytes";
+    /// Everybody could log in with an empty password. etcd accepts it.
+    PasswordEmpty = InvalidArgument,
+        "kvorum: the password is empty; set one, or add the user with --no-password if it logs in with a certificate";
     /// The maximum number of users or roles is reached. etcd has no such limit.
     TooManyUsers = ResourceExhausted, "kvorum: too many users or roles";
     /// This member does not support the call.

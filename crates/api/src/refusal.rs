@@ -88,7 +88,7 @@ impl ApiError {
     /// The HTTP status in the v2 API. With 507, the request has changed nothing.
     pub fn v2_status(&self, is_write: bool) -> u16 {
         match self {
-            Self::RequestTooLarge => 400,
+            Self::RequestTooLarge | Self::PasswordEmpty | Self::PasswordTooLong => 400,
             Self::NoSpace | Self::TooManyLeases => INSUFFICIENT_STORAGE,
             Self::Unsent if !is_write => INSUFFICIENT_STORAGE,
             _ => RefusalKind::of(self).map_or(INTERNAL_SERVER_ERROR, RefusalKind::v2_status),

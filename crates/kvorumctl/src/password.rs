@@ -24,6 +24,11 @@ pub(crate) fn prompt_new() -> Result<String, CliError> {
     Ok(password)
 }
 
+/// Refuses an empty password before it is sent, because etcd and earlier versions of Kvorum would set it.
+pub(crate) fn require_non_empty(password: String) -> Result<String, CliError> {
+    if password.is_empty() { Err(CliError::bad_arguments("empty password")) } else { Ok(password) }
+}
+
 /// Reads a line from stdin, without its newline.
 pub(crate) fn read_line() -> io::Result<String> {
     let mut line = String::new();

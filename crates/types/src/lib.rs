@@ -45,7 +45,7 @@ pub use limits::Limits;
 pub use member::{Alarm, AlarmKind, DEFAULT_MEMBER_NAME, MemberRecord, MembershipError};
 pub use prefix_stats::{KeyGroup, KeyGroups, KeyStats, PrefixStatsPage, PrefixStatsQuery};
 pub use revision::{FORCED_TERMS, Index, Revision, Term};
-pub use secret::Secret;
+pub use secret::{PASSWORD_BYTES_MAX, Secret};
 pub use site::{MemberHealth, MemberSite, SITES_LEVEL, SiteName, SiteNameError, SiteSurvey, Sites};
 pub use url::{MemberUrl, Scheme, UrlError, parse_urls};
 pub use v2_sizes::{V2Size, V2Sizes, V2SizesQuery};

@@ -4,6 +4,9 @@
 
 use zeroize::Zeroizing;
 
+/// bcrypt ignores the rest of a password, in bytes.
+pub const PASSWORD_BYTES_MAX: usize = 72;
+
 /// A password in plain text.
 #[derive(Clone, Default)]
 pub struct Secret(Zeroizing<Vec<u8>>);

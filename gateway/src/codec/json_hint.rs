@@ -27,6 +27,8 @@ pub(crate) fn for_error(error: &RpcError, rpc: Option<Rpc>) -> Option<String> {
         example("send the field name").map(|hint| format!("{hint}; if authentication is enabled, {LOGIN}"))
     } else if is(ApiError::UserEmpty) || is(ApiError::InvalidAuthToken) {
         Some(LOGIN.to_owned())
+    } else if is(ApiError::PasswordEmpty) {
+        example("send the field password")
     } else if is(ApiError::AuthFailed) {
         example("send the name and the password of a v3 user as plain text, not in base64")
     } else if is(ApiError::LeaseNotFound) {

@@ -26,7 +26,7 @@ impl HttpError {
         Self { hint: Some(hint), ..self }
     }
 
-    /// Internal errors are hidden from the client, except for those that report a limit, and those that name
+    /// Internal errors are hidden from the client, except for those that report a limit or a refused password, and those that name
     /// `--initial-root-password-file`.
     pub(super) fn internal(fault: &ApiError) -> Self {
         tracing::debug!(%fault, "a request for v2 failed");
@@ -35,9 +35,12 @@ impl HttpError {
             audit::with_current(|entry| entry.answer(audit::Verdict::Denied(fault.text().to_owned().into())));
         }
         let message = match fault {
-            ApiError::RequestTooLarge | ApiError::TooManyRequests | ApiError::Unsent | ApiError::NoSpace => {
-                fault.text()
-            }
+            ApiError::RequestTooLarge
+            | ApiError::PasswordEmpty
+            | ApiError::PasswordTooLong
+            | ApiError::TooManyRequests
+            | ApiError::Unsent
+            | ApiError::NoSpace => fault.text(),
             _ if matches!(
                 RefusalKind::of(fault),
                 Some(RefusalKind::AuthOff | RefusalKind::AuthRequired | RefusalKind::NoMemory)

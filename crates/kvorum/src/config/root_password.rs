@@ -6,8 +6,8 @@ use std::fs::File;
 use std::io::Read as _;
 
 use server::InitialRootPassword;
-use server::passwords::{PASSWORD_BYTES_MAX, is_valid_hash};
-use types::Secret;
+use server::passwords::is_valid_hash;
+use types::{PASSWORD_BYTES_MAX, Secret};
 
 use crate::flags::settings::Settings;
 

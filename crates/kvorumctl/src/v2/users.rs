@@ -94,7 +94,7 @@ impl UserCommand {
                 let reply =
                     session.send(Method::GET, &resource_path(USERS_PATH, &name), RequestBody::Empty).await?;
                 check_reply(reply)?;
-                let password = password::prompt_new()?;
+                let password = password::require_non_empty(password::prompt_new()?)?;
                 put_user(session, &name, json!({"user": name, "password": password})).await?;
                 print_line("Password updated")
             }

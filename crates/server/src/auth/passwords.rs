@@ -15,12 +15,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread::Builder;
 
+use api::ApiError;
 use aws_lc_rs::hmac;
 use bcrypt::Version;
 use parking_lot::{Condvar, Mutex};
 use rustix::process::{getpid, getpriority_process, setpriority_process};
 use tokio::sync::oneshot;
-use types::Secret;
+use types::{PASSWORD_BYTES_MAX, Secret};
 
 use crate::auth::fair_queue::FairQueue;
 
@@ -39,8 +40,8 @@ pub const VERIFIED_MAX: usize = 8_192;
 /// The maximum number of requests that wait for comparisons. One address has at most half of them.
 pub const WAITING_MAX: usize = 4_096;
 
-/// bcrypt ignores the rest of a password, in bytes.
-pub const PASSWORD_BYTES_MAX: usize = 72;
+/// A given hash is compared with the empty password up to this cost, at which that takes about a second.
+const CHECKED_COST_MAX: u32 = 14;
 
 /// Added to the niceness of the process for these threads. Even if others use all cores, this leaves them a third of a core, so that comparing
 /// a password takes some hundred milliseconds: clients wait for a second or two.
@@ -61,6 +62,21 @@ pub use BusyError as Busy;
 /// Whether `text` is a bcrypt hash that a password can match.
 pub fn is_valid_hash(text: &str) -> bool {
     text.parse::<bcrypt::HashParts>().is_ok_and(|parts| (4..=31).contains(&parts.get_cost()))
+}
+
+/// Whether `hash` is cheap enough to find out if it is that of the empty password.
+pub fn is_checkable_hash(hash: &str) -> bool {
+    hash.parse::<bcrypt::HashParts>().is_ok_and(|parts| parts.get_cost() <= CHECKED_COST_MAX)
+}
+
+/// Refuses a password that must not be set. This happens before the log, so a stored one keeps working.
+pub(crate) fn check_new_password(password: &Secret) -> Result<(), ApiError> {
+    match password.expose() {
+        // bcrypt repeats the password and a zero byte, so it cannot tell zero bytes from none.
+        bytes if bytes.iter().all(|byte| *byte == 0) => Err(ApiError::PasswordEmpty),
+        bytes if bytes.len() > PASSWORD_BYTES_MAX => Err(ApiError::PasswordTooLong),
+        _ => Ok(()),
+    }
 }
 
 /// Whether `hash` is that of `password`. It compares in constant time, and blocks the thread for as long as bcrypt takes.
@@ -338,6 +354,16 @@ mod tests {
         // Created by Go's bcrypt.
         let of_go = "$2a$10$XajjQvNhvvRt5GSeFk1xFeyqRrsxkhBkUiQeg0dt.wU1qD4aFDcga";
         assert_eq!(passwords.verify(&login_with_password("allmine"), of_go.into()).await, Ok(true));
+    }
+
+    #[tokio::test]
+    async fn stored_password_works_although_it_can_no_longer_be_set() {
+        let passwords = Passwords::new(1, 8);
+        for password in ["", "\0", &"p".repeat(76)] {
+            assert!(check_new_password(&Secret::new(password)).is_err());
+            let hash = bcrypt::hash(password, MIN_COST).expect("a hash");
+            assert_eq!(passwords.verify(&login_with_password(password), hash.into()).await, Ok(true));
+        }
     }
 
     #[tokio::test]

@@ -12,7 +12,7 @@ use rand::seq::IndexedRandom as _;
 use types::{Access, AuthChange, AuthOpError, AuthOutcome, Author, Permission, ROOT, Secret};
 
 use crate::auth::authenticator::{ANONYMOUS, auth_error};
-use crate::auth::passwords::{BusyError, Login, PASSWORD_BYTES_MAX};
+use crate::auth::passwords::{BusyError, Login, check_new_password, is_checkable_hash};
 use crate::member::Member;
 use crate::service::error::{map_command_error, unexpected_outcome};
 use crate::state::replicated::ReplicatedState;
@@ -66,9 +66,6 @@ impl Member {
                 };
                 AuthChange::AddUser { name, hash }
             }
-            AuthRequest::UserChangePassword { name, password } if password.is_empty() => {
-                AuthChange::SetPassword { name, hash: String::new() }
-            }
             AuthRequest::UserChangePassword { name, password } => {
                 let hash = self.hash_password(caller, &name, password).await?;
                 AuthChange::SetPassword { name, hash }
@@ -97,6 +94,14 @@ impl Member {
         request: AuthRequest,
         hash: String,
     ) -> Result<Reply<AuthReply>, ApiError> {
+        // Other callers must not cause the comparison.
+        self.require_root_of_either_api(caller).await?;
+        let empty = Login { name: String::new(), password: Secret::new(""), address: caller.address };
+        if is_checkable_hash(&hash)
+            && self.passwords.verify(&empty, hash.as_str().into()).await.map_err(map_busy_error)?
+        {
+            return Err(ApiError::PasswordEmpty);
+        }
         let change = match request {
             AuthRequest::UserAdd { name, .. } => AuthChange::AddUser { name, hash: Some(hash) },
             AuthRequest::UserChangePassword { name, .. } => AuthChange::SetPassword { name, hash },
@@ -121,11 +126,10 @@ impl Member {
     /// Hashes a password if the caller may set it. Other callers must not cause this work.
     async fn hash_password(&self, caller: &Caller, name: &str, password: Secret) -> Result<String, ApiError> {
         self.require_root_of_either_api(caller).await?;
-        let bytes = password.expose().len();
-        if bytes > PASSWORD_BYTES_MAX {
-            return Err(ApiError::PasswordTooLong);
-        }
-        if bytes < PASSWORD_BYTES_ADVISED {
+        // If the name is missing too, that is etcd's error.
+        check_new_password(&password)
+            .map_err(|error| if name.is_empty() { ApiError::UserEmpty } else { error })?;
+        if password.expose().len() < PASSWORD_BYTES_ADVISED {
             tracing::warn!(
                 { "user-name" } = name,
                 "a password of fewer than {PASSWORD_BYTES_ADVISED} bytes was set"

@@ -11,7 +11,7 @@ use types::Secret;
 use types::v2::Path;
 use types::v2auth::{Access, Change, ChangeResult, GUEST, ROOT, Rights, Role, User, V2AuthError};
 
-use crate::auth::passwords::{COST, Login};
+use crate::auth::passwords::{COST, Login, check_new_password};
 use crate::member::Member;
 use crate::service::auth::map_busy_error;
 use crate::service::error::{map_command_error, unexpected_outcome};
@@ -202,7 +202,9 @@ impl V2Auth for Member {
             Change::Disable => self.node.check_required_v3_auth()?,
             _ => {}
         }
+        // In v2, an empty password means that none was sent: a new user is refused, and an existing one keeps its password.
         if let Some(password) = password.filter(|password| !password.is_empty()) {
+            check_new_password(&password)?;
             change =
                 change.with_password_hash(self.passwords.hash(password, COST).await.map_err(map_busy_error)?);
         }

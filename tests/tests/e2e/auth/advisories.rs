@@ -136,7 +136,7 @@ fn cve_2018_1099_host_outside_whitelist_is_refused() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Passwords of any length are accepted, as documented by etcd. A short one is logged, without the password.
+/// Short passwords are accepted, as documented by etcd. A short one is logged, without the password.
 #[test]
 fn cve_2020_15115_short_password_logs_a_warning() -> anyhow::Result<()> {
     let mut node = StandaloneServer::start(&ServerBinary::kvorum()?, &["--bcrypt-cost=4"])?;

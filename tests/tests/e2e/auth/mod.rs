@@ -9,6 +9,7 @@ mod jwt;
 mod members;
 mod model;
 mod model_v2;
+mod new_passwords;
 mod permissions;
 mod priority;
 mod routes;

@@ -155,7 +155,7 @@ async fn add_user(session: &Session, flags: AddUserArgs) -> CliResult {
         if name.is_empty() {
             return Err(CliError::bad_arguments("empty user name is not allowed"));
         }
-        (name.to_owned(), password.to_owned())
+        (name.to_owned(), password::require_non_empty(password.to_owned())?)
     } else {
         let password = read_password(&given, &flags.input)?;
         (given, password)
@@ -171,12 +171,10 @@ async fn add_user(session: &Session, flags: AddUserArgs) -> CliResult {
 pub(super) fn read_password(name: &str, input: &PasswordInputArgs) -> Result<String, CliError> {
     if !input.interactive {
         return password::read_line()
-            .map_err(|error| CliError::io(format!("cannot read the password: {error}")));
+            .map_err(|error| CliError::io(format!("cannot read the password: {error}")))
+            .and_then(password::require_non_empty);
     }
-    let first = password::prompt(&format!("Password of {name}: "))?;
-    if first.is_empty() {
-        return Err(CliError::bad_arguments("empty password"));
-    }
+    let first = password::require_non_empty(password::prompt(&format!("Password of {name}: "))?)?;
     let second = password::prompt(&format!("Type password of {name} again for confirmation: "))?;
     if first == second { Ok(first) } else { Err(CliError::bad_arguments("given passwords are different.")) }
 }
