@@ -19,6 +19,30 @@ const INVALID: &str = "etcdserver: invalid auth token";
 /// The response to a request without a token. Authentication was enabled after this client had started.
 const NO_USER: &str = "etcdserver: user name is empty";
 
+/// The methods that need a root of v2 while only v2 has users. No other call carries the password.
+const V2_ROOT_METHODS: [&str; 20] = [
+    "Snapshot",
+    "Usage",
+    "SitePromote",
+    "MoveLeader",
+    "Alarm",
+    "MemberAdd",
+    "MemberRemove",
+    "MemberUpdate",
+    "MemberPromote",
+    "AuthEnable",
+    "AuthDisable",
+    "UserAdd",
+    "UserDelete",
+    "UserChangePassword",
+    "UserGrantRole",
+    "UserRevokeRole",
+    "RoleAdd",
+    "RoleDelete",
+    "RoleGrantPermission",
+    "RoleRevokePermission",
+];
+
 /// The state of the authentication.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum TokenState {
@@ -52,9 +76,8 @@ impl SharedAuthToken {
 /// What takes the place of the token if only v2 may have users, for the calls that then need its root.
 pub(crate) fn for_v2_root(path: &str, user: &crate::config::Credentials) -> Option<MetadataValue<Ascii>> {
     use base64::prelude::{BASE64_STANDARD, Engine as _};
-    ["/Snapshot", "/AuthEnable", "/SitePromote", "/Usage"]
-        .into_iter()
-        .find(|method| path.ends_with(method))?;
+    let (_, method) = path.rsplit_once('/')?;
+    V2_ROOT_METHODS.contains(&method).then_some(())?;
     format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{}", user.name, user.password))).parse().ok()
 }
 

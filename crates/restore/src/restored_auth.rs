@@ -2,31 +2,33 @@
 
 use apply::StateMachine;
 use types::v2auth::{GUEST, Rights};
-use types::{ROOT, Secret};
+use types::{ROOT, Secret, V2_ANONYMOUS_ROLE};
 
-/// What the restored data says about the APIs that have authentication.
+/// What the restored data says about root, and about clients without a password.
 #[derive(Debug)]
 #[non_exhaustive]
 pub struct RestoredAuth {
-    /// The name of each such API, with the hash of its root's password. That is empty if root has no password.
-    pub root_hashes: Vec<(&'static str, Secret)>,
-    /// The rights of v2's guest. They are empty while v2 has no authentication, because the role has no effect then.
+    /// The hash of root's password, if v3 has authentication. It is empty if root has no password.
+    pub root_hash: Option<Secret>,
+    /// The rights of v2's guest. They are empty unless v2 has its own authentication, because the role has no effect otherwise.
     pub guest_rights: Rights,
+    /// Whether v2 has no authentication of its own, and [`V2_ANONYMOUS_ROLE`] has permissions.
+    pub has_anonymous_permissions: bool,
 }
 
 impl RestoredAuth {
     pub(crate) fn of(machine: &StateMachine) -> Self {
         let (v2, v3) = (machine.v2_auth(), machine.auth());
-        let hashes = [
-            ("v2", v2.is_enabled(), v2.password_hash(ROOT)),
-            ("v3", v3.is_enabled(), v3.password_hash(ROOT).ok().and_then(|(hash, _)| hash)),
-        ];
-        let root_hashes = hashes
-            .into_iter()
-            .filter(|(_, is_enabled, _)| *is_enabled)
-            .map(|(api, _, hash)| (api, Secret::new(hash.as_deref().unwrap_or_default())))
-            .collect();
+        let root_hash = v3.is_enabled().then(|| {
+            let hash = v3.password_hash(ROOT).ok().and_then(|(hash, _)| hash);
+            Secret::new(hash.as_deref().unwrap_or_default())
+        });
         let guest = v2.role(GUEST).filter(|_| v2.is_enabled());
-        Self { root_hashes, guest_rights: guest.map(|guest| guest.rights).unwrap_or_default() }
+        Self {
+            root_hash,
+            guest_rights: guest.map(|guest| guest.rights).unwrap_or_default(),
+            has_anonymous_permissions: !v2.is_enabled()
+                && v3.permissions(V2_ANONYMOUS_ROLE).is_ok_and(|permissions| !permissions.is_empty()),
+        }
     }
 }

@@ -59,7 +59,7 @@ pub struct StartOptions {
     pub is_peer_port_open: Arc<std::sync::atomic::AtomicBool>,
     /// Whether anybody may save a snapshot while only v2 has users.
     pub waives_v2_root: bool,
-    /// With this, the member serves no clients while an API that it serves has no authentication. As the leader, it turns that on.
+    /// With this, the member serves no clients while authentication is off. As the leader, it turns that on.
     pub initial_root_password: Option<InitialRootPassword>,
     /// The highest level to which this member lets its cluster rise.
     pub level_max: Option<u32>,

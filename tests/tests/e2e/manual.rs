@@ -106,6 +106,20 @@ fn api_examples_match_real_responses_and_leave_nothing_behind() -> anyhow::Resul
 }
 
 #[test]
+fn commands_of_the_users_page_succeed_in_their_order() -> anyhow::Result<()> {
+    // Every prompt gets the same password.
+    const TYPE_PASSWORDS: &str = "set -e\nkvorumctl() { yes \"$PASSWORD\" | command kvorumctl \"$@\"; }\n";
+    let page = fs::read_to_string(repository_root().join("docs/operations/users.md"))?;
+    let blocks = page.split("```sh\n").skip(1).filter_map(|block| Some(block.split_once("```")?.0));
+    let config = ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_flags(&["--bcrypt-cost=4"]);
+    let cluster = Cluster::start(&config)?;
+    let printed = run_script(&cluster, &[TYPE_PASSWORDS].into_iter().chain(blocks).collect::<String>())?;
+    ensure!(printed.matches("Authentication Enabled").count() == 2, "{printed}");
+    ensure!(printed.contains("its user root keeps the old password"), "{printed}");
+    cluster.mark_passed()
+}
+
+#[test]
 fn flag_reference_is_the_output_of_help() -> anyhow::Result<()> {
     let help = String::from_utf8(ServerBinary::kvorum()?.run(&["--help"])?.stdout)?;
     let page = format!(

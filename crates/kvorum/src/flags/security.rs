@@ -10,16 +10,17 @@ pub(super) static FLAGS: &[Flag] = &[
         "initial-root-password-file",
         Text,
         "",
-        "File with a password, or a bcrypt hash of one. The leader gives it to root in each API that has no authentication,\n\
-         and turns that on. Until then, this member serves no clients. For new and restored clusters.",
+        "File with a password, or a bcrypt hash of one. If authentication is off, the leader gives it to root,\n\
+         and turns authentication on. Until then, this member serves no clients. For new and restored clusters.",
     ),
     supported_flag(
         Security,
         "require-v2-root",
         Bool,
         "true",
-        "While only v2 has users, require its root for a snapshot, for v3's `auth enable`, for `site promote` and for the load of `top`.\n\
-         With false, anybody can get all v2 data that way.",
+        "While only v2 has users, require its root for snapshots, for the load of `top`, and for changes of members,\n\
+         the leader, sites, alarms and v3's users. On bridged keys, v3 clients have the rights of v2's guest.\n\
+         With false, anybody can get and change all v2 data through v3.",
     ),
     supported_flag(
         Security,

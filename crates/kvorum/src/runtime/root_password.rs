@@ -36,12 +36,6 @@ impl DataState {
     }
 }
 
-/// The names of the APIs that the member serves, and that have no authentication.
-fn open_apis(config: &MemberConfig, auth: StoredAuth) -> Vec<&'static str> {
-    let v2 = (config.base.enable_v2 && !auth.is_v2_enabled).then_some("v2");
-    v2.into_iter().chain((!auth.is_v3_enabled).then_some("v3")).collect()
-}
-
 /// Fails if the file is unusable and needed. Returns a warning if it is only unusable.
 pub(crate) fn check_file(config: &MemberConfig) -> Result<Option<String>, UnusablePasswordError> {
     let Some(InitialRootPassword::Unusable(why)) = &config.options.initial_root_password else {
@@ -52,7 +46,7 @@ pub(crate) fn check_file(config: &MemberConfig) -> Result<Option<String>, Unusab
         DataState::Empty => {
             config.base.initial_state != InitialState::Existing && config.startup.kind == StartKind::Requested
         }
-        DataState::Known(auth) => !open_apis(config, auth).is_empty(),
+        DataState::Known(auth) => !auth.is_v3_enabled,
         DataState::Etcd => true,
         // The check of the directory names the damage.
         DataState::Unreadable => false,
@@ -65,20 +59,17 @@ pub(crate) fn check_file(config: &MemberConfig) -> Result<Option<String>, Unusab
     )))
 }
 
-/// A warning if the setting would lock out the clients of an API that serves today.
+/// A warning if the setting would lock out clients that are served today.
 pub(crate) fn closed_api_warning(config: &MemberConfig) -> Option<String> {
     const ADVICE: &str = "Clients without a password then lose their access. The setting is for new and restored clusters; \
                           see docs/operations/users.md";
     config.options.initial_root_password.as_ref()?;
     match DataState::read(config) {
-        DataState::Known(auth) if auth.has_run => {
-            let open = Some(open_apis(config, auth).join(" and ")).filter(|open| !open.is_empty())?;
-            Some(format!(
-                "--initial-root-password-file would turn authentication on for {open}, where it is off today. {ADVICE}"
-            ))
-        }
+        DataState::Known(auth) if auth.has_run && !auth.is_v3_enabled => Some(format!(
+            "--initial-root-password-file would turn authentication on, which is off in v3 today. {ADVICE}"
+        )),
         DataState::Etcd | DataState::Unreadable => Some(format!(
-            "--initial-root-password-file turns authentication on wherever it is off, and this check cannot read the users in the \
+            "--initial-root-password-file turns authentication on if it is off, and this check cannot read the users in the \
              data directory. {ADVICE}"
         )),
         DataState::Known(_) | DataState::Empty => None,

@@ -170,7 +170,16 @@ pub(crate) fn run(name: &'static str, invocation: &Invocation) -> CliResult {
             }
             session => session?,
         };
-        command.run(&session).await
+        let manages_users = matches!(command, V2Command::User(_) | V2Command::Role(_) | V2Command::Auth(_));
+        let result = command.run(&session).await;
+        let has_answered = !result.as_ref().is_err_and(|failure| failure.status == error::EXIT_SERVER);
+        if manages_users && has_answered && session.follows_v3().await {
+            eprint_line(
+                "note: v2 follows the users of v3, which you manage without ETCDCTL_API=2. Its own users and roles, such as \
+                 guest, count only after its own `auth enable`",
+            );
+        }
+        result
     })
 }
 

@@ -50,9 +50,9 @@ pub(super) struct PermissionArgs {
 /// Whether authentication is required.
 #[derive(Debug, Subcommand)]
 pub(super) enum AuthCommand {
-    /// Require users to authenticate.
+    /// Use v2's own users and roles, in place of those of v3.
     Enable,
-    /// Allow everything without authentication.
+    /// Stop using v2's own users. Those of v3 then count, if v3 has authentication.
     Disable,
 }
 

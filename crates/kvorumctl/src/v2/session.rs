@@ -13,6 +13,7 @@ use serde_json::Value;
 use super::error::{self, usage_error};
 use super::flags::GlobalFlags;
 use super::output::Format;
+use crate::commands::support::v2_auth::V2Auth;
 use crate::error::{CliError, exit};
 use crate::output::eprint_line;
 
@@ -154,6 +155,11 @@ impl V2Session {
         };
         let result = self.client.http_request(&request, timeout).await;
         Ok(parse_reply(&result.map_err(|error| error::unavailable_error(&error, error::EXIT_SERVER))?))
+    }
+
+    /// Whether the endpoints say that the users of v3 count in v2.
+    pub(super) async fn follows_v3(&self) -> bool {
+        V2Auth::fetch(&self.client, Some(self.timeout)).await == Ok(V2Auth::FollowsV3)
     }
 
     /// Prints the equivalent curl command. The body is omitted, since it may contain a password.

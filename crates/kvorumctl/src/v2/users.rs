@@ -1,4 +1,4 @@
-//! `user`: manages the v2 users, which are separate from those of v3.
+//! `user`: manages the own users of v2, which count only after v2's `auth enable`.
 
 use clap::{Args, Subcommand};
 use client::Method;

@@ -15,7 +15,6 @@ use crate::node::Node;
 
 /// What a member needs in order to require authentication, and to turn it on.
 pub(crate) struct RequiredAuthState {
-    serves_v2: bool,
     pub(crate) bcrypt_cost: u32,
     /// Why authentication is still off. It is set only after a linearizable read, so a member that replays its log has none.
     pub(crate) condition: Mutex<Option<MemberCondition>>,
@@ -23,7 +22,7 @@ pub(crate) struct RequiredAuthState {
 
 impl RequiredAuthState {
     pub(crate) fn new(config: &Config) -> Self {
-        Self { serves_v2: config.v2_enabled, bcrypt_cost: config.bcrypt_cost, condition: Mutex::default() }
+        Self { bcrypt_cost: config.bcrypt_cost, condition: Mutex::default() }
     }
 }
 
@@ -41,12 +40,9 @@ impl Node {
         self.options.initial_root_password.is_some()
     }
 
-    /// Whether it requires authentication, and an API that it serves has none.
+    /// Whether it requires authentication, and v3 has none. With v3's, v2 has some too.
     pub(crate) fn lacks_required_auth(&self) -> bool {
-        self.requires_auth() && {
-            let replicated = self.state.load();
-            !replicated.auth.is_enabled() || self.required_auth.serves_v2 && !replicated.v2_auth.is_enabled()
-        }
+        self.requires_auth() && !self.state.load().auth.is_enabled()
     }
 
     /// See [`api::Member::waiting_for_auth`].
@@ -63,7 +59,7 @@ impl Node {
     /// Fails if this member requires authentication, and v3 has none now. Call it after a decision of [`auth::Auth`], which
     /// permits everything while it is disabled.
     pub(crate) fn check_required_v3_auth(&self) -> Result<(), ApiError> {
-        if self.requires_auth() && !self.state.load().auth.is_enabled() {
+        if self.lacks_required_auth() {
             return Err(RefusalKind::AuthOff.without_details());
         }
         Ok(())

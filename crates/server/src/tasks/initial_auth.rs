@@ -2,6 +2,7 @@
 //!
 //! The leader plans ordinary commands from the users and roles that it finds, so a new leader goes on wherever the last one
 //! stopped. It cannot tell who gave an existing root its password, so it deletes that user and adds it again.
+//! These are the users of v3. They also protect v2, unless that has its own, which are left alone.
 //!
 //! INVARIANT: a late step never resets a password. Each is proposed as a chore of the term in which a linearizable read has just
 //! found authentication off. If another member enables it in between, the state machine refuses to delete or to add root.
@@ -9,19 +10,16 @@
 use std::time::Duration;
 
 use auth::Auth;
-use command::{Command, CommandError, Effect};
+use command::{Command, CommandError};
 use consensus::ProposalKind;
 use tokio::time::{sleep, timeout};
-use types::v2auth::{Change, GUEST, Rights, Role};
 use types::{AuthChange, Author, MemberCondition, MemberId, MemberState, NextStep, ROOT, Term};
-use v2auth::V2Auth;
 
 use crate::auth::authenticator::auth_error;
-use crate::auth::passwords::{COST, Passwords, QUEUE_MAX};
+use crate::auth::passwords::{Passwords, QUEUE_MAX};
 use crate::config::InitialRootPassword;
 use crate::node::Node;
 use crate::node::required_auth::leader_enables_auth;
-use crate::state::replicated::ReplicatedState;
 use crate::state::ticket::ConfirmedLeader;
 use crate::tasks::upgrade::query_peer_versions;
 
@@ -30,53 +28,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The time limit for a read or a step. The next round plans again.
 const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// One of the two APIs, which have separate users.
-#[derive(Clone, Copy)]
-enum Api {
-    V2,
-    V3,
-}
-
-impl Api {
-    /// v3 is the last, so that a leader which does not serve v2 is ready only when all is done.
-    const ALL: [Self; 2] = [Self::V2, Self::V3];
-
-    fn name(self) -> &'static str {
-        match self {
-            Self::V2 => "v2",
-            Self::V3 => "v3",
-        }
-    }
-
-    fn has_auth(self, replicated: &ReplicatedState) -> bool {
-        match self {
-            Self::V2 => replicated.v2_auth.is_enabled(),
-            Self::V3 => replicated.auth.is_enabled(),
-        }
-    }
-
-    /// The users besides root that have the role root.
-    fn other_roots(self, replicated: &ReplicatedState) -> Vec<String> {
-        let mut names = match self {
-            Self::V2 => replicated.v2_auth.users_with_role(ROOT),
-            Self::V3 => {
-                let users = replicated.auth.users().into_iter();
-                users.filter(|user| replicated.auth.has_role(user, ROOT)).collect()
-            }
-        };
-        names.retain(|name| name != ROOT);
-        names
-    }
-}
-
 /// Runs until it is dropped.
 pub(crate) async fn run(node: &Node) {
     let Some(password) = &node.options.initial_root_password else { return std::future::pending().await };
     let me = node.peers.identity.member;
     loop {
-        let leads_without_auth =
-            node.shared.is_leader() && !Api::ALL.iter().all(|api| api.has_auth(&node.state.load()));
-        if !leads_without_auth && !node.lacks_required_auth() {
+        if !node.lacks_required_auth() {
             report(node, None);
         } else if let Some((term, leader)) = confirm_leader(node).await {
             // Only now is it certain that this member is not just replaying its log.
@@ -85,13 +42,8 @@ pub(crate) async fn run(node: &Node) {
             {
                 report(node, Some(condition));
             }
-            for api in Api::ALL {
-                if leader == me
-                    && !api.has_auth(&node.state.load())
-                    && enable(node, api, password, term).await.is_none()
-                {
-                    break;
-                }
+            if leader == me && node.lacks_required_auth() {
+                enable(node, password, term).await;
             }
         }
         sleep(POLL_INTERVAL).await;
@@ -142,79 +94,59 @@ fn report(node: &Node, condition: Option<MemberCondition>) {
     }
 }
 
-/// Turns authentication on in `api`, as the leader of `term`. `None` if a step was not taken.
-async fn enable(node: &Node, api: Api, password: &InitialRootPassword, term: Term) -> Option<()> {
-    let cost = match api {
-        Api::V2 => COST,
-        Api::V3 => node.required_auth.bcrypt_cost,
-    };
+/// Turns authentication on, as the leader of `term`. `None` if a step was not taken.
+async fn enable(node: &Node, password: &InitialRootPassword, term: Term) -> Option<()> {
     let hash = match password {
         InitialRootPassword::Plain(plain) => {
-            Passwords::new(1, QUEUE_MAX).hash(plain.clone(), cost).await.ok()?
+            Passwords::new(1, QUEUE_MAX).hash(plain.clone(), node.required_auth.bcrypt_cost).await.ok()?
         }
         InitialRootPassword::Hash(hash) => String::from_utf8_lossy(hash.expose()).into_owned(),
         InitialRootPassword::Unusable(_) => return None,
     };
-    let steps: Vec<Command> = match api {
-        Api::V2 => v2_steps(&node.state.load().v2_auth, hash).map(Command::V2Auth).collect(),
-        Api::V3 => v3_steps(&node.state.load().auth, hash).map(Command::Auth).collect(),
-    };
+    let steps: Vec<Command> = plan_steps(&node.state.load().auth, hash).map(Command::Auth).collect();
     // Before the steps, because no later leader would say it after the last one.
-    let others = api.other_roots(&node.state.load());
+    let others = other_roots(&node.state.load().auth);
     if !others.is_empty() {
         tracing::warn!(
-            api = api.name(),
             users = others.join(","),
             "other users than root have the role root, and keep their passwords; delete those that you do not know"
         );
     }
     for step in &steps {
-        take_step(node, api, step, term).await?;
+        take_step(node, step, term).await?;
         fail::fail_point!("after-initial-auth-step");
     }
-    tracing::info!(
-        api = api.name(),
-        "turned authentication on, with root's password from --initial-root-password-file"
-    );
-    if let Some(record) = node.own_audit_record("InitialAuthEnable", api.name()) {
+    tracing::info!("turned authentication on, with root's password from --initial-root-password-file");
+    if let Some(record) = node.own_audit_record("InitialAuthEnable", "v3") {
         record.entry().require_line();
     }
     Some(())
 }
 
 /// `None` unless the step has succeeded. The later steps rely on it.
-async fn take_step(node: &Node, api: Api, step: &Command, term: Term) -> Option<()> {
-    if confirm_leader(node).await? != (term, node.peers.identity.member) || api.has_auth(&node.state.load()) {
+async fn take_step(node: &Node, step: &Command, term: Term) -> Option<()> {
+    if confirm_leader(node).await? != (term, node.peers.identity.member) || !node.lacks_required_auth() {
         return None;
     }
-    // Unlike `Author::Member`, this author may change v3's users only while authentication is off.
+    // Unlike `Author::Member`, this author may change users only while authentication is off.
     let entry = step.encode_with_author(&Author::Nobody);
     let cause = match node.propose_within(STEP_TIMEOUT, entry, ProposalKind::Chore(term)).await?.result {
-        Ok(Effect::V2Auth(Err(error))) => error.to_string(),
         Ok(_) => return Some(()),
         Err(CommandError::Auth(why)) => auth_error(why).to_string(),
         Err(_) => "it was refused when it was applied".to_owned(),
     };
-    tracing::warn!(api = api.name(), cause, "a step towards authentication has failed; trying again");
+    tracing::warn!(cause, "a step towards authentication has failed; trying again");
     sleep(STEP_TIMEOUT).await;
     None
 }
 
-/// Enabling v2 gives a missing guest all rights, and keeps those of an existing one. So the guest comes first, without any.
-fn v2_steps(auth: &V2Auth, hash: String) -> impl Iterator<Item = Change> + use<> {
-    let close_guest = match auth.role(GUEST) {
-        None => Some(Change::CreateRole(Role { name: GUEST.to_owned(), rights: Rights::default() })),
-        Some(guest) if guest.rights.is_empty() => None,
-        Some(guest) => Some(Change::UpdateRole { name: guest.name, grant: None, revoke: Some(guest.rights) }),
-    };
-    let delete_root = auth.user(ROOT).map(|root| Change::DeleteUser(root.name));
-    let add_root =
-        Change::CreateUser { name: ROOT.to_owned(), hash: Some(hash), roles: vec![ROOT.to_owned()] };
-    close_guest.into_iter().chain(delete_root).chain([add_root, Change::Enable])
+/// The users besides root that have the role root.
+fn other_roots(auth: &Auth) -> Vec<String> {
+    auth.users().into_iter().filter(|user| user != ROOT && auth.has_role(user, ROOT)).collect()
 }
 
 /// Changing the password would not do here: a root that was added without one cannot get one.
-fn v3_steps(auth: &Auth, hash: String) -> impl Iterator<Item = AuthChange> + use<> {
+fn plan_steps(auth: &Auth, hash: String) -> impl Iterator<Item = AuthChange> + use<> {
     let root = || ROOT.to_owned();
     let add_role = auth.permissions(ROOT).is_err().then(|| AuthChange::AddRole { name: root() });
     let delete_root = auth.user_roles(ROOT).is_ok().then(|| AuthChange::DeleteUser { name: root() });

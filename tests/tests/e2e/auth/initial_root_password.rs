@@ -22,6 +22,7 @@ const HASH: &str = "$2a$04$abcdefghijklmnopqrstuu3Pu20TXel8FhhEnNrY5yjlYxuoMtNsa
 /// gRPC's code for a request that a client may repeat at another member.
 const UNAVAILABLE: u16 = 14;
 const GUEST_LINE: &str = "\nv2's guest may ";
+const ANONYMOUS_LINE: &str = "\nThe role v2-anonymous has permissions ";
 const ROOT_LINE: &str = "\nThe backup's password of root replaces ";
 
 /// An unstarted cluster, whose password file has [`PASSWORD`].
@@ -63,16 +64,20 @@ fn change_v2(address: SocketAddr, line: &str, password: &str, body: Option<&Valu
     Ok(())
 }
 
-/// This gives the guest all rights.
-fn enable_v2_auth(address: SocketAddr, password: &str) -> anyhow::Result<()> {
-    let root = json!({"user": "root", "password": password});
-    change_v2(address, "PUT /v2/auth/users/root", password, Some(&root))?;
-    change_v2(address, "PUT /v2/auth/enable", password, None)
+fn let_anonymous_read(address: SocketAddr, key: &str) -> anyhow::Result<()> {
+    let root = UserClient::log_in(address, "root", PASSWORD)?;
+    root.call_json("Auth/RoleAdd", &json!({"name": "v2-anonymous"}))?.into_body()?;
+    let grant = json!({"name": "v2-anonymous", "perm": {"permType": "READ", "key": base64(key)}});
+    root.call_json("Auth/RoleGrantPermission", &grant)?.into_body().map(drop)
 }
 
-fn let_guest_read(address: SocketAddr, pattern: &str) -> anyhow::Result<()> {
-    let grant = json!({"role": "guest", "grant": {"kv": {"read": [pattern]}}});
-    change_v2(address, "PUT /v2/auth/roles/guest", PASSWORD, Some(&grant))
+/// Switches v2 to its own users, whose root has [`PASSWORD`], and whose guest may read `pattern`.
+fn give_v2_own_users(address: SocketAddr, v3_password: &str, pattern: &str) -> anyhow::Result<()> {
+    let root = json!({"user": "root", "password": PASSWORD});
+    change_v2(address, "PUT /v2/auth/users/root", v3_password, Some(&root))?;
+    let guest = json!({"role": "guest", "permissions": {"kv": {"read": [pattern], "write": []}}});
+    change_v2(address, "PUT /v2/auth/roles/guest", v3_password, Some(&guest))?;
+    change_v2(address, "PUT /v2/auth/enable", v3_password, None)
 }
 
 fn change_v3_password(address: SocketAddr, password: &str) -> anyhow::Result<()> {
@@ -182,16 +187,10 @@ fn save_snapshot_as_root(cluster: &Cluster, password: &str, file: &str) -> anyho
     cluster.etcdctl(&[0], &[&user, "snapshot", "save", &path.to_string_lossy()]).map(drop)
 }
 
-/// The steps add the guest, add root, and enable v2.
+/// The steps add the role root, add the user root, grant the role, and enable authentication.
 #[test]
-fn nobody_is_served_when_the_leader_is_killed_at_each_step_of_v2() -> anyhow::Result<()> {
-    (1..=3).try_for_each(bootstrap_with_kills)
-}
-
-/// The steps add the role root, add the user root, grant the role, and enable v3.
-#[test]
-fn nobody_is_served_when_the_leader_is_killed_at_each_step_of_v3() -> anyhow::Result<()> {
-    (4..=7).try_for_each(bootstrap_with_kills)
+fn nobody_is_served_when_the_leader_is_killed_at_each_step() -> anyhow::Result<()> {
+    (1..=4).try_for_each(bootstrap_with_kills)
 }
 
 #[test]
@@ -201,8 +200,10 @@ fn nobody_is_served_after_the_restore_of_a_backup_without_authentication() -> an
     let address = cluster.member(0).address();
     cluster.member(0).client()?.put("saved", "1")?;
     // The backup has no authentication, but a guest with all rights, roots with another password, and a second administrator.
-    enable_v2_auth(address, "old")?;
-    change_v2(address, "DELETE /v2/auth/enable", "old", None)?;
+    let root = json!({"user": "root", "password": "old"});
+    change_v2(address, "PUT /v2/auth/users/root", "old", Some(&root))?;
+    let guest = json!({"role": "guest", "permissions": {"kv": {"read": ["/*"], "write": ["/*"]}}});
+    change_v2(address, "PUT /v2/auth/roles/guest", "old", Some(&guest))?;
     for (method, body) in [
         ("Auth/UserAdd", json!({"name": "root", "password": "old"})),
         ("Auth/UserAdd", json!({"name": "spare", "password": "old"})),
@@ -217,7 +218,10 @@ fn nobody_is_served_after_the_restore_of_a_backup_without_authentication() -> an
         member.setup.flags.push(SETTING.to_owned());
         let printed = restore(member, "snapshot.db")? + &check_config(member, true)?;
         let is_said = |text: &&str| printed.contains(*text);
-        ensure!(![GUEST_LINE, ROOT_LINE, "warning: --initial-root"].iter().any(is_said), "{printed}");
+        ensure!(
+            ![GUEST_LINE, ANONYMOUS_LINE, ROOT_LINE, "warning: --initial-root"].iter().any(is_said),
+            "{printed}"
+        );
     }
 
     ensure_nobody_is_served(&mut cluster, Cluster::start_all)?;
@@ -230,18 +234,12 @@ fn nobody_is_served_after_the_restore_of_a_backup_without_authentication() -> an
 }
 
 #[test]
-fn changed_password_and_opened_guest_outlive_a_crash_of_all_members() -> anyhow::Result<()> {
+fn changed_password_and_opened_key_outlive_a_crash_of_all_members() -> anyhow::Result<()> {
     let mut cluster = new_cluster(3, &[SETTING])?;
     ensure_nobody_is_served(&mut cluster, Cluster::start_all)?;
     let address = cluster.member(0).address();
-    let_guest_read(address, "/by-root")?;
+    let_anonymous_read(address, "/by-root")?;
     change_v3_password(address, "changed")?;
-    change_v2(
-        address,
-        "PUT /v2/auth/users/root",
-        PASSWORD,
-        Some(&json!({"user": "root", "password": "changed"})),
-    )?;
     // No member has flushed yet, so each starts from a state without authentication.
     cluster.kill_members(&[0, 1, 2])?;
 
@@ -257,7 +255,7 @@ fn changed_password_and_opened_guest_outlive_a_crash_of_all_members() -> anyhow:
 }
 
 #[test]
-fn leader_without_v2_gives_the_hash_to_both_apis() -> anyhow::Result<()> {
+fn hash_protects_both_apis_and_nothing_is_created_in_v2() -> anyhow::Result<()> {
     let mut cluster = new_cluster(1, &[SETTING, "--enable-v2=false"])?;
     write_password_file(&cluster, HASH)?;
     cluster.start_all()?;
@@ -266,6 +264,10 @@ fn leader_without_v2_gives_the_hash_to_both_apis() -> anyhow::Result<()> {
     ensure_nobody_is_served(&mut cluster, Cluster::start_all)?;
     ensure_root_has_password(&cluster, PASSWORD)?;
     ensure!(root_logins(cluster.member(0).address(), HASH)? == [false; 2]);
+    for (kind, name) in [("users", "root"), ("roles", "guest")] {
+        let list = http(cluster.member(0).address(), &format!("GET /v2/auth/{kind}"), Some(PASSWORD), None)?;
+        ensure!(list.status == 200 && !list.body_text().contains(name), "{list:?}");
+    }
     cluster.mark_passed()
 }
 
@@ -277,8 +279,9 @@ fn auth_disable_is_refused_and_names_the_setting() -> anyhow::Result<()> {
     ensure_nobody_is_served(&mut cluster, |_| {
         let v3 = UserClient::log_in(address, "root", PASSWORD)?.call_json("Auth/AuthDisable", &json!({}))?;
         ensure!(v3.code == 9 && v3.text.contains("--initial-root-password-file"), "{v3:?}");
-        let v2 = http(address, "DELETE /v2/auth/enable", Some(PASSWORD), None)?;
-        ensure!(v2.status == 403 && v2.body_text().contains("--initial-root-password-file"), "{v2:?}");
+        // This only returns to the users of v3.
+        give_v2_own_users(address, PASSWORD, "/public")?;
+        change_v2(address, "DELETE /v2/auth/enable", PASSWORD, None)?;
         Ok(())
     })?;
     ensure_root_has_password(&cluster, PASSWORD)?;
@@ -319,7 +322,7 @@ fn ensure_only_probes_are_answered(address: SocketAddr, cause: &str) -> anyhow::
 }
 
 #[test]
-fn member_names_a_leader_without_the_setting_and_answers_only_probes_while_an_api_is_open()
+fn member_names_a_leader_without_the_setting_and_answers_only_probes_while_authentication_is_off()
 -> anyhow::Result<()> {
     let mut cluster = new_cluster(3, &[])?;
     cluster.start_members(&[0, 1])?;
@@ -332,8 +335,6 @@ fn member_names_a_leader_without_the_setting_and_answers_only_probes_while_an_ap
     cluster.member(2).wait_log_line(&["not serving clients, because authentication is off", &cause])?;
 
     enable_auth(open, "by-hand", "alice")?;
-    ensure_only_probes_are_answered(closed, &cause)?;
-    enable_v2_auth(open, "by-hand")?;
     cluster.wait_ready()?;
     ensure_root_has_password(&cluster, "by-hand")?;
 
@@ -393,10 +394,10 @@ fn new_member_that_has_received_nothing_restarts_without_the_file() -> anyhow::R
 }
 
 #[test]
-fn config_check_warns_if_the_setting_would_close_an_api_that_serves() -> anyhow::Result<()> {
+fn config_check_warns_if_the_setting_would_close_a_cluster_that_serves() -> anyhow::Result<()> {
     let mut cluster = new_cluster(1, &[])?;
     let member = cluster.member_mut(0);
-    let closed_apis = |member: &mut Member, flags: &[&str]| -> anyhow::Result<Option<String>> {
+    let warning_of = |member: &mut Member, flags: &[&str]| -> anyhow::Result<Option<String>> {
         let flags = flags.iter().map(ToString::to_string).collect();
         let before = std::mem::replace(&mut member.setup.flags, flags);
         let printed = check_config(member, true)?;
@@ -405,49 +406,47 @@ fn config_check_warns_if_the_setting_would_close_an_api_that_serves() -> anyhow:
             printed.lines().find_map(|line| line.strip_prefix("warning: --initial-root-password-file "));
         Ok(warning.map(|text| text.split(',').next().unwrap_or_default().to_owned()))
     };
-    ensure!(closed_apis(member, &[SETTING])?.is_none());
+    ensure!(warning_of(member, &[SETTING])?.is_none());
     member.start()?;
-    ensure!(closed_apis(member, &[])?.is_none());
-    ensure!(
-        closed_apis(member, &[SETTING])?.as_deref() == Some("would turn authentication on for v2 and v3")
-    );
+    ensure!(warning_of(member, &[])?.is_none());
+    ensure!(warning_of(member, &[SETTING])?.as_deref() == Some("would turn authentication on"));
     enable_auth(member.address(), PASSWORD, "alice")?;
-    ensure!(closed_apis(member, &[SETTING])?.as_deref() == Some("would turn authentication on for v2"));
-    ensure!(closed_apis(member, &[SETTING, "--enable-v2=false"])?.is_none());
-    enable_v2_auth(member.address(), PASSWORD)?;
-    ensure!(closed_apis(member, &[SETTING])?.is_none());
+    ensure!(warning_of(member, &[SETTING])?.is_none());
     cluster.mark_passed()
 }
 
 #[test]
-fn restore_reports_rights_of_the_guest_and_another_password_of_root() -> anyhow::Result<()> {
+fn restore_reports_anonymous_rights_and_another_password_of_root() -> anyhow::Result<()> {
     let mut cluster = new_cluster(1, &[SETTING])?;
     write_password_file(&cluster, HASH)?;
     cluster.start_all()?;
     save_snapshot_as_root(&cluster, PASSWORD, "new.db")?;
-    let_guest_read(cluster.member(0).address(), "/public/*")?;
-    change_v3_password(cluster.member(0).address(), "changed")?;
+    let address = cluster.member(0).address();
+    let_anonymous_read(address, "/public")?;
+    save_snapshot_as_root(&cluster, PASSWORD, "anonymous.db")?;
+    change_v3_password(address, "changed")?;
+    give_v2_own_users(address, "changed", "/public/*")?;
     save_snapshot_as_root(&cluster, "changed", "changed.db")?;
     cluster.kill_members(&[0])?;
 
     for (snapshot, file, replaced) in [
         ("new.db", HASH, None),
-        ("new.db", PASSWORD, None),
-        ("new.db", "", Some("for v2 and v3. They may be the same")),
-        ("changed.db", HASH, Some("for v3. Only their hashes could be compared")),
-        ("changed.db", "changed", Some("for v2. Log in")),
-        ("changed.db", "other", Some("for v2 and v3. Log in")),
+        ("anonymous.db", PASSWORD, None),
+        ("new.db", "", Some("-file. They may be the same")),
+        ("changed.db", HASH, Some("-file. Only their hashes could be compared")),
+        ("changed.db", "changed", None),
+        ("changed.db", "other", Some("-file. Log in")),
     ] {
         write_password_file(&cluster, file)?;
         let report = restore(cluster.member(0), snapshot)?;
         let line = |start: &str| report.split_once(start).and_then(|(_, rest)| rest.lines().next());
         let guest = line(GUEST_LINE).map(|line| line.starts_with("read /public/* in the restored data"));
         ensure!(guest == (snapshot == "changed.db").then_some(true), "{report}");
+        ensure!(report.contains(ANONYMOUS_LINE) == (snapshot == "anonymous.db"), "{report}");
         let root = line(ROOT_LINE).map(|line| replaced.is_some_and(|text| line.contains(text)));
         ensure!(root == replaced.map(|_| true), "with {file:?}: {report}");
     }
     cluster.start_all()?;
-    let address = cluster.member(0).address();
     ensure!(
         root_logins(address, "changed")? == [false, true] && root_logins(address, "other")? == [false; 2]
     );

@@ -1,4 +1,5 @@
-//! `user setup`: one user for both APIs, with rights to one prefix.
+//! `user setup` gives one prefix to a user of both APIs, or to v2 clients without a password. The other commands for users say
+//! whose users count in v2.
 
 use std::io::{Seek as _, Write as _};
 use std::process::{Command, Output};
@@ -12,6 +13,7 @@ use serde_json::{Value, json};
 use crate::kvorumctl::{TIMEOUT, stderr_text, stdout_text};
 
 const ROOT: &str = "root:root-secret";
+const NOBODY: &str = "";
 
 struct Server(StandaloneServer);
 
@@ -20,10 +22,16 @@ impl Server {
         Ok(Self(StandaloneServer::start(&ServerBinary::kvorum()?, &[&["--bcrypt-cost=4"], flags].concat())?))
     }
 
-    /// A member that needs a password in both APIs.
-    fn protected() -> anyhow::Result<Self> {
+    /// A member whose v2 follows the users of v3.
+    fn with_v3_users() -> anyhow::Result<Self> {
         let server = Self::start(&[])?;
         server.run(&format!("user add {ROOT}; auth enable"))?;
+        Ok(server)
+    }
+
+    /// A member with separate users in each API.
+    fn protected() -> anyhow::Result<Self> {
+        let server = Self::with_v3_users()?;
         server.v2_put("users/root", &json!({"user": "root", "password": "root-secret"}))?;
         server.v2_put("roles/guest", &json!({"role": "guest"}))?;
         server.v2_put("enable", &Value::Null)?;
@@ -69,23 +77,34 @@ impl Server {
 
     fn send(
         &self,
-        authorization: String,
+        authorization: Option<String>,
         method: &str,
         path: &str,
         body: &str,
     ) -> anyhow::Result<http1::Reply> {
-        let headers = [("Authorization".to_owned(), authorization)];
+        let headers = Vec::from_iter(authorization.map(|value| ("Authorization".to_owned(), value)));
         let request = http1::encode_request(method, path, &headers, Some(body.as_bytes()));
         Ok(http1::send_on_new_connection(self.0.address(), &request, TIMEOUT)?)
     }
 
+    /// With [`NOBODY`], the request has no credentials.
     fn v2(&self, user: &str, method: &str, path: &str, body: &str) -> anyhow::Result<http1::Reply> {
-        self.send(format!("Basic {}", base64(user)), method, path, body)
+        self.send((user != NOBODY).then(|| format!("Basic {}", base64(user))), method, path, body)
     }
 
     fn v2_put(&self, path: &str, body: &Value) -> anyhow::Result<()> {
         let reply = self.v2(ROOT, "PUT", &format!("/v2/auth/{path}"), &body.to_string())?;
         ensure!(reply.status < 300, "{path}: {}", reply.body_text());
+        Ok(())
+    }
+
+    fn expect_no_v2_accounts(&self) -> anyhow::Result<()> {
+        for kind in ["users", "roles"] {
+            let reply = self.v2(ROOT, "GET", &format!("/v2/auth/{kind}"), "")?;
+            let list: Value = serde_json::from_slice(&reply.body)?;
+            let mut accounts = list[kind].as_array().into_iter().flatten();
+            ensure!(reply.status == 200 && accounts.all(|account| account["role"] == "root"), "{list}");
+        }
         Ok(())
     }
 
@@ -106,7 +125,8 @@ impl Server {
         for (request, status) in requests {
             let (call, key) = request.split_once(' ').context("a call and a key")?;
             let (token, body) = (login["token"].as_str().context("a token")?, json!({"key": base64(key)}));
-            let reply = self.send(token.to_owned(), "POST", &format!("/v3/kv/{call}"), &body.to_string())?;
+            let reply =
+                self.send(Some(token.to_owned()), "POST", &format!("/v3/kv/{call}"), &body.to_string())?;
             ensure!(reply.status == *status, "{request}: {} {}", reply.status, reply.body_text());
         }
         Ok(())
@@ -115,7 +135,18 @@ impl Server {
 
 #[test]
 fn flannel_over_v2_and_a_json_client_work_with_one_user() -> anyhow::Result<()> {
-    let server = Server::protected()?;
+    check_flannel_and_json_client(&Server::protected()?)?;
+    let server = Server::with_v3_users()?;
+    check_flannel_and_json_client(&server)?;
+    server.run("user setup old:secret --prefix=/app/ --api=v2")?;
+    server.expect_v2(
+        "old:secret",
+        &[("PUT /app/a?value=1", 201), ("GET /app?recursive=true", 200), ("GET /apple", 401)],
+    )?;
+    server.expect_no_v2_accounts()
+}
+
+fn check_flannel_and_json_client(server: &Server) -> anyhow::Result<()> {
     let output =
         server.output("user setup flannel --prefix=/coreos.com/network --interactive=false", "a b:c\r\n")?;
     ensure!(output.status.success() && output.stderr.is_empty(), "{output:?}");
@@ -203,6 +234,10 @@ fn setup_takes_over_no_user_and_no_role() -> anyhow::Result<()> {
     for (arguments, words) in [
         ("root:secret --prefix=/app/", "built in"),
         ("guest:secret --prefix=/app/", "built in"),
+        ("v2-anonymous:secret --prefix=/app/", "built in"),
+        ("new:secret --anonymous --prefix=/app/", "creates no user"),
+        ("--anonymous --api=v3 --prefix=/app/", "only for v2 clients"),
+        ("--anonymous --prefix=", "--prefix is empty"),
         ("app:other --prefix=/app/", "in v3: the user app exists, and this password is refused"),
         ("old:other --prefix=/app/", "in v2: the user old exists, and this password is refused"),
         ("app:secret --prefix=/", "in v3: the role app exists with other rights"),
@@ -230,16 +265,19 @@ fn setup_takes_over_no_user_and_no_role() -> anyhow::Result<()> {
 #[test]
 fn setup_names_an_api_that_is_off_or_open() -> anyhow::Result<()> {
     let server = Server::start(&["--enable-v2=false"])?;
-    server.refuse("app:secret --prefix=/app/", "does not serve v2")?;
-    server.run("user setup app:secret --prefix=/app/ --api=v3")?;
+    server.refuse("app:secret --prefix=/app/ --api=v2", "does not serve v2")?;
+    server.refuse("--anonymous --prefix=/app/", "does not serve v2")?;
+    server.run("user setup app:secret --prefix=/app/")?;
 
     let server = Server::start(&[])?;
     for _ in 0..2 {
         let output = server.output("user setup app:secret --prefix=app/", "")?;
-        ensure!(output.status.success() && stdout_text(&output).contains("begin with /app/"), "{output:?}");
-        assert_eq!(stderr_text(&output).matches("warning: authentication is off").count(), 2);
+        ensure!(output.status.success() && stdout_text(&output).contains("begin with app/"), "{output:?}");
+        for warning in ["authentication is off in v3 and v2", "every path of v2 begins with a slash"] {
+            ensure!(stderr_text(&output).contains(warning), "{output:?}");
+        }
     }
-    Ok(())
+    server.expect_no_v2_accounts()
 }
 
 #[test]
@@ -249,4 +287,121 @@ fn other_root_password_in_v2_is_named_before_v3_changes() -> anyhow::Result<()> 
     server.refuse("app:secret --prefix=/app/", "root of v2")?;
     server.run("user setup app:secret --prefix=/app/ --api=v3; --user root:other user setup app:secret --prefix=/app/ --api=v2")?;
     server.expect_v2("app:secret", &[("PUT /app/a?value=1", 201)])
+}
+
+#[test]
+fn anonymous_opens_only_its_prefixes_and_keeps_whose_users_count() -> anyhow::Result<()> {
+    for (server, users) in [(Server::with_v3_users()?, "v3"), (Server::protected()?, "v2")] {
+        let setup = "user setup --anonymous --prefix=/net/ --read-only; user setup --anonymous --prefix=/public/ --read-only";
+        server.run(setup)?;
+        let before = server.accounts()?;
+        server.run(setup)?;
+        assert_eq!(server.accounts()?, before);
+        server.expect_v2(NOBODY, &[("GET /net/a", 404), ("PUT /net/a?value=1", 401)])?;
+        server.run("user setup --anonymous --prefix=/net/")?;
+        server.refuse("--anonymous --prefix=/net/ --read-only", "may already write")?;
+        server.expect_v2(
+            NOBODY,
+            &[
+                ("PUT /net/a?value=1", 201),
+                ("GET /net", 200),
+                ("GET /public/a", 404),
+                ("PUT /public/a?value=1", 401),
+                ("GET /network", 401),
+            ],
+        )?;
+        let status: Value = serde_json::from_slice(&server.v2(NOBODY, "GET", "/v2/auth/enable", "")?.body)?;
+        assert_eq!(status["users"], users);
+        let range =
+            server.send(None, "POST", "/v3/kv/range", &json!({"key": base64("/net/a")}).to_string())?;
+        ensure!(range.body_text().contains("user name is empty"), "{range:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn passwd_warns_only_if_a_v2_user_may_keep_the_old_password() -> anyhow::Result<()> {
+    let warning = |server: &Server, name: &str| {
+        let output = server.output(&format!("user passwd {name} --interactive=false"), "changed\n")?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(stderr_text(&output))
+    };
+    let server = Server::with_v3_users()?;
+    assert_eq!(warning(&server, "root")?, "");
+    server.expect_v2(ROOT, &[("GET /", 401)])?;
+    server.expect_v2("root:changed", &[("GET /", 200)])?;
+
+    let server = Server::protected()?;
+    server.run("user setup app:secret --prefix=/app/; user add only-v3:secret")?;
+    assert_eq!(warning(&server, "only-v3")?, "");
+    let text = warning(&server, "app")?;
+    ensure!(
+        text.contains("its user app keeps the old password") && text.contains("user passwd app"),
+        "{text}"
+    );
+    server.v2_put("users/root", &json!({"user": "root", "password": "other"}))?;
+    ensure!(warning(&server, "only-v3")?.contains("if there is one"));
+    ensure!(warning(&server, "root")?.contains("its user root keeps the old password"));
+    Ok(())
+}
+
+#[test]
+fn commands_that_read_or_manage_v2_know_that_it_follows_v3() -> anyhow::Result<()> {
+    let server = Server::with_v3_users()?;
+    server.expect_v2(ROOT, &[("PUT /tree/_hidden/a?value=1", 201), ("PUT /tree/a?value=1", 201)])?;
+    server.run("migrate --prefix=/copy/")?;
+    assert_eq!(server.run("get /copy/tree/a --print-value-only")?, "1\n");
+    for (line, words) in
+        [("keys stat --prefix=/tree/", "/tree/_hidden/"), ("top --once", "member"), ("doctor", "every API")]
+    {
+        let output = server.output(line, "")?;
+        let printed = stdout_text(&output) + &stderr_text(&output);
+        let is_refused = ["left out", "not shown", "is open to"].iter().any(|text| printed.contains(text));
+        ensure!(printed.contains(words) && !is_refused, "{line}: {printed}");
+    }
+    let words = ["--endpoints", &server.0.url(), "-u", ROOT, "role", "add", "guest"];
+    let output = crate::kvorumctl::run_with_env(&words, &[("ETCDCTL_API", "2")])?;
+    ensure!(
+        output.status.success() && stderr_text(&output).contains("v2 follows the users of v3"),
+        "{output:?}"
+    );
+    Ok(())
+}
+
+#[test]
+fn root_of_v2_manages_the_cluster_while_only_v2_has_users() -> anyhow::Result<()> {
+    let server = Server::protected()?;
+    server.run("auth disable")?;
+    let alarm = json!({"action": "ACTIVATE", "alarm": "NOSPACE", "memberID": "1"}).to_string();
+    let raise = || server.v2(ROOT, "POST", "/v3/maintenance/alarm", &alarm);
+    let peer_url = || anyhow::Ok(format!("--peer-urls=http://127.0.0.1:{}", ::tests::free_port()?));
+    let as_root = |line: &str| {
+        let refused = crate::kvorumctl::run_with_env(
+            &line.split_whitespace().collect::<Vec<_>>(),
+            &[("ETCDCTL_ENDPOINTS", &server.0.url())],
+        )?;
+        ensure!(stderr_text(&refused).contains("hint: use --user with a v2 user"), "{line}: {refused:?}");
+        server.run(line)
+    };
+    ensure!(raise()?.status == 200);
+    as_root("alarm disarm")?;
+    let added = as_root(&format!("member add new --learner {}", peer_url()?))?;
+    let id = added.split_whitespace().nth(1).context("the ID of the member")?;
+    for line in [
+        &format!("member update {id} {}", peer_url()?),
+        &format!("member remove {id}"),
+        "user add ana:secret",
+        "role add own",
+        "role grant-permission own read a",
+        "user grant-role ana own",
+        "user revoke-role ana own",
+        "role revoke-permission own a",
+        "role delete own",
+        "user delete ana",
+    ] {
+        as_root(line)?;
+    }
+    server.run("user setup app:secret --prefix=/app/")?;
+    as_root("auth enable")?;
+    server.expect_json("app", "secret", &[("put /app/a", 200)])
 }

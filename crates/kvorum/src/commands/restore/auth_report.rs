@@ -3,13 +3,20 @@
 use restore::RestoredAuth;
 use server::InitialRootPassword;
 use server::passwords::matches_hash;
-use types::Secret;
 use types::v2auth::Rights;
+use types::{Secret, V2_ANONYMOUS_ROLE};
 
 /// The lines for the report of a restore. `password` is the content of `--initial-root-password-file`.
 pub(super) fn lines(auth: &RestoredAuth, password: Option<&InitialRootPassword>) -> Vec<String> {
-    let root = password.and_then(|password| root_password_line(&auth.root_hashes, password));
-    guest_line(&auth.guest_rights).into_iter().chain(root).collect()
+    let root =
+        auth.root_hash.as_ref().zip(password).and_then(|(hash, password)| root_password_line(hash, password));
+    let anonymous = auth.has_anonymous_permissions.then(|| {
+        format!(
+            "The role {V2_ANONYMOUS_ROLE} has permissions in the restored data, so a v2 client needs no password for those keys. \
+             When the cluster serves, check them with `kvorumctl role get {V2_ANONYMOUS_ROLE}`."
+        )
+    });
+    [guest_line(&auth.guest_rights), anonymous, root].into_iter().flatten().collect()
 }
 
 fn guest_line(rights: &Rights) -> Option<String> {
@@ -27,15 +34,14 @@ fn guest_line(rights: &Rights) -> Option<String> {
     })
 }
 
-/// The leader leaves an API that has authentication alone, so its root does not get the password in the file.
-fn root_password_line(hashes: &[(&str, Secret)], password: &InitialRootPassword) -> Option<String> {
-    let is_same = |hash: &Secret| match password {
+/// The leader leaves data that has authentication alone, so root does not get the password in the file.
+fn root_password_line(hash: &Secret, password: &InitialRootPassword) -> Option<String> {
+    let is_same = match password {
         InitialRootPassword::Plain(plain) => matches_hash(plain, &String::from_utf8_lossy(hash.expose())),
         // The leader stores the file's hash unchanged.
         InitialRootPassword::Hash(own) => own.expose() == hash.expose(),
         _ => false,
     };
-    let apis: Vec<&str> = hashes.iter().filter(|(_, hash)| !is_same(hash)).map(|(api, _)| *api).collect();
     let doubt = match password {
         InitialRootPassword::Plain(_) => "",
         InitialRootPassword::Hash(_) => {
@@ -43,11 +49,10 @@ fn root_password_line(hashes: &[(&str, Secret)], password: &InitialRootPassword)
         }
         _ => " They may be the same: the file is unusable, so they were not compared.",
     };
-    (!apis.is_empty()).then(|| {
+    (!is_same).then(|| {
         format!(
-            "The backup's password of root replaces the one in --initial-root-password-file for {}.{doubt} Log in with the \
-             password that root had at the time of the backup.",
-            apis.join(" and ")
+            "The backup's password of root replaces the one in --initial-root-password-file.{doubt} Log in with the \
+             password that root had at the time of the backup."
         )
     })
 }

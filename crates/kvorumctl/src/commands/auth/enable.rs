@@ -21,7 +21,7 @@ const NO_ROOT_ROLE: &str = "etcdserver: root user does not have root role";
 
 #[derive(Debug, Subcommand)]
 pub(crate) enum AuthCommand {
-    /// Require users to authenticate.
+    /// Require users to authenticate, also in v2 unless that has its own users.
     Enable(NoArguments),
     /// Allow everything without authentication.
     Disable(NoArguments),

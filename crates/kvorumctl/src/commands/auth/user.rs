@@ -6,12 +6,14 @@ use proto::etcdserverpb::{
     AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest,
     AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
 };
+use types::ROOT;
 
 use crate::commands::auth::role::RoleOutput;
 use crate::commands::auth::setup::SetupUserArgs;
 use crate::commands::support::common::{NoArguments, TextReply, single_arg};
+use crate::commands::support::v2_auth::{V2Auth, has_v2_user};
 use crate::error::{CliError, CliResult};
-use crate::output::print_line;
+use crate::output::{eprint_line, print_line};
 use crate::password;
 use crate::session::Session;
 
@@ -19,7 +21,7 @@ use crate::session::Session;
 pub(crate) enum UserCommand {
     /// Add a user.
     Add(AddUserArgs),
-    /// Give an application a user with rights to one prefix, in v2 and v3.
+    /// Give an application a user with rights to one prefix, or open one to v2 clients.
     Setup(SetupUserArgs),
     /// Delete a user.
     Delete(UserArgs),
@@ -114,10 +116,13 @@ impl UserCommand {
             Self::Passwd(flags) => {
                 let name = single_arg(&flags.args, "user passwd command requires user name as its argument")?;
                 let password = read_password(&name, &flags.input)?;
-                let request = AuthUserChangePasswordRequest { name, password, ..Default::default() };
+                let request =
+                    AuthUserChangePasswordRequest { name: name.clone(), password, ..Default::default() };
                 let reply = session.call(request).await?;
                 let kind = "etcdserverpb.AuthUserChangePasswordResponse";
-                session.show(&TextReply::new("Password updated", kind, reply.header, &reply))
+                session.show(&TextReply::new("Password updated", kind, reply.header, &reply))?;
+                warn_of_v2_password(session, &name).await;
+                Ok(())
             }
             Self::GrantRole(UserRoleArgs { args }) => {
                 let [user, role] = args.as_slice() else {
@@ -165,6 +170,30 @@ async fn add_user(session: &Session, flags: AddUserArgs) -> CliResult {
     let Some(reply) = session.add(request, flags.if_not_exists).await? else { return Ok(()) };
     let kind = "etcdserverpb.AuthUserAddResponse";
     session.show(&TextReply::new(format!("User {name} created"), kind, reply.header, &reply))
+}
+
+/// Says so if the old password of `name` may still open v2.
+async fn warn_of_v2_password(session: &Session, name: &str) {
+    let (client, timeout) = (&session.client, session.timeout());
+    if V2Auth::fetch(client, timeout).await != Ok(V2Auth::Own) {
+        return;
+    }
+    // v2's own authentication cannot be on without root.
+    let exists = if name == ROOT {
+        Some(true)
+    } else {
+        has_v2_user(client, session.credentials.as_ref(), name, timeout).await
+    };
+    let doubt = match exists {
+        Some(true) => "",
+        Some(false) => return,
+        None => ", if there is one,",
+    };
+    eprint_line(&format!(
+        "warning: v2 has its own users, and its user {name}{doubt} keeps the old password. To change that too, run: \
+         ETCDCTL_API=2 kvorumctl -u root user passwd {}",
+        stdx::shell_quote(name)
+    ));
 }
 
 /// The password of a user: typed twice, or a line from stdin.

@@ -60,7 +60,7 @@ pub(crate) struct StatCommand {
     /// Read the state at this revision; 0 means the latest.
     #[arg(long, default_value = "0", value_parser = go::parse_int, value_name = "REVISION")]
     rev: i64,
-    /// User for reading v2. Default: that of --user. Hidden keys need a root of v2.
+    /// User for reading v2, if it has its own users. Default: that of --user. Hidden keys need a root.
     #[arg(long, value_name = "NAME:PASSWORD")]
     v2_user: Option<String>,
 }

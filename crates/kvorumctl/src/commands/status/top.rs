@@ -63,7 +63,7 @@ pub(crate) struct TopArgs {
     /// Number of key parts, separated by /, that make a hot prefix.
     #[arg(long, default_value_t = 2, value_name = "PARTS")]
     depth: usize,
-    /// User for the hot prefixes of v2. Default: that of --user. Hidden keys need a root of v2.
+    /// User for the hot prefixes of v2, if it has its own users. Default: that of --user. Hidden keys need a root.
     #[arg(long, requires = "hot", value_name = "NAME:PASSWORD")]
     v2_user: Option<String>,
 }

@@ -7,4 +7,5 @@ pub(crate) mod metrics;
 pub(crate) mod pages;
 pub(crate) mod progress;
 pub(crate) mod signal;
+pub(crate) mod v2_auth;
 pub(crate) mod v2_stats;

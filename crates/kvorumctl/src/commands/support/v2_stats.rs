@@ -4,17 +4,12 @@
 
 use std::time::Duration;
 
-use base64::Engine as _;
 use client::Client;
 use serde_json::Value;
 
 use crate::commands::support::metrics::Metrics;
+use crate::commands::support::v2_auth::{authorization_of, basic_authorization};
 use crate::session::Session;
-
-/// The value of the header `Authorization` for `NAME:PASSWORD`.
-pub(crate) fn basic_authorization(user: &str) -> String {
-    format!("Basic {}", base64::engine::general_purpose::STANDARD.encode(user))
-}
 
 /// Whether the cluster has keys that v3 does not show, as far as the endpoint tells.
 pub(crate) async fn has_v2_keys(client: &Client, timeout: Option<Duration>) -> bool {
@@ -50,7 +45,7 @@ pub(crate) struct V2Stats {
 impl V2Stats {
     pub(crate) fn new(session: &Session, v2_user: Option<&str>) -> Self {
         let user = session.credentials.as_ref().filter(|_| v2_user.is_none());
-        let untried = user.map(|user| basic_authorization(&format!("{}:{}", user.name, user.password)));
+        let untried = user.map(authorization_of);
         Self {
             client: session.client.clone(),
             timeout: session.timeout(),
@@ -75,10 +70,14 @@ impl V2Stats {
         }
         self.note = match &answer {
             Ok(body) if body["includesHidden"] == true => None,
-            Ok(_) => Some("note: hidden v2 keys are left out; pass a root of v2 with --v2-user".to_owned()),
+            Ok(_) => Some(
+                "note: hidden v2 keys are left out; pass a root with --user, or a root of v2 with --v2-user"
+                    .to_owned(),
+            ),
             Err(_) if !has_v2_keys(&self.client, self.timeout).await => None,
             Err(StatsError::Denied) => Some(
-                "note: v2 keys are left out; pass a user who may read them all with --v2-user".to_owned(),
+                "note: v2 keys are left out; pass a user who may read them all with --user or --v2-user"
+                    .to_owned(),
             ),
             Err(StatsError::Unserved) => {
                 Some("note: v2 keys are left out, because this endpoint does not report them".to_owned())

@@ -56,15 +56,14 @@ fn open_client_ports(released: &mut Operator, reference: &mut Operator) -> anyho
     ensure!(printed.contains(refusal), "{printed}");
 
     reference.run(&[1], "Turn on users", &[1])?;
-    let v2 =
-        "docker compose exec -e ETCDCTL_API=2 member kvorumctl --no-sync --endpoints=https://127.0.0.1:2379";
+    let role = |words: &str| {
+        network.shell(1, &format!("docker compose exec member kvorumctl --user root:{PASSWORD} role {words}"))
+    };
     for access in ["read", "write"] {
-        let change = |verb: &str| {
-            network.shell(1, &format!("{v2} -u root:{PASSWORD} role {verb} guest --path '/*' --{access}"))
-        };
-        change("grant")?;
+        role("add v2-anonymous")?;
+        role(&format!("grant-permission v2-anonymous {access} / --prefix"))?;
         expect_refusal(network, 1, open, "of v2 need no password")?;
-        change("revoke")?;
+        role("delete v2-anonymous")?;
     }
     restart_without_warning("[::]")?;
     released.run(&[2, 3], "Open the client port", &[1])?;

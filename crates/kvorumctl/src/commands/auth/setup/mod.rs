@@ -1,7 +1,8 @@
 //! `user setup`: gives an application a user, and a role of the same name with rights to one prefix.
 //!
-//! Each API gets the role, then its rights, and then the user. The command continues from any state that this order can
-//! leave behind, and refuses all others. It looks at both APIs before it changes one.
+//! They are created in v3, and also in v2 if that has its own users. Each API gets the role, then its rights, and then the user.
+//! The command continues from any state that this order can leave behind, and refuses all others. It looks at both APIs before
+//! it changes one. With `--anonymous`, it only adds the prefix to the role of v2's clients without a password.
 //!
 //! INVARIANT: no password is replaced, no right is revoked, and no other user gains a right.
 
@@ -9,28 +10,36 @@ mod v2;
 mod v3;
 
 use clap::{Args, ValueEnum};
+use types::V2_ANONYMOUS_ROLE;
 use types::v2auth::{GUEST, ROOT};
 
 use self::v2::V2Accounts;
 use self::v3::V3Accounts;
 use super::user::{PasswordInputArgs, read_password};
+use crate::commands::support::v2_auth::V2Auth;
 use crate::error::{CliError, CliResult};
 use crate::output::{eprint_line, print_line};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "It creates a role NAME and a user NAME, and can be repeated. It never changes an existing password.\n\n\
-                        Examples:\n  kvorumctl user setup flannel --prefix=/coreos.com/network\n  \
-                        kvorumctl user setup viewer --prefix=/app/ --api=v3 --read-only"
+    after_help = "It creates a role NAME and a user NAME, and can be repeated. It never changes an existing password.\n\
+                  The user works in v3 and v2. With --v2-bridge-prefix, PREFIX must name the bridged keys, unless v2\n\
+                  has its own users.\n\n\
+                  Examples:\n  kvorumctl user setup flannel --prefix=/coreos.com/network\n  \
+                  kvorumctl user setup viewer --prefix=/app/ --read-only\n  \
+                  kvorumctl user setup --anonymous --prefix=/coreos.com/network"
 )]
 pub(crate) struct SetupUserArgs {
-    #[arg(value_name = "NAME[:PASSWORD]")]
-    name: String,
+    #[arg(value_name = "NAME[:PASSWORD]", required_unless_present = "anonymous")]
+    name: Option<String>,
     /// The user gets all keys that begin with this text: /app includes /apple, and /app/ does not.
     #[arg(long, value_name = "PREFIX")]
     prefix: String,
-    /// The API that gets the user; v2 and v3 have separate users.
+    /// Create no user, but open the prefix to v2 clients without a password.
+    #[arg(long)]
+    anonymous: bool,
+    /// The API that gets the user, if v2 has its own users. Otherwise one user serves both.
     #[arg(long, default_value = "both", value_name = "v2|v3|both", hide_possible_values = true)]
     api: Api,
     /// Allow reads and watches, but no writes.
@@ -58,6 +67,12 @@ struct Application {
     is_read_only: bool,
 }
 
+impl Application {
+    fn rights(&self) -> &'static str {
+        if self.is_read_only { "read" } else { "read and write" }
+    }
+}
+
 /// How the role with the application's name compares with the wanted one.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum RoleState {
@@ -78,7 +93,6 @@ trait Accounts {
     async fn user_with_role(&self) -> Result<Option<String>, CliError>;
     /// A member checks no password while authentication is off.
     async fn is_login_refused(&self) -> Result<bool, CliError>;
-    async fn is_auth_off(&self) -> bool;
     async fn add_role(&self) -> CliResult;
     async fn grant_rights(&self) -> CliResult;
     /// Fails if the user exists.
@@ -96,37 +110,111 @@ struct Progress {
 
 impl SetupUserArgs {
     pub(super) async fn run(self, session: &Session) -> CliResult {
+        self.check_arguments().map_err(CliError::bad_arguments)?;
+        let v2_auth = match V2Auth::fetch(&session.client, session.timeout()).await {
+            Err(_) if self.api == Api::V3 => V2Auth::Unserved,
+            Ok(V2Auth::Unserved) if self.anonymous || self.api == Api::V2 => {
+                return Err(CliError::general(
+                    "the endpoint does not serve v2, so nothing was set up for its clients",
+                ));
+            }
+            fetched => fetched?,
+        };
+        if self.anonymous {
+            self.open_prefix(session, v2_auth).await
+        } else {
+            self.set_up_user(session, v2_auth).await
+        }
+    }
+
+    fn check_arguments(&self) -> Result<(), &'static str> {
+        let has_user = self.name.is_some() || self.new_user_password.is_some();
+        if self.prefix.is_empty() {
+            Err("--prefix is empty. For all keys that begin with a slash, use --prefix=/")
+        } else if self.prefix.ends_with('*') {
+            Err("--prefix is no pattern, so write it without the *")
+        } else if self.anonymous && has_user {
+            Err("--anonymous creates no user, so leave out the name and the password")
+        } else if self.anonymous && self.api == Api::V3 {
+            Err("--anonymous is only for v2 clients, so leave out --api=v3")
+        } else {
+            Ok(())
+        }
+    }
+
+    async fn set_up_user(self, session: &Session, v2_auth: V2Auth) -> CliResult {
         let api = self.api;
-        let application = self.into_application()?;
+        let (is_in_v3, is_in_v2) =
+            if v2_auth == V2Auth::Own { (api != Api::V2, api != Api::V3) } else { (true, false) };
+        let application = self.into_application(is_in_v2)?;
         let v3 = V3Accounts::new(session, &application);
         let v2 = V2Accounts::new(session, &application);
-        let v3_progress = if api == Api::V2 { None } else { Some(inspect(&v3, &application.name).await?) };
-        let v2_progress = if api == Api::V3 { None } else { Some(inspect(&v2, &application.name).await?) };
+        let v3_progress = if is_in_v3 { Some(inspect(&v3, &application.name).await?) } else { None };
+        let v2_progress = if is_in_v2 { Some(inspect(&v2, &application.name).await?) } else { None };
         if let Some(progress) = v3_progress {
             complete(&v3, &application, progress).await?;
+            if v2_auth == V2Auth::FollowsV3 {
+                print_line(
+                    "v2: the same user counts there. A path is the key of the same name, or the bridged key",
+                )?;
+            }
+            if api != Api::V3 {
+                warn_of_relative_prefix(&application.prefix, v2_auth);
+            }
+            warn_of_open_api(&v3, v2_auth).await;
         }
         if let Some(progress) = v2_progress {
             complete(&v2, &application, progress).await?;
-            if let Some(directory) = v2.directory() {
-                print_line(&format!(
-                    "v2: a recursive request for {directory} itself needs the last slash: {directory}/"
-                ))?;
-            }
+            print_directory_rule(&v2)?;
         }
         Ok(())
     }
 
-    fn into_application(self) -> Result<Application, CliError> {
-        let (name, password) = match (self.name.split_once(':'), self.new_user_password) {
+    async fn open_prefix(self, session: &Session, v2_auth: V2Auth) -> CliResult {
+        let role = if v2_auth == V2Auth::Own { GUEST } else { V2_ANONYMOUS_ROLE };
+        let application = Application {
+            name: role.to_owned(),
+            password: String::new(),
+            prefix: self.prefix,
+            is_read_only: self.read_only,
+        };
+        let report = |prefix: &str| {
+            let rights = application.rights();
+            print_line(&format!(
+                "v2: through the role {role}, clients without a password may {rights} the keys that begin with {prefix}"
+            ))
+        };
+        if v2_auth == V2Auth::Own {
+            v2::check_names(role, &application.prefix).map_err(CliError::bad_arguments)?;
+            let v2 = V2Accounts::new(session, &application);
+            v2.extend_role().await?;
+            report(v2.prefix())?;
+            print_directory_rule(&v2)
+        } else {
+            let v3 = V3Accounts::new(session, &application);
+            v3.extend_role().await?;
+            report(v3.prefix())?;
+            warn_of_relative_prefix(&application.prefix, v2_auth);
+            warn_of_open_api(&v3, v2_auth).await;
+            Ok(())
+        }
+    }
+
+    fn into_application(self, is_in_v2: bool) -> Result<Application, CliError> {
+        let given = self.name.unwrap_or_default();
+        let (name, password) = match (given.split_once(':'), self.new_user_password) {
             (Some(_), Some(_)) => {
                 return Err(CliError::bad_arguments(
                     "the password is given both after the name and with --new-user-password",
                 ));
             }
             (Some((name, password)), None) => (name, Some(password.to_owned())),
-            (None, password) => (self.name.as_str(), password),
+            (None, password) => (given.as_str(), password),
         };
-        check_names(name, &self.prefix, self.api).map_err(CliError::bad_arguments)?;
+        check_name(name).map_err(CliError::bad_arguments)?;
+        if is_in_v2 {
+            v2::check_names(name, &self.prefix).map_err(CliError::bad_arguments)?;
+        }
         let password = password.map_or_else(|| read_password(name, &self.input), Ok)?;
         if password.is_empty() {
             return Err(CliError::bad_arguments("empty password"));
@@ -135,19 +223,47 @@ impl SetupUserArgs {
     }
 }
 
-fn check_names(name: &str, prefix: &str, api: Api) -> Result<(), String> {
+fn check_name(name: &str) -> Result<(), String> {
     if name.is_empty() {
         Err("empty user name is not allowed".to_owned())
-    } else if [ROOT, GUEST].contains(&name) {
+    } else if [ROOT, GUEST, V2_ANONYMOUS_ROLE].contains(&name) {
         Err(format!("the role {name} is built in, so choose another name for an application"))
-    } else if prefix.is_empty() {
-        Err("--prefix is empty. For all keys that begin with a slash, use --prefix=/".to_owned())
-    } else if prefix.ends_with('*') {
-        Err("--prefix is no pattern, so write it without the *".to_owned())
-    } else if api == Api::V3 {
-        Ok(())
     } else {
-        v2::check_names(name, prefix)
+        Ok(())
+    }
+}
+
+fn print_directory_rule(v2: &V2Accounts<'_>) -> CliResult {
+    let Some(directory) = v2.directory() else { return Ok(()) };
+    print_line(&format!("v2: a recursive request for {directory} itself needs the last slash: {directory}/"))
+}
+
+fn warn_of_relative_prefix(prefix: &str, v2_auth: V2Auth) {
+    if matches!(v2_auth, V2Auth::Off | V2Auth::FollowsV3) && !prefix.starts_with('/') {
+        eprint_line(&format!(
+            "warning: every path of v2 begins with a slash, so {prefix} includes none, unless it names bridged keys"
+        ));
+    }
+}
+
+/// Warns if the rights that were set up in v3 do not count yet.
+async fn warn_of_open_api(v3: &V3Accounts<'_>, v2_auth: V2Auth) {
+    let open = match (v3.is_auth_off().await, v2_auth == V2Auth::Off) {
+        (true, true) => "v3 and v2",
+        (true, false) => "v3",
+        (false, true) => "v2",
+        (false, false) => return,
+    };
+    eprint_line(&format!(
+        "warning: authentication is off in {open}, so every client can still read and write all keys there"
+    ));
+}
+
+/// The error of `--anonymous --read-only` for a prefix that is open to writes.
+fn already_writable(role: &str, prefix: &str, revoke_command: &str) -> CliError {
+    CliError {
+        details: vec![format!("hint: `user setup` revokes nothing. First use `{revoke_command}`")],
+        ..CliError::general(format!("the role {role} may already write the keys that begin with {prefix}"))
     }
 }
 
@@ -180,7 +296,7 @@ async fn require_unused_role<A: Accounts>(accounts: &A, name: &str) -> CliResult
 
 fn name_in_use<A: Accounts>(reason: &str) -> CliError {
     let hint = "hint: choose another name, or delete that user and role first. `user passwd` changes a password, and `role` the \
-                rights. For v2, set ETCDCTL_API=2";
+                rights. For v2's own users, set ETCDCTL_API=2";
     CliError {
         details: vec![hint.to_owned()],
         ..CliError::general(format!("the name is in use in {}: {reason}", A::API))
@@ -201,15 +317,9 @@ async fn complete<A: Accounts>(accounts: &A, application: &Application, progress
         Some(_) => {}
     }
     let user = if progress.roles_of_user.is_some() { "exists, keeps its password," } else { "was created," };
-    let rights = if application.is_read_only { "read" } else { "read and write" };
     print_line(&format!(
-        "{api}: user {name} {user} and may {rights} the keys that begin with {}",
+        "{api}: user {name} {user} and may {} the keys that begin with {}",
+        application.rights(),
         accounts.prefix()
-    ))?;
-    if accounts.is_auth_off().await {
-        eprint_line(&format!(
-            "warning: authentication is off in {api}, so every client can still read and write all its keys"
-        ));
-    }
-    Ok(())
+    ))
 }

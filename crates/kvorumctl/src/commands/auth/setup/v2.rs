@@ -1,4 +1,4 @@
-//! The calls of `user setup` to v2. They use the endpoints and the credentials of the session for v3.
+//! The calls of `user setup` to a v2 that has its own users. They use the endpoints and the credentials of the session for v3.
 
 use std::collections::BTreeSet;
 
@@ -7,8 +7,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use types::v2::Path;
 
-use super::{Accounts, Application, RoleState, require_unused_role};
-use crate::commands::support::v2_stats::basic_authorization;
+use super::{Accounts, Application, RoleState, already_writable, require_unused_role};
+use crate::commands::support::v2_auth::{authorization_of, basic_authorization, status_error};
 use crate::error::{CliError, CliResult};
 use crate::session::Session;
 
@@ -66,10 +66,8 @@ impl<'a> V2Accounts<'a> {
     }
 
     async fn send(&self, mut request: HttpRequest) -> Result<HttpResponse, CliError> {
-        let administrator = self.session.credentials.as_ref();
-        request.authorization = request.authorization.or_else(|| {
-            administrator.map(|user| basic_authorization(&format!("{}:{}", user.name, user.password)))
-        });
+        request.authorization =
+            request.authorization.or_else(|| self.session.credentials.as_ref().map(authorization_of));
         Ok(self.session.client.http_request(&request, self.session.timeout()).await?)
     }
 
@@ -81,6 +79,38 @@ impl<'a> V2Accounts<'a> {
             ..HttpRequest::get(&self.path(kind))
         };
         parse(&self.send(request).await?).map(drop)
+    }
+
+    /// The patterns that the role has for reads and for writes. `None` if it does not exist.
+    async fn granted_patterns(&self) -> Result<Option<[BTreeSet<String>; 2]>, CliError> {
+        let response = self.send(HttpRequest::get(&self.path("roles"))).await?;
+        if response.status == NOT_FOUND {
+            return Ok(None);
+        }
+        let role = parse(&response)?;
+        Ok(Some(
+            ["read", "write"].map(|access| items(&role["permissions"]["kv"][access]).map(text).collect()),
+        ))
+    }
+
+    /// Adds the prefix to the role, which may be missing, or have other patterns.
+    pub(super) async fn extend_role(&self) -> CliResult {
+        let name = &self.application.name;
+        let [read, write] = self.patterns();
+        let Some([may_read, may_write]) = self.granted_patterns().await? else {
+            return self
+                .put("roles", json!({"role": name, "permissions": {"kv": {"read": read, "write": write}}}))
+                .await;
+        };
+        if self.application.is_read_only && !may_write.is_disjoint(&read) {
+            return Err(already_writable(name, &self.prefix, "ETCDCTL_API=2 kvorumctl role revoke"));
+        }
+        // v2 refuses a pattern that the role already has.
+        let (read, write) = (&read - &may_read, &write - &may_write);
+        if read.is_empty() && write.is_empty() {
+            return Ok(());
+        }
+        self.put("roles", json!({"role": name, "grant": {"kv": {"read": read, "write": write}}})).await
     }
 
     /// All users, each with those of its roles that exist.
@@ -100,34 +130,21 @@ fn text(value: &Value) -> String {
 }
 
 fn parse(response: &HttpResponse) -> Result<Value, CliError> {
-    let body: Value = serde_json::from_slice(&response.body).unwrap_or_default();
     let hint = match response.status {
-        200..300 => return Ok(body),
+        200..300 => return Ok(serde_json::from_slice(&response.body).unwrap_or_default()),
         UNAUTHORIZED => {
             "hint: --user must name a root of v2. If its password differs from v3's, run the command with --api=v2 and with --api=v3"
         }
-        NOT_FOUND if body.is_null() => "hint: the endpoint does not serve v2. Use --api=v3",
         _ => "hint: when that is corrected, repeat the command",
     };
-    let plain = String::from_utf8_lossy(&response.body);
-    let message = body["message"].as_str().unwrap_or(plain.trim());
-    Err(CliError {
-        details: vec![hint.to_owned()],
-        ..CliError::general(format!("v2 answers with status {}: {message}", response.status))
-    })
+    Err(status_error(response, hint))
 }
 
 impl Accounts for V2Accounts<'_> {
     const API: &'static str = "v2";
 
     async fn role_state(&self) -> Result<RoleState, CliError> {
-        let response = self.send(HttpRequest::get(&self.path("roles"))).await?;
-        if response.status == NOT_FOUND {
-            return Ok(RoleState::Missing);
-        }
-        let role = parse(&response)?;
-        let patterns: [BTreeSet<String>; 2] =
-            ["read", "write"].map(|access| items(&role["permissions"]["kv"][access]).map(text).collect());
+        let Some(patterns) = self.granted_patterns().await? else { return Ok(RoleState::Missing) };
         Ok(if patterns.iter().all(BTreeSet::is_empty) {
             RoleState::Empty
         } else if patterns == self.patterns() {
@@ -160,11 +177,6 @@ impl Accounts for V2Accounts<'_> {
             parse(&response)?;
         }
         Ok(response.status == UNAUTHORIZED)
-    }
-
-    async fn is_auth_off(&self) -> bool {
-        let status = self.send(HttpRequest::get("/v2/auth/enable")).await;
-        status.and_then(|status| parse(&status)).is_ok_and(|status| status["enabled"] == false)
     }
 
     async fn add_role(&self) -> CliResult {

@@ -10,7 +10,7 @@ use proto::etcdserverpb::{
     AuthenticateRequest,
 };
 
-use super::{Accounts, Application, RoleState};
+use super::{Accounts, Application, RoleState, already_writable};
 use crate::error::{CliError, CliResult};
 use crate::session::Session;
 
@@ -32,6 +32,27 @@ impl<'a> V3Accounts<'a> {
         let key = Bytes::from(self.application.prefix.clone());
         let kind = if self.application.is_read_only { Type::Read } else { Type::Readwrite };
         Permission { perm_type: kind.into(), range_end: prefix_end(&key), key }
+    }
+
+    pub(super) async fn is_auth_off(&self) -> bool {
+        self.session.call(AuthStatusRequest {}).await.is_ok_and(|status| !status.enabled)
+    }
+
+    /// Adds the prefix to the role, which may be missing, or have other prefixes.
+    pub(super) async fn extend_role(&self) -> CliResult {
+        let wanted = self.permission();
+        let Some(role) = self.find(AuthRoleGetRequest { role: self.name() }).await? else {
+            self.session.add(AuthRoleAddRequest { name: self.name() }, true).await?;
+            return self.grant_rights().await;
+        };
+        // A grant replaces the permission for the same range.
+        match role.perm.iter().find(|known| known.key == wanted.key && known.range_end == wanted.range_end) {
+            Some(known) if *known == wanted => Ok(()),
+            Some(_) if self.application.is_read_only => {
+                Err(already_writable(&self.application.name, self.prefix(), "role revoke-permission"))
+            }
+            _ => self.grant_rights().await,
+        }
     }
 
     /// `None` if the user or the role does not exist.
@@ -80,10 +101,6 @@ impl Accounts for V3Accounts<'_> {
             Err(error) if says(&error, "authentication is not enabled") => Ok(false),
             reply => reply.map(|_| false),
         }
-    }
-
-    async fn is_auth_off(&self) -> bool {
-        self.session.call(AuthStatusRequest {}).await.is_ok_and(|status| !status.enabled)
     }
 
     async fn add_role(&self) -> CliResult {

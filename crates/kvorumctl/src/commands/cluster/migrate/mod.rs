@@ -19,6 +19,7 @@ use clap::Args;
 use client::Client;
 
 use crate::commands::support::signal::run_until_signal;
+use crate::commands::support::v2_auth::V2Auth;
 use crate::error::{CliError, CliResult, exit};
 use crate::output::print_line;
 use crate::session::{self, Session};
@@ -56,7 +57,7 @@ pub(crate) struct MigrateArgs {
     /// Show what would be copied, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// User for reading v2. The users of v2 are separate from those of v3.
+    /// User for reading v2. Default: that of --user, unless v2 has its own users.
     #[arg(long, value_name = "NAME:PASSWORD")]
     v2_user: Option<String>,
     /// As in etcdutl: prepare a data directory for this version, such as 3.6.
@@ -80,6 +81,13 @@ impl MigrateArgs {
             .await
     }
 
+    /// `NAME:PASSWORD` for reading v2. The own users of v2 would refuse those of v3, even where the guest may read.
+    async fn v2_user(&self, session: &Session) -> Option<String> {
+        let (None, Some(user)) = (&self.v2_user, &session.credentials) else { return self.v2_user.clone() };
+        let follows_v3 = V2Auth::fetch(&session.client, session.timeout()).await == Ok(V2Auth::FollowsV3);
+        follows_v3.then(|| format!("{}:{}", user.name, user.password))
+    }
+
     async fn copy_v2_keys(&self, session: &Session, written: &AtomicUsize) -> CliResult {
         let target = if self.dest_endpoints.is_empty() {
             session.client.clone()
@@ -87,7 +95,8 @@ impl MigrateArgs {
             let endpoints = self.dest_endpoints.iter().map(String::as_str);
             Client::new(session::client_config(&session.globals, endpoints)?)
         };
-        let user = self.v2_user.as_deref();
+        let user = self.v2_user(session).await;
+        let user = user.as_deref();
         let read_at = Instant::now();
         let tree = source::read_tree(session, &self.paths, user).await?;
         let entries = source::to_v3_entries(&tree, self.prefix.as_bytes());

@@ -9,7 +9,7 @@ use client::HttpResponse;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 
-use crate::commands::support::v2_stats::basic_authorization;
+use crate::commands::support::v2_auth::basic_authorization;
 use crate::error::{CliError, exit};
 use crate::session::Session;
 

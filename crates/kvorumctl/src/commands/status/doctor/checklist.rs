@@ -3,9 +3,10 @@
 //! INVARIANT: no finding here is `Bad`, so these rules never change the exit status.
 //! INVARIANT: a warning needs evidence. What may be intended, or what a member does not report, is a note.
 
-use super::facts::{ClusterFacts, MemberFacts, V2Access};
+use super::facts::{ClusterFacts, MemberFacts};
 use super::{Finding, Severity};
 use crate::commands::support::metrics::Metrics;
+use crate::commands::support::v2_auth::V2Auth;
 use crate::output::pluralize;
 
 const DAY: f64 = 24.0 * 3600.0;
@@ -197,16 +198,16 @@ fn has_one_open_api(member: &MemberFacts, v3_auth_enabled: Option<bool>) -> Opti
     {
         return Some(reported > 0.0);
     }
-    match member.v2_access? {
-        V2Access::Disabled => Some(false),
-        V2Access::Open => v3_auth_enabled,
-        V2Access::Authenticated => v3_auth_enabled.map(|is_enabled| !is_enabled),
+    match member.v2_auth? {
+        V2Auth::Unserved | V2Auth::FollowsV3 => Some(false),
+        V2Auth::Off => v3_auth_enabled,
+        V2Auth::Own => v3_auth_enabled.map(|is_enabled| !is_enabled),
     }
 }
 
 fn check_authentication(v3_auth_enabled: Option<bool>, members: &[MemberFacts]) -> Option<Finding> {
-    const V2_HINT: &str = "start all members with --enable-v2=false, or enable v2's own authentication; see \
-                           docs/operations/users.md";
+    const V2_HINT: &str = "in etcd and before Kvorum 0.10.0, the users of v3 do not protect v2: upgrade all members, or start \
+                           them with --enable-v2=false; see docs/operations/users.md";
     let is_one_open = members.iter().filter_map(|member| has_one_open_api(member, v3_auth_enabled)).max();
     let (level, text, hint) = match (v3_auth_enabled, is_one_open) {
         (Some(true), Some(true)) => {
@@ -216,8 +217,7 @@ fn check_authentication(v3_auth_enabled: Option<bool>, members: &[MemberFacts]) 
             Severity::Warning,
             "v2 requires authentication, but v3 is open to every client",
             Some(
-                "create the user root in v3 too, and run `auth enable`. Until then, that and `snapshot save` need a root of v2, \
-                  unless the members have --require-v2-root=false; see docs/operations/users.md",
+                "create the user root in v3 too, and run `auth enable`. Name a root of v2 with --user for that; see docs/operations/users.md",
             ),
         ),
         (None, Some(true)) => (
@@ -227,7 +227,7 @@ fn check_authentication(v3_auth_enabled: Option<bool>, members: &[MemberFacts]) 
         ),
         (Some(true), Some(false)) => (
             Severity::Fine,
-            "authentication is on for every API that is served; roles, such as v2's guest, are not checked",
+            "authentication is on for every API that is served; roles, such as v2-anonymous and v2's guest, are not checked",
             None,
         ),
         (Some(true), None) => {
@@ -239,7 +239,7 @@ fn check_authentication(v3_auth_enabled: Option<bool>, members: &[MemberFacts]) 
             Some("create users if several clients share the cluster; see docs/operations/users.md"),
         ),
         // etcd 3.4 does not say whether v3 requires authentication.
-        (None, _) if members.iter().any(|member| member.v2_access == Some(V2Access::Open)) => (
+        (None, _) if members.iter().any(|member| member.v2_auth == Some(V2Auth::Off)) => (
             Severity::Note,
             "v2 is open to every client; whether v3 requires authentication is unknown",
             Some(V2_HINT),
@@ -371,24 +371,25 @@ mod tests {
     fn authentication_names_the_open_api() {
         use Severity::{Fine, Note, Warning};
         let kvorum = |is_open: u8| member("a", &format!("kvorum_api_without_auth {is_open}"));
-        let etcd = |v2_access| MemberFacts { v2_access, ..member("b", "") };
+        let etcd = |v2_auth| MemberFacts { v2_auth, ..member("b", "") };
         for (v3, members, level, words) in [
             (Some(true), vec![kvorum(0), kvorum(1)], Warning, "v2 is open"),
             (Some(false), vec![kvorum(1)], Warning, "v3 is open"),
             (None, vec![kvorum(1)], Warning, "the other is open"),
             (Some(true), vec![kvorum(0), MemberFacts::default()], Fine, "every API"),
             (Some(false), vec![kvorum(0)], Note, "is off"),
-            (Some(true), vec![etcd(Some(V2Access::Open))], Warning, "v2 is open"),
-            (Some(false), vec![etcd(Some(V2Access::Authenticated))], Warning, "v3 is open"),
-            (Some(true), vec![etcd(Some(V2Access::Authenticated))], Fine, "every API"),
-            (Some(true), vec![etcd(Some(V2Access::Disabled))], Fine, "every API"),
+            (Some(true), vec![etcd(Some(V2Auth::Off))], Warning, "v2 is open"),
+            (Some(false), vec![etcd(Some(V2Auth::Own))], Warning, "v3 is open"),
+            (Some(true), vec![etcd(Some(V2Auth::Own))], Fine, "every API"),
+            (Some(true), vec![etcd(Some(V2Auth::Unserved))], Fine, "every API"),
+            (Some(true), vec![etcd(Some(V2Auth::FollowsV3))], Fine, "every API"),
             (Some(true), vec![etcd(None)], Note, "unknown"),
-            (None, vec![etcd(Some(V2Access::Open))], Note, "v2 is open"),
+            (None, vec![etcd(Some(V2Auth::Off))], Note, "v2 is open"),
         ] {
             let finding = check_authentication(v3, &members).expect(words);
             assert!(finding.level == level && finding.text.contains(words), "{words}: {finding:?}");
         }
-        assert_eq!(check_authentication(None, &[kvorum(0), etcd(Some(V2Access::Disabled))]), None);
+        assert_eq!(check_authentication(None, &[kvorum(0), etcd(Some(V2Auth::Unserved))]), None);
     }
 
     #[test]

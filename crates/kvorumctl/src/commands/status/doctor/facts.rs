@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use crate::commands::status::condition::{fetch_condition, fetch_peer_failures, split_condition};
 use crate::commands::status::topology::{self, MemberEndpoint, PeerState};
 use crate::commands::support::metrics::{self, Metrics};
+use crate::commands::support::v2_auth::V2Auth;
 use crate::session::Session;
 
 /// The number of requests for measuring the round trip.
@@ -24,14 +25,6 @@ const RTT_SAMPLES: usize = 5;
 const PEER_FAILURES_TIMEOUT: Duration = Duration::from_secs(2);
 /// Part of the error for a request without a user while authentication is on.
 pub(super) const NO_USER: &str = "user name is empty";
-
-/// How a member serves the v2 API.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum V2Access {
-    Disabled,
-    Open,
-    Authenticated,
-}
 
 /// The facts about one member.
 #[derive(Debug, Default)]
@@ -54,7 +47,7 @@ pub(super) struct MemberFacts {
     /// The clock of the member minus the local clock, in seconds. HTTP dates have a resolution of one second.
     pub(super) clock_offset: Option<f64>,
     /// Only asked of members whose metrics do not say whether an API is left open, such as those of etcd.
-    pub(super) v2_access: Option<V2Access>,
+    pub(super) v2_auth: Option<V2Auth>,
 }
 
 impl MemberFacts {
@@ -207,15 +200,6 @@ async fn fetch_v3_auth_enabled(client: &Client, timeout: Option<Duration>) -> Op
     }
 }
 
-async fn fetch_v2_access(client: &Client, timeout: Option<Duration>) -> Option<V2Access> {
-    let page = client.http_get("/v2/auth/enable", None, timeout).await.ok()?;
-    if page.status == 404 {
-        return Some(V2Access::Disabled);
-    }
-    let is_enabled = serde_json::from_slice::<Value>(&page.body).ok()?.get("enabled")?.as_bool()?;
-    Some(if is_enabled { V2Access::Authenticated } else { V2Access::Open })
-}
-
 async fn probe_member(
     client: Client,
     target: MemberEndpoint,
@@ -271,7 +255,7 @@ async fn probe_member(
         facts.clock_offset = date.map(|date| date as f64 + 0.5 - ours);
         // A gRPC proxy has no ID, and never serves v2.
         if id != 0 && metrics.sum("kvorum_api_without_auth").is_none() {
-            facts.v2_access = fetch_v2_access(&client, timeout).await;
+            facts.v2_auth = V2Auth::fetch(&client, timeout).await.ok();
         }
         facts.metrics = Some(metrics);
     }
