@@ -3,7 +3,7 @@
 //! ```text
 //! DATA-DIR/           0700
 //!   member/           0700
-//!     lock            locked (flock) while a member runs; contains the process id
+//!     lock            locked (flock) while a member runs; contains the process id, and a member's version
 //!     format          one line: "kvorum 1", or the cluster's level once that is higher
 //!     has-log         empty; exists once the WAL was created
 //!     control         which WAL belongs here, and how far it had got; see `control`
@@ -81,7 +81,8 @@ const LOST_AND_FOUND: &str = "lost+found";
 pub struct DataDir {
     member: PathBuf,
     fresh: bool,
-    _locks: [File; 2],
+    lock: File,
+    _log_lock: File,
 }
 
 /// Why a directory cannot be used: what is wrong, and what to do next.
@@ -230,7 +231,13 @@ pub fn open_with_wal(path: &Path, log: Option<&Path>) -> Result<DataDir, DataDir
     replace::remove_stale_staging(&member);
     create_dir(&member.join("snap"))?;
     member.ancestors().take(2).try_for_each(sync)?;
-    Ok(DataDir { member, fresh, _locks: [lock, log_lock] })
+    Ok(DataDir { member, fresh, lock, _log_lock: log_lock })
+}
+
+/// The version of the member that runs in the data directory at `path`, or has run there last. `None` if it is older than 0.10.0,
+/// or if a tool has written to the directory since. Every version empties the lock file, so this is also true after a rollback.
+pub fn last_member_version(path: &Path) -> Option<String> {
+    fs::read_to_string(member_dir(path).join(LOCK_FILE)).ok()?.lines().nth(1).map(str::to_owned)
 }
 
 /// Whether the data directory at `path` contains a WAL. Does not lock or change anything.
@@ -263,6 +270,12 @@ pub fn is_empty_dir(path: &Path) -> io::Result<bool> {
 }
 
 impl DataDir {
+    /// Notes in the lock file which version runs the member, for [`last_member_version`].
+    pub fn record_member_version(&self, version: &str) {
+        // A full disk may have no room for it, which only repeats a warning.
+        drop(writeln!(&self.lock, "{version}"));
+    }
+
     /// The directory of the WAL.
     pub fn wal(&self) -> PathBuf {
         self.member.join("wal")
@@ -401,7 +414,7 @@ fn take_lock(path: &Path, member: &Path) -> Result<File, DataDirError> {
 
 /// ` (pid N)` of the process that holds the lock, or empty if unknown.
 fn lock_holder(lock: &Path) -> String {
-    let pid = fs::read_to_string(lock).ok().and_then(|text| text.trim().parse::<u32>().ok());
+    let pid = fs::read_to_string(lock).ok().and_then(|text| text.lines().next()?.parse::<u32>().ok());
     pid.map(|pid| format!(" (pid {pid})")).unwrap_or_default()
 }
 
@@ -528,12 +541,15 @@ mod tests {
     fn second_open_fails_and_names_the_lock_holder() {
         let parent = tempfile::tempdir().expect("a temporary directory");
         let folder = open(parent.path()).expect("not locked");
+        folder.record_member_version("1.2.3");
+        assert_eq!(last_member_version(parent.path()).as_deref(), Some("1.2.3"));
         let error = open(parent.path()).expect_err("already locked").to_string();
         let holder =
             format!(" is in use by another Kvorum process (pid {}): stop that process, ", std::process::id());
         assert!(error.contains(&holder), "{error}");
         drop(folder);
         assert!(!open(parent.path()).expect("unlocked again").is_fresh());
+        assert_eq!(last_member_version(parent.path()), None);
     }
 
     #[test]

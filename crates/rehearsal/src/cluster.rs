@@ -7,12 +7,14 @@ use std::time::Duration;
 use client::{Call, Client, ClientError, Code};
 use members::MemberUrl;
 use proto::etcdserverpb::{self as pb, MemberListRequest, StatusRequest, StatusResponse};
+use restore::RehearsalReport;
 use stdx::error_chain;
 
 use crate::connect::{
     Connection, connect, dedup_keeping_order, local_member_endpoints, parse_endpoint_lists,
 };
 use crate::error::Error;
+use crate::lockout::{Restriction, StoredAccess};
 use crate::plan::Plan;
 use crate::report::{CheckOutcome, CheckReport, format_size, print_progress};
 
@@ -125,13 +127,31 @@ impl EtcdCluster {
         }
     }
 
-    /// Warns if a backup job may need credentials after the swap.
-    pub(crate) async fn check_v2_users(&self, report: &mut CheckReport) {
-        let page = self.source.client.http_get("/v2/auth/enable", None, Some(CALL_TIMEOUT)).await;
-        if page.is_ok_and(|page| page.body.starts_with(br#"{"enabled":true"#)) {
-            let text = "v2 has users, and Kvorum's snapshots have its data. Unless v3 has users too, give backup jobs a root of v2: \
-                        with `kvorumctl --user`, or for etcdctl as a client certificate. --require-v2-root=false admits everybody";
+    /// Warns of the clients that may need credentials after the swap. A snapshot has nothing of v2, so etcd is asked for that.
+    pub(crate) async fn check_users(
+        &self,
+        plan: &Plan,
+        converted: &RehearsalReport,
+        report: &mut CheckReport,
+    ) {
+        let contains = async |path: &str, text: &str| {
+            let page = self.source.client.http_get(path, None, Some(CALL_TIMEOUT)).await;
+            page.is_ok_and(|page| String::from_utf8_lossy(&page.body).contains(text))
+        };
+        let access = StoredAccess {
+            has_v3_auth: converted.has_auth,
+            has_v2_auth: contains("/v2/auth/enable", r#""enabled":true"#).await,
+            has_v2_keys: contains("/v2/keys/", r#""nodes":["#).await,
+            anonymous_permissions: converted.anonymous_permissions.clone(),
+            guest_rights: None,
+        };
+        if access.has_v2_auth && !access.has_v3_auth && plan.v2.requires_root {
+            let text = "only v2 has users, so snapshots, member changes, alarms, moving the leader and changes of v3's users will need a \
+                        root of v2: with `kvorumctl --user`, or for etcdctl as a client certificate. --require-v2-root=false admits everybody";
             report.add(CheckOutcome::Warning, "users", text);
+        }
+        if let Some(warning) = Restriction::find(&plan.v2, &access).and_then(|found| found.warning()) {
+            report.add(CheckOutcome::Warning, "users", &warning);
         }
     }
 

@@ -7,6 +7,8 @@ use std::time::Duration;
 use client::{Credentials, Endpoint};
 use members::MemberUrl;
 
+use crate::lockout::V2Settings;
+
 /// Builds the TLS client with which Kvorum would call its peers. It may generate a certificate in the given directory.
 pub type PeerTlsBuilder = Box<dyn Fn(&Path) -> Result<Option<Arc<tls::Client>>, String>>;
 
@@ -61,6 +63,8 @@ pub struct Plan {
     pub force_new_cluster: bool,
     /// Its quota, unless that is turned off. It must not be zero.
     pub quota_bytes: Option<u64>,
+    /// How it will serve v2.
+    pub v2: V2Settings,
     /// Its election timeout.
     pub election_timeout: Duration,
     /// The flags that the copy takes from etcd, as `--name=value` with absolute paths.

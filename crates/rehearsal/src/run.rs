@@ -76,7 +76,6 @@ async fn run_checks(
     let wal_bytes = host::check_directories(plan, report);
     let cluster = EtcdCluster::connect(plan).await?;
     cluster.check_flags_and_alarms(plan, report);
-    cluster.check_v2_users(report).await;
     if wal_bytes.is_some_and(|bytes| bytes > 0) {
         cluster.check_wal(&plan.etcd_wal_dir(), plan.endpoint.is_none(), report).await;
     }
@@ -109,6 +108,7 @@ async fn run_checks(
     );
     report.add(CheckOutcome::Passed, "conversion", &text);
     check_quota(plan, &converted, report);
+    cluster.check_users(plan, &converted, report).await;
     if scratch.is_in_memory() {
         let text = "it is in memory, so the estimate leaves out the time of the disk";
         report.add(CheckOutcome::Warning, "scratch", text);

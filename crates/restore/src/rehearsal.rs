@@ -50,7 +50,7 @@ pub struct EtcdSnapshot {
 }
 
 /// What a trial conversion has found.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Debug)]
 #[non_exhaustive]
 pub struct RehearsalReport {
     /// The hash of the converted data, exported to etcd's format.
@@ -69,6 +69,10 @@ pub struct RehearsalReport {
     pub open_time: Duration,
     /// How long it takes to hash it, as members do to compare their data.
     pub digest_time: Duration,
+    /// Whether v3 has authentication.
+    pub has_auth: bool,
+    /// The permissions of [`types::V2_ANONYMOUS_ROLE`].
+    pub anonymous_permissions: Vec<types::Permission>,
 }
 
 impl EtcdSnapshot {
@@ -120,6 +124,8 @@ impl EtcdSnapshot {
         let machine = StateMachine::open(Arc::clone(&store)).map_err(to_rehearsal_error)?;
         let open_time = began.elapsed();
         let (revision, keys) = (machine.mvcc().revision(), machine.mvcc().key_count());
+        let has_auth = machine.auth().is_enabled();
+        let anonymous_permissions = machine.auth().permissions(types::V2_ANONYMOUS_ROLE).unwrap_or_default();
         drop(machine);
         let began = Instant::now();
         mvcc::hash_visible_versions(&store.snapshot())?;
@@ -145,6 +151,8 @@ impl EtcdSnapshot {
             import_time: restore_time.saturating_sub(open_time * 2),
             open_time,
             digest_time,
+            has_auth,
+            anonymous_permissions,
         })
     }
 }

@@ -69,7 +69,12 @@ auth:
   # Each gets a role of its name. The secret has the key `password`.
   # - {name: patroni, secret: patroni-etcd, prefix: /service/, access: readwrite}
   users: []
-  # Of the job that adds them. A ResourceQuota refuses a pod that lacks what it counts.
+  # If you turn v2 on, its clients may read and write below these prefixes without a password, such as /coreos.com/network for Flannel.
+  # Removing a prefix here does not close it: run `kvorumctl role revoke-permission v2-anonymous PREFIX --prefix`.
+  v2AnonymousPrefixes: []
+  # With v2 on, an upgrade from before 0.10.0 can lock clients out. It needs those prefixes, or this confirmation: docs/operations/helm.md.
+  acceptLockout: false
+  # Of the job that adds the users. A ResourceQuota refuses a pod that lacks what it counts.
   resources:
     requests: {cpu: 100m, memory: 128Mi}
     limits: {cpu: 100m, memory: 128Mi}

@@ -14,4 +14,5 @@ mod space;
 mod systemd;
 mod torture;
 mod upgrade;
+mod upgrade_with_users;
 mod week;

@@ -14,11 +14,13 @@ use types::LEVEL;
 
 use crate::torture::storage::load::BackgroundLoad;
 
+/// Version 0.9.0.
+pub(crate) const LAST_RELEASE: &str = "4c5d0c03";
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// Checked operations between two steps.
 const OPERATIONS: u64 = 2_000;
 
-fn build_release(commit: &str) -> anyhow::Result<ServerBinary> {
+pub(crate) fn build_release(commit: &str) -> anyhow::Result<ServerBinary> {
     let built = Command::new(repository_root().join(".ci/released")).arg(commit).output()?;
     ensure!(built.status.success(), "{}", String::from_utf8_lossy(&built.stderr));
     Ok(ServerBinary { path: String::from_utf8(built.stdout)?.trim().into(), flavor: ServerKind::Kvorum })
@@ -67,9 +69,15 @@ fn rolling_upgrade_from_0_7_with_a_rollback_loses_nothing() -> anyhow::Result<()
 }
 
 #[test]
-#[ignore = "make test-full PART=upgrades: builds a release"]
+#[ignore = "make test-full PART=old-upgrades: builds a release"]
 fn rolling_upgrade_from_0_8_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
     check_rolling_upgrade("7c3bd95", "kvorum 7\n")
+}
+
+#[test]
+#[ignore = "make test-full PART=upgrades: builds a release"]
+fn rolling_upgrade_from_0_9_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
+    check_rolling_upgrade(LAST_RELEASE, "kvorum 7\n")
 }
 
 #[test]

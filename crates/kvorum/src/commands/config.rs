@@ -6,6 +6,7 @@
 use std::error::Error;
 use std::fmt::Write as _;
 
+use super::lockout;
 use crate::config::member::MemberConfig;
 use crate::flags::parse::{ParsedArgs, parse};
 use crate::flags::settings::{Notice, Origin, Settings};
@@ -61,11 +62,15 @@ pub fn run(words: &[String], environment: &[(String, String)]) -> CommandOutput 
             status: 0,
         };
     }
-    match validate(&mut settings, environment) {
+    let result = validate(&mut settings, environment);
+    // Also with invalid settings, because the scripts start a member that does not serve all the same.
+    let text = lockout::notice_line(&settings).unwrap_or_default();
+    match result {
         Ok(config) => {
-            CommandOutput { text: valid_config_text(&config, &settings), complaint: String::new(), status: 0 }
+            let text = text + &valid_config_text(&config, &settings);
+            CommandOutput { text, complaint: String::new(), status: 0 }
         }
-        Err(refused) => CommandOutput::error(1, refused),
+        Err(refused) => CommandOutput { text, ..CommandOutput::error(1, refused) },
     }
 }
 

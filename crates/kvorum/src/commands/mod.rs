@@ -5,6 +5,7 @@
 pub mod config;
 mod exit_deadline;
 pub mod health;
+mod lockout;
 mod process;
 mod proxy;
 mod ready_summary;

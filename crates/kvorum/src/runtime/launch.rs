@@ -188,6 +188,7 @@ impl RunningMember {
                 _ => (listed, config.peer_urls_are_given.then_some(params.peer_urls)),
             };
             let folder = folder::open_with_wal(&config.data_dir, config.wal_dir.as_deref())?;
+            folder.record_member_version(crate::flags::help::VERSION);
             let mut settings = server_config(config, initial, registry.clone(), peer_runtime.clone(), tokens);
             settings.peer_tls.clone_from(&tls_configs.peer_client);
             let start = move || {

@@ -9,7 +9,7 @@ use crate::config::InitialState;
 use crate::config::member::MemberConfig;
 
 /// The files of a running member are read so many times at most, because it may change them meanwhile.
-const READ_ATTEMPTS_MAX: usize = 3;
+pub(crate) const READ_ATTEMPTS_MAX: usize = 3;
 
 /// The file cannot be used, and the member would need it.
 #[derive(Debug, thiserror::Error)]

@@ -11,7 +11,9 @@ use auth::Auth;
 use command::{Command, EntryItem, decode_entry_items};
 use folder::Generations;
 use store::{Options, Store};
-use types::Index;
+use types::v2::Write;
+use types::v2auth::{GUEST, Rights};
+use types::{Index, Permission, V2_ANONYMOUS_ROLE};
 use v2auth::V2Auth;
 
 use super::log_members::READ_BYTES;
@@ -20,7 +22,7 @@ use super::log_members::READ_BYTES;
 const MEMORY_BYTES: usize = 16 << 20;
 
 /// The state of authentication at the end of a member's log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct StoredAuth {
     /// Whether v3 has authentication.
@@ -29,6 +31,12 @@ pub struct StoredAuth {
     pub is_v2_enabled: bool,
     /// Whether a cluster has run with this data since it was created or restored.
     pub has_run: bool,
+    /// Whether v2 has keys of its own, or the end of the log writes some.
+    pub has_v2_keys: bool,
+    /// The permissions of [`V2_ANONYMOUS_ROLE`].
+    pub anonymous_permissions: Vec<Permission>,
+    /// The rights of v2's guest.
+    pub guest_rights: Rights,
 }
 
 /// Reads the data directory at `path`, for a start with `wal_dir` as `--wal-dir`. `None` if it has no WAL, or has
@@ -49,6 +57,8 @@ pub fn read_stored_auth(
     let options = Options { memory_bytes: MEMORY_BYTES, ..Options::default() };
     let store = Store::open_read_only(&Generations::new(folder::member_dir(path)).current()?.path, &options)?;
     let (v3, v2) = (Auth::open(&store)?, V2Auth::open(&store)?);
+    let mut has_v2_keys = false;
+    v2store::for_each_node(&store, &mut |path, _, _| has_v2_keys |= path != "/")?;
     let (mut next, end) = (Position::load(&store)?.unwrap_or_default().index.0 + 1, wal.last_index() + 1);
     while next < end {
         for entry in wal.entries(next, end, READ_BYTES)? {
@@ -62,6 +72,7 @@ pub fn read_stored_auth(
                         let _refused = v3.apply(change, index, &mut auth::ChangedRows::default());
                     }
                     Command::V2Auth(change) => drop(v2.apply(&change, &mut v2auth::ChangedRows::default())),
+                    Command::V2 { write: Write::Set { .. } | Write::Create { .. }, .. } => has_v2_keys = true,
                     _ => {}
                 }
             }
@@ -69,5 +80,12 @@ pub fn read_stored_auth(
     }
     // A restore leaves the log at the index after that of a bootstrap. A cluster adds at least two entries before it serves.
     let has_run = wal.last_index() > consensus::BOOTSTRAP_INDEX + 1;
-    Ok(Some(StoredAuth { is_v3_enabled: v3.is_enabled(), is_v2_enabled: v2.is_enabled(), has_run }))
+    Ok(Some(StoredAuth {
+        is_v3_enabled: v3.is_enabled(),
+        is_v2_enabled: v2.is_enabled(),
+        has_run,
+        has_v2_keys,
+        anonymous_permissions: v3.permissions(V2_ANONYMOUS_ROLE).unwrap_or_default(),
+        guest_rights: v2.role(GUEST).unwrap_or_default().rights,
+    }))
 }

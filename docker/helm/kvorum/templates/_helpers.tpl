@@ -56,6 +56,18 @@ spec:
 {{- end }}
 {{- end }}
 
+{{/* Whether the image applies the users of v3 to v2, as all do since 0.10.0. A tag that is no version counts as a new one. */}}
+{{- define "kvorum.v2FollowsV3" -}}
+{{ regexMatch "^v?0\\.[0-9]\\.[0-9]" (toString (.Values.image.tag | default .Chart.AppVersion)) | not }}
+{{- end }}
+
+{{/* Not empty if this upgrade gives such an image to members that have an older one. */}}
+{{- define "kvorum.startsToFollowV3" -}}
+{{- $stored := lookup "v1" "ConfigMap" .Release.Namespace (include "kvorum.fullname" .) -}}
+{{- $before := dig "metadata" "annotations" "kvorum/v2-follows-v3" "false" $stored -}}
+{{- if and $stored (ne $before "true") (eq (include "kvorum.v2FollowsV3" .) "true") }}true{{ end -}}
+{{- end }}
+
 {{- define "kvorum.pod" -}}
 automountServiceAccountToken: false
 # The variables for a service named kvorum or etcd would be taken for settings.

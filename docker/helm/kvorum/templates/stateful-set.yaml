@@ -9,6 +9,7 @@ metadata:
     # A target that stays in the values after its restore must not be taken for that of the next one.
     kvorum/earlier-restore-target: {{ ternary "" (include "kvorum.restoreTarget" .) .Values.restore.enabled | quote }}
     kvorum/restore-began: {{ include "kvorum.restoreBegan" . | quote }}
+    kvorum/v2-follows-v3: {{ include "kvorum.v2FollowsV3" . | quote }}
 # Each key is always present. Without server-side apply, Helm would never remove one that a failed upgrade has added.
 data:
   ETCD_INITIAL_CLUSTER: {{ include "kvorum.initialCluster" . | quote }}
@@ -83,7 +84,6 @@ spec:
             - --initial-cluster-token={{ include "kvorum.domain" . }}
             - --listen-metrics-urls=http://0.0.0.0:2381
             - --auto-rejoin
-            # The users of v3 do not protect v2, through which members can be removed too.
             - --enable-v2=false
             {{- if .Values.tls.enabled }}
             - --cert-file=/etc/kvorum/server/tls.crt

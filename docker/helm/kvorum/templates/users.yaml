@@ -13,23 +13,44 @@
   (dict "args" (list "role" "grant-permission" "--prefix" "--" .name .access (replace "$" "$$" .prefix)))
   (dict "args" (list "user" "grant-role" "--" .name .name))) }}
 {{- end }}
-{{- $steps = append $steps (dict "args" (list "auth" "enable")) }}
+{{- $grants := list }}
+{{- with .Values.auth.v2AnonymousPrefixes }}
+{{- $grants = list (dict "args" (list "role" "add" "--if-not-exists" "v2-anonymous")) }}
+{{- range . }}
+{{- $grants = append $grants (dict "args" (list "role" "grant-permission" "--prefix" "--" "v2-anonymous" "readwrite" (replace "$" "$$" .))) }}
+{{- end }}
+{{- end }}
+{{- $jobs := dict "users" (append (concat $steps $grants) (dict "args" (list "auth" "enable"))) }}
+{{- /* The prefixes must be open before the first member restarts. A cluster that does not serve would block the upgrade that repairs it. */}}
+{{- $ready := lookup "apps/v1" "StatefulSet" .Release.Namespace $fullname | dig "status" "readyReplicas" 0 }}
+{{- if and $grants $ready (include "kvorum.startsToFollowV3" .) }}
+{{- $_ := set $jobs "v2-open" $grants }}
+{{- end }}
+{{- range $job, $steps := $jobs }}
+{{- $isEarly := ne $job "users" }}
+---
 apiVersion: batch/v1
 kind: Job
 metadata:
-  name: {{ $fullname }}-users
-  labels: {{- include "kvorum.selector" . | nindent 4 }}
+  name: {{ $fullname }}-{{ $job }}
+  labels: {{- include "kvorum.selector" $ | nindent 4 }}
   annotations:
-    helm.sh/hook: post-install,post-upgrade
+    helm.sh/hook: {{ ternary "pre-upgrade" "post-install,post-upgrade" $isEarly }}
+    # After the certificates.
+    helm.sh/hook-weight: "1"
     helm.sh/hook-delete-policy: before-hook-creation,hook-succeeded
 spec:
   backoffLimit: 20
+  {{- if $isEarly }}
+  # CURRENT_JOB is not yet that of this upgrade, so only this limit ends the job of one that has failed.
+  activeDeadlineSeconds: 240
+  {{- end }}
   template:
     metadata:
       labels: {{ toJson $.Values.podLabels }}
       annotations: {{ toJson $.Values.podAnnotations }}
     spec:
-      {{- include "kvorum.pod" . | nindent 6 }}
+      {{- include "kvorum.pod" $ | nindent 6 }}
       restartPolicy: OnFailure
       initContainers:
         {{- range $at, $step := $steps }}
@@ -38,7 +59,11 @@ spec:
       {{- end }}
         - name: step-{{ $at }}
           {{- include "kvorum.container" $ | nindent 10 }}
+          {{- if $isEarly }}
+          command: [/usr/local/bin/kvorumctl]
+          {{- else }}
           {{- include "kvorum.jobCommand" $ | nindent 10 }}
+          {{- end }}
           args: {{ toJson $step.args }}
           resources: {{ toJson $.Values.auth.resources }}
           env:
@@ -67,8 +92,9 @@ spec:
         {{- end }}
       volumes:
         - {name: job, emptyDir: {}}
-        {{- if .Values.tls.enabled }}
+        {{- if $.Values.tls.enabled }}
         - name: client
-          secret: {secretName: {{ include "kvorum.tlsSecret" (list . "client") }}, defaultMode: 288}
+          secret: {secretName: {{ include "kvorum.tlsSecret" (list $ "client") }}, defaultMode: 288}
         {{- end }}
+{{- end }}
 {{- end }}

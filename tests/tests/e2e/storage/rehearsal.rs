@@ -12,7 +12,7 @@ use std::thread;
 use ::tests::cluster::{ClusterConfig, LinkState};
 use ::tests::disk::TmpfsDisk;
 use ::tests::rehearsal::{self, RehearsalServer, run_and_check_report};
-use ::tests::{Cluster, EtcdRelease, ServerBinary, etcdctl, free_port, operator_actions, until};
+use ::tests::{Cluster, EtcdRelease, ServerBinary, etcdctl, free_port, http1, operator_actions, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
 
@@ -401,8 +401,45 @@ fn rehearsal_accepts_env_config_file_unix_and_wildcard_listeners() -> anyhow::Re
     run_and_check_report(
         command.args(["--config-file", "etcd.yml"]).current_dir(dir),
         0,
-        &["at unix://etcd.sock:0", "warning flags unlike etcd, Kvorum serves v2", READY],
+        &["at unix://etcd.sock:0", READY],
     )?;
+    cluster.mark_passed()
+}
+
+#[test]
+#[ignore = "make test-interop: needs etcd"]
+fn rehearsal_names_the_clients_that_the_swap_locks_out() -> anyhow::Result<()> {
+    const WARNING: &str = "warning users clients can be locked out";
+    let cluster = start_etcd(&etcd_cluster_config(NEWEST, 1)?.with_flags(&["--enable-v2"]))?;
+    let ctl = |words: &str| cluster.etcdctl(&[0], &words.split(' ').collect::<Vec<_>>()).map(drop);
+    let put = |path: &str, body: &str| {
+        let headers = [("Content-Type".to_owned(), "application/json".to_owned())];
+        let request = http1::encode_request("PUT", path, &headers, Some(body.as_bytes()));
+        let reply = http1::send_on_new_connection(cluster.member(0).address(), &request, TIMEOUT)?;
+        ensure!(reply.status < 300, "{path}: {}", reply.body_text());
+        Ok(())
+    };
+    let check = |flags: &[&str], expected: &[&str]| {
+        let report = run_and_check_report(rehearse_command(&cluster, 0)?.args(flags), 0, expected)?;
+        ensure!(report.contains("locked out") == expected.contains(&WARNING), "{report}");
+        Ok(())
+    };
+    let (root, bridge) = ("--user=root:secret", "--v2-bridge-prefix=/bridged/");
+    ctl("role add v2-anonymous")?;
+    ctl("role grant-permission v2-anonymous readwrite /app/ --prefix")?;
+    etcdctl::create_users(|words| cluster.etcdctl(&[0], words).map(drop))?;
+    check(&[root], &[READY])?;
+    put("/v2/keys/app/key?value=1", "")?;
+    check(&[root], &[WARNING, r#"v2-anonymous: readwrite on the prefix "/app/""#])?;
+    check(&[root, "--enable-v2=false"], &[READY])?;
+
+    put("/v2/auth/users/root", r#"{"user":"root","password":"secret"}"#)?;
+    put("/v2/auth/enable", "")?;
+    check(&[root, bridge], &[READY])?;
+    ctl("--user=root:secret auth disable")?;
+    check(&[], &["will need a root of v2"])?;
+    check(&[bridge], &[WARNING, r#"the keys below "/bridged/""#])?;
+    check(&[bridge, "--require-v2-root=false"], &[READY])?;
     cluster.mark_passed()
 }
 

@@ -6,6 +6,7 @@ use telemetry::Registry;
 
 use super::options::Options;
 use crate::commands::config::{settings_notices, validate};
+use crate::commands::lockout::v2_settings;
 use crate::config::{Config, bool_flag, duration_flag};
 use crate::flags::Flag;
 use crate::flags::settings::Settings;
@@ -47,10 +48,6 @@ pub(super) fn check_flags(
     for (_, notice) in settings_notices(settings).into_iter().filter(|(is_warning, _)| *is_warning) {
         report.add(CheckOutcome::Warning, "flags", &notice);
     }
-    if !settings.is_set("enable-v2") {
-        let text = "unlike etcd, Kvorum serves v2 by default, and v3's users do not protect it; set --enable-v2=false unless clients need it";
-        report.add(CheckOutcome::Warning, "flags", text);
-    }
     config.ok()
 }
 
@@ -91,6 +88,7 @@ pub(super) fn read_plan(options: Options, settings: &Settings, config: Option<Co
     plan.peer_port_tls = server_tls(settings, "peer-");
     plan.force_new_cluster = bool_flag(settings, "force-new-cluster");
     plan.quota_bytes = crate::config::storage::backend_quota_bytes(settings);
+    plan.v2 = v2_settings(settings);
     plan.election_timeout = duration_flag(settings, "election-timeout");
     plan.trial_flags = trial_flags(settings);
     if let Some(config) = config {

@@ -1,0 +1,40 @@
+//! The line of `config check` about the keys that the users of one API protect against the clients of the other.
+//!
+//! It is a warning only while an older version runs the member, or has run it last. Afterwards it is a note, at which no script stops.
+
+use rehearsal::{Restriction, StoredAccess, V2Settings};
+
+use crate::config::bool_flag;
+use crate::flags::settings::Settings;
+use crate::runtime::root_password::READ_ATTEMPTS_MAX;
+
+pub(super) fn v2_settings(settings: &Settings) -> V2Settings {
+    let mut v2 = V2Settings::default();
+    v2.is_served = bool_flag(settings, "enable-v2");
+    v2.bridge_prefix =
+        Some(settings.value("v2-bridge-prefix").to_owned()).filter(|prefix| !prefix.is_empty());
+    v2.requires_root = bool_flag(settings, "require-v2-root");
+    v2
+}
+
+/// `None` also for a directory that is empty, unreadable or etcd's. Other checks, and the rehearsal, cover those.
+pub(super) fn notice_line(settings: &Settings) -> Option<String> {
+    let (path, wal_dir) = (crate::flags::precedence::data_dir(settings), settings.path_value("wal-dir"));
+    let v2 = v2_settings(settings);
+    if !v2.is_served || folder::has_etcd_data(&path, wal_dir.as_deref()) {
+        return None;
+    }
+    let stored =
+        (0..READ_ATTEMPTS_MAX).find_map(|_| server::read_stored_auth(&path, wal_dir.as_deref()).ok())??;
+    let mut access = StoredAccess::default();
+    access.has_v3_auth = stored.is_v3_enabled;
+    access.has_v2_auth = stored.is_v2_enabled;
+    access.has_v2_keys = stored.has_v2_keys;
+    access.anonymous_permissions = stored.anonymous_permissions;
+    access.guest_rights = Some(stored.guest_rights);
+    let restriction = Restriction::find(&v2, &access)?;
+    Some(match restriction.warning().filter(|_| folder::last_member_version(&path).is_none()) {
+        Some(warning) => format!("warning: {warning}\n"),
+        None => format!("note: {}\n", restriction.description()),
+    })
+}
