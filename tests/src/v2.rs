@@ -28,12 +28,20 @@ pub struct V2Client {
     current: usize,
     timeout: Duration,
     connection: Option<Connection>,
+    headers: Vec<(String, String)>,
 }
 
 impl V2Client {
     /// A client of these members, at least one. It starts with the first.
     pub fn new(addresses: &[SocketAddr], timeout: Duration) -> Self {
-        Self { addresses: addresses.to_vec(), current: 0, timeout, connection: None }
+        Self { addresses: addresses.to_vec(), current: 0, timeout, connection: None, headers: Vec::new() }
+    }
+
+    /// Sends `user`, which is `NAME:PASSWORD`, with each request. Without authentication, members ignore that.
+    #[must_use]
+    pub fn with_user(mut self, user: &str) -> Self {
+        self.headers = basic_auth(user);
+        self
     }
 
     /// Starts with another member.
@@ -54,7 +62,7 @@ impl V2Client {
     pub fn request(&mut self, method: &str, path: &str, form: &[(&str, &str)]) -> anyhow::Result<V2Response> {
         let body = form.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("&");
         let body = (method == "PUT" || method == "POST").then_some(body.as_bytes());
-        let request = http1::encode_request(method, &format!("/v2/keys{path}"), &[], body);
+        let request = http1::encode_request(method, &format!("/v2/keys{path}"), &self.headers, body);
         let reply = self.send_raw_request(&request);
         if reply.is_err() {
             self.switch_to_next_member();
@@ -128,6 +136,11 @@ impl V2Response {
     pub fn error_code(&self) -> u64 {
         u64_or_zero(&self.body["errorCode"])
     }
+}
+
+/// The headers that log in as `user`, which is `NAME:PASSWORD`.
+pub fn basic_auth(user: &str) -> Vec<(String, String)> {
+    vec![("Authorization".to_owned(), format!("Basic {}", crate::json::base64(user)))]
 }
 
 fn u64_or_zero(value: &Value) -> u64 {

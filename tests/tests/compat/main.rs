@@ -7,3 +7,4 @@ mod metrics;
 mod migration;
 mod protocol;
 mod python;
+mod v3_user_over_v2;

@@ -8,7 +8,7 @@
 mod etcdutl;
 mod extensions;
 mod normalize;
-mod process;
+pub(crate) mod process;
 mod runner;
 mod script;
 mod session;

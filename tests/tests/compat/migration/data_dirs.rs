@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use ::tests::v2::V2Client;
+use ::tests::v2::{V2Client, basic_auth};
 use ::tests::{Cluster, EtcdRelease, http1};
 use anyhow::{Context, ensure};
 
@@ -49,6 +49,9 @@ fn fill_v2_users(address: SocketAddr) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Kvorum's v2 takes the users of v3, while etcd's stays open.
+const V3_ROOT: &str = "root:secret";
+
 /// Response bodies and indexes, without the remaining TTL, which depends on the clock.
 fn dump_v2(address: SocketAddr) -> anyhow::Result<String> {
     let mut state = String::new();
@@ -57,13 +60,13 @@ fn dump_v2(address: SocketAddr) -> anyhow::Result<String> {
         "/v2/keys/_hidden?recursive=true&sorted=true",
         "/v2/auth/users/ana",
         "/v2/auth/roles/reader",
-        "/v2/auth/enable",
     ] {
         let reply = http1::send_on_new_connection(
             address,
-            &http1::encode_request("GET", target, &[], None),
+            &http1::encode_request("GET", target, &basic_auth(V3_ROOT), None),
             TIMEOUT,
         )?;
+        ensure!(reply.status == 200, "{target}: {}", reply.body_text());
         let mut body = reply.body_text();
         while let Some(at) = body.find("\"ttl\":") {
             let end =
@@ -157,9 +160,14 @@ fn check_conversion(release: EtcdRelease) -> anyhow::Result<()> {
     let found_v2 = dump_v2(kvorum.member(0).address())?;
     ensure!(found_v2 == expected_v2, "{:?}", first_differing_line(&found_v2, &expected_v2));
     check_user_permissions(&kvorum)?;
-    // The converted cluster accepts writes.
-    let mut v2 = V2Client::new(&[kvorum.member(0).address()], TIMEOUT);
-    v2.request_with_retry("PUT", "/tree/1/1", &[("value", "here")])?;
+    // The users of v2 were never enabled, so those of v3 count.
+    for (user, status) in [("root:wrong", 401), (V3_ROOT, 200)] {
+        let mut v2 = V2Client::new(&[kvorum.member(0).address()], TIMEOUT).with_user(user);
+        ensure!(v2.request_with_retry("PUT", "/tree/1/1", &[("value", "here")])?.status == status, "{user}");
+    }
+    let request = http1::encode_request("GET", "/v2/auth/enable", &[], None);
+    let enabled = http1::send_on_new_connection(kvorum.member(0).address(), &request, TIMEOUT)?.body_text();
+    ensure!(enabled.contains(r#""users":"v3""#), "{enabled}");
     kvorum.mark_passed()?;
     etcd.mark_passed()
 }

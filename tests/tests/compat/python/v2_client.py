@@ -201,6 +201,10 @@ def users(c):
     ann.password = "pw"
     ann.roles = ["readers"]
     ann.write()
+    # Only etcd gives a missing guest all rights.
+    guest = auth.EtcdRole(c, "guest")
+    guest.grant("/*", "RW")
+    guest.write()
     c.write("/public/x", "1")
     c.write("/private", "1")
     assert not auth.Auth(c).active

@@ -117,19 +117,20 @@ fn reads_are_recorded_by_prefix_and_denied_streams_always() -> anyhow::Result<()
     let mut member = Audited::of_member(&cluster, 0);
     let [root, ana] = member.enable_auth()?;
     member.call("kv/put", &root, &json!({"key": base64("/s/e/1")}))?;
-    // The users of v3 guard the members in v2 too, where the answer is etcd's internal error.
+    // Both APIs get a root with this password.
+    let v2_root = format!("Basic {}", base64("root:top-secret"));
     member.send("DELETE", "/v2/members/1", "", "")?;
     member.wait_line(&json!({"operation": "DELETE /v2/members", "result": "denied"}))?;
     member.new_lines()?;
     member.call("kv/range", &root, &json!({"key": base64("/public")}))?;
     member.call("kv/range", &root, &json!({"key": "AA==", "range_end": "AA=="}))?;
     member.call("kv/txn", &root, &json!({"compare": [{"key": base64("/s/a")}]}))?;
-    member.send("GET", "/v2/keys/public", "", "")?;
-    member.send("GET", "/v2/keys/s", "", "")?;
+    member.send("GET", "/v2/keys/public", &v2_root, "")?;
+    member.send("GET", "/v2/keys/s", &v2_root, "")?;
     member.expect_lines(&[
         json!({"operation": "Range", "user": "root", "revision": 2, "keys": [{"key": "\0", "range_end": "\0"}]}),
         json!({"operation": "Txn", "keys": [{"key": "/s/a"}]}),
-        json!({"operation": "GET /v2/keys", "keys": [{"key": "/s"}]}),
+        json!({"operation": "GET /v2/keys", "user": "root", "keys": [{"key": "/s"}]}),
     ])?;
 
     let watch = |key| json!({"create_request": {"key": base64(key)}}).to_string();
@@ -158,22 +159,29 @@ fn reads_are_recorded_by_prefix_and_denied_streams_always() -> anyhow::Result<()
     ])?;
     drop(streams);
 
-    member.send("PUT", "/v2/auth/users/root", "", r#"{"user":"root","password":"top-secret"}"#)?;
+    member.call("auth/role/add", &root, &json!({"name": "v2-anonymous"}))?;
+    member.call(
+        "auth/role/grant",
+        &root,
+        &json!({"name": "v2-anonymous", "perm": {"key": base64("/s/w")}}),
+    )?;
+    member.send("PUT", "/v2/auth/users/root", &v2_root, r#"{"user":"root","password":"top-secret"}"#)?;
     let mut wait = LineStream::open(
         member.address,
         &encode_request("GET", "/v2/keys/s/w?wait=true", &[], None),
         TIMEOUT,
     )?;
     wait.read_head()?;
-    member.send("PUT", "/v2/auth/enable", "", "")?;
-    let v2_root = format!("Basic {}", base64("root:top-secret"));
-    member.send("DELETE", "/v2/auth/roles/guest", &v2_root, "")?;
-    member.send("PUT", "/v2/keys/s/w", &v2_root, "")?;
+    // The guest of v2 has no rights.
+    member.send("PUT", "/v2/auth/enable", &v2_root, "")?;
     for result in ["ok", "denied"] {
         member
             .wait_line(&json!({"operation": "GET /v2/keys", "keys": [{"key": "/s/w"}], "result": result}))?;
     }
+    // The users of v3 still guard the members, and the answer of v2 is then etcd's internal error.
     member.new_lines()?;
+    ensure!(member.send("DELETE", "/v2/members/1", &v2_root, "")?.status == 500);
+    member.expect_lines(&[json!({"operation": "DELETE /v2/members", "result": "denied"})])?;
 
     let headers = [("Sec-Fetch-Site", "cross-site"), ("X-Forwarded-For", "\"a\\")]
         .map(|(name, value)| (name.to_owned(), value.to_owned()));

@@ -4,7 +4,7 @@ use std::fmt::Write as _;
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use ::tests::v2::V2Client;
+use ::tests::v2::{V2Client, basic_auth};
 use ::tests::{Cluster, etcdctl, http1, until};
 use anyhow::{Context, ensure};
 use serde_json::Value;
@@ -14,6 +14,8 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The flag to log in as root.
 pub(crate) const ROOT: &str = "--user=root:secret";
+/// The root of v3, whose users also count in v2.
+const V2_ROOT: &str = "root:secret";
 
 /// Revisions at which the v3 keyspace is read.
 const REVISIONS: [i64; 4] = [2, 10, 60, 110];
@@ -94,7 +96,7 @@ pub(crate) fn dump_state(cluster: &Cluster, at: usize) -> anyhow::Result<String>
     {
         writeln!(state, "{}", read_v2(address, target)?)?;
     }
-    let newest = V2Client::new(&[address], TIMEOUT).request("GET", "/none", &[])?.index;
+    let newest = V2Client::new(&[address], TIMEOUT).with_user(V2_ROOT).request("GET", "/none", &[])?.index;
     // The latest events are about users, and are not reported.
     for since in (newest - 90..newest - 30).step_by(5) {
         writeln!(
@@ -150,8 +152,12 @@ pub(crate) fn check_user_permissions(cluster: &Cluster, at: usize) -> anyhow::Re
 
 /// A response body and its index, without the remaining TTL, which depends on the clock.
 fn read_v2(address: SocketAddr, target: &str) -> anyhow::Result<String> {
-    let reply =
-        http1::send_on_new_connection(address, &http1::encode_request("GET", target, &[], None), TIMEOUT)?;
+    let reply = http1::send_on_new_connection(
+        address,
+        &http1::encode_request("GET", target, &basic_auth(V2_ROOT), None),
+        TIMEOUT,
+    )?;
+    ensure!(reply.status == 200, "{target}: {}", reply.body_text());
     let index = reply.header("x-etcd-index").unwrap_or_default();
     let mut body = reply.body_text();
     while let Some(at) = body.find("\"ttl\":") {

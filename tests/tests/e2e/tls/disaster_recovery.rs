@@ -33,7 +33,7 @@ fn run_kvorumctl(pki: &Pki, members: &[StandaloneServer], words: &[&str]) -> any
 
 fn v2_put(pki: &Pki, member: &StandaloneServer, key: &str, form: &str) -> anyhow::Result<()> {
     let url = format!("{}/v2/keys/{key}", member.https_url());
-    let put = run_curl(pki, Some("client"), &["-X", "PUT", &url, "-d", form])?;
+    let put = run_curl(pki, Some("client"), &["-uroot:secret", "-X", "PUT", &url, "-d", form])?;
     ensure!(put.body.contains("\"action\""), "{key}: {put:?}");
     Ok(())
 }
@@ -75,7 +75,8 @@ pub(super) fn dump_state(pki: &Pki, member: &StandaloneServer) -> anyhow::Result
         writeln!(state, "{words:?}\n{}", lines.join("\n"))?;
     }
     let tree = format!("{}/v2/keys/?recursive=true&sorted=true", member.https_url());
-    let tree: Value = serde_json::from_str(&run_curl(pki, Some("client"), &[&tree])?.body)?;
+    let tree: Value = serde_json::from_str(&run_curl(pki, Some("client"), &["-uroot:secret", &tree])?.body)?;
+    ensure!(tree["node"]["nodes"].is_array(), "{tree}");
     state.push_str(&strip_ttl(tree).to_string());
     Ok(state)
 }

@@ -26,7 +26,7 @@ pub(super) fn enable_authentication() -> Vec<Request> {
         v2_put("role", USER, json!({"permissions": v2_permissions("/soak*")})),
         v2_put("user", USER, json!({"password": PASSWORD, "roles": [USER]})),
         v2_put("user", "root", json!({"password": PASSWORD})),
-        Request::v2("PUT", "auth/enable", ""),
+        Request::v2("PUT", "auth/enable", "").by_root(),
     ]);
     requests
 }

@@ -47,7 +47,10 @@ impl<'a> SoakedMember<'a> {
             ENVIRONMENT.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
         let process = spawn(member)?;
         member.wait_ready()?;
-        Client::new(member.address(), cycle.value_bytes).send_all(&cycle.setup())?;
+        let mut setup_client = Client::new(member.address(), cycle.value_bytes);
+        setup_client.variables.extend(cycle.credentials());
+        setup_client.send_all(&cycle.setup())?;
+        drop(setup_client);
         let mut client = log_in(member, cycle)?;
         let live_data = LiveData::read(&mut client)?;
         Ok(Self { cycle, cluster, process, client, live_data, next_round: FIRST_ROUND, stage_rounds: 0 })

@@ -16,8 +16,10 @@ pub(super) fn render(cycle: &Cycle, rounds: u64) -> String {
         PRELUDE.to_owned(),
         format!("value=$(printf %{}s | tr ' ' v)", cycle.value_bytes),
     ];
-    lines.extend(cycle.setup().iter().chain(&cycle.login()).map(|request| render_request(request, false)));
     lines.extend(cycle.credentials().iter().map(|(name, value)| format!("{name}='{value}'")));
+    // There is no token of v3 yet.
+    let setup_command = |request: &Request| render_request(request, cycle.user.is_some() && request.is_v2);
+    lines.extend(cycle.setup().iter().chain(&cycle.login()).map(setup_command));
     lines.extend(cycle.watches.iter().map(|watch| format!("{} > /dev/null &", command(watch))));
     lines.push(format!("for ((round = {FIRST_ROUND}; round < {FIRST_ROUND} + {rounds}; round++)); do"));
     lines.extend(cycle.requests.iter().map(|request| format!("  {}", command(request))));

@@ -141,6 +141,7 @@ pub(super) fn check_backups(site: &Site, clients: &V3Clients) -> anyhow::Result<
     );
     let queue = |address| {
         V2Client::new(&[address], REQUEST_TIMEOUT)
+            .with_user(super::v2::USER)
             .request("GET", "/queue?quorum=true", &[])
             .map(|response| response.nodes())
     };

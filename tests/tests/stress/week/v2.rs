@@ -11,6 +11,8 @@ use anyhow::{Context as _, ensure};
 use super::clock::SteppedClock;
 use super::{DAY, REQUEST_TIMEOUT, TIMEOUT, repeat};
 
+/// A user of v3, which is ignored in a week without users.
+pub(super) const USER: &str = "root:secret";
 /// Flannel renews its subnet an hour before the end.
 const RENEWAL_AGE: Duration = Duration::from_hours(23);
 /// A host comes and leaves this often, so that its subnet expires.
@@ -46,7 +48,7 @@ fn request(
 /// Waits for one event after the other. The thread ends when the proxy is gone.
 fn spawn_waits(proxy: SocketAddr, mut index: u64) -> mpsc::Receiver<anyhow::Result<V2Response>> {
     let (sender, events) = mpsc::sync_channel(EVENTS_QUEUED_MAX);
-    let mut client = V2Client::new(&[proxy], DAY);
+    let mut client = V2Client::new(&[proxy], DAY).with_user(USER);
     std::thread::spawn(move || {
         loop {
             let path = format!("/subnets?wait=true&recursive=true&waitIndex={}", index + 1);
@@ -64,7 +66,7 @@ fn spawn_waits(proxy: SocketAddr, mut index: u64) -> mpsc::Receiver<anyhow::Resu
 
 impl V2Clients {
     pub(super) fn start(proxy: SocketAddr) -> anyhow::Result<Self> {
-        let mut client = V2Client::new(&[proxy], REQUEST_TIMEOUT);
+        let mut client = V2Client::new(&[proxy], REQUEST_TIMEOUT).with_user(USER);
         let events =
             spawn_waits(proxy, request(&mut client, "PUT", "/config", &[("value", "1")])?.modified_index());
         Ok(Self {

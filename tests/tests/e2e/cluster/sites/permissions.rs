@@ -92,9 +92,10 @@ fn check_v2_rights(standby: &Member) -> anyhow::Result<()> {
     let (root, guess) =
         (format!("Basic {}", base64("root:secret")), format!("Basic {}", base64("root:guess")));
     for (method, path, authorization, body, status) in [
-        ("PUT", "auth/users/root", "", r#"{"user":"root","password":"secret"}"#, 201),
-        ("PUT", "auth/enable", "", "", 200),
-        ("DELETE", "auth/roles/guest", &root, "", 200),
+        // The users of v3 count until v2 has its own.
+        ("PUT", "keys/node?value=y", "", "", 401),
+        ("PUT", "auth/users/root", &root, r#"{"user":"root","password":"secret"}"#, 201),
+        ("PUT", "auth/enable", &root, "", 200),
         ("PUT", "keys/node?value=x", &root, "", 201),
         ("PUT", "keys/node?value=y", "", "", 401),
         ("GET", "keys/node", &guess, "", 401),

@@ -153,7 +153,10 @@ impl JsonClient {
         for path in ["keys/?recursive=true&sorted=true", "keys/_hidden?recursive=true&sorted=true"] {
             dump_v2_nodes(&self.call_v2_as_root("GET", path, "")?["node"], &mut lines);
         }
-        for path in ["auth/enable", "auth/users", "auth/roles"] {
+        // Without authentication of its own, Kvorum's v2 follows that of v3.
+        let v2 = self.call_v2("GET", "auth/enable", "")?;
+        lines.push(format!("v2 authentication: {}", v2["enabled"] == true && v2["users"] != "v3"));
+        for path in ["auth/users", "auth/roles"] {
             lines.push(format!("v2 {path}: {}", self.call_v2_as_root("GET", path, "")?));
         }
         Ok(lines)

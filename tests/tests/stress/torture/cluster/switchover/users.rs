@@ -28,7 +28,7 @@ pub(super) fn enable(cluster: &Cluster) -> anyhow::Result<()> {
     ctl(&["user", "add", "client", "--no-password"])?;
     ctl(&["user", "grant-role", "client", "writer"])?;
     etcdctl::create_users(ctl)?;
-    let address = cluster.member(0).address();
+    let (address, root) = (cluster.member(0).address(), ::tests::v2::basic_auth("root:secret"));
     for (path, body) in [
         ("roles/own", r#"{"role":"own","permissions":{"kv":{"read":["/torture*"],"write":["/torture*"]}}}"#),
         ("roles/guest", r#"{"role":"guest","permissions":{"kv":{"read":["/torture*"]}}}"#),
@@ -36,7 +36,7 @@ pub(super) fn enable(cluster: &Cluster) -> anyhow::Result<()> {
         ("users/client", r#"{"user":"client","password":"word","roles":["own"]}"#),
         ("enable", ""),
     ] {
-        let request = http1::encode_request("PUT", &format!("/v2/auth/{path}"), &[], Some(body.as_bytes()));
+        let request = http1::encode_request("PUT", &format!("/v2/auth/{path}"), &root, Some(body.as_bytes()));
         let reply = http1::send_on_new_connection(address, &request, ROUND_TIMEOUT)?;
         ensure!(matches!(reply.status, 200 | 201), "{path}: {}", reply.body_text());
     }
