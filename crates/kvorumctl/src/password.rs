@@ -1,6 +1,6 @@
 //! Reads passwords, without echo on a terminal, otherwise as a line from stdin.
 
-use std::io::{self, BufRead as _, IsTerminal as _};
+use std::io::{self, IsTerminal as _};
 
 use crate::error::CliError;
 use crate::output::eprint_text;
@@ -29,9 +29,8 @@ pub(crate) fn require_non_empty(password: String) -> Result<String, CliError> {
     if password.is_empty() { Err(CliError::bad_arguments("empty password")) } else { Ok(password) }
 }
 
-/// Reads a line from stdin, without its newline.
+/// Reads a line from stdin, without its newline. It may come from a file in any Unicode encoding.
 pub(crate) fn read_line() -> io::Result<String> {
-    let mut line = String::new();
-    io::stdin().lock().read_line(&mut line)?;
-    Ok(line.trim_end_matches(['\r', '\n']).to_owned())
+    let line = stdx::LineDecoder::default().read_line(&mut io::stdin().lock())?.unwrap_or_default();
+    Ok(line.trim_end_matches('\n').to_owned())
 }

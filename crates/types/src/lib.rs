@@ -15,6 +15,7 @@ mod kv;
 mod level;
 mod limits;
 mod member;
+mod password_file;
 mod prefix_stats;
 mod revision;
 mod secret;
@@ -43,6 +44,7 @@ pub use kv::{
 pub use level::{FIRST_LEVEL, LEVEL, LEVEL_ROW, SNAPSHOT_STORAGE_VERSION, SPILL_LEVEL};
 pub use limits::Limits;
 pub use member::{Alarm, AlarmKind, DEFAULT_MEMBER_NAME, MemberRecord, MembershipError};
+pub use password_file::{PasswordFileError, PasswordLine};
 pub use prefix_stats::{KeyGroup, KeyGroups, KeyStats, PrefixStatsPage, PrefixStatsQuery};
 pub use revision::{FORCED_TERMS, Index, Revision, Term};
 pub use secret::{PASSWORD_BYTES_MAX, Secret};

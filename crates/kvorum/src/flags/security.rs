@@ -11,7 +11,9 @@ pub(super) static FLAGS: &[Flag] = &[
         Text,
         "",
         "File with a password, or a bcrypt hash of one. If authentication is off, the leader gives it to root,\n\
-         and turns authentication on. Until then, this member serves no clients. For new and restored clusters.",
+         and turns authentication on. Until then, this member serves no clients. For new and restored clusters.\n\
+         The file has one line, which may be the output of htpasswd -nB root. A password in quotes, or with a space\n\
+         at either end, is refused; to use such a password, give its hash.",
     ),
     supported_flag(
         Security,

@@ -375,6 +375,19 @@ fn unusable_file_stops_the_start_but_only_warns_once_authentication_is_on() -> a
 }
 
 #[test]
+fn trailing_space_stops_the_start_and_line_of_htpasswd_sets_its_password() -> anyhow::Result<()> {
+    let mut cluster = new_cluster(1, &[SETTING])?;
+    write_password_file(&cluster, &format!("{PASSWORD} "))?;
+    let member = cluster.member_mut(0);
+    member.spawn()?;
+    ensure!(!member.wait_exit()?.success() && member.log_since_start().contains("ends with a space"));
+    write_password_file(&cluster, &format!("root:{HASH}\n"))?;
+    cluster.start_all()?;
+    ensure!(root_logins(cluster.member(0).address(), PASSWORD)? == [true; 2]);
+    cluster.mark_passed()
+}
+
+#[test]
 fn new_member_that_has_received_nothing_restarts_without_the_file() -> anyhow::Result<()> {
     let mut cluster = new_cluster(1, &[])?;
     cluster.start_all()?;

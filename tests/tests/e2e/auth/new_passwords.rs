@@ -80,3 +80,27 @@ fn kvorumctl_sends_no_empty_password() -> anyhow::Result<()> {
     }
     Ok(())
 }
+
+#[test]
+fn secret_with_more_than_the_password_adds_no_root_but_keeps_an_existing_one() -> anyhow::Result<()> {
+    let node = start()?;
+    let endpoints = format!("--endpoints={}", node.url());
+    let add = |secret: &str| {
+        etcdctl::kvorumctl(&[
+            &endpoints,
+            "user",
+            "add",
+            "--if-not-exists",
+            &format!("--new-user-password={secret}"),
+            "--",
+            "root",
+        ])
+    };
+    for (secret, cause) in
+        [("word\n", "line break"), ("word ", "space"), ("\u{feff}word", "invisible"), (HASH_OF_EMPTY, "hash")]
+    {
+        ensure!(add(secret).is_err_and(|error| error.to_string().contains(cause)), "{secret:?}");
+    }
+    ensure!(add("word")?.contains("created") && add("word\n")?.is_empty());
+    Ok(())
+}

@@ -6,7 +6,7 @@ use proto::etcdserverpb::{
     AuthRoleGetRequest, AuthUserAddRequest, AuthUserChangePasswordRequest, AuthUserDeleteRequest,
     AuthUserGetRequest, AuthUserGrantRoleRequest, AuthUserListRequest, AuthUserRevokeRoleRequest,
 };
-use types::ROOT;
+use types::{PasswordLine, ROOT};
 
 use crate::commands::auth::role::RoleOutput;
 use crate::commands::auth::setup::SetupUserArgs;
@@ -155,6 +155,17 @@ async fn add_user(session: &Session, flags: AddUserArgs) -> CliResult {
     let (name, password) = if flags.no_password {
         (given, String::new())
     } else if let Some(password) = flags.new_user_password.filter(|password| !password.is_empty()) {
+        if given == ROOT
+            && let Some(cause) = unmeant_password_cause(&password)
+        {
+            // An existing root may have this password, and the chart repeats the command at each upgrade.
+            if flags.if_not_exists && session.call(AuthUserListRequest {}).await?.users.contains(&given) {
+                return Ok(());
+            }
+            return Err(CliError::general(format!(
+                "root was not added, because --new-user-password seems to come from a file with more than the password: {cause}"
+            )));
+        }
         (given, password)
     } else if let Some((name, password)) = given.split_once(':') {
         if name.is_empty() {
@@ -194,6 +205,16 @@ async fn warn_of_v2_password(session: &Session, name: &str) {
          ETCDCTL_API=2 kvorumctl -u root user passwd {}",
         stdx::shell_quote(name)
     ));
+}
+
+/// The Helm chart passes root's secret unchanged, and that is often made from a file.
+fn unmeant_password_cause(text: &str) -> Option<String> {
+    match PasswordLine::parse(text) {
+        _ if text.contains(['\r', '\n']) => Some("it has a line break".to_owned()),
+        Ok(PasswordLine::Plain(_)) => None,
+        Ok(PasswordLine::Hash(_)) => Some("it is a hash".to_owned()),
+        Err(error) => Some(error.to_string()),
+    }
 }
 
 /// The password of a user: typed twice, or a line from stdin.

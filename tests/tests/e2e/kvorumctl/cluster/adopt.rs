@@ -34,6 +34,15 @@ fn adopt(workstation: &Workstation, ca_dir: &str, input: &str) -> anyhow::Result
 }
 
 #[test]
+fn adopted_password_may_end_with_a_space() -> anyhow::Result<()> {
+    let workstation = old_set_up("")?;
+    let output = adopt(&workstation, "ca", "\u{feff}word \r\n")?;
+    ensure!(output.status.success() && workstation.run("update", &[])?.status.success(), "{output:?}");
+    assert_eq!(workstation.read("admin/root-password")?, "word \n");
+    Ok(())
+}
+
+#[test]
 fn adopted_cluster_keeps_its_ca_urls_token_and_settings() -> anyhow::Result<()> {
     let workstation = old_set_up("KVORUM_ARCHIVE_DIR=/backups/1\r\nKVORUM_SNAPSHOT_EVERY=1h\r\n")?;
     let output = adopt(&workstation, "ca", "it's $ecret\n")?;

@@ -238,6 +238,22 @@ fn lost_ca_key_or_password_is_never_replaced() -> anyhow::Result<()> {
 }
 
 #[test]
+fn password_file_with_more_than_the_password_is_refused() -> anyhow::Result<()> {
+    let workstation = Workstation::with_cluster(&[HOSTS])?;
+    let htpasswd = format!("root:{}", workstation.read("admin/root-password.bcrypt")?);
+    for (text, cause) in
+        [("word \r\n", "ends with a space"), (&htpasswd, "has a hash"), (&"p".repeat(73), "72 bytes")]
+    {
+        fs::write(workstation.path("admin/root-password"), text)?;
+        workstation.refuse("update", &[], cause)?;
+    }
+    fs::write(workstation.path("admin/root-password"), "\u{feff}word\r\n")?;
+    workstation.succeed("update", &[])?;
+    assert_eq!(workstation.read("admin/curlrc")?.lines().next(), Some("user = \"root:word\""));
+    Ok(())
+}
+
+#[test]
 fn refused_replacement_changes_no_file() -> anyhow::Result<()> {
     let workstation = Workstation::with_cluster(&[HOSTS])?;
     let stopped = stopped_endpoint()?;

@@ -9,6 +9,7 @@ use std::time::{Duration, UNIX_EPOCH};
 
 use rand::distr::{Alphanumeric, SampleString as _};
 use tls::{CertRequest, generate_certs};
+use types::{PasswordFileError, PasswordLine};
 
 use super::description::Description;
 use super::directory::{
@@ -121,28 +122,42 @@ pub(super) fn require_same_ca(certificate: &Path, ca_dir: &Path) -> CliResult {
 
 pub(super) fn read_password(admin: &Path) -> Result<String, CliError> {
     let path = admin.join(PASSWORD_FILE);
-    let password = read_text(&path)?.trim_end_matches(['\r', '\n']).to_owned();
-    if password.is_empty() || password.contains(char::is_control) {
-        return Err(invalid(&path, "the file must have root's password, on one line"));
-    }
-    Ok(password)
+    let text = read_text(&path)?;
+    let line = text.trim_end_matches('\n');
+    let cause = match PasswordLine::parse(&text) {
+        Ok(PasswordLine::Plain(password)) if !password.contains(char::is_control) => {
+            return Ok(password.to_owned());
+        }
+        // The cluster has this password already, however unusual it is.
+        _ if kept_hash(admin, line).is_some() => return Ok(line.to_owned()),
+        Ok(PasswordLine::Plain(_)) => PasswordFileError::Invisible.to_string(),
+        Ok(PasswordLine::Hash(_)) => "the file has a hash, with which nobody can log in".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    Err(invalid(&path, &format!("{cause}; it must have only root's password, on one line")))
 }
 
+/// Also writes the hash, which tells [`read_password`] that the password is meant as it is.
 pub(super) fn write_password(admin: &Path, password: &str) -> CliResult {
+    password_hash(admin, password)?;
     write_file(&admin.join(PASSWORD_FILE), format!("{password}\n").as_bytes(), PRIVATE)
+}
+
+/// The content of the file with the hash, if that fits `password`.
+fn kept_hash(admin: &Path, password: &str) -> Option<String> {
+    let kept = fs::read_to_string(admin.join(PASSWORD_HASH_FILE)).ok()?;
+    bcrypt::verify(password, kept.trim_end()).ok()?.then_some(kept)
 }
 
 /// A hash has a random salt. So it is kept while it fits, and a restore can tell that a backup has the same password.
 fn password_hash(admin: &Path, password: &str) -> Result<Vec<u8>, CliError> {
-    let path = admin.join(PASSWORD_HASH_FILE);
-    let kept = fs::read_to_string(&path).unwrap_or_default();
-    if bcrypt::verify(password, kept.trim_end()).unwrap_or(false) {
+    if let Some(kept) = kept_hash(admin, password) {
         return Ok(kept.into());
     }
     let hash = bcrypt::hash(password, BCRYPT_COST)
         .map_err(|error| invalid(&admin.join(PASSWORD_FILE), &error.to_string()))?;
     let line = format!("{hash}\n").into_bytes();
-    write_file(&path, &line, PRIVATE)?;
+    write_file(&admin.join(PASSWORD_HASH_FILE), &line, PRIVATE)?;
     Ok(line)
 }
 
