@@ -272,6 +272,14 @@ impl Client {
             AttemptError::Credentials(status) => {
                 return Err(ClientError::Credentials(Box::new(ClientError::Refused(status))));
             }
+            AttemptError::Refused(status)
+                if self.config.credentials.is_some()
+                    && token::needs_v2_root(&status)
+                    && !retries.has_sent_v2_password =>
+            {
+                retries.has_sent_v2_password = true;
+                self.token().sends_v2_password.store(true, Ordering::Relaxed);
+            }
             AttemptError::Refused(status) => {
                 // Calls that wait for a lock can last longer than several tokens.
                 let is_time = retries.reauthenticated_at.is_none_or(|at| at.elapsed() > REAUTH_INTERVAL_MIN);
@@ -346,7 +354,10 @@ impl Client {
         let token = match self.token().state() {
             TokenState::Valid(token) => Some(token),
             TokenState::AuthDisabled => {
-                self.config.credentials.as_ref().and_then(|user| token::for_v2_root(path, user))
+                // The refusal of a snapshot arrives after its stream was opened, and is not retried.
+                let is_wanted =
+                    self.token().sends_v2_password.load(Ordering::Relaxed) || path.ends_with("/Snapshot");
+                self.config.credentials.as_ref().filter(|_| is_wanted).and_then(token::for_v2_root)
             }
             TokenState::Missing => None,
         };
@@ -438,6 +449,7 @@ struct RetryState {
     since_backoff: usize,
     backoffs: u32,
     reauthenticated_at: Option<Instant>,
+    has_sent_v2_password: bool,
 }
 
 impl RetryState {

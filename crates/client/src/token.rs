@@ -1,5 +1,7 @@
 //! The authentication token. It is requested on first use, and again when a member no longer accepts it.
 
+use std::sync::atomic::AtomicBool;
+
 use parking_lot::Mutex;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Status};
@@ -19,29 +21,8 @@ const INVALID: &str = "etcdserver: invalid auth token";
 /// The response to a request without a token. Authentication was enabled after this client had started.
 const NO_USER: &str = "etcdserver: user name is empty";
 
-/// The methods that need a root of v2 while only v2 has users. No other call carries the password.
-const V2_ROOT_METHODS: [&str; 20] = [
-    "Snapshot",
-    "Usage",
-    "SitePromote",
-    "MoveLeader",
-    "Alarm",
-    "MemberAdd",
-    "MemberRemove",
-    "MemberUpdate",
-    "MemberPromote",
-    "AuthEnable",
-    "AuthDisable",
-    "UserAdd",
-    "UserDelete",
-    "UserChangePassword",
-    "UserGrantRole",
-    "UserRevokeRole",
-    "RoleAdd",
-    "RoleDelete",
-    "RoleGrantPermission",
-    "RoleRevokePermission",
-];
+/// A part of the response to a call that needs a root of v2, while only v2 has users.
+const NEEDS_V2_ROOT: &str = "needs a root of v2";
 
 /// The state of the authentication.
 #[derive(Clone, Debug, Default)]
@@ -61,6 +42,8 @@ pub(crate) struct SharedAuthToken {
     state: Mutex<TokenState>,
     /// Held while a token is requested, so that other calls wait for it.
     pub(crate) request_lock: tokio::sync::Mutex<()>,
+    /// Whether a member has asked for a root of v2.
+    pub(crate) sends_v2_password: AtomicBool,
 }
 
 impl SharedAuthToken {
@@ -73,12 +56,16 @@ impl SharedAuthToken {
     }
 }
 
-/// What takes the place of the token if only v2 may have users, for the calls that then need its root.
-pub(crate) fn for_v2_root(path: &str, user: &crate::config::Credentials) -> Option<MetadataValue<Ascii>> {
+/// What takes the place of the token if only v2 has users. etcd 3.4 takes it for an invalid token, so a call has it only after
+/// a member has asked for it.
+pub(crate) fn for_v2_root(user: &crate::config::Credentials) -> Option<MetadataValue<Ascii>> {
     use base64::prelude::{BASE64_STANDARD, Engine as _};
-    let (_, method) = path.rsplit_once('/')?;
-    V2_ROOT_METHODS.contains(&method).then_some(())?;
     format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{}", user.name, user.password))).parse().ok()
+}
+
+/// Whether the call was refused because it lacks the password of a root of v2.
+pub(crate) fn needs_v2_root(status: &Status) -> bool {
+    status.code() == Code::PermissionDenied && status.message().contains(NEEDS_V2_ROOT)
 }
 
 /// Whether authentication is disabled.

@@ -167,3 +167,16 @@ fn compare_command(
         comparison.mismatches.push(place + &refused.concat());
     }
 }
+
+/// Only Kvorum may get the password in place of a token.
+#[test]
+#[ignore = "make test-interop: needs etcd"]
+fn kvorumctl_with_a_user_works_while_etcd_has_no_authentication() -> anyhow::Result<()> {
+    let etcd =
+        ::tests::StandaloneServer::start(&::tests::ServerBinary::etcd_release(EtcdRelease::V3_4)?, &[])?;
+    for command in ["endpoint health", "role add app", "user add root:secret", "auth enable"] {
+        let line = format!("--endpoints={} --command-timeout=30s --user=root:secret {command}", etcd.url());
+        ::tests::etcdctl::kvorumctl(&line.split(' ').collect::<Vec<_>>())?;
+    }
+    Ok(())
+}
