@@ -35,7 +35,7 @@ mod wal_dir;
 
 use std::fs::{self, DirBuilder, File, OpenOptions, TryLockError};
 use std::io::{self, ErrorKind, Write};
-use std::os::unix::fs::{DirBuilderExt, OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt as _, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
@@ -234,10 +234,21 @@ pub fn open_with_wal(path: &Path, log: Option<&Path>) -> Result<DataDir, DataDir
     Ok(DataDir { member, fresh, lock, _log_lock: log_lock })
 }
 
-/// The version of the member that runs in the data directory at `path`, or has run there last. `None` if it is older than 0.10.0,
-/// or if a tool has written to the directory since. Every version empties the lock file, so this is also true after a rollback.
+/// The version of the member that runs in the data directory at `path`, or has run there last. `None` if it is older than 0.10.0.
+/// Those versions empty the lock file, so this is also true after a rollback.
 pub fn last_member_version(path: &Path) -> Option<String> {
-    fs::read_to_string(member_dir(path).join(LOCK_FILE)).ok()?.lines().nth(1).map(str::to_owned)
+    version_in_lock(&member_dir(path).join(LOCK_FILE))
+}
+
+fn version_in_lock(lock: &Path) -> Option<String> {
+    fs::read_to_string(lock).ok()?.lines().nth(1).map(str::to_owned)
+}
+
+/// The content only improves messages, and a full disk may have no room for it.
+fn write_lock(lock: &File, member_version: Option<&str>) {
+    let version = member_version.map(|version| format!("{version}\n")).unwrap_or_default();
+    let text = format!("{}\n{version}", std::process::id());
+    drop(lock.set_len(0).and_then(|()| lock.write_all_at(text.as_bytes(), 0)));
 }
 
 /// Whether the data directory at `path` contains a WAL. Does not lock or change anything.
@@ -272,8 +283,7 @@ pub fn is_empty_dir(path: &Path) -> io::Result<bool> {
 impl DataDir {
     /// Notes in the lock file which version runs the member, for [`last_member_version`].
     pub fn record_member_version(&self, version: &str) {
-        // A full disk may have no room for it, which only repeats a warning.
-        drop(writeln!(&self.lock, "{version}"));
+        write_lock(&self.lock, Some(version));
     }
 
     /// The directory of the WAL.
@@ -392,7 +402,7 @@ fn take_lock(path: &Path, member: &Path) -> Result<File, DataDirError> {
     let at = member.join(LOCK_FILE);
     let mut options = OpenOptions::new();
     let options = options.read(true).write(true).create(true).truncate(false).mode(0o600);
-    let mut lock = options.open(&at).map_err(io_error("open the lock file", &at))?;
+    let lock = options.open(&at).map_err(io_error("open the lock file", &at))?;
     let began = Instant::now();
     while let Err(error) = lock.try_lock() {
         if let TryLockError::Error(error) = error {
@@ -407,8 +417,7 @@ fn take_lock(path: &Path, member: &Path) -> Result<File, DataDirError> {
         // Reason to sleep: a file lock cannot be awaited with a time limit.
         std::thread::sleep(READER_TIMEOUT / 250);
     }
-    // The id only improves a message, and a full disk may have no room for it.
-    drop(lock.set_len(0).and_then(|()| writeln!(lock, "{}", std::process::id())));
+    write_lock(&lock, version_in_lock(&at).as_deref());
     Ok(lock)
 }
 
@@ -549,7 +558,7 @@ mod tests {
         assert!(error.contains(&holder), "{error}");
         drop(folder);
         assert!(!open(parent.path()).expect("unlocked again").is_fresh());
-        assert_eq!(last_member_version(parent.path()), None);
+        assert_eq!(last_member_version(parent.path()).as_deref(), Some("1.2.3"), "a tool keeps it");
     }
 
     #[test]

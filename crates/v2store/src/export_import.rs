@@ -39,6 +39,21 @@ pub fn for_each_node(
     Ok(cursor.finish()?)
 }
 
+/// Whether any node other than the root is stored.
+pub fn has_nodes(store: &Store) -> Result<bool, OpenError> {
+    let snapshot = store.snapshot();
+    let mut cursor =
+        snapshot.scan_uncached(Family::V2, &Span { lower: Some(event_row::END.to_vec()), upper: None });
+    while let Some((key, _)) = cursor.row() {
+        if row::decode_key(key).map_err(|damage| damaged_row_error(key, damage))? != "/" {
+            return Ok(true);
+        }
+        cursor.step();
+    }
+    cursor.finish()?;
+    Ok(false)
+}
+
 /// Stages the index of the last change.
 pub fn stage_index(index: u64, batch: &mut Batch<'_>) {
     RowWriter::new(batch).put_index(index);

@@ -1,6 +1,6 @@
 //! The line of `config check` about the keys that the users of one API protect against the clients of the other.
 //!
-//! It is a warning only while an older version runs the member, or has run it last. Afterwards it is a note, at which no script stops.
+//! It is a warning only while an older version runs the member, or has run it last. Afterwards, and for restored data, it is a note, at which no script stops.
 
 use rehearsal::{Restriction, StoredAccess, V2Settings};
 
@@ -17,15 +17,25 @@ pub(super) fn v2_settings(settings: &Settings) -> V2Settings {
     v2
 }
 
-/// `None` also for a directory that is empty, unreadable or etcd's. Other checks, and the rehearsal, cover those.
+/// `None` also for a directory that is empty, inaccessible or etcd's. Other checks, and the rehearsal, cover those.
 pub(super) fn notice_line(settings: &Settings) -> Option<String> {
     let (path, wal_dir) = (crate::flags::precedence::data_dir(settings), settings.path_value("wal-dir"));
     let v2 = v2_settings(settings);
     if !v2.is_served || folder::has_etcd_data(&path, wal_dir.as_deref()) {
         return None;
     }
-    let stored =
-        (0..READ_ATTEMPTS_MAX).find_map(|_| server::read_stored_auth(&path, wal_dir.as_deref()).ok())??;
+    let is_upgrade = folder::last_member_version(&path).is_none();
+    let read = || server::read_stored_auth(&path, wal_dir.as_deref());
+    let stored = match (1..READ_ATTEMPTS_MAX).fold(read(), |result, _| result.or_else(|_| read())) {
+        Ok(stored) => stored?,
+        Err(error) => {
+            return (is_upgrade && folder::has_wal(&path)).then(|| {
+                let cause = stdx::error_chain(&*error);
+                let text = format!("clients can be locked out if only one API has users, and the users could not be read: {cause}");
+                line("warning", &text)
+            });
+        }
+    };
     let mut access = StoredAccess::default();
     access.has_v3_auth = stored.is_v3_enabled;
     access.has_v2_auth = stored.is_v2_enabled;
@@ -33,8 +43,12 @@ pub(super) fn notice_line(settings: &Settings) -> Option<String> {
     access.anonymous_permissions = stored.anonymous_permissions;
     access.guest_rights = Some(stored.guest_rights);
     let restriction = Restriction::find(&v2, &access)?;
-    Some(match restriction.warning().filter(|_| folder::last_member_version(&path).is_none()) {
-        Some(warning) => format!("warning: {warning}\n"),
-        None => format!("note: {}\n", restriction.description()),
+    Some(match restriction.warning().filter(|_| is_upgrade && stored.has_run) {
+        Some(warning) => line("warning", &warning),
+        None => line("note", restriction.description()),
     })
+}
+
+fn line(kind: &str, text: &str) -> String {
+    format!("{kind}: {text}\n")
 }

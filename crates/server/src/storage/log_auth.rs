@@ -57,8 +57,7 @@ pub fn read_stored_auth(
     let options = Options { memory_bytes: MEMORY_BYTES, ..Options::default() };
     let store = Store::open_read_only(&Generations::new(folder::member_dir(path)).current()?.path, &options)?;
     let (v3, v2) = (Auth::open(&store)?, V2Auth::open(&store)?);
-    let mut has_v2_keys = false;
-    v2store::for_each_node(&store, &mut |path, _, _| has_v2_keys |= path != "/")?;
+    let mut has_v2_keys = v2store::has_nodes(&store)?;
     let (mut next, end) = (Position::load(&store)?.unwrap_or_default().index.0 + 1, wal.last_index() + 1);
     while next < end {
         for entry in wal.entries(next, end, READ_BYTES)? {
