@@ -14,4 +14,4 @@ mod request;
 mod tests;
 
 pub use config::{BrowserError, ConnectionKind, CorsConfig, ResponseHeaders, check_internal_port};
-pub use request::{is_console_call, is_websocket_upgrade, strip_browser_headers};
+pub use request::{exclude_v2_guest, is_console_call, is_websocket_upgrade, strip_browser_headers};

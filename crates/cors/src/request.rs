@@ -1,6 +1,8 @@
 //! What the headers of a request say about its sender.
 
-use http::header::{HOST, HeaderMap, HeaderName, ORIGIN, REFERER, UPGRADE, USER_AGENT};
+use http::header::{
+    AUTHORIZATION, HOST, HeaderMap, HeaderName, HeaderValue, ORIGIN, REFERER, UPGRADE, USER_AGENT,
+};
 use http::uri::Authority;
 use http::{Method, Request, Version};
 
@@ -81,6 +83,17 @@ pub fn strip_browser_headers(headers: &mut HeaderMap) {
     }
     headers.remove(ORIGIN);
     headers.remove(FETCH_SITE);
+}
+
+/// For a request that is served under an untrusted host name because the cluster has users: keeps it from the v2 keys that are
+/// open without a password. It gets credentials that nobody has, unless it has some of its own.
+pub fn exclude_v2_guest<B>(request: &mut Request<B>) {
+    // The path of a v2 key can be percent-encoded, so the other routes are named.
+    let may_be_v2 = !["/v3", "/ui"].iter().any(|start| request.uri().path().starts_with(start));
+    let credentials = request.headers().get(AUTHORIZATION);
+    if may_be_v2 && credentials.is_none_or(|value| value.as_bytes().trim_ascii().is_empty()) {
+        request.headers_mut().insert(AUTHORIZATION, HeaderValue::from_static("Untrusted-Host"));
+    }
 }
 
 /// Whether a page of another origin has sent the request. Without TLS, the server's own origin may have either scheme,

@@ -54,6 +54,7 @@ impl BrowserPolicy {
                 if !is_admitted {
                     return body::browser_error_response(request.headers(), &error);
                 }
+                cors::exclude_v2_guest(&mut request);
             }
             let mut response = handler(request).await;
             if let Some(headers) = headers {

@@ -47,15 +47,16 @@ const COMMON_NAME_IGNORED: &str =
 /// Answers a request.
 pub(crate) async fn handle(
     shared: &Arc<GatewayState>,
-    request: Request<()>,
+    mut request: Request<()>,
     upload: &mut RequestBody,
     connection: &Connection,
     shutdown: &Shutdown,
 ) -> Response<Body> {
-    if let Err(error) = shared.cors.check(&request, connection.kind())
-        && !is_exempt(shared, &request, connection, &error)
-    {
-        return error_response(error.status(), &error.to_string());
+    if let Err(error) = shared.cors.check(&request, connection.kind()) {
+        if !is_exempt(shared, &request, connection, &error) {
+            return error_response(error.status(), &error.to_string());
+        }
+        cors::exclude_v2_guest(&mut request);
     }
     if readiness::is_starting(shared, connection) {
         Box::pin(

@@ -113,7 +113,20 @@ fn browser_may_use_the_advertised_name_and_with_users_any_name() -> anyhow::Resu
     let node = StandaloneServer::start(&ServerBinary::kvorum()?, &["--bcrypt-cost=4"])?;
     let proxy = Proxy::start_for_node(ProxyKind::V2, &node, &[])?;
     etcdctl::create_users(|words| etcdctl::run(&node.url(), words).map(drop))?;
+    let endpoints = format!("--endpoints={}", node.url());
+    etcdctl::kvorumctl(&[
+        &endpoints,
+        "--user=root:secret",
+        "user",
+        "setup",
+        "--anonymous",
+        "--prefix=/open/",
+    ])?;
     for address in [node.address(), proxy.address] {
+        for target in ["/v2/keys/open/a?value=1", "/v2/%6beys/open/a?value=1"] {
+            ensure!(send(address, "PUT", target, &[REBOUND, BROWSER])?.status == 401, "{address}{target}");
+            ensure!(send(address, "PUT", target, &[REBOUND])?.status < 300, "{address}{target}");
+        }
         ensure!(send(address, "GET", "/version", &[REBOUND, BROWSER])?.status == 200, "{address}");
         ensure!(send(address, "GET", "/version", &[OTHER_PAGE])?.status == 403, "{address}");
     }
