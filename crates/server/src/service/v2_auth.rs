@@ -202,11 +202,16 @@ impl V2Auth for Member {
             Change::Disable => self.node.check_required_v3_auth()?,
             _ => {}
         }
-        // In v2, an empty password means that none was sent: a new user is refused, and an existing one keeps its password.
+        // In v2, an empty password means that none was sent. The logged command refuses a new user then, but can report
+        // success for an existing one.
         if let Some(password) = password.filter(|password| !password.is_empty()) {
             check_new_password(&password)?;
             change =
                 change.with_password_hash(self.passwords.hash(password, COST).await.map_err(map_busy_error)?);
+        } else if let Change::PutUser { name, .. } = &change
+            && self.node.state.load().v2_auth.password_hash(name).is_some()
+        {
+            return Ok(Err(V2AuthError::SameUser));
         }
         let may_change_nothing = closes_guest(&change);
         Ok(match self.propose_v2_auth_change(change).await? {
