@@ -176,7 +176,10 @@ fn hint_for_error(error: &ClientError, text: &str) -> Option<&'static str> {
         ),
         ("user name is empty", "authentication is on: use --user NAME[:PASSWORD]"),
         ("needs a root of v2", "use --user with a v2 user that has the role root"),
-        ("permission denied", "`user get NAME --detail` shows what the user may do"),
+        (
+            "permission denied",
+            "`user get NAME --detail` shows what the user may do; while only v2 has users, its role guest decides about bridged keys",
+        ),
         ("authentication failed", "check --user and --password"),
         ("no leader", QUORUM_HINT),
         (

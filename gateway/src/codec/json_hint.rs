@@ -11,6 +11,10 @@ use crate::status::RpcError;
 const LOGIN: &str = "POST the name and the password to /v3/auth/authenticate, and send the token of the response in the \
      header Authorization; v3 does not accept curl -u";
 
+/// The only cause of a missing permission for keys while v3 has no users.
+pub(crate) const BRIDGED_KEYS: &str = "only v2 has users, so v3 clients have the rights of v2's role guest on the keys below \
+     --v2-bridge-prefix; leave those keys out of the range, or grant their path to that role";
+
 /// The advice for an error of `rpc`, if the error often comes from a mistake in writing the request.
 pub(crate) fn for_error(error: &RpcError, rpc: Option<Rpc>) -> Option<String> {
     let is = |known: ApiError| error.text == known.text();

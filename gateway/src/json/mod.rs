@@ -66,9 +66,13 @@ pub(crate) async fn handle(request: Request<'_>) -> Response<Body> {
         return error_response_with_hint(&error, Some(&route_hint::for_method(rpc)));
     }
     audit::begin_call(rpc, "json");
+    let shared = request.shared;
     let refuse = |error: RpcError| {
         // A call that was executed has its answer already.
         audit::end_unreadable_call();
+        if error.text == api::ApiError::PermissionDenied.text() && shared.member.requires_v2_root() {
+            return error_response_with_hint(&error, Some(json_hint::BRIDGED_KEYS));
+        }
         error_response_with_hint(&error, json_hint::for_error(&error, Some(rpc)).as_deref())
     };
     if rpc.is_streaming() {

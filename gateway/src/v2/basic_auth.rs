@@ -2,11 +2,13 @@
 //!
 //! INVARIANT: while authentication is disabled and not required, only that state is checked.
 
-use std::sync::{Arc, Once};
+use std::net::IpAddr;
+use std::sync::Arc;
 
 use api::{ApiError, Caller, Member, Secret, V2Auth, V2Caller};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, Response};
+use parking_lot::Mutex;
 use types::v2auth::Access;
 
 use crate::body::Body;
@@ -15,6 +17,9 @@ use crate::v2::hint;
 
 /// The console sends its v3 login here, because a proxy may want `Authorization` for its own.
 const TOKEN_HEADER: &str = "grpc-metadata-token";
+
+/// The log names so many addresses whose v2 requests were refused because of v3's users.
+const LOGGED_CLIENTS_MAX: usize = 32;
 
 /// `None` while every request is permitted.
 pub(crate) fn active_auth(shared: &GatewayState) -> Option<&dyn V2Auth> {
@@ -64,16 +69,19 @@ pub(crate) fn explain_denial(
     connection: &Connection,
     mut denial: Response<Body>,
 ) -> Response<Body> {
-    static LOGGED: Once = Once::new();
+    // Scripts probe whether v2 is closed, so the first refusal may not be that of a real client.
+    static LOGGED: Mutex<Vec<Option<IpAddr>>> = Mutex::new(Vec::new());
     if shared.member.v2_auth().is_some_and(V2Auth::follows_v3) {
         hint::attach(&mut denial, Some(hint::V3_LOGIN));
-        LOGGED.call_once(|| {
+        let mut logged = LOGGED.lock();
+        if logged.len() < LOGGED_CLIENTS_MAX && !logged.contains(&connection.address) {
+            logged.push(connection.address);
             tracing::warn!(
                 client = connection.address.map(tracing::field::display),
                 "refused a v2 request, because v3's authentication also protects v2: give the client a v3 user, or open its \
-                 prefix with `kvorumctl user setup --anonymous`; further refusals are not logged"
+                 prefix with `kvorumctl user setup --anonymous`; further refusals of this client are not logged"
             );
-        });
+        }
     }
     denial
 }

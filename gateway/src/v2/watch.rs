@@ -2,7 +2,8 @@
 //!
 //! INVARIANT: an event is encoded once for all watches.
 //! INVARIANT: the response is complete only after the single event that was asked for. Every other end breaks it.
-//! INVARIANT: a client that loses the permission to read gets no further events. A change of users or roles ends its wait at once.
+//! INVARIANT: a client that loses the permission to read gets no further events. A change of users or roles ends its wait at once,
+//! if authentication was on when the wait began.
 
 use std::future::Future;
 use std::pin::Pin;

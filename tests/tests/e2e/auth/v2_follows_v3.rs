@@ -265,6 +265,11 @@ fn v3_clients_are_guests_on_bridged_keys_while_only_v2_has_users() -> anyhow::Re
     }
     ensure!(own.receive()?.is_some_and(|line| line.contains("events")));
     ensure!(member.change_guest("revoke", "/open/*")? == 200);
-    ensure!(member.v3("kv/range", &key("/v2/open/a"))?.status == 403);
+    let refused = member.v3("kv/range", &key("/v2/open/a"))?;
+    ensure!(
+        refused.status == 403 && refused.body_text().contains("v2's role guest"),
+        "{}",
+        refused.body_text()
+    );
     member.expect("root", "200 GET /secret")
 }

@@ -72,7 +72,10 @@ impl Setup {
         const UNKNOWN: [&str; 4] = ["404 page not found", "status 405", "code 12", r#""code":12"#];
         let says = |texts: &[&str]| answer.len() < 1000 && texts.iter().any(|text| answer.contains(text));
         // v2 has no other answer for a refusal by v3.
-        let is_denied = says(&DENIALS) || route.need == Need::V2Members && says(&["Internal Server Error"]);
+        let is_denied = says(&DENIALS)
+            || route.need == Need::V2Members && says(&["Internal Server Error"])
+            // The status of `user name is empty`, without its body.
+            || route.protocol == Protocol::Http("HEAD") && matches!(route.need, Need::V3User(_)) && says(&["status 400"]);
         let is_permitted = self.serves(caller, route.need);
         let (reads_v2, reads_v3) = (self.serves(caller, Need::V2Root), self.serves(caller, Need::V3Keys));
         let is_snapshot = is_permitted && route.ends_in(&["snapshot"]);
@@ -82,9 +85,10 @@ impl Setup {
         let may_be_refused = matches!(route.need, Need::Nothing(_))
             && caller != Caller::Nobody
             && says(&["invalid auth token"]);
+        let needs_v2_tree = self.is_bridged && route.ends_in(&["stats/sizes", "stats/changes?afterIndex=0"]);
         if leaks && !reads_both || answer.contains(TOKEN) {
             Some("it shows a secret")
-        } else if says(&UNKNOWN) {
+        } else if says(&UNKNOWN) && !(is_permitted && needs_v2_tree) {
             Some("there is no such route")
         } else if !is_permitted && !is_denied {
             Some("it is served")
