@@ -89,7 +89,7 @@ pub fn strip_browser_headers(headers: &mut HeaderMap) {
 /// open without a password. It gets credentials that nobody has, unless it has some of its own.
 pub fn exclude_v2_guest<B>(request: &mut Request<B>) {
     // The path of a v2 key can be percent-encoded, so the other routes are named.
-    let may_be_v2 = !["/v3", "/ui"].iter().any(|start| request.uri().path().starts_with(start));
+    let may_be_v2 = !["/v3", "/ui/api/v3"].iter().any(|start| request.uri().path().starts_with(start));
     let credentials = request.headers().get(AUTHORIZATION);
     if may_be_v2 && credentials.is_none_or(|value| value.as_bytes().trim_ascii().is_empty()) {
         request.headers_mut().insert(AUTHORIZATION, HeaderValue::from_static("Untrusted-Host"));

@@ -8,12 +8,12 @@
 use std::sync::Arc;
 
 use api::{ClusterEventKind, Code, Consistency, Member};
-use cors::is_console_call;
+use cors::{BrowserError, is_console_call};
 use http::header::{
-    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, LOCATION, ORIGIN,
-    REFERRER_POLICY, WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
+    ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, LOCATION, REFERRER_POLICY,
+    WWW_AUTHENTICATE, X_CONTENT_TYPE_OPTIONS, X_FRAME_OPTIONS,
 };
-use http::{Method, Request, Response, StatusCode};
+use http::{Method, Request, Response, StatusCode, Version};
 use serde_json::{Value, json};
 
 use crate::body::request::RequestBody;
@@ -58,11 +58,23 @@ pub(super) fn is_ui_path(path: &[u8]) -> bool {
     path == b"/ui" || path.starts_with(b"/ui/")
 }
 
-/// Whether a request only opens the console, as a link from another site or member does. That page contains no data.
-pub(super) fn is_link_to_start_page(request: &Request<()>) -> bool {
-    request.method() == Method::GET
-        && matches!(request.uri().path(), "/" | "/ui" | "/ui/")
-        && !request.headers().contains_key(ORIGIN)
+/// Whether a request is served although a check against web pages has failed.
+pub(super) fn is_exempt(request: &Request<()>, error: &BrowserError) -> bool {
+    let path = request.uri().path();
+    match error {
+        // The files contain no data. Another site may link to the start page. And a browser names the page's origin when it loads
+        // a module, which looks foreign behind a plain proxy that changes the host.
+        BrowserError::Origin | BrowserError::Certificate => {
+            let is_file = path.strip_prefix("/ui/").is_some_and(|name| find_file(name).is_some());
+            request.method() == Method::GET && (is_file || matches!(path, "/" | "/ui" | "/ui/"))
+        }
+        // No browser speaks HTTP/1.0, but nginx does by default. The host is then whatever that proxy has chosen, such
+        // as the name of its upstream. A page can forge `X-Forwarded-*`, and a forward proxy also adds `Via`.
+        BrowserError::UntrustedHost(_) => {
+            request.version() == Version::HTTP_10 && is_console_request(path, request)
+        }
+        _ => false,
+    }
 }
 
 /// Whether the request is for the console, or a browser's for the root.
@@ -152,16 +164,20 @@ fn redirect() -> Response<Body> {
     response
 }
 
+fn find_file(name: &str) -> Option<&'static str> {
+    FILES.iter().find(|(known, _)| *known == name).map(|(_, content)| *content)
+}
+
 fn serve_file(name: &str) -> Response<Body> {
     let name = if name.is_empty() { "index.html" } else { name };
-    let Some((_, content)) = FILES.iter().find(|(known, _)| *known == name) else { return text::not_found() };
+    let Some(content) = find_file(name) else { return text::not_found() };
     let kind = match name.rsplit('.').next() {
         Some("html") => "text/html; charset=utf-8",
         Some("css") => "text/css; charset=utf-8",
         Some("svg") => "image/svg+xml",
         _ => "text/javascript; charset=utf-8",
     };
-    text::ok_response(kind, *content)
+    text::ok_response(kind, content)
 }
 
 /// What the console must know before a login.

@@ -10,7 +10,7 @@ use std::sync::Arc;
 
 use cors::BrowserError;
 use http::header::{CONTENT_LENGTH, HeaderValue, LOCATION};
-use http::{Method, Request, Response, StatusCode, Version};
+use http::{Method, Request, Response, StatusCode};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, percent_encode};
 
 use crate::body::Body;
@@ -52,11 +52,16 @@ pub(crate) async fn handle(
     connection: &Connection,
     shutdown: &Shutdown,
 ) -> Response<Body> {
-    if let Err(error) = shared.cors.check(&request, connection.kind()) {
-        if !is_exempt(shared, &request, connection, &error) {
-            return error_response(error.status(), &error.to_string());
+    match shared.cors.check(&request, connection.kind()) {
+        Ok(()) => {}
+        Err(error) if connection.has_console && console::is_exempt(&request, &error) => {}
+        // Users of v2 alone leave the keys of v3 open.
+        Err(BrowserError::UntrustedHost(_))
+            if shared.member.0.get().is_some_and(|member| member.auth_enabled()) =>
+        {
+            cors::exclude_v2_guest(&mut request);
         }
-        cors::exclude_v2_guest(&mut request);
+        Err(error) => return error_response(error.status(), &error.to_string()),
     }
     if readiness::is_starting(shared, connection) {
         Box::pin(
@@ -82,29 +87,6 @@ pub(crate) async fn handle(
         headers.add_to(response.headers_mut());
     }
     if without_body { head_response(response) } else { response }
-}
-
-/// Whether a request is served although a check against web pages has failed.
-fn is_exempt(
-    shared: &GatewayState,
-    request: &Request<()>,
-    connection: &Connection,
-    error: &BrowserError,
-) -> bool {
-    match error {
-        BrowserError::Certificate => connection.has_console && console::is_link_to_start_page(request),
-        BrowserError::UntrustedHost(_) => {
-            // Users of v2 alone leave the keys of v3 open.
-            let has_users = shared.member.0.get().is_some_and(|member| member.auth_enabled());
-            // No browser speaks HTTP/1.0, but nginx does by default. The host is then whatever that proxy has chosen, such
-            // as the name of its upstream. A page can forge `X-Forwarded-*`, and a forward proxy also adds `Via`.
-            let is_proxied_console = request.version() == Version::HTTP_10
-                && connection.has_console
-                && console::is_console_request(request.uri().path(), request);
-            has_users || is_proxied_console
-        }
-        _ => false,
-    }
 }
 
 /// The response to HEAD: the headers of the corresponding GET, including its length. hyper only omits the body by

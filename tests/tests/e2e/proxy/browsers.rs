@@ -109,6 +109,8 @@ fn browser_may_use_the_advertised_name_and_with_users_any_name() -> anyhow::Resu
     ensure!(
         send(named.address(), "GET", "/ui/", &[("Host", "member.example:22379"), BROWSER])?.status == 200
     );
+    // This is how a module of the console arrives through a plain proxy.
+    ensure!(send(named.address(), "GET", "/ui/main.js", &[OTHER_PAGE, BROWSER])?.status == 200);
 
     let node = StandaloneServer::start(&ServerBinary::kvorum()?, &["--bcrypt-cost=4"])?;
     let proxy = Proxy::start_for_node(ProxyKind::V2, &node, &[])?;
@@ -130,5 +132,6 @@ fn browser_may_use_the_advertised_name_and_with_users_any_name() -> anyhow::Resu
         ensure!(send(address, "GET", "/version", &[REBOUND, BROWSER])?.status == 200, "{address}");
         ensure!(send(address, "GET", "/version", &[OTHER_PAGE])?.status == 403, "{address}");
     }
+    ensure!(send(node.address(), "GET", "/ui/api/v2/keys/open/a", &[REBOUND, BROWSER])?.status == 401);
     Ok(())
 }
