@@ -1,6 +1,7 @@
 //! `/v2/auth`: the state of authentication, users and roles, with etcd's error texts.
 
 use api::{ApiError, V2Auth, V2AuthRead};
+use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use types::Secret;
 use types::v2auth::{Access, Change, ChangeResult, Role, V2AuthError};
@@ -51,6 +52,9 @@ pub(crate) async fn handle(
     }
     // Everybody can check whether authentication is enabled.
     let is_open = matches!(subject, AuthResource::Enabled) && method == Method::GET;
+    // The body comes first, because users can change while a slow one arrives.
+    let has_body = method == Method::PUT && !matches!(subject, AuthResource::Enabled);
+    let body = if has_body { read_body(shared, upload).await } else { Ok(Bytes::new()) };
     if !is_open {
         match basic_auth::is_request_permitted(shared, request.headers(), connection, || Access::Root).await {
             Ok(true) => {}
@@ -60,7 +64,7 @@ pub(crate) async fn handle(
     }
     let done = match *method {
         Method::GET => handle_get(shared, auth, &subject).await,
-        Method::PUT => handle_put(shared, auth, subject, upload).await,
+        Method::PUT => handle_put(auth, subject, body).await,
         _ => handle_delete(auth, subject).await,
     };
     let mut response = done.unwrap_or_else(HttpError::into_response);
@@ -132,32 +136,31 @@ async fn handle_get(
     Ok(json_response(StatusCode::OK, text + "\n"))
 }
 
+async fn read_body(shared: &GatewayState, upload: &mut RequestBody) -> Result<Bytes, HttpError> {
+    upload.collect(JSON_BYTES_MAX, shared, || ()).await.map_err(|error| match error {
+        BodyError::TooMany => HttpError::internal(&ApiError::TooManyRequests),
+        BodyError::NoMemory => {
+            let refusal = RpcError::no_memory(shared.scheduler.client_pool());
+            HttpError::new(StatusCode::SERVICE_UNAVAILABLE, refusal.text)
+        }
+        _ => bad_request("Invalid JSON in request body."),
+    })
+}
+
 async fn handle_put(
-    shared: &GatewayState,
     auth: &dyn V2Auth,
     subject: AuthResource,
-    upload: &mut RequestBody,
+    body: Result<Bytes, HttpError>,
 ) -> Result<Response<Body>, HttpError> {
-    let mut read = async || {
-        let body = upload.collect(JSON_BYTES_MAX, shared, || ()).await;
-        body.map_err(|error| match error {
-            BodyError::TooMany => HttpError::internal(&ApiError::TooManyRequests),
-            BodyError::NoMemory => {
-                let refusal = RpcError::no_memory(shared.scheduler.client_pool());
-                HttpError::new(StatusCode::SERVICE_UNAVAILABLE, refusal.text)
-            }
-            _ => bad_request("Invalid JSON in request body."),
-        })
-    };
     let (change, password, status) = match subject {
         AuthResource::User(name) => {
-            let request = UserRequest::parse(&read().await?)
+            let request = UserRequest::parse(&body?)
                 .ok_or_else(|| bad_request("Invalid JSON in request body.").with_hint(hint::USER_BODY))?;
             let (change, password) = change_from_user_request(&name, request)?;
             (change, password, StatusCode::OK)
         }
         AuthResource::Role(name) => {
-            let request = RoleRequest::parse(&read().await?)
+            let request = RoleRequest::parse(&body?)
                 .ok_or_else(|| bad_request("Invalid JSON in request body.").with_hint(hint::ROLE_BODY))?;
             let change = change_from_role_request(&name, request)?;
             let creates = matches!(change, Change::CreateRole(_));

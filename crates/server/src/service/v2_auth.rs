@@ -206,8 +206,13 @@ impl V2Auth for Member {
         // success for an existing one.
         if let Some(password) = password.filter(|password| !password.is_empty()) {
             check_new_password(&password)?;
+            let was_open = !V2Auth::is_enabled(self);
             change =
                 change.with_password_hash(self.passwords.hash(password, COST).await.map_err(map_busy_error)?);
+            // The hash may have waited behind many others.
+            if was_open && V2Auth::is_enabled(self) {
+                return Err(ApiError::PermissionDenied);
+            }
         } else if let Change::PutUser { name, .. } = &change
             && self.node.state.load().v2_auth.password_hash(name).is_some()
         {
