@@ -1,12 +1,12 @@
 //! What the users of v3 may do in v2, while v2 has no authentication of its own.
 //!
-//! A path counts as the v3 key of the same name, or as the bridged key. A caller without credentials has the role
-//! [`V2_ANONYMOUS_ROLE`]. The users and roles of v2 play no part, so a role `guest` that is left over opens nothing.
+//! A path counts as the v3 key of the same name, or as the bridged key. Every caller whose credentials are not wrong has the
+//! role [`V2_ANONYMOUS_ROLE`], because a client cannot leave out its certificate. The users and roles of v2 play no part, so a role `guest` that is left over opens nothing.
 
 use std::sync::Arc;
 
 use api::{ApiError, Caller, NodeKinds, PathRights, V2Caller};
-use auth::{Permissions, Ranges};
+use auth::{Permissions, Ranges, Rights};
 use bridge::Layout;
 use bytes::Bytes;
 use types::v2::Path;
@@ -70,18 +70,23 @@ impl Member {
     /// `None` if the credentials are wrong. As with v2's own users, a certificate that names no user counts as none.
     async fn v3_permissions(&self, caller: V2Caller) -> Result<Option<Permissions>, ApiError> {
         let may_be_anonymous = matches!(caller, V2Caller::Guest | V2Caller::Certificate(_));
-        let anonymous =
-            || Permissions::Some(Arc::new(self.node.state.load().auth.role_rights(V2_ANONYMOUS_ROLE)));
-        Ok(self.v3_user_permissions(caller).await?.or_else(|| may_be_anonymous.then(anonymous)))
+        let none = || Permissions::Some(Arc::default());
+        Ok(self.v3_user_permissions(caller).await?.or_else(|| may_be_anonymous.then(none)))
+    }
+
+    fn anonymous_rights(&self) -> Rights {
+        self.node.state.load().auth.role_rights(V2_ANONYMOUS_ROLE)
     }
 
     /// See [`api::V2Auth::permits`]. The path of a key counts as a prefix, because its node is not known.
     pub(super) async fn v3_permits(&self, caller: V2Caller, access: &Access) -> Result<bool, ApiError> {
         Ok(match (self.v3_permissions(caller).await?, access) {
             (Some(Permissions::All), _) => true,
-            (Some(Permissions::Some(rights)), Access::Key { path, write, .. }) => {
-                let keys = if *write { &rights.write } else { &rights.read };
-                keys.cover(&KeyRange::with_prefix(self.v2_layout().key_of_text(path)))
+            (Some(Permissions::Some(own)), Access::Key { path, write, .. }) => {
+                let range = KeyRange::with_prefix(self.v2_layout().key_of_text(path));
+                let covers =
+                    |rights: &Rights| if *write { &rights.write } else { &rights.read }.cover(&range);
+                covers(&own) || covers(&self.anonymous_rights())
             }
             _ => false,
         })
@@ -92,14 +97,17 @@ impl Member {
         Ok(match self.v3_permissions(caller).await? {
             None => PathRights::default(),
             Some(Permissions::All) => PathRights { read: NodeKinds::BOTH, write: NodeKinds::BOTH },
-            Some(Permissions::Some(rights)) => {
-                let layout = self.v2_layout();
+            Some(Permissions::Some(own)) => {
+                let (layout, anonymous) = (self.v2_layout(), self.anonymous_rights());
                 let (file, directory) = (layout.file_key(path), layout.directory_range(path));
-                let kinds = |keys: &Ranges| NodeKinds {
-                    file: !path.is_root() && keys.contains(&file),
-                    directory: keys.cover(&directory),
+                let kinds = |keys: [&Ranges; 2]| NodeKinds {
+                    file: !path.is_root() && keys.iter().any(|keys| keys.contains(&file)),
+                    directory: keys.iter().any(|keys| keys.cover(&directory)),
                 };
-                PathRights { read: kinds(&rights.read), write: kinds(&rights.write) }
+                PathRights {
+                    read: kinds([&own.read, &anonymous.read]),
+                    write: kinds([&own.write, &anonymous.write]),
+                }
             }
         })
     }

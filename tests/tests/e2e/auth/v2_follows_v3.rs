@@ -1,6 +1,7 @@
 //! While only one API has users, they protect the keys of v2 in both.
 
-use std::net::SocketAddr;
+use std::io::{Read as _, Write as _};
+use std::net::{SocketAddr, TcpStream};
 use std::time::Duration;
 
 use ::tests::etcdctl::kvorumctl;
@@ -221,6 +222,8 @@ fn only_the_anonymous_role_opens_keys_while_v2_follows_v3() -> anyhow::Result<()
     member.ctl("role add v2-anonymous; role grant-permission v2-anonymous readwrite /net/ --prefix")?;
     member.expect("", "200 GET /net?recursive=true\n201 PUT /net/b?value=1&ttl=60\n401 GET /other")?;
     member.expect("root:wrong", "401 GET /net/a")?;
+    member.add_user("other", "read /other")?;
+    member.expect("other", "200 PUT /net/b?value=2\n404 GET /other")?;
     ensure!(member.send("", "PUT /v2/auth/enable", "")?.status == 401);
     ensure!(member.v3("kv/range", &json!({"key": base64("/net/a")}))?.status != 200);
     // The guest has kept its rights.
@@ -272,4 +275,27 @@ fn v3_clients_are_guests_on_bridged_keys_while_only_v2_has_users() -> anyhow::Re
         refused.body_text()
     );
     member.expect("root", "200 GET /secret")
+}
+
+#[test]
+fn change_of_v2_users_is_refused_if_its_body_arrives_after_auth_enable() -> anyhow::Result<()> {
+    const BODY: &str = r#"{"user":"root","password":"chosen"}"#;
+    const CONTINUE: &[u8] = b"HTTP/1.1 100 Continue\r\n\r\n";
+    for is_v2 in [false, true] {
+        let member = Member::start(&[])?;
+        let mut slow = TcpStream::connect(member.address())?;
+        slow.set_read_timeout(Some(TIMEOUT))?;
+        let headers =
+            format!("Host: m\r\nConnection: close\r\nExpect: 100-continue\r\nContent-Length: {}", BODY.len());
+        write!(slow, "PUT /v2/auth/users/root HTTP/1.1\r\n{headers}\r\n\r\n")?;
+        let mut interim = [0; CONTINUE.len()];
+        slow.read_exact(&mut interim)?;
+        ensure!(interim == CONTINUE);
+        if is_v2 { member.enable_v2_auth() } else { member.ctl("user add root:secret; auth enable") }?;
+        slow.write_all(BODY.as_bytes())?;
+        let mut reply = String::new();
+        slow.read_to_string(&mut reply)?;
+        ensure!(reply.starts_with("HTTP/1.1 401"), "{reply}");
+    }
+    Ok(())
 }
