@@ -270,7 +270,7 @@ pub(super) static FLAGS: &[Flag] = &[
         Bool,
         "true",
         "Serve the v2 API. Unlike in etcd, it is enabled by default.\n\
-         It has its own users, and stays open when authentication is enabled for v3.",
+         The users of v3 protect it too, unless it has authentication of its own.",
     ),
     supported_flag(
         Member,

@@ -9,7 +9,7 @@ use super::output::str_field;
 use super::session::{RequestBody, V2Session, resource_path, string_list};
 use super::users::{NameArgs, check_reply};
 use crate::error::{CliError, CliResult};
-use crate::output::{print, print_line};
+use crate::output::{eprint_line, print, print_line};
 
 const ROLES_PATH: &str = "/v2/auth/roles";
 
@@ -144,7 +144,13 @@ impl AuthCommand {
             Self::Enable => (Method::PUT, "Authentication Enabled"),
             Self::Disable => (Method::DELETE, "Authentication Disabled"),
         };
+        let leaves_v3_users = method == Method::PUT && session.follows_v3().await;
         check_reply(session.send(method, "/v2/auth/enable", RequestBody::Empty).await?)?;
+        if leaves_v3_users {
+            eprint_line(
+                "note: the users of v3, and the prefixes of its role v2-anonymous, no longer count in v2. `auth disable` returns to them",
+            );
+        }
         print_line(sentence)
     }
 }

@@ -101,7 +101,9 @@ impl UserCommand {
                 let name = single_arg(&args, "user delete command requires user name as its argument")?;
                 let reply = session.call(AuthUserDeleteRequest { name: name.clone() }).await?;
                 let kind = "etcdserverpb.AuthUserDeleteResponse";
-                session.show(&TextReply::new(format!("User {name} deleted"), kind, reply.header, &reply))
+                session.show(&TextReply::new(format!("User {name} deleted"), kind, reply.header, &reply))?;
+                warn_of_v2_user(session, &name, "can still log in. To delete that too", "remove").await;
+                Ok(())
             }
             Self::Get(flags) => get_user(session, &flags).await,
             Self::List(NoArguments { args }) => {
@@ -121,7 +123,7 @@ impl UserCommand {
                 let reply = session.call(request).await?;
                 let kind = "etcdserverpb.AuthUserChangePasswordResponse";
                 session.show(&TextReply::new("Password updated", kind, reply.header, &reply))?;
-                warn_of_v2_password(session, &name).await;
+                warn_of_v2_user(session, &name, "keeps the old password. To change that too", "passwd").await;
                 Ok(())
             }
             Self::GrantRole(UserRoleArgs { args }) => {
@@ -183,8 +185,8 @@ async fn add_user(session: &Session, flags: AddUserArgs) -> CliResult {
     session.show(&TextReply::new(format!("User {name} created"), kind, reply.header, &reply))
 }
 
-/// Says so if the old password of `name` may still open v2.
-async fn warn_of_v2_password(session: &Session, name: &str) {
+/// Says so if the old password of `name` may still open v2, and names the `command` of v2 that ends that.
+async fn warn_of_v2_user(session: &Session, name: &str, effect: &str, command: &str) {
     let (client, timeout) = (&session.client, session.timeout());
     if V2Auth::fetch(client, timeout).await != Ok(V2Auth::Own) {
         return;
@@ -201,8 +203,7 @@ async fn warn_of_v2_password(session: &Session, name: &str) {
         None => ", if there is one,",
     };
     eprint_line(&format!(
-        "warning: v2 has its own users, and its user {name}{doubt} keeps the old password. To change that too, run: \
-         ETCDCTL_API=2 kvorumctl -u root user passwd {}",
+        "warning: v2 has its own users, and its user {name}{doubt} {effect}, run: ETCDCTL_API=2 kvorumctl -u root user {command} {}",
         stdx::shell_quote(name)
     ));
 }
