@@ -66,13 +66,18 @@ impl Restriction {
         let open = join_permissions(anonymous.iter().map(describe_permission).collect());
         let bridged =
             bridge.map(|prefix| format!(", where PREFIX begins with {prefix:?}")).unwrap_or_default();
+        let add_role = if anonymous.is_empty() {
+            format!("`kvorumctl role add {V2_ANONYMOUS_ROLE}` and ")
+        } else {
+            String::new()
+        };
         Self {
             description: format!(
                 "only v3 has authentication, so v2 clients need a v3 user too. Without a password, they have only the permissions of \
                  the role {V2_ANONYMOUS_ROLE}: {open}"
             ),
             advice: Some(format!(
-                "run `kvorumctl role add {V2_ANONYMOUS_ROLE}` and `kvorumctl role grant-permission {V2_ANONYMOUS_ROLE} readwrite PREFIX --prefix` as root{bridged}"
+                "run {add_role}`kvorumctl role grant-permission {V2_ANONYMOUS_ROLE} readwrite PREFIX --prefix` as root{bridged}"
             )),
         }
     }

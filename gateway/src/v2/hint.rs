@@ -27,8 +27,9 @@ const LOGIN: &str =
     "pass the name and the password of a v2 user who may do this, with curl as -u NAME:PASSWORD";
 
 pub(super) const V3_LOGIN: &str = "v3's authentication also protects v2; pass the name and the password of a v3 user who may do \
-     this, with curl as -u NAME:PASSWORD; root can open a prefix to v2 clients without a password with kvorumctl user setup \
-     --anonymous --prefix=PREFIX";
+     this, with curl as -u NAME:PASSWORD; root can allow more with kvorumctl role grant-permission, or open a prefix to v2 clients \
+     without a password with kvorumctl user setup --anonymous --prefix=PREFIX; with --v2-bridge-prefix, a permission must name \
+     the bridged key";
 pub(super) const FOLLOWS_V3: &str =
     "v2 has no authentication of its own, and follows v3's; v3's auth disable opens both";
 
