@@ -185,9 +185,9 @@ fn revoke_from_large_roles(address: SocketAddr, key: &str) -> anyhow::Result<()>
 #[test]
 fn role_stops_growing_at_a_sixteenth_of_the_capacity() -> anyhow::Result<()> {
     let server = StandaloneServer::start(&ServerBinary::kvorum()?, &["--memory-limit=128MiB"])?;
-    let (address, long) = (server.address(), |number: usize| item(number).repeat(500));
+    let (address, long) = (server.address(), |number: usize| item(number).repeat(250));
     for grant in add_large_roles(address)? {
-        (0..9).try_for_each(|number| send(address, &grant(long(number))).map(drop))?;
+        (0..17).try_for_each(|number| send(address, &grant(long(number))).map(drop))?;
         expect_error(send(address, &grant(item(0))), "for a larger user or role: this one has 4 MiB")?;
     }
     // It changes the access to a key that the role has.
