@@ -43,7 +43,7 @@ fn start_cluster(program: &ServerBinary, members: usize, flags: &[&str]) -> anyh
 }
 
 #[test]
-fn doctor_reports_missing_compaction_backups_and_an_open_v2() -> anyhow::Result<()> {
+fn doctor_reports_missing_compaction_backups_and_authentication() -> anyhow::Result<()> {
     let mut cluster = start_cluster(&ServerBinary::kvorum()?, 1, &["--quota-backend-bytes=8MiB"])?;
     let (url, client) = (cluster.member(0).setup.client_url(), cluster.member(0).client()?);
     wait_for_finding(&url, "note", "compaction", "v2 needs no compaction")?;
@@ -56,7 +56,7 @@ fn doctor_reports_missing_compaction_backups_and_an_open_v2() -> anyhow::Result<
     run(&url, &["compaction", "10"])?;
     wait_for_finding(&url, "ok", "compaction", "a client compacted")?;
     create_users(|words| kvorumctl(&[&["--endpoints", &url], words].concat()).map(drop))?;
-    wait_for_finding(&url, "warning", "config", "v2 is open")?;
+    wait_for_finding(&url, "ok", "config", "authentication is on")?;
 
     let snapshots = tempfile::tempdir()?;
     cluster.member_mut(0).terminate()?;
