@@ -240,7 +240,15 @@ impl api::StoredEvents for StoredEventsReader {
         }
         read.map_err(|error| match error {
             // Clients resume all watches of the stream after this error, and then learn which of them is compacted.
-            ReadError::Compacted => ApiError::TimedOut,
+            ReadError::Compacted => {
+                let address = admission::Request::with_current(admission::Request::client_address).flatten();
+                // Some clients, such as Python's etcd3gw, do not report the end of their stream.
+                tracing::warn!(
+                    client = address.map(tracing::field::display),
+                    "ended the stream of a slow watcher, because the large revision that it was reading has been compacted"
+                );
+                ApiError::TimedOut
+            }
             error => self.node.handle_read_error(error),
         })
     }

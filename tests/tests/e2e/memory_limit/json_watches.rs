@@ -197,5 +197,6 @@ fn defragmentation_breaks_the_chunk_or_frame_of_a_paused_watcher() -> anyhow::Re
             ensure!(error["error"]["message"] == "etcdserver: request timed out", "{error}");
         }
     }
+    server.wait_log_text(&[r#"has been compacted","client":"127.0.0.1""#])?;
     Ok(())
 }
