@@ -139,6 +139,7 @@ async fn handle_get(
 async fn read_body(shared: &GatewayState, upload: &mut RequestBody) -> Result<Bytes, HttpError> {
     upload.collect(JSON_BYTES_MAX, shared, || ()).await.map_err(|error| match error {
         BodyError::TooMany => HttpError::internal(&ApiError::TooManyRequests),
+        BodyError::TooLarge => bad_request("http: request body too large"),
         BodyError::NoMemory => {
             let refusal = RpcError::no_memory(shared.scheduler.client_pool());
             HttpError::new(StatusCode::SERVICE_UNAVAILABLE, refusal.text)
