@@ -53,6 +53,11 @@ impl QuotaMonitor {
         Self { quota_bytes, threshold: Threshold::Low }
     }
 
+    /// Whether the quota was reached, and the size has not fallen well below it since.
+    pub fn is_full(&self) -> bool {
+        self.threshold == Threshold::Full
+    }
+
     /// Checks a size.
     pub fn check_size(&mut self, bytes: u64) -> QuotaStatus {
         let quota = self.quota_bytes;

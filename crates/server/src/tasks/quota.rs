@@ -46,6 +46,7 @@ pub(crate) struct SpaceMonitor {
     level: QuotaMonitor,
     // The quota was reached, and the alarm has to be raised.
     alarm_wanted: bool,
+    /// Whether the alarm was active at the last check. One that is found at the start was not raised under this quota.
     was_raised: bool,
     proposal: ProposalTracker,
     leftover: Leftover,
@@ -65,7 +66,7 @@ impl SpaceMonitor {
     pub(crate) fn new(options: SpaceMonitorOptions, quota_bytes: Option<u64>) -> Self {
         let (level, proposal) =
             (QuotaMonitor::new(quota_bytes.unwrap_or(u64::MAX)), ProposalTracker::default());
-        Self { options, level, alarm_wanted: false, was_raised: false, proposal, leftover: Leftover::Absent }
+        Self { options, level, alarm_wanted: false, was_raised: true, proposal, leftover: Leftover::Absent }
     }
 
     /// Checks the size. Call it after each reading.
@@ -107,7 +108,8 @@ impl SpaceMonitor {
         if is_raised || verdict.has_room {
             self.alarm_wanted = false;
         }
-        self.report_leftover_alarm(node, replicated, verdict.has_room.then_some(size));
+        let is_below_quota = verdict.has_room || !self.level.is_full() && size < quota - quota / 50;
+        self.report_leftover_alarm(node, replicated, is_below_quota.then_some(size));
         // The list of alarms shows the outcome. Waiting for the timeout in any case keeps the alarm from flapping.
         self.proposal.finish(node.shared.uptime(), ProposalStatus::Pending);
         let is_free = self.proposal.is_idle();

@@ -110,3 +110,22 @@ fn alarm_of_a_former_member_is_reported_and_not_ended() -> anyhow::Result<()> {
     disarm_and_write(&cluster)?;
     cluster.mark_passed()
 }
+
+#[test]
+fn alarm_is_left_over_after_a_small_raise_of_the_quota() -> anyhow::Result<()> {
+    let mut cluster = start_full_cluster(1)?;
+    // A start can change the size, so it is measured after one.
+    restart_with(&mut cluster, 0, &["--quota-backend-bytes=1GiB"])?;
+    wait_hint(&cluster, ONLY_DISARM)?;
+    let status = json::call_v3(cluster.member(0).address(), "maintenance/status", &json!({}))?;
+    let size: u64 = status["dbSize"].as_str().context("no size")?.parse()?;
+    cluster.member(0).wait_log_text(&[LEFTOVER])?;
+    let exceeded = |cluster: &Cluster| cluster.member(0).log().matches("the database has exceeded").count();
+    let before = exceeded(&cluster);
+    restart_with(&mut cluster, 0, &[&format!("--quota-backend-bytes={}", size * 100 / 94)])?;
+    wait_hint(&cluster, "`alarm disarm` alone")?;
+    until(TIMEOUT, || (reports(&cluster, 0) == 2).then_some(())).context("the log is silent")?;
+    ensure!(exceeded(&cluster) == before, "the log calls the database full");
+    disarm_and_write(&cluster)?;
+    cluster.mark_passed()
+}

@@ -9,6 +9,8 @@ use super::{Finding, Severity};
 
 /// Below this part of its quota, a member has room again. `--auto-disarm` has the same limit.
 const ROOM_RATIO: f64 = 0.9;
+/// From this part on, a member counts as full, because a write raises the alarm by an estimate.
+const FULL_RATIO: f64 = 0.98;
 
 /// The sizes of a voter, in bytes.
 struct VoterSpace<'a> {
@@ -90,6 +92,11 @@ fn advise(voters: &[VoterSpace<'_>], is_complete: bool) -> String {
         format!(
             "freed space still counts towards the quota on {names}: run `defrag --cluster`, and then `alarm disarm`"
         )
+    } else if full.iter().all(|voter| voter.size < FULL_RATIO * voter.quota) {
+        format!(
+            "little of the quota is left on {names}: `alarm disarm` alone accepts writes again; for more room, \
+             raise --quota-backend-bytes, or run `compaction`, which deletes the history"
+        )
     } else {
         format!(
             "the database is full on {names}: raise --quota-backend-bytes, or run `compaction`, which deletes the \
@@ -112,11 +119,16 @@ mod tests {
             (vec![], false, "not known"),
             (vec![raised(), full()], true, "too small on b:"),
             (vec![voter("a", 100.0, 10.0, 100.0)], true, "on a: run `defrag"),
+            (vec![voter("a", 95.0, 95.0, 100.0)], true, "left on a: `alarm disarm` alone"),
             (vec![voter("a", 90.0, 90.0, 100.0), full()], false, "full on a, b:"),
         ] {
             let hint = advise(&voters, is_complete);
             assert!(hint.contains(advice), "{hint}");
-            assert_eq!(hint.contains("compaction"), advice.starts_with("full"), "{hint}");
+            assert_eq!(
+                hint.contains("compaction"),
+                advice.starts_with("full") || advice.starts_with("left"),
+                "{hint}"
+            );
         }
     }
 
