@@ -11,8 +11,8 @@
 # To use an image that you already have, name it in KVORUM_IMAGE, and run `docker compose up -d --no-build`.
 #
 # The members have no TLS and no users, so all ports are published on loopback only. KVORUM_BIND_ADDRESS=0.0.0.0 opens
-# all but Grafana's to everybody who can reach this machine. docs/operations/compose.md has the steps for TLS, backups and
-# upgrades.
+# all but Grafana's to everybody who can reach this machine. docker/secure-cluster turns on TLS and users.
+# docs/operations/compose.md has the steps for backups and upgrades.
 
 x-member: &member
   image: "${KVORUM_IMAGE:-kvorum}"

@@ -1,4 +1,4 @@
-# Follows compose.tls.yaml while a cluster with data changes to TLS. The members then also accept plain connections.
+# Follows compose.tls.yaml while docker/secure-cluster changes a cluster to TLS. The members then also accept plain connections.
 
 services:
   infra0:

@@ -1,4 +1,4 @@
-# Turns on TLS for compose.yaml. docs/operations/compose.md#turn-on-tls has the steps.
+# Turns on TLS for compose.yaml. docker/secure-cluster adds this file: see docs/operations/compose.md#turn-on-tls.
 #
 # Members prove who they are with certificates, and clients with passwords. The peer port is 2382, so that a cluster with
 # data can also keep its plain port 2380 while it changes over.

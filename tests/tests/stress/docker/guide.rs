@@ -13,6 +13,7 @@ use super::{MEMBERS, TIMEOUT, monitoring, wait_healthy};
 
 const RESTORE: &str = "Restore a snapshot";
 const SCHEDULED: &str = "Restore a scheduled backup";
+const TLS: &str = "Turn on TLS";
 const UPGRADE: &str = "Upgrade and roll back";
 
 struct Operator {
@@ -182,10 +183,13 @@ fn restore_from_each_source(operator: &mut Operator) -> anyhow::Result<()> {
 fn turn_on_tls_and_users(operator: &mut Operator) -> anyhow::Result<()> {
     operator.engine.build_prometheus_image(Path::new("/usr/bin/prometheus"))?;
     // As if a user other than root had created it.
-    operator.shell("install -d -o 1234 certs")?;
-    with_quorum(|| operator.run("Turn on TLS", &[1, 2, 3, 4, 5]).map(drop))?;
-    operator.run("Turn on users", &[1, 2])?;
-    operator.definitions.clear();
+    operator
+        .shell("install -d -o 1234 certs; docker compose --profile monitoring up -d --no-deps prometheus")?;
+    let without_terminal = ("secure-cluster", "secure-cluster --yes <<< change-me");
+    with_quorum(|| operator.run_replacing(TLS, &[1], without_terminal).map(drop))?;
+    // A repeat must not open http again, so it asks for nothing.
+    operator.run(TLS, &[1])?;
+    monitoring::check_tls_targets()?;
     operator.shell("docker compose --profile monitoring down; docker compose up -d; docker compose --profile monitoring up -d prometheus")?;
     MEMBERS.iter().try_for_each(|(name, _)| wait_healthy(&operator.engine, name))?;
     monitoring::check_tls_targets()?;
@@ -212,7 +216,7 @@ fn restore_with_tls_after_loss_of_all_volumes(operator: &mut Operator) -> anyhow
     operator.shell("mv backup.db before-tls.db")?;
     operator.run_replacing("Save a snapshot", &[1], ("kvorumctl", "kvorumctl --user root:change-me"))?;
     operator.shell("docker compose --profile monitoring down -v")?;
-    operator.run("Turn on TLS", &[1])?;
+    operator.run(TLS, &[2])?;
 
     let dry_run = "docker compose run --rm --no-deps -T infra0 restore - --dry-run < before-tls.db";
     let refusal = operator.shell(dry_run).err().context("the old peer URLs are accepted")?.to_string();

@@ -8,6 +8,7 @@ mod life_cycle;
 mod network;
 mod one_machine;
 mod operator;
+mod secure_cluster;
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;

@@ -1,36 +1,17 @@
-//! The cluster of `compose.yaml` runs on the workstation. It keeps its settings when it gets TLS or newer files, and moves to
+//! The cluster of `compose.yaml` runs on the workstation. It keeps its settings when it gets newer files, and moves to
 //! three machines that have host names.
 
 use anyhow::{Context as _, ensure};
 
 use super::clients::{probe_without_password, repeat_during};
 use super::network::{Network, WORKSTATION};
-use super::operator::{Operator, expect_refusal};
+use super::operator::Operator;
 use super::{MACHINES, PAGE, RESTORE, START, copy_image, member_logs, monitor, write_folders};
 
-const ONE_MACHINE_PAGE: &str = "operations/compose.md";
-const TLS: &str = "Turn on TLS";
+pub(super) const ONE_MACHINE_PAGE: &str = "operations/compose.md";
+pub(super) const TLS: &str = "Turn on TLS";
 /// Version 0.7.0, whose steps for TLS leave the override file out.
 const RELEASE: &str = "f295f13";
-
-#[test]
-#[ignore = "make test-full PART=compose-machines: needs Docker"]
-fn tls_steps_keep_the_override_file_needs_root() -> anyhow::Result<()> {
-    let network = &Network::start(&[])?;
-    network.check_out_current()?;
-    let operator = &mut Operator::new(network, ONE_MACHINE_PAGE)?;
-    network.shell(WORKSTATION, "echo KVORUM_ADVERTISE_HOST=127.0.0.1 > .env")?;
-    start_with_override(operator)?;
-    let forget =
-        r#"printf 'COMPOSE_FILE="compose.yaml:docker/compose.tls.yaml"\r\n' >> .env; docker/rolling-restart"#;
-    expect_refusal(network, WORKSTATION, forget, "would lose the settings of compose.override.yaml")?;
-    for blocks in [[1, 2], [3, 4]] {
-        operator.run(&[WORKSTATION], TLS, &blocks)?;
-        let settings = container_settings(network)?;
-        ensure!(settings.matches("ETCD_QUOTA_BACKEND_BYTES=8GiB").count() == 3, "{settings}");
-    }
-    network.shell(WORKSTATION, "docker compose exec infra2 kvorumctl get key | grep kept").map(drop)
-}
 
 #[test]
 #[ignore = "make test-full PART=compose-machines: needs Docker"]
@@ -57,7 +38,7 @@ fn released_tls_cluster_keeps_its_settings_and_moves_to_three_machines_needs_roo
         .with_context(|| member_logs(network))
 }
 
-fn start_with_override(operator: &mut Operator) -> anyhow::Result<()> {
+pub(super) fn start_with_override(operator: &mut Operator) -> anyhow::Result<()> {
     let options = "services: {infra0: &all {environment: {ETCD_QUOTA_BACKEND_BYTES: 8GiB}}, infra1: *all, infra2: *all}";
     std::fs::write(operator.network.checkout().join("compose.override.yaml"), options)?;
     operator.run_replacing(&[WORKSTATION], START, &[1], &[("--build", "--no-build")])?;
@@ -66,7 +47,7 @@ fn start_with_override(operator: &mut Operator) -> anyhow::Result<()> {
 }
 
 /// The variables and mounts of all members. An empty variable counts as unset.
-fn container_settings(network: &Network) -> anyhow::Result<String> {
+pub(super) fn container_settings(network: &Network) -> anyhow::Result<String> {
     let template = "{{range .Config.Env}}{{println $.Name .}}{{end}}{{range .Mounts}}{{println $.Name .Source .Destination}}{{end}}";
     network.shell(
         WORKSTATION,
