@@ -254,6 +254,8 @@ fn member_with_auth_and_nospace_alarm_counts_as_available() -> anyhow::Result<()
         let mut node = StandaloneServer::start(&program, &["--enable-v2"])?;
         let send = |method, target, body: &str| {
             let mut headers = ::tests::v2::basic_auth("root:secret");
+            // etcd asks for no password here, and takes one for an invalid token.
+            headers.retain(|_| program.flavor == ::tests::node::ServerKind::Kvorum);
             headers.push(("Content-Type".to_owned(), "application/json".to_owned()));
             let request = http1::encode_request(method, target, &headers, Some(body.as_bytes()));
             let reply = http1::send_on_new_connection(node.address(), &request, TIMEOUT)?;

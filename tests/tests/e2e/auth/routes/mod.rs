@@ -85,7 +85,7 @@ impl Setup {
         let may_be_refused = matches!(route.need, Need::Nothing(_))
             && caller != Caller::Nobody
             && says(&["invalid auth token"]);
-        let needs_v2_tree = self.is_bridged && route.ends_in(&["stats/sizes", "stats/changes?afterIndex=0"]);
+        let needs_v2_tree = self.is_bridged && route.ends_in(&["stats/sizes", "stats/changes"]);
         if leaks && !reads_both || answer.contains(TOKEN) {
             Some("it shows a secret")
         } else if says(&UNKNOWN) && !(is_permitted && needs_v2_tree) {
