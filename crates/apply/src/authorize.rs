@@ -27,7 +27,7 @@ pub fn authorize(
             revoked.iter().try_for_each(|lease| authorize_revoke(auth, leases, author, lease.id))
         }
         // A request for a token follows a password check, and is not authenticated yet. The others are internal
-        // commands, which clients cannot send, and those of v2, which has its own users.
+        // commands, which clients cannot send, and those of v2, which the gateway checks.
         Command::Auth(AuthChange::Authenticate { .. })
         | Command::SetMember(_)
         | Command::CheckpointLeases(_)

@@ -1,7 +1,8 @@
 //! What the users of v3 may do in v2, while v2 has no authentication of its own.
 //!
 //! A path counts as the v3 key of the same name, or as the bridged key. Every caller whose credentials are not wrong has the
-//! role [`V2_ANONYMOUS_ROLE`], because a client cannot leave out its certificate. The users and roles of v2 play no part, so a role `guest` that is left over opens nothing.
+//! role [`V2_ANONYMOUS_ROLE`], because a client cannot leave out its certificate.
+//! The users and roles of v2 play no part, so a role `guest` that is left over opens nothing.
 
 use std::sync::Arc;
 
