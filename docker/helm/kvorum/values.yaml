@@ -70,6 +70,7 @@ auth:
   # - {name: patroni, secret: patroni-etcd, prefix: /service/, access: readwrite}
   users: []
   # If you turn v2 on, its clients may read and write below these prefixes without a password, such as /coreos.com/network for Flannel.
+  # With --v2-bridge-prefix=/v2/, name the bridged keys: /v2/coreos.com/network.
   # Removing a prefix here does not close it: run `kvorumctl role revoke-permission v2-anonymous PREFIX --prefix`.
   v2AnonymousPrefixes: []
   # With v2 on, an upgrade from before 0.10.0 can lock clients out. It needs those prefixes, or this confirmation: docs/operations/helm.md.

@@ -68,6 +68,25 @@ spec:
 {{- if and $stored (ne $before "true") (eq (include "kvorum.v2FollowsV3" .) "true") }}true{{ end -}}
 {{- end }}
 
+{{/* The members' --v2-bridge-prefix, as far as the values show it. An argument overrides the variable, and the last one counts. */}}
+{{- define "kvorum.bridgePrefix" -}}
+{{- $prefix := "" -}}
+{{- range .Values.extraEnv -}}
+{{- if eq .name "ETCD_V2_BRIDGE_PREFIX" }}{{ $prefix = .value | default "" | toString }}{{ end -}}
+{{- end -}}
+{{- $previous := "" -}}
+{{- range $argument := .Values.extraArgs | default list | toStrings -}}
+{{- if regexMatch "^--?v2-bridge-prefix$" $previous -}}
+{{- $prefix = $argument -}}
+{{- else if regexMatch "^--?v2-bridge-prefix=" $argument -}}
+{{- $prefix = (splitn "=" 2 $argument)._1 -}}
+{{- end -}}
+{{- $previous = $argument -}}
+{{- end -}}
+{{- /* Only the kubelet knows the value of a $(VARIABLE). */ -}}
+{{- if not (contains "$" $prefix) }}{{ $prefix }}{{ end -}}
+{{- end }}
+
 {{- define "kvorum.pod" -}}
 automountServiceAccountToken: false
 # The variables for a service named kvorum or etcd would be taken for settings.

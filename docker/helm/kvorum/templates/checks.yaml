@@ -12,6 +12,17 @@
 {{- if and .Values.auth.v2AnonymousPrefixes (not .Values.auth.rootSecret) }}
 {{- fail "auth.v2AnonymousPrefixes needs auth.rootSecret" }}
 {{- end }}
+{{- $bridge := include "kvorum.bridgePrefix" . }}
+{{- if and $bridge .Values.auth.v2AnonymousPrefixes }}
+{{- /* One is enough: while the bridge is being turned on, the members without it need the others. */}}
+{{- $opensBridgedKeys := false }}
+{{- range .Values.auth.v2AnonymousPrefixes }}
+{{- $opensBridgedKeys = or $opensBridgedKeys (hasPrefix $bridge .) (hasPrefix . $bridge) }}
+{{- end }}
+{{- if not $opensBridgedKeys }}
+{{- fail (printf "auth.v2AnonymousPrefixes would open nothing: with --v2-bridge-prefix=%s, it must name the bridged keys, which begin with %[1]s" $bridge) }}
+{{- end }}
+{{- end }}
 {{- if and .Values.restore.enabled (not .Values.backup.location) }}
 {{- fail "restore.enabled needs backup.location" }}
 {{- end }}

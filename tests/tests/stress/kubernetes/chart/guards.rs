@@ -128,6 +128,9 @@ fn upgrade_that_closes_v2_needs_its_prefixes_or_a_confirmation() -> anyhow::Resu
         dry_run("auth.rootSecret=root")?;
         dry_run(&format!("{USERS},image.tag=0.9.0"))?;
         ensure!(!dry_run(&format!("{USERS},auth.acceptLockout=true"))?.contains("v2-anonymous"));
+        let bridge = "auth.rootSecret=root,extraArgs={--enable-v2=true,--v2-bridge-prefix=/v2/}";
+        ensure_refused(dry_run(&format!("{bridge},{PREFIX}")), "it must name the bridged keys")?;
+        dry_run(&format!("{bridge},auth.v2AnonymousPrefixes={{/v2/coreos.com/network}}"))?;
 
         // No job ever ends here, so the upgrade must fail before it has changed the members.
         let before = release.member_spec()?;
