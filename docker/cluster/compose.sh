@@ -6,7 +6,7 @@
 
 PROGRAM='the image'
 STOP_COMMAND="(cd $(printf %q "$PWD") && docker compose stop member)"
-STOP_AND_START="(cd $(printf %q "$PWD") && docker compose stop member && ./member)"
+STOP_AND_START="(cd $(printf %q "$PWD") && docker compose stop member && $LOCKOUT_AGREEMENT./member)"
 # It is external to the project, so that `docker compose down -v` leaves a member that can start.
 CERTS_VOLUME=kvorum-machine-certs
 FILES_CONTAINER=kvorum-machine-files

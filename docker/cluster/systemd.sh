@@ -5,7 +5,7 @@
 
 PROGRAM='the installed package'
 STOP_COMMAND='systemctl stop kvorum'
-STOP_AND_START="$STOP_COMMAND && $(printf %q "$PWD/member")"
+STOP_AND_START="$STOP_COMMAND && $LOCKOUT_AGREEMENT$(printf %q "$PWD/member")"
 UNIT=kvorum.service
 PACKAGE_SETTINGS=/etc/kvorum/kvorum.conf
 SETTINGS=/etc/kvorum/cluster.conf
