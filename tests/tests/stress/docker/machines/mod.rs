@@ -5,6 +5,7 @@
 mod adoption;
 mod clients;
 mod life_cycle;
+mod lockout;
 mod network;
 mod one_machine;
 mod operator;
