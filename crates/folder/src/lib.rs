@@ -244,11 +244,11 @@ fn version_in_lock(lock: &Path) -> Option<String> {
     fs::read_to_string(lock).ok()?.lines().nth(1).map(str::to_owned)
 }
 
-/// The content only improves messages, and a full disk may have no room for it.
+/// The content only improves messages, and a full disk may have no room for it. Overwriting it needs none.
 fn write_lock(lock: &File, member_version: Option<&str>) {
     let version = member_version.map(|version| format!("{version}\n")).unwrap_or_default();
     let text = format!("{}\n{version}", std::process::id());
-    drop(lock.set_len(0).and_then(|()| lock.write_all_at(text.as_bytes(), 0)));
+    drop(lock.write_all_at(text.as_bytes(), 0).and_then(|()| lock.set_len(text.len() as u64)));
 }
 
 /// Whether the data directory at `path` contains a WAL. Does not lock or change anything.
