@@ -168,7 +168,8 @@ export async function v2Stream(path, signal) {
 export async function logIn(api, name, password) {
   if (api === "v2") {
     const basic = `Basic ${btoa(fromText(`${name}:${password}`))}`;
-    if (!(await isV2User(basicHeader(basic)))) throw new Error("No v2 user has this name and password. The users of v3 are others.");
+    if (!(await isV2User(basicHeader(basic))))
+      throw new Error("No v2 user has this name and password. The users of v3 are others.");
     account.basic = basic;
     return;
   }
