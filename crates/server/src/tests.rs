@@ -6,6 +6,7 @@ mod cluster;
 mod leases;
 mod maintenance;
 mod range_stream;
+mod sorted_ranges;
 mod watches;
 mod write_checks;
 

@@ -24,7 +24,7 @@ pub struct KeyValue {
 /// The sort order of a range response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum SortOrder {
-    /// By key, ascending, as stored. With another target than the key: ascending.
+    /// By key, ascending, as stored. With another target than the key, a member turns it into [`Self::Ascend`].
     #[default]
     None,
     /// Smallest first.

@@ -10,7 +10,7 @@ use consensus::ProposalKind;
 use mvcc::ReadError;
 use types::{
     Alarm, DeleteRange, DeleteReply, KeyRange, PrefixStatsPage, PrefixStatsQuery, Put, PutReply, RangeQuery,
-    RangeReply, Revision, SortOrder, SortTarget, Txn, TxnReply,
+    RangeReply, Revision, SortOrder, SortTarget, Txn, TxnOp, TxnReply,
 };
 
 use crate::auth::authenticator::{AUTH_ATTEMPTS_MAX, auth_error};
@@ -40,14 +40,33 @@ fn read_range(
     mvcc.range_with_byte_limit(query, bytes_max)
 }
 
+/// Gives a sort target its direction. Without one, the keyspace sorts only the first keys, as etcd does. That has to stay so,
+/// because the logs of earlier versions have such queries, and every member must get the same outcome from them.
+fn complete_sort_order(query: &mut RangeQuery) {
+    if query.order == SortOrder::None && query.target != SortTarget::Key {
+        query.order = SortOrder::Ascend;
+    }
+}
+
+fn complete_sort_orders(txn: &mut Txn) {
+    for op in txn.success.iter_mut().chain(&mut txn.failure) {
+        match op {
+            TxnOp::Range(query) => complete_sort_order(query),
+            TxnOp::Txn(nested) => complete_sort_orders(nested),
+            TxnOp::Put(_) | TxnOp::Delete(_) => {}
+        }
+    }
+}
+
 impl Member {
     /// Reads a range.
     pub(crate) async fn handle_range(
         &self,
         caller: &Caller,
-        query: RangeQuery,
+        mut query: RangeQuery,
         consistency: Consistency,
     ) -> Result<Reply<RangeReply>, ApiError> {
+        complete_sort_order(&mut query);
         let durations = &self.metrics.work.durations;
         let timer = durations.start_request("Range");
         self.wait_for_consistency(consistency).await?;
@@ -148,9 +167,10 @@ impl Member {
     pub(crate) async fn handle_txn(
         &self,
         caller: &Caller,
-        txn: Txn,
+        mut txn: Txn,
         serializable_reads: bool,
     ) -> Result<Reply<TxnReply>, ApiError> {
+        complete_sort_orders(&mut txn);
         if txn.is_read_only() {
             let timer = self.metrics.work.durations.start_request("ReadonlyTxn");
             let consistency =

@@ -2,6 +2,7 @@
 //!
 //! Between two chunks, only the position is kept. If the revision is compacted meanwhile, the stream ends with an
 //! error. The chunks are in key order. As in etcd, a sort target without a direction sorts within each chunk.
+//! With a limit, the sort decides which keys are returned, so such a range is read at once, and only sent in chunks.
 
 use std::sync::Arc;
 
@@ -44,6 +45,33 @@ struct RangeChunks {
     count: Option<u64>,
 }
 
+/// A sorted range that has been read, and is being sent in chunks.
+struct SortedChunks {
+    header: Header,
+    kvs: std::vec::IntoIter<KeyValue>,
+    /// `more` and `count`, until the last chunk has taken them.
+    end: Option<(bool, u64)>,
+}
+
+#[async_trait]
+impl RangeStream for SortedChunks {
+    async fn next(&mut self) -> Result<Option<Reply<RangeReply>>, ApiError> {
+        let (mut body, mut bytes) = (RangeReply::default(), 0);
+        while bytes < CHUNK_BYTES_MAX
+            && body.kvs.len() < CHUNK_KEYS_MAX
+            && let Some(kv) = self.kvs.next()
+        {
+            bytes += kv.key.len() + kv.value.len();
+            body.kvs.push(kv);
+        }
+        if self.kvs.as_slice().is_empty() {
+            let Some(end) = self.end.take() else { return Ok(None) };
+            (body.more, body.count) = end;
+        }
+        Ok(Some(Reply { header: self.header, body }))
+    }
+}
+
 impl Member {
     /// Starts to answer a range in chunks.
     pub(crate) async fn handle_range_stream(
@@ -58,6 +86,11 @@ impl Member {
         }
         if query.mod_bounds.is_bounded() || query.create_bounds.is_bounded() {
             return Err(ApiError::StreamFiltered);
+        }
+        if query.target != SortTarget::Key && query.limit > 0 {
+            let Reply { header, body } = self.handle_range(caller, query, consistency).await?;
+            let end = Some((body.more, body.count));
+            return Ok(Box::new(SortedChunks { header, kvs: body.kvs.into_iter(), end }));
         }
         let may_read =
             || self.node.authorize(caller)?.permissions.check_read(&query.range).map_err(auth_error);
