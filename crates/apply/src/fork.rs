@@ -124,6 +124,14 @@ impl StateMachine {
         }
         let history = ClusterHistory::new(plan.history, self.position.index, Some(parent));
         batch.put(Family::Meta, HISTORY_ROW, &history.encode());
+        // The holder of a lease may have renewed it in the lost entries.
+        for (id, lease) in self.leases.list() {
+            if lease.remaining > 0 && lease.deadline.is_none() {
+                self.leases
+                    .apply_checkpoint(id, lease.born, 0, &mut batch)
+                    .expect("the lease was just listed");
+            }
+        }
         if let Some(options) = &plan.recovery {
             self.bump_revisions(options, &mut writer, &mut batch)?;
             self.end_tokens(plan.term, &mut batch);
@@ -188,12 +196,6 @@ impl StateMachine {
         batch: &mut Batch<'_>,
     ) -> Result<RecoveryRecord, StoreError> {
         crate::level::raise_cluster_level(&self.store, LEVEL, batch)?;
-        // The holder of a lease may have renewed it in the lost entries.
-        for (id, lease) in self.leases.list() {
-            if lease.remaining > 0 && lease.deadline.is_none() {
-                self.leases.apply_checkpoint(id, lease.born, 0, batch).expect("the lease was just listed");
-            }
-        }
         for member in &removed {
             self.alarms.disarm_member(member.id, batch);
             member.peer_urls.iter().for_each(|url| batch.put(Family::Meta, &vacant_url_key(url), &[]));

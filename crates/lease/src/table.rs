@@ -266,10 +266,11 @@ impl Leases {
         Ok(())
     }
 
-    /// Makes all leases count as granted at `born`, the beginning of a new log, and stages their rows.
+    /// Makes all leases count as granted at `born`, the beginning of a new log, and stages their rows. They lose their
+    /// checkpoints, because they may have been renewed since the backup.
     pub fn apply_log_reset(&self, born: Index, batch: &mut Batch<'_>) {
         for (id, lease) in self.table.write().iter_mut() {
-            lease.info.born = born;
+            (lease.info.born, lease.info.remaining) = (born, 0);
             stage_lease_row(*id, &lease.info, batch);
         }
     }

@@ -46,6 +46,6 @@ fn restored_members_agree_whatever_the_indexes_and_checkpoints_of_their_leases()
     let grant = |ttl| Command::GrantLease { id, ttl };
     let checkpoint = Command::CheckpointLeases(vec![Checkpoint { id, born: Index(3), remaining: 30 }]);
     let (_, hashes) = restored(&[grant(60)]);
-    assert_eq!(restored(&[delete_command(), grant(60), checkpoint]), (30, hashes));
+    assert_eq!(restored(&[delete_command(), grant(60), checkpoint]), (0, hashes));
     assert_ne!(restored(&[grant(61)]).1.0, hashes.0);
 }
