@@ -13,6 +13,7 @@ mod decode;
 mod deprecated;
 mod encode;
 mod label;
+mod lease_changes;
 mod outcome;
 mod record;
 mod site;
@@ -28,6 +29,7 @@ pub use decode::{DecodeError, decode_commands, decode_commands_with_authors, dec
 #[doc(hidden)]
 pub use deprecated::*;
 pub use encode::{encode_hash_check, encode_history_id, encode_level};
+pub use lease_changes::lease_changes;
 pub use outcome::{CommandError, Effect, GrantedLease, Outcome, V2BridgeWriteResult};
 pub use site::SiteChange;
 

@@ -68,6 +68,8 @@ pub struct ExpiryObservation {
     pub applied: Index,
     /// What has become of the last [`ExpiryCommand`].
     pub proposal: ProposalStatus,
+    /// Whether the log may soon accept no more entries. A checkpoint would then keep its lease from being renewed.
+    pub is_short_of_space: bool,
 }
 
 /// What the leader proposes. Exactly one of the two lists has leases.
@@ -146,7 +148,7 @@ impl Expirer {
         lessor.tick(now.as_millis() as u64, term, is_lagging, || leases.list());
         let command = term.and_then(|term| {
             self.finish_proposal(now, seen.proposal, lessor)
-                .or_else(|| self.take_due(now, term, lessor, leases))
+                .or_else(|| self.take_due(now, term, seen, lessor, leases))
         });
         if let Some(command) = &command {
             debug_assert_eq!(Some(command.term), seen.confirmed_term, "only the leader proposes");
@@ -186,6 +188,7 @@ impl Expirer {
         &self,
         now: Duration,
         term: Term,
+        seen: &ExpiryObservation,
         lessor: &mut Lessor,
         leases: &Leases,
     ) -> Option<ExpiryCommand> {
@@ -197,6 +200,9 @@ impl Expirer {
             lessor.take_expired(self.horizon.as_millis() as u64, self.rate.limit, |id| leases.key_count(id));
         if !expired.is_empty() {
             return Some(ExpiryCommand { term, expired, checkpoints: Vec::new() });
+        }
+        if seen.is_short_of_space {
+            return None;
         }
         let checkpoints = lessor.take_due_checkpoints(now.as_millis() as u64, CHECKPOINTS_MAX);
         (!checkpoints.is_empty()).then_some(ExpiryCommand { term, expired, checkpoints })

@@ -19,13 +19,17 @@ use std::sync::Arc;
 use types::v2::Timestamp;
 use types::{Index, LeaseId, Term};
 
-use crate::table::LeaseInfo;
+use crate::backlog::UnappliedChanges;
+use crate::table::{LeaseInfo, Leases};
 
 /// More time than this between two ticks is a stall, in ms: renewals may have waited in vain meanwhile.
 pub const STALL_MS: u64 = 1000;
 const NS_PER_MS: i64 = 1_000_000;
 /// Smaller differences between the clocks do not move deadlines.
 const CLOCK_STEP_MS: u64 = 100;
+/// A new leader saves the first checkpoint of a lease that nobody renews when half of its remaining time has passed, within
+/// these bounds, in ms. Otherwise leaders that change more often than the interval of checkpoints would keep it for ever.
+const FIRST_CHECKPOINT_MS: (u64, u64) = (1000, 30_000);
 
 /// Identifies one grant of a lease.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -52,7 +56,7 @@ pub enum RenewalResult {
     Renewed(i64),
     /// There is no such lease, or it cannot be renewed.
     Missing,
-    /// It has expired and is being removed, or a checkpoint is being saved: ask again when the outcome is known.
+    /// It is being granted, ended or checkpointed: ask again when the outcome is known.
     Pending,
     /// It has a checkpoint or a deadline, which must be reset first.
     Checkpointed(LeaseRef),
@@ -72,6 +76,10 @@ pub struct ExpiryBatchLimit {
 pub struct Lessor {
     /// The term in which this member is the leader, as of the last tick.
     term: Option<Term>,
+    /// The last term in which it has tracked leases.
+    started_term: Option<Term>,
+    /// When the last renewal arrived.
+    last_renewal_ms: u64,
     leases: HashMap<LeaseId, TrackedLease>,
     /// When each lease has to be checked, which is never after its end.
     expiries: ExpiryQueue,
@@ -100,6 +108,8 @@ struct TrackedLease {
     ends_ms: u64,
     /// When its time was last full or saved by a checkpoint.
     refreshed_ms: u64,
+    /// Set until this leader renews a lease of its predecessor: the wait for its next checkpoint, which doubles each time.
+    early_checkpoint_ms: Option<u32>,
     /// What was proposed, and is not applied yet.
     pending: Option<PendingProposal>,
     /// It has a checkpoint, or may have one.
@@ -116,6 +126,12 @@ enum PendingProposal {
 }
 
 impl TrackedLease {
+    /// The time from its last renewal or checkpoint to its next checkpoint. `None` if it ends before that.
+    fn checkpoint_wait_ms(&self, every_ms: u64) -> Option<u64> {
+        let wait_ms = self.early_checkpoint_ms.map_or(every_ms, |early| every_ms.min(early.into()));
+        (expiry_ms(0, self.ttl) > wait_ms && self.deadline.is_none()).then_some(wait_ms)
+    }
+
     fn is_revoke_pending(&self) -> bool {
         self.pending == Some(PendingProposal::End)
     }
@@ -146,8 +162,13 @@ impl Lessor {
             (self.term, self.stalled_ms) = (leader_term, 0);
             self.clear();
             if leader_term.is_some() {
+                self.started_term = leader_term;
+                // A renewal may have been acknowledged since the caller read the clock.
+                let now_ms = now_ms.max(self.last_renewal_ms);
+                let (min_ms, max_ms) = FIRST_CHECKPOINT_MS;
                 for (id, info) in list() {
-                    self.track_lease(id, &info, now_ms, info.remaining_ttl());
+                    let wait_ms = (expiry_ms(0, info.remaining_ttl()) / 2).clamp(min_ms, max_ms);
+                    self.track_lease(id, &info, now_ms, u32::try_from(wait_ms).ok());
                 }
             }
         } else if self.stalled_ms > 0 && !is_lagging {
@@ -189,7 +210,7 @@ impl Lessor {
     /// Adds a lease that was granted.
     pub fn on_lease_granted(&mut self, id: LeaseId, info: &LeaseInfo, now_ms: u64) {
         if self.term.is_some() && self.leases.get(&id).is_none_or(|entry| entry.born < info.born) {
-            self.track_lease(id, info, now_ms, info.ttl);
+            self.track_lease(id, info, now_ms, None);
         }
     }
 
@@ -218,22 +239,62 @@ impl Lessor {
 
     /// A renewal has arrived, and waits for the confirmation of this leader. The lease does not expire meanwhile.
     pub fn renewal_arrived(&mut self, id: LeaseId, now_ms: u64) {
+        self.last_renewal_ms = now_ms;
         if let Some(entry) = self.renewable_lease_mut(id).filter(|entry| !entry.is_revoke_pending()) {
             entry.ends_ms = entry.ends_ms.max(expiry_ms(now_ms, entry.ttl));
         }
     }
 
-    /// Renews a lease for its whole TTL.
-    pub fn renew(&mut self, id: LeaseId, now_ms: u64) -> RenewalResult {
-        let Some(entry) = self.renewable_lease_mut(id) else { return RenewalResult::Missing };
-        if entry.pending.is_some() {
+    /// Renews a lease as the leader of `term`, which was confirmed after [`Self::renewal_arrived`]. The `unapplied` changes must
+    /// be read after that confirmation, and while the caller has this lessor.
+    pub fn renew_confirmed(
+        &mut self,
+        term: Term,
+        id: LeaseId,
+        unapplied: UnappliedChanges,
+        leases: &Leases,
+        now_ms: u64,
+    ) -> RenewalResult {
+        let is_started = self.term == Some(term);
+        if !is_started && self.started_term >= Some(term) {
+            // It is no longer the leader of that term.
             return RenewalResult::Pending;
         }
-        if entry.checkpointed || entry.deadline.is_some() {
+        // A new leader that is still applying the entries of its predecessors tracks no lease yet.
+        let stored = if is_started { None } else { leases.get(id) };
+        let tracked = self.leases.get(&id).filter(|_| is_started);
+        let born = tracked.map(|entry| entry.born).or(stored.map(|info| info.born));
+        let Some(born) = born.filter(|born| Some(*born) > self.renewal_cutoff) else {
+            return if unapplied.grant.is_some() { RenewalResult::Pending } else { RenewalResult::Missing };
+        };
+        let is_reset = is_started && unapplied.committed_reset == Some(born);
+        if unapplied.has_end || unapplied.has_checkpoint && !is_reset {
+            return RenewalResult::Pending;
+        }
+        match stored {
+            // It will start with the full TTL, later than now.
+            Some(LeaseInfo { ttl, remaining: 0, deadline: None, .. }) => RenewalResult::Renewed(ttl),
+            Some(_) => RenewalResult::Checkpointed(LeaseRef { id, born }),
+            None => self.renew_tracked(id, is_reset, now_ms),
+        }
+    }
+
+    /// Renews a lease for its whole TTL, if no unapplied entry concerns it.
+    pub fn renew(&mut self, id: LeaseId, now_ms: u64) -> RenewalResult {
+        self.renew_tracked(id, false, now_ms)
+    }
+
+    /// `is_reset` means that a committed entry removes its checkpoint, so that no later leader sees it.
+    fn renew_tracked(&mut self, id: LeaseId, is_reset: bool, now_ms: u64) -> RenewalResult {
+        let Some(entry) = self.renewable_lease_mut(id) else { return RenewalResult::Missing };
+        if entry.pending.is_some() || is_reset && entry.deadline.is_some() {
+            return RenewalResult::Pending;
+        }
+        if entry.checkpointed && !is_reset || entry.deadline.is_some() {
             return RenewalResult::Checkpointed(LeaseRef { id, born: entry.born });
         }
         entry.ends_ms = expiry_ms(now_ms, entry.ttl);
-        entry.refreshed_ms = now_ms;
+        (entry.refreshed_ms, entry.early_checkpoint_ms) = (now_ms, None);
         RenewalResult::Renewed(entry.ttl)
     }
 
@@ -290,11 +351,12 @@ impl Lessor {
         }
     }
 
-    /// Takes the leases that need a checkpoint.
+    /// Takes the leases that need a checkpoint. There are none while entries are applied late, because renewals would wait for it.
     pub fn take_due_checkpoints(&mut self, now_ms: u64, count_max: usize) -> Vec<Checkpoint> {
         let Some(every_ms) = self.checkpoint_every_ms else { return Vec::new() };
         let mut checkpoints = Vec::new();
-        while checkpoints.len() < count_max
+        while !self.is_lagging
+            && checkpoints.len() < count_max
             && let Some(Reverse((at, id, born))) = self.checkpoints.peek().copied()
             && at <= now_ms
         {
@@ -303,39 +365,49 @@ impl Lessor {
             let Some(entry) = self.tracked_lease_mut(lease).filter(|entry| !entry.is_revoke_pending()) else {
                 continue;
             };
-            if entry.refreshed_ms + every_ms <= now_ms && entry.ends_ms > now_ms {
+            let Some(wait_ms) = entry.checkpoint_wait_ms(every_ms) else { continue };
+            if entry.refreshed_ms + wait_ms <= now_ms && entry.ends_ms > now_ms {
                 let remaining = i64::try_from((entry.ends_ms - now_ms).div_ceil(1000)).unwrap_or(i64::MAX);
                 // From now on, a renewal has to reset the checkpoint, whether or not it reaches the log.
                 (entry.refreshed_ms, entry.checkpointed) = (now_ms, true);
                 entry.pending = Some(PendingProposal::Checkpoint);
+                entry.early_checkpoint_ms = entry.early_checkpoint_ms.map(|ms| ms.saturating_mul(2));
                 checkpoints.push(Checkpoint { lease, remaining });
             }
+            let Some(wait_ms) = entry.checkpoint_wait_ms(every_ms) else { continue };
             // An expired lease needs no checkpoint. It stays in the queue, because a renewal may still arrive before its end.
-            let again = every_ms + if entry.ends_ms > now_ms { entry.refreshed_ms } else { now_ms };
+            let again = wait_ms + if entry.ends_ms > now_ms { entry.refreshed_ms } else { now_ms };
             debug_assert!(again > now_ms, "lease {id} would be due for a checkpoint for ever");
             self.checkpoints.push(Reverse((again, id, born)));
         }
         checkpoints
     }
 
-    fn track_lease(&mut self, id: LeaseId, info: &LeaseInfo, now_ms: u64, remaining_ttl: i64) {
+    fn track_lease(&mut self, id: LeaseId, info: &LeaseInfo, now_ms: u64, early_checkpoint_ms: Option<u32>) {
         let LeaseInfo { ttl, remaining, born, deadline } = *info;
         let ends_ms = match deadline {
             Some(deadline) => deadline_to_monotonic_ms(deadline, self.wall_at_zero_ms, now_ms),
-            None => expiry_ms(now_ms, remaining_ttl),
+            None => expiry_ms(now_ms, info.remaining_ttl()),
         };
         let checkpointed = remaining > 0;
-        let entry =
-            TrackedLease { born, ttl, ends_ms, refreshed_ms: now_ms, pending: None, checkpointed, deadline };
+        let entry = TrackedLease {
+            born,
+            ttl,
+            ends_ms,
+            refreshed_ms: now_ms,
+            early_checkpoint_ms,
+            pending: None,
+            checkpointed,
+            deadline,
+        };
         self.leases.insert(id, entry);
         prune_revoked(&mut self.expiries, &self.leases);
         prune_revoked(&mut self.checkpoints, &self.leases);
         self.expiries.push(Reverse((ends_ms, id, born)));
-        if let Some(every_ms) = self.checkpoint_every_ms
-            && expiry_ms(0, ttl) > every_ms
-            && deadline.is_none()
+        if let Some(wait_ms) =
+            self.checkpoint_every_ms.and_then(|every_ms| entry.checkpoint_wait_ms(every_ms))
         {
-            self.checkpoints.push(Reverse((now_ms + every_ms, id, born)));
+            self.checkpoints.push(Reverse((now_ms + wait_ms, id, born)));
         }
     }
 
@@ -343,7 +415,9 @@ impl Lessor {
     fn extend_leases_after_stall(&mut self, now_ms: u64) {
         let stalled_ms = std::mem::take(&mut self.stalled_ms);
         for entry in self.leases.values_mut().filter(|entry| entry.deadline.is_none()) {
-            entry.ends_ms = entry.ends_ms.saturating_add(stalled_ms).min(expiry_ms(now_ms, entry.ttl));
+            let extended_ms = entry.ends_ms.saturating_add(stalled_ms).min(expiry_ms(now_ms, entry.ttl));
+            // It may have been renewed since the caller read the clock.
+            entry.ends_ms = entry.ends_ms.max(extended_ms);
         }
     }
 

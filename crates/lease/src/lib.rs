@@ -3,10 +3,12 @@
 //! [`Leases`] is the replicated table, which is the same on every member after the same entry. It has no clock, and
 //! never decides that a lease has expired. [`Lessor`] does this for the leader, which passes in the time. It is not
 //! replicated, and starts anew with every leader. [`Expirer`] turns what is due into commands for the log.
+//! [`Backlog`] knows what the unapplied entries may do to leases, so that renewals need not wait for them.
 //!
 //! INVARIANT: the rows and the table in memory always agree.
 //! INVARIANT: a key is attached to a lease if and only if the live version of the key names the lease.
 
+mod backlog;
 #[doc(hidden)]
 mod deprecated;
 mod expirer;
@@ -17,6 +19,7 @@ mod table;
 #[cfg(test)]
 mod tests;
 
+pub use backlog::{Backlog, UnappliedChanges};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use expirer::{Expirer, ExpiryCommand, ExpiryObservation};

@@ -289,7 +289,11 @@ async fn read_behind_a_failing_entry_is_not_released() {
     let read = async {
         meet_applier().await.expect("no panic");
         let (release, released) = tokio::sync::oneshot::channel();
-        member.node.driver.queue_read(crate::state::ticket::ReadTicket(release)).expect("queued");
+        member
+            .node
+            .driver
+            .queue_read(crate::state::ticket::ReadTicket { release, waits_for_apply: true })
+            .expect("queued");
         member.node.driver.step();
         meet_applier().await.expect("no panic");
         released.await

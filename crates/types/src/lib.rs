@@ -12,6 +12,7 @@ mod history;
 mod id;
 mod key;
 mod kv;
+mod lease;
 mod level;
 mod limits;
 mod member;
@@ -41,6 +42,7 @@ pub use kv::{
     RangeQuery, RangeReply, RevisionBounds, SortOrder, SortTarget, TXN_DEPTH_MAX, Txn, TxnOp, TxnReply,
     TxnResponse,
 };
+pub use lease::LeaseChange;
 pub use level::{FIRST_LEVEL, LEVEL, LEVEL_ROW, SNAPSHOT_STORAGE_VERSION, SPILL_LEVEL};
 pub use limits::Limits;
 pub use member::{Alarm, AlarmKind, DEFAULT_MEMBER_NAME, MemberRecord, MembershipError};

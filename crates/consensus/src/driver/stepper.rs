@@ -466,6 +466,9 @@ impl<W: 'static, R: 'static> StepState<W, R> {
     }
 
     fn handle_ready(&mut self, output: Output<W, R>) -> bool {
+        if let Some(append) = &output.append {
+            self.sink.appended(append);
+        }
         // Report the leader first: a response must not have an older term than its entry.
         self.notify_raft_state();
         if !output.messages.is_empty() {

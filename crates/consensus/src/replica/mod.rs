@@ -85,6 +85,14 @@ pub struct WalAppend {
 }
 
 impl WalAppend {
+    /// The index and the commands of each entry. Those of a membership change are left out.
+    pub fn commands(&self) -> impl Iterator<Item = (Index, &[u8])> {
+        self.entries.iter().map(|entry| {
+            let is_normal = entry.get_entry_type() == EntryType::EntryNormal;
+            (Index(entry.index), if is_normal { &entry.data[..] } else { &[] })
+        })
+    }
+
     /// Adds the entries and the hard state to a batch.
     pub fn add_to_batch(&self, batch: &mut wal::Batch) {
         for entry in &self.entries {

@@ -27,6 +27,11 @@ impl Leader {
         leader
     }
 
+    fn start_and_renew(&mut self) {
+        self.lessor.tick(0, self.seen.confirmed_term, false, || self.leases.list());
+        assert!(matches!(self.lessor.renew(LEASE.id, 0), RenewalResult::Renewed(_)));
+    }
+
     /// Reports the `status` of the last command, and returns the next one within `seconds`.
     fn next_command(&mut self, status: ProposalStatus, seconds: u64) -> Option<ExpiryCommand> {
         let (end, mut command) = (self.now + Duration::from_secs(seconds), None);
@@ -41,6 +46,7 @@ impl Leader {
 #[test]
 fn lease_that_expires_at_its_second_checkpoint_is_ended() {
     let mut leader = Leader::with_lease(600);
+    leader.start_and_renew();
     let first = leader.next_command(ProposalStatus::Pending, 301).expect("a checkpoint is due");
     assert_eq!(first.checkpoints, [Checkpoint { lease: LEASE, remaining: 300 }]);
     leader.lessor.on_checkpoint_applied(&first.checkpoints[0]);
@@ -50,7 +56,7 @@ fn lease_that_expires_at_its_second_checkpoint_is_ended() {
 
 #[test]
 fn lease_does_not_end_while_an_earlier_query_or_entry_waits() {
-    let mut leader = Leader::with_lease(2);
+    let mut leader = Leader { lessor: Lessor::new(None), ..Leader::with_lease(2) };
     let query = leader.lessor.register_query();
     leader.seen.last = Index(5);
     assert_eq!(leader.next_command(ProposalStatus::Pending, 10), None);
@@ -65,7 +71,7 @@ fn lease_does_not_end_while_an_earlier_query_or_entry_waits() {
 
 #[test]
 fn command_without_an_effect_is_repeated_only_in_its_term() {
-    let mut leader = Leader::with_lease(2);
+    let mut leader = Leader { lessor: Lessor::new(None), ..Leader::with_lease(2) };
     let command = leader.next_command(ProposalStatus::Pending, 3).expect("the lease has expired");
     assert_eq!(leader.next_command(ProposalStatus::Pending, 10), None);
     for status in [ProposalStatus::Unknown, ProposalStatus::Rejected] {
@@ -75,4 +81,47 @@ fn command_without_an_effect_is_repeated_only_in_its_term() {
     leader.seen.confirmed_term = Some(Term(2));
     assert_eq!(leader.next_command(ProposalStatus::Unknown, 2), None);
     assert_eq!(leader.next_command(ProposalStatus::Unknown, 1).map(|command| command.term), Some(Term(2)));
+}
+
+#[test]
+fn dead_lease_ends_although_leaders_change_more_often_than_the_interval() {
+    let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
+    for (ttl, term_seconds) in [(10, 6), (60, 40), (3600, 45), (3600, 200), (86_400, 3600)] {
+        let mut leader = Leader::with_lease(ttl);
+        loop {
+            leader.seen.confirmed_term = Some(Term(1 + leader.now.as_secs() / term_seconds));
+            assert!(leader.now.as_secs() < 2 * ttl as u64, "a lease of {ttl} s, terms of {term_seconds} s");
+            let Some(command) = leader.next_command(ProposalStatus::Applied, 1) else { continue };
+            let [checkpoint] = command.checkpoints[..] else { break };
+            let remaining = checkpoint.remaining;
+            leader
+                .leases
+                .apply_checkpoint(LEASE.id, LEASE.born, remaining, &mut store.batch())
+                .expect("exists");
+            leader.lessor.on_checkpoint_applied(&checkpoint);
+        }
+        assert!(leader.now.as_secs() >= ttl as u64, "a lease of {ttl} s has ended after {:?}", leader.now);
+    }
+}
+
+#[test]
+fn short_lease_that_this_leader_has_renewed_gets_no_checkpoint() {
+    let mut leader = Leader::with_lease(300);
+    leader.start_and_renew();
+    assert_eq!(
+        leader.next_command(ProposalStatus::Pending, 301).map(|command| command.expired),
+        Some(vec![LEASE])
+    );
+}
+
+#[test]
+fn no_checkpoint_is_saved_while_space_is_short() {
+    let mut leader = Leader::with_lease(600);
+    leader.seen.is_short_of_space = true;
+    assert_eq!(leader.next_command(ProposalStatus::Pending, 400), None);
+    leader.seen.is_short_of_space = false;
+    assert_eq!(
+        leader.next_command(ProposalStatus::Pending, 1).map(|command| command.checkpoints.len()),
+        Some(1)
+    );
 }

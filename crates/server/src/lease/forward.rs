@@ -26,7 +26,7 @@ pub(crate) struct LeaseForwarder {
     shared: Arc<SharedStatus>,
     handle: Handle,
     /// By [`LeaseQuery`].
-    waiting: [Mutex<PendingQueries>; 2],
+    waiting: [Mutex<PendingQueries>; 3],
 }
 
 /// The number of leases in a client's query, and where the answers go.
@@ -138,6 +138,7 @@ fn encode_query(query: LeaseQuery, ids: &[LeaseId]) -> Bytes {
     bytes.put_u8(match query {
         LeaseQuery::KeepAlive => 1,
         LeaseQuery::TimeLeft => 2,
+        LeaseQuery::UnappliedGrant => 3,
     });
     for id in ids {
         bytes.put_i64(id.0);
@@ -149,6 +150,7 @@ pub(crate) fn decode_query(mut bytes: Bytes) -> Option<(LeaseQuery, Vec<LeaseId>
     let query = match bytes.try_get_u8().ok()? {
         1 => LeaseQuery::KeepAlive,
         2 => LeaseQuery::TimeLeft,
+        3 => LeaseQuery::UnappliedGrant,
         _ => return None,
     };
     let ids: Vec<LeaseId> = decode_answers(&bytes)?.into_iter().map(LeaseId).collect();
@@ -175,7 +177,7 @@ mod tests {
     #[test]
     fn lease_queries_and_answers_round_trip() {
         let ids = [LeaseId(1), LeaseId(i64::MIN), LeaseId(-1)];
-        for query in [LeaseQuery::KeepAlive, LeaseQuery::TimeLeft] {
+        for query in [LeaseQuery::KeepAlive, LeaseQuery::TimeLeft, LeaseQuery::UnappliedGrant] {
             assert_eq!(decode_query(encode_query(query, &ids)), Some((query, ids.to_vec())));
         }
         let answers = [3, -1, i64::MAX];
@@ -184,7 +186,7 @@ mod tests {
         for cut in (0..good.len()).filter(|cut| cut % 8 != 1) {
             assert_eq!(decode_query(good.slice(..cut)), None, "cut to {cut}");
         }
-        assert_eq!(decode_query(Bytes::from_static(&[3])), None);
+        assert_eq!(decode_query(Bytes::from_static(&[4])), None);
         let too_many = vec![LeaseId(1); FORWARDED_IDS_MAX + 1];
         assert_eq!(decode_query(encode_query(LeaseQuery::KeepAlive, &too_many)), None);
     }

@@ -4,13 +4,15 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use command::{Effect, GrantedLease, Outcome};
-use lease::{LeaseInfo, LeaseRef, Lessor, RenewalResult};
+use consensus::WalAppend;
+use lease::{Backlog, LeaseInfo, LeaseRef, Lessor, RenewalResult};
 use parking_lot::Mutex;
 use stdx::Clock;
 use types::v2::Timestamp;
 use types::{LeaseId, Term};
 
 use crate::metrics::LeaseMetrics;
+use crate::state::replicated::ReplicatedState;
 use crate::state::status::SharedStatus;
 
 /// A query to the leader about leases. The answer is a number for each lease.
@@ -20,6 +22,9 @@ pub(crate) enum LeaseQuery {
     KeepAlive,
     /// The answer is the remaining time in seconds.
     TimeLeft,
+    /// The answer is the index of the entry that grants the lease, if the leader has not applied it, and no other entry ends or
+    /// shortens the lease. A member that has applied that grant may acknowledge a renewal: the time has not begun yet.
+    UnappliedGrant,
 }
 
 /// The answer if the lease does not exist.
@@ -30,6 +35,8 @@ pub(crate) const RETRY: i64 = -2;
 /// What the leader knows about leases, shared by the threads that renew leases, apply entries and check the time.
 pub(crate) struct LeaderLeases {
     pub(crate) lessor: Mutex<Lessor>,
+    /// Locked after `lessor`, and only briefly, because Raft waits for it.
+    backlog: Mutex<Backlog>,
     pub(crate) clock: Arc<dyn Clock>,
     started: Instant,
     pub(crate) metrics: LeaseMetrics,
@@ -45,7 +52,16 @@ impl LeaderLeases {
     ) -> Self {
         let started = clock.now();
         let lessor = Lessor::new(checkpoint_every.map(|every| every.as_millis() as u64));
-        Self { lessor: Mutex::new(lessor), clock, started, metrics, shared }
+        Self { lessor: Mutex::new(lessor), backlog: Mutex::default(), clock, started, metrics, shared }
+    }
+
+    /// Receives the entries that are added to this member's log, in any role: a follower may lead before it has applied them.
+    pub(crate) fn on_appended(&self, append: &WalAppend) {
+        let applied = self.shared.applied_index();
+        for (index, commands) in append.commands() {
+            let changes = command::lease_changes(commands);
+            self.backlog.lock().on_appended(index, changes, applied);
+        }
     }
 
     /// Receives the outcomes of applied commands, before anything else does.
@@ -59,8 +75,9 @@ impl LeaderLeases {
         if !effects().any(concerns) {
             return;
         }
-        let now_ms = self.now_ms();
         let mut lessor = self.lessor.lock();
+        // Read under the lock, so that a lease starts after every renewal that has not found it.
+        let now_ms = self.now_ms();
         lessor.set_wall_clock(now_ms, Timestamp(self.clock.wall_ns()));
         if lessor.term().is_some() {
             self.shared.wake_lease_thread();
@@ -108,9 +125,9 @@ impl LeaderLeases {
 
     /// Renews leases as their query arrives. No lease that expires later is ended before the result is dropped.
     pub(crate) fn register_query(&self, query: LeaseQuery, ids: &[LeaseId]) -> Arc<()> {
-        let now_ms = self.now_ms();
         let mut lessor = self.lessor.lock();
-        if query == LeaseQuery::KeepAlive {
+        let now_ms = self.now_ms();
+        if query != LeaseQuery::TimeLeft {
             for id in ids {
                 lessor.renewal_arrived(*id, now_ms);
             }
@@ -118,33 +135,39 @@ impl LeaderLeases {
         lessor.register_query()
     }
 
-    /// Answers as the leader of `term`, confirmed after the query arrived. `None` if it does not lead in that
-    /// term, or is not ready yet. The checkpoints of the leases in `checkpointed` must be reset in the log.
+    /// Answers as the leader of `term`, confirmed after the query arrived. `None` if it is not ready yet. The checkpoints of
+    /// the leases in `checkpointed` must be reset in the log.
     pub(crate) fn answer_query(
         &self,
         query: LeaseQuery,
         term: Term,
         ids: &[LeaseId],
+        replicated: &ReplicatedState,
         checkpointed: &mut Vec<LeaseRef>,
     ) -> Option<Vec<i64>> {
-        let now_ms = self.now_ms();
+        // The lessor learns of an entry before it counts as applied. So under its lock, each entry is seen in one of the two.
         let mut lessor = self.lessor.lock();
-        if lessor.term() != Some(term) {
-            return None;
-        }
-        let mut answer = |id: &LeaseId| match query {
+        let (now_ms, applied, committed) =
+            (self.now_ms(), self.shared.applied_index(), self.shared.commit_index());
+        let unapplied = self.backlog.lock().changes(ids, applied, committed)?;
+        lessor.set_renewal_cutoff(replicated.lease_cutoff);
+        let answer = |(id, unapplied): (&LeaseId, lease::UnappliedChanges)| match query {
+            LeaseQuery::UnappliedGrant => unapplied.sole_grant().map_or(MISSING, |index| index.0 as i64),
+            LeaseQuery::TimeLeft if lessor.term() != Some(term) || unapplied.may_grant_or_end() => RETRY,
             LeaseQuery::TimeLeft => lessor.remaining_ms(*id, now_ms).map_or(MISSING, |ms| (ms / 1000) as i64),
-            LeaseQuery::KeepAlive => match lessor.renew(*id, now_ms) {
-                RenewalResult::Renewed(seconds) => seconds,
-                RenewalResult::Missing => MISSING,
-                RenewalResult::Pending => RETRY,
-                RenewalResult::Checkpointed(lease) => {
-                    checkpointed.push(lease);
-                    RETRY
+            LeaseQuery::KeepAlive => {
+                match lessor.renew_confirmed(term, *id, unapplied, &replicated.leases, now_ms) {
+                    RenewalResult::Renewed(seconds) => seconds,
+                    RenewalResult::Missing => MISSING,
+                    RenewalResult::Pending => RETRY,
+                    RenewalResult::Checkpointed(lease) => {
+                        checkpointed.push(lease);
+                        RETRY
+                    }
                 }
-            },
+            }
         };
-        let answers: Vec<i64> = ids.iter().map(&mut answer).collect();
+        let answers: Vec<i64> = ids.iter().zip(unapplied).map(answer).collect();
         drop(lessor);
         if query == LeaseQuery::KeepAlive {
             self.metrics.renewed.increment(answers.iter().filter(|seconds| **seconds >= 0).count() as u64);

@@ -1,6 +1,7 @@
 //! Answers queries about leases as the leader.
 //!
 //! INVARIANT: an answer was true after the query arrived: the leadership was confirmed in between.
+//! INVARIANT: no answer waits until entries are applied. If they concern a lease, its query has to be repeated.
 
 use std::time::Duration;
 
@@ -29,7 +30,7 @@ pub(crate) async fn answer_as_leader<E>(
         return Ok(None);
     }
     let mut checkpointed = Vec::new();
-    let answers = node.leader_leases.answer_query(query, term, ids, &mut checkpointed);
+    let answers = node.leader_leases.answer_query(query, term, ids, &node.state.load(), &mut checkpointed);
     if !checkpointed.is_empty() {
         node.propose_background(
             &reset_checkpoints_command(&checkpointed),
@@ -53,7 +54,7 @@ const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) async fn answer_peer_query(node: &Node, me: MemberId, query: Bytes) -> Option<Bytes> {
     let (query, ids) = decode_query(query)?;
     let confirmation = async {
-        timeout(node.transport.with_round_trips(READ_INDEX_TIMEOUT), node.read_index())
+        timeout(node.transport.with_round_trips(READ_INDEX_TIMEOUT), node.confirm_leader())
             .await
             .ok()
             .and_then(Result::ok)

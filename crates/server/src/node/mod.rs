@@ -62,8 +62,17 @@ impl Node {
     /// Waits until this member has applied everything that was committed at the time of the call. Returns which
     /// leader was confirmed meanwhile, or `None` if none was confirmed in time.
     pub(crate) async fn read_index(&self) -> Result<Option<ConfirmedLeader>, QueueError> {
+        self.queue_read(true).await
+    }
+
+    /// Like [`Self::read_index`], but does not wait until anything is applied.
+    pub(crate) async fn confirm_leader(&self) -> Result<Option<ConfirmedLeader>, QueueError> {
+        self.queue_read(false).await
+    }
+
+    async fn queue_read(&self, waits_for_apply: bool) -> Result<Option<ConfirmedLeader>, QueueError> {
         let (release, released) = oneshot::channel();
-        if self.driver.queue_read(ReadTicket(release))? {
+        if self.driver.queue_read(ReadTicket { release, waits_for_apply })? {
             self.schedule_raft_step();
         }
         Ok(released.await.ok())

@@ -4,7 +4,7 @@
 //! its thread applies what it has just made durable, because waking another thread would cost more.
 //!
 //! INVARIANT: only the holder of the state machine's lock takes entries out, so they are applied in order.
-//! INVARIANT: a read is released when its read index is applied, and not before.
+//! INVARIANT: a read is released when its read index is applied, and not before, unless it only asks who the leader is.
 
 use std::ops::Deref;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -180,6 +180,12 @@ impl Applier {
         // Others may have queued entries and left them to the holder of the lock.
         self.deliveries.wake();
         copied.map(|()| checkpoint)
+    }
+
+    /// Applies nothing until the result is dropped, as on a disk that stalls.
+    #[cfg(test)]
+    pub(crate) fn stall(&self) -> impl Drop + '_ {
+        self.apply_state.lock()
     }
 
     /// Makes this member's data differ from the others', which only a bug could do.
@@ -513,6 +519,10 @@ impl Applier {
 }
 
 impl Sink<WriteTicket, ReadTicket> for Applier {
+    fn appended(&self, append: &consensus::WalAppend) {
+        self.context.leader_leases.on_appended(append);
+    }
+
     fn committed(&self, mut entries: Vec<CommittedEntry<WriteTicket>>) {
         let tickets = entries.iter_mut().flat_map(|entry| &mut entry.tickets);
         let mut now = None;
@@ -538,14 +548,14 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
         }
     }
 
-    fn readable(&self, reads: Vec<ConfirmedReads<ReadTicket>>) {
+    fn readable(&self, mut later: Vec<ConfirmedReads<ReadTicket>>) {
         let applied = self.context.shared.applied_index();
-        let (now, later): (Vec<_>, Vec<_>) = reads.into_iter().partition(|read| read.index <= applied);
-        for ConfirmedReads { leader, tickets, .. } in now {
-            for ticket in tickets {
-                ticket.complete_read(leader);
+        later.retain_mut(|ConfirmedReads { index, leader, tickets }| {
+            for ticket in tickets.extract_if(.., |ticket| *index <= applied || !ticket.waits_for_apply) {
+                ticket.complete_read(*leader);
             }
-        }
+            !tickets.is_empty()
+        });
         if !later.is_empty() {
             // Queued after the entries that it waits for, which were delivered earlier.
             let _ = self.deliveries.push_no_wake(ApplierInput::Readable(later));

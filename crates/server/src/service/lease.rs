@@ -6,7 +6,7 @@ use api::{ApiError, Caller, Consistency, GrantedLease, LeaseStatus, Reply};
 use auth::Permissions;
 use command::{Command, Effect, Revocation};
 use lease::Leases;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 use types::{LeaseId, MemberId};
 
 use crate::lease::forward::FORWARDED_IDS_MAX;
@@ -14,7 +14,8 @@ use crate::lease::lessor::{LeaseQuery, MISSING, RETRY};
 use crate::member::Member;
 use crate::node::lease::answer_as_leader;
 use crate::service::admission_control::reserve_response_memory;
-use crate::service::error::{map_command_error, unexpected_outcome};
+use crate::service::error::{map_command_error, map_queue_error, unexpected_outcome};
+use crate::state::ticket::ConfirmedLeader;
 
 /// The pause before asking again if the leader had no answer yet.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
@@ -147,7 +148,13 @@ impl Member {
         for ids in ids.chunks(FORWARDED_IDS_MAX) {
             let mut batch = self.query_leader_with_retry(query, ids, deadline).await?;
             while batch.contains(&RETRY) {
-                // Rare: the lease is about to end, or its checkpoint is being reset. The others are already answered.
+                // Rare: an entry on the lease is not applied at the leader yet. The others are already answered.
+                if query == LeaseQuery::KeepAlive {
+                    self.renew_newly_granted(ids, &mut batch).await?;
+                    if !batch.contains(&RETRY) {
+                        break;
+                    }
+                }
                 tokio::time::sleep(RETRY_PAUSE).await;
                 let open: Vec<usize> = (0..ids.len()).filter(|at| batch[*at] == RETRY).collect();
                 let again: Vec<LeaseId> = open.iter().map(|at| ids[*at]).collect();
@@ -157,6 +164,45 @@ impl Member {
             answers.append(&mut batch);
         }
         Ok(answers)
+    }
+
+    /// Answers the open renewals of leases whose grant this member has applied before the leader, which cannot know yet
+    /// whether the grant succeeds. A leader before 0.10.0 refuses the query, and the renewals stay open.
+    async fn renew_newly_granted(&self, ids: &[LeaseId], answers: &mut [i64]) -> Result<(), ApiError> {
+        if self.node.shared.is_leader() {
+            return Ok(());
+        }
+        let (open, known): (Vec<_>, Vec<LeaseId>) = {
+            let replicated = self.node.state.load();
+            let open = answers.iter_mut().zip(ids).filter(|(answer, _)| **answer == RETRY);
+            open.filter_map(|(answer, id)| {
+                let info = replicated
+                    .leases
+                    .get(*id)
+                    .filter(|info| info.remaining == 0 && info.deadline.is_none())?;
+                Some(((answer, info), *id))
+            })
+            .unzip()
+        };
+        if known.is_empty() {
+            return Ok(());
+        }
+        let grants = self.node.lease_forwarder.query_leader(LeaseQuery::UnappliedGrant, &known).await?;
+        for ((answer, info), grant) in open.into_iter().zip(grants.unwrap_or_default()) {
+            if u64::try_from(grant) == Ok(info.born.0) {
+                *answer = info.ttl;
+            }
+        }
+        Ok(())
+    }
+
+    async fn confirm_leader(&self) -> Result<ConfirmedLeader, ApiError> {
+        match timeout(self.settings.request_timeout, self.node.confirm_leader()).await {
+            Ok(Ok(Some(leader))) => Ok(leader),
+            Ok(Err(why)) => Err(map_queue_error(why)),
+            Ok(Ok(None)) if self.node.shared.has_failed_or_was_removed() => Err(ApiError::Stopped),
+            Ok(Ok(None)) | Err(_) => Err(self.timeout_error()),
+        }
     }
 
     /// Asks the current leader until there is an answer.
@@ -179,7 +225,7 @@ impl Member {
             let answers = match leader {
                 MemberId(0) => None,
                 _ if leader == self.id => {
-                    answer_as_leader(&self.node, self.id, (query, ids), self.read_index()).await?
+                    answer_as_leader(&self.node, self.id, (query, ids), self.confirm_leader()).await?
                 }
                 _ => self.node.lease_forwarder.query_leader(query, ids).await?,
             };

@@ -131,17 +131,21 @@ impl OutcomeReceiver {
 pub(crate) type ConfirmedLeader = (Term, MemberId);
 
 /// The ticket of a read, which waits until it is released.
-pub(crate) struct ReadTicket(pub(crate) oneshot::Sender<ConfirmedLeader>);
+pub(crate) struct ReadTicket {
+    pub(crate) release: oneshot::Sender<ConfirmedLeader>,
+    /// Whether it waits until the read index is applied, or only until the leader is confirmed.
+    pub(crate) waits_for_apply: bool,
+}
 
 impl ReadTicket {
     /// Whether somebody still waits for the release.
     pub(crate) fn has_waiter(&self) -> bool {
-        !self.0.is_closed()
+        !self.release.is_closed()
     }
 
     /// Lets the read continue.
     pub(crate) fn complete_read(self, leader: ConfirmedLeader) {
         // The client may be gone.
-        let _ = self.0.send(leader);
+        let _ = self.release.send(leader);
     }
 }

@@ -53,6 +53,9 @@ fn observe(node: &Node, outcome: &mut OutcomeReceiver) -> ExpiryObservation {
     seen.confirmed_term = node.shared.confirmed_term();
     if seen.confirmed_term.is_some() {
         seen.last = node.driver.status().last;
+        // The alarm also stands for the disks of the other members.
+        seen.is_short_of_space =
+            node.write_space.is_full() || node.state.load().alarms.is_raised(types::AlarmKind::NoSpace);
     }
     (seen.committed, seen.applied) = (node.shared.commit_index(), node.shared.applied_index());
     let result;

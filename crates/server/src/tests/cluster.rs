@@ -2,6 +2,7 @@
 
 mod client_requests;
 mod corruption;
+mod lease_backlog;
 mod leases;
 mod membership;
 mod snapshots;

@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use command::{Checkpoint, Command, Effect, Revocation};
-use consensus::{Proposal, ProposalKind};
-use lease::{Expirer, ExpiryCommand, ExpiryObservation, LeaseInfo, LeaseRef, Lessor, RenewalResult};
+use consensus::{Proposal, ProposalKind, WalAppend};
+use lease::{Backlog, Expirer, ExpiryCommand, ExpiryObservation, LeaseInfo, LeaseRef, Lessor, RenewalResult};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use stdx::ProposalStatus;
-use types::{LeaseId, MemberId, Term};
+use types::{Index, LeaseId, MemberId, Term};
 
 use crate::history::{Request, Response};
 use crate::invariants::CheckResult;
@@ -35,6 +35,7 @@ const CHECKPOINT_INTERVALS_MS: [Option<u64>; 4] = [None, Some(500), None, Some(1
 #[derive(Default)]
 pub(crate) struct LessorState {
     lessor: Lessor,
+    backlog: Backlog,
     expirer: Expirer,
     deadline: Duration,
     /// The ticket of the last command, its term, and the leases that it ends.
@@ -48,6 +49,12 @@ impl LessorState {
     pub(crate) fn new(seed: u64) -> Self {
         let interval = CHECKPOINT_INTERVALS_MS[seed as usize % CHECKPOINT_INTERVALS_MS.len()];
         Self { lessor: Lessor::new(interval), ..Self::default() }
+    }
+
+    pub(crate) fn on_appended(&mut self, append: &WalAppend, applied: Index) {
+        for (index, commands) in append.commands() {
+            self.backlog.on_appended(index, command::lease_changes(commands), applied);
+        }
     }
 }
 
@@ -204,11 +211,14 @@ impl World {
     fn finish_renewal(&mut self, node: usize, ticket: u64, term: Term, now_ms: u64) -> CheckResult {
         let Some((id, sent)) = self.leasing.renewals.remove(&ticket) else { return Ok(()) };
         let Some(process) = &mut self.members[node].process else { return Ok(()) };
-        let kept = self.planted == Some(PlantedBug::LeaseTimeKept);
-        if process.lessor_state.lessor.term() != Some(term) && !kept {
-            return Ok(());
-        }
-        let renewal = process.lessor_state.lessor.renew(id, now_ms);
+        let LessorState { lessor, backlog, .. } = &mut process.lessor_state;
+        let (applied, committed) = (process.machine.position().index, process.replica.raft_state().commit);
+        let Some(unapplied) = backlog.changes(&[id], applied, committed) else { return Ok(()) };
+        let renewal = if self.planted == Some(PlantedBug::LeaseTimeKept) {
+            lessor.renew(id, now_ms)
+        } else {
+            lessor.renew_confirmed(term, id, unapplied[0], process.machine.leases(), now_ms)
+        };
         self.trace.log(self.now, || format!("{node}    renews lease {id}: {renewal:?}"));
         match renewal {
             RenewalResult::Renewed(_) => {

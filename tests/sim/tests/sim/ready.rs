@@ -1,7 +1,8 @@
 //! Processes the output of a member's replica.
 
-use consensus::{CommittedEntry, ProposeError, Role, SnapshotOffer, WalAppend};
+use consensus::{CommittedEntry, ConfirmedReads, ProposeError, Role, SnapshotOffer, WalAppend};
 use rand::RngExt as _;
+use types::Index;
 
 use crate::history::Response;
 use crate::invariants::{CheckResult, Violation};
@@ -18,9 +19,24 @@ impl World {
         loop {
             let Some(process) = &mut self.members[node].process else { return Ok(()) };
             process.replica.report_applied(process.machine.position().index);
-            let Some(output) = process.replica.next_output() else { break };
+            let Some(mut output) = process.replica.next_output() else { break };
             if let Some(broken) = process.replica.fatal_error() {
                 return Err(Violation::new("start", format!("member {node} gives up: {broken}")));
+            }
+            if let Some(append) = &output.append {
+                process.lessor_state.on_appended(append, process.machine.position().index);
+            }
+            // Renewals wait only for the confirmation of the leader.
+            for read in &mut output.readable {
+                let tickets: Vec<u64> =
+                    read.tickets.extract_if(.., |ticket| *ticket >= LEASE_TICKETS).collect();
+                if !tickets.is_empty() {
+                    process.pending_reads.push(ConfirmedReads {
+                        index: Index(0),
+                        leader: read.leader,
+                        tickets,
+                    });
+                }
             }
             process.pending_reads.extend(output.readable);
             // Messages are sent before the disk write, as in the real driver.
