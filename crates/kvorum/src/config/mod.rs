@@ -429,7 +429,7 @@ fn is_feature_enabled(
     if gates.is_set_explicitly(gate) && settings.is_set(flag) {
         return Err(ConfigError::FlagAndGate { flag, set, gate, is_open });
     }
-    Ok(is_open || set)
+    Ok(if settings.is_set(flag) { set || gates.given_value(gate) == Some(true) } else { is_open })
 }
 
 fn cors_config(settings: &Settings) -> Result<gateway::CorsConfig, ConfigError> {

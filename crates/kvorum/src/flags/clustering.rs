@@ -251,8 +251,8 @@ pub(super) static FLAGS: &[Flag] = &[
         Clustering,
         "experimental-enable-lease-checkpoint",
         Bool,
-        "false",
-        "Record the remaining TTL of leases every 5 minutes, so that a new leader does not restart it.",
+        "true",
+        "Record the remaining TTL of leases that are not renewed, so that a new leader does not restart it.",
     ),
     supported_flag(
         Clustering,

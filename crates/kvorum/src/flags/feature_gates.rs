@@ -33,7 +33,7 @@ const GATES: [Gate; 9] = [
     alpha_gate("CompactHashCheck"),
     beta_gate("FastLeaseKeepAlive"),
     alpha_gate("InitialCorruptCheck"),
-    alpha_gate("LeaseCheckpoint"),
+    Gate { default: true, ..alpha_gate("LeaseCheckpoint") },
     alpha_gate("LeaseCheckpointPersist"),
     alpha_gate("PriorityRequest"),
     alpha_gate("SetMemberLocalAddr"),
@@ -123,10 +123,15 @@ impl Gates {
             .map(|gate| gate.name)
     }
 
-    fn effective_value(&self, gate: &Gate) -> bool {
+    /// The value that was set for this gate or for its stage.
+    pub(crate) fn given_value(&self, name: &str) -> Option<bool> {
+        let gate = GATES.iter().find(|gate| gate.name == name)?;
         let of_stage = STAGE_NAMES.iter().filter(|(_, stage)| *stage == gate.stage).map(|(name, _)| *name);
-        let named = [gate.name].into_iter().chain(of_stage).find_map(|name| self.given.get(name));
-        named.copied().unwrap_or(gate.default)
+        [gate.name].into_iter().chain(of_stage).find_map(|name| self.given.get(name)).copied()
+    }
+
+    fn effective_value(&self, gate: &Gate) -> bool {
+        self.given_value(gate.name).unwrap_or(gate.default)
     }
 }
 

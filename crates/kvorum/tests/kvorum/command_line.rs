@@ -504,13 +504,28 @@ fn assert_verify_error(line: &str, environment: &[(&str, &str)], text: &str) {
 }
 
 #[test]
+fn lease_checkpoints_are_on_unless_they_are_turned_off() {
+    for (line, is_on) in [
+        ("", true),
+        ("--experimental-enable-lease-checkpoint-persist", true),
+        ("--feature-gates=LeaseCheckpointPersist=true", true),
+        ("--experimental-enable-lease-checkpoint=false", false),
+        ("--feature-gates=AllAlpha=false", false),
+        ("--feature-gates=AllAlpha=false --experimental-enable-lease-checkpoint", true),
+        ("--feature-gates=AllAlpha=true --experimental-enable-lease-checkpoint=false", true),
+    ] {
+        assert_eq!(parse_config(line).expect(line).lease_checkpoints, is_on, "{line}");
+    }
+}
+
+#[test]
 fn feature_gates_replace_experimental_flags() {
     let gated = |gates: &str| parse_config(&format!("--feature-gates={gates}"));
     assert!(gated("LeaseCheckpoint=true,LeaseCheckpointPersist=true").expect("both").lease_checkpoints);
     assert!(!gated("LeaseCheckpoint=false").expect("disabled").lease_checkpoints);
     assert!(gated("InitialCorruptCheck=true").expect("one").corrupt_check_at_start);
     assert_eq!(
-        gated("LeaseCheckpointPersist=true").expect_err("one gate without the other"),
+        gated("LeaseCheckpoint=false,LeaseCheckpointPersist=true").expect_err("one gate without the other"),
         "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint"
     );
     let both = "--feature-gates=LeaseCheckpoint=true --experimental-enable-lease-checkpoint=false";
