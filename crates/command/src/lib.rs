@@ -4,7 +4,7 @@
 //! joining their bytes, and consensus does not need to know their content.
 //!
 //! INVARIANT: the effect of a command depends only on the command and the state. Clock values, ids and random numbers
-//! are chosen by the proposer and are part of the command.
+//! are chosen before it enters the log, and are part of the command.
 //! INVARIANT: a released encoding always decodes to the same command.
 
 mod auth;
@@ -16,6 +16,7 @@ mod label;
 mod lease_changes;
 mod outcome;
 mod record;
+mod restamp;
 mod site;
 mod v2auth;
 
@@ -31,6 +32,7 @@ pub use deprecated::*;
 pub use encode::{encode_hash_check, encode_history_id, encode_level};
 pub use lease_changes::lease_changes;
 pub use outcome::{CommandError, Effect, GrantedLease, Outcome, V2BridgeWriteResult};
+pub use restamp::restamp;
 pub use site::SiteChange;
 
 /// A change of the replicated state.
@@ -48,7 +50,7 @@ pub enum Command {
     V2 {
         /// The write. Its expiry is an absolute time.
         write: v2::Write,
-        /// The proposer's clock. TTLs in responses are relative to it.
+        /// When the leader ordered the write, see [`restamp`]. TTLs in responses are relative to it.
         now: Timestamp,
     },
     /// A v2 write to the v3 keys below a prefix, which are shown to v2 clients as a tree.
@@ -57,7 +59,7 @@ pub enum Command {
         prefix: Bytes,
         /// The write. Its expiry is an absolute time. [`v2::Write::Expire`] is not allowed here.
         write: v2::Write,
-        /// The proposer's clock. TTLs are relative to it.
+        /// When the leader ordered the write, see [`restamp`]. TTLs are relative to it.
         now: Timestamp,
         /// The id for the lease of a node that expires. If it is taken, the next free one is used.
         lease: LeaseId,

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-/// Nanoseconds since 1970-01-01 UTC, from the clock of the member that proposed the command. The state machine never
+/// Nanoseconds since 1970-01-01 UTC, by the clock of the leader that ordered the command. The state machine never
 /// reads a clock.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Timestamp(pub i64);

@@ -22,6 +22,7 @@ pub(crate) mod status;
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use bytes::Bytes;
 use raft::eraftpb::{Entry, EntryType, HardState, Message, MessageType};
 use raft::{Config, RawNode, ReadOnlyOption, StateRole};
 use types::{Index, MemberId, Term};
@@ -153,6 +154,7 @@ pub struct Replica<W, R> {
     // The tick at which an entry was last applied, or none was left to apply.
     applied_at: u64,
     weigh: fn(&[u8]) -> usize,
+    restamp: Box<dyn Fn(Bytes) -> Bytes + Send>,
     writes: WalWriteProgress,
     // Messages that can be sent now.
     outbox: Vec<Envelope>,
@@ -248,6 +250,7 @@ impl<W, R> Replica<W, R> {
             backpressure: Backpressure::default(),
             applied_at: 0,
             weigh: config.weigh,
+            restamp: Box::new(std::convert::identity),
             writes: WalWriteProgress { vote: (saved.term, saved.vote), ..WalWriteProgress::default() },
             outbox: Vec::new(),
             last_append_response: None,

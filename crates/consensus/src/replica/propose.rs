@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use bytes::Bytes;
 use raft::StateRole;
 use types::MemberId;
 
@@ -38,6 +39,11 @@ impl<W, R> Replica<W, R> {
     /// Sets the test for proposals whose callers have left. They are dropped unless they are in the log or forwarded.
     pub fn set_cancellation_predicate(&mut self, is_abandoned: fn(&W) -> bool) {
         self.queue.is_abandoned = is_abandoned;
+    }
+
+    /// Sets the function with which the leader brings the times in a proposal up to date, at the moment when it enters the log.
+    pub fn set_restamp(&mut self, restamp: impl Fn(Bytes) -> Bytes + Send + 'static) {
+        self.restamp = Box::new(restamp);
     }
 
     /// Processes queued proposals as soon as there is a leader.
@@ -88,7 +94,7 @@ impl<W, R> Replica<W, R> {
                         self.propose_entry(std::mem::take(&mut entry));
                     }
                     if deferred.is_empty() && self.fits_uncommitted_limit(entry.bytes + pending.data.len()) {
-                        entry.push(pending, weight);
+                        entry.push(PendingProposal { data: (self.restamp)(pending.data), ..pending }, weight);
                     } else {
                         deferred.push_back(pending);
                     }
