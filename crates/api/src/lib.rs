@@ -394,7 +394,7 @@ pub trait Member: Send + Sync + 'static {
     /// Validates, starts or cancels a downgrade. Returns the cluster version.
     async fn downgrade(&self, action: Downgrade) -> Result<Reply<String>, ApiError>;
 
-    /// Reads the v2 keyspace; `Linearizable` is v2's `quorum=true`.
+    /// Reads the v2 keyspace; `Serializable` is v2's `quorum=false`.
     async fn v2_get(&self, get: Get, consistency: Consistency) -> Result<V2Reply, ApiError>;
 
     /// Like [`Self::v2_get`] for a page of a directory, and tells whether children follow it.
@@ -413,7 +413,7 @@ pub trait Member: Send + Sync + 'static {
         false
     }
 
-    /// Writes to the v2 keyspace. The expiry in `write` is replaced by `ttl`, based on the member's clock.
+    /// Writes to the v2 keyspace. The expiry in `write` is replaced by `ttl`, which runs from when the write is ordered.
     async fn v2_write(&self, write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError>;
 
     /// Waits for changes in the v2 keyspace, as applied by this member. The inner error is v2's own: the requested
@@ -421,6 +421,11 @@ pub trait Member: Send + Sync + 'static {
     async fn v2_watch(&self, watch: Watch) -> Result<Result<V2Watcher, V2Error>, ApiError> {
         let _ = watch;
         Err(ApiError::Unserved)
+    }
+
+    /// Whether v3 has keys that `caller` may know of, and could have meant with this v2 path.
+    async fn is_v2_path_in_v3(&self, _caller: V2Caller, _path: types::v2::Path) -> bool {
+        false
     }
 
     /// The largest v2 directories, as applied by this member. `None` if v2 has no tree of its own, as with the bridge.

@@ -56,8 +56,11 @@ impl Layout {
         [&self.prefix, path.strip_prefix('/').unwrap_or(path).as_bytes()].concat().into()
     }
 
-    /// The range of the single key of a file. The path must not be the root.
-    pub(crate) fn file_range(&self, path: &Path) -> KeyRange {
+    /// The range of the single key of a file.
+    ///
+    /// # Panics
+    /// If the path is the root, and the prefix is empty.
+    pub fn file_range(&self, path: &Path) -> KeyRange {
         let key = Key::new(self.file_key(path)).expect("the path of a file is not empty");
         KeyRange::single(key)
     }

@@ -1,5 +1,5 @@
-//! Compares the wall clock of each peer with this member's. The TTL of a v2 key starts by the clock of the member that
-//! was asked, and ends by the leader's.
+//! Compares the wall clock of each peer with this member's. A v2 key expires by the leader's clock, so a follower needs the
+//! offset for the remaining TTL, and the key expires early or late if another member takes over.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant, SystemTime};
@@ -10,8 +10,10 @@ use crate::fetch;
 use crate::remote_peer::RemotePeer;
 use crate::state::TransportState;
 
-/// The time before the first comparison, and between two.
+/// The time between two comparisons.
 const PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// How soon a new connection is noticed.
+const CONNECTION_POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// A larger difference is logged, as in etcd.
 const OFFSET_SECONDS_MAX: f64 = 1.0;
 /// The minimum time between two warnings about one peer.
@@ -26,8 +28,14 @@ pub(crate) fn unix_now_ms() -> i64 {
 pub(crate) async fn run(shared: Arc<TransportState>, peer: Arc<RemotePeer>) {
     let probing = async {
         let mut warned: Option<Instant> = None;
+        let mut pause = CONNECTION_POLL_INTERVAL;
         loop {
-            sleep(PROBE_INTERVAL).await;
+            sleep(pause).await;
+            if peer.health().connected_since.is_none() {
+                pause = CONNECTION_POLL_INTERVAL;
+                continue;
+            }
+            pause = PROBE_INTERVAL;
             let Some(seconds) = offset_seconds(&shared, &peer).await else { continue };
             peer.set_clock_offset(seconds);
             if seconds.abs() > OFFSET_SECONDS_MAX && warned.is_none_or(|at| at.elapsed() > WARNING_INTERVAL) {
@@ -44,7 +52,6 @@ pub(crate) async fn run(shared: Arc<TransportState>, peer: Arc<RemotePeer>) {
 
 /// How far the peer's clock is ahead, at least: it was read between the request and the response.
 async fn offset_seconds(shared: &TransportState, peer: &RemotePeer) -> Option<f64> {
-    peer.health().connected_since?;
     let sent_ms = unix_now_ms();
     let response = fetch::request_peer(shared, peer, "/version", None).await.ok()?;
     let (peer_ms, received_ms) = (response.wall_ms, unix_now_ms());

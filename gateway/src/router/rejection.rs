@@ -70,9 +70,13 @@ pub(crate) fn is_v2_wait<B>(request: &Request<B>) -> bool {
 }
 
 fn has_v2_option<B>(request: &Request<B>, name: &str) -> bool {
+    v2_option(request, name) == Some(true)
+}
+
+fn v2_option<B>(request: &Request<B>, name: &str) -> Option<bool> {
     Form::from_query(request.uri())
         .get_first(name)
-        .is_some_and(|value| matches!(value.first(), Some(b'1' | b't' | b'T')))
+        .map(|value| matches!(value.first(), Some(b'1' | b't' | b'T')))
 }
 
 /// Whether a request needs a whole connection for as long as it waits for other clients.
@@ -120,7 +124,7 @@ pub(crate) fn cut_off<B>(request: &Request<B>, serves_stale_reads: bool) -> Opti
             serves_stale_reads
                 && request.method().is_safe()
                 && !has_v2_option(request, "wait")
-                && !has_v2_option(request, "quorum")
+                && v2_option(request, "quorum") == Some(false)
         }
         None => request.method().is_safe() || !request.uri().path().starts_with("/v2/"),
     };

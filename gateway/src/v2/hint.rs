@@ -2,7 +2,7 @@
 //!
 //! Only curl gets it. Some libraries, such as older versions of etcd4j, fail on an error with a field that they do not know.
 //!
-//! Errors that are ordinary results, such as a missing key or a failed comparison, get none.
+//! Errors that are ordinary results, such as a failed comparison or a key that both APIs lack, get none.
 //!
 //! INVARIANT: a hint contains nothing of the request.
 
@@ -15,6 +15,9 @@ use crate::codec::json_hint;
 /// The advice while the v2 API is off.
 pub(super) const DISABLED: &str =
     "this member runs with --enable-v2=false; use v3, for example POST /v3/kv/range";
+
+pub(super) const KEY_IN_V3: &str = "v3 has a key of this name or keys below it, perhaps without the leading slash; the two APIs \
+     have separate keys, apart from those below --v2-bridge-prefix; use kvorumctl get or POST /v3/kv/range";
 
 pub(super) const MEMBER_BODY: &str =
     r#"the body must be JSON, as in curl -d '{"peerURLs":["http://HOST:2380"]}'"#;

@@ -86,6 +86,17 @@ impl KeyAccess {
         Self { caller, access, path, reach, reads, checked_revision: AtomicU64::new(0) }
     }
 
+    pub(crate) fn for_read(caller: V2Caller, key: &str, recursive: bool) -> Self {
+        let get = Get { path: Path::clean(key), recursive, sorted: false };
+        let access = Access::Key { path: key.to_owned(), write: false, recursive };
+        Self::new(caller, access, &KeyOperation::Get { get, page: None, quorum: None })
+    }
+
+    /// Whether the caller may do now all that `grant` has allowed.
+    pub(crate) async fn still_has(&self, auth: &dyn V2Auth, grant: Grant) -> bool {
+        matches!(self.check(auth).await, Ok(Some(now)) if now.kinds == grant.kinds || !now.depends_on_node())
+    }
+
     /// `None` if the request is not permitted now, whatever is at its path.
     pub(crate) async fn check(&self, auth: &dyn V2Auth) -> Result<Option<Grant>, ApiError> {
         self.checked_revision.store(auth.revision(), Ordering::Relaxed);

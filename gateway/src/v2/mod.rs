@@ -19,10 +19,10 @@ pub(crate) mod watch;
 
 use std::sync::Arc;
 
-use api::{ApiError, Consistency, V2Reply, V2Ttl};
+use api::{ApiError, Consistency, V2Auth, V2Reply, V2Ttl};
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, request};
-use types::v2::{Get, Page, V2Error, Watch, Write};
+use types::v2::{Get, Page, Path, V2Error, Watch, Write};
 use types::v2auth::Access;
 
 use crate::body::receive::BodyError;
@@ -73,6 +73,8 @@ pub(crate) async fn handle_keys(
     }
     // Authentication can be enabled while a wait runs.
     let auth = basic_auth::active_auth(shared);
+    let users_revision = auth.map(V2Auth::revision);
+    let is_read = matches!(operation, KeyOperation::Get { .. });
     let access = (auth.is_some() || matches!(operation, KeyOperation::Watch(_))).then(|| {
         let (write, recursive) =
             (!matches!(*method, Method::GET | Method::HEAD), params::is_recursive(&form));
@@ -106,7 +108,26 @@ pub(crate) async fn handle_keys(
         record: ::audit::current(),
         request: admission::Request::current(),
     };
-    execute_key_operation(shared, (method, connection), operation, grant, reader, shutdown).await
+    let mut response =
+        execute_key_operation(shared, (method, connection), operation, grant, reader, shutdown).await;
+    // A member that lags learns of a withdrawn permission only while the read waits, together with the values written after that.
+    if is_read
+        && let Some(auth) =
+            basic_auth::active_auth(shared).filter(|auth| Some(auth.revision()) != users_revision)
+    {
+        let caller = basic_auth::identify_caller(&head.headers, connection);
+        let access = KeyAccess::for_read(caller, key, params::is_recursive(&form));
+        // Boxed, so that other requests need no memory for it.
+        if !Box::pin(access.still_has(auth, grant)).await {
+            return insufficient_credentials(shared, connection);
+        }
+    }
+    if response.status() == http::StatusCode::NOT_FOUND && text::is_from_curl(&head.headers) {
+        let caller = basic_auth::identify_caller(&head.headers, connection);
+        let is_in_v3 = shared.member.is_v2_path_in_v3(caller, Path::clean(key)).await;
+        hint::attach(&mut response, is_in_v3.then_some(hint::KEY_IN_V3));
+    }
+    response
 }
 
 /// The answer to a write that must not be executed, because its caller may not change the kind of node that is at its path.
@@ -195,7 +216,8 @@ async fn execute_key_operation(
         KeyOperation::Watch(watch) => return start_watch(shared, watch, reader(), shutdown).await,
         KeyOperation::Get { get, page, quorum } => {
             measured = MeasuredV2Call::start(shared, name);
-            let consistency = if quorum { Consistency::Linearizable } else { Consistency::Serializable };
+            let consistency =
+                if quorum == Some(false) { Consistency::Serializable } else { Consistency::Linearizable };
             match read(shared, get, page, consistency).await {
                 Ok((reply, _)) if !grant.permits_result(&reply) => {
                     Ok(insufficient_credentials(shared, connection))

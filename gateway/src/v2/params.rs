@@ -23,8 +23,8 @@ impl RequestError {
 /// A valid request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum KeyOperation {
-    /// A read; it is linearizable if `quorum` is set.
-    Get { get: Get, page: Option<Page>, quorum: bool },
+    /// A read; it is linearizable unless `quorum` is given as false.
+    Get { get: Get, page: Option<Page>, quorum: Option<bool> },
     /// A watch.
     Watch(Watch),
     /// A write.
@@ -35,7 +35,7 @@ impl KeyOperation {
     /// The method's name in metrics.
     pub(crate) fn metric_label(&self, method: &Method) -> &'static str {
         match (self, method.as_str()) {
-            (Self::Get { quorum: true, .. }, _) => "QGET",
+            (Self::Get { quorum: Some(true), .. }, "GET") => "QGET",
             (_, "PUT") => "PUT",
             (_, "POST") => "POST",
             (_, "DELETE") => "DELETE",
@@ -72,9 +72,9 @@ pub(crate) fn parse(method: &Method, key: &str, form: &Form) -> Result<KeyOperat
         "PUT" => write_operation(&params, |params| write_for_put(path, params)),
         "POST" => write_operation(&params, |params| write_for_create(path, params, true)),
         "DELETE" => write_operation(&params, |params| write_for_delete(path, params)),
-        method => {
-            let quorum = params.quorum && method == "GET";
-            if params.wait && !quorum {
+        _ => {
+            let quorum = form.get_first("quorum").map(|_| params.quorum);
+            if params.wait && !params.quorum {
                 let (recursive, stream, since) = (params.recursive, params.stream, params.wait_index);
                 return Ok(KeyOperation::Watch(Watch { path, recursive, stream, since }));
             }

@@ -92,10 +92,8 @@ fn wait_applies_only_to_get_without_quorum() {
     assert_eq!(parse_request("GET", "wait=true&recursive=1&stream=1&waitIndex=7"), watch(true, Some(7)));
     assert!(matches!(
         parse_request("GET", "wait=true&quorum=true"),
-        Ok(KeyOperation::Get { quorum: true, .. })
+        Ok(KeyOperation::Get { quorum: Some(true), .. })
     ));
-    // HEAD is always a local read.
-    assert!(matches!(parse_request("HEAD", "quorum=true"), Ok(KeyOperation::Get { quorum: false, .. })));
 }
 
 #[test]

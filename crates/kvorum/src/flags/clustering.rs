@@ -169,7 +169,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "standby-stale-reads",
         Bool,
         "true",
-        "Answer serializable reads, and v2 reads without quorum=true, while this is a standby member without a leader.\n\
+        "Answer serializable reads, and v2 reads with quorum=false, while this is a standby member without a leader.\n\
          With false, their clients go on to another member.",
     ),
     supported_flag(

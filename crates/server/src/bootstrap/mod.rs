@@ -19,6 +19,7 @@ use parking_lot::Mutex;
 use stdx::{error_chain, panic_text};
 use store::{Store, StoreError};
 use transport::Transport;
+use types::v2::Timestamp;
 use types::{ClusterId, HistoryId, Index, MemberId, MemberRecord};
 use wal::{Wal, WalReader};
 
@@ -55,6 +56,7 @@ use crate::space::log_disk::LogDisk;
 use crate::space::monitor::DiskMonitor;
 use crate::space::policy::wal_retention::WalRetention;
 use crate::space::worker::{self, Defragmenter, WorkerContext};
+use crate::state::leader_clock::LeaderClock;
 use crate::state::lock_service::LockServiceState;
 use crate::state::peer_registry::PeerRegistry;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
@@ -254,6 +256,8 @@ impl Member {
             Arc::clone(&outgoing_snapshots) as _,
         )?;
         replica.set_cancellation_predicate(WriteTicket::is_abandoned);
+        let clock = Arc::clone(&config.clock);
+        replica.set_restamp(move |data| command::restamp(data, || Timestamp(clock.wall_ns())));
         replica.set_memory_limit(options.memory_limit);
         tracing::info!(
             { "cluster-id" } = %cluster, { "local-member-id" } = %id, applied = applied.0,
@@ -297,8 +301,9 @@ impl Member {
         let wal_reader = wal.reader();
         let wal_retention =
             WalRetention::measure(&wal_reader, machine.position().index, config.log_bytes_kept);
+        let leader_clock = Arc::new(LeaderClock::new(Arc::clone(&config.clock)));
         let v2_bridge =
-            Arc::new(V2Bridge::new(config.v2_bridge_prefix.as_deref(), Arc::clone(&config.clock)));
+            Arc::new(V2Bridge::new(config.v2_bridge_prefix.as_deref(), Arc::clone(&leader_clock) as _));
         v2_bridge.log_startup_notice(&state.load());
         let v2_watches = Arc::new(V2Watches::new(Arc::clone(&v2_bridge)));
         let memory = Arc::new(MemoryState::new(options, config.database_memory_bytes, id));
@@ -345,6 +350,7 @@ impl Member {
                     transport,
                     v2_watches,
                     v2_bridge,
+                    leader_clock,
                     leader_leases,
                     authenticator,
                     content_hashes,
@@ -498,6 +504,7 @@ impl Member {
         let (node, stop_signal) = (Arc::clone(&self.node), Arc::clone(&self.stop_signal));
         let periodic_config = PeriodicConfig {
             clock: Arc::clone(&self.clock),
+            election: config.election,
             this_member: self.local_member_record(config),
             background_jobs: Arc::clone(&self.background_jobs),
             compare_every: config

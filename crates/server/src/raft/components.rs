@@ -9,6 +9,7 @@ use crate::lease::lessor::LeaderLeases;
 use crate::memory::MemoryState;
 use crate::raft::content_hash::ContentHashes;
 use crate::space::budget::SpaceBudget;
+use crate::state::leader_clock::LeaderClock;
 use crate::state::replicated::ReplicatedStateCell;
 use crate::state::status::SharedStatus;
 use crate::watch::v2::V2Watches;
@@ -25,6 +26,7 @@ pub(crate) struct Components {
     pub(crate) transport: Arc<Transport>,
     pub(crate) v2_watches: Arc<V2Watches>,
     pub(crate) v2_bridge: Arc<V2Bridge>,
+    pub(crate) leader_clock: Arc<LeaderClock>,
     pub(crate) leader_leases: Arc<LeaderLeases>,
     pub(crate) authenticator: Arc<Authenticator>,
     pub(crate) content_hashes: Arc<ContentHashes>,

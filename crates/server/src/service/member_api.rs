@@ -218,6 +218,8 @@ implement_calls! {
             member.handle_v2_write(write, ttl).await;
         async fn v2_watch(watch: v2::Watch) -> Result<Result<V2Watcher, v2::V2Error>, ApiError> =
             member.handle_v2_watch(watch);
+        async fn is_v2_path_in_v3(caller: api::V2Caller, path: v2::Path) -> bool =
+            member.has_visible_v3_keys(caller, &path).await;
         async fn v2_sizes(query: types::V2SizesQuery) -> Result<Option<types::V2Sizes>, ApiError> =
             member.measure_v2_tree(query).await;
         async fn health(consistency: Consistency) -> Result<(), String> =

@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use api::{ApiError, Consistency, Header, Reply, V2Reply};
 use mvcc::ReadError;
+use stdx::Clock as _;
 use tokio::time::timeout;
 use types::v2::Timestamp;
 use types::{MemberId, Revision, v2};
@@ -140,8 +141,9 @@ impl Member {
         V2Reply { result, raft_index: shared.commit_index(), raft_term: shared.term() }
     }
 
+    /// The time by which v2 nodes expire.
     pub(crate) fn wall_time(&self) -> Timestamp {
-        Timestamp(self.clock.wall_ns())
+        Timestamp(self.node.leader_clock.wall_ns())
     }
 }
 

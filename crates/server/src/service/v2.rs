@@ -40,7 +40,7 @@ impl Member {
         Ok((self.build_v2_reply(result.map(|(event, _)| Arc::new(event))), has_more))
     }
 
-    /// Executes a v2 write, on v3 keys if the bridge is enabled.
+    /// Executes a v2 write, on v3 keys if the bridge is enabled. The leader moves its times, see [`command::restamp`].
     pub(crate) async fn handle_v2_write(&self, mut write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError> {
         let now = self.wall_time();
         let expires = match ttl {
@@ -73,6 +73,9 @@ impl Member {
         let shared = &self.node.shared;
         if shared.is_corrupt() {
             return Err(ApiError::Corrupt);
+        }
+        if shared.is_leaderless_for(self.settings.election) {
+            return Err(ApiError::NoLeader);
         }
         if watch.stream && watch.since.is_some() {
             self.node.memory.scheduler.client_pool().record_allocation(self.node.memory.plan().watch_outbox);

@@ -93,6 +93,30 @@ impl Member {
         })
     }
 
+    /// See [`api::Member::is_v2_path_in_v3`]. The names of v3 keys often lack the leading slash.
+    pub(super) async fn has_visible_v3_keys(&self, caller: V2Caller, path: &Path) -> bool {
+        let replicated = self.node.state.load_full();
+        let permissions = match (replicated.auth.is_enabled(), replicated.v2_auth.is_enabled()) {
+            (true, false) => self.v3_permissions(caller).await.ok().flatten(),
+            // A user of v2 is nobody in v3, and v2's roles guard the bridged keys.
+            (true, true) => None,
+            (false, true) if self.node.v2_bridge.key_layout().is_some() => None,
+            (false, _) => Some(Permissions::All),
+        };
+        let may_read = |range: &KeyRange| match &permissions {
+            None => false,
+            Some(Permissions::All) => true,
+            Some(Permissions::Some(own)) => {
+                own.read.cover(range) || self.anonymous_rights().read.cover(range)
+            }
+        };
+        !path.is_root()
+            && [&SAME_NAMES, &Layout::new(Bytes::new())]
+                .into_iter()
+                .flat_map(|layout| [layout.file_range(path), layout.directory_range(path)])
+                .any(|range| may_read(&range) && replicated.mvcc.count(&range) > 0)
+    }
+
     /// See [`api::V2Auth::path_rights`].
     pub(super) async fn v3_path_rights(&self, caller: V2Caller, path: &Path) -> Result<PathRights, ApiError> {
         Ok(match self.v3_permissions(caller).await? {

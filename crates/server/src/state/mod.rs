@@ -2,6 +2,7 @@
 
 pub(crate) mod events;
 pub(crate) mod in_flight;
+pub(crate) mod leader_clock;
 pub(crate) mod lock_service;
 pub(crate) mod peer_registry;
 pub(crate) mod read_batch;

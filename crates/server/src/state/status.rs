@@ -284,6 +284,11 @@ impl SharedStatus {
         let _ = led.wait_for(|now| *now != leader).await;
     }
 
+    /// Whether this member has had no leader for at least `span`.
+    pub(crate) fn is_leaderless_for(&self, span: Duration) -> bool {
+        self.leader() == MemberId(0) && self.leader_lost_at.lock().unwrap_or(self.started).elapsed() >= span
+    }
+
     /// Waits for a leader, until `timeout` after the loss of the last one.
     pub(crate) async fn wait_for_election(&self, timeout: Duration) {
         let lost_at = *self.leader_lost_at.lock();

@@ -157,15 +157,9 @@ impl PeerMonitor<'_> {
             }
             RunAction::SetCutOff(is_cut_off) => {
                 node.shared.cut_off.send_replace(is_cut_off);
-                if is_cut_off {
-                    node.v2_watches.cancel_all();
-                }
             }
             RunAction::SetOutdated(is_outdated) => {
                 node.shared.outdated.store(is_outdated, Ordering::Relaxed);
-                if is_outdated {
-                    node.v2_watches.cancel_all();
-                }
             }
             RunAction::StopReplication => node.driver.stop_replication(),
             RunAction::Report(condition) => {

@@ -83,7 +83,7 @@ async function listing(folder, prefix, first, signal) {
   const { element, body, row } = table(["Name", "Content", "Time to live"]);
   let after = "";
   const more = await pager("Show more", async () => {
-    const page = after ? await read(folder, `after=${toUrl(after)}`, signal) : first;
+    const page = after ? await read(folder, `quorum=false&after=${toUrl(after)}`, signal) : first;
     for (const { key = "", dir, value = "", ttl } of page.node?.nodes ?? []) {
       after = fromText(key);
       if (!after.startsWith(prefix)) return false;
@@ -111,7 +111,7 @@ export async function v2Keys({ params, signal, reload }) {
   /** @type {Page} */
   let page;
   try {
-    page = await read(path, "sorted=true", signal);
+    page = await read(path, "quorum=false&sorted=true", signal);
   } catch (error) {
     if (!(error instanceof ApiError && error.isDenied)) throw error;
     const denied = state(
@@ -156,7 +156,7 @@ export async function v2Keys({ params, signal, reload }) {
     name.focus();
   };
   if (!node && path !== folder) {
-    page = await read(folder, `after=${toUrl(path)}`, signal).catch((error) =>
+    page = await read(folder, `quorum=false&after=${toUrl(path)}`, signal).catch((error) =>
       error.isDenied ? {} : Promise.reject(error),
     );
   }

@@ -1,6 +1,6 @@
 //! Work that depends on the time. On the leader: removing expired v2 nodes, raising the cluster's level, comparing the
 //! members regularly, and compacting old history. On every member: publishing its name and URLs, comparing its data after the start,
-//! recording events, and stopping after it was removed. On every voter: compacting when its database nears the quota.
+//! recording events, following the leader, and stopping after it was removed. On every voter: compacting when its database nears the quota.
 //!
 //! Each job is a function from the time and an observation to a command and a deadline. This file observes, and proposes.
 
@@ -46,6 +46,8 @@ const FAST_POLL_INTERVAL: Duration = Duration::from_millis(10);
 /// The configuration of the periodic tasks.
 pub(crate) struct PeriodicConfig {
     pub(crate) clock: Arc<dyn Clock>,
+    /// The election timeout.
+    pub(crate) election: Duration,
     /// What is published about this member.
     pub(crate) this_member: MemberRecord,
     pub(crate) background_jobs: Arc<Mailbox<BackgroundJob>>,
@@ -86,6 +88,7 @@ pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &StopSignal) {
             tasks.publish_or_stop(now, record).min(tasks.expire_v2_nodes(now)).min(tasks.auto_compact(now));
         tasks.compact_at_quota(started);
         tasks.record_events();
+        tasks.follow_leader();
         if record == OwnRecord::Published {
             tasks.check_founders();
             deadline = deadline.min(tasks.start_checks(now));
@@ -140,6 +143,17 @@ impl PeriodicTasks<'_> {
             None => {}
         }
         deadline
+    }
+
+    /// Keeps the leader's clock current. Without a leader, v2 waits end, because their clients would take the silence to mean that
+    /// nothing has changed. An ordinary election is shorter than the timeout.
+    fn follow_leader(&self) {
+        let (node, leader) = (self.node, self.node.shared.leader());
+        if leader != MemberId(0) {
+            node.leader_clock.set_offset(node.transport.clock_offset_seconds(leader));
+        } else if node.shared.is_leaderless_for(self.config.election) {
+            node.v2_watches.cancel_all();
+        }
     }
 
     fn check_founders(&mut self) {
