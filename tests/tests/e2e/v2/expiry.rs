@@ -37,7 +37,7 @@ fn member_addresses(cluster: &Cluster) -> Vec<SocketAddr> {
 }
 
 /// Parses an expiration as printed by etcd to the time since 1970.
-fn parse_expiration(text: &str) -> anyhow::Result<Duration> {
+pub(super) fn parse_expiration(text: &str) -> anyhow::Result<Duration> {
     let parse = |range: std::ops::Range<usize>| -> anyhow::Result<u64> {
         Ok(text.get(range).context("a time")?.parse()?)
     };

@@ -26,6 +26,8 @@ mod proxies;
 mod small_machines;
 mod switchover;
 mod v2;
+mod v2_locks;
+mod v2_reads;
 mod v2_watcher;
 mod watchers;
 

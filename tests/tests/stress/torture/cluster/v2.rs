@@ -99,7 +99,7 @@ pub(super) fn create_key(address: SocketAddr, key: &str, timeout: Duration) -> a
 
 /// The v2 keys of one member.
 fn list_keys(address: SocketAddr) -> anyhow::Result<BTreeMap<String, u64>> {
-    let request = http1::encode_request("GET", "/v2/keys/torture?recursive=true", &[], None);
+    let request = http1::encode_request("GET", "/v2/keys/torture?recursive=true&quorum=false", &[], None);
     let reply = http1::send_on_new_connection(address, &request, TIMEOUT).context("list the v2 keys")?;
     ensure!(matches!(reply.status, 200 | 404), "{}", reply.body_text());
     let body: Value = serde_json::from_slice(&reply.body).context("the list is JSON")?;
