@@ -3,6 +3,7 @@
 mod audit;
 mod auth;
 mod bootstrap;
+mod client_quirks;
 mod cluster;
 mod deployments;
 mod first_use;
@@ -10,6 +11,7 @@ mod kvorumctl;
 mod manual;
 mod memory_limit;
 mod mirror;
+mod misspellings;
 mod name_server;
 mod observability;
 mod platforms;
