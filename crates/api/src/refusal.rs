@@ -14,6 +14,8 @@ const INTERNAL_SERVER_ERROR: u16 = 500;
 const INSUFFICIENT_STORAGE: u16 = 507;
 /// etcd's status for a change of users that is never allowed.
 const FORBIDDEN: u16 = 403;
+/// etcd's status for a change that does not fit the current members. Its Go client shows the body.
+const CONFLICT: u16 = 409;
 
 macro_rules! refusal_kinds {
     ($($(#[$doc:meta])* $name:ident = $code:ident, $status:ident, $text:expr;)*) => {
@@ -64,6 +66,8 @@ refusal_kinds! {
     AuthRequired = FailedPrecondition, FORBIDDEN,
         "kvorum: authentication cannot be disabled at a member with --initial-root-password-file; restart all members without \
          that setting first";
+    /// After a membership change, a voter on another host would have to reach a peer URL on loopback.
+    LoopbackPeerUrl = FailedPrecondition, CONFLICT, "kvorum: other hosts cannot reach a peer URL on loopback:";
 }
 
 impl RefusalKind {

@@ -39,7 +39,7 @@ pub use discovery::DiscoveryError;
 pub use discovery_proxy::discovered_members;
 pub use error::BootstrapError;
 pub use join::{RejoinError, request_identity};
-pub use peer_urls::align_own_urls;
+pub use peer_urls::{align_own_urls, leads_to_this_machine};
 pub use poller::{StatusPoller, announce_status, fetch_status, status_path_from_member_of};
 pub use srv::SrvError;
 pub use status::{DirectoryMismatch, Handshake, MemberStatus, PeerRecords, Phase, Successor};

@@ -1,9 +1,11 @@
 //! Compares peer URLs as etcd does: a name and one of its addresses mean the same member.
 
+use std::net::UdpSocket;
+
 use members::{InitialCluster, MemberUrl};
 
 use crate::decision::{Answer, StartFlags};
-use crate::{BootstrapParams, InitialClusterSource};
+use crate::{BootstrapParams, InitialClusterSource, PEER_TIMEOUT};
 
 /// Makes the advertised URLs of `params` those in the list of initial members, where both mean the same.
 pub async fn align_own_urls(params: &mut BootstrapParams) {
@@ -18,6 +20,20 @@ pub async fn align_own_urls(params: &mut BootstrapParams) {
             *url = same;
         }
     }
+}
+
+/// Whether one of `urls` has an address of this machine. A name that does not resolve has none. Nothing is sent to them.
+pub async fn leads_to_this_machine(urls: &[MemberUrl]) -> bool {
+    let search = async {
+        for url in urls {
+            let addresses = dial::resolve_host(url.host()).await.unwrap_or_default();
+            if addresses.into_iter().any(|address| UdpSocket::bind((address, 0)).is_ok()) {
+                return true;
+            }
+        }
+        false
+    };
+    tokio::time::timeout(PEER_TIMEOUT, search).await.unwrap_or(false)
 }
 
 impl StartFlags {

@@ -10,6 +10,7 @@
 mod deprecated;
 mod id;
 mod initial;
+mod loopback;
 mod member_list;
 mod rejoin;
 mod row;
@@ -21,6 +22,9 @@ mod strict_reconfig;
 pub use deprecated::*;
 pub use id::{cluster_id, joining_member_id, member_id};
 pub use initial::{InitialCluster, InitialClusterError};
+pub use loopback::{
+    Location, LoopbackConflict, changed_voter, check_loopback, is_loopback, is_wildcard, routable_urls,
+};
 pub use member_list::{Members, OpenError};
 pub use rejoin::{RejoinContext, RejoinDenial, is_rejoined_member_id, rejoined_member_id};
 pub use row::Damage;

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{ApiError, Consistency, Member};
+use api::{ApiError, Consistency, Member, RefusalKind};
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use serde_json::Value;
@@ -256,7 +256,11 @@ fn change_failed(error: &ApiError) -> HttpError {
     if error.is_denial() {
         return HttpError::internal(error);
     }
-    HttpError::new(StatusCode::INTERNAL_SERVER_ERROR, error.text())
+    let is_conflict = RefusalKind::of(error) == Some(RefusalKind::LoopbackPeerUrl);
+    HttpError::new(
+        if is_conflict { StatusCode::CONFLICT } else { StatusCode::INTERNAL_SERVER_ERROR },
+        error.text(),
+    )
 }
 
 #[cfg(test)]

@@ -83,6 +83,7 @@ impl Member {
         self.wait_until_caught_up(Consistency::Linearizable).await?;
         self.require_root_of_either_api(caller).await?;
         self.validate_member_change(&change)?;
+        Box::pin(self.check_loopback(&change)).await?;
         self.check_strict_reconfig(&change)?;
         let (command, kind) = match change {
             Change::Add(member) => {

@@ -8,6 +8,7 @@ pub(crate) mod error;
 pub(crate) mod join;
 pub(crate) mod kv;
 pub(crate) mod lease;
+mod loopback_check;
 pub(crate) mod maintenance;
 pub(crate) mod member_api;
 mod member_reports;

@@ -14,6 +14,7 @@ mod held_level;
 mod leader_streams;
 mod learners;
 mod leases;
+mod loopback;
 mod membership;
 mod misconfiguration;
 mod paused_leader;
