@@ -6,6 +6,7 @@
 //! INVARIANT: every error is one sentence that says what is wrong and, if possible, what to do.
 //! INVARIANT: every request to a member or a service has a constant time limit.
 
+mod calls;
 mod choice;
 pub mod decision;
 #[doc(hidden)]
@@ -33,6 +34,7 @@ use std::time::Duration;
 use members::{InitialCluster, MemberUrl};
 use types::{ClusterId, MemberId, MemberRecord};
 
+pub use calls::{CALL_INTERVAL, LOCAL_CALL_WAIT, calling_cluster, sole_member_wait};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use discovery::DiscoveryError;
@@ -40,7 +42,7 @@ pub use discovery_proxy::discovered_members;
 pub use error::BootstrapError;
 pub use join::{RejoinError, request_identity};
 pub use peer_urls::{align_own_urls, leads_to_this_machine};
-pub use poller::{StatusPoller, announce_status, fetch_status, status_path_from_member_of};
+pub use poller::{StatusPoller, announce_status, fetch_status};
 pub use srv::SrvError;
 pub use status::{DirectoryMismatch, Handshake, MemberStatus, PeerRecords, Phase, Successor};
 

@@ -13,13 +13,14 @@ use transport::{CONVERSION_PATH, FetchError, JoinStatus, STATUS_PATH, get_member
 use types::{ClusterId, HistoryState, Index};
 
 use crate::PEER_TIMEOUT;
+use crate::calls::status_path_from_member_of;
 use crate::decision::{Answer, Reply};
 use crate::status::{MemberStatus, Phase};
 
 /// A URL counts as silent if its first answer takes longer. The answer still counts when it comes.
 const FIRST_ANSWER_TIMEOUT: Duration = Duration::from_secs(1);
 /// The pause after a refused connection, which costs little. A process that starts there is found within this time.
-const CLOSED_PORT_INTERVAL: Duration = Duration::from_millis(100);
+pub(crate) const CLOSED_PORT_INTERVAL: Duration = Duration::from_millis(100);
 /// So many other failures in a row get that pause too. A process that is ending resets connections before its port closes.
 const QUICK_RETRIES_MAX: u32 = 5;
 /// The maximum number of URLs that are asked.
@@ -123,11 +124,6 @@ impl StatusPoller {
     }
 }
 
-/// The path and the query with which a running member of `cluster` asks for a status.
-pub fn status_path_from_member_of(cluster: ClusterId) -> String {
-    format!("{STATUS_PATH}?cluster={cluster}")
-}
-
 async fn poll_url(
     url: String,
     path: String,
@@ -136,6 +132,7 @@ async fn poll_url(
     mut end_pause: watch::Receiver<()>,
     report: impl Fn(Reply),
 ) {
+    let mut asked_at = Instant::now();
     let mut first = fetch_status_at(&url, &path, tls.as_deref());
     let mut result = if let Ok(result) = timeout(first_answer_timeout, &mut first).await {
         result
@@ -156,12 +153,15 @@ async fn poll_url(
             Err(_) if was_opening.is_some_and(|at| at.elapsed() < PEER_TIMEOUT) => {}
             Err(error) => report(Reply::Silent(describe_failure(&url, &error))),
         }
-        let is_quick = is_closed || (1..=QUICK_RETRIES_MAX).contains(&failures);
+        // A silent machine has had its pause, and may return at any moment.
+        let was_silent = failures > 0 && asked_at.elapsed() >= interval;
+        let is_quick = is_closed || was_silent || (1..=QUICK_RETRIES_MAX).contains(&failures);
         sleep(if is_quick { CLOSED_PORT_INTERVAL } else { interval.min(CLOSED_PORT_INTERVAL) }).await;
         if !is_quick {
             drop(timeout(interval.saturating_sub(CLOSED_PORT_INTERVAL), end_pause.changed()).await);
         }
         end_pause.mark_unchanged();
+        asked_at = Instant::now();
         result = fetch_status_at(&url, &path, tls.as_deref()).await;
     }
 }

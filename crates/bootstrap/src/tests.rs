@@ -445,8 +445,13 @@ fn listing_of_the_backups_outlasts_the_wait_for_distant_members() {
     use life_cycle::{StartAction, StartEvent, Starting};
 
     let began = std::time::Instant::now();
-    let mut start =
-        Starting::new(began, StartFlags::default(), DirectoryState::Empty, BackupState::Unlisted, false);
+    let mut start = Starting::new(
+        began,
+        StartFlags::default(),
+        DirectoryState::Empty,
+        BackupState::Unlisted,
+        Duration::ZERO,
+    );
     start.step(began, StartEvent::Listed(BackupState::Unreadable("no bucket".to_owned())));
     let mut tick = |second, reply| {
         let event =

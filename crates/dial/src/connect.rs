@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use tokio::net::{TcpSocket, TcpStream};
 use tokio::task::JoinSet;
+use tokio::time::{sleep, timeout};
 
 use crate::lookup::resolve_host;
 
@@ -13,17 +14,31 @@ use crate::lookup::resolve_host;
 const HEAD_START_MAX: Duration = Duration::from_millis(250);
 /// All addresses are tried within this time, which is half of the shortest time limit of a caller.
 const ALL_ATTEMPTS_TIME_MAX: Duration = Duration::from_millis(500);
+/// [`connect_from`] sends a new SYN after this time. The kernel would wait for a second, and then longer.
+pub const SYN_INTERVAL: Duration = Duration::from_millis(200);
+
+/// How each address is connected to.
+#[derive(Clone, Copy, Default)]
+struct Options {
+    local: Option<IpAddr>,
+    repeats_syn: bool,
+}
 
 /// Connects to `host:port`. The caller must limit the time. If all addresses fail and one refuses, that is the error.
 pub async fn connect(authority: &str) -> io::Result<TcpStream> {
-    connect_from(None, authority).await
+    connect_with(Options::default(), authority).await
 }
 
-/// Like [`connect`], from the address `local` if that is of the same family.
+/// Like [`connect`], for members: from the address `local` if that is of the same family. A machine that returns after a silence
+/// is reached within [`SYN_INTERVAL`].
 pub async fn connect_from(local: Option<IpAddr>, authority: &str) -> io::Result<TcpStream> {
+    connect_with(Options { local, repeats_syn: true }, authority).await
+}
+
+async fn connect_with(options: Options, authority: &str) -> io::Result<TcpStream> {
     // This includes IPv6 addresses with a scope.
     if let Ok(address) = authority.parse::<SocketAddr>() {
-        return connect_to_address(local, address).await;
+        return connect_to_address(options, address).await;
     }
     let invalid = || io::Error::new(io::ErrorKind::InvalidInput, "invalid socket address");
     let (host, port) = authority.rsplit_once(':').ok_or_else(invalid)?;
@@ -31,11 +46,31 @@ pub async fn connect_from(local: Option<IpAddr>, authority: &str) -> io::Result<
     if host.contains('%') {
         return TcpStream::connect((host.trim_matches(['[', ']']), port)).await;
     }
-    happy_eyeballs(local, resolve_host(host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect())
-        .await
+    happy_eyeballs(
+        options,
+        resolve_host(host).await?.into_iter().map(|ip| SocketAddr::new(ip, port)).collect(),
+    )
+    .await
 }
 
-async fn connect_to_address(local: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
+/// The first socket stays open for a distant host. Beside it, one socket after the other is tried.
+async fn connect_to_address(options: Options, address: SocketAddr) -> io::Result<TcpStream> {
+    let repeated = async {
+        sleep(SYN_INTERVAL).await;
+        loop {
+            if let Ok(result) = timeout(SYN_INTERVAL, connect_once(options.local, address)).await {
+                return result;
+            }
+        }
+    };
+    tokio::select! {
+        biased;
+        result = connect_once(options.local, address) => result,
+        result = repeated, if options.repeats_syn => result,
+    }
+}
+
+async fn connect_once(local: Option<IpAddr>, address: SocketAddr) -> io::Result<TcpStream> {
     let socket = if address.is_ipv4() { TcpSocket::new_v4()? } else { TcpSocket::new_v6()? };
     if let Some(local) = local.filter(|local| local.is_ipv4() == address.is_ipv4()) {
         socket.bind(SocketAddr::new(local, 0))?;
@@ -43,17 +78,17 @@ async fn connect_to_address(local: Option<IpAddr>, address: SocketAddr) -> io::R
     socket.connect(address).await
 }
 
-async fn happy_eyeballs(local: Option<IpAddr>, addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
+async fn happy_eyeballs(options: Options, addresses: Vec<SocketAddr>) -> io::Result<TcpStream> {
     let head_start = HEAD_START_MAX.min(ALL_ATTEMPTS_TIME_MAX / addresses.len().max(1) as u32);
     let mut error = io::Error::new(io::ErrorKind::NotFound, "the host name has no address");
     let (mut untried, mut attempts) = (addresses.into_iter(), JoinSet::new());
     loop {
         if let Some(address) = untried.next() {
-            attempts.spawn(connect_to_address(local, address));
+            attempts.spawn(connect_to_address(options, address));
         }
         let ended = tokio::select! {
             ended = attempts.join_next() => ended,
-            () = tokio::time::sleep(head_start), if untried.len() > 0 => continue,
+            () = sleep(head_start), if untried.len() > 0 => continue,
         };
         match ended.transpose()? {
             None => return Err(error),
@@ -85,11 +120,12 @@ mod tests {
         full.listen(0).expect("listens");
         let _queued = TcpStream::connect(silent).await.expect("the only place");
         open.listen(8).expect("listens");
-        let stream =
-            happy_eyeballs(None, vec![silent, silent, refusing, silent, answering]).await.expect("connected");
+        let stream = happy_eyeballs(Options::default(), vec![silent, silent, refusing, silent, answering])
+            .await
+            .expect("connected");
         assert_eq!(stream.peer_addr().expect("connected"), answering);
         assert_eq!(
-            happy_eyeballs(None, vec![refusing]).await.expect_err("closed").kind(),
+            happy_eyeballs(Options::default(), vec![refusing]).await.expect_err("closed").kind(),
             io::ErrorKind::ConnectionRefused
         );
     }

@@ -10,7 +10,7 @@ mod deprecated;
 mod lookup;
 mod srv;
 
-pub use connect::{connect, connect_from};
+pub use connect::{SYN_INTERVAL, connect, connect_from};
 #[doc(hidden)]
 pub use deprecated::*;
 pub use lookup::{prefetch, resolve_host, reverse_lookup};

@@ -14,7 +14,7 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 use transport::{JOIN_PATH, JoinStatus, STATUS_PATH};
-use types::{MemberCondition, MemberState, NextStep};
+use types::{ClusterId, MemberCondition, MemberState, NextStep};
 
 use crate::conversion::{self, PeerPortContent};
 use crate::peer_port::{RouteHandler, RouteResponse};
@@ -43,6 +43,8 @@ pub struct Startup {
     audit: Option<Arc<audit::AuditLog>>,
     /// When a running member of its cluster has last looked for a peer here.
     called_at: watch::Sender<Option<Instant>>,
+    /// The same for any other cluster.
+    other_call: watch::Sender<Option<(ClusterId, Instant)>>,
     status: watch::Sender<MemberStatus>,
     conversion: watch::Sender<Option<PeerPortContent>>,
     condition: watch::Sender<MemberCondition>,
@@ -81,6 +83,7 @@ impl Startup {
             process: rand::random(),
             audit: None,
             called_at: watch::Sender::default(),
+            other_call: watch::Sender::default(),
             status: watch::Sender::default(),
             conversion: watch::Sender::default(),
             condition: watch::Sender::default(),
@@ -105,14 +108,17 @@ impl Startup {
     pub fn routes(&self) -> RouteHandler {
         let (status, conversion) =
             (self.status.subscribe(), conversion::route_handler(self.conversion.subscribe()));
-        let called_at = self.called_at.clone();
+        let (called_at, other_call) = (self.called_at.clone(), self.other_call.clone());
         let planned = bootstrap::config_from_flags(&self.settings.params).cluster;
         Arc::new(move |path| {
             let status = status.borrow().clone();
             let cluster = status.cluster;
-            let is_from = |cluster| path == bootstrap::status_path_from_member_of(cluster);
-            if is_from(planned) || is_from(cluster) {
-                called_at.send_replace(Some(Instant::now()));
+            if let Some(caller) = bootstrap::calling_cluster(path) {
+                if caller == planned || caller == cluster {
+                    called_at.send_replace(Some(Instant::now()));
+                } else {
+                    other_call.send_replace(Some((caller, Instant::now())));
+                }
             }
             let body = match path.split('?').next()? {
                 STATUS_PATH => serde_json::to_vec(&status),
@@ -216,10 +222,7 @@ impl Startup {
         let mut flags = start_flags(&self.settings, planned, self.process);
         let (settings, found) = (self.settings.clone(), directory.clone());
         flags.logged_members = spawn_blocking(move || directory::logged_members(&settings, &found)).await?;
-        let (unlisted, is_listed) =
-            (backups::unlisted(&self.settings), self.settings.params.source != InitialClusterSource::Alone);
-        let mut machine =
-            Starting::new(Instant::now(), flags.clone(), directory.clone(), unlisted, is_listed);
+        let mut machine = self.begin(&flags, directory);
         let mut poller = StatusPoller::new(self.settings.params.tls.clone(), POLL_INTERVAL)
             .with_election_timeout(self.settings.election);
         let mut outcome = None;
@@ -239,6 +242,9 @@ impl Startup {
             }
             if let Some(at) = *self.called_at.borrow() {
                 machine.step(at, StartEvent::Called);
+            }
+            if let Some((cluster, at)) = *self.other_call.borrow() {
+                machine.step(at, StartEvent::CalledByOther(cluster));
             }
             let events = [outcome.take(), Some(StartEvent::Tick(answers, flags.aliases.clone()))];
             let actions: Vec<_> =
@@ -286,6 +292,21 @@ impl Startup {
                 poller.changed().await;
             }
         }
+    }
+
+    fn begin(&self, flags: &StartFlags, directory: &DirectoryState) -> Starting {
+        let wait = bootstrap::sole_member_wait(&self.settings.params.peer_urls, self.settings.election);
+        if flags.would_bootstrap_alone() && matches!(directory, DirectoryState::Empty) {
+            let reason = "it has no data and lists only itself, so it first waits for a call from members that were added later";
+            self.report(MemberState::Starting, reason);
+        }
+        Starting::new(
+            Instant::now(),
+            flags.clone(),
+            directory.clone(),
+            backups::unlisted(&self.settings),
+            wait,
+        )
     }
 
     async fn find_initial_members(&mut self) -> Result<BootstrapConfig, StartupError> {

@@ -240,6 +240,11 @@ impl StartFlags {
         Self { name, own_urls, cluster, member, members, must_exist: params.joins, ..Self::default() }
     }
 
+    /// Whether the member, if it has no data, would bootstrap a cluster without asking anybody.
+    pub fn would_bootstrap_alone(&self) -> bool {
+        self.members.len() == 1 && !self.must_exist && self.successor.is_none()
+    }
+
     /// Updates [`Self::seen_with_data`]. A member that falls silent still has its data.
     pub fn remember(&mut self, answers: &[Answer]) {
         for (answer, peer) in (Peers { answers, process: self.process }).statuses() {

@@ -288,4 +288,10 @@ pub enum WaitReason {
          if you want it to begin without data"
     )]
     DataIsGone,
+    /// It lists only itself, and a cluster with another id than that of its flags looks for a member at its address.
+    #[error(
+        "the running cluster {0} has a member at this peer URL. If this is that member, mount its volume, or replace it, with all \
+         members in --initial-cluster and --initial-cluster-state=existing. Otherwise remove that member there, or use another peer URL"
+    )]
+    CalledByOtherCluster(ClusterId),
 }

@@ -55,7 +55,9 @@ impl WaitReason {
             Self::BackupsUnreadable(_) | Self::OtherName(..) | Self::OtherFlags(..) | Self::NoActiveSite => {
                 NextStep::CorrectFlags
             }
-            Self::ClusterHasGrown | Self::ListedByOtherCluster(_) => NextStep::ReplaceMember,
+            Self::ClusterHasGrown | Self::CalledByOtherCluster(_) | Self::ListedByOtherCluster(_) => {
+                NextStep::ReplaceMember
+            }
             Self::AlreadyAdded(_) => NextStep::SetStateExisting,
             Self::TwoHistories(..) | Self::SuccessorGivenUp => NextStep::ChooseHistory,
             Self::NoCluster | Self::DataIsGone => NextStep::Restore,

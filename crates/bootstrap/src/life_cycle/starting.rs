@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use tracing::warn;
-use types::{MemberCondition, MemberState, NextStep};
+use types::{ClusterId, MemberCondition, MemberState, NextStep};
 
 use crate::decision::{
     Answer, BackupState, Decision, DirectoryState, RefuseReason, StartFlags, WaitReason, decide,
@@ -19,9 +19,6 @@ const JOIN_TIMEOUT: Duration = Duration::from_secs(3);
 const LISTING_LIFETIME: Duration = Duration::from_secs(3);
 /// How long a refused forced start goes on answering, so that the others, which ask twice per second, learn of it.
 const REFUSAL_NOTICE: Duration = Duration::from_millis(1500);
-/// A member that lists only itself can ask nobody. If its cluster has grown, the others usually find it within this time.
-/// Later they stop it only if they have a leader without it.
-const SOLE_MEMBER_PAUSE: Duration = Duration::from_millis(400);
 /// The members of a cluster call a missing peer twice per second. After this time without a call, they count as silent.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 /// A reason that stays the same is logged again after this time.
@@ -35,6 +32,8 @@ pub enum StartEvent {
     Tick(Vec<Answer>, BTreeMap<String, String>),
     /// A running member of its cluster has looked for a peer at this process, at the time of this event.
     Called,
+    /// The same for a cluster with another id than the flags lead to. This member may have changed its peer URL or its token.
+    CalledByOther(ClusterId),
     /// The outcome of [`StartAction::ListBackups`].
     Listed(BackupState),
     /// [`StartAction::RequestIdentity`] has failed, for this reason.
@@ -79,6 +78,8 @@ pub struct Starting {
     began: Instant,
     /// The time of the last [`StartEvent::Called`].
     called_at: Instant,
+    /// The last [`StartEvent::CalledByOther`].
+    other_call: Option<(ClusterId, Instant)>,
     /// Nothing is decided before this time.
     paused_until: Instant,
     /// The refusal of a forced start, while the others are told of it.
@@ -87,16 +88,16 @@ pub struct Starting {
 }
 
 impl Starting {
-    /// `is_listed` says whether the initial members were given at all.
+    /// `sole_wait` is the result of [`crate::sole_member_wait`].
     pub fn new(
         now: Instant,
         flags: StartFlags,
         directory: DirectoryState,
         unlisted: BackupState,
-        is_listed: bool,
+        sole_wait: Duration,
     ) -> Self {
-        let is_sole = is_listed && flags.members.len() == 1 && matches!(directory, DirectoryState::Empty);
-        let began = if is_sole { now + SOLE_MEMBER_PAUSE } else { now };
+        let is_sole = flags.would_bootstrap_alone() && matches!(directory, DirectoryState::Empty);
+        let began = if is_sole { now + sole_wait } else { now };
         Self {
             flags,
             directory,
@@ -105,6 +106,7 @@ impl Starting {
             answers: Vec::new(),
             began,
             called_at: now,
+            other_call: None,
             paused_until: began,
             refusal: None,
             logged: (String::new(), now),
@@ -146,6 +148,7 @@ impl Starting {
             }
             StartEvent::Tick(..) => {}
             StartEvent::Called => (self.flags.is_called_by_cluster, self.called_at) = (true, now),
+            StartEvent::CalledByOther(cluster) => self.other_call = Some((cluster, now)),
             StartEvent::Listed(backups) => self.listing = Some((backups, now)),
             StartEvent::IdentityRefused(reason) => {
                 self.paused_until = now + REJOIN_INTERVAL;
@@ -209,6 +212,14 @@ impl Starting {
         let backups = self.listing.as_ref().map_or(&self.unlisted, |(state, _)| state);
         let reason = match decide(&self.flags, &self.directory, &self.answers, backups) {
             Decision::Restart => return Some(StartAction::Open),
+            // Only while the calls go on, because they may come from a stale record of a name.
+            Decision::Bootstrap(_)
+                if self.flags.would_bootstrap_alone()
+                    && let Some((cluster, at)) = self.other_call
+                    && now - at < CALL_TIMEOUT =>
+            {
+                WaitReason::CalledByOtherCluster(cluster)
+            }
             Decision::Bootstrap(initial) | Decision::Join(initial) => {
                 debug_assert!(is_empty, "data is created only in an empty directory");
                 return Some(StartAction::Create(initial));

@@ -1,17 +1,13 @@
 //! Asks the other members on behalf of one whose directory is gone, and reports what [`LostDirectory`] makes of their answers.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use bootstrap::decision::LostDirectory;
-use bootstrap::{MemberStatus, StatusPoller};
+use bootstrap::{CALL_INTERVAL, MemberStatus, StatusPoller};
 use tokio::sync::watch;
 use types::MemberCondition;
 
 use crate::config::member::MemberConfig;
-
-/// The pause between two requests to one peer.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Returns when the member `own` was removed, and may exit.
 pub(crate) async fn wait_for_removal(
@@ -20,7 +16,7 @@ pub(crate) async fn wait_for_removal(
     tls: Option<Arc<tls::Client>>,
     condition: &watch::Sender<MemberCondition>,
 ) {
-    let (mut lost, mut poller) = (LostDirectory::default(), StatusPoller::new(tls, POLL_INTERVAL));
+    let (mut lost, mut poller) = (LostDirectory::default(), StatusPoller::new(tls, CALL_INTERVAL));
     poller.ask_as_member_of(own.cluster);
     (lost.own, lost.must_exist) = (own, settings.params.joins);
     lost.listed_urls = bootstrap::other_peer_urls(&settings.params).await;

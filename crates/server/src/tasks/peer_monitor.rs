@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use bootstrap::life_cycle::{Observation, RunAction, RunEvent};
-use bootstrap::{StatusPoller, announce_status};
+use bootstrap::{CALL_INTERVAL, StatusPoller, announce_status};
 use folder::RecoveryFile;
 use stdx::error_chain;
 use tokio::task::JoinSet;
@@ -18,8 +18,6 @@ use crate::tasks::{recovery, sites};
 
 /// The longest time between two ticks.
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
-/// The pause between two requests to one peer.
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time limit for confirming the quorum.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -46,7 +44,7 @@ pub(crate) fn run(node: &Arc<Node>, tls: Option<Arc<tls::Client>>, election: Dur
         Err(error) => return node.shared.stop_with_failure(error_chain(&error)),
     };
     let (poller, announcers, outcomes) =
-        (StatusPoller::new(tls.clone(), POLL_INTERVAL), JoinSet::new(), JoinSet::new());
+        (StatusPoller::new(tls.clone(), CALL_INTERVAL), JoinSet::new(), JoinSet::new());
     let mut monitor = PeerMonitor {
         node,
         tls,
@@ -106,7 +104,7 @@ impl PeerMonitor<'_> {
         let connected = node.transport.peers().into_iter().filter(|peer| peer.connected_since.is_some());
         seen.connected = connected.map(|peer| peer.id).collect();
         if seen.connected.len() < std::mem::replace(&mut self.connected_count, seen.connected.len()) {
-            // A peer that starts again without data waits only briefly for a call, and for less than the usual pause.
+            // A peer that starts again without data waits only briefly for a call.
             self.poller.ask_again_soon();
         }
         seen.removed = node.state.load().members.removed_ids().into_iter().collect();
@@ -237,6 +235,6 @@ async fn announce(node: Arc<Node>, url: String, tls: Option<Arc<tls::Client>>) {
         if let Some(answer) = announce_status(&url, &node.peers.status(), tls.as_deref()).await {
             node.peers.report_announcement(answer);
         }
-        sleep(POLL_INTERVAL).await;
+        sleep(CALL_INTERVAL).await;
     }
 }

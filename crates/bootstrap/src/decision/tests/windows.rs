@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use types::{HistoryId, HistoryState, Index, MemberId};
+use types::{ClusterId, HistoryId, HistoryState, Index, MemberId};
 
 use super::{HISTORY, answer, empty, flags, record, restored, running, url};
 use crate::decision::{Answer, BackupState, DirectoryState, Reply, StartFlags};
@@ -60,7 +60,7 @@ fn sole_member_bootstraps_after_its_pause_unless_it_was_called() {
     for is_called in [false, true] {
         let (began, flags) =
             (Instant::now(), StartFlags { members: vec![record(1, false)], ..flags(1, false) });
-        let mut machine = Starting::new(began, flags, DirectoryState::Empty, BackupState::None, true);
+        let mut machine = Starting::new(began, flags, DirectoryState::Empty, BackupState::None, ms(400));
         assert!(last_action(&mut machine, began + ms(399), &[]).is_none());
         if is_called {
             machine.step(began + ms(399), StartEvent::Called);
@@ -73,9 +73,18 @@ fn sole_member_bootstraps_after_its_pause_unless_it_was_called() {
 }
 
 #[test]
+fn sole_member_waits_while_another_cluster_calls() {
+    let (began, flags) = (Instant::now(), StartFlags { members: vec![record(1, false)], ..flags(1, false) });
+    let mut machine = Starting::new(began, flags, DirectoryState::Empty, BackupState::None, ms(400));
+    machine.step(began, StartEvent::CalledByOther(ClusterId(0xdead)));
+    assert!(matches!(last_action(&mut machine, began + ms(4999), &[]), Some(StartAction::Report(_))));
+    assert!(matches!(last_action(&mut machine, began + ms(5000), &[]), Some(StartAction::Create(_))));
+}
+
+#[test]
 fn slow_member_prevents_a_bootstrap_until_it_counts_as_silent() {
     let now = Instant::now();
-    let mut machine = Starting::new(now, flags(1, false), DirectoryState::Empty, BackupState::None, true);
+    let mut machine = Starting::new(now, flags(1, false), DirectoryState::Empty, BackupState::None, ms(400));
     assert!(
         last_action(&mut machine, now, &[answer(2, empty(2)), Answer::new(&url(3), Reply::Pending)])
             .is_none()
@@ -91,7 +100,7 @@ fn refused_force_is_announced_before_the_exit() {
     let (began, flags) = (Instant::now(), StartFlags { forces: true, ..flags(1, false) });
     let directory =
         DirectoryState::Intact(Box::new(MemberStatus { phase: Phase::Opening, ..running(1, 30) }));
-    let mut machine = Starting::new(began, flags, directory, BackupState::None, true);
+    let mut machine = Starting::new(began, flags, directory, BackupState::None, ms(400));
     let answers = [answer(1, machine.status()), answer(2, running(2, 30)), answer(3, running(3, 30))];
     for at in [0, 1499] {
         assert!(last_action(&mut machine, began + ms(at), &answers).is_none());

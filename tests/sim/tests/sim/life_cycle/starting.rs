@@ -63,7 +63,7 @@ impl World {
         let (planned, directory) =
             (flags.cluster, machine.dir.as_ref().map_or(DirectoryState::Empty, Directory::inspect));
         machine.process = Process::Starting(
-            Box::new(Starting::new(now, flags, directory, BackupState::None, true)),
+            Box::new(Starting::new(now, flags, directory, BackupState::None, bootstrap::LOCAL_CALL_WAIT)),
             planned,
         );
     }

@@ -1,5 +1,7 @@
 //! When members without data bootstrap a cluster.
 
+use std::process::Command;
+
 use ::tests::Cluster;
 use ::tests::cluster::ClusterConfig;
 use ::tests::operator_actions::add_member;
@@ -9,6 +11,7 @@ use super::{
     ALL, AUTO_REJOIN, FORCE, config, crash_at, expect_value, expect_waiting, lose_volumes, spawn_once_with,
     start, write,
 };
+use crate::support::in_network_namespace;
 
 #[test]
 fn one_member_waits_and_a_majority_bootstraps() -> anyhow::Result<()> {
@@ -96,4 +99,51 @@ fn emptied_first_member_of_a_grown_cluster_does_not_serve_alone() -> anyhow::Res
     cluster.restart(0)?;
     assert_eq!(cluster.member(0).client()?.members()?.len(), 1);
     cluster.mark_passed()
+}
+
+#[test]
+fn emptied_first_member_waits_without_a_list_and_with_other_ids() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig { size: 1, ..config()? })?;
+    add_member(&mut cluster, &[0])?;
+    lose_volumes(&mut cluster, &[0])?;
+    cluster.member_mut(0).setup.initial_cluster.clear();
+    cluster.spawn_member(0)?;
+    expect_waiting(cluster.member_mut(0), "its cluster has grown, and still runs")?;
+    cluster.kill_members(&[0])?;
+    "another".clone_into(&mut cluster.member_mut(0).setup.token);
+    cluster.spawn_member(0)?;
+    expect_waiting(cluster.member_mut(0), "has a member at this peer URL")?;
+    cluster.kill_members(&[1])?;
+    cluster.member_mut(0).wait_ready()?;
+    cluster.mark_passed()
+}
+
+fn nft(rules: &str) -> anyhow::Result<()> {
+    let output = Command::new("nft").arg(rules).output().context("run nft")?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(())
+}
+
+fn check_start_after_silence() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig { size: 1, ..config()? })?;
+    add_member(&mut cluster, &[0])?;
+    let port = cluster.member(0).setup.peer_port;
+    for step in 0..8 {
+        nft(&format!(
+            "table ip cut {{ chain down {{ type filter hook input priority 0; tcp dport {port} drop; }}; }}"
+        ))?;
+        lose_volumes(&mut cluster, &[0])?;
+        // Reason to sleep: the machine returns in each phase of its peer's attempts to connect.
+        std::thread::sleep(std::time::Duration::from_millis(1000 + 450 * step));
+        nft("delete table ip cut")?;
+        cluster.spawn_member(0)?;
+        expect_waiting(cluster.member_mut(0), "its cluster has grown, and still runs")?;
+    }
+    cluster.mark_passed()
+}
+
+#[test]
+#[ignore = "make test-interop: needs root"]
+fn emptied_first_member_is_called_in_time_after_a_silence_needs_root() -> anyhow::Result<()> {
+    in_network_namespace(check_start_after_silence)
 }
