@@ -118,9 +118,11 @@ pub(crate) fn run(invocation: &Invocation) -> CliResult {
     let mut root = with_help(build_command(), NAME, more);
     let words = move_subcommands_first(&root, invocation.arguments.iter().skip(1).cloned().collect());
     let words = std::iter::once(OsString::from(NAME)).chain(words);
-    let parsed =
-        root.try_get_matches_from_mut(words).and_then(|matches| CommandLine::from_arg_matches(&matches));
-    let parsed = match parsed {
+    let matches = root.try_get_matches_from_mut(words);
+    if let Ok(matches) = &matches {
+        crate::quoted_paths::check(&root, matches)?;
+    }
+    let parsed = match matches.and_then(|matches| CommandLine::from_arg_matches(&matches)) {
         Ok(parsed) => parsed,
         Err(error) => return print_help_or_fail::<()>(&root, &error).map(drop),
     };

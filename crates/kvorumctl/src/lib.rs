@@ -20,6 +20,7 @@ mod invocation;
 mod output;
 mod password;
 pub mod program;
+mod quoted_paths;
 mod session;
 mod usage;
 mod v2;

@@ -64,6 +64,11 @@ fn dispatch(invocation: Invocation) -> CliResult {
         } else {
             parsed.globals.without_connection_flags()
         };
+        for (flag, path) in
+            [("--cacert", &globals.cacert), ("--cert", &globals.cert), ("--key", &globals.key)]
+        {
+            crate::quoted_paths::check_path(flag, path.as_deref().unwrap_or_default())?;
+        }
         let session = Session::open(name, globals, invocation.environment, given).await?;
         Box::pin(parsed.action.run(&session, build_command)).await
     });
@@ -100,6 +105,7 @@ fn parse_command_line(
         Ok(matches) => matches,
         Err(error) => return print_help_or_fail(&root, &error),
     };
+    crate::quoted_paths::check(&root, &matches)?;
     let (mut command_path, mut inner) = (name.to_owned(), &matches);
     while let Some((next, deeper)) = inner.subcommand() {
         (command_path, inner) = (format!("{command_path} {next}"), deeper);

@@ -1,6 +1,6 @@
 //! Small additions to the standard library: a replaceable clock, errors with their causes, messages of panics, Go's
 //! duration format, durable and paced file writes, text in any Unicode encoding, batched wakeups of tasks, the proposals
-//! of timed jobs, free disk space, SHA-256, and the memory limit of a container, with the plan that divides it.
+//! of timed jobs, free disk space, SHA-256, quoted paths, and the memory limit of a container, with the plan that divides it.
 //!
 //! Code that reads the time gets an `Arc<dyn Clock>`, so that tests can control it.
 
@@ -17,6 +17,7 @@ mod local_waker;
 mod memory;
 mod panic;
 mod proposal;
+mod quotes;
 mod sha256;
 mod shell;
 mod text;
@@ -37,6 +38,7 @@ pub use memory::plan::{MemoryFlags, MemoryPlan, MemoryPressure};
 pub use memory::{MemoryGauge, MemoryLimit, available_machine_bytes};
 pub use panic::panic_text;
 pub use proposal::{ProposalStatus, ProposalTracker};
+pub use quotes::{QuotedPathError, check_unquoted_path, strip_quotes};
 pub use sha256::Sha256;
 pub use shell::shell_quote;
 pub use text::{LineDecoder, decode_text};

@@ -9,6 +9,7 @@ use std::fmt::Write as _;
 use super::lockout;
 use crate::config::member::MemberConfig;
 use crate::flags::parse::{ParsedArgs, parse};
+use crate::flags::quotes::with_quoted_values;
 use crate::flags::settings::{Notice, Origin, Settings};
 use crate::flags::{Effect, Flag};
 use crate::proxy::v2::ProcessRole;
@@ -79,8 +80,9 @@ pub(super) fn validate(
     settings: &mut Settings,
     environment: &[(String, String)],
 ) -> Result<MemberConfig, String> {
-    let mut check = || {
-        let (role, config) = read_role_and_config(settings, environment)?;
+    let (role, config) =
+        read_role_and_config(settings, environment).map_err(|refused| refused.to_string())?;
+    let check = || {
         preflight::check_files(&config)?;
         if matches!(role, ProcessRole::Proxy(_)) {
             ListenerPlan::of_v2_proxy(&config.base).check_overlaps()?;
@@ -89,9 +91,10 @@ pub(super) fn validate(
             preflight::check_data_dir(&config)?;
             preflight::check_backup_dirs(&config.base)?;
         }
-        Ok::<_, Box<dyn Error>>(config)
+        Ok::<_, Box<dyn Error>>(())
     };
-    check().map_err(|refused| refused.to_string())
+    check().map_err(|refused| with_quoted_values(refused, &settings.quoted_values()))?;
+    Ok(config)
 }
 
 /// What a start makes of the settings.
@@ -99,7 +102,10 @@ pub(super) fn read_role_and_config(
     settings: &mut Settings,
     environment: &[(String, String)],
 ) -> Result<(ProcessRole, MemberConfig), Box<dyn Error>> {
-    Ok((ProcessRole::choose(settings)?, MemberConfig::read(settings, environment)?))
+    settings.check_paths()?;
+    let role = ProcessRole::choose(settings)?;
+    let config = MemberConfig::read(settings, environment);
+    Ok((role, config.map_err(|refused| with_quoted_values(refused, &settings.quoted_values()))?))
 }
 
 /// All effective settings, in the format of a configuration file, optionally with the source of each value.
@@ -136,7 +142,8 @@ pub(super) fn settings_notices(settings: &Settings) -> Vec<(bool, String)> {
         Notice::FlagForgotten { name } => Some((true, format!("--{name} is no longer supported"))),
         Notice::OlderName { name, newer } => Some((false, format!("--{name} is the old name of --{newer}"))),
     };
-    settings.notices.iter().filter_map(text).collect()
+    let quoted = settings.quoted_values().into_iter().map(|warning| (true, warning.to_string()));
+    settings.notices.iter().filter_map(text).chain(quoted).collect()
 }
 
 fn valid_config_text(config: &MemberConfig, settings: &Settings) -> String {
@@ -147,6 +154,7 @@ fn valid_config_text(config: &MemberConfig, settings: &Settings) -> String {
     let password =
         [root_password::check_file(config).ok().flatten(), root_password::closed_api_warning(config)];
     let warnings = warnings.chain(password.into_iter().flatten().map(|warning| (true, warning)));
+    let warnings = warnings.chain(config.wildcard_warnings().map(|warning| (true, warning.to_string())));
     let config = &config.base;
     let listeners = ListenerPlan::of_member(config);
     let backups = preflight::check_backup_dirs(config).ok().flatten().map(|error| error.to_string());

@@ -87,6 +87,10 @@ impl HealthArgs {
     }
 
     fn tls_client(&self) -> Result<Arc<Client>, String> {
+        for (flag, path) in [("--cacert", &self.cacert), ("--cert", &self.cert), ("--key", &self.key)] {
+            let path = path.as_deref().and_then(|path| path.to_str()).unwrap_or_default();
+            stdx::check_unquoted_path(flag, path).map_err(|error| error.to_string())?;
+        }
         let pair = self.cert.clone().zip(self.key.clone()).map(|(cert, key)| CertPair { cert, key });
         let settings = ClientSettings {
             side: PortKind::Client,

@@ -40,10 +40,11 @@ use crate::config::Config;
 use crate::config::member::MemberConfig;
 use crate::flags::help;
 use crate::flags::parse::{CommandLineError, ParsedArgs, parse};
+use crate::flags::quotes::with_quoted_values;
 use crate::flags::settings::{Notice, Settings};
 use crate::proxy::flags::ProxyCommand;
 use crate::proxy::v2::{self, ProcessRole};
-use crate::runtime::launch::RunningMember;
+use crate::runtime::launch::{LaunchFailure, RunningMember};
 use crate::runtime::lost_directory::wait_for_removal;
 use crate::runtime::systemd::Manager;
 use crate::runtime::{allocator, condition, rlimit};
@@ -192,6 +193,13 @@ fn run_member(mut settings: Settings, invocation: Invocation, restart: &RestartS
     if let Some(warning) = member_config.compaction_warning() {
         warn!("{warning}");
     }
+    let quoted = settings.quoted_values();
+    for warning in &quoted {
+        warn!("{warning}");
+    }
+    if !matches!(role, ProcessRole::Proxy(_)) {
+        member_config.wildcard_warnings().for_each(|warning| warn!("{warning}"));
+    }
     if let Some(url) =
         config.advertise_peer_urls.first().filter(|_| member_config.startup.has_default_route_url)
     {
@@ -221,6 +229,9 @@ fn run_member(mut settings: Settings, invocation: Invocation, restart: &RestartS
         Ok(None) => {
             flush_log();
             ExitCode::SUCCESS
+        }
+        Err(error) if error.downcast_ref().is_some_and(LaunchFailure::is_about_flags) => {
+            log_fatal("failed to serve", &std::io::Error::other(with_quoted_values(error, &quoted)))
         }
         Err(error) => log_fatal("failed to serve", error.as_ref()),
     }

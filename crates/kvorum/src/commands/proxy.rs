@@ -10,6 +10,7 @@ use crate::commands::process::{
     Invocation, exit_by_signal, log_fatal, log_to_stderr, print_stdout, wait_for_signal,
     write_ignoring_errors,
 };
+use crate::flags::quotes::with_quoted_values;
 use crate::proxy::flags::ProxyCommand;
 use crate::proxy::{RunningProxy, StartError, grpc, tcp};
 use crate::runtime::rlimit;
@@ -34,6 +35,10 @@ pub(super) fn run(command: ProxyCommand, invocation: &Invocation) -> ExitCode {
         }
     };
     options.warn_of_ignored_flags();
+    let quoted = options.quoted_values();
+    for warning in &quoted {
+        tracing::warn!("{warning}");
+    }
     rlimit::raise_open_files_limit();
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
@@ -45,7 +50,8 @@ pub(super) fn run(command: ProxyCommand, invocation: &Invocation) -> ExitCode {
         ProxyCommand::GrpcProxy => runtime.block_on(serve(grpc::start(&options), &manager)),
     };
     runtime.shutdown_background();
-    ending.map_or_else(|error| log_fatal("failed to start", error.as_ref()), exit_by_signal)
+    let ending = ending.map_err(|error| std::io::Error::other(with_quoted_values(error, &quoted)));
+    ending.map_or_else(|error| log_fatal("failed to start", &error), exit_by_signal)
 }
 
 /// Serves until a signal arrives, and returns its number.

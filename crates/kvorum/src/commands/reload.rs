@@ -55,6 +55,7 @@ fn read_config(invocation: &Invocation) -> Result<(Settings, Config), String> {
         return Err("the command line does not start a member".to_owned());
     };
     settings.read_file().map_err(|error| error.to_string())?;
+    settings.check_paths()?;
     crate::proxy::v2::ProcessRole::choose(&mut settings).map_err(|error| error.to_string())?;
     let config = Config::read(&settings).map_err(|error| error.to_string())?;
     Ok((settings, config))

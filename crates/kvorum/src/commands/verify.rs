@@ -39,6 +39,10 @@ pub fn run(words: &[String], environment: &[(String, String)]) -> CommandOutput 
         }
     }
     let folder = folder.filter(|folder| !folder.is_empty()).unwrap_or("default.etcd");
+    let paths = [("--data-dir", folder), ("--wal-dir", log.unwrap_or_default())];
+    if let Err(error) = paths.into_iter().try_for_each(|(flag, path)| stdx::check_unquoted_path(flag, path)) {
+        return usage_error(&error.to_string());
+    }
     match verify_with_wal(Path::new(folder), log.map(Path::new), &CancelFlag::default()) {
         Ok(found) => report_output(&found, is_json),
         Err(error) => CommandOutput {

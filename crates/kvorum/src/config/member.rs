@@ -8,6 +8,7 @@ use bootstrap::{BootstrapParams, InitialClusterSource};
 use bucket::{Access, Location};
 use startup::StartupSettings;
 
+use crate::config::urls::WildcardClientUrl;
 use crate::config::{Config, InitialState, bitnami, bool_flag, discovery, memory, traces, u64_flag};
 use crate::flags::feature_gates::compact_hash_check_interval;
 use crate::flags::precedence::find_ignored_etcd_data_dir;
@@ -167,6 +168,12 @@ impl MemberConfig {
         )
     }
 
+    /// For each advertised client URL that means another machine to each client.
+    pub(crate) fn wildcard_warnings(&self) -> impl Iterator<Item = WildcardClientUrl> {
+        let urls = self.base.advertise_client_urls.iter().filter(|url| members::is_wildcard(url));
+        urls.map(|url| WildcardClientUrl { flag: "advertise-client-urls", url: url.to_string() })
+    }
+
     fn check_rejoin(&self) -> Result<(), RejoinConfigError> {
         let base = &self.base;
         if self.startup.v3_discovery.is_some()
@@ -220,6 +227,9 @@ fn backup_access(
                 "--{flag} must be a directory or s3://bucket/prefix; AWS_ENDPOINT_URL names the server"
             )
             .into());
+        }
+        if bucket::is_url(path) {
+            crate::flags::quotes::check_bucket_variables(environment)?;
         }
         Location::open(path, &access).map_err(|error| format!("--{flag}: {error}"))?;
     }

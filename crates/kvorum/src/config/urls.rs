@@ -10,6 +10,17 @@ use crate::flags::defaults::lists_only_localhost;
 use crate::flags::settings::Settings;
 use crate::flags::values::parse_urls;
 
+/// The warning for an advertised URL such as `http://0.0.0.0:2379`. It works for clients on the same machine, so it is no error.
+#[derive(Debug, thiserror::Error)]
+#[error(
+    "--{flag} has {url}, which clients on other hosts cannot use when they take it from the member list; advertise an \
+     address or a name of this machine"
+)]
+pub(crate) struct WildcardClientUrl {
+    pub(crate) flag: &'static str,
+    pub(crate) url: String,
+}
+
 /// The URLs in `flag`. As in etcd, the default is the address of the default route, if the member listens on all addresses.
 /// Unlike in etcd, a member keeps the default peer URL if `--initial-cluster` has only that.
 pub(crate) fn advertised_urls(

@@ -34,6 +34,7 @@ pub(crate) fn run(words: &[String]) -> Result<(), Box<dyn Error>> {
         [flag] => Some(flag.strip_prefix("--data-dir=").ok_or(USAGE)?),
         _ => return Err(USAGE.into()),
     };
+    stdx::check_unquoted_path("--data-dir", kept.unwrap_or_default())?;
     tokio::runtime::Builder::new_current_thread().enable_all().build()?.block_on(async {
         let (mut interrupt, mut terminate) =
             (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);

@@ -1,6 +1,6 @@
 //! Flags for bootstrapping, membership, compaction and cluster-wide checks.
 
-use crate::flags::Kind::{Bool, Choice, Duration, Gates, Text, Unsigned, Urls};
+use crate::flags::Kind::{Bool, Choice, Duration, Gates, Path, Text, Unsigned, Urls};
 use crate::flags::Section::Clustering;
 use crate::flags::{Flag, ignored_flag, renamed_flag, supported_flag};
 
@@ -114,12 +114,12 @@ pub(super) static FLAGS: &[Flag] = &[
         "false",
         "v3 discovery: do not verify the service's certificate.",
     ),
-    supported_flag(Clustering, "discovery-cert", Text, "", "v3 discovery: client certificate."),
-    supported_flag(Clustering, "discovery-key", Text, "", "v3 discovery: key of the client certificate."),
+    supported_flag(Clustering, "discovery-cert", Path, "", "v3 discovery: client certificate."),
+    supported_flag(Clustering, "discovery-key", Path, "", "v3 discovery: key of the client certificate."),
     supported_flag(
         Clustering,
         "discovery-cacert",
-        Text,
+        Path,
         "",
         "v3 discovery: CAs for the service's certificate.",
     ),

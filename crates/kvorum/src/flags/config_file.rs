@@ -6,6 +6,7 @@
 
 use serde_norway::Value;
 
+use crate::flags::quotes::quotes_hint;
 use crate::flags::settings::{Origin, Settings};
 use crate::flags::values::{check_flag_value, describe_kind, most_similar_name};
 use crate::flags::{Flag, Kind};
@@ -92,6 +93,9 @@ pub enum FileError {
         /// The error of the operating system.
         reason: String,
     },
+    /// Its path has quotes.
+    #[error(transparent)]
+    Quoted(#[from] stdx::QuotedPathError),
     /// The file is too large.
     #[error("{0} is larger than 1 MiB, too large for a configuration file")]
     TooLarge(String),
@@ -149,6 +153,7 @@ impl Settings {
         if path.is_empty() {
             return Ok(None);
         }
+        stdx::check_unquoted_path(self.describe_source("config-file"), &path)?;
         let refused =
             |error: std::io::Error| FileError::Open { path: path.clone(), reason: go_error_text(&error) };
         let length = std::fs::metadata(&path).map_err(refused)?.len();
@@ -248,7 +253,10 @@ impl Settings {
             return Ok(());
         }
         check_flag_value(flag, &text).map_err(|reason| {
-            refused(text.clone(), format!("{reason}; expected {}", describe_kind(flag.kind)))
+            refused(
+                text.clone(),
+                format!("{reason}; expected {}{}", describe_kind(flag.kind), quotes_hint(&text)),
+            )
         })?;
         let origin = Origin::File { path: path.to_owned(), key: key.to_owned() };
         self.set(flag, text, origin);

@@ -2,7 +2,7 @@
 
 use types::DEFAULT_MEMBER_NAME;
 
-use crate::flags::Kind::{Bool, Bytes, Choice, Duration, Signed, SignedBytes, Text, Unsigned, Urls};
+use crate::flags::Kind::{Bool, Bytes, Choice, Duration, Path, Signed, SignedBytes, Text, Unsigned, Urls};
 use crate::flags::Section::Member;
 use crate::flags::{Flag, MILLISECONDS, ignored_flag, renamed_flag, supported_flag, unsupported_flag};
 
@@ -20,21 +20,21 @@ pub(super) static FLAGS: &[Flag] = &[
     supported_flag(
         Member,
         "data-dir",
-        Text,
+        Path,
         "",
         "Data directory. Default: NAME.etcd in the working directory.",
     ),
     supported_flag(
         Member,
         "wal-dir",
-        Text,
+        Path,
         "",
         "Separate directory for the write-ahead log, for example on its own disk.",
     ),
     supported_flag(
         Member,
         "config-file",
-        Text,
+        Path,
         "",
         "Configuration file, in the YAML format of etcd or in TOML.\n\
          Flags override environment variables, and both override the file.",
@@ -275,7 +275,7 @@ pub(super) static FLAGS: &[Flag] = &[
     supported_flag(
         Member,
         "snapshot-dir",
-        Text,
+        Path,
         "",
         "Directory or s3://bucket/prefix for automatic snapshots. Default: --archive-dir; without either,\n\
          there are none.",
@@ -285,7 +285,7 @@ pub(super) static FLAGS: &[Flag] = &[
     supported_flag(
         Member,
         "archive-dir",
-        Text,
+        Path,
         "",
         "Directory or s3://bucket/prefix that receives every change within seconds, for point-in-time\n\
          recovery with `kvorumctl snapshot restore --to-revision` or `--to-time`.",

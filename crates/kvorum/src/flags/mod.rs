@@ -16,6 +16,7 @@ pub(crate) mod observability;
 pub mod parse;
 pub(crate) mod precedence;
 pub(crate) mod proxy;
+pub(crate) mod quotes;
 pub(crate) mod security;
 pub mod settings;
 pub(crate) mod values;
@@ -56,6 +57,10 @@ impl Section {
 pub enum Kind {
     /// Any string.
     Text,
+    /// A file or a directory.
+    Path,
+    /// Comma-separated files.
+    Paths,
     /// A boolean. It never consumes the next argument: `--flag` or `--flag=false`.
     Bool,
     /// A non-negative integer.

@@ -1,6 +1,6 @@
 //! Flags for the log, metrics, slow requests and traces, and the unsafe flags.
 
-use crate::flags::Kind::{Bool, Choice, Duration, Text, Unsigned};
+use crate::flags::Kind::{Bool, Choice, Duration, Path, Paths, Text, Unsigned};
 use crate::flags::Section::{Logging, Observing, Unsafe};
 use crate::flags::{Flag, ignored_flag, renamed_flag, supported_flag};
 
@@ -15,11 +15,11 @@ pub(super) static FLAGS: &[Flag] = &[
     supported_flag(
         Logging,
         "log-outputs",
-        Text,
+        Paths,
         "default",
         "Log destinations: stderr (default), stdout, systemd/journal, or file paths.",
     ),
-    renamed_flag(Logging, "log-output", Text, "default", "log-outputs"),
+    renamed_flag(Logging, "log-output", Paths, "default", "log-outputs"),
     supported_flag(
         Logging,
         "log-level",
@@ -63,7 +63,7 @@ pub(super) static FLAGS: &[Flag] = &[
     supported_flag(
         Logging,
         "audit-log-path",
-        Text,
+        Path,
         "",
         "Record writes, administrative calls, logins and denials in this file, or in stdout, stderr or systemd/journal.",
     ),

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use crate::flags::arguments::{Argument, split_arguments};
+use crate::flags::quotes::quotes_hint;
 use crate::flags::settings::{Notice, Origin, Settings};
 use crate::flags::values::{check_flag_value, describe_kind, most_similar_name, parse_bool};
 use crate::flags::{Flag, Kind, OBSOLETE_FLAGS};
@@ -82,7 +83,7 @@ fn read_flag_value(flag: &Flag, value: Option<&str>) -> Result<String, CommandLi
         Ok(()) => Ok(value.to_owned()),
         Err(_) if flag.kind == Kind::Bool => Err(bad_bool_error(flag.name, Some(value))),
         Err(reason) => Err(CommandLineError::Usage {
-            text: format!("invalid value {value:?} for flag -{}: {reason}", flag.name),
+            text: format!("invalid value {value:?} for flag -{}: {reason}{}", flag.name, quotes_hint(value)),
             advice: Some(format!("--{} takes {}.", flag.name, describe_kind(flag.kind))),
         }),
     }
@@ -99,7 +100,7 @@ fn take_env_var(
 ) -> Result<Option<String>, CommandLineError> {
     let Some(value) = variables.remove(name).filter(|value| !value.is_empty()) else { return Ok(None) };
     check_flag_value(flag, &value).map_err(|reason| {
-        let wanted = describe_kind(flag.kind);
+        let wanted = describe_kind(flag.kind) + quotes_hint(&value);
         CommandLineError::Verify(format!("invalid value {value:?} for {name}: {reason}; expected {wanted}"))
     })?;
     Ok(Some(value))
@@ -149,7 +150,8 @@ fn unknown_flag_error(name: &str) -> CommandLineError {
 }
 
 fn bad_bool_error(name: &str, value: Option<&str>) -> CommandLineError {
-    usage_error(format!("invalid boolean value {:?} for -{name}: parse error", value.unwrap_or_default()))
+    let value = value.unwrap_or_default();
+    usage_error(format!("invalid boolean value {value:?} for -{name}: parse error{}", quotes_hint(value)))
 }
 
 #[doc(hidden)]

@@ -1,6 +1,6 @@
 //! Flags for TLS, authentication and web browsers.
 
-use crate::flags::Kind::{Bool, Text, Unsigned};
+use crate::flags::Kind::{Bool, Path, Text, Unsigned};
 use crate::flags::Section::Security;
 use crate::flags::{Flag, SECONDS, ignored_flag, renamed_flag, supported_flag};
 
@@ -8,7 +8,7 @@ pub(super) static FLAGS: &[Flag] = &[
     supported_flag(
         Security,
         "initial-root-password-file",
-        Text,
+        Path,
         "",
         "File with a password, or a bcrypt hash of one. If authentication is off, the leader gives it to root,\n\
          and turns authentication on. Until then, this member serves no clients. For new and restored clusters.\n\
@@ -48,11 +48,11 @@ pub(super) static FLAGS: &[Flag] = &[
     supported_flag(
         Security,
         "cert-file",
-        Text,
+        Path,
         "",
         "TLS certificate for client connections, followed by its chain, in PEM.",
     ),
-    supported_flag(Security, "key-file", Text, "", "Private key of --cert-file, in PEM."),
+    supported_flag(Security, "key-file", Path, "", "Private key of --cert-file, in PEM."),
     supported_flag(
         Security,
         "host-whitelist",
@@ -88,11 +88,11 @@ pub(super) static FLAGS: &[Flag] = &[
     supported_flag(
         Security,
         "trusted-ca-file",
-        Text,
+        Path,
         "",
         "CA certificates, in PEM. If set, clients must present a certificate signed by one of them.",
     ),
-    supported_flag(Security, "client-crl-file", Text, "", "Revoked client certificates: CRLs in DER or PEM."),
+    supported_flag(Security, "client-crl-file", Path, "", "Revoked client certificates: CRLs in DER or PEM."),
     supported_flag(
         Security,
         "client-cert-allowed-cn",
@@ -119,11 +119,11 @@ pub(super) static FLAGS: &[Flag] = &[
     supported_flag(
         Security,
         "peer-cert-file",
-        Text,
+        Path,
         "",
         "TLS certificate for peer connections, both incoming and outgoing, in PEM.",
     ),
-    supported_flag(Security, "peer-key-file", Text, "", "Private key of --peer-cert-file, in PEM."),
+    supported_flag(Security, "peer-key-file", Path, "", "Private key of --peer-cert-file, in PEM."),
     supported_flag(
         Security,
         "peer-client-cert-auth",
@@ -134,11 +134,11 @@ pub(super) static FLAGS: &[Flag] = &[
     supported_flag(
         Security,
         "peer-trusted-ca-file",
-        Text,
+        Path,
         "",
         "CA certificates, in PEM. If set, members must present a certificate signed by one of them.",
     ),
-    supported_flag(Security, "peer-crl-file", Text, "", "Revoked peer certificates: CRLs in DER or PEM."),
+    supported_flag(Security, "peer-crl-file", Path, "", "Revoked peer certificates: CRLs in DER or PEM."),
     supported_flag(
         Security,
         "peer-cert-allowed-cn",
@@ -164,14 +164,14 @@ pub(super) static FLAGS: &[Flag] = &[
     supported_flag(
         Security,
         "peer-client-cert-file",
-        Text,
+        Path,
         "",
         "TLS certificate for outgoing peer connections. Default: --peer-cert-file.",
     ),
     supported_flag(
         Security,
         "peer-client-key-file",
-        Text,
+        Path,
         "",
         "Private key of --peer-client-cert-file, in PEM.",
     ),
@@ -211,6 +211,6 @@ pub(super) static FLAGS: &[Flag] = &[
         "",
         "Maximum TLS version: TLS1.2 or TLS1.3. Default: the newest.",
     ),
-    renamed_flag(Security, "ca-file", Text, "", "trusted-ca-file"),
-    renamed_flag(Security, "peer-ca-file", Text, "", "peer-trusted-ca-file"),
+    renamed_flag(Security, "ca-file", Path, "", "trusted-ca-file"),
+    renamed_flag(Security, "peer-ca-file", Path, "", "peer-trusted-ca-file"),
 ];

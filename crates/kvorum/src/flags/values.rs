@@ -144,7 +144,7 @@ pub(crate) fn most_similar_name<'a>(word: &str, known: impl Iterator<Item = &'a 
 /// Describes the valid values of a kind, for error messages.
 pub(crate) fn describe_kind(kind: Kind) -> String {
     match kind {
-        Kind::Text => "a string".to_owned(),
+        Kind::Text | Kind::Path | Kind::Paths => "a string".to_owned(),
         Kind::Bool => "true or false".to_owned(),
         Kind::Unsigned | Kind::Signed => "a whole number".to_owned(),
         Kind::Bytes | Kind::SignedBytes => "a size, such as 8589934592 or 8GiB".to_owned(),
@@ -167,7 +167,7 @@ pub(crate) fn check_flag_value(flag: &Flag, value: &str) -> Result<(), String> {
     let number = |parsed: bool| if parsed { Ok(()) } else { Err("parse error".to_owned()) };
     match flag.kind {
         _ if flag.is_alias_for_default(value) => Ok(()),
-        Kind::Text => Ok(()),
+        Kind::Text | Kind::Path | Kind::Paths => Ok(()),
         Kind::Bool => number(parse_bool(value).is_some()),
         Kind::Unsigned => number(parse_unsigned(value).is_some()),
         Kind::Signed => number(parse_signed(value).is_some()),

@@ -11,8 +11,9 @@ use std::time::Duration;
 use tracing::warn;
 
 use crate::config::CHECKED;
-use crate::flags::Kind::{self, Bool, SignedBytes, Text, Unsigned};
+use crate::flags::Kind::{self, Bool, Path, SignedBytes, Text, Unsigned};
 use crate::flags::arguments::{Argument, split_arguments};
+use crate::flags::quotes::{QuotedValue, check_paths, quotes_hint};
 use crate::flags::values::{
     check_flag_value, describe_kind, most_similar_name, parse_bool, parse_duration, parse_signed_bytes,
     parse_unsigned,
@@ -53,7 +54,7 @@ const COMMON_FLAGS: &[Flag] = &[
 const GATEWAY_FLAGS: &[Flag] = &[
     supported_flag(
         "trusted-ca-file",
-        Text,
+        Path,
         "",
         "CA that must have signed the certificates of discovered endpoints.",
     ),
@@ -109,14 +110,14 @@ const GRPC_PROXY_FLAGS: &[Flag] = &[
         "Idle time after which a client is pinged; 0 for never.",
     ),
     supported_flag("grpc-keepalive-timeout", Kind::Duration, "20s", "Time for a client to answer a ping."),
-    supported_flag("cacert", Text, "", "CA of the members' certificates."),
-    supported_flag("cert", Text, "", "Certificate for connections to members. It must have no common name."),
-    supported_flag("key", Text, "", "Private key of --cert."),
+    supported_flag("cacert", Path, "", "CA of the members' certificates."),
+    supported_flag("cert", Path, "", "Certificate for connections to members. It must have no common name."),
+    supported_flag("key", Path, "", "Private key of --cert."),
     supported_flag("insecure-skip-tls-verify", Bool, "false", "Do not verify the members' certificates."),
-    supported_flag("cert-file", Text, "", "Certificate for connections of clients."),
-    supported_flag("key-file", Text, "", "Private key of --cert-file."),
-    supported_flag("trusted-ca-file", Text, "", "CA of the certificates that clients must have."),
-    supported_flag("client-crl-file", Text, "", "Revocation list for the certificates of clients."),
+    supported_flag("cert-file", Path, "", "Certificate for connections of clients."),
+    supported_flag("key-file", Path, "", "Private key of --cert-file."),
+    supported_flag("trusted-ca-file", Path, "", "CA of the certificates that clients must have."),
+    supported_flag("client-crl-file", Path, "", "Revocation list for the certificates of clients."),
     supported_flag("auto-tls", Bool, "false", "Generate the certificate for connections of clients."),
     supported_flag(
         "self-signed-cert-validity",
@@ -124,7 +125,7 @@ const GRPC_PROXY_FLAGS: &[Flag] = &[
         "1",
         "Validity of the certificate of --auto-tls, in years.",
     ),
-    supported_flag("data-dir", Text, "default.proxy", "Directory for the certificate of --auto-tls."),
+    supported_flag("data-dir", Path, "default.proxy", "Directory for the certificate of --auto-tls."),
     supported_flag("listen-cipher-suites", Text, "", "Comma-separated cipher suites for clients."),
     supported_flag("tls-min-version", Text, "TLS1.2", "Lowest TLS version for clients."),
     supported_flag("tls-max-version", Text, "", "Highest TLS version for clients."),
@@ -178,6 +179,8 @@ pub(crate) enum ArgumentError {
     Value { flag: &'static str, value: String, wanted: String },
     #[error("--{0} is not supported: {1}")]
     Refused(&'static str, &'static str),
+    #[error("{0}")]
+    QuotedPath(String),
 }
 
 impl ProxyCommand {
@@ -222,7 +225,7 @@ impl ProxyCommand {
             let value = value.or((flag.kind == Bool).then_some("true"));
             let value = value.ok_or(ArgumentError::NoValue(flag.name))?;
             if check_flag_value(flag, value).is_err() {
-                let (value, wanted) = (value.to_owned(), describe_kind(flag.kind));
+                let (value, wanted) = (value.to_owned(), describe_kind(flag.kind) + quotes_hint(value));
                 return Err(ArgumentError::Value { flag: flag.name, value, wanted });
             }
             let earlier = given.remove(flag.name).filter(|_| LIST_FLAGS.contains(&flag.name));
@@ -233,6 +236,8 @@ impl ProxyCommand {
         }
         let options = Options { command: self, given };
         for flag in self.flags() {
+            check_paths(flag, &format!("--{}", flag.name), options.text_value(flag.name))
+                .map_err(ArgumentError::QuotedPath)?;
             if let (Effect::Refused(reason), true) = (flag.effect, options.differs_from_default(flag)) {
                 return Err(ArgumentError::Refused(flag.name, reason));
             }
@@ -281,6 +286,12 @@ impl Options {
     /// `None` if it is zero.
     pub(super) fn duration_value(&self, name: &str) -> Option<Duration> {
         Some(parse_duration(self.text_value(name)).expect(CHECKED)).filter(|time| !time.is_zero())
+    }
+
+    /// The texts that have arrived with their quotes.
+    pub(crate) fn quoted_values(&self) -> Vec<QuotedValue> {
+        let quoted = self.given.iter().filter(|(_, value)| stdx::strip_quotes(value).is_some());
+        quoted.map(|(name, _)| QuotedValue(format!("--{name}"))).collect()
     }
 
     /// Warns about the flags that never have an effect.

@@ -88,6 +88,17 @@ pub(crate) enum LaunchFailure {
     LogFile(&'static str, String),
 }
 
+impl LaunchFailure {
+    /// Whether the flags for the bootstrap or for tokens are wrong.
+    pub(crate) fn is_about_flags(&self) -> bool {
+        matches!(
+            self,
+            Self::Startup(StartupError::Bootstrap(_))
+                | Self::Launch(LaunchError::Bootstrap(_) | LaunchError::Auth(_))
+        )
+    }
+}
+
 impl<E: Into<LaunchError>> From<E> for LaunchFailure {
     fn from(error: E) -> Self {
         Self::Launch(error.into())

@@ -3,3 +3,4 @@
 mod command_line;
 mod config_file;
 mod process;
+mod quotes;

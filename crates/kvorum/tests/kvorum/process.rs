@@ -12,7 +12,7 @@ use std::time::Duration;
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-fn kvorum_command() -> Command {
+pub(crate) fn kvorum_command() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_kvorum"));
     command.env_clear().stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
     command

@@ -144,9 +144,11 @@ pub(crate) fn run(name: &'static str, invocation: &Invocation) -> CliResult {
     collect_long_flags(&root, &mut names);
     let words = normalize_dashes(invocation.arguments.iter().skip(1).cloned(), &names);
     let words = std::iter::once(OsString::from(name)).chain(words);
-    let parsed =
-        root.try_get_matches_from_mut(words).and_then(|matches| CommandLine::from_arg_matches(&matches));
-    let parsed = match parsed {
+    let matches = root.try_get_matches_from_mut(words);
+    if let Ok(matches) = &matches {
+        crate::quoted_paths::check(&root, matches)?;
+    }
+    let parsed = match matches.and_then(|matches| CommandLine::from_arg_matches(&matches)) {
         Ok(parsed) => parsed,
         Err(error) => return print_help_or_fail(&root, &error),
     };

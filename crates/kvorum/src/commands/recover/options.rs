@@ -7,6 +7,7 @@ use crate::commands::verify::data_dir_variable;
 use crate::commands::{REVISION_BUMP_DEFAULT, REVISION_BUMP_MAX};
 use crate::flags::arguments::{Argument, split_arguments};
 use crate::flags::help::RECOVER_OPTIONS;
+use crate::flags::quotes::quotes_hint;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent flags")]
@@ -40,9 +41,12 @@ impl RecoverOptions {
             |name: &str| RECOVER_OPTIONS.iter().any(|(known, value, _)| *known == name && !value.is_empty());
         let (mut options, mut dir) = (Self::default(), data_dir_variable(environment));
         for Argument { words, name, value } in split_arguments(words, takes_value) {
-            let word = &words[0];
-            let is_on =
-                || value.map_or(Ok(true), str::parse).map_err(|_| format!("{word:?} must be true or false"));
+            let (word, hint) = (&words[0], quotes_hint(value.unwrap_or_default()));
+            let is_on = || {
+                value
+                    .map_or(Ok(true), str::parse)
+                    .map_err(|_| format!("{word:?} must be true or false{hint}"))
+            };
             match (name, value) {
                 (Some("h" | "help"), _) => return Ok(None),
                 (Some(name), None) if takes_value(name) => return Err(format!("{word} needs a value")),
@@ -55,7 +59,7 @@ impl RecoverOptions {
                 (Some("bump-revision"), Some(number)) => {
                     let bump = number.parse().ok().filter(|bump| (1..=REVISION_BUMP_MAX).contains(bump));
                     options.revision_bump = bump.ok_or_else(|| {
-                        format!("--bump-revision must be a number from 1 to {REVISION_BUMP_MAX}")
+                        format!("--bump-revision must be a number from 1 to {REVISION_BUMP_MAX}{hint}")
                     })?;
                 }
                 (Some("keep-leases"), _) => options.keeps_leases = is_on()?,
@@ -66,6 +70,8 @@ impl RecoverOptions {
                 _ => return Err(format!("{word:?} is not a flag of recover")),
             }
         }
+        stdx::check_unquoted_path("--data-dir", dir.unwrap_or_default())
+            .map_err(|error| error.to_string())?;
         options.data_dir = dir
             .filter(|dir| !dir.is_empty())
             .ok_or("--data-dir must name the member's data directory")?

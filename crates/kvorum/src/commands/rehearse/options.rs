@@ -32,6 +32,8 @@ pub(super) enum OptionsError {
     Unpaired(&'static str, &'static str),
     #[error(transparent)]
     Endpoint(#[from] EndpointError),
+    #[error(transparent)]
+    QuotedPath(#[from] stdx::QuotedPathError),
 }
 
 pub(super) fn usage() -> String {
@@ -78,6 +80,9 @@ impl Options {
                 .or_else(|| variable(name).filter(|_| FROM_VARIABLES.contains(&name)));
             value.filter(|value| !value.is_empty())
         };
+        for name in ["scratch-dir", "cacert", "cert", "key"] {
+            stdx::check_unquoted_path(format_args!("--{name}"), &value(name).unwrap_or_default())?;
+        }
         let pair = match (value("cert"), value("key")) {
             (Some(cert), Some(key)) => Some((cert.into(), key.into())),
             (None, None) => None,

@@ -18,6 +18,7 @@ use super::unit::{UNIT, Unit};
 use crate::config::root_password;
 use crate::flags::parse::{ParsedArgs, parse};
 use crate::flags::precedence;
+use crate::flags::quotes::QuotedValue;
 use crate::flags::settings::{Origin, Settings};
 use crate::flags::values::parse_bool;
 
@@ -30,6 +31,7 @@ pub(super) struct ConfiguredMember {
     pub(super) root_password: Option<InitialRootPassword>,
     /// It has the credentials for buckets.
     pub(super) environment: BTreeMap<String, String>,
+    pub(super) quoted: Vec<QuotedValue>,
     /// Whether a setting names the data directory.
     is_located: bool,
     /// Whether a setting names the member.
@@ -109,6 +111,14 @@ impl ConfiguredMember {
             .map_err(|error| CommandError::Settings(error.to_string()))?;
         let ParsedArgs::Run(mut settings) = parsed else { return Err(CommandError::NoDataDir) };
         settings.read_file().map_err(|error| CommandError::Settings(error.to_string()))?;
+        settings.check_paths().map_err(CommandError::Settings)?;
+        let mut quoted = settings.quoted_values();
+        for (flag, value) in
+            [("--initial-cluster", &options.members), ("--initial-cluster-token", &options.token)]
+        {
+            quoted
+                .extend(value.as_deref().and_then(stdx::strip_quotes).map(|_| QuotedValue(flag.to_owned())));
+        }
         let path = |name| settings.path_value(name).as_deref().map(absolute);
         let (snapshot_dir, archive_dir) = (path("snapshot-dir"), path("archive-dir"));
         let listed = settings.is_set("initial-cluster").then(|| settings.value("initial-cluster").to_owned());
@@ -136,6 +146,7 @@ impl ConfiguredMember {
             archive_dir,
             root_password: root_password::read(&settings),
             environment,
+            quoted,
             is_located: settings.is_set("data-dir") || settings.is_set("config-file"),
             is_named: settings.is_set("name"),
             forced_by: (parse_bool(settings.value("force-new-cluster")) == Some(true))

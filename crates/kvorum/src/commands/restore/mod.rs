@@ -133,6 +133,9 @@ pub(super) fn run(words: &[String], environment: &[(String, String)]) -> ExitCod
 
 impl RestoreCommand {
     fn run(&self) -> Result<(), CommandError> {
+        for warning in &self.member.quoted {
+            warn(&format!("kvorum: {warning}"));
+        }
         say(&format!("{}\n", self.member));
         let (data_dir, wal_dir) = (&self.member.data_dir, self.member.wal_dir.as_deref());
         if self.options.is_dry_run {

@@ -10,6 +10,7 @@ use crate::commands::{REVISION_BUMP_DEFAULT, REVISION_BUMP_MAX};
 use crate::flags::Flag;
 use crate::flags::arguments::{Argument, split_arguments};
 use crate::flags::help::RESTORE_OPTIONS;
+use crate::flags::quotes::quotes_hint;
 
 /// The options that choose the data, which a suggested command replaces.
 const SOURCE_OPTIONS: [&str; 4] = ["archive-dir", "to-revision", "to-time", "to-index"];
@@ -73,9 +74,19 @@ impl RestoreOptions {
                 Some(name) if takes_value(name) && value.is_none() => {
                     return Err(format!("{word} needs a value"));
                 }
-                Some(name) => options.set(name, value, words)?,
+                Some(name) => {
+                    let text = value.unwrap_or_default();
+                    // Before it is made absolute.
+                    if PATH_FLAGS.contains(&name) || ["identity", "archive-dir", "put-back"].contains(&name) {
+                        check_path(&format!("--{name}"), text)?;
+                    }
+                    options.set(name, value, words).map_err(|error| error + quotes_hint(text))?;
+                }
                 None if word.is_empty() => return Err("SOURCE is empty".to_owned()),
-                None if options.source.is_none() => options.source = Some(word.into()),
+                None if options.source.is_none() => {
+                    check_path("SOURCE", word)?;
+                    options.source = Some(word.into());
+                }
                 None => return Err(format!("{word:?} would be a second SOURCE")),
             }
             if name.is_some_and(|name| !SOURCE_OPTIONS.contains(&name)) {
@@ -161,6 +172,10 @@ impl RestoreOptions {
         }
         Ok(())
     }
+}
+
+fn check_path(setting: &str, path: &str) -> Result<(), String> {
+    stdx::check_unquoted_path(setting, path).map_err(|error| error.to_string())
 }
 
 pub(super) fn is_standard_input(path: &Path) -> bool {
