@@ -17,7 +17,7 @@ use crate::driver::wal_writer::WalJob;
 use crate::mailbox::Mailbox;
 use crate::message::Envelope;
 use crate::proposal::{CommittedEntry, ConfirmedReads, MemberChange, Proposal, ProposalKind, ProposeError};
-use crate::replica::Replica;
+use crate::replica::{Replica, WalAppend};
 use crate::snapshot::{SnapshotMeta, SnapshotOffer};
 use crate::status::{RaftState, ReplicaStatus};
 use crate::storage::LogError;
@@ -39,7 +39,7 @@ pub trait Sink<W, R>: Send + Sync + 'static {
     /// Sends messages to other members. Messages that cannot be sent immediately are dropped.
     fn messages(&self, messages: Vec<Envelope>);
     /// Shows entries that are added to the log, before anything that depends on them is reported.
-    fn appended(&self, _append: &crate::WalAppend) {}
+    fn appended(&self, _append: &WalAppend) {}
     /// Accepts committed entries, in order and exactly once. They may wait until one of the next two methods is called.
     fn committed(&self, entries: Vec<CommittedEntry<W>>);
     /// Entries are ready to be applied by another thread. Must be implemented: the default only serves older code.

@@ -90,7 +90,8 @@ fn dead_lease_ends_although_leaders_change_more_often_than_the_interval() {
         let mut leader = Leader::with_lease(ttl);
         loop {
             leader.seen.confirmed_term = Some(Term(1 + leader.now.as_secs() / term_seconds));
-            assert!(leader.now.as_secs() < 2 * ttl as u64, "a lease of {ttl} s, terms of {term_seconds} s");
+            // Checkpoints follow after 1, 3, 7, ... times the first wait, so a third of each term counts at least.
+            assert!(leader.now.as_secs() < 3 * ttl as u64, "a lease of {ttl} s, terms of {term_seconds} s");
             let Some(command) = leader.next_command(ProposalStatus::Applied, 1) else { continue };
             let [checkpoint] = command.checkpoints[..] else { break };
             let remaining = checkpoint.remaining;
