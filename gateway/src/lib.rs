@@ -14,6 +14,8 @@ mod rpc;
 mod shutdown;
 mod status;
 
+mod strict;
+
 mod limits;
 
 mod metrics;
@@ -49,7 +51,7 @@ pub use limits::Limits;
 pub use server::Gateway;
 pub use tls::Listener;
 
-/// gRPC's framing and statuses, the repair of requests, and the console's paths, for the proxies.
+/// gRPC's framing and statuses, the repair and the checks of requests, and the console's paths, for the proxies.
 pub mod wire {
     pub use crate::codec::grpc_frame::{Encoding, PREFIX_BYTES, Reader, decode, put_message, put_prefix};
     pub use crate::codec::grpc_status::{STATUS, status_headers};
@@ -59,4 +61,6 @@ pub mod wire {
     pub use crate::deprecated::wire::*;
     pub use crate::router::is_console_path;
     pub use crate::status::RpcError;
+    pub use crate::strict::{IgnoredPartError, Strictness};
+    pub use crate::v3::ignored::check_watch;
 }

@@ -114,6 +114,11 @@ impl Rpc {
         matches!(self, Self::Lock | Self::Campaign)
     }
 
+    /// Whether there can be several requests.
+    pub(crate) fn has_request_stream(self) -> bool {
+        matches!(self, Self::Watch | Self::LeaseKeepAlive | Self::Reflection | Self::OldReflection)
+    }
+
     /// Whether there can be several responses.
     pub(crate) fn is_streaming(self) -> bool {
         matches!(self, Self::RangeStream | Self::Snapshot) || self.is_long_lived_stream()

@@ -50,6 +50,7 @@ use crate::router::{self, readiness};
 use crate::rpc::Rpc;
 use crate::shutdown::Shutdown;
 use crate::status::RpcError;
+use crate::strict::Strictness;
 use crate::v3::dispatch::BoxFuture;
 
 /// The maximum number of header fields of a request. hyper has the same limit for HTTP/1. Compressed fields need a
@@ -134,6 +135,7 @@ impl Gateway {
             cors,
             monitored: OnceLock::new(),
             slow_log: SlowLog::default(),
+            strictness: Arc::new(Strictness::new(limits.is_lenient)),
             audit: OnceLock::new(),
             condition: OnceLock::new(),
             call_limit: Arc::new(CallLimit::new(limits.calls_max)),

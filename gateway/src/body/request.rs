@@ -145,6 +145,15 @@ impl RequestBody {
         collected
     }
 
+    /// Whether there is a body that nobody has read. It waits only if the head does not tell, and may consume some data.
+    pub(crate) async fn has_unread_data(&mut self, shared: &GatewayState) -> bool {
+        let Some(incoming) = self.incoming.as_mut().filter(|body| !body.is_end_stream()) else {
+            return false;
+        };
+        // Boxed, so that requests without a body need no memory for it.
+        Box::pin(collect(incoming, 0, shared, &mut BodyReceiver::default(), || ())).await.is_err()
+    }
+
     /// Reads an unwanted body to its end and drops the data.
     pub(crate) async fn discard(self, limits: &Limits) {
         let Some(incoming) = self.incoming.filter(|body| !self.expects_continue && !body.is_end_stream())

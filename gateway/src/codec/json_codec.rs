@@ -11,21 +11,38 @@ use prost_reflect::{DynamicMessage, MessageDescriptor};
 use proto::mvccpb::KeyValue;
 use types::Limits;
 
-use crate::codec::json_tokens::Tokens;
-use crate::codec::{json_base64, json_diagnosis, json_numbers, json_transcode};
+use crate::codec::{json_base64, json_diagnosis, json_ignored, json_numbers, json_transcode};
 use crate::descriptors::POOL;
 use crate::limits::txn_size;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
+use crate::strict::{IgnoredPartError, Strictness};
 
 /// Converts the messages of one call from and to JSON.
 #[derive(Clone, Debug)]
 pub(crate) struct JsonCodec {
     rpc: Rpc,
     request: MessageDescriptor,
+    /// The index of the request in [`json_ignored::MESSAGES`].
+    request_index: usize,
     /// The layout of the response, for [`json_transcode::put_json`].
     response: usize,
     bytes_fields: OnceLock<BTreeSet<String>>,
+}
+
+/// Why a JSON object is no request.
+pub(crate) enum ParseError {
+    Malformed(RpcError),
+    IgnoredPart(IgnoredPartError),
+}
+
+impl From<ParseError> for RpcError {
+    fn from(error: ParseError) -> Self {
+        match error {
+            ParseError::Malformed(error) => error,
+            ParseError::IgnoredPart(error) => error.into(),
+        }
+    }
 }
 
 /// The codecs of all calls, by their numbers.
@@ -45,34 +62,51 @@ impl JsonCodec {
         Self {
             rpc,
             request: method.input(),
+            request_index: json_ignored::message_index(&method.input()),
             response: json_transcode::layout_index(&method.output()),
             bytes_fields: OnceLock::new(),
         }
     }
 
     /// Converts a request body to protobuf. An empty body and `null` are the empty message.
-    pub(crate) fn transcode_request(&self, body: &[u8], limits: Limits) -> Result<Bytes, RpcError> {
+    pub(crate) fn transcode_request(
+        &self,
+        body: &[u8],
+        limits: Limits,
+        strictness: &Strictness,
+    ) -> Result<Bytes, RpcError> {
         let body = body.trim_ascii();
         if body.is_empty() || body.starts_with(b"null") {
+            json_ignored::MESSAGES.check(self.request_index, body, strictness, |_| ())?;
             return Ok(Bytes::new());
         }
-        Ok(self.parse(body, limits)?.encode_to_vec().into())
+        Ok(self.parse(body, limits, strictness)?.encode_to_vec().into())
     }
 
     /// Parses a JSON object, unless it has more values than the limits allow.
-    pub(crate) fn parse(&self, object: &[u8], limits: Limits) -> Result<DynamicMessage, RpcError> {
+    pub(crate) fn parse(
+        &self,
+        object: &[u8],
+        limits: Limits,
+        strictness: &Strictness,
+    ) -> Result<DynamicMessage, ParseError> {
         let (mut objects, mut commas, mut has_floats) = (0, 0, false);
-        for token in Tokens::new(object) {
-            match token {
+        let checked =
+            json_ignored::MESSAGES.check(self.request_index, object, strictness, |token| match token {
                 b"{" => objects += 1,
                 b"," => commas += 1,
                 _ => has_floats |= json_numbers::needs_rewrite(token),
-            }
-        }
-        txn_size::check_json_op_count(self.rpc, objects, commas, limits)?;
+            });
+        txn_size::check_json_op_count(self.rpc, objects, commas, limits).map_err(ParseError::Malformed)?;
         // A valid text has at most one number more than it has commas.
         let rewritten = has_floats.then(|| json_numbers::with_plain_integers(object, commas + 1));
-        let object = rewritten.as_deref().unwrap_or(object);
+        // This error comes first, because leniency would not help with it.
+        let message =
+            self.deserialize(rewritten.as_deref().unwrap_or(object)).map_err(ParseError::Malformed)?;
+        checked.map(|()| message).map_err(ParseError::IgnoredPart)
+    }
+
+    fn deserialize(&self, object: &[u8]) -> Result<DynamicMessage, RpcError> {
         json_diagnosis::deserialize(&self.request, object).or_else(|error| {
             let explain = |json: &[u8], error| {
                 invalid_argument(&json_diagnosis::explain(self.rpc, &self.request, json, &error))

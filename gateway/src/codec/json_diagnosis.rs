@@ -18,7 +18,7 @@ const DEPTH_MAX: usize = 128;
 /// The fields whose numbers etcdctl prints in hexadecimal.
 const ID_FIELDS: [&str; 4] = ["ID", "lease", "memberID", "targetID"];
 
-/// Parses a message. As in etcd, unknown fields and the text after the message are ignored.
+/// Parses a message. It ignores what [`super::json_ignored`] finds, such as unknown fields.
 pub(crate) fn deserialize(message: &MessageDescriptor, json: &[u8]) -> serde_json::Result<DynamicMessage> {
     let options = DeserializeOptions::new().deny_unknown_fields(false);
     let mut source = serde_json::Deserializer::from_slice(json);

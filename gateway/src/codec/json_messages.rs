@@ -14,8 +14,8 @@ use prost::Message;
 use prost_reflect::DynamicMessage;
 
 use crate::body::request::RequestStream;
-use crate::codec::json_codec::JsonCodec;
-use crate::codec::json_diagnosis;
+use crate::codec::json_codec::{JsonCodec, ParseError};
+use crate::codec::{json_diagnosis, json_ignored};
 use crate::context::GatewayState;
 use crate::limits::REUSED_BYTES_MAX;
 use crate::rpc::Rpc;
@@ -58,6 +58,9 @@ impl JsonReader {
     /// Waits for the first value. If it is invalid, the whole request is rejected.
     pub(crate) async fn read_first_value(&mut self) -> Result<(), RpcError> {
         self.first = std::future::poll_fn(|cx| self.poll_value(cx)).await?;
+        if !self.rpc.has_request_stream() && self.objects.has_partial_value() {
+            json_ignored::refuse_trailing_text(&self.shared.strictness)?;
+        }
         Ok(())
     }
 
@@ -66,7 +69,7 @@ impl JsonReader {
         self.body
     }
 
-    /// The next message; `None` after the last. As in etcd, an invalid value ends the requests.
+    /// The next message; `None` after the last. An invalid value ends the call. In etcd, it only ends the requests.
     pub(crate) fn poll_next<Q: Message + Default>(
         &mut self,
         cx: &mut Context<'_>,
@@ -80,6 +83,16 @@ impl JsonReader {
                 }
                 self.ended = true;
                 self.body.discard_rest();
+                // An ignored part is refused already, and has this code.
+                if error.code == Code::InvalidArgument {
+                    return Poll::Ready(Err(error.clone()));
+                }
+                self.shared.strictness.refuse(("later request", self.rpc as usize), || {
+                    format!(
+                        "kvorum: a later request of this stream is invalid: {}",
+                        error.text.trim_start_matches("kvorum: ")
+                    )
+                })?;
             }
             value = next.unwrap_or_default();
         }
@@ -106,8 +119,12 @@ impl JsonReader {
                 }
                 Some(object) => {
                     self.charge.resize(self.objects.buffer.len() + object.len());
-                    let parsed = self.codec.parse(&object, self.shared.member.limits());
-                    return Poll::Ready(parsed.map(Some).map_err(|error| invalid_value(&error.text)));
+                    let parsed =
+                        self.codec.parse(&object, self.shared.member.limits(), &self.shared.strictness);
+                    return Poll::Ready(parsed.map(Some).map_err(|error| match error {
+                        ParseError::Malformed(error) => invalid_value(&error.text),
+                        ParseError::IgnoredPart(error) => error.into(),
+                    }));
                 }
                 None => {}
             }

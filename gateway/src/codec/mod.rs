@@ -10,6 +10,7 @@ pub(crate) mod json_codec;
 pub(crate) mod json_diagnosis;
 pub(crate) mod json_error;
 pub(crate) mod json_hint;
+pub(crate) mod json_ignored;
 pub(crate) mod json_messages;
 pub(crate) mod json_numbers;
 pub(crate) mod json_tokens;

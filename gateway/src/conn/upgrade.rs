@@ -11,6 +11,7 @@ use hyper::upgrade::OnUpgrade;
 pub(crate) struct WebSocketUpgrade {
     /// The path without the version prefix.
     pub(crate) path: String,
+    pub(crate) query: Option<String>,
     pub(crate) headers: HeaderMap,
     pub(crate) upgrade: OnUpgrade,
     pub(crate) next_frame_length: NextFrameLength,

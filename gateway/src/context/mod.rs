@@ -17,6 +17,7 @@ use crate::limits::Limits;
 use crate::limits::call_limit::CallLimit;
 use crate::metrics::Metrics;
 use crate::metrics::slow_log::SlowLog;
+use crate::strict::Strictness;
 
 /// The properties of a connection.
 #[derive(Clone, Debug, Default)]
@@ -88,6 +89,7 @@ pub(crate) struct GatewayState {
     /// The scheduler that the metrics show, if it is that of another gateway.
     pub(crate) monitored: OnceLock<Arc<Scheduler>>,
     pub(crate) slow_log: SlowLog,
+    pub(crate) strictness: Arc<Strictness>,
     pub(crate) audit: OnceLock<Arc<::audit::AuditLog>>,
     /// The state of the member, also while that does not exist yet.
     pub(crate) condition: OnceLock<tokio::sync::watch::Sender<types::MemberCondition>>,

@@ -23,6 +23,7 @@ use crate::metrics::CallMetrics;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
 use crate::v3::audit::{self, Audited};
+use crate::v3::ignored;
 
 /// Larger responses that are not sent in chunks are encoded on another thread. Compression takes much longer than copying.
 const LARGE_BYTES_MIN: usize = 4 * 1024 * 1024;
@@ -44,7 +45,7 @@ impl<'a> UnaryCall<'a> {
     /// Reads the request, executes it and returns the response.
     pub(crate) async fn run<Q, A, F>(&mut self, handler: fn(&'a Arc<dyn Member>, Q) -> F) -> Response<Body>
     where
-        Q: Message + Default + Audited,
+        Q: Message + Default + Audited + 'static,
         A: Message + 'static,
         F: Future<Output = Result<A, RpcError>>,
     {
@@ -92,7 +93,7 @@ impl<'a> UnaryCall<'a> {
         handler: fn(&'a Arc<dyn Member>, Q) -> F,
     ) -> Result<A, RpcError>
     where
-        Q: Message + Default + Audited,
+        Q: Message + Default + Audited + 'static,
         A: Message,
         F: Future<Output = Result<A, RpcError>>,
     {
@@ -122,6 +123,7 @@ impl<'a> UnaryCall<'a> {
         } else {
             request.record();
         }
+        ignored::check_unary(&request, &self.shared.strictness)?;
         handler(self.shared.member_for_caller(self.authenticated, caller), request).await
     }
 

@@ -1,7 +1,6 @@
 //! The v3 calls as JSON over POST. Streams read several requests from the body, and return one line per response.
 //!
-//! As in etcd, the body is always parsed as JSON, regardless of its content type, and everything after the first value
-//! of a call with a single request is ignored.
+//! As in etcd, the body is always parsed as JSON, regardless of its content type.
 
 pub(crate) mod openapi;
 mod route_hint;
@@ -46,6 +45,7 @@ pub(crate) struct Request<'a> {
     pub(crate) method: &'a Method,
     /// The path without the version prefix.
     pub(crate) path: &'a str,
+    pub(crate) query: Option<&'a str>,
     pub(crate) headers: &'a HeaderMap,
     /// The name in the client's certificate, if that authenticates the request.
     pub(crate) peer_name: Option<&'a Arc<str>>,
@@ -75,6 +75,9 @@ pub(crate) async fn handle(request: Request<'_>) -> Response<Body> {
         }
         error_response_with_hint(&error, json_hint::for_error(&error, Some(rpc)).as_deref())
     };
+    if let Err(error) = shared.strictness.check_no_query(request.query) {
+        return refuse(error.into());
+    }
     if rpc.is_streaming() {
         return handle_stream(rpc, request).await.unwrap_or_else(refuse);
     }

@@ -18,8 +18,10 @@ use crate::context::GatewayState;
 use crate::context::measured_call::MeasuredCall;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
+use crate::strict::Strictness;
 use crate::v3::audit::{self, Audited};
 use crate::v3::dispatch::{BoxFuture, with_unary};
+use crate::v3::ignored;
 
 /// Larger requests are parsed on another thread, and so are larger responses without pairs encoded.
 const LARGE_BYTES_MIN: usize = 128 * 1024;
@@ -54,14 +56,21 @@ impl UnaryCall<'_> {
     pub(super) async fn run(&self, body: Bytes) -> Result<Body, RpcError> {
         let Self { shared, rpc, ref metadata, .. } = *self;
         let limits = shared.member.limits();
-        let parsing = offload_if_large(body.len(), LARGE_BYTES_MIN, move || {
-            JsonCodec::for_rpc(rpc).transcode_request(&body, limits)
-        });
-        let message = parsing.await??;
+        let length = body.len();
+        let parse = move |body: Bytes, strictness: &Strictness| {
+            JsonCodec::for_rpc(rpc).transcode_request(&body, limits, strictness)
+        };
+        let message = if length < LARGE_BYTES_MIN {
+            // Without the clone, which all threads would contend for.
+            parse(body, &shared.strictness)?
+        } else {
+            let strictness = Arc::clone(&shared.strictness);
+            offload_if_large(length, LARGE_BYTES_MIN, move || parse(body, &strictness)).await??
+        };
         let (bytes, authenticated) = (message.len(), OnceLock::new());
         let handler = with_unary!(
             rpc,
-            handler => bind(handler, message),
+            handler => bind(handler, message, &shared.strictness),
             _ => Err(RpcError::unimplemented(rpc.service_and_method().1)),
         )?;
         let caller = || metadata.caller(self.peer_name, self.address);
@@ -101,6 +110,7 @@ impl UnaryCall<'_> {
 fn bind<'a, Q, A, F>(
     handler: fn(&'a Arc<dyn Member>, Q) -> F,
     message: Bytes,
+    strictness: &Strictness,
 ) -> Result<BoundHandler<'a>, RpcError>
 where
     Q: Message + Default + Audited + 'static,
@@ -109,5 +119,6 @@ where
 {
     let request = Q::decode(message).map_err(|error| invalid_argument(&error))?;
     request.record();
+    ignored::check_unary(&request, strictness)?;
     Ok(Box::new(move |member| Box::pin(async move { Ok(Box::new(handler(member, request).await?) as _) })))
 }

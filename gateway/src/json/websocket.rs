@@ -67,6 +67,7 @@ pub(crate) fn accept(mut request: Request<()>, path: &str, connection: &Connecti
     }
     activity.set_upgrade(WebSocketUpgrade {
         path: path.to_owned(),
+        query: request.uri().query().map(str::to_owned),
         headers,
         upgrade,
         next_frame_length: NextFrameLength::default(),
@@ -93,17 +94,16 @@ fn bearer_token(protocols: &HeaderValue) -> Option<HeaderValue> {
 impl WebSocketUpgrade {
     /// Serves the call until it ends, or the client closes the connection.
     pub(crate) async fn run(self, shared: &Arc<GatewayState>, connection: &Connection, shutdown: &Shutdown) {
-        let Self { path, headers, upgrade, next_frame_length } = self;
+        let Self { path, query, headers, upgrade, next_frame_length } = self;
         let Ok(upgraded) = upgrade.await else { return };
         let (reader, writer) = tokio::io::split(TokioIo::new(upgraded));
         let (data, body) = mpsc::channel(1);
-        let many = [Rpc::Watch, Rpc::LeaseKeepAlive, Rpc::Reflection, Rpc::OldReflection];
         let mut inbound = MessageReader {
             reader,
             frames: FrameDecoder::default(),
             next: None,
             data: Some(data),
-            is_single: Rpc::from_json_path(&path).is_none_or(|rpc| !many.contains(&rpc)),
+            is_single: Rpc::from_json_path(&path).is_none_or(|rpc| !rpc.has_request_stream()),
             shutdown: shutdown.signal(),
         };
         let mut outbound =
@@ -117,6 +117,7 @@ impl WebSocketUpgrade {
             version: Version::HTTP_11,
             method,
             path,
+            query: query.as_deref(),
             headers,
             peer_name: None,
             upload,

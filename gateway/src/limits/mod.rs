@@ -76,6 +76,8 @@ pub struct Limits {
     pub slow_after: Duration,
     /// Whether gRPC calls are timed by method, like with etcd's `--metrics=extensive`.
     pub times_by_method: bool,
+    /// Whether the parts of a request that have no effect are ignored as in etcd, and not refused.
+    pub is_lenient: bool,
     /// Maximum time for requests in progress to finish at shutdown. After that, their connections are closed.
     pub drain_time_max: Duration,
 }
@@ -126,6 +128,7 @@ impl Default for Limits {
             ping_time_max: Duration::from_secs(20),
             slow_after: Duration::from_millis(300),
             times_by_method: false,
+            is_lenient: false,
             drain_time_max: Duration::from_secs(5),
         }
     }

@@ -124,6 +124,7 @@ pub(super) async fn handle(
                 version: request.version(),
                 method,
                 path,
+                query: request.uri().query(),
                 headers,
                 peer_name,
                 upload,

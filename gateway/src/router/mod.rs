@@ -155,6 +155,7 @@ async fn route(
             version: request.version(),
             method,
             path,
+            query: request.uri().query(),
             headers,
             peer_name,
             upload,

@@ -1,5 +1,5 @@
 //! v2 users and roles as JSON, parsed and encoded like Go: the case of field names is ignored, `null` means no value,
-//! and everything after the first value is ignored.
+//! and unknown fields and everything after the first value are left to [`super::ignored`].
 
 use serde_json::Value;
 use types::Secret;

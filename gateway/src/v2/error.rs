@@ -5,6 +5,7 @@ use http::{Response, StatusCode};
 
 use crate::body::Body;
 use crate::body::text::{JSON, ok_response};
+use crate::strict::IgnoredPartError;
 use crate::v2::hint;
 use crate::v2::response::write_string;
 
@@ -64,6 +65,12 @@ impl HttpError {
         let mut response = json_response(self.status, text + "}");
         hint::attach(&mut response, self.hint);
         response
+    }
+}
+
+impl From<IgnoredPartError> for HttpError {
+    fn from(error: IgnoredPartError) -> Self {
+        Self::new(StatusCode::BAD_REQUEST, error.0)
     }
 }
 

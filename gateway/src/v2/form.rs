@@ -52,6 +52,11 @@ impl Form {
         self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value)
     }
 
+    /// All names with their values.
+    pub(crate) fn pairs(&self) -> impl Iterator<Item = (&[u8], &Bytes)> {
+        self.0.iter().map(|(name, value)| (&name[..], value))
+    }
+
     /// All values of a name.
     pub(crate) fn get_all(&self, name: &str) -> impl Iterator<Item = &Bytes> {
         self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value)

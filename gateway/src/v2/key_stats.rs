@@ -41,7 +41,7 @@ pub(crate) async fn handle(
     if request.method() != Method::GET {
         return text::method_not_allowed("GET");
     }
-    let response = match parse(request.uri().query().unwrap_or_default()) {
+    let response = match parse(request.uri().query().unwrap_or_default(), shared) {
         Ok((query, after)) => answer(shared, statistic, query, after, request, connection).await,
         Err(invalid) => Ok(super::error_response(shared, invalid)),
     };
@@ -51,11 +51,12 @@ pub(crate) async fn handle(
 }
 
 /// The nodes that are meant, and the index after which changes count.
-fn parse(text: &str) -> Result<(V2SizesQuery, u64), RequestError> {
+fn parse(text: &str, shared: &GatewayState) -> Result<(V2SizesQuery, u64), RequestError> {
     let (form, error) = Form::parse(text.as_bytes());
     if let Some(cause) = error {
         return Err(RequestError::new(210, cause));
     }
+    super::ignored::check_read(&form, &["prefix", "depth", "limit", "afterIndex"], &shared.strictness)?;
     let prefix = form.get_first("prefix").map_or(Ok(""), |prefix| std::str::from_utf8(prefix));
     let mut query = V2SizesQuery::new(prefix.map_err(|_| RequestError::new(209, "the key is not UTF-8"))?);
     let count = |number: u64| usize::try_from(number).unwrap_or(usize::MAX);

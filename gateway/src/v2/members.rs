@@ -15,6 +15,7 @@ use crate::body::{Body, text};
 use crate::context::{Connection, GatewayState};
 use crate::v2::error::{HttpError, json_response};
 use crate::v2::hint;
+use crate::v2::ignored::{self, JsonBody};
 use crate::v2::response::{add_cluster_id, write_list, write_string};
 use crate::v2::{JSON_BYTES_MAX, basic_auth, users};
 
@@ -46,6 +47,11 @@ pub(crate) async fn handle(
     }
     let rest = rest.strip_prefix('/').unwrap_or(rest);
     let (head, ()) = request.into_parts();
+    if let Err(error) =
+        ignored::check_admin_request(shared, &head, head.method != Method::DELETE, upload).await
+    {
+        return HttpError::from(error).into_response();
+    }
     let mut response = match head.method {
         Method::GET => list_members_or_leader(shared, rest).await.unwrap_or_else(HttpError::into_response),
         Method::POST => {
@@ -185,6 +191,7 @@ async fn read_peer_urls(
     let invalid = |message: String| invalid(message).with_hint(hint::MEMBER_BODY);
     let value: Value = serde_json::from_slice(&body).map_err(|error| invalid(error.to_string()))?;
     let texts = parse_peer_urls_field(value).map_err(invalid)?;
+    ignored::check_json(JsonBody::Member, &body, &shared.strictness)?;
     parse_urls(texts.iter().map(String::as_str)).map_err(|error| invalid(error.to_string()))
 }
 

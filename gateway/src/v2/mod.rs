@@ -6,6 +6,7 @@ pub(crate) mod basic_auth;
 pub(crate) mod error;
 pub(crate) mod form;
 pub(crate) mod hint;
+mod ignored;
 mod key_access;
 pub(crate) mod key_stats;
 mod listing;
@@ -63,7 +64,11 @@ pub(crate) async fn handle_keys(
         let refusal = crate::status::RpcError::no_memory(shared.scheduler.client_pool());
         return text::error_response(http::StatusCode::SERVICE_UNAVAILABLE, &refusal.text);
     };
-    let parsed = form.and_then(|form| Ok((params::parse(method, key, &form)?, form)));
+    let parsed = form.and_then(|form| {
+        let operation = params::parse(method, key, &form)?;
+        ignored::check_parameters(method, &form, &shared.strictness)?;
+        Ok((operation, form))
+    });
     let (operation, form) = match parsed {
         Ok(parsed) => parsed,
         Err(invalid) => return error_response(shared, invalid),
@@ -180,6 +185,9 @@ async fn read_form(
             form = of_body;
             error = error.or(bad_body);
         }
+    }
+    if error.is_none() {
+        error = ignored::check_no_key_body(shared, &head.method, upload).await.err().map(|unread| unread.0);
     }
     let (of_query, bad_query) = Form::parse(head.uri.query().unwrap_or_default().as_bytes());
     form.append(of_query);

@@ -5,6 +5,7 @@ use bytes::Bytes;
 use http::Method;
 use types::v2::{Condition, Expiry, Get, Page, Path, Watch, Write};
 
+use crate::strict::IgnoredPartError;
 use crate::v2::form::Form;
 
 /// An error in a request: a v2 error code and its cause.
@@ -17,6 +18,12 @@ pub(crate) struct RequestError {
 impl RequestError {
     pub(crate) fn new(code: u16, cause: impl Into<String>) -> Self {
         Self { code, cause: cause.into() }
+    }
+}
+
+impl From<IgnoredPartError> for RequestError {
+    fn from(error: IgnoredPartError) -> Self {
+        Self::new(209, error.0)
     }
 }
 
@@ -185,7 +192,7 @@ fn parse_flag(form: &Form, name: &str) -> Result<bool, RequestError> {
 }
 
 /// The booleans that Go accepts.
-fn parse_go_bool(text: &[u8]) -> Option<bool> {
+pub(super) fn parse_go_bool(text: &[u8]) -> Option<bool> {
     match text {
         b"1" | b"t" | b"T" | b"TRUE" | b"true" | b"True" => Some(true),
         b"0" | b"f" | b"F" | b"FALSE" | b"false" | b"False" => Some(false),

@@ -14,6 +14,7 @@ use crate::status::RpcError;
 use crate::v2::auth_json::{RoleRequest, UserRequest, write_role, write_user};
 use crate::v2::error::{HttpError, json_response};
 use crate::v2::hint;
+use crate::v2::ignored::{self, JsonBody};
 use crate::v2::{JSON_BYTES_MAX, basic_auth, response, user_list};
 
 /// The subject of a request.
@@ -41,7 +42,8 @@ pub(crate) async fn handle(
     if !shared.member.v2_enabled() {
         return text::not_found();
     }
-    let method = request.method();
+    let (head, ()) = request.into_parts();
+    let method = &head.method;
     let allowed = match subject {
         AuthResource::Invalid => return bad_request("Invalid path").into_response(),
         AuthResource::Users | AuthResource::Roles => "GET",
@@ -55,16 +57,20 @@ pub(crate) async fn handle(
     // The body comes first, because users can change while a slow one arrives.
     let has_body = method == Method::PUT && !matches!(subject, AuthResource::Enabled);
     let body = if has_body { read_body(shared, upload).await } else { Ok(Bytes::new()) };
+    let checked = ignored::check_admin_request(shared, &head, has_body, upload).await;
     if !is_open {
-        match basic_auth::is_request_permitted(shared, request.headers(), connection, || Access::Root).await {
+        match basic_auth::is_request_permitted(shared, &head.headers, connection, || Access::Root).await {
             Ok(true) => {}
             Ok(false) => return insufficient_credentials(shared, connection),
             Err(error) => return HttpError::internal(&error).into_response(),
         }
     }
+    if let Err(error) = checked {
+        return HttpError::from(error).into_response();
+    }
     let done = match *method {
         Method::GET => handle_get(shared, auth, &subject).await,
-        Method::PUT => handle_put(auth, subject, body).await,
+        Method::PUT => handle_put(shared, auth, subject, body).await,
         _ => handle_delete(auth, subject).await,
     };
     let mut response = done.unwrap_or_else(HttpError::into_response);
@@ -149,20 +155,25 @@ async fn read_body(shared: &GatewayState, upload: &mut RequestBody) -> Result<By
 }
 
 async fn handle_put(
+    shared: &GatewayState,
     auth: &dyn V2Auth,
     subject: AuthResource,
     body: Result<Bytes, HttpError>,
 ) -> Result<Response<Body>, HttpError> {
     let (change, password, status) = match subject {
         AuthResource::User(name) => {
-            let request = UserRequest::parse(&body?)
+            let body = body?;
+            let request = UserRequest::parse(&body)
                 .ok_or_else(|| bad_request("Invalid JSON in request body.").with_hint(hint::USER_BODY))?;
+            ignored::check_json(JsonBody::User, &body, &shared.strictness)?;
             let (change, password) = change_from_user_request(&name, request)?;
             (change, password, StatusCode::OK)
         }
         AuthResource::Role(name) => {
-            let request = RoleRequest::parse(&body?)
+            let body = body?;
+            let request = RoleRequest::parse(&body)
                 .ok_or_else(|| bad_request("Invalid JSON in request body.").with_hint(hint::ROLE_BODY))?;
+            ignored::check_json(JsonBody::Role, &body, &shared.strictness)?;
             let change = change_from_role_request(&name, request)?;
             let creates = matches!(change, Change::CreateRole(_));
             (change, None, if creates { StatusCode::CREATED } else { StatusCode::OK })

@@ -125,7 +125,7 @@ fn txn_op_from_proto(
     })
 }
 
-/// A missing value, or one for another target, counts as zero or empty.
+/// A missing value counts as zero or empty. So does one for another target, if [`super::ignored`] has let it pass.
 fn compare_from_proto(compare: pb::Compare) -> Result<Compare, ApiError> {
     use pb::compare::{CompareResult as WireResult, CompareTarget as WireTarget, TargetUnion as Union};
     let range = KeyRange::from_wire(key_from_proto(compare.key)?, compare.range_end);

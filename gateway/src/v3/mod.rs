@@ -7,6 +7,7 @@ pub(crate) mod convert;
 pub(crate) mod dispatch;
 pub(crate) mod health;
 pub(crate) mod history;
+pub(crate) mod ignored;
 pub(crate) mod lease;
 pub(crate) mod lock;
 pub(crate) mod maintenance;

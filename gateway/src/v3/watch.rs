@@ -28,7 +28,7 @@ use crate::context::GatewayState;
 use crate::limits::memory::WATCH_BYTES;
 use crate::status::RpcError;
 use crate::stream::{ResponseWriter, StreamCall, ZERO_COPY_BYTES_MIN};
-use crate::v3::convert;
+use crate::v3::{convert, ignored};
 
 /// The field number of the events in a response.
 const EVENTS: u32 = 11;
@@ -74,6 +74,8 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
         account,
         delayed: None,
         opened: Instant::now(),
+        is_json: responses.is_json(),
+        has_requested: false,
     };
     // The number of responses since the last check for requests.
     let mut replies_since_poll = 0;
@@ -165,6 +167,9 @@ struct WatchCounts {
     /// Never empty. Boxed, so that other streams need no memory for it.
     delayed: Option<Box<DelayedRequests>>,
     opened: Instant,
+    is_json: bool,
+    /// Whether any request has arrived.
+    has_requested: bool,
     /// The last request is refused, and not answered yet.
     rejected: Option<CreateError>,
 }
@@ -222,6 +227,11 @@ fn handle_request(
     request: Option<pb::WatchRequest>,
     counts: &mut WatchCounts,
 ) -> Result<bool, RpcError> {
+    // gRPC clients open their stream in advance, and may close it unused.
+    if request.is_some() || (counts.is_json && !counts.has_requested) {
+        ignored::check_watch(request.as_ref(), counts.is_json, &shared.strictness)?;
+    }
+    counts.has_requested = true;
     let Some(request) = request else { return Ok(false) };
     let is_creation = matches!(request.request_union, Some(RequestUnion::CreateRequest(_)));
     if is_creation

@@ -7,6 +7,7 @@ mod fake_watches;
 mod floods;
 mod golden;
 mod grpc;
+mod ignored_parts;
 mod json_streams;
 mod limits;
 mod mistakes;

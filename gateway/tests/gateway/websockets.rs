@@ -192,3 +192,17 @@ async fn malformed_first_message_is_explained() {
     }
     gateway.stop().await;
 }
+
+#[tokio::test]
+async fn unknown_field_in_a_later_message_ends_the_websocket() {
+    let gateway = TestGateway::start(Limits::default()).await;
+    let (mut socket, _) = WebSocketClient::open(&gateway, "/v3/watch?method=POST", "").await;
+    socket.send_frame(FIN | TEXT, r#"{"create_request":{"key":"YQ=="}}"#).await;
+    assert!(socket.next_message().await.1.contains(r#""created":true"#));
+    socket.send_frame(FIN | TEXT, r#"{"cancel_request":{"watchID":3}}"#).await;
+    let refusal = socket.next_message().await.1;
+    assert!(refusal.contains("the nearest valid name is watch_id"), "{refusal}");
+    assert_eq!(socket.next_message().await.0, CLOSE);
+    drop(socket);
+    gateway.stop().await;
+}

@@ -376,6 +376,7 @@ fn gateway_limits(settings: &Settings) -> gateway::Limits {
         ping_time_max,
         slow_after: duration_flag(settings, "warning-unary-request-duration"),
         times_by_method: settings.value("metrics") == "extensive",
+        is_lenient: bool_flag(settings, "lenient-requests"),
         ..gateway::Limits::default()
     }
 }

@@ -262,6 +262,14 @@ pub(super) static FLAGS: &[Flag] = &[
     ignored_flag(Member, "socket-reuse-address", Bool, "false", "SO_REUSEADDR is always set"),
     ignored_flag(Member, "raft-read-timeout", Duration, "5s", RAFT),
     ignored_flag(Member, "raft-write-timeout", Duration, "5s", RAFT),
+    supported_flag(
+        Member,
+        "lenient-requests",
+        Bool,
+        "false",
+        "Ignore unknown fields and parameters, and unused conditions and bodies, as etcd does, instead of\n\
+         refusing the request. Each is logged once. A typo can then overwrite or delete a key.",
+    ),
     supported_flag(Member, "enable-grpc-gateway", Bool, "true", "Serve the JSON API under /v3/."),
     supported_flag(Member, "enable-ui", Bool, "true", "Serve the web console under /ui/."),
     supported_flag(

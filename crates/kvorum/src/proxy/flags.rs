@@ -73,6 +73,12 @@ const GRPC_PROXY_FLAGS: &[Flag] = &[
         "0s",
         "Interval at which the endpoints are updated from the member list.",
     ),
+    supported_flag(
+        "lenient-requests",
+        Bool,
+        "false",
+        "Ignore a watch request that asks for nothing, as etcd does.",
+    ),
     supported_flag("namespace", Text, "", "Prefix of all keys."),
     supported_flag(
         "advertise-client-url",

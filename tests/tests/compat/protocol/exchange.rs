@@ -67,14 +67,15 @@ const ETCD_CORS: &str = "--cors=*";
 
 impl TestServer {
     /// Starts a new server.
-    pub(crate) fn start(program: &ServerBinary) -> anyhow::Result<Self> {
-        Ok(Self::new(StandaloneServer::start(program, &[ETCD_CORS])?))
+    pub(crate) fn start(program: &ServerBinary, flags: &[&str]) -> anyhow::Result<Self> {
+        Ok(Self::new(StandaloneServer::start(program, &[&[ETCD_CORS], flags].concat())?))
     }
 
     /// Starts a new server whose v2 API is a view of v3 keys. Its first writes raise the revision to the initial
     /// index of a v2 keyspace.
-    pub(crate) fn start_with_bridge(program: &ServerBinary) -> anyhow::Result<Self> {
-        let node = StandaloneServer::start(program, &[ETCD_CORS, "--v2-bridge-prefix=/reg/"])?;
+    pub(crate) fn start_with_bridge(program: &ServerBinary, flags: &[&str]) -> anyhow::Result<Self> {
+        let node =
+            StandaloneServer::start(program, &[&[ETCD_CORS, "--v2-bridge-prefix=/reg/"], flags].concat())?;
         let client = Client::new(node.address())?;
         while client.put("elsewhere", "x")? < 3 {}
         Ok(Self::new(node))

@@ -137,6 +137,17 @@ fn compare_with_etcd_release(release: EtcdRelease, heading: &str) -> anyhow::Res
 /// a JSON stream.
 const ONLY_3_4: [&str; 2] = ["v2-dirs-update", "stream-malformed-json"];
 
+/// Scenarios with parts that etcd ignores. Kvorum gets `--lenient-requests` for them, which must restore etcd's behaviour.
+const LENIENT: &[&str] = &[
+    "json-auth",
+    "json-bad",
+    "json-lenient",
+    "json-limits",
+    "json-malformed",
+    "json-range",
+    "v2-odd-writes",
+];
+
 /// Prefixes of the names of v3 scenarios.
 const V3_PREFIXES: [&str; 3] = ["json-", "grpc-", "stream-"];
 
@@ -182,8 +193,12 @@ fn run_scenario(
     baseline: ComparisonSetup,
 ) -> anyhow::Result<ComparisonResults> {
     let ComparisonSetup { release, bridged } = baseline;
-    let kvorum = if bridged { TestServer::start_with_bridge(kvorum) } else { TestServer::start(kvorum) };
-    let (mut etcd, mut kvorum) = (TestServer::start(etcd)?, kvorum?);
+    let is_lenient =
+        LENIENT.contains(&scenario.name.as_str()) && env::var("CLUSTER_OF").as_deref() != Ok("etcd");
+    let flags: &[&str] = if is_lenient { &["--lenient-requests"] } else { &[] };
+    let kvorum =
+        if bridged { TestServer::start_with_bridge(kvorum, flags) } else { TestServer::start(kvorum, flags) };
+    let (mut etcd, mut kvorum) = (TestServer::start(etcd, &[])?, kvorum?);
     let mut comparison = ComparisonResults::default();
     let mut transcripts = [String::new(), String::new()];
     for step in &scenario.steps {

@@ -146,7 +146,9 @@ impl ClientStream {
     fn read_requests(&mut self, cx: &mut Context<'_>) -> Result<(), RpcError> {
         while self.pending.len() < PENDING_MAX {
             if let Some(message) = self.reader.next()? {
-                let pending = match wire::decode::<WatchRequest>(message)?.request_union {
+                let request = wire::decode::<WatchRequest>(message)?;
+                wire::check_watch(Some(&request), false, &self.hub.strictness)?;
+                let pending = match request.request_union {
                     Some(RequestUnion::CreateRequest(_)) if self.watches.len() >= self.hub.watches_max => {
                         PendingRequest::Refuse("kvorum: too many watches on this stream")
                     }

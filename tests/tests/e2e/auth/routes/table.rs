@@ -172,22 +172,27 @@ const PAGES: &[(Need, &str)] = &[
            GET,HEAD        /v2/keys/?recursive=true
            GET             /v2/keys/old?wait=true&waitIndex=1
            PUT             /v2/keys/old?prevValue=guess&value=new
-           POST,DELETE     /v2/keys/old?prevValue=guess
+           DELETE          /v2/keys/old?prevValue=guess
+           POST            /v2/keys/old
            PUT,POST,DELETE /v2/keys/free
            GET,HEAD        /v2/keys/free
-           PUT,POST,DELETE /v2/keys/?prevValue=guess
+           PUT,DELETE      /v2/keys/?prevValue=guess
+           POST            /v2/keys/
            GET             /v2/stats/sizes
            GET             /v2/stats/changes?afterIndex=0
            PUT,DELETE      /v2/auth/enable
            GET             /v2/auth/users
            GET             /v2/auth/roles
-           PUT,GET,DELETE  /v2/auth/users/other {"user":"other","password":"other"}
-           PUT,GET,DELETE  /v2/auth/roles/other {"role":"other"}"#,
+           PUT             /v2/auth/users/other {"user":"other","password":"other"}
+           GET,DELETE      /v2/auth/users/other
+           PUT             /v2/auth/roles/other {"role":"other"}
+           GET,DELETE      /v2/auth/roles/other"#,
     ),
     (
         V2Members,
         r#"POST            /v2/members   {"peerURLs":["PEER"]}
-           POST,PUT,DELETE /v2/members/7 {"peerURLs":["PEER"]}"#,
+           POST,PUT        /v2/members/7 {"peerURLs":["PEER"]}
+           DELETE          /v2/members/7"#,
     ),
     // These name no member, so they fail before v3 is asked.
     (V2Root, "POST,PUT,DELETE /v2/members/leader"),
