@@ -1,7 +1,7 @@
 //! The client itself: choice of endpoints, retries and authentication.
 
 use std::pin::Pin;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
@@ -26,8 +26,10 @@ use crate::error::{AttemptError, ClientError, EndpointFailure};
 use crate::race::ConnectionRace;
 use crate::token::{self, SharedAuthToken, TokenState};
 
-/// The minimum time between two new tokens for the same call.
-const REAUTH_INTERVAL_MIN: Duration = Duration::from_secs(30);
+/// How many tokens in a row a call replaces before it reports the refusal.
+const TOKEN_RENEWALS_MAX: usize = 3;
+/// A member that has worked on a call for this long had accepted its token.
+const TOKEN_ACCEPTED_AFTER: Duration = Duration::from_secs(1);
 /// The pause after all endpoints have failed. It doubles each time, from the minimum to the maximum.
 const BACKOFF_MIN: Duration = Duration::from_millis(25);
 const BACKOFF_MAX: Duration = Duration::from_millis(500);
@@ -61,6 +63,8 @@ struct EndpointConnection {
     endpoint: Endpoint,
     origin: Uri,
     connection: tokio::sync::Mutex<Option<Connection>>,
+    /// Held during a login here, so that other calls wait for its token. A member that hangs delays no login at another one.
+    login: tokio::sync::Mutex<()>,
     /// Set once it has refused a login because it serves no clients. A member that has lost its directory still gives a token on
     /// request, which is valid only there, and so must not replace the shared one.
     local_token: OnceLock<SharedAuthToken>,
@@ -148,8 +152,8 @@ impl Client {
         repeatable: bool,
         timeout: Option<Duration>,
     ) -> Pin<Box<dyn Future<Output = Result<Bytes, ClientError>> + Send + '_>> {
-        Box::pin(self.with_retries(timeout, repeatable, move |mut grpc, left| {
-            let mut request = self.build_request(path, message.clone(), left);
+        Box::pin(self.with_retries(timeout, repeatable, move |mut grpc, token, left| {
+            let mut request = self.build_request(path, message.clone(), token, left);
             if needs_leader {
                 request.metadata_mut().insert(HAS_LEADER, MetadataValue::from_static("true"));
             }
@@ -176,13 +180,34 @@ impl Client {
         A: prost::Message + Default + Send + 'static,
         S: Stream<Item = Q> + Send + 'static,
     {
+        // The current token may have expired, which some members report only after the stream was opened.
+        self.discard_token();
+        self.open_stream_with_current_token(path, needs_leader, outgoing, timeout).await
+    }
+
+    /// Makes the next call log in, if there are credentials.
+    pub(crate) fn discard_token(&self) {
         if self.config.credentials.is_some() {
-            // The current token may have expired, which some members report only after the stream was opened.
             self.token().set(TokenState::Missing);
         }
-        self.with_retries(timeout, true, |mut grpc, _left| {
+    }
+
+    /// Like [`Self::open_stream`], for a caller that handles a refusal of the token in the open stream.
+    pub(crate) async fn open_stream_with_current_token<Q, A, S>(
+        &self,
+        path: &'static str,
+        needs_leader: bool,
+        outgoing: impl Fn() -> S + Send + Sync,
+        timeout: Option<Duration>,
+    ) -> Result<Streaming<A>, ClientError>
+    where
+        Q: prost::Message + Send + Sync + 'static,
+        A: prost::Message + Default + Send + 'static,
+        S: Stream<Item = Q> + Send + 'static,
+    {
+        self.with_retries(timeout, true, |mut grpc, token, _left| {
             // `timeout` only applies to opening the stream, so do not send it to the member as a timeout.
-            let mut request = self.build_request(path, outgoing(), None);
+            let mut request = self.build_request(path, outgoing(), token, None);
             if needs_leader {
                 request.metadata_mut().insert(HAS_LEADER, MetadataValue::from_static("true"));
             }
@@ -201,7 +226,7 @@ impl Client {
         &self,
         timeout: Option<Duration>,
         repeatable: bool,
-        handler: impl Fn(Grpc<Connection>, Option<Duration>) -> CallFuture<T> + Send + Sync,
+        handler: impl Fn(Grpc<Connection>, TokenState, Option<Duration>) -> CallFuture<T> + Send + Sync,
     ) -> Result<T, ClientError> {
         let deadline = timeout.map(|timeout| Instant::now() + timeout);
         let (mut retries, mut race) = (RetryState::default(), ConnectionRace::new(self.targets.len()));
@@ -212,24 +237,29 @@ impl Client {
                 }
                 return Err(retries.into_deadline_error(false));
             };
-            let sent = AtomicBool::new(false);
+            let mut sent_at = None;
             let attempt = async {
                 let grpc = self.grpc_client(target, connection.map_err(AttemptError::NotSent)?);
-                self.authenticate(grpc.clone()).await?;
-                sent.store(true, Ordering::Relaxed);
+                let token = self.authenticate(target, grpc.clone()).await?;
+                sent_at = Some(Instant::now());
                 let left = deadline.map(|deadline| deadline.saturating_duration_since(Instant::now()));
-                handler(grpc, left).await.map_err(AttemptError::from)
+                handler(grpc, token, left).await.map_err(AttemptError::from)
             };
-            let error = match until(deadline, attempt).await {
+            let outcome = until(deadline, attempt).await;
+            let error = match outcome {
                 Some(Ok(reply)) => return Ok(reply),
                 Some(Err(error)) => error,
                 None => {
-                    let sent = sent.into_inner();
+                    let sent = sent_at.is_some();
                     let reason = if sent { "no answer in time" } else { "no answer to the login in time" };
                     retries.record_failure(target, reason);
                     return Err(retries.into_deadline_error(sent && !repeatable));
                 }
             };
+            // A call that waits for a lock outlasts any number of tokens.
+            if sent_at.is_some_and(|at| at.elapsed() >= TOKEN_ACCEPTED_AFTER) {
+                retries.token_renewals = 0;
+            }
             self.retry_or_fail(target, error, repeatable, &mut retries)?;
             if retries.since_backoff >= self.targets.len() {
                 let pause = retries.next_backoff();
@@ -281,14 +311,12 @@ impl Client {
                 self.token().sends_v2_password.store(true, Ordering::Relaxed);
             }
             AttemptError::Refused(status) => {
-                // Calls that wait for a lock can last longer than several tokens.
-                let is_time = retries.reauthenticated_at.is_none_or(|at| at.elapsed() > REAUTH_INTERVAL_MIN);
-                if is_time && self.should_renew_token(&status) {
-                    retries.reauthenticated_at = Some(Instant::now());
-                    self.token().set(TokenState::Missing);
+                if retries.token_renewals < TOKEN_RENEWALS_MAX && self.should_renew_token(&status) {
+                    retries.token_renewals += 1;
+                    self.discard_token();
                     return Ok(());
                 }
-                let passes = repeatable && status.code() == Code::Unavailable;
+                let passes = repeatable && is_transient(&status);
                 if !passes {
                     return Err(ClientError::Refused(status));
                 }
@@ -346,12 +374,18 @@ impl Client {
     }
 
     /// Adds the token and the timeout to a request.
-    fn build_request<M>(&self, path: &str, message: M, left: Option<Duration>) -> Request<M> {
+    fn build_request<M>(
+        &self,
+        path: &str,
+        message: M,
+        token: TokenState,
+        left: Option<Duration>,
+    ) -> Request<M> {
         let mut request = Request::new(message);
         if let Some(left) = left {
             request.set_timeout(left);
         }
-        let token = match self.token().state() {
+        let token = match token {
             TokenState::Valid(token) => Some(token),
             TokenState::AuthDisabled => {
                 // The refusal of a snapshot arrives after its stream was opened, and is not retried.
@@ -367,18 +401,23 @@ impl Client {
         request
     }
 
-    /// Authenticates, if there are credentials and no token yet.
-    async fn authenticate(&self, mut grpc: Grpc<Connection>) -> Result<(), AttemptError> {
-        let Some(credentials) = &self.config.credentials else { return Ok(()) };
+    /// Authenticates, if there are credentials and no token yet. Returns the token, because another call may discard the
+    /// shared one at any time.
+    async fn authenticate(
+        &self,
+        target: &EndpointConnection,
+        mut grpc: Grpc<Connection>,
+    ) -> Result<TokenState, AttemptError> {
         let local = self.local_token();
         let slot = local.unwrap_or(&self.token);
-        let is_unproven = || matches!(slot.state(), TokenState::Missing);
-        if !is_unproven() {
-            return Ok(());
+        let Some(credentials) = &self.config.credentials else { return Ok(slot.state()) };
+        let known = || Some(slot.state()).filter(|state| !matches!(state, TokenState::Missing));
+        if let Some(state) = known() {
+            return Ok(state);
         }
-        let _one_at_a_time = slot.request_lock.lock().await;
-        if !is_unproven() {
-            return Ok(());
+        let _one_at_a_time = target.login.lock().await;
+        if let Some(state) = known() {
+            return Ok(state);
         }
         let request =
             AuthenticateRequest { name: credentials.name.clone(), password: credentials.password.clone() };
@@ -396,12 +435,13 @@ impl Client {
                 let token = reply.into_inner().token.parse().map_err(|_| {
                     AttemptError::Credentials(Status::internal("the member returned an invalid token"))
                 })?;
-                slot.set(TokenState::Valid(token));
-                Ok(())
+                let state = TokenState::Valid(token);
+                slot.set(state.clone());
+                Ok(state)
             }
             Err(AttemptError::Refused(status)) if token::is_auth_disabled(&status) => {
                 slot.set(TokenState::AuthDisabled);
-                Ok(())
+                Ok(TokenState::AuthDisabled)
             }
             // The request itself was not sent yet, so another member can be asked.
             Err(AttemptError::Refused(status)) if status.code() == Code::Unavailable => {
@@ -426,6 +466,7 @@ impl EndpointConnection {
             endpoint,
             origin: origin.unwrap_or_default(),
             connection: tokio::sync::Mutex::new(None),
+            login: tokio::sync::Mutex::new(()),
             local_token: OnceLock::new(),
         }
     }
@@ -448,7 +489,8 @@ struct RetryState {
     failures: Vec<EndpointFailure>,
     since_backoff: usize,
     backoffs: u32,
-    reauthenticated_at: Option<Instant>,
+    /// The tokens that were refused since anything else happened.
+    token_renewals: usize,
     has_sent_v2_password: bool,
 }
 
@@ -456,6 +498,7 @@ impl RetryState {
     /// Records a failure. Only the last one of each endpoint is kept.
     fn record_failure(&mut self, target: &EndpointConnection, reason: &str) {
         self.since_backoff += 1;
+        self.token_renewals = 0;
         let failure = EndpointFailure { place: target.endpoint.to_string(), reason: reason.to_owned() };
         match self.failures.iter_mut().find(|known| known.place == failure.place) {
             Some(known) => *known = failure,
@@ -473,6 +516,19 @@ impl RetryState {
     fn into_deadline_error(self, may_have_happened: bool) -> ClientError {
         ClientError::Deadline { failures: self.failures, may_have_happened }
     }
+}
+
+/// Whether a member cannot serve the request now, but it or another one may soon.
+fn is_transient(status: &Status) -> bool {
+    // The lock and election services keep the text of such an error, but lose its code.
+    const TEXTS: [&str; 4] = [
+        NO_LEADER,
+        "etcdserver: leader changed",
+        "etcdserver: request timed out",
+        "etcdserver: server stopped",
+    ];
+    status.code() == Code::Unavailable
+        || status.code() == Code::Unknown && TEXTS.iter().any(|text| status.message().starts_with(text))
 }
 
 async fn until<T>(deadline: Option<Instant>, work: impl Future<Output = T>) -> Option<T> {

@@ -1,25 +1,17 @@
 //! Keeps a lease alive through any endpoint that responds. The lease is renewed after a third of its TTL.
 
-use std::sync::Arc;
 use std::time::Duration;
 
-use parking_lot::Mutex;
 use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tokio::sync::mpsc;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
-use tokio_stream::wrappers::ReceiverStream;
-use tonic::Code;
+use tokio::time::{Instant, sleep_until, timeout_at};
 
 use crate::client::Client;
-use crate::error::{AttemptError, ClientError};
-
-const PATH: &str = "/etcdserverpb.Lease/LeaseKeepAlive";
+use crate::error::ClientError;
+use crate::renewer::{LeaseRenewer, PATH};
 
 /// The size of the queue of results. Further ones are dropped.
 const EVENTS_MAX: usize = 16;
-
-/// The pause before a broken stream is reopened.
-const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 
 /// The result of a renewal.
 #[derive(Clone, Debug, PartialEq)]
@@ -79,55 +71,15 @@ async fn keep_alive_loop(
     lease: i64,
     events: &mpsc::Sender<Result<KeepAliveEvent, ClientError>>,
 ) -> Result<KeepAliveEvent, ClientError> {
-    let mut expires_at: Option<Instant> = None;
-    loop {
-        let requests: Mutex<Option<mpsc::Sender<LeaseKeepAliveRequest>>> = Mutex::default();
-        let requests = Arc::new(requests);
-        let outgoing = || {
-            let (sender, receiver) = mpsc::channel(1);
-            let _first = sender.try_send(LeaseKeepAliveRequest { id: lease });
-            *requests.lock() = Some(sender);
-            ReceiverStream::new(receiver)
-        };
-        let left = expires_at.map(|expires_at| expires_at.saturating_duration_since(Instant::now()));
-        let opened = client
-            .open_stream::<LeaseKeepAliveRequest, LeaseKeepAliveResponse, _>(PATH, true, outgoing, left)
-            .await;
-        let mut stream = match opened {
-            Ok(stream) => stream,
-            Err(ClientError::Deadline { .. }) => return Ok(KeepAliveEvent::Ended),
-            Err(error) => return Err(error),
-        };
-        loop {
-            let answer = match expires_at {
-                Some(expires_at) => timeout_at(expires_at, stream.message()).await,
-                None => Ok(stream.message().await),
-            };
-            let answer = match answer {
-                Err(_) => return Ok(KeepAliveEvent::Ended),
-                Ok(Ok(Some(answer))) if answer.ttl <= 0 => return Ok(KeepAliveEvent::Ended),
-                Ok(Ok(Some(answer))) => answer,
-                Ok(Ok(None)) => break,
-                Ok(Err(status)) => match AttemptError::from(status) {
-                    // The stream keeps the token with which it was opened, and the next one gets a new one.
-                    AttemptError::Refused(status) if client.should_renew_token(&status) => break,
-                    AttemptError::Refused(status) if status.code() != Code::Unavailable => {
-                        return Err(ClientError::Refused(status));
-                    }
-                    _ => break,
-                },
-            };
-            let lasts = Duration::from_secs(answer.ttl.unsigned_abs());
-            expires_at = Some(Instant::now() + lasts);
-            // Results are dropped if nobody reads them.
-            let _unread = events.try_send(Ok(KeepAliveEvent::Kept(answer)));
-            sleep_until(Instant::now() + lasts / 3).await;
-            let sender = requests.lock().clone();
-            let Some(sender) = sender else { break };
-            if sender.send(LeaseKeepAliveRequest { id: lease }).await.is_err() {
-                break;
-            }
-        }
-        sleep(RECONNECT_DELAY).await;
+    let mut renewer = LeaseRenewer::new(&client, lease);
+    let mut renewal = renewer.renew().await?;
+    while renewal.response.ttl > 0 {
+        let (now, lasts) = (Instant::now(), Duration::from_secs(renewal.response.ttl.unsigned_abs()));
+        // Results are dropped if nobody reads them.
+        let _unread = events.try_send(Ok(KeepAliveEvent::Kept(renewal.response)));
+        sleep_until(now + lasts / 3).await;
+        let Ok(next) = timeout_at(now + lasts, renewer.renew()).await else { break };
+        renewal = next?;
     }
+    Ok(KeepAliveEvent::Ended)
 }

@@ -40,8 +40,6 @@ pub(crate) enum TokenState {
 #[derive(Debug, Default)]
 pub(crate) struct SharedAuthToken {
     state: Mutex<TokenState>,
-    /// Held while a token is requested, so that other calls wait for it.
-    pub(crate) request_lock: tokio::sync::Mutex<()>,
     /// Whether a member has asked for a root of v2.
     pub(crate) sends_v2_password: AtomicBool,
 }
