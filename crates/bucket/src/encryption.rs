@@ -21,7 +21,7 @@ fn read_start(file: impl Read) -> io::Result<Vec<u8>> {
 }
 
 /// Passes what `content` writes on to `file`, encrypted if there are recipients.
-pub(crate) fn write(
+pub fn write(
     access: &Access,
     file: &mut dyn Write,
     content: impl FnOnce(&mut dyn Write) -> io::Result<()>,

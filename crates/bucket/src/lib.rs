@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use access::Access;
-pub use encryption::is_encrypted;
+pub use encryption::{is_encrypted, write as write_stream};
 pub use error::is_damage;
 
 /// What the name of an encrypted file ends with.

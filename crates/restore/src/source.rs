@@ -2,6 +2,7 @@
 
 use std::fs::File;
 use std::io::{self, Read, Seek as _, Write as _};
+use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
@@ -122,7 +123,7 @@ impl SnapshotSource {
         Self::from_file(path, file, progress)
     }
 
-    /// Like [`Self::open`], also for an `s3://` URL or an encrypted file. These are copied to a file without a name in
+    /// Like [`Self::open`], also for an `s3://` URL, a pipe or an encrypted file. These are copied to a file without a name in
     /// `temp_dir`, which disappears with the process.
     pub fn fetch(
         path: &Path,
@@ -134,7 +135,8 @@ impl SnapshotSource {
         let failed = |source| SourceError::Io { path: path.to_owned(), source };
         let is_encrypted =
             || path.is_file() && File::open(path).and_then(bucket::is_encrypted).unwrap_or(false);
-        if !bucket::is_url(path) && !is_encrypted() {
+        let is_pipe = || path.metadata().is_ok_and(|about| about.file_type().is_fifo());
+        if !bucket::is_url(path) && !is_pipe() && !is_encrypted() {
             return Self::open(path, progress);
         }
         let mut content =

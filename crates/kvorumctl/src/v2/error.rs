@@ -1,9 +1,12 @@
 //! Errors of v2 commands. Their exit codes and messages differ from v3.
 
+use std::ffi::OsStr;
+
 use client::ClientError;
 use serde_json::Value;
 
-use crate::error::{CliError, exit};
+use crate::commands::support::slips;
+use crate::error::{CliError, CliResult, exit};
 
 /// A member returned an error, or none responded.
 pub(super) const EXIT_SERVER: u8 = 4;
@@ -15,6 +18,17 @@ pub(super) const EXIT_UNHEALTHY: u8 = 5;
 /// Invalid arguments.
 pub(super) fn usage_error(text: &str) -> CliError {
     CliError::general(format!(" {text}"))
+}
+
+/// [`slips::refuse`], with the form and the exit code of v2.
+pub(super) fn refuse_slip(text: &str) -> CliResult {
+    slips::refuse(text).map_err(|_| usage_error(text))
+}
+
+/// [`slips::refuse_extra_args`], with the form and the exit code of v2.
+pub(super) fn refuse_extra_args(args: &[impl AsRef<OsStr>], count_max: usize) -> CliResult {
+    slips::refuse_extra_args(args, count_max)
+        .map_err(|failure| usage_error(&failure.text.unwrap_or_default()))
 }
 
 /// Converts an error into a message without the prefix `Error:`.

@@ -7,7 +7,7 @@ use clap::Args;
 use client::Method;
 use serde_json::Value;
 
-use super::error::{keys_api_error, usage_error};
+use super::error::{keys_api_error, refuse_extra_args, refuse_slip, usage_error};
 use super::output::{Format, str_field};
 use super::session::{RequestBody, V2Reply, V2Session, key_path};
 use crate::error::{CliError, CliResult, exit};
@@ -26,7 +26,7 @@ pub(super) struct GetArgs {
     /// Sort by name.
     #[arg(long)]
     sort: bool,
-    /// Read through a majority of the members.
+    /// Read through a majority of the members, which Kvorum also does without this flag.
     #[arg(short, long)]
     quorum: bool,
 }
@@ -45,7 +45,7 @@ pub(super) struct LsArgs {
     /// Add a slash to directories.
     #[arg(short = 'p')]
     slash: bool,
-    /// Read through a majority of the members.
+    /// Read through a majority of the members, which Kvorum also does without this flag.
     #[arg(short, long)]
     quorum: bool,
 }
@@ -57,9 +57,8 @@ struct KeyValueArgs {
     key: Option<String>,
     #[arg(value_name = "VALUE", allow_negative_numbers = true)]
     value: Option<String>,
-    /// As in etcdctl, further arguments are ignored.
     #[arg(hide = true)]
-    _more: Vec<String>,
+    extra: Vec<String>,
 }
 
 /// The TTL of a key or directory.
@@ -77,17 +76,11 @@ pub(super) struct SetArgs {
     #[command(flatten)]
     expiry: TtlArg,
     /// Only if this is its current value.
-    #[arg(
-        long,
-        default_value = "",
-        hide_default_value = true,
-        allow_hyphen_values = true,
-        value_name = "VALUE"
-    )]
-    swap_with_value: String,
+    #[arg(long, allow_hyphen_values = true, value_name = "VALUE")]
+    swap_with_value: Option<String>,
     /// Only if it was last modified at this index.
-    #[arg(long, default_value_t = 0, value_name = "INDEX")]
-    swap_with_index: u64,
+    #[arg(long, value_name = "INDEX")]
+    swap_with_index: Option<u64>,
 }
 
 #[derive(Debug, Args)]
@@ -120,17 +113,11 @@ pub(super) struct RmArgs {
     #[arg(short, long)]
     recursive: bool,
     /// Only if this is its current value.
-    #[arg(
-        long,
-        default_value = "",
-        hide_default_value = true,
-        allow_hyphen_values = true,
-        value_name = "VALUE"
-    )]
-    with_value: String,
+    #[arg(long, allow_hyphen_values = true, value_name = "VALUE")]
+    with_value: Option<String>,
     /// Only if it was last modified at this index.
-    #[arg(long, default_value_t = 0, value_name = "INDEX")]
-    with_index: u64,
+    #[arg(long, value_name = "INDEX")]
+    with_index: Option<u64>,
 }
 
 #[derive(Debug, Args)]
@@ -179,11 +166,13 @@ pub(super) fn check_reply(reply: V2Reply) -> Result<V2Reply, CliError> {
 }
 
 fn key_arg(args: &[String]) -> Result<&str, CliError> {
+    refuse_extra_args(args, 1)?;
     args.first().map(String::as_str).ok_or_else(|| usage_error("key required"))
 }
 
 impl KeyValueArgs {
     fn read_key_and_value(self) -> Result<(String, String), CliError> {
+        refuse_extra_args(&self.extra, 0)?;
         let key = self.key.ok_or_else(|| usage_error("key required"))?;
         if let Some(value) = self.value {
             return Ok((key, value));
@@ -199,30 +188,41 @@ impl KeyValueArgs {
     }
 }
 
-fn ttl_param(ttl: i64) -> Option<(&'static str, String)> {
-    (ttl > 0).then(|| ("ttl", ttl.to_string()))
+impl TtlArg {
+    fn param(&self) -> Result<Option<(&'static str, String)>, CliError> {
+        if self.ttl < 0 {
+            refuse_slip("--ttl is negative, so the key would never expire")?;
+        }
+        Ok((self.ttl > 0).then(|| ("ttl", self.ttl.to_string())))
+    }
 }
 
-/// The conditions that were given.
-fn condition_params(value: &str, index: u64) -> FormParams {
-    let mut fields = FormParams::new();
-    if !value.is_empty() {
-        fields.push(("prevValue", value.to_owned()));
+/// The conditions of the flags `FLAG-value` and `FLAG-index`. v2 cannot compare with an empty value or with index 0, and a
+/// write without its condition would replace what another client has written.
+fn condition_params(flag: &str, value: Option<String>, index: Option<u64>) -> Result<FormParams, CliError> {
+    if value.as_deref() == Some("") {
+        return Err(usage_error(&format!(
+            "{flag}-value is empty, and v2 cannot compare with an empty value: use {flag}-index, or leave the flag out"
+        )));
     }
-    if index > 0 {
-        fields.push(("prevIndex", index.to_string()));
+    if index == Some(0) {
+        return Err(usage_error(&format!(
+            "{flag}-index is 0, which no key has: use mk for a key that must not exist, or leave the flag out"
+        )));
     }
-    fields
+    let value = value.map(|value| ("prevValue", value));
+    Ok(value.into_iter().chain(index.map(|index| ("prevIndex", index.to_string()))).collect())
 }
 
-fn get_query_params(quorum: bool, recursive: bool, sorted: bool) -> FormParams {
-    vec![("quorum", quorum.to_string()), ("recursive", recursive.to_string()), ("sorted", sorted.to_string())]
+/// Only the flags that are set, because `quorum=false` would ask for a local read, which can return old data.
+fn switch_params<const N: usize>(switches: [(&'static str, bool); N]) -> FormParams {
+    switches.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| (name, "true".to_owned())).collect()
 }
 
 impl GetArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let key = key_arg(&self.args)?;
-        let query = get_query_params(self.quorum, false, self.sort);
+        let query = switch_params([("quorum", self.quorum), ("sorted", self.sort)]);
         let reply = session.send_key_request(Method::GET, key, query, RequestBody::Empty).await?;
         let node = &reply.body["node"];
         if node["dir"].as_bool().unwrap_or(false) {
@@ -235,8 +235,10 @@ impl GetArgs {
 
 impl LsArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
+        refuse_extra_args(&self.args, 1)?;
         let key = self.args.first().map_or("/", String::as_str);
-        let query = get_query_params(self.quorum, self.recursive, self.sort);
+        let query =
+            switch_params([("quorum", self.quorum), ("recursive", self.recursive), ("sorted", self.sort)]);
         let reply = session.send_key_request(Method::GET, key, query, RequestBody::Empty).await?;
         if session.format != Format::Simple {
             return session.format.print_reply(&reply);
@@ -266,8 +268,8 @@ impl SetArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let (key, value) = self.pair.read_key_and_value()?;
         let mut body = vec![("value", value)];
-        body.extend(ttl_param(self.expiry.ttl));
-        let conditions = condition_params(&self.swap_with_value, self.swap_with_index);
+        body.extend(self.expiry.param()?);
+        let conditions = condition_params("--swap-with", self.swap_with_value, self.swap_with_index)?;
         session.format.print_reply(&session.put(&key, conditions, body).await?)
     }
 }
@@ -276,7 +278,7 @@ impl MkArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let (key, value) = self.pair.read_key_and_value()?;
         let mut body = vec![("value", value)];
-        body.extend(ttl_param(self.expiry.ttl));
+        body.extend(self.expiry.param()?);
         let reply = if self.in_order {
             session.send_key_request(Method::POST, &key, FormParams::new(), RequestBody::Form(body)).await?
         } else {
@@ -290,7 +292,7 @@ impl UpdateArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let (key, value) = self.pair.read_key_and_value()?;
         let mut body = vec![("value", value)];
-        body.extend(ttl_param(self.expiry.ttl));
+        body.extend(self.expiry.param()?);
         session.format.print_reply(&session.put(&key, vec![("prevExist", "true".to_owned())], body).await?)
     }
 }
@@ -298,12 +300,8 @@ impl UpdateArgs {
 impl RmArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let key = key_arg(&self.args)?;
-        let mut query = condition_params(&self.with_value, self.with_index);
-        for (name, is_set) in [("recursive", self.recursive), ("dir", self.dir)] {
-            if is_set {
-                query.push((name, "true".to_owned()));
-            }
-        }
+        let mut query = condition_params("--with", self.with_value, self.with_index)?;
+        query.extend(switch_params([("recursive", self.recursive), ("dir", self.dir)]));
         session
             .show_unless_dir(&session.send_key_request(Method::DELETE, key, query, RequestBody::Empty).await?)
     }
@@ -315,12 +313,15 @@ impl DirArgs {
         let key = key_arg(&self.args)?;
         let mut query = vec![("dir", "true".to_owned())];
         query.extend(exists.map(|exists| ("prevExist", exists.to_string())));
-        let body = ttl_param(self.expiry.ttl).into_iter().collect();
+        let body = self.expiry.param()?.into_iter().collect();
         session.show_unless_dir(&session.put(key, query, body).await?)
     }
 
     pub(super) async fn remove_dir(self, session: &V2Session) -> CliResult {
         let key = key_arg(&self.args)?;
+        if self.expiry.ttl != 0 {
+            refuse_slip("rmdir removes at once, and has no --ttl: use updatedir --ttl")?;
+        }
         let query = vec![("dir", "true".to_owned())];
         session
             .show_unless_dir(&session.send_key_request(Method::DELETE, key, query, RequestBody::Empty).await?)

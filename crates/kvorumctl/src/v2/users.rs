@@ -4,7 +4,7 @@ use clap::{Args, Subcommand};
 use client::Method;
 use serde_json::{Value, json};
 
-use super::error::plain_error;
+use super::error::{plain_error, refuse_extra_args};
 use super::output::str_field;
 use super::session::{RequestBody, V2Reply, V2Session, resource_path, string_list};
 use crate::error::{CliError, CliResult};
@@ -114,6 +114,7 @@ impl UserRolesArgs {
 }
 
 fn user_arg(args: &[String]) -> Result<String, CliError> {
+    refuse_extra_args(args, 1)?;
     args.first().cloned().ok_or_else(|| plain_error("Please provide a username"))
 }
 

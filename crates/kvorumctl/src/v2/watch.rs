@@ -6,11 +6,11 @@ use std::ffi::OsString;
 use std::pin::pin;
 use tokio::task::JoinSet;
 
-use super::error::usage_error;
+use super::error::{refuse_extra_args, usage_error};
 use super::keys::check_reply;
 use super::output::str_field;
 use super::session::{RequestBody, V2Reply, V2Session, key_path};
-use crate::commands::concurrency::lock::run_child_process;
+use crate::commands::support::child::run_child_process;
 use crate::commands::support::signal::StopSignal;
 use crate::error::{CliError, CliResult, exit};
 use crate::output::{eprint_line, print_line};
@@ -88,6 +88,7 @@ impl<'a> Watcher<'a> {
 
 impl WatchArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
+        refuse_extra_args(&self.args, 1)?;
         let key = self.args.first().ok_or_else(|| usage_error("key required"))?;
         let mut watcher = Watcher::new(session, key, self.recursive, self.after_index);
         let mut stop = StopSignal::listen()?;

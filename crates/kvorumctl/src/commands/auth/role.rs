@@ -14,6 +14,7 @@ use serde_json::Value;
 use std::ffi::OsString;
 
 use crate::commands::support::common::{self, NoArguments, TextReply, key_range, single_arg};
+use crate::commands::support::slips;
 use crate::error::{CliError, CliResult};
 use crate::output::{Fields, Output, Printable, message_to_json};
 use crate::session::Session;
@@ -169,6 +170,8 @@ impl PermissionArgs {
         if self.prefix && self.from_key {
             return Err(CliError::bad_arguments("--from-key and --prefix flags are mutually exclusive"));
         }
+        let has_first_key = keys.first().is_some_and(|key| !key.is_empty());
+        slips::refuse_extra_args(keys, if has_first_key { 2 } else { 1 })?;
         match keys {
             // An empty key stands for the first possible key.
             [key, ..] if key.is_empty() => {

@@ -8,7 +8,8 @@ use proto::etcdserverpb::{
 };
 use serde_json::{Map, Value};
 
-use crate::commands::support::common::TextReply;
+use crate::commands::support::common::{NoArguments, TextReply};
+use crate::commands::support::slips;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
 use crate::output::{Fields, Output, Printable, base64, message_to_json, print_line};
@@ -38,12 +39,6 @@ pub(crate) struct GrantArgs {
 pub(crate) struct RevokeArgs {
     #[arg(value_name = "ID", allow_negative_numbers = true)]
     args: Vec<String>,
-}
-
-#[derive(Debug, Args)]
-pub(crate) struct NoArguments {
-    #[arg(hide = true, allow_negative_numbers = true)]
-    _args: Vec<String>,
 }
 
 #[derive(Debug, Args)]
@@ -78,7 +73,10 @@ impl LeaseCommand {
                 let request = LeaseTimeToLiveRequest { id, keys: flags.keys };
                 session.show(&TtlOutput(session.call(request).await?, flags.keys))
             }
-            Self::List(_) => session.show(&session.call(LeaseLeasesRequest {}).await?),
+            Self::List(flags) => {
+                slips::refuse_extra_args(&flags.args, 0)?;
+                session.show(&session.call(LeaseLeasesRequest {}).await?)
+            }
             Self::KeepAlive(flags) => keep_alive(session, &flags).await,
         }
     }

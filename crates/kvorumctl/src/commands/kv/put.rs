@@ -9,7 +9,7 @@ use prost::Message as _;
 use proto::etcdserverpb::{LeaseGrantRequest, PutRequest, PutResponse};
 use serde_json::Value;
 
-use crate::commands::support::common;
+use crate::commands::support::{common, slips};
 use crate::error::{CliError, CliResult, exit};
 use crate::flags::parse_seconds;
 use crate::go;
@@ -66,6 +66,7 @@ impl PutArgs {
                 "put command needs only 1 argument when 'ignore-value' is set",
             ));
         }
+        slips::refuse_extra_args(&self.args, 2)?;
         let lease = self.lease.as_deref().map_or(Ok(0), go::parse_hex).map_err(|reason| {
             CliError::bad_arguments(format!("bad lease ID ({reason}), expecting ID in Hex"))
         })?;

@@ -1,6 +1,8 @@
 //! `txn`: reads comparisons and requests from stdin, line by line, and executes them in one transaction.
 
-use std::io;
+use std::io::{self, IsTerminal as _};
+use std::sync::mpsc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use clap::{Args, Command, FromArgMatches as _};
@@ -15,11 +17,15 @@ use stdx::LineDecoder;
 use crate::commands::kv::del;
 use crate::commands::kv::get;
 use crate::commands::kv::put;
+use crate::commands::support::slips;
 use crate::error::{CliError, CliResult, exit};
 use crate::flags::with_go_bool_flags;
 use crate::go;
 use crate::output::{Fields, Output, Printable, message_to_json, print_line};
 use crate::session::Session;
+
+/// How long to wait for the end of the input after the third part. A program may keep the pipe open until it has the result.
+const EOF_TIMEOUT: Duration = Duration::from_millis(100);
 
 const EOF_HINT: &str = "hint: the input ended too early, and nothing was run; end each of its three parts with an empty line, \
      also the last one";
@@ -51,6 +57,12 @@ impl TxnArgs {
         let success = read_until_blank_line(input, parse_request)?;
         prompt("failure requests (get, put, del):")?;
         let failure = read_until_blank_line(input, parse_request)?;
+        if !self.interactive && !io::stdin().is_terminal() && has_more_input(std::mem::take(input)) {
+            slips::refuse(
+                "the input goes on after the third part: each empty line ends a part, so remove the one that is too many",
+            )
+            .map_err(|failure| failure.with_status(exit::INVALID_INPUT))?;
+        }
         session.show(&session.call(TxnRequest { compare, success, failure }).await?)
     }
 }
@@ -79,6 +91,16 @@ fn read_until_blank_line<T>(
     }
 }
 
+/// Whether stdin has another line with text. Then a stray empty line has moved requests into the wrong part.
+fn has_more_input(mut input: LineDecoder) -> bool {
+    let (sender, found) = mpsc::sync_channel(1);
+    std::thread::spawn(move || {
+        let mut lines = std::iter::from_fn(|| input.read_line(&mut io::stdin().lock()).transpose());
+        let _too_late = sender.send(lines.any(|line| !line.is_ok_and(|line| line.trim().is_empty())));
+    });
+    found.recv_timeout(EOF_TIMEOUT).unwrap_or(false)
+}
+
 /// Parses a comparison such as `mod("key") = "0"`.
 fn parse_compare(line: &str) -> Result<Compare, String> {
     let invalid = || format!("invalid txn compare request: {line}");
@@ -94,7 +116,11 @@ fn parse_compare(line: &str) -> Result<Compare, String> {
     let rest = rest.strip_prefix(')').ok_or_else(|| malformed(&key, "", b""))?.trim_start();
     let end = rest.find(char::is_whitespace).unwrap_or(rest.len());
     let (operator, rest) = rest.split_at(end);
-    let (value, _) = go::unquote(rest.trim_start()).ok_or_else(|| malformed(&key, operator, b""))?;
+    let (value, rest) = go::unquote(rest.trim_start()).ok_or_else(|| malformed(&key, operator, b""))?;
+    if !rest.is_empty() {
+        slips::refuse(&format!("text follows the comparison: {line}; write each comparison on its own line"))
+            .map_err(|failure| failure.text.unwrap_or_default())?;
+    }
     let result = match operator {
         "=" => CompareResult::Equal,
         "!=" => CompareResult::NotEqual,

@@ -16,9 +16,9 @@ use serde_json::{Map, Value};
 use tokio::sync::mpsc;
 use tokio::time::interval;
 
-use crate::commands::concurrency::lock::run_child_process;
-use crate::commands::support::common;
+use crate::commands::support::child::run_child_process;
 use crate::commands::support::signal::run_until_signal;
+use crate::commands::support::{common, slips};
 use crate::error::{CliError, CliResult, exit};
 use crate::flags::with_go_bool_flags;
 use crate::go;
@@ -79,6 +79,7 @@ impl WatchArgs {
         let counter = Arc::new(EventCounter::default());
         let on_signal = || counter.interrupted_message();
         if self.interactive {
+            slips::refuse_extra_args(&self.args, 0)?;
             return run_until_signal(Box::pin(run_interactive(session, &counter)), on_signal).await;
         }
         let create = self.create_request(session).map_err(CliError::bad_arguments)?;

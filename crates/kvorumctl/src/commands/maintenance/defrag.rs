@@ -13,6 +13,7 @@ use stdx::error_chain;
 use crate::commands::status::endpoint::select_endpoints;
 use crate::commands::support::blocking::{run_with_progress_bar, warn_of_root_files};
 use crate::commands::support::signal::run_until_signal;
+use crate::commands::support::slips;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
 use crate::output::{eprint_line, etcdctl_compat, print_line};
@@ -45,6 +46,7 @@ struct DefragProgress {
 
 impl DefragArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
+        slips::refuse_extra_args(&self.args, 0)?;
         if let Some(dir) = self.data_dir {
             return run_offline(dir).await;
         }

@@ -7,6 +7,7 @@ use serde_json::{Value, json};
 use types::Revision;
 
 use crate::commands::support::blocking::inspect_snapshot;
+use crate::commands::support::stream::input_path;
 use crate::error::{CliError, CliResult};
 use crate::output::{Fields, Output, Printable, Table};
 
@@ -29,10 +30,11 @@ impl HashKvArgs {
             return Err(CliError::bad_arguments("hashkv requires exactly one argument"));
         };
         let at = Some(Revision(self.rev)).filter(|at| at.0 > 0);
-        let hash = inspect_snapshot(name.into(), bucket::Access::default(), 1, move |source, temp_dir| {
-            hash_file(source, at, temp_dir)
-        })
-        .await?;
+        let hash =
+            inspect_snapshot(input_path(name)?, bucket::Access::default(), 1, move |source, temp_dir| {
+                hash_file(source, at, temp_dir)
+            })
+            .await?;
         output.show(&HashOutput(hash))
     }
 }

@@ -53,7 +53,7 @@ pub(crate) async fn run_with_progress_bar<T: Send + 'static>(
     done.map_err(|_| CliError::new(exit::ERROR, "the operation did not finish: its thread has panicked"))
 }
 
-/// Opens a snapshot. One in a bucket, or an encrypted one, is first copied to `temp_dir`.
+/// Opens a snapshot. One in a bucket or a pipe, or an encrypted one, is first copied to `temp_dir`.
 async fn fetch_snapshot(
     path: PathBuf,
     access: Access,

@@ -12,6 +12,7 @@ use proto::etcdserverpb::{Compare, ResponseHeader};
 use proto::mvccpb::KeyValue;
 use serde_json::Value;
 
+use crate::commands::support::slips;
 use crate::error::CliError;
 use crate::output::{Fields, Output, Printable, message_to_json};
 
@@ -54,14 +55,13 @@ pub(crate) fn parse_range(
             "`--prefix` and `--from-key` cannot be set at the same time, choose one",
         ));
     }
+    // etcdctl refuses a third argument only for `del`.
+    if verb == "get" {
+        slips::refuse_extra_args(&args, 2)?;
+    }
+    let is_valid = verb == "get" || args.len() <= 2;
     let mut args = args.into_iter().map(arg_bytes);
-    let words = (args.next(), args.next(), args.next());
-    // Like etcdctl, `get` ignores further arguments.
-    let (Some(key), end) = (match words {
-        (key, end, None) => (key, end),
-        (key, end, Some(_)) if verb == "get" => (key, end),
-        _ => (None, None),
-    }) else {
+    let (Some(key), end, true) = (args.next(), args.next(), is_valid) else {
         return Err(CliError::bad_arguments(format!(
             "{verb} command needs one argument as key and an optional argument as range_end"
         )));

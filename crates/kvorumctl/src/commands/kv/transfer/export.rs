@@ -2,6 +2,7 @@
 //!
 //! INVARIANT: a file gets its name only when it is complete and synced to disk.
 
+use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +16,7 @@ use crate::commands::support::common::key_range;
 use crate::commands::support::pages::RangePager;
 use crate::commands::support::progress;
 use crate::commands::support::signal::run_until_signal;
+use crate::commands::support::stream::OutputStream;
 use crate::commands::support::v2_stats::has_v2_keys;
 use crate::error::{CliError, CliResult};
 use crate::go;
@@ -28,7 +30,7 @@ use crate::session::Session;
                   Examples:\n  kvorumctl export --prefix app/ app.jsonl\n  kvorumctl export --rev 4711 | jq -r .key"
 )]
 pub(crate) struct ExportArgs {
-    /// File to write. Default: stdout.
+    /// File or pipe to write. Default, or -: stdout.
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
     /// Only export keys with this prefix.
@@ -42,13 +44,15 @@ pub(crate) struct ExportArgs {
 /// The destination of the lines.
 enum ExportSink {
     Stdout,
+    /// A pipe or a device.
+    Stream(File),
     /// A temporary file, which is renamed when it is complete and removed on drop.
     File(NamedTempFile),
 }
 
 impl ExportArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
-        let path = self.file.as_ref().map(|file| file.display().to_string());
+        let path = self.regular_file().map(|file| file.display().to_string());
         let on_signal = || match &path {
             Some(path) => {
                 format!("export stopped: {path} was not written")
@@ -59,7 +63,7 @@ impl ExportArgs {
     }
 
     async fn write_export(&self, session: &Session) -> CliResult {
-        let mut sink = ExportSink::open(self.file.as_deref())?;
+        let mut sink = ExportSink::open(self.file.as_deref()).await?;
         let range = key_range(self.prefix.clone().into_bytes().into(), true, false);
         let mut pages = RangePager::new(&session.client, range, self.rev, session.timeout());
         let (mut sum, mut keys, mut has_head) = (Sha256::new(), 0_u64, false);
@@ -106,8 +110,13 @@ impl ExportArgs {
         Ok(())
     }
 
+    /// The file that gets its name at the end; `None` for a stream.
+    fn regular_file(&self) -> Option<&Path> {
+        self.file.as_deref().filter(|file| OutputStream::named(file).is_none())
+    }
+
     fn note_incomplete_export(&self, mut failure: CliError) -> CliError {
-        failure.details.push(match &self.file {
+        failure.details.push(match self.regular_file() {
             Some(file) => format!("{} was not written", file.display()),
             None => "the output is incomplete".to_owned(),
         });
@@ -124,8 +133,13 @@ fn write_error(path: &Path, error: &std::io::Error) -> CliError {
 }
 
 impl ExportSink {
-    fn open(file: Option<&Path>) -> Result<Self, CliError> {
+    async fn open(file: Option<&Path>) -> Result<Self, CliError> {
         let Some(path) = file else { return Ok(Self::Stdout) };
+        match OutputStream::named(path) {
+            Some(OutputStream::Stdout) => return Ok(Self::Stdout),
+            Some(stream) => return Ok(Self::Stream(stream.open().await?)),
+            None => {}
+        }
         let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
         let made = NamedTempFile::with_prefix_in(".export-", dir);
         Ok(Self::File(made.map_err(|error| write_error(path, &error))?))
@@ -134,6 +148,9 @@ impl ExportSink {
     fn write(&mut self, lines: &[u8]) -> CliResult {
         match self {
             Self::Stdout => print(lines),
+            Self::Stream(file) => file
+                .write_all(lines)
+                .map_err(|error| CliError::io(format!("the output is incomplete: {error}"))),
             Self::File(file) => {
                 let done = stdx::Appender(file.as_file()).write_all(lines);
                 done.map_err(|error| CliError::io(format!("nothing was exported: {error}")))

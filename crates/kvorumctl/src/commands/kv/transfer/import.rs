@@ -22,6 +22,7 @@ use crate::commands::support::common::{key_range, unchanged_txn_compare};
 use crate::commands::support::pages::RangePager;
 use crate::commands::support::progress;
 use crate::commands::support::signal::run_until_signal;
+use crate::commands::support::stream::input_path;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
 use crate::output::{Fields, Output, Printable, print_line};
@@ -80,7 +81,8 @@ struct FileSummary {
 }
 
 impl ImportArgs {
-    pub(crate) async fn run(self, session: &Session) -> CliResult {
+    pub(crate) async fn run(mut self, session: &Session) -> CliResult {
+        self.file = input_path(&self.file)?;
         let summary = self.check_file()?;
         let (exported, wanted) = (&summary.prefix[..], self.prefix.as_bytes());
         if self.delete && !exported.starts_with(wanted) && !wanted.starts_with(exported) {

@@ -16,6 +16,7 @@ use types::{DEFAULT_MEMBER_NAME, Index, Revision};
 
 use super::location::{IdentityArgs, off_thread};
 use crate::commands::support::blocking::{run_with_progress_bar, warn_of_root_files};
+use crate::commands::support::stream::input_path;
 use crate::error::{CliError, CliResult, exit};
 use crate::output::{eprint_line, etcdctl_compat, print_line};
 
@@ -34,7 +35,7 @@ const DEFAULT_PEER_URLS: &str = "http://localhost:2380";
     --initial-advertise-peer-urls http://h1:2380"
 )]
 pub(crate) struct RestoreArgs {
-    /// Snapshot file or s3://bucket/key. Given a directory or an S3 prefix, it restores the newest snapshot there, and replays the archive.
+    /// Snapshot file, s3://bucket/key, or - for stdin. Given a directory or an S3 prefix, it restores the newest snapshot there, and replays the archive.
     #[arg(value_name = "[FILE]")]
     args: Vec<String>,
     /// Data directory to create; must be empty or not exist. Default: NAME.etcd.
@@ -186,7 +187,7 @@ impl RestoreArgs {
         plan: &RestorePlan,
         environment: &BTreeMap<String, String>,
     ) -> Result<(PathBuf, RestoreReport), CliError> {
-        let (name, archive) = (name.map(PathBuf::from), self.archive_dir.clone());
+        let (name, archive) = (name.map(input_path).transpose()?, self.archive_dir.clone());
         let (target, access) = (self.target(), self.identities.access(environment)?);
         let mut recovery = off_thread(move || {
             Ok(BackupSource::find(name, archive.as_deref(), target, access, eprint_line)?)

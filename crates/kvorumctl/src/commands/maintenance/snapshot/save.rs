@@ -1,9 +1,10 @@
-//! `snapshot save`: saves the whole database of a member to a file.
+//! `snapshot save`: saves the whole database of a member to a file, an object or a stream.
 //!
-//! INVARIANT: the file gets its final name only when it is complete, synced to disk, and its checksum was verified.
+//! INVARIANT: the file gets its final name only when it is complete, synced to disk, and its checksum was verified. A stream
+//! cannot be taken back, so there the exit status says whether the snapshot is complete.
 
 use std::fs::{File, OpenOptions, TryLockError};
-use std::io::{self, Write as _};
+use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -23,10 +24,11 @@ use tokio::task::JoinHandle;
 use super::location::{location_error, off_thread, open_location};
 use crate::commands::support::progress;
 use crate::commands::support::signal::StopSignal;
+use crate::commands::support::stream::OutputStream;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
 use crate::output::etcdctl_compat::{self, log_etcdctl_json};
-use crate::output::print_line;
+use crate::output::{eprint_line, print_line};
 use crate::session::Session;
 
 /// The size of the checksum at the end, in bytes.
@@ -37,20 +39,25 @@ const CHUNKS_QUEUED_MAX: usize = 4;
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
-#[command(after_help = "Example:\n  kvorumctl --endpoints=127.0.0.1:2379 snapshot save backup.db")]
+#[command(
+    after_help = "If it writes to stdout or into a pipe, only the exit status shows that the snapshot is complete, so use \
+                  `set -o pipefail`.\n\nExamples:\n  kvorumctl --endpoints=127.0.0.1:2379 snapshot save backup.db\n  \
+                  kvorumctl snapshot save - | gzip > backup.db.gz"
+)]
 pub(crate) struct SaveArgs {
-    /// File or s3://bucket/key to write. If the S3 URL ends with a slash, or other objects are below it, the snapshot is saved below it under a name that contains the time.
+    /// File, pipe or s3://bucket/key to write, or - for stdout. If the S3 URL ends with a slash, or other objects are below it, the snapshot is saved below it under a name that contains the time.
     #[arg(value_name = "FILE")]
     args: Vec<String>,
     /// Encrypt the snapshot with age to these public keys, separated by commas.
-    #[arg(long, default_value = "", hide_default_value = true, value_name = "KEYS")]
-    recipients: String,
+    #[arg(long, value_name = "KEYS")]
+    recipients: Option<String>,
 }
 
 impl SaveArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
-        let [name] = self.args.as_slice() else {
-            return Err(CliError::bad_arguments("snapshot save expects one argument"));
+        let name = match self.args.as_slice() {
+            [name] if !name.is_empty() => name,
+            _ => return Err(CliError::bad_arguments("snapshot save expects one argument")),
         };
         let endpoints: Vec<String> = session.client.endpoints().map(ToString::to_string).collect();
         if endpoints.len() != 1 {
@@ -63,24 +70,46 @@ impl SaveArgs {
             ));
         }
         let mut stop = StopSignal::listen()?;
-        let access = Access::from_environment(&session.environment).with_recipients(&self.recipients);
+        let access = Access::from_environment(&session.environment)
+            .with_recipients(self.recipients.as_deref().unwrap_or_default());
         let access = access.map_err(|error| CliError::bad_arguments(format!("--recipients: {error}")))?;
+        if self.recipients.is_some() && !access.encrypts() {
+            return Err(CliError::bad_arguments(
+                "--recipients is empty: name a public key, or leave the flag out to save without encryption",
+            ));
+        }
         let (given, keys) = (name.clone(), access.clone());
         let name = &off_thread(move || name_in_prefix(&given, &keys)).await?;
-        let mut sink = SnapshotSink::create(PathBuf::from(name), access).await?;
+        let stream = OutputStream::named(Path::new(name));
+        let is_stream = stream.is_some();
+        let mut sink = match stream {
+            Some(stream) => tokio::select! {
+                sink = SnapshotSink::open_stream(stream, access) => sink?,
+                () = stop.recv() => return Err(CliError::new(exit::INTERRUPTED, "stopped: nothing was saved")),
+            },
+            None => SnapshotSink::create(PathBuf::from(name), access).await?,
+        };
         let (endpoint, started) = (endpoints.concat(), Instant::now());
         log_etcdctl_json("fetching snapshot", &[("endpoint", &endpoint)]);
-        let version = tokio::select! {
-            fetched = download_snapshot(session, &mut sink) => fetched,
-            () = stop.recv() => Err(CliError::new(exit::INTERRUPTED, sink.stopped_text())),
+        let stopped = CliError::new(exit::INTERRUPTED, sink.stopped_text());
+        let (version, size) = tokio::select! {
+            fetched = download_snapshot(session, &mut sink) => tokio::select! {
+                finished = sink.finish(fetched, Path::new(name)) => finished?,
+                // The reader of a pipe may never take the rest.
+                () = stop.recv(), if is_stream => return Err(stopped),
+            },
+            () = stop.recv() => sink.finish(Err(stopped), Path::new(name)).await?,
         };
-        let (version, size) = sink.finish(version, Path::new(name)).await?;
         let took = stdx::format_duration(started.elapsed());
         log_etcdctl_json(
             "fetched snapshot",
             &[("endpoint", &endpoint), ("size", &size), ("took", &took), ("etcd-version", &version)],
         );
         log_etcdctl_json("saved", &[("path", name)]);
+        if is_stream {
+            eprint_line(&format!("Snapshot written to {}", if name == "-" { "stdout" } else { name }));
+            return Ok(());
+        }
         print_line(&format!("Snapshot saved at {name}"))?;
         if etcdctl_compat::is_active() && !version.is_empty() {
             print_line(&format!("Server version {version}"))?;
@@ -99,9 +128,14 @@ struct PartialSnapshotFile {
 /// Where the chunks go.
 enum SnapshotSink {
     File(PartialSnapshotFile),
-    /// A thread that encrypts or uploads them. Each comes with the size of all. It completes only after `None`.
-    Location(mpsc::Sender<Option<(Bytes, u64)>>, JoinHandle<Result<(), CliError>>),
+    /// A thread that encrypts or uploads them.
+    Location(mpsc::Sender<QueuedChunk>, JoinHandle<CliResult>),
+    /// A thread that writes them to stdout, a pipe or a device.
+    Stream(mpsc::Sender<QueuedChunk>, JoinHandle<CliResult>),
 }
+
+/// A chunk with the size of all, or `None` after the last one. Without that, the thread does not complete the snapshot.
+type QueuedChunk = Option<(Bytes, u64)>;
 
 /// An object with the name of a prefix would hide the backups in that, on some stores.
 fn name_in_prefix(name: &str, access: &Access) -> Result<String, CliError> {
@@ -145,10 +179,35 @@ impl SnapshotSink {
         ))
     }
 
+    async fn open_stream(stream: OutputStream, access: Access) -> Result<Self, CliError> {
+        let mut file = stream.open().await?;
+        if file.is_terminal() {
+            return Err(CliError::bad_arguments(
+                "a snapshot is not written to a terminal: redirect the output, or name a file",
+            ));
+        }
+        let (sender, mut chunks) = mpsc::channel(CHUNKS_QUEUED_MAX);
+        let write = move || {
+            let first = chunks.blocking_recv();
+            bucket::write_stream(&access, &mut file, |output| copy_chunks(first, &mut chunks, output))
+                .and_then(|()| OutputStream::sync(&file))
+                .map_err(|error| {
+                    let text = format!("could not write to {stream} ({error}); the output is incomplete");
+                    CliError::new(exit::INTERRUPTED, text)
+                })
+        };
+        Ok(Self::Stream(sender, tokio::task::spawn_blocking(write)))
+    }
+
+    /// What a failure leaves behind.
+    fn outcome_text(&self) -> &'static str {
+        if matches!(self, Self::Stream(..)) { "the output is incomplete" } else { "nothing was saved" }
+    }
+
     fn stopped_text(&self) -> String {
         match self {
             Self::File(part) => format!("stopped: nothing was saved, {} was removed", part.path.display()),
-            Self::Location(..) => "stopped: nothing was saved".to_owned(),
+            Self::Location(..) | Self::Stream(..) => format!("stopped: {}", self.outcome_text()),
         }
     }
 
@@ -158,7 +217,7 @@ impl SnapshotSink {
                 stdx::Appender(&part.file).write_all(&chunk).map_err(|error| part.io_error("write", &error))
             }
             // The thread has the reason.
-            Self::Location(sender, _) => sender
+            Self::Location(sender, _) | Self::Stream(sender, _) => sender
                 .send(Some((chunk, total_bytes)))
                 .await
                 .map_err(|_| CliError::general("nothing was saved")),
@@ -169,7 +228,9 @@ impl SnapshotSink {
     async fn finish<T>(self, downloaded: Result<T, CliError>, name: &Path) -> Result<T, CliError> {
         match self {
             Self::File(part) => downloaded.and_then(|result| part.finish(name).map(|()| result)),
-            Self::Location(sender, writing) => {
+            // There is nothing to remove, and the thread may wait for a reader.
+            Self::Stream(sender, _) if downloaded.is_err() && !sender.is_closed() => downloaded,
+            Self::Location(sender, writing) | Self::Stream(sender, writing) => {
                 let is_cause = sender.is_closed() || downloaded.is_ok();
                 if downloaded.is_ok() {
                     drop(sender.send(None).await);
@@ -182,22 +243,12 @@ impl SnapshotSink {
     }
 }
 
-fn write_chunks(
-    location: &Location,
-    path: &Path,
-    mut chunks: mpsc::Receiver<Option<(Bytes, u64)>>,
-) -> CliResult {
+fn write_chunks(location: &Location, path: &Path, mut chunks: mpsc::Receiver<QueuedChunk>) -> CliResult {
     // Two saves to one name must not share a temporary file.
     let _lock = (!location.is_bucket()).then(|| PartialSnapshotFile::create(path)).transpose()?;
-    let mut next = chunks.blocking_recv();
-    let bytes = next.clone().flatten().map_or(0, |(_, bytes)| bytes);
-    let written = location.write(path, bytes, |file| {
-        while let Some((chunk, _)) = next.take().ok_or(io::ErrorKind::UnexpectedEof)? {
-            file.write_all(&chunk)?;
-            next = chunks.blocking_recv();
-        }
-        Ok(())
-    });
+    let first = chunks.blocking_recv();
+    let bytes = first.clone().flatten().map_or(0, |(_, bytes)| bytes);
+    let written = location.write(path, bytes, |file| copy_chunks(first, &mut chunks, file));
     written.map(drop).map_err(|error| {
         CliError::new(
             exit::INTERRUPTED,
@@ -206,11 +257,26 @@ fn write_chunks(
     })
 }
 
+/// Writes `next`, which was taken from the queue, and the chunks after it.
+#[allow(clippy::option_option, reason = "as the queue returns it")]
+fn copy_chunks(
+    mut next: Option<QueuedChunk>,
+    chunks: &mut mpsc::Receiver<QueuedChunk>,
+    output: &mut dyn Write,
+) -> io::Result<()> {
+    while let Some((chunk, _)) = next.ok_or(io::ErrorKind::UnexpectedEof)? {
+        output.write_all(&chunk)?;
+        next = chunks.blocking_recv();
+    }
+    Ok(())
+}
+
 /// Verifies the checksum. Returns the storage version, which etcd sends since 3.6, and the size.
 async fn download_snapshot(session: &Session, sink: &mut SnapshotSink) -> Result<(String, String), CliError> {
+    let outcome = sink.outcome_text();
     let interrupted = |error| {
         let mut failure = CliError::from(error).with_status(exit::INTERRUPTED);
-        failure.details.push("nothing was saved".to_owned());
+        failure.details.push(outcome.to_owned());
         failure
     };
     probe_member(session).await.map_err(interrupted)?;
@@ -239,7 +305,7 @@ async fn download_snapshot(session: &Session, sink: &mut SnapshotSink) -> Result
     }
     bar.finish_and_clear();
     if hasher.finalize().as_slice() != tail {
-        let text = format!("sha256 checksum not found or wrong [bytes: {bytes}]; nothing was saved");
+        let text = format!("sha256 checksum not found or wrong [bytes: {bytes}]; {outcome}");
         return Err(CliError::new(exit::INTERRUPTED, text));
     }
     Ok((version, go::format_size(bytes)))

@@ -1,7 +1,6 @@
 //! `snapshot status`: checks a snapshot file and summarizes it. Works offline.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use clap::Args;
 use restore::{Digest, DigestError, digest};
@@ -9,6 +8,7 @@ use serde_json::{Value, json};
 
 use super::location::{IdentityArgs, off_thread, resolve_snapshot};
 use crate::commands::support::blocking::inspect_snapshot;
+use crate::commands::support::stream::input_path;
 use crate::error::{CliError, CliResult};
 use crate::go;
 use crate::output::{Fields, Output, Printable, Table};
@@ -16,7 +16,7 @@ use crate::output::{Fields, Output, Printable, Table};
 #[derive(Debug, Args)]
 #[command(after_help = "Example:\n  kvorumctl snapshot status backup.db -w table")]
 pub(crate) struct StatusArgs {
-    /// Snapshot file or s3://bucket/key. Given a directory or an S3 prefix, it checks the newest snapshot there.
+    /// Snapshot file, s3://bucket/key, or - for stdin. Given a directory or an S3 prefix, it checks the newest snapshot there.
     #[arg(value_name = "FILE")]
     args: Vec<String>,
     #[command(flatten)]
@@ -28,7 +28,7 @@ impl StatusArgs {
         let [name] = self.args.as_slice() else {
             return Err(CliError::bad_arguments("snapshot status requires exactly one argument"));
         };
-        let (name, access) = (PathBuf::from(name), self.identities.access(environment)?);
+        let (name, access) = (input_path(name)?, self.identities.access(environment)?);
         let (path, access) = off_thread(move || Ok((resolve_snapshot(&name, &access)?, access))).await?;
         // The file is read twice: to check it, and to summarize it.
         let found = inspect_snapshot(path, access, 2, |source, temp_dir| {
