@@ -10,6 +10,7 @@ use clap::{ArgMatches, FromArgMatches as _};
 
 use crate::arg_order::move_subcommands_first;
 use crate::command_line::{CommandLine, build_command, command_with_user_help};
+use crate::commands::concurrency::supervisor;
 use crate::environment;
 use crate::error::{CliError, CliResult, exit};
 use crate::etcdutl;
@@ -45,6 +46,9 @@ pub fn run(invocation: Invocation) -> ExitCode {
 fn dispatch(invocation: Invocation) -> CliResult {
     let called = invocation.arguments.first().map(Path::new).and_then(Path::file_name);
     let called = called.and_then(|name| name.to_str()).unwrap_or_default();
+    if called == supervisor::NAME {
+        return supervisor::run(&invocation.arguments);
+    }
     let name = NAMES.into_iter().find(|name| *name == called).unwrap_or(NAMES[0]);
     etcdctl_compat::set_program_name(name);
     if name == etcdutl::NAME {

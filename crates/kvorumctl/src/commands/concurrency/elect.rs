@@ -8,16 +8,17 @@ use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use proto::v3electionpb::{CampaignRequest, LeaderRequest, ResignRequest};
 use tokio::time::sleep;
 
-use crate::commands::concurrency::lock::LeaseSession;
+use crate::commands::concurrency::lease_session::LeaseSession;
 use crate::commands::support::common::key_range;
 use crate::commands::support::signal::StopSignal;
+use crate::commands::support::slips;
 use crate::error::{CliError, CliResult};
 use crate::session::Session;
 
 /// The TTL of the lease in seconds: how long the leadership lasts if the program dies.
 const TTL: i64 = 60;
 
-/// The timeout for revoking the lease at the end.
+/// The timeout for giving up the leadership at the end.
 const RESIGN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The pause before a closed stream is reopened.
@@ -41,6 +42,9 @@ impl ElectArgs {
             let text = "elect takes one election name argument and an optional proposal argument";
             return Err(CliError::bad_arguments(text));
         };
+        if election.is_empty() {
+            slips::refuse("the name of the election is empty")?;
+        }
         match (proposal, self.listen) {
             (None, true) => observe(session, election).await,
             (None, false) => Err(CliError::bad_arguments("no proposal argument but -l not set")),
@@ -52,38 +56,27 @@ impl ElectArgs {
 
 async fn campaign(session: &Session, election: String, proposal: String) -> CliResult {
     let mut stop = StopSignal::listen()?;
-    let mut lease = tokio::select! {
+    let lease = tokio::select! {
         lease = LeaseSession::grant(session, TTL) => lease?,
         () = stop.recv() => return Err(CliError::general("context canceled")),
     };
     let name = election.into_bytes().into();
     let request = CampaignRequest { name, lease: lease.lease, value: proposal.into_bytes().into() };
     let elected = tokio::select! {
-        elected = session.client.call(request, None) => elected.map_err(CliError::from),
-        () = lease.wait_expired() => Err(CliError::general("elect: session expired")),
+        elected = lease.acquire(request) => elected,
         () = stop.recv() => Err(CliError::general("context canceled")),
     };
     let done = match elected {
         Ok(elected) => {
             let leader = elected.leader.unwrap_or_default();
-            let key = leader.key.clone();
-            let shown = session.call(RangeRequest { key, ..Default::default() }).await;
-            let shown = shown.and_then(|reply| session.show(&reply));
-            if shown.is_err() {
-                shown
-            } else {
-                tokio::select! {
-                    () = stop.recv() => {
-                        let resign = ResignRequest { leader: Some(leader) };
-                        session.client.call(resign, Some(RESIGN_TIMEOUT)).await.map(drop).map_err(CliError::from)
-                    }
-                    () = lease.wait_expired() => Err(CliError::general("elect: session expired")),
-                }
-            }
+            let held = lease.show_and_hold(session, &leader.key, &mut stop).await;
+            held.map_err(|failure| failure.wrap_message("elect: {}"))?;
+            let resign = ResignRequest { leader: Some(leader) };
+            session.client.call(resign, Some(RESIGN_TIMEOUT)).await.map(drop).map_err(CliError::from)
         }
         Err(failure) => Err(failure),
     };
-    lease.revoke(session).await;
+    lease.revoke().await;
     done
 }
 
