@@ -11,7 +11,10 @@ mod full_disk;
 mod help;
 mod inspection;
 mod interruptions;
+mod locks;
+mod slips;
 mod srv;
+mod streams;
 mod user_setup;
 mod v2_keys;
 
