@@ -27,8 +27,8 @@ const RECONNECT_DELAY: Duration = Duration::from_millis(100);
 /// How long a renewal waits for an answer before it also tries the next endpoint.
 const HEDGE_DELAY: Duration = Duration::from_millis(500);
 
-/// The number of unanswered attempts for each endpoint, after which no further one is started.
-const ATTEMPTS_PER_ENDPOINT_MAX: usize = 3;
+/// When an attempt is given up, which limits how many are open. A member that works answers or fails before that.
+const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An acknowledged renewal.
 #[derive(Clone, Copy, Debug)]
@@ -63,13 +63,15 @@ impl LeaseRenewer {
 
     /// Tries until a member answers or refuses, without a timeout.
     pub async fn renew(&mut self) -> Result<Renewal, ClientError> {
-        let attempts_max = ATTEMPTS_PER_ENDPOINT_MAX * self.client.endpoints().count();
         let mut attempts = JoinSet::new();
         loop {
-            if attempts.len() < attempts_max {
-                attempts.spawn(attempt(self.client.clone(), self.lease, self.stream.take()));
-            }
-            let Ok(Some(Ok(outcome))) = timeout(HEDGE_DELAY, attempts.join_next()).await else { continue };
+            attempts.spawn(timeout(
+                ATTEMPT_TIMEOUT,
+                attempt(self.client.clone(), self.lease, self.stream.take()),
+            ));
+            let Ok(Some(Ok(Ok(outcome)))) = timeout(HEDGE_DELAY, attempts.join_next()).await else {
+                continue;
+            };
             if let Some((renewal, stream)) = outcome? {
                 self.stream = Some(stream);
                 return Ok(renewal);

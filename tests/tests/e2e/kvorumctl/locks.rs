@@ -1,7 +1,6 @@
 //! `lock` and `elect`: a holder stops before another one can start, and neither holders nor waiters mind ordinary faults.
 
 use std::fs;
-use std::io::Write as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -35,7 +34,7 @@ impl Running {
             .args(["--endpoints", endpoints])
             .args(words)
             .current_dir(dir.path());
-        Ok(Self { child: command.stdin(Stdio::piped()).stdout(log.try_clone()?).stderr(log).spawn()?, dir })
+        Ok(Self { child: command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?, dir })
     }
 
     fn log(&self) -> String {
@@ -54,10 +53,6 @@ impl Running {
 
     fn signal(&self, signal: Signal) -> anyhow::Result<()> {
         Ok(kill_process(Pid::from_child(&self.child), signal)?)
-    }
-
-    fn type_line(&mut self) -> anyhow::Result<()> {
-        Ok(self.child.stdin.as_mut().context("piped")?.write_all(b"typed\n")?)
     }
 }
 
@@ -156,10 +151,19 @@ fn sigterm_ends_the_command_and_its_children_before_the_lock_is_released() -> an
 }
 
 #[test]
-fn command_keeps_its_stdin_and_outlasts_the_loss_of_each_member() -> anyhow::Result<()> {
+fn children_of_a_shell_that_traps_an_interrupt_end_before_the_lock_is_released() -> anyhow::Result<()> {
+    let member = TestMember::start()?;
+    let work = "trap 'exit 130' USR1; exec 9> busy; flock 9; sleep 120 & kill -USR1 $$; wait";
+    let mut holder = Running::start(&member.url(), &["lock", "--ttl=600", "job", "--", "sh", "-c", work])?;
+    ensure!(holder.wait_exit()? == Some(130) && !is_busy(holder.dir.path())?, "{}", holder.log());
+    member.mark_passed()
+}
+
+#[test]
+fn command_outlasts_the_loss_of_each_member() -> anyhow::Result<()> {
     const TTL: Duration = Duration::from_secs(8);
     let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
-    let (ttl, work) = (format!("--ttl={}", TTL.as_secs()), "echo started; read line; echo $line");
+    let (ttl, work) = (format!("--ttl={}", TTL.as_secs()), "mkfifo input; echo started; cat input");
     let mut holder =
         Running::start(&all_endpoints(&cluster), &["lock", &ttl, "job", "--", "sh", "-c", work])?;
     holder.wait_for("started")?;
@@ -171,7 +175,7 @@ fn command_keeps_its_stdin_and_outlasts_the_loss_of_each_member() -> anyhow::Res
         cluster.start_members(&[number])?;
         cluster.wait_ready()?;
     }
-    holder.type_line()?;
+    fs::write(holder.dir.path().join("input"), "typed\n")?;
     ensure!(holder.wait_exit()? == Some(0) && holder.log() == "started\ntyped\n", "{}", holder.log());
     cluster.mark_passed()
 }

@@ -34,6 +34,15 @@ fn snapshots_and_exports_pass_through_streams() -> anyhow::Result<()> {
 }
 
 #[test]
+fn snapshot_is_not_mixed_with_messages() -> anyhow::Result<()> {
+    let member = TestMember::start()?;
+    let script = "! ctl snapshot save - > out 2>&1 && grep 'would damage it' out && ctl snapshot save - > /dev/null 2>&1";
+    let output = run_script(&member, script)?;
+    ensure!(output.status.success(), "{output:?}");
+    member.mark_passed()
+}
+
+#[test]
 fn snapshot_that_is_cut_short_fails() -> anyhow::Result<()> {
     let member = TestMember::start()?;
     // More than a pipe holds.

@@ -32,21 +32,16 @@ pub(super) async fn run_under_lock(
     adopt_orphans().map_err(setup_error)?;
     let (mut sender, receiver) = pipe::pipe().map_err(setup_error)?;
     fcntl_setfd(&receiver, FdFlags::empty()).map_err(setup_error)?;
-    // Scripts for etcdctl rely on a command that does not consume their input.
-    let (name, stdin) = if etcdctl_compat::is_active() {
-        ("etcdctl", Stdio::null())
-    } else {
-        ("kvorumctl", Stdio::inherit())
-    };
     // This path also works if the program was upgraded during the wait for the lock.
     let mut child = Command::new("/proc/self/exe")
         .arg0(supervisor::NAME)
-        .arg(name)
+        .arg(if etcdctl_compat::is_active() { "compat" } else { supervisor::OWN_STYLE })
         .arg(format!("/proc/self/fd/{}", receiver.as_raw_fd()))
         .args(command)
         .env("ETCD_LOCK_KEY", &*String::from_utf8_lossy(&lock.key))
         .env("ETCD_LOCK_REV", revision.to_string())
-        .stdin(stdin)
+        // Scripts rely on a command that does not consume their input.
+        .stdin(Stdio::null())
         .spawn()
         .map_err(setup_error)?;
     drop(receiver);
@@ -55,19 +50,14 @@ pub(super) async fn run_under_lock(
     let (mut deleted, mut is_deleted) = (pin!(lease.wait_deleted(&lock.key, revision)), false);
     let mut deadlines = lease.deadlines();
     let mut message = Message::Renewed(*deadlines.borrow_and_update());
-    let status = 'running: loop {
+    let status = loop {
         // It fails if the supervisor has exited.
         let _closed = sender.write_all(message.encode().as_bytes()).await;
-        message = loop {
-            tokio::select! {
-                status = &mut exited => break 'running status,
-                Ok(()) = deadlines.changed() => break Message::Renewed(*deadlines.borrow_and_update()),
-                () = &mut deleted, if !is_deleted => break Message::KeyDeleted,
-                // The terminal sends SIGINT to the command too.
-                code = stop.recv_exit_code() => if code == TERMINATED {
-                    break Message::Terminate;
-                },
-            }
+        message = tokio::select! {
+            status = &mut exited => break status,
+            Ok(()) = deadlines.changed() => Message::Renewed(*deadlines.borrow_and_update()),
+            () = &mut deleted, if !is_deleted => Message::KeyDeleted,
+            code = stop.recv_exit_code() => if code == TERMINATED { Message::Terminate } else { Message::Interrupted },
         };
         is_deleted |= message == Message::KeyDeleted;
     };

@@ -26,9 +26,12 @@ use crate::error::{CliError, CliResult, exit};
 use crate::invocation::block_on;
 use crate::output::etcdctl_compat;
 
-/// The name under which the program is a supervisor. Its arguments are the name of `lock`'s program, the path of the pipe
-/// and the command.
+/// The name under which the program is a supervisor. Its arguments are the style of messages, the path of the pipe
+/// and the command. They do not name `lock`'s program, or `pkill -f` would kill both.
 pub(crate) const NAME: &str = "kvorum-lock-supervisor";
+
+/// The style of kvorumctl's own messages. Any other word stands for etcdctl's.
+pub(super) const OWN_STYLE: &str = "own";
 
 /// The time between SIGTERM and SIGKILL if another client may have the lock already.
 const GRACE_AFTER_DELETION: Duration = Duration::from_millis(500);
@@ -43,6 +46,8 @@ pub(super) enum Message {
     KeyDeleted,
     /// `lock` has received SIGTERM, which is meant for the command.
     Terminate,
+    /// `lock` has received SIGINT, which the terminal sends to the command too.
+    Interrupted,
 }
 
 impl Message {
@@ -53,6 +58,7 @@ impl Message {
             }
             Self::KeyDeleted => "deleted\n".to_owned(),
             Self::Terminate => "terminate\n".to_owned(),
+            Self::Interrupted => "interrupted\n".to_owned(),
         }
     }
 
@@ -61,6 +67,7 @@ impl Message {
         match (line, line.split_once(' ')) {
             ("deleted", _) => Some(Self::KeyDeleted),
             ("terminate", _) => Some(Self::Terminate),
+            ("interrupted", _) => Some(Self::Interrupted),
             (_, times) => {
                 Some(Self::Renewed(Deadline { stop_at: time(times?.0)?, kill_at: time(times?.1)? }))
             }
@@ -70,10 +77,10 @@ impl Message {
 
 /// Runs the supervisor, with the arguments of the process.
 pub(crate) fn run(arguments: &[OsString]) -> CliResult {
-    let [_, name, pipe, program, arguments @ ..] = arguments else {
+    let [_, style, pipe, program, arguments @ ..] = arguments else {
         return Err(CliError::bad_arguments("no command is given"));
     };
-    etcdctl_compat::set_program_name(&name.to_string_lossy());
+    etcdctl_compat::set_program_name(if style == OWN_STYLE { "kvorumctl" } else { "etcdctl" });
     block_on(async {
         // A service manager sends SIGTERM to all processes, and the command may take a while to end.
         let _ignored = StopSignal::listen()?;
@@ -104,6 +111,7 @@ pub(crate) fn run(arguments: &[OsString]) -> CliResult {
                             signal_all(&[command.pid], Signal::TERM);
                         }
                     }
+                    Some(Message::Interrupted) => is_terminated = true,
                     Some(Message::KeyDeleted) => {
                         break (Loss::KeyDeleted.reason(), deadline::now() + GRACE_AFTER_DELETION);
                     }
@@ -121,7 +129,8 @@ pub(crate) fn run(arguments: &[OsString]) -> CliResult {
             }
             let Some(status) = command.status else { continue };
             // A command may leave a daemon behind on purpose. But a shell that a signal has ended leaves its work behind.
-            if !has_children || !is_terminated && status.signal().is_none() {
+            // One that traps Ctrl-C exits with 130, perhaps before `lock` has reported the signal.
+            if !has_children || !is_terminated && status.code().is_some_and(|code| code != 130) {
                 return exit_like(status);
             }
             if !std::mem::replace(&mut has_signaled_orphans, true) {

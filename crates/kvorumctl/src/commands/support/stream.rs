@@ -6,7 +6,7 @@ use std::fmt;
 use std::fs::{File, OpenOptions};
 use std::io::{self, IsTerminal as _};
 use std::os::fd::AsFd as _;
-use std::os::unix::fs::FileTypeExt as _;
+use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 
 use crate::error::CliError;
@@ -44,6 +44,14 @@ impl OutputStream {
         });
         let opened = opened.await.unwrap_or_else(|error| Err(error.into()));
         opened.map_err(|error| CliError::io(format!("cannot write to {self}: {error}")))
+    }
+
+    /// Whether messages would land in this stream, as after `2>&1`. A device such as `/dev/null` keeps nothing.
+    pub(crate) fn is_shared_with_stderr(file: &File) -> bool {
+        let stderr =
+            io::stderr().as_fd().try_clone_to_owned().and_then(|stderr| File::from(stderr).metadata());
+        matches!((file.metadata(), stderr), (Ok(own), Ok(stderr))
+            if (own.dev(), own.ino()) == (stderr.dev(), stderr.ino()) && !own.file_type().is_char_device())
     }
 
     /// Syncs a stream that the shell has redirected to a file.

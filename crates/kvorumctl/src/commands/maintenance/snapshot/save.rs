@@ -186,6 +186,11 @@ impl SnapshotSink {
                 "a snapshot is not written to a terminal: redirect the output, or name a file",
             ));
         }
+        if OutputStream::is_shared_with_stderr(&file) {
+            return Err(CliError::bad_arguments(
+                "stderr goes to the same place as the snapshot, and would damage it: redirect it elsewhere, as with 2>FILE",
+            ));
+        }
         let (sender, mut chunks) = mpsc::channel(CHUNKS_QUEUED_MAX);
         let write = move || {
             let first = chunks.blocking_recv();
