@@ -80,7 +80,9 @@ impl Strictness {
     /// Checks the query of a route that has no parameters.
     pub(crate) fn check_no_query(&self, query: Option<&str>) -> Result<(), IgnoredPartError> {
         for pair in query.unwrap_or_default().split_terminator('&').filter(|pair| !pair.is_empty()) {
-            let name = pair.split_once('=').map_or(pair, |(name, _)| name);
+            // Text without a value may be a token.
+            let named = pair.split_once('=').filter(|(_, value)| value.bytes().any(|byte| byte != b'='));
+            let name = named.map_or("...", |(name, _)| name);
             if !clients::is_sent(|part| matches!(part, clients::Part::Query(known) if *known == name)) {
                 self.refuse(("query", cut(name.as_bytes())), || {
                     format!(

@@ -7,6 +7,7 @@ use std::sync::LazyLock;
 
 use bytes::Bytes;
 use http::{Method, request};
+use types::v2::{Path, Write};
 
 use crate::body::request::RequestBody;
 use crate::codec::json_ignored::{Field, ObjectType, Schema, ValueType};
@@ -14,7 +15,7 @@ use crate::context::GatewayState;
 use crate::strict::clients::{self, Part};
 use crate::strict::{IgnoredPartError, Strictness, cut, nearest, quoted};
 use crate::v2::form::Form;
-use crate::v2::params::parse_go_bool;
+use crate::v2::params::{KeyOperation, parse_go_bool};
 
 /// The parameters of `/v2/keys`.
 const PARAMETERS: [&str; 16] = [
@@ -47,18 +48,23 @@ pub(super) fn check_parameters(
     if method.is_safe() {
         return check_read(form, &PARAMETERS, strictness);
     }
-    for (position, (name, value)) in form.pairs().enumerate() {
+    let mut first_values = [None; PARAMETERS.len()];
+    for (name, value) in form.pairs() {
         let is_sent = || is_sent_by_client(method.as_str(), name, value, form);
-        let Some(known) = PARAMETERS.iter().find(|known| known.as_bytes() == name) else {
+        let Some((known, first)) =
+            PARAMETERS.iter().zip(&mut first_values).find(|(known, _)| known.as_bytes() == name)
+        else {
             if !is_sent() {
                 refuse_unknown(name, value, strictness)?;
             }
             continue;
         };
-        if position > 0 && form.get_first(known) != Some(value) {
-            strictness.refuse(("twice", known), || {
-                format!("kvorum: the parameter {known} is given twice, with different values; give it once; {URLENCODE}")
-            })?;
+        if let Some(earlier) = first.replace(value) {
+            if earlier != value {
+                strictness.refuse(("twice", known), || {
+                    format!("kvorum: the parameter {known} is given twice, with different values; give it once; {URLENCODE}")
+                })?;
+            }
         } else if let Some(advice) = why_ignored(method.as_str(), known, value, form)
             && !is_sent()
         {
@@ -105,7 +111,8 @@ fn refuse_unknown(name: &[u8], value: &[u8], strictness: &Strictness) -> Result<
         return refuse_misspelled(name, nearest, strictness);
     }
     let is_word = name.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.'));
-    if is_word && !name.is_empty() && !value.is_empty() {
+    // Base64 ends in `=`.
+    if is_word && !name.is_empty() && value.iter().any(|byte| *byte != b'=') {
         return strictness.refuse(("parameter", cut(name)), || {
             format!("kvorum: v2 has no parameter {}; {URLENCODE}", quoted(name))
         });
@@ -156,6 +163,27 @@ fn why_ignored(method: &str, name: &str, value: &Bytes, form: &Form) -> Option<&
             "prevValue and prevIndex apply only to a key with a value, so use prevExist for a directory"
         }
         _ => return None,
+    })
+}
+
+/// The path of a write that means a directory, and would empty or replace a file at that path.
+pub(super) fn expected_directory<'a>(operation: &'a KeyOperation, form: &Form) -> Option<&'a Path> {
+    let KeyOperation::Write {
+        write: Write::Update { path, refresh: false, .. } | Write::Set { path, refresh: true, .. },
+        ..
+    } = operation
+    else {
+        return None;
+    };
+    parse_go_bool(form.get_first("dir")?)?.then_some(path)
+}
+
+/// Refuses a write for which [`expected_directory`] has a path with a file.
+pub(super) fn refuse_file_as_directory(strictness: &Strictness) -> Result<(), IgnoredPartError> {
+    strictness.refuse("file as directory", || {
+        "kvorum: this PUT would ignore the parameter dir, and the key would lose its value; to change the TTL of a key, send \
+         refresh=true without dir=true"
+            .to_owned()
     })
 }
 

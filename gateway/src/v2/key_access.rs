@@ -33,7 +33,7 @@ pub(crate) struct KeyAccess {
     caller: V2Caller,
     /// For v2's own roles.
     access: Access,
-    path: Path,
+    pub(super) path: Path,
     reach: Reach,
     /// Whether its result depends on a stored value.
     reads: bool,
@@ -122,14 +122,6 @@ impl KeyAccess {
         Ok(is_permitted.then_some(Grant { kinds, may_read_file: rights.read.file }))
     }
 
-    /// The node that a write would change.
-    pub(crate) async fn look_up(&self, shared: &GatewayState) -> Result<V2Reply, ApiError> {
-        let get = Get { path: self.path.clone(), recursive: false, sorted: false };
-        let (reply, _) =
-            shared.member.v2_get_page(get, Page::new(String::new(), 1), Consistency::Linearizable).await?;
-        Ok(reply)
-    }
-
     /// Whether a wait may get this event now.
     pub(crate) async fn permits_event(&self, shared: &GatewayState, event: &Event) -> bool {
         let Some(auth) = active_auth(shared) else { return true };
@@ -147,6 +139,14 @@ impl KeyAccess {
             }
         }
     }
+}
+
+/// The node that a write to `path` would change.
+pub(super) async fn look_up(shared: &GatewayState, path: &Path) -> Result<V2Reply, ApiError> {
+    let get = Get { path: path.clone(), recursive: false, sorted: false };
+    let (reply, _) =
+        shared.member.v2_get_page(get, Page::new(String::new(), 1), Consistency::Linearizable).await?;
+    Ok(reply)
 }
 
 fn reach_of_write(write: &Write) -> (Path, Reach, bool) {

@@ -101,6 +101,12 @@ pub(crate) async fn handle_keys(
             return refusal;
         }
     }
+    if let Some(path) = ignored::expected_directory(&operation, &form)
+        // Boxed, so that other requests need no memory for it.
+        && let Some(refusal) = Box::pin(check_directory(shared, path)).await
+    {
+        return refusal;
+    }
     admission::Request::with_current(|request| {
         request.set_usage_prefix(admission::KeyPrefix::from_v2_path(key));
     });
@@ -144,7 +150,7 @@ async fn check_written_node(
     write: &Write,
 ) -> Option<Response<Body>> {
     let cluster = shared.member.header().cluster;
-    match access.look_up(shared).await {
+    match key_access::look_up(shared, &access.path).await {
         Ok(found) if !grant.permits_result(&found) => Some(insufficient_credentials(shared, connection)),
         // The write would fail in the same way, unless a node of either kind appears meanwhile.
         Ok(V2Reply { result: Err(error), .. }) if !matches!(write, Write::Set { .. }) => {
@@ -152,6 +158,18 @@ async fn check_written_node(
         }
         Ok(_) => None,
         Err(error) => Some(response::api_error_response(cluster, &error, false)),
+    }
+}
+
+/// The answer to a write that must not be executed, because it means a directory, and finds a file.
+async fn check_directory(shared: &GatewayState, path: &Path) -> Option<Response<Body>> {
+    match key_access::look_up(shared, path).await {
+        Ok(V2Reply { result: Ok(found), .. }) if !found.node.dir => {
+            let refusal = ignored::refuse_file_as_directory(&shared.strictness).err()?;
+            Some(error_response(shared, refusal.into()))
+        }
+        Ok(_) => None,
+        Err(error) => Some(response::api_error_response(shared.member.header().cluster, &error, false)),
     }
 }
 

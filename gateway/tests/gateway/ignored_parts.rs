@@ -158,7 +158,7 @@ async fn requests_of_real_clients_reach_the_member() {
         ("DELETE /v2/keys/a?recursive=false&dir=false", ""),
         ("DELETE /v2/keys/a?recursive=true&prevValue=x", ""),
         ("PUT /v2/keys/a?prevExist=true", "value=&refresh=true&ttl=5"),
-        ("PUT /v2/keys/a", "value=&dir=true&prevExist=true&ttl="),
+        ("PUT /v2/keys/a", "value=&dir=true&ttl="),
         ("PUT /v2/keys/a?prevExist=true&prevIndex=3&ttl=5", "value=1&ttl=5"),
         ("GET /v2/keys/a?consistent=true&recursive=false&sorted=false&_=1", ""),
     ];

@@ -2,6 +2,7 @@
 
 mod bridge;
 mod debug_vars;
+mod directory_ttl;
 mod expiry;
 mod listing;
 mod migrate;
