@@ -284,7 +284,8 @@ impl World {
 
     fn step_watcher(&mut self, at: usize) -> CheckResult {
         let rng = &mut self.watchers.rng;
-        if rng.random_bool(0.01) {
+        // Half of them stay with their member, so that they are still there when it has fallen behind and installs a snapshot.
+        if rng.random_bool(0.01) && at.is_multiple_of(2) {
             self.disconnect_watcher(at);
         }
         let anywhere: Vec<usize> = (0..self.members.len()).collect();
