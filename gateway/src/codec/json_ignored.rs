@@ -230,7 +230,7 @@ impl<'t, T: Iterator<Item = &'t [u8]>> Walk<'_, T> {
                 if !names.iter().any(|known| known.as_bytes() == &*name) {
                     self.strictness.refuse(names, || {
                         let advice = nearest::advice(&name, names.iter().map(String::as_str));
-                        format!("kvorum: the field {path} has an unknown name as its value; {advice}")
+                        format!("kvorum: the field {path} has the unknown value {}; {advice}", quoted(&name))
                     })?;
                 }
                 Ok(())

@@ -4,7 +4,7 @@
 //! The protocols find such parts, and pass each to [`Strictness::refuse`], unless [`clients`] lists it.
 //!
 //! INVARIANT: a request without such a part never gets here, so it takes no lock and allocates nothing.
-//! INVARIANT: a text contains no value of the request, and a name only in the form of [`quoted`].
+//! INVARIANT: a text contains no key or value of the request. It has the name of a field or of an enum value only in the form of [`quoted`].
 
 pub(crate) mod clients;
 pub(crate) mod nearest;

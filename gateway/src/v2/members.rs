@@ -47,9 +47,10 @@ pub(crate) async fn handle(
     }
     let rest = rest.strip_prefix('/').unwrap_or(rest);
     let (head, ()) = request.into_parts();
-    if let Err(error) =
-        ignored::check_admin_request(shared, &head, head.method != Method::DELETE, upload).await
-    {
+    // Without an id, methods that need one are not allowed.
+    let lacks_id = rest.is_empty() && matches!(head.method, Method::PUT | Method::DELETE);
+    let checked = ignored::check_admin_request(shared, &head, head.method != Method::DELETE, upload).await;
+    if !lacks_id && let Err(error) = checked {
         return HttpError::from(error).into_response();
     }
     let mut response = match head.method {
@@ -57,8 +58,7 @@ pub(crate) async fn handle(
         Method::POST => {
             add(shared, &*member, &head.headers, upload).await.unwrap_or_else(HttpError::into_response)
         }
-        // Without an id, methods that need one are not allowed.
-        _ if rest.is_empty() => {
+        _ if lacks_id => {
             let mut response = text::method_not_allowed("");
             response.headers_mut().remove(ALLOW);
             response

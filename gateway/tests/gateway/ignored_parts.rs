@@ -20,7 +20,7 @@ const V3: &[(&str, &str, &str)] = &[
     (
         "kv/range",
         r#"{"key":"YQ==","sort_order":"descend"}"#,
-        "sort_order has an unknown name as its value; the nearest valid name is DESCEND",
+        "sort_order has the unknown value 'descend'; the nearest valid name is DESCEND",
     ),
     ("kv/range", r#"{"key":"YQ==","range_end":"Yg==","rangeEnd":"Yw=="}"#, "field range_end is given twice"),
     ("kv/range", r#"{"key":"YQ==","\u006bey":"Yg=="}"#, "field key is given twice"),
@@ -65,7 +65,7 @@ const WATCHES: &[(&str, &str)] = &[
     (r#"{"create_request":{"key":""}}"#, "has no key"),
     (
         r#"{"create_request":{"key":"YQ==","filters":["NOPUT","NO_DELETE"]}}"#,
-        "create_request.filters[1] has an unknown name",
+        "create_request.filters[1] has the unknown value",
     ),
     (r#"{"create_request":{"key":"YQ==","filters":[2]}}"#, "unknown filter"),
 ];

@@ -113,7 +113,10 @@ async fn disconnect_is_noticed_after_trailing_bytes() {
         Limits { connections_max: 1, idle_time_max: Duration::from_millis(100), ..Limits::default() };
     let gateway = TestGateway::start(limits).await;
     let mut gone = gateway.connect().await;
-    gone.write_all(b"POST /v3/watch HTTP/1.1\r\nHost: x\r\n\r\n\r\n").await.expect("sent");
+    let body = r#"{"create_request":{"key":"YQ=="}}"#;
+    let request =
+        format!("POST /v3/watch HTTP/1.1\r\nHost: x\r\nContent-Length: {}\r\n\r\n{body}\r\n", body.len());
+    gone.write_all(request.as_bytes()).await.expect("sent");
     let still = tokio::time::timeout(Duration::from_millis(300), wait_closed(&mut gone)).await;
     assert!(still.is_err(), "a watch was ended");
     drop(gone);

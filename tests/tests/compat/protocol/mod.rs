@@ -139,13 +139,25 @@ const ONLY_3_4: [&str; 2] = ["v2-dirs-update", "stream-malformed-json"];
 
 /// Scenarios with parts that etcd ignores. Kvorum gets `--lenient-requests` for them, which must restore etcd's behaviour.
 const LENIENT: &[&str] = &[
+    "grpc-kv",
     "json-auth",
     "json-bad",
     "json-lenient",
     "json-limits",
     "json-malformed",
     "json-range",
+    "json-txn",
+    "stream-watch-ids",
+    "v2-auth-enable",
+    "v2-auth-roles",
+    "v2-auth-users",
+    "v2-bad",
+    "v2-conditions",
+    "v2-dirs",
+    "v2-keys",
+    "v2-odd-parameters",
     "v2-odd-writes",
+    "v2-queue",
 ];
 
 /// Prefixes of the names of v3 scenarios.
