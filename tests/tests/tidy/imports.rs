@@ -20,7 +20,7 @@ const ORDERS: [(&str, &str); 5] = [
     ("crates/kvorum/src/", "flags config runtime proxy demo commands deprecated"),
     (
         "crates/kvorumctl/src/",
-        "go error output password help usage flags invocation deprecated contexts environment session commands \
+        "go error quoted_paths output password help usage flags invocation deprecated contexts environment session commands \
          command_line arg_order etcdutl v2 program",
     ),
 ];

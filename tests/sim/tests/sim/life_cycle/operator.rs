@@ -138,6 +138,13 @@ impl World {
                 }
                 _ => return false,
             },
+            // The message lists the members of the cluster that has answered, which needs no leader.
+            (NextStep::CorrectFlags, None)
+                if self.hosts[host].condition.reason.contains("member count is unequal") =>
+            {
+                let answered = self.members().map(|(host, _)| host).next();
+                self.correct_flags(host, answered);
+            }
             (NextStep::CorrectFlags, _) => self.correct_flags(host, leader),
             (NextStep::SetStateExisting, _) => self.start_as_joiner(host, leader),
             (NextStep::RemoveForceFlag, _) => self.change_flags(host, |flags| flags.forces = false),
