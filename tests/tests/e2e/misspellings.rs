@@ -318,8 +318,10 @@ fn check_row(subject: SocketAddr, control: SocketAddr, row: &str, random: &mut S
     let mut statuses = Vec::new();
     for Misspelling { request, name, may_be_understood } in misspellings(valid, random) {
         let answer = send(subject, &request, count)?;
-        // Where the valid request fails too, only the name in the message shows a refusal.
-        if answer.is_refusal() && (status != 400 || format!("{:?}", answer.messages).contains(&name)) {
+        // Where the valid request fails too, only the flag that the message names shows a refusal.
+        if answer.is_refusal()
+            && (status != 400 || format!("{:?}", answer.messages).contains("--lenient-requests"))
+        {
             continue;
         }
         let expected = send(control, valid, count)?;
