@@ -201,7 +201,8 @@ impl Expirer {
         if !expired.is_empty() {
             return Some(ExpiryCommand { term, expired, checkpoints: Vec::new() });
         }
-        if seen.is_short_of_space {
+        // Renewals wait for a checkpoint, so none may land behind a backlog. The horizon shows the lag also while a barrier is new.
+        if seen.is_short_of_space || now > self.horizon + Duration::from_millis(STALL_MS) {
             return None;
         }
         let checkpoints = lessor.take_due_checkpoints(now.as_millis() as u64, CHECKPOINTS_MAX);

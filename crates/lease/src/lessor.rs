@@ -351,12 +351,11 @@ impl Lessor {
         }
     }
 
-    /// Takes the leases that need a checkpoint. There are none while entries are applied late, because renewals would wait for it.
+    /// Takes the leases that need a checkpoint.
     pub fn take_due_checkpoints(&mut self, now_ms: u64, count_max: usize) -> Vec<Checkpoint> {
         let Some(every_ms) = self.checkpoint_every_ms else { return Vec::new() };
         let mut checkpoints = Vec::new();
-        while !self.is_lagging
-            && checkpoints.len() < count_max
+        while checkpoints.len() < count_max
             && let Some(Reverse((at, id, born))) = self.checkpoints.peek().copied()
             && at <= now_ms
         {

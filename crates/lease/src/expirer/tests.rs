@@ -126,3 +126,19 @@ fn no_checkpoint_is_saved_while_space_is_short() {
         Some(1)
     );
 }
+
+#[test]
+fn no_checkpoint_is_saved_while_the_leader_lags_steadily() {
+    let mut leader = Leader::with_lease(6000);
+    leader.start_and_renew();
+    // An entry is appended every second, and applied ten seconds later.
+    for second in 10..400 {
+        (leader.seen.last, leader.seen.applied) = (Index(second), Index(second - 10));
+        assert_eq!(leader.next_command(ProposalStatus::Pending, 1), None, "at {:?}", leader.now);
+    }
+    leader.seen.applied = leader.seen.last;
+    assert_eq!(
+        leader.next_command(ProposalStatus::Pending, 1).map(|command| command.checkpoints.len()),
+        Some(1)
+    );
+}

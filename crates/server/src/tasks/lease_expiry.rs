@@ -53,7 +53,7 @@ fn observe(node: &Node, outcome: &mut OutcomeReceiver) -> ExpiryObservation {
     seen.confirmed_term = node.shared.confirmed_term();
     if seen.confirmed_term.is_some() {
         seen.last = node.driver.status().last;
-        // The alarm also stands for the disks of the other members.
+        // Only a quota raises the alarm. The leader does not know whether the disks of the other members are full.
         seen.is_short_of_space =
             node.write_space.is_full() || node.state.load().alarms.is_raised(types::AlarmKind::NoSpace);
     }
