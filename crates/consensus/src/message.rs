@@ -326,7 +326,7 @@ fn decode_proposal_refusal(bytes: &mut Bytes) -> Option<ProposalRefusal> {
 pub(crate) fn to_member_change(kind: ProposalKind) -> Option<MemberChange> {
     match kind {
         ProposalKind::Change(change) => Some(change),
-        ProposalKind::Normal | ProposalKind::Chore(Term(_)) => None,
+        ProposalKind::Normal | ProposalKind::Chore(Term(_)) | ProposalKind::UrgentChore(_) => None,
     }
 }
 

@@ -44,6 +44,9 @@ pub enum ProposalKind {
     Normal,
     /// An internal task of a leader. Dropped unless this member still leads in this term, and never forwarded.
     Chore(Term),
+    /// A chore that is never queued: it enters the log at once, also while applying lags, or is refused. The caller limits
+    /// how many of them are unapplied.
+    UrgentChore(Term),
     /// A membership change. Only one can be in progress at a time.
     Change(MemberChange),
 }

@@ -111,6 +111,27 @@ fn first_leader_has_term_two_and_reads_wait_for_its_commit() {
 }
 
 #[test]
+fn only_urgent_chore_of_this_term_passes_the_limit_of_unapplied_entries() {
+    let (mut wal, hard_state) = open_wal(&SimDisk::default());
+    let mut replica = new_replica(&wal, hard_state, BOOTSTRAP_INDEX);
+    drain_outputs(&mut replica, &mut wal);
+    let mut commit = |data: Bytes, kind| {
+        replica.propose(&mut vec![Proposal { data, ticket: "t", kind }]);
+        drain_outputs(&mut replica, &mut wal)
+    };
+    let large = Bytes::from(vec![b'x'; 1 << 20]);
+    let accepted = (0..200).take_while(|_| !commit(large.clone(), ProposalKind::Normal).is_empty()).count();
+    assert!(accepted < 200, "it accepts entries without a limit");
+    let reset = Bytes::from_static(b"reset");
+    assert!(commit(reset.clone(), ProposalKind::Chore(Term(2))).is_empty());
+    assert!(commit(reset.clone(), ProposalKind::UrgentChore(Term(1))).is_empty());
+    assert_eq!(
+        commit(reset, ProposalKind::UrgentChore(Term(2))),
+        [format!("{}@2 reset [\"t\"]", accepted + 3)]
+    );
+}
+
+#[test]
 fn queued_proposals_share_one_entry() {
     let (mut wal, hard_state) = open_wal(&SimDisk::default());
     let mut replica = new_replica(&wal, hard_state, BOOTSTRAP_INDEX);

@@ -24,7 +24,7 @@ use crate::driver::wal_writer::WalJob;
 use crate::driver::{DriverError, QueueError, Sink};
 use crate::mailbox::{Closed, Mailbox};
 use crate::message::Envelope;
-use crate::proposal::{MemberChange, Proposal};
+use crate::proposal::{MemberChange, Proposal, ProposalKind};
 use crate::replica::{Output, Replica, WalAppend};
 use crate::snapshot::SnapshotOffer;
 use crate::status::{RaftState, ReplicaStatus};
@@ -163,7 +163,9 @@ impl<W: Send + 'static, R: Send + 'static> ReplicaStepper<W, R> {
     /// Queues a client's request, unless too many are waiting. Returns whether the caller has to step the replica.
     pub(crate) fn queue_request(&self, input: ReplicaInput<W, R>) -> Result<bool, QueueError> {
         let (can_wait, bytes) = match &input {
-            ReplicaInput::Propose(proposal) => (true, proposal.data.len()),
+            ReplicaInput::Propose(proposal) => {
+                (!matches!(proposal.kind, ProposalKind::UrgentChore(_)), proposal.data.len())
+            }
             _ => (false, 0),
         };
         let mut input_queue = self.input_queue.lock();

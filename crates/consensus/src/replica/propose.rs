@@ -4,7 +4,7 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 use raft::StateRole;
-use types::MemberId;
+use types::{MemberId, Term};
 
 use crate::entry_context;
 use crate::entry_context::ForwardedProposalRange;
@@ -31,9 +31,26 @@ impl<W, R> Replica<W, R> {
     /// leadership transfer, they are queued. The caller limits the number of its proposals in flight.
     pub fn propose(&mut self, proposals: &mut Vec<Proposal<W>>) {
         for proposal in proposals.drain(..) {
-            self.queue.push_local(proposal, self.now);
+            match proposal.kind {
+                ProposalKind::UrgentChore(term) => self.propose_urgent(proposal, term),
+                _ => self.queue.push_local(proposal, self.now),
+            }
         }
         self.flush_proposals();
+    }
+
+    fn propose_urgent(&mut self, proposal: Proposal<W>, term: Term) {
+        let Proposal { data, ticket, kind } = proposal;
+        let proposer = Proposer::Local(ticket);
+        if !self.is_leader() || term.0 != self.node.raft.term || self.node.raft.lead_transferee.is_some() {
+            self.refuse_proposal(proposer, ProposeError::NotLeader);
+        } else if self.fits_uncommitted_limit(data.len()) {
+            let mut entry = EntryBuilder::default();
+            entry.push(PendingProposal { data, kind, proposer, since: self.now }, 0);
+            self.propose_entry(entry);
+        } else {
+            self.refuse_proposal(proposer, ProposeError::NoRoom);
+        }
     }
 
     /// Sets the test for proposals whose callers have left. They are dropped unless they are in the log or forwarded.
@@ -88,7 +105,7 @@ impl<W, R> Replica<W, R> {
                     self.propose_entry(std::mem::take(&mut entry));
                     deferred.extend(self.propose_conf_change(pending, change));
                 }
-                ProposalKind::Normal | ProposalKind::Chore(_) => {
+                ProposalKind::Normal | ProposalKind::Chore(_) | ProposalKind::UrgentChore(_) => {
                     let weight = (self.weigh)(&pending.data);
                     if !entry.is_empty() && entry.weight.saturating_add(weight) > ENTRY_BYTES_MAX {
                         self.propose_entry(std::mem::take(&mut entry));

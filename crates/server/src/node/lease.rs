@@ -32,9 +32,10 @@ pub(crate) async fn answer_as_leader<E>(
     let mut checkpointed = Vec::new();
     let answers = node.leader_leases.answer_query(query, term, ids, &node.state.load(), &mut checkpointed);
     if !checkpointed.is_empty() {
+        // It is in the log at once or never. There, `lease::Backlog` keeps repeated renewals from proposing another one.
         node.propose_background(
             &reset_checkpoints_command(&checkpointed),
-            ProposalKind::Chore(term),
+            ProposalKind::UrgentChore(term),
             WriteTicket::without_reply(),
         );
     }

@@ -237,7 +237,7 @@ impl World {
                 if let RenewalResult::Checkpointed(LeaseRef { id, born }) = renewal {
                     let data =
                         Command::CheckpointLeases(vec![Checkpoint { id, born, remaining: 0 }]).encode();
-                    let (ticket, kind) = (self.leasing.new_ticket(), ProposalKind::Chore(term));
+                    let (ticket, kind) = (self.leasing.new_ticket(), ProposalKind::UrgentChore(term));
                     process.replica.propose(&mut vec![Proposal { data, ticket, kind }]);
                 }
                 self.leasing.renewals.insert(ticket, (id, sent));
