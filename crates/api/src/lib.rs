@@ -370,7 +370,8 @@ pub trait Member: Send + Sync + 'static {
     async fn lease_revoke(&self, id: LeaseId) -> Result<Reply<()>, ApiError>;
 
     /// Renews leases. Returns the TTL of each one, or 0 if it does not exist. The request goes to the leader.
-    async fn lease_keep_alive(&self, ids: Vec<LeaseId>) -> Result<Reply<Vec<i64>>, ApiError>;
+    /// `None` means that a log entry on that lease is pending: the lease is not renewed, and the caller has to ask again.
+    async fn lease_keep_alive(&self, ids: Vec<LeaseId>) -> Result<Reply<Vec<Option<i64>>>, ApiError>;
 
     /// The state of a lease according to the leader. A missing lease is not an error.
     async fn lease_time_to_live(&self, id: LeaseId, keys: bool) -> Result<Reply<LeaseStatus>, ApiError>;

@@ -294,7 +294,7 @@ impl Member for FakeMember {
         Ok(Box::new(FakeWatches::new(this, self.watch_replies.lock().take())))
     }
 
-    async fn lease_keep_alive(&self, ids: Vec<LeaseId>) -> Result<Reply<Vec<i64>>, ApiError> {
+    async fn lease_keep_alive(&self, ids: Vec<LeaseId>) -> Result<Reply<Vec<Option<i64>>>, ApiError> {
         self.record_call(format!("keep_alive {ids:?}"));
         if ids.contains(&LeaseId(600)) {
             self.gate.acquire().await.expect("open").forget();
@@ -305,7 +305,12 @@ impl Member for FakeMember {
         if ids.contains(&LeaseId(500)) {
             return Err(ApiError::TimedOut);
         }
-        Ok(reply_with_header(ids.iter().map(|id| if *id == LeaseId(404) { 0 } else { 10 }).collect()))
+        let ttl = |id: &LeaseId| match id.0 {
+            404 => Some(0),
+            425 if self.gate.available_permits() == 0 => None,
+            _ => Some(10),
+        };
+        Ok(reply_with_header(ids.iter().map(ttl).collect()))
     }
 
     async fn range_stream(

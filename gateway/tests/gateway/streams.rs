@@ -338,6 +338,28 @@ async fn denied_keep_alive_does_not_block_other_leases() {
     gateway.stop().await;
 }
 
+#[tokio::test]
+async fn waiting_keep_alive_does_not_block_other_leases() {
+    let gateway = TestGateway::start(Limits::default()).await;
+    let (sender, requests) = mpsc::channel(8);
+    let mut leases = LeaseClient::new(connect_channel(&gateway).await);
+    let mut answers =
+        leases.lease_keep_alive(ReceiverStream::new(requests)).await.expect("a response").into_inner();
+    for other in [1, 7] {
+        for id in [425, other] {
+            sender.send(pb::LeaseKeepAliveRequest { id }).await.expect("sent");
+        }
+        assert_eq!(next_message(&mut answers).await.id, other);
+    }
+    drop(sender);
+    gateway.fake.gate.add_permits(1);
+    for _ in 0..2 {
+        assert_eq!(next_message(&mut answers).await.id, 425);
+    }
+    assert_eq!(answers.message().await.expect("no error"), None);
+    gateway.stop().await;
+}
+
 /// Without a leader, the keep-alives of thousands of leases accumulate.
 #[tokio::test]
 async fn queued_keep_alives_keep_connection_usable() {

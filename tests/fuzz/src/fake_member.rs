@@ -159,8 +159,8 @@ impl Member for FakeMember {
         Err(ApiError::Unserved)
     }
 
-    async fn lease_keep_alive(&self, ids: Vec<LeaseId>) -> ApiResult<Vec<i64>> {
-        Ok(reply_with_default_header(vec![10; ids.len()]))
+    async fn lease_keep_alive(&self, ids: Vec<LeaseId>) -> ApiResult<Vec<Option<i64>>> {
+        Ok(reply_with_default_header(vec![Some(10); ids.len()]))
     }
 
     async fn lease_time_to_live(&self, _id: LeaseId, _keys: bool) -> ApiResult<LeaseStatus> {

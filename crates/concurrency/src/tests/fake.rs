@@ -324,7 +324,7 @@ impl Member for FakeMember {
         Err(ApiError::Unserved)
     }
 
-    async fn lease_keep_alive(&self, _: Vec<LeaseId>) -> Result<Reply<Vec<i64>>, ApiError> {
+    async fn lease_keep_alive(&self, _: Vec<LeaseId>) -> Result<Reply<Vec<Option<i64>>>, ApiError> {
         Err(ApiError::Unserved)
     }
 

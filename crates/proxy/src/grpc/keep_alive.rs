@@ -1,8 +1,8 @@
 //! Forwards a stream of keep-alives to one member after the other, without its client noticing.
 //!
-//! A member answers them in their order, and a second renewal does no harm. So the next member gets the pending ones.
+//! A member answers those of one lease in their order, and a second renewal does no harm. So the next member gets the pending ones.
 //!
-//! INVARIANT: each request gets one response, in their order, unless the stream ends with an error.
+//! INVARIANT: each request gets one response, in the member's order, unless the stream ends with an error.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -16,7 +16,7 @@ use http_body_util::{BodyExt as _, StreamBody};
 use hyper::body::Frame;
 use parking_lot::Mutex;
 use proto::Method;
-use proto::etcdserverpb::LeaseKeepAliveRequest;
+use proto::etcdserverpb::{LeaseKeepAliveRequest, LeaseKeepAliveResponse};
 use tokio::sync::{Notify, mpsc};
 use tokio_stream::wrappers::ReceiverStream;
 
@@ -159,17 +159,26 @@ impl KeepAliveCall {
         loop {
             // First, so that a response is not lost if this is canceled.
             let Ok(permit) = self.responses.reserve().await else { return StreamEnd::End(HeaderMap::new()) };
-            match messages.next().await {
-                Ok(message) => permit.send(Ok(Frame::data(add_frame_prefix(&message)))),
+            let message = match messages.next().await {
+                Ok(message) => message,
                 Err(error) if upstream::is_retryable(&error) => return StreamEnd::Failed(error),
                 Err(error) => {
                     return StreamEnd::End(messages.status().unwrap_or_else(|| wire::status_headers(&error)));
                 }
-            }
+            };
+            permit.send(Ok(Frame::data(add_frame_prefix(&message))));
             *has_worked = true;
-            self.pending.lock().pop_front();
-            self.answered.notify_one();
+            self.on_response(message);
         }
+    }
+
+    /// The response may have overtaken a lease that waits at the member.
+    fn on_response(&self, message: Bytes) {
+        let lease = wire::decode(message).ok().map(|response: LeaseKeepAliveResponse| response.id);
+        let mut pending = self.pending.lock();
+        let position = pending.iter().position(|id| Some(*id) == lease);
+        pending.remove(position.unwrap_or(0));
+        self.answered.notify_one();
     }
 }
 

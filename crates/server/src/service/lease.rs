@@ -67,19 +67,30 @@ impl Member {
         Ok(self.build_reply(self.revision(), ids))
     }
 
-    /// Renews leases for their whole TTL.
+    /// Renews leases for their whole TTL. It does not wait for those on which an entry is pending, whose answer is `None`.
     pub(crate) async fn keep_alive(
         &self,
         caller: &Caller,
         ids: &[LeaseId],
-    ) -> Result<Reply<Vec<i64>>, ApiError> {
+    ) -> Result<Reply<Vec<Option<i64>>>, ApiError> {
         self.node.require_user(caller)?;
         self.authorize_lease_keys(caller, |permissions, leases| {
             ids.iter().all(|id| permissions.can_write_all(|from| leases.seek_key(*id, from)))
         })?;
-        let mut times = self.query_leases(LeaseQuery::KeepAlive, ids).await?;
-        // For a lease that does not exist, etcd returns 0.
-        times.iter_mut().filter(|time| **time == MISSING).for_each(|time| *time = 0);
+        let deadline = Instant::now() + self.settings.request_timeout;
+        let mut times = Vec::with_capacity(ids.len());
+        for ids in ids.chunks(FORWARDED_IDS_MAX) {
+            let mut answers = self.query_leader_with_retry(LeaseQuery::KeepAlive, ids, deadline).await?;
+            if answers.contains(&RETRY) {
+                self.renew_newly_granted(ids, &mut answers).await?;
+            }
+            times.extend(answers.into_iter().map(|answer| match answer {
+                RETRY => None,
+                // For a lease that does not exist, etcd returns 0.
+                MISSING => Some(0),
+                ttl => Some(ttl),
+            }));
+        }
         Ok(self.build_reply(self.revision(), times))
     }
 
@@ -100,7 +111,7 @@ impl Member {
         let mut status = LeaseStatus { id, ttl: -1, granted_ttl: 0, keys: Vec::new() };
         let info = self.node.state.load().leases.get(id);
         let left = match info {
-            Some(_) => self.query_leases(LeaseQuery::TimeLeft, &[id]).await?.first().copied(),
+            Some(_) => self.query_time_left(id).await?,
             None => None,
         };
         if let (Some(info), Some(left)) = (info, left.filter(|left| *left != MISSING)) {
@@ -138,32 +149,16 @@ impl Member {
         }
     }
 
-    /// Asks the leader about leases. The answer is a number for each lease.
-    async fn query_leases(&self, query: LeaseQuery, ids: &[LeaseId]) -> Result<Vec<i64>, ApiError> {
-        if self.node.shared.is_corrupt() {
-            return Err(ApiError::Corrupt);
-        }
+    /// Asks the leader for the remaining time of a lease, until no pending entry grants or ends it.
+    async fn query_time_left(&self, id: LeaseId) -> Result<Option<i64>, ApiError> {
         let deadline = Instant::now() + self.settings.request_timeout;
-        let mut answers = Vec::with_capacity(ids.len());
-        for ids in ids.chunks(FORWARDED_IDS_MAX) {
-            let mut batch = self.query_leader_with_retry(query, ids, deadline).await?;
-            while batch.contains(&RETRY) {
-                // Rare: an entry on the lease is not applied at the leader yet. The others are already answered.
-                if query == LeaseQuery::KeepAlive {
-                    self.renew_newly_granted(ids, &mut batch).await?;
-                    if !batch.contains(&RETRY) {
-                        break;
-                    }
-                }
-                tokio::time::sleep(RETRY_PAUSE).await;
-                let open: Vec<usize> = (0..ids.len()).filter(|at| batch[*at] == RETRY).collect();
-                let again: Vec<LeaseId> = open.iter().map(|at| ids[*at]).collect();
-                let retried = self.query_leader_with_retry(query, &again, deadline).await?;
-                open.into_iter().zip(retried).for_each(|(at, answer)| batch[at] = answer);
+        loop {
+            let left = self.query_leader_with_retry(LeaseQuery::TimeLeft, &[id], deadline).await?.pop();
+            if left != Some(RETRY) {
+                return Ok(left);
             }
-            answers.append(&mut batch);
+            tokio::time::sleep(RETRY_PAUSE).await;
         }
-        Ok(answers)
     }
 
     /// Answers the open renewals of leases whose grant this member has applied before the leader, which cannot know yet
@@ -212,6 +207,9 @@ impl Member {
         ids: &[LeaseId],
         deadline: Instant,
     ) -> Result<Vec<i64>, ApiError> {
+        if self.node.shared.is_corrupt() {
+            return Err(ApiError::Corrupt);
+        }
         loop {
             if self.node.shared.has_failed_or_was_removed() {
                 return Err(ApiError::Stopped);

@@ -164,7 +164,7 @@ implement_calls! {
         InHandler lease_grant(id: LeaseId, ttl: i64) -> Reply<GrantedLease> =
             member.grant_lease(caller, id, ttl).await;
         InHandler lease_revoke(id: LeaseId) -> Reply<()> = member.revoke_lease(caller, id).await;
-        InHandler lease_keep_alive(ids: Vec<LeaseId>) -> Reply<Vec<i64>> =
+        InHandler lease_keep_alive(ids: Vec<LeaseId>) -> Reply<Vec<Option<i64>>> =
             member.keep_alive(caller, &ids).await;
         InHandler lease_time_to_live(id: LeaseId, keys: bool) -> Reply<LeaseStatus> =
             member.time_to_live(caller, id, keys).await;

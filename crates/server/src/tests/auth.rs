@@ -142,7 +142,7 @@ async fn cve_2023_32082_lease_keys_need_read_permission() {
     assert!(alice.lease_time_to_live(secret, false).await.is_ok());
     assert_eq!(alice.lease_time_to_live(own, true).await.expect("her own").body.keys, ["a1"]);
     assert_eq!(alice.lease_keep_alive(vec![secret]).await.map(drop), Err(ApiError::PermissionDenied));
-    assert_eq!(alice.lease_keep_alive(vec![own]).await.expect("her own").body, [100]);
+    assert_eq!(alice.lease_keep_alive(vec![own]).await.expect("her own").body, [Some(100)]);
     assert_eq!(alice.lease_revoke(secret).await.map(drop), Err(ApiError::PermissionDenied));
     assert_eq!(alice.leases().await.map(drop), Err(ApiError::PermissionDenied));
     assert_eq!(root.leases().await.expect("root").body.len(), 2);

@@ -16,9 +16,19 @@ async fn lease_status(member: &Member, id: i64) -> LeaseStatus {
     member.lease_time_to_live(LeaseId(id), true).await.expect("answered").body
 }
 
+/// Asks again while an entry on one of the leases is pending, as the gateway does.
 pub(super) async fn keep_alive(member: &Member, ids: &[i64]) -> Vec<i64> {
-    let ids = ids.iter().copied().map(LeaseId).collect();
-    member.lease_keep_alive(ids).await.expect("answered").body
+    let ids: Vec<LeaseId> = ids.iter().copied().map(LeaseId).collect();
+    let renewed = async {
+        loop {
+            let answers = member.lease_keep_alive(ids.clone()).await.expect("answered").body;
+            if let Some(times) = answers.into_iter().collect::<Option<Vec<i64>>>() {
+                return times;
+            }
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    };
+    tokio::time::timeout(member.settings.request_timeout, renewed).await.expect("no entry stays pending")
 }
 
 #[tokio::test]

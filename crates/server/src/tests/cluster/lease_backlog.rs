@@ -20,10 +20,10 @@ async fn grant_two_leases(cluster: &Cluster) {
     cluster.wait_converged().await;
 }
 
+/// Lease 1 is renewed in the same call.
 async fn assert_renewal_waits(member: &Member, id: i64) {
-    let renewal = member.lease_keep_alive(vec![LeaseId(id)]);
-    let answer = tokio::time::timeout(Duration::from_millis(200), renewal).await;
-    assert!(answer.is_err(), "lease {id}: {answer:?}");
+    let answers = member.lease_keep_alive(vec![LeaseId(id), LeaseId(1)]).await.expect("answered").body;
+    assert_eq!(answers, [None, Some(60)], "lease {id}");
 }
 
 #[tokio::test]
@@ -84,4 +84,28 @@ async fn checkpoint_survives_restart_of_all_members_unless_a_renewal_has_followe
     let left = async |id| member.lease_time_to_live(LeaseId(id), false).await.expect("answered").body.ttl;
     let (dead, renewed) = (left(2).await, left(1).await);
     assert!(dead <= 56 && renewed >= dead + 2, "{renewed} s and {dead} s");
+}
+
+#[tokio::test]
+async fn leader_with_a_backlog_resets_a_checkpoint_once() {
+    let settings = |config| Config {
+        election: Duration::from_secs(2),
+        lease_checkpoint_every: Some(Duration::from_secs(4)),
+        ..config
+    };
+    let cluster = Cluster::start_with(3, settings).await;
+    cluster.member(0).lease_grant(LeaseId(1), 60).await.expect("granted");
+    let leader = cluster.member(cluster.leader().await);
+    let has_checkpoint =
+        || leader.node.state.load().leases.get(LeaseId(1)).is_some_and(|info| info.remaining > 0);
+    wait_until("there is a checkpoint", has_checkpoint).await;
+    cluster.wait_converged().await;
+    let follower = cluster.member(cluster.follower().await);
+    let _stall = leader.applier.stall();
+    follower.put(put_request("a", "v")).await.expect("written");
+    let last = leader.node.driver.status().last;
+    for _ in 0..3 {
+        assert_eq!(keep_alive(follower, &[1]).await, [60]);
+    }
+    assert_eq!(leader.node.driver.status().last.0, last.0 + 1);
 }
