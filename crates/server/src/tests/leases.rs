@@ -25,6 +25,7 @@ pub(super) async fn keep_alive(member: &Member, ids: &[i64]) -> Vec<i64> {
             if let Some(times) = answers.into_iter().collect::<Option<Vec<i64>>>() {
                 return times;
             }
+            // Reason to sleep: the caller of a pending renewal has to ask again.
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
