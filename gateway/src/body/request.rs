@@ -145,13 +145,16 @@ impl RequestBody {
         collected
     }
 
-    /// Whether there is a body that nobody has read. It waits only if the head does not tell, and may consume some data.
-    pub(crate) async fn has_unread_data(&mut self, shared: &GatewayState) -> bool {
+    /// Whether there is a body that nobody has read, other than one of the texts `empty`. It waits only if the head does not tell,
+    /// and may consume some data.
+    pub(crate) async fn has_unread_data(&mut self, shared: &GatewayState, empty: &[&str]) -> bool {
         let Some(incoming) = self.incoming.as_mut().filter(|body| !body.is_end_stream()) else {
             return false;
         };
+        let bytes_max = empty.iter().map(|text| text.len()).max().unwrap_or(0);
         // Boxed, so that requests without a body need no memory for it.
-        Box::pin(collect(incoming, 0, shared, &mut BodyReceiver::default(), || ())).await.is_err()
+        let body = Box::pin(collect(incoming, bytes_max, shared, &mut BodyReceiver::default(), || ())).await;
+        !body.is_ok_and(|body| body.is_empty() || empty.iter().any(|text| body == text.as_bytes()))
     }
 
     /// Reads an unwanted body to its end and drops the data.

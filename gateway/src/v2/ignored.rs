@@ -37,6 +37,9 @@ const PARAMETERS: [&str; 16] = [
     "after",
 ];
 
+/// What HTTP libraries send as a JSON body that says nothing.
+const EMPTY_JSON: &[&str] = &["{}", "null"];
+
 const URLENCODE: &str = "if it is a part of the value, encode that, with curl as --data-urlencode value=TEXT";
 
 /// Checks the parameters of a request for a key, whose values are valid.
@@ -193,7 +196,9 @@ pub(super) async fn check_no_key_body(
     method: &Method,
     upload: &mut RequestBody,
 ) -> Result<(), IgnoredPartError> {
-    if method.is_safe() || !upload.has_unread_data(shared).await {
+    // A PUT or POST with such a body was meant to store a value.
+    let empty = if method == Method::DELETE { EMPTY_JSON } else { &[] };
+    if method.is_safe() || !upload.has_unread_data(shared, empty).await {
         return Ok(());
     }
     shared.strictness.refuse(("body", method), || {
@@ -218,7 +223,7 @@ pub(super) async fn check_admin_request(
         return Ok(());
     }
     shared.strictness.check_no_query(head.uri.query())?;
-    if takes_body || !upload.has_unread_data(shared).await {
+    if takes_body || !upload.has_unread_data(shared, EMPTY_JSON).await {
         return Ok(());
     }
     shared.strictness.refuse(("admin body", &head.method), || {

@@ -106,7 +106,7 @@ const V2_OTHER: &[(&str, &str)] = &[
         "'isLearner' does not exist in the member",
     ),
     ("DELETE /v2/members/1?force=false", "would ignore the parameter 'force'"),
-    ("DELETE /v2/members/1\n\n{}", "would ignore its body"),
+    ("DELETE /v2/members/1\n\n{\"force\":true}", "would ignore its body"),
 ];
 
 fn v2_request(start: &str, form: &str) -> String {
@@ -154,6 +154,7 @@ async fn requests_of_real_clients_reach_the_member() {
     let v2 = [
         ("PUT /v2/keys/a", "value=1&prevIndex=0"),
         ("DELETE /v2/keys/a?prevIndex=0", ""),
+        ("DELETE /v2/keys/a", "{}"),
         ("PUT /v2/keys/a?prev_exist=false", "dir=true"),
         ("DELETE /v2/keys/a?recursive=false&dir=false", ""),
         ("DELETE /v2/keys/a?recursive=true&prevValue=x", ""),
