@@ -1,6 +1,7 @@
 //! `lock` and `elect`: a holder stops before another one can start, and neither holders nor waiters mind ordinary faults.
 
 use std::fs;
+use std::os::unix::process::CommandExt as _;
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
@@ -33,6 +34,7 @@ impl Running {
             .env("PATH", "/usr/bin:/bin")
             .args(["--endpoints", endpoints])
             .args(words)
+            .process_group(0)
             .current_dir(dir.path());
         Ok(Self { child: command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn()?, dir })
     }
@@ -139,14 +141,23 @@ fn holders_stop_when_their_key_or_lease_is_removed() -> anyhow::Result<()> {
 }
 
 #[test]
-fn sigterm_ends_the_command_and_its_children_before_the_lock_is_released() -> anyhow::Result<()> {
+fn children_of_a_terminated_command_end_before_the_lock_is_released() -> anyhow::Result<()> {
     let member = TestMember::start()?;
-    let work = "exec 9> busy; flock 9; sleep 120 & echo started; wait";
+    let work = "exec 9> busy; flock 9; sleep 120 & kill $$; wait";
     let mut holder = Running::start(&member.url(), &["lock", "--ttl=600", "job", "--", "sh", "-c", work])?;
-    holder.wait_for("started")?;
-    holder.signal(Signal::TERM)?;
     ensure!(holder.wait_exit()? == Some(255) && !is_busy(holder.dir.path())?, "{}", holder.log());
     ensure!(member.client()?.get_prefix("job/")?.kvs.is_empty());
+    member.mark_passed()
+}
+
+#[test]
+fn signal_for_the_process_group_reaches_the_command_once() -> anyhow::Result<()> {
+    let member = TestMember::start()?;
+    let work = "trap 'sleep 1; echo cleaned' EXIT; echo started; sleep 120";
+    let mut holder = Running::start(&member.url(), &["lock", "--ttl=600", "job", "--", "bash", "-c", work])?;
+    holder.wait_for("started")?;
+    rustix::process::kill_process_group(Pid::from_child(&holder.child), Signal::TERM)?;
+    ensure!(holder.wait_exit()? == Some(255) && holder.log().contains("cleaned"), "{}", holder.log());
     member.mark_passed()
 }
 

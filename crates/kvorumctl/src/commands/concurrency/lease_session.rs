@@ -16,6 +16,7 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::deadline::{self, Deadline, POLL_INTERVAL};
 use crate::commands::support::signal::StopSignal;
 use crate::error::{CliError, CliResult};
+use crate::output::eprint_line;
 use crate::session::Session;
 
 /// The more often a lease is renewed, the more of its TTL is left when an election begins.
@@ -190,6 +191,7 @@ impl Drop for LeaseSession {
 }
 
 async fn renew_until_ended(mut renewer: LeaseRenewer, ttl: Duration, deadlines: watch::Sender<Deadline>) {
+    let mut was_refused = false;
     loop {
         let (started, started_since_boot) = (Instant::now(), deadline::now());
         match renewer.renew().await {
@@ -201,6 +203,12 @@ async fn renew_until_ended(mut renewer: LeaseRenewer, ttl: Duration, deadlines: 
                 deadlines.send_replace(Deadline::new(sent_at, ttl));
             }
             // A refusal may pass, and takes nothing from the time that is left.
+            Err(error) if !std::mem::replace(&mut was_refused, true) => {
+                eprint_line(&format!(
+                    "warning: the renewal of the lease was refused: {}",
+                    CliError::from(error).text.unwrap_or_default()
+                ));
+            }
             Err(_) => {}
         }
         sleep_until(started + ttl / RENEWALS_PER_TTL).await;

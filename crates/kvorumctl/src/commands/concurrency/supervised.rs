@@ -10,12 +10,13 @@ use proto::v3lockpb::LockResponse;
 use rustix::io::{FdFlags, fcntl_setfd};
 use tokio::io::AsyncWriteExt as _;
 use tokio::net::unix::pipe;
+use tokio::signal::unix::{SignalKind, signal};
 
 use super::deadline;
 use super::lease_session::{LeaseSession, Loss};
 use super::process_tree::{adopt_orphans, descendants};
 use super::supervisor::{self, Message, setup_error, stop_processes};
-use crate::commands::support::signal::{StopSignal, TERMINATED};
+use crate::commands::support::signal::StopSignal;
 use crate::error::{CliError, CliResult, exit};
 use crate::output::etcdctl_compat;
 
@@ -30,6 +31,8 @@ pub(super) async fn run_under_lock(
     // A shell that has replaced itself by this program may have left children, which are no part of the command.
     let inherited = descendants(&[]);
     adopt_orphans().map_err(setup_error)?;
+    // If the parent has left SIGCHLD ignored, the exit status of the supervisor would be discarded.
+    let _handler = signal(SignalKind::child()).map_err(setup_error)?;
     let (mut sender, receiver) = pipe::pipe().map_err(setup_error)?;
     fcntl_setfd(&receiver, FdFlags::empty()).map_err(setup_error)?;
     // This path also works if the program was upgraded during the wait for the lock.
@@ -57,7 +60,7 @@ pub(super) async fn run_under_lock(
             status = &mut exited => break status,
             Ok(()) = deadlines.changed() => Message::Renewed(*deadlines.borrow_and_update()),
             () = &mut deleted, if !is_deleted => Message::KeyDeleted,
-            code = stop.recv_exit_code() => if code == TERMINATED { Message::Terminate } else { Message::Interrupted },
+            () = stop.recv() => Message::Interrupted,
         };
         is_deleted |= message == Message::KeyDeleted;
     };

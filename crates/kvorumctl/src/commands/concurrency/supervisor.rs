@@ -36,6 +36,9 @@ pub(super) const OWN_STYLE: &str = "own";
 /// The time between SIGTERM and SIGKILL if another client may have the lock already.
 const GRACE_AFTER_DELETION: Duration = Duration::from_millis(500);
 
+/// The time before SIGTERM for the children of a command that a signal has ended. They may have got it too, and be cleaning up.
+const ORPHAN_GRACE: Duration = Duration::from_secs(5);
+
 /// How long processes get to vanish after SIGKILL, before they are reported.
 const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -44,9 +47,8 @@ const KILL_TIMEOUT: Duration = Duration::from_secs(5);
 pub(super) enum Message {
     Renewed(Deadline),
     KeyDeleted,
-    /// `lock` has received SIGTERM, which is meant for the command.
-    Terminate,
-    /// `lock` has received SIGINT, which the terminal sends to the command too.
+    /// `lock` has received SIGINT or SIGTERM. It is not passed on: terminals, `timeout` and systemd send it to the command too,
+    /// and a second one would abort its clean-up.
     Interrupted,
 }
 
@@ -57,7 +59,6 @@ impl Message {
                 format!("{} {}\n", stop_at.as_millis(), kill_at.as_millis())
             }
             Self::KeyDeleted => "deleted\n".to_owned(),
-            Self::Terminate => "terminate\n".to_owned(),
             Self::Interrupted => "interrupted\n".to_owned(),
         }
     }
@@ -66,7 +67,6 @@ impl Message {
         let time = |text: &str| text.parse().ok().map(Duration::from_millis);
         match (line, line.split_once(' ')) {
             ("deleted", _) => Some(Self::KeyDeleted),
-            ("terminate", _) => Some(Self::Terminate),
             ("interrupted", _) => Some(Self::Interrupted),
             (_, times) => {
                 Some(Self::Renewed(Deadline { stop_at: time(times?.0)?, kill_at: time(times?.1)? }))
@@ -98,19 +98,13 @@ pub(crate) fn run(arguments: &[OsString]) -> CliResult {
         let mut command = SupervisedCommand { pid: Pid::from_child(&child), status: None };
         // It fails only for the leader of a process group, which this is not.
         let _session = setsid();
-        let (mut is_terminated, mut has_signaled_orphans) = (false, false);
+        let (mut is_terminated, mut stop_orphans_at) = (false, None);
         let (reason, kill_at) = loop {
             tokio::select! {
                 // A deadline that waits in the pipe counts before the clock is read.
                 biased;
                 line = lines.next_line() => match decode(line) {
                     Some(Message::Renewed(later)) => deadline = later,
-                    Some(Message::Terminate) => {
-                        is_terminated = true;
-                        if command.status.is_none() {
-                            signal_all(&[command.pid], Signal::TERM);
-                        }
-                    }
                     Some(Message::Interrupted) => is_terminated = true,
                     Some(Message::KeyDeleted) => {
                         break (Loss::KeyDeleted.reason(), deadline::now() + GRACE_AFTER_DELETION);
@@ -133,7 +127,8 @@ pub(crate) fn run(arguments: &[OsString]) -> CliResult {
             if !has_children || !is_terminated && status.code().is_some_and(|code| code != 130) {
                 return exit_like(status);
             }
-            if !std::mem::replace(&mut has_signaled_orphans, true) {
+            if deadline::now() >= *stop_orphans_at.get_or_insert(deadline::now() + ORPHAN_GRACE) {
+                stop_orphans_at = Some(Duration::MAX);
                 signal_all(&command.processes(), Signal::TERM);
             }
         };

@@ -6,7 +6,7 @@ use crate::error::{CliError, CliResult};
 
 /// The exit codes that shells use for SIGINT and SIGTERM.
 const INTERRUPTED: u8 = 130;
-pub(crate) const TERMINATED: u8 = 143;
+const TERMINATED: u8 = 143;
 
 /// Listens for the signals.
 pub(crate) struct StopSignal {
