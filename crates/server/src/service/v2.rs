@@ -16,6 +16,9 @@ use crate::service::admission_control::{
 };
 use crate::service::error::{map_command_error, unexpected_outcome};
 
+/// A TTL above 200 years counts as none. Its end could wrap around into the past, and delete the node at once.
+const TTL_SECONDS_MAX: u64 = 200 * 365 * 86_400;
+
 /// What a read has found, and whether children follow its page.
 pub(crate) type V2ReadResult = Result<(Event, bool), V2Error>;
 
@@ -44,8 +47,8 @@ impl Member {
     pub(crate) async fn handle_v2_write(&self, mut write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError> {
         let now = self.wall_time();
         let expires = match ttl {
-            V2Ttl::Never => Expiry::Never,
-            V2Ttl::Seconds(seconds) => Expiry::from_ttl(now, seconds),
+            V2Ttl::Seconds(seconds) if seconds <= TTL_SECONDS_MAX => Expiry::from_ttl(now, seconds),
+            V2Ttl::Never | V2Ttl::Seconds(_) => Expiry::Never,
         };
         match &mut write {
             Write::Set { expiry, .. }

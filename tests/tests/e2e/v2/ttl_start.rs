@@ -55,6 +55,17 @@ fn refresh_that_arrives_late_does_not_shorten_the_ttl() -> anyhow::Result<()> {
 }
 
 #[test]
+fn ttl_of_centuries_does_not_wrap_into_the_past() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
+    for (query, ttl) in [("", "18446744073709551615"), ("?prevExist=true", "10000000000")] {
+        let written =
+            client(&cluster, 0).request("PUT", &format!("/k{query}"), &[("value", "a"), ("ttl", ttl)])?;
+        ensure!(written.status < 300 && written.node("expiration").is_null(), "{written:?}");
+    }
+    cluster.mark_passed()
+}
+
+#[test]
 fn clock_of_the_member_that_is_asked_does_not_count_needs_cc() -> anyhow::Result<()> {
     for flags in KEYSPACES {
         let mut cluster = Cluster::new_unstarted(&config(flags)?)?;
