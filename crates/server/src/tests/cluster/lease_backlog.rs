@@ -32,6 +32,8 @@ async fn leader_with_a_backlog_renews_all_leases_but_those_that_it_ends() {
     grant_two_leases(&cluster).await;
     let (leader, follower) =
         (cluster.member(cluster.leader().await), cluster.member(cluster.follower().await));
+    // A leader knows the time that is left only once it has caught up in its term.
+    leader.lease_time_to_live(LeaseId(1), false).await.expect("answered");
     let stall = leader.applier.stall();
     follower.lease_revoke(LeaseId(2)).await.expect("revoked");
     follower.lease_grant(LeaseId(3), 30).await.expect("granted");

@@ -38,6 +38,7 @@ fn cut_off_standby_sends_its_clients_elsewhere() -> anyhow::Result<()> {
             .context("it is not cut off")?;
         for (method, target, body) in [
             ("PUT", "/v2/keys/refused?value=1", ""),
+            ("GET", "/v2/keys/", ""),
             ("GET", "/v2/keys/?wait=true", ""),
             ("POST", "/v3/kv/put", r#"{"key":"a2V5"}"#),
             ("POST", "/v3/kv/range", r#"{"key":"a2V5"}"#),
@@ -50,7 +51,7 @@ fn cut_off_standby_sends_its_clients_elsewhere() -> anyhow::Result<()> {
         }
         let error = member.client()?.put("key", "refused").err().context("a write is accepted")?;
         ensure!(error.to_string().contains("there is no connection available"), "{error}");
-        assert_eq!(send(member, "curl", "GET", "/v2/keys/", "")?.status, stale_status);
+        assert_eq!(send(member, "curl", "GET", "/v2/keys/?quorum=false", "")?.status, stale_status);
         assert_eq!(member.client()?.get_serializable("key").is_ok(), stale_status == 200);
         assert_eq!(send(member, "curl", "GET", "/livez", "")?.status, 200);
         member.client()?.status()?;

@@ -82,12 +82,12 @@ fn running_member_that_missed_a_restore_turns_clients_away_while_it_sees_that() 
         restore_snapshot(&cluster, number, &snapshot, "restored")?;
     }
     ensure!(
-        get("/v2/keys/")?.status == 200 && client.get_serializable("key")?.is_some(),
+        get("/v2/keys/?quorum=false")?.status == 200 && client.get_serializable("key")?.is_some(),
         "silence is no evidence"
     );
 
     cluster.start_members(&[0, 1])?;
-    let refusal = until(TIMEOUT, || get("/v2/keys/").ok().filter(|reply| reply.status == 503));
+    let refusal = until(TIMEOUT, || get("/v2/keys/?quorum=false").ok().filter(|reply| reply.status == 503));
     ensure!(refusal.context("it serves old data")?.body_text().contains("a restore that it has missed"));
     ensure!(client.get_serializable("key").is_err() && get("/livez")?.status == 200);
     ensure!(watch.receive()?.is_some_and(|line| line.contains("error")), "the watch goes on");
