@@ -68,10 +68,11 @@ fn each_page_is_a_slice_of_the_whole_listing() -> anyhow::Result<()> {
 }
 
 #[test]
-fn page_parameters_are_checked_only_for_reads() -> anyhow::Result<()> {
+fn page_parameters_are_checked_except_in_waits() -> anyhow::Result<()> {
     for flags in TREE_AND_BRIDGE {
         let (_server, mut client) = start(flags)?;
-        let index = client.request("PUT", "/d/a?limit=x", &[("value", "1")])?.modified_index();
+        ensure!(client.request("PUT", "/d/a?limit=1", &[("value", "1")])?.error_code() == 209);
+        let index = client.request("PUT", "/d/a", &[("value", "1")])?.modified_index();
         let event = client.request("GET", &format!("/d/a?limit=x&wait=true&waitIndex={index}"), &[])?;
         ensure!(event.node("value") == "1", "{event:?}");
         for bad in [
