@@ -173,18 +173,7 @@ impl<'a> FieldSearch<'a> {
     }
 
     fn skip_value(&mut self, first: &'a [u8]) -> Result<(), Stop> {
-        let (mut token, mut depth) = (first, 0_usize);
-        loop {
-            match token {
-                b"{" | b"[" => depth += 1,
-                b"}" | b"]" => depth = depth.checked_sub(1).ok_or(Stop::Syntax)?,
-                _ => {}
-            }
-            if depth == 0 {
-                return Ok(());
-            }
-            token = self.next_token()?;
-        }
+        crate::codec::json_tokens::skip_value(&mut self.tokens, first).ok_or(Stop::Syntax)
     }
 }
 

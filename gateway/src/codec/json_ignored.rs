@@ -240,18 +240,7 @@ impl<'t, T: Iterator<Item = &'t [u8]>> Walk<'_, T> {
     }
 
     fn skip_value(&mut self, first: &'t [u8]) -> Result<(), Stop> {
-        let (mut token, mut depth) = (first, 0_usize);
-        loop {
-            match token {
-                b"{" | b"[" => depth += 1,
-                b"}" | b"]" => depth = depth.checked_sub(1).ok_or(Stop::Syntax)?,
-                _ => {}
-            }
-            if depth == 0 {
-                return Ok(());
-            }
-            token = self.next_token()?;
-        }
+        crate::codec::json_tokens::skip_value(&mut self.tokens, first).ok_or(Stop::Syntax)
     }
 }
 

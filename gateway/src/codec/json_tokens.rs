@@ -41,6 +41,22 @@ impl<'a> Iterator for Tokens<'a> {
     }
 }
 
+/// Skips the rest of the value that begins with the token `first`. `None` if the value does not end.
+pub(crate) fn skip_value<'a>(tokens: &mut impl Iterator<Item = &'a [u8]>, first: &'a [u8]) -> Option<()> {
+    let (mut token, mut depth) = (first, 0_usize);
+    loop {
+        match token {
+            b"{" | b"[" => depth += 1,
+            b"}" | b"]" => depth = depth.checked_sub(1)?,
+            _ => {}
+        }
+        if depth == 0 {
+            return Some(());
+        }
+        token = tokens.next()?;
+    }
+}
+
 fn is_punctuation(byte: u8) -> bool {
     matches!(byte, b'{' | b'}' | b'[' | b']' | b':' | b',')
 }
