@@ -59,8 +59,12 @@ fn allowed_certificate_authenticates_only_same_origin_requests() -> anyhow::Resu
         ("client", &own, "kv/range", "a2V5LQ==", "permission denied"),
         ("root", &own, "kv/range", "a2V5LQ==", NOT_LISTED),
     ] {
-        let request =
-            [&format!("{url}/ui/api/v3/{path}"), "-d", &format!(r#"{{"key":"{key}","prefix":"{key}"}}"#)];
+        let body = match path {
+            "kv/range" => format!(r#"{{"key":"{key}"}}"#),
+            "keyspace/prefixstats" => format!(r#"{{"prefix":"{key}"}}"#),
+            _ => "{}".to_owned(),
+        };
+        let request = [&format!("{url}/ui/api/v3/{path}"), "-d", &body];
         let answer = curl_with_response_headers(&pki, name, &[header], &request)?;
         ensure!(answer.contains(expected), "{name} {header} {path}: {answer}");
     }

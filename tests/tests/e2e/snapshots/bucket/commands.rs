@@ -36,7 +36,8 @@ fn saved_snapshot_is_encrypted_for_age_and_never_replaced() -> anyhow::Result<()
     let client = ::tests::Client::new(node.address())?;
     (0..18).try_for_each(|at| client.put(&format!("{at}"), &"x".repeat(1 << 20)).map(drop))?;
     let save = |target: &str, recipients: &str| {
-        store.kvorumctl(&["snapshot", "save", target, "--endpoints", &node.url(), "--recipients", recipients])
+        let encryption: &[&str] = if recipients.is_empty() { &[] } else { &["--recipients", recipients] };
+        store.kvorumctl(&[&["snapshot", "save", target, "--endpoints", &node.url()], encryption].concat())
     };
     succeeded(&save(&format!("{PREFIX}/"), &recipient)?)?;
     let prefix = open_prefix(&store)?;
