@@ -46,7 +46,7 @@ fn revoked_member_loses_its_connections_and_gets_no_later_write() -> anyhow::Res
     let key = |member: &StandaloneServer| format!("{}/v2/keys/later", member.https_url());
     let put = || run_curl(&pki, Some("client"), &["-XPUT", &key(&members[0])]).ok();
     until(TIMEOUT, || put().filter(|answer| answer.body.contains("modifiedIndex"))).context("no write")?;
-    let got = run_curl(&pki, Some("client"), &[&key(&members[2])])?;
+    let got = run_curl(&pki, Some("client"), &[&format!("{}?quorum=false", key(&members[2]))])?;
     ensure!(got.body.contains("Key not found"), "{got:?}");
     Ok(())
 }
