@@ -153,7 +153,8 @@ fn children_of_a_terminated_command_end_before_the_lock_is_released() -> anyhow:
 #[test]
 fn signal_for_the_process_group_reaches_the_command_once() -> anyhow::Result<()> {
     let member = TestMember::start()?;
-    let work = "trap 'sleep 1; echo cleaned' EXIT; echo started; sleep 120";
+    // The child reports the start: bash puts off a signal that arrives just before it forks, until that child has ended.
+    let work = "trap 'sleep 1; echo cleaned' EXIT; sh -c 'echo started; exec sleep 120'";
     let mut holder = Running::start(&member.url(), &["lock", "--ttl=600", "job", "--", "bash", "-c", work])?;
     holder.wait_for("started")?;
     rustix::process::kill_process_group(Pid::from_child(&holder.child), Signal::TERM)?;
