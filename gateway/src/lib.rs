@@ -42,9 +42,6 @@ mod router;
 
 mod server;
 
-#[doc(hidden)]
-mod deprecated;
-
 pub use context::Connection;
 pub use cors::CorsConfig;
 pub use limits::Limits;
@@ -57,8 +54,6 @@ pub mod wire {
     pub use crate::codec::grpc_status::{STATUS, status_headers};
     pub use crate::conn::authority::AuthorityFixer;
     pub use crate::conn::request_target::RequestLine;
-    #[doc(hidden)]
-    pub use crate::deprecated::wire::*;
     pub use crate::router::is_console_path;
     pub use crate::status::RpcError;
     pub use crate::strict::{IgnoredPartError, Strictness};

@@ -3,7 +3,6 @@
 //! The gateway depends on this crate only, so its tests can use a fake member.
 
 mod auth;
-mod deprecated;
 mod error;
 mod events;
 mod lease;
@@ -16,8 +15,6 @@ pub mod version;
 mod watch;
 
 pub use auth::{AuthReply, AuthRequest, Caller};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use error::{ApiError, Code};
 pub use events::{ClusterEvent, ClusterEventKind};
 pub use lease::{GrantedLease, LeaseStatus};
@@ -210,14 +207,7 @@ pub trait Member: Send + Sync + 'static {
     async fn wait_for_election(&self) {}
 
     /// Whether authentication is currently enabled.
-    #[expect(deprecated, reason = "earlier implementations have only that method")]
     fn auth_enabled(&self) -> bool {
-        self.guards()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `auth_enabled`")]
-    fn guards(&self) -> bool {
         false
     }
 
@@ -236,14 +226,7 @@ pub trait Member: Send + Sync + 'static {
 
     /// Waits until this member must know the caller's token, which another member may have issued just now. Must be
     /// awaited before a stream starts.
-    #[expect(deprecated, reason = "earlier implementations have only that method")]
-    async fn wait_for_token(&self) {
-        self.greet().await;
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `wait_for_token`")]
-    async fn greet(&self) {}
+    async fn wait_for_token(&self) {}
 
     /// Waits until this member has begun to stop. Calls that may wait forever end then.
     async fn draining(&self) {

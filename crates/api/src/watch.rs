@@ -79,9 +79,8 @@ pub trait WatchStream: Send {
 
     /// Another response that was received together with the last one from [`WatchStream::poll_next`]. This is cheaper
     /// than polling again. Must be called directly after that, without awaiting anything in between.
-    #[expect(deprecated, reason = "earlier implementations have only that method")]
     fn next_buffered(&mut self) -> Option<WatchReply> {
-        self.at_hand()
+        None
     }
 
     /// Allows responses whose events have to be read through [`WatchStream::take_stored_events`].
@@ -96,46 +95,11 @@ pub trait WatchStream: Send {
     fn backpressure_listener(&self) -> Option<Box<dyn Fn(bool) + Send + Sync>> {
         None
     }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `next_buffered`")]
-    fn at_hand(&mut self) -> Option<WatchReply> {
-        None
-    }
 }
 
 impl dyn WatchStream + '_ {
     /// Waits for the next response. Cancel safe: no response is lost if the future is dropped.
     pub async fn next(&mut self) -> Result<WatchReply, ApiError> {
         poll_fn(|context| self.poll_next(context)).await
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    /// Implements the trait with the method names of earlier releases.
-    struct LegacyWatchStream;
-
-    impl WatchStream for LegacyWatchStream {
-        fn create(&mut self, _: WatchSpec) {}
-
-        fn cancel(&mut self, _: WatchId) {}
-
-        fn progress(&mut self) {}
-
-        fn poll_next(&mut self, _: &mut Context<'_>) -> Poll<Result<WatchReply, ApiError>> {
-            Poll::Pending
-        }
-
-        fn at_hand(&mut self) -> Option<WatchReply> {
-            Some(WatchReply { header: Header::default(), id: WatchId(7), body: WatchBody::Created })
-        }
-    }
-
-    #[test]
-    fn next_buffered_defaults_to_deprecated_method() {
-        assert_eq!(LegacyWatchStream.next_buffered().map(|reply| reply.id), Some(WatchId(7)));
     }
 }

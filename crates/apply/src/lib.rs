@@ -10,8 +10,6 @@ mod authorize;
 mod budget;
 mod content_hash;
 mod conversion;
-#[doc(hidden)]
-mod deprecated;
 mod error;
 mod executor;
 mod fingerprint;
@@ -44,8 +42,6 @@ pub use authorize::{authorize, authorize_keys, authorize_txn};
 pub use budget::MemoryBudget;
 pub use content_hash::{HASH_STEP_BYTES, content_hash};
 pub use conversion::EtcdConversionRecord;
-#[doc(hidden)]
-pub use deprecated::*;
 pub use error::{ApplyError, ForceNewClusterError, OpenError, RestoreClusterError};
 pub use executor::is_refused_under_nospace;
 pub use fingerprint::{FINGERPRINTS_MAX, Fingerprint, Fingerprints};

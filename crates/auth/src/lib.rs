@@ -7,8 +7,6 @@
 //! INVARIANT: once the changed rows are staged and written, the rows on disk and the data in memory are equal.
 //! INVARIANT: every change of permissions increases the revision, and invalidates earlier decisions.
 
-#[doc(hidden)]
-mod deprecated;
 mod state;
 
 mod accounts;

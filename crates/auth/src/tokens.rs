@@ -6,8 +6,6 @@ mod options;
 mod signed;
 mod simple;
 
-#[doc(hidden)]
-pub use crate::deprecated::*;
 pub use options::{Method, Options, OptionsError, SignedOptions};
 pub use signed::{SetUpError, SignError, Signer};
 pub use simple::{MergeError, PREFIX_CHARS, SimpleTokens, TOKENS_MAX, TokenCursor};

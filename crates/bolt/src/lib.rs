@@ -9,8 +9,6 @@
 //! [`DEPTH_MAX`] levels are rejected.
 //! INVARIANT: writing needs memory for one page per level, regardless of the amount of data.
 
-#[doc(hidden)]
-mod deprecated;
 mod fnv;
 mod format;
 mod reader;
@@ -20,8 +18,6 @@ mod writer;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
-pub use deprecated::*;
 pub use format::{DEPTH_MAX, PAGE_BYTES_MAX};
 pub use reader::{BoltError, ReadAt, Reader};
 pub use rows::{Row, Rows};

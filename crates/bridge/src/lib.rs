@@ -8,8 +8,6 @@
 //! INVARIANT: a successful write creates exactly one revision; a refused write changes nothing.
 
 mod change;
-#[doc(hidden)]
-mod deprecated;
 mod event_hint;
 mod events;
 mod expire;
@@ -22,8 +20,6 @@ use types::v2::Timestamp;
 use types::{Index, LeaseId};
 
 pub use change::{ApplyError, WriteContext, WriteOutcome, apply};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use events::{EventBuilder, EventHistoryChunk, SEEK_CHANGES_MAX};
 pub use expire::expire;
 pub use layout::Layout;

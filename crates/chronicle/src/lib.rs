@@ -9,8 +9,6 @@
 //! INVARIANT: [`EntryCursor`] returns every entry after a given index once, in order and without gaps, or fails.
 
 mod cursor;
-#[doc(hidden)]
-mod deprecated;
 mod file_names;
 mod format;
 mod plan;
@@ -22,8 +20,6 @@ mod writer;
 mod tests;
 
 pub use cursor::{CursorError, EntryCursor};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use file_names::{LogEnd, LogFile, SnapshotFile, SnapshotSummary, log_files, snapshot_files};
 pub use format::{Chunk, Entry, FileHeader};
 pub use plan::{

@@ -15,8 +15,6 @@ mod client;
 mod codec;
 mod config;
 mod connection;
-#[doc(hidden)]
-mod deprecated;
 mod discovery;
 mod endpoint;
 mod error;
@@ -36,8 +34,6 @@ pub use call::Call;
 pub use client::Client;
 pub use config::{Config, Credentials, Tls, TlsFiles};
 pub use connection::{Transport, is_listening, open_http1, open_http2, open_socket};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use discovery::{DiscoveryError, SrvRecord, discover, srv_records};
 pub use endpoint::{Endpoint, EndpointError};
 pub use error::{ClientError, EndpointFailure};

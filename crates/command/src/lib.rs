@@ -9,8 +9,6 @@
 
 mod auth;
 mod decode;
-#[doc(hidden)]
-mod deprecated;
 mod encode;
 mod label;
 mod lease_changes;
@@ -27,8 +25,6 @@ use types::v2::{self, Timestamp};
 use types::{AlarmKind, AuthChange, Author, DeleteRange, Index, LeaseId, MemberId, MemberRecord, Put, Txn};
 
 pub use decode::{DecodeError, decode_commands, decode_commands_with_authors, decode_entry_items};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use encode::{encode_hash_check, encode_history_id, encode_level};
 pub use lease_changes::lease_changes;
 pub use outcome::{CommandError, Effect, GrantedLease, Outcome, V2BridgeWriteResult};

@@ -7,7 +7,6 @@
 //! This crate has no state. A call that fails or is dropped withdraws its key, unless its member stops: then the client
 //! can repeat it, and keeps its place.
 
-mod deprecated;
 mod election;
 mod error;
 mod lock;
@@ -16,8 +15,6 @@ mod observe;
 mod session;
 mod wait;
 
-#[doc(hidden)]
-pub use deprecated::*;
 pub use election::{CampaignReply, LeaderKey, campaign, leader, proclaim, resign};
 pub use lock::{LockReply, lock, unlock};
 pub use observe::{Observer, observe};

@@ -11,8 +11,6 @@
 //! INVARIANT: a read is released at an index that was committed after the read began, by a leader that has committed an
 //! entry in its term.
 
-#[doc(hidden)]
-mod deprecated;
 mod driver;
 mod entry_context;
 mod logger;
@@ -25,8 +23,6 @@ mod status;
 mod storage;
 mod sync;
 
-#[doc(hidden)]
-pub use deprecated::*;
 pub use driver::wal_writer::persist_appends;
 pub use driver::{Driver, DriverConfig, DriverError, QueueError, ReplicaHandle, Sink};
 pub use mailbox::{Closed, Mailbox};

@@ -234,6 +234,7 @@ impl Sink<&'static str, &'static str> for RecordingSink {
                 .extend(entries.into_iter().flat_map(|entry| entry.tickets).map(|(_, ticket)| ticket));
         });
     }
+    fn raft_state_changed(&self, _: crate::RaftState) {}
     fn wake_applier(&self) {}
     fn apply_here(&self) {}
     fn readable(&self, reads: Vec<ConfirmedReads<&'static str>>) {

@@ -5,13 +5,9 @@
 
 mod cache;
 mod connect;
-#[doc(hidden)]
-mod deprecated;
 mod lookup;
 mod srv;
 
 pub use connect::{SYN_INTERVAL, connect, connect_from};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use lookup::{prefetch, resolve_host, reverse_lookup};
 pub use srv::{lookup_srv, srv_resolver};

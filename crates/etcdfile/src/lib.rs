@@ -6,8 +6,6 @@
 //! INVARIANT: the separate bucket is only used if nothing was written to the file since this crate created it.
 
 mod buckets;
-#[doc(hidden)]
-mod deprecated;
 mod digest;
 mod export;
 mod external_sort;
@@ -19,8 +17,6 @@ mod messages;
 mod pipeline;
 mod revision;
 
-#[doc(hidden)]
-pub use deprecated::*;
 pub use digest::{Digest, digest, storage_version};
 pub use export::{ExportError, PreparedExport, write, write_with_history};
 pub use hash::{BucketHash, HistoryHash, hash_etcd, hash_history};

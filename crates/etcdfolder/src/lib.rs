@@ -9,8 +9,6 @@
 mod applier;
 mod data_dir;
 mod database;
-#[doc(hidden)]
-mod deprecated;
 mod digest;
 mod error;
 mod go_time;
@@ -28,8 +26,6 @@ mod v2_users;
 mod version;
 
 pub use data_dir::{DataDirError, EtcdDataDir};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use digest::StateDigest;
 pub use error::DirImportError;
 pub use import::{DataDirImport, import_dir};

@@ -20,8 +20,6 @@
 //! INVARIANT: `format` is durable before anything is written to `wal`, `db` or `snap_dir`.
 
 mod control;
-#[doc(hidden)]
-mod deprecated;
 mod fence;
 mod generation;
 mod nested_data_dir;
@@ -40,8 +38,6 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 pub use control::{ControlData, ControlFile};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use fence::{last_moved_aside, move_fenced_aside, read_fence, write_fence};
 pub use generation::{Generation, Generations};
 pub use nested_data_dir::{NESTED, is_link_or_mount, link_inner_data_dir, member_dir};

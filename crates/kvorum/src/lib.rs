@@ -6,10 +6,6 @@
 pub mod commands;
 pub mod config;
 mod demo;
-mod deprecated;
 pub mod flags;
 mod proxy;
 pub mod runtime;
-
-#[doc(hidden)]
-pub use deprecated::*;

@@ -8,8 +8,6 @@ mod arg_order;
 mod command_line;
 mod commands;
 mod contexts;
-#[doc(hidden)]
-mod deprecated;
 mod environment;
 mod error;
 mod etcdutl;

@@ -20,9 +20,6 @@ use crate::session::Session;
 use crate::usage::print_help_or_fail;
 use crate::v2;
 
-#[doc(hidden)]
-#[expect(deprecated, reason = "its released path")]
-pub use crate::deprecated::World;
 pub use crate::invocation::Invocation;
 
 /// Given flags by name.

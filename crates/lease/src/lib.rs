@@ -9,8 +9,6 @@
 //! INVARIANT: a key is attached to a lease if and only if the live version of the key names the lease.
 
 mod backlog;
-#[doc(hidden)]
-mod deprecated;
 mod expirer;
 mod lessor;
 mod row;
@@ -20,8 +18,6 @@ mod table;
 mod tests;
 
 pub use backlog::{Backlog, UnappliedChanges};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use expirer::{Expirer, ExpiryCommand, ExpiryObservation};
 pub use lessor::{Checkpoint, ExpiryBatchLimit, LeaseRef, Lessor, RenewalResult, STALL_MS};
 pub use table::{LEASES_MAX, LeaseError, LeaseInfo, Leases, OpenError, TTL_MAX_SECONDS};

@@ -6,8 +6,6 @@
 //! INVARIANT: the id of a removed member is never used again.
 //! INVARIANT: the rows on disk and the list in memory contain the same members.
 
-#[doc(hidden)]
-mod deprecated;
 mod id;
 mod initial;
 mod loopback;
@@ -18,8 +16,6 @@ mod rules;
 mod sites;
 mod strict_reconfig;
 
-#[doc(hidden)]
-pub use deprecated::*;
 pub use id::{cluster_id, joining_member_id, member_id};
 pub use initial::{InitialCluster, InitialClusterError};
 pub use loopback::{

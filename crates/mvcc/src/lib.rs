@@ -23,8 +23,6 @@ mod cache;
 mod check;
 mod count_cache;
 mod delta;
-#[doc(hidden)]
-mod deprecated;
 mod error;
 mod estimate;
 mod events;
@@ -51,8 +49,6 @@ mod writer;
 
 pub use budget::with_memory_check;
 pub use check::{CheckReport, check};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use error::{Damage, OpenError, PhysicalCompactionError, ReadError, RequestError, WriteError};
 pub use estimate::RangeCostEstimate;
 pub use events::{Change, Changes, HistoryChunk};

@@ -23,9 +23,6 @@ mod grpc;
 mod tcp;
 mod v2;
 
-#[doc(hidden)]
-mod deprecated;
-
 pub use discovery::{Endpoints, EndpointsError};
 pub use grpc::{GrpcProxy, Registration};
 pub use server::{Port, Server};

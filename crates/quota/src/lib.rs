@@ -5,12 +5,8 @@
 
 mod alarms;
 mod compactor;
-#[doc(hidden)]
-mod deprecated;
 mod monitor;
 
 pub use alarms::{Alarms, OpenError};
 pub use compactor::{Compactor, Retention};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use monitor::{QuotaMonitor, QuotaStatus, Threshold};

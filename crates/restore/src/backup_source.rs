@@ -90,7 +90,7 @@ impl BackupSource {
             announce(&source.path);
             match archive {
                 Some((backups, plan)) => backups.restore(source, plan, member),
-                None => Ok(restore(source, None, member)?),
+                None => Ok(restore(source, member)?),
             }
         })
     }

@@ -14,10 +14,7 @@ use stdx::error_chain;
 use types::{HistoryId, Index, MemberId, Revision};
 
 use crate::create::restore_snapshot;
-use crate::source::FileFormat;
-use crate::{
-    ArchiveError, Progress, RestoreError, RestorePlan, RestoreReport, SnapshotSource, SourceError, WalArchive,
-};
+use crate::{ArchiveError, Progress, RestoreError, RestorePlan, RestoreReport, SnapshotSource, SourceError};
 
 /// The files of a location, as they were listed once.
 #[derive(Debug)]
@@ -98,12 +95,6 @@ pub struct RestorePoint {
     pub gap: Option<Index>,
 }
 
-impl WalArchive {
-    pub(crate) fn list(&self) -> Result<Backups, RestoreError> {
-        Backups::list(Location::directory(&self.folder))
-    }
-}
-
 impl Backups {
     /// Lists a location.
     pub fn list(location: Location) -> Result<Self, RestoreError> {
@@ -175,7 +166,7 @@ impl Backups {
         target: Target,
         named: Option<&mut SnapshotSource>,
     ) -> Result<Plan, RecoveryError> {
-        let named = named.map(describe_named).transpose()?;
+        let named = named.map(|source| describe_named(source)).transpose()?;
         let (location, mut errors) = (self.location.clone(), Vec::new());
         let plan = self.catalog().plan(target, named.as_ref(), &mut |files| {
             let (rounds, found) = read_rounds(&location, files);
@@ -251,7 +242,7 @@ fn is_damage(error: &SourceError) -> bool {
     match error {
         SourceError::Io { source, .. } => bucket::is_damage(source),
         SourceError::Unsummed(_) | SourceError::Foreign(_) | SourceError::Damaged { .. } => true,
-        SourceError::Newer { .. } | SourceError::Stopped => false,
+        SourceError::Stopped => false,
     }
 }
 
@@ -274,14 +265,9 @@ fn read_bolt_summary(source: &SnapshotSource) -> Result<Option<(Index, SnapshotS
 }
 
 /// What a plan must know of a snapshot that the operator has named. Only the name of an automatic one has its time.
-fn describe_named(source: &mut SnapshotSource) -> Result<ListedSnapshot, RecoveryError> {
-    let (index, summary) = match source.format() {
-        FileFormat::Bolt => read_bolt_summary(source)?.ok_or(ArchiveError::NotOurs)?,
-        FileFormat::Archive => {
-            let head = source.read_archive_header()?;
-            (head.id.index, SnapshotSummary::new(head.cluster, head.id.term, head.revision, None))
-        }
-    };
+fn describe_named(source: &SnapshotSource) -> Result<ListedSnapshot, RecoveryError> {
+    source.check_format()?;
+    let (index, summary) = read_bolt_summary(source)?.ok_or(ArchiveError::NotOurs)?;
     let (member, seconds) = SnapshotFile::parse(&source.path)
         .map_or((MemberId(0), ListedSnapshot::UNKNOWN_SECONDS), |file| (file.member, file.seconds));
     Ok(ListedSnapshot::new(SnapshotFile { index, seconds, member, path: source.path.clone() }, Some(summary)))

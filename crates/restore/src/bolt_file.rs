@@ -15,8 +15,7 @@ use stdx::Sha256;
 use types::{MemberId, MemberRecord, Revision, Term};
 
 use crate::create::{open_store, open_without_keys};
-use crate::source::FileFormat;
-use crate::{Digest, Origin, RestoreError, SnapshotSource, SourceError};
+use crate::{Origin, RestoreError, SnapshotSource, SourceError};
 
 /// The size of the SHA-256 at the end of the file.
 const CHECKSUM_BYTES: u64 = 32;
@@ -59,6 +58,19 @@ impl ReadAt for UnverifiedFile<'_> {
     }
 }
 
+/// The summary of a snapshot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Digest {
+    /// The revision of the v3 keyspace.
+    pub revision: Revision,
+    /// The number of rows, as etcdctl counts them.
+    pub rows: u64,
+    /// A checksum of all rows.
+    pub hash: u32,
+    /// The size of the file in bytes.
+    pub bytes: u64,
+}
+
 impl SnapshotSource {
     /// Checks that the file is complete, and that its checksum is present and correct.
     pub(crate) fn verify_bolt_file(&self) -> Result<(), SourceError> {
@@ -84,7 +96,8 @@ impl SnapshotSource {
     }
 
     /// Summarizes the file like etcdctl.
-    pub(crate) fn bolt_file_digest(&self) -> Result<Digest, SourceError> {
+    pub fn digest(&self) -> Result<Digest, SourceError> {
+        self.check_format()?;
         match self.verify_bolt_file() {
             // Like etcdctl, also accept files without a checksum.
             Ok(()) | Err(SourceError::Unsummed(_)) => {}
@@ -98,9 +111,6 @@ impl SnapshotSource {
 
     /// The storage version that the file records, if any.
     pub fn storage_version(&self) -> Result<Option<String>, SourceError> {
-        if self.format() != FileFormat::Bolt {
-            return Ok(None);
-        }
         Reader::open(self)
             .and_then(|reader| etcdfile::storage_version(&reader))
             .map_err(|error| self.bolt_error(error))

@@ -14,11 +14,7 @@ use store::{Options, Store, StoreError};
 use types::{ClusterId, FORCED_TERMS, Index, Revision, Term};
 use wal::{HardState, Identity, Wal};
 
-use crate::source::FileFormat;
-use crate::{
-    ArchiveError, Backups, RecoveryTarget, ReplayReport, RestorePlan, SnapshotSource, SourceError,
-    WalArchive, from_data_dir,
-};
+use crate::{ArchiveError, ReplayReport, RestorePlan, SnapshotSource, SourceError, from_data_dir};
 
 /// The temporary directory of the imported database, inside the directory for snapshots.
 pub(crate) const RECEIVED: &str = "restore.recv";
@@ -172,27 +168,9 @@ pub fn unfinished_restore(data_dir: &Path) -> Option<PathBuf> {
         .find(|path| path.exists())
 }
 
-/// Creates the data directory of `plan` from a snapshot, optionally continued with an archive.
-pub fn restore(
-    source: &mut SnapshotSource,
-    archive: Option<&WalArchive>,
-    plan: &RestorePlan,
-) -> Result<RestoreReport, RestoreError> {
-    let mut backups = archive.map(WalArchive::list).transpose()?;
-    restore_with_backups(source, backups.as_mut().zip(archive.map(|archive| archive.goal)), plan)
-}
-
-/// Like [`restore`], with the archive of any location.
-pub fn restore_with_backups(
-    source: &mut SnapshotSource,
-    archive: Option<(&mut Backups, RecoveryTarget)>,
-    plan: &RestorePlan,
-) -> Result<RestoreReport, RestoreError> {
-    let Some((backups, goal)) = archive else {
-        return restore_snapshot(source, plan, |_, origin, _| Ok(origin));
-    };
-    let files = backups.plan(goal.into(), Some(source))?;
-    Ok(backups.restore(source, &files, plan)?)
+/// Creates the data directory of `plan` from a snapshot.
+pub fn restore(source: &mut SnapshotSource, plan: &RestorePlan) -> Result<RestoreReport, RestoreError> {
+    restore_snapshot(source, plan, |_, origin, _| Ok(origin))
 }
 
 /// Creates the data directory from a snapshot. `replay` can continue the database in the directory that it is given.
@@ -209,12 +187,10 @@ pub(crate) fn restore_snapshot<E: From<RestoreError>>(
     })
 }
 
-/// Runs the checks that come before the import. A bbolt file's checksum is left to [`import_snapshot`].
+/// Runs the checks that come before the import. The checksum is left to [`import_snapshot`].
 pub(crate) fn verify_snapshot(source: &mut SnapshotSource, plan: &RestorePlan) -> Result<(), RestoreError> {
-    match source.format() {
-        FileFormat::Archive => Ok(source.verify_archive()?),
-        FileFormat::Bolt => Ok(source.check_bolt_length(plan.skip_hash_check)?),
-    }
+    source.check_format()?;
+    Ok(source.check_bolt_length(plan.skip_hash_check)?)
 }
 
 /// Creates a database in the directory `received`, which must not exist.
@@ -223,10 +199,10 @@ pub(crate) fn import_snapshot(
     received: &Path,
     plan: &RestorePlan,
 ) -> Result<Origin, RestoreError> {
-    match source.format() {
-        FileFormat::Archive => import_snapshot_archive(source, received, plan),
-        FileFormat::Bolt if plan.skip_hash_check => source.import_bolt_file(received),
-        FileFormat::Bolt => source.import_and_verify_bolt_file(received),
+    if plan.skip_hash_check {
+        source.import_bolt_file(received)
+    } else {
+        source.import_and_verify_bolt_file(received)
     }
 }
 
@@ -319,19 +295,6 @@ fn is_missing_dir(path: &Path) -> Option<bool> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Some(true),
         Ok(false) | Err(_) => None,
     }
-}
-
-fn import_snapshot_archive(
-    source: &mut SnapshotSource,
-    received: &Path,
-    plan: &RestorePlan,
-) -> Result<Origin, RestoreError> {
-    let head = source.unpack_archive(received).map_err(|error| match error {
-        // The source was readable in the first pass, so this is a write error.
-        SourceError::Io { source, .. } => RestoreError::Disk { path: plan.data_dir.clone(), source },
-        other => other.into(),
-    })?;
-    Ok(Origin::Kvorum(head))
 }
 
 /// Makes the database in `received` that of the new member in `folder`, and creates its WAL.

@@ -9,7 +9,6 @@ use mvcc::{HashKv, Mvcc, OpenError, ReadError};
 use types::Revision;
 
 use crate::create::open_store;
-use crate::source::FileFormat;
 use crate::{RestoreError, SnapshotSource};
 
 /// The hash of the history.
@@ -50,16 +49,12 @@ pub fn hash_file(
     at: Option<Revision>,
     place: &Path,
 ) -> Result<FileHash, HashError> {
-    if source.format() == FileFormat::Bolt
-        && let Some(found) = source.hash_etcd_file(at)?
-    {
+    source.check_format().map_err(RestoreError::from)?;
+    if let Some(found) = source.hash_etcd_file(at)? {
         return Ok(found);
     }
     let database = place.join("database");
-    match source.format() {
-        FileFormat::Archive => drop(source.unpack_archive(&database).map_err(RestoreError::from)?),
-        FileFormat::Bolt => drop(source.import_bolt_file(&database)?),
-    }
+    source.import_bolt_file(&database)?;
     let store = open_store(&database).map_err(RestoreError::from)?;
     let mvcc = Mvcc::open(Arc::new(store))?;
     let revision = at.unwrap_or_else(|| mvcc.revision());

@@ -17,9 +17,6 @@ mod bump;
 mod convert;
 mod create;
 mod defragment;
-#[doc(hidden)]
-mod deprecated;
-mod digest;
 mod from_data_dir;
 mod hash;
 mod live_copy;
@@ -35,16 +32,12 @@ mod timestamp;
 
 pub use backup_source::BackupSource;
 pub use backups::{Backups, RecoveryError, RestorePoint};
+pub use bolt_file::Digest;
 pub use convert::{
     Conversion, ConvertError, DirLayout, MemberIdentity, StagingDir, repair_wal_link, space_needed,
 };
-pub use create::{
-    Origin, RestoreError, RestoreReport, restore, restore_data_dir, restore_with_backups, unfinished_restore,
-};
+pub use create::{Origin, RestoreError, RestoreReport, restore, restore_data_dir, unfinished_restore};
 pub use defragment::{DefragReport, defragment};
-#[doc(hidden)]
-pub use deprecated::*;
-pub use digest::{Digest, DigestError, digest};
 pub use folder::{create_data_dir_as_owner, create_files_as_owner_of};
 pub use from_data_dir::{check_data_dir, data_dir_owner, is_kvorum_dir};
 pub use hash::{FileHash, HashError, hash_file};
@@ -52,7 +45,7 @@ pub use locate::{LocateError, MANUAL_PREFIX};
 pub use old_data::OldData;
 pub use plan::{PlanError, RestorePlan};
 pub use rehearsal::{EtcdSnapshot, RehearsalError, RehearsalReport};
-pub use replay::{ArchiveError, RecoveryTarget, ReplayReport, WalArchive};
+pub use replay::{ArchiveError, ReplayReport};
 pub use restored_auth::RestoredAuth;
 pub use source::{Progress, SnapshotSource, SourceError};
 pub use stage::{MemberSpec, StageError, StagedRestore};

@@ -111,8 +111,7 @@ impl EtcdSnapshot {
         let failed = |source| to_rehearsal_error(RestoreError::Disk { path: path.clone(), source });
         let began = Instant::now();
         let plan = RestorePlan { skip_hash_check: true, ..plan.clone() };
-        let position =
-            crate::restore(&mut source, None, &plan).map_err(to_rehearsal_error)?.origin.position();
+        let position = crate::restore(&mut source, &plan).map_err(to_rehearsal_error)?.origin.position();
         let restore_time = began.elapsed();
         drop(source);
         fs::remove_file(&path).map_err(failed)?;

@@ -12,27 +12,6 @@ use crate::{Backups, Origin, RecoveryError, RestoreError, SnapshotSource, Source
 
 const SECOND_NS: i64 = 1_000_000_000;
 
-/// The target of a recovery.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum RecoveryTarget {
-    /// The end of the archive.
-    End,
-    /// The state of the v3 keyspace after this revision, and the state of everything else at that time.
-    Revision(Revision),
-    /// Everything archived by this time, in nanoseconds since 1970-01-01 UTC. The last second before it may be
-    /// incomplete.
-    Time(i64),
-}
-
-/// An archive written by a member with `--archive-dir`, and the target of the recovery.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct WalArchive {
-    /// The directory of the archive.
-    pub folder: PathBuf,
-    /// The target.
-    pub goal: RecoveryTarget,
-}
-
 /// The part of an archive that was applied.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ReplayReport {
@@ -84,16 +63,6 @@ pub enum ArchiveError {
         /// The requested revision.
         wanted: Revision,
     },
-}
-
-impl From<RecoveryTarget> for Target {
-    fn from(goal: RecoveryTarget) -> Self {
-        match goal {
-            RecoveryTarget::End => Self::End,
-            RecoveryTarget::Revision(revision) => Self::Revision(revision),
-            RecoveryTarget::Time(time) => Self::Time(time),
-        }
-    }
 }
 
 impl Backups {

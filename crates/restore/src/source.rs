@@ -1,4 +1,4 @@
-//! A snapshot file: detects its format, and can be read several times. Reading can be canceled.
+//! A snapshot file that can be read several times. Reading can be canceled.
 
 use std::fs::File;
 use std::io::{self, Read, Seek as _, Write as _};
@@ -30,16 +30,7 @@ pub struct SnapshotSource {
     pub(crate) file: File,
     size_bytes: u64,
     pub(crate) progress: Progress,
-    format: FileFormat,
-}
-
-/// The format of a snapshot file.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum FileFormat {
-    /// The old archive of database files (`deprecated::archive`), or an unknown format.
-    Archive,
-    /// A bbolt database, as saved by etcd and by every release of Kvorum.
-    Bolt,
+    is_bolt: bool,
 }
 
 /// Why a file cannot be used.
@@ -71,14 +62,6 @@ pub enum SourceError {
         /// The file.
         path: PathBuf,
         /// The kind of damage.
-        what: String,
-    },
-    /// The file was written by a newer version.
-    #[error("{path} was written by a newer Kvorum: {what}; use the kvorumctl of that version")]
-    Newer {
-        /// The file.
-        path: PathBuf,
-        /// The unsupported format.
         what: String,
     },
     /// Canceled with [`Progress::stop`].
@@ -117,7 +100,7 @@ impl Progress {
 }
 
 impl SnapshotSource {
-    /// Opens a file and detects its format.
+    /// Opens a file.
     pub fn open(path: &Path, progress: Progress) -> Result<Self, SourceError> {
         let file = File::open(path).map_err(|source| SourceError::Io { path: path.to_owned(), source })?;
         Self::from_file(path, file, progress)
@@ -165,12 +148,8 @@ impl SnapshotSource {
         }
         let mut begin = Vec::new();
         Read::by_ref(&mut file).take(DETECT_BYTES).read_to_end(&mut begin).map_err(failed)?;
-        let format = if begin.get(BOLT_MAGIC_AT..) == Some(&BOLT_MAGIC) {
-            FileFormat::Bolt
-        } else {
-            FileFormat::Archive
-        };
-        Ok(Self { path: path.to_owned(), file, size_bytes: about.len(), progress, format })
+        let is_bolt = begin.get(BOLT_MAGIC_AT..) == Some(&BOLT_MAGIC);
+        Ok(Self { path: path.to_owned(), file, size_bytes: about.len(), progress, is_bolt })
     }
 
     /// The size in bytes.
@@ -178,8 +157,9 @@ impl SnapshotSource {
         self.size_bytes
     }
 
-    pub(crate) fn format(&self) -> FileFormat {
-        self.format
+    /// Refuses a file that is no bbolt database, as which etcd and every release of Kvorum save their snapshots.
+    pub(crate) fn check_format(&self) -> Result<(), SourceError> {
+        if self.is_bolt { Ok(()) } else { Err(SourceError::Foreign(self.path.clone())) }
     }
 
     pub(crate) fn io_error(&self, source: io::Error) -> SourceError {

@@ -39,15 +39,11 @@ mod service;
 
 mod bootstrap;
 
-mod deprecated;
-
 pub use auth::passwords;
 pub use bootstrap::StartError;
 pub use bootstrap::force_new_cluster::ForceClusterError;
 pub use bootstrap::stopped::stopped_member_status;
 pub use config::{BackupConfig, Config, InitialClusterState, InitialRootPassword, StartOptions};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use member::Member;
 pub use quota::Retention;
 pub use state::status::StopReason;

@@ -6,8 +6,6 @@
 //!
 //! INVARIANT: [`Receiver::finish`] succeeds only if the directory durably contains exactly the files in the manifest.
 
-#[doc(hidden)]
-mod deprecated;
 mod files;
 mod id;
 mod manifest;
@@ -16,8 +14,6 @@ mod receiver;
 #[cfg(test)]
 mod tests;
 
-#[doc(hidden)]
-pub use deprecated::*;
 pub use files::{prune, read_chunk};
 pub use id::{SnapshotHeader, SnapshotId};
 pub use manifest::{CHUNK_BYTES, FileEntry, ListFilesError, Manifest, ManifestError};

@@ -6,8 +6,6 @@
 
 mod appender;
 mod clock;
-#[doc(hidden)]
-mod deprecated;
 mod disk_space;
 mod duration;
 mod error_chain;
@@ -26,8 +24,6 @@ mod write_pacer;
 
 pub use appender::Appender;
 pub use clock::{Clock, ManualClock, SystemClock};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use disk_space::DiskSpace;
 pub use duration::{format_duration, parse_duration};
 pub use error_chain::error_chain;

@@ -13,8 +13,6 @@ mod compaction;
 mod compaction_space;
 mod cursor;
 mod dead_rows;
-#[doc(hidden)]
-mod deprecated;
 mod disk_space;
 mod family;
 mod flush;
@@ -44,8 +42,6 @@ pub use cached_reads::without_disk_reads;
 pub use checksum::{CHECKSUM_BYTES, append_checksum, row_checksum, strip_checksum};
 pub use cursor::{Cursor, Direction, Span};
 pub use dead_rows::{DeadRows, SizeScope};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use family::Family;
 pub use ingest::SortedRowWriter;
 pub use options::Options;

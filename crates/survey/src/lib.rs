@@ -8,8 +8,6 @@
 //! INVARIANT: nothing in the directory is changed, and no member can start in it during the check.
 
 mod database;
-#[doc(hidden)]
-mod deprecated;
 mod remedy;
 mod report;
 mod wal_check;
@@ -22,8 +20,6 @@ use folder::DataDirError;
 use wal::Disk as _;
 
 pub use database::DatabaseReport;
-#[doc(hidden)]
-pub use deprecated::*;
 pub use remedy::Remedy;
 pub use report::{Component, Damage, VerifyReport};
 pub use wal_check::WalReport;

@@ -5,8 +5,6 @@
 //!
 //! INVARIANT: a log output that fails or blocks never stops a member.
 
-#[doc(hidden)]
-mod deprecated;
 mod histograms;
 mod line_output;
 mod log;
@@ -20,8 +18,6 @@ mod sinks;
 mod stripes;
 mod traces;
 
-#[doc(hidden)]
-pub use deprecated::*;
 pub use line_output::LineOutput;
 pub use log::{
     FATAL, Log, LogError, LogLevel, LogOutput, LogSettings, dropped_log_lines, flush_log, init_log,

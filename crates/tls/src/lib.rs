@@ -32,7 +32,6 @@ mod reload;
 mod san_check;
 
 mod client;
-mod deprecated;
 mod generate;
 mod listener;
 mod self_signed;
@@ -43,8 +42,6 @@ mod socket;
 mod tests;
 
 pub use client::{Client, ClientStream, ConnectError};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use error::{TlsError, is_rejection};
 pub use expiry::not_after;
 pub use generate::{CertFiles, CertRequest, GeneratedCertPair, generate_certs};

@@ -44,14 +44,7 @@ pub trait Inbox: Send + Sync + 'static {
     /// The stream to `peer` broke, and its port refuses connections: the process has ended, or is restarting. Called up
     /// to three times per broken stream, within a few heartbeats, because data that the peer sent before may be
     /// received after the first call. Not called if the machine or the network fails.
-    #[allow(deprecated, reason = "older code implements the old name")]
-    fn peer_down(&self, peer: MemberId) {
-        self.gone(peer);
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `peer_down`")]
-    fn gone(&self, _peer: MemberId) {}
+    fn peer_down(&self, _peer: MemberId) {}
 
     /// `by` reports that this member was removed from the cluster. Called at each connection attempt.
     fn removed(&self, by: MemberId);

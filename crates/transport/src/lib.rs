@@ -10,8 +10,6 @@
 
 mod clock_probe;
 mod config;
-#[doc(hidden)]
-mod deprecated;
 mod fetch;
 mod frame;
 mod handlers;
@@ -34,8 +32,6 @@ mod transport;
 mod tests;
 
 pub use config::Config;
-#[doc(hidden)]
-pub use deprecated::*;
 pub use fetch::{FetchError, FullResponse, MemberList, Response, get_members, get_url, post_url};
 pub use frame::{FRAME_BYTES_MAX, FrameDecoder, FrameEncoder, FrameError};
 pub use handlers::{CONVERSION_PATH, INQUIRY_BYTES_MAX, STATUS_PATH, members_json};

@@ -5,8 +5,6 @@
 
 mod auth;
 mod condition;
-#[doc(hidden)]
-mod deprecated;
 mod event;
 mod history;
 mod id;
@@ -31,8 +29,6 @@ pub use auth::{
     Access, AuthChange, AuthOpError, AuthOutcome, Author, Identity, Permission, ROOT, V2_ANONYMOUS_ROLE,
 };
 pub use condition::{MemberCondition, MemberState, NextStep};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use event::{Event, EventKind};
 pub use history::{ClusterHistory, HISTORY_LEVEL, HISTORY_ROW, HistoryId, HistoryState, RecoveryRecord};
 pub use id::{ClusterId, LeaseId, MemberId};

@@ -372,7 +372,3 @@ pub struct V2Error {
     /// The index of the v2 keyspace.
     pub index: u64,
 }
-
-#[doc(hidden)]
-#[deprecated(note = "use `V2Error`")]
-pub type Refusal = V2Error;

@@ -212,7 +212,3 @@ pub enum Access {
         recursive: bool,
     },
 }
-
-#[doc(hidden)]
-#[deprecated(note = "use `ChangeResult` and `V2AuthError`")]
-pub use self::{ChangeResult as Changed, V2AuthError as Refusal};

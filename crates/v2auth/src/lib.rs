@@ -7,8 +7,6 @@
 //! INVARIANT: a rejected change modifies nothing, except that it may set `Accounts::has_dirs`.
 
 mod accounts;
-#[doc(hidden)]
-mod deprecated;
 mod list_update;
 mod rights;
 mod row;
@@ -22,8 +20,6 @@ use store::{Batch, Store, StoreError};
 use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
 
 use accounts::Accounts;
-#[doc(hidden)]
-pub use deprecated::*;
 pub use row::{ChangedRows, Damage};
 
 /// The maximum number of users, and of roles.

@@ -15,8 +15,6 @@
 //! INVARIANT: no node is deeper than `types::v2::PATH_DEPTH_MAX`; this bounds all recursion over the tree.
 
 mod change;
-#[doc(hidden)]
-mod deprecated;
 mod event_row;
 mod expirer;
 mod expiries;
@@ -38,8 +36,6 @@ use parking_lot::RwLock;
 use store::{Batch, Store};
 use types::v2::{Event, Get, Page, Path, Timestamp, V2Error, Watch, Write, code};
 
-#[doc(hidden)]
-pub use deprecated::*;
 pub use expirer::V2Expirer;
 pub use export_import::{for_each_node, has_nodes, stage_index, stage_node};
 pub use history::{HISTORY_BYTES_MAX, HISTORY_EVENTS_MAX, ancestor_paths, matches_watch, removes_directory};

@@ -112,10 +112,6 @@ pub struct OsDisk {
     path: PathBuf,
 }
 
-#[doc(hidden)]
-#[deprecated(note = "use `OsDisk`")]
-pub type Folder = OsDisk;
-
 impl OsDisk {
     /// The directory at `path`.
     pub fn new(path: impl Into<PathBuf>) -> Self {

@@ -15,8 +15,6 @@ mod batch;
 mod inspect;
 mod reader;
 
-#[doc(hidden)]
-mod deprecated;
 mod error;
 mod identity;
 mod record;
@@ -31,8 +29,6 @@ pub mod disk;
 pub mod sim;
 
 pub use batch::Batch;
-#[doc(hidden)]
-pub use deprecated::*;
 pub use disk::{Disk, DiskError, File, OsDisk};
 pub use error::{AppendError, OpenError};
 pub use identity::{Identity, is_initialized, read_identity};

@@ -27,8 +27,6 @@ mod retention;
 
 mod arena;
 mod batch;
-#[doc(hidden)]
-mod deprecated;
 mod id_table;
 mod index;
 mod interval_tree;
@@ -38,8 +36,6 @@ mod watcher;
 mod tests;
 
 pub use backpressure::Backpressure;
-#[doc(hidden)]
-pub use deprecated::*;
 pub use hub::{Hub, HubCounts, StreamId};
 pub use lagging::{FetchedHistory, HistoryFetch};
 pub use large_revision::StoredEvents;

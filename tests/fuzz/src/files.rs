@@ -9,55 +9,9 @@ use std::sync::Arc;
 use bolt::Reader;
 use bytes::Buf;
 use snap::{Manifest, SnapshotId};
-use stdx::Sha256;
 use types::{ClusterId, Index, Term};
 use wal::sim::SimDisk;
 use wal::{Batch, Config, Disk, Durability, Identity, Wal};
-
-/// A snapshot file; if the first byte is odd, without its checksums.
-#[expect(deprecated, reason = "the old archive format is still read")]
-pub(crate) fn fuzz_archive(input: &[u8]) {
-    let Some((form, bytes)) = input.split_first() else { return };
-    if form % 2 == 0 {
-        let _ = snap::verify(bytes);
-    } else {
-        let _ = snap::verify(&checksummed_archive(bytes)[..]);
-    }
-}
-
-/// Inserts the checksums, and pads a short end.
-fn checksummed_archive(bytes: &[u8]) -> Vec<u8> {
-    const COUNT_OFFSET: usize = 12;
-    const HEAD_BYTES: usize = 56;
-    const PADDING_BYTES: usize = 512;
-    let mut rest = bytes;
-    let mut out = Vec::new();
-    let mut sizes = Vec::new();
-    let take = |rest: &mut &[u8], length: usize| -> Vec<u8> {
-        rest.split_off(..length.min(rest.len())).unwrap_or_default().to_vec()
-    };
-    out.extend(take(&mut rest, HEAD_BYTES));
-    let count = out.get(COUNT_OFFSET..).and_then(|mut count| count.try_get_u32_le().ok()).unwrap_or(0);
-    for _ in 0..count {
-        let Some(length) = rest.first().map(|length| usize::from(*length)) else { break };
-        let entry = take(&mut rest, 1 + length + 8);
-        sizes.push(entry.get(1 + length..).and_then(|mut size| size.try_get_u64_le().ok()).unwrap_or(0));
-        out.extend(entry);
-    }
-    out.extend(crc32c::crc32c(&out).to_le_bytes());
-    for size in sizes {
-        let content = take(&mut rest, usize::try_from(size).unwrap_or(usize::MAX));
-        for chunk in content.chunks(snap::CHUNK_BYTES) {
-            out.extend(chunk);
-            out.extend(crc32c::crc32c(chunk).to_le_bytes());
-        }
-    }
-    out.resize(out.len().next_multiple_of(PADDING_BYTES), 0);
-    let sum = Sha256::digest(&out);
-    out.extend(sum);
-    out.extend(rest);
-    out
-}
 
 /// The manifest of a snapshot without its checksum, decoded with the numbers that it contains.
 pub(crate) fn fuzz_manifest(input: &[u8]) {

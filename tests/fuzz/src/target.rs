@@ -51,7 +51,6 @@ pub const TARGETS: &[Target] = &[
     Target { name: "frames", limit_bytes: FRAME_PREALLOC_BYTES, decode: peers::fuzz_frames },
     Target { name: "envelope", limit_bytes: MESSAGE_BYTES_MAX, decode: peers::fuzz_envelope },
     Target { name: "command", limit_bytes: MESSAGE_BYTES_MAX, decode: peers::fuzz_command },
-    Target { name: "archive", limit_bytes: CHUNK_BYTES_MAX, decode: files::fuzz_archive },
     Target { name: "manifest", limit_bytes: CHUNK_BYTES_MAX, decode: files::fuzz_manifest },
     Target { name: "bolt", limit_bytes: BOLT_BYTES_MAX, decode: files::fuzz_bolt },
     Target { name: "rows", limit_bytes: BOLT_BYTES_MAX, decode: snapshot_rows::fuzz_snapshot_rows },

@@ -17,10 +17,10 @@ const ORDERS: [(&str, &str); 5] = [
         "crates/consensus/src/",
         "logger sync mailbox proposal snapshot status message entry_context storage replica driver",
     ),
-    ("crates/kvorum/src/", "flags config runtime proxy demo commands deprecated"),
+    ("crates/kvorum/src/", "flags config runtime proxy demo commands"),
     (
         "crates/kvorumctl/src/",
-        "go error quoted_paths output password help usage flags invocation deprecated contexts environment session commands \
+        "go error quoted_paths output password help usage flags invocation contexts environment session commands \
          command_line arg_order etcdutl v2 program",
     ),
 ];

@@ -42,11 +42,8 @@ pub trait Sink<W, R>: Send + Sync + 'static {
     fn appended(&self, _append: &WalAppend) {}
     /// Accepts committed entries, in order and exactly once. They may wait until one of the next two methods is called.
     fn committed(&self, entries: Vec<CommittedEntry<W>>);
-    /// Entries are ready to be applied by another thread. Must be implemented: the default only serves older code.
-    #[allow(deprecated, reason = "older code implements the old name")]
-    fn wake_applier(&self) {
-        self.rouse();
-    }
+    /// Entries are ready to be applied by another thread.
+    fn wake_applier(&self);
     /// Entries are ready to be applied, and the caller has no more WAL writes to do. It can apply them itself, which
     /// avoids waking another thread, or leave them to one. Called outside of replica steps.
     fn apply_here(&self);
@@ -55,10 +52,7 @@ pub trait Sink<W, R>: Send + Sync + 'static {
     /// Proposals that have certainly not been executed.
     fn refused(&self, tickets: Vec<(W, ProposeError)>);
     /// The term, leader, role, membership or commit index has changed.
-    #[allow(deprecated, reason = "older code implements the old name")]
-    fn raft_state_changed(&self, state: RaftState) {
-        self.standing(state);
-    }
+    fn raft_state_changed(&self, state: RaftState);
     /// A snapshot has to be fetched. It replaces any earlier offer. The result is reported through the
     /// [`ReplicaHandle`].
     fn offer(&self, offer: SnapshotOffer);
@@ -68,13 +62,6 @@ pub trait Sink<W, R>: Send + Sync + 'static {
     fn install(&self, mark: &SnapshotMeta) -> Result<(), String>;
     /// The member must stop: nothing more will be committed here.
     fn failed(&self, error: DriverError);
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `wake_applier`")]
-    fn rouse(&self) {}
-    #[doc(hidden)]
-    #[deprecated(note = "use `raft_state_changed`")]
-    fn standing(&self, _state: RaftState) {}
 }
 
 /// Why a driver has stopped by itself.

@@ -43,6 +43,7 @@ impl Sink<Ticket, Ticket> for DeferredApplySink {
         self.queue_for_apply(reads.into_iter().flat_map(|read| read.tickets));
     }
 
+    fn raft_state_changed(&self, _: crate::RaftState) {}
     fn wake_applier(&self) {
         let mut tickets = Vec::new();
         self.unapplied.try_take(&mut tickets);
@@ -169,6 +170,7 @@ impl<T> Sink<T, T> for FailureSink {
     fn messages(&self, _messages: Vec<Envelope>) {}
     fn committed(&self, _entries: Vec<CommittedEntry<T>>) {}
     fn readable(&self, _reads: Vec<ConfirmedReads<T>>) {}
+    fn raft_state_changed(&self, _: crate::RaftState) {}
     fn wake_applier(&self) {}
     fn apply_here(&self) {}
     fn refused(&self, _tickets: Vec<(T, ProposeError)>) {}

@@ -50,6 +50,7 @@ impl Sink<(), ()> for CountingSink {
             self.answered.fetch_add(entry.tickets.len() as u64, Ordering::Relaxed);
         }
     }
+    fn raft_state_changed(&self, _: crate::RaftState) {}
     fn wake_applier(&self) {}
     fn apply_here(&self) {}
     fn readable(&self, reads: Vec<ConfirmedReads<()>>) {

@@ -175,7 +175,3 @@ fn valid_config_text(config: &MemberConfig, settings: &Settings) -> String {
     );
     text
 }
-
-#[doc(hidden)]
-#[deprecated(note = "use `CommandOutput`")]
-pub type Answer = CommandOutput;

@@ -492,7 +492,3 @@ fn log_notice(notice: &Notice) {
         }
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "use `Invocation`")]
-pub type World = Invocation;

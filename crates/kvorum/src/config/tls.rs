@@ -359,7 +359,3 @@ fn protocol_settings(settings: &Settings) -> Result<Protocol, TlsFlagError> {
     let suites: Vec<&str> = suites.iter().map(String::as_str).collect();
     Ok(Protocol::new(min, max, &suites)?)
 }
-
-#[doc(hidden)]
-#[deprecated(note = "use `TlsFlagError`")]
-pub use TlsFlagError as BadFlags;

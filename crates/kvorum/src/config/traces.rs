@@ -83,14 +83,6 @@ fn with_default_http_scheme(address: &str) -> String {
     if address.contains("://") { address.to_owned() } else { format!("http://{address}") }
 }
 
-#[doc(hidden)]
-#[deprecated(note = "use `TraceConfigError`")]
-pub use TraceConfigError as TracesRefused;
-
-#[doc(hidden)]
-#[deprecated(note = "use `read_settings`")]
-pub use read_settings as wanted;
-
 #[cfg(test)]
 mod tests {
     use super::*;

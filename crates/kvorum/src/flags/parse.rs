@@ -153,7 +153,3 @@ fn bad_bool_error(name: &str, value: Option<&str>) -> CommandLineError {
     let value = value.unwrap_or_default();
     usage_error(format!("invalid boolean value {value:?} for -{name}: parse error{}", quotes_hint(value)))
 }
-
-#[doc(hidden)]
-#[deprecated(note = "use `ParsedArgs`")]
-pub use ParsedArgs as Wish;

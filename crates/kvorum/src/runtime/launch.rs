@@ -434,7 +434,3 @@ async fn warn_if_peer_urls_differ(advertised: &[MemberUrl], member: &Member) {
         );
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "use `RunningMember`")]
-pub type Running = RunningMember;

@@ -196,14 +196,6 @@ fn bind_tcp(address: SocketAddr, reuse_port: bool) -> io::Result<TcpListener> {
     socket.listen(BACKLOG_MAX)
 }
 
-#[doc(hidden)]
-#[deprecated(note = "use `BoundListener`")]
-pub type Listening<L = TcpListener> = BoundListener<L>;
-
-#[doc(hidden)]
-#[deprecated(note = "use `socket_path`")]
-pub use socket_path as file_of;
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -93,7 +93,3 @@ impl Drop for Workers {
         }
     }
 }
-
-#[doc(hidden)]
-#[deprecated(note = "use `Workers`")]
-pub type Lanes = Workers;

@@ -35,10 +35,6 @@ pub enum ConvertError {
     /// The member was removed, or has not yet received the entry that added it.
     #[error("its log does not list it as a member: move the directory aside, and add the member again")]
     NotAMember,
-    #[doc(hidden)]
-    #[deprecated(note = "never returned: a conversion takes another name for its backup")]
-    #[error("{} has data from an earlier conversion: move it aside", .0.display())]
-    BackupExists(PathBuf),
     /// A disk is too small for both versions of the data.
     #[error("it needs {} MiB, and {} MiB are free: free some space, or defragment etcd first", needed >> 20, free >> 20)]
     NoSpace {

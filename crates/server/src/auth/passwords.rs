@@ -55,10 +55,6 @@ type CacheKey = [u8; 32];
 #[error("too many passwords are being hashed or compared")]
 pub struct BusyError;
 
-#[doc(hidden)]
-#[deprecated(note = "use `BusyError`")]
-pub use BusyError as Busy;
-
 /// Whether `text` is a bcrypt hash that a password can match.
 pub fn is_valid_hash(text: &str) -> bool {
     text.parse::<bcrypt::HashParts>().is_ok_and(|parts| (4..=31).contains(&parts.get_cost()))

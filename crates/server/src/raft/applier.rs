@@ -15,7 +15,7 @@ use std::time::Instant;
 use apply::{AppliedBatch, ApplyError, Entry, Position, StateMachine};
 use command::{Effect, Outcome, V2BridgeWriteResult};
 use consensus::{
-    Change, CommittedEntry, ConfirmedReads, DriverError, Envelope, Mailbox, ProposeError, RaftState,
+    CommittedEntry, ConfirmedReads, DriverError, Envelope, Mailbox, MemberChange, ProposeError, RaftState,
     ReplicaHandle, Sink, SnapshotMeta, SnapshotOffer,
 };
 use mvcc::{Changes, ReadError};
@@ -348,7 +348,10 @@ impl Applier {
             changes.extend(entry.change.map(|change| (tickets.len(), change)));
             tickets.push(entry.tickets);
         }
-        if changes.iter().any(|(_, change)| matches!(change, Change::AddVoter(_) | Change::AddLearner(_))) {
+        if changes
+            .iter()
+            .any(|(_, change)| matches!(change, MemberChange::AddVoter(_) | MemberChange::AddLearner(_)))
+        {
             // A forced start asks only the members that the files of the database list.
             machine.store().start_background_flush()?;
         }
@@ -409,7 +412,7 @@ impl Applier {
     }
 
     /// Reports what was applied. Consensus must learn of a membership change before its index counts as applied.
-    fn notify_outcomes(&self, changes: &[(usize, Change)], outcomes: &[Vec<Outcome>]) {
+    fn notify_outcomes(&self, changes: &[(usize, MemberChange)], outcomes: &[Vec<Outcome>]) {
         for (number, change) in changes {
             let accepted = outcomes.get(*number).and_then(|of_entry| of_entry.first());
             if accepted.is_some_and(|outcome| outcome.result.is_ok()) {

@@ -121,11 +121,6 @@ macro_rules! implement_calls {
                 self.member.wait_for_caller_token(&self.caller).await;
             }
 
-            // For callers that use the deprecated name.
-            async fn greet(&self) {
-                self.wait_for_token().await;
-            }
-
             $(async fn $call(&self, $($arg: $type),*) -> Result<$reply, ApiError> {
                 self.authorize_call(RequiredAuth::$check).await?;
                 #[allow(unused_variables, reason = "not every handler needs the caller")]
@@ -245,8 +240,6 @@ implement_calls! {
         fn has_leader() -> bool = member.node.shared.leader() != MemberId(0);
         fn is_learner() -> bool = member.node.options.site.is_none() && member.node.state.load().members.is_learner(member.id);
         fn auth_enabled() -> bool = member.node.state.load().auth.is_enabled();
-        // For callers that use the deprecated name.
-        fn guards() -> bool = member.auth_enabled();
         // Invalid credentials are reported when the request is executed.
         fn identify_caller(caller: &Caller) -> () = drop(member.node.identify_caller(caller));
         fn v2_enabled() -> bool = member.settings.v2_enabled;

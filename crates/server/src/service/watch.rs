@@ -198,11 +198,6 @@ impl WatchStream for MemberWatchStream {
         let outbox = Arc::clone(&self.client.outbox);
         Some(Box::new(move |is_waiting| outbox.set_waiting_for_client(is_waiting, Instant::now())))
     }
-
-    // For callers that use the deprecated name.
-    fn at_hand(&mut self) -> Option<WatchReply> {
-        self.next_buffered()
-    }
 }
 
 impl Drop for MemberWatchStream {

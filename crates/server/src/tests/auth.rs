@@ -332,10 +332,3 @@ async fn stats_need_no_permission() {
     })
     .await;
 }
-
-#[tokio::test]
-#[expect(deprecated, reason = "tests the name of earlier releases")]
-async fn deprecated_method_reports_that_auth_is_enabled() {
-    let (_disks, member, root) = member_with_auth().await;
-    assert!(member.guards() && Arc::clone(&member).for_caller(root).guards());
-}

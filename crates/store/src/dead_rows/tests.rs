@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::{CompactionOutcome, Options, ReadStats, Span};
+use crate::{Options, ReadStats, Span};
 
 fn open() -> Store {
     open_with(&Options::in_memory())
@@ -195,18 +195,18 @@ fn overwritten_rows_of_v2_are_dead_on_the_disk_only() {
 }
 
 #[test]
-#[expect(deprecated, reason = "it joins the bound and the reservation, as its callers do")]
 fn compaction_needs_room_for_the_live_rows_and_no_snapshot_of_the_dead_ones() {
     let store = open();
     put(&store, Family::Keys, 0..100, 100_000, 20_000);
     let older = store.snapshot();
     remove(&store, 10..100);
-    let compact =
-        |bytes: u64| store.compact_if_fits(Family::Keys, &Span::default(), &|| bytes).expect("readable");
-    assert_eq!(compact(250_000), CompactionOutcome::SnapshotInUse);
+    let bound = || store.live_compaction_bound(Family::Keys, &Span::default(), 250_000).expect("readable");
+    assert!(bound().is_none(), "the snapshot keeps the dead rows");
     drop(older);
     let _newer = store.snapshot();
-    assert_eq!([200_000, 250_000].map(compact), [CompactionOutcome::NoRoom, CompactionOutcome::Compacted]);
+    let output = bound().expect("no snapshot keeps them").output;
+    assert!((200_000..250_000).contains(&output), "{output}");
+    store.compact_reserved(Family::Keys, &Span::default(), output);
     assert!(
         (store.size_bytes() - store.unflushed_bytes()) < 250_000 && store.measure_reserved_bytes().is_none()
     );

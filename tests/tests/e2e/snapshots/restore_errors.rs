@@ -34,8 +34,6 @@ fn damaged_snapshot_is_refused_and_leaves_no_files() -> anyhow::Result<()> {
         bytes
     };
     write("flipped", &flipped(intact.len() / 2))?;
-    write("newer", &[&b"KVORUMAR\x02\0\0\0"[..], &[0; 100]].concat())?;
-    write("old-cut", b"KVORUMAR\x01\0\0\0")?;
     write("sum", &flipped(intact.len() - 1))?;
     write("cut", &intact[..intact.len() / 2])?;
     write("longer", &[intact.as_slice(), b"x"].concat())?;
@@ -47,9 +45,7 @@ fn damaged_snapshot_is_refused_and_leaves_no_files() -> anyhow::Result<()> {
     for (name, what) in [
         ("flipped", "is damaged: its SHA-256 does not match; use another copy"),
         ("sum", "is damaged: its SHA-256 does not match; use another copy"),
-        ("newer", "was written by a newer Kvorum"),
         ("cut", "is damaged: the file is truncated: expected "),
-        ("old-cut", "is damaged: the snapshot is truncated; use another copy"),
         ("longer", "is damaged: there is extra data at its end"),
         ("short", "is not a snapshot of Kvorum or etcd: use a file created by `snapshot save`"),
         ("empty", "is not a snapshot of Kvorum"),

@@ -11,8 +11,6 @@ use ::tests::etcdctl::kvorumctl;
 use ::tests::{Cluster, ServerBinary};
 use anyhow::{Context, ensure};
 use serde_json::Value;
-use snap::{SnapshotHeader, SnapshotId};
-use types::{ClusterId, Index, MemberId, Revision, Term};
 
 use crate::snapshots::state::{
     ROOT, dump_state, latest_revision_and_hash, run_kvorumctl, write_keys_and_enable_auth,
@@ -239,55 +237,5 @@ fn restore_from_data_dir_keeps_the_last_acknowledged_write() -> anyhow::Result<(
     let restored = crate::snapshots::automatic::restore_and_start(&[&from])?;
     ensure!(restored.member(0).client()?.get("key-9")?.as_deref() == Some("x"), "the last write is lost");
     restored.mark_passed()?;
-    cluster.mark_passed()
-}
-
-/// Every release restores an archive of database files, although none saves one.
-#[test]
-#[expect(deprecated, reason = "the archive format is still read")]
-fn legacy_snapshot_archive_is_restored() -> anyhow::Result<()> {
-    let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
-    write_keys_and_enable_auth(&cluster, 0)?;
-    let (shown, hashed) = (dump_state(&cluster, 0)?, latest_revision_and_hash(&cluster, 0)?);
-    let at = |name: &str| cluster.dir().join(name);
-    let new = at("new.db").display().to_string();
-    run_kvorumctl(&cluster, &[0], &[ROOT, "snapshot", "save", &new])?;
-    // Pack the database like the old version.
-    let dir = at("unpacked").display().to_string();
-    kvorumctl(&["snapshot", "restore", &new, "--data-dir", &dir])?;
-    let (_, output) = run_verify_command(&at("unpacked"))?;
-    let number = |value: &Value| value.as_u64().with_context(|| format!("a number in {output}"));
-    let database = at("unpacked").join(output["database"]["path"].as_str().context("a path")?);
-    for entry in fs::read_dir(&database)? {
-        let path = entry?.path();
-        let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
-        if name.starts_with("LO") {
-            fs::remove_file(path)?;
-        }
-    }
-    let head = SnapshotHeader {
-        cluster: ClusterId(7),
-        member: MemberId(9),
-        id: SnapshotId {
-            index: Index(number(&output["database"]["appliedIndex"])?),
-            term: Term(number(&output["database"]["appliedTerm"])?),
-        },
-        revision: Revision(number(&output["database"]["revision"])?),
-    };
-    let mut writer = snap::ArchiveFiles::take(database)?.pack(head);
-    let mut bytes = Vec::new();
-    while let Some(chunk) = writer.next_chunk()? {
-        bytes.extend_from_slice(&chunk);
-    }
-    let old = at("old.db").display().to_string();
-    fs::write(&old, bytes)?;
-    let output: Value = serde_json::from_str(&kvorumctl(&["snapshot", "status", &old, "-w", "json"])?)?;
-    ensure!(output["revision"] == hashed.0, "{output}");
-    let output: Value = serde_json::from_str(&kvorumctl(&["hashkv", &old, "-w", "json"])?)?;
-    ensure!(output["hash"] == hashed.1 && output["hashRevision"] == hashed.0, "{output}");
-    let copy = crate::snapshots::automatic::restore_and_start(&[&old])?;
-    ensure!(latest_revision_and_hash(&copy, 0)? == hashed, "the hash differs");
-    ensure!(dump_state(&copy, 0)? == shown, "other data differs");
-    copy.mark_passed()?;
     cluster.mark_passed()
 }

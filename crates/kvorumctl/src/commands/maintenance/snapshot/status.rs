@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use clap::Args;
-use restore::{Digest, DigestError, digest};
+use restore::{Digest, SourceError};
 use serde_json::{Value, json};
 
 use super::location::{IdentityArgs, off_thread, resolve_snapshot};
@@ -31,8 +31,8 @@ impl StatusArgs {
         let (name, access) = (input_path(name)?, self.identities.access(environment)?);
         let (path, access) = off_thread(move || Ok((resolve_snapshot(&name, &access)?, access))).await?;
         // The file is read twice: to check it, and to summarize it.
-        let found = inspect_snapshot(path, access, 2, |source, temp_dir| {
-            Ok::<_, DigestError>(StatusOutput(digest(source, temp_dir)?, source.storage_version()?))
+        let found = inspect_snapshot(path, access, 2, |source, _| {
+            Ok::<_, SourceError>(StatusOutput(source.digest()?, source.storage_version()?))
         });
         output.show(&found.await?)
     }
