@@ -14,7 +14,6 @@ const NO_MEMORY_BESIDE_NEIGHBOURS: &str = "kvorum: other processes in the cgroup
 
 /// The code and text of an error, as sent over gRPC and JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RpcError {
     /// The status code.
     pub code: Code,

@@ -6,7 +6,6 @@ use std::sync::Arc;
 
 /// The verified user of a request if there is one, and otherwise where it comes from.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum ClientIdentity {
     /// A user of v3.
     User(Arc<str>),

@@ -30,7 +30,6 @@ type Gauge = Box<dyn Fn() -> (MemoryPlan, Option<usize>) + Send>;
 
 /// See the module documentation.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct ClientPool {
     /// Locked during a measurement.
     gauge: Mutex<Option<Gauge>>,

@@ -15,7 +15,6 @@ use crate::{Permit, QueueKind, Request};
 const SEND_OVERHEAD_BYTES: usize = 1536;
 
 /// Events that count for their connection, until this and all chunks that carry it are dropped.
-#[non_exhaustive]
 pub struct UnsentEvents(Arc<Mutex<(MemoryCharge, Option<Permit>)>>);
 
 impl Request {

@@ -26,7 +26,6 @@ const LOG_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The request's share of a queue is full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct QueueFull;
 
 pub(crate) struct PermitPool {

@@ -33,7 +33,6 @@ const SNAPSHOTS_MAX: usize = 8;
 
 /// What a request can wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum QueueKind {
     /// Bytes of large request bodies, until they are answered.
     Uploads,
@@ -114,7 +113,6 @@ impl QueueKind {
 
 /// The limits of a scheduler.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Config {
     /// The capacity of [`QueueKind::Uploads`].
     pub upload_bytes: usize,

@@ -30,7 +30,6 @@ thread_local! {
 
 /// What requests have cost.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Usage {
     /// Calls and streams.
     pub requests: u64,
@@ -67,7 +66,6 @@ impl Usage {
 
 /// The first two directories of a key, such as `/registry/pods/`, or the key itself if it is in none. At most 64 bytes.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct KeyPrefix {
     bytes: [u8; PREFIX_BYTES_MAX],
     length: u8,
@@ -103,7 +101,6 @@ impl KeyPrefix {
 
 /// Usage by client and by prefix, heaviest first.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct TopUsage {
     /// The time that the figures cover, up to now.
     pub period: Duration,

@@ -2,7 +2,6 @@
 
 /// What an event is about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ClusterEventKind {
     /// A leader was elected or lost.
     Election,
@@ -16,7 +15,6 @@ pub enum ClusterEventKind {
 
 /// One event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ClusterEvent {
     /// When the member noticed it, in nanoseconds since 1970.
     pub wall_ns: i64,

@@ -21,7 +21,6 @@ macro_rules! refusal_kinds {
     ($($(#[$doc:meta])* $name:ident = $code:ident, $status:ident, $text:expr;)*) => {
         /// Why a member has not executed a request.
         #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-        #[non_exhaustive]
         pub enum RefusalKind {
             $($(#[$doc])* $name,)*
         }

@@ -45,7 +45,6 @@ pub struct Stats {
 
 /// The rates of messages with log entries in one direction; zeros if there was none in the last second.
 #[derive(Clone, Copy, Debug, Default, PartialEq)]
-#[non_exhaustive]
 pub struct AppendRates {
     /// Messages per second.
     pub messages: f64,
@@ -209,7 +208,6 @@ pub struct StageLatencies {
 
 /// A member's version and progress. A member of version 0.1 reports neither.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MemberVersionReport {
     /// The member.
     pub id: MemberId,

@@ -20,7 +20,6 @@ type SpillHook<T = ()> = Arc<dyn Fn(&Store) -> T + Send + Sync>;
 
 /// How much memory a state machine may use. By default, it holds all changes of an entry at once.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct MemoryBudget {
     /// The size of changes above which their rows are written early.
     pub spill_bytes: usize,

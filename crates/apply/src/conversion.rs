@@ -12,7 +12,6 @@ const AWAITED_PREFIX: &[u8] = b"apply/awaited/";
 
 /// What converted data records about its conversion.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EtcdConversionRecord {
     /// The last entry of etcd's log that the data has.
     pub index: Index,

@@ -24,7 +24,6 @@ const REMEMBERED_MAX: usize = 64;
 /// All that a fork depends on besides the log.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct ForkPlan {
     /// The id of the new history.
     pub history: HistoryId,
@@ -39,7 +38,6 @@ pub struct ForkPlan {
 /// What a recovery does in addition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct RecoveryOptions {
     /// How far the v3 revision and the v2 index jump.
     pub revision_bump: u64,

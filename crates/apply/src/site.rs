@@ -15,6 +15,5 @@ pub fn apply_site_change(
         SiteChange::Set(id, site) => members.apply_site(id, site, batch),
         SiteChange::Activate(site, previous) => members.apply_activation(site, previous.as_ref(), batch),
         SiteChange::Demote(id) => members.apply_demotion(id, batch),
-        other => unreachable!("{other:?} comes from a later version"),
     }
 }

@@ -16,7 +16,6 @@ const REUSED_LINE_BYTES_MAX: usize = 4 << 10;
 
 /// The settings of an audit log.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct AuditSettings {
     /// Where the lines go.
     pub output: LogOutput,

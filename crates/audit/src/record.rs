@@ -42,7 +42,6 @@ pub fn in_current_scope<F: Future>(future: F) -> impl Future<Output = F::Output>
 
 /// Where a call comes from. A member's own work has none of it.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Origin {
     /// `grpc`, `json`, `v2` or `http`.
     pub api: &'static str,
@@ -58,7 +57,6 @@ pub struct Origin {
 
 /// How a call or its write has ended, with the text of an error.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Verdict {
     /// It was executed.
     Ok,

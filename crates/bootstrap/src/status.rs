@@ -16,7 +16,6 @@ use crate::choice::RecoveryChoice;
 /// How far a process has got.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum Phase {
     /// It has no data, and has created nothing.
     Empty,
@@ -35,7 +34,6 @@ pub enum Phase {
 /// What a member knows about the others. It is stored in the data directory, outside of the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct PeerRecords {
     /// The id of each member's data directory, including this member's.
     pub directories: BTreeMap<MemberId, u64>,
@@ -56,7 +54,6 @@ pub struct PeerRecords {
 /// What both ends of a Raft stream tell each other before the first message.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Handshake {
     /// Empty for a version before 0.4.
     pub records: PeerRecords,
@@ -69,7 +66,6 @@ pub struct Handshake {
 /// The cluster that a member has to join, because a recovery has replaced its history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Successor {
     /// `None` if it is not known, so that any forked history counts.
     pub history: Option<HistoryId>,
@@ -86,7 +82,6 @@ pub struct Successor {
 /// The response at [`transport::STATUS_PATH`].
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[non_exhaustive]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct MemberStatus {
     /// Its `--name`. `None` for etcd, and for a version before 0.4.
@@ -142,7 +137,6 @@ pub struct MemberStatus {
 /// Why two members exchange no Raft messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("member {0} has run on another data directory before, so it has lost its data and must not vote")]
-#[non_exhaustive]
 pub struct DirectoryMismatch(pub MemberId);
 
 impl PeerRecords {

@@ -34,7 +34,6 @@ pub struct Location {
 
 /// A file in a listing.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StoredFile {
     /// Its path.
     pub path: PathBuf,

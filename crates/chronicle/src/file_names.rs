@@ -37,7 +37,6 @@ pub struct SnapshotFile {
 
 /// Where an archive file ends. In a name, it follows the history as `-LAST-TERM-SECONDS`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LogEnd {
     /// The index of the last entry.
     pub index: Index,
@@ -50,7 +49,6 @@ pub struct LogEnd {
 /// What else a restore must know of a snapshot. In a name, it follows the history as
 /// `-CLUSTER-TERM-SINCE-PARENT-REVISION`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SnapshotSummary {
     /// The cluster.
     pub cluster: ClusterId,

@@ -23,7 +23,6 @@ pub enum DiscoveryError {
 
 /// An SRV record.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SrvRecord {
     /// Its host and port, with the scheme of its service.
     pub url: String,

@@ -32,7 +32,6 @@ const ATTEMPT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// An acknowledged renewal.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Renewal {
     /// The answer. Its TTL is not positive if the lease has ended.
     pub response: LeaseKeepAliveResponse,

@@ -121,7 +121,6 @@ pub struct CommandWithAuthor {
 
 /// A part of a log entry.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum EntryItem {
     /// A command.
     Command(CommandWithAuthor),

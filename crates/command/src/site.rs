@@ -8,7 +8,6 @@ use crate::record::{Operation, SiteRecord};
 
 /// A change of the sites, or one that follows from them.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SiteChange {
     /// Sets or clears the site of a member.
     Set(MemberId, Option<MemberSite>),

@@ -22,7 +22,6 @@ const RESOURCE_POLICY: HeaderName = HeaderName::from_static("cross-origin-resour
 /// The allowed host names and origins, and the certificates that are users in the console. The default allows no other
 /// origin, and lets browsers use only IP addresses and `localhost`.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct CorsConfig {
     whitelist: HostWhitelist,
     /// The names that no attacker controls: those in the server's URLs, and in the listed origins.
@@ -56,7 +55,6 @@ pub struct ConnectionKind {
 
 /// Why a request is refused.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum BrowserError {
     /// A page of another origin has sent it.
     #[error("kvorum: the origin of this request is not listed in --cors")]

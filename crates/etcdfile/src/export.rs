@@ -69,7 +69,6 @@ pub fn write_with_history<W: Write>(
 }
 
 /// An export whose file is measured, so that it can be written as a stream. The store must not change meanwhile.
-#[non_exhaustive]
 pub struct PreparedExport {
     head: SnapshotHeader,
     history: Option<types::ClusterHistory>,

@@ -30,7 +30,6 @@ pub struct BucketHash {
 
 /// The hash of the history, with what a comparison with a running etcd needs to know.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct HistoryHash {
     /// As etcd computes it.
     pub etcd: BucketHash,

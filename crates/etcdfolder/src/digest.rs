@@ -20,7 +20,6 @@ const LEASE_TTL_FLOOR: i64 = 75;
 
 /// The state at one entry of etcd's log: keys with their history, leases, users, roles, and the v2 tree with its users.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct StateDigest {
     revision: u64,
     compacted: u64,

@@ -11,7 +11,6 @@ use crate::{DirImportError, EtcdDataDir};
 
 /// See the module documentation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Summary {
     /// The cluster.
     pub cluster: ClusterId,

@@ -2,7 +2,6 @@
 
 /// Why the data directory of a version cannot be imported.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum VersionError {
     /// It is older than 3.4.
     #[error("etcd {0} is too old: upgrade it to 3.4 or later first")]

@@ -21,7 +21,6 @@ const MAGIC: &str = "kvorum-control 1";
 
 /// The content of a control file.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ControlData {
     /// The identity of the WAL.
     pub identity: Identity,

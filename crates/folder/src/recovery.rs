@@ -12,7 +12,6 @@ use crate::{DataDirError, FORMAT, io_error, sync, write_format};
 
 /// A file in the directory `member`. Each is replaced atomically and durably.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RecoveryFile {
     /// What the command wants from the member.
     Request,

@@ -56,7 +56,6 @@ impl ExpiryRate {
 
 /// The state of a member at a step of its [`Expirer`]. It must be read after the time of that step.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct ExpiryObservation {
     /// The term in which the member is the leader, and has committed an entry.
     pub confirmed_term: Option<Term>,
@@ -74,7 +73,6 @@ pub struct ExpiryObservation {
 
 /// What the leader proposes. Exactly one of the two lists has leases.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ExpiryCommand {
     /// It must be dropped unless the member is still the leader in this term.
     pub term: Term,
@@ -93,7 +91,6 @@ struct KeepAliveBarrier {
 }
 
 /// The timed job that ends expired leases, and saves checkpoints.
-#[non_exhaustive]
 pub struct Expirer {
     /// The term in which this member was confirmed, and the commit index at that time.
     candidate: Option<(Term, Index)>,

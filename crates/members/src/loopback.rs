@@ -58,7 +58,6 @@ pub enum Location {
 
 /// Two voters of which `remote` could not reach `loopback`. Its text follows that of the refusal.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum LoopbackConflict {
     /// A member has to get another URL first.
     #[error(

@@ -12,7 +12,6 @@ use crate::strict_reconfig::{PeerConnectivity, check_strict_reconfig};
 
 /// What the leader knows when a member without data asks.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct RejoinContext {
     /// The members of the cluster.
     pub members: Vec<MemberRecord>,
@@ -38,7 +37,6 @@ pub struct RejoinContext {
 
 /// Why a member is not added now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum RejoinDenial {
     /// Only replacements are allowed.
     #[error(

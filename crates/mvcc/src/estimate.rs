@@ -13,7 +13,6 @@ const SAMPLED_BYTES_MAX: usize = 1 << 20;
 
 /// The expected cost of a read.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RangeCostEstimate {
     /// Keys that it visits.
     pub visited: u64,

@@ -20,7 +20,6 @@ const CHECK_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Where the endpoints come from.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Endpoints {
     /// The endpoints if there is no domain, or if none of its records is accepted.
     pub given: Vec<Endpoint>,
@@ -35,7 +34,6 @@ pub struct Endpoints {
 
 /// Why there are no endpoints.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum EndpointsError {
     /// The SRV records cannot be read.
     #[error(transparent)]

@@ -43,7 +43,6 @@ type ResponseFuture = Pin<Box<dyn Future<Output = Response<Body>> + Send>>;
 
 /// A listener for clients.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Port {
     listener: Listener,
     tls: Option<Arc<tls::Server>>,
@@ -72,7 +71,6 @@ impl Port {
 
 /// The connections of a proxy.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct Server(Arc<ServerState>);
 
 struct ServerState {

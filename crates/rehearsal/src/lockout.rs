@@ -12,7 +12,6 @@ const LISTED_MAX: usize = 20;
 
 /// The flags of a member that decide what v2 shares with v3.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct V2Settings {
     /// `--enable-v2`.
     pub is_served: bool,
@@ -24,7 +23,6 @@ pub struct V2Settings {
 
 /// What a cluster's data says about the access of clients without a password.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct StoredAccess {
     /// Whether v3 has authentication.
     pub has_v3_auth: bool,

@@ -14,7 +14,6 @@ pub type PeerTlsBuilder = Box<dyn Fn(&Path) -> Result<Option<Arc<tls::Client>>, 
 
 /// Where the certificate of a port comes from.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ServerTls {
     /// It has none.
     #[default]
@@ -27,7 +26,6 @@ pub enum ServerTls {
 
 /// What to rehearse.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct Plan {
     /// The directory in which the scratch directory is created.
     pub scratch_dir: Option<PathBuf>,

@@ -13,7 +13,6 @@ const NOT_CHECKED_TEXT: &str = "Not checked: v2 data and etcd's log, which are n
 
 /// The result of one check.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CheckOutcome {
     /// It found nothing against the swap.
     Passed,
@@ -27,7 +26,6 @@ pub enum CheckOutcome {
 
 /// The results so far.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct CheckReport {
     checks: Vec<(CheckOutcome, &'static str)>,
 }

@@ -17,7 +17,6 @@ use crate::{
 const PASSES: u64 = 3;
 
 /// A restore that has found its files.
-#[non_exhaustive]
 pub struct BackupSource {
     /// The snapshot to begin with, unless the plan chooses it.
     named: Option<PathBuf>,

@@ -30,7 +30,6 @@ pub struct Backups {
 
 /// Why a restore from [`Backups`] has failed. All created files have been removed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RecoveryError {
     /// The files do not lead to the target.
     #[error(transparent)]
@@ -49,7 +48,6 @@ pub enum RecoveryError {
         "the restore would not begin above a history in the archive, which has reached about revision {revision} in term {term}: \
          restore every host with --bump-revision={bump} --mark-compacted"
     )]
-    #[non_exhaustive]
     BumpTooSmall {
         /// Of that history.
         revision: Revision,
@@ -77,7 +75,6 @@ impl From<ArchiveError> for RecoveryError {
 
 /// A snapshot, and how far the archive continues it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RestorePoint {
     /// The snapshot.
     pub path: PathBuf,

@@ -14,7 +14,6 @@ const PROBLEMS_SHOWN_MAX: usize = 10;
 
 /// Why the files of a restore were not found.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum LocateError {
     /// A place, and why it cannot be read.
     #[error("cannot use {0}: {1}")]

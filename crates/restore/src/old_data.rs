@@ -20,7 +20,6 @@ use crate::from_data_dir::{open_read_only, replay_wal};
 
 /// See the module documentation.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct OldData {
     /// The members of the most recent data that has served. Empty if they are not known.
     pub members: Vec<MemberRecord>,

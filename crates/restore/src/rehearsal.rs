@@ -22,7 +22,6 @@ const WRITE_BYTES: usize = 1 << 20;
 
 /// Why a snapshot was not converted or compared.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RehearsalError {
     /// The snapshot is Kvorum's.
     #[error("the endpoint is Kvorum already, not etcd")]
@@ -51,7 +50,6 @@ pub struct EtcdSnapshot {
 
 /// What a trial conversion has found.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct RehearsalReport {
     /// The hash of the converted data, exported to etcd's format.
     pub hash: HistoryHash,

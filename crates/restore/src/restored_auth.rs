@@ -6,7 +6,6 @@ use types::{ROOT, Secret, V2_ANONYMOUS_ROLE};
 
 /// What the restored data says about root, and about clients without a password.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct RestoredAuth {
     /// The hash of root's password, if v3 has authentication. It is empty if root has no password.
     pub root_hash: Option<Secret>,

@@ -27,7 +27,6 @@ const LISTING_RETRY_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The member to restore, as its configuration and the command line describe it.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 #[expect(clippy::struct_excessive_bools, reason = "they describe independent settings")]
 pub struct MemberSpec {
     /// `--name`.
@@ -54,7 +53,6 @@ pub struct MemberSpec {
 
 /// A complete data directory on which no member has run.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct StagedRestore {
     /// Its member and its cluster.
     pub plan: RestorePlan,
@@ -68,7 +66,6 @@ pub struct StagedRestore {
 
 /// Why nothing was staged.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum StageError {
     /// The member is not in its list.
     #[error("{0}; check --name, --initial-advertise-peer-urls and --initial-cluster")]
@@ -100,7 +97,6 @@ pub enum StageError {
          on every member, also on those that are already restored. If some of those members no longer exist, or you want other \
          members or URLs, give the same corrected list on every member instead"
     )]
-    #[non_exhaustive]
     OtherMembers {
         /// The old data or the backup.
         place: &'static str,
@@ -116,7 +112,6 @@ pub enum StageError {
         "the revision, the index of v2 or the Raft term would go back, because {place} has reached about revision {revision} in \
         term {term}. Repeat the restore with --bump-revision={bump} on every member, also on those that are already restored"
     )]
-    #[non_exhaustive]
     GoesBack {
         /// The old data or the archive.
         place: &'static str,

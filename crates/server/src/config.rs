@@ -34,7 +34,6 @@ pub struct BackupConfig {
 
 /// The password that root gets in each API whose authentication is off.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum InitialRootPassword {
     /// The password itself.
     Plain(Secret),
@@ -46,7 +45,6 @@ pub enum InitialRootPassword {
 
 /// Settings for which [`Config`] has no field.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 #[expect(clippy::struct_excessive_bools, reason = "each is a separate setting")]
 pub struct StartOptions {
     /// The credentials for backups in a bucket, and the keys to which backups are encrypted.

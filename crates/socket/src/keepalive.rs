@@ -15,7 +15,6 @@ use tokio::time::{Instant, Sleep, sleep_until};
 
 /// The timer for the HTTP/2 of one connection. Each of its waits begins anew when the connection makes progress.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct ProgressTimer(Arc<LastProgress>);
 
 #[derive(Debug)]
@@ -26,7 +25,6 @@ struct LastProgress {
 
 /// A socket that reports its progress to a [`ProgressTimer`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct ProgressSocket<S> {
     socket: S,
     progress: Arc<LastProgress>,

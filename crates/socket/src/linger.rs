@@ -35,7 +35,6 @@ pub fn time_on_slowest_link(bytes: usize) -> Duration {
 }
 
 /// A client's connection, whose shutdown lingers once the server is stopping.
-#[non_exhaustive]
 pub struct LingeringSocket<S, F> {
     socket: S,
     is_stopping: F,

@@ -9,7 +9,6 @@ use stdx::error_chain;
 
 /// One sentence for the operator.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum StartupError {
     /// The flags do not fit each other, or the cluster.
     #[error(transparent)]

@@ -25,7 +25,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// How the member opens its data directory.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum StartMode {
     /// It has data. As in etcd, the bootstrap flags do not count.
     Restart,
@@ -285,7 +284,6 @@ impl Startup {
                         return Ok(None);
                     }
                     StartAction::Exit(reason) => return Err(refusal(&self.settings, reason)),
-                    action => unreachable!("{action:?} comes from a later version"),
                 }
             }
             if outcome.is_none() {

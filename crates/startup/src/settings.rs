@@ -9,7 +9,6 @@ use folder::RecoveryFile;
 
 /// The flags of a member, as far as they matter before it opens its data.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct StartupSettings {
     /// Its name, and its initial cluster.
     pub params: BootstrapParams,

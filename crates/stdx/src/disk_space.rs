@@ -5,7 +5,6 @@ use std::path::Path;
 
 /// The space of a file system, in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DiskSpace {
     /// What a process without privileges may still write.
     pub free: u64,

@@ -7,7 +7,6 @@ use std::time::Duration;
 
 /// What is known about the last command of a job.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum ProposalStatus {
     /// There is no outcome yet.
     #[default]
@@ -22,7 +21,6 @@ pub enum ProposalStatus {
 
 /// At most one proposal in flight, with what its job needs to remember about it.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct ProposalTracker<T = ()> {
     timeout: Duration,
     in_flight: Option<(T, Duration)>,

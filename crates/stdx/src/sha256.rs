@@ -9,7 +9,6 @@ use aws_lc_rs::digest::{Context, SHA256};
 
 /// The SHA-256 of bytes that arrive in pieces.
 #[derive(Clone)]
-#[non_exhaustive]
 pub struct Sha256(Context);
 
 impl Sha256 {

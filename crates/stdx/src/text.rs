@@ -73,7 +73,6 @@ pub fn decode_text(mut bytes: &[u8]) -> io::Result<String> {
 
 /// Reads the lines of one text, and consumes nothing after the line that it returns.
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct LineDecoder {
     encoding: Option<Encoding>,
     /// Whether the first line has ended with LF. A CR inside a later line is then part of its content.

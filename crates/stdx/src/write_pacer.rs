@@ -10,7 +10,6 @@ const PIECE_BYTES_MAX: usize = 8 << 20;
 
 /// Syncs a file piece by piece. The pieces are as large as the disk writes in a short time.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct WritePacer {
     piece_bytes: usize,
     unsynced_bytes: usize,

@@ -16,7 +16,6 @@ use crate::{Family, Store, StoreError};
 
 /// A part of the database, and how its size is counted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SizeScope {
     /// The v3 keyspace, as [`Store::db_size_bytes`] counts it.
     Quota,
@@ -36,7 +35,6 @@ impl SizeScope {
 
 /// What is known about the dead rows of a [`SizeScope`], in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DeadRows {
     /// Live and dead rows together.
     pub total: u64,

@@ -18,7 +18,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// The most space that a compaction needs at one time, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CompactionBound {
     /// For its new files.
     pub output: u64,

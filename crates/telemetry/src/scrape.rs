@@ -21,7 +21,6 @@ static COMPRESSIONS: Semaphore = Semaphore::const_new(COMPRESSIONS_MAX);
 
 /// A request for a page of metrics.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Scrape {
     prefers_gzip: bool,
 }

@@ -34,7 +34,6 @@ pub enum Listener {
 
 /// A listening socket that somebody else owns.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub enum ListenerRef<'a> {
     /// On a TCP port.
     Tcp(&'a TcpListener),
@@ -44,11 +43,9 @@ pub enum ListenerRef<'a> {
 
 /// A connection that belongs to no runtime yet, so that any thread can serve it.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct AcceptedSocket(Either<StdTcp, StdUnix>);
 
 /// A connection after its handshake, if it has one.
-#[non_exhaustive]
 pub struct OpenSocket {
     /// Its plain text.
     pub stream: Box<dyn Socket>,

@@ -14,7 +14,6 @@ const WARNING_INTERVAL: Duration = Duration::from_hours(24);
 
 /// The TLS configurations of a member or a proxy.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct CertMonitor {
     servers: Vec<Arc<Server>>,
     clients: Vec<(&'static str, Arc<Client>)>,

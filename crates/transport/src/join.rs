@@ -14,7 +14,6 @@ pub const JOIN_PATH: &str = "/kvorum/join";
 /// What a process says about itself.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct JoinStatus {
     /// It has no data, or only that of a founder which has never voted.
     pub is_empty: bool,
@@ -27,7 +26,6 @@ pub struct JoinStatus {
 /// Who wants to join.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct JoinRequest {
     /// Its name.
     pub name: String,

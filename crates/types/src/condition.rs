@@ -6,7 +6,6 @@ use std::fmt;
 
 /// A state of the life cycle; see docs/operations/startup.md.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum MemberState {
     /// It checks, converts or opens its data.
     #[default]
@@ -25,7 +24,6 @@ pub enum MemberState {
 
 /// What ends a state. Each step can be taken in the state in which it is given.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum NextStep {
     /// The member goes on by itself.
     #[default]
@@ -58,7 +56,6 @@ pub enum NextStep {
 
 /// What the log, `/health`, the metrics, systemd and the tools say about a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MemberCondition {
     /// The state.
     pub state: MemberState,

@@ -22,7 +22,6 @@ pub struct HistoryId(pub u64);
 
 /// The id of a history, and where it begins.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ClusterHistory {
     /// The id.
     pub id: HistoryId,
@@ -64,7 +63,6 @@ impl ClusterHistory {
 /// What a cluster remembers of its last recovery from a lost quorum.
 #[derive(Clone, Debug, Default, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct RecoveryRecord {
     /// The history that the recovery has begun.
     pub history: HistoryId,
@@ -88,7 +86,6 @@ pub struct RecoveryRecord {
 
 /// What a member tells its peers about its history.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, serde::Serialize, serde::Deserialize)]
-#[non_exhaustive]
 pub enum HistoryState {
     /// It has this id since this entry.
     Named(HistoryId, Index),

@@ -24,7 +24,6 @@ pub enum PasswordLine<'a> {
 
 /// What is wrong with the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum PasswordFileError {
     /// It has only white space.
     #[error("the file is empty")]

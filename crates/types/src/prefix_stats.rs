@@ -10,7 +10,6 @@ use crate::Revision;
 
 /// The request for one page.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PrefixStatsQuery {
     /// Only keys that begin with this are counted.
     pub prefix: Bytes,
@@ -40,7 +39,6 @@ impl PrefixStatsQuery {
 
 /// The sums for some keys. Bytes are counted before compression.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeyStats {
     /// The number of live keys.
     pub keys: u64,
@@ -91,7 +89,6 @@ impl KeyStats {
 
 /// All keys with a common prefix, or a single key.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeyGroup {
     /// The prefix or the key.
     pub name: Bytes,
@@ -165,7 +162,6 @@ impl KeyGroups {
 
 /// One page.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct PrefixStatsPage {
     /// The revision whose versions count as live.
     pub at: Revision,

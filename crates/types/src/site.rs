@@ -17,13 +17,11 @@ const LAG_MAX: Duration = Duration::from_secs(1);
 /// The name of a site. It needs no quoting in a shell, a label or a list.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(try_from = "String")]
-#[non_exhaustive]
 pub struct SiteName(String);
 
 /// A text is not a [`SiteName`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("the name of a site has 1 to 63 letters, digits, '-', '_' or '.', and begins with a letter or digit")]
-#[non_exhaustive]
 pub struct SiteNameError;
 
 impl TryFrom<String> for SiteName {
@@ -46,7 +44,6 @@ impl std::fmt::Display for SiteName {
 /// What a member with `--site` publishes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct MemberSite {
     /// Its site.
     pub name: SiteName,
@@ -63,7 +60,6 @@ impl MemberSite {
 
 /// The replicated record of the sites.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Sites {
     /// The site that has the votes, or is getting them.
     pub active: Option<SiteName>,
@@ -94,7 +90,6 @@ impl Sites {
 /// What a member answers when it is asked how it is.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct MemberHealth {
     /// The last entry that it has applied.
     pub applied: Index,
@@ -112,7 +107,6 @@ pub struct MemberHealth {
 
 /// The sites, and the answers of their members.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SiteSurvey {
     /// All members.
     pub members: Vec<MemberRecord>,

@@ -142,7 +142,6 @@ pub struct Get {
 
 /// Which children of a directory are listed. With `recursive`, each comes with its whole subtree.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Page {
     /// Only children with a greater name. It need not exist, and is empty for the first page.
     pub after: String,

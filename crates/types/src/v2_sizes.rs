@@ -4,7 +4,6 @@ use crate::v2::Path;
 
 /// Which nodes are measured, and how they are grouped.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct V2SizesQuery {
     /// Only nodes below this directory are counted.
     pub directory: Path,
@@ -39,7 +38,6 @@ impl V2SizesQuery {
 
 /// The sums for some nodes. Bytes are counted before compression.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct V2Size {
     /// The number of files.
     pub keys: u64,
@@ -53,7 +51,6 @@ pub struct V2Size {
 
 /// The answer to a [`V2SizesQuery`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct V2Sizes {
     /// The sums of all groups, including those beyond the limit.
     pub all: V2Size,

@@ -24,7 +24,6 @@ struct ExpiringNodes {
 }
 
 /// The leader's job of expiring v2 nodes. Each leadership needs a new one.
-#[non_exhaustive]
 pub struct V2Expirer {
     nodes_max: usize,
     proposals: [ProposalTracker; Self::ENTRIES_MAX],

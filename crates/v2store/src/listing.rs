@@ -10,7 +10,6 @@ use crate::response::{response_node, response_node_for_key};
 
 /// The memory of the nodes in a response.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ListingSize {
     /// What is allocated for it: the nodes and their keys.
     pub copied_bytes: usize,

@@ -43,7 +43,6 @@ impl Config {
 
 /// A position in the files of a WAL. Unlike the last index, the end of a WAL never goes back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub struct WalEnd {
     /// The id of the segment.
     pub segment: u32,

@@ -14,7 +14,6 @@ const WAIT_MIN: Duration = Duration::from_millis(1);
 
 /// Measures by how much a stream has lately waited longer for its client than for anything else.
 #[derive(Clone, Copy, Default)]
-#[non_exhaustive]
 pub struct Backpressure {
     balance: Duration,
     /// The time of `balance`, and of the last change of `is_waiting`.

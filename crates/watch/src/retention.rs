@@ -19,7 +19,6 @@ const CLIENT_RETENTION_MAX: Duration = Duration::from_mins(2);
 
 /// What the member needs of its compacted history. Each level includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum HistoryDemand {
     /// Nothing, so slow clients may go on reading it.
     None,
@@ -31,7 +30,6 @@ pub enum HistoryDemand {
 
 /// Measures for how long a client has not taken the events that wait for it.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct StallTimer(Option<Instant>);
 
 impl StallTimer {

@@ -16,7 +16,6 @@ pub const PREFIX_BYTES: usize = 5;
 
 /// The compression of messages that the client marks as compressed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Encoding {
     /// No compression.
     Identity,

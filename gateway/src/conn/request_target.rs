@@ -29,7 +29,6 @@ pub(crate) fn percent_encode(target: &[u8]) -> Option<BytesMut> {
 
 /// How much of an HTTP/1 request line has arrived.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RequestLine {
     /// Nothing but line breaks, which are ignored before a request.
     Expected,

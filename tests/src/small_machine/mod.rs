@@ -39,7 +39,6 @@ pub struct MachineLimits {
 
 /// What the device of a volume has counted.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct DiskTraffic {
     /// The completed reads.
     pub read_operations: u64,

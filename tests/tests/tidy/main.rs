@@ -12,7 +12,6 @@ mod layers;
 mod levels;
 mod links;
 mod manifests;
-mod non_exhaustive;
 mod release_check;
 mod shared_build;
 mod shell_comments;
@@ -46,13 +45,6 @@ fn manifests_inherit_workspace_settings() {
 #[test]
 fn source_files_follow_the_style_rules() {
     assert_no_findings(&sources::find_style_violations(&read_tree().sources));
-}
-
-#[test]
-fn new_public_options_and_errors_are_non_exhaustive() {
-    let released = std::fs::read_to_string(::tests::repository_root().join(non_exhaustive::LIST))
-        .expect("it can be read");
-    assert_no_findings(&non_exhaustive::find_exhaustive_types(&read_tree().sources, &released));
 }
 
 #[test]

@@ -11,7 +11,6 @@ use crate::status::{MemberStatus, Phase};
 
 /// What such a process knows about itself.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct LostDirectory {
     /// Its status when it left Raft.
     pub own: MemberStatus,

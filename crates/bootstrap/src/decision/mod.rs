@@ -28,7 +28,6 @@ use crate::{BootstrapConfig, BootstrapParams};
 
 /// The flags that matter, and what the process has learned about their URLs. The default is for a member that already runs.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 #[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct StartFlags {
     /// `--name`.
@@ -77,7 +76,6 @@ pub struct StartFlags {
 
 /// Whether the flags may begin a new cluster. That is the operator's decision, and it holds for one start.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum StartKind {
     /// An operator or a supervisor has started the process.
     #[default]
@@ -104,7 +102,6 @@ pub(crate) struct ContactAges {
 
 /// What the data directory contains.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum DirectoryState {
     /// Nothing, or what an interrupted first start has left.
     Empty,
@@ -120,7 +117,6 @@ pub enum DirectoryState {
 
 /// What the buckets for backups contain.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub enum BackupState {
     /// There is no bucket, or it has no backups.
     #[default]
@@ -140,7 +136,6 @@ pub enum BackupState {
 
 /// What is known about one peer URL.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Answer {
     /// The URL.
     pub url: String,
@@ -152,7 +147,6 @@ pub struct Answer {
 
 /// The outcome of a request for a status.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub enum Reply {
     /// The first request has only just been sent.
     Pending,
@@ -164,7 +158,6 @@ pub enum Reply {
 
 /// What a process does next.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum Decision {
     /// It runs on its data, and forces a new cluster if the flags say so.
     Restart,

@@ -6,7 +6,6 @@ use crate::BootstrapError;
 
 /// Why a data directory must never take part in its cluster again. It is recorded there, so that it survives a restart.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Verdict {
     /// Its own history has removed it.
     #[error("the member has been permanently removed from the cluster")]
@@ -71,7 +70,6 @@ impl Verdict {
 
 /// Why a process exits.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum RefuseReason {
     /// Its flags or its directory do not fit the cluster.
     #[error(transparent)]
@@ -163,7 +161,6 @@ pub enum RefuseReason {
 
 /// What a process waits for.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum WaitReason {
     /// This takes a second at most, or some more with a long election timeout.
     #[error("the other members are being asked")]

@@ -11,7 +11,6 @@ use crate::{Handshake, MemberStatus, PeerRecords, Successor};
 
 /// What the member looks like at a tick.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct Observation {
     /// Its status, which need not have what [`super::Running::describe`] adds.
@@ -48,7 +47,6 @@ pub struct Observation {
 
 /// What has happened. Only a tick and a survey lead to actions, so any thread can report the others.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum RunEvent {
     /// Time has passed, or another event has happened.
     Tick(Box<Observation>),
@@ -76,7 +74,6 @@ pub enum RunEvent {
 
 /// What to do. After the last four, the member must exchange no more messages.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum RunAction {
     /// Forget all answers, and ask these URLs from now on.
     Ask(Vec<String>),

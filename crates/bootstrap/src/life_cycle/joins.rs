@@ -15,7 +15,6 @@ const LEARNER_SILENCE: Duration = Duration::from_secs(30);
 
 /// The timers around [`RejoinContext::plan`].
 #[derive(Debug, Default)]
-#[non_exhaustive]
 pub struct JoinTracker {
     /// For each peer, the bytes received from it, and since when that has not changed without a connection.
     silence: BTreeMap<MemberId, (u64, Instant)>,

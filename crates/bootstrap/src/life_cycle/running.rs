@@ -33,7 +33,6 @@ const DIRECTORIES_MAX: usize = 64;
 const ANNOUNCEMENTS_MAX: usize = 16;
 
 /// The life cycle after the data is opened.
-#[non_exhaustive]
 pub struct Running {
     member: MemberId,
     records: PeerRecords,

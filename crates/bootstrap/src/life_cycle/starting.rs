@@ -26,7 +26,6 @@ const LOG_INTERVAL: Duration = Duration::from_secs(30);
 
 /// What has happened.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum StartEvent {
     /// Time has passed. It has the latest answers, and their [`StartFlags::aliases`].
     Tick(Vec<Answer>, BTreeMap<String, String>),
@@ -42,7 +41,6 @@ pub enum StartEvent {
 
 /// What to do. The last six end the machine.
 #[derive(Debug)]
-#[non_exhaustive]
 pub enum StartAction {
     /// Ask these URLs too from now on.
     Ask(Vec<String>),
@@ -67,7 +65,6 @@ pub enum StartAction {
 }
 
 /// The life cycle until the data is opened. If the directory changes meanwhile, the caller begins with a new one.
-#[non_exhaustive]
 pub struct Starting {
     flags: StartFlags,
     directory: DirectoryState,

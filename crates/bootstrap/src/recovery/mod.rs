@@ -18,7 +18,6 @@ use crate::status::{MemberStatus, Phase};
 /// What the command wants from the member.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct RecoveryRequest {
     /// A random number, which the reply repeats.
     pub id: u64,
@@ -37,7 +36,6 @@ pub struct RecoveryRequest {
 /// What the operator has confirmed.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub enum RecoveryAction {
     /// Nothing: the member only replies.
     #[default]
@@ -51,7 +49,6 @@ pub enum RecoveryAction {
 /// What a member knows about itself and the others.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct Survey {
     /// The id of the request.
     pub request: u64,
@@ -71,7 +68,6 @@ pub struct Survey {
 /// What only a running member knows.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
-#[non_exhaustive]
 pub struct MemberFacts {
     /// The revision of v3.
     pub revision: u64,
@@ -89,7 +85,6 @@ pub struct MemberFacts {
 
 /// The other members, by what a recovery means for them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct RecoveryRoster {
     /// They have data, but no entry that counts and that the recovering member lacks.
     pub survivors: Vec<MemberRecord>,

@@ -2,7 +2,6 @@
 
 /// A refusal. Its texts are names of members, unless a variant says otherwise.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum RecoveryRefusal {
     /// The command is repeated after it has succeeded.
     #[error("the cluster has already been recovered without these members")]

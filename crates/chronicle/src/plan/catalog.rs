@@ -10,7 +10,6 @@ use crate::reader::{ReadError, Reader};
 
 /// The snapshots and archive files of all members and histories in a location.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Catalog {
     /// For messages.
     pub(super) location: PathBuf,
@@ -24,7 +23,6 @@ pub struct Catalog {
 
 /// A snapshot. One that is damaged still shows how far its history went.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ListedSnapshot {
     /// What its name says.
     pub file: SnapshotFile,

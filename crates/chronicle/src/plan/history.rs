@@ -31,7 +31,6 @@ pub(super) struct History<'a> {
 
 /// How far the archive continues a snapshot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Reach {
     /// The history, also if the snapshot has only a provisional id of it.
     pub history: Option<HistoryId>,
@@ -45,7 +44,6 @@ pub struct Reach {
 
 /// How far a history went.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct HistoryExtent {
     /// Its oldest snapshot, and the last entry in that.
     pub first_snapshot: Option<(Index, crate::SnapshotSummary)>,

@@ -25,7 +25,6 @@ use crate::file_names::{LogFile, SnapshotFile};
 
 /// The state to restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Target {
     /// The newest.
     End,
@@ -39,7 +38,6 @@ pub enum Target {
 
 /// The files for a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Plan {
     /// The snapshot to begin with.
     pub snapshot: SnapshotFile,
@@ -62,7 +60,6 @@ pub struct Plan {
 
 /// Why there is no plan.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum PlanError {
     /// The location has no snapshot at all.
     #[error("there is no snapshot in {0}: check the path, and that its volume is mounted")]
@@ -108,7 +105,6 @@ pub enum PlanError {
 
 /// A restore that is possible instead.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Choice {
     /// The snapshot to name.
     pub snapshot: PathBuf,
@@ -126,7 +122,6 @@ pub struct Choice {
 /// Why there is no plan, and what the operator can choose from.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 #[error("{error}")]
-#[non_exhaustive]
 pub struct Refusal {
     /// The cause.
     pub error: PlanError,

@@ -32,7 +32,6 @@ pub(crate) const REPLACED_PREFIX: &str = "replaced-by-";
 
 /// Why data cannot be replaced or removed.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ReplaceError {
     /// A directory cannot be used.
     #[error(transparent)]
@@ -72,7 +71,6 @@ impl From<DataDirError> for ReplaceError {
 
 /// The directories of a member, locked against that member and against other restores.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Replacement {
     /// The parent of `member`.
     root: PathBuf,

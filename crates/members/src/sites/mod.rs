@@ -15,7 +15,6 @@ use crate::strict_reconfig::has_quorum;
 
 /// What a leader does to give the votes to the active site.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SiteStep {
     /// It makes its own site the active one, because there is none.
     Activate(SiteName),
@@ -29,7 +28,6 @@ pub enum SiteStep {
 
 /// Why a site is not promoted.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum SiteRefusal {
     /// The member that was asked is not current.
     #[error(

@@ -24,7 +24,6 @@ const REGISTER_RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Where proxies register, in the format of etcd's package `naming/endpoints`.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Registration {
     prefix: String,
     ttl: Duration,

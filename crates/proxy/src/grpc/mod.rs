@@ -46,7 +46,6 @@ const METRICS_BYTES_MAX: usize = 16 << 20;
 
 /// The settings of the gRPC proxy.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct GrpcProxy {
     /// TLS, timeouts and message limits for the members. Its endpoints and credentials are not used.
     pub client: client::Config,

@@ -33,7 +33,6 @@ const TLS_ALERT: [u8; 7] = [0x15, 3, 3, 0, 2, 2, 80];
 
 /// The settings of the TCP proxy.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct TcpProxy {
     endpoints: Endpoints,
     retry_delay: Duration,

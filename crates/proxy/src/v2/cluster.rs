@@ -21,13 +21,11 @@ const ANSWER_TIME_MAX: Duration = Duration::from_secs(2);
 
 /// The file with the peer URLs that a v2 proxy has last seen.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct ClusterFile(PathBuf);
 
 /// The cluster file cannot be read or written.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot use the proxy's cluster file {}: {source}", path.display())]
-#[non_exhaustive]
 pub struct ClusterFileError {
     path: PathBuf,
     source: io::Error,

@@ -47,7 +47,6 @@ const FORWARDED_FOR: HeaderName = HeaderName::from_static("x-forwarded-for");
 
 /// The settings of the v2 proxy.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct V2Proxy {
     /// Whether only `GET` is forwarded.
     pub is_readonly: bool,

@@ -25,7 +25,6 @@ use crate::create::open_store;
 
 /// Why a directory was not converted. etcd's files are as they were.
 #[derive(Debug, thiserror::Error)]
-#[non_exhaustive]
 pub enum ConvertError {
     /// etcd, or another conversion, uses the directory.
     #[error(

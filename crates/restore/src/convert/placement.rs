@@ -52,7 +52,6 @@ pub fn space_needed(database_bytes: u64, log_bytes: u64) -> u64 {
 
 /// See the module documentation.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct DirLayout {
     pub(super) data_dir: PathBuf,
     /// The directory of etcd's WAL.

@@ -32,7 +32,6 @@ const BALLOTS: &str = "ballots";
 
 /// The member for which a result is completed.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct MemberIdentity {
     pub(super) cluster: ClusterId,
     pub(super) member: MemberId,

@@ -23,7 +23,6 @@ const MEMORY_BYTES: usize = 16 << 20;
 
 /// The state of authentication at the end of a member's log.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 #[allow(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct StoredAuth {
     /// Whether v3 has authentication.

@@ -178,7 +178,6 @@ impl PeerMonitor<'_> {
             RunAction::Supersede(verdict, successor) => node.shared.supersede(verdict, &successor),
             RunAction::Fence(verdict) => node.shared.fence(verdict),
             RunAction::Exit(reason) => node.shared.stop_with_failure(reason.to_string()),
-            action => unreachable!("{action:?} comes from a later version"),
         }
     }
 

@@ -78,7 +78,6 @@ pub(super) async fn take_step(node: &Node, step: SiteStep) -> bool {
             node.driver.transfer_leadership(id);
             timeout(STEP_TIMEOUT, node.shared.wait_for_leader_change(me)).await.is_ok()
         }
-        other => unreachable!("{other:?} comes from a later version"),
     };
     if is_done {
         if let Some((operation, id)) = vote {

@@ -28,7 +28,6 @@ const SPILL_THRESHOLD_MAX: usize = 64 * MIB;
 
 /// The sizes that the operator has fixed, in bytes.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct MemoryFlags {
     /// `--database-memory`
     pub database: Option<usize>,
@@ -40,7 +39,6 @@ pub struct MemoryFlags {
 
 /// What a member does about the memory of its clients. Each level includes those before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum MemoryPressure {
     /// Nothing.
     None,
@@ -66,7 +64,6 @@ impl MemoryPressure {
 
 /// The sizes for one limit and one amount of keys. They are bytes, unless their description says otherwise.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct MemoryPlan {
     /// The capacity: what keys, leases and the v2 tree may use. `None` without a limit.
     pub keys: Option<usize>,

@@ -29,7 +29,6 @@ struct TablePosition {
 
 /// How far a member has read the table of one peer.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct TokenCursor {
     /// When the last complete pass began.
     since: TablePosition,
@@ -52,7 +51,6 @@ impl TokenCursor {
 
 /// Why a page was not merged. The cursor stays where it was.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum MergeError {
     /// One of the two members has not applied a change of users or roles yet.
     OtherRevision,

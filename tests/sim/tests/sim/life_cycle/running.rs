@@ -196,7 +196,6 @@ impl World {
             }
             RunAction::Fence(verdict) => self.fence(host, verdict),
             RunAction::Exit(_) => self.exit(host),
-            action => unreachable!("{action:?} is not simulated"),
         }
         None
     }
@@ -251,7 +250,6 @@ impl World {
                 self.hosts[host].parts().0.replica.transfer_leadership(id);
                 false
             }
-            step => unreachable!("{step:?} is not simulated"),
         }
     }
 
