@@ -2,6 +2,7 @@
 
 mod audit;
 mod auth;
+mod backup;
 mod bootstrap;
 mod client_quirks;
 mod cluster;
@@ -18,9 +19,9 @@ mod platforms;
 mod procedures;
 mod proxy;
 mod quota;
+mod recovery;
 mod scrape;
 mod slow_machines;
-mod snapshots;
 mod storage;
 mod support;
 mod tls;

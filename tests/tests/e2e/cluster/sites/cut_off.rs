@@ -11,8 +11,8 @@ use ::tests::until;
 use anyhow::{Context as _, ensure};
 
 use super::{TIMEOUT, config, expect_refusal, switch_over};
-use crate::cluster::startup::recover::recover;
 use crate::cluster::startup::{expect_log, expect_value, write};
+use crate::recovery::recover;
 
 fn send(member: &Member, agent: &str, method: &str, target: &str, body: &str) -> std::io::Result<Reply> {
     let headers = [("User-Agent".to_owned(), agent.to_owned())];

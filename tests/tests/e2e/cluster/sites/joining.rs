@@ -7,8 +7,8 @@ use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
 
 use super::{TIMEOUT, all_members, config, readyz, restart_at_site, switch_over};
-use crate::cluster::startup::recover::expect_output;
 use crate::cluster::startup::{expect_log, expect_value, expect_waiting, lose_volumes, write};
+use crate::recovery::expect_output;
 
 fn member_count(cluster: &Cluster) -> anyhow::Result<usize> {
     Ok(cluster.member(0).client()?.members()?.len())

@@ -2,9 +2,7 @@
 //!
 //! Unless a test says otherwise, `east` is active, and its members come before those of `west`.
 
-mod backups;
 mod cut_off;
-mod failover;
 mod joining;
 mod permissions;
 mod refusals;
@@ -19,26 +17,31 @@ use ::tests::cluster::{ClusterConfig, Member};
 use ::tests::http1::{Reply, encode_request, send_on_new_connection};
 use ::tests::{Cluster, ServerBinary};
 
-use super::startup::recover::expect_output;
+use crate::recovery::expect_output;
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
-fn config(east: usize) -> anyhow::Result<ClusterConfig> {
+pub(crate) fn config(east: usize) -> anyhow::Result<ClusterConfig> {
     Ok(ClusterConfig::new(&ServerBinary::kvorum()?, east))
 }
 
-fn all_members(cluster: &Cluster) -> Vec<usize> {
+pub(crate) fn all_members(cluster: &Cluster) -> Vec<usize> {
     (0..cluster.len()).collect()
 }
 
 /// The members of a site, in a cluster that has only those two.
-fn members_of(cluster: &Cluster, site: &str) -> Vec<usize> {
+pub(crate) fn members_of(cluster: &Cluster, site: &str) -> Vec<usize> {
     let size = cluster.settings().size;
     if site == WEST { (size..cluster.len()).collect() } else { (0..size).collect() }
 }
 
 /// Waits until all members are healthy, and moves the votes through the member `at`. Returns what the command printed.
-fn switch_over(cluster: &Cluster, at: usize, site: &str, flags: &[&str]) -> anyhow::Result<String> {
+pub(crate) fn switch_over(
+    cluster: &Cluster,
+    at: usize,
+    site: &str,
+    flags: &[&str],
+) -> anyhow::Result<String> {
     sites::wait_healthy(cluster, &all_members(cluster))?;
     let printed = sites::promote(cluster, at, site, flags)?;
     let list = sites::list(cluster.member(at).address())?;
@@ -56,7 +59,11 @@ fn expect_refusal(cluster: &Cluster, site: &str, texts: &[&str]) -> anyhow::Resu
 }
 
 /// Restarts a member with another `--site`, or without the flag.
-fn restart_at_site(cluster: &mut Cluster, number: usize, site: Option<&str>) -> anyhow::Result<()> {
+pub(crate) fn restart_at_site(
+    cluster: &mut Cluster,
+    number: usize,
+    site: Option<&str>,
+) -> anyhow::Result<()> {
     cluster.member_mut(number).terminate()?;
     sites::set_site(&mut cluster.member_mut(number).setup, site);
     cluster.spawn_member(number)

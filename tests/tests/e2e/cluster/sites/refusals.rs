@@ -11,8 +11,8 @@ use rand::distr::{Alphanumeric, SampleString as _};
 use serde_json::json;
 
 use super::{config, expect_refusal, restart_at_site, switch_over};
-use crate::cluster::startup::recover::expect_output;
 use crate::cluster::startup::{expect_value, write};
+use crate::recovery::expect_output;
 use crate::support::{insert_key_offline, live_database};
 
 /// Waits until the first member lists the second with this problem.

@@ -10,11 +10,11 @@ use ::tests::operator_actions::{add_member, register_member};
 use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
 
-use super::recover::{recover, rejoin};
 use super::{
     ALL, ALREADY_BOOTSTRAPPED, TIMEOUT, config, expect_fenced, expect_log, expect_value, lose_volumes, start,
     write,
 };
+use crate::recovery::{recover, rejoin};
 
 fn get(member: &Member, path: &str) -> anyhow::Result<Reply> {
     Ok(send_on_new_connection(member.address(), &encode_request("GET", path, &[], None), TIMEOUT)?)

@@ -6,7 +6,7 @@ use ::tests::json::metric_sum;
 use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
 
-use super::{
+use crate::cluster::startup::{
     ALL, FORCE, REPLACED, TIMEOUT, config, expect_exit, expect_fenced, expect_log, expect_restorable,
     expect_value, spawn_once_with, start, write,
 };

@@ -7,7 +7,7 @@ use super::{
     JUMP, LOST, UNCHANGED, expect_output, expect_superseded, recover, recovered_cluster, rejoin, revision,
     start_named, start_without_quorum, wait_moved_aside, wait_split_brain,
 };
-use crate::cluster::startup::{expect_log, expect_value, write};
+use crate::cluster::startup::{TIMEOUT, expect_log, expect_value, write};
 
 fn config() -> anyhow::Result<ClusterConfig> {
     Ok(ClusterConfig::new(&ServerBinary::kvorum()?, 3))
@@ -46,7 +46,7 @@ fn recovery_of_a_removed_member_fences_nobody() -> anyhow::Result<()> {
         drop(::tests::etcdctl::kvorumctl(&remove));
         (cluster.member(1).client().ok()?.members().ok()?.len() == 2).then_some(())
     };
-    anyhow::ensure!(::tests::until(super::TIMEOUT, is_removed).is_some(), "it is not removed");
+    anyhow::ensure!(::tests::until(TIMEOUT, is_removed).is_some(), "it is not removed");
     write(&cluster, &[1, 2], "kept")?;
     [1, 2].into_iter().try_for_each(|number| cluster.member_mut(number).terminate().map(drop))?;
     start_without_quorum(&mut cluster, 0)?;

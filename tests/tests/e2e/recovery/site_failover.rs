@@ -4,8 +4,8 @@ use ::tests::Cluster;
 use ::tests::cluster::sites::{self, EAST, WEST};
 use anyhow::{Context as _, ensure};
 
-use super::{all_members, config, members_of, switch_over};
-use crate::cluster::startup::recover::{JUMP, SUPERSEDED, expect_output, recover, rejoin};
+use super::{JUMP, SUPERSEDED, expect_output, recover, rejoin};
+use crate::cluster::sites::{all_members, config, members_of, switch_over};
 use crate::cluster::startup::{
     expect_log, expect_value, expect_waiting, lose_volumes, wait_raft_started, write,
 };

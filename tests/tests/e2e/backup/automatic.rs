@@ -14,7 +14,7 @@ use ::tests::{Cluster, ServerBinary, json, until};
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
-use crate::snapshots::state::{latest_revision_and_hash, run_kvorumctl};
+use crate::backup::state::{latest_revision_and_hash, run_kvorumctl};
 
 pub(super) const TIMEOUT: Duration = Duration::from_mins(1);
 

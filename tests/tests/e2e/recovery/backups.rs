@@ -9,9 +9,11 @@ use ::tests::operator_actions::{save_snapshot, wait_voters};
 use ::tests::until;
 use anyhow::{Context as _, ensure};
 
-use super::super::{AUTO_REJOIN, TIMEOUT, config, expect_value, lose_volumes, start_restored, write};
 use super::clients::grant_with_key;
 use super::{JUMP, LOST, expect_superseded, recover, revision, start_named};
+use crate::cluster::startup::{
+    AUTO_REJOIN, TIMEOUT, config, expect_value, lose_volumes, start_restored, write,
+};
 use crate::support::{file_names, renew, wait_archived};
 
 /// The files of the member's current history in `archive`, once one of them is a snapshot, which is then the last.

@@ -9,13 +9,13 @@ use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
 use serde_json::json;
 
-use super::super::{
-    ALL, AUTO_REJOIN, FORCE, TIMEOUT, config, expect_restorable, expect_value, lose_volumes, spawn_once_with,
-    write,
-};
 use super::{
     LOST, RECOVERED, expect_output, expect_recovered_once, expect_superseded, recover, rejoin, start_named,
     wait_moved_aside,
+};
+use crate::cluster::startup::{
+    ALL, AUTO_REJOIN, FORCE, TIMEOUT, config, expect_restorable, expect_value, lose_volumes, spawn_once_with,
+    write,
 };
 use crate::support::make_leader;
 

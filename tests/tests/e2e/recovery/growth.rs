@@ -5,12 +5,12 @@ use ::tests::operator_actions::wait_voters;
 use ::tests::{Cluster, until};
 use anyhow::ensure;
 
-use super::super::{
-    ALL, AUTO_REJOIN, TIMEOUT, config, expect_log, expect_restorable, expect_value, expect_waiting, write,
-};
 use super::{
     LOST, NO_SUCCESSOR, expect_output, expect_superseded, lose_quorum, recover, recovered_cluster, rejoin,
     wait_moved_aside,
+};
+use crate::cluster::startup::{
+    ALL, AUTO_REJOIN, TIMEOUT, config, expect_log, expect_restorable, expect_value, expect_waiting, write,
 };
 
 /// The second member returns with its data, and the third without.

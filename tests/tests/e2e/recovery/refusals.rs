@@ -8,11 +8,11 @@ use ::tests::cluster::{ClusterConfig, Member};
 use ::tests::files::ensure_unchanged;
 use anyhow::{Context as _, ensure};
 
-use super::super::{ALL, config, expect_value, write};
 use super::{
     JUMP, LOST, RECOVERED, UNCHANGED, expect_output, expect_recovered_once, lose_quorum, recover, rejoin,
     revision, start_named, start_without_quorum,
 };
+use crate::cluster::startup::{ALL, config, expect_value, write};
 use crate::support::file_names;
 
 /// The command must end with this status and text. The member must not restart, and must keep no file of a recovery.

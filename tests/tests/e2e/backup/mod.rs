@@ -1,18 +1,20 @@
-//! Disaster recovery with `kvorumctl snapshot save`, `status` and `restore`, on members that are real processes. The
-//! data after a restore is compared with the data at the time of the snapshot.
+//! Backups and restores, on members that are real processes. The data after a restore is compared with the data at the
+//! time of the backup.
 
 mod after_start;
 mod automatic;
 mod bucket;
+mod difficult_restores;
 mod disaster_recovery;
 mod history_ids;
 mod interrupted_save;
 mod live_backup;
 mod member_restore;
 mod mixed_sources;
-mod recovery;
 mod repeated;
 mod restore_advice;
 mod restore_errors;
+mod sites;
+mod start_during_restore;
 mod state;
 mod verify;

@@ -8,10 +8,12 @@ use ::tests::cluster::ClusterConfig;
 use anyhow::{Context as _, ensure};
 use rustix::process::Signal;
 
-use super::super::{ALL, FORCE, config, expect_log, expect_value, expect_waiting, lose_volumes, write};
 use super::{
     LOST, expect_recovered_once, expect_superseded, recover, recovered_cluster, start_named,
     start_without_quorum,
+};
+use crate::cluster::startup::{
+    ALL, FORCE, config, expect_log, expect_value, expect_waiting, lose_volumes, write,
 };
 
 const CONFIG_FILE: &str = "--config-file=settings.yml";

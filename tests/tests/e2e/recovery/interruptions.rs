@@ -9,14 +9,14 @@ use ::tests::operator_actions::{register_member, wait_voters};
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 
-use super::super::{
-    ALL, AUTO_REJOIN, TIMEOUT, config, crash_at, expect_log, expect_restorable, expect_value,
-    wait_raft_started, write,
-};
 use super::{
     JUMP, LOST, RECOVERED, expect_output, expect_recovered_once, expect_superseded, lose_quorum, recover,
     recovered_cluster, rejoin, revision, start_named, start_without_quorum, wait_moved_aside,
     without_survivor,
+};
+use crate::cluster::startup::{
+    ALL, AUTO_REJOIN, TIMEOUT, config, crash_at, expect_log, expect_restorable, expect_value,
+    wait_raft_started, write,
 };
 use crate::support::KillOnDrop;
 

@@ -4,7 +4,7 @@ use ::tests::cluster::sites::{self, WEST};
 use ::tests::operator_actions::save_snapshot;
 use anyhow::ensure;
 
-use super::{config, restart_at_site, switch_over};
+use crate::cluster::sites::{config, restart_at_site, switch_over};
 use crate::cluster::startup::{expect_value, start_restored, write};
 use crate::support::wait_archived;
 

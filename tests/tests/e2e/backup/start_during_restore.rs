@@ -11,7 +11,7 @@ use ::tests::operator_actions::{restore_snapshot, save_snapshot};
 use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
 
-use super::{
+use crate::cluster::startup::{
     ALL, TIMEOUT, config, expect_exit, expect_log, expect_value, expect_waiting, lose_volumes, start,
     wait_raft_started, write,
 };

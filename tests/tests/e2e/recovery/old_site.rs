@@ -4,12 +4,12 @@ use ::tests::Cluster;
 use ::tests::cluster::{ClusterConfig, LinkState};
 use ::tests::operator_actions::{remove_member, wait_voters};
 
-use super::super::{
-    ALL, AUTO_REJOIN, FORCE, config, expect_restorable, expect_value, expect_waiting, spawn_once_with, write,
-};
 use super::{
     LOST, expect_recovered_once, expect_superseded, lose_quorum, recover, recovered_cluster, rejoin,
     start_named, start_without_quorum, wait_moved_aside, wait_split_brain,
+};
+use crate::cluster::startup::{
+    ALL, AUTO_REJOIN, FORCE, config, expect_restorable, expect_value, expect_waiting, spawn_once_with, write,
 };
 
 /// A recovered member that is cut off from the other two, which are stopped.

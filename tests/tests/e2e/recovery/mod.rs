@@ -1,15 +1,18 @@
-//! `kvorum recover` brings back a cluster that has lost its quorum, and the other members return to it.
+//! `kvorum recover` or `--force-new-cluster` brings back a cluster that has lost its quorum, and the other members return
+//! to it. These tests run with Kvorum only.
 //!
-//! Unless a test says otherwise, the first member survives with the value `first`, and the others had `lost`.
+//! With the helpers below, the first member survives with the value `first`, and the others had `lost`.
 
 mod backups;
 mod choices;
 mod clients;
+mod force_new_cluster;
 mod growth;
 mod interruptions;
 mod old_site;
 mod refusals;
 mod restart_in_place;
+mod site_failover;
 mod survivors;
 
 use std::fs;
@@ -22,15 +25,15 @@ use ::tests::json::metric_sum;
 use ::tests::{Client, Cluster, until};
 use anyhow::{Context as _, ensure};
 
-use super::{TIMEOUT, expect_log, expect_value, wait_raft_started, write};
+use crate::cluster::startup::{TIMEOUT, expect_log, expect_value, wait_raft_started, write};
 
 /// How far revisions jump by default.
-pub(crate) const JUMP: i64 = 1_000_000_000;
+const JUMP: i64 = 1_000_000_000;
 const LOST: &str = "--lost=m2,m3";
 const RECOVERED: &str = "The cluster is recovered";
 const UNCHANGED: &str = "nothing was changed";
 /// What a lost member logs while it waits for the operator.
-pub(crate) const SUPERSEDED: &str = "Run `kvorum recover --rejoin`";
+const SUPERSEDED: &str = "Run `kvorum recover --rejoin`";
 const NO_SUCCESSOR: &str = "no member of the other side answers";
 /// The timeout of a request that must fail, and may get no answer.
 const UNANSWERED: Duration = Duration::from_millis(200);

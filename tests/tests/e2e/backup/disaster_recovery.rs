@@ -7,7 +7,7 @@ pub(super) use ::tests::operator_actions::restore_snapshot;
 use ::tests::{Cluster, ServerBinary};
 use anyhow::{Context, ensure};
 
-use crate::snapshots::state::{
+use crate::backup::state::{
     ROOT, check_user_permissions, dump_state, latest_revision_and_hash, member_ids, run_kvorumctl,
     wait_equal_hashes, write_keys_and_enable_auth,
 };

@@ -13,12 +13,12 @@ use proto::etcdserverpb::WatchResponse;
 use serde_json::{Value, json};
 use tonic::Streaming;
 
-use super::super::{
-    ALL, AUTO_REJOIN, FORCE, TIMEOUT, config, expect_log, expect_value, lose_volumes, spawn_once_with, write,
-};
 use super::{
     JUMP, LOST, expect_output, expect_recovered_once, recover, revision, start_named, start_without_quorum,
     without_survivor,
+};
+use crate::cluster::startup::{
+    ALL, AUTO_REJOIN, FORCE, TIMEOUT, config, expect_log, expect_value, lose_volumes, spawn_once_with, write,
 };
 use crate::support::{make_leader, next_change, open_watch, renew};
 

@@ -9,7 +9,7 @@ use ::tests::etcdctl::kvorumctl;
 use ::tests::{Cluster, ServerBinary};
 use anyhow::{Context, ensure};
 
-use crate::snapshots::state::run_kvorumctl;
+use crate::backup::state::run_kvorumctl;
 use crate::support::file_names;
 
 /// The error message of a command.
