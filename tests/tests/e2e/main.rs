@@ -11,6 +11,7 @@ mod first_use;
 mod kvorumctl;
 mod manual;
 mod memory_limit;
+mod migration;
 mod mirror;
 mod misspellings;
 mod name_server;

@@ -1,5 +1,6 @@
 //! Helpers for the tests of several topics.
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
@@ -8,10 +9,10 @@ use std::time::Duration;
 use std::{env, fs, thread};
 
 use ::tests::client::{lazy_channel, runtime};
-use ::tests::cluster::Member;
+use ::tests::cluster::{ClusterConfig, Member};
 use ::tests::json::metric_sum;
 use ::tests::keep_alive::KeepAliveStream;
-use ::tests::{Cluster, until};
+use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
 use proto::etcdserverpb::watch_client::WatchClient;
@@ -149,4 +150,42 @@ pub(crate) fn wait_archived(member: &Member) -> anyhow::Result<()> {
 pub(crate) fn live_database(member: &Member) -> anyhow::Result<PathBuf> {
     let dir = member.data_dir().join("member");
     Ok(dir.join(file_names(&dir)?.iter().rfind(|name| name.starts_with("db-")).context("a database")?))
+}
+
+/// A single member that is not started yet.
+pub(crate) fn prepare_single_member() -> anyhow::Result<Cluster> {
+    Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))
+}
+
+/// Starts the only member with these flags. Returns the last line of its log if it exits instead of serving.
+pub(crate) fn try_start_member(cluster: &mut Cluster, flags: &[&str]) -> anyhow::Result<Option<String>> {
+    let member = cluster.member_mut(0);
+    member.setup.flags = flags.iter().map(ToString::to_string).collect();
+    member.spawn()?;
+    let serves =
+        until(
+            TIMEOUT,
+            || if member.is_running() { member.is_healthy().then_some(true) } else { Some(false) },
+        );
+    if serves.context("it neither serves nor exits")? {
+        return Ok(None);
+    }
+    ensure!(member.wait_exit()?.code() == Some(1), "it crashed:\n{}", member.log_tail());
+    Ok(member.log().lines().last().map(str::to_owned))
+}
+
+/// The checksums of all files below `dir`, by their relative paths.
+pub(crate) fn file_checksums(dir: &Path) -> anyhow::Result<BTreeMap<PathBuf, u32>> {
+    let mut found = BTreeMap::new();
+    for entry in fs::read_dir(dir)? {
+        let entry = entry?;
+        let name = PathBuf::from(entry.file_name());
+        if entry.path().is_dir() {
+            found
+                .extend(file_checksums(&entry.path())?.into_iter().map(|(path, sum)| (name.join(path), sum)));
+        } else {
+            found.insert(name, crc32c::crc32c(&fs::read(entry.path())?));
+        }
+    }
+    Ok(found)
 }

@@ -6,11 +6,13 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
+use ::tests::files::copy_dir;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 
-use super::{TIMEOUT, copy_dir, file_checksums, prepare_single_member, try_start_member};
+use super::TIMEOUT;
+use crate::support::{file_checksums, prepare_single_member, try_start_member};
 
 /// Keys per run of the member. Three runs fill the WAL's first segment, and leave table files.
 const KEYS: usize = 10;

@@ -3,10 +3,11 @@
 use std::fs;
 
 use ::tests::etcdctl::kvorumctl;
+use ::tests::files::copy_dir;
 use ::tests::{Cluster, EtcdRelease, ServerBinary};
 use anyhow::{Context, ensure};
 
-use super::{copy_dir, file_checksums, prepare_single_member, try_start_member};
+use crate::support::{file_checksums, prepare_single_member, try_start_member};
 
 const ORIGINAL: [&str; 2] = ["--data-dir=live/data", "--wal-dir=live/wal"];
 

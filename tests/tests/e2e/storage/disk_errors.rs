@@ -9,7 +9,8 @@ use anyhow::{Context as _, ensure};
 use stdx::DiskSpace;
 use store::{Family, Options, Store};
 
-use super::{TIMEOUT, prepare_single_member, try_start_member};
+use super::TIMEOUT;
+use crate::support::{prepare_single_member, try_start_member};
 
 #[test]
 fn io_error_at_the_start_is_not_called_damage() -> anyhow::Result<()> {

@@ -13,7 +13,8 @@ use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, repository_root, until};
 use anyhow::{Context, ensure};
 
-use super::{TIMEOUT, file_checksums, prepare_single_member, try_start_member};
+use super::TIMEOUT;
+use crate::support::{file_checksums, prepare_single_member, try_start_member};
 
 /// The fixtures that have only the first kinds of data and directories.
 const SMALL_FIXTURES: [&str; 2] = ["format-1", "format-2"];

@@ -8,7 +8,8 @@ use ::tests::disk::TmpfsDisk;
 use ::tests::{Client, Cluster, etcdctl, http1, json, until};
 use anyhow::{Context as _, ensure};
 
-use super::{TIMEOUT, prepare_single_member};
+use super::TIMEOUT;
+use crate::support::prepare_single_member;
 
 /// Starts the member. It can finish no file of its database until the file `held` is removed.
 fn start_with_held_files(cluster: &mut Cluster, database_mib: u32) -> anyhow::Result<()> {

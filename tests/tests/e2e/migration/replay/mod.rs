@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::{env, fs};
 
 use ::tests::cluster::ClusterConfig;
+use ::tests::files::copy_dir;
 use ::tests::json::base64;
 use ::tests::{Cluster, EtcdRelease, ServerBinary};
 use anyhow::{Context, ensure};
@@ -18,7 +19,6 @@ use serde_json::json;
 
 use self::api::{JsonClient, PASSWORDS};
 use self::workload::RandomWorkload;
-use super::copy_dir;
 
 /// One member, which starts quickly, and writes its database only where it must.
 fn start_etcd(release: EtcdRelease, flags: &[&str]) -> anyhow::Result<(Cluster, JsonClient)> {

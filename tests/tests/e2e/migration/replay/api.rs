@@ -8,7 +8,7 @@ use ::tests::until;
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};
 
-use crate::storage::TIMEOUT;
+use crate::migration::TIMEOUT;
 
 /// The password of root is always the first one.
 pub(super) const PASSWORDS: [&str; 3] = ["first", "second", ""];

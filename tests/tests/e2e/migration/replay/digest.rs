@@ -15,7 +15,7 @@ use types::Index;
 use super::api::JsonClient;
 use super::start_etcd;
 use super::workload::RandomWorkload;
-use crate::storage::TIMEOUT;
+use crate::migration::TIMEOUT;
 
 /// etcd keeps this many entries before its snapshot, for members that lag.
 const CATCH_UP_ENTRIES: usize = 5000;

@@ -9,7 +9,8 @@ use ::tests::{Cluster, EtcdRelease, ServerBinary, free_port, http1, operator_act
 use anyhow::{Context, ensure};
 
 use super::conversion::{NEWEST, ensure_data_intact, start_etcd, switch_to_kvorum};
-use super::{TIMEOUT, file_checksums, replace_bytes, try_start_member};
+use super::{TIMEOUT, replace_bytes};
+use crate::support::{file_checksums, prepare_single_member, try_start_member};
 
 /// With this, etcd refuses a change only after it has entered the log.
 const NOT_STRICT: &str = "--strict-reconfig-check=false";
@@ -107,7 +108,7 @@ fn ensure_swap_refused(cluster: &mut Cluster, reason: &str) -> anyhow::Result<()
 
 /// Restores the first member's directory into a new cluster, which is not started.
 fn restore_from_data_dir(source: &Cluster) -> anyhow::Result<Cluster> {
-    let target = super::prepare_single_member()?;
+    let target = prepare_single_member()?;
     let [from, to] = [source, &target].map(|cluster| cluster.member(0).data_dir().display().to_string());
     kvorumctl(&["snapshot", "restore", "--from-data-dir", &from, "--data-dir", &to])?;
     Ok(target)

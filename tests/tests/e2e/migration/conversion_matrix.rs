@@ -7,13 +7,15 @@ use std::path::Path;
 
 use ::tests::cluster::Member;
 use ::tests::disk::TmpfsDisk;
+use ::tests::files::copy_dir;
 use ::tests::{Cluster, until};
 use anyhow::{Context, ensure};
 
+use super::TIMEOUT;
 use super::conversion::{
     NEWEST, alter_stored_value, ensure_data_intact, start_etcd, switch_to_kvorum, wait_etcd_persisted,
 };
-use super::{TIMEOUT, copy_dir, file_checksums};
+use crate::support::file_checksums;
 
 #[derive(Clone, Copy, Debug)]
 struct DirLayout {

@@ -9,11 +9,13 @@ use std::process::Command;
 
 use ::tests::cluster::{ClusterConfig, Member};
 use ::tests::disk::TmpfsDisk;
+use ::tests::files::copy_dir;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, EtcdRelease, ServerBinary, http1, until};
 use anyhow::{Context, ensure};
 
-use super::{TIMEOUT, copy_dir, file_checksums, try_start_member};
+use super::TIMEOUT;
+use crate::support::{file_checksums, try_start_member};
 
 /// The newest etcd that the tests have.
 pub(super) const NEWEST: EtcdRelease = EtcdRelease::V3_5;
