@@ -1,4 +1,4 @@
-//! The allowed differences from etcd, read from a table in tests/compat/DIFFERENCES.md.
+//! The allowed differences from etcd, read from a table in tests/scenarios/DIFFERENCES.md.
 //!
 //! INVARIANT: a difference is allowed only if a row contains its request, its part, and both values.
 
@@ -42,9 +42,9 @@ impl AllowedDifference {
     }
 }
 
-/// Reads the rows of the table below `heading` (including the `##`) in tests/compat/DIFFERENCES.md.
+/// Reads the rows of the table below `heading` (including the `##`) in tests/scenarios/DIFFERENCES.md.
 pub fn load(heading: &str) -> anyhow::Result<Vec<AllowedDifference>> {
-    let document = crate::repository_root().join("tests/compat/DIFFERENCES.md");
+    let document = crate::repository_root().join("tests/scenarios/DIFFERENCES.md");
     let document = fs::read_to_string(&document).with_context(|| format!("read {}", document.display()))?;
     parse(&document, heading)
 }

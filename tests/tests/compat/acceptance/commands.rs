@@ -190,7 +190,7 @@ fn curl_output_matches_etcd() {
     for words in CURL_COMMANDS {
         let outputs = [run_curl(&nodes[0], words), run_curl(&nodes[1], words)];
         let [Ok(etcd), Ok(mut ours)] = outputs else { panic!("curl {words}: {outputs:?}") };
-        // etcd adds a `reason` since 3.4.29: see tests/compat/DIFFERENCES.md.
+        // etcd adds a `reason` since 3.4.29: see tests/scenarios/DIFFERENCES.md.
         ours.0 = ours.0.replace(",\"reason\":\"\"", "");
         results.push(ensure_same_output(&nodes, &format!("curl {words}"), [etcd, ours]));
     }

@@ -1,9 +1,9 @@
 //! etcdctl 3.4.23 and 3.5.16 with etcd of the same version, and with Kvorum: stdout, stderr and exit status may differ
-//! only as listed in tests/compat/DIFFERENCES.md. Also kvorumctl with Kvorum, which must behave like both.
+//! only as listed in tests/scenarios/DIFFERENCES.md. Also kvorumctl with Kvorum, which must behave like both.
 //!
-//! The commands are in the text files of `tests/etcdctl/`. Each file runs on new servers. The output is written to
-//! the target directory (`tmp/etcdctl/`). `ETCDCTL_ONLY` selects one file, `CLUSTER_OF=etcd` compares etcd with itself,
-//! to check the test.
+//! The commands are in the text files of `tests/scenarios/etcdctl/`. Each file runs on new servers. The output is
+//! written to the target directory (`tmp/etcdctl/`). `ETCDCTL_ONLY` selects one file, `CLUSTER_OF=etcd` compares etcd with
+//! itself, to check the test.
 
 mod etcdutl;
 mod extensions;
@@ -107,7 +107,7 @@ fn compare_runs(results: &RunResults, is_full_run: bool) -> anyhow::Result<()> {
         report.append(&mut comparison.mismatches);
         let unused = allowed_differences::unused_row_ids(&allowed, &comparison.allowed_hits);
         if is_full_run && !unused.is_empty() {
-            report.push(format!("listed in tests/compat/DIFFERENCES.md, but never seen: {unused:?}"));
+            report.push(format!("listed in tests/scenarios/DIFFERENCES.md, but never seen: {unused:?}"));
         }
         if comparison.commands < if is_full_run { COMMANDS_MIN } else { 1 } {
             report.push(format!("{heading}: only {} commands were compared", comparison.commands));

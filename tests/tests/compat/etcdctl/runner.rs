@@ -50,7 +50,7 @@ pub(crate) fn etcdctl_releases(script: &Script) -> Vec<EtcdRelease> {
 
 /// Runs the wanted scripts, `workers` at a time.
 pub(crate) fn run_scripts(is_wanted: impl Fn(&str) -> bool, workers: usize) -> anyhow::Result<RunResults> {
-    let mut scripts = script::load_scripts(&::tests::repository_root().join("tests/etcdctl"))?;
+    let mut scripts = script::load_scripts(&::tests::repository_root().join("tests/scenarios/etcdctl"))?;
     scripts.retain(|script| is_wanted(&script.name));
     let mut waiting = VecDeque::new();
     for script in &scripts {

@@ -1,4 +1,4 @@
-//! The data files in `tests/etcdctl/`: etcdctl commands in the order in which they are run.
+//! The data files in `tests/scenarios/etcdctl/`: etcdctl commands in the order in which they are run.
 //!
 //! Lines that start with `#` are comments. The other lines are:
 //!

@@ -1,7 +1,7 @@
 //! etcd's metrics: each family must exist here with the same type, labels and bounds, or be listed in [`ABSENT`] with
 //! a reason.
 //!
-//! `tests/compat/metrics.names` lists all metrics since etcd 3.4. Real etcd 3.4.23 and 3.5.16 are queried too, to
+//! `tests/scenarios/metrics.names` lists all metrics since etcd 3.4. Real etcd 3.4.23 and 3.5.16 are queried too, to
 //! check that the list is complete.
 
 mod exposition;
@@ -95,7 +95,7 @@ const GO_PREFIXES: [&str; 3] = ["go_", "promhttp_", "process_network_"];
 
 /// Reads the list of all metrics that etcd has ever had.
 fn load_etcd_families() -> anyhow::Result<MetricFamilies> {
-    let text = fs::read_to_string(::tests::repository_root().join("tests/compat/metrics.names"))?;
+    let text = fs::read_to_string(::tests::repository_root().join("tests/scenarios/metrics.names"))?;
     let lines = text.lines().filter(|line| !line.starts_with('#'));
     lines.map(|line| parse_family(line).with_context(|| line.to_owned())).collect()
 }

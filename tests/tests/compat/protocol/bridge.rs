@@ -27,7 +27,7 @@ fn bridge_matches_etcd_v2_except_listed_differences() {
 
 fn compare_bridge_with_etcd_v2() -> anyhow::Result<()> {
     let only = env::var("COMPAT_ONLY").ok();
-    let mut scenarios = scenario::load_scenarios(&tests::repository_root().join("tests/compat"))?;
+    let mut scenarios = scenario::load_scenarios()?;
     scenarios.retain(|scenario| is_keyspace_scenario(&scenario.name));
     scenarios.retain(|scenario| only.as_ref().is_none_or(|only| *only == scenario.name));
     let allowed = allowed_differences::load("## Allowed differences")?;

@@ -1,5 +1,5 @@
 //! Sends the same requests to etcd and Kvorum: to etcd 3.4.23, and for v2 and v3 also to 3.5.16. Responses may differ
-//! only as listed in tests/compat/DIFFERENCES.md, and every listed difference must still occur.
+//! only as listed in tests/scenarios/DIFFERENCES.md, and every listed difference must still occur.
 //!
 //! Each scenario runs on two new servers, so that revisions and indexes are equal from the start. The responses are
 //! written to the target directory (`tmp/compat/`), one file per scenario and server. `COMPAT_ONLY` selects one
@@ -97,7 +97,7 @@ fn compare_with_etcd_release(release: EtcdRelease, heading: &str) -> anyhow::Res
     let itself = env::var("CLUSTER_OF").as_deref() == Ok("etcd");
     let ours = if itself { etcd.clone() } else { ServerBinary::kvorum()? };
     let only = env::var("COMPAT_ONLY").ok();
-    let mut scenarios = scenario::load_scenarios(&tests::repository_root().join("tests/compat"))?;
+    let mut scenarios = scenario::load_scenarios()?;
     // Scenarios that are neither about v2 nor v3 test the HTTP behaviour of 3.4.
     scenarios.retain(|scenario| release == EtcdRelease::V3_4 || applies_to_etcd_3_5(&scenario.name));
     scenarios.retain(|scenario| only.as_ref().is_none_or(|only| *only == scenario.name));
@@ -114,7 +114,7 @@ fn compare_with_etcd_release(release: EtcdRelease, heading: &str) -> anyhow::Res
     let unused =
         allowed_differences::unused_row_ids(allowed.get(..own).unwrap_or_default(), &comparison.allowed_hits);
     if !unused.is_empty() && only.is_none() && !itself {
-        writeln!(report, "listed in tests/compat/DIFFERENCES.md, but never seen: {unused:?}")?;
+        writeln!(report, "listed in tests/scenarios/DIFFERENCES.md, but never seen: {unused:?}")?;
     }
     let (v2, v3) = (comparison.v2_requests, comparison.v3_requests);
     if (v2 < V2_REQUESTS_MIN || v3 < V3_REQUESTS_MIN) && only.is_none() {

@@ -1,4 +1,5 @@
-//! The data files in `tests/compat/`: requests in the order in which they are sent.
+//! The data files in the folders of `tests/scenarios/protocol/`: requests in the order in which they are sent. A scenario
+//! has the name of its file, without the folder.
 //!
 //! Lines that start with `#` are comments. A line that starts with `>>>` starts a request:
 //!
@@ -107,12 +108,17 @@ pub(crate) struct Scenario {
     pub(crate) steps: Vec<RequestStep>,
 }
 
-/// All scenarios, sorted by name.
-pub(crate) fn load_scenarios(dir: &Path) -> anyhow::Result<Vec<Scenario>> {
-    let entries = fs::read_dir(dir).with_context(|| format!("list {}", dir.display()))?;
-    let mut files: Vec<PathBuf> = entries.map(|entry| Ok(entry?.path())).collect::<anyhow::Result<_>>()?;
+/// Reads the scenarios of all folders, sorted by the names of their files.
+pub(crate) fn load_scenarios() -> anyhow::Result<Vec<Scenario>> {
+    let list = |dir: &Path| fs::read_dir(dir).with_context(|| format!("list {}", dir.display()));
+    let mut files: Vec<PathBuf> = Vec::new();
+    for folder in list(&::tests::repository_root().join("tests/scenarios/protocol"))? {
+        for file in list(&folder?.path())? {
+            files.push(file?.path());
+        }
+    }
     files.retain(|file| file.extension().is_some_and(|ending| ending == "txt"));
-    files.sort();
+    files.sort_by(|left, right| left.file_name().cmp(&right.file_name()));
     files.iter().map(|file| read_scenario(file)).collect()
 }
 

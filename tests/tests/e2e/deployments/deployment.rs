@@ -1,4 +1,4 @@
-//! A file in `tests/shapes`: how a user starts etcd, and how that is adapted to run in a test.
+//! A file in `tests/scenarios/deployments`: how a user starts etcd, and how that is adapted to run in a test.
 //!
 //! Only addresses, ports and parent directories of paths are replaced.
 
@@ -84,7 +84,7 @@ impl Sandbox {
 impl Deployment {
     /// Reads a file by its name.
     pub(crate) fn read(name: &str) -> anyhow::Result<Self> {
-        let path = tests::repository_root().join("tests/shapes").join(format!("{name}.txt"));
+        let path = tests::repository_root().join("tests/scenarios/deployments").join(format!("{name}.txt"));
         let text = fs::read_to_string(&path).with_context(|| path.display().to_string())?;
         let mut deployment = Self::default();
         for section in text.split("\n=== ").skip(1) {

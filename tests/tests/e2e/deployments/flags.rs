@@ -34,7 +34,7 @@ fn check_flag_accepted(program: &ServerBinary, word: &str) -> anyhow::Result<Res
 fn every_etcd_flag_is_accepted() -> anyhow::Result<()> {
     let own = ServerBinary::kvorum()?;
     let ours = flags_in_help(&own)?;
-    let list = fs::read_to_string(::tests::repository_root().join("tests/compat/flags.names"))?;
+    let list = fs::read_to_string(::tests::repository_root().join("tests/scenarios/flags.names"))?;
     let lines = list.lines().filter(|line| !line.starts_with('#'));
     let known: BTreeMap<&str, &str> = lines.filter_map(|line| line.split_once(';')).collect();
     let mut wrong = Vec::new();

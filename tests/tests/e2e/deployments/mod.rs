@@ -1,5 +1,5 @@
 //! Typical ways to start etcd 3.2 to 3.7: command lines, environment files, systemd units, manifests and YAML files
-//! from `tests/shapes`. Each must start working members.
+//! from `tests/scenarios/deployments`. Each must start working members.
 //!
 //! INVARIANT: every process started here is stopped here, by its process id, regardless of how the test ends.
 
