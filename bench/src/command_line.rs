@@ -7,6 +7,7 @@ use anyhow::{Context as _, Result, bail, ensure};
 use clap::builder::PossibleValuesParser;
 use clap::parser::ValueSource;
 use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
+use testbed::small_machine::MachineLimits;
 
 use crate::compare::{
     BenchSuite, Conditions, DowntimeSettings, FIRST_MIXED_SEED, MIXED_SEED_COUNT, ProxySettings, RowSizes,
@@ -15,7 +16,6 @@ use crate::compare::{
 };
 use crate::floor;
 use crate::load::{CONNECTIONS, EndCondition, LoadPlan};
-use crate::small_machine::MachineLimits;
 use crate::stream::{FanoutScenario, SCENARIOS, TargetServer};
 use crate::workload::{LoadKind, WorkloadSpec};
 

@@ -7,20 +7,10 @@ mod call;
 mod child;
 mod command_line;
 mod compare;
-#[allow(unreachable_pub, dead_code, reason = "the test harness exports these items, and uses more of them")]
-#[path = "../../tests/src/disk.rs"]
-mod disk;
 mod floor;
 mod load;
 mod output;
-#[path = "../../tests/tests/stress/space/prefix.rs"]
-mod prefix;
 mod proc;
-#[allow(unreachable_pub, dead_code, reason = "the test harness exports these items, and uses more of them")]
-#[path = "../../tests/src/small_machine/mod.rs"]
-mod small_machine;
-#[path = "../../tests/src/cluster/sockets.rs"]
-mod sockets;
 mod stream;
 mod values;
 mod wire;

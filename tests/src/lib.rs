@@ -17,7 +17,6 @@ pub mod browser;
 pub mod client;
 pub mod cluster;
 pub mod comparable_response;
-pub mod disk;
 pub mod etcdctl;
 pub mod files;
 pub mod grpc;
@@ -30,7 +29,6 @@ pub mod object_store;
 pub mod operator_actions;
 pub mod queue_metrics;
 pub mod rehearsal;
-pub mod small_machine;
 pub mod text;
 pub mod v2;
 

@@ -11,10 +11,10 @@ use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
 use rustix::process::{Pid, Signal, WaitId, WaitIdOptions, kill_process, waitid};
+use testbed::small_machine::{MachineLimits, SmallMachine};
 
 use crate::http1;
 use crate::node::{ServerBinary, ServerKind};
-use crate::small_machine::{MachineLimits, SmallMachine};
 use crate::wait::{TIMEOUT, until};
 
 /// A Kvorum or etcd process. [`crate::StandaloneServer`] and [`crate::cluster::Member`] add ports and flags to it.

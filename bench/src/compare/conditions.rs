@@ -3,7 +3,7 @@
 use std::fmt;
 use std::time::Duration;
 
-use crate::small_machine::MachineLimits;
+use testbed::small_machine::MachineLimits;
 
 /// The conditions of each member. The default is an unlimited machine on loopback.
 #[derive(Clone, Copy, Debug, Default)]

@@ -1,5 +1,8 @@
 //! A TCP relay that delays both directions, like a long link with ample bandwidth. It needs neither root nor netem.
 //!
+//! The links of the tests (`tests/src/cluster/links.rs`) would measure something else. To inject faults, they check their
+//! state for each chunk, copy it once more, keep fewer chunks in flight, and run on a thread of their own.
+//!
 //! INVARIANT: it keeps reading while earlier bytes wait, so only the windows of the protocol above TCP limit a transfer.
 
 use std::net::Ipv4Addr;

@@ -14,6 +14,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
 use rustix::process::{Pid, Signal, kill_process};
+use testbed::small_machine::SmallMachine;
 use tokio::time::sleep;
 
 use super::certificates::Certificates;
@@ -23,7 +24,6 @@ use super::systems::ServerProgram;
 use crate::call::UnaryClient;
 use crate::child::{ChildProcess, isolate};
 use crate::proc::{self, MemoryUsage};
-use crate::small_machine::SmallMachine;
 
 const READY_TIMEOUT: Duration = Duration::from_mins(3);
 const STOP_TIMEOUT: Duration = Duration::from_mins(1);

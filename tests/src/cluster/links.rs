@@ -13,6 +13,7 @@ use std::time::Duration;
 
 use anyhow::Context;
 use socket2::{SockFilter, SockRef};
+use testbed::sockets;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
@@ -20,8 +21,6 @@ use tokio::runtime::{Builder, Runtime};
 use tokio::sync::{mpsc, watch};
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
-
-use super::sockets;
 
 /// Size of the buffer per direction, in addition to the kernel's buffers.
 const CHUNK_BYTES: usize = 64 << 10;

@@ -10,7 +10,6 @@ mod member;
 mod packet_link;
 mod proxy;
 pub mod sites;
-mod sockets;
 mod tls;
 mod writer;
 

@@ -12,7 +12,7 @@ use crate::source_tree::{LintFinding, SourceFile};
 const HEADING: &str = "## The crates";
 
 /// Packages outside of the layers. They may use every crate, and no crate may use them.
-const UNLAYERED_PACKAGES: [&str; 5] = ["tests", "rust-client", "sim", "fuzz", "bench"];
+const UNLAYERED_PACKAGES: [&str; 6] = ["tests", "testbed", "rust-client", "sim", "fuzz", "bench"];
 
 /// The file that contains the table.
 const DOCUMENT: &str = "docs/ARCHITECTURE.md";

@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use proto::etcdserverpb::{PutRequest, WatchCreateRequest};
+use testbed::sockets;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::task::{JoinSet, spawn_blocking};
@@ -19,7 +20,7 @@ use crate::child::isolated_command;
 use crate::compare::server::{InitialCluster, MemberConfig, ServerProcess};
 use crate::compare::systems::{self, ServerProgram};
 use crate::load::CallStats;
-use crate::{call, output, sockets};
+use crate::{call, output};
 
 const SITES: [&str; 2] = ["east", "west"];
 const SITE_MEMBERS: usize = 3;

@@ -4,12 +4,12 @@ use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
 use std::process::Command;
 
-use ::tests::disk::TmpfsDisk;
 use ::tests::json::metric_sum;
 use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
 use rustix::process::Signal;
 use serde_json::{Value, json};
+use testbed::disk::TmpfsDisk;
 
 use super::{Audited, TIMEOUT, config};
 

@@ -6,12 +6,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, Member};
-use ::tests::disk::TmpfsDisk;
 use ::tests::etcdctl::kvorumctl_command;
 use ::tests::files::ensure_unchanged;
 use ::tests::operator_actions::{add_member, save_snapshot};
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
+use testbed::disk::TmpfsDisk;
 
 use crate::support::{file_names, live_database, wait_archived};
 

@@ -1,16 +1,16 @@
 //! A member with a full disk still serves reads, and the other members continue without it. When space is freed, it
 //! catches up by itself.
 //!
-//! The full disk is a small file system (`tests/src/disk.rs`).
+//! The full disk is a small file system (`tests/testbed/src/disk.rs`).
 
 use std::fs;
 use std::time::Duration;
 
 use ::tests::Cluster;
 use ::tests::cluster::{BackgroundWriter, ClusterConfig};
-use ::tests::disk::TmpfsDisk;
 use ::tests::until;
 use anyhow::{Context, ensure};
+use testbed::disk::TmpfsDisk;
 
 use crate::support::make_leader;
 

@@ -3,12 +3,12 @@
 use std::time::Duration;
 
 use ::tests::cluster::{BackgroundWriter, ClusterConfig, LagInjector, LagKind, LinkState, Member};
-use ::tests::disk::TmpfsDisk;
 use ::tests::json::metric_sum;
 use ::tests::operator_actions::{etcdctl_with_retry, register_member, wait_voters};
 use ::tests::{Client, Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
+use testbed::disk::TmpfsDisk;
 
 use crate::support::{insert_key_offline, live_database};
 

@@ -5,10 +5,10 @@ use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::disk::TmpfsDisk;
 use ::tests::{Client, Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
+use testbed::disk::TmpfsDisk;
 
 use crate::kvorumctl::interruptions::spawn_ctl;
 use crate::kvorumctl::{TIMEOUT, TestMember, run_with_env, stderr_text};

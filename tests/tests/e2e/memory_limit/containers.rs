@@ -2,11 +2,11 @@
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::http1::{self, LineStream};
-use ::tests::small_machine::MachineLimits;
 use ::tests::v2::V2Client;
 use ::tests::{Client, Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 use serde_json::json;
+use testbed::small_machine::MachineLimits;
 
 use super::{TIMEOUT, call, count_keys, expect_error, prefix, put_keys, wait_for_level, wait_for_metric};
 

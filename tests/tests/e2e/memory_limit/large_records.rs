@@ -3,13 +3,13 @@
 use std::net::SocketAddr;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::disk::TmpfsDisk;
 use ::tests::http1::{self, LineStream, Reply};
 use ::tests::json::{base64, metric_sum};
-use ::tests::small_machine::MachineLimits;
 use ::tests::{Client, Cluster, ServerBinary, StandaloneServer, until};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
+use testbed::disk::TmpfsDisk;
+use testbed::small_machine::MachineLimits;
 
 use super::{TIMEOUT, call, expect_error};
 

@@ -8,11 +8,11 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ::tests::cluster::{ClusterConfig, Member};
-use ::tests::disk::TmpfsDisk;
 use ::tests::files::copy_dir;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, EtcdRelease, ServerBinary, http1, until};
 use anyhow::{Context, ensure};
+use testbed::disk::TmpfsDisk;
 
 use super::TIMEOUT;
 use crate::support::{file_checksums, try_start_member};

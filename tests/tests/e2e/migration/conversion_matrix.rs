@@ -6,10 +6,10 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use ::tests::cluster::Member;
-use ::tests::disk::TmpfsDisk;
 use ::tests::files::copy_dir;
 use ::tests::{Cluster, until};
 use anyhow::{Context, ensure};
+use testbed::disk::TmpfsDisk;
 
 use super::TIMEOUT;
 use super::conversion::{

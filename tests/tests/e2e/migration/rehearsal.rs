@@ -10,12 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use ::tests::cluster::{ClusterConfig, LinkState};
-use ::tests::disk::TmpfsDisk;
 use ::tests::files::copy_dir;
 use ::tests::rehearsal::{self, RehearsalServer, run_and_check_report};
 use ::tests::{Cluster, EtcdRelease, ServerBinary, etcdctl, free_port, http1, operator_actions, until};
 use anyhow::{Context, ensure};
 use rustix::process::{Pid, Signal, kill_process};
+use testbed::disk::TmpfsDisk;
 
 use super::{TIMEOUT, replace_bytes};
 use crate::support::file_checksums;

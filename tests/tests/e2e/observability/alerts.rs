@@ -9,13 +9,13 @@ use std::thread;
 use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, LagInjector, LagKind, LinkState, sites};
-use ::tests::disk::TmpfsDisk;
 use ::tests::json::{self, base64};
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, free_port, operator_actions, repository_root, until};
 use anyhow::{Context as _, ensure};
 use rand::RngExt as _;
 use serde_json::json;
+use testbed::disk::TmpfsDisk;
 
 use super::prometheus::{PrometheusProcess, TIMEOUT};
 use super::sites::start_paused_switchover;

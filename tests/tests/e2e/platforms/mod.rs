@@ -9,9 +9,9 @@ use std::process::Command;
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::disk::TmpfsDisk;
 use ::tests::{Cluster, ServerBinary};
 use anyhow::{Context as _, ensure};
+use testbed::disk::TmpfsDisk;
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 

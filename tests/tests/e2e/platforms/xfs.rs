@@ -5,10 +5,10 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use ::tests::cluster::{LagInjector, Member};
-use ::tests::disk::TmpfsDisk;
 use ::tests::{Cluster, json, until};
 use anyhow::{Context as _, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
+use testbed::disk::TmpfsDisk;
 
 use super::{TIMEOUT, config};
 

@@ -1,9 +1,9 @@
 //! The procedures of the recovery page that need no backup.
 
 use ::tests::cluster::LinkState;
-use ::tests::disk::TmpfsDisk;
 use ::tests::{Client, ServerBinary, StandaloneServer, until};
 use anyhow::{Context as _, ensure};
+use testbed::disk::TmpfsDisk;
 
 use super::site::{NODE1, NODE2, NODE3, Site, cluster_config};
 use super::{TIMEOUT, services};

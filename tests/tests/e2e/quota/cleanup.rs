@@ -5,7 +5,6 @@ use std::thread::{self, JoinHandle};
 
 use ::tests::client::{lazy_channel, runtime};
 use ::tests::cluster::{ClusterConfig, Member, Proxy, ProxyKind};
-use ::tests::disk::TmpfsDisk;
 use ::tests::http1::{LineStream, encode_request};
 use ::tests::json::{self, base64};
 use ::tests::{Client, Cluster, ServerBinary, until};
@@ -20,6 +19,7 @@ use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
 use serde_json::{Value, json};
+use testbed::disk::TmpfsDisk;
 use tokio_stream::StreamExt as _;
 
 use super::TIMEOUT;

@@ -4,7 +4,6 @@ use std::fs;
 
 use ::tests::client::{lazy_channel, runtime};
 use ::tests::cluster::{ClusterConfig, LagInjector, Member};
-use ::tests::disk::TmpfsDisk;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, json, until};
 use anyhow::{Context as _, ensure};
@@ -14,6 +13,7 @@ use proto::etcdserverpb::{PutRequest, RequestOp, TxnRequest};
 use rand::SeedableRng as _;
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
+use testbed::disk::TmpfsDisk;
 
 use super::TIMEOUT;
 

@@ -4,12 +4,12 @@ use std::process::Command;
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::disk::TmpfsDisk;
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use testbed::disk::TmpfsDisk;
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 

@@ -3,13 +3,13 @@
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::disk::TmpfsDisk;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, json, until};
 use anyhow::{Context, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use testbed::disk::TmpfsDisk;
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 

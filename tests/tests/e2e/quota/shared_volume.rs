@@ -5,10 +5,10 @@
 use std::fs;
 
 use ::tests::cluster::{LagInjector, Member};
-use ::tests::disk::TmpfsDisk;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, json, until};
 use anyhow::{Context as _, ensure};
+use testbed::disk::TmpfsDisk;
 
 use super::TIMEOUT;
 use super::dead_rows::{compact, noise, prepare_member, wait_size_below, write_history};

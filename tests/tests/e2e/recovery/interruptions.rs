@@ -3,11 +3,11 @@
 use std::fs;
 
 use ::tests::cluster::{ClusterConfig, Member};
-use ::tests::disk::TmpfsDisk;
 use ::tests::files::ensure_unchanged;
 use ::tests::operator_actions::{register_member, wait_voters};
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
+use testbed::disk::TmpfsDisk;
 
 use super::{
     JUMP, LOST, RECOVERED, expect_output, expect_recovered_once, expect_superseded, lose_quorum, recover,

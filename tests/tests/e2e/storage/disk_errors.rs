@@ -3,11 +3,11 @@
 use std::fs;
 
 use ::tests::cluster::LagInjector;
-use ::tests::disk::TmpfsDisk;
 use ::tests::until;
 use anyhow::{Context as _, ensure};
 use stdx::DiskSpace;
 use store::{Family, Options, Store};
+use testbed::disk::TmpfsDisk;
 
 use super::TIMEOUT;
 use crate::support::{prepare_single_member, try_start_member};

@@ -4,9 +4,9 @@ use std::fs;
 use std::time::Duration;
 
 use ::tests::cluster::LagInjector;
-use ::tests::disk::TmpfsDisk;
 use ::tests::{Client, Cluster, etcdctl, http1, json, until};
 use anyhow::{Context as _, ensure};
+use testbed::disk::TmpfsDisk;
 
 use super::TIMEOUT;
 use crate::support::prepare_single_member;

@@ -10,9 +10,9 @@ use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{PutRequest, RangeRequest, RequestOp, TxnRequest, request_op};
 use serde_json::json;
 use telemetry::Registry;
+use testbed::small_machine::MachineLimits;
 use tests::client::runtime;
 use tests::cluster::ClusterConfig;
-use tests::small_machine::MachineLimits;
 use tests::{Client, Cluster, ServerBinary, Transport, http1, json, until};
 use tls::{AllowedNames, ClientSettings, PortKind, Protocol, Trust};
 

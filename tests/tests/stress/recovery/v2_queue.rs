@@ -9,11 +9,11 @@ use std::time::Duration;
 use std::{fs, thread};
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::small_machine::MachineLimits;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context as _, bail, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
+use testbed::small_machine::MachineLimits;
 
 use super::patroni::{
     Backend, LEADER_KEY, Node, create_dir, ctl, prepare_store, primary_start, stored_leader, wait_replicated,

@@ -3,8 +3,7 @@
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
-
-use super::prefix::{Churn, Prefix, choose, divide_round};
+use testbed::prefix::{Churn, Prefix, choose, divide_round};
 
 /// A round replaces this fraction of the live data.
 pub(super) const ROUND_DIVISOR: u64 = 20;

@@ -11,7 +11,6 @@
 
 mod history;
 mod mix;
-mod prefix;
 mod writer;
 
 use std::process::Command;
@@ -19,11 +18,11 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ::tests::cluster::{ClusterConfig, Member};
-use ::tests::disk::TmpfsDisk;
 use ::tests::{Client, Cluster, ServerBinary, json, until};
 use anyhow::{Context as _, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use testbed::disk::TmpfsDisk;
 
 use self::mix::{Mix, ROUND_DIVISOR};
 use self::writer::Writer;

@@ -12,10 +12,10 @@ use proto::etcdserverpb::request_op::Request;
 use proto::etcdserverpb::{DeleteRangeRequest, PutRequest, RequestOp, TxnRequest};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use testbed::prefix::{Change, Churn, Prefix, text_pool};
 
 use super::TIMEOUT;
 use super::mix::Mix;
-use super::prefix::{Change, Churn, Prefix, text_pool};
 
 const TXN_BYTES_MAX: u64 = 900_000;
 const TXN_OPS_MAX: u64 = 128;

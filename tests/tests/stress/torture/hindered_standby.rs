@@ -6,10 +6,10 @@ use std::{fs, thread};
 
 use ::tests::cluster::sites::{self, EAST, WEST};
 use ::tests::cluster::{BackgroundWriter, ClusterConfig, LinkState, WriteReport};
-use ::tests::disk::TmpfsDisk;
 use ::tests::{Client, Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
+use testbed::disk::TmpfsDisk;
 
 const ACTIVE: [usize; 3] = [0, 1, 2];
 const STANDBY: [usize; 3] = [3, 4, 5];

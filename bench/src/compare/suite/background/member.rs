@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 use tempfile::TempDir;
+use testbed::disk::TmpfsDisk;
 use tokio::time::{Instant, sleep};
 
 use super::keys::TXN_OPS_MAX;
@@ -15,7 +16,6 @@ use crate::compare::server::{InitialCluster, MemberConfig, ServerProcess};
 use crate::compare::settings::Settings;
 use crate::compare::suite::client::Client;
 use crate::compare::systems::ServerProgram;
-use crate::disk::TmpfsDisk;
 use crate::proc::{self, IoBytes};
 use crate::stream::HttpConnection;
 

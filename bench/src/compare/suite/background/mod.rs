@@ -25,6 +25,7 @@ use std::rc::Rc;
 use anyhow::{Context as _, Result, bail, ensure};
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
+use testbed::prefix::text_pool;
 use tokio::task::{JoinSet, LocalSet};
 
 use self::member::Subject;
@@ -36,7 +37,6 @@ use self::verdict::{RUNS, flagged_lines, worse_lines};
 use crate::compare::settings::Settings;
 use crate::compare::systems::ServerProgram;
 use crate::output::print_line;
-use crate::prefix::text_pool;
 
 /// The settings that only this suite has.
 #[derive(Clone, Default)]

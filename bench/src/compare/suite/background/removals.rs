@@ -10,13 +10,13 @@ use anyhow::Result;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
+use testbed::prefix::choose;
 
 use super::jobs;
 use super::keys::{Batch, KeyWriter, Removal};
 use super::member::{Machine, Member, Subject, VERSION_OVERHEAD_BYTES};
 use super::tally::count_bytes;
 use super::verdict::{Count, Counts};
-use crate::prefix::choose;
 
 /// The small and the large values are each removed in this many batches.
 const BATCHES: u64 = 4;

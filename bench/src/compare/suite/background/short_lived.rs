@@ -7,13 +7,13 @@ use std::fmt;
 use anyhow::Result;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use testbed::prefix::choose;
 
 use super::jobs;
 use super::keys::{KeyWriter, Removal};
 use super::member::{Machine, Member, Subject};
 use super::tally::{Tally, count_bytes};
 use super::verdict::{Count, Counts};
-use crate::prefix::choose;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct ShortLived {

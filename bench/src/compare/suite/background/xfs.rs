@@ -8,13 +8,13 @@ use std::fmt;
 use anyhow::Result;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use testbed::prefix::choose;
 
 use super::jobs;
 use super::keys::KeyWriter;
 use super::member::{BACKUP_FLOOR_BYTES, FileSystem, Machine, Member, Subject};
 use super::tally::count_bytes;
 use super::verdict::{Count, Counts};
-use crate::prefix::choose;
 
 #[derive(Clone, Debug, PartialEq)]
 pub(super) struct Xfs {

@@ -2,11 +2,12 @@
 
 use std::time::Duration;
 
+use testbed::small_machine::MachineLimits;
+
 use super::bulk_load::BulkData;
 use super::distance::ROUND_TRIP;
 use super::memory::UpdateLoad;
 use crate::compare::conditions::Conditions;
-use crate::small_machine::MachineLimits;
 
 /// This row takes minutes, so it runs only if it is named.
 const LARGE_DATABASE: &str = "large-database";

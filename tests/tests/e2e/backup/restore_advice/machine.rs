@@ -5,8 +5,8 @@ use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _, symlink};
 use std::process::Command;
 
 use ::tests::ServerBinary;
-use ::tests::disk::TmpfsDisk;
 use anyhow::Context as _;
+use testbed::disk::TmpfsDisk;
 
 use super::super::member_restore::{SNAPSHOT, expect};
 use super::{ALL, bare_command, expect_one_cluster, members, prepare};

@@ -11,7 +11,6 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
-use ::tests::small_machine::MachineLimits;
 use ::tests::{Cluster, ServerBinary, client, json, operator_actions, until};
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
@@ -20,6 +19,7 @@ use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::request_op::Request as Op;
 use rand::RngExt as _;
 use serde_json::{Value, json};
+use testbed::small_machine::MachineLimits;
 
 use super::noisy_clients::txn_request;
 use super::outages::fetch_current_revision;

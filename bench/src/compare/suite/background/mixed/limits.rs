@@ -4,12 +4,12 @@ use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
+use testbed::small_machine::ThreadThrottle;
 
 use super::scenario::{Feature, Mixed, Phase};
 use crate::child::isolated_command;
 use crate::compare::suite::background::member::{AMPLE_VOLUME_BYTES, Member};
 use crate::compare::suite::background::space::used_bytes;
-use crate::small_machine::ThreadThrottle;
 
 /// A small log volume has at least this much free space when a phase begins, so that the member accepts writes.
 const LOG_FREE_BYTES_MIN: u64 = 112 << 20;

@@ -8,9 +8,9 @@ use std::time::Duration;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 use rand::{RngExt as _, SeedableRng as _};
+use testbed::prefix::{Churn, Prefix, choose, divide_round};
 
 use crate::compare::suite::background::member::{BACKUP_FLOOR_BYTES, VERSION_OVERHEAD_BYTES};
-use crate::prefix::{Churn, Prefix, choose, divide_round};
 
 /// A round replaces this fraction of the live data.
 const ROUND_DIVISOR: u64 = 12;

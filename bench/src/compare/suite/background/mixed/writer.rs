@@ -7,11 +7,11 @@ use proto::etcdserverpb::LeaseRevokeRequest;
 use rand::SeedableRng as _;
 use rand::rngs::StdRng;
 use serde_json::Value;
+use testbed::prefix::{Change, Churn, Prefix};
 
 use super::scenario::{Feature, Mixed};
 use crate::compare::suite::background::keys::{LEASE_SECONDS, delete_op, for_each_key};
 use crate::compare::suite::client::{Client, put_op};
-use crate::prefix::{Change, Churn, Prefix};
 use crate::stream::HttpConnection;
 
 pub(super) struct Writer<'a> {

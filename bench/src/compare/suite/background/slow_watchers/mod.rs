@@ -13,6 +13,7 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
+use testbed::prefix::choose;
 use tokio::net::TcpStream;
 use tokio::task::JoinSet;
 
@@ -24,7 +25,6 @@ use super::member::{Machine, Member, Subject};
 use super::tally::{Tally, count_faults};
 use super::verdict::Counts;
 use crate::compare::suite::client::{Client, prefix_watch_request};
-use crate::prefix::choose;
 
 /// The prefixes of the slow watchers and of the fast ones.
 const SLOW_PREFIX: &str = "/slow";

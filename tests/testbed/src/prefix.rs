@@ -1,6 +1,4 @@
 //! The keys under one prefix: their drawn sizes, their values, and how they change in each round.
-//!
-//! `bench` includes this module with `#[path]`, for its suite of background work. Use only dependencies that both have.
 
 use rand::RngExt as _;
 use rand::distr::{Alphanumeric, SampleString as _};
@@ -16,8 +14,10 @@ const LEASE_ROUNDS: u64 = 8;
 
 /// How the keys of a prefix change.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(crate) enum Churn {
+pub enum Churn {
+    /// Keys do not change.
     Cold,
+    /// Random keys get new values.
     Overwrite,
     /// Keys are deleted, and created again.
     Recreate,
@@ -25,31 +25,41 @@ pub(crate) enum Churn {
     Expire,
     /// The oldest keys are deleted, and new ones are appended.
     Queue,
+    /// Random keys of a v2 directory get new values.
     V2Overwrite,
+    /// A v2 directory serves as a queue.
     V2Queue,
 }
 
 /// What is done to a list of keys.
 #[derive(Clone, Copy, PartialEq)]
-pub(crate) enum Change {
+pub enum Change {
+    /// They are written without a lease.
     Put,
+    /// They are written with a lease.
     PutWithLease,
+    /// They are deleted.
     Delete,
 }
 
+/// The keys under one prefix.
 #[derive(Clone, Debug, PartialEq)]
-pub(crate) struct Prefix {
-    pub(crate) churn: Churn,
-    pub(crate) keys: u64,
-    pub(crate) keys_per_round: u64,
-    pub(crate) value_bytes: u64,
+pub struct Prefix {
+    /// How they change.
+    pub churn: Churn,
+    /// Their number.
+    pub keys: u64,
+    /// The number of those that each round changes.
+    pub keys_per_round: u64,
+    /// The size of each value.
+    pub value_bytes: u64,
     /// The factor by which its values compress.
-    pub(crate) compression: u64,
+    pub compression: u64,
 }
 
 impl Prefix {
     /// Its values take about `stored_bytes` together, if `keys_max` allows that.
-    pub(crate) fn draw(
+    pub fn draw(
         random: &mut StdRng,
         churn: Churn,
         (smallest, largest): (f64, f64),
@@ -63,27 +73,29 @@ impl Prefix {
     }
 
     /// A directory of v2, of which each round changes a tenth.
-    pub(crate) fn draw_v2(random: &mut StdRng, churn: Churn) -> Self {
+    pub fn draw_v2(random: &mut StdRng, churn: Churn) -> Self {
         let prefix = Self::draw(random, churn, (50.0, 1e5), V2_BYTES_MAX, V2_KEYS_MAX);
         let keys = (V2_BYTES_MAX / prefix.value_bytes).min(V2_KEYS_MAX);
         Self { keys, keys_per_round: keys / 10, ..prefix }
     }
 
-    pub(crate) fn is_v2(&self) -> bool {
+    /// Whether its keys belong to v2.
+    pub fn is_v2(&self) -> bool {
         matches!(self.churn, Churn::V2Overwrite | Churn::V2Queue)
     }
 
-    pub(crate) fn stored_bytes(&self) -> u64 {
+    /// The size of all its values after compression.
+    pub fn stored_bytes(&self) -> u64 {
         self.keys * self.value_bytes / self.compression
     }
 
     /// The numbers of all its keys, in random order.
-    pub(crate) fn shuffled_keys(&self, random: &mut StdRng) -> Vec<usize> {
+    pub fn shuffled_keys(&self, random: &mut StdRng) -> Vec<usize> {
         sample(random, self.keys as usize, self.keys as usize).into_vec()
     }
 
     /// The changes of a `round`, which counts from zero, with the numbers of their keys.
-    pub(crate) fn changes(&self, round: u64, random: &mut StdRng) -> Vec<(Change, Vec<usize>)> {
+    pub fn changes(&self, round: u64, random: &mut StdRng) -> Vec<(Change, Vec<usize>)> {
         let (all, count) = (self.keys as usize, self.keys_per_round as usize);
         let keys = sample(random, all, count).into_vec();
         let from = |first: usize| (first..first + count).collect();
@@ -103,7 +115,7 @@ impl Prefix {
     }
 
     /// A value that is cut from a [`text_pool`].
-    pub(crate) fn value(&self, pool: &str, random: &mut StdRng) -> String {
+    pub fn value(&self, pool: &str, random: &mut StdRng) -> String {
         let noise = (self.value_bytes / self.compression) as usize;
         let start = random.random_range(0..pool.len() - noise);
         "a".repeat(self.value_bytes as usize - noise) + &pool[start..start + noise]
@@ -111,7 +123,7 @@ impl Prefix {
 }
 
 /// Lets each round replace `round_bytes` of the stored values, as the same fraction of each prefix that changes.
-pub(crate) fn divide_round(prefixes: &mut [Prefix], round_bytes: u64) {
+pub fn divide_round(prefixes: &mut [Prefix], round_bytes: u64) {
     let is_hot = |prefix: &Prefix| prefix.churn != Churn::Cold;
     let hot: u64 = prefixes.iter().filter(|prefix| is_hot(prefix)).map(Prefix::stored_bytes).sum();
     for prefix in prefixes.iter_mut().filter(|prefix| is_hot(prefix)) {
@@ -120,10 +132,11 @@ pub(crate) fn divide_round(prefixes: &mut [Prefix], round_bytes: u64) {
 }
 
 /// Text that does not compress.
-pub(crate) fn text_pool(random: &mut StdRng) -> String {
+pub fn text_pool(random: &mut StdRng) -> String {
     Alphanumeric.sample_string(random, POOL_BYTES)
 }
 
-pub(crate) fn choose<T: Copy>(random: &mut StdRng, choices: &[T]) -> T {
+/// A random one of `choices`.
+pub fn choose<T: Copy>(random: &mut StdRng, choices: &[T]) -> T {
     choices[random.random_range(0..choices.len())]
 }

@@ -18,7 +18,7 @@ const RESPONSE_BYTES_MAX: usize = 4096;
 const ANY_COOKIE: [u8; 8] = [0xff; 8];
 
 /// The inode of the socket with these ports.
-pub(super) fn socket_inode(local: u16, remote: u16) -> anyhow::Result<u32> {
+pub fn socket_inode(local: u16, remote: u16) -> anyhow::Result<u32> {
     let mut socket_id = SocketId::new_v4();
     (socket_id.source_port, socket_id.destination_port) = (local, remote);
     (socket_id.source_address, socket_id.destination_address) =
@@ -50,7 +50,7 @@ pub(super) fn socket_inode(local: u16, remote: u16) -> anyhow::Result<u32> {
 }
 
 /// The inodes of the sockets that the process has open.
-pub(super) fn open_sockets(pid: u32) -> impl Iterator<Item = u32> {
+pub fn open_sockets(pid: u32) -> impl Iterator<Item = u32> {
     let files = fs::read_dir(format!("/proc/{pid}/fd")).into_iter().flatten().flatten();
     files.filter_map(|file| {
         let target = fs::read_link(file.path()).ok()?;

@@ -1,7 +1,5 @@
 //! Runs a server with a memory limit and on a throttled volume, with cgroup v1 or v2. Both need root.
 //!
-//! `bench` includes this module with `#[path]`, so that it need not build the harness. Use only dependencies that both have.
-//!
 //! INVARIANT: a process is in its cgroups before its program starts, because Kvorum reads its memory limit only then.
 
 mod cgroup;

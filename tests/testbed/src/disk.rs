@@ -1,7 +1,5 @@
 //! A small tmpfs that can be filled, to test full disks. Mounting needs root, so the name of a test that uses it
 //! ends in `_needs_root`.
-//!
-//! `bench` includes this module with `#[path]`. Use only dependencies that both have.
 
 use std::fs;
 use std::io::Write as _;
