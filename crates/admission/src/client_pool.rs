@@ -13,9 +13,9 @@ use std::sync::atomic::{AtomicBool, AtomicIsize, AtomicUsize, Ordering::Relaxed}
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use memory::{MemoryPlan, MemoryPressure};
 use parking_lot::Mutex;
 use slab::Slab;
-use stdx::{MemoryPlan, MemoryPressure};
 use tokio::sync::Notify;
 
 use self::eviction::{Candidate, Sample, Shortage};

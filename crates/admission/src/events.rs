@@ -4,8 +4,8 @@ use std::pin::pin;
 use std::sync::Arc;
 
 use bytes::Bytes;
+use memory::MemoryPressure;
 use parking_lot::Mutex;
-use stdx::MemoryPressure;
 
 use crate::backlog::{ChargeKind, ChargedChunk, MemoryCharge};
 use crate::{Permit, QueueKind, Request};

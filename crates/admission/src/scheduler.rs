@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use memory::{MemoryPlan, MemoryPressure};
 use parking_lot::Mutex;
-use stdx::{MemoryPlan, MemoryPressure};
 use telemetry::{Buckets, Counter, Registry};
 
 use crate::backlog::{MemoryAccount, MemoryBacklog};

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use command::{Effect, Outcome, V2BridgeWriteResult};
-use stdx::{MemoryFlags, MemoryPlan};
+use memory::{MemoryFlags, MemoryPlan};
 use store::Store;
 use types::v2;
 

@@ -72,7 +72,7 @@ pub struct StartOptions {
     /// Gets the keys that expire while this member leads. The gateway needs it too.
     pub audit: Option<Arc<audit::AuditLog>>,
     /// Scales the queues of Raft, of the peers and of watches.
-    pub memory_limit: stdx::MemoryLimit,
+    pub memory_limit: memory::MemoryLimit,
     /// That of the gateway, whose clients then get the memory that this limit leaves.
     pub scheduler: Option<Arc<admission::Scheduler>>,
     /// Where the member reports its state.

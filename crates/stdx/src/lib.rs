@@ -1,6 +1,6 @@
 //! Small additions to the standard library: a replaceable clock, errors with their causes, messages of panics, Go's
 //! duration format, durable and paced file writes, text in any Unicode encoding, batched wakeups of tasks, the proposals
-//! of timed jobs, free disk space, SHA-256, quoted paths, and the memory limit of a container, with the plan that divides it.
+//! of timed jobs, free disk space, SHA-256, and quoted paths.
 //!
 //! Code that reads the time gets an `Arc<dyn Clock>`, so that tests can control it.
 
@@ -12,7 +12,6 @@ mod error_chain;
 mod fs;
 mod future;
 mod local_waker;
-mod memory;
 mod panic;
 mod proposal;
 mod quotes;
@@ -30,8 +29,6 @@ pub use error_chain::error_chain;
 pub use fs::{sync_path, write_atomic};
 pub use future::{BoxFuture, SyncBoxFuture};
 pub use local_waker::LocalWaker;
-pub use memory::plan::{MemoryFlags, MemoryPlan, MemoryPressure};
-pub use memory::{MemoryGauge, MemoryLimit, available_machine_bytes};
 pub use panic::panic_text;
 pub use proposal::{ProposalStatus, ProposalTracker};
 pub use quotes::{QuotedPathError, check_unquoted_path, strip_quotes};

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use memory::MemoryPlan;
 use rocksdb::{
     BlockBasedIndexType, BlockBasedOptions, BlockBasedTablePinningTier, Cache, DBCompressionType, Env,
     LruCacheOptions, Options as RocksOptions, WriteBufferManager,
 };
-use stdx::MemoryPlan;
 
 use crate::manifest::MANIFEST_BYTES_MAX;
 use crate::{Family, levels};

@@ -43,7 +43,7 @@ pub(crate) struct History {
     unshared_bytes: usize,
     /// The lengths of the values that were removed with their directory, by the index of the event that wrote them.
     removed_lengths: BTreeMap<u64, usize>,
-    pub(crate) plan: stdx::MemoryPlan,
+    pub(crate) plan: memory::MemoryPlan,
     pub(crate) is_disk_low: bool,
     /// The lowest index covered by the history; with no events, the index of the next event.
     oldest_index: u64,
@@ -87,7 +87,7 @@ impl History {
             total_bytes: 0,
             unshared_bytes: 0,
             removed_lengths: BTreeMap::new(),
-            plan: stdx::MemoryPlan::default(),
+            plan: memory::MemoryPlan::default(),
             is_disk_low: false,
             oldest_index: 1,
             rows: VecDeque::new(),

@@ -103,7 +103,7 @@ impl V2Store {
     /// Fits the event history to a process that may use `limit_bytes` of memory. It then keeps fewer events with large values.
     pub fn limit_history(&self, limit_bytes: usize) {
         let mut keyspace = self.keyspace.write();
-        keyspace.history_mut().plan = stdx::MemoryPlan::for_limit(Some(limit_bytes as u64));
+        keyspace.history_mut().plan = memory::MemoryPlan::for_limit(Some(limit_bytes as u64));
         keyspace.history_mut().fit_to_plan();
     }
 

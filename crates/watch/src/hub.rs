@@ -142,7 +142,7 @@ impl Hub {
 
     /// Scales what all outboxes together may hold.
     #[must_use]
-    pub fn with_memory_limit(mut self, limit: stdx::MemoryLimit) -> Self {
+    pub fn with_memory_limit(mut self, limit: memory::MemoryLimit) -> Self {
         self.total_bytes = Arc::new(crate::outbox::OutboxTotal::new(limit));
         self
     }

@@ -27,11 +27,11 @@ pub(crate) type SharedByteCounter = Arc<OutboxTotal>;
 #[derive(Default)]
 pub(crate) struct OutboxTotal {
     bytes: AtomicUsize,
-    limit: stdx::MemoryLimit,
+    limit: memory::MemoryLimit,
 }
 
 impl OutboxTotal {
-    pub(crate) fn new(limit: stdx::MemoryLimit) -> Self {
+    pub(crate) fn new(limit: memory::MemoryLimit) -> Self {
         Self { bytes: AtomicUsize::new(0), limit }
     }
 }

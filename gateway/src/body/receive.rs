@@ -12,7 +12,7 @@ use std::time::Duration;
 use admission::{MemoryCharge, Permit, QueueKind, Request};
 use bytes::Bytes;
 use hyper::body::Body as HttpBody;
-use stdx::MemoryPressure;
+use memory::MemoryPressure;
 use tokio::time::{Instant, timeout_at};
 
 use crate::context::GatewayState;

@@ -281,7 +281,7 @@ impl CallGuard {
         if self.activity.account.has_room() {
             return true;
         }
-        let is_closing = self.activity.account.pool().pressure() == stdx::MemoryPressure::Close;
+        let is_closing = self.activity.account.pool().pressure() == memory::MemoryPressure::Close;
         let calls_max = reserved_calls().min(if is_closing { 1 } else { u32::MAX });
         // All calls of a connection run on one thread.
         self.is_reserved = self.activity.reserved.load(Ordering::Relaxed) < calls_max;
@@ -292,7 +292,7 @@ impl CallGuard {
     /// Whether memory is short, and its connection has large buffers, which only its end would free.
     pub(crate) fn has_oversized_buffers(&self) -> bool {
         let account = &self.activity.account;
-        account.pool().pressure() >= stdx::MemoryPressure::Wait
+        account.pool().pressure() >= memory::MemoryPressure::Wait
             && account.total_bytes() > 2 * CONNECTION_BYTES
     }
 

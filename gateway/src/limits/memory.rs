@@ -9,7 +9,7 @@ use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
 use admission::{ClientPool, MemoryCharge};
-use stdx::MemoryPressure;
+use memory::MemoryPressure;
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, Sleep, sleep, timeout};
 

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use stdx::MemoryPlan;
+use memory::MemoryPlan;
 
 /// Connections that were closed get this long to end, before more are closed.
 const CLOSING_TIME: Duration = Duration::from_millis(100);

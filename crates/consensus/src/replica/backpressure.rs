@@ -3,8 +3,8 @@
 
 use std::collections::VecDeque;
 
+use memory::{MemoryLimit, MemoryPlan};
 use raft::eraftpb::Entry;
-use stdx::{MemoryLimit, MemoryPlan};
 
 /// What an entry takes in the WAL beside its content, at most.
 const ENTRY_OVERHEAD_BYTES: usize = 128;

@@ -262,7 +262,7 @@ impl<W, R> Replica<W, R> {
     }
 
     /// Scales the entries that are kept in memory, and those that may wait for the disk, a majority or the state machine.
-    pub fn set_memory_limit(&mut self, limit: stdx::MemoryLimit) {
+    pub fn set_memory_limit(&mut self, limit: memory::MemoryLimit) {
         let plan = limit.plan();
         (self.backpressure.memory_limit, self.backpressure.plan) = (limit, plan);
         self.node.raft.max_msg_size = plan.peer_message as u64;
@@ -757,15 +757,15 @@ fn raft_config(config: &ReplicaConfig) -> Config {
         min_election_tick: NEVER_TICKS,
         max_election_tick: NEVER_TICKS + 1,
         applied: config.applied.0,
-        max_size_per_msg: stdx::MemoryPlan::default().peer_message as u64,
+        max_size_per_msg: memory::MemoryPlan::default().peer_message as u64,
         max_inflight_msgs: MESSAGES_IN_FLIGHT_MAX,
         check_quorum: true,
         pre_vote: true,
         read_only_option: ReadOnlyOption::Safe,
         // Batching would join everything that a lagging member is sent in one step, up to 16 MiB, into one message.
         batch_append: false,
-        max_uncommitted_size: stdx::MemoryPlan::default().uncommitted_entries as u64,
-        max_committed_size_per_ready: stdx::MemoryPlan::default().committed_batch as u64,
+        max_uncommitted_size: memory::MemoryPlan::default().uncommitted_entries as u64,
+        max_committed_size_per_ready: memory::MemoryPlan::default().committed_batch as u64,
         ..Config::default()
     }
 }

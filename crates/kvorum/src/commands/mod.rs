@@ -70,7 +70,7 @@ fn exec_cli_client(invocation: &Invocation, name: &str) -> ExitCode {
 
 /// Runs the program to its end.
 pub fn run(mut invocation: Invocation) -> ExitCode {
-    allocator::fit_to_limit(stdx::MemoryLimit::detect());
+    allocator::fit_to_limit(memory::MemoryLimit::detect());
     match invocation.take_program_name() {
         Some(name) if CLIENT_NAMES.contains(&name.as_str()) => return exec_cli_client(&invocation, &name),
         Some(name) => invocation.name = name,

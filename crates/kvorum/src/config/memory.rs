@@ -1,6 +1,6 @@
 //! Passes the flags about memory to the [`MemoryPlan`], and its sizes to the database and the gateway.
 
-use stdx::{MemoryFlags, MemoryLimit, MemoryPlan};
+use memory::{MemoryFlags, MemoryLimit, MemoryPlan};
 
 use crate::config::{Config, bytes_flag};
 use crate::flags::settings::Settings;

@@ -113,7 +113,7 @@ impl Cluster {
             .args(["--heartbeat-interval=50", "--election-timeout=500"])
             // The members and this process share the limit.
             .args(
-                stdx::MemoryLimit::detect()
+                memory::MemoryLimit::detect()
                     .bytes()
                     .map(|limit| format!("--memory-limit={}", limit / process_count)),
             )

@@ -1,7 +1,7 @@
 //! How long the allocator keeps freed memory. Its default is too long for a small container.
 
+use memory::MemoryLimit;
 use mimalloc::sys::{mi_option_arena_purge_mult, mi_option_purge_delay};
-use stdx::MemoryLimit;
 
 /// Chooses the delay, unless the operator has set it.
 pub(crate) fn fit_to_limit(limit: MemoryLimit) {

@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gateway::{Gateway, Limits};
+use memory::MemoryLimit;
 use server::Member;
-use stdx::MemoryLimit;
 use tokio::task::spawn_blocking;
 
 use crate::config::memory::MemoryBudgets;

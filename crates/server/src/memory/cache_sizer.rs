@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use stdx::MemoryPlan;
+use memory::MemoryPlan;
 
 use crate::state::replicated::ReplicatedState;
 
@@ -97,7 +97,7 @@ mod tests {
         assert_eq!([extra(100, 0), extra(100, 1_000_000)], [(0, 0); 2]);
         assert_eq!(extra(200, 1_000_000), (1 << 30, 0));
         assert_eq!([extra(200, 10_000), extra(2000, 10_000)], [(0, 600 << 20), (0, 1 << 30)]);
-        assert_eq!(stdx::MemoryGauge::new(stdx::MemoryLimit::new(1 << 40)).spare_machine_bytes(), 0);
+        assert_eq!(memory::MemoryGauge::new(memory::MemoryLimit::new(1 << 40)).spare_machine_bytes(), 0);
     }
 
     #[test]

@@ -15,8 +15,8 @@ use std::time::Duration;
 use admission::Scheduler;
 use apply::MemoryBudget;
 use arc_swap::{ArcSwap, Guard};
+use memory::{MemoryFlags, MemoryGauge, MemoryLimit, MemoryPlan};
 use parking_lot::Mutex;
-use stdx::{MemoryFlags, MemoryGauge, MemoryLimit, MemoryPlan};
 use store::Store;
 use types::MemberId;
 
@@ -221,7 +221,7 @@ impl MemoryState {
     pub(crate) fn room_for_rows(&self, store: &Store) -> u64 {
         let unflushed = store.unflushed_bytes();
         let room = self.bytes_left(MemoryPlan::UNFLUSHED_FRACTION_MAX, unflushed).unwrap_or(0);
-        let is_known = self.limit.bytes().is_some() || stdx::available_machine_bytes().is_some();
+        let is_known = self.limit.bytes().is_some() || memory::available_machine_bytes().is_some();
         // A hidden parent cgroup may have a limit. Like the default sizes, this then counts on 1 GiB.
         let assumed = MemoryPlan::for_limit((!is_known).then_some(1 << 30)).keys;
         assumed.map_or(room, |bytes| room.min((bytes as u64).saturating_sub(unflushed)))
@@ -248,7 +248,7 @@ impl MemoryState {
             Some(_) => {
                 self.bytes_left(MemoryPlan::UNFLUSHED_FRACTION_MAX, 0).min(MemoryGauge::available_bytes_max())
             }
-            None => stdx::available_machine_bytes(),
+            None => memory::available_machine_bytes(),
         };
         let (changes, rows) = MemoryPlan::large_entry(free.unwrap_or(0) as usize);
         store.set_extra_memtable_bytes(rows);

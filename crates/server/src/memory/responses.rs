@@ -83,7 +83,8 @@ pub(crate) fn claim_response_memory(memory: &Arc<MemoryState>, cost: ReadCost) -
 /// Fails if the previous values of a deletion will not fit. Its caller would otherwise lose them.
 pub(crate) fn check_previous_values_fit(memory: &MemoryState, cost: ReadCost) -> Result<(), ApiError> {
     let bytes = cost.bytes.saturating_add((cost.keys as usize).saturating_mul(LISTED_KEY_BYTES));
-    let outcomes = |limit| stdx::MemoryPlan::new(Some(limit), memory.flags, memory.resident_bytes()).outcomes;
+    let outcomes =
+        |limit| memory::MemoryPlan::new(Some(limit), memory.flags, memory.resident_bytes()).outcomes;
     // No limit allows more than the largest response. That is compared without the margin of the estimate.
     let bytes_max =
         if cost.bytes / 5 * 4 > apply::ROWS_BYTES_MAX { apply::ROWS_BYTES_MAX } else { usize::MAX };

@@ -217,7 +217,7 @@ impl Member {
         let has_capacity = |request: &Request| {
             self.node.in_flight.write_count()
                 < self.node.memory.plan().unreserved_responses / self.settings.limits.request_bytes_max.max(1)
-                && !request.scheduler().is_backlog_above(stdx::MemoryPlan::UNRESERVED_BACKLOG_DIVISOR)
+                && !request.scheduler().is_backlog_above(memory::MemoryPlan::UNRESERVED_BACKLOG_DIVISOR)
         };
         if rows.is_empty() || rows.is_single_key() && Request::with_current(has_capacity) != Some(false) {
             return Ok(());

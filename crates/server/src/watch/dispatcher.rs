@@ -14,9 +14,10 @@ use std::time::{Duration, Instant};
 
 use api::ApiError;
 use consensus::Mailbox;
+use memory::MemoryPressure;
 use mvcc::{Change, Changes, Mvcc, ReadError};
 use parking_lot::Mutex;
-use stdx::{MemoryPressure, error_chain};
+use stdx::error_chain;
 use types::{MemberId, Revision, WatchId, WatchSpec};
 use watch::{CloseReason, FetchedHistory, HistoryFetch, Hub, HubCounts, Limits, Outbox, StreamId};
 

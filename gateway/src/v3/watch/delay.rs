@@ -92,7 +92,7 @@ mod tests {
     async fn requests_wait_in_order_within_limits_of_size_and_time() {
         static FREE: AtomicUsize = AtomicUsize::new(18 << 20);
         let scheduler = Scheduler::new(Config::default(), &telemetry::Registry::new());
-        let plan = stdx::MemoryPlan::for_limit(Some(128 << 20));
+        let plan = memory::MemoryPlan::for_limit(Some(128 << 20));
         scheduler.client_pool().set_gauge(move || (plan, Some(FREE.load(Ordering::Relaxed))));
         let account = scheduler.open_memory_account(None);
         let opened = Instant::now();

@@ -1,7 +1,7 @@
 //! Generates the table of the memory plan in the manual.
 
 use anyhow::Context as _;
-use stdx::{MemoryFlags, MemoryPlan};
+use memory::{MemoryFlags, MemoryPlan};
 
 fn size(bytes: usize) -> String {
     if bytes < 1 << 20 {

@@ -63,7 +63,7 @@ fn run_beside_neighbour(
     mix: &Mix,
     action: impl FnOnce() -> anyhow::Result<()>,
 ) -> anyhow::Result<()> {
-    let left = stdx::MemoryPlan::for_limit(Some(mix.limit as u64)).step * 5 / 2;
+    let left = memory::MemoryPlan::for_limit(Some(mix.limit as u64)).step * 5 / 2;
     let (pid, mut dd) = member.with_cluster(|cluster| {
         (cluster.member(0).pid(), cluster.member(0).machine().command("dd".as_ref()))
     });

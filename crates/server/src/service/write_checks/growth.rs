@@ -7,7 +7,7 @@ use std::sync::atomic::Ordering;
 use api::{ApiError, RefusalKind};
 use bridge::Layout;
 use command::Command;
-use stdx::MemoryPlan;
+use memory::MemoryPlan;
 use types::v2::{Expiry, Path, Write};
 use types::{Key, KeyRange, LeaseId, Put, RangeQuery, Txn, TxnOp};
 

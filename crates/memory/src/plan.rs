@@ -16,7 +16,7 @@
 const KIB: usize = 1 << 10;
 const MIB: usize = 1 << 20;
 /// The default sizes are made for this limit.
-pub(super) const DEFAULT_LIMIT_BYTES: usize = 1 << 30;
+pub(crate) const DEFAULT_LIMIT_BYTES: usize = 1 << 30;
 /// The memory for the program's code, its threads, and what else does not shrink with the limit.
 const PROGRAM_BYTES: usize = 32 * MIB;
 /// Queues keep at least this percentage of their sizes.

@@ -1,7 +1,5 @@
 //! The memory limit of this process, as set by a container or by systemd, and how much of it is in use.
 
-pub(crate) mod plan;
-
 use std::cell::Cell;
 use std::fs;
 use std::io::ErrorKind;
@@ -9,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock};
 
-use plan::{DEFAULT_LIMIT_BYTES, MemoryPlan};
+use crate::plan::{DEFAULT_LIMIT_BYTES, MemoryPlan};
 
 type ReadFile<'a> = &'a dyn Fn(&Path) -> Option<String>;
 
