@@ -19,11 +19,11 @@ pub const LOCAL_CALL_WAIT: Duration = CALL_INTERVAL.saturating_add(CLOSED_PORT_I
 /// TCP repeats an unanswered SYN after this time (RFC 6298). Before Linux 6.5, the next one would come after [`PEER_TIMEOUT`].
 const SYN_RETRANSMISSION: Duration = Duration::from_secs(1);
 /// The longest time without a SYN to a silent machine: the rest of an attempt, and the pause. Since version 0.10, a member
-/// sends one in each [`dial::SYN_INTERVAL`], so that several may be lost.
+/// sends one in each [`net::SYN_INTERVAL`], so that several may be lost.
 const SYN_GAP_MAX: Duration = PEER_TIMEOUT.saturating_sub(SYN_RETRANSMISSION).saturating_add(CALL_INTERVAL);
 
 // A filter can drop packets on loopback too.
-const _: () = assert!(2 * dial::SYN_INTERVAL.as_millis() < LOCAL_CALL_WAIT.as_millis());
+const _: () = assert!(2 * net::SYN_INTERVAL.as_millis() < LOCAL_CALL_WAIT.as_millis());
 
 /// How long an empty member with these peer URLs waits for a call, if it lists only itself.
 pub fn sole_member_wait(peer_urls: &[MemberUrl], election: Duration) -> Duration {

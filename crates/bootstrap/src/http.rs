@@ -66,7 +66,7 @@ pub(crate) fn request_with_timeout<'a>(
     form: Option<String>,
 ) -> BoxFuture<'a, Result<HttpResponse, String>> {
     Box::pin(async move {
-        dial::prefetch(service.proxy.as_ref().unwrap_or(&service.url).host().unwrap_or_default()).await;
+        net::prefetch(service.proxy.as_ref().unwrap_or(&service.url).host().unwrap_or_default()).await;
         let exchanged = timeout(TIMEOUT, request(method, service, path, form)).await;
         exchanged.unwrap_or_else(|_| Err(format!("no response within {TIMEOUT:?}")))
     })
@@ -83,7 +83,7 @@ async fn request(
     let origin = host_and_port(&service.url);
     let address = service.proxy.as_ref().map_or_else(|| origin.clone(), host_and_port);
     let unreachable = |error: &dyn std::fmt::Display| format!("connect to {address}: {error}");
-    let stream = dial::connect(&address).await.map_err(|error| unreachable(&error))?;
+    let stream = net::connect(&address).await.map_err(|error| unreachable(&error))?;
     let request = Request::builder()
         .method(method)
         .uri(path)

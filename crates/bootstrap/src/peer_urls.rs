@@ -26,7 +26,7 @@ pub async fn align_own_urls(params: &mut BootstrapParams) {
 pub async fn leads_to_this_machine(urls: &[MemberUrl]) -> bool {
     let search = async {
         for url in urls {
-            let addresses = dial::resolve_host(url.host()).await.unwrap_or_default();
+            let addresses = net::resolve_host(url.host()).await.unwrap_or_default();
             if addresses.into_iter().any(|address| UdpSocket::bind((address, 0)).is_ok()) {
                 return true;
             }
@@ -63,8 +63,8 @@ pub(crate) async fn find_equivalent_url<'a>(url: &str, candidates: &'a [String])
     for candidate in candidates {
         let Ok(other) = MemberUrl::parse(candidate) else { continue };
         if other.scheme() == url.scheme() && port(&other) == port(&url) {
-            let these = dial::resolve_host(url.host()).await.ok()?;
-            let those = dial::resolve_host(other.host()).await.unwrap_or_default();
+            let these = net::resolve_host(url.host()).await.ok()?;
+            let those = net::resolve_host(other.host()).await.unwrap_or_default();
             if these.iter().any(|address| those.contains(address)) {
                 return Some(candidate);
             }

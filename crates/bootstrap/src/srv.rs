@@ -89,7 +89,7 @@ struct SrvLookup<'a> {
 
 impl<'a> SrvLookup<'a> {
     async fn new(params: &'a BootstrapParams, domain: &'a str, suffix: &str) -> Result<Self, SrvError> {
-        let resolver = dial::srv_resolver(params.name_server).map_err(SrvError::Configuration)?;
+        let resolver = net::srv_resolver(params.name_server).map_err(SrvError::Configuration)?;
         let mut own = BTreeMap::new();
         for url in &params.peer_urls {
             let port =
@@ -135,7 +135,7 @@ impl<'a> SrvLookup<'a> {
             reason,
             is_partial,
         };
-        let records = dial::lookup_srv(&self.resolver, &service, self.domain).await;
+        let records = net::lookup_srv(&self.resolver, &service, self.domain).await;
         let mut records = records.map_err(|error| refused(error_text(&error), false))?;
         // DNS servers may rotate the records, but the names 0, 1, 2 should be stable.
         records.sort_by_key(|(_, record)| (record.target.to_ascii(), record.port));

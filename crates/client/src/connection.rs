@@ -12,7 +12,7 @@ use std::time::Duration;
 use hyper::body::Incoming;
 use hyper::client::conn::http2;
 use hyper_util::rt::{TokioExecutor, TokioIo};
-use socket::ProgressSocket;
+use net::ProgressSocket;
 use socket2::{SockRef, TcpKeepalive};
 use stdx::BoxFuture;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
@@ -197,7 +197,7 @@ pub async fn is_listening(endpoint: &Endpoint, time_max: Duration) -> bool {
     prefetch_dns(endpoint).await;
     let opened = async {
         match endpoint.address() {
-            Address::Tcp(host) => dial::connect(host).await.map(drop),
+            Address::Tcp(host) => net::connect(host).await.map(drop),
             Address::Unix(path) => UnixStream::connect(path).await.map(drop),
         }
     };
@@ -207,7 +207,7 @@ pub async fn is_listening(endpoint: &Endpoint, time_max: Duration) -> bool {
 /// Looks up the host of an endpoint, so that this does not count towards the time for connecting.
 pub(crate) async fn prefetch_dns(endpoint: &Endpoint) {
     if let Address::Tcp(_) = endpoint.address() {
-        dial::prefetch(endpoint.host()).await;
+        net::prefetch(endpoint.host()).await;
     }
 }
 
@@ -220,7 +220,7 @@ fn connect_transport<'a>(
     Box::pin(async move {
         let socket: Box<dyn Transport> = match endpoint.address() {
             Address::Tcp(host) => {
-                let socket = with_dial_timeout(config, dial::connect(host)).await?;
+                let socket = with_dial_timeout(config, net::connect(host)).await?;
                 socket.set_nodelay(true)?;
                 // Otherwise, a client that only waits would not notice that the machine of the member is gone.
                 let keepalive = TcpKeepalive::new().with_time(TCP_KEEPALIVE).with_interval(TCP_KEEPALIVE);

@@ -53,13 +53,13 @@ async fn query_srv(
     suffix: &str,
 ) -> Result<Vec<SrvRecord>, DiscoveryError> {
     let resolver =
-        dial::srv_resolver(name_server).map_err(|error| DiscoveryError::Configuration(error.to_string()))?;
+        net::srv_resolver(name_server).map_err(|error| DiscoveryError::Configuration(error.to_string()))?;
     let dash = if suffix.is_empty() { "" } else { "-" };
     let mut endpoints = Vec::new();
     let mut last = None;
     for (variant, scheme) in [("-ssl", "https"), ("", "http")] {
         let service = format!("{service}{variant}{dash}{suffix}");
-        match dial::lookup_srv(&resolver, &service, domain).await {
+        match net::lookup_srv(&resolver, &service, domain).await {
             Ok(found) => endpoints.extend(found.into_iter().map(|(host, record)| {
                 let url = format!("{scheme}://{host}:{}", record.port);
                 SrvRecord { url, priority: record.priority, weight: record.weight }

@@ -115,7 +115,7 @@ impl Endpoints {
         }
         let Some(verifier) = &self.verifier else { return Ok(()) };
         let handshake = async |name| {
-            let socket = dial::connect(endpoint.authority()).await.map_err(|error| error.to_string())?;
+            let socket = net::connect(endpoint.authority()).await.map_err(|error| error.to_string())?;
             verifier.connect(name, socket).await.map(drop).map_err(|error| error.to_string())
         };
         let either = async {
@@ -134,7 +134,7 @@ impl Endpoints {
         {
             return false;
         }
-        let found = tokio::time::timeout(CHECK_TIME_MAX, dial::resolve_host(endpoint.host())).await;
+        let found = tokio::time::timeout(CHECK_TIME_MAX, net::resolve_host(endpoint.host())).await;
         let own = self.listen_address.ip().to_canonical();
         // Only an address of this machine can be bound. A connection to "all addresses" goes to loopback.
         let is_own = |ip: IpAddr| {

@@ -108,7 +108,7 @@ impl ConnectionDrain {
 
     fn record_sent(&self, bytes: usize) {
         let (now, mut state) = (Instant::now(), self.state.lock());
-        let delivered_at = state.delivered_at.max(now + FLUSH_TIME) + socket::time_on_slowest_link(bytes);
+        let delivered_at = state.delivered_at.max(now + FLUSH_TIME) + net::time_on_slowest_link(bytes);
         state.delivered_at = delivered_at.min(now + DELIVERY_TIME_MAX);
     }
 }

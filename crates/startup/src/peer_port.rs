@@ -65,7 +65,7 @@ fn serve_connection(
     })
 }
 
-async fn serve_http(stream: Box<dyn tls::Socket>, pages: &RouteHandler) {
+async fn serve_http(stream: Box<dyn net::Socket>, pages: &RouteHandler) {
     let page = |request: &Request<Incoming>| {
         let RouteResponse { cluster, content_type, body } = pages(request.uri().path_and_query()?.as_str())?;
         let response = Response::builder().header(CONTENT_TYPE, content_type);

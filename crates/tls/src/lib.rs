@@ -36,7 +36,6 @@ mod generate;
 mod listener;
 mod self_signed;
 mod server;
-mod socket;
 
 #[cfg(test)]
 mod tests;
@@ -55,4 +54,3 @@ pub use server::{Server, ServerStream, Session, with_go_error_message};
 pub use settings::{
     AllowedNames, CertPair, ClientCertPolicy, ClientSettings, PortKind, ServerSettings, Trust,
 };
-pub use socket::Socket;

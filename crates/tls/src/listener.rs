@@ -10,12 +10,13 @@ use std::pin::Pin;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
+use net::Socket;
 use stdx::BoxFuture;
 use tokio::net::{TcpListener, TcpStream, UnixListener, UnixStream};
 use tokio_util::either::Either;
 use tracing::{debug, warn};
 
-use crate::{PortKind, Server, Session, Socket};
+use crate::{PortKind, Server, Session};
 
 /// The pause after a failed accept, which usually means too few file descriptors.
 const ACCEPT_PAUSE: Duration = Duration::from_millis(50);

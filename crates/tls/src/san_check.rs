@@ -38,9 +38,9 @@ fn any_name_resolves_to(names: &[String], remote: IpAddr) -> BoxFuture<'_, bool>
                 if let Some(parent) = name.strip_prefix("*.") {
                     let is_below =
                         |host: &String| host.split_once('.').is_some_and(|(_, rest)| rest == parent);
-                    return dial::reverse_lookup(remote).await.iter().any(is_below);
+                    return net::reverse_lookup(remote).await.iter().any(is_below);
                 }
-                let addresses = dial::resolve_host(&name).await.unwrap_or_default();
+                let addresses = net::resolve_host(&name).await.unwrap_or_default();
                 addresses.iter().any(|address| address.to_canonical() == remote)
             });
         }

@@ -164,7 +164,7 @@ pub(crate) fn request_url<'a>(
     Box::pin(async move {
         let address = Address::parse(url)?;
         if !address.is_unix {
-            dial::prefetch(address.host()).await;
+            net::prefetch(address.host()).await;
         }
         let pool = ConnectionPool::new(&Handle::current(), tls.cloned(), DIAL_TIMEOUT.min(time_max));
         let step_max = time_max.min(READ_TIMEOUT);

@@ -12,8 +12,9 @@ use std::time::Duration;
 
 use bytes::{Buf, Bytes, BytesMut};
 use http::Uri;
+use net::Socket;
 use socket2::SockRef;
-use tls::{CertRevokedFuture, Client, Socket};
+use tls::{CertRevokedFuture, Client};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio::net::UnixStream;
 use tokio::time::timeout;
@@ -134,7 +135,7 @@ impl PeerConn {
             )
             .await;
         }
-        let connecting = dial::connect_from(LOCAL_ADDRESS.get().copied(), &address.authority);
+        let connecting = net::connect_from(LOCAL_ADDRESS.get().copied(), &address.authority);
         let socket = within(time_max, "connection", connecting).await?;
         socket.set_nodelay(true)?;
         within(handshake_max, "TLS handshake", Self::start_tls(socket, address, tls, peer_timeout)).await

@@ -169,7 +169,7 @@ impl BudgetedSocket {
     }
 }
 
-impl tls::Socket for BudgetedSocket {
+impl net::Socket for BudgetedSocket {
     fn as_tcp_stream(&self) -> Option<&TcpStream> {
         Some(&self.socket)
     }

@@ -30,8 +30,8 @@ fn tests_add_no_feature_to_the_server_except_failpoints() {
     assert_eq!(changed, [(Some("fail"), "failpoints")], "{advice}");
 }
 
-/// Those of our crates that `make run` may leave unoptimized.
-const OUTSIDE_REQUEST_PATH: [&str; 4] = ["bootstrap", "dial", "rehearsal", "startup"];
+/// Those of our crates that `make run` may leave unoptimized. What requests run of `net` is compiled in its callers.
+const OUTSIDE_REQUEST_PATH: [&str; 4] = ["bootstrap", "net", "rehearsal", "startup"];
 
 #[test]
 fn settings_of_server_and_tests_differ_only_for_our_crates() {

@@ -11,8 +11,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
+use net::Socket;
 use parking_lot::Mutex;
-use tls::Socket;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, sleep};
 
@@ -117,7 +117,7 @@ impl ClientSocket {
     /// To be called at the stop. Returns when no response seems to be on its way.
     pub(super) async fn wait_until_quiet(&self) {
         let (socket, traffic) = &*self.0;
-        traffic.wait_until_quiet(|| socket.lock().as_tcp_stream().is_some_and(socket::has_unsent_data)).await;
+        traffic.wait_until_quiet(|| socket.lock().as_tcp_stream().is_some_and(net::has_unsent_data)).await;
     }
 }
 

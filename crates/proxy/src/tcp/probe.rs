@@ -95,7 +95,7 @@ impl Prober {
         let connections = &member.connections;
         if tcp_port(member.endpoint()).is_some() {
             // A slow name server is no reason to close connections.
-            dial::prefetch(member.endpoint().host()).await;
+            net::prefetch(member.endpoint().host()).await;
         }
         let (began, time_max) = (Instant::now(), member.probe_time_max());
         let mut probing = pin!(async {
@@ -149,7 +149,7 @@ pub(super) async fn check_port(endpoint: &Endpoint) -> io::Result<()> {
         let opened = client::open_socket(endpoint, &client::Config::default()).await;
         return opened.map(drop).map_err(|reason| io::Error::other(reason.trim_start_matches("connect: ")));
     };
-    let addresses = dial::resolve_host(endpoint.host()).await?;
+    let addresses = net::resolve_host(endpoint.host()).await?;
     let mut attempts: JoinSet<_> =
         addresses.into_iter().map(|ip| connect_half_open((ip, port).into())).collect();
     let mut error = io::Error::new(ErrorKind::NotFound, "the host name has no address");

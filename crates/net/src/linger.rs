@@ -13,11 +13,11 @@ use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 use std::time::Duration;
 
-use tls::Socket;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::{Instant, Sleep, sleep};
 
 use crate::send_queue::poll_acknowledged;
+use crate::socket::Socket;
 
 /// The slowest link that is tested has 512 kbit/s.
 const SLOWEST_BYTES_PER_SECOND: u64 = 64_000;

@@ -38,10 +38,12 @@ struct ProgressSleep {
 }
 
 impl LastProgress {
+    #[inline]
     fn record(&self) {
         self.micros_after_opening.store(self.opened.elapsed().as_micros() as u64, Ordering::Relaxed);
     }
 
+    #[inline]
     fn time(&self) -> Instant {
         self.opened + Duration::from_micros(self.micros_after_opening.load(Ordering::Relaxed))
     }
@@ -64,10 +66,12 @@ impl<S> ProgressSocket<S> {
 }
 
 impl hyper::rt::Timer for ProgressTimer {
+    #[inline]
     fn sleep(&self, duration: Duration) -> Pin<Box<dyn hyper::rt::Sleep>> {
         self.sleep_until(self.now() + duration)
     }
 
+    #[inline]
     fn sleep_until(&self, deadline: std::time::Instant) -> Pin<Box<dyn hyper::rt::Sleep>> {
         Box::pin(ProgressSleep {
             progress: Arc::clone(&self.0),
@@ -76,6 +80,7 @@ impl hyper::rt::Timer for ProgressTimer {
         })
     }
 
+    #[inline]
     fn now(&self) -> std::time::Instant {
         Instant::now().into()
     }
@@ -86,6 +91,7 @@ impl hyper::rt::Sleep for ProgressSleep {}
 impl Future for ProgressSleep {
     type Output = ();
 
+    #[inline]
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<()> {
         loop {
             ready!(self.sleep.as_mut().poll(context));
