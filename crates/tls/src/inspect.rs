@@ -1,12 +1,22 @@
-//! Whether the certificates that are issued for one port are also good for another.
+//! Checks certificate files for mistakes in the configuration, before any handshake.
 
 use std::path::Path;
 
+use rustls::pki_types::ServerName;
+use rustls::server::ParsedCertificate;
 use x509_parser::asn1_rs::FromDer as _;
 use x509_parser::certificate::X509Certificate;
 
 use crate::files::read_certificates;
 use crate::x509_v1::is_signed_by;
+
+/// Whether the first certificate in the file can be read, and is not valid for `host`.
+pub fn lacks_host(certificate: &Path, host: &str) -> bool {
+    let chain = read_certificates(certificate).unwrap_or_default();
+    let parsed = chain.first().and_then(|der| ParsedCertificate::try_from(der).ok());
+    let name = ServerName::try_from(host.trim_matches(['[', ']'])).ok();
+    parsed.zip(name).is_some_and(|(parsed, name)| rustls::client::verify_server_name(&parsed, &name).is_err())
+}
 
 /// Whether no certificate from a CA in the file `other` can have a chain to a CA in `own`. `chains` may have further issuers.
 /// A chain that cannot be followed to its end counts as one that does, and so does a file that cannot be read.
