@@ -43,7 +43,10 @@ pub use auth::passwords;
 pub use bootstrap::StartError;
 pub use bootstrap::force_new_cluster::ForceClusterError;
 pub use bootstrap::stopped::stopped_member_status;
-pub use config::{BackupConfig, Config, InitialClusterState, InitialRootPassword, StartOptions};
+pub use config::{
+    ApiConfig, AuthConfig, BackupConfig, CheckConfig, ClusterConfig, Config, Handles, InitialCluster,
+    InitialClusterState, InitialRootPassword, MemoryConfig, RaftConfig, StorageConfig,
+};
 pub use member::Member;
 pub use quota::Retention;
 pub use state::status::StopReason;

@@ -13,7 +13,6 @@ use types::{ClusterId, MemberId};
 
 use crate::auth::passwords::Passwords;
 use crate::backup::snapshot::SnapshotExporter;
-use crate::config::HandlerSettings;
 use crate::metrics::Metrics;
 use crate::node::Node;
 use crate::raft::applier::Applier;
@@ -48,7 +47,6 @@ pub struct Member {
     pub(crate) watch_queue: Arc<WatchDispatcher>,
     pub(crate) cluster: ClusterId,
     pub(crate) id: MemberId,
-    pub(crate) settings: HandlerSettings,
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) metrics: Metrics,
     pub(crate) applier: Arc<Applier>,
@@ -86,12 +84,7 @@ impl Member {
         &self.passwords
     }
 
-    /// While this member leads, has all members compare their content after a compaction, at most once in `every`.
-    pub fn enable_compact_hash_check(&self, every: Duration) {
-        self.node.content_hashes.enable_compact_hash_check(every);
-    }
-
-    /// Gives the database `database_bytes`, and resizes the queues that do not follow [`crate::StartOptions::memory_limit`] by
+    /// Gives the database `database_bytes`, and resizes the queues that do not follow [`crate::MemoryConfig::limit`] by
     /// themselves. It is cheap if nothing has changed, and may otherwise wait for the disk.
     pub fn fit_memory(&self, database_bytes: usize) {
         let node = &self.node;
@@ -178,7 +171,9 @@ impl Member {
             }
             let token_sync = &self.node.authenticator.token_sync;
             token_sync.start_full_fetch(&self.node.transport);
-            if self.settings.corrupt_check_at_start && !self.node.shared.is_initial_corrupt_check_done() {
+            if self.node.config.checks.initial_corrupt_check
+                && !self.node.shared.is_initial_corrupt_check_done()
+            {
                 corrupt_check::initial_check(&self.node, self.id).await;
                 self.node.shared.set_initial_corrupt_check_done();
             }
@@ -200,7 +195,7 @@ impl Member {
         self.node.peers.condition.send_replace(self.node.with_auth_condition(serving));
     }
 
-    /// Waits while this member refuses its clients because of [`crate::StartOptions::initial_root_password`].
+    /// Waits while this member refuses its clients because of [`crate::AuthConfig::initial_root_password`].
     pub async fn wait_for_required_auth(&self) {
         while self.node.lacks_required_auth() {
             tokio::time::sleep(OPERATOR_POLL_INTERVAL).await;
@@ -212,7 +207,8 @@ impl Member {
         let replicated = self.node.state.load();
         replicated.members.get(self.id).is_some_and(|member| !member.client_urls.is_empty())
             && !apply::EtcdConversionRecord::is_member_unpublished(&replicated.store, self.id)
-            && (!self.settings.corrupt_check_at_start || self.node.shared.is_initial_corrupt_check_done())
+            && (!self.node.config.checks.initial_corrupt_check
+                || self.node.shared.is_initial_corrupt_check_done())
     }
 
     fn log_not_ready(&self) {
@@ -234,7 +230,7 @@ impl Member {
     /// Transfers the leadership if this member has it and another one can take it, so that the cluster need not wait
     /// for an election. Await this before turning clients away. It takes at most 1.5 election timeouts.
     pub async fn step_down(&self) {
-        let deadline = Instant::now() + self.settings.election * 3 / 2;
+        let deadline = Instant::now() + self.node.config.raft.election_timeout * 3 / 2;
         let shared = &self.node.shared;
         while shared.is_leader() && !shared.has_failed_or_was_removed() && Instant::now() < deadline {
             if !self.node.transfer_leadership(self.id) {
@@ -314,7 +310,10 @@ impl Member {
                 "the database was not flushed; the next start replays the log"
             ),
             Ok(true) => match &self.databases {
-                Some(databases) if replicated.store.size_bytes() >= self.settings.inventory_bytes_min => {
+                Some(databases)
+                    if replicated.store.size_bytes()
+                        >= self.node.config.storage.key_index_cache_bytes_min =>
+                {
                     key_index_cache::write_on_shutdown(databases.live_dir(), replicated);
                 }
                 _ => {}

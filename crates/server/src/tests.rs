@@ -22,12 +22,12 @@ use store::{Options, Store};
 use telemetry::Registry;
 use types::v2::{self, Expiry, Write};
 use types::{
-    ClusterId, Compare, CompareResult, CompareTarget, Key, KeyRange, LeaseId, Limits, MemberId, MemberRecord,
+    ClusterId, Compare, CompareResult, CompareTarget, Key, KeyRange, LeaseId, MemberId, MemberRecord,
     OpReply, Put, RangeQuery, Revision, Txn, TxnOp,
 };
 use wal::sim::SimDisk;
 
-use crate::{Config, InitialClusterState, Member};
+use crate::{Config, Handles, Member};
 
 const MEMBER: MemberId = MemberId(0xbee);
 
@@ -42,42 +42,42 @@ fn single_member_config() -> Config {
         client_urls: Vec::new(),
         learner: false,
     };
-    Config {
-        name: "n".to_owned(),
-        member: MEMBER,
-        cluster: ClusterId(0xcafe),
-        beginning: InitialClusterState::Found,
-        founders: vec![record],
-        force_alone: false,
-        pre_vote: true,
-        strict_reconfiguration: true,
-        learners_max: 1,
-        corrupt_check_at_start: false,
-        lease_checkpoint_every: None,
-        corrupt_check_every: None,
-        slow_apply: Duration::from_millis(100),
-        watch_progress_every: Duration::from_mins(10),
-        peers: tokio::runtime::Handle::current(),
-        peer_tls: None,
-        client_urls: vec!["http://127.0.0.1:2379".to_owned()],
-        limits: Limits::default(),
-        heartbeat: Duration::from_millis(10),
-        election: Duration::from_millis(100),
-        v2_enabled: true,
-        v2_bridge_prefix: None,
-        database_memory_bytes: 8 << 20,
-        quota_bytes: Some(2 << 30),
-        auto_disarm: false,
-        retention: crate::Retention::All,
-        segment_bytes: 1 << 20,
-        replay_bytes_max: 64 << 20,
-        inventory_bytes_min: 1 << 30,
-        log_bytes_kept: 64 << 20,
-        tokens: Arc::new(Tokens::Simple(SimpleTokens::new(Duration::from_mins(5)))),
-        bcrypt_cost: 4,
-        backups: None,
+    let mut config = Config::default();
+    config.cluster.name = "n".to_owned();
+    config.cluster.advertise_client_urls = vec!["http://127.0.0.1:2379".to_owned()];
+    config.cluster.strict_reconfig_check = true;
+    config.cluster.max_learners = 1;
+    config.initial_cluster.cluster = ClusterId(0xcafe);
+    config.initial_cluster.member = MEMBER;
+    config.initial_cluster.members = vec![record];
+    config.raft.heartbeat_interval = Duration::from_millis(10);
+    config.raft.election_timeout = Duration::from_millis(100);
+    config.api.enable_v2 = true;
+    config.api.watch_progress_notify_interval = Duration::from_mins(10);
+    config.api.warning_apply_duration = Duration::from_millis(100);
+    config.auth.bcrypt_cost = 4;
+    config.auth.require_v2_root = true;
+    config.storage.quota_backend_bytes = Some(2 << 30);
+    config.storage.wal_segment_bytes = 1 << 20;
+    config.storage.wal_bytes_kept = 64 << 20;
+    config.storage.replay_bytes_max = 64 << 20;
+    config.storage.key_index_cache_bytes_min = 1 << 30;
+    config.memory.database_bytes = 8 << 20;
+    config.memory.refuse_growth = true;
+    config
+}
+
+fn test_handles() -> Handles {
+    Handles {
         clock: Arc::new(SystemClock),
         registry: Registry::new(),
+        condition: tokio::sync::watch::Sender::default(),
+        audit: None,
+        scheduler: admission::Scheduler::new(admission::Config::default(), &Registry::new()),
+        tokens: Arc::new(Tokens::Simple(SimpleTokens::new(Duration::from_mins(5)))),
+        peer_runtime: tokio::runtime::Handle::current(),
+        peer_tls: None,
+        is_peer_port_open: Arc::default(),
     }
 }
 
@@ -94,15 +94,13 @@ impl TestDisks {
     }
 
     async fn start_member(&self, config: &Config) -> Arc<Member> {
+        self.start_member_with(config, &test_handles()).await
+    }
+
+    async fn start_member_with(&self, config: &Config, handles: &Handles) -> Arc<Member> {
         let store = Store::open_in_memory(&self.database).expect("opens");
-        let member = Member::start_with_storage(
-            config,
-            &crate::StartOptions::default(),
-            store,
-            None,
-            Arc::new(self.wal.clone()),
-        )
-        .expect("starts");
+        let member = Member::start_with_storage(config, handles, store, None, Arc::new(self.wal.clone()))
+            .expect("starts");
         wait_ready(&member).await;
         member
     }
@@ -139,7 +137,7 @@ async fn all_keys(member: &Member, consistency: Consistency) -> Vec<String> {
 async fn restart_keeps_both_keyspaces_and_revision() {
     let parent = tempfile::tempdir().expect("a folder for the test");
     let data_dir = folder::open(parent.path()).expect("free");
-    let member = Member::start(&single_member_config(), &data_dir).expect("starts");
+    let member = Member::start(&single_member_config(), &test_handles(), &data_dir).expect("starts");
     wait_ready(&member).await;
     let first = member.put(put_request("a", "1")).await.expect("written");
     assert_eq!((first.header.revision, first.header.member), (Revision(2), MEMBER));
@@ -164,7 +162,7 @@ async fn restart_keeps_both_keyspaces_and_revision() {
     member.stop();
     drop(member);
 
-    let member = Member::start(&single_member_config(), &data_dir).expect("starts again");
+    let member = Member::start(&single_member_config(), &test_handles(), &data_dir).expect("starts again");
     wait_ready(&member).await;
     assert_eq!(all_keys(&member, Consistency::Linearizable).await, ["a=2@3", "b=@3"]);
     assert_eq!(member.hash_kv(None).await.expect("hashed").body, hash);
@@ -196,7 +194,7 @@ async fn linearizable_read_sees_acknowledged_writes() {
 #[tokio::test]
 async fn oversized_request_is_refused_without_effect() {
     let mut config = single_member_config();
-    config.limits.request_bytes_max = 1000;
+    config.api.limits.request_bytes_max = 1000;
     let member = TestDisks::new().start_member(&config).await;
     let before = member.header().revision;
     assert_eq!(member.put(put_request("a", vec![0; 1000])).await.err(), Some(ApiError::RequestTooLarge));
@@ -263,8 +261,8 @@ async fn thread_panic_stops_the_member() {
         (of_others, "applying an entry has panicked: the clock is broken"),
     ] {
         let clock = Arc::new(FaultyClock { broken: AtomicBool::new(false), fails_on, pause: None });
-        let config = Config { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..single_member_config() };
-        let member = TestDisks::new().start_member(&config).await;
+        let handles = Handles { clock: Arc::clone(&clock) as _, ..test_handles() };
+        let member = TestDisks::new().start_member_with(&single_member_config(), &handles).await;
         member.put(put_request("a", "kept")).await.expect("written");
         clock.broken.store(true, Ordering::SeqCst);
         // Whether this lease is granted depends on which thread fails.
@@ -279,8 +277,8 @@ async fn read_behind_a_failing_entry_is_not_released() {
     let fails_on = |thread: &str| ["wal", "apply"].contains(&thread);
     let clock =
         Arc::new(FaultyClock { broken: AtomicBool::new(false), fails_on, pause: Some(Barrier::new(2)) });
-    let config = Config { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..single_member_config() };
-    let member = TestDisks::new().start_member(&config).await;
+    let handles = Handles { clock: Arc::clone(&clock) as _, ..test_handles() };
+    let member = TestDisks::new().start_member_with(&single_member_config(), &handles).await;
     let meet_applier = || {
         let clock = Arc::clone(&clock);
         tokio::task::spawn_blocking(move || clock.pause.as_ref().map(Barrier::wait))
@@ -317,8 +315,8 @@ async fn v2_value(member: &Member, path: &str) -> Option<String> {
 #[tokio::test]
 async fn v2_node_expires_after_its_ttl() {
     let clock = Arc::new(ManualClock::new(NEW_YEAR_NS));
-    let config = Config { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..single_member_config() };
-    let member = TestDisks::new().start_member(&config).await;
+    let handles = Handles { clock: Arc::clone(&clock) as _, ..test_handles() };
+    let member = TestDisks::new().start_member_with(&single_member_config(), &handles).await;
     let answer = member.v2_write(v2_set("/short", Expiry::Never), V2Ttl::Seconds(30)).await.expect("written");
     assert_eq!(answer.result.expect("done").node.ttl, 30);
     clock.advance(Duration::from_secs(29));

@@ -8,7 +8,7 @@ use bootstrap::{BootstrapParams, Successor};
 use folder::RecoveryFile;
 
 /// The flags of a member, as far as they matter before it opens its data.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct StartupSettings {
     /// Its name, and its initial cluster.
     pub params: BootstrapParams,
@@ -47,7 +47,7 @@ pub struct StartupSettings {
 }
 
 /// A cluster in whose v3 keys the initial members register.
-#[derive(Clone)]
+#[derive(Clone, Debug)]
 pub struct V3DiscoverySettings {
     pub(crate) token: String,
     pub(crate) client: client::Config,

@@ -7,7 +7,7 @@ use std::error::Error;
 use std::fmt::Write as _;
 
 use super::lockout;
-use crate::config::member::MemberConfig;
+use crate::config::Config;
 use crate::flags::parse::{ParsedArgs, parse};
 use crate::flags::quotes::with_quoted_values;
 use crate::flags::settings::{Notice, Origin, Settings};
@@ -76,20 +76,17 @@ pub fn run(words: &[String], environment: &[(String, String)]) -> CommandOutput 
 }
 
 /// Makes the checks of a start that need no port and no other member. Changes nothing.
-pub(super) fn validate(
-    settings: &mut Settings,
-    environment: &[(String, String)],
-) -> Result<MemberConfig, String> {
+pub(super) fn validate(settings: &mut Settings, environment: &[(String, String)]) -> Result<Config, String> {
     let (role, config) =
         read_role_and_config(settings, environment).map_err(|refused| refused.to_string())?;
     let check = || {
         preflight::check_files(&config)?;
         if matches!(role, ProcessRole::Proxy(_)) {
-            ListenerPlan::of_v2_proxy(&config.base).check_overlaps()?;
+            ListenerPlan::of_v2_proxy(&config).check_overlaps()?;
         } else {
-            ListenerPlan::of_member(&config.base).check_overlaps()?;
+            ListenerPlan::of_member(&config).check_overlaps()?;
             preflight::check_data_dir(&config)?;
-            preflight::check_backup_dirs(&config.base)?;
+            preflight::check_backup_dirs(&config)?;
         }
         Ok::<_, Box<dyn Error>>(())
     };
@@ -101,10 +98,10 @@ pub(super) fn validate(
 pub(super) fn read_role_and_config(
     settings: &mut Settings,
     environment: &[(String, String)],
-) -> Result<(ProcessRole, MemberConfig), Box<dyn Error>> {
+) -> Result<(ProcessRole, Config), Box<dyn Error>> {
     settings.check_paths()?;
     let role = ProcessRole::choose(settings)?;
-    let config = MemberConfig::read(settings, environment);
+    let config = Config::load(settings, environment);
     Ok((role, config.map_err(|refused| with_quoted_values(refused, &settings.quoted_values()))?))
 }
 
@@ -146,7 +143,7 @@ pub(super) fn settings_notices(settings: &Settings) -> Vec<(bool, String)> {
     settings.notices.iter().filter_map(text).chain(quoted).collect()
 }
 
-fn valid_config_text(config: &MemberConfig, settings: &Settings) -> String {
+fn valid_config_text(config: &Config, settings: &Settings) -> String {
     let mut text = String::new();
     let warnings = [config.peer_port_warning(), config.compaction_warning()];
     let warnings = warnings.into_iter().flatten().map(|warning| (true, warning.to_owned()));
@@ -155,7 +152,6 @@ fn valid_config_text(config: &MemberConfig, settings: &Settings) -> String {
         [root_password::check_file(config).ok().flatten(), root_password::closed_api_warning(config)];
     let warnings = warnings.chain(password.into_iter().flatten().map(|warning| (true, warning)));
     let warnings = warnings.chain(config.wildcard_warnings().map(|warning| (true, warning.to_string())));
-    let config = &config.base;
     let listeners = ListenerPlan::of_member(config);
     let backups = preflight::check_backup_dirs(config).ok().flatten().map(|error| error.to_string());
     let warnings = warnings.chain(listeners.socket_warnings().chain(backups).map(|warning| (true, warning)));
@@ -171,7 +167,7 @@ fn valid_config_text(config: &MemberConfig, settings: &Settings) -> String {
     let _ = writeln!(
         text,
         "the configuration of {} is valid: {set} settings, data directory {folder}",
-        config.name
+        config.server.cluster.name
     );
     text
 }

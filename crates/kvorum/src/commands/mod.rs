@@ -37,14 +37,13 @@ use crate::commands::process::{
 };
 use crate::commands::restart::RestartState;
 use crate::config::Config;
-use crate::config::member::MemberConfig;
 use crate::flags::help;
 use crate::flags::parse::{CommandLineError, ParsedArgs, parse};
 use crate::flags::quotes::with_quoted_values;
 use crate::flags::settings::{Notice, Settings};
 use crate::proxy::flags::ProxyCommand;
 use crate::proxy::v2::{self, ProcessRole};
-use crate::runtime::launch::{LaunchFailure, RunningMember};
+use crate::runtime::launch::{LaunchError, RunningMember};
 use crate::runtime::lost_directory::wait_for_removal;
 use crate::runtime::systemd::Manager;
 use crate::runtime::{allocator, condition, rlimit};
@@ -149,16 +148,14 @@ fn print_output(answer: &CommandOutput) -> ExitCode {
 
 fn run_member(mut settings: Settings, invocation: Invocation, restart: &RestartState) -> ExitCode {
     restart::block_sigpipe();
-    let (role, mut member_config) = match config::read_role_and_config(&mut settings, &invocation.environment)
-    {
+    let (role, mut config) = match config::read_role_and_config(&mut settings, &invocation.environment) {
         Ok(read) => read,
         Err(error) => {
             log_to_stderr();
             return log_fatal("failed to verify flags", error.as_ref());
         }
     };
-    restart.ignore_one_time_flags(&mut member_config);
-    let config = &member_config.base;
+    restart.ignore_one_time_flags(&mut config);
     // Before any thread or log file exists. If root lacks the right to do that, it runs as itself.
     drop(folder::create_files_as_owner_of(&config.data_dir.join("member")));
     // A summary replaces the log lines that scripts wait for.
@@ -187,10 +184,10 @@ fn run_member(mut settings: Settings, invocation: Invocation, restart: &RestartS
             );
         }
     }
-    if let Some(reason) = &member_config.startup.ignored_settings {
+    if let Some(reason) = &config.startup.ignored_settings {
         warn!(reason, "this member ignores settings that were made for another image");
     }
-    if let Some(warning) = member_config.compaction_warning() {
+    if let Some(warning) = config.compaction_warning() {
         warn!("{warning}");
     }
     let quoted = settings.quoted_values();
@@ -198,17 +195,15 @@ fn run_member(mut settings: Settings, invocation: Invocation, restart: &RestartS
         warn!("{warning}");
     }
     if !matches!(role, ProcessRole::Proxy(_)) {
-        member_config.wildcard_warnings().for_each(|warning| warn!("{warning}"));
+        config.wildcard_warnings().for_each(|warning| warn!("{warning}"));
     }
-    if let Some(url) =
-        config.advertise_peer_urls.first().filter(|_| member_config.startup.has_default_route_url)
-    {
+    if let Some(url) = config.advertise_peer_urls.first().filter(|_| config.startup.has_default_route_url) {
         info!(host = url.host(), "detected default host for advertise");
     }
     if !settings.is_set("data-dir") {
         warn!({ "data-dir" } = %config.data_dir.display(), "'data-dir' was empty; using default");
     }
-    allocator::fit_to_limit(member_config.options.memory_limit);
+    allocator::fit_to_limit(config.server.memory.limit);
     rlimit::raise_open_files_limit();
     crate::runtime::failpoint::enable_from_env(&invocation.environment);
     // This runtime accepts connections and waits for signals. Clients are served by the workers.
@@ -219,7 +214,7 @@ fn run_member(mut settings: Settings, invocation: Invocation, restart: &RestartS
     let manager = Manager::from_env(&invocation.environment);
     runtime.spawn(reload::reload_on_sighup(invocation, settings, log, restart.log_level.clone()));
     let serving = AssertUnwindSafe(|| {
-        runtime.block_on(serve_member_or_proxy(&role, &member_config, has_summary, &manager, restart))
+        runtime.block_on(serve_member_or_proxy(&role, &config, has_summary, &manager, restart))
     });
     let ending = catch_unwind(serving).unwrap_or_else(|panic| Err(stdx::panic_text(&*panic).into()));
     // The member is already stopped, so the remaining tasks do not affect the data.
@@ -230,7 +225,7 @@ fn run_member(mut settings: Settings, invocation: Invocation, restart: &RestartS
             flush_log();
             ExitCode::SUCCESS
         }
-        Err(error) if error.downcast_ref().is_some_and(LaunchFailure::is_about_flags) => {
+        Err(error) if error.downcast_ref().is_some_and(LaunchError::is_about_flags) => {
             log_fatal("failed to serve", &std::io::Error::other(with_quoted_values(error, &quoted)))
         }
         Err(error) => log_fatal("failed to serve", error.as_ref()),
@@ -240,14 +235,14 @@ fn run_member(mut settings: Settings, invocation: Invocation, restart: &RestartS
 /// Runs a member or a v2 proxy. Returns the number of the signal that ended it, if one did.
 async fn serve_member_or_proxy(
     role: &ProcessRole,
-    member_config: &MemberConfig,
+    config: &Config,
     has_summary: bool,
     manager: &Manager,
     restart: &RestartState,
 ) -> Result<Option<i32>, Box<dyn Error>> {
     let proxy_options = match role {
         ProcessRole::Proxy(options) => options,
-        role => match (serve_member(member_config, has_summary, manager, restart).await, role) {
+        role => match (serve_member(config, has_summary, manager, restart).await, role) {
             (Err(error), ProcessRole::Fallback(options)) if v2::is_cluster_full(error.as_ref()) => {
                 warn!("discovery cluster is full, falling back to proxy");
                 options
@@ -255,27 +250,24 @@ async fn serve_member_or_proxy(
             (ending, _) => return ending,
         },
     };
-    proxy::serve(v2::start(proxy_options, &member_config.base, &member_config.startup), manager)
-        .await
-        .map(Some)
+    proxy::serve(v2::start(proxy_options, config), manager).await.map(Some)
 }
 
 /// Runs the member until a signal arrives, until it is removed from the cluster, or until it fails. Returns the number
 /// of the signal, if there was one.
 async fn serve_member(
-    member_config: &MemberConfig,
+    config: &Config,
     has_summary: bool,
     manager: &Manager,
     restart: &RestartState,
 ) -> Result<Option<i32>, Box<dyn Error>> {
-    let config = &member_config.base;
     let mut signals = (signal(SignalKind::interrupt())?, signal(SignalKind::terminate())?);
     // With a handler, a write beyond `ulimit -f` fails with an error, instead of ending the process without a message.
     let _file_too_large = signal(SignalKind::from_raw(signal_hook::consts::SIGXFSZ))?;
     info!(
-        { "server-version" } = api::version::SERVER, { "kvorum-version" } = help::VERSION, name = config.name,
-        { "data-dir" } = %config.data_dir.display(), { "max-request-bytes" } = config.limits.request_bytes_max,
-        { "max-txn-ops" } = config.limits.txn_ops_max, { "enable-v2" } = config.enable_v2,
+        { "server-version" } = api::version::SERVER, { "kvorum-version" } = help::VERSION, name = config.server.cluster.name,
+        { "data-dir" } = %config.data_dir.display(), { "max-request-bytes" } = config.server.api.limits.request_bytes_max,
+        { "max-txn-ops" } = config.server.api.limits.txn_ops_max, { "enable-v2" } = config.server.api.enable_v2,
         "starting an etcd server"
     );
     let urls: Vec<String> = config.listen_client_urls.iter().map(ToString::to_string).collect();
@@ -291,7 +283,7 @@ async fn serve_member(
     reporters.spawn(ping_watchdog(manager.clone()));
     let is_conversion = folder::has_etcd_data(&config.data_dir, config.wal_dir.as_deref());
     let mut running = tokio::select! {
-        running = RunningMember::start(member_config, registry, state.clone()) => running?,
+        running = RunningMember::start(config, registry, state.clone()) => running?,
         // etcd's units may have a time limit for the start, which a conversion would exceed again and again.
         () = manager.extend_start_timeout(), if is_conversion => unreachable!("it never completes"),
         // Bootstrapping waits for the other initial members without a time limit.
@@ -310,22 +302,19 @@ async fn serve_member(
     };
     let ended = tokio::select! {
         () = ready => None,
-        ended = wait_for_member_stop(&member, member_config, &mut signals) => Some(ended),
+        ended = wait_for_member_stop(&member, config, &mut signals) => Some(ended),
     };
     let ended = if let Some(ended) = ended {
         ended
     } else {
         if has_summary {
             flush_log();
-            write_ignoring_errors(
-                &mut std::io::stderr(),
-                &ready_summary::ready_text(config, &member, member_config.has_console),
-            );
+            write_ignoring_errors(&mut std::io::stderr(), &ready_summary::ready_text(config, &member));
         } else {
             log_ready(config, &member);
         }
         manager.notify_ready(&serving);
-        wait_for_member_stop(&member, member_config, &mut signals).await
+        wait_for_member_stop(&member, config, &mut signals).await
     };
     if ended.is_err()
         && let Some(reason) = member.keep_last_copy().await
@@ -337,18 +326,18 @@ async fn serve_member(
         let (own, tls) = (member.peer_status(), running.peer_tls.clone());
         let signal = tokio::select! {
             signal = wait_for_signal(&mut signals) => Some(signal),
-            () = wait_for_removal(own, member_config, tls, &state) => None,
+            () = wait_for_removal(own, config, tls, &state) => None,
         };
         running.stop().await;
         return Ok(signal);
     }
-    if ended.is_err() && (member.needs_restart() || member_config.startup.would_continue_recovery()) {
+    if ended.is_err() && (member.needs_restart() || config.startup.would_continue_recovery()) {
         // Open requests would wait for a quorum, or read the old history. For the data, this is the same as a crash.
         let Err(error) = restart.exec();
         warn!(%error, "cannot restart in order to go on with the recovery; start this member again");
     }
     drop(reporters);
-    let rejoins = ended.is_err() && member_config.startup.would_rejoin();
+    let rejoins = ended.is_err() && config.startup.would_rejoin();
     if !rejoins {
         manager.notify_stopping("transferring leadership and finishing open requests");
     }
@@ -375,7 +364,7 @@ async fn serve_member(
         warn!(%error, "cannot restart in order to rejoin; start this member again");
     }
     if ended.is_ok() {
-        info!(name = config.name, { "data-dir" } = %config.data_dir.display(), "closed etcd server");
+        info!(name = config.server.cluster.name, { "data-dir" } = %config.data_dir.display(), "closed etcd server");
     }
     ended.map_err(Into::into)
 }
@@ -384,7 +373,7 @@ async fn serve_member(
 /// its failure.
 async fn wait_for_member_stop(
     member: &server::Member,
-    config: &MemberConfig,
+    config: &Config,
     signals: &mut (Signal, Signal),
 ) -> Result<Option<i32>, String> {
     tokio::select! {
@@ -434,7 +423,7 @@ fn log_ready(config: &Config, member: &server::Member) {
     info!({ "cluster-version" } = version, "cluster version is updated");
     info!(
         { "local-member-id" } = %member.id(), { "cluster-id" } = %member.cluster(),
-        { "local-member-attributes" } = format!("{{Name:{} ClientURLs:[{}]}}", config.name, urls.join(" ")),
+        { "local-member-attributes" } = format!("{{Name:{} ClientURLs:[{}]}}", config.server.cluster.name, urls.join(" ")),
         "published local member to cluster through raft"
     );
     info!("ready to serve client requests");

@@ -17,7 +17,7 @@ pub(super) fn is_enabled(program: &str, settings: &Settings) -> bool {
 }
 
 /// The version, the URLs, the data directory and what protects the member.
-pub(super) fn ready_text(config: &Config, member: &server::Member, has_console: bool) -> String {
+pub(super) fn ready_text(config: &Config, member: &server::Member) -> String {
     let list = |urls: &[MemberUrl]| urls.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ");
     let tls = |urls: &[MemberUrl]| match urls.iter().filter(|url| url.scheme().is_tls()).count() {
         0 => "no TLS",
@@ -25,20 +25,20 @@ pub(super) fn ready_text(config: &Config, member: &server::Member, has_console: 
         _ => "TLS",
     };
     let on = |is_on: bool| if is_on { "on" } else { "off" };
-    let v2 = api::Member::v2_auth(member).filter(|_| config.enable_v2);
+    let v2 = api::Member::v2_auth(member).filter(|_| config.server.api.enable_v2);
     let v2 = v2
         .map(|auth| {
             format!(", v2 {}", if auth.follows_v3() { "with the users of v3" } else { on(auth.is_enabled()) })
         })
         .unwrap_or_default();
-    let web = config.listen_client_urls.iter().find(|url| has_console && !url.scheme().is_file());
+    let web = config.listen_client_urls.iter().find(|url| config.enable_ui && !url.scheme().is_file());
     let web =
         web.map(|url| url.to_string().replace("//0.0.0.0:", "//127.0.0.1:").replace("//[::]:", "//[::1]:"));
     format!(
         "\nKvorum {} is ready, as the member {:?}\n\n  Clients   {} ({})\n  Peers     {} ({})\n  Data      {}\n  \
          Logins    v3 {}{v2}\n{}\nCtrl-C stops it.\n\n",
         help::VERSION,
-        config.name,
+        config.server.cluster.name,
         list(&config.listen_client_urls),
         tls(&config.listen_client_urls),
         list(&config.listen_peer_urls),

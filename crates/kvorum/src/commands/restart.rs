@@ -19,7 +19,7 @@ use rustix::process::{geteuid, getgid, getuid};
 use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 use tokio::sync::watch;
 
-use crate::config::member::MemberConfig;
+use crate::config::Config;
 use crate::flags::Flag;
 use crate::flags::settings::{Origin, Settings};
 
@@ -66,9 +66,9 @@ impl RestartState {
     }
 
     /// After a restart in place, takes the effect from the flags that begin a new cluster, whatever their source.
-    pub(super) fn ignore_one_time_flags(&self, MemberConfig { base, startup, .. }: &mut MemberConfig) {
-        base.force_new_cluster = self.kind.forces(base.force_new_cluster);
-        (startup.kind, startup.force_new_cluster) = (self.kind, base.force_new_cluster);
+    pub(super) fn ignore_one_time_flags(&self, Config { server, startup, .. }: &mut Config) {
+        server.cluster.force_new_cluster = self.kind.forces(server.cluster.force_new_cluster);
+        (startup.kind, startup.force_new_cluster) = (self.kind, server.cluster.force_new_cluster);
     }
 
     /// Replaces this process by a new start of the same program.

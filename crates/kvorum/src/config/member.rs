@@ -1,237 +1,194 @@
-//! All settings of a member. The fields of [`Config`] are fixed by the releases, so it is only a part of them.
+//! Converts the flags that the crate `server` acts on into its configuration.
 
-use std::error::Error;
-use std::path::PathBuf;
 use std::time::Duration;
 
-use bootstrap::{BootstrapParams, InitialClusterSource};
-use bucket::{Access, Location};
-use startup::StartupSettings;
+use members::MemberUrl;
+use memory::MemoryLimit;
+use server::{
+    ApiConfig, AuthConfig, BackupConfig, CheckConfig, ClusterConfig, InitialCluster, MemoryConfig,
+    RaftConfig, StorageConfig,
+};
+use types::Limits;
 
-use crate::config::urls::WildcardClientUrl;
-use crate::config::{Config, InitialState, bitnami, bool_flag, discovery, memory, traces, u64_flag};
-use crate::flags::feature_gates::compact_hash_check_interval;
-use crate::flags::precedence::find_ignored_etcd_data_dir;
+use crate::config::{
+    ConfigError, bool_flag, bytes_flag, duration_flag, storage, tokens, u64_flag, usize_flag,
+};
+use crate::flags::feature_gates::{Gates, compact_hash_check_interval};
 use crate::flags::settings::Settings;
 
-/// What a member is started with.
-#[expect(clippy::struct_excessive_bools, reason = "each is a separate setting")]
-pub(crate) struct MemberConfig {
-    pub(crate) base: Config,
-    pub(crate) startup: StartupSettings,
-    /// What the server gets beyond `base`. A start adds what exists only while the member runs.
-    pub(crate) options: server::StartOptions,
-    /// `--peer-network-trusted`.
-    trusts_peer_network: bool,
-    pub(crate) has_console: bool,
-    /// `AWS_CA_BUNDLE`, if backups go to a bucket.
-    pub(crate) bucket_ca: Option<PathBuf>,
-    /// `--standby-stale-reads=false`.
-    pub(crate) refuses_stale_reads: bool,
-    /// `--force-new-cluster` as the next start will find it, even if a restart in place has ignored it.
-    pub(crate) has_force_flag: bool,
-    pub(crate) audit: Option<audit::AuditSettings>,
-    pub(crate) compact_hash_check: Option<Duration>,
-    /// The budgets of `base` before they were fitted to the memory limit. `None` if they stay as they are.
-    pub(crate) budgets: Option<memory::MemoryBudgets>,
-}
+/// The interval at which the remaining TTL of leases is recorded, as in etcd.
+const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_mins(5);
+/// Truncated segments are reused, so small segments keep the WAL small.
+const WAL_SEGMENT_BYTES: u64 = 16 << 20;
+/// This many bytes of WAL are always kept for members that lag.
+const WAL_BYTES_KEPT: u64 = 64 << 20;
+/// The database is flushed when a restart would have to replay this many bytes of WAL.
+const REPLAY_BYTES_MAX: u64 = 64 << 20;
+/// From this database size on, the live keys are saved in a separate file for faster starts. Less is read within half a
+/// second.
+const KEY_INDEX_CACHE_BYTES_MIN: u64 = 1 << 30;
 
-/// A member would start empty beside the data that it should take over.
-#[derive(Debug, thiserror::Error)]
-#[error("there is data of etcd in {}, but the default data directory is another, empty one: choose with --data-dir", .0.display())]
-struct IgnoredEtcdDataError(PathBuf);
-
-/// Every setting that [`Config`] lacks is off.
-impl From<Config> for MemberConfig {
-    fn from(base: Config) -> Self {
-        let params = BootstrapParams {
-            name: base.name.clone(),
-            peer_urls: base.advertise_peer_urls.clone(),
-            token: base.token.clone(),
-            source: base.initial.clone(),
-            joins: base.initial_state == InitialState::Existing,
-            name_server: None,
-            tls: None,
-        };
-        let mut startup = StartupSettings::new(params, base.data_dir.clone());
-        (startup.wal_dir, startup.force_new_cluster) = (base.wal_dir.clone(), base.force_new_cluster);
-        startup.election = base.election;
-        startup.client_urls = base.advertise_client_urls.iter().map(ToString::to_string).collect();
-        let listened = base.listen_client_urls.iter().chain(&base.listen_client_http_urls);
-        startup.client_ports = listened.filter_map(super::urls::tcp_port).collect();
-        if let Some(backups) = &base.backups {
-            (startup.snapshot_dir, startup.archive_dir) =
-                (Some(backups.snapshots.clone()), backups.archive.clone());
-        }
-        let mut options = server::StartOptions::default();
-        options.cluster_token.clone_from(&base.token);
-        Self {
-            has_force_flag: base.force_new_cluster,
-            base,
-            startup,
-            options,
-            trusts_peer_network: false,
-            has_console: false,
-            bucket_ca: None,
-            refuses_stale_reads: false,
-            audit: None,
-            compact_hash_check: None,
-            budgets: None,
-        }
-    }
-}
-
-impl MemberConfig {
-    pub(crate) fn read(
-        settings: &Settings,
-        environment: &[(String, String)],
-    ) -> Result<Self, Box<dyn Error>> {
-        if let Some(path) = find_ignored_etcd_data_dir(settings) {
-            return Err(IgnoredEtcdDataError(path).into());
-        }
-        let mut config = Self::from(Config::read(settings)?);
-        config.startup.has_default_route_url =
-            super::urls::is_peer_url_replaced(settings, &config.base.advertise_peer_urls);
-        let secure_metrics = config.base.listen_metrics_urls.iter().find(|url| url.scheme().is_tls());
-        if let Some(url) = secure_metrics.filter(|_| !config.base.client_security.has_certificate()) {
-            return Err(format!("the metrics URL {url} needs --cert-file and --key-file").into());
-        }
-        config.startup.backup_access = backup_access(settings, &config.base, environment)?;
-        config.options.backup_access = config.startup.backup_access.clone();
-        config.startup.ignored_settings =
-            bitnami::ignored_settings(&config.base.data_dir, bitnami::DATA_DIR.as_ref(), environment);
-        let has_bucket = config
-            .startup
-            .archive_dir
-            .iter()
-            .chain(&config.startup.snapshot_dir)
-            .any(|path| bucket::is_url(path));
-        config.bucket_ca = environment
-            .iter()
-            .find(|(name, _)| has_bucket && name == "AWS_CA_BUNDLE")
-            .map(|(_, path)| path.trim().into());
-        discovery::read_settings(settings, &mut config.startup)?;
-        config.trusts_peer_network = bool_flag(settings, "peer-network-trusted");
-        config.options.waives_v2_root = !bool_flag(settings, "require-v2-root");
-        config.options.initial_root_password = super::root_password::read(settings);
-        config.options.level_max =
-            u32::try_from(u64_flag(settings, "max-level")).ok().filter(|level| *level > 0);
-        config.options.auto_rejoin = bool_flag(settings, "auto-rejoin");
-        config.startup.rejoins = config.options.auto_rejoin || bool_flag(settings, "auto-replace");
-        config.options.auto_replace = config.startup.rejoins;
-        if config.startup.rejoins {
-            config.check_rejoin()?;
-        }
-        let site = Some(settings.value("site").to_owned()).filter(|name| !name.is_empty());
-        config.startup.site =
-            site.map(TryInto::try_into).transpose().map_err(|error| format!("--site: {error}"))?;
-        let may_bootstrap = !config.startup.params.joins;
-        config.options.site =
-            config.startup.site.clone().map(|site| types::MemberSite::new(site, may_bootstrap));
-        config.refuses_stale_reads = !bool_flag(settings, "standby-stale-reads");
-        config.has_console = bool_flag(settings, "enable-ui");
-        config.audit = super::audit::read_settings(settings, &config.base.log)?;
-        config.compact_hash_check = compact_hash_check_interval(settings, &config.base.gates);
-        config.options.memory_limit = memory::memory_limit(settings);
-        config.options.shrinks_caches = !settings.is_set("database-memory");
-        config.options.allows_growth = !bool_flag(settings, "refuse-growth");
-        config.options.compacts_at_quota = bool_flag(settings, "auto-compaction-at-quota");
-        let budgets = config.budgets.insert(memory::MemoryBudgets::new(&config.base, settings));
-        config.options.allows_large_v2_listings = budgets.flags.responses.is_none();
-        (config.base.database_memory_bytes, config.base.gateway_limits) =
-            budgets.fit(config.options.memory_limit);
-        config.base.traces = traces::read_settings(settings, environment)?;
-        Ok(config)
-    }
-
-    /// Tells whether others than members can use the peer port, by the files as they are at each call.
-    pub(crate) fn peer_port_check(&self) -> impl Fn() -> bool + use<> {
-        let (base, is_trusted) = (self.base.clone(), self.trusts_peer_network);
-        move || {
-            !is_trusted && !base.peer_security.excludes_clients(&base.listen_peer_urls, &base.client_security)
-        }
-    }
-
-    /// For a peer port that has TLS, and is open all the same.
-    pub(crate) fn peer_port_warning(&self) -> Option<&'static str> {
-        let has_tls = self.base.listen_peer_urls.iter().any(|url| url.scheme().is_tls());
-        (has_tls && self.peer_port_check()()).then_some(
-            "the peer port may accept clients, who can then act as members: use only https there, with --peer-trusted-ca-file and \
-             --peer-cert-allowed-cn",
-        )
-    }
-
-    /// For a flag that has nothing to act on.
-    pub(crate) fn compaction_warning(&self) -> Option<&'static str> {
-        (self.options.compacts_at_quota && self.base.quota_bytes.is_none()).then_some(
-            "--auto-compaction-at-quota has no effect, because a negative --quota-backend-bytes turns the quota off",
-        )
-    }
-
-    /// For each advertised client URL that means another machine to each client.
-    pub(crate) fn wildcard_warnings(&self) -> impl Iterator<Item = WildcardClientUrl> {
-        let urls = self.base.advertise_client_urls.iter().filter(|url| members::is_wildcard(url));
-        urls.map(|url| WildcardClientUrl { flag: "advertise-client-urls", url: url.to_string() })
-    }
-
-    fn check_rejoin(&self) -> Result<(), RejoinConfigError> {
-        let base = &self.base;
-        if self.startup.v3_discovery.is_some()
-            || !matches!(base.initial, InitialClusterSource::List(_) | InitialClusterSource::Alone)
-        {
-            return Err(RejoinConfigError::Discovery);
-        }
-        // Its cluster needs it, and it refuses the joins instead.
-        let has_data = folder::has_wal(&base.data_dir)
-            && base.peer_security.requires_certificates(&base.listen_peer_urls);
-        if self.options.auto_rejoin && !has_data && self.peer_port_check()() {
-            return Err(RejoinConfigError::OpenPeerPort);
-        }
-        Ok(())
-    }
-}
-
-/// Why `--auto-rejoin` cannot be used.
-#[derive(Debug, thiserror::Error)]
-enum RejoinConfigError {
-    #[error(
-        "--auto-rejoin and --auto-replace need the members in --initial-cluster, and cannot use discovery"
-    )]
-    Discovery,
-    #[error(
-        "with --auto-rejoin, whoever reaches the peer port can become a member: use https with --peer-trusted-ca-file, and \
-         --peer-cert-allowed-cn or a CA that clients do not have; or set --peer-network-trusted if only members reach it"
-    )]
-    OpenPeerPort,
-}
-
-fn backup_access(
+/// [`super::Config::load`] adds the site, root's password, the memory limit and the access to backups. The start adds the
+/// initial cluster.
+pub(super) fn server_config(
     settings: &Settings,
-    config: &Config,
-    environment: &[(String, String)],
-) -> Result<Access, Box<dyn Error>> {
-    let access = Access::from_environment(environment.iter().map(|(name, value)| (name, value)))
-        .with_recipients(settings.value("backup-recipients"))
-        .map_err(|error| format!("--backup-recipients: {error}"))?;
-    let Some(backups) = &config.backups else {
-        let unused = crate::config::ConfigError::NoBackupFolder("backup-recipients");
-        return if access.encrypts() { Err(unused.into()) } else { Ok(access) };
+    gates: &Gates,
+    raft: RaftConfig,
+    client_urls: &[MemberUrl],
+) -> Result<server::Config, ConfigError> {
+    let v2_bridge_prefix = v2_bridge_prefix(settings)?;
+    Ok(server::Config {
+        cluster: ClusterConfig {
+            name: settings.value("name").to_owned(),
+            advertise_client_urls: client_urls.iter().map(ToString::to_string).collect(),
+            site: None,
+            initial_cluster_token: settings.value("initial-cluster-token").to_owned(),
+            force_new_cluster: bool_flag(settings, "force-new-cluster"),
+            strict_reconfig_check: bool_flag(settings, "strict-reconfig-check"),
+            max_learners: usize_flag(settings, "max-learners"),
+            max_level: u32::try_from(u64_flag(settings, "max-level")).ok().filter(|level| *level > 0),
+            auto_rejoin: bool_flag(settings, "auto-rejoin"),
+            auto_replace: bool_flag(settings, "auto-replace"),
+        },
+        initial_cluster: InitialCluster::default(),
+        raft,
+        backups: backup_config(settings)?,
+        storage: StorageConfig {
+            quota_backend_bytes: storage::backend_quota_bytes(settings),
+            auto_disarm: bool_flag(settings, "auto-disarm"),
+            auto_compaction_retention: storage::auto_compaction_retention(settings)?,
+            auto_compaction_at_quota: bool_flag(settings, "auto-compaction-at-quota"),
+            wal_segment_bytes: WAL_SEGMENT_BYTES,
+            wal_bytes_kept: WAL_BYTES_KEPT,
+            replay_bytes_max: REPLAY_BYTES_MAX,
+            key_index_cache_bytes_min: KEY_INDEX_CACHE_BYTES_MIN,
+        },
+        memory: MemoryConfig {
+            limit: MemoryLimit::default(),
+            database_bytes: storage::database_memory(settings),
+            shrinks_caches: !settings.is_set("database-memory"),
+            allows_large_v2_listings: !settings.is_set("response-memory"),
+            refuse_growth: bool_flag(settings, "refuse-growth"),
+        },
+        checks: CheckConfig {
+            initial_corrupt_check: is_feature_enabled(
+                settings,
+                gates,
+                "InitialCorruptCheck",
+                "experimental-initial-corrupt-check",
+            )?,
+            corrupt_check_time: corrupt_check_interval(settings),
+            compact_hash_check_time: compact_hash_check_interval(settings, gates),
+        },
+        api: ApiConfig {
+            limits: Limits {
+                request_bytes_max: usize::try_from(bytes_flag(settings, "max-request-bytes"))
+                    .unwrap_or(usize::MAX),
+                txn_ops_max: usize_flag(settings, "max-txn-ops"),
+                response_bytes_max: storage::response_bytes_max(settings),
+            },
+            enable_v2: bool_flag(settings, "enable-v2"),
+            v2_bridge_prefix,
+            watch_progress_notify_interval: watch_progress_interval(settings),
+            lease_checkpoint_interval: lease_checkpoints_enabled(settings, gates)?
+                .then_some(LEASE_CHECKPOINT_INTERVAL),
+            warning_apply_duration: duration_flag(settings, "warning-apply-duration"),
+        },
+        auth: AuthConfig {
+            bcrypt_cost: tokens::valid_bcrypt_cost(u64_flag(settings, "bcrypt-cost")),
+            initial_root_password: None,
+            require_v2_root: bool_flag(settings, "require-v2-root"),
+        },
+    })
+}
+
+pub(super) fn raft_config(settings: &Settings) -> Result<RaftConfig, ConfigError> {
+    let positive = |flag| match millis_flag(settings, flag) {
+        0 => Err(ConfigError::NotPositive { flag, value: 0 }),
+        value => Ok(value),
     };
-    for (flag, path) in
-        [("archive-dir", backups.archive.as_ref()), ("snapshot-dir", Some(&backups.snapshots))]
-    {
-        let Some(path) = path else { continue };
-        // It would be taken for a directory, which is lost with the machine.
-        if !bucket::is_url(path) && path.to_string_lossy().contains("://") {
-            return Err(format!(
-                "--{flag} must be a directory or s3://bucket/prefix; AWS_ENDPOINT_URL names the server"
-            )
-            .into());
-        }
-        if bucket::is_url(path) {
-            crate::flags::quotes::check_bucket_variables(environment)?;
-        }
-        Location::open(path, &access).map_err(|error| format!("--{flag}: {error}"))?;
+    let (heartbeat, election) = (positive("heartbeat-interval")?, positive("election-timeout")?);
+    if election < heartbeat.saturating_mul(5) {
+        return Err(ConfigError::ElectionTooShort { election, heartbeat });
     }
-    Ok(access)
+    if election > 50_000 {
+        return Err(ConfigError::ElectionTooLong(election));
+    }
+    Ok(RaftConfig {
+        heartbeat_interval: Duration::from_millis(heartbeat),
+        election_timeout: Duration::from_millis(election),
+    })
+}
+
+fn millis_flag(settings: &Settings, flag: &str) -> u64 {
+    u64::try_from(duration_flag(settings, flag).as_millis()).unwrap_or(u64::MAX)
+}
+
+fn backup_config(settings: &Settings) -> Result<Option<BackupConfig>, ConfigError> {
+    let archive_dir = settings.path_value("archive-dir");
+    let Some(snapshot_dir) = settings.path_value("snapshot-dir").or_else(|| archive_dir.clone()) else {
+        let alone = ["snapshot-every", "snapshot-keep"].into_iter().find(|flag| settings.is_set(flag));
+        return alone.map_or(Ok(None), |flag| Err(ConfigError::NoBackupFolder(flag)));
+    };
+    let snapshot_every = duration_flag(settings, "snapshot-every");
+    let snapshot_keep = usize_flag(settings, "snapshot-keep");
+    if snapshot_every < Duration::from_secs(1) || snapshot_keep == 0 {
+        return Err(ConfigError::BackupsTooFew);
+    }
+    Ok(Some(BackupConfig {
+        snapshot_dir,
+        snapshot_every,
+        snapshot_keep,
+        archive_dir,
+        access: bucket::Access::default(),
+    }))
+}
+
+fn v2_bridge_prefix(settings: &Settings) -> Result<Option<String>, ConfigError> {
+    let prefix = Some(settings.value("v2-bridge-prefix")).filter(|prefix| !prefix.is_empty());
+    if prefix.is_some() && !bool_flag(settings, "enable-v2") {
+        return Err(ConfigError::BridgeWithoutV2);
+    }
+    Ok(prefix.map(str::to_owned))
+}
+
+/// Whether the leader records the remaining TTL of leases. Unlike in etcd, these records are always persisted.
+fn lease_checkpoints_enabled(settings: &Settings, gates: &Gates) -> Result<bool, ConfigError> {
+    let flag = "experimental-enable-lease-checkpoint";
+    let enabled = is_feature_enabled(settings, gates, "LeaseCheckpoint", flag)?;
+    let flag = "experimental-enable-lease-checkpoint-persist";
+    if is_feature_enabled(settings, gates, "LeaseCheckpointPersist", flag)? && !enabled {
+        let by_gate = gates.is_enabled("LeaseCheckpointPersist");
+        return Err(if by_gate {
+            ConfigError::CheckpointGateShut
+        } else {
+            ConfigError::CheckpointsNotEnabled
+        });
+    }
+    Ok(enabled)
+}
+
+/// Whether a feature is enabled, by its gate or by the older flag.
+fn is_feature_enabled(
+    settings: &Settings,
+    gates: &Gates,
+    gate: &'static str,
+    flag: &'static str,
+) -> Result<bool, ConfigError> {
+    let (is_open, set) = (gates.is_enabled(gate), bool_flag(settings, flag));
+    if gates.is_set_explicitly(gate) && settings.is_set(flag) {
+        return Err(ConfigError::FlagAndGate { flag, set, gate, is_open });
+    }
+    Ok(if settings.is_set(flag) { set || gates.given_value(gate) == Some(true) } else { is_open })
+}
+
+fn corrupt_check_interval(settings: &Settings) -> Option<Duration> {
+    Some(duration_flag(settings, "corrupt-check-time")).filter(|every| !every.is_zero())
+}
+
+/// As in etcd, the minimum is 100 ms, and 0 means the default.
+fn watch_progress_interval(settings: &Settings) -> Duration {
+    let every = duration_flag(settings, "watch-progress-notify-interval");
+    let every = if every.is_zero() { Duration::from_mins(10) } else { every };
+    every.max(Duration::from_millis(100))
 }

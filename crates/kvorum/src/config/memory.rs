@@ -2,7 +2,7 @@
 
 use memory::{MemoryFlags, MemoryLimit, MemoryPlan};
 
-use crate::config::{Config, bytes_flag};
+use crate::config::bytes_flag;
 use crate::flags::settings::Settings;
 
 /// `--memory-limit`, or else the limit of the cgroup, which can change.
@@ -14,20 +14,20 @@ pub(super) fn memory_limit(settings: &Settings) -> MemoryLimit {
 }
 
 /// What stays the same when the limit changes.
-#[derive(Clone, Copy)]
+#[derive(Clone, Copy, Debug)]
 pub(crate) struct MemoryBudgets {
-    pub(crate) flags: MemoryFlags,
+    flags: MemoryFlags,
     gateway: gateway::Limits,
 }
 
 impl MemoryBudgets {
-    pub(super) fn new(config: &Config, settings: &Settings) -> Self {
-        let mut flags = MemoryFlags::default();
-        flags.database = settings.is_set("database-memory").then_some(config.database_memory_bytes);
-        flags.responses =
-            settings.is_set("response-memory").then_some(config.gateway_limits.leaving_bytes_max);
-        flags.request = config.limits.request_bytes_max;
-        Self { flags, gateway: config.gateway_limits }
+    pub(super) fn new(settings: &Settings, server: &server::Config, gateway: &gateway::Limits) -> Self {
+        let flags = MemoryFlags {
+            database: settings.is_set("database-memory").then_some(server.memory.database_bytes),
+            responses: settings.is_set("response-memory").then_some(gateway.leaving_bytes_max),
+            request: server.api.limits.request_bytes_max,
+        };
+        Self { flags, gateway: *gateway }
     }
 
     /// The memory of the database, and the limits of the gateway, for the current value of `limit`.

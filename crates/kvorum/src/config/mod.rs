@@ -6,7 +6,8 @@
 mod audit;
 mod bitnami;
 mod discovery;
-pub(crate) mod member;
+mod load;
+mod member;
 pub(crate) mod memory;
 pub(crate) mod root_password;
 pub(crate) mod storage;
@@ -18,12 +19,12 @@ pub(crate) mod urls;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bootstrap::InitialClusterSource;
+use bootstrap::{BootstrapParams, InitialClusterSource};
 use members::{MemberUrl, UrlError};
-use server::Retention;
+use startup::StartupSettings;
 use telemetry::{LogFormat, LogLevel, LogOutput, LogSettings, Rotation, TraceSettings};
-use types::Limits;
 
+use crate::config::memory::MemoryBudgets;
 use crate::config::tls::{Security, TlsFlagError};
 use crate::config::urls::advertised_urls;
 use crate::flags::feature_gates::Gates;
@@ -43,12 +44,21 @@ pub(crate) const CHECKED: &str = "the command line has validated it";
 #[derive(Clone, Debug)]
 #[expect(clippy::struct_excessive_bools, reason = "independent flags")]
 pub struct Config {
-    /// The name of the member.
-    pub name: String,
+    /// What the running member gets.
+    pub server: server::Config,
+    /// What matters before the member opens its data.
+    pub startup: StartupSettings,
     /// The data directory.
     pub data_dir: PathBuf,
     /// The directory of the write-ahead log, if it is separate.
     pub wal_dir: Option<PathBuf>,
+    /// `--force-new-cluster` as the next start will find it, even if a restart in place has ignored it.
+    pub has_force_flag: bool,
+    /// The feature gates, for the metric that reports them.
+    pub feature_gates: Gates,
+    /// The budgets of memory before they were fitted to the memory limit.
+    pub(crate) budgets: MemoryBudgets,
+
     /// URLs to listen on for clients.
     pub listen_client_urls: Vec<MemberUrl>,
     /// Additional URLs to listen on for clients.
@@ -63,83 +73,41 @@ pub struct Config {
     pub advertise_peer_urls: Vec<MemberUrl>,
     /// Whether these were given, and are not the default.
     pub peer_urls_are_given: bool,
-    /// Where the list of initial members comes from.
-    pub initial: InitialClusterSource,
-    /// Whether to bootstrap a cluster or join one.
-    pub initial_state: InitialState,
-    /// The token from which the cluster and member ids are derived.
-    pub token: String,
     /// Whether several processes may listen on the same port.
-    pub reuse_port: bool,
+    pub socket_reuse_port: bool,
+
+    /// Limits of a client connection.
+    pub gateway_limits: gateway::Limits,
+    /// Allowed hosts and origins, for web browsers.
+    pub cors: gateway::CorsConfig,
     /// Whether the JSON API of v3 is served.
-    pub json_is_served: bool,
-    /// Whether the v2 API is served.
-    pub enable_v2: bool,
-    /// The prefix of the v3 keys that v2 serves, if the v2 bridge is enabled.
-    pub v2_bridge_prefix: Option<String>,
-    /// Automatic snapshots and the archive.
-    pub backups: Option<server::BackupConfig>,
-    /// The quota of the database, in bytes.
-    pub quota_bytes: Option<u64>,
-    /// Memory for the memtables, caches and filters of the database together, in bytes.
-    pub database_memory_bytes: usize,
-    /// Whether the NOSPACE alarm is disarmed automatically.
-    pub auto_disarm: bool,
-    /// How much history automatic compaction keeps.
-    pub retention: Retention,
-    /// Limits of a single request.
-    pub limits: Limits,
-    /// The interval of the leader's heartbeats.
-    pub heartbeat: Duration,
-    /// The election timeout.
-    pub election: Duration,
-    /// Whether members run a pre-vote before an election.
-    pub pre_vote: bool,
-    /// Whether membership changes that would cause a loss of quorum are rejected.
-    pub strict_reconfiguration: bool,
-    /// The maximum number of learners.
-    pub learners_max: usize,
-    /// Whether the member compares its data with the other members at start.
-    pub corrupt_check_at_start: bool,
-    /// The interval at which the leader compares the members' data.
-    pub corrupt_check_every: Option<Duration>,
-    /// The interval of progress notifications for idle watches.
-    pub watch_progress_every: Duration,
+    pub enable_grpc_gateway: bool,
+    /// Whether the web console is served.
+    pub enable_ui: bool,
+    /// Whether a standby that is cut off answers serializable reads.
+    pub standby_stale_reads: bool,
+
     /// TLS for client connections.
     pub client_security: Security,
     /// TLS for peer connections.
     pub peer_security: Security,
-    /// Limits of a client connection.
-    pub gateway_limits: gateway::Limits,
-    /// Allowed hosts and origins, for web browsers.
-    pub browsers: gateway::CorsConfig,
-    /// Whether the leader records the remaining TTL of leases.
-    pub lease_checkpoints: bool,
-    /// The feature gates, for the metric that reports them.
-    pub gates: Gates,
+    /// Whether only members can reach the peer port.
+    pub peer_network_trusted: bool,
+    /// `AWS_CA_BUNDLE`, if backups go to a bucket.
+    pub bucket_ca: Option<PathBuf>,
     /// The type of authentication tokens, and their options.
-    pub auth_tokens: auth::tokens::Options,
+    pub auth_token: auth::tokens::Options,
     /// The lifetime of a simple token after its last use.
     pub auth_token_ttl: Duration,
     /// The requested bcrypt cost, which may be invalid.
     pub bcrypt_cost: u64,
-    /// Whether to start a new cluster of only this member.
-    pub force_new_cluster: bool,
+
     /// The log.
     pub log: LogSettings,
-    /// Requests that take longer to apply are reported as slow.
-    pub slow_apply: Duration,
+    /// The audit log, if it is enabled.
+    pub audit: Option<::audit::AuditSettings>,
     /// Traces, if they are enabled.
     pub traces: Option<TraceSettings>,
-}
-
-/// What the first start does.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum InitialState {
-    /// Bootstraps a cluster.
-    New,
-    /// Joins a cluster.
-    Existing,
 }
 
 /// Why the settings are invalid. The texts are etcd's where it has one.
@@ -200,9 +168,6 @@ pub enum ConfigError {
         "multiple discovery or bootstrap flags are set. Choose one of \"initial-cluster\", \"discovery\" or \"discovery-srv\""
     )]
     ManySources,
-    /// No longer returned.
-    #[error("--discovery-proxy is not supported; use a --discovery URL that this member can reach directly")]
-    DiscoveryProxy,
     /// The settings are those of a v2 proxy.
     #[error("--proxy={0} starts a v2 proxy, which has no member configuration")]
     Proxy(String),
@@ -286,80 +251,87 @@ pub enum ConfigError {
 }
 
 impl Config {
-    /// Converts settings whose values have already been checked one by one.
+    /// Converts settings whose values have already been checked one by one. That is enough for a reload. A start uses
+    /// `Config::load`, which adds what depends on files, on other variables and on the machine.
     pub fn read(settings: &Settings) -> Result<Self, ConfigError> {
         check_conflicts(settings)?;
-        let name = settings.value("name").to_owned();
-        let data_dir = crate::flags::precedence::data_dir(settings);
-        let (heartbeat, election) = raft_timeouts(settings)?;
-        let limits = Limits {
-            request_bytes_max: usize::try_from(bytes_flag(settings, "max-request-bytes"))
-                .unwrap_or(usize::MAX),
-            txn_ops_max: usize_flag(settings, "max-txn-ops"),
-            response_bytes_max: storage::response_bytes_max(settings),
-        };
-        let state = settings.value("initial-cluster-state");
-        let gates = feature_gates(settings);
+        let raft = member::raft_config(settings)?;
+        let listen_client_urls = listen_urls(settings, "listen-client-urls")?;
+        let listen_client_http_urls = listen_urls(settings, "listen-client-http-urls")?;
+        let listen_metrics_urls = listen_urls(settings, "listen-metrics-urls")?;
+        let advertise_client_urls = advertised_urls(settings, "advertise-client-urls", "listen-client-urls")?;
+        let listen_peer_urls = listen_urls(settings, "listen-peer-urls")?;
+        let advertise_peer_urls =
+            advertised_urls(settings, "initial-advertise-peer-urls", "listen-peer-urls")?;
+        let source = initial_cluster_source(settings)?;
+        let feature_gates = Gates::read(settings.value("feature-gates")).expect(CHECKED);
+        let server = member::server_config(settings, &feature_gates, raft, &advertise_client_urls)?;
+        let mut startup = startup_settings(settings, &server, source, &advertise_peer_urls);
+        startup.client_ports =
+            listen_client_urls.iter().chain(&listen_client_http_urls).filter_map(urls::tcp_port).collect();
+        let gateway_limits = gateway_limits(settings);
         Ok(Self {
-            data_dir,
-            wal_dir: settings.path_value("wal-dir"),
-            listen_client_urls: listen_urls(settings, "listen-client-urls")?,
-            listen_client_http_urls: listen_urls(settings, "listen-client-http-urls")?,
-            listen_metrics_urls: listen_urls(settings, "listen-metrics-urls")?,
-            advertise_client_urls: advertised_urls(settings, "advertise-client-urls", "listen-client-urls")?,
-            listen_peer_urls: listen_urls(settings, "listen-peer-urls")?,
-            advertise_peer_urls: advertised_urls(
-                settings,
-                "initial-advertise-peer-urls",
-                "listen-peer-urls",
-            )?,
+            data_dir: startup.data_dir.clone(),
+            wal_dir: startup.wal_dir.clone(),
+            has_force_flag: server.cluster.force_new_cluster,
+            feature_gates,
+            budgets: MemoryBudgets::new(settings, &server, &gateway_limits),
+            server,
+            startup,
+            listen_client_urls,
+            listen_client_http_urls,
+            listen_metrics_urls,
+            advertise_client_urls,
+            listen_peer_urls,
+            advertise_peer_urls,
             peer_urls_are_given: settings.is_set("initial-advertise-peer-urls"),
-            initial: initial_cluster_source(settings)?,
-            initial_state: if state == "existing" { InitialState::Existing } else { InitialState::New },
-            token: settings.value("initial-cluster-token").to_owned(),
-            reuse_port: bool_flag(settings, "socket-reuse-port"),
-            json_is_served: bool_flag(settings, "enable-grpc-gateway"),
-            enable_v2: bool_flag(settings, "enable-v2"),
-            v2_bridge_prefix: v2_bridge_prefix(settings)?,
-            backups: backup_config(settings)?,
-            quota_bytes: storage::backend_quota_bytes(settings),
-            database_memory_bytes: storage::database_memory(settings),
-            auto_disarm: bool_flag(settings, "auto-disarm"),
-            retention: storage::auto_compaction_retention(settings)?,
-            limits,
-            heartbeat: Duration::from_millis(heartbeat),
-            election: Duration::from_millis(election),
-            pre_vote: bool_flag(settings, "pre-vote"),
-            strict_reconfiguration: bool_flag(settings, "strict-reconfig-check"),
-            learners_max: usize_flag(settings, "max-learners"),
-            corrupt_check_at_start: is_feature_enabled(
-                settings,
-                &gates,
-                "InitialCorruptCheck",
-                "experimental-initial-corrupt-check",
-            )?,
-            corrupt_check_every: corrupt_check_interval(settings),
-            watch_progress_every: watch_progress_interval(settings),
+            socket_reuse_port: bool_flag(settings, "socket-reuse-port"),
             client_security: Security::for_clients(settings)?,
             peer_security: Security::for_peers(settings)?,
-            gateway_limits: gateway_limits(settings),
-            browsers: cors_config(settings)?,
-            lease_checkpoints: lease_checkpoints_enabled(settings, &gates)?,
-            gates,
-            auth_tokens: auth_token_options(settings)?,
+            peer_network_trusted: bool_flag(settings, "peer-network-trusted"),
+            bucket_ca: None,
+            gateway_limits,
+            cors: cors_config(settings)?,
+            enable_grpc_gateway: bool_flag(settings, "enable-grpc-gateway"),
+            enable_ui: bool_flag(settings, "enable-ui"),
+            standby_stale_reads: bool_flag(settings, "standby-stale-reads"),
+            auth_token: auth_token_options(settings)?,
             auth_token_ttl: duration_flag(settings, "auth-token-ttl"),
             bcrypt_cost: u64_flag(settings, "bcrypt-cost"),
-            force_new_cluster: bool_flag(settings, "force-new-cluster"),
             log: log_settings(settings)?,
-            slow_apply: duration_flag(settings, "warning-apply-duration"),
+            audit: None,
             traces: None,
-            name,
         })
     }
 }
 
-fn feature_gates(settings: &Settings) -> Gates {
-    Gates::read(settings.value("feature-gates")).expect(CHECKED)
+fn startup_settings(
+    settings: &Settings,
+    server: &server::Config,
+    source: InitialClusterSource,
+    peer_urls: &[MemberUrl],
+) -> StartupSettings {
+    let params = BootstrapParams {
+        name: server.cluster.name.clone(),
+        peer_urls: peer_urls.to_vec(),
+        token: server.cluster.initial_cluster_token.clone(),
+        source,
+        joins: settings.value("initial-cluster-state") == "existing",
+        name_server: None,
+        tls: None,
+    };
+    let mut startup = StartupSettings::new(params, crate::flags::precedence::data_dir(settings));
+    startup.wal_dir = settings.path_value("wal-dir");
+    startup.has_default_route_url = urls::is_peer_url_replaced(settings, peer_urls);
+    startup.client_urls.clone_from(&server.cluster.advertise_client_urls);
+    startup.force_new_cluster = server.cluster.force_new_cluster;
+    startup.rejoins = server.cluster.rejoins();
+    startup.election = server.raft.election_timeout;
+    if let Some(backups) = &server.backups {
+        startup.snapshot_dir = Some(backups.snapshot_dir.clone());
+        startup.archive_dir.clone_from(&backups.archive_dir);
+    }
+    startup
 }
 
 fn gateway_limits(settings: &Settings) -> gateway::Limits {
@@ -379,58 +351,6 @@ fn gateway_limits(settings: &Settings) -> gateway::Limits {
         is_lenient: bool_flag(settings, "lenient-requests"),
         ..gateway::Limits::default()
     }
-}
-
-fn backup_config(settings: &Settings) -> Result<Option<server::BackupConfig>, ConfigError> {
-    let archive = settings.path_value("archive-dir");
-    let Some(snapshots) = settings.path_value("snapshot-dir").or_else(|| archive.clone()) else {
-        let alone = ["snapshot-every", "snapshot-keep"].into_iter().find(|flag| settings.is_set(flag));
-        return alone.map_or(Ok(None), |flag| Err(ConfigError::NoBackupFolder(flag)));
-    };
-    let every = parse_duration(settings.value("snapshot-every")).expect(CHECKED);
-    let keep = usize_flag(settings, "snapshot-keep");
-    if every < Duration::from_secs(1) || keep == 0 {
-        return Err(ConfigError::BackupsTooFew);
-    }
-    Ok(Some(server::BackupConfig { snapshots, every, keep, archive }))
-}
-
-fn v2_bridge_prefix(settings: &Settings) -> Result<Option<String>, ConfigError> {
-    let prefix = Some(settings.value("v2-bridge-prefix")).filter(|prefix| !prefix.is_empty());
-    if prefix.is_some() && !bool_flag(settings, "enable-v2") {
-        return Err(ConfigError::BridgeWithoutV2);
-    }
-    Ok(prefix.map(str::to_owned))
-}
-
-/// Whether the leader records the remaining TTL of leases. Unlike in etcd, these records are always persisted.
-fn lease_checkpoints_enabled(settings: &Settings, gates: &Gates) -> Result<bool, ConfigError> {
-    let flag = "experimental-enable-lease-checkpoint";
-    let enabled = is_feature_enabled(settings, gates, "LeaseCheckpoint", flag)?;
-    let flag = "experimental-enable-lease-checkpoint-persist";
-    if is_feature_enabled(settings, gates, "LeaseCheckpointPersist", flag)? && !enabled {
-        let by_gate = gates.is_enabled("LeaseCheckpointPersist");
-        return Err(if by_gate {
-            ConfigError::CheckpointGateShut
-        } else {
-            ConfigError::CheckpointsNotEnabled
-        });
-    }
-    Ok(enabled)
-}
-
-/// Whether a feature is enabled, by its gate or by the older flag.
-fn is_feature_enabled(
-    settings: &Settings,
-    gates: &Gates,
-    gate: &'static str,
-    flag: &'static str,
-) -> Result<bool, ConfigError> {
-    let (is_open, set) = (gates.is_enabled(gate), bool_flag(settings, flag));
-    if gates.is_set_explicitly(gate) && settings.is_set(flag) {
-        return Err(ConfigError::FlagAndGate { flag, set, gate, is_open });
-    }
-    Ok(if settings.is_set(flag) { set || gates.given_value(gate) == Some(true) } else { is_open })
 }
 
 fn cors_config(settings: &Settings) -> Result<gateway::CorsConfig, ConfigError> {
@@ -461,22 +381,6 @@ fn auth_token_options(settings: &Settings) -> Result<auth::tokens::Options, Conf
     auth::tokens::Options::parse(settings.value("auth-token"), parse_duration).map_err(ConfigError::AuthToken)
 }
 
-/// The heartbeat interval and the election timeout, in ms.
-fn raft_timeouts(settings: &Settings) -> Result<(u64, u64), ConfigError> {
-    let positive = |flag| match millis_flag(settings, flag) {
-        0 => Err(ConfigError::NotPositive { flag, value: 0 }),
-        value => Ok(value),
-    };
-    let (heartbeat, election) = (positive("heartbeat-interval")?, positive("election-timeout")?);
-    if election < heartbeat.saturating_mul(5) {
-        return Err(ConfigError::ElectionTooShort { election, heartbeat });
-    }
-    if election > 50_000 {
-        return Err(ConfigError::ElectionTooLong(election));
-    }
-    Ok((heartbeat, election))
-}
-
 fn initial_cluster_source(settings: &Settings) -> Result<InitialClusterSource, ConfigError> {
     match settings.value("proxy") {
         "off" => {}
@@ -492,17 +396,6 @@ fn initial_cluster_source(settings: &Settings) -> Result<InitialClusterSource, C
         }
         _ => Err(ConfigError::ManySources),
     }
-}
-
-fn corrupt_check_interval(settings: &Settings) -> Option<Duration> {
-    Some(duration_flag(settings, "corrupt-check-time")).filter(|every| !every.is_zero())
-}
-
-/// As in etcd, the minimum is 100 ms, and 0 means the default.
-fn watch_progress_interval(settings: &Settings) -> Duration {
-    let every = duration_flag(settings, "watch-progress-notify-interval");
-    let every = if every.is_zero() { Duration::from_mins(10) } else { every };
-    every.max(Duration::from_millis(100))
 }
 
 /// Rejects settings that are invalid only in combination, and unsupported flags.
@@ -576,10 +469,6 @@ pub(crate) fn duration_flag(settings: &Settings, flag: &str) -> Duration {
         }
         _ => parse_duration(value).expect(CHECKED),
     }
-}
-
-fn millis_flag(settings: &Settings, flag: &str) -> u64 {
-    u64::try_from(duration_flag(settings, flag).as_millis()).unwrap_or(u64::MAX)
 }
 
 fn log_settings(settings: &Settings) -> Result<LogSettings, ConfigError> {

@@ -30,7 +30,7 @@ pub enum AuthError {
 
 /// Creates the component that issues and verifies tokens.
 pub(crate) fn token_provider(config: &Config) -> Result<Tokens, AuthError> {
-    let options = match &config.auth_tokens {
+    let options = match &config.auth_token {
         Options::Simple => {
             tracing::warn!("simple token is not cryptographically signed");
             return Ok(Tokens::Simple(SimpleTokens::new(config.auth_token_ttl)));
@@ -66,9 +66,14 @@ pub(crate) fn token_provider(config: &Config) -> Result<Tokens, AuthError> {
 }
 
 /// The bcrypt cost of password hashes. An invalid value is replaced by etcd's default.
-pub(crate) fn bcrypt_cost(config: &Config) -> u32 {
+pub(super) fn valid_bcrypt_cost(cost: u64) -> u32 {
+    if BCRYPT_COSTS.contains(&cost) { cost as u32 } else { DEFAULT_COST }
+}
+
+/// This is separate, because the log does not exist yet when the flags are read.
+pub(crate) fn warn_if_bcrypt_cost_is_invalid(config: &Config) {
     if BCRYPT_COSTS.contains(&config.bcrypt_cost) {
-        return config.bcrypt_cost as u32;
+        return;
     }
     tracing::warn!(
         { "min-cost" } = BCRYPT_COSTS.start(),
@@ -77,7 +82,6 @@ pub(crate) fn bcrypt_cost(config: &Config) -> u32 {
         { "given-cost" } = config.bcrypt_cost,
         "use default bcrypt cost instead of the invalid given cost"
     );
-    DEFAULT_COST
 }
 
 fn read_key_file(path: &Path) -> Result<Vec<u8>, AuthError> {

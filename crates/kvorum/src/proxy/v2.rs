@@ -15,7 +15,7 @@ use crate::config::{Config, bool_flag, duration_flag};
 use crate::flags::settings::{Notice, Origin, Settings};
 use crate::flags::{Effect, Flag};
 use crate::proxy::{RunningProxy, StartError, cert_common_name};
-use crate::runtime::launch::LaunchFailure;
+use crate::runtime::launch::LaunchError;
 use crate::runtime::listen::{listen_to_clients, ports};
 use crate::runtime::listener_plan::ListenerPlan;
 
@@ -143,17 +143,13 @@ impl Options {
 pub(crate) fn is_cluster_full(error: &(dyn Error + 'static)) -> bool {
     matches!(
         error.downcast_ref(),
-        Some(LaunchFailure::Startup(startup::StartupError::Bootstrap(BootstrapError::Discovery(
+        Some(LaunchError::Startup(startup::StartupError::Bootstrap(BootstrapError::Discovery(
             DiscoveryError::Full
         ))))
     )
 }
 
-pub(crate) async fn start(
-    options: &Options,
-    config: &Config,
-    discovery: &startup::StartupSettings,
-) -> Result<RunningProxy, StartError> {
+pub(crate) async fn start(options: &Options, config: &Config) -> Result<RunningProxy, StartError> {
     info!({ "data-dir" } = %config.data_dir.display(), readonly = options.is_readonly, "v2 API proxy starting");
     for name in &options.unused {
         warn!({ "flag-name" } = name, reason = "this is a proxy", "flag has no effect");
@@ -166,11 +162,11 @@ pub(crate) async fn start(
     config.client_security.warn_of_ignored_flags(&urls);
     let tls = config.client_security.server_tls(&all_urls, &folder, &registry)?;
     let bind = async |urls, flag| {
-        let listening = ports(listen_to_clients(urls, flag, config.reuse_port).await?, tls.as_ref());
+        let listening = ports(listen_to_clients(urls, flag, config.socket_reuse_port).await?, tls.as_ref());
         Ok::<_, StartError>(
             listening
                 .into_iter()
-                .map(|port| Port::new(port.listener, port.tls).with_cors(&config.browsers))
+                .map(|port| Port::new(port.listener, port.tls).with_cors(&config.cors))
                 .collect::<Vec<_>>(),
         )
     };
@@ -184,7 +180,7 @@ pub(crate) async fn start(
         );
         known
     } else {
-        initial_peer_urls(&config.initial, discovery).await?
+        initial_peer_urls(&config.startup).await?
     };
     let mut proxy = V2Proxy::new(peer_urls, file);
     proxy.is_readonly = options.is_readonly;
@@ -224,14 +220,11 @@ fn warn_if_cert_has_common_name(file: &Path) -> Result<(), tls::TlsError> {
     Ok(())
 }
 
-async fn initial_peer_urls(
-    source: &InitialClusterSource,
-    discovery: &startup::StartupSettings,
-) -> Result<Vec<String>, StartError> {
-    let list = match source {
+async fn initial_peer_urls(startup: &startup::StartupSettings) -> Result<Vec<String>, StartError> {
+    let list = match &startup.params.source {
         InitialClusterSource::List(list) => list.clone(),
         InitialClusterSource::Discovery(url) => {
-            bootstrap::discovered_members(url, discovery.discovery_proxy.as_deref()).await?
+            bootstrap::discovered_members(url, startup.discovery_proxy.as_deref()).await?
         }
         InitialClusterSource::Srv { domain, suffix } => {
             let records = client::srv_records("etcd-server", domain, suffix).await?;

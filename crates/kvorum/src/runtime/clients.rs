@@ -10,7 +10,7 @@ use telemetry::{Registry, Tracer};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 
-use crate::config::member::MemberConfig;
+use crate::config::Config;
 use crate::runtime::listen::Port;
 use crate::runtime::rlimit;
 use crate::runtime::workers::Workers;
@@ -28,13 +28,13 @@ pub(crate) struct ClientPorts {
 impl ClientPorts {
     /// Starts the threads.
     pub(crate) fn new(
-        member_config: &MemberConfig,
+        config: &Config,
         registry: &Registry,
         tracer: Option<Tracer>,
-        options: &server::StartOptions,
+        audit: Option<Arc<audit::AuditLog>>,
+        condition: &watch::Sender<types::MemberCondition>,
     ) -> std::io::Result<Self> {
-        let &MemberConfig { base: ref config, has_console, .. } = member_config;
-        let memory_limit = options.memory_limit;
+        let memory_limit = config.server.memory.limit;
         let workers = thread::available_parallelism().map_or(2, usize::from).min(memory_limit.plan().workers);
         let workers = Workers::start((0..workers).map(|number| format!("worker-{number}")))?;
         let (limits, is_open) = (config.gateway_limits, watch::Sender::new(false));
@@ -42,24 +42,24 @@ impl ClientPorts {
         let monitor_files = gateway::Limits { connections_max: files, ..limits }.metrics_connections_max();
         let gateway = || {
             Gateway::without_member(
-                config.limits.request_bytes_max,
+                config.server.api.limits.request_bytes_max,
                 registry,
                 limits,
-                config.browsers.clone(),
+                config.cors.clone(),
                 workers.handles(),
             )
-            .with_condition(options.condition.clone())
+            .with_condition(condition.clone())
         };
         let clients = gateway()
             .with_open_files_limit(files.saturating_sub(monitor_files).max(1))
             .with_socket_buffer_limit(memory_limit)
             .with_tracer(tracer)
-            .with_audit_log(options.audit.clone())
+            .with_audit_log(audit)
             .with_readiness_gate(is_open.subscribe());
-        let clients = if config.json_is_served { clients } else { clients.without_json() };
-        let clients = if has_console { clients.with_console() } else { clients };
+        let clients = if config.enable_grpc_gateway { clients } else { clients.without_json() };
+        let clients = if config.enable_ui { clients.with_console() } else { clients };
         let clients =
-            if member_config.refuses_stale_reads { clients.without_stale_standby_reads() } else { clients };
+            if config.standby_stale_reads { clients } else { clients.without_stale_standby_reads() };
         let monitors =
             gateway().for_metrics().with_open_files_limit(monitor_files).with_client_queue_metrics(&clients);
         let gateways = [clients, monitors];

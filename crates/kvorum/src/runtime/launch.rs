@@ -3,25 +3,21 @@
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::Duration;
 
 use api::Consistency;
-use auth::tokens::Tokens;
-use bootstrap::{BootstrapConfig, BootstrapError};
+use bootstrap::BootstrapParams;
 use folder::{DataDir, DataDirError};
 use gateway::Listener;
 use members::{MemberUrl, Scheme};
-use server::{Member, StartError};
+use server::{InitialCluster, InitialClusterState, Member, StartError};
 use startup::{StartMode, Startup, StartupError};
 use stdx::{SystemClock, error_chain};
 use telemetry::{Registry, TraceError, Tracer};
-use tokio::runtime::Handle;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::warn;
 
 use crate::config::Config;
-use crate::config::member::MemberConfig;
 use crate::config::tls::SecurityError;
 use crate::flags::feature_gates::Gates;
 use crate::runtime::clients::ClientPorts;
@@ -31,21 +27,9 @@ use crate::runtime::tls_configs::{TlsConfigs, follow_peer_port};
 use crate::runtime::workers::Workers;
 use crate::runtime::{bootstrap_peer, memory_limit, root_password};
 
-/// The interval at which the remaining TTL of leases is recorded, as in etcd.
-const LEASE_CHECKPOINT_EVERY: Duration = Duration::from_mins(5);
-/// Size of a WAL segment, in bytes. Truncated segments are reused, so small segments keep the WAL small.
-const SEGMENT_BYTES: u64 = 16 << 20;
-/// The database is flushed when a restart would have to replay this many bytes of WAL.
-const REPLAY_BYTES_MAX: u64 = 64 << 20;
-/// From this database size on, in bytes, the live keys are saved in a separate file for faster starts. Less is read
-/// within half a second.
-const INVENTORY_BYTES_MIN: u64 = 1 << 30;
-/// This many bytes of WAL are always kept for members that lag.
-const WAL_BYTES_KEPT: u64 = 64 << 20;
-
 /// Why a member did not start, as one sentence for the operator.
 #[derive(Debug, thiserror::Error)]
-pub enum LaunchError {
+pub(crate) enum LaunchError {
     /// A listener.
     #[error(transparent)]
     Listen(#[from] ListenError),
@@ -55,9 +39,15 @@ pub enum LaunchError {
     /// The data directory.
     #[error(transparent)]
     Folder(#[from] DataDirError),
-    /// Bootstrapping or joining a cluster.
+    /// The start before the data is opened: bootstrapping, joining or converting.
     #[error(transparent)]
-    Bootstrap(#[from] BootstrapError),
+    Startup(#[from] StartupError),
+    /// The file with root's initial password.
+    #[error(transparent)]
+    RootPassword(#[from] root_password::UnusablePasswordError),
+    /// A log file, with its flag.
+    #[error("--{0}: {1}")]
+    LogFile(&'static str, String),
     /// Authentication tokens.
     #[error(transparent)]
     Auth(#[from] crate::config::tokens::AuthError),
@@ -75,33 +65,10 @@ pub enum LaunchError {
     Cut(#[from] tokio::task::JoinError),
 }
 
-/// Why a member did not start. [`LaunchError`], whose variants are fixed by the releases, is a part of it.
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum LaunchFailure {
-    #[error(transparent)]
-    Launch(LaunchError),
-    #[error(transparent)]
-    Startup(#[from] StartupError),
-    #[error(transparent)]
-    RootPassword(#[from] root_password::UnusablePasswordError),
-    #[error("--{0}: {1}")]
-    LogFile(&'static str, String),
-}
-
-impl LaunchFailure {
+impl LaunchError {
     /// Whether the flags for the bootstrap or for tokens are wrong.
     pub(crate) fn is_about_flags(&self) -> bool {
-        matches!(
-            self,
-            Self::Startup(StartupError::Bootstrap(_))
-                | Self::Launch(LaunchError::Bootstrap(_) | LaunchError::Auth(_))
-        )
-    }
-}
-
-impl<E: Into<LaunchError>> From<E> for LaunchFailure {
-    fn from(error: E) -> Self {
-        Self::Launch(error.into())
+        matches!(self, Self::Startup(StartupError::Bootstrap(_)) | Self::Auth(_))
     }
 }
 
@@ -119,7 +86,7 @@ fn start_error_hint(error: &StartError) -> &'static str {
 }
 
 /// A running member with its listeners.
-pub struct RunningMember {
+pub(crate) struct RunningMember {
     member: Arc<Member>,
     ports: ClientPorts,
     pub(crate) peer_tls: Option<Arc<tls::Client>>,
@@ -135,33 +102,17 @@ pub struct RunningMember {
 impl RunningMember {
     /// Binds the ports, locks the data directory, bootstraps or joins a cluster if there is no data, and starts the
     /// member. From now on, clients can connect, but only probes are answered.
-    pub async fn launch(config: &Config) -> Result<Self, LaunchError> {
-        Self::start(&config.clone().into(), Registry::new(), watch::Sender::default()).await.map_err(
-            |failure| match failure {
-                LaunchFailure::Launch(error) => error,
-                LaunchFailure::Startup(StartupError::Bootstrap(error)) => error.into(),
-                LaunchFailure::Startup(StartupError::Folder(error)) => error.into(),
-                other => {
-                    let (path, source) = (config.data_dir.clone(), std::io::Error::other(other));
-                    DataDirError::Io { act: "use the data directory", path, source }.into()
-                }
-            },
-        )
-    }
-
-    /// Like [`Self::launch`], with all settings.
     pub(crate) async fn start(
-        member_config: &MemberConfig,
+        config: &Config,
         registry: Registry,
         condition: watch::Sender<types::MemberCondition>,
-    ) -> Result<Self, LaunchFailure> {
-        let config = &member_config.base;
+    ) -> Result<Self, LaunchError> {
         let tokens = Arc::new(crate::config::tokens::token_provider(config)?);
-        if let Some(reason) = root_password::check_file(member_config)? {
+        if let Some(reason) = root_password::check_file(config)? {
             warn!(reason, "starting without root's initial password");
         }
         // An etcd that still runs here also has the ports, which would be the less helpful error.
-        let mut startup = Startup::new(member_config.startup.clone())?.with_condition(condition.clone());
+        let mut startup = Startup::new(config.startup.clone())?.with_condition(condition.clone());
         if TlsConfigs::are_generated(config) {
             startup.check_directory().await?;
         }
@@ -169,43 +120,47 @@ impl RunningMember {
         let MemberListeners { peers, clients, also_plain, monitors } = MemberListeners::open(config).await?;
         set_peer_source_address(config);
         let tracer = config.traces.as_ref().map(Tracer::start).transpose()?;
-        let mut options = start_options(member_config)?;
-        options.condition = condition;
-        let (startup, mut tasks) = (startup.with_audit_log(options.audit.clone()), JoinSet::new());
-        tasks.spawn(tls_configs.monitor(member_config.bucket_ca.clone()).run(registry.clone()));
-        tasks.spawn(follow_peer_port(member_config, Arc::clone(&options.is_peer_port_open), &registry));
-        let mut client_ports = ClientPorts::new(member_config, &registry, tracer.clone(), &options)?;
-        options.scheduler = Some(client_ports.client_gateway().scheduler());
+        let audit = open_audit_log(config)?;
+        let (startup, mut tasks) = (startup.with_audit_log(audit.clone()), JoinSet::new());
+        let is_peer_port_open = Arc::default();
+        tasks.spawn(tls_configs.monitor(config.bucket_ca.clone()).run(registry.clone()));
+        tasks.spawn(follow_peer_port(config, Arc::clone(&is_peer_port_open), &registry));
+        let mut client_ports =
+            ClientPorts::new(config, &registry, tracer.clone(), audit.clone(), &condition)?;
         let clients = ports(clients, tls_configs.clients.as_ref()).into_iter().zip(also_plain);
         client_ports.start_accepting(clients, ports(monitors, tls_configs.clients.as_ref()));
         let peers = ports(peers, tls_configs.peers.as_ref());
         let peer_worker = Workers::start(["peers".to_owned()])?;
         let [peer_runtime] = peer_worker.handles() else { unreachable!("one name, one thread") };
-        report_feature_gates(&registry, &config.gates);
+        report_feature_gates(&registry, &config.feature_gates);
         super::etcd_package::report_risk_of_purge(config, &registry);
-        if let Some(limit) = member_config.options.memory_limit.bytes() {
-            memory_limit::log_budgets(limit, config.database_memory_bytes, &config.gateway_limits);
+        let memory = &config.server.memory;
+        if let Some(limit) = memory.limit.bytes() {
+            memory_limit::log_budgets(limit, memory.database_bytes, &config.gateway_limits);
         }
+        let handles = server::Handles {
+            clock: Arc::new(SystemClock),
+            registry,
+            condition,
+            audit,
+            scheduler: client_ports.client_gateway().scheduler(),
+            tokens,
+            peer_runtime: peer_runtime.clone(),
+            peer_tls: tls_configs.peer_client.clone(),
+            is_peer_port_open,
+        };
         let routes = startup.routes();
         let start = async {
             let (mode, params) = startup.run(tls_configs.peer_client.clone()).await?;
-            let listed = bootstrap::config_from_flags(&params);
-            options.listed_members =
-                if config.peer_urls_are_given { listed.members.clone() } else { Vec::new() };
-            options.founders = (options.auto_rejoin && !params.joins)
-                .then(|| listed.members.iter().map(|member| member.name.clone()).collect());
-            let (initial, advertised) = match mode {
-                StartMode::Create(initial) => (initial, None),
-                _ => (listed, config.peer_urls_are_given.then_some(params.peer_urls)),
-            };
+            let is_created = matches!(mode, StartMode::Create(_));
+            let initial_cluster = initial_cluster(config, mode, &params);
+            let advertised = (!is_created && config.peer_urls_are_given).then_some(params.peer_urls);
             let folder = folder::open_with_wal(&config.data_dir, config.wal_dir.as_deref())?;
             folder.record_member_version(crate::flags::help::VERSION);
-            let mut settings = server_config(config, initial, registry.clone(), peer_runtime.clone(), tokens);
-            settings.peer_tls.clone_from(&tls_configs.peer_client);
-            let start = move || {
-                Member::start_with_options(&settings, &options, &folder).map(|member| (member, folder))
-            };
-            Ok::<_, LaunchFailure>((tokio::task::spawn_blocking(start).await??, advertised))
+            crate::config::tokens::warn_if_bcrypt_cost_is_invalid(config);
+            let server = server::Config { initial_cluster, ..config.server.clone() };
+            let start = move || Member::start(&server, &handles, &folder).map(|member| (member, folder));
+            Ok::<_, LaunchError>((tokio::task::spawn_blocking(start).await??, advertised))
         };
         let started = tokio::select! {
             started = start => started,
@@ -216,9 +171,6 @@ impl RunningMember {
             client_ports.abort().await;
         }
         let ((member, folder), advertised) = started?;
-        if let Some(every) = member_config.compact_hash_check {
-            member.enable_compact_hash_check(every);
-        }
         client_ports.attach_member(&member);
         for Port { listener, tls } in peers {
             match listener {
@@ -229,12 +181,9 @@ impl RunningMember {
         if let Some(advertised) = advertised {
             warn_if_peer_urls_differ(&advertised, &member).await;
         }
-        if let Some(budgets) = member_config.budgets {
-            let (limit, fitted) =
-                (member_config.options.memory_limit, (config.database_memory_bytes, config.gateway_limits));
-            let gateway = client_ports.client_gateway();
-            tasks.spawn(memory_limit::follow(limit, budgets, fitted, Arc::clone(&member), gateway));
-        }
+        let (fitted, gateway) =
+            ((memory.database_bytes, config.gateway_limits), client_ports.client_gateway());
+        tasks.spawn(memory_limit::follow(memory.limit, config.budgets, fitted, Arc::clone(&member), gateway));
         Ok(Self {
             member,
             ports: client_ports,
@@ -248,17 +197,17 @@ impl RunningMember {
     }
 
     /// The member.
-    pub fn member(&self) -> &Arc<Member> {
+    pub(crate) fn member(&self) -> &Arc<Member> {
         &self.member
     }
 
     /// Starts serving clients. Await [`Member::wait_ready`] first.
-    pub fn serve_clients(&mut self) {
+    pub(crate) fn serve_clients(&mut self) {
         self.ports.open();
     }
 
     /// Finishes open requests, stops the member, and releases the data directory.
-    pub async fn stop(mut self) {
+    pub(crate) async fn stop(mut self) {
         self.member.drain();
         let stop_member = || {
             let member = Arc::clone(&self.member);
@@ -300,7 +249,7 @@ struct MemberListeners {
 impl MemberListeners {
     async fn open(config: &Config) -> Result<Self, ListenError> {
         ListenerPlan::of_member(config).check_overlaps()?;
-        let reuse_port = config.reuse_port;
+        let reuse_port = config.socket_reuse_port;
         let peers = listen_to_clients(&config.listen_peer_urls, "listen-peer-urls", reuse_port).await?;
         let (mut clients, mut also_plain) = (Vec::new(), Vec::new());
         for (urls, flag) in [
@@ -320,7 +269,7 @@ impl MemberListeners {
 
 /// With etcd's feature gate, connections to peers come from the first advertised address that is not a loopback address.
 fn set_peer_source_address(config: &Config) {
-    if config.gates.is_enabled("SetMemberLocalAddr") {
+    if config.feature_gates.is_enabled("SetMemberLocalAddr") {
         let mut addresses =
             config.advertise_peer_urls.iter().filter_map(|url| url.host().parse::<IpAddr>().ok());
         if let Some(address) = addresses.find(|address| !address.is_loopback() && !address.is_unspecified()) {
@@ -358,62 +307,25 @@ fn report_feature_gates(registry: &Registry, gates: &Gates) {
     }
 }
 
-/// The options of `config`, with the audit log opened.
-fn start_options(config: &MemberConfig) -> Result<server::StartOptions, LaunchFailure> {
-    let mut options = config.options.clone();
-    let audit =
-        config.audit.as_ref().map(|audit| audit::AuditLog::open(audit, &config.base.name)).transpose();
-    options.audit = audit.map_err(|error| LaunchFailure::LogFile("audit-log-path", error.to_string()))?;
-    Ok(options)
+fn open_audit_log(config: &Config) -> Result<Option<Arc<audit::AuditLog>>, LaunchError> {
+    let log = config.audit.as_ref().map(|audit| audit::AuditLog::open(audit, &config.server.cluster.name));
+    log.transpose().map_err(|error| LaunchError::LogFile("audit-log-path", error.to_string()))
 }
 
-fn server_config(
-    config: &Config,
-    initial: BootstrapConfig,
-    registry: Registry,
-    peers: Handle,
-    tokens: Arc<Tokens>,
-) -> server::Config {
-    server::Config {
-        name: config.name.clone(),
-        member: initial.member,
+/// The members that the start has decided on, or else those of the flags.
+fn initial_cluster(config: &Config, mode: StartMode, params: &BootstrapParams) -> InitialCluster {
+    let listed = bootstrap::config_from_flags(params);
+    let listed_members = if config.peer_urls_are_given { listed.members.clone() } else { Vec::new() };
+    let bootstrap_names = (config.server.cluster.auto_rejoin && !params.joins)
+        .then(|| listed.members.iter().map(|member| member.name.clone()).collect());
+    let initial = if let StartMode::Create(initial) = mode { initial } else { listed };
+    InitialCluster {
+        state: if initial.joins { InitialClusterState::Existing } else { InitialClusterState::New },
         cluster: initial.cluster,
-        beginning: if initial.joins {
-            server::InitialClusterState::Join
-        } else {
-            server::InitialClusterState::Found
-        },
-        founders: initial.members,
-        force_alone: config.force_new_cluster,
-        pre_vote: config.pre_vote,
-        strict_reconfiguration: config.strict_reconfiguration,
-        learners_max: config.learners_max,
-        corrupt_check_at_start: config.corrupt_check_at_start,
-        lease_checkpoint_every: config.lease_checkpoints.then_some(LEASE_CHECKPOINT_EVERY),
-        corrupt_check_every: config.corrupt_check_every,
-        slow_apply: config.slow_apply,
-        watch_progress_every: config.watch_progress_every,
-        peers,
-        peer_tls: None,
-        client_urls: config.advertise_client_urls.iter().map(ToString::to_string).collect(),
-        limits: config.limits,
-        heartbeat: config.heartbeat,
-        election: config.election,
-        v2_enabled: config.enable_v2,
-        v2_bridge_prefix: config.v2_bridge_prefix.clone(),
-        database_memory_bytes: config.database_memory_bytes,
-        quota_bytes: config.quota_bytes,
-        auto_disarm: config.auto_disarm,
-        retention: config.retention,
-        segment_bytes: SEGMENT_BYTES,
-        replay_bytes_max: REPLAY_BYTES_MAX,
-        inventory_bytes_min: INVENTORY_BYTES_MIN,
-        log_bytes_kept: WAL_BYTES_KEPT,
-        tokens,
-        bcrypt_cost: crate::config::tokens::bcrypt_cost(config),
-        backups: config.backups.clone(),
-        clock: Arc::new(SystemClock),
-        registry,
+        member: initial.member,
+        members: initial.members,
+        listed_members,
+        bootstrap_names,
     }
 }
 

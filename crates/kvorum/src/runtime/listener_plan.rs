@@ -41,7 +41,7 @@ impl ListenerPlan {
 
     fn new(config: &Config, flags: impl IntoIterator<Item = (&'static str, Vec<MemberUrl>)>) -> Self {
         let urls = flags.into_iter().flat_map(|(flag, urls)| urls.into_iter().map(move |url| (flag, url)));
-        Self { urls: urls.collect(), reuse_port: config.reuse_port }
+        Self { urls: urls.collect(), reuse_port: config.socket_reuse_port }
     }
 
     /// Fails if a socket could not be bound because of an earlier one. The kernel's error would look as if another process had it.

@@ -7,12 +7,12 @@ use bootstrap::{CALL_INTERVAL, MemberStatus, StatusPoller};
 use tokio::sync::watch;
 use types::MemberCondition;
 
-use crate::config::member::MemberConfig;
+use crate::config::Config;
 
 /// Returns when the member `own` was removed, and may exit.
 pub(crate) async fn wait_for_removal(
     own: MemberStatus,
-    MemberConfig { startup: settings, has_force_flag, .. }: &MemberConfig,
+    Config { startup: settings, has_force_flag, .. }: &Config,
     tls: Option<Arc<tls::Client>>,
     condition: &watch::Sender<MemberCondition>,
 ) {

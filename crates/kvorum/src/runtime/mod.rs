@@ -6,7 +6,7 @@ pub(crate) mod clients;
 pub(crate) mod condition;
 mod etcd_package;
 pub(crate) mod failpoint;
-pub mod launch;
+pub(crate) mod launch;
 pub mod listen;
 pub(crate) mod listener_plan;
 pub(crate) mod lost_directory;

@@ -8,14 +8,13 @@ use std::path::PathBuf;
 use telemetry::{LogOutput, Registry};
 
 use crate::config::Config;
-use crate::config::member::MemberConfig;
 use crate::config::tokens::token_provider;
-use crate::runtime::launch::{LaunchError, LaunchFailure};
+use crate::runtime::launch::LaunchError;
 use crate::runtime::tls_configs::TlsConfigs;
 
 /// Fails if a file that the flags name cannot be used.
-pub(crate) fn check_files(config: &MemberConfig) -> Result<(), LaunchFailure> {
-    let logs = config.base.log.outputs.iter().map(|output| ("log-outputs", output));
+pub(crate) fn check_files(config: &Config) -> Result<(), LaunchError> {
+    let logs = config.log.outputs.iter().map(|output| ("log-outputs", output));
     for (flag, output) in logs.chain(config.audit.iter().map(|audit| ("audit-log-path", &audit.output))) {
         if let LogOutput::File(path) = output {
             let checked = if path.is_dir() {
@@ -24,14 +23,14 @@ pub(crate) fn check_files(config: &MemberConfig) -> Result<(), LaunchFailure> {
                 startup::check_writable(path)
             };
             checked.map_err(|error| {
-                LaunchFailure::LogFile(flag, format!("cannot open {}: {error}", path.display()))
+                LaunchError::LogFile(flag, format!("cannot open {}: {error}", path.display()))
             })?;
         }
     }
-    token_provider(&config.base)?;
+    token_provider(config)?;
     super::root_password::check_file(config)?;
-    if !TlsConfigs::are_generated(&config.base) {
-        TlsConfigs::read(&config.base, &Registry::new())?;
+    if !TlsConfigs::are_generated(config) {
+        TlsConfigs::read(config, &Registry::new())?;
     }
     Ok(())
 }
@@ -51,12 +50,12 @@ pub(crate) struct BackupDirError {
 /// Fails if a new member could never write a backup. A member with data serves without backups, and its cluster may need it,
 /// so then the error is returned as a warning. Buckets are not asked.
 pub(crate) fn check_backup_dirs(config: &Config) -> Result<Option<BackupDirError>, BackupDirError> {
-    let Some(backups) = &config.backups else { return Ok(None) };
+    let Some(backups) = &config.server.backups else { return Ok(None) };
     let dirs = backups
-        .archive
+        .archive_dir
         .iter()
         .map(|path| ("archive-dir", path))
-        .chain([("snapshot-dir", &backups.snapshots)]);
+        .chain([("snapshot-dir", &backups.snapshot_dir)]);
     let error = dirs.filter(|(_, path)| !bucket::is_url(path)).find_map(|(flag, path)| {
         Some(BackupDirError { flag, path: path.clone(), source: startup::check_writable_dir(path).err()? })
     });
@@ -69,7 +68,7 @@ pub(crate) fn check_backup_dirs(config: &Config) -> Result<Option<BackupDirError
 }
 
 /// Fails if the data directory cannot be used, or if it is empty and the bootstrap flags contradict each other.
-pub(crate) fn check_data_dir(config: &MemberConfig) -> Result<(), LaunchFailure> {
+pub(crate) fn check_data_dir(config: &Config) -> Result<(), LaunchError> {
     let check = || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()

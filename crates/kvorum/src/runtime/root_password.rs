@@ -5,8 +5,7 @@
 use bootstrap::decision::StartKind;
 use server::{InitialRootPassword, StoredAuth};
 
-use crate::config::InitialState;
-use crate::config::member::MemberConfig;
+use crate::config::Config;
 
 /// The files of a running member are read so many times at most, because it may change them meanwhile.
 pub(crate) const READ_ATTEMPTS_MAX: usize = 3;
@@ -25,8 +24,8 @@ enum DataState {
 }
 
 impl DataState {
-    fn read(config: &MemberConfig) -> Self {
-        let (path, wal_dir) = (&config.base.data_dir, config.base.wal_dir.as_deref());
+    fn read(config: &Config) -> Self {
+        let (path, wal_dir) = (&config.data_dir, config.wal_dir.as_deref());
         if folder::has_etcd_data(path, wal_dir) {
             return Self::Etcd;
         }
@@ -37,15 +36,13 @@ impl DataState {
 }
 
 /// Fails if the file is unusable and needed. Returns a warning if it is only unusable.
-pub(crate) fn check_file(config: &MemberConfig) -> Result<Option<String>, UnusablePasswordError> {
-    let Some(InitialRootPassword::Unusable(why)) = &config.options.initial_root_password else {
+pub(crate) fn check_file(config: &Config) -> Result<Option<String>, UnusablePasswordError> {
+    let Some(InitialRootPassword::Unusable(why)) = &config.server.auth.initial_root_password else {
         return Ok(None);
     };
     let is_needed = match DataState::read(config) {
         // A replacement gets the users of its cluster. If that has none, the member still serves nobody.
-        DataState::Empty => {
-            config.base.initial_state != InitialState::Existing && config.startup.kind == StartKind::Requested
-        }
+        DataState::Empty => !config.startup.params.joins && config.startup.kind == StartKind::Requested,
         DataState::Known(auth) => !auth.is_v3_enabled,
         DataState::Etcd => true,
         // The check of the directory names the damage.
@@ -60,10 +57,10 @@ pub(crate) fn check_file(config: &MemberConfig) -> Result<Option<String>, Unusab
 }
 
 /// A warning if the setting would lock out clients that are served today.
-pub(crate) fn closed_api_warning(config: &MemberConfig) -> Option<String> {
+pub(crate) fn closed_api_warning(config: &Config) -> Option<String> {
     const ADVICE: &str = "Clients without a password then lose their access. The setting is for new and restored clusters; \
                           see docs/operations/users.md";
-    config.options.initial_root_password.as_ref()?;
+    config.server.auth.initial_root_password.as_ref()?;
     match DataState::read(config) {
         DataState::Known(auth) if auth.has_run && !auth.is_v3_enabled => Some(format!(
             "--initial-root-password-file would turn authentication on, which is off in v3 today. {ADVICE}"

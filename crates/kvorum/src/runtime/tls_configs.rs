@@ -30,7 +30,7 @@ impl TlsConfigs {
 
     pub(super) fn read(config: &Config, registry: &Registry) -> Result<Self, SecurityError> {
         let (of_clients, of_peers) = (&config.client_security, &config.peer_security);
-        let domain = match &config.initial {
+        let domain = match &config.startup.params.source {
             InitialClusterSource::Srv { domain, .. } => Some(domain.clone()),
             _ => None,
         };
@@ -63,7 +63,7 @@ impl TlsConfigs {
 
 /// Keeps `is_open` and its metric current, because the CAs are reloaded.
 pub(super) fn follow_peer_port(
-    config: &crate::config::member::MemberConfig,
+    config: &Config,
     is_open: Arc<AtomicBool>,
     registry: &Registry,
 ) -> impl Future<Output = ()> + use<> {
@@ -71,10 +71,10 @@ pub(super) fn follow_peer_port(
         tracing::warn!("{warning}");
     }
     let help = "1 if others than members may be able to use the peer port, else 0.";
-    let (gauge, check) = (registry.gauge("kvorum_peer_port_open", help, &[]), config.peer_port_check());
+    let (gauge, config) = (registry.gauge("kvorum_peer_port_open", help, &[]), config.clone());
     async move {
         loop {
-            is_open.store(check(), Ordering::Relaxed);
+            is_open.store(config.is_peer_port_open(), Ordering::Relaxed);
             gauge.set(f64::from(u8::from(is_open.load(Ordering::Relaxed))));
             tokio::time::sleep(RELOAD_INTERVAL).await;
         }

@@ -1,7 +1,7 @@
 //! Table tests of the command line through the public API: arguments and variables in, settings or an error out.
 
 use bootstrap::InitialClusterSource;
-use kvorum::config::{Config, InitialState};
+use kvorum::config::Config;
 use kvorum::flags::parse::{CommandLineError, ParsedArgs, parse};
 use kvorum::flags::settings::{Notice, Origin, Settings};
 use kvorum::flags::{Effect, Flag};
@@ -40,16 +40,21 @@ fn bool_flags_never_consume_the_next_argument() {
     for (word, expect) in
         [("1", true), ("t", true), ("TRUE", true), ("0", false), ("f", false), ("False", false)]
     {
-        assert_eq!(parse_config(&format!("--enable-v2={word}")).expect(word).enable_v2, expect, "{word}");
+        assert_eq!(
+            parse_config(&format!("--enable-v2={word}")).expect(word).server.api.enable_v2,
+            expect,
+            "{word}"
+        );
     }
-    assert!(parse_config("--enable-v2").expect("a boolean without a value is true").enable_v2);
-    let bridged =
-        |line| parse_config(line).map(|config| config.v2_bridge_prefix).map_err(|error| error.clone());
+    assert!(parse_config("--enable-v2").expect("a boolean without a value is true").server.api.enable_v2);
+    let bridged = |line| {
+        parse_config(line).map(|config| config.server.api.v2_bridge_prefix).map_err(|error| error.clone())
+    };
     assert_eq!(bridged(""), Ok(None));
     assert_eq!(bridged("--v2-bridge-prefix /v2/"), Ok(Some("/v2/".to_owned())));
     let refused = bridged("--v2-bridge-prefix /v2/ --enable-v2=false");
     assert!(refused.is_err_and(|error| error.contains("--v2-bridge-prefix requires --enable-v2")));
-    assert!(parse_config("").expect("the default").enable_v2);
+    assert!(parse_config("").expect("the default").server.api.enable_v2);
     assert_verify_error("--enable-v2 false", &[], "\"false\" is not a valid flag");
 }
 
@@ -57,7 +62,7 @@ fn bool_flags_never_consume_the_next_argument() {
 fn numbers_parse_as_in_go() {
     for (word, expect) in [("7", 7), ("0x10", 16), ("0b11", 3), ("0o17", 15), ("017", 15), ("0", 0)] {
         assert_eq!(
-            parse_config(&format!("--max-txn-ops={word}")).expect(word).limits.txn_ops_max,
+            parse_config(&format!("--max-txn-ops={word}")).expect(word).server.api.limits.txn_ops_max,
             expect,
             "{word}"
         );
@@ -79,7 +84,7 @@ fn response_memory_flag_sets_response_limits() {
         let config = parse_config(flags).expect(flags);
         assert_eq!(config.gateway_limits.leaving_bytes_max, all, "{flags}");
         assert_eq!(config.gateway_limits.backlog_bytes_max, all, "{flags}");
-        assert_eq!(config.limits.response_bytes_max, one, "{flags}");
+        assert_eq!(config.server.api.limits.response_bytes_max, one, "{flags}");
     }
 }
 
@@ -88,7 +93,7 @@ fn database_memory_flag_sets_memory_with_a_minimum() {
     for (flags, expect) in
         [("", 128 << 20), ("--database-memory=8GiB", 8 << 30), ("--database-memory=1MiB", 32 << 20)]
     {
-        assert_eq!(parse_config(flags).expect(flags).database_memory_bytes, expect, "{flags}");
+        assert_eq!(parse_config(flags).expect(flags).server.memory.database_bytes, expect, "{flags}");
     }
 }
 
@@ -105,12 +110,12 @@ fn quota_and_retention_parse_in_all_notations() {
         ("-1", None),
     ] {
         let read = parse_config(&format!("--quota-backend-bytes={word}")).expect(word);
-        assert_eq!(read.quota_bytes, expect, "{word}");
+        assert_eq!(read.server.storage.quota_backend_bytes, expect, "{word}");
     }
-    assert_eq!(parse_config("").expect("valid").quota_bytes, Some(2 << 30));
+    assert_eq!(parse_config("").expect("valid").server.storage.quota_backend_bytes, Some(2 << 30));
     let retention = |mode: &str, word: &str| -> Result<Retention, String> {
         let line = format!("--auto-compaction-mode={mode} --auto-compaction-retention={word}");
-        parse_config(&line).map(|config| config.retention)
+        parse_config(&line).map(|config| config.server.storage.auto_compaction_retention)
     };
     let hours = |hours| Time(Duration::from_hours(hours));
     for (mode, word, expect) in [
@@ -127,7 +132,11 @@ fn quota_and_retention_parse_in_all_notations() {
         assert_eq!(retention(mode, word), Ok(expect), "{mode} {word}");
     }
     // As in etcd 3.2, and without a mode.
-    assert_eq!(parse_config("--auto-compaction-retention=1").map(|config| config.retention), Ok(hours(1)));
+    assert_eq!(
+        parse_config("--auto-compaction-retention=1")
+            .map(|config| config.server.storage.auto_compaction_retention),
+        Ok(hours(1))
+    );
     for (mode, word, expect) in [
         (
             "periodic",
@@ -327,11 +336,14 @@ fn unsupported_v2v3_flag_is_refused() {
 fn sizes_and_times_may_have_units() {
     let read = parse_config("--max-request-bytes=2MiB --heartbeat-interval=50ms --election-timeout=1s")
         .expect("valid");
-    assert_eq!(read.limits.request_bytes_max, 2 << 20);
-    assert_eq!((read.heartbeat.as_millis(), read.election.as_millis()), (50, 1000));
+    assert_eq!(read.server.api.limits.request_bytes_max, 2 << 20);
+    assert_eq!(
+        (read.server.raft.heartbeat_interval.as_millis(), read.server.raft.election_timeout.as_millis()),
+        (50, 1000)
+    );
     let read = parse_config("--auth-token-ttl=5m --experimental-corrupt-check-time=1d").expect("valid");
     assert_eq!(
-        (read.auth_token_ttl.as_secs(), read.corrupt_check_every.map(|every| every.as_secs())),
+        (read.auth_token_ttl.as_secs(), read.server.checks.corrupt_check_time.map(|every| every.as_secs())),
         (300, Some(86_400))
     );
 }
@@ -375,13 +387,37 @@ fn ignored_flags_and_unknown_variables_cause_notices() {
 #[test]
 fn defaults_equal_those_of_a_single_etcd_member() {
     let config = parse_config("").expect("the defaults are valid");
-    assert_eq!((config.name.as_str(), config.data_dir.to_str()), ("default", Some("default.etcd")));
-    assert_eq!((config.limits.request_bytes_max, config.limits.txn_ops_max), (1_572_864, 128));
-    assert_eq!((config.heartbeat.as_millis(), config.election.as_millis()), (100, 1000));
-    assert_eq!((config.token.as_str(), config.initial_state), ("etcd-cluster", InitialState::New));
+    assert_eq!(
+        (config.server.cluster.name.as_str(), config.data_dir.to_str()),
+        ("default", Some("default.etcd"))
+    );
+    assert_eq!(
+        (config.server.api.limits.request_bytes_max, config.server.api.limits.txn_ops_max),
+        (1_572_864, 128)
+    );
+    assert_eq!(
+        (config.server.raft.heartbeat_interval.as_millis(), config.server.raft.election_timeout.as_millis()),
+        (100, 1000)
+    );
+    assert_eq!((config.startup.params.token.as_str(), config.startup.params.joins), ("etcd-cluster", false));
     assert_eq!(config.listen_client_urls[0].to_string(), "http://localhost:2379");
-    assert_eq!(config.initial, InitialClusterSource::Alone);
-    assert!(config.pre_vote && config.strict_reconfiguration && !config.force_new_cluster);
+    assert_eq!(config.startup.params.source, InitialClusterSource::Alone);
+    assert!(config.server.cluster.strict_reconfig_check && !config.server.cluster.force_new_cluster);
+}
+
+#[test]
+fn protections_are_on_unless_their_flags_turn_them_off() {
+    for (line, expect) in [
+        ("", [true, true, true]),
+        ("--require-v2-root=false", [false, true, true]),
+        ("--refuse-growth=false", [true, false, true]),
+        ("--strict-reconfig-check=false", [true, true, false]),
+    ] {
+        let server = parse_config(line).expect(line).server;
+        let found =
+            [server.auth.require_v2_root, server.memory.refuse_growth, server.cluster.strict_reconfig_check];
+        assert_eq!(found, expect, "{line}");
+    }
 }
 
 #[test]
@@ -458,7 +494,7 @@ fn initial_cluster_comes_from_exactly_one_source() {
         ("--proxy on", Err("--proxy=on starts a v2 proxy, which has no member configuration")),
     ];
     for (line, expect) in table {
-        let initial = parse_config(line).map(|config| config.initial);
+        let initial = parse_config(line).map(|config| config.startup.params.source);
         assert_eq!(initial, expect.map_err(str::to_owned), "{line}");
     }
 }
@@ -474,7 +510,11 @@ fn durations_parse_as_in_go() {
         ("2ms", Some(2)),
     ] {
         let config = parse_config(&format!("--experimental-corrupt-check-time={word}")).expect(word);
-        assert_eq!(config.corrupt_check_every.map(|every| every.as_millis()), expect_ms, "{word}");
+        assert_eq!(
+            config.server.checks.corrupt_check_time.map(|every| every.as_millis()),
+            expect_ms,
+            "{word}"
+        );
     }
     for word in ["x", "5", "-1s", "", "s"] {
         let text = format!("invalid value {word:?} for flag -corrupt-check-time: parse error");
@@ -514,16 +554,29 @@ fn lease_checkpoints_are_on_unless_they_are_turned_off() {
         ("--feature-gates=AllAlpha=false --experimental-enable-lease-checkpoint", true),
         ("--feature-gates=AllAlpha=true --experimental-enable-lease-checkpoint=false", true),
     ] {
-        assert_eq!(parse_config(line).expect(line).lease_checkpoints, is_on, "{line}");
+        assert_eq!(
+            parse_config(line).expect(line).server.api.lease_checkpoint_interval.is_some(),
+            is_on,
+            "{line}"
+        );
     }
 }
 
 #[test]
 fn feature_gates_replace_experimental_flags() {
     let gated = |gates: &str| parse_config(&format!("--feature-gates={gates}"));
-    assert!(gated("LeaseCheckpoint=true,LeaseCheckpointPersist=true").expect("both").lease_checkpoints);
-    assert!(!gated("LeaseCheckpoint=false").expect("disabled").lease_checkpoints);
-    assert!(gated("InitialCorruptCheck=true").expect("one").corrupt_check_at_start);
+    assert!(
+        gated("LeaseCheckpoint=true,LeaseCheckpointPersist=true")
+            .expect("both")
+            .server
+            .api
+            .lease_checkpoint_interval
+            .is_some()
+    );
+    assert!(
+        !gated("LeaseCheckpoint=false").expect("disabled").server.api.lease_checkpoint_interval.is_some()
+    );
+    assert!(gated("InitialCorruptCheck=true").expect("one").server.checks.initial_corrupt_check);
     assert_eq!(
         gated("LeaseCheckpoint=false,LeaseCheckpointPersist=true").expect_err("one gate without the other"),
         "enabling feature gate LeaseCheckpointPersist requires enabling feature gate LeaseCheckpoint"
@@ -537,7 +590,7 @@ fn feature_gates_replace_experimental_flags() {
     let text = "invalid value \"Nope=true\" for flag -feature-gates: unrecognized feature gate: Nope";
     assert_usage_error("--feature-gates=Nope=true", text);
     let given = parse_settings("", &[("ETCD_FEATURE_GATES", "LeaseCheckpoint=true")]);
-    assert!(Config::read(&given).expect("a variable").lease_checkpoints);
+    assert!(Config::read(&given).expect("a variable").server.api.lease_checkpoint_interval.is_some());
 }
 
 #[test]

@@ -22,9 +22,15 @@ fn config_file_error(text: &str) -> String {
 fn etcd_sample_file_is_a_valid_config() {
     let read = load_settings("", "etcd.conf.yml", SAMPLE).expect("valid");
     let config = Config::read(&read).expect("a valid configuration");
-    assert_eq!((config.name.as_str(), config.data_dir.to_str()), ("infra0", Some("/var/lib/etcd")));
+    assert_eq!(
+        (config.server.cluster.name.as_str(), config.data_dir.to_str()),
+        ("infra0", Some("/var/lib/etcd"))
+    );
     assert_eq!(config.listen_client_urls.len(), 2);
-    assert_eq!((config.heartbeat.as_millis(), config.election.as_millis()), (100, 1000));
+    assert_eq!(
+        (config.server.raft.heartbeat_interval.as_millis(), config.server.raft.election_timeout.as_millis()),
+        (100, 1000)
+    );
     assert_eq!(read.value("auto-compaction-retention"), "1");
     assert_eq!(
         read.value("cipher-suites"),
@@ -63,7 +69,11 @@ fn toml_file_sets_the_same_keys_as_yaml() {
     for path in ["a.toml", "kvorum.conf"] {
         let read = load_settings("", path, text).expect("valid");
         let config = Config::read(&read).expect("valid");
-        assert_eq!((config.name.as_str(), config.heartbeat.as_millis()), ("a", 50), "{path}");
+        assert_eq!(
+            (config.server.cluster.name.as_str(), config.server.raft.heartbeat_interval.as_millis()),
+            ("a", 50),
+            "{path}"
+        );
         assert_eq!((config.listen_client_urls.len(), read.value("client-cert-auth")), (2, "true"), "{path}");
     }
 }

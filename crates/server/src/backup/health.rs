@@ -45,7 +45,7 @@ impl SnapshotWriter {
         snapshots: &[SnapshotFile],
         logs: &[LogFile],
     ) -> Catalog {
-        let mut catalog = Catalog::new(&self.backups.snapshots);
+        let mut catalog = Catalog::new(&self.backups.snapshot_dir);
         let summary = SnapshotSummary::new(self.cluster, Term(0), Revision(0), Some(owner.history));
         let own = snapshots.iter().filter(|file| file.history_id() == Some(owner.history.id));
         catalog.snapshots.extend(own.map(|file| ListedSnapshot::new(file.clone(), Some(summary))));

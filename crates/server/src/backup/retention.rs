@@ -37,7 +37,7 @@ impl SnapshotWriter {
     ) -> Result<usize, BackupError> {
         let own = self.own_snapshots()?;
         let (spare, _) = reservation
-            .room(|| Volume::measure_beside(&self.backups.snapshots, &self.node.state.load().store));
+            .room(|| Volume::measure_beside(&self.backups.snapshot_dir, &self.node.state.load().store));
         let size = |file: &SnapshotFile| fs::metadata(&file.path).map_or(0, |about| about.len());
         let mut sizes: Vec<u64> = own.iter().map(size).collect();
         if self.has_pruned_for_space.load(Ordering::Relaxed) {
@@ -68,8 +68,10 @@ impl SnapshotWriter {
         remove_old_files(&self.location, &old_snapshots)?;
         let kept: Vec<_> =
             own.iter().filter(|file| !old_snapshots.contains(&file.path)).map(|file| file.index).collect();
-        if let Some(oldest) =
-            kept.iter().min().filter(|_| self.prunes_removed_members && kept.len() >= self.backups.keep)
+        if let Some(oldest) = kept
+            .iter()
+            .min()
+            .filter(|_| self.prunes_removed_members && kept.len() >= self.backups.snapshot_keep)
         {
             self.prune_removed_members(*oldest)?;
         }
@@ -95,7 +97,7 @@ impl SnapshotWriter {
 
     /// Deletes snapshots that were not finished before the last restart.
     pub(super) fn remove_partial_files(&self, owner: BackupIdentity) {
-        let Ok(entries) = fs::read_dir(&self.backups.snapshots) else { return };
+        let Ok(entries) = fs::read_dir(&self.backups.snapshot_dir) else { return };
         for entry in entries.flatten() {
             if entry.path().extension().is_some_and(|extension| extension == "tmp")
                 && let Some(file) = SnapshotFile::parse(&entry.path().with_extension(""))

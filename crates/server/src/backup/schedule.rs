@@ -163,15 +163,18 @@ impl SnapshotWriter {
         while stop.sleep_until(next) {
             let began = Instant::now();
             let saved = self.save_if_due(&mut last, stop);
-            let pruned =
-                if last.needs_pruning && saved.is_ok() { self.prune(self.backups.keep) } else { Ok(()) };
+            let pruned = if last.needs_pruning && saved.is_ok() {
+                self.prune(self.backups.snapshot_keep)
+            } else {
+                Ok(())
+            };
             let has_failed = saved.is_err() || pruned.is_err();
             last.needs_pruning &= has_failed;
             let pause = (2 * began.elapsed()).clamp(RETRY_INTERVAL_MIN, RETRY_INTERVAL_MAX);
             self.metrics.failing.set(f64::from(has_failed));
             if has_failed && !stop.is_stopped() {
                 self.metrics.failed.increment(1);
-                let folder = self.backups.snapshots.display();
+                let folder = self.backups.snapshot_dir.display();
                 if let Err(reason) = saved.map_err(|error| error_chain(&error)) {
                     tracing::error!(%folder, reason, again_in = ?pause, "cannot write an automatic snapshot; existing ones are kept");
                 } else if let Err(reason) = pruned.map_err(|error| error_chain(&error)) {
@@ -189,7 +192,7 @@ impl SnapshotWriter {
             return Ok(());
         }
         // A snapshot from before the archive's first entry would be useless for the archive.
-        if self.backups.archive.is_some() && !self.signals.archive_positioned.load(Ordering::Acquire) {
+        if self.backups.archive_dir.is_some() && !self.signals.archive_positioned.load(Ordering::Acquire) {
             return Ok(());
         }
         let owner = self.load_backup_identity()?;
@@ -230,7 +233,8 @@ impl SnapshotWriter {
         self.save_snapshot(stop, is_current).inspect_err(|_| {
             self.signals.base_wanted.fetch_or(base_wanted, Ordering::AcqRel);
         })?;
-        (last.due_at, last.seen_at, last.index) = (now.checked_add(self.backups.every), Some(now), applied);
+        (last.due_at, last.seen_at, last.index) =
+            (now.checked_add(self.backups.snapshot_every), Some(now), applied);
         last.unconfirmed_from = last.unconfirmed_from.or(Some(applied)).filter(|_| !is_current);
         last.needs_pruning = true;
         self.signals.saved.fetch_add(1, Ordering::Relaxed);
@@ -264,7 +268,7 @@ impl SnapshotWriter {
 
     /// Finds out when the first snapshot is due. Later, makes one due at once if they are all gone.
     fn update_due_time(&self, last: &mut LastSnapshot, now: Instant) -> Result<(), BackupError> {
-        let interval = (self.backups.every / 10).min(LISTING_INTERVAL_MAX);
+        let interval = (self.backups.snapshot_every / 10).min(LISTING_INTERVAL_MAX);
         if last.seen_at.is_some_and(|at| now < at + interval) {
             return Ok(());
         }
@@ -285,10 +289,10 @@ impl SnapshotWriter {
         if last.seen_at.replace(now).is_none() {
             let age =
                 newest.map_or(Duration::MAX, |file| Duration::from_secs(wall_s.saturating_sub(file.seconds)));
-            last.due_at = now.checked_add(self.backups.every.saturating_sub(age));
+            last.due_at = now.checked_add(self.backups.snapshot_every.saturating_sub(age));
         } else if own.is_empty() && last.due_at.is_none_or(|at| now < at) {
             tracing::warn!(
-                folder = %self.backups.snapshots.display(),
+                folder = %self.backups.snapshot_dir.display(),
                 "this member's snapshots were deleted, perhaps by a lifecycle rule; writing a new one"
             );
             last.due_at = Some(now);
@@ -341,7 +345,7 @@ impl SnapshotWriter {
         let copy = snapshot::copy_database(&replicated, &self.node, copy, ids, &|| !stop.is_stopped())?;
         drop(replicated);
         if let Some(space) = &mut reservation {
-            let (dir, bytes) = (&self.backups.snapshots, copy.snapshot_size_bytes());
+            let (dir, bytes) = (&self.backups.snapshot_dir, copy.snapshot_size_bytes());
             space.resize(bytes);
             self.node.write_space.wait_for_room(space, dir, &|| !stop.is_stopped());
             // A wait that was cut short would take the space of a running merge for missing, and delete old snapshots.
@@ -363,7 +367,7 @@ impl SnapshotWriter {
             &summary,
         );
         let written = self.location.write(&path, copy.snapshot_size_bytes(), |file| {
-            let space = reservation.as_ref().map(|reservation| (reservation, &*self.backups.snapshots));
+            let space = reservation.as_ref().map(|reservation| (reservation, &*self.backups.snapshot_dir));
             copy.write_to(StoppableWriter { file, stop, node: &self.node, space, written: 0 })
                 .map_err(io::Error::other)
         });
@@ -390,7 +394,7 @@ impl SnapshotWriter {
     /// `None` for a bucket.
     fn reserve_space(&self, bytes: u64, stop: &StopSignal) -> Result<Option<Reservation>, BackupError> {
         self.location.prepare()?;
-        let (space, dir) = (&self.node.write_space, &self.backups.snapshots);
+        let (space, dir) = (&self.node.write_space, &self.backups.snapshot_dir);
         Ok((!self.location.is_bucket())
             .then(|| space.reserve(Writer::Backup, dir, bytes, &|| !stop.is_stopped())))
     }

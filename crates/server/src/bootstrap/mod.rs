@@ -33,7 +33,7 @@ use crate::backup::snapshot::SnapshotExporter;
 use crate::backup::{archiver, monitored, schedule};
 use crate::bootstrap::force_new_cluster::ForceClusterError;
 use crate::bootstrap::open::{OpenedStorage, open_storage};
-use crate::config::{Config, StartOptions};
+use crate::config::{Config, Handles};
 use crate::lease::forward::LeaseForwarder;
 use crate::lease::lessor::LeaderLeases;
 use crate::member::Member;
@@ -155,24 +155,16 @@ struct RaftDriverComponents {
 impl Member {
     /// Starts the member with the data in `data_dir`. The caller must keep `data_dir` while the member runs. Returns as
     /// soon as the threads run; [`Member::wait_ready`] waits until the member can serve.
-    pub fn start(config: &Config, data_dir: &DataDir) -> Result<Arc<Self>, StartError> {
-        Self::start_with_options(config, &StartOptions::default(), data_dir)
-    }
-
-    /// Like [`Self::start`], with further settings.
-    pub fn start_with_options(
-        config: &Config,
-        start: &StartOptions,
-        data_dir: &DataDir,
-    ) -> Result<Arc<Self>, StartError> {
+    pub fn start(config: &Config, handles: &Handles, data_dir: &DataDir) -> Result<Arc<Self>, StartError> {
         let options =
-            store::Options { memory_bytes: config.database_memory_bytes, ..store::Options::default() };
+            store::Options { memory_bytes: config.memory.database_bytes, ..store::Options::default() };
         let generations = data_dir.generations();
         let live = generations.remove_stale_databases()?;
         let store = open::open_database(&live.path, &options, &data_dir.wal())?;
         let databases = DatabaseGenerations::new(generations, options, live.path);
         let disk = Arc::new(wal::OsDisk::new(data_dir.wal()));
-        let member = Self::start_with_storage(config, start, store, Some((databases, live.snapshot)), disk)?;
+        let member =
+            Self::start_with_storage(config, handles, store, Some((databases, live.snapshot)), disk)?;
         if let Err(error) = data_dir.mark_wal_created() {
             tracing::warn!(
                 error = error_chain(&error),
@@ -180,6 +172,9 @@ impl Member {
             );
         }
         member.start_control_thread(data_dir)?;
+        if let Some(every) = config.checks.compact_hash_check_time {
+            member.node.content_hashes.enable_compact_hash_check(every);
+        }
         Ok(member)
     }
 
@@ -201,7 +196,7 @@ impl Member {
     /// Like [`Self::start`], with a database and a WAL disk that are already open.
     pub(crate) fn start_with_storage(
         config: &Config,
-        options: &StartOptions,
+        handles: &Handles,
         store: Store,
         databases: Option<(DatabaseGenerations, Option<Position>)>,
         disk: Arc<dyn wal::Disk>,
@@ -209,8 +204,8 @@ impl Member {
         let (databases, snapshot) =
             databases.map(|(databases, snapshot)| (Arc::new(databases), snapshot)).unzip();
         let snapshot = snapshot.flatten();
-        let metrics = Metrics::new(config.registry.clone(), config.slow_apply);
-        let limit = options.memory_limit;
+        let metrics = Metrics::new(handles.registry.clone(), config.api.warning_apply_duration);
+        let limit = config.memory.limit;
         let mut budget = apply::MemoryBudget::for_member(limit.bytes());
         budget.on_spill = Arc::new(move |store| wait_until_rows_fit_at_start(store, limit));
         mvcc::remove_uncommitted_rows(&store, &*budget.on_spill).map_err(apply::OpenError::Mvcc)?;
@@ -221,13 +216,13 @@ impl Member {
         .with_memory_budget(budget);
         let snap = databases.as_deref().map(DatabaseGenerations::snap_dir);
         let member_dir = snap.as_deref().and_then(Path::parent);
-        let write_space = Arc::new(SpaceBudget::new(config.quota_bytes));
+        let write_space = Arc::new(SpaceBudget::new(config.storage.quota_backend_bytes));
         let disk = match member_dir {
             Some(dir) => Arc::new(LogDisk { disk, dir: dir.join("wal"), budget: Arc::clone(&write_space) }),
             None => disk,
         };
         let opened = open_storage(config, machine, snapshot, member_dir, disk, &metrics)?;
-        set_info_gauges(&config.registry, opened.id);
+        set_info_gauges(&handles.registry, opened.id);
         let OpenedStorage { machine, wal, recovered, cluster, id, has_left_cluster, has_recovered } = opened;
         let applied = machine.position().index;
         let mut voters = machine.members().voters();
@@ -239,8 +234,8 @@ impl Member {
             member: id,
             voters,
             learners: if applied == Index(0) { Vec::new() } else { machine.members().learners() },
-            election_ticks: config.election_ticks(),
-            heartbeat_ticks: config.heartbeat_ticks(),
+            election_ticks: config.raft.election_ticks(),
+            heartbeat_ticks: config.raft.heartbeat_ticks(),
             applied,
             boot_nonce: rand::random(),
             seed: rand::random(),
@@ -248,7 +243,7 @@ impl Member {
         };
         let background_jobs = Arc::new(Mailbox::new());
         let outgoing_snapshots =
-            Arc::new(OutgoingSnapshots::new(cluster, snap, Arc::clone(&background_jobs), &config.registry));
+            Arc::new(OutgoingSnapshots::new(cluster, snap, Arc::clone(&background_jobs), &handles.registry));
         let mut replica = Replica::new(
             &replica_config,
             wal.reader(),
@@ -256,9 +251,9 @@ impl Member {
             Arc::clone(&outgoing_snapshots) as _,
         )?;
         replica.set_cancellation_predicate(WriteTicket::is_abandoned);
-        let clock = Arc::clone(&config.clock);
+        let clock = Arc::clone(&handles.clock);
         replica.set_restamp(move |data| command::restamp(data, || Timestamp(clock.wall_ns())));
-        replica.set_memory_limit(options.memory_limit);
+        replica.set_memory_limit(config.memory.limit);
         tracing::info!(
             { "cluster-id" } = %cluster, { "local-member-id" } = %id, applied = applied.0,
             last = recovered.last_index,
@@ -276,18 +271,18 @@ impl Member {
             databases,
             write_space,
         };
-        let member = Self::start_raft(config, options, machine, wal, replica, base)?;
+        let member = Self::start_raft(config, handles, machine, wal, replica, base)?;
         if has_recovered {
             recovery::audit(&member.node);
-        } else if config.force_alone {
-            audit::record_history_change(options.audit.as_ref(), "ForceNewCluster", "--force-new-cluster");
+        } else if config.cluster.force_new_cluster {
+            audit::record_history_change(handles.audit.as_ref(), "ForceNewCluster", "--force-new-cluster");
         }
         Ok(member)
     }
 
     fn start_raft(
         config: &Config,
-        options: &StartOptions,
+        handles: &Handles,
         machine: StateMachine,
         wal: Wal,
         replica: Replica<WriteTicket, ReadTicket>,
@@ -297,50 +292,53 @@ impl Member {
         let member_dir = base.outgoing_snapshots.dir().and_then(|snap| snap.parent()).map(PathBuf::from);
         let shared = Arc::new(SharedStatus::new(machine.position().index).with_member_dir(member_dir));
         let state = Arc::new(ReplicatedStateCell::new(ReplicatedState::new(&machine)));
-        let leader_leases = build_leader_leases(config, Arc::clone(&shared));
+        let leader_leases = build_leader_leases(config, handles, Arc::clone(&shared));
         let wal_reader = wal.reader();
         let wal_retention =
-            WalRetention::measure(&wal_reader, machine.position().index, config.log_bytes_kept);
-        let leader_clock = Arc::new(LeaderClock::new(Arc::clone(&config.clock)));
+            WalRetention::measure(&wal_reader, machine.position().index, config.storage.wal_bytes_kept);
+        let leader_clock = Arc::new(LeaderClock::new(Arc::clone(&handles.clock)));
         let v2_bridge =
-            Arc::new(V2Bridge::new(config.v2_bridge_prefix.as_deref(), Arc::clone(&leader_clock) as _));
+            Arc::new(V2Bridge::new(config.api.v2_bridge_prefix.as_deref(), Arc::clone(&leader_clock) as _));
         v2_bridge.log_startup_notice(&state.load());
         let v2_watches = Arc::new(V2Watches::new(Arc::clone(&v2_bridge)));
-        let memory = Arc::new(MemoryState::new(options, config.database_memory_bytes, id));
+        let memory = Arc::new(MemoryState::new(&config.memory, Arc::clone(&handles.scheduler), id));
         let watch_queue = Arc::new(WatchDispatcher::new(
-            watch::Limits { progress_every: config.watch_progress_every, ..watch::Limits::default() },
+            watch::Limits {
+                progress_every: config.api.watch_progress_notify_interval,
+                ..watch::Limits::default()
+            },
             machine.mvcc(),
             &shared,
             Arc::clone(&v2_watches),
-            config.election,
+            config.raft.election_timeout,
             Arc::clone(&memory),
         ));
         let write_space = Arc::clone(&base.write_space);
         write_space.measure_v3_size(machine.store());
         let authenticator =
-            Arc::new(Authenticator::new(Arc::clone(&config.tokens), Arc::clone(&config.clock)));
-        let peers = peers::open_registry(config, options, &base, &state, &shared, wal.reader());
+            Arc::new(Authenticator::new(Arc::clone(&handles.tokens), Arc::clone(&handles.clock)));
+        let peers = peers::open_registry(config, handles, &base, &state, &shared, wal.reader());
         let (peer_api, content_hashes) = peer_api(&base, &peers, replica.raft_state().commit, &write_space);
         let mut created = None;
         let driver = Driver::start(
-            DriverConfig { tick: config.tick_interval(), waiting_max: WAITING_MAX },
+            DriverConfig { tick: config.raft.tick_interval(), waiting_max: WAITING_MAX },
             replica,
             wal,
             |replica_handle| {
                 let raft_receiver =
-                    RaftReceiver::new(id, replica_handle.clone(), Arc::clone(&peers), &config.registry);
+                    RaftReceiver::new(id, replica_handle.clone(), Arc::clone(&peers), &handles.registry);
                 let transport = Transport::start(
-                    peer_config(config, options, &machine, cluster, id),
+                    peer_config(config, handles, &machine, cluster, id),
                     Arc::new(raft_receiver),
                     Arc::clone(&peer_api) as _,
-                    &config.peers,
+                    &handles.peer_runtime,
                 );
                 let fetcher = build_snapshot_fetcher(&base, &transport, replica_handle.clone(), &shared);
                 let raft_sender = RaftSender::new(
                     Arc::clone(&transport),
                     Arc::clone(&shared),
-                    config.heartbeat,
-                    &config.registry,
+                    config.raft.heartbeat_interval,
+                    &handles.registry,
                 );
                 let components = Components {
                     state,
@@ -375,25 +373,25 @@ impl Member {
         )?;
         let applier = created.expect("the driver creates its sink before it runs");
         let node =
-            Self::build_node(config, options, &base, driver, peers, applier.context().components.clone());
+            Self::build_node(config, handles, &base, driver, peers, applier.context().components.clone());
         peer_api.attach_node(&node);
-        if options.auto_rejoin || options.auto_replace {
-            peer_api.enable_joins(JoinHandler::new(config.election, config.peer_tls.clone()));
+        if config.cluster.rejoins() {
+            peer_api.enable_joins(JoinHandler::new(config.raft.election_timeout, handles.peer_tls.clone()));
         }
         let member = Arc::new(Self::from_components(
-            config,
+            handles,
             base,
             RaftDriverComponents { node, watch_queue, applier },
         ));
-        member.start_backups(config, wal_reader.clone())?;
-        member.start_threads(config, wal_retention, wal_reader)?;
+        member.start_backups(wal_reader.clone())?;
+        member.start_threads(wal_retention, wal_reader)?;
         Ok(member)
     }
 
     /// Combines the driver with the components that the applier uses as well.
     fn build_node(
         config: &Config,
-        options: &StartOptions,
+        handles: &Handles,
         base: &BaseComponents,
         driver: Driver<WriteTicket, ReadTicket>,
         peers: Arc<PeerRegistry>,
@@ -402,28 +400,28 @@ impl Member {
         let (transport, shared) = (Arc::clone(&components.transport), Arc::clone(&components.shared));
         Arc::new(Node {
             components,
-            options: options.clone(),
+            config: config.clone(),
+            handles: handles.clone(),
             driver,
             peers,
-            lease_forwarder: Arc::new(LeaseForwarder::new(transport, shared, config.peers.clone())),
+            lease_forwarder: Arc::new(LeaseForwarder::new(transport, shared, handles.peer_runtime.clone())),
             in_flight: Arc::default(),
             read_batcher: Arc::default(),
             events: parking_lot::Mutex::default(),
-            required_auth: RequiredAuthState::new(config),
+            required_auth: RequiredAuthState::default(),
             guest_rights: GuestRightsCache::default(),
             site_survey: parking_lot::Mutex::default(),
             provisional_history: base.provisional_history,
         })
     }
 
-    fn from_components(config: &Config, base: BaseComponents, driver: RaftDriverComponents) -> Self {
+    fn from_components(handles: &Handles, base: BaseComponents, driver: RaftDriverComponents) -> Self {
         Self {
             node: driver.node,
             watch_queue: driver.watch_queue,
             cluster: base.cluster,
             id: base.id,
-            settings: config.handler_settings(),
-            clock: Arc::clone(&config.clock),
+            clock: Arc::clone(&handles.clock),
             metrics: base.metrics,
             applier: driver.applier,
             outgoing_snapshots: base.outgoing_snapshots,
@@ -436,22 +434,18 @@ impl Member {
             passwords: Arc::new(Passwords::new(passwords::THREADS_MAX, passwords::QUEUE_MAX)),
             background_jobs: base.background_jobs,
             stop_signal: Arc::default(),
-            peers: config.peers.clone(),
+            peers: handles.peer_runtime.clone(),
             threads: Mutex::new(Vec::new()),
             backup_threads: Mutex::new(Vec::new()),
         }
     }
 
-    fn start_threads(
-        &self,
-        config: &Config,
-        wal_retention: WalRetention,
-        wal_reader: WalReader,
-    ) -> Result<(), StartError> {
+    fn start_threads(&self, wal_retention: WalRetention, wal_reader: WalReader) -> Result<(), StartError> {
+        let Node { config, handles, .. } = &*self.node;
         self.start_token_sync();
         let mut threads = self.threads.lock();
-        let (node, tls) = (Arc::clone(&self.node), config.peer_tls.clone());
-        let election = self.settings.election;
+        let (node, tls) = (Arc::clone(&self.node), handles.peer_tls.clone());
+        let election = config.raft.election_timeout;
         threads.push(self.start_thread("peer-monitor", move || {
             peer_monitor::run(&node, tls, election);
         })?);
@@ -466,7 +460,7 @@ impl Member {
         threads.push(self.start_thread("watch", move || watch_queue.serve())?);
         let watch_queue = Arc::clone(&self.watch_queue);
         threads.push(self.start_thread("watch-history", move || watch_queue.read_history())?);
-        let replay_bytes_max = config.replay_bytes_max;
+        let replay_bytes_max = config.storage.replay_bytes_max;
         let (node, id) = (Arc::clone(&self.node), self.id);
         let disks = DiskMonitor::new(
             self.monitored_dirs(),
@@ -488,12 +482,12 @@ impl Member {
             watch_queue: Arc::clone(&self.watch_queue),
             inventory_writer: KeyIndexCacheWriter::new(
                 self.databases.clone(),
-                config.inventory_bytes_min,
+                config.storage.key_index_cache_bytes_min,
                 &self.node.state.load().store,
             ),
             space_monitor: SpaceMonitor::new(
-                SpaceMonitorOptions { member: self.id, auto_disarm: config.auto_disarm },
-                config.quota_bytes,
+                SpaceMonitorOptions { member: self.id, auto_disarm: config.storage.auto_disarm },
+                config.storage.quota_backend_bytes,
             ),
         };
         threads.push(self.start_thread("gc", move || {
@@ -504,15 +498,16 @@ impl Member {
         let (node, stop_signal) = (Arc::clone(&self.node), Arc::clone(&self.stop_signal));
         let periodic_config = PeriodicConfig {
             clock: Arc::clone(&self.clock),
-            election: config.election,
+            election: config.raft.election_timeout,
             this_member: self.local_member_record(config),
             background_jobs: Arc::clone(&self.background_jobs),
             compare_every: config
-                .corrupt_check_every
+                .checks
+                .corrupt_check_time
                 .map_or(FINGERPRINT_CHECK_INTERVAL, |every| every.min(FINGERPRINT_CHECK_INTERVAL)),
-            hash_every: config.corrupt_check_every.unwrap_or(CONTENT_CHECK_INTERVAL),
-            retention: config.retention,
-            registry: config.registry.clone(),
+            hash_every: config.checks.corrupt_check_time.unwrap_or(CONTENT_CHECK_INTERVAL),
+            retention: config.storage.auto_compaction_retention,
+            registry: handles.registry.clone(),
         };
         threads.push(
             self.start_thread("periodic", move || periodic::run(&node, &periodic_config, &stop_signal))?,
@@ -579,18 +574,18 @@ impl Member {
     }
 
     /// Starts the automatic snapshots and the archive, if they are enabled.
-    fn start_backups(&self, config: &Config, wal: WalReader) -> Result<(), StartError> {
-        let options = &self.node.options;
+    fn start_backups(&self, wal: WalReader) -> Result<(), StartError> {
+        let Node { config, handles, .. } = &*self.node;
         let Some(backups) = &config.backups else { return Ok(()) };
         let Some(snap) = self.outgoing_snapshots.dir() else { return Ok(()) };
         let mut threads = self.backup_threads.lock();
         let named = |name: &str| thread::Builder::new().name(name.to_owned());
         let signals = Arc::new(SnapshotArchiveSignals::default());
         let open = |path, retry_timeout| {
-            bucket::Location::open(path, &options.backup_access.clone().with_retry_timeout(retry_timeout))
+            bucket::Location::open(path, &backups.access.clone().with_retry_timeout(retry_timeout))
         };
         let archive =
-            backups.archive.as_ref().map(|path| open(path, archiver::STORE_RETRY_TIMEOUT)).transpose()?;
+            backups.archive_dir.as_ref().map(|path| open(path, archiver::STORE_RETRY_TIMEOUT)).transpose()?;
         if let Some(location) = &archive {
             // Keeps all log entries until it is known how far the archive goes.
             self.node.shared.set_archived_index(Index(0));
@@ -601,11 +596,11 @@ impl Member {
                 cluster: self.cluster,
                 member: self.id,
                 clock: Arc::clone(&self.clock),
-                metrics: ArchiverMetrics::new(&config.registry),
+                metrics: ArchiverMetrics::new(&handles.registry),
                 signals: Arc::clone(&signals),
             };
             let stop_signal = Arc::clone(&self.stop_signal);
-            let work = monitored(&config.registry, "archive", move || archiver.run(&stop_signal));
+            let work = monitored(&handles.registry, "archive", move || archiver.run(&stop_signal));
             threads.push(named("archive").spawn(work)?);
         }
         let snapshot_writer = SnapshotWriter {
@@ -615,18 +610,18 @@ impl Member {
             commit_at_start: self.node.driver.status().commit,
             snap_dir: snap.to_owned(),
             backups: backups.clone(),
-            location: open(&backups.snapshots, schedule::STORE_RETRY_TIMEOUT)?,
+            location: open(&backups.snapshot_dir, schedule::STORE_RETRY_TIMEOUT)?,
             archive,
-            prunes_removed_members: options.auto_rejoin,
+            prunes_removed_members: config.cluster.auto_rejoin,
             cluster: self.cluster,
             member: self.id,
             clock: Arc::clone(&self.clock),
-            metrics: SnapshotWriterMetrics::new(&config.registry, backups.every),
+            metrics: SnapshotWriterMetrics::new(&handles.registry, backups.snapshot_every),
             signals,
             has_pruned_for_space: AtomicBool::new(false),
         };
         let stop_signal = Arc::clone(&self.stop_signal);
-        let work = monitored(&config.registry, "snapshot", move || snapshot_writer.run(&stop_signal));
+        let work = monitored(&handles.registry, "snapshot", move || snapshot_writer.run(&stop_signal));
         threads.push(named("snapshots").spawn(work)?);
         Ok(())
     }
@@ -637,9 +632,9 @@ impl Member {
         let known = self.node.state.load().members.get(self.id);
         MemberRecord {
             id: self.id,
-            name: config.name.clone(),
+            name: config.cluster.name.clone(),
             peer_urls: known.as_ref().map(|member| member.peer_urls.clone()).unwrap_or_default(),
-            client_urls: config.client_urls.clone(),
+            client_urls: config.cluster.advertise_client_urls.clone(),
             learner: known.is_some_and(|member| member.learner),
         }
     }
@@ -675,14 +670,19 @@ fn build_snapshot_fetcher(
     ))
 }
 
-fn build_leader_leases(config: &Config, shared: Arc<SharedStatus>) -> Arc<LeaderLeases> {
-    let metrics = LeaseMetrics::new(&config.registry);
-    Arc::new(LeaderLeases::new(Arc::clone(&config.clock), config.lease_checkpoint_every, metrics, shared))
+fn build_leader_leases(config: &Config, handles: &Handles, shared: Arc<SharedStatus>) -> Arc<LeaderLeases> {
+    let metrics = LeaseMetrics::new(&handles.registry);
+    Arc::new(LeaderLeases::new(
+        Arc::clone(&handles.clock),
+        config.api.lease_checkpoint_interval,
+        metrics,
+        shared,
+    ))
 }
 
 fn peer_config(
     config: &Config,
-    options: &StartOptions,
+    handles: &Handles,
     machine: &StateMachine,
     cluster: ClusterId,
     id: MemberId,
@@ -692,8 +692,8 @@ fn peer_config(
         member: id,
         version: api::version::SERVER.to_owned(),
         peer_urls: machine.members().get(id).map(|member| member.peer_urls).unwrap_or_default(),
-        heartbeat: config.heartbeat,
-        queue_bytes_max: options.memory_limit.plan().peer_queue,
-        tls: config.peer_tls.clone(),
+        heartbeat: config.raft.heartbeat_interval,
+        queue_bytes_max: config.memory.limit.plan().peer_queue,
+        tls: handles.peer_tls.clone(),
     }
 }

@@ -58,20 +58,21 @@ pub(crate) fn open_storage(
     disk: Arc<dyn Disk>,
     metrics: &Metrics,
 ) -> Result<OpenedStorage, StartError> {
+    let initial = &config.initial_cluster;
     let has_log = wal::is_initialized(&disk.list().map_err(StartError::Folder)?);
     if machine.position() == Position::default() && !has_log {
-        let position = match config.beginning {
-            InitialClusterState::Found => {
+        let position = match initial.state {
+            InitialClusterState::New => {
                 Position { index: Index(BOOTSTRAP_INDEX), term: Term(BOOTSTRAP_TERM) }
             }
             // It only knows the members until it receives a snapshot.
-            InitialClusterState::Join => Position::default(),
+            InitialClusterState::Existing => Position::default(),
         };
-        machine.bootstrap(position, &config.founders)?;
+        machine.bootstrap(position, &initial.members)?;
     }
-    let identity = Identity { cluster: config.cluster.0, member: config.member.0, salt: rand::random() };
+    let identity = Identity { cluster: initial.cluster.0, member: initial.member.0, salt: rand::random() };
     let log_config = wal::Config {
-        segment_bytes: config.segment_bytes,
+        segment_bytes: config.storage.wal_segment_bytes,
         observer: Arc::new(WalSyncObserver::new(&metrics.wal_fsync, &metrics.wal_bytes, &metrics.work.syncs)),
         ..wal::Config::new(identity)
     };
@@ -104,13 +105,13 @@ pub(crate) fn open_storage(
         RecoveryFile::Plan.remove(dir)?;
     }
     let removed_before = machine.members().removed_ids().len();
-    if config.force_alone && has_log && machine.position() != Position::default() {
+    if config.cluster.force_new_cluster && has_log && machine.position() != Position::default() {
         // A second fork would end the recovery's announcements. A member that is not in its own list is refused below.
         if let Some(own) = machine.members().get(id).filter(|_| recovery.is_none()) {
             let plan = ForkPlan::new(HistoryId(rand::random()), own, Term(wal.hard_state().term), None);
             recovered.hard_state = force_new_cluster(&mut machine, &mut wal, &plan, provisional)?;
         }
-    } else if config.force_alone {
+    } else if config.cluster.force_new_cluster {
         // An empty member that expelled the others would take their data with them, after a mistake in --data-dir.
         tracing::warn!("--force-new-cluster has no effect: this member has no data yet; check --data-dir");
     }

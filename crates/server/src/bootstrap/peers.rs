@@ -9,14 +9,14 @@ use types::MemberId;
 use wal::WalReader;
 
 use super::BaseComponents;
-use crate::config::{Config, StartOptions};
+use crate::config::{Config, Handles};
 use crate::state::peer_registry::PeerRegistry;
 use crate::state::replicated::ReplicatedStateCell;
 use crate::state::status::SharedStatus;
 
 pub(super) fn open_registry(
     config: &Config,
-    options: &StartOptions,
+    handles: &Handles,
     base: &BaseComponents,
     state: &Arc<ReplicatedStateCell>,
     shared: &Arc<SharedStatus>,
@@ -37,22 +37,24 @@ pub(super) fn open_registry(
         let before = saved.clone();
         saved.add_choice_of(&serde_json::from_slice(&json).unwrap_or_default());
         if saved != before && Some(dir) == shared.member_dir() {
-            audit::record_history_change(options.audit.as_ref(), "Unfence", "its history is kept");
+            audit::record_history_change(handles.audit.as_ref(), "Unfence", "its history is kept");
         }
     }
-    drop(options.audit.clone().map(|log| shared.audit.set(log)));
+    drop(handles.audit.clone().map(|log| shared.audit.set(log)));
     let mut identity = MemberStatus::default();
-    (identity.name, identity.cluster, identity.member) = (Some(config.name.clone()), base.cluster, base.id);
+    (identity.name, identity.cluster, identity.member) =
+        (Some(config.cluster.name.clone()), base.cluster, base.id);
     identity.process = Some(rand::random());
-    identity.rejoins = options.auto_rejoin || options.auto_replace && members::is_rejoined_member_id(base.id);
+    identity.rejoins =
+        config.cluster.auto_rejoin || config.cluster.auto_replace && members::is_rejoined_member_id(base.id);
     let registry = PeerRegistry {
         identity,
         state: Arc::clone(state),
         shared: Arc::clone(shared),
         wal,
-        clock: Arc::clone(&config.clock),
+        clock: Arc::clone(&handles.clock),
         life_cycle: Running::new(std::time::Instant::now(), base.id, saved, base.has_left_cluster).into(),
-        condition: options.condition.clone(),
+        condition: handles.condition.clone(),
         changed: tokio::sync::Notify::new(),
     };
     Arc::new(registry)

@@ -20,7 +20,7 @@ use parking_lot::Mutex;
 use store::Store;
 use types::MemberId;
 
-use crate::config::StartOptions;
+use crate::config::MemoryConfig;
 use crate::state::replicated::ReplicatedState;
 use crate::state::status::SharedStatus;
 
@@ -36,7 +36,7 @@ pub(crate) struct MemoryState {
     pub(crate) scheduler: Arc<Scheduler>,
     flags: MemoryFlags,
     plan: Arc<ArcSwap<MemoryPlan>>,
-    pub(crate) allows_growth: bool,
+    pub(crate) refuse_growth: bool,
     pub(crate) allows_large_v2_listings: bool,
     /// [`apply::StateMachine::resident_bytes`] after the last batch.
     resident: AtomicUsize,
@@ -56,15 +56,13 @@ pub(crate) struct MemoryState {
 }
 
 impl MemoryState {
-    pub(crate) fn new(options: &StartOptions, database_bytes: usize, me: MemberId) -> Self {
-        let (limit, allows_growth) = (options.memory_limit, options.allows_growth);
+    pub(crate) fn new(config: &MemoryConfig, scheduler: Arc<Scheduler>, me: MemberId) -> Self {
+        let MemoryConfig { limit, refuse_growth, .. } = *config;
         let mut flags = MemoryFlags::default();
-        flags.database = (!options.shrinks_caches).then_some(database_bytes);
+        flags.database = (!config.shrinks_caches).then_some(config.database_bytes);
         let plan = MemoryPlan::new(limit.bytes(), flags, 0);
-        let capacity = plan.keys.filter(|_| !allows_growth);
-        let without_clients = || Scheduler::new(admission::Config::default(), &telemetry::Registry::new());
-        let (scheduler, gauge) =
-            (options.scheduler.clone().unwrap_or_else(without_clients), MemoryGauge::new(limit));
+        let capacity = plan.keys.filter(|_| refuse_growth);
+        let gauge = MemoryGauge::new(limit);
         let plan = Arc::new(ArcSwap::from_pointee(plan));
         let shared_plan = Arc::clone(&plan);
         scheduler.client_pool().set_gauge(move || (**shared_plan.load(), gauge.free_bytes()));
@@ -76,8 +74,8 @@ impl MemoryState {
             gauge: MemoryGauge::new(limit),
             flags,
             plan,
-            allows_growth,
-            allows_large_v2_listings: options.allows_large_v2_listings,
+            refuse_growth,
+            allows_large_v2_listings: config.allows_large_v2_listings,
             resident: AtomicUsize::new(0),
             resident_min: AtomicUsize::new(usize::MAX),
             resident_peak: AtomicUsize::new(0),
@@ -92,7 +90,7 @@ impl MemoryState {
 
     /// How many resident bytes this member can hold. `None` if it has no limit, or allows any growth.
     pub(crate) fn capacity(&self) -> Option<usize> {
-        self.plan().keys.filter(|_| !self.allows_growth)
+        self.plan().keys.filter(|_| self.refuse_growth)
     }
 
     /// What `state` leaves of the capacity, also if any growth is allowed. `None` without a limit.
@@ -125,7 +123,7 @@ impl MemoryState {
         let freed = self.resident_peak.fetch_max(bytes, Ordering::Relaxed).saturating_sub(bytes);
         let freed = self.freed_peak.fetch_max(freed, Ordering::Relaxed).max(freed);
         let limit = self.limit.bytes();
-        let plan_for = |bytes| MemoryPlan::new(limit, self.flags, if self.allows_growth { 0 } else { bytes });
+        let plan_for = |bytes| MemoryPlan::new(limit, self.flags, if self.refuse_growth { bytes } else { 0 });
         let may_have_gaps = freed > MEASURE_STEP_BYTES && self.loadable_bytes_max().is_some();
         let used = may_have_gaps.then(|| self.gauge.used_fraction()).flatten().unwrap_or(0.0)
             * limit.unwrap_or(0) as f64;
@@ -157,7 +155,7 @@ impl MemoryState {
     /// Whether so many more bytes fit the smallest voter, and beside all that this member uses.
     pub(crate) fn has_room_for(&self, bytes: usize) -> bool {
         self.resident_bytes() + bytes < self.cluster_capacity.load(Ordering::Relaxed)
-            && (self.allows_growth || self.can_spare(bytes))
+            && (!self.refuse_growth || self.can_spare(bytes))
     }
 
     /// Whether so many more bytes leave the reserve of the plan free.
@@ -199,7 +197,7 @@ impl MemoryState {
 
     /// The resident bytes above which loading a snapshot would get this member killed.
     pub(crate) fn loadable_bytes_max(&self) -> Option<usize> {
-        self.plan().loadable_keys.filter(|_| !self.allows_growth)
+        self.plan().loadable_keys.filter(|_| self.refuse_growth)
     }
 
     /// Whether the state of a snapshot can be loaded while this one is in use.

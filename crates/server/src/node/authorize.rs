@@ -103,7 +103,7 @@ impl Node {
     /// See [`api::Member::requires_v2_root`].
     pub(crate) fn requires_v2_root(&self) -> bool {
         let replicated = self.state.load();
-        replicated.v2_auth.is_enabled() && !replicated.auth.is_enabled() && !self.options.waives_v2_root
+        replicated.v2_auth.is_enabled() && !replicated.auth.is_enabled() && self.config.auth.require_v2_root
     }
 
     /// Admits only callers that are users.

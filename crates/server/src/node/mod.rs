@@ -17,7 +17,7 @@ use stdx::error_chain;
 use tokio::sync::oneshot;
 use types::{Author, MemberHealth, MemberId, MembershipError, SiteSurvey};
 
-use crate::config::StartOptions;
+use crate::config::{Config, Handles};
 use crate::lease::forward::LeaseForwarder;
 use crate::node::required_auth::RequiredAuthState;
 use crate::raft::components::Components;
@@ -30,7 +30,8 @@ use crate::state::ticket::{ConfirmedLeader, ReadTicket, WriteTicket};
 /// The components of a member that requests and background tasks share: state, Raft, connections, and more.
 pub(crate) struct Node {
     pub(crate) components: Components,
-    pub(crate) options: StartOptions,
+    pub(crate) config: Config,
+    pub(crate) handles: Handles,
     pub(crate) driver: Driver<WriteTicket, ReadTicket>,
     pub(crate) peers: Arc<PeerRegistry>,
     pub(crate) lease_forwarder: Arc<LeaseForwarder>,
@@ -54,9 +55,9 @@ impl Deref for Node {
 }
 
 impl Node {
-    /// [`types::LEVEL`], or a lower [`StartOptions::level_max`].
+    /// [`types::LEVEL`], or a lower `--max-level`.
     pub(crate) fn announced_level(&self) -> u32 {
-        self.options.level_max.unwrap_or(types::LEVEL).min(types::LEVEL)
+        self.config.cluster.max_level.unwrap_or(types::LEVEL).min(types::LEVEL)
     }
 
     /// Waits until this member has applied everything that was committed at the time of the call. Returns which
@@ -86,7 +87,7 @@ impl Node {
     ) -> Option<Arc<audit::Record>> {
         let mut origin = audit::Origin::default();
         origin.api = api;
-        let record = audit::Record::new(Arc::clone(self.options.audit.as_ref()?), origin);
+        let record = audit::Record::new(Arc::clone(self.handles.audit.as_ref()?), origin);
         record.entry().set_operation(operation);
         record.entry().answer(audit::Verdict::Ok);
         Some(record)
@@ -130,8 +131,11 @@ impl Node {
         (health.applied, health.lag) = (self.shared.applied_index(), self.peers.lag());
         health.is_full = self.write_space.is_full() || self.memory.is_too_small_to_vote();
         health.is_corrupt = self.shared.is_corrupt();
-        let allowed =
-            self.state.load().members.validate_site(self.peers.identity.member, self.options.site.as_ref());
+        let allowed = self
+            .state
+            .load()
+            .members
+            .validate_site(self.peers.identity.member, self.config.cluster.site.as_ref());
         let sites = self.state.load().members.sites();
         health.unreached =
             sites.site_peers(self.peers.identity.member).find(|peer| self.connected_since(*peer).is_none());

@@ -10,20 +10,13 @@ use api::{ApiError, RefusalKind};
 use parking_lot::Mutex;
 use types::{MemberCondition, MemberState, NextStep};
 
-use crate::config::Config;
 use crate::node::Node;
 
-/// What a member needs in order to require authentication, and to turn it on.
+/// How far a member that requires authentication has come with turning it on.
+#[derive(Default)]
 pub(crate) struct RequiredAuthState {
-    pub(crate) bcrypt_cost: u32,
     /// Why authentication is still off. It is set only after a linearizable read, so a member that replays its log has none.
     pub(crate) condition: Mutex<Option<MemberCondition>>,
-}
-
-impl RequiredAuthState {
-    pub(crate) fn new(config: &Config) -> Self {
-        Self { bcrypt_cost: config.bcrypt_cost, condition: Mutex::default() }
-    }
 }
 
 /// The condition of a member whose leader needs no help.
@@ -37,7 +30,7 @@ pub(crate) fn leader_enables_auth() -> MemberCondition {
 impl Node {
     /// Whether this member has `--initial-root-password-file`.
     pub(crate) fn requires_auth(&self) -> bool {
-        self.options.initial_root_password.is_some()
+        self.config.auth.initial_root_password.is_some()
     }
 
     /// Whether it requires authentication, and v3 has none. With v3's, v2 has some too.

@@ -157,7 +157,7 @@ impl Member {
         read: SizeLimitedReadFn<Q, T>,
         size: fn(&T) -> usize,
     ) -> Result<Result<T, ReadError>, ApiError> {
-        let mut response_max = self.settings.limits.response_bytes_max;
+        let mut response_max = self.node.config.api.limits.response_bytes_max;
         let is_scan = cost.keys > READ_KEYS_MAX;
         let unreserved_max =
             if is_scan { QueueKind::MEDIUM_RESPONSE_BYTES_MAX } else { QueueKind::SMALL_RESPONSE_BYTES_MAX };
@@ -216,7 +216,8 @@ impl Member {
         // Kubernetes sends every update with a read for the case that it fails. An estimate would read that value too.
         let has_capacity = |request: &Request| {
             self.node.in_flight.write_count()
-                < self.node.memory.plan().unreserved_responses / self.settings.limits.request_bytes_max.max(1)
+                < self.node.memory.plan().unreserved_responses
+                    / self.node.config.api.limits.request_bytes_max.max(1)
                 && !request.scheduler().is_backlog_above(memory::MemoryPlan::UNRESERVED_BACKLOG_DIVISOR)
         };
         if rows.is_empty() || rows.is_single_key() && Request::with_current(has_capacity) != Some(false) {
@@ -269,7 +270,7 @@ impl Member {
             Ok(permit)
         });
         loop {
-            match tokio::time::timeout(self.settings.request_timeout, &mut admitted).await {
+            match tokio::time::timeout(self.node.config.raft.request_timeout(), &mut admitted).await {
                 Ok(permit) => return permit.map(Some).map_err(queue_full_error),
                 Err(_) if self.node.shared.has_failed_or_was_removed() => return Err(ApiError::Stopped),
                 Err(_) if self.node.shared.leader() == MemberId(0) => return Err(self.timeout_error()),

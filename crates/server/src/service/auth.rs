@@ -135,7 +135,7 @@ impl Member {
                 "a password of fewer than {PASSWORD_BYTES_ADVISED} bytes was set"
             );
         }
-        self.passwords.hash(password, self.settings.bcrypt_cost).await.map_err(map_busy_error)
+        self.passwords.hash(password, self.node.config.auth.bcrypt_cost).await.map_err(map_busy_error)
     }
 
     async fn authenticate(&self, login: Login) -> Result<Reply<AuthReply>, ApiError> {
@@ -148,7 +148,7 @@ impl Member {
             let known = self.node.state.load().auth.password_hash(name);
             if matches!(known, Err(AuthOpError::Failed)) {
                 self.passwords
-                    .verify_unknown_user(&login, self.settings.bcrypt_cost)
+                    .verify_unknown_user(&login, self.node.config.auth.bcrypt_cost)
                     .await
                     .map_err(map_busy_error)?;
             }

@@ -127,14 +127,14 @@ impl Member {
         let is_learner = matches!(change, Change::Add(member) if member.learner);
         let (sites, mut counted) = (replicated.members.sites(), replicated.members.learners());
         counted.retain(|learner| sites.site_of(*learner).is_none());
-        if is_learner && counted.len() >= self.settings.learners_max {
+        if is_learner && counted.len() >= self.node.config.cluster.max_learners {
             return Err(ApiError::TooManyLearners);
         }
         Ok(())
     }
 
     fn check_strict_reconfig(&self, change: &Change) -> Result<(), ApiError> {
-        if !self.settings.strict_reconfiguration || matches!(change, Change::Update { .. }) {
+        if !self.node.config.cluster.strict_reconfig_check || matches!(change, Change::Update { .. }) {
             return Ok(());
         }
         let members = self.node.state.load_full().members.list();
@@ -155,7 +155,7 @@ impl Member {
         if !self.node.state.load().members.voters().contains(&target) {
             return Err(ApiError::BadTransferee);
         }
-        let deadline = Instant::now() + self.settings.request_timeout;
+        let deadline = Instant::now() + self.node.config.raft.request_timeout();
         tracing::info!(
             { "local-member-id" } = %self.id, { "transferee-member-id" } = %target,
             "leadership transfer starting"

@@ -77,7 +77,7 @@ impl JoinHandler {
         request: JoinRequest,
     ) -> Result<(MemberId, Vec<MemberRecord>), JoinError> {
         let mut progress = self.progress.try_lock().map_err(|_| JoinError::Busy)?;
-        if request.token != node.options.cluster_token {
+        if request.token != node.config.cluster.initial_cluster_token {
             return Err(JoinError::OtherToken);
         }
         if !node.shared.is_confirmed_leader()
@@ -103,7 +103,7 @@ impl JoinHandler {
             return Err(JoinError::NoTls);
         }
         let old = match context.plan(&request.name, &new) {
-            Err(RejoinDenial::NoSuchVoter) if node.options.auto_rejoin => {
+            Err(RejoinDenial::NoSuchVoter) if node.config.cluster.auto_rejoin => {
                 return Err(JoinError::OpenPeerPort);
             }
             old => old?,
@@ -151,9 +151,9 @@ impl JoinHandler {
             }
         }
         context.peers = peer_connectivity(node, node.peers.identity.member);
-        context.admits_new_names = node.options.auto_rejoin
-            && !node.options.is_peer_port_open.load(std::sync::atomic::Ordering::Relaxed);
-        context.founders.clone_from(&node.options.founders);
+        context.admits_new_names = node.config.cluster.auto_rejoin
+            && !node.handles.is_peer_port_open.load(std::sync::atomic::Ordering::Relaxed);
+        context.founders.clone_from(&node.config.initial_cluster.bootstrap_names);
         context
     }
 

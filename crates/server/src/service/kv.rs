@@ -80,7 +80,8 @@ impl Member {
             && query.order != SortOrder::Descend
             && !query.mod_bounds.is_bounded()
             && !query.create_bounds.is_bounded();
-        let mut paged = (query, if is_plain { page_bytes } else { self.settings.limits.response_bytes_max });
+        let mut paged =
+            (query, if is_plain { page_bytes } else { self.node.config.api.limits.response_bytes_max });
         for _ in 0..AUTH_ATTEMPTS_MAX {
             let authorization = self.node.authorize(caller)?;
             authorization.permissions.check_read(&paged.0.range).map_err(auth_error)?;

@@ -77,7 +77,7 @@ impl Member {
         self.authorize_lease_keys(caller, |permissions, leases| {
             ids.iter().all(|id| permissions.can_write_all(|from| leases.seek_key(*id, from)))
         })?;
-        let deadline = Instant::now() + self.settings.request_timeout;
+        let deadline = Instant::now() + self.node.config.raft.request_timeout();
         let mut times = Vec::with_capacity(ids.len());
         for ids in ids.chunks(FORWARDED_IDS_MAX) {
             let mut answers = self.query_leader_with_retry(LeaseQuery::KeepAlive, ids, deadline).await?;
@@ -151,7 +151,7 @@ impl Member {
 
     /// Asks the leader for the remaining time of a lease, until no pending entry grants or ends it.
     async fn query_time_left(&self, id: LeaseId) -> Result<Option<i64>, ApiError> {
-        let deadline = Instant::now() + self.settings.request_timeout;
+        let deadline = Instant::now() + self.node.config.raft.request_timeout();
         loop {
             let left = self.query_leader_with_retry(LeaseQuery::TimeLeft, &[id], deadline).await?.pop();
             if left != Some(RETRY) {
@@ -192,7 +192,7 @@ impl Member {
     }
 
     async fn confirm_leader(&self) -> Result<ConfirmedLeader, ApiError> {
-        match timeout(self.settings.request_timeout, self.node.confirm_leader()).await {
+        match timeout(self.node.config.raft.request_timeout(), self.node.confirm_leader()).await {
             Ok(Ok(Some(leader))) => Ok(leader),
             Ok(Err(why)) => Err(map_queue_error(why)),
             Ok(Ok(None)) if self.node.shared.has_failed_or_was_removed() => Err(ApiError::Stopped),
@@ -236,8 +236,8 @@ impl Member {
 
     /// The minimum TTL in seconds: one and a half election timeouts, rounded as in etcd.
     fn min_lease_ttl(&self) -> i64 {
-        let heartbeat = self.settings.heartbeat.max(Duration::from_millis(1));
-        let ticks = self.settings.election.as_millis() / heartbeat.as_millis();
+        let heartbeat = self.node.config.raft.heartbeat_interval.max(Duration::from_millis(1));
+        let ticks = self.node.config.raft.election_timeout.as_millis() / heartbeat.as_millis();
         let least_ms = 3 * ticks / 2 * heartbeat.as_millis();
         i64::try_from(least_ms.div_ceil(1000)).unwrap_or(i64::MAX)
     }

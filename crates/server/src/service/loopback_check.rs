@@ -17,7 +17,7 @@ impl Member {
         // A learner that runs has found a way, such as a tunnel.
         let is_proven = matches!(change, Change::Promote(id) if peer_connectivity(&self.node, self.id).connected.contains(id));
         let has_loopback = voters.iter().chain([&changed]).any(|voter| routable_urls(voter).is_empty());
-        if !self.settings.strict_reconfiguration || is_proven || !has_loopback {
+        if !self.node.config.cluster.strict_reconfig_check || is_proven || !has_loopback {
             return Ok(());
         }
         let mut located = Vec::new();

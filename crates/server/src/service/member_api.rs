@@ -221,12 +221,12 @@ implement_calls! {
             member.check_health(consistency).await;
         async fn reports() -> Vec<MemberVersionReport> = member_reports::collect_member_reports(&member.node, member.id).await;
         async fn draining() -> () = member.lock_calls.wait_draining().await;
-        async fn wait_for_election() -> () = member.node.shared.wait_for_election(member.settings.election).await;
+        async fn wait_for_election() -> () = member.node.shared.wait_for_election(member.node.config.raft.election_timeout).await;
     }
 
     unchecked {
         fn header() -> Header = member.response_header(member.revision());
-        fn limits() -> Limits = member.settings.limits;
+        fn limits() -> Limits = member.node.config.api.limits;
         fn allows_large_v2_listings() -> bool = member.node.memory.allows_large_v2_listings;
         fn spare_key_memory_bytes() -> Option<isize> = member.node.memory.spare_bytes(&member.node.state.load());
         fn unreleased_key_memory_bytes() -> usize = member.node.memory.fragmented_bytes();
@@ -238,11 +238,11 @@ implement_calls! {
         fn is_cut_off() -> bool = member.node.shared.is_cut_off();
         fn requires_v2_root() -> bool = member.node.requires_v2_root();
         fn has_leader() -> bool = member.node.shared.leader() != MemberId(0);
-        fn is_learner() -> bool = member.node.options.site.is_none() && member.node.state.load().members.is_learner(member.id);
+        fn is_learner() -> bool = member.node.config.cluster.site.is_none() && member.node.state.load().members.is_learner(member.id);
         fn auth_enabled() -> bool = member.node.state.load().auth.is_enabled();
         // Invalid credentials are reported when the request is executed.
         fn identify_caller(caller: &Caller) -> () = drop(member.node.identify_caller(caller));
-        fn v2_enabled() -> bool = member.settings.v2_enabled;
+        fn v2_enabled() -> bool = member.node.config.api.enable_v2;
         fn v2_recent_events(after: u64) -> Option<(u64, Vec<Arc<v2::Event>>)> =
             member.node.v2_bridge.key_layout().is_none().then(|| member.node.state.load().v2.recent_events(after));
         fn v2_auth() -> Option<&dyn V2Auth> = Some(member);

@@ -158,13 +158,15 @@ const POLLED_GAUGES: &[PolledGauge] = &[
     ("kvorum_api_without_auth", "1 if v2 is served and has authentication, but v3 has none.", |member| {
         let replicated = member.node.state.load();
         bool_to_gauge(
-            member.settings.v2_enabled && replicated.v2_auth.is_enabled() && !replicated.auth.is_enabled(),
+            member.node.config.api.enable_v2
+                && replicated.v2_auth.is_enabled()
+                && !replicated.auth.is_enabled(),
         )
     }),
     (
         "kvorum_auto_compaction_enabled",
         "1 if this member has --auto-compaction-retention, else 0.",
-        |member| bool_to_gauge(member.settings.retention != Retention::All),
+        |member| bool_to_gauge(member.node.config.storage.auto_compaction_retention != Retention::All),
     ),
     ("kvorum_disk_low", "1 while this member refuses writes because its disk is almost full.", |member| {
         bool_to_gauge(member.node.write_space.is_disk_low())
@@ -255,7 +257,7 @@ impl Metrics {
             .counter("kvorum_log_lines_dropped_total", help, &[])
             .absolute(telemetry::dropped_log_lines());
         let help = "Lines that the audit log did not get, because its output was too slow or failed.";
-        let lost = member.node.options.audit.as_ref().map_or(0, |audit| audit.lost_lines());
+        let lost = member.node.handles.audit.as_ref().map_or(0, |audit| audit.lost_lines());
         self.registry.counter("kvorum_audit_lines_lost_total", help, &[]).absolute(lost);
         update_storage_gauges(&self.registry, member);
         update_limit_gauges(&self.registry, member);
@@ -273,7 +275,7 @@ impl Metrics {
         for site in &*shown {
             let (label, members) = (site.to_string(), survey.members_of(Some(site)));
             let gauge = |name, help, value| self.registry.gauge(name, help, &[("site", &label)]).set(value);
-            if member.node.options.site.as_ref().is_some_and(|own| own.name == *site) {
+            if member.node.config.cluster.site.as_ref().is_some_and(|own| own.name == *site) {
                 gauge("kvorum_site_info", "1 for the site of this member.", 1.0);
             }
             let is_active = survey.sites.active.as_ref() == Some(site);

@@ -110,7 +110,7 @@ impl Member {
         record: Option<Arc<audit::Record>>,
         client_write: Option<&Command>,
     ) -> Result<Outcome, ApiError> {
-        if data.len() > self.settings.limits.request_bytes_max {
+        if data.len() > self.node.config.api.limits.request_bytes_max {
             return Err(ApiError::RequestTooLarge);
         }
         if self.node.shared.has_failed_or_was_removed() {
@@ -132,7 +132,8 @@ impl Member {
                 self.node.schedule_raft_step();
             }
             let mut unanswered = FailedProposalGuard(Some(&self.metrics.proposals_failed));
-            let deadline = *deadline.get_or_insert_with(|| Instant::now() + self.settings.request_timeout);
+            let deadline =
+                *deadline.get_or_insert_with(|| Instant::now() + self.node.config.raft.request_timeout());
             let outcome = timeout_at(deadline.into(), outcome).await;
             unanswered.0 = None;
             if let Some(admitted) = large_since {

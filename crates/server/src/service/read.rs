@@ -20,7 +20,7 @@ struct FailedReadGuard<'a>(Option<(&'a Member, Instant)>);
 impl Drop for FailedReadGuard<'_> {
     fn drop(&mut self) {
         if let Some((member, _)) =
-            self.0.filter(|(member, began)| began.elapsed() > 2 * member.settings.heartbeat)
+            self.0.filter(|(member, began)| began.elapsed() > 2 * member.node.config.raft.heartbeat_interval)
         {
             member.metrics.read_indexes_failed.increment(1);
             member.metrics.work.slow_reads.increment(1);
@@ -52,7 +52,7 @@ impl Member {
     pub(crate) async fn read_index(&self) -> Result<ConfirmedLeader, ApiError> {
         self.wait_for_leader_on_standby().await?;
         let mut unconfirmed = FailedReadGuard(Some((self, Instant::now())));
-        match timeout(self.settings.request_timeout, self.node.read_index()).await {
+        match timeout(self.node.config.raft.request_timeout(), self.node.read_index()).await {
             Ok(Ok(Some(leader))) => {
                 unconfirmed.0 = None;
                 Ok(leader)
@@ -75,7 +75,7 @@ impl Member {
             let mut cut_off = shared.cut_off.subscribe();
             tokio::select! {
                 () = shared.wait_for_leader_change(MemberId(0)) => Ok(()),
-                _ = timeout(self.settings.request_timeout, cut_off.wait_for(|is_cut_off| *is_cut_off)) => Err(ApiError::cut_off()),
+                _ = timeout(self.node.config.raft.request_timeout(), cut_off.wait_for(|is_cut_off| *is_cut_off)) => Err(ApiError::cut_off()),
             }
         })
         .await
@@ -93,9 +93,9 @@ impl Member {
         if leader == MemberId(0) {
             return ApiError::TimedOut;
         }
-        let waited = self.settings.request_timeout;
+        let waited = self.node.config.raft.request_timeout();
         let led = shared.leader_uptime();
-        if led < waited && waited < led + 2 * self.settings.election {
+        if led < waited && waited < led + 2 * self.node.config.raft.election_timeout {
             return ApiError::TimedOutLeaderFailed;
         }
         let is_reached = if leader == self.id {

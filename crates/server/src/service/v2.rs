@@ -77,7 +77,7 @@ impl Member {
         if shared.is_corrupt() {
             return Err(ApiError::Corrupt);
         }
-        if shared.is_leaderless_for(self.settings.election) {
+        if shared.is_leaderless_for(self.node.config.raft.election_timeout) {
             return Err(ApiError::NoLeader);
         }
         if watch.stream && watch.since.is_some() {
@@ -143,7 +143,8 @@ impl Member {
 
     async fn measure_v2_response(&self, get: &Get, page: &Page) -> Result<ListingSize, ApiError> {
         // Each key repeats the path of its directory, so a copy can be far larger than the tree.
-        let copied_max = self.settings.limits.response_bytes_max.max(self.node.state.load().v2.tree_bytes());
+        let copied_max =
+            self.node.config.api.limits.response_bytes_max.max(self.node.state.load().v2.tree_bytes());
         // Each step costs less than the read that it admits.
         for bytes_max in [INLINE_BYTES_MAX, QueueKind::MEDIUM_RESPONSE_BYTES_MAX, usize::MAX] {
             let (get, page, mut max) = (get.clone(), page.clone(), ListingSize::at_most(bytes_max));

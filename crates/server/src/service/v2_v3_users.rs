@@ -60,7 +60,7 @@ impl Member {
         let known = self.node.state.load().auth.password_hash(&login.name);
         let Ok((Some(hash), revision)) = known else {
             self.passwords
-                .verify_unknown_user(login, self.settings.bcrypt_cost)
+                .verify_unknown_user(login, self.node.config.auth.bcrypt_cost)
                 .await
                 .map_err(map_busy_error)?;
             return Ok(None);

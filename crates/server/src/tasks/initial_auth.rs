@@ -30,7 +30,7 @@ const STEP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Runs until it is dropped.
 pub(crate) async fn run(node: &Node) {
-    let Some(password) = &node.options.initial_root_password else { return std::future::pending().await };
+    let Some(password) = &node.config.auth.initial_root_password else { return std::future::pending().await };
     let me = node.peers.identity.member;
     loop {
         if !node.lacks_required_auth() {
@@ -98,7 +98,7 @@ fn report(node: &Node, condition: Option<MemberCondition>) {
 async fn enable(node: &Node, password: &InitialRootPassword, term: Term) -> Option<()> {
     let hash = match password {
         InitialRootPassword::Plain(plain) => {
-            Passwords::new(1, QUEUE_MAX).hash(plain.clone(), node.required_auth.bcrypt_cost).await.ok()?
+            Passwords::new(1, QUEUE_MAX).hash(plain.clone(), node.config.auth.bcrypt_cost).await.ok()?
         }
         InitialRootPassword::Hash(hash) => String::from_utf8_lossy(hash.expose()).into_owned(),
         InitialRootPassword::Unusable(_) => return None,

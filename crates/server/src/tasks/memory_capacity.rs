@@ -30,7 +30,7 @@ struct PeerCapacity {
 /// Runs until it is dropped.
 pub(crate) async fn run(node: &Node) {
     let (memory, mut peers, mut logged) = (&node.memory, BTreeMap::new(), [None::<Instant>; 2]);
-    if memory.allows_growth {
+    if !memory.refuse_growth {
         return std::future::pending().await;
     }
     loop {

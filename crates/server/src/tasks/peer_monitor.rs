@@ -113,7 +113,7 @@ impl PeerMonitor<'_> {
         seen.is_ready = node.shared.is_ready.load(Ordering::Acquire);
         seen.is_leader = node.shared.is_confirmed_leader();
         seen.health = node.health();
-        seen.site.clone_from(&node.options.site);
+        seen.site.clone_from(&node.config.cluster.site);
         seen.has_sites_level = node.state.load().level() >= types::SITES_LEVEL;
         seen
     }

@@ -48,20 +48,20 @@ pub(super) async fn survey(
     tls: Option<Arc<tls::Client>>,
     request: u64,
 ) -> Result<Survey, RequestError> {
-    let options = &node.options;
+    let config = &node.config;
     let (replicated, mut survey) = (node.state.load_full(), Survey::default());
     let (members, sites) =
         members_at_log_end(&replicated.store, &node.peers.wal, node.shared.commit_index())?;
     (survey.request, survey.own) = (request, node.peers.status());
     let own = members
         .iter()
-        .chain(&options.listed_members)
+        .chain(&config.initial_cluster.listed_members)
         .filter(|member| Some(&member.name) == survey.own.name.as_ref());
     let own_urls: BTreeSet<_> = own.flat_map(|member| member.peer_urls.clone()).collect();
     survey.own.members = members;
     if own_urls.len() > 1 {
         survey.follow_move(
-            &options.listed_members,
+            &config.initial_cluster.listed_members,
             &StatusPoller::ask_once(tls.clone(), Vec::from_iter(own_urls)).await,
         );
     }
@@ -72,8 +72,7 @@ pub(super) async fn survey(
     let mut facts = MemberFacts::default();
     facts.revision = replicated.mvcc.revision().0;
     facts.leased_keys = replicated.leases.ids().into_iter().map(|id| replicated.leases.key_count(id)).sum();
-    (facts.grows_back, facts.is_disk_low) =
-        (options.auto_rejoin || options.auto_replace, node.write_space.is_disk_low());
+    (facts.grows_back, facts.is_disk_low) = (config.cluster.rejoins(), node.write_space.is_disk_low());
     facts.level = Some(replicated.level());
     facts.lag = node.peers.lag();
     survey.facts = Some(facts);

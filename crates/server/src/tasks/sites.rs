@@ -36,12 +36,12 @@ pub(crate) async fn survey(node: &Node) -> SiteSurvey {
 
 /// Returns whether it has succeeded.
 pub(super) async fn publish_site(node: &Node) -> bool {
-    let site = node.options.site.as_ref().map(|site| site.name.to_string()).unwrap_or_default();
+    let site = node.config.cluster.site.as_ref().map(|site| site.name.to_string()).unwrap_or_default();
     tracing::info!(
         site,
         "publishing the site of this member, because its flags differ from what the cluster has recorded"
     );
-    let change = SiteChange::Set(node.peers.identity.member, node.options.site.clone());
+    let change = SiteChange::Set(node.peers.identity.member, node.config.cluster.site.clone());
     propose(node, change.encode_with_author(&Author::Member), ProposalKind::Normal).await
 }
 

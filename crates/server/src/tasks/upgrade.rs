@@ -35,7 +35,7 @@ pub(crate) fn version_json(
         "health": node.map(Node::health), "memoryCapacity": node.and_then(|node| node.memory.capacity()),
         "residentBytes": node.map(|node| node.memory.resident_bytes()),
     });
-    if let Some(password) = node.and_then(|node| node.options.initial_root_password.as_ref()) {
+    if let Some(password) = node.and_then(|node| node.config.auth.initial_root_password.as_ref()) {
         fields["enablesAuth"] = (!matches!(password, InitialRootPassword::Unusable(_))).into();
     }
     fields.to_string()

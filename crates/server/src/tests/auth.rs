@@ -43,7 +43,8 @@ async fn member_with_auth() -> (TestDisks, Arc<Member>, Caller) {
 
 async fn member_with_token_provider(tokens: Tokens) -> (TestDisks, Arc<Member>, Caller) {
     let disks = TestDisks::new();
-    let member = disks.start_member(&Config { tokens: Arc::new(tokens), ..single_member_config() }).await;
+    let handles = Handles { tokens: Arc::new(tokens), ..test_handles() };
+    let member = disks.start_member_with(&single_member_config(), &handles).await;
     let anonymous = Caller::default();
     let add = |name: &str| AuthRequest::UserAdd {
         name: name.into(),
@@ -248,7 +249,9 @@ async fn unauthorized_writes_do_not_enter_the_log() {
 #[tokio::test]
 async fn login_timing_does_not_reveal_user_existence() {
     let disks = TestDisks::new();
-    let member = disks.start_member(&Config { bcrypt_cost: 10, ..single_member_config() }).await;
+    let mut config = single_member_config();
+    config.auth.bcrypt_cost = 10;
+    let member = disks.start_member(&config).await;
     let password = Some(Secret::new("root-password"));
     for request in [
         AuthRequest::UserAdd { name: "root".into(), password },

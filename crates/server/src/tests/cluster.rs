@@ -16,13 +16,16 @@ use std::time::{Duration, Instant};
 use folder::DataDir;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
-use types::{ClusterId, MemberId, MemberRecord, MemberUrl, parse_urls};
+use types::{MemberId, MemberRecord, MemberUrl, parse_urls};
 
-use super::single_member_config;
-use crate::{Config, InitialClusterState, Member};
+use super::{single_member_config, test_handles};
+use crate::{Config, Handles, InitialClusterState, Member};
 
 /// The time limit for each step, which is enough on a busy machine too.
 const TIMEOUT: Duration = Duration::from_mins(1);
+
+/// What a test changes before each start of a member.
+type Settings = fn(&mut Config, &mut Handles);
 
 /// What is kept of a member when it is stopped.
 struct RestartableMember {
@@ -57,26 +60,26 @@ impl RestartableMember {
         (Self { parent: tempfile::tempdir().expect("a folder"), record, runtime }, listener)
     }
 
-    fn config(&self, beginning: InitialClusterState, founders: &[MemberRecord]) -> Config {
-        Config {
-            name: self.record.name.clone(),
-            member: self.record.id,
-            cluster: ClusterId(0xcafe),
-            beginning,
-            founders: founders.to_vec(),
-            peers: self.runtime.as_ref().expect("until the end").handle().clone(),
-            client_urls: vec![format!("http://127.0.0.1:{}", self.record.id.0)],
-            heartbeat: Duration::from_millis(20),
-            election: Duration::from_millis(300),
-            // With this check, all members would have to be connected for five seconds before a change.
-            strict_reconfiguration: false,
-            ..single_member_config()
-        }
+    fn config(&self, state: InitialClusterState, members: &[MemberRecord]) -> Config {
+        let mut config = single_member_config();
+        config.cluster.name.clone_from(&self.record.name);
+        config.cluster.advertise_client_urls = vec![format!("http://127.0.0.1:{}", self.record.id.0)];
+        // With this check, all members would have to be connected for five seconds before a change.
+        config.cluster.strict_reconfig_check = false;
+        config.initial_cluster.state = state;
+        config.initial_cluster.member = self.record.id;
+        config.initial_cluster.members = members.to_vec();
+        config.raft.heartbeat_interval = Duration::from_millis(20);
+        config.raft.election_timeout = Duration::from_millis(300);
+        config
     }
 
-    fn start(&self, config: &Config, listener: TcpListener) -> RunningMember {
+    fn start(&self, mut config: Config, settings: Settings, listener: TcpListener) -> RunningMember {
+        let peer_runtime = self.runtime.as_ref().expect("until the end").handle().clone();
+        let mut handles = Handles { peer_runtime, ..test_handles() };
+        settings(&mut config, &mut handles);
         let data_dir = folder::open(self.parent.path()).expect("free");
-        let member = Member::start(config, &data_dir).expect("starts");
+        let member = Member::start(&config, &handles, &data_dir).expect("starts");
         member.serve_peers(listener, None).expect("serves");
         RunningMember { member, _data_dir: data_dir }
     }
@@ -109,19 +112,19 @@ struct Cluster {
     slots: Vec<RestartableMember>,
     initial_members: Vec<MemberRecord>,
     members: Vec<Option<RunningMember>>,
-    settings: fn(Config) -> Config,
+    settings: Settings,
 }
 
 impl Cluster {
     async fn start(size: u64) -> Self {
-        Self::start_with(size, |config| config).await
+        Self::start_with(size, |_, _| {}).await
     }
 
-    async fn start_with(size: u64, settings: fn(Config) -> Config) -> Self {
+    async fn start_with(size: u64, settings: Settings) -> Self {
         let (slots, listeners): (Vec<_>, Vec<_>) = (1..=size).map(RestartableMember::new).unzip();
         let initial_members: Vec<MemberRecord> = slots.iter().map(|slot| slot.record.clone()).collect();
         let start = |(slot, listener): (&RestartableMember, TcpListener)| {
-            Some(slot.start(&settings(slot.config(InitialClusterState::Found, &initial_members)), listener))
+            Some(slot.start(slot.config(InitialClusterState::New, &initial_members), settings, listener))
         };
         let members = slots.iter().zip(listeners).map(start).collect();
         let cluster = Self { slots, initial_members, members, settings };
@@ -182,8 +185,8 @@ impl Cluster {
 
     fn restart(&mut self, number: usize) {
         let slot = &self.slots[number];
-        let config = (self.settings)(slot.config(InitialClusterState::Found, &self.initial_members));
-        self.members[number] = Some(slot.start(&config, slot.rebind()));
+        let config = slot.config(InitialClusterState::New, &self.initial_members);
+        self.members[number] = Some(slot.start(config, self.settings, slot.rebind()));
     }
 
     /// Starts a member that was added with the URLs of `slot`.
@@ -195,7 +198,8 @@ impl Cluster {
         members: &[MemberRecord],
     ) -> usize {
         slot.record.id = id;
-        let running = slot.start(&(self.settings)(slot.config(InitialClusterState::Join, members)), listener);
+        let running =
+            slot.start(slot.config(InitialClusterState::Existing, members), self.settings, listener);
         self.slots.push(slot);
         self.members.push(Some(running));
         self.members.len() - 1

@@ -29,7 +29,9 @@ pub(super) async fn keep_alive(member: &Member, ids: &[i64]) -> Vec<i64> {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
-    tokio::time::timeout(member.settings.request_timeout, renewed).await.expect("no entry stays pending")
+    tokio::time::timeout(member.node.config.raft.request_timeout(), renewed)
+        .await
+        .expect("no entry stays pending")
 }
 
 #[tokio::test]
@@ -114,8 +116,8 @@ async fn expired_lease_deletes_its_keys_at_one_revision() {
 #[tokio::test]
 async fn lease_survives_member_stall() {
     let clock = Arc::new(ManualClock::new(NEW_YEAR_NS));
-    let config = Config { clock: Arc::clone(&clock) as Arc<dyn Clock>, ..single_member_config() };
-    let member = TestDisks::new().start_member(&config).await;
+    let handles = Handles { clock: Arc::clone(&clock) as _, ..test_handles() };
+    let member = TestDisks::new().start_member_with(&single_member_config(), &handles).await;
     member.lease_grant(LeaseId(7), 2).await.expect("granted");
     member.put(leased_put("a", 7)).await.expect("written");
     clock.advance(Duration::from_hours(1));
@@ -137,13 +139,11 @@ async fn lease_survives_member_stall() {
 #[tokio::test]
 async fn restart_keeps_leases_and_checkpointed_ttl() {
     let clock = Arc::new(ManualClock::new(NEW_YEAR_NS));
-    let checkpoints = Config {
-        clock: Arc::clone(&clock) as Arc<dyn Clock>,
-        lease_checkpoint_every: Some(Duration::from_secs(2)),
-        ..single_member_config()
-    };
+    let handles = Handles { clock: Arc::clone(&clock) as _, ..test_handles() };
+    let mut config = single_member_config();
+    config.api.lease_checkpoint_interval = Some(Duration::from_secs(2));
     let disks = TestDisks::new();
-    let member = disks.start_member(&checkpoints).await;
+    let member = disks.start_member_with(&config, &handles).await;
     member.lease_grant(LeaseId(7), 100).await.expect("granted");
     member.put(leased_put("a", 7)).await.expect("written");
     let left = || member.node.state.load().leases.get(LeaseId(7)).map(|info| info.remaining);
@@ -158,7 +158,7 @@ async fn restart_keeps_leases_and_checkpointed_ttl() {
     let left = left().expect("the lease exists");
     assert!((2..100).contains(&left), "{left} s");
     drop(member);
-    let member = disks.start_member(&checkpoints).await;
+    let member = disks.start_member_with(&config, &handles).await;
     let status = self::lease_status(&member, 7).await;
     assert!(status.ttl <= left && status.granted_ttl == 100, "{status:?}");
     assert_eq!(status.keys, ["a"]);

@@ -10,13 +10,13 @@ use store::{Options, Store};
 use tempfile::TempDir;
 use types::{DeleteRange, KeyRange, MemberId, RangeQuery, Revision};
 
-use super::{all_keys, put_request, single_member_config, static_key, wait_ready};
+use super::{all_keys, put_request, single_member_config, static_key, test_handles, wait_ready};
 use crate::storage::key_index_cache;
-use crate::{Config, Member, Retention};
+use crate::{Handles, Member, Retention};
 
 async fn start_member_in(data_dir: &TempDir) -> (Arc<Member>, folder::DataDir) {
     let data_dir = folder::open(data_dir.path()).expect("free");
-    let member = Member::start(&single_member_config(), &data_dir).expect("starts");
+    let member = Member::start(&single_member_config(), &test_handles(), &data_dir).expect("starts");
     wait_ready(&member).await;
     (member, data_dir)
 }
@@ -76,11 +76,12 @@ async fn snapshot_holds_complete_state_at_one_revision() {
 async fn start_recovers_from_stale_or_damaged_key_index_cache() {
     let parent = tempfile::tempdir().expect("a folder for the test");
     let data_dir = folder::open(parent.path()).expect("free");
-    let config = Config { inventory_bytes_min: 0, ..single_member_config() };
+    let mut config = single_member_config();
+    config.storage.key_index_cache_bytes_min = 0;
     let database = parent.path().join("member/db");
     let file = database.join("inventory");
     let start = async || {
-        let member = Member::start(&config, &data_dir).expect("starts");
+        let member = Member::start(&config, &test_handles(), &data_dir).expect("starts");
         wait_ready(&member).await;
         member
     };
@@ -184,8 +185,10 @@ async fn auto_compaction_follows_revision_and_time_retention() {
     let compacted = |member: &Member| member.node.state.load().mvcc.compacted_revision();
     for retention in [Retention::Revisions(2), Retention::Time(Duration::from_hours(2))] {
         let clock = Arc::new(ManualClock::new(0));
-        let config = Config { retention, clock: Arc::clone(&clock) as _, ..single_member_config() };
-        let member = super::TestDisks::new().start_member(&config).await;
+        let handles = Handles { clock: Arc::clone(&clock) as _, ..test_handles() };
+        let mut config = single_member_config();
+        config.storage.auto_compaction_retention = retention;
+        let member = super::TestDisks::new().start_member_with(&config, &handles).await;
         for value in 0..5 {
             member.put(put_request("a", format!("{value}"))).await.expect("written");
         }

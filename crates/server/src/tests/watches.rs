@@ -181,7 +181,8 @@ async fn watches_created_during_writes_miss_no_event() {
 
 #[tokio::test]
 async fn idle_watch_gets_progress_notification() {
-    let config = Config { watch_progress_every: Duration::from_millis(100), ..single_member_config() };
+    let mut config = single_member_config();
+    config.api.watch_progress_notify_interval = Duration::from_millis(100);
     let member = TestDisks::new().start_member(&config).await;
     let mut stream = api::Member::watch(&*member, false).expect("opened");
     stream.create(WatchSpec { progress_notify: true, ..watch_spec(KeyRange::single(static_key("a")), None) });

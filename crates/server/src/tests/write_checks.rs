@@ -6,7 +6,6 @@ use api::{AlarmAction, AuthRequest, Caller};
 use types::{Alarm, AlarmKind, DeleteRange, Secret};
 
 use super::*;
-use crate::StartOptions;
 
 /// A key of this length needs ten times as much memory, and each further one adds that again.
 const LONG_KEY_BYTES: usize = 10_000;
@@ -56,9 +55,10 @@ const V2_TABLE: &str = "
 async fn member_in(conditions: &[&str]) -> (Arc<Member>, Caller) {
     let has = |condition| conditions.contains(&condition);
     let config = |quota_bytes| {
-        let mut config = Config { quota_bytes, ..single_member_config() };
-        config.limits.request_bytes_max = REQUEST_BYTES_MAX;
-        config.v2_bridge_prefix = has("bridge").then(|| "/v2".to_owned());
+        let mut config = single_member_config();
+        config.storage.quota_backend_bytes = quota_bytes;
+        config.api.limits.request_bytes_max = REQUEST_BYTES_MAX;
+        config.api.v2_bridge_prefix = has("bridge").then(|| "/v2".to_owned());
         config
     };
     let disks = TestDisks::new();
@@ -68,13 +68,10 @@ async fn member_in(conditions: &[&str]) -> (Arc<Member>, Caller) {
     member.stop();
     drop(member);
 
-    // With `allows_growth`, no task replaces the capacity that this test sets.
-    let options = StartOptions { allows_growth: true, ..StartOptions::default() };
-    let store = Store::open_in_memory(&disks.database).expect("opens");
-    let config = config(has("quota").then_some(1));
-    let member =
-        Member::start_with_storage(&config, &options, store, None, Arc::new(disks.wal)).expect("starts");
-    wait_ready(&member).await;
+    let mut config = config(has("quota").then_some(1));
+    // Then no task replaces the capacity that this test sets.
+    config.memory.refuse_growth = false;
+    let member = disks.start_member(&config).await;
     if has("quota") {
         let (space, write) = (&member.node.write_space, v2_set("/new", Expiry::Never));
         let began = Instant::now();

@@ -30,9 +30,8 @@ pub(super) fn check_flags(
     environment: &[(String, String)],
     report: &mut CheckReport,
 ) -> Option<Config> {
-    let config = validate(settings, environment)
-        .map(|config| config.base)
-        .and_then(|config| check_key_and_cert_files(&config).map(|()| config));
+    let config =
+        validate(settings, environment).and_then(|config| check_key_and_cert_files(&config).map(|()| config));
     match &config {
         Ok(_) => {
             report.add(
@@ -94,7 +93,7 @@ pub(super) fn read_plan(options: Options, settings: &Settings, config: Option<Co
     if let Some(config) = config {
         plan.advertise_peer_urls.clone_from(&config.advertise_peer_urls);
         plan.peer_tls = Some(Box::new(move |scratch| {
-            let domain = match &config.initial {
+            let domain = match &config.startup.params.source {
                 InitialClusterSource::Srv { domain, .. } => Some(domain.clone()),
                 _ => None,
             };

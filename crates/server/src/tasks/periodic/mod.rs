@@ -63,7 +63,7 @@ pub(crate) struct PeriodicConfig {
 /// Runs until the member stops.
 pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &StopSignal) {
     let started = config.clock.now();
-    let quota = node.write_space.quota_bytes().filter(|_| node.options.compacts_at_quota);
+    let quota = node.write_space.quota_bytes().filter(|_| node.config.storage.auto_compaction_at_quota);
     let history_metrics = HistoryMetrics::new(&config.registry);
     history_metrics.is_enabled.set(f64::from(quota.is_some()));
     let mut tasks = PeriodicTasks {
@@ -90,7 +90,7 @@ pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &StopSignal) {
         tasks.record_events();
         tasks.follow_leader();
         if record == OwnRecord::Published {
-            tasks.check_founders();
+            tasks.check_bootstrap_names();
             deadline = deadline.min(tasks.start_checks(now));
         }
         debug_assert!(deadline > now, "no job is due again at once");
@@ -156,12 +156,11 @@ impl PeriodicTasks<'_> {
         }
     }
 
-    fn check_founders(&mut self) {
-        let Some(founders) = &self.node.options.founders else { return };
+    fn check_bootstrap_names(&mut self) {
+        let Some(names) = &self.node.config.initial_cluster.bootstrap_names else { return };
         let members = self.node.state.load().members.list();
         // A member that has not started has no name yet.
-        let is_short =
-            members.iter().any(|member| !member.name.is_empty() && !founders.contains(&member.name));
+        let is_short = members.iter().any(|member| !member.name.is_empty() && !names.contains(&member.name));
         if !std::mem::replace(&mut self.has_short_list, is_short) && is_short {
             tracing::warn!(
                 "--initial-cluster does not list all members, so the listed ones could bootstrap a second cluster if they lost their \

@@ -6,12 +6,13 @@ use api::{AlarmAction, ApiError, Consistency, Member as _};
 use types::{Alarm, AlarmKind};
 
 use super::{Cluster, wait_until};
-use crate::Config;
 use crate::tests::{all_keys, put_request};
+use crate::{Config, Handles};
 
 /// Compares the members often, and not only every 30 seconds.
-fn frequent_check_config(config: Config) -> Config {
-    Config { corrupt_check_every: Some(Duration::from_millis(300)), corrupt_check_at_start: true, ..config }
+fn frequent_check_config(config: &mut Config, _: &mut Handles) {
+    config.checks.corrupt_check_time = Some(Duration::from_millis(300));
+    config.checks.initial_corrupt_check = true;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

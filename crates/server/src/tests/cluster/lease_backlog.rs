@@ -9,7 +9,7 @@ use super::*;
 
 /// A leader that applies nothing steps down after some election timeouts, so they are long here.
 async fn start_cluster() -> Cluster {
-    Cluster::start_with(3, |config| Config { election: Duration::from_secs(2), ..config }).await
+    Cluster::start_with(3, |config, _| config.raft.election_timeout = Duration::from_secs(2)).await
 }
 
 /// Grants the leases 1 and 2 for a minute, and waits until every member has them.
@@ -69,7 +69,7 @@ async fn member_with_a_backlog_renews_as_a_follower_and_as_the_new_leader() {
 
 #[tokio::test]
 async fn checkpoint_survives_restart_of_all_members_unless_a_renewal_has_followed() {
-    let settings = |config| Config { lease_checkpoint_every: Some(Duration::from_secs(4)), ..config };
+    let settings: Settings = |config, _| config.api.lease_checkpoint_interval = Some(Duration::from_secs(4));
     let mut cluster = Cluster::start_with(3, settings).await;
     grant_two_leases(&cluster).await;
     let remaining =
@@ -90,10 +90,9 @@ async fn checkpoint_survives_restart_of_all_members_unless_a_renewal_has_followe
 
 #[tokio::test]
 async fn leader_with_a_backlog_resets_a_checkpoint_once() {
-    let settings = |config| Config {
-        election: Duration::from_secs(2),
-        lease_checkpoint_every: Some(Duration::from_secs(4)),
-        ..config
+    let settings: Settings = |config, _| {
+        config.raft.election_timeout = Duration::from_secs(2);
+        config.api.lease_checkpoint_interval = Some(Duration::from_secs(4));
     };
     let cluster = Cluster::start_with(3, settings).await;
     cluster.member(0).lease_grant(LeaseId(1), 60).await.expect("granted");

@@ -82,7 +82,7 @@ async fn keep_alive_fails_without_leader() {
 async fn mass_lease_expiry_does_not_block_writes() {
     const LEASES: i64 = 5000;
     static CLOCK: LazyLock<Arc<ManualClock>> = LazyLock::new(|| Arc::new(ManualClock::new(0)));
-    let cluster = Cluster::start_with(3, |config| Config { clock: CLOCK.clone(), ..config }).await;
+    let cluster = Cluster::start_with(3, |_, handles| handles.clock = CLOCK.clone()).await;
     let member = Arc::clone(cluster.member(cluster.follower().await));
     let mut grants = tokio::task::JoinSet::new();
     for id in 1..=LEASES {

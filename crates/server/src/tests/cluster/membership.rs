@@ -95,7 +95,7 @@ async fn duplicate_peer_url_is_refused() {
 /// A wrong `--data-dir` with `--force-new-cluster` must not bootstrap an empty cluster that removes the members with the data.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn force_new_cluster_has_no_effect_without_data() {
-    let cluster = Cluster::start_with(3, |config| crate::Config { force_alone: true, ..config }).await;
+    let cluster = Cluster::start_with(3, |config, _| config.cluster.force_new_cluster = true).await;
     let members = cluster.member(0).members(Consistency::Linearizable).await.expect("told").body;
     assert_eq!(members.len(), 3);
 }
@@ -109,7 +109,7 @@ async fn force_new_cluster_keeps_data_and_removes_others() {
     for number in 0..3 {
         cluster.stop(number);
     }
-    cluster.settings = |config| crate::Config { force_alone: true, ..config };
+    cluster.settings = |config, _| config.cluster.force_new_cluster = true;
     cluster.restart(survivor);
     cluster.wait_ready(survivor).await;
     let member = cluster.member(survivor);
@@ -119,7 +119,7 @@ async fn force_new_cluster_keeps_data_and_removes_others() {
 
     // Any other old member learns that it was removed, and new members can join.
     let other = (survivor + 1) % 3;
-    cluster.settings = |config| config;
+    cluster.settings = |_, _| {};
     cluster.restart(other);
     assert_eq!(cluster.member(other).wait_stop_reason().await, StopReason::Removed);
     cluster.stop(other);

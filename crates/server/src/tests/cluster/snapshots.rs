@@ -7,12 +7,14 @@ use std::time::{Duration, Instant};
 use api::{Consistency, Member as _};
 
 use super::{Cluster, TIMEOUT, wait_until};
-use crate::Config;
 use crate::tests::{all_keys, put_request};
+use crate::{Config, Handles};
 
 /// Keeps almost nothing of the WAL.
-fn short_wal_config(config: Config) -> Config {
-    Config { replay_bytes_max: 64 << 10, log_bytes_kept: 1 << 10, segment_bytes: 64 << 10, ..config }
+fn short_wal_config(config: &mut Config, _: &mut Handles) {
+    config.storage.replay_bytes_max = 64 << 10;
+    config.storage.wal_bytes_kept = 1 << 10;
+    config.storage.wal_segment_bytes = 64 << 10;
 }
 
 /// Three members, one of which has only the first key, is stopped, and needs a snapshot when it is restarted.

@@ -13,9 +13,9 @@ use super::*;
 async fn new_token_works_at_once_at_members_whose_clocks_differ_by_days() {
     const TWO_DAYS_NS: i64 = 48 * 3600 * 1_000_000_000;
     static MEMBERS: AtomicI64 = AtomicI64::new(1);
-    let cluster = Cluster::start_with(3, |config| {
+    let cluster = Cluster::start_with(3, |_, handles| {
         let clock = ManualClock::new(MEMBERS.fetch_add(1, Ordering::Relaxed) * TWO_DAYS_NS);
-        Config { clock: Arc::new(clock), ..config }
+        handles.clock = Arc::new(clock);
     })
     .await;
     for request in [
