@@ -18,6 +18,8 @@ mod strict;
 
 mod limits;
 
+mod config;
+
 mod metrics;
 
 mod conn;
@@ -42,6 +44,7 @@ mod router;
 
 mod server;
 
+pub use config::GatewayConfig;
 pub use context::Connection;
 pub use cors::CorsConfig;
 pub use limits::Limits;

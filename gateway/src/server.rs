@@ -10,13 +10,11 @@ use std::time::Duration;
 use admission::Scheduler;
 use api::{Code, Member};
 use bytes::BytesMut;
-use cors::CorsConfig;
 use http::{Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
-use memory::MemoryLimit;
 use net::{LingeringSocket, ProgressSocket, Socket};
 use parking_lot::Mutex;
 use telemetry::{Registry, Tracer};
@@ -31,6 +29,7 @@ use tracing::{debug, warn};
 
 use crate::body::request::RequestBody;
 use crate::body::{Body, text};
+use crate::config::GatewayConfig;
 use crate::conn::activity::{CloseReason, ConnectionActivity, MonitoredSocket};
 use crate::conn::authority::AuthorityFixer;
 use crate::conn::chunk_merger::ChunkMerger;
@@ -81,7 +80,7 @@ fn client_network(address: IpAddr) -> IpAddr {
 #[allow(clippy::struct_excessive_bools, reason = "independent options")]
 pub struct Gateway {
     shared: Arc<GatewayState>,
-    /// Created when the first listener is served, after it is known of which kind they are.
+    /// Created when the first listener is served, so that a gateway without listeners has no metrics for it.
     connection_limit: Arc<OnceLock<Arc<ConnectionLimit>>>,
     /// The connections that the limit of open files allows.
     files_max: usize,
@@ -99,62 +98,41 @@ pub struct Gateway {
 }
 
 impl Gateway {
-    /// Creates a gateway for `member`, with its metrics in `registry`. Connections are distributed over `workers`, which
-    /// are runtimes with one thread each. Without workers, connections are served where they are accepted.
-    pub fn new(
-        member: Arc<dyn Member>,
-        registry: &Registry,
-        limits: Limits,
-        cors: CorsConfig,
-        workers: &[Handle],
-    ) -> Self {
-        let gateway =
-            Self::without_member(member.limits().request_bytes_max, registry, limits, cors, workers);
-        gateway.attach_member(member);
-        gateway
-    }
-
-    /// Like [`Self::new`], for a member that does not exist yet. Until [`Self::attach_member`], it only answers probes.
-    pub fn without_member(
-        request_bytes_max: usize,
-        registry: &Registry,
-        limits: Limits,
-        cors: CorsConfig,
-        workers: &[Handle],
-    ) -> Self {
+    /// Creates a gateway, with its metrics in `registry`. Until [`Self::attach_member`], it only answers probes.
+    pub fn new(config: GatewayConfig, registry: &Registry) -> Self {
         const OVERHEAD_BYTES: usize = 512 * 1024;
-        let message_bytes_max = request_bytes_max.saturating_add(OVERHEAD_BYTES);
+        let limits = config.limits;
         let metrics = Metrics::register(registry, limits.times_by_method);
         let shared = GatewayState {
             member: MemberCell::default(),
             registry: registry.clone(),
             limits,
-            message_bytes_max,
+            message_bytes_max: config.max_request_bytes.saturating_add(OVERHEAD_BYTES),
             scheduler: Scheduler::new(limits.scheduler_config(), registry),
             metrics,
-            cors,
-            monitored: OnceLock::new(),
+            cors: config.cors,
+            monitored: config.monitored,
             slow_log: SlowLog::default(),
             strictness: Arc::new(Strictness::new(limits.is_lenient)),
-            audit: OnceLock::new(),
-            condition: OnceLock::new(),
+            audit: config.audit,
+            condition: config.condition,
             call_limit: Arc::new(CallLimit::new(limits.calls_max)),
             connection_reserve: ConnectionReserve::new(),
         };
         Self {
-            send_budget: SendBudget::new(MemoryLimit::default(), shared.metrics.limits.evicted.clone()),
+            send_budget: SendBudget::new(config.memory_limit, shared.metrics.limits.evicted.clone()),
+            is_monitor: shared.monitored.is_some(),
             shared: Arc::new(shared),
             connection_limit: Arc::default(),
-            files_max: usize::MAX,
+            files_max: config.open_files_max,
             server: Arc::new(Mutex::new(connection_builder(&limits))),
-            workers: workers.into(),
-            is_monitor: false,
-            is_json_disabled: false,
-            has_console: false,
+            workers: config.workers.into(),
+            is_json_disabled: !config.enable_grpc_gateway,
+            has_console: config.enable_ui,
             accepts_plaintext: false,
-            refuses_stale_reads: false,
-            tracer: None,
-            is_ready: None,
+            refuses_stale_reads: !config.standby_stale_reads,
+            tracer: config.tracer,
+            is_ready: config.is_ready,
         }
     }
 
@@ -175,80 +153,10 @@ impl Gateway {
         Arc::clone(&self.shared.scheduler)
     }
 
-    /// Keeps what waits in the kernel for its clients within a part of `limit`.
+    /// A copy for a TCP listener that has TLS, and also serves connections without it.
     #[must_use]
-    pub fn with_socket_buffer_limit(self, limit: MemoryLimit) -> Self {
-        Self { send_budget: SendBudget::new(limit, self.shared.metrics.limits.evicted.clone()), ..self }
-    }
-
-    /// Accepts no more than `connections`, because the process may not open more files. Must come before a listener is served.
-    #[must_use]
-    pub fn with_open_files_limit(self, connections: usize) -> Self {
-        Self { files_max: connections, ..self }
-    }
-
-    /// Sends spans of requests to a trace collector.
-    #[must_use]
-    pub fn with_tracer(self, tracer: Option<Tracer>) -> Self {
-        Self { tracer, ..self }
-    }
-
-    /// Records the calls of this gateway and its copies. Only the first log counts.
-    #[must_use]
-    pub fn with_audit_log(self, log: Option<Arc<audit::AuditLog>>) -> Self {
-        drop(log.map(|log| self.shared.audit.set(log)));
-        self
-    }
-
-    /// Shows this state of the member in `/health`, and to the clients that it does not serve. Only the first one counts.
-    #[must_use]
-    pub fn with_condition(self, condition: watch::Sender<types::MemberCondition>) -> Self {
-        drop(self.shared.condition.set(condition));
-        self
-    }
-
-    /// Disables the JSON form of v3, like etcd's `--enable-grpc-gateway=false`.
-    #[must_use]
-    pub fn without_json(self) -> Self {
-        Self { is_json_disabled: true, ..self }
-    }
-
-    /// Also refuses serializable reads while the member is a standby that is cut off.
-    #[must_use]
-    pub fn without_stale_standby_reads(self) -> Self {
-        Self { refuses_stale_reads: true, ..self }
-    }
-
-    /// Serves the web console at `/ui/`.
-    #[must_use]
-    pub fn with_console(self) -> Self {
-        Self { has_console: true, ..self }
-    }
-
-    /// Also serves connections without TLS on a TCP listener that has it.
-    #[must_use]
-    pub fn with_plaintext(self) -> Self {
-        Self { accepts_plaintext: true, ..self }
-    }
-
-    /// Answers only `/metrics` and health checks until `is_ready` is true. Other requests wait, and those of HTTP are then refused.
-    #[must_use]
-    pub fn with_readiness_gate(self, is_ready: watch::Receiver<bool>) -> Self {
-        Self { is_ready: Some(is_ready), ..self }
-    }
-
-    /// A copy for a listener that only serves metrics and health checks.
-    #[must_use]
-    pub fn for_metrics(&self) -> Self {
-        // Its own slots: whoever checks this member must get an answer also if there are too many clients.
-        Self { is_monitor: true, connection_limit: Arc::default(), ..self.clone() }
-    }
-
-    /// Lets `/metrics` show the queues of the gateway for `clients` instead of this one's.
-    #[must_use]
-    pub fn with_client_queue_metrics(self, clients: &Self) -> Self {
-        self.shared.monitored.get_or_init(|| Arc::clone(&clients.shared.scheduler));
-        self
+    pub fn accepting_plaintext(&self) -> Self {
+        Self { accepts_plaintext: true, ..self.clone() }
     }
 
     /// Serves `listener` until `shutdown` is ready, then waits up to [`Limits::drain_time_max`] for requests in
@@ -457,7 +365,7 @@ impl Gateway {
         // Boxed, so that later connections do not need memory for it.
         let request = Box::pin(tokio::time::timeout(
             self.shared.limits.header_time_max,
-            startup::wait_for_request(stream, is_ready, self.shared.condition.get()),
+            startup::wait_for_request(stream, is_ready, self.shared.condition.as_ref()),
         ));
         let received = shutdown.cancellation_token().run_until_cancelled(request).await?;
         received.inspect_err(|_| self.shared.metrics.limits.slow_head.increment(1)).ok()?

@@ -14,7 +14,7 @@ pub(crate) fn begin_record(
     headers: &HeaderMap,
     connection: &Connection,
 ) -> Option<Arc<Record>> {
-    let log = shared.audit.get()?;
+    let log = shared.audit.as_ref()?;
     let mut origin = Origin::default();
     origin.api = "http";
     origin.address = connection.socket_address;

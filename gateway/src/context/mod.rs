@@ -87,12 +87,12 @@ pub(crate) struct GatewayState {
     pub(crate) cors: CorsConfig,
     pub(crate) scheduler: Arc<Scheduler>,
     /// The scheduler that the metrics show, if it is that of another gateway.
-    pub(crate) monitored: OnceLock<Arc<Scheduler>>,
+    pub(crate) monitored: Option<Arc<Scheduler>>,
     pub(crate) slow_log: SlowLog,
     pub(crate) strictness: Arc<Strictness>,
-    pub(crate) audit: OnceLock<Arc<::audit::AuditLog>>,
+    pub(crate) audit: Option<Arc<::audit::AuditLog>>,
     /// The state of the member, also while that does not exist yet.
-    pub(crate) condition: OnceLock<tokio::sync::watch::Sender<types::MemberCondition>>,
+    pub(crate) condition: Option<tokio::sync::watch::Sender<types::MemberCondition>>,
     /// Limits the number of calls in progress.
     pub(crate) call_limit: Arc<CallLimit>,
     pub(crate) connection_reserve: crate::limits::memory::ConnectionReserve,
@@ -129,6 +129,6 @@ impl GatewayState {
 impl GatewayState {
     /// `None` if nobody reports it.
     pub(crate) fn condition(&self) -> Option<types::MemberCondition> {
-        self.condition.get().map(|condition| condition.borrow().clone())
+        self.condition.as_ref().map(|condition| condition.borrow().clone())
     }
 }

@@ -33,7 +33,7 @@ pub(crate) async fn handle(
     let query = Form::from_query(request.uri());
     match endpoint {
         MonitoringEndpoint::Metrics => {
-            shared.monitored.get().unwrap_or(&shared.scheduler).update_metrics();
+            shared.monitored.as_ref().unwrap_or(&shared.scheduler).update_metrics();
             let member = Arc::clone(&shared.member);
             Box::pin(metrics_response(Scrape::new(request.headers()), move || member.metrics())).await
         }

@@ -35,7 +35,7 @@ pub(crate) fn wait<'a, B>(
         if let Some(is_ready) = is_ready {
             // `intercept` finds out how it has ended.
             let _ =
-                tokio::time::timeout(time_max, wait_until_serving(is_ready, shared.condition.get())).await;
+                tokio::time::timeout(time_max, wait_until_serving(is_ready, shared.condition.as_ref())).await;
         }
     }
 }

@@ -21,7 +21,7 @@ mod websockets;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
-use gateway::{CorsConfig, Gateway, Limits};
+use gateway::{CorsConfig, Gateway, GatewayConfig, Limits};
 use telemetry::Registry;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
@@ -46,7 +46,8 @@ impl TestGateway {
         let member: Arc<dyn api::Member> = fake.clone();
         // The default of etcd.
         let cors = CorsConfig::new(Vec::new(), vec!["*".to_owned()]);
-        let gateway = Gateway::new(member, &registry, limits, cors, &[]);
+        let gateway = Gateway::new(GatewayConfig { limits, cors, ..GatewayConfig::default() }, &registry);
+        gateway.attach_member(member);
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a free port");
         let address = listener.local_addr().expect("a bound listener");
         let (shutdown, asked) = oneshot::channel::<()>();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use gateway::{Connection, CorsConfig, Gateway, Limits};
+use gateway::{Connection, Gateway, GatewayConfig, Limits};
 use telemetry::Registry;
 use tokio::io::{AsyncWriteExt as _, duplex};
 use tokio::time::{Instant, interval};
@@ -18,7 +18,8 @@ const WINDOW_UPDATE: &[u8] = b"\0\0\x04\x08\0\0\0\0\0\0\0\0\x01";
 async fn client_that_answers_no_ping_is_closed_only_after_its_last_window_update() {
     let limits = Limits { ping_after: 3 * SECOND, ping_time_max: 2 * SECOND, ..Limits::default() };
     let member: Arc<dyn api::Member> = FakeMember::new();
-    let gateway = Gateway::new(member, &Registry::new(), limits, CorsConfig::default(), &[]);
+    let gateway = Gateway::new(GatewayConfig { limits, ..GatewayConfig::default() }, &Registry::new());
+    gateway.attach_member(member);
     let ((mut client, server), began) = (duplex(4096), Instant::now());
     let downloading = async {
         client.write_all(PREFACE_AND_SETTINGS).await.expect("it is open");

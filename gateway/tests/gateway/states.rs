@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use gateway::{Connection, CorsConfig, Gateway, Limits};
+use gateway::{Connection, CorsConfig, Gateway, GatewayConfig};
 use telemetry::Registry;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
@@ -69,9 +69,14 @@ async fn every_guard_holds_in_every_state() {
             CorsConfig::new(vec!["known".to_owned()], vec!["http://page".to_owned()]),
             watch::Sender::new(wait.is_none()),
         );
-        let gateway = Gateway::without_member(1 << 20, &Registry::new(), Limits::default(), cors, &[])
-            .with_condition(watch::Sender::new(state.because("a reason", NextStep::None)))
-            .with_readiness_gate(is_ready.subscribe());
+        let config = GatewayConfig {
+            max_request_bytes: 1 << 20,
+            cors,
+            condition: Some(watch::Sender::new(state.because("a reason", NextStep::None))),
+            is_ready: Some(is_ready.subscribe()),
+            ..GatewayConfig::default()
+        };
+        let gateway = Gateway::new(config, &Registry::new());
         if has_member {
             gateway.attach_member(FakeMember::new());
         }

@@ -11,7 +11,7 @@ use api::V2Caller;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use gateway::{Connection, CorsConfig, Gateway, Limits};
+use gateway::{Connection, Gateway, GatewayConfig, Limits};
 use http::{Method, Request};
 use telemetry::Registry;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
@@ -142,7 +142,8 @@ impl TestGateway {
         let member: Arc<dyn api::Member> = Arc::new(FakeMember);
         // A client that has left should be forgotten soon.
         let limits = Limits { half_closed_time_max: Duration::from_millis(1), ..Limits::default() };
-        let gateway = Gateway::new(member, &Registry::new(), limits, CorsConfig::default(), &[]);
+        let gateway = Gateway::new(GatewayConfig { limits, ..GatewayConfig::default() }, &Registry::new());
+        gateway.attach_member(member);
         Self { runtime, gateway }
     }
 

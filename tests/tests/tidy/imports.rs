@@ -10,7 +10,7 @@ const ORDERS: [(&str, &str); 5] = [
     ),
     (
         "gateway/src/",
-        "descriptors rpc shutdown status strict limits metrics conn context body codec stream v3 grpc json v2 router \
+        "descriptors rpc shutdown status strict limits config metrics conn context body codec stream v3 grpc json v2 router \
          server",
     ),
     (

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 use std::thread;
 
-use gateway::{Gateway, Listener};
+use gateway::{Gateway, GatewayConfig, Listener};
 use telemetry::{Registry, Tracer};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
@@ -40,28 +40,30 @@ impl ClientPorts {
         let (limits, is_open) = (config.gateway_limits, watch::Sender::new(false));
         let files = rlimit::client_connections_max();
         let monitor_files = gateway::Limits { connections_max: files, ..limits }.metrics_connections_max();
-        let gateway = || {
-            Gateway::without_member(
-                config.server.api.limits.request_bytes_max,
-                registry,
-                limits,
-                config.cors.clone(),
-                workers.handles(),
-            )
-            .with_condition(condition.clone())
+        let common = || GatewayConfig {
+            limits,
+            max_request_bytes: config.server.api.limits.request_bytes_max,
+            cors: config.cors.clone(),
+            workers: workers.handles().to_vec(),
+            condition: Some(condition.clone()),
+            ..GatewayConfig::default()
         };
-        let clients = gateway()
-            .with_open_files_limit(files.saturating_sub(monitor_files).max(1))
-            .with_socket_buffer_limit(memory_limit)
-            .with_tracer(tracer)
-            .with_audit_log(audit)
-            .with_readiness_gate(is_open.subscribe());
-        let clients = if config.enable_grpc_gateway { clients } else { clients.without_json() };
-        let clients = if config.enable_ui { clients.with_console() } else { clients };
-        let clients =
-            if config.standby_stale_reads { clients } else { clients.without_stale_standby_reads() };
+        let clients = GatewayConfig {
+            open_files_max: files.saturating_sub(monitor_files).max(1),
+            memory_limit,
+            enable_grpc_gateway: config.enable_grpc_gateway,
+            enable_ui: config.enable_ui,
+            standby_stale_reads: config.standby_stale_reads,
+            tracer,
+            audit,
+            is_ready: Some(is_open.subscribe()),
+            ..common()
+        };
+        let clients = Gateway::new(clients, registry);
+        // It has its own slots: whoever checks this member must get an answer also if there are too many clients.
         let monitors =
-            gateway().for_metrics().with_open_files_limit(monitor_files).with_client_queue_metrics(&clients);
+            GatewayConfig { open_files_max: monitor_files, monitored: Some(clients.scheduler()), ..common() };
+        let monitors = Gateway::new(monitors, registry);
         let gateways = [clients, monitors];
         Ok(Self {
             gateways,
@@ -80,7 +82,7 @@ impl ClientPorts {
     ) {
         let [for_clients, for_monitors] = &self.gateways;
         let clients = clients.map(|(port, also_plain)| {
-            (port, if also_plain { for_clients.clone().with_plaintext() } else { for_clients.clone() })
+            (port, if also_plain { for_clients.accepting_plaintext() } else { for_clients.clone() })
         });
         let monitors = monitors.into_iter().map(|port| (port, for_monitors.clone()));
         for (Port { listener, tls }, gateway) in clients.chain(monitors) {
