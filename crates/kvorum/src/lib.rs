@@ -6,6 +6,6 @@
 pub mod commands;
 pub mod config;
 mod demo;
-pub mod flags;
+mod help;
 mod proxy;
 pub mod runtime;

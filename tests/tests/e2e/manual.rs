@@ -130,15 +130,6 @@ fn flag_reference_is_the_output_of_help() -> anyhow::Result<()> {
     check_generated_page("FLAGS.md", &page)
 }
 
-#[test]
-fn settings_of_cluster_yaml_are_the_flags_of_a_member() -> anyhow::Result<()> {
-    let help = String::from_utf8(ServerBinary::kvorum()?.run(&["--help"])?.stdout)?;
-    let flags = help.lines().filter_map(|line| line.strip_prefix("  --")?.split_once(" '"));
-    let names: std::collections::BTreeSet<String> = flags.map(|(name, _)| format!("{name}\n")).collect();
-    let list = "../crates/kvorumctl/src/commands/cluster/setup/setting_names.txt";
-    check_generated_page(list, &names.into_iter().collect::<String>())
-}
-
 /// What kvorumctl prints for these words, without what every help repeats.
 fn kvorumctl_help(words: &[&str], api: &str) -> anyhow::Result<String> {
     let output = crate::kvorumctl::run_with_env(words, &[("COLUMNS", "100"), ("ETCDCTL_API", api)])?;

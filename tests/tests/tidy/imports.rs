@@ -17,7 +17,7 @@ const ORDERS: [(&str, &str); 5] = [
         "crates/consensus/src/",
         "logger sync mailbox proposal snapshot status message entry_context storage replica driver",
     ),
-    ("crates/kvorum/src/", "flags config runtime proxy demo commands"),
+    ("crates/kvorum/src/", "help config runtime proxy demo commands"),
     (
         "crates/kvorumctl/src/",
         "go error quoted_paths output password help usage flags invocation contexts environment session commands \
@@ -82,14 +82,11 @@ fn upward_module_imports_are_reported() {
         .len()
     };
     assert_eq!(
-        count("config/tls.rs", "use crate::flags::Flag;\nuse crate::config::urls;\n/// crate::runtime"),
+        count("config/tls.rs", "use crate::help::VERSION;\nuse crate::config::urls;\n/// crate::runtime"),
         0
     );
     assert_eq!(
-        count(
-            "config/tls.rs",
-            "use crate::runtime::launch;\nuse crate::{flags, commands};\nuse crate::Root;"
-        ),
+        count("config/tls.rs", "use crate::runtime::launch;\nuse crate::{help, commands};\nuse crate::Root;"),
         3
     );
     assert_eq!(count("other.rs", ""), 1);

@@ -6,12 +6,13 @@
 use std::error::Error;
 use std::fmt::Write as _;
 
+use flags::parse::{ParsedArgs, parse};
+use flags::quotes::with_quoted_values;
+use flags::settings::{Notice, Origin, Settings};
+use flags::{Effect, Flag};
+
 use super::lockout;
 use crate::config::Config;
-use crate::flags::parse::{ParsedArgs, parse};
-use crate::flags::quotes::with_quoted_values;
-use crate::flags::settings::{Notice, Origin, Settings};
-use crate::flags::{Effect, Flag};
 use crate::proxy::v2::ProcessRole;
 use crate::runtime::listener_plan::ListenerPlan;
 use crate::runtime::{preflight, root_password};

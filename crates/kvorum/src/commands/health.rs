@@ -7,12 +7,12 @@ use std::process::ExitCode;
 use std::sync::Arc;
 use std::time::Duration;
 
+use flags::arguments::{Argument, split_arguments};
 use stdx::error_chain;
 use telemetry::Registry;
 use tls::{AllowedNames, CertPair, Client, ClientSettings, PortKind, Protocol, Trust};
 
 use crate::commands::process::{print_stdout, write_ignoring_errors};
-use crate::flags::arguments::{Argument, split_arguments};
 
 /// The default endpoint.
 const DEFAULT_ENDPOINT: &str = "http://127.0.0.1:2379";

@@ -2,10 +2,10 @@
 //!
 //! It is a warning only while an older version runs the member, or has run it last. Afterwards, and for restored data, it is a note, at which no script stops.
 
+use flags::settings::Settings;
 use rehearsal::{Restriction, StoredAccess, V2Settings};
 
 use crate::config::bool_flag;
-use crate::flags::settings::Settings;
 use crate::runtime::root_password::READ_ATTEMPTS_MAX;
 
 pub(super) fn v2_settings(settings: &Settings) -> V2Settings {
@@ -19,7 +19,7 @@ pub(super) fn v2_settings(settings: &Settings) -> V2Settings {
 
 /// `None` also for a directory that is empty, inaccessible or etcd's. Other checks, and the rehearsal, cover those.
 pub(super) fn notice_line(settings: &Settings) -> Option<String> {
-    let (path, wal_dir) = (crate::flags::precedence::data_dir(settings), settings.path_value("wal-dir"));
+    let (path, wal_dir) = (flags::precedence::data_dir(settings), settings.path_value("wal-dir"));
     let v2 = v2_settings(settings);
     if !v2.is_served || folder::has_etcd_data(&path, wal_dir.as_deref()) {
         return None;

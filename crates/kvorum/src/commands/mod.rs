@@ -22,6 +22,9 @@ use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 
 use bootstrap::decision::{RefuseReason, Verdict};
+use flags::parse::{CommandLineError, ParsedArgs, parse};
+use flags::quotes::with_quoted_values;
+use flags::settings::{Notice, Settings};
 use server::StopReason;
 use telemetry::{flush_log, init_queued_log, init_terminal_log};
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -37,10 +40,7 @@ use crate::commands::process::{
 };
 use crate::commands::restart::RestartState;
 use crate::config::Config;
-use crate::flags::help;
-use crate::flags::parse::{CommandLineError, ParsedArgs, parse};
-use crate::flags::quotes::with_quoted_values;
-use crate::flags::settings::{Notice, Settings};
+use crate::help;
 use crate::proxy::flags::ProxyCommand;
 use crate::proxy::v2::{self, ProcessRole};
 use crate::runtime::launch::{LaunchError, RunningMember};
@@ -177,7 +177,7 @@ fn run_member(mut settings: Settings, invocation: Invocation, restart: &RestartS
     }
     for (name, _) in invocation.environment.iter().filter(|(_, value)| !value.is_empty()) {
         let flag = name.strip_prefix("KVORUM_").map(|rest| rest.to_ascii_lowercase().replace('_', "-"));
-        if flag.is_some_and(|flag| crate::flags::Flag::named(&flag).is_some() && !settings.is_set(&flag)) {
+        if flag.is_some_and(|flag| flags::Flag::named(&flag).is_some() && !settings.is_set(&flag)) {
             warn!(
                 { "environment-variable" } = name,
                 "this variable has no effect; settings begin with ETCD_"

@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::process::ExitCode;
 
+use flags::quotes::with_quoted_values;
 use telemetry::{LogLevel, LogSettings, init_queued_log};
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -10,7 +11,6 @@ use crate::commands::process::{
     Invocation, exit_by_signal, log_fatal, log_to_stderr, print_stdout, wait_for_signal,
     write_ignoring_errors,
 };
-use crate::flags::quotes::with_quoted_values;
 use crate::proxy::flags::ProxyCommand;
 use crate::proxy::{RunningProxy, StartError, grpc, tcp};
 use crate::runtime::rlimit;

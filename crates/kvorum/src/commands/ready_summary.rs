@@ -2,11 +2,12 @@
 
 use std::io::IsTerminal as _;
 
+use flags::Flag;
+use flags::settings::Settings;
 use members::MemberUrl;
 
 use crate::config::Config;
-use crate::flags::settings::Settings;
-use crate::flags::{Flag, help};
+use crate::help;
 
 /// Whether a person reads the log, and has not asked for etcd's.
 pub(super) fn is_enabled(program: &str, settings: &Settings) -> bool {

@@ -2,6 +2,9 @@
 //!
 //! Certificates, keys and CRLs are not included, because they are reloaded automatically when their files change.
 
+use flags::parse::{ParsedArgs, parse};
+use flags::settings::Settings;
+use flags::{Effect, Flag};
 use telemetry::{Log, LogLevel};
 use tokio::signal::unix::{SignalKind, signal};
 use tokio::sync::watch;
@@ -9,9 +12,6 @@ use tracing::{error, info, warn};
 
 use crate::commands::process::Invocation;
 use crate::config::Config;
-use crate::flags::parse::{ParsedArgs, parse};
-use crate::flags::settings::Settings;
-use crate::flags::{Effect, Flag};
 
 /// Flags that take effect without a restart.
 const RELOADABLE_FLAGS: [&str; 2] = ["log-level", "debug"];

@@ -14,14 +14,14 @@ use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
 use bootstrap::decision::StartKind;
+use flags::Flag;
+use flags::settings::{Origin, Settings};
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{geteuid, getgid, getuid};
 use rustix::thread::{set_thread_res_gid, set_thread_res_uid};
 use tokio::sync::watch;
 
 use crate::config::Config;
-use crate::flags::Flag;
-use crate::flags::settings::{Origin, Settings};
 
 /// The variable that marks a restart in place. It has the process id, so that a copy of the environment has no effect.
 const MARKER: &str = "KVORUM_RESTARTED_PID";

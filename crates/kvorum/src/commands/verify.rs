@@ -6,11 +6,11 @@
 use std::fmt::Write as _;
 use std::path::Path;
 
+use flags::arguments::{Argument, split_arguments};
 use serde_json::{Value, json};
 use survey::{CancelFlag, Damage, Remedy, VerifyReport, verify_with_wal};
 
 use crate::commands::config::CommandOutput;
-use crate::flags::arguments::{Argument, split_arguments};
 
 /// The usage.
 const USAGE: &str = "usage: kvorum verify [--data-dir DIR] [--wal-dir DIR] [--write-out text|json]\n\n\

@@ -3,9 +3,8 @@
 use std::path::{Path, absolute};
 
 use audit::AuditSettings;
+use flags::settings::Settings;
 use telemetry::{LogOutput, LogSettings, Rotation};
-
-use crate::flags::settings::Settings;
 
 /// Why the flags of the audit log cannot be used.
 #[derive(Debug, thiserror::Error)]

@@ -3,10 +3,10 @@
 use std::path::PathBuf;
 
 use client::{Credentials, Endpoint, TlsFiles};
+use flags::settings::Settings;
 use startup::{StartupSettings, V3DiscoverySettings};
 
 use crate::config::{bool_flag, duration_flag};
-use crate::flags::settings::Settings;
 
 /// A discovery flag that is invalid, or does not fit the others.
 #[derive(Debug, thiserror::Error)]

@@ -5,11 +5,11 @@ use std::path::PathBuf;
 
 use bootstrap::InitialClusterSource;
 use bucket::{Access, Location};
+use flags::precedence::find_ignored_etcd_data_dir;
+use flags::settings::Settings;
 
 use crate::config::urls::WildcardClientUrl;
 use crate::config::{Config, audit, bitnami, discovery, memory, root_password, traces};
-use crate::flags::precedence::find_ignored_etcd_data_dir;
-use crate::flags::settings::Settings;
 
 /// A member would start empty beside the data that it should take over.
 #[derive(Debug, thiserror::Error)]
@@ -145,7 +145,7 @@ fn backup_access(
             .into());
         }
         if bucket::is_url(path) {
-            crate::flags::quotes::check_bucket_variables(environment)?;
+            flags::quotes::check_bucket_variables(environment)?;
         }
         Location::open(path, &access).map_err(|error| format!("--{flag}: {error}"))?;
     }

@@ -2,6 +2,8 @@
 
 use std::time::Duration;
 
+use flags::feature_gates::{Gates, compact_hash_check_interval};
+use flags::settings::Settings;
 use members::MemberUrl;
 use memory::MemoryLimit;
 use server::{
@@ -13,8 +15,6 @@ use types::Limits;
 use crate::config::{
     ConfigError, bool_flag, bytes_flag, duration_flag, storage, tokens, u64_flag, usize_flag,
 };
-use crate::flags::feature_gates::{Gates, compact_hash_check_interval};
-use crate::flags::settings::Settings;
 
 /// The interval at which the remaining TTL of leases is recorded, as in etcd.
 const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_mins(5);

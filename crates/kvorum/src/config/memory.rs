@@ -1,9 +1,9 @@
 //! Passes the flags about memory to the [`MemoryPlan`], and its sizes to the database and the gateway.
 
+use flags::settings::Settings;
 use memory::{MemoryFlags, MemoryLimit, MemoryPlan};
 
 use crate::config::bytes_flag;
-use crate::flags::settings::Settings;
 
 /// `--memory-limit`, or else the limit of the cgroup, which can change.
 pub(super) fn memory_limit(settings: &Settings) -> MemoryLimit {

@@ -20,6 +20,12 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use bootstrap::{BootstrapParams, InitialClusterSource};
+use flags::feature_gates::Gates;
+use flags::settings::{Origin, Settings};
+use flags::values::{
+    parse_bool, parse_bytes, parse_duration, parse_duration_in_units, parse_unsigned, parse_urls,
+};
+use flags::{Effect, Flag, Kind};
 use members::{MemberUrl, UrlError};
 use startup::StartupSettings;
 use telemetry::{LogFormat, LogLevel, LogOutput, LogSettings, Rotation, TraceSettings};
@@ -27,12 +33,6 @@ use telemetry::{LogFormat, LogLevel, LogOutput, LogSettings, Rotation, TraceSett
 use crate::config::memory::MemoryBudgets;
 use crate::config::tls::{Security, TlsFlagError};
 use crate::config::urls::advertised_urls;
-use crate::flags::feature_gates::Gates;
-use crate::flags::settings::{Origin, Settings};
-use crate::flags::values::{
-    parse_bool, parse_bytes, parse_duration, parse_duration_in_units, parse_unsigned, parse_urls,
-};
-use crate::flags::{Effect, Flag, Kind};
 
 /// Flags in which a Unix socket must be a name in the working directory: only that can be dialed, as in etcd.
 const PEER_FLAGS: [&str; 1] = ["initial-advertise-peer-urls"];
@@ -320,7 +320,7 @@ fn startup_settings(
         name_server: None,
         tls: None,
     };
-    let mut startup = StartupSettings::new(params, crate::flags::precedence::data_dir(settings));
+    let mut startup = StartupSettings::new(params, flags::precedence::data_dir(settings));
     startup.wal_dir = settings.path_value("wal-dir");
     startup.has_default_route_url = urls::is_peer_url_replaced(settings, peer_urls);
     startup.client_urls.clone_from(&server.cluster.advertise_client_urls);

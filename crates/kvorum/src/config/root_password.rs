@@ -5,11 +5,10 @@
 use std::fs::File;
 use std::io::Read as _;
 
+use flags::settings::Settings;
 use server::InitialRootPassword;
 use server::passwords::{is_checkable_hash, is_valid_hash, matches_hash};
 use types::{PasswordFileError, PasswordLine, Secret};
-
-use crate::flags::settings::Settings;
 
 /// No more is read, because the path may lead to a device. A valid file is much shorter.
 const FILE_BYTES_MAX: u64 = 4096;

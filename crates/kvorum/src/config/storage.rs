@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
+use flags::settings::Settings;
+use flags::values::{parse_duration, parse_signed_bytes};
 use server::Retention;
 
 use crate::config::{CHECKED, ConfigError, bytes_flag};
-use crate::flags::settings::Settings;
-use crate::flags::values::{parse_duration, parse_signed_bytes};
 
 /// etcd's default quota, in bytes.
 const QUOTA_BYTES: u64 = 2 << 30;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use flags::settings::Settings;
 use members::{MemberUrl, Scheme};
 use telemetry::Registry;
 use tls::{
@@ -15,7 +16,6 @@ use tls::{
 use tracing::{info, warn};
 
 use crate::config::{bool_flag, u64_flag};
-use crate::flags::settings::Settings;
 
 /// Maximum number of concurrent client handshakes. Above it, the oldest one is dropped.
 const CLIENT_HANDSHAKES_MAX: usize = 2048;

@@ -3,10 +3,10 @@
 //! Connections that are not supported (TLS, OTLP over HTTP) are rejected with the name of the flag or variable that
 //! asks for them.
 
+use flags::settings::Settings;
 use telemetry::TraceSettings;
 
 use crate::config::bool_flag;
-use crate::flags::settings::Settings;
 
 /// Variables with the address of the collector.
 const ENDPOINTS: [&str; 2] = ["OTEL_EXPORTER_OTLP_TRACES_ENDPOINT", "OTEL_EXPORTER_OTLP_ENDPOINT"];
@@ -86,7 +86,7 @@ fn with_default_http_scheme(address: &str) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::flags::parse::{ParsedArgs, parse};
+    use flags::parse::{ParsedArgs, parse};
 
     fn expect_trace_settings(words: &[&str], environment: &[(&str, &str)]) -> Option<TraceSettings> {
         parse_trace_settings(words, environment).expect("supported")

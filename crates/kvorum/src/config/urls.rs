@@ -2,13 +2,13 @@
 
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 
+use flags::Flag;
+use flags::defaults::lists_only_localhost;
+use flags::settings::Settings;
+use flags::values::parse_urls;
 use members::MemberUrl;
 
 use crate::config::{ConfigError, urls_flag};
-use crate::flags::Flag;
-use crate::flags::defaults::lists_only_localhost;
-use crate::flags::settings::Settings;
-use crate::flags::values::parse_urls;
 
 /// The warning for an advertised URL such as `http://0.0.0.0:2379`. It works for clients on the same machine, so it is no error.
 #[derive(Debug, thiserror::Error)]

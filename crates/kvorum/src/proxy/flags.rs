@@ -8,17 +8,17 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use tracing::warn;
-
-use crate::config::CHECKED;
-use crate::flags::Kind::{self, Bool, Path, SignedBytes, Text, Unsigned};
-use crate::flags::arguments::{Argument, split_arguments};
-use crate::flags::quotes::{QuotedValue, check_paths, quotes_hint};
-use crate::flags::values::{
+use flags::Kind::{self, Bool, Path, SignedBytes, Text, Unsigned};
+use flags::arguments::{Argument, split_arguments};
+use flags::quotes::{QuotedValue, check_paths, quotes_hint};
+use flags::values::{
     check_flag_value, describe_kind, most_similar_name, parse_bool, parse_duration, parse_signed_bytes,
     parse_unsigned,
 };
-use crate::flags::{Effect, Flag, Section};
+use flags::{Effect, Flag, Section};
+use tracing::warn;
+
+use crate::config::CHECKED;
 
 const LIST_FLAGS: [&str; 4] = ["cors", "endpoints", "host-whitelist", "listen-cipher-suites"];
 

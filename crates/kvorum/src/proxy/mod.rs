@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::{io, thread};
 
+use ::flags::values::parse_urls;
 use ::proxy::{ClusterFileError, Endpoints, EndpointsError, Port, Server};
 use client::{Endpoint, EndpointError};
 use telemetry::Registry;
@@ -17,7 +18,6 @@ use tokio::net::TcpListener;
 
 use crate::config::parse_cors;
 use crate::config::tls::{SecurityError, TlsFlagError};
-use crate::flags::values::parse_urls;
 use crate::proxy::flags::Options;
 use crate::runtime::listen::{ListenError, listen};
 use crate::runtime::rlimit;

@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use ::proxy::{ClusterFile, Port, V2Proxy};
 use bootstrap::{BootstrapError, DiscoveryError, InitialClusterSource};
+use flags::settings::{Notice, Origin, Settings};
+use flags::{Effect, Flag};
 use members::InitialCluster;
 use telemetry::Registry;
 use tracing::{info, warn};
 
 use crate::config::{Config, bool_flag, duration_flag};
-use crate::flags::settings::{Notice, Origin, Settings};
-use crate::flags::{Effect, Flag};
 use crate::proxy::{RunningProxy, StartError, cert_common_name};
 use crate::runtime::launch::LaunchError;
 use crate::runtime::listen::{listen_to_clients, ports};
@@ -78,7 +78,7 @@ pub(crate) struct Options {
 impl ProcessRole {
     /// Decides the role, and changes `settings` to those of a member, from which a [`Config`] can be read.
     pub(crate) fn choose(settings: &mut Settings) -> Result<Self, StartError> {
-        let data_dir = crate::flags::precedence::data_dir(settings);
+        let data_dir = flags::precedence::data_dir(settings);
         let log = settings.path_value("wal-dir").unwrap_or_else(|| data_dir.join("member/wal"));
         let was_member = log.read_dir().is_ok_and(|mut files| files.next().is_some());
         let was_proxy = ClusterFile::in_data_dir(&data_dir).exists();

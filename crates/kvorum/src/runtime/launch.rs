@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use api::Consistency;
 use bootstrap::BootstrapParams;
+use flags::feature_gates::Gates;
 use folder::{DataDir, DataDirError};
 use gateway::Listener;
 use members::{MemberUrl, Scheme};
@@ -19,7 +20,6 @@ use tracing::warn;
 
 use crate::config::Config;
 use crate::config::tls::SecurityError;
-use crate::flags::feature_gates::Gates;
 use crate::runtime::clients::ClientPorts;
 use crate::runtime::listen::{BoundListener, ListenError, Port, listen_to_clients, ports, socket_path};
 use crate::runtime::listener_plan::{ListenerPlan, has_twin, merge_twins};
@@ -156,7 +156,7 @@ impl RunningMember {
             let initial_cluster = initial_cluster(config, mode, &params);
             let advertised = (!is_created && config.peer_urls_are_given).then_some(params.peer_urls);
             let folder = folder::open_with_wal(&config.data_dir, config.wal_dir.as_deref())?;
-            folder.record_member_version(crate::flags::help::VERSION);
+            folder.record_member_version(crate::help::VERSION);
             crate::config::tokens::warn_if_bcrypt_cost_is_invalid(config);
             let server = server::Config { initial_cluster, ..config.server.clone() };
             let start = move || Member::start(&server, &handles, &folder).map(|member| (member, folder));

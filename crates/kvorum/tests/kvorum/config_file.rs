@@ -1,9 +1,9 @@
 //! Table tests of `--config-file` and `kvorum config`: file contents in, settings, output or errors out.
 
+use flags::parse::{ParsedArgs, parse};
+use flags::settings::{Origin, Settings};
 use kvorum::commands::config::{CommandOutput, run};
 use kvorum::config::Config;
-use kvorum::flags::parse::{ParsedArgs, parse};
-use kvorum::flags::settings::{Origin, Settings};
 
 /// etcd's sample file of 3.4, with the values of a member.
 const SAMPLE: &str = include_str!("../etcd.conf.yml");
@@ -203,9 +203,9 @@ fn config_check_reports_errors_and_ignored_flags() {
 }
 
 /// The settings from one variable and a file.
-fn settings_with_env_var(name: &str, value: &str, file: &str) -> kvorum::flags::settings::Settings {
-    let parsed = kvorum::flags::parse::parse(Vec::new(), vec![(name.to_owned(), value.to_owned())]);
-    let Ok(kvorum::flags::parse::ParsedArgs::Run(mut settings)) = parsed else { panic!("{name} is valid") };
+fn settings_with_env_var(name: &str, value: &str, file: &str) -> flags::settings::Settings {
+    let parsed = flags::parse::parse(Vec::new(), vec![(name.to_owned(), value.to_owned())]);
+    let Ok(flags::parse::ParsedArgs::Run(mut settings)) = parsed else { panic!("{name} is valid") };
     settings.apply_file("etcd.yml", file).expect("the file is valid");
     settings
 }
@@ -228,7 +228,7 @@ fn env_var_cannot_weaken_config_file_security() {
         ("cert-file", "renewed", "renewed"),
         ("log-level", "debug", "debug"),
     ] {
-        let variable = kvorum::flags::Flag::named(flag).expect("a flag").env_var_name();
+        let variable = flags::Flag::named(flag).expect("a flag").env_var_name();
         let settings = settings_with_env_var(&variable, value, file);
         assert_eq!(settings.value(flag), result, "{variable}={value}");
         let loser = format!("loser: Variable({variable:?})");

@@ -4,7 +4,7 @@ use std::fs;
 use std::path::Path;
 use std::process::Command;
 
-use kvorum::flags::{Effect, Flag};
+use flags::{Effect, Flag};
 
 use crate::process::kvorum_command;
 

@@ -3,11 +3,12 @@
 use std::fmt::Write as _;
 use std::path::PathBuf;
 
+use flags::arguments::{Argument, split_arguments};
+use flags::quotes::quotes_hint;
+
 use crate::commands::verify::data_dir_variable;
 use crate::commands::{REVISION_BUMP_DEFAULT, REVISION_BUMP_MAX};
-use crate::flags::arguments::{Argument, split_arguments};
-use crate::flags::help::RECOVER_OPTIONS;
-use crate::flags::quotes::quotes_hint;
+use crate::help::RECOVER_OPTIONS;
 
 #[derive(Debug, Default, PartialEq, Eq)]
 #[expect(clippy::struct_excessive_bools, reason = "independent flags")]

@@ -6,12 +6,12 @@ mod plan;
 use std::io;
 use std::process::ExitCode;
 
+use flags::parse::{CommandLineError, ParsedArgs, parse};
 use rehearsal::{CheckOutcome, CheckReport};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::options::Options;
 use crate::commands::process::{Invocation, exit_by_signal, print_stdout, write_ignoring_errors};
-use crate::flags::parse::{CommandLineError, ParsedArgs, parse};
 
 /// Runs the subcommand. `invocation` has the arguments after `rehearse`.
 pub(super) fn run(mut invocation: Invocation) -> ExitCode {

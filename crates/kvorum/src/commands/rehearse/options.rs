@@ -5,10 +5,10 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 
 use client::{Credentials, Endpoint, EndpointError};
+use flags::Flag;
+use flags::arguments::{Argument, split_arguments};
 
-use crate::flags::Flag;
-use crate::flags::arguments::{Argument, split_arguments};
-use crate::flags::help::REHEARSE_OPTIONS;
+use crate::help::REHEARSE_OPTIONS;
 
 /// The options that etcdctl's variables can set. Not the endpoint: a shell may have that of another cluster.
 const FROM_VARIABLES: [&str; 5] = ["cacert", "cert", "key", "user", "password"];

@@ -1,6 +1,8 @@
 //! Checks etcd's flags with the code that a start uses, and reads from them what a rehearsal needs.
 
 use bootstrap::InitialClusterSource;
+use flags::Flag;
+use flags::settings::Settings;
 use rehearsal::{CheckOutcome, CheckReport, Plan, ServerTls};
 use telemetry::Registry;
 
@@ -8,8 +10,6 @@ use super::options::Options;
 use crate::commands::config::{settings_notices, validate};
 use crate::commands::lockout::v2_settings;
 use crate::config::{Config, bool_flag, duration_flag};
-use crate::flags::Flag;
-use crate::flags::settings::Settings;
 
 /// The prefixes of the flags with a certificate and a key, in the order in which they are tried.
 const CERT_FLAG_PREFIXES: [&str; 4] = ["client-", "", "peer-client-", "peer-"];
@@ -78,7 +78,7 @@ pub(super) fn read_plan(options: Options, settings: &Settings, config: Option<Co
     plan.pair = options.pair;
     plan.credentials = options.credentials;
     plan.name = settings.value("name").into();
-    plan.data_dir = crate::flags::precedence::data_dir(settings);
+    plan.data_dir = flags::precedence::data_dir(settings);
     plan.wal_dir = path("wal-dir");
     plan.client_urls = url_flags.map(|flag| settings.value(flag).to_owned()).collect();
     plan.etcd_cacerts = CA_FLAGS.into_iter().filter_map(path).collect();

@@ -8,6 +8,11 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use bootstrap::{BootstrapParams, InitialClusterSource};
+use flags::parse::{ParsedArgs, parse};
+use flags::precedence;
+use flags::quotes::QuotedValue;
+use flags::settings::{Origin, Settings};
+use flags::values::parse_bool;
 use members::{InitialCluster, MemberUrl};
 use restore::{MemberSpec, OldData};
 use server::InitialRootPassword;
@@ -16,11 +21,6 @@ use super::CommandError;
 use super::options::{RestoreOptions, absolute};
 use super::unit::{UNIT, Unit};
 use crate::config::root_password;
-use crate::flags::parse::{ParsedArgs, parse};
-use crate::flags::precedence;
-use crate::flags::quotes::QuotedValue;
-use crate::flags::settings::{Origin, Settings};
-use crate::flags::values::parse_bool;
 
 pub(super) struct ConfiguredMember {
     pub(super) spec: MemberSpec,

@@ -16,6 +16,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use flags::settings::Origin;
 use folder::{DataDirError, ReplaceError, Replacement};
 use restore::{LocateError, OldData, RestoreReport, StageError, StagedRestore};
 use stdx::{error_chain, shell_quote};
@@ -25,7 +26,6 @@ use self::interrupt::Interrupt;
 use self::member::ConfiguredMember;
 use self::options::RestoreOptions;
 use crate::commands::process::{ask, print_stdout, write_ignoring_errors};
-use crate::flags::settings::Origin;
 
 #[derive(Debug, thiserror::Error)]
 enum CommandError {

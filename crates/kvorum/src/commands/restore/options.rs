@@ -4,13 +4,13 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
 use chronicle::Target;
+use flags::Flag;
+use flags::arguments::{Argument, split_arguments};
+use flags::quotes::quotes_hint;
 use types::{Index, Revision};
 
 use crate::commands::{REVISION_BUMP_DEFAULT, REVISION_BUMP_MAX};
-use crate::flags::Flag;
-use crate::flags::arguments::{Argument, split_arguments};
-use crate::flags::help::RESTORE_OPTIONS;
-use crate::flags::quotes::quotes_hint;
+use crate::help::RESTORE_OPTIONS;
 
 /// The options that choose the data, which a suggested command replaces.
 const SOURCE_OPTIONS: [&str; 4] = ["archive-dir", "to-revision", "to-time", "to-index"];

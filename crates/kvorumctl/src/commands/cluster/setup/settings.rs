@@ -1,12 +1,11 @@
 //! The variables with which a member of a description starts.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
-use super::description::{Description, Member, Platform, unknown_key};
+use flags::Flag;
 
-/// The flags of a member, one per line. This program does not link the member, so a test keeps the list current.
-const NAMES: &str = include_str!("setting_names.txt");
+use super::description::{Description, Member, Platform, unknown_key};
 
 /// The flags that follow from the rest of the description, or that would damage a cluster at every start.
 const RESERVED: [&str; 21] = [
@@ -43,12 +42,13 @@ const BACKUP_VOLUME: &str = "/backups";
 /// The file in a machine's folder `certs` that has the hash of root's password.
 pub(super) const PASSWORD_HASH_FILE: &str = "root-password.bcrypt";
 
+/// The flags of a member, sorted.
 pub(super) fn names<'a>() -> impl Iterator<Item = &'a str> {
-    NAMES.lines()
+    Flag::all().map(|flag| flag.name).collect::<BTreeSet<&str>>().into_iter()
 }
 
 pub(super) fn is_known(name: &str) -> bool {
-    names().any(|known| known == name)
+    Flag::named(name).is_some()
 }
 
 /// Checks the names. The values are left to `config check`, which the script runs before it stops a member.

@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::flags::settings::Settings;
-use crate::flags::values::{parse_bool, parse_duration};
+use crate::settings::Settings;
+use crate::values::{parse_bool, parse_duration};
 
 /// The maturity of a feature in etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -57,7 +57,7 @@ pub struct GateState {
 }
 
 /// The shortest time between two corruption checks that follow a compaction, if those are enabled.
-pub(crate) fn compact_hash_check_interval(settings: &Settings, gates: &Gates) -> Option<Duration> {
+pub fn compact_hash_check_interval(settings: &Settings, gates: &Gates) -> Option<Duration> {
     let flag = parse_bool(settings.value("experimental-compact-hash-check-enabled"));
     let is_enabled = gates.is_enabled("CompactHashCheck") || flag == Some(true);
     parse_duration(settings.value("compact-hash-check-time")).filter(|_| is_enabled)
@@ -110,7 +110,7 @@ impl Gates {
     }
 
     /// The gates that were changed from their default, and that nothing here reads.
-    pub(crate) fn ignored_gates(&self) -> impl Iterator<Item = &'static str> {
+    pub fn ignored_gates(&self) -> impl Iterator<Item = &'static str> {
         const UNUSED: [&str; 4] = [
             "FastLeaseKeepAlive",
             "PriorityRequest",
@@ -124,7 +124,7 @@ impl Gates {
     }
 
     /// The value that was set for this gate or for its stage.
-    pub(crate) fn given_value(&self, name: &str) -> Option<bool> {
+    pub fn given_value(&self, name: &str) -> Option<bool> {
         let gate = GATES.iter().find(|gate| gate.name == name)?;
         let of_stage = STAGE_NAMES.iter().filter(|(_, stage)| *stage == gate.stage).map(|(name, _)| *name);
         [gate.name].into_iter().chain(of_stage).find_map(|name| self.given.get(name)).copied()

@@ -1,25 +1,24 @@
-//! The command line as tables. The flags, their environment variables, configuration file keys, defaults and value
+//! The command line of the server as tables. The flags, their environment variables, configuration file keys, defaults and value
 //! checks, and the help are all derived from them.
 //!
 //! They contain every flag that etcd 3.4 to 3.7 accepts, because packages and manifests still use old names.
 //!
 //! INVARIANT: the default of a flag passes the check of its kind.
 
-pub(crate) mod arguments;
-pub(crate) mod clustering;
+pub mod arguments;
+mod clustering;
 pub mod config_file;
-pub(crate) mod defaults;
+pub mod defaults;
 pub mod feature_gates;
-pub mod help;
-pub(crate) mod member;
-pub(crate) mod observability;
+mod member;
+mod observability;
 pub mod parse;
-pub(crate) mod precedence;
-pub(crate) mod proxy;
-pub(crate) mod quotes;
-pub(crate) mod security;
+pub mod precedence;
+mod proxy;
+pub mod quotes;
+mod security;
 pub mod settings;
-pub(crate) mod values;
+pub mod values;
 
 use std::time::Duration as Time;
 
@@ -135,7 +134,7 @@ impl Flag {
     }
 
     /// Whether the next word of a command line is its value.
-    pub(crate) fn takes_value(&self) -> bool {
+    pub fn takes_value(&self) -> bool {
         self.kind != Kind::Bool
     }
 

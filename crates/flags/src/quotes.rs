@@ -7,21 +7,21 @@ use std::fmt;
 
 use stdx::{check_unquoted_path, strip_quotes};
 
-use crate::flags::settings::{Origin, Settings};
-use crate::flags::{Effect, Flag, Kind};
+use crate::settings::{Origin, Settings};
+use crate::{Effect, Flag, Kind};
 
 /// The warning for a quoted text. It never shows the value, which may be secret.
 #[derive(Debug, thiserror::Error)]
 #[error("the value of {0} includes its quotes, which count as a part of it")]
-pub(crate) struct QuotedValue(pub(crate) String);
+pub struct QuotedValue(pub String);
 
 /// What to append to the refusal of `value`.
-pub(crate) fn quotes_hint(value: &str) -> &'static str {
+pub fn quotes_hint(value: &str) -> &'static str {
     if strip_quotes(value).is_some() { "; the value includes its quotes, so remove them" } else { "" }
 }
 
 /// Refuses quoted paths in the value of a flag. `setting` names its source.
-pub(crate) fn check_paths(flag: &Flag, setting: &str, value: &str) -> Result<(), String> {
+pub fn check_paths(flag: &Flag, setting: &str, value: &str) -> Result<(), String> {
     let items = value.split(',');
     let paths: Vec<&str> = match flag.kind {
         Kind::Path => vec![value],
@@ -38,12 +38,12 @@ pub(crate) fn check_paths(flag: &Flag, setting: &str, value: &str) -> Result<(),
 }
 
 /// The text of `error`, and the quoted values that may have caused it.
-pub(crate) fn with_quoted_values(error: impl fmt::Display, quoted: &[QuotedValue]) -> String {
+pub fn with_quoted_values(error: impl fmt::Display, quoted: &[QuotedValue]) -> String {
     quoted.iter().fold(error.to_string(), |text, value| format!("{text}; {value}"))
 }
 
 /// Refuses quoted paths in the variables that give access to a bucket.
-pub(crate) fn check_bucket_variables(environment: &[(String, String)]) -> Result<(), stdx::QuotedPathError> {
+pub fn check_bucket_variables(environment: &[(String, String)]) -> Result<(), stdx::QuotedPathError> {
     const NAMES: [&str; 3] =
         ["AWS_CA_BUNDLE", "AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_CONTAINER_AUTHORIZATION_TOKEN_FILE"];
     let mut paths = environment.iter().filter(|(name, _)| NAMES.contains(&name.as_str()));
@@ -52,7 +52,7 @@ pub(crate) fn check_bucket_variables(environment: &[(String, String)]) -> Result
 
 impl Settings {
     /// Refuses the quoted paths that are in effect. It names all, so that their data is moved in one go.
-    pub(crate) fn check_paths(&self) -> Result<(), String> {
+    pub fn check_paths(&self) -> Result<(), String> {
         let check =
             |flag: &Flag| check_paths(flag, &self.describe_source(flag.name), self.value(flag.name)).err();
         let errors: Vec<String> = honoured_flags().filter_map(check).collect();
@@ -60,7 +60,7 @@ impl Settings {
     }
 
     /// The quoted texts that are in effect.
-    pub(crate) fn quoted_values(&self) -> Vec<QuotedValue> {
+    pub fn quoted_values(&self) -> Vec<QuotedValue> {
         let is_quoted =
             |flag: &&Flag| flag.kind == Kind::Text && strip_quotes(self.value(flag.name)).is_some();
         honoured_flags().filter(is_quoted).map(|flag| QuotedValue(self.describe_source(flag.name))).collect()

@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
-use crate::flags::{Effect, Flag, Section};
+use flags::{Effect, Flag, Section};
 
 /// The version of Kvorum.
-pub const VERSION: &str = env!("CARGO_PKG_VERSION");
+pub(crate) const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 /// The options of `kvorum rehearse`, each with its value and its help.
 pub(crate) const REHEARSE_OPTIONS: [(&str, &str, &str); 7] = [
@@ -101,7 +101,7 @@ pub(crate) const RESTORE_OPTIONS: [(&str, &str, &str); 13] = [
 
 /// The output of `--version`: four lines, of which tools read the first. If the program is called as `etcd`, the format
 /// is exactly etcd's.
-pub fn version(name: &str) -> String {
+pub(crate) fn version(name: &str) -> String {
     let commit = option_env!("KVORUM_GIT_SHA").unwrap_or("unknown");
     let arch = match std::env::consts::ARCH {
         "x86_64" => "amd64",
@@ -120,7 +120,7 @@ pub fn version(name: &str) -> String {
 }
 
 /// The usage summary.
-pub fn usage() -> String {
+pub(crate) fn usage() -> String {
     "Usage:\n\n  \
      kvorum [flags]\n    Run a member, or with --proxy a v2 proxy.\n\n  \
      kvorum demo [--sites] [--data-dir DIR]\n    Run three members with sample data, or two sites, to try things out.\n\n  \
@@ -164,7 +164,7 @@ const COMMON_FLAGS: [&str; 12] = [
 ];
 
 /// All flags with their help, by section. The common ones come first, and those without an effect end their section.
-pub fn flags() -> String {
+pub(crate) fn flags() -> String {
     let mut text = String::new();
     let common =
         COMMON_FLAGS.iter().flat_map(|name| Flag::all().filter(move |flag| flag.name == *name)).collect();
@@ -194,7 +194,7 @@ pub fn flags() -> String {
 }
 
 /// The manual page, in roff.
-pub fn manual() -> String {
+pub(crate) fn manual() -> String {
     // Escapes dashes, and lines that begin with a control character.
     let escaped = |text: &str| {
         let text = text.replace('\\', "\\e").replace('-', "\\-");
@@ -237,7 +237,7 @@ pub fn manual() -> String {
 }
 
 /// The completion script for bash.
-pub fn completion() -> String {
+pub(crate) fn completion() -> String {
     let options =
         RECOVER_OPTIONS.iter().chain(&RESTORE_OPTIONS).chain(&REHEARSE_OPTIONS).map(|(name, ..)| *name);
     let options = options.collect::<std::collections::BTreeSet<_>>().into_iter();

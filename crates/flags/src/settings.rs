@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::PathBuf;
 
-use crate::flags::precedence::file_overrides_env_var;
-use crate::flags::{Effect, Flag, Kind};
+use crate::precedence::file_overrides_env_var;
+use crate::{Effect, Flag, Kind};
 
 /// Where a value comes from.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -119,12 +119,12 @@ impl Settings {
     }
 
     /// The value of a setting as a path, unless it is empty.
-    pub(crate) fn path_value(&self, name: &str) -> Option<PathBuf> {
+    pub fn path_value(&self, name: &str) -> Option<PathBuf> {
         Some(self.value(name)).filter(|path| !path.is_empty()).map(PathBuf::from)
     }
 
     /// The items of a comma-separated setting.
-    pub(crate) fn list_value(&self, name: &str) -> Vec<String> {
+    pub fn list_value(&self, name: &str) -> Vec<String> {
         self.value(name)
             .split(',')
             .map(str::trim)
@@ -208,11 +208,12 @@ impl Settings {
     }
 
     /// Forgets a setting that has no old name.
-    pub(crate) fn unset(&mut self, name: &str) {
+    pub fn unset(&mut self, name: &str) {
         self.value_and_origin.remove(name);
     }
 
-    pub(crate) fn set(&mut self, flag: &'static Flag, value: String, origin: Origin) {
+    /// Sets a value that has passed its check, unless a source with a higher precedence has set one.
+    pub fn set(&mut self, flag: &'static Flag, value: String, origin: Origin) {
         let value = match self.value_and_origin.get(flag.name) {
             // As in etcd, repeated feature gates add up.
             Some((known, Origin::Flag)) if flag.kind == Kind::Gates && origin == Origin::Flag => {

@@ -1,8 +1,8 @@
 //! Flags of the v2 proxy.
 
-use crate::flags::Kind::Choice;
-use crate::flags::Section::Clustering;
-use crate::flags::{Flag, MILLISECONDS, supported_flag};
+use crate::Kind::Choice;
+use crate::Section::Clustering;
+use crate::{Flag, MILLISECONDS, supported_flag};
 
 pub(super) static FLAGS: &[Flag] = &[
     supported_flag(

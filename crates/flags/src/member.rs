@@ -2,9 +2,9 @@
 
 use types::DEFAULT_MEMBER_NAME;
 
-use crate::flags::Kind::{Bool, Bytes, Choice, Duration, Path, Signed, SignedBytes, Text, Unsigned, Urls};
-use crate::flags::Section::Member;
-use crate::flags::{Flag, MILLISECONDS, ignored_flag, renamed_flag, supported_flag, unsupported_flag};
+use crate::Kind::{Bool, Bytes, Choice, Duration, Path, Signed, SignedBytes, Text, Unsigned, Urls};
+use crate::Section::Member;
+use crate::{Flag, MILLISECONDS, ignored_flag, renamed_flag, supported_flag, unsupported_flag};
 
 const BBOLT: &str = "it configures bbolt, which is not used here";
 const RAFT: &str = "lost connections between members are detected by missing heartbeats";

@@ -2,16 +2,17 @@
 //! next word. Each command gives the names their meaning, and words its own errors, because etcd's differ by command.
 
 /// A flag with its value, or another word.
-pub(crate) struct Argument<'a> {
+pub struct Argument<'a> {
     /// Its one or two words, as they were written.
-    pub(crate) words: &'a [String],
+    pub words: &'a [String],
     /// The name without its dashes, if it is a flag. `-` and `--` are not flags.
-    pub(crate) name: Option<&'a str>,
-    pub(crate) value: Option<&'a str>,
+    pub name: Option<&'a str>,
+    /// What follows `=`, or the next word.
+    pub value: Option<&'a str>,
 }
 
 /// Splits a command line. A flag without `=` gets the next word, whatever that is, if it `takes_value`.
-pub(crate) fn split_arguments(
+pub fn split_arguments(
     mut rest: &[String],
     takes_value: impl Fn(&str) -> bool,
 ) -> impl Iterator<Item = Argument<'_>> {

@@ -2,8 +2,8 @@
 //!
 //! What these defaults mean depends on other settings. The simpler cases are in [`super::Flag::is_alias_for_default`].
 
-use crate::flags::settings::{Notice, Settings};
-use crate::flags::values::parse_urls;
+use crate::settings::{Notice, Settings};
+use crate::values::parse_urls;
 
 /// etcd's default of `--initial-cluster`.
 const INITIAL_CLUSTER: &str = "default=http://localhost:2380";
@@ -41,7 +41,7 @@ pub(super) fn has_unused_initial_cluster(settings: &Settings) -> bool {
 }
 
 /// Whether `--initial-cluster` has only this member, at the default peer URL.
-pub(crate) fn lists_only_localhost(settings: &Settings) -> bool {
+pub fn lists_only_localhost(settings: &Settings) -> bool {
     settings.value("initial-cluster") == format!("{}={PEER_URL}", settings.value("name"))
 }
 

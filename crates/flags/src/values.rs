@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use members::{MemberUrl, UrlError};
+use types::{MemberUrl, UrlError};
 
-use crate::flags::feature_gates::Gates;
-use crate::flags::{Flag, Kind};
+use crate::feature_gates::Gates;
+use crate::{Flag, Kind};
 
 /// Minimum similarity, from 0 to 1, for suggesting a known name.
 const SIMILARITY_MIN: f64 = 0.75;
@@ -33,7 +33,7 @@ const SIZE_UNITS: [(&str, u64); 17] = [
 ];
 
 /// The booleans of Go's `strconv.ParseBool`.
-pub(crate) fn parse_bool(word: &str) -> Option<bool> {
+pub fn parse_bool(word: &str) -> Option<bool> {
     match word {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Some(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Some(false),
@@ -42,7 +42,7 @@ pub(crate) fn parse_bool(word: &str) -> Option<bool> {
 }
 
 /// An integer in Go's notation: decimal, or with the prefix `0x`, `0o`, `0b` or `0`. Underscores may separate digits.
-pub(crate) fn parse_unsigned(word: &str) -> Option<u64> {
+pub fn parse_unsigned(word: &str) -> Option<u64> {
     let (digits, radix) = match word.as_bytes() {
         [b'0', b'x' | b'X', ..] => (word.get(2..)?, 16),
         [b'0', b'o' | b'O', ..] => (word.get(2..)?, 8),
@@ -64,7 +64,7 @@ pub(crate) fn parse_signed(word: &str) -> Option<i64> {
 }
 
 /// A size in bytes: an integer, or a number with a unit, such as `8GiB` or `1.5 MB`.
-pub(crate) fn parse_bytes(word: &str) -> Option<u64> {
+pub fn parse_bytes(word: &str) -> Option<u64> {
     if let Some(bytes) = parse_unsigned(word) {
         return Some(bytes);
     }
@@ -79,12 +79,12 @@ pub(crate) fn parse_bytes(word: &str) -> Option<u64> {
 }
 
 /// Like [`parse_bytes`], or a negative number, by which etcd's flags mean "no limit".
-pub(crate) fn parse_signed_bytes(word: &str) -> Option<i64> {
+pub fn parse_signed_bytes(word: &str) -> Option<i64> {
     parse_signed(word).or_else(|| parse_bytes(word).and_then(|bytes| i64::try_from(bytes).ok()))
 }
 
 /// A duration in Go's notation (`90s`, `1h30m`), or also with days and weeks (`1d`, `2w`) and with spaces.
-pub(crate) fn parse_duration(word: &str) -> Option<Duration> {
+pub fn parse_duration(word: &str) -> Option<Duration> {
     if let Some(time) = stdx::parse_duration(word) {
         return Some(time);
     }
@@ -115,7 +115,7 @@ pub(crate) fn parse_duration(word: &str) -> Option<Duration> {
 }
 
 /// An integer number of `unit`s, as in etcd, or a duration that is a multiple of `unit`.
-pub(crate) fn parse_duration_in_units(unit: Duration, word: &str) -> Option<u64> {
+pub fn parse_duration_in_units(unit: Duration, word: &str) -> Option<u64> {
     let whole = |time: Duration| {
         let (time, unit) = (time.as_nanos(), unit.as_nanos());
         if time.is_multiple_of(unit) { u64::try_from(time / unit).ok() } else { None }
@@ -124,17 +124,17 @@ pub(crate) fn parse_duration_in_units(unit: Duration, word: &str) -> Option<u64>
 }
 
 /// Comma-separated URLs, sorted and without duplicates. An empty string is an empty list.
-pub(crate) fn parse_urls(list: &str) -> Result<Vec<MemberUrl>, UrlError> {
+pub fn parse_urls(list: &str) -> Result<Vec<MemberUrl>, UrlError> {
     if list.is_empty() {
         return Ok(Vec::new());
     }
-    let mut urls = members::parse_urls(list.split(','))?;
+    let mut urls = types::parse_urls(list.split(','))?;
     urls.dedup();
     Ok(urls)
 }
 
 /// The known name that is most similar to `word`.
-pub(crate) fn most_similar_name<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
+pub fn most_similar_name<'a>(word: &str, known: impl Iterator<Item = &'a str>) -> Option<&'a str> {
     let word = word.to_ascii_lowercase().replace('_', "-");
     let likeness = |name: &'a str| (strsim::jaro_winkler(&word, name), name);
     let best = known.map(likeness).max_by(|one, other| one.0.total_cmp(&other.0))?;
@@ -142,7 +142,7 @@ pub(crate) fn most_similar_name<'a>(word: &str, known: impl Iterator<Item = &'a 
 }
 
 /// Describes the valid values of a kind, for error messages.
-pub(crate) fn describe_kind(kind: Kind) -> String {
+pub fn describe_kind(kind: Kind) -> String {
     match kind {
         Kind::Text | Kind::Path | Kind::Paths => "a string".to_owned(),
         Kind::Bool => "true or false".to_owned(),
@@ -163,7 +163,7 @@ pub(crate) fn describe_kind(kind: Kind) -> String {
 }
 
 /// Checks the value of a flag. Errors have Go's words where it has some.
-pub(crate) fn check_flag_value(flag: &Flag, value: &str) -> Result<(), String> {
+pub fn check_flag_value(flag: &Flag, value: &str) -> Result<(), String> {
     let number = |parsed: bool| if parsed { Ok(()) } else { Err("parse error".to_owned()) };
     match flag.kind {
         _ if flag.is_alias_for_default(value) => Ok(()),

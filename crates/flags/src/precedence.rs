@@ -7,8 +7,8 @@
 
 use std::path::{Path, PathBuf};
 
-use crate::flags::settings::{Origin, Settings};
-use crate::flags::values::parse_bool;
+use crate::settings::{Origin, Settings};
+use crate::values::parse_bool;
 
 /// Whether a variable that sets the flag `name` must be ignored. `file` has the settings without variables, and `all`
 /// those with them.
@@ -72,7 +72,7 @@ pub(crate) fn file_overrides_env_var(name: &str, file: &Settings, all: &Settings
 }
 
 /// The data directory that these settings name.
-pub(crate) fn data_dir(settings: &Settings) -> PathBuf {
+pub fn data_dir(settings: &Settings) -> PathBuf {
     match settings.value("data-dir") {
         "" => format!("{}.etcd", settings.value("name")).into(),
         folder => folder.into(),
@@ -81,7 +81,7 @@ pub(crate) fn data_dir(settings: &Settings) -> PathBuf {
 
 /// etcd's data in one of its default places, if only the default of our package or image leads away from it, to a directory
 /// without data. `/var/lib/etcd` is the working directory of etcd's image.
-pub(crate) fn find_ignored_etcd_data_dir(settings: &Settings) -> Option<PathBuf> {
+pub fn find_ignored_etcd_data_dir(settings: &Settings) -> Option<PathBuf> {
     if !matches!(settings.origin("data-dir"), Origin::Package(_))
         || data_dir(settings).join("member").exists()
     {

@@ -1,8 +1,8 @@
 //! Flags for the log, metrics, slow requests and traces, and the unsafe flags.
 
-use crate::flags::Kind::{Bool, Choice, Duration, Path, Paths, Text, Unsigned};
-use crate::flags::Section::{Logging, Observing, Unsafe};
-use crate::flags::{Flag, ignored_flag, renamed_flag, supported_flag};
+use crate::Kind::{Bool, Choice, Duration, Path, Paths, Text, Unsigned};
+use crate::Section::{Logging, Observing, Unsafe};
+use crate::{Flag, ignored_flag, renamed_flag, supported_flag};
 
 pub(super) static FLAGS: &[Flag] = &[
     ignored_flag(

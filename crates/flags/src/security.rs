@@ -1,8 +1,8 @@
 //! Flags for TLS, authentication and web browsers.
 
-use crate::flags::Kind::{Bool, Path, Text, Unsigned};
-use crate::flags::Section::Security;
-use crate::flags::{Flag, SECONDS, ignored_flag, renamed_flag, supported_flag};
+use crate::Kind::{Bool, Path, Text, Unsigned};
+use crate::Section::Security;
+use crate::{Flag, SECONDS, ignored_flag, renamed_flag, supported_flag};
 
 pub(super) static FLAGS: &[Flag] = &[
     supported_flag(

@@ -1,8 +1,8 @@
 //! Flags for bootstrapping, membership, compaction and cluster-wide checks.
 
-use crate::flags::Kind::{Bool, Choice, Duration, Gates, Path, Text, Unsigned, Urls};
-use crate::flags::Section::Clustering;
-use crate::flags::{Flag, ignored_flag, renamed_flag, supported_flag};
+use crate::Kind::{Bool, Choice, Duration, Gates, Path, Text, Unsigned, Urls};
+use crate::Section::Clustering;
+use crate::{Flag, ignored_flag, renamed_flag, supported_flag};
 
 const BBOLT: &str = "it configures bbolt, which is not used here";
 

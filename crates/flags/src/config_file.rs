@@ -6,10 +6,10 @@
 
 use serde_norway::Value;
 
-use crate::flags::quotes::quotes_hint;
-use crate::flags::settings::{Origin, Settings};
-use crate::flags::values::{check_flag_value, describe_kind, most_similar_name};
-use crate::flags::{Flag, Kind};
+use crate::quotes::quotes_hint;
+use crate::settings::{Origin, Settings};
+use crate::values::{check_flag_value, describe_kind, most_similar_name};
+use crate::{Flag, Kind};
 
 /// Maximum size of a configuration file, in bytes.
 const FILE_BYTES_MAX: u64 = 1 << 20;
@@ -140,7 +140,8 @@ impl Settings {
         self.apply_file_text(self.file_text()?.as_deref())
     }
 
-    pub(crate) fn apply_file_text(&mut self, text: Option<&str>) -> Result<(), FileError> {
+    /// Like [`Self::read_file`], with the text that [`Self::file_text`] has returned.
+    pub fn apply_file_text(&mut self, text: Option<&str>) -> Result<(), FileError> {
         let path = self.value("config-file").to_owned();
         text.map_or(Ok(()), |text| self.apply_file(&path, text))?;
         super::defaults::unset_defaults(self);
@@ -148,7 +149,7 @@ impl Settings {
     }
 
     /// The content of `--config-file`, if that is set.
-    pub(crate) fn file_text(&self) -> Result<Option<String>, FileError> {
+    pub fn file_text(&self) -> Result<Option<String>, FileError> {
         let path = self.value("config-file").to_owned();
         if path.is_empty() {
             return Ok(None);

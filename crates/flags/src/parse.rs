@@ -5,11 +5,11 @@
 
 use std::collections::BTreeMap;
 
-use crate::flags::arguments::{Argument, split_arguments};
-use crate::flags::quotes::quotes_hint;
-use crate::flags::settings::{Notice, Origin, Settings};
-use crate::flags::values::{check_flag_value, describe_kind, most_similar_name, parse_bool};
-use crate::flags::{Flag, Kind, OBSOLETE_FLAGS};
+use crate::arguments::{Argument, split_arguments};
+use crate::quotes::quotes_hint;
+use crate::settings::{Notice, Origin, Settings};
+use crate::values::{check_flag_value, describe_kind, most_similar_name, parse_bool};
+use crate::{Flag, Kind, OBSOLETE_FLAGS};
 
 /// What the command line asks for.
 #[derive(Debug, PartialEq, Eq)]
