@@ -3,8 +3,8 @@
 use rocksdb::WriteBatch;
 
 use crate::flush_size::DeletedKeyLengths;
-use crate::quota::WrittenRowBytes;
-use crate::row_sample::RowHash;
+use crate::size::quota::WrittenRowBytes;
+use crate::size::row_sample::RowHash;
 use crate::{Family, Store};
 
 /// Changes that are written together. If a key is changed more than once, the last change wins.

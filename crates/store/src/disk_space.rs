@@ -12,7 +12,7 @@ use stdx::DiskSpace;
 
 use crate::compaction::OUTPUT_BYTES_MAX;
 use crate::options::PAUSED_MEMTABLES_BYTES;
-use crate::usage::SST_FILES_SIZE;
+use crate::size::usage::SST_FILES_SIZE;
 use crate::{Family, Store};
 
 /// The free space is measured again when this much was written.
@@ -58,13 +58,13 @@ impl Store {
         self.budget.buffers.get_buffer_size() == PAUSED_MEMTABLES_BYTES
     }
 
-    /// Pauses RocksDB's own compactions of the families for which `free_bytes` may be too little, and resumes the others.
-    pub fn limit_compactions(&self, free_bytes: u64) {
+    #[cfg(test)]
+    pub(crate) fn limit_compactions(&self, free_bytes: u64) {
         self.set_compaction_limit(&mut self.lock_writes(), free_bytes);
     }
 
-    /// Does [`Self::pause_flushes_if_disk_low`] and [`Self::limit_compactions`], unless that would have to wait for a flush. Call
-    /// it regularly.
+    /// Like [`Self::pause_flushes_if_disk_low`]. It also pauses RocksDB's own compactions of the families for which `compaction_bytes`
+    /// may be too little, and resumes the others. It does nothing if it would have to wait for a flush, so call it regularly.
     pub fn try_limit_background_writes(&self, flush_bytes: u64, compaction_bytes: u64) {
         if let Some(mut state) = self.space.try_lock_for(LOCK_TIMEOUT) {
             self.limit_flushes(&mut state, flush_bytes);

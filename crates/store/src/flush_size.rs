@@ -81,7 +81,7 @@ impl Store {
 
     /// An upper bound for what a flush writes. It is much less than [`Self::unflushed_bytes`] if rows were removed or
     /// overwritten while they were in memory. Reads the memtables.
-    pub fn flush_bytes_max(&self) -> Result<u64, StoreError> {
+    pub(crate) fn flush_bytes_max(&self) -> Result<u64, StoreError> {
         let unflushed = self.unflushed_bytes();
         // A flush keeps the rows that a snapshot can see. Later snapshots see no row that is dead now.
         if self.int_property(Family::Meta, "rocksdb.num-snapshots") > 0 {

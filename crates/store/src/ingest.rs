@@ -9,7 +9,7 @@ use std::thread::{self, ScopedJoinHandle};
 
 use rocksdb::{IngestExternalFileOptions, SstFileWriter};
 
-use crate::quota::WrittenRowBytes;
+use crate::size::quota::WrittenRowBytes;
 use crate::{Family, Store, StoreError};
 
 /// A file ends at this size, like those that RocksDB writes.

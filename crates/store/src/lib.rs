@@ -7,28 +7,17 @@
 //! INVARIANT: a batch is visible either completely or not at all, in memory and on disk.
 
 mod batch;
-mod cached_reads;
 mod checksum;
 mod compaction;
-mod compaction_space;
-mod cursor;
-mod dead_rows;
 mod disk_space;
 mod family;
 mod flush;
 mod flush_size;
 mod ingest;
-mod levels;
-mod live_rows;
 mod manifest;
 mod options;
-mod quota;
-mod read_only_view;
-mod read_stats;
-mod reclaim;
-mod row_sample;
-mod snapshot;
-mod usage;
+mod read;
+mod size;
 mod write_stall;
 
 use std::path::{Path, PathBuf};
@@ -38,18 +27,18 @@ use std::sync::{Arc, Mutex};
 use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, ReadOptions, ReadTier, WriteOptions};
 
 pub use batch::Batch;
-pub use cached_reads::without_disk_reads;
+pub use read::cached::without_disk_reads;
 pub use checksum::{CHECKSUM_BYTES, append_checksum, row_checksum, strip_checksum};
-pub use cursor::{Cursor, Direction, Span};
-pub use dead_rows::{DeadRows, SizeScope};
+pub use read::cursor::{Cursor, Direction, Span};
+pub use size::dead_rows::{DeadRows, SizeScope};
 pub use family::Family;
 pub use ingest::SortedRowWriter;
 pub use options::Options;
-pub use read_stats::ReadStats;
-pub use reclaim::CompactionBound;
+pub use read::stats::ReadStats;
+pub use compaction::bound::CompactionBound;
 pub use rocksdb::DBPinnableSlice as Pinned;
-pub use snapshot::ReadSnapshot;
-pub use usage::{MemoryUsage, Usage};
+pub use read::snapshot::ReadSnapshot;
+pub use size::usage::{MemoryUsage, Usage};
 
 /// The crate rocksdb creates a database's folder on the real disk, even if its files are in memory. This one exists, and
 /// no file can be created in it by mistake.
@@ -82,13 +71,13 @@ pub enum StoreError {
 pub struct Store {
     db: Arc<DB>,
     // The state that all reads see, in the result of `freeze`.
-    frozen: Option<read_only_view::OwnedSnapshot>,
+    frozen: Option<read::view::OwnedSnapshot>,
     options: Options,
     write_options: WriteOptions,
     // Bytes of all batches written since the store was opened.
     written: AtomicU64,
-    put_totals: quota::WrittenRowByteTotals,
-    quota_state: Mutex<quota::QuotaMeasurements>,
+    put_totals: size::quota::WrittenRowByteTotals,
+    quota_state: Mutex<size::quota::QuotaMeasurements>,
     // For each family, the longest key that was removed since the store was opened.
     deleted_key_bytes_max: [AtomicU64; Family::ALL.len()],
     // For each family, whether RocksDB's own compactions are paused.
@@ -101,12 +90,12 @@ pub struct Store {
     unstalled_memtable_bytes: AtomicUsize,
     is_write_waiting: AtomicBool,
     flush_timer: Mutex<write_stall::FlushTimer>,
-    level_sizes: Mutex<[Option<levels::LevelSizes>; levels::FAMILIES.len()]>,
+    level_sizes: Mutex<[Option<compaction::levels::LevelSizes>; compaction::levels::FAMILIES.len()]>,
     is_flush_postponed: AtomicBool,
     is_canceled: AtomicBool,
     space: parking_lot::Mutex<disk_space::SpaceState>,
-    reservation: parking_lot::Mutex<Option<compaction_space::Reservation>>,
-    dead_rows: dead_rows::DeadRowState,
+    reservation: parking_lot::Mutex<Option<compaction::progress::Reservation>>,
+    dead_rows: size::dead_rows::DeadRowState,
     // Must live as long as the database, which uses it.
     budget: options::MemoryBudget,
 }
@@ -123,7 +112,7 @@ impl Store {
     }
 
     /// Like [`Self::open`], for a caller that has its own WAL. Flushes and compactions that may not fit on the disk are paused,
-    /// until [`Self::pause_flushes_if_disk_low`] and [`Self::limit_compactions`] find room for them.
+    /// until [`Self::try_limit_background_writes`] finds room for them.
     pub fn open_within_free_space(path: &Path, options: &Options) -> Result<Self, StoreError> {
         Self::open_with_fn(path, options, true, OPEN_WRITABLE)
     }
@@ -181,7 +170,7 @@ impl Store {
             options,
             write_options,
             written: AtomicU64::new(0),
-            put_totals: quota::WrittenRowByteTotals::default(),
+            put_totals: size::quota::WrittenRowByteTotals::default(),
             deleted_key_bytes_max: Default::default(),
             quota_state: Mutex::default(),
             compactions_paused: Default::default(),
@@ -195,7 +184,7 @@ impl Store {
             is_canceled: AtomicBool::new(false),
             space: parking_lot::Mutex::default(),
             reservation: parking_lot::Mutex::default(),
-            dead_rows: dead_rows::DeadRowState::default(),
+            dead_rows: size::dead_rows::DeadRowState::default(),
             budget,
         }
     }
@@ -204,7 +193,7 @@ impl Store {
     pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Pinned<'_>>, StoreError> {
         self.db
             .get_pinned_cf_opt(self.cf_handle(family), key, &self.read_options())
-            .map_err(cached_reads::read_error)
+            .map_err(read::cached::read_error)
     }
 
     /// The value of `key` in the files, ignoring data that is only in memory: the value that the next start would find.

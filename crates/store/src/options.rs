@@ -10,7 +10,8 @@ use rocksdb::{
 };
 
 use crate::manifest::MANIFEST_BYTES_MAX;
-use crate::{Family, levels};
+use crate::Family;
+use crate::compaction::levels;
 
 /// The limit of the memtables while the disk has no space for them. It is the most that RocksDB accepts.
 pub(crate) const PAUSED_MEMTABLES_BYTES: usize = 64 << 30;

@@ -14,8 +14,8 @@
 use std::sync::PoisonError;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::live_rows::scale;
-use crate::usage::{MEMTABLES_SIZE, SST_FILES_SIZE};
+use crate::size::live_rows::scale;
+use crate::size::usage::{MEMTABLES_SIZE, SST_FILES_SIZE};
 use crate::{DeadRows, Family, SizeScope, Store};
 
 /// The families of the v3 keyspace.
@@ -94,7 +94,7 @@ struct FileSizes {
 
 impl Store {
     /// Bytes of keys and values that were set in the v3 keyspace since the store was opened.
-    pub fn keyspace_bytes_written(&self) -> u64 {
+    fn keyspace_bytes_written(&self) -> u64 {
         self.put_totals.physical.load(Ordering::Acquire)
     }
 

@@ -7,7 +7,7 @@
 
 use rocksdb::{Env, SstFileWriter};
 
-use crate::quota::logical_row_bytes;
+use crate::size::quota::logical_row_bytes;
 use crate::{Cursor, Direction, Family, Span, Store, StoreError};
 
 /// A scan may pause after this many bytes of rows.
@@ -31,7 +31,7 @@ pub(crate) struct LiveRows {
     count: u64,
     /// Keys and values.
     pub(crate) raw_bytes: u64,
-    /// See [`crate::quota`].
+    /// See [`crate::size::quota`].
     pub(crate) logical_bytes: u64,
     /// Compressed, with indexes and filters.
     pub(crate) file_bytes: u64,

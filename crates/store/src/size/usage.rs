@@ -1,6 +1,6 @@
 //! The space that the database uses, and how much of it holds live rows.
 //!
-//! Removed rows occupy space until RocksDB merges their files, and [a scan measures them](crate::dead_rows). Before the first
+//! Removed rows occupy space until RocksDB merges their files, and [a scan measures them](crate::size::dead_rows). Before the first
 //! scan, reports use a guess from the number of removals: each stands for one average row in an older file, if there are
 //! older files. Few large rows look like nothing to it, so no decision may rest on it.
 

@@ -87,6 +87,6 @@ impl<'a> Cursor<'a> {
 
     /// Returns the error that stopped the cursor, if any. Hitting the skip limit counts as an error.
     pub fn finish(&self) -> Result<(), StoreError> {
-        self.inner.status().map_err(crate::cached_reads::read_error)
+        self.inner.status().map_err(crate::read::cached::read_error)
     }
 }

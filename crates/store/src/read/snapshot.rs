@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 
 use rocksdb::{ReadOptions, Snapshot};
 
-use crate::cached_reads::{self, read_error};
+use crate::read::cached::{self, read_error};
 use crate::{Cursor, Direction, Family, Pinned, Span, Store, StoreError};
 
 /// A scan over all rows reads ahead in each of its files, by this part of the store's memory, and at most this many bytes.
@@ -53,7 +53,7 @@ impl<'a> ReadSnapshot<'a> {
     /// The values of several keys, which must be in ascending order. Cheaper than reading them one by one.
     pub fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Pinned<'_>>>, StoreError> {
         debug_assert!(keys.is_sorted(), "keys must be in ascending order");
-        if !cached_reads::are_disk_reads_allowed() {
+        if !cached::are_disk_reads_allowed() {
             // RocksDB's MultiGet reads the disk even if it is told not to.
             return keys.iter().map(|key| self.get(family, key)).collect();
         }

@@ -1,17 +1,17 @@
 //! How much of the database is dead: removed or overwritten, but not merged away yet.
 //!
-//! A [scan](crate::live_rows) measures the live rows, and the rest is dead. Until the next scan, that figure only falls, as
-//! merges shrink the database. What has died meanwhile is estimated twice: by [a sample](crate::row_sample) of the rows, and from the growth.
+//! A [scan](crate::size::live_rows) measures the live rows, and the rest is dead. Until the next scan, that figure only falls, as
+//! merges shrink the database. What has died meanwhile is estimated twice: by [a sample](crate::size::row_sample) of the rows, and from the growth.
 //!
 //! INVARIANT: nothing of this is stored, so it is right after an upgrade or a rollback.
 
 use parking_lot::Mutex;
 
-use crate::live_rows::{LiveRows, scale};
+use crate::size::live_rows::{LiveRows, scale};
 use crate::options::ARENA_BLOCK_BYTES_MAX;
-use crate::quota::{EMPTY_BYTES, QUOTA_FAMILIES};
-use crate::row_sample::{RowHash, RowSample};
-use crate::usage::MEMTABLES_SIZE;
+use crate::size::quota::{EMPTY_BYTES, QUOTA_FAMILIES};
+use crate::size::row_sample::{RowHash, RowSample};
+use crate::size::usage::MEMTABLES_SIZE;
 use crate::{Family, Store, StoreError};
 
 /// A part of the database, and how its size is counted.

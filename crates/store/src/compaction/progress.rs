@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 
 use stdx::DiskSpace;
 
-use crate::reclaim::LAST_LEVEL;
+use crate::compaction::bound::LAST_LEVEL;
 use crate::{Family, Span, Store};
 
 /// A file can exceed its size by less than this for other reasons, such as whole blocks.

@@ -28,7 +28,7 @@ impl Store {
 
     /// The options of a read of the current rows, or of the frozen ones.
     pub(crate) fn read_options(&self) -> ReadOptions {
-        let mut read = crate::cached_reads::read_options();
+        let mut read = crate::read::cached::read_options();
         if let Some(frozen) = &self.frozen {
             read.set_snapshot(frozen.borrow_dependent());
             // It is read once from end to end, which must not displace what clients read.

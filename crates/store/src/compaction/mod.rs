@@ -3,11 +3,15 @@
 //! A compaction writes its new files before it deletes the old ones. If the disk fills up meanwhile, the next write of
 //! the WAL or of a memtable fails. So the caller says how much space is free.
 
+pub(crate) mod bound;
+pub(crate) mod levels;
+pub(crate) mod progress;
+
 use std::sync::atomic::Ordering;
 
 use rocksdb::{BottommostLevelCompaction, CompactOptions, LiveFile};
 
-use crate::reclaim::may_have_tombstones;
+use crate::compaction::bound::may_have_tombstones;
 use crate::{Family, Span, Store};
 
 /// The approximate size of one compaction step, in bytes of the lowest level. Each step also rewrites up to 512 MB of an
