@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use consensus::Mailbox;
 use parking_lot::Mutex;
+use space::limits::shutdown_flush_floor;
 use stdx::{Clock, error_chain};
 use tokio::net::TcpListener;
 use types::{ClusterId, MemberId};
@@ -18,7 +19,6 @@ use crate::node::Node;
 use crate::raft::applier::Applier;
 use crate::raft::background_job::BackgroundJob;
 use crate::raft::snapshot_send::OutgoingSnapshots;
-use crate::space::limits::shutdown_flush_floor;
 use crate::space::worker::Defragmenter;
 use crate::state::lock_service::LockServiceState;
 use crate::state::replicated::ReplicatedState;
@@ -261,7 +261,7 @@ impl Member {
         self.background_jobs.close();
         self.watch_queue.stop();
         self.node.shared.set_stopping();
-        self.node.write_space.readings.close();
+        self.node.disk.readings.close();
         self.node.driver.stop();
         self.node.transport.stop();
         self.applier.close();
@@ -302,7 +302,7 @@ impl Member {
     }
 
     fn flush_on_shutdown(&self, replicated: &ReplicatedState) {
-        let (free, _) = replicated.store.disk_space();
+        let free = replicated.store.disk_space().free;
         match replicated.store.flush_if_fits(shutdown_flush_floor(free)) {
             Ok(false) => tracing::info!("the disk is short of space, so the next start replays the log"),
             Err(error) => tracing::error!(

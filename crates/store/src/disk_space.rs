@@ -80,10 +80,9 @@ impl Store {
 
     /// The free bytes, less those for a new manifest, and the size of the disk. Both are unlimited if they are unknown, or if the store was not
     /// [opened to respect them](Self::open_within_free_space).
-    pub fn disk_space(&self) -> (u64, u64) {
-        let (free, size) =
-            if self.respects_free_space { measure(self.db.path()) } else { (u64::MAX, u64::MAX) };
-        (free.saturating_sub(self.manifest_reserve.load(Ordering::Relaxed)), size)
+    pub fn disk_space(&self) -> DiskSpace {
+        let disk = if self.respects_free_space { measure(self.db.path()) } else { DiskSpace::UNLIMITED };
+        DiskSpace { free: disk.free.saturating_sub(self.manifest_reserve.load(Ordering::Relaxed)), ..disk }
     }
 
     pub(crate) fn lock_writes(&self) -> MutexGuard<'_, SpaceState> {
@@ -112,7 +111,7 @@ impl Store {
     }
 
     fn compaction_room(&self) -> u64 {
-        self.disk_space().0.saturating_sub(self.unflushed_bytes() + Self::FLUSH_MARGIN_BYTES)
+        self.disk_space().free.saturating_sub(self.unflushed_bytes() + Self::FLUSH_MARGIN_BYTES)
     }
 
     pub(crate) fn check_compactions(&self, state: &SpaceState) {
@@ -126,17 +125,17 @@ impl Store {
     /// The free space, less what a running compaction may still write.
     pub(crate) fn flush_room(&self, state: &mut SpaceState) -> u64 {
         let sizes = Family::ALL.map(|family| self.int_property(family, SST_FILES_SIZE));
-        let (files, mut free) = (sizes.iter().sum::<u64>(), self.disk_space().0);
+        let (files, mut free) = (sizes.iter().sum::<u64>(), self.disk_space().free);
         // This lists all files, which is not worth the time on a disk with room.
         if free >= OUTPUT_BYTES_MAX {
             state.manifest_measured_at = 0;
             self.manifest_reserve.store(0, Ordering::Relaxed);
         } else if std::mem::replace(&mut state.manifest_measured_at, files) != files {
             self.manifest_reserve.store(self.next_manifest_bytes(), Ordering::Relaxed);
-            free = self.disk_space().0;
+            free = self.disk_space().free;
         }
-        if let Some(reservation) = &*self.reservation.lock() {
-            return free.saturating_sub(reservation.unwritten_bytes);
+        if let Some(compaction) = &*self.reserved_compaction.lock() {
+            return free.saturating_sub(compaction.space.unwritten_bytes());
         }
         let outputs = Family::ALL.map(|family| self.compaction_output_max(family, sizes[family as usize]));
         let output = outputs.into_iter().fold(0, u64::max);
@@ -159,11 +158,9 @@ pub(crate) fn file_bytes(path: &std::path::Path) -> u64 {
 
 /// Whether any compaction of that database fits on its disk, whatever its levels hold.
 pub(crate) fn fits_any_compaction(path: &std::path::Path, file_bytes: u64) -> bool {
-    measure(path).0 >= file_bytes.max(OUTPUT_BYTES_MAX)
+    measure(path).free >= file_bytes.max(OUTPUT_BYTES_MAX)
 }
 
-/// See [`Store::disk_space`].
-pub(crate) fn measure(path: &std::path::Path) -> (u64, u64) {
-    let DiskSpace { free, size, .. } = DiskSpace::measure(path).unwrap_or(DiskSpace::UNLIMITED);
-    (free, size)
+fn measure(path: &std::path::Path) -> DiskSpace {
+    DiskSpace::measure(path).unwrap_or(DiskSpace::UNLIMITED)
 }

@@ -27,17 +27,18 @@ use std::sync::{Arc, Mutex};
 use rocksdb::{ColumnFamily, ColumnFamilyDescriptor, DB, ReadOptions, ReadTier, WriteOptions};
 
 pub use batch::Batch;
-pub use read::cached::without_disk_reads;
 pub use checksum::{CHECKSUM_BYTES, append_checksum, row_checksum, strip_checksum};
-pub use read::cursor::{Cursor, Direction, Span};
-pub use size::dead_rows::{DeadRows, SizeScope};
+pub use compaction::bound::CompactionBound;
+pub use compaction::progress::JobSpace;
 pub use family::Family;
 pub use ingest::SortedRowWriter;
 pub use options::Options;
-pub use read::stats::ReadStats;
-pub use compaction::bound::CompactionBound;
-pub use rocksdb::DBPinnableSlice as Pinned;
+pub use read::cached::without_disk_reads;
+pub use read::cursor::{Cursor, Direction, Span};
 pub use read::snapshot::ReadSnapshot;
+pub use read::stats::ReadStats;
+pub use rocksdb::DBPinnableSlice as Pinned;
+pub use size::dead_rows::{DeadRows, SizeScope};
 pub use size::usage::{MemoryUsage, Usage};
 
 /// The crate rocksdb creates a database's folder on the real disk, even if its files are in memory. This one exists, and
@@ -94,7 +95,7 @@ pub struct Store {
     is_flush_postponed: AtomicBool,
     is_canceled: AtomicBool,
     space: parking_lot::Mutex<disk_space::SpaceState>,
-    reservation: parking_lot::Mutex<Option<compaction::progress::Reservation>>,
+    reserved_compaction: parking_lot::Mutex<Option<compaction::progress::ReservedCompaction>>,
     dead_rows: size::dead_rows::DeadRowState,
     // Must live as long as the database, which uses it.
     budget: options::MemoryBudget,
@@ -183,7 +184,7 @@ impl Store {
             is_flush_postponed: AtomicBool::new(false),
             is_canceled: AtomicBool::new(false),
             space: parking_lot::Mutex::default(),
-            reservation: parking_lot::Mutex::default(),
+            reserved_compaction: parking_lot::Mutex::default(),
             dead_rows: size::dead_rows::DeadRowState::default(),
             budget,
         }

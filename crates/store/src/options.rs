@@ -9,9 +9,9 @@ use rocksdb::{
     LruCacheOptions, Options as RocksOptions, WriteBufferManager,
 };
 
-use crate::manifest::MANIFEST_BYTES_MAX;
 use crate::Family;
 use crate::compaction::levels;
+use crate::manifest::MANIFEST_BYTES_MAX;
 
 /// The limit of the memtables while the disk has no space for them. It is the most that RocksDB accepts.
 pub(crate) const PAUSED_MEMTABLES_BYTES: usize = 64 << 30;

@@ -16,6 +16,8 @@ use apply::Position;
 use bucket::Location;
 use chronicle::{Entry, FileHeader, LogFile, Segment, Writer, last_entry};
 use consensus::entry_commands;
+use space::Volume;
+use space::limits::entry_floor;
 use stdx::{Clock, error_chain};
 use telemetry::{Counter, Gauge, Registry};
 use types::{ClusterId, HistoryId, Index, MemberId, Term};
@@ -26,8 +28,6 @@ use crate::backup::owner::BackupIdentity;
 use crate::backup::schedule::SnapshotArchiveSignals;
 use crate::backup::{failing_gauge, restorable_gauge};
 use crate::node::Node;
-use crate::space::ledger::Volume;
-use crate::space::limits::entry_floor;
 use crate::state::stop_signal::StopSignal;
 
 /// How often new entries are archived.
@@ -310,7 +310,7 @@ impl ArchiveState<'_> {
         let (dir, head) = (location.path(), FileHeader { cluster: *cluster, member: *member, first });
         let has_room = |volume: Volume| {
             // It grows only as fast as the log, so beside a merge it stops when the log does.
-            let firm = self.archiver.node.write_space.ledger.reserved(volume.id).firm;
+            let firm = self.archiver.node.disk.ledger.reserved(volume.id).firm;
             volume.backup_bytes() > 0 && volume.free.saturating_sub(firm) > entry_floor(volume.size)
         };
         let measure_beside = || Volume::measure_beside(dir, &self.archiver.node.state.load().store);

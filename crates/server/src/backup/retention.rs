@@ -9,13 +9,13 @@ use std::sync::atomic::Ordering;
 
 use bucket::Location;
 use chronicle::{LogFile, SnapshotFile, Target, expired_files};
+use space::{Reservation, Volume};
 use stdx::error_chain;
 use types::Index;
 
 use crate::backup::error::BackupError;
 use crate::backup::owner::BackupIdentity;
 use crate::backup::schedule::SnapshotWriter;
-use crate::space::ledger::{Reservation, Volume};
 
 /// Snapshots are deleted for a newer one that does not fit otherwise, but not the newest ones.
 const KEPT_MIN: usize = 2;
@@ -36,8 +36,9 @@ impl SnapshotWriter {
         bytes: u64,
     ) -> Result<usize, BackupError> {
         let own = self.own_snapshots()?;
-        let (spare, _) = reservation
-            .room(|| Volume::measure_beside(&self.backups.snapshot_dir, &self.node.state.load().store));
+        let spare = reservation
+            .room(|| Volume::measure_beside(&self.backups.snapshot_dir, &self.node.state.load().store))
+            .bytes;
         let size = |file: &SnapshotFile| fs::metadata(&file.path).map_or(0, |about| about.len());
         let mut sizes: Vec<u64> = own.iter().map(size).collect();
         if self.has_pruned_for_space.load(Ordering::Relaxed) {

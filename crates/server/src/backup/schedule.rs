@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 
 use bucket::Location;
 use chronicle::{SnapshotFile, SnapshotSummary};
+use space::{Reservation, Volume, Writer};
 use stdx::{Clock, error_chain};
 use store::StoreError;
 use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
@@ -29,7 +30,6 @@ use crate::backup::owner::BackupIdentity;
 use crate::backup::{failing_gauge, restorable_gauge, snapshot};
 use crate::config::BackupConfig;
 use crate::node::Node;
-use crate::space::ledger::{Reservation, Volume, Writer};
 use crate::state::stop_signal::StopSignal;
 
 /// How often it is checked whether a snapshot is due.
@@ -347,7 +347,7 @@ impl SnapshotWriter {
         if let Some(space) = &mut reservation {
             let (dir, bytes) = (&self.backups.snapshot_dir, copy.snapshot_size_bytes());
             space.resize(bytes);
-            self.node.write_space.wait_for_room(space, dir, &|| !stop.is_stopped());
+            self.node.disk.wait_for_room(space, dir, &|| !stop.is_stopped());
             // A wait that was cut short would take the space of a running merge for missing, and delete old snapshots.
             if stop.is_stopped() {
                 return Err(BackupError::Cancelled);
@@ -394,9 +394,9 @@ impl SnapshotWriter {
     /// `None` for a bucket.
     fn reserve_space(&self, bytes: u64, stop: &StopSignal) -> Result<Option<Reservation>, BackupError> {
         self.location.prepare()?;
-        let (space, dir) = (&self.node.write_space, &self.backups.snapshot_dir);
+        let (disk, dir) = (&self.node.disk, &self.backups.snapshot_dir);
         Ok((!self.location.is_bucket())
-            .then(|| space.reserve(Writer::Backup, dir, bytes, &|| !stop.is_stopped())))
+            .then(|| disk.reserve(Writer::Backup, dir, bytes, &|| !stop.is_stopped())))
     }
 
     fn show_newest_snapshot(&self, seconds: u64) {

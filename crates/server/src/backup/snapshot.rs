@@ -23,6 +23,7 @@ use bytes::{Bytes, BytesMut};
 use etcdfile::PreparedExport;
 use memory::MemoryPlan;
 use snap::{SnapshotHeader, SnapshotId};
+use space::{Volume, Writer};
 use stdx::{Sha256, error_chain};
 use store::{Options, Store};
 use telemetry::Histogram;
@@ -32,7 +33,6 @@ use types::{ClusterHistory, ClusterId, HistoryId, MemberId};
 use crate::backup::error::BackupError;
 use crate::backup::owner::load_history;
 use crate::node::Node;
-use crate::space::ledger::{Volume, Writer};
 use crate::state::replicated::ReplicatedState;
 
 /// The maximum size of a chunk for the client, in bytes.
@@ -155,14 +155,14 @@ pub(crate) fn copy_database(
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<DbCopy, BackupError> {
     let snap = dir.parent().unwrap_or(&dir).to_owned();
-    let reservation = node.write_space.reserve_checkpoint(&replicated.store, &snap, is_wanted);
+    let reservation = node.disk.reserve_checkpoint(&replicated.store, &snap, is_wanted);
     if !is_wanted() {
         return Err(BackupError::Cancelled);
     }
     let (store, files) = replicated.mvcc.without_uncommitted_rows(|| {
         // The last check of the disk can be too old: a flush that fails stops the member.
         let spare = Volume::measure(&snap).backup_bytes();
-        let cannot_write = node.write_space.is_disk_low() || node.shared.lost_directory().is_some();
+        let cannot_write = node.disk.is_low() || node.shared.lost_directory().is_some();
         if cannot_write || spare < replicated.store.unflushed_bytes() {
             return Ok((replicated.store.read_only_view(), None));
         }
@@ -203,9 +203,9 @@ fn sort_if_fits(
     is_wanted: &dyn Fn() -> bool,
 ) -> Result<bool, BackupError> {
     let (bytes, measure) = (export.file_bytes(), || Volume::measure_beside(dir, &node.state.load().store));
-    let reservation = node.write_space.ledger.request(Writer::Sort, measure().id, bytes);
+    let reservation = node.disk.ledger.request(Writer::Sort, measure().id, bytes);
     // Space for a whole file also stays free, because a client may save the snapshot on this volume.
-    let fits = reservation.room(measure).0 >= bytes && measure().backup_bytes() >= 2 * bytes;
+    let fits = reservation.room(measure).bytes >= bytes && measure().backup_bytes() >= 2 * bytes;
     let open = || tempfile::tempfile_in(dir).and_then(|file| Ok((file.try_clone()?, file)));
     let Some(Ok((progress, temporary))) = fits.then(open) else { return Ok(false) };
     reservation.grant();

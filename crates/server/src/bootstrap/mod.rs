@@ -16,6 +16,7 @@ use apply::{Position, StateMachine};
 use consensus::{Driver, DriverConfig, LogError, Mailbox, Replica, ReplicaConfig, ReplicaHandle};
 use folder::{DataDir, DataDirError};
 use parking_lot::Mutex;
+use space::WalRetention;
 use stdx::{error_chain, panic_text};
 use store::{Store, StoreError};
 use transport::Transport;
@@ -51,10 +52,10 @@ use crate::raft::snapshot_recv::SnapshotFetcher;
 use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::service::join::JoinHandler;
 use crate::service::peer::PeerApiHandler;
-use crate::space::budget::SpaceBudget;
+use crate::space::disk_state::DiskState;
 use crate::space::log_disk::LogDisk;
 use crate::space::monitor::DiskMonitor;
-use crate::space::policy::wal_retention::WalRetention;
+use crate::space::quota_state::QuotaState;
 use crate::space::worker::{self, Defragmenter, WorkerContext};
 use crate::state::leader_clock::LeaderClock;
 use crate::state::lock_service::LockServiceState;
@@ -142,7 +143,7 @@ struct BaseComponents {
     background_jobs: Arc<Mailbox<BackgroundJob>>,
     outgoing_snapshots: Arc<OutgoingSnapshots>,
     databases: Option<Arc<DatabaseGenerations>>,
-    write_space: Arc<SpaceBudget>,
+    disk_state: Arc<DiskState>,
 }
 
 /// The components that are created together with the Raft driver.
@@ -216,9 +217,9 @@ impl Member {
         .with_memory_budget(budget);
         let snap = databases.as_deref().map(DatabaseGenerations::snap_dir);
         let member_dir = snap.as_deref().and_then(Path::parent);
-        let write_space = Arc::new(SpaceBudget::new(config.storage.quota_backend_bytes));
+        let disk_state = Arc::new(DiskState::default());
         let disk = match member_dir {
-            Some(dir) => Arc::new(LogDisk { disk, dir: dir.join("wal"), budget: Arc::clone(&write_space) }),
+            Some(dir) => Arc::new(LogDisk { disk, dir: dir.join("wal"), state: Arc::clone(&disk_state) }),
             None => disk,
         };
         let opened = open_storage(config, machine, snapshot, member_dir, disk, &metrics)?;
@@ -269,7 +270,7 @@ impl Member {
             background_jobs,
             outgoing_snapshots,
             databases,
-            write_space,
+            disk_state,
         };
         let member = Self::start_raft(config, handles, machine, wal, replica, base)?;
         if has_recovered {
@@ -313,12 +314,12 @@ impl Member {
             config.raft.election_timeout,
             Arc::clone(&memory),
         ));
-        let write_space = Arc::clone(&base.write_space);
-        write_space.measure_v3_size(machine.store());
+        let quota = Arc::new(QuotaState::new(config.storage.quota_backend_bytes));
+        quota.measure_v3_size(machine.store());
         let authenticator =
             Arc::new(Authenticator::new(Arc::clone(&handles.tokens), Arc::clone(&handles.clock)));
         let peers = peers::open_registry(config, handles, &base, &state, &shared, wal.reader());
-        let (peer_api, content_hashes) = peer_api(&base, &peers, replica.raft_state().commit, &write_space);
+        let (peer_api, content_hashes) = peer_api(&base, &peers, replica.raft_state().commit);
         let mut created = None;
         let driver = Driver::start(
             DriverConfig { tick: config.raft.tick_interval(), waiting_max: WAITING_MAX },
@@ -343,7 +344,8 @@ impl Member {
                 let components = Components {
                     state,
                     shared: Arc::clone(&shared),
-                    write_space,
+                    disk: Arc::clone(&base.disk_state),
+                    quota,
                     memory,
                     transport,
                     v2_watches,
@@ -467,7 +469,8 @@ impl Member {
             wal_reader.clone(),
             Arc::clone(&node.state),
             Arc::clone(&node.shared),
-            Arc::clone(&node.write_space),
+            Arc::clone(&node.disk),
+            Arc::clone(&node.quota),
             Arc::clone(&node.memory),
         );
         threads.push(self.start_thread("disk", move || {
@@ -531,7 +534,8 @@ impl Member {
         WorkerContext {
             state: Arc::clone(&node.state),
             shared: Arc::clone(&node.shared),
-            budget: Arc::clone(&node.write_space),
+            disk: Arc::clone(&node.disk),
+            quota: Arc::clone(&node.quota),
             defragmenter: Arc::clone(&self.defragmenter),
             wal,
             defragment_seconds: self.metrics.backend_defragment.clone(),
@@ -645,10 +649,9 @@ fn peer_api(
     base: &BaseComponents,
     peers: &Arc<PeerRegistry>,
     replay_end: Index,
-    write_space: &Arc<SpaceBudget>,
 ) -> (Arc<PeerApiHandler>, Arc<ContentHashes>) {
     let (jobs, snapshots) = (Arc::clone(&base.background_jobs), Arc::clone(&base.outgoing_snapshots));
-    let hashes = Arc::new(ContentHashes::new(Arc::clone(&peers.shared), Arc::clone(write_space), jobs));
+    let hashes = Arc::new(ContentHashes::new(Arc::clone(&peers.shared), Arc::clone(&base.disk_state), jobs));
     (Arc::new(PeerApiHandler::new(Arc::clone(peers), replay_end, snapshots, Arc::clone(&hashes))), hashes)
 }
 
@@ -665,7 +668,7 @@ fn build_snapshot_fetcher(
         Arc::clone(transport),
         replica_handle,
         Arc::clone(shared),
-        Arc::clone(&base.write_space),
+        Arc::clone(&base.disk_state),
         work,
     ))
 }

@@ -10,6 +10,7 @@ use apply::{ForkPlan, Position, StateMachine};
 use consensus::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
 use folder::RecoveryFile;
 use parking_lot::Mutex;
+use space::limits::OPEN_BYTES_MIN;
 use telemetry::{Gauge, Histogram};
 use types::{ClusterId, HistoryId, Index, MemberId, Term};
 use wal::{Disk, HardState, Identity, Observer, RecoveredState, Wal};
@@ -20,7 +21,6 @@ use crate::bootstrap::force_new_cluster::{force_new_cluster, read_recovery_plan}
 use crate::config::{Config, InitialClusterState};
 use crate::metrics::Metrics;
 use crate::metrics::wal_sync::{RecentSyncs, SyncRecord};
-use crate::space::limits::OPEN_BYTES_MIN;
 
 /// Opens the database at `path`, also on a full disk.
 pub(super) fn open_database(

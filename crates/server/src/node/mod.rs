@@ -120,16 +120,21 @@ impl Node {
         std::mem::forget(store);
     }
 
+    /// Whether the quota or the disk is so full that writes which need space must be rejected.
+    pub(crate) fn is_full(&self) -> bool {
+        self.quota.is_exceeded() || self.disk.is_low()
+    }
+
     /// Whether this member would refuse its clients, or stop those of the others, if it were a voter.
     pub(crate) fn is_unfit_to_vote(&self) -> bool {
-        self.write_space.is_full() || self.shared.is_corrupt() || self.memory.is_too_small_to_vote()
+        self.is_full() || self.shared.is_corrupt() || self.memory.is_too_small_to_vote()
     }
 
     /// What this member answers in a survey of the sites.
     pub(crate) fn health(&self) -> MemberHealth {
         let mut health = MemberHealth::default();
         (health.applied, health.lag) = (self.shared.applied_index(), self.peers.lag());
-        health.is_full = self.write_space.is_full() || self.memory.is_too_small_to_vote();
+        health.is_full = self.is_full() || self.memory.is_too_small_to_vote();
         health.is_corrupt = self.shared.is_corrupt();
         let allowed = self
             .state

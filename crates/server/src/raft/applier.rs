@@ -162,8 +162,7 @@ impl Applier {
 
     /// A checkpoint would flush without regard to the free space.
     pub(crate) fn flush_for_checkpoint(&self, store: &store::Store) -> Result<(), String> {
-        let has_flushed =
-            self.context.write_space.flush_if_fits(store).map_err(|error| error_chain(&error))?;
+        let has_flushed = self.context.disk.flush_if_fits(store).map_err(|error| error_chain(&error))?;
         if has_flushed { Ok(()) } else { Err("the disk is almost full: free some space first".to_owned()) }
     }
 
@@ -222,7 +221,7 @@ impl Applier {
         self.context.v2_watches.resume_after_snapshot_install(&old, &replicated);
         apply_state.machine = self.context.fit_to_memory(machine);
         self.context.watch_queue.replace_mvcc(apply_state.machine.mvcc());
-        self.context.write_space.measure_v3_size(apply_state.machine.store());
+        self.context.quota.measure_v3_size(apply_state.machine.store());
         self.request_permission_recheck();
         self.update_peers();
         self.check_corrupt_alarm();
@@ -355,7 +354,7 @@ impl Applier {
             // A forced start asks only the members that the files of the database list.
             machine.store().start_background_flush()?;
         }
-        self.context.write_space.record_written_bytes(machine.store().keyspace_logical_bytes_written());
+        self.context.quota.record_written_bytes(machine.store().keyspace_logical_bytes_written());
         self.context.memory.set_resident_bytes(machine.resident_bytes());
         let unreadable =
             |error: ReadError| ApplyError::Mvcc { index: machine.position().index, source: error.into() };

@@ -8,7 +8,8 @@ use crate::auth::authenticator::Authenticator;
 use crate::lease::lessor::LeaderLeases;
 use crate::memory::MemoryState;
 use crate::raft::content_hash::ContentHashes;
-use crate::space::budget::SpaceBudget;
+use crate::space::disk_state::DiskState;
+use crate::space::quota_state::QuotaState;
 use crate::state::leader_clock::LeaderClock;
 use crate::state::replicated::ReplicatedStateCell;
 use crate::state::status::SharedStatus;
@@ -21,7 +22,8 @@ use crate::watch::v2_bridge::V2Bridge;
 pub(crate) struct Components {
     pub(crate) state: Arc<ReplicatedStateCell>,
     pub(crate) shared: Arc<SharedStatus>,
-    pub(crate) write_space: Arc<SpaceBudget>,
+    pub(crate) disk: Arc<DiskState>,
+    pub(crate) quota: Arc<QuotaState>,
     pub(crate) memory: Arc<MemoryState>,
     pub(crate) transport: Arc<Transport>,
     pub(crate) v2_watches: Arc<V2Watches>,

@@ -16,7 +16,7 @@ use store::Store;
 use types::{Index, Revision};
 
 use crate::raft::background_job::BackgroundJob;
-use crate::space::budget::SpaceBudget;
+use crate::space::disk_state::DiskState;
 use crate::state::status::SharedStatus;
 
 /// The maximum rate, in bytes per second.
@@ -27,7 +27,7 @@ const HASHES_MAX: usize = 8;
 /// The hashes of one member.
 pub(crate) struct ContentHashes {
     shared: Arc<SharedStatus>,
-    write_space: Arc<SpaceBudget>,
+    disk: Arc<DiskState>,
     background_jobs: Arc<Mailbox<BackgroundJob>>,
     /// The index of the newest request. A hash for another one is given up.
     wanted: AtomicU64,
@@ -53,7 +53,7 @@ struct ContentHashState {
 impl ContentHashes {
     pub(crate) fn new(
         shared: Arc<SharedStatus>,
-        write_space: Arc<SpaceBudget>,
+        disk: Arc<DiskState>,
         background_jobs: Arc<Mailbox<BackgroundJob>>,
     ) -> Self {
         let state = ContentHashState {
@@ -63,16 +63,7 @@ impl ContentHashes {
             after_compactions: None,
         };
         let (wanted, hashing, is_awaited, thread) = Default::default();
-        Self {
-            shared,
-            write_space,
-            background_jobs,
-            wanted,
-            hashing,
-            is_awaited,
-            state: Mutex::new(state),
-            thread,
-        }
+        Self { shared, disk, background_jobs, wanted, hashing, is_awaited, state: Mutex::new(state), thread }
     }
 
     /// Starts to hash `store`, which has the state after entry `index`. Returns when entries may be applied again.
@@ -109,9 +100,7 @@ impl ContentHashes {
         if !self.is_awaited.load(Ordering::Relaxed) {
             thread::sleep(Duration::from_secs(HASH_STEP_BYTES as u64) / BYTES_PER_SECOND);
         }
-        self.wanted.load(Ordering::Relaxed) == index.0
-            && !self.shared.is_stopping()
-            && !self.write_space.is_disk_low()
+        self.wanted.load(Ordering::Relaxed) == index.0 && !self.shared.is_stopping() && !self.disk.is_low()
     }
 
     /// Lets a running hash finish at full speed, and waits until its snapshot keeps no deleted rows any more. Giving it up

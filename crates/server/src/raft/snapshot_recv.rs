@@ -13,6 +13,8 @@ use std::time::{Duration, Instant};
 use consensus::{ReplicaHandle, SnapshotOffer};
 use parking_lot::Mutex;
 use snap::{Manifest, Receiver, SnapshotId, prune};
+use space::limits::{READING_INTERVAL, reserve};
+use space::{Reservation, Volume, Writer};
 use stdx::error_chain;
 use tokio::sync::watch;
 use transport::Transport;
@@ -21,9 +23,7 @@ use types::{ClusterId, Index};
 use crate::memory::MemoryState;
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::raft::peer_version::query_peer_version;
-use crate::space::budget::SpaceBudget;
-use crate::space::ledger::{Reservation, Volume, Writer};
-use crate::space::limits::{READING_INTERVAL, reserve};
+use crate::space::disk_state::DiskState;
 use crate::state::status::SharedStatus;
 use crate::state::ticket::{ReadTicket, WriteTicket};
 use crate::storage::databases::{DatabaseGenerations, PreparedDatabase};
@@ -51,7 +51,7 @@ pub(crate) struct SnapshotFetcher {
     transport: Arc<Transport>,
     replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
     shared: Arc<SharedStatus>,
-    write_space: Arc<SpaceBudget>,
+    disk: Arc<DiskState>,
     work: MaintenanceMetrics,
     wanted: watch::Sender<Option<SnapshotOffer>>,
     // Snapshots that may be installed.
@@ -77,7 +77,7 @@ impl SnapshotFetcher {
         transport: Arc<Transport>,
         replica_handle: ReplicaHandle<WriteTicket, ReadTicket>,
         shared: Arc<SharedStatus>,
-        write_space: Arc<SpaceBudget>,
+        disk: Arc<DiskState>,
         work: MaintenanceMetrics,
     ) -> Self {
         let (wanted, prepared) = (watch::Sender::new(None), Mutex::default());
@@ -88,7 +88,7 @@ impl SnapshotFetcher {
             transport,
             replica_handle,
             shared,
-            write_space,
+            disk,
             work,
             wanted,
             prepared,
@@ -256,15 +256,15 @@ impl SnapshotFetcher {
 
     /// Reserves the space for the rest of the snapshot, and waits for a merge that has it. Fails if it does not fit on the disk.
     async fn reserve_space(&self, dir: &Path, bytes: u64) -> Result<Reservation, FetchError> {
-        let reservation = self.write_space.ledger.request(Writer::Fetch, Volume::measure(dir).id, bytes);
+        let reservation = self.disk.ledger.request(Writer::Fetch, Volume::measure(dir).id, bytes);
         loop {
             match reservation.room(|| Volume::measure(dir)) {
-                (room, _) if room >= bytes => {
+                room if room.bytes >= bytes => {
                     reservation.grant();
                     return Ok(reservation);
                 }
-                (_, true) => tokio::time::sleep(READING_INTERVAL).await,
-                (_, false) => break,
+                room if room.should_wait => tokio::time::sleep(READING_INTERVAL).await,
+                _ => break,
             }
         }
         let Volume { free, size, .. } = Volume::measure(dir);

@@ -127,7 +127,7 @@ impl OutgoingSnapshots {
         applier: &Applier,
     ) -> Result<OutgoingSnapshot, String> {
         let store = Arc::clone(&state.load().store);
-        let _reservation = applier.context().write_space.reserve_checkpoint(&store, dir, &|| true);
+        let _reservation = applier.context().disk.reserve_checkpoint(&store, dir, &|| true);
         // Flushed first, so that little is left to write while the state machine is blocked.
         applier.flush_for_checkpoint(&store)?;
         let draft = dir.join("draft");

@@ -14,7 +14,7 @@ impl Member {
         }
         let _demand = self.watch_queue.history_demands.register_defragmentation();
         tokio::select! {
-            Ok(result) = self.defragmenter.request(&self.node.write_space) => {
+            Ok(result) = self.defragmenter.request(&self.node.disk) => {
                 result.map_err(|error| ApiError::Broken(format!("kvorum: cannot defragment: {}", stdx::error_chain(&*error))))
             }
             _ = shared.wait_stop_reason() => Err(ApiError::Stopped),
@@ -30,11 +30,7 @@ impl Member {
         // With a full disk, this member may have stopped accepting entries long ago. Without a leader, there may be no
         // better copy than its own.
         let has_leader = || self.node.shared.leader() != MemberId(0);
-        if self.node.write_space.is_disk_low()
-            && has_leader()
-            && self.read_index().await.is_err()
-            && has_leader()
-        {
+        if self.node.disk.is_low() && has_leader() && self.read_index().await.is_err() && has_leader() {
             let reason = "kvorum: this member lacks recent writes, because its disk is full: save the snapshot from the leader";
             return Err(ApiError::Broken(reason.to_owned()));
         }

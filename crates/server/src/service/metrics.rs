@@ -45,7 +45,7 @@ pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
         "The memory of keys, leases and the v2 tree at which their growth is refused, in bytes; 0 if it never is.",
         member.node.memory.smallest_voter().map_or(0, |(bytes, _)| bytes) as f64,
     );
-    if let Some(quota) = member.node.write_space.quota_bytes() {
+    if let Some(quota) = member.node.quota.bytes() {
         gauge(
             "kvorum_database_quota_used_ratio",
             "The fraction of --quota-backend-bytes that the database uses.",
@@ -60,7 +60,7 @@ pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
     gauge(
         "kvorum_v2_size_bytes",
         "Size of the v2 keyspace that counts towards its budget, in bytes.",
-        member.node.write_space.v2_size(&replicated).counted_bytes() as f64,
+        member.node.quota.v2_size(&replicated).counted_bytes() as f64,
     );
     gauge(
         "kvorum_database_removed_bytes",
@@ -79,7 +79,7 @@ pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
             left as f64,
         );
     }
-    if let Some(free) = member.node.write_space.disk_free() {
+    if let Some(free) = member.node.disk.free_bytes() {
         gauge(
             "kvorum_disk_free_bytes",
             "Free space on the disk of the database or of the log, whichever has less, in bytes.",
@@ -88,22 +88,22 @@ pub(crate) fn update_storage_gauges(registry: &Registry, member: &Member) {
         gauge(
             "kvorum_disk_reserved_bytes",
             "Free space on the disk of the database that a running merge, or a snapshot from the leader, will still take, in bytes.",
-            member.node.write_space.reserved_bytes() as f64,
+            member.node.disk.reserved_bytes() as f64,
         );
     }
 }
 
 /// Shows the limits that fill over time in one form, which the alerts, `kvorumctl` and the console read.
 fn update_limit_gauges(registry: &Registry, member: &Member) {
-    let (state, space, memory) = (member.node.state.load(), &member.node.write_space, &member.node.memory);
+    let (state, quota_state, memory) = (member.node.state.load(), &member.node.quota, &member.node.memory);
     let help = "The used part of a limit; from 1 on, the member refuses what would need more.";
     let set =
         |limit, used: f64| registry.gauge("kvorum_limit_used_ratio", help, &[("limit", limit)]).set(used);
-    if let Some((quota, budget)) = space.quota_bytes().zip(space.v2_budget_bytes(&state)) {
+    if let Some((quota, budget)) = quota_state.bytes().zip(quota_state.v2_budget_bytes(&state)) {
         let help = "Size of the v2 keyspace at which its growth is refused, in bytes.";
         registry.gauge("kvorum_v2_budget_bytes", help, &[]).set(budget as f64);
         set("quota", state.store.db_size_bytes() as f64 / quota as f64);
-        set("v2-budget", space.v2_size(&state).counted_bytes() as f64 / budget as f64);
+        set("v2-budget", quota_state.v2_size(&state).counted_bytes() as f64 / budget as f64);
     }
     let bytes = memory.resident_bytes() + memory.excess_fragmentation().unwrap_or(0);
     set("memory", memory.smallest_voter().map_or(0.0, |(capacity, _)| bytes as f64 / capacity as f64));
@@ -169,7 +169,7 @@ const POLLED_GAUGES: &[PolledGauge] = &[
         |member| bool_to_gauge(member.node.config.storage.auto_compaction_retention != Retention::All),
     ),
     ("kvorum_disk_low", "1 while this member refuses writes because its disk is almost full.", |member| {
-        bool_to_gauge(member.node.write_space.is_disk_low())
+        bool_to_gauge(member.node.disk.is_low())
     }),
     (
         "kvorum_write_stall",
@@ -209,7 +209,7 @@ const POLLED_GAUGES: &[PolledGauge] = &[
     }),
     ("etcd_server_quota_backend_bytes", "Current backend storage quota size in bytes.", |member| {
         // As in etcd, -1 means that there is none.
-        member.node.write_space.quota_bytes().map_or(-1.0, |bytes| bytes as f64)
+        member.node.quota.bytes().map_or(-1.0, |bytes| bytes as f64)
     }),
     (
         "etcd_mvcc_db_total_size_in_bytes",

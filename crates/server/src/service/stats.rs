@@ -61,7 +61,7 @@ impl Member {
             raft_applied_index: shared.applied_index(),
             errors,
             learner: replicated.members.is_learner(self.id),
-            db_bytes_quota: self.node.write_space.quota_bytes().unwrap_or(0),
+            db_bytes_quota: self.node.quota.bytes().unwrap_or(0),
         };
         self.build_reply(self.revision(), body)
     }

@@ -7,23 +7,23 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use space::Volume;
 use wal::{Disk, File};
 
-use crate::space::budget::SpaceBudget;
-use crate::space::ledger::Volume;
+use crate::space::disk_state::DiskState;
 
 /// The directory of the WAL, whose free space does not include the firm reservations on its volume.
 pub(crate) struct LogDisk {
     pub(crate) disk: Arc<dyn Disk>,
     pub(crate) dir: PathBuf,
-    pub(crate) budget: Arc<SpaceBudget>,
+    pub(crate) state: Arc<DiskState>,
 }
 
 impl Disk for LogDisk {
     fn free_bytes(&self) -> Option<u64> {
         // A fast writer can use up the prepared segments between two regular readings.
-        self.budget.readings.request();
-        let reserved = self.budget.ledger.reserved(Volume::measure(&self.dir).id);
+        self.state.readings.request();
+        let reserved = self.state.ledger.reserved(Volume::measure(&self.dir).id);
         Some(self.disk.free_bytes()?.saturating_sub(reserved.firm))
     }
 
@@ -36,7 +36,7 @@ impl Disk for LogDisk {
     }
 
     fn rename(&self, source: &str, target: &str) -> io::Result<()> {
-        self.budget.readings.request();
+        self.state.readings.request();
         self.disk.rename(source, target)
     }
 

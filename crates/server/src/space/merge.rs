@@ -4,15 +4,13 @@
 
 use std::time::Instant;
 
+use space::limits::{
+    DEAD_BYTES_MIN, RECLAIM_MARGIN_BYTES, RESERVATION_WAIT_MAX, is_short_for_flush, reserve,
+};
+use space::{Policy, Reading, Reservation, Step, Trigger, Verdict};
 use stdx::error_chain;
 use store::{CompactionBound, Family, SizeScope, Span, Store, StoreError};
 
-use crate::space::ledger::Reservation;
-use crate::space::limits::{
-    DEAD_BYTES_MIN, RECLAIM_MARGIN_BYTES, RESERVATION_WAIT_MAX, is_short_for_flush, reserve,
-};
-use crate::space::policy::{Policy, Step, Trigger, Verdict};
-use crate::space::reading::Reading;
 use crate::space::worker::WorkerContext;
 use crate::state::replicated::ReplicatedState;
 
@@ -38,6 +36,13 @@ pub(crate) enum DefragmentError {
     Store(#[from] StoreError),
 }
 
+/// The step at which a merge was deferred.
+pub(super) struct ResumePoint {
+    family: Family,
+    /// The lower bound of that step.
+    key: Option<Vec<u8>>,
+}
+
 /// Its methods return `Ok(false)` if the policy has deferred it.
 pub(super) struct Merge<'a> {
     pub(super) context: &'a WorkerContext,
@@ -45,7 +50,7 @@ pub(super) struct Merge<'a> {
     pub(super) replicated: &'a ReplicatedState,
     pub(super) trigger: Trigger,
     /// Where a deferred merge has stopped. An optional one continues there, so that it gets to its last step.
-    pub(super) resume_at: &'a mut Option<(Family, Option<Vec<u8>>)>,
+    pub(super) resume_at: &'a mut Option<ResumePoint>,
 }
 
 impl<'a> Merge<'a> {
@@ -54,7 +59,7 @@ impl<'a> Merge<'a> {
     }
 
     fn fresh_reading(&self) -> Result<Reading, DefragmentError> {
-        let reading = self.context.budget.readings.fresh();
+        let reading = self.context.disk.readings.fresh();
         reading.filter(|_| !self.context.has_ended()).ok_or(DefragmentError::Stopping)
     }
 
@@ -76,7 +81,7 @@ impl<'a> Merge<'a> {
         (context.finish_running_hash)();
         let result = self.flush().and_then(|()| self.compact_families());
         // The caller may disarm the alarm and write at once.
-        context.budget.measure_v3_size(store);
+        context.quota.measure_v3_size(store);
         // A stop ends a step early.
         if context.has_ended() {
             return result.and(Err(DefragmentError::Stopping));
@@ -94,13 +99,14 @@ impl<'a> Merge<'a> {
     }
 
     pub(super) fn compact_v2(&mut self) -> Result<bool, DefragmentError> {
-        let (store, budget) = (self.store(), &self.context.budget);
+        let (store, context) = (self.store(), self.context);
         let (began, before) = (Instant::now(), store.family_bytes(Family::V2));
-        (self.context.finish_running_hash)();
+        (context.finish_running_hash)();
         // All families are flushed together, or a crash would leave v2 ahead of the applied index.
-        let is_complete = self.stop_on_failure(budget.flush_if_fits(store))? && self.compact_families()?;
+        let is_complete =
+            self.stop_on_failure(context.disk.flush_if_fits(store))? && self.compact_families()?;
         if is_complete {
-            budget.record_v2_compaction(self.replicated);
+            context.quota.record_v2_compaction(self.replicated);
             tracing::info!(
                 { "bytes-before" } = before, bytes = store.family_bytes(Family::V2), took = ?began.elapsed(),
                 "compacted the files of v2"
@@ -126,7 +132,7 @@ impl<'a> Merge<'a> {
             self.context.wal.remove_spare_segments();
             reading = self.fresh_reading()?;
         }
-        let (is_short, mut kept) = (is_short_for_flush(store.disk_space().0, store.unflushed_bytes()), 0);
+        let (is_short, mut kept) = (is_short_for_flush(store.disk_space().free, store.unflushed_bytes()), 0);
         if is_short {
             kept = self.space_to_keep(&reading)?.ok_or_else(|| self.no_room())?;
             store.coalesce_tombstones()?;
@@ -140,7 +146,7 @@ impl<'a> Merge<'a> {
             while reading.wal_released_at < flushed && Instant::now() < deadline {
                 reading = self
                     .context
-                    .budget
+                    .disk
                     .readings
                     .after(reading.sequence, None)
                     .ok_or(DefragmentError::Stopping)?;
@@ -159,14 +165,14 @@ impl<'a> Merge<'a> {
         }
         let [keys, v2] = [Family::Keys, Family::V2]
             .map(|family| store.cheapest_compaction_bytes(family, DEAD_BYTES_MIN, budget));
-        let unusable = store.disk_space().0.saturating_sub(budget);
+        let unusable = store.disk_space().free.saturating_sub(budget);
         // A compaction may use half of the free space in any case.
         Ok(keys?.into_iter().chain(v2?).min().map(|bytes| bytes + bytes.min(unusable)))
     }
 
     fn no_room(&self) -> DefragmentError {
         let (copy, volume) =
-            (self.store().compaction_space_estimate(), self.context.budget.readings.latest().data.volume);
+            (self.store().compaction_space_estimate(), self.context.disk.readings.latest().data.volume);
         let needed = copy + self.store().unflushed_bytes() + reserve(volume.size);
         // The copy is estimated, so the operator is told to free an eighth of it more.
         let missing = needed.saturating_sub(volume.free) + copy / 8;
@@ -184,7 +190,9 @@ impl<'a> Merge<'a> {
             .take_if(|_| self.trigger != Trigger::V2Budget)
             .filter(|_| self.trigger.is_optional());
         let (first, mut start) = resumed
-            .and_then(|(stopped, key)| Some((families.iter().position(|family| *family == stopped)?, key)))
+            .and_then(|ResumePoint { family: stopped, key }| {
+                Some((families.iter().position(|family| *family == stopped)?, key))
+            })
             .unwrap_or_default();
         let is_held_by_read = !self.store().has_read_only_view() && !self.store().wait_for_older_snapshots();
         let mut result = Ok(true);
@@ -217,7 +225,7 @@ impl<'a> Merge<'a> {
                 verdict => verdict,
             };
             if verdict == Verdict::Defer && self.trigger != Trigger::V2Budget {
-                *self.resume_at = Some((family, span.lower));
+                *self.resume_at = Some(ResumePoint { family, key: span.lower });
             }
             return Ok(verdict);
         }
@@ -244,8 +252,7 @@ impl<'a> Merge<'a> {
     }
 
     fn run_live_step(&mut self, family: Family, span: &Span) -> Result<Verdict, DefragmentError> {
-        let mut unknown = CompactionBound::default();
-        unknown.output = u64::MAX;
+        let unknown = CompactionBound { output: u64::MAX, pinned: 0 };
         let Verdict::MeasureLiveRows(bytes_max) = self.request_step(unknown, false)?.0 else {
             return Ok(Verdict::Defer);
         };
@@ -265,8 +272,8 @@ impl<'a> Merge<'a> {
         let (verdict, reservation) = self.request_step(bound, is_live_bound)?;
         if verdict == Verdict::Run {
             reservation.grant();
-            self.context.budget.readings.request();
-            self.store().compact_reserved(family, span, bound.output);
+            self.context.disk.readings.request();
+            self.store().compact_reserved(family, span, reservation.space());
             fail::fail_point!("amid-defragmentation");
         }
         Ok(verdict)
@@ -278,20 +285,20 @@ impl<'a> Merge<'a> {
         is_live_bound: bool,
     ) -> Result<(Verdict, Reservation), DefragmentError> {
         let reading = self.fresh_reading()?;
-        let reservation = self.context.budget.ledger.request_merge(reading.data.volume.id, bound);
+        let reservation = self.context.disk.ledger.request_merge(reading.data.volume.id, bound);
         // In this order, no checkpoint is missed: it leaves the ledger only when its links exist.
         let ahead = reservation.ahead();
         let is_pinned = ahead.has_checkpoint || self.store().has_linked_files();
         if is_pinned {
             reservation.pin_merges();
         }
-        let mut free = self.store().disk_space().0;
+        let mut free = self.store().disk_space().free;
         // The step runs after RocksDB's own compaction, which the flush often starts. If that has just ended, its space is in `free` already.
         if ahead.returning > 0
             && !is_pinned
-            && let Some((bytes, unwritten)) = self.store().measure_running_compaction()
+            && let Some(running) = self.store().measure_running_compaction()
         {
-            free += ahead.returning.min(bytes - unwritten);
+            free += ahead.returning.min(running.bytes() - running.unwritten_bytes());
         }
         let step = Step { bound, is_live_bound, ahead, free, is_pinned };
         Ok((self.policy.admit_step(Instant::now(), &reading, step), reservation))

@@ -6,17 +6,14 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
+use space::limits::{ALLOWANCE_BYTES_MAX, READING_INTERVAL, UNFLUSHED_BYTES_MAX, backup_floor, reserve};
+use space::{Reading, Reservation, SpaceLevel, Volume, VolumePlan, Writer, entry_bytes};
 use store::{Family, SizeScope, Store};
 use wal::WalReader;
 
 use crate::memory::MemoryState;
-use crate::space::budget::SpaceBudget;
-use crate::space::ledger::{Reservation, Volume, Writer};
-use crate::space::limits::{
-    ALLOWANCE_BYTES_MAX, READING_INTERVAL, UNFLUSHED_BYTES_MAX, backup_floor, reserve,
-};
-use crate::space::plan::{SpaceLevel, VolumePlan, entry_bytes};
-use crate::space::reading::Reading;
+use crate::space::disk_state::DiskState;
+use crate::space::quota_state::QuotaState;
 use crate::state::replicated::ReplicatedStateCell;
 use crate::state::status::SharedStatus;
 
@@ -27,7 +24,8 @@ pub(crate) struct DiskMonitor {
     wal: WalReader,
     state: Arc<ReplicatedStateCell>,
     shared: Arc<SharedStatus>,
-    budget: Arc<SpaceBudget>,
+    disk: Arc<DiskState>,
+    quota: Arc<QuotaState>,
     memory: Arc<MemoryState>,
     interval_end: Instant,
     /// That of RocksDB's own compaction, while one runs.
@@ -43,20 +41,21 @@ impl DiskMonitor {
         wal: WalReader,
         state: Arc<ReplicatedStateCell>,
         shared: Arc<SharedStatus>,
-        budget: Arc<SpaceBudget>,
+        disk: Arc<DiskState>,
+        quota: Arc<QuotaState>,
         memory: Arc<MemoryState>,
     ) -> Self {
-        let (interval_end, compaction, applied_bytes_within_limit) = (Instant::now(), None, 0);
         let mut monitor = Self {
             dirs,
             wal,
             state,
             shared,
-            budget,
+            disk,
+            quota,
             memory,
-            interval_end,
-            compaction,
-            applied_bytes_within_limit,
+            interval_end: Instant::now(),
+            compaction: None,
+            applied_bytes_within_limit: 0,
         };
         monitor.take_reading(0);
         monitor
@@ -64,13 +63,13 @@ impl DiskMonitor {
 
     /// Runs until the member stops. After each reading, `limit_entries` gets the bytes of entries that a full disk accepts until the next.
     pub(crate) fn run(mut self, mut limit_entries: impl FnMut(Option<u64>)) {
-        while let Some(sequence) = self.budget.readings.begin(self.interval_end) {
+        while let Some(sequence) = self.disk.readings.begin(self.interval_end) {
             limit_entries(self.take_reading(sequence));
         }
     }
 
     fn take_reading(&mut self, sequence: u64) -> Option<u64> {
-        let (replicated, before) = (self.state.load_full(), self.budget.readings.latest());
+        let (replicated, before) = (self.state.load_full(), self.disk.readings.latest());
         let (store, ends_interval) = (&*replicated.store, Instant::now() >= self.interval_end);
         let (applied, applied_wal_bytes) = (self.shared.applied_index(), self.shared.applied_wal_bytes());
         let (unflushed, are_flushes_paused) = (store.unflushed_bytes(), store.are_flushes_paused());
@@ -78,7 +77,8 @@ impl DiskMonitor {
             self.applied_bytes_within_limit = applied_wal_bytes;
         }
         let is_over_limit = applied_wal_bytes - self.applied_bytes_within_limit > ALLOWANCE_BYTES_MAX;
-        let (delayed_writes, is_sweeping, released_at) = self.budget.progress();
+        let (delayed_writes, is_sweeping) = (self.disk.delayed_writes(), self.quota.is_sweeping());
+        let released_at = self.disk.wal_release_sequence();
         let is_released = self.wal.has_released(self.shared.wal_released_index().0);
 
         self.record_compactions(store, &before.data);
@@ -93,28 +93,28 @@ impl DiskMonitor {
             }
             (data, log)
         });
-        self.budget.apply_plans(&data, &log);
+        self.disk.apply_plans(&data, &log);
         if self.dirs.is_some() {
             store.try_limit_background_writes(data.automatic_flush_bytes(), data.compaction_bytes());
             // Near the quota, dead rows are merged by their measured size, which costs nothing while all are live.
             store.fit_levels(data.maintenance_bytes(), None);
         }
         replicated.v2.set_disk_low(data.is_low());
-        self.budget.measure_v3_size(store);
-        self.budget.measure_v2_size(&replicated);
+        self.quota.measure_v3_size(store);
+        self.quota.measure_v2_size(&replicated);
         let room = data.maintenance_bytes().saturating_sub(unflushed);
-        self.budget.readings.publish(&Reading {
+        self.disk.readings.publish(&Reading {
             sequence,
             generation: replicated.generation,
             data,
             log,
             delayed_writes,
-            quota: self.budget.quota_bytes(),
+            quota: self.quota.bytes(),
             is_sweeping,
             v3: store.dead_rows(SizeScope::Quota),
             database: store.dead_rows(SizeScope::Disk),
-            v2: self.budget.v2_size(&replicated),
-            v2_budget: self.budget.v2_budget_bytes(&replicated),
+            v2: self.quota.v2_size(&replicated),
+            v2_budget: self.quota.v2_budget_bytes(&replicated),
             merge_output: store.compaction_space_estimate(),
             fits_v2_merge: !data.is_low() && store.has_space_to_compact(Family::V2, room),
             has_view: store.has_read_only_view(),
@@ -134,22 +134,23 @@ impl DiskMonitor {
 
     /// Tells the ledger what the running step of a merge, or RocksDB's own compaction, will still write.
     fn record_compactions(&mut self, store: &Store, plan: &VolumePlan) {
-        let (ledger, Volume { id, free, size }) = (&self.budget.ledger, plan.volume);
-        let is_merging = ledger.record_merge_progress(|| store.measure_reserved_bytes());
+        let (ledger, Volume { id, free, size }) = (&self.disk.ledger, plan.volume);
+        let is_merging = ledger.is_merging();
+        store.measure_reserved_compaction();
         // The measurement lists all files, which is not worth the time if a copy of the database would harm nobody.
         let needed =
             ledger.reserved(id).requested.saturating_add(store.size_bytes() + 2 * backup_floor(size));
         let running = (!is_merging && free < needed).then(|| store.measure_running_compaction()).flatten();
-        self.compaction = running.map(|(bytes, unwritten)| {
-            let reservation =
+        self.compaction = running.map(|space| {
+            let mut reservation =
                 self.compaction.take().unwrap_or_else(|| ledger.request(Writer::Compaction, id, 0));
-            reservation.record_compaction(bytes, unwritten);
+            reservation.record_compaction(space);
             reservation
         });
     }
 
     fn next_plan(&self, dir: &Path, before: &VolumePlan, ends_interval: bool) -> VolumePlan {
-        let reserved = self.budget.ledger.reserved(before.volume.id);
+        let reserved = self.disk.ledger.reserved(before.volume.id);
         before.next(Volume::measure_beside(dir, &self.state.load().store), reserved, ends_interval)
     }
 }

@@ -1,20 +1,20 @@
-//! Runs the scans and merges that the [policy](super::policy) asks for, one at a time, on the thread `space`.
+//! Runs the scans and merges that the [`Policy`] asks for, one at a time, on the thread `space`.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use parking_lot::Mutex;
+use space::{Event, Job, MergeResult, Policy, Reading, Trigger};
 use stdx::error_chain;
-use store::{Family, SizeScope};
+use store::SizeScope;
 use telemetry::Histogram;
 use tokio::sync::oneshot;
 use wal::WalReader;
 
-use crate::space::budget::SpaceBudget;
-use crate::space::merge::{DefragmentError, Merge};
-use crate::space::policy::{Event, Job, MergeResult, Policy, Trigger};
-use crate::space::reading::Reading;
+use crate::space::disk_state::DiskState;
+use crate::space::merge::{DefragmentError, Merge, ResumePoint};
+use crate::space::quota_state::QuotaState;
 use crate::state::replicated::ReplicatedStateCell;
 use crate::state::status::SharedStatus;
 
@@ -38,14 +38,11 @@ pub(crate) struct Defragmenter {
 
 impl Defragmenter {
     /// Asks for a defragmentation that begins after this call. It also runs if the caller stops waiting.
-    pub(crate) fn request(
-        &self,
-        budget: &SpaceBudget,
-    ) -> oneshot::Receiver<Result<(), Arc<DefragmentError>>> {
+    pub(crate) fn request(&self, disk: &DiskState) -> oneshot::Receiver<Result<(), Arc<DefragmentError>>> {
         let ((reply, result), mut requests) = (oneshot::channel(), self.requests.lock());
         requests.retain(|reply| !reply.is_closed());
         requests.push(reply);
-        budget.readings.request();
+        disk.readings.request();
         result
     }
 
@@ -59,7 +56,8 @@ impl Defragmenter {
 pub(crate) struct WorkerContext {
     pub(crate) state: Arc<ReplicatedStateCell>,
     pub(crate) shared: Arc<SharedStatus>,
-    pub(crate) budget: Arc<SpaceBudget>,
+    pub(crate) disk: Arc<DiskState>,
+    pub(crate) quota: Arc<QuotaState>,
     pub(crate) defragmenter: Arc<Defragmenter>,
     pub(crate) wal: WalReader,
     pub(crate) defragment_seconds: Histogram,
@@ -79,7 +77,7 @@ impl WorkerContext {
 
 /// Runs until the member stops.
 pub(crate) fn run(context: &WorkerContext) {
-    let (policy, readings) = (Policy::new(Instant::now()), &context.budget.readings);
+    let (policy, readings) = (Policy::new(Instant::now()), &context.disk.readings);
     let mut worker = Worker { context, policy, replies: Vec::new(), resume_at: None, was_deferred: false };
     let mut next = readings.fresh();
     while let Some(reading) = next.filter(|_| !context.has_ended()) {
@@ -100,7 +98,7 @@ struct Worker<'a> {
     policy: Policy,
     /// Those who wait for the requested defragmentation.
     replies: Vec<Reply>,
-    resume_at: Option<(Family, Option<Vec<u8>>)>,
+    resume_at: Option<ResumePoint>,
     was_deferred: bool,
 }
 
@@ -114,14 +112,14 @@ impl Worker<'_> {
             self.policy.step(now, Event::Requested);
         }
         let job = self.policy.step(now, Event::Measured(reading));
-        self.context.budget.set_reclaiming(self.policy.is_reclaiming());
+        self.context.quota.set_reclaiming(self.policy.is_reclaiming());
         job
     }
 
     /// Returns the merge that has ended it.
     fn scan(&mut self, scope: SizeScope) -> Option<Job> {
         let (context, replicated) = (self.context, self.context.state.load_full());
-        let (store, shared, readings) = (&replicated.store, &context.shared, &context.budget.readings);
+        let (store, shared, readings) = (&replicated.store, &context.shared, &context.disk.readings);
         let (began, overtaken) =
             (Instant::now(), store.written_bytes() + store.size_bytes() / OVERTAKEN_DIVISOR);
         let is_current = || !context.has_ended() && context.state.load().generation == replicated.generation;
@@ -194,7 +192,7 @@ impl Worker<'_> {
         }
         if trigger == Trigger::Request && !self.was_deferred {
             // The caller may write at once, for which the plan must know of the freed space.
-            context.budget.readings.fresh();
+            context.disk.readings.fresh();
             let result = result.map(drop).map_err(Arc::new);
             // A caller may have left.
             self.replies.drain(..).for_each(|reply| drop(reply.send(result.clone())));

@@ -18,7 +18,7 @@ use stdx::error_chain;
 use store::Store;
 use types::Revision;
 
-use crate::space::budget::SpaceBudget;
+use crate::space::disk_state::DiskState;
 use crate::state::replicated::ReplicatedState;
 use crate::storage::databases::DatabaseGenerations;
 
@@ -243,17 +243,17 @@ impl KeyIndexCacheWriter {
     }
 
     /// Writes a chunk if one is due. Returns whether there are more.
-    pub(crate) fn write_if_due(&mut self, replicated: &ReplicatedState, write_space: &SpaceBudget) -> bool {
+    pub(crate) fn write_if_due(&mut self, replicated: &ReplicatedState, disk: &DiskState) -> bool {
         // Installing a snapshot replaces the database.
         let is_other = |store: &Weak<Store>| !std::ptr::eq(store.as_ptr(), Arc::as_ptr(&replicated.store));
         self.partial.take_if(|(store, _)| is_other(store));
         self.known.take_if(|(store, _)| is_other(store));
         // The file can wait, so it leaves the space that a merge needs.
-        if write_space.is_reserved() {
+        if disk.is_reserved() {
             self.partial = None;
             return false;
         }
-        if self.partial.is_none() && !self.is_write_due(replicated, write_space) {
+        if self.partial.is_none() && !self.is_write_due(replicated, disk) {
             return false;
         }
         let outcome = self.write_next_chunk(replicated);
@@ -268,7 +268,7 @@ impl KeyIndexCacheWriter {
         })
     }
 
-    fn is_write_due(&self, replicated: &ReplicatedState, write_space: &SpaceBudget) -> bool {
+    fn is_write_due(&self, replicated: &ReplicatedState, disk: &DiskState) -> bool {
         let known = self.known.as_ref().map_or(Revision::default(), |(_, after)| *after);
         // Revisions also count the changes from before the start.
         let changes = (replicated.mvcc.published_changes().saturating_sub(self.known_changes))
@@ -279,7 +279,7 @@ impl KeyIndexCacheWriter {
             .is_some_and(|pause| self.ended.elapsed() >= pause)
             && self.databases.is_some()
             && replicated.store.size_bytes() >= self.database_bytes_min
-            && !write_space.is_disk_low()
+            && !disk.is_low()
     }
 
     fn write_next_chunk(&mut self, replicated: &ReplicatedState) -> io::Result<bool> {

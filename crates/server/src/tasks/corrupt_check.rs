@@ -66,7 +66,7 @@ pub(crate) async fn initial_check(node: &Node, me: MemberId) {
     let (before, hashes) = (node.shared.applied_index(), &node.content_hashes);
     let mut proposed: Option<Instant> = None;
     // On an almost full disk, no hash is finished.
-    while node.state.load().level() >= HASH_LEVEL && !node.write_space.is_disk_low() {
+    while node.state.load().level() >= HASH_LEVEL && !node.disk.is_low() {
         if let Some(index) = hashes.newest_hash_index().filter(|index| *index > before) {
             compare_content_hashes(node, me, index).await;
             break;

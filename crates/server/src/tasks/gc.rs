@@ -6,15 +6,13 @@ use std::time::{Duration, Instant};
 
 use apply::Position;
 use mvcc::Mvcc;
+use space::{FlushSchedule, Reading, ReplayEstimate, WalRetention, wal_release_end};
 use stdx::{Clock, error_chain};
 use types::{Index, Revision};
 
 use crate::metrics::maintenance::MaintenanceMetrics;
 use crate::node::Node;
 use crate::raft::snapshot_send::OutgoingSnapshots;
-use crate::space::policy::flush::{FlushSchedule, ReplayEstimate, wal_release_end};
-use crate::space::policy::wal_retention::WalRetention;
-use crate::space::reading::Reading;
 use crate::state::replicated::ReplicatedState;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
 use crate::tasks::quota::SpaceMonitor;
@@ -71,7 +69,7 @@ pub(crate) fn run(
         components,
     };
     let (mut pause, mut token_sweep) = (Some(Duration::ZERO), Instant::now());
-    let readings = &node.write_space.readings;
+    let readings = &node.disk.readings;
     while let Some(reading) =
         readings.after(gc.handled.unwrap_or(0), pause.map(|pause| Instant::now() + pause))
     {
@@ -117,11 +115,11 @@ impl GarbageCollector<'_> {
     /// Returns the pause before the next round, if that should not wait for the next reading.
     fn run_once(&mut self, reading: &Reading) -> Result<Option<Duration>, GcError> {
         let mut reading = *reading;
-        let (replicated, space) = (self.node.state.load_full(), &self.node.write_space);
+        let (replicated, disk) = (self.node.state.load_full(), &self.node.disk);
         if self.handled < Some(reading.sequence) {
             self.components.space_monitor.check(self.node, &replicated);
             if self.flush_if_due(&replicated, &reading)? {
-                reading = space.readings.fresh().unwrap_or(reading);
+                reading = disk.readings.fresh().unwrap_or(reading);
             }
             self.release_wal(&replicated, &reading)?;
             // A revision that is pinned for a watch is such a view.
@@ -129,17 +127,17 @@ impl GarbageCollector<'_> {
                 replicated.mvcc.history_start() < replicated.mvcc.compacted_revision() || reading.has_view;
             let is_short = self.schedule.is_space_short(&reading, is_kept);
             self.components.watch_queue.history_demands.set_space_short(is_short);
-            space.record_wal_release(reading.sequence);
+            disk.record_wal_release(reading.sequence);
             self.handled = Some(reading.sequence);
         }
-        if self.components.inventory_writer.write_if_due(&replicated, space) {
+        if self.components.inventory_writer.write_if_due(&replicated, disk) {
             // Removing history has to wait, because a start needs it to update the key index cache.
             return Ok(Some(INVENTORY_PAUSE));
         }
         let continues = self.run_physical_compaction(&replicated)?;
-        if space.set_sweeping(continues && self.sweeping.is_some()) && !continues {
+        if self.node.quota.set_sweeping(continues && self.sweeping.is_some()) && !continues {
             // The policy need not wait for the next regular reading, but the next removal does, because it reads the whole database.
-            self.handled = space.readings.fresh().map(|reading| reading.sequence);
+            self.handled = disk.readings.fresh().map(|reading| reading.sequence);
         }
         Ok(continues.then_some(SWEEP_PAUSE))
     }
@@ -150,7 +148,7 @@ impl GarbageCollector<'_> {
         let (began, replay_bytes) = (Instant::now(), self.replay.bytes(reading.applied_wal_bytes));
         // Until it fits, the WAL contains everything.
         let has_flushed = self.schedule.is_flush_due(began, reading, replay_bytes)
-            && self.node.write_space.flush_if_fits(&replicated.store)?;
+            && self.node.disk.flush_if_fits(&replicated.store)?;
         if has_flushed {
             self.components.sweeps.work.backend_commit.record(began.elapsed());
             self.replay.reset(reading.applied_wal_bytes);
@@ -223,7 +221,7 @@ impl GarbageCollector<'_> {
                 fail::fail_point!("amid-compaction");
                 self.components.sweeps.work.record_compaction_step(began.elapsed(), step.removed);
                 self.sweeping.get_or_insert(began);
-                self.node.write_space.set_sweeping(true);
+                self.node.quota.set_sweeping(true);
             }
             if step.done {
                 return Ok(true);
@@ -245,12 +243,12 @@ pub(crate) fn wait_for_compacted_history(node: &Node, watch_queue: &WatchDispatc
             "the defragmentation waits for watches that still read compacted history"
         );
     }
-    let mut next = node.write_space.readings.fresh();
+    let mut next = node.disk.readings.fresh();
     while let Some(reading) = next
         && shared.physically_compacted_revision() < compacted
         && !shared.has_failed_or_was_removed()
     {
-        next = node.write_space.readings.after(reading.sequence, None);
+        next = node.disk.readings.after(reading.sequence, None);
     }
     // A revision may have been pinned meanwhile.
     watch_queue.release_history();

@@ -55,7 +55,7 @@ fn observe(node: &Node, outcome: &mut OutcomeReceiver) -> ExpiryObservation {
         seen.last = node.driver.status().last;
         // Only a quota raises the alarm. The leader does not know whether the disks of the other members are full.
         seen.is_short_of_space =
-            node.write_space.is_full() || node.state.load().alarms.is_raised(types::AlarmKind::NoSpace);
+            node.is_full() || node.state.load().alarms.is_raised(types::AlarmKind::NoSpace);
     }
     (seen.committed, seen.applied) = (node.shared.commit_index(), node.shared.applied_index());
     let result;

@@ -13,12 +13,11 @@ use command::Command;
 use consensus::ProposalKind;
 use mvcc::PrefixSample;
 use quota::{QuotaMonitor, Threshold};
+use space::limits::BLOATED_DIVISOR;
 use stdx::{ProposalStatus, ProposalTracker, error_chain};
 use types::{Alarm, AlarmKind, MemberId};
 
 use crate::node::Node;
-use crate::space::budget::raise_alarm_command;
-use crate::space::limits::BLOATED_DIVISOR;
 use crate::state::replicated::ReplicatedState;
 use crate::state::ticket::WriteTicket;
 
@@ -72,15 +71,15 @@ impl SpaceMonitor {
     /// Checks the size. Call it after each reading.
     pub(crate) fn check(&mut self, node: &Node, replicated: &Arc<ReplicatedState>) {
         // An alarm can be left from a time when there was a quota.
-        let quota = node.write_space.quota_bytes().unwrap_or(u64::MAX);
+        let quota = node.quota.bytes().unwrap_or(u64::MAX);
         let alarm = Alarm { member: self.options.member, kind: AlarmKind::NoSpace };
         let is_raised = replicated.alarms.contains(alarm);
         // A running merge can prevent the alarm, but may still fail, so it does not end one.
         let size = if is_raised {
             replicated.store.db_size_bytes()
         } else {
-            match node.write_space.measure_v3_size(&replicated.store) {
-                size if size >= quota && node.write_space.is_about_to_shrink(replicated, &node.shared) => {
+            match node.quota.measure_v3_size(&replicated.store) {
+                size if size >= quota && node.quota.is_about_to_shrink(replicated, &node.shared) => {
                     self.was_raised = false;
                     return;
                 }
@@ -114,7 +113,10 @@ impl SpaceMonitor {
         self.proposal.finish(node.shared.uptime(), ProposalStatus::Pending);
         let is_free = self.proposal.is_idle();
         if self.alarm_wanted && is_free && !is_learner {
-            self.propose_command(node, &raise_alarm_command(alarm));
+            self.propose_command(
+                node,
+                &Command::Alarm { raise: true, member: alarm.member, kind: alarm.kind },
+            );
         } else if is_raised && verdict.has_room && self.options.auto_disarm && is_free {
             tracing::info!(
                 { "current-db-size-bytes" } = size,

@@ -72,7 +72,7 @@ pub(super) async fn survey(
     let mut facts = MemberFacts::default();
     facts.revision = replicated.mvcc.revision().0;
     facts.leased_keys = replicated.leases.ids().into_iter().map(|id| replicated.leases.key_count(id)).sum();
-    (facts.grows_back, facts.is_disk_low) = (config.cluster.rejoins(), node.write_space.is_disk_low());
+    (facts.grows_back, facts.is_disk_low) = (config.cluster.rejoins(), node.disk.is_low());
     facts.level = Some(replicated.level());
     facts.lag = node.peers.lag();
     survey.facts = Some(facts);

@@ -73,9 +73,8 @@ async fn member_in(conditions: &[&str]) -> (Arc<Member>, Caller) {
     config.memory.refuse_growth = false;
     let member = disks.start_member(&config).await;
     if has("quota") {
-        let (space, write) = (&member.node.write_space, v2_set("/new", Expiry::Never));
         let began = Instant::now();
-        while !space.is_full() || !has("bridge") && !space.rejects_v2_write(&write, || true) {
+        while !member.node.is_full() || !has("bridge") && !member.node.quota.is_v2_full() {
             assert!(began.elapsed() < Duration::from_mins(1), "the sizes are never measured");
             // Reason to sleep: the pause between two checks of the condition.
             tokio::time::sleep(Duration::from_millis(5)).await;

@@ -8,6 +8,8 @@ use std::collections::HashSet;
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 use stdx::DiskSpace;
 
@@ -17,38 +19,65 @@ use crate::{Family, Span, Store};
 /// A file can exceed its size by less than this for other reasons, such as whole blocks.
 const SPECULATIVE_BYTES_MIN: u64 = 512 << 10;
 
-/// The space of a running [`Store::compact_reserved`].
-pub(crate) struct Reservation {
+/// The space that a job needs, and the part of it that the job has not written yet.
+///
+/// The caller that reserves the space of a compaction shares this with the store, so both leave the same amount free.
+#[derive(Debug)]
+pub struct JobSpace {
     bytes: u64,
+    unwritten: AtomicU64,
+}
+
+impl JobSpace {
+    /// For a job that writes at most `bytes`, and has not begun.
+    pub fn new(bytes: u64) -> Self {
+        Self { bytes, unwritten: bytes.into() }
+    }
+
+    /// The most that the job writes in all.
+    pub fn bytes(&self) -> u64 {
+        self.bytes
+    }
+
+    /// The most that it will still write. Measure the free space afterwards, so that no byte is missed.
+    pub fn unwritten_bytes(&self) -> u64 {
+        self.unwritten.load(Ordering::Acquire)
+    }
+
+    /// Records what the job has written so far.
+    pub fn record_progress(&self, written: u64) {
+        self.unwritten.store(self.bytes.saturating_sub(written), Ordering::Release);
+    }
+}
+
+/// A running [`Store::compact_reserved`].
+pub(crate) struct ReservedCompaction {
+    pub(crate) space: Arc<JobSpace>,
     older_files: HashSet<String>,
-    /// At the last measurement.
-    pub(crate) unwritten_bytes: u64,
 }
 
 impl Store {
-    /// Like [`Self::compact`]. Until that has ended, flushes leave it the part of `bytes` that it has not written yet.
-    pub fn compact_reserved(&self, family: Family, span: &Span, bytes: u64) {
+    /// Like [`Self::compact`]. Until that has ended, flushes leave it the part of its `space` that it has not written yet.
+    pub fn compact_reserved(&self, family: Family, span: &Span, space: Arc<JobSpace>) {
         let older_files = self.db.live_files().into_iter().flatten().map(|file| file.name).collect();
-        *self.reservation.lock() = Some(Reservation { bytes, older_files, unwritten_bytes: bytes });
+        *self.reserved_compaction.lock() = Some(ReservedCompaction { space, older_files });
         self.compact(family, span);
-        *self.reservation.lock() = None;
+        *self.reserved_compaction.lock() = None;
     }
 
-    /// While [`Self::compact_reserved`] runs, the most that it will still write. Call it regularly: flushes leave that much free.
-    pub fn measure_reserved_bytes(&self) -> Option<u64> {
-        let mut reservation = self.reservation.lock();
-        let Reservation { bytes, older_files, unwritten_bytes } = reservation.as_mut()?;
+    /// While [`Self::compact_reserved`] runs, records its progress in its space. Call it regularly.
+    pub fn measure_reserved_compaction(&self) {
+        let running = self.reserved_compaction.lock();
+        let Some(ReservedCompaction { space, older_files }) = &*running else { return };
         // In this order, a file that is finished meanwhile is missed rather than counted twice.
         let files = self.db.live_files().into_iter().flatten();
         let finished = files.filter(|file| file.level == LAST_LEVEL && !older_files.contains(&file.name));
         let written = finished.map(|file| file.size as u64).sum::<u64>() + self.unfinished_file_bytes();
-        *unwritten_bytes = bytes.saturating_sub(written);
-        Some(*unwritten_bytes)
+        space.record_progress(written);
     }
 
-    /// While a compaction runs, the size of the files that it merges, and the part of that which it may still write.
-    /// This lists all files.
-    pub fn measure_running_compaction(&self) -> Option<(u64, u64)> {
+    /// The space of a running compaction, taken as the size of the files that it merges. This lists all files.
+    pub fn measure_running_compaction(&self) -> Option<JobSpace> {
         let files = self.is_compacting().then(|| self.db.live_files().ok())??;
         let mut bytes = 0;
         for family in Family::ALL {
@@ -64,7 +93,9 @@ impl Store {
                 bytes += sizes.iter().rev().take(count).sum::<u64>();
             }
         }
-        (bytes > 0).then(|| (bytes, bytes.saturating_sub(self.unfinished_file_bytes())))
+        (bytes > 0)
+            .then(|| JobSpace::new(bytes))
+            .inspect(|space| space.record_progress(self.unfinished_file_bytes()))
     }
 
     /// Whether a checkpoint has links to current files, which then keep their space when a compaction replaces them.
@@ -135,9 +166,9 @@ mod tests {
         store.limit_compactions(0);
         flush_noise(&store, Family::V2, 5000);
         flush_noise(&store, Family::Keys, 10_000);
-        assert_eq!(store.measure_running_compaction(), None);
+        assert!(store.measure_running_compaction().is_none());
         // A compaction can end before it is seen.
-        let (bytes, unwritten) = (0..100)
+        let space = (0..100)
             .find_map(|_| {
                 flush_noise(&store, Family::Keys, 10_000);
                 std::thread::scope(|scope| {
@@ -147,6 +178,7 @@ mod tests {
                 })
             })
             .expect("a compaction is seen");
+        let (bytes, unwritten) = (space.bytes(), space.unwritten_bytes());
         assert!((10_000_000..21_000_000).contains(&bytes) && unwritten <= bytes, "{unwritten} of {bytes}");
     }
 

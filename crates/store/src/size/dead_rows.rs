@@ -7,8 +7,8 @@
 
 use parking_lot::Mutex;
 
-use crate::size::live_rows::{LiveRows, scale};
 use crate::options::ARENA_BLOCK_BYTES_MAX;
+use crate::size::live_rows::{LiveRows, scale};
 use crate::size::quota::{EMPTY_BYTES, QUOTA_FAMILIES};
 use crate::size::row_sample::{RowHash, RowSample};
 use crate::size::usage::MEMTABLES_SIZE;

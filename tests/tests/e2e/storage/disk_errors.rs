@@ -91,7 +91,7 @@ fn store_reserves_space_for_a_new_manifest_on_a_small_disk_needs_root() -> anyho
     let reserve = || {
         store.pause_flushes_if_disk_low(u64::MAX);
         let space = DiskSpace::measure_if_known(disk.dir())?;
-        let (usable, _) = store.disk_space();
+        let usable = store.disk_space().free;
         space.free.checked_sub(usable).filter(|_| DiskSpace::measure_if_known(disk.dir()) == Some(space))
     };
     assert_eq!(until(TIMEOUT, reserve), Some(0));

@@ -5,6 +5,7 @@
 use api::{ApiError, RefusalKind};
 use command::Command;
 use mvcc::Mvcc;
+use space::limits;
 use store::Store;
 use types::v2::Write;
 use types::{KeyRange, RangeQuery, SPILL_LEVEL, TxnOp};
@@ -12,7 +13,6 @@ use types::{KeyRange, RangeQuery, SPILL_LEVEL, TxnOp};
 use super::estimate_txn;
 use crate::memory::MemoryState;
 use crate::memory::responses::GUARDED_BYTES_MIN;
-use crate::space::limits;
 use crate::state::replicated::{ReplicatedState, ReplicatedStateCell};
 
 /// What each of the two rows takes besides its key.

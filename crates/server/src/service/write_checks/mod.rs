@@ -29,13 +29,13 @@ use api::{ApiError, Caller, Consistency};
 use apply::is_refused_under_nospace;
 use command::Command;
 use consensus::ProposalKind;
+use types::v2::Write;
 use types::{Alarm, AlarmKind, AuthOpError, Author, Txn, TxnOp};
 
 use crate::auth::authenticator;
 use crate::member::Member;
 use crate::metrics::durations::RequestTimer;
 use crate::service::admission_control::{first_command_key, set_request_key_prefix};
-use crate::space::budget::{needs_space, raise_alarm_command};
 
 /// Who asks for a write.
 #[derive(Clone, Copy)]
@@ -107,9 +107,9 @@ impl Member {
     }
 
     async fn check_space(&self, command: &Command) -> Result<(), ApiError> {
-        let space = &self.node.write_space;
+        let disk = &self.node.disk;
         // Boxed, so that other writes need no memory for it.
-        if space.is_reserved() && needs_space(command) && !Box::pin(space.wait_for_reserved_space()).await {
+        if disk.is_reserved() && needs_space(command) && !Box::pin(disk.wait_for_reserved_space()).await {
             return Err(ApiError::NoSpace);
         }
         if !self.lacks_space_for(command) {
@@ -124,12 +124,15 @@ impl Member {
     }
 
     fn lacks_space_for(&self, command: &Command) -> bool {
-        let space = &self.node.write_space;
+        let node = &self.node;
         match command {
+            // A full budget rejects only a write that grows the tree, because clients renew their locks by writing the same value.
             Command::V2 { write, .. } => {
-                space.rejects_v2_write(write, || growth::grows_v2_tree(&self.node.state.load(), write))
+                has_v2_value(write)
+                    && (node.disk.is_low()
+                        || node.quota.is_v2_full() && growth::grows_v2_tree(&node.state.load(), write))
             }
-            _ => space.is_full() && is_refused_under_nospace(command) && !self.unblocks_compaction(command),
+            _ => node.is_full() && is_refused_under_nospace(command) && !self.unblocks_compaction(command),
         }
     }
 
@@ -143,17 +146,18 @@ impl Member {
 
     /// Raises the alarm if it is the quota of a voter that is exceeded.
     async fn raise_no_space_alarm(&self) {
-        let (alarm, space) = (Alarm { member: self.id, kind: AlarmKind::NoSpace }, &self.node.write_space);
-        if !space.needs_alarm()
+        let (alarm, quota) = (Alarm { member: self.id, kind: AlarmKind::NoSpace }, &self.node.quota);
+        if !quota.needs_alarm(&self.node.disk)
             || self.node.state.load().members.is_learner(self.id)
-            || space.is_about_to_shrink(&self.node.state.load(), &self.node.shared)
+            || quota.is_about_to_shrink(&self.node.state.load(), &self.node.shared)
         {
             return;
         }
         let is_raised = self.node.state.load().alarms.contains(alarm);
-        if !is_raised && let Some(_raising) = space.try_begin_raising_alarm() {
+        if !is_raised && let Some(_raising) = quota.try_begin_raising_alarm() {
             // The client gets the same error if this fails, and the next write tries again.
-            let raise = raise_alarm_command(alarm).encode_with_author(&Author::Member);
+            let raise = Command::Alarm { raise: true, member: alarm.member, kind: alarm.kind }
+                .encode_with_author(&Author::Member);
             let _raised = self.propose_with_record(raise, ProposalKind::Normal, None).await;
         }
     }
@@ -173,6 +177,25 @@ impl Member {
             Err(AuthOpError::OldRevision) if self.node.identify_caller(caller)? != author => Ok(author),
             Err(why) => Err(authenticator::auth_error(why)),
         }
+    }
+}
+
+/// Whether a command is refused on a disk without room for the writes of clients.
+fn needs_space(command: &Command) -> bool {
+    match command {
+        Command::V2 { write, .. } => has_v2_value(write),
+        _ => is_refused_under_nospace(command),
+    }
+}
+
+/// Deletes and refreshes of a TTL have none, and are never rejected for lack of space.
+fn has_v2_value(write: &Write) -> bool {
+    match write {
+        Write::Set { refresh, .. }
+        | Write::Update { refresh, .. }
+        | Write::CompareAndSwap { refresh, .. } => !refresh,
+        Write::Create { .. } => true,
+        Write::Delete { .. } | Write::CompareAndDelete { .. } | Write::Expire { .. } => false,
     }
 }
 

@@ -63,7 +63,7 @@ pub(crate) struct PeriodicConfig {
 /// Runs until the member stops.
 pub(crate) fn run(node: &Node, config: &PeriodicConfig, stop: &StopSignal) {
     let started = config.clock.now();
-    let quota = node.write_space.quota_bytes().filter(|_| node.config.storage.auto_compaction_at_quota);
+    let quota = node.quota.bytes().filter(|_| node.config.storage.auto_compaction_at_quota);
     let history_metrics = HistoryMetrics::new(&config.registry);
     history_metrics.is_enabled.set(f64::from(quota.is_some()));
     let mut tasks = PeriodicTasks {

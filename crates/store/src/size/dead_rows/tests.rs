@@ -6,7 +6,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 
 use super::*;
-use crate::{Options, ReadStats, Span};
+use crate::{JobSpace, Options, ReadStats, Span};
 
 fn open() -> Store {
     open_with(&Options::in_memory())
@@ -206,8 +206,9 @@ fn compaction_needs_room_for_the_live_rows_and_no_snapshot_of_the_dead_ones() {
     let _newer = store.snapshot();
     let output = bound().expect("no snapshot keeps them").output;
     assert!((200_000..250_000).contains(&output), "{output}");
-    store.compact_reserved(Family::Keys, &Span::default(), output);
+    store.compact_reserved(Family::Keys, &Span::default(), JobSpace::new(output).into());
     assert!(
-        (store.size_bytes() - store.unflushed_bytes()) < 250_000 && store.measure_reserved_bytes().is_none()
+        (store.size_bytes() - store.unflushed_bytes()) < 250_000
+            && store.reserved_compaction.lock().is_none()
     );
 }

@@ -1,7 +1,7 @@
 //! Decides which job runs, and when the database is flushed and the WAL released. It reads no clock and no disk.
 //!
 //! One job runs at a time. A requested defragmentation goes first, then a merge for the budget of v2, then whatever the
-//! [dead rows](dead_rows) call for. A merge ends a scan. It runs in steps, and each step is admitted by itself.
+//! dead rows call for. A merge ends a scan. It runs in steps, and each step is admitted by itself.
 //!
 //! An automatic merge is optional, so it is *deferred* if the volume lacks room for it beside a checkpoint or another job,
 //! or if a write has had to wait for its last step. It is not deferred otherwise, because its dead rows would raise NOSPACE.
@@ -17,34 +17,38 @@ use store::{CompactionBound, Family, SizeScope};
 
 use self::dead_rows::DeadRowSchedule;
 use self::v2::V2Schedule;
-use crate::space::ledger::Reserved;
-use crate::space::limits::{FAILURE_PAUSE, RETRY_PAUSE, backup_floor};
-use crate::space::reading::Reading;
+use crate::ledger::Reserved;
+use crate::limits::{FAILURE_PAUSE, RETRY_PAUSE, backup_floor};
+use crate::reading::Reading;
 
 /// Dead rows are reclaimed when their removal has ended, so that one merge gets them all, or when it has run for this long.
 const SWEEP_WAIT_MAX: Duration = Duration::from_secs(5);
 
+/// What the thread `space` does.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Job {
+pub enum Job {
     /// Measures the dead rows.
     Scan(SizeScope),
+    /// Rewrites files without their dead rows.
     Merge(Trigger),
 }
 
 /// Why a merge runs.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Trigger {
+pub enum Trigger {
     /// An operator's defragmentation. It frees all that it can, and so waits until the compacted history is removed.
     Request,
     /// The same for an almost full volume.
     FullDisk,
     /// It waits for no watch, and ends after its flush if that has dropped enough of them.
     DeadRows(SizeScope),
+    /// Removed values of v2 count towards its budget.
     V2Budget,
 }
 
 impl Trigger {
-    pub(super) fn families(self) -> &'static [Family] {
+    /// What the merge rewrites.
+    pub fn families(self) -> &'static [Family] {
         match self {
             Self::Request | Self::FullDisk => &Family::ALL,
             Self::DeadRows(scope) => scope.families(),
@@ -52,55 +56,70 @@ impl Trigger {
         }
     }
 
-    pub(super) fn is_optional(self) -> bool {
+    /// Whether the merge yields to clients and to other jobs.
+    pub fn is_optional(self) -> bool {
         matches!(self, Self::DeadRows(_) | Self::V2Budget)
     }
 }
 
 /// How a merge has ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum MergeResult {
+pub enum MergeResult {
+    /// It has done all that was due.
     Done,
+    /// It has yielded, and is tried again.
     Deferred,
+    /// A step did not fit on the volume.
     NoRoom,
+    /// It has stopped for another reason.
     Failed,
 }
 
+/// What the policy is told.
 #[derive(Clone, Copy)]
-pub(super) enum Event<'a> {
-    /// It must have begun after the last job has ended.
+pub enum Event<'a> {
+    /// A new reading, which must have begun after the last job has ended.
     Measured(&'a Reading),
     /// An operator wants a defragmentation.
     Requested,
+    /// The scan has finished, or was given up.
     ScanEnded,
+    /// The merge has ended in this way.
     MergeEnded(MergeResult),
 }
 
 /// The next step of a merge, which has entered its request into the ledger.
 #[derive(Clone, Copy)]
-pub(super) struct Step {
-    pub(super) bound: CompactionBound,
+pub struct Step {
+    /// The most that it writes.
+    pub bound: CompactionBound,
     /// Whether that was measured on the live rows, rather than taken from the sizes of the files.
-    pub(super) is_live_bound: bool,
-    /// The earlier entries of the ledger, and the free space after they were read.
-    pub(super) ahead: Reserved,
-    pub(super) free: u64,
+    pub is_live_bound: bool,
+    /// The earlier entries of the ledger.
+    pub ahead: Reserved,
+    /// The free space after those were read.
+    pub free: u64,
     /// Whether a checkpoint keeps the files that it replaces.
-    pub(super) is_pinned: bool,
+    pub is_pinned: bool,
 }
 
+/// The decision about a [`Step`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Verdict {
+pub enum Verdict {
+    /// It fits.
     Run,
     /// The files do not fit, but the live rows do if they have at most this many bytes.
     MeasureLiveRows(u64),
+    /// It has to wait for a checkpoint, another job, or the writes of clients.
     Defer,
+    /// It does not fit, even alone.
     NoRoom,
     /// It would fit without a checkpoint or another job.
     InUse,
 }
 
-pub(super) struct Policy {
+/// Decides which scan or merge runs.
+pub struct Policy {
     /// The database that the schedules are about, which a snapshot replaces.
     generation: u64,
     dead_rows: DeadRowSchedule,
@@ -119,7 +138,8 @@ pub(super) struct Policy {
 }
 
 impl Policy {
-    pub(super) fn new(now: Instant) -> Self {
+    /// For a member that starts `now`.
+    pub fn new(now: Instant) -> Self {
         Self {
             generation: 0,
             dead_rows: DeadRowSchedule::new(now),
@@ -135,7 +155,7 @@ impl Policy {
     }
 
     /// Returns the job to start. If a scan runs, that has ended with it.
-    pub(super) fn step(&mut self, now: Instant, event: Event<'_>) -> Option<Job> {
+    pub fn step(&mut self, now: Instant, event: Event<'_>) -> Option<Job> {
         match (event, self.running) {
             (Event::Measured(reading), None | Some(Job::Scan(_))) => {
                 let job = self.next_job(now, reading)?;
@@ -186,7 +206,7 @@ impl Policy {
     }
 
     /// Whether dead rows are about to go, so that they should not raise NOSPACE.
-    pub(super) fn is_reclaiming(&self) -> bool {
+    pub fn is_reclaiming(&self) -> bool {
         self.running.is_some()
             || self.waits_for_reservation
             || self.sweeping_since.is_some()
@@ -194,12 +214,12 @@ impl Policy {
     }
 
     /// Whether the running merge still has something to do after its flush.
-    pub(super) fn is_merge_due(&self, reading: &Reading) -> bool {
+    pub fn is_merge_due(&self, reading: &Reading) -> bool {
         !matches!(self.running, Some(Job::Merge(Trigger::DeadRows(_)))) || reading.scope_to_merge().is_some()
     }
 
     /// Decides about the next step of the running merge.
-    pub(super) fn admit_step(&mut self, now: Instant, reading: &Reading, step: Step) -> Verdict {
+    pub fn admit_step(&mut self, now: Instant, reading: &Reading, step: Step) -> Verdict {
         let Some(Job::Merge(trigger)) = self.running else { unreachable!("only a merge has steps") };
         let Step { bound, is_live_bound, ahead, free, is_pinned } = step;
         if reading.generation != self.generation

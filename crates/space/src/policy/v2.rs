@@ -7,8 +7,8 @@
 
 use std::time::{Duration, Instant};
 
-use crate::space::limits::{DEAD_BYTES_MIN, NEAR_QUOTA_PERCENT};
-use crate::space::reading::V2Size;
+use crate::limits::{DEAD_BYTES_MIN, NEAR_QUOTA_PERCENT};
+use crate::reading::V2Size;
 
 /// Near the budget, deleted and overwritten rows may have this fraction of the budget.
 const DEAD_DIVISOR: u64 = 10;

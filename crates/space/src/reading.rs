@@ -6,67 +6,75 @@ use parking_lot::{Condvar, Mutex};
 use store::DeadRows;
 use types::Index;
 
-use crate::space::plan::VolumePlan;
+use crate::plan::VolumePlan;
 
-/// The sizes are in bytes.
+/// The volumes and the database at one time. The sizes are in bytes.
 #[derive(Clone, Copy, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "they are independent measurements")]
-pub(crate) struct Reading {
+pub struct Reading {
     /// It rises with each reading.
-    pub(crate) sequence: u64,
-    /// See [`crate::state::replicated::ReplicatedState::generation`].
-    pub(crate) generation: u64,
+    pub sequence: u64,
+    /// It changes when a snapshot replaces the database.
+    pub generation: u64,
     /// The volume of the database.
-    pub(crate) data: VolumePlan,
+    pub data: VolumePlan,
     /// The volume of the WAL, which may be the same.
-    pub(crate) log: VolumePlan,
+    pub log: VolumePlan,
     /// How many writes have had to wait for a reservation since the start.
-    pub(super) delayed_writes: u64,
+    pub delayed_writes: u64,
 
-    pub(super) quota: Option<u64>,
+    /// The quota of this member, if it has one.
+    pub quota: Option<u64>,
     /// The v3 keyspace, as the quota counts it.
-    pub(super) v3: DeadRows,
+    pub v3: DeadRows,
     /// All files and memtables of the database.
-    pub(super) database: DeadRows,
-    pub(super) v2: V2Size,
-    pub(super) v2_budget: Option<u64>,
+    pub database: DeadRows,
+    /// The v2 keyspace.
+    pub v2: V2Size,
+    /// The size from which v2 may not grow, if there is a quota.
+    pub v2_budget: Option<u64>,
     /// An estimate of what a merge needs at one time.
-    pub(super) merge_output: u64,
-    pub(super) fits_v2_merge: bool,
+    pub merge_output: u64,
+    /// The volume has room for a merge of v2.
+    pub fits_v2_merge: bool,
     /// A merge would copy the dead rows that a read-only view holds.
-    pub(crate) has_view: bool,
+    pub has_view: bool,
     /// Compacted history is being removed.
-    pub(super) is_sweeping: bool,
+    pub is_sweeping: bool,
 
-    pub(super) unflushed: u64,
-    pub(super) is_amid_large_entry: bool,
+    /// The rows that are only in memory.
+    pub unflushed: u64,
+    /// An entry is being applied whose rows may exceed the limit of the memtables.
+    pub is_amid_large_entry: bool,
     /// RocksDB's own flushes wait for space for full memtables. Smaller ones may still fit.
-    pub(super) are_flushes_paused: bool,
-    pub(crate) applied: Index,
+    pub are_flushes_paused: bool,
+    /// The last applied entry.
+    pub applied: Index,
     /// The bytes of WAL that were applied since the start.
-    pub(crate) applied_wal_bytes: u64,
+    pub applied_wal_bytes: u64,
     /// The WAL that was not needed any more at the reading with this sequence number has left the volume.
-    pub(super) wal_released_at: u64,
+    pub wal_released_at: u64,
 }
 
 /// The two sizes of the v2 keyspace.
 #[derive(Clone, Copy, Default)]
-pub(crate) struct V2Size {
-    pub(super) node_bytes: u64,
+pub struct V2Size {
+    /// The nodes in memory.
+    pub node_bytes: u64,
     /// Memtables and files. The event history in the files is left out, because a deleted value moves there.
-    pub(super) stored_bytes: u64,
+    pub stored_bytes: u64,
 }
 
 impl V2Size {
     /// What counts towards the budget. The rows can be smaller than the nodes, by compression, and larger, by overwrites.
-    pub(crate) fn counted_bytes(self) -> u64 {
+    pub fn counted_bytes(self) -> u64 {
         self.node_bytes.min(self.stored_bytes)
     }
 }
 
 /// The latest reading. All waits return `None` once the member stops.
 #[derive(Default)]
-pub(crate) struct Readings {
+pub struct Readings {
     state: Mutex<ReadingState>,
     published: Condvar,
     requested: Condvar,
@@ -82,12 +90,13 @@ struct ReadingState {
 }
 
 impl Readings {
-    pub(crate) fn latest(&self) -> Reading {
+    /// Returns without a wait.
+    pub fn latest(&self) -> Reading {
         self.state.lock().latest
     }
 
     /// Has a reading taken at once, and returns the sequence number that all earlier ones have at most.
-    pub(crate) fn request(&self) -> u64 {
+    pub fn request(&self) -> u64 {
         let mut state = self.state.lock();
         state.is_requested = true;
         self.requested.notify_one();
@@ -95,12 +104,12 @@ impl Readings {
     }
 
     /// Waits for a reading that begins after this call.
-    pub(crate) fn fresh(&self) -> Option<Reading> {
+    pub fn fresh(&self) -> Option<Reading> {
         self.after(self.request(), None)
     }
 
     /// Waits for a reading after the one with this `sequence` number. At the `deadline`, it returns the latest.
-    pub(crate) fn after(&self, sequence: u64, deadline: Option<Instant>) -> Option<Reading> {
+    pub fn after(&self, sequence: u64, deadline: Option<Instant>) -> Option<Reading> {
         let mut state = self.state.lock();
         let waits = |state: &mut ReadingState| !state.is_closed && state.latest.sequence <= sequence;
         match deadline {
@@ -111,20 +120,21 @@ impl Readings {
     }
 
     /// Waits until a reading is requested or `due`, and returns its sequence number.
-    pub(super) fn begin(&self, due: Instant) -> Option<u64> {
+    pub fn begin(&self, due: Instant) -> Option<u64> {
         let mut state = self.state.lock();
         self.requested.wait_while_until(&mut state, |state| !state.is_closed && !state.is_requested, due);
         (state.begun, state.is_requested) = (state.begun + 1, false);
         (!state.is_closed).then_some(state.begun)
     }
 
-    pub(super) fn publish(&self, reading: &Reading) {
+    /// Replaces the latest reading, and wakes those who wait for it.
+    pub fn publish(&self, reading: &Reading) {
         self.state.lock().latest = *reading;
         self.published.notify_all();
     }
 
     /// Ends all waits.
-    pub(crate) fn close(&self) {
+    pub fn close(&self) {
         self.state.lock().is_closed = true;
         self.published.notify_all();
         self.requested.notify_all();

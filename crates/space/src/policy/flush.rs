@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use types::Index;
 
-use crate::space::limits::{GAIN_BYTES_MIN, NEAR_QUOTA_PERCENT};
-use crate::space::reading::Reading;
+use crate::limits::{GAIN_BYTES_MIN, NEAR_QUOTA_PERCENT};
+use crate::reading::Reading;
 
 /// While watches keep history, the database may grow by one part in this many of its free quota. The writes need the rest until
 /// that history is removed, and its files are rewritten.
@@ -30,7 +30,7 @@ const MARKS_MAX: usize = 128;
 
 /// Estimates how much of the WAL a start would replay. RocksDB's own flushes tell only their index.
 #[derive(Default)]
-pub(crate) struct ReplayEstimate {
+pub struct ReplayEstimate {
     /// The bytes of WAL that are known to be flushed.
     flushed_bytes: u64,
     /// Later indexes, with the bytes that were applied up to each.
@@ -38,16 +38,18 @@ pub(crate) struct ReplayEstimate {
 }
 
 impl ReplayEstimate {
-    pub(crate) fn bytes(&self, applied_bytes: u64) -> u64 {
+    /// The estimate, when `applied_bytes` of WAL have been applied since the start.
+    pub fn bytes(&self, applied_bytes: u64) -> u64 {
         applied_bytes - self.flushed_bytes
     }
 
     /// Everything is flushed that was applied until then.
-    pub(crate) fn reset(&mut self, applied_bytes: u64) {
+    pub fn reset(&mut self, applied_bytes: u64) {
         *self = Self { flushed_bytes: applied_bytes, marks: VecDeque::new() };
     }
 
-    pub(crate) fn update(&mut self, flushed: Index, applied: Index, applied_bytes: u64) {
+    /// Takes the flushed and the applied position after a reading.
+    pub fn update(&mut self, flushed: Index, applied: Index, applied_bytes: u64) {
         let marked = self.marks.back().map_or(self.flushed_bytes, |mark| mark.1);
         if applied_bytes >= marked + MARK_BYTES && self.marks.len() < MARKS_MAX {
             self.marks.push_back((applied, applied_bytes));
@@ -59,31 +61,34 @@ impl ReplayEstimate {
     }
 }
 
-pub(crate) struct FlushSchedule {
+/// Decides when the database is flushed, and when watches may keep no history.
+pub struct FlushSchedule {
     /// The database is flushed when this many bytes of WAL would have to be replayed.
     replay_bytes_max: u64,
-    /// The applied index, and since when it has not changed.
-    active: (Index, Instant),
+    applied: Index,
+    /// Since when that index has not changed.
+    idle_since: Instant,
     /// The size that counted towards the quota when watches last kept no history.
     unretained_bytes: u64,
 }
 
 impl FlushSchedule {
-    pub(crate) fn new(now: Instant, replay_bytes_max: u64) -> Self {
-        Self { replay_bytes_max, active: (Index(0), now), unretained_bytes: 0 }
+    /// For a member that starts `now`, and should replay at most `replay_bytes_max` of WAL at its next start.
+    pub fn new(now: Instant, replay_bytes_max: u64) -> Self {
+        Self { replay_bytes_max, applied: Index(0), idle_since: now, unretained_bytes: 0 }
     }
 
     /// `replay_bytes` is the WAL that was applied since the last flush.
-    pub(crate) fn is_flush_due(&mut self, now: Instant, reading: &Reading, replay_bytes: u64) -> bool {
-        if self.active.0 != reading.applied || reading.is_amid_large_entry {
-            self.active = (reading.applied, now);
+    pub fn is_flush_due(&mut self, now: Instant, reading: &Reading, replay_bytes: u64) -> bool {
+        if self.applied != reading.applied || reading.is_amid_large_entry {
+            (self.applied, self.idle_since) = (reading.applied, now);
         }
         // On a volume of its own, the log gets room only by a flush, which takes none there.
         let is_log_short = reading.log.volume.id != reading.data.volume.id
             && replay_bytes > reading.log.spare_bytes().max(GAIN_BYTES_MIN);
         let worthwhile = (reading.database.total / IDLE_DATABASE_DIVISOR)
             .min(reading.data.spare_bytes().min(reading.log.spare_bytes()) / IDLE_SPARE_DIVISOR);
-        let idle = now - self.active.1;
+        let idle = now - self.idle_since;
         replay_bytes > self.replay_bytes_max
             || is_log_short
             || (idle > IDLE_AFTER || reading.are_flushes_paused)
@@ -93,7 +98,7 @@ impl FlushSchedule {
     }
 
     /// Whether there is no space for the history of slow watchers, because it could take that of a merge or of the clients.
-    pub(crate) fn is_space_short(&mut self, reading: &Reading, is_history_kept: bool) -> bool {
+    pub fn is_space_short(&mut self, reading: &Reading, is_history_kept: bool) -> bool {
         let counted = reading.v3.total;
         self.unretained_bytes = if is_history_kept { self.unretained_bytes.min(counted) } else { counted };
         let growth = counted - self.unretained_bytes;
@@ -106,7 +111,7 @@ impl FlushSchedule {
 }
 
 /// The last entry to delete from the WAL. `releasable` is the last that other members do not need, if there are any.
-pub(crate) fn wal_release_end(
+pub fn wal_release_end(
     flushed: Index,
     releasable: Option<Index>,
     archived: Index,
@@ -120,7 +125,7 @@ pub(crate) fn wal_release_end(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::space::plan::tests::steady_plan;
+    use crate::plan::tests::steady_plan;
 
     const MIB: u64 = 1 << 20;
 

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use types::Index;
 
-use crate::space::reading::Reading;
+use crate::reading::Reading;
 
 /// The amount of kept WAL is known with an accuracy of one part in this many.
 const MILESTONES: u64 = 16;
@@ -17,7 +17,7 @@ const KEPT_DIVISOR_LOW_DISK: u64 = 4;
 const DATABASE_BYTES_PER_KEPT: u64 = 256 << 20;
 
 /// The size of the applied WAL at some of its indexes.
-pub(crate) struct WalRetention {
+pub struct WalRetention {
     /// The bytes that are always kept.
     kept: u64,
     /// How many bytes of WAL there are before an index, oldest first, counted from the WAL's beginning at the start.
@@ -28,7 +28,7 @@ pub(crate) struct WalRetention {
 
 impl WalRetention {
     /// Measures a WAL that was applied up to `applied`.
-    pub(crate) fn measure(wal: &wal::WalReader, applied: Index, kept: u64) -> Self {
+    pub fn measure(wal: &wal::WalReader, applied: Index, kept: u64) -> Self {
         let known = wal.sample_entry_byte_offsets((kept / MILESTONES).max(1));
         let is_applied = |&(index, _): &(u64, u64)| index <= applied.0;
         let mut milestones: VecDeque<_> =
@@ -42,11 +42,7 @@ impl WalRetention {
 
     /// Records the reading, and returns the last entry that need not be kept. `matched` has the last entry of each member
     /// that can continue from this WAL.
-    pub(crate) fn releasable_index(
-        &mut self,
-        reading: &Reading,
-        matched: impl Iterator<Item = Index>,
-    ) -> Index {
+    pub fn releasable_index(&mut self, reading: &Reading, matched: impl Iterator<Item = Index>) -> Index {
         let bytes = self.initial_bytes + reading.applied_wal_bytes;
         if self.milestones.back().is_none_or(|(_, last)| bytes > last + self.kept / MILESTONES) {
             self.milestones.push_back((reading.applied, bytes));
@@ -72,7 +68,7 @@ impl WalRetention {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::space::plan::tests::steady_plan;
+    use crate::plan::tests::steady_plan;
 
     const MIB: u64 = 1 << 20;
 

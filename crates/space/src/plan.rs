@@ -1,12 +1,12 @@
-//! Decides what may be written to one volume, from measurements alone. [`limits`](super::limits) lists the floors.
+//! Decides what may be written to one volume, from measurements alone. [`crate::limits`] lists the floors.
 //!
 //! A plan can be 200 ms old, so the store measures again within its writes and flushes.
 
 use stdx::DiskSpace;
 use store::Store;
 
-use crate::space::ledger::{Reserved, Volume};
-use crate::space::limits::{
+use crate::ledger::{Reserved, Volume};
+use crate::limits::{
     ALLOWANCE_BYTES_MAX, ALLOWANCE_BYTES_MIN, FILLING_BYTES_MIN, RECLAIM_MARGIN_BYTES, SEGMENT_BYTES,
     STEADY_INTERVALS_MIN, WAL_RESERVE_BYTES, backup_floor, borrowing_floor, entry_floor, live_merge_floor,
     reserve,
@@ -14,11 +14,12 @@ use crate::space::limits::{
 
 /// How much space is left.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum SpaceLevel {
+pub enum SpaceLevel {
+    /// At least the reserve.
     Fine,
-    // Less than the reserve.
+    /// Less than the reserve.
     Low,
-    // Almost nothing.
+    /// Almost nothing.
     Full,
 }
 
@@ -36,19 +37,29 @@ impl SpaceLevel {
     }
 }
 
+/// Whether a volume is being filled.
+#[derive(Clone, Copy, Debug)]
+struct Trend {
+    /// The free space when the last interval ended.
+    free: u64,
+    /// The number of intervals since the volume was last being filled.
+    steady_intervals: u64,
+}
+
 /// What may be written to a volume until the next reading.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct VolumePlan {
-    pub(crate) volume: Volume,
-    pub(super) reserved: Reserved,
+pub struct VolumePlan {
+    /// The measurement that it was made from.
+    pub volume: Volume,
+    /// The entries of the ledger before that measurement.
+    pub reserved: Reserved,
     /// It does not depend on the space that a merge takes for a while.
-    pub(super) level: SpaceLevel,
-    /// The free space when the last interval ended, and the number of intervals since the volume was last being filled.
-    trend: (u64, u64),
+    pub level: SpaceLevel,
+    trend: Trend,
     is_memory_full: bool,
     /// Whether only those flushes are made that free space. The rows of deletions would otherwise take the last space, which is
     /// needed to reclaim any. In memory, they vanish with the next compaction, which needs about as much memory again.
-    pub(super) defers_flushes: bool,
+    pub defers_flushes: bool,
 }
 
 impl Default for VolumePlan {
@@ -58,7 +69,7 @@ impl Default for VolumePlan {
             volume: Volume::UNLIMITED,
             reserved: Reserved::default(),
             level: SpaceLevel::Fine,
-            trend: (u64::MAX, 0),
+            trend: Trend { free: u64::MAX, steady_intervals: 0 },
             is_memory_full: false,
             defers_flushes: false,
         }
@@ -67,17 +78,20 @@ impl Default for VolumePlan {
 
 impl VolumePlan {
     /// The plan that follows this one. Only a reading that `ends_interval` moves the trend, because others come at any time.
-    pub(super) fn next(&self, volume: Volume, reserved: Reserved, ends_interval: bool) -> Self {
-        let (free, (before, steady)) = (volume.free.saturating_add(reserved.returning), self.trend);
-        let is_filling = before.saturating_sub(free) >= FILLING_BYTES_MIN;
-        let trend = if ends_interval { (free, if is_filling { 0 } else { steady + 1 }) } else { self.trend };
+    #[must_use]
+    pub fn next(&self, volume: Volume, reserved: Reserved, ends_interval: bool) -> Self {
+        let free = volume.free.saturating_add(reserved.returning);
+        let is_filling = self.trend.free.saturating_sub(free) >= FILLING_BYTES_MIN;
+        let steady_intervals = if is_filling { 0 } else { self.trend.steady_intervals + 1 };
+        let trend = if ends_interval { Trend { free, steady_intervals } } else { self.trend };
         let level = SpaceLevel::classify(free, volume.size, self.level);
         Self { volume, reserved, level, trend, ..Self::default() }
     }
 
     /// Completes the plan of the database's volume. `is_memory_full` tells that rows which cannot be flushed have used up their
     /// memory. `memory_for_rows` is costly, and only needed on an almost full volume.
-    pub(super) fn with_rows(
+    #[must_use]
+    pub fn with_rows(
         self,
         unflushed: u64,
         is_memory_full: bool,
@@ -90,12 +104,12 @@ impl VolumePlan {
     }
 
     /// Whether only essential writes are allowed.
-    pub(crate) fn is_low(&self) -> bool {
+    pub fn is_low(&self) -> bool {
         self.level > SpaceLevel::Fine
     }
 
     /// Whether the writes of clients lack room only because of a reservation.
-    pub(super) fn is_reserved(&self) -> bool {
+    pub fn is_reserved(&self) -> bool {
         !self.is_low() && self.unreserved_bytes() < borrowing_floor(self.volume.size)
     }
 
@@ -105,17 +119,17 @@ impl VolumePlan {
 
     /// Whether the free space can be relied on for a merge. While another program is still filling an almost full volume, the
     /// flush of a merge may find no space, which stops the member.
-    pub(super) fn may_merge(&self) -> bool {
-        !self.is_low() || self.trend.1 >= STEADY_INTERVALS_MIN
+    pub(crate) fn may_merge(&self) -> bool {
+        !self.is_low() || self.trend.steady_intervals >= STEADY_INTERVALS_MIN
     }
 
     /// What maintenance may use for a while without causing a client's write to be refused, if no other job runs.
-    pub(crate) fn maintenance_bytes(&self) -> u64 {
+    pub fn maintenance_bytes(&self) -> u64 {
         self.maintenance_bytes_of(self.volume.free)
     }
 
     /// What may be kept for others for a long time, such as the log for a member that lags.
-    pub(crate) fn spare_bytes(&self) -> u64 {
+    pub fn spare_bytes(&self) -> u64 {
         if self.is_low() { 0 } else { self.maintenance_bytes() }
     }
 
@@ -128,7 +142,7 @@ impl VolumePlan {
     }
 
     /// What a step of a merge may write, given a fresh measurement.
-    pub(super) fn merge_bytes(&self, free: u64, unflushed: u64, may_borrow: bool) -> u64 {
+    pub(crate) fn merge_bytes(&self, free: u64, unflushed: u64, may_borrow: bool) -> u64 {
         let bytes = if may_borrow && !self.is_low() {
             free.saturating_sub(live_merge_floor(self.volume.size))
         } else {
@@ -139,11 +153,11 @@ impl VolumePlan {
     }
 
     fn is_losing_last_space(&self) -> bool {
-        self.is_low() && self.trend.1 == 0
+        self.is_low() && self.trend.steady_intervals == 0
     }
 
     /// What a flush may write that can also wait.
-    pub(super) fn flush_bytes(&self) -> u64 {
+    pub fn flush_bytes(&self) -> u64 {
         if self.is_losing_last_space() {
             return 0;
         }
@@ -151,13 +165,13 @@ impl VolumePlan {
     }
 
     /// What RocksDB's own flushes may write.
-    pub(super) fn automatic_flush_bytes(&self) -> u64 {
+    pub fn automatic_flush_bytes(&self) -> u64 {
         if self.defers_flushes { 0 } else { self.flush_bytes() }
     }
 
     /// What RocksDB's own compactions may write. Even a tiny one that fails makes the next flush fail. They take turns with the steps
     /// of a merge, so only the other jobs count.
-    pub(super) fn compaction_bytes(&self) -> u64 {
+    pub fn compaction_bytes(&self) -> u64 {
         match self.reserved.requested {
             _ if self.is_losing_last_space() => 0,
             0 => self.maintenance_bytes(),
@@ -173,7 +187,7 @@ impl VolumePlan {
 }
 
 /// The entries that a member with a full volume accepts until the next reading, while any memory is left. `None` if it has none.
-pub(super) fn entry_bytes(data: &VolumePlan, log: &VolumePlan, preallocated_wal: u64) -> Option<u64> {
+pub fn entry_bytes(data: &VolumePlan, log: &VolumePlan, preallocated_wal: u64) -> Option<u64> {
     // A segment that the WAL needs and cannot create stops the member. Beside a reservation, a flush may take the space of one.
     let segments = if log.is_reserved() { 2 } else { 1 };
     let lacks_segment = preallocated_wal < SEGMENT_BYTES && log.unreserved_bytes() < segments * SEGMENT_BYTES;
@@ -184,10 +198,10 @@ pub(super) fn entry_bytes(data: &VolumePlan, log: &VolumePlan, preallocated_wal:
 }
 
 #[cfg(test)]
-pub(super) mod tests {
+pub(crate) mod tests {
     use super::SpaceLevel::{Fine, Full, Low};
     use super::*;
-    use crate::space::limits::deletion_bytes;
+    use crate::limits::deletion_bytes;
 
     const MIB: u64 = 1 << 20;
     const UNFLUSHED: u64 = 10 * MIB;
@@ -197,7 +211,7 @@ pub(super) mod tests {
     }
 
     /// The plan for a large volume that has had this many MiB free for a long time.
-    pub(in crate::space) fn steady_plan(free: u64) -> VolumePlan {
+    pub(crate) fn steady_plan(free: u64) -> VolumePlan {
         (0..=STEADY_INTERVALS_MIN).fold(VolumePlan::default(), |plan, _| after(&plan, free, 100_000))
     }
 
@@ -232,7 +246,7 @@ pub(super) mod tests {
                 plan.flush_bytes(),
                 plan.automatic_flush_bytes(),
                 plan.compaction_bytes(),
-                deletion_bytes((now.free, now.size), UNFLUSHED, 40 * MIB, memory),
+                deletion_bytes(DiskSpace { free: now.free, size: now.size }, UNFLUSHED, 40 * MIB, memory),
             ];
             assert_eq!((plan.level, found), (level, expected.map(|mib| mib * MIB)), "{row:?}");
         }

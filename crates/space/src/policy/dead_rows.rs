@@ -10,46 +10,64 @@ use std::time::{Duration, Instant};
 
 use store::{DeadRows, SizeScope};
 
-use crate::space::limits::{
+use crate::limits::{
     BLOATED_DIVISOR, DEAD_BYTES_MIN, FAILURE_PAUSE, GAIN_BYTES_MIN, RETRY_PAUSE, ROOM_DIVISOR,
     WORTHWHILE_DIVISOR,
 };
-use crate::space::policy::{Job, MergeResult, Trigger};
-use crate::space::reading::Reading;
+use crate::policy::{Job, MergeResult, Trigger};
+use crate::reading::Reading;
 
 /// A scan is also made after this time, because the estimate of the removals can be too low.
 const SCAN_INTERVAL: Duration = Duration::from_hours(1);
 /// If the removed rows would matter unless they compress well, that time is one second for this much of v3.
 const SCAN_BYTES_PER_SECOND: u64 = 4 << 20;
 
+/// The dead rows of a scope, and how many bytes of them are allowed.
+#[derive(Clone, Copy)]
+struct Allowance {
+    scope: SizeScope,
+    rows: DeadRows,
+    allowed: u64,
+}
+
 impl Reading {
-    /// Each scope with its allowance. The wider one comes first.
-    fn allowances(&self) -> [(SizeScope, DeadRows, u64); 2] {
+    /// The wider scope comes first.
+    fn allowances(&self) -> [Allowance; 2] {
         let of = |rows: DeadRows, room: u64| (room / ROOM_DIVISOR).max(rows.total / WORTHWHILE_DIVISOR);
         let spare = self.data.maintenance_bytes();
         let disk_room = spare.saturating_add(self.database.likely).saturating_sub(self.merge_output);
         let quota_room = self.quota.unwrap_or(u64::MAX).saturating_sub(self.v3.total - self.v3.likely);
         [
-            (SizeScope::Disk, self.database, of(self.database, disk_room).max(DEAD_BYTES_MIN)),
-            (SizeScope::Quota, self.v3, of(self.v3, quota_room).min(self.v3.total / BLOATED_DIVISOR)),
+            Allowance {
+                scope: SizeScope::Disk,
+                rows: self.database,
+                allowed: of(self.database, disk_room).max(DEAD_BYTES_MIN),
+            },
+            Allowance {
+                scope: SizeScope::Quota,
+                rows: self.v3,
+                allowed: of(self.v3, quota_room).min(self.v3.total / BLOATED_DIVISOR),
+            },
         ]
     }
 
     /// Whether hardly any room is left, so that a scan must not be paced.
-    pub(in crate::space) fn is_urgent(&self) -> bool {
-        self.allowances().iter().any(|(_, rows, allowed)| *allowed <= rows.total / WORTHWHILE_DIVISOR)
+    pub fn is_urgent(&self) -> bool {
+        self.allowances()
+            .iter()
+            .any(|Allowance { rows, allowed, .. }| *allowed <= rows.total / WORTHWHILE_DIVISOR)
     }
 
     /// The scope whose dead rows have used up their allowance. An almost full disk allows none.
     pub(super) fn scope_to_merge(&self) -> Option<SizeScope> {
-        let is_due = |(_, rows, allowed): &(_, DeadRows, u64)| {
+        let is_due = |Allowance { rows, allowed, .. }: &Allowance| {
             rows.likely >= DEAD_BYTES_MIN && (self.data.is_low() || rows.likely >= *allowed)
         };
-        self.allowances().into_iter().find(is_due).map(|(scope, ..)| scope)
+        self.allowances().into_iter().find(is_due).map(|allowance| allowance.scope)
     }
 
     fn scan_interval(&self) -> Duration {
-        let [_, (_, rows, allowed)] = self.allowances();
+        let [_, Allowance { rows, allowed, .. }] = self.allowances();
         let may_matter = rows.removed_max >= DEAD_BYTES_MIN.max(allowed.saturating_sub(rows.likely));
         if may_matter {
             SCAN_INTERVAL.min(Duration::from_secs(rows.total / SCAN_BYTES_PER_SECOND))
@@ -59,14 +77,14 @@ impl Reading {
     }
 
     fn scope_to_scan(&self, v2_removed: u64) -> Option<SizeScope> {
-        let is_due = |(scope, rows, allowed): &(_, DeadRows, u64)| {
+        let is_due = |Allowance { scope, rows, allowed }: &Allowance| {
             let removed = rows.removed + if *scope == SizeScope::Disk { v2_removed } else { 0 };
             let step = allowed.saturating_sub(rows.likely).clamp(allowed / 4, allowed / 2);
             removed.abs_diff(rows.grown) > step
                 || *scope == SizeScope::Quota && removed > rows.total / BLOATED_DIVISOR / 2
                 || self.data.is_low() && removed >= DEAD_BYTES_MIN
         };
-        self.allowances().into_iter().find(is_due).map(|(scope, ..)| scope)
+        self.allowances().into_iter().find(is_due).map(|allowance| allowance.scope)
     }
 }
 
@@ -164,14 +182,14 @@ impl DeadRowSchedule {
 #[cfg(test)]
 pub(super) mod tests {
     use super::*;
-    use crate::space::plan::tests::steady_plan;
+    use crate::plan::tests::steady_plan;
 
     const MIB: u64 = 1 << 20;
 
     /// A database of 100 MiB, on a volume that has `spare` above its reserve. The sizes are in MiB.
-    pub(in crate::space::policy) fn reading(dead: u64, removed: u64, quota: u64, spare: u64) -> Reading {
-        let mut rows = DeadRows::default();
-        (rows.total, rows.likely, rows.removed) = (100 * MIB, dead * MIB, removed * MIB);
+    pub(in crate::policy) fn reading(dead: u64, removed: u64, quota: u64, spare: u64) -> Reading {
+        let rows =
+            DeadRows { total: 100 * MIB, likely: dead * MIB, removed: removed * MIB, ..DeadRows::default() };
         Reading {
             v3: rows,
             quota: Some(quota * MIB),

@@ -10,9 +10,9 @@ use rand::{RngExt as _, SeedableRng as _};
 
 use super::flush::FlushSchedule;
 use super::*;
-use crate::space::ledger::{Ledger, Reservation, Volume, Writer};
-use crate::space::limits::{READING_INTERVAL, SEGMENT_BYTES, reserve};
-use crate::space::plan::entry_bytes;
+use crate::ledger::{Ledger, Reservation, Volume, Writer};
+use crate::limits::{READING_INTERVAL, SEGMENT_BYTES, reserve};
+use crate::plan::entry_bytes;
 
 const MIB: u64 = 1 << 20;
 const MEMTABLES: u64 = 16 * MIB;
@@ -170,8 +170,7 @@ impl Model {
     fn start_merge(&mut self, tick: u64) {
         let files = self.live + self.dead;
         for (output, is_live_bound) in [(files, false), (self.live, true)] {
-            let mut bound = CompactionBound::default();
-            bound.output = output;
+            let bound = CompactionBound { output, pinned: 0 };
             let reservation = self.ledger.request_merge(DATA as u64, bound);
             let (ahead, free, is_pinned) =
                 (reservation.ahead(), self.volume(DATA).free, self.has_checkpoint(tick));
@@ -246,11 +245,11 @@ impl Model {
             let has_fetch =
                 self.others.iter().any(|job| job.writer == Writer::Fetch && job.written.is_some());
             let written = match (job.written, job.reservation.room(|| volume)) {
-                (None, (_, true)) => {
+                (None, room) if room.should_wait => {
                     self.counts.waits += 1;
                     continue;
                 }
-                (None, (room, _)) if room < job.bytes => None,
+                (None, room) if room.bytes < job.bytes => None,
                 (None, _) => {
                     job.reservation.grant();
                     self.others[at].client_bytes_at_start = self.client_bytes;

@@ -2,15 +2,14 @@
 
 use super::dead_rows::tests::reading;
 use super::*;
-use crate::space::plan::tests::steady_plan;
+use crate::plan::tests::steady_plan;
 
 const MIB: u64 = 1 << 20;
 const AUTOMATIC: Job = Job::Merge(Trigger::DeadRows(SizeScope::Quota));
 
 /// A step that rewrites 100 MiB of files, or `live` MiB of rows. The other sizes are in MiB too.
 fn step(live: Option<u64>, free: u64, requested: u64, is_pinned: bool) -> Step {
-    let mut bound = CompactionBound::default();
-    (bound.output, bound.pinned) = (live.unwrap_or(100) * MIB, 10 * MIB);
+    let bound = CompactionBound { output: live.unwrap_or(100) * MIB, pinned: 10 * MIB };
     let ahead = Reserved { requested: requested * MIB, ..Reserved::default() };
     Step { bound, is_live_bound: live.is_some(), ahead, free: free * MIB, is_pinned }
 }
