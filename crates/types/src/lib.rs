@@ -40,7 +40,7 @@ pub use kv::{
 };
 pub use lease::LeaseChange;
 pub use level::{FIRST_LEVEL, LEVEL, LEVEL_ROW, SNAPSHOT_STORAGE_VERSION, SPILL_LEVEL};
-pub use limits::Limits;
+pub use limits::{Limits, QUOTA_FULL_PERCENT, QUOTA_ROOM_PERCENT};
 pub use member::{Alarm, AlarmKind, DEFAULT_MEMBER_NAME, MemberRecord, MembershipError};
 pub use password_file::{PasswordFileError, PasswordLine};
 pub use prefix_stats::{KeyGroup, KeyGroups, KeyStats, PrefixStatsPage, PrefixStatsQuery};

@@ -1,4 +1,9 @@
-//! Limits for requests, which an operator can set.
+//! Limits for requests, which an operator can set, and the parts of the quota that members and clients must judge alike.
+
+/// Below this percentage of its quota, a member has room again, and `--auto-disarm` ends its alarm.
+pub const QUOTA_ROOM_PERCENT: u64 = 90;
+/// From this percentage on, a member counts as full, because a write raises the alarm by an estimate.
+pub const QUOTA_FULL_PERCENT: u64 = 98;
 
 /// The limits for a single request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -16,6 +16,7 @@ use apply::{Position, StateMachine};
 use consensus::{Driver, DriverConfig, LogError, Mailbox, Replica, ReplicaConfig, ReplicaHandle};
 use folder::{DataDir, DataDirError};
 use parking_lot::Mutex;
+use quota::QuotaMonitor;
 use space::WalRetention;
 use stdx::{error_chain, panic_text};
 use store::{Store, StoreError};
@@ -70,7 +71,6 @@ use crate::storage::load;
 use crate::tasks::entry_limit::EntryLimiter;
 use crate::tasks::gc::{CompactionMetrics, GcComponents};
 use crate::tasks::periodic::PeriodicConfig;
-use crate::tasks::quota::{SpaceMonitor, SpaceMonitorOptions};
 use crate::tasks::{background, control_file, gc, lease_expiry, peer_monitor, periodic, recovery};
 use crate::watch::dispatcher::WatchDispatcher;
 use crate::watch::v2::V2Watches;
@@ -488,9 +488,10 @@ impl Member {
                 config.storage.key_index_cache_bytes_min,
                 &self.node.state.load().store,
             ),
-            space_monitor: SpaceMonitor::new(
-                SpaceMonitorOptions { member: self.id, auto_disarm: config.storage.auto_disarm },
+            quota_monitor: QuotaMonitor::new(
+                self.id,
                 config.storage.quota_backend_bytes,
+                config.storage.auto_disarm,
             ),
         };
         threads.push(self.start_thread("gc", move || {

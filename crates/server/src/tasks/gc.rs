@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use apply::Position;
 use mvcc::Mvcc;
+use quota::QuotaMonitor;
 use space::{FlushSchedule, Reading, ReplayEstimate, WalRetention, wal_release_end};
 use stdx::{Clock, error_chain};
 use types::{Index, Revision};
@@ -15,7 +16,7 @@ use crate::node::Node;
 use crate::raft::snapshot_send::OutgoingSnapshots;
 use crate::state::replicated::ReplicatedState;
 use crate::storage::key_index_cache::KeyIndexCacheWriter;
-use crate::tasks::quota::SpaceMonitor;
+use crate::tasks::quota::check_quota;
 use crate::watch::dispatcher::WatchDispatcher;
 
 /// The pause between two steps that remove history, in which waiting writes get their turn.
@@ -44,7 +45,7 @@ pub(crate) struct CompactionMetrics {
 pub(crate) struct GcComponents {
     pub(crate) sweeps: CompactionMetrics,
     pub(crate) watch_queue: Arc<WatchDispatcher>,
-    pub(crate) space_monitor: SpaceMonitor,
+    pub(crate) quota_monitor: QuotaMonitor,
     pub(crate) inventory_writer: KeyIndexCacheWriter,
 }
 
@@ -117,7 +118,7 @@ impl GarbageCollector<'_> {
         let mut reading = *reading;
         let (replicated, disk) = (self.node.state.load_full(), &self.node.disk);
         if self.handled < Some(reading.sequence) {
-            self.components.space_monitor.check(self.node, &replicated);
+            check_quota(&mut self.components.quota_monitor, self.node, &replicated);
             if self.flush_if_due(&replicated, &reading)? {
                 reading = disk.readings.fresh().unwrap_or(reading);
             }

@@ -7,17 +7,15 @@
 mod checks;
 mod compaction;
 mod membership;
-mod quota_compaction;
 #[cfg(test)]
 mod tests;
-mod timeline;
 
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
 use command::{Command, CommandError};
 use consensus::{Mailbox, ProposalKind};
-use quota::Retention;
+use quota::{QuotaAction, QuotaCompaction, QuotaObservation, Retention};
 use stdx::{Clock, ProposalStatus};
 use store::{SizeScope, Store};
 use telemetry::Registry;
@@ -28,7 +26,6 @@ use v2store::V2Expirer;
 use self::checks::{Check, CheckObservation, CheckSchedule};
 use self::compaction::AutoCompaction;
 use self::membership::{Membership, MembershipAction, OwnRecord};
-use self::quota_compaction::{QuotaAction, QuotaCompaction, QuotaObservation};
 use crate::metrics::history::HistoryMetrics;
 use crate::node::Node;
 use crate::raft::background_job::BackgroundJob;

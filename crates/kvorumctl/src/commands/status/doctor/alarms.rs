@@ -7,10 +7,8 @@ use proto::etcdserverpb::Member;
 use super::facts::ClusterFacts;
 use super::{Finding, Severity};
 
-/// Below this part of its quota, a member has room again. `--auto-disarm` has the same limit.
-const ROOM_RATIO: f64 = 0.9;
-/// From this part on, a member counts as full, because a write raises the alarm by an estimate.
-const FULL_RATIO: f64 = 0.98;
+const ROOM_RATIO: f64 = types::QUOTA_ROOM_PERCENT as f64 / 100.0;
+const FULL_RATIO: f64 = types::QUOTA_FULL_PERCENT as f64 / 100.0;
 
 /// The sizes of a voter, in bytes.
 struct VoterSpace<'a> {

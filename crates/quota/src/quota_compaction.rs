@@ -11,11 +11,11 @@ mod tests;
 
 use std::time::Duration;
 
-use quota::Retention;
 use stdx::{ProposalStatus, ProposalTracker};
 use types::Revision;
 
-use super::timeline::RevisionTimeline;
+use crate::Retention;
+use crate::timeline::RevisionTimeline;
 
 /// Clients need this much history to resume their watches after the restart of a member.
 const HISTORY_KEPT_MIN: Duration = Duration::from_secs(10);
@@ -43,28 +43,33 @@ const CUT_SHORT_REPORT_TIME: Duration = Duration::from_hours(1);
 /// What the decision depends on. The sizes are in bytes.
 #[derive(Clone, Copy, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
-pub(super) struct QuotaObservation {
-    pub(super) revision: Revision,
-    pub(super) compacted: Revision,
+pub struct QuotaObservation {
+    /// The current revision.
+    pub revision: Revision,
+    /// The revision of the last compaction.
+    pub compacted: Revision,
     /// The rows of the history before it are removed. It stays behind while a slow watcher retains them.
-    pub(super) physically_compacted: Revision,
+    pub physically_compacted: Revision,
     /// Whether `in_use` may still count rows that were removed.
-    pub(super) has_unmeasured_removals: bool,
-    pub(super) in_use: u64,
+    pub has_unmeasured_removals: bool,
+    /// The size of the v3 keyspace without its dead rows.
+    pub in_use: u64,
     /// What was written to this database since it was opened.
-    pub(super) written: u64,
+    pub written: u64,
     /// Whether the database was opened since the last step, by a start or from a snapshot.
-    pub(super) is_new_database: bool,
+    pub is_new_database: bool,
     /// Whether this member is a voter that knows a leader, and is not corrupt.
-    pub(super) may_propose: bool,
+    pub may_propose: bool,
     /// Whether any member has raised NOSPACE.
-    pub(super) has_nospace: bool,
+    pub has_nospace: bool,
     /// That of the last proposal. A revision that was already compacted counts as rejected.
-    pub(super) status: ProposalStatus,
+    pub status: ProposalStatus,
 }
 
+/// What the member has to do after a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum QuotaAction {
+pub enum QuotaAction {
+    /// Propose a compaction up to this revision.
     Propose(Revision),
     /// Report that this member has compacted the history up to this revision.
     Report(Revision),
@@ -79,7 +84,8 @@ struct Measurement {
     removed: Option<(Duration, u64)>,
 }
 
-pub(super) struct QuotaCompaction {
+/// Decides about compactions near the quota, and tracks the age of the history.
+pub struct QuotaCompaction {
     /// `None` without the flag or without a quota. Then only the age of the history is tracked.
     quota: Option<u64>,
     timeline: RevisionTimeline,
@@ -97,7 +103,8 @@ pub(super) struct QuotaCompaction {
 }
 
 impl QuotaCompaction {
-    pub(super) fn new(quota: Option<u64>) -> Self {
+    /// Without a `quota`, it never compacts.
+    pub fn new(quota: Option<u64>) -> Self {
         Self {
             quota,
             timeline: RevisionTimeline::default(),
@@ -112,12 +119,13 @@ impl QuotaCompaction {
         }
     }
 
-    pub(super) fn quota(&self) -> Option<u64> {
+    /// The argument of [`Self::new`].
+    pub fn quota(&self) -> Option<u64> {
         self.quota
     }
 
-    /// `seen` must have been read before `now`.
-    pub(super) fn step(&mut self, now: Duration, seen: QuotaObservation) -> Option<QuotaAction> {
+    /// Takes an observation. `seen` must have been read before `now`.
+    pub fn step(&mut self, now: Duration, seen: QuotaObservation) -> Option<QuotaAction> {
         self.timeline.record(now, seen.revision);
         let target = self.target(now, seen);
         let last = std::mem::replace(&mut self.last, (seen, target));
@@ -140,12 +148,12 @@ impl QuotaCompaction {
     }
 
     /// How far the history reaches back at least.
-    pub(super) fn history_age(&self, now: Duration) -> Duration {
+    pub fn history_age(&self, now: Duration) -> Duration {
         self.timeline.age_of(now, self.last.0.compacted)
     }
 
     /// Whether this member has compacted recently, and the history has not grown back to the retention.
-    pub(super) fn is_cut_short(&self, now: Duration, retention: Retention) -> bool {
+    pub fn is_cut_short(&self, now: Duration, retention: Retention) -> bool {
         let (seen, _) = self.last;
         self.cut_at.is_some_and(|at| now < at + CUT_SHORT_REPORT_TIME)
             && match retention {

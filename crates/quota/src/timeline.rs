@@ -13,14 +13,14 @@ const SAMPLE_INTERVAL_MIN: Duration = Duration::from_millis(100);
 const AGE_DIVISOR: u32 = 16;
 
 #[derive(Default)]
-pub(super) struct RevisionTimeline {
+pub(crate) struct RevisionTimeline {
     /// The times with their revisions, oldest first.
     samples: Vec<(Duration, Revision)>,
 }
 
 impl RevisionTimeline {
     /// Records the current revision, which must have been read before `now`.
-    pub(super) fn record(&mut self, now: Duration, revision: Revision) {
+    pub(crate) fn record(&mut self, now: Duration, revision: Revision) {
         if self.samples.last().is_some_and(|&(at, last)| last == revision || now < at + SAMPLE_INTERVAL_MIN) {
             return;
         }
@@ -36,13 +36,13 @@ impl RevisionTimeline {
     }
 
     /// The newest revision that is known to have existed for `age`.
-    pub(super) fn newest_older_than(&self, now: Duration, age: Duration) -> Option<Revision> {
+    pub(crate) fn newest_older_than(&self, now: Duration, age: Duration) -> Option<Revision> {
         let limit = now.checked_sub(age)?;
         self.samples.iter().rfind(|(at, _)| *at <= limit).map(|(_, revision)| *revision)
     }
 
     /// How long `revision` has existed at least.
-    pub(super) fn age_of(&self, now: Duration, revision: Revision) -> Duration {
+    pub(crate) fn age_of(&self, now: Duration, revision: Revision) -> Duration {
         let first = self.samples.iter().find(|(_, sampled)| *sampled >= revision);
         first.map_or(Duration::ZERO, |(at, _)| now.saturating_sub(*at))
     }
