@@ -19,12 +19,14 @@ pub struct RpcError {
     pub code: Code,
     /// The message.
     pub text: Cow<'static, str>,
+    /// The error of the member that this reports, even if a lock or an election has dropped its code.
+    pub(crate) kind: Option<ApiError>,
 }
 
 impl RpcError {
     /// An error of the gateway itself.
     pub fn new(code: Code, text: impl Into<Cow<'static, str>>) -> Self {
-        Self { code, text: text.into() }
+        Self { code, text: text.into(), kind: None }
     }
 
     /// The method is not implemented.
@@ -64,8 +66,11 @@ impl RpcError {
 
 impl From<ApiError> for RpcError {
     fn from(error: ApiError) -> Self {
-        let code = error.code();
-        let text = error.text().to_owned();
-        Self::new(code, text)
+        let (code, text) = (error.code(), error.text().to_owned().into());
+        let kind = match error {
+            ApiError::WithoutCode(kind) => *kind,
+            kind => kind,
+        };
+        Self { code, text, kind: Some(kind) }
     }
 }

@@ -2,8 +2,6 @@
 
 use std::fmt;
 
-use crate::RefusalKind;
-
 /// The gRPC status codes used by [`ApiError`], with their numbers.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Code {
@@ -43,8 +41,17 @@ macro_rules! api_errors {
         #[derive(Clone, Debug, PartialEq, Eq)]
         pub enum ApiError {
             $($(#[$doc])* $name,)*
-            /// A [`RefusalKind`], or an internal error of this member, described by the text, which is logged and sent to the caller.
-            Broken(String),
+            /// The memory is too small for more keys, or for a response. [`Self::no_memory`] builds the text.
+            NoMemory(Box<str>),
+            /// The memory or the disk is too small to record a deletion. [`Self::deletion_too_large`] builds the text.
+            DeletionTooLarge(Box<str>),
+            /// After a membership change, a voter on another host would have to reach a peer URL on loopback.
+            /// [`Self::loopback_peer_url`] builds the text.
+            LoopbackPeerUrl(Box<str>),
+            /// An internal error of this member, described by the text, which is logged and sent to the caller.
+            Internal(String),
+            /// Another error as locks and elections pass it on: with its text, but with the code [`Code::Unknown`].
+            WithoutCode(Box<ApiError>),
         }
 
         impl ApiError {
@@ -52,7 +59,9 @@ macro_rules! api_errors {
             pub fn code(&self) -> Code {
                 match self {
                     $(Self::$name => Code::$code,)*
-                    Self::Broken(_) => RefusalKind::of(self).map_or(Code::Unknown, RefusalKind::code),
+                    Self::NoMemory(_) | Self::DeletionTooLarge(_) => Code::ResourceExhausted,
+                    Self::LoopbackPeerUrl(_) => Code::FailedPrecondition,
+                    Self::Internal(_) | Self::WithoutCode(_) => Code::Unknown,
                 }
             }
 
@@ -60,7 +69,9 @@ macro_rules! api_errors {
             pub fn text(&self) -> &str {
                 match self {
                     $(Self::$name => $text,)*
-                    Self::Broken(text) => text,
+                    Self::NoMemory(text) | Self::DeletionTooLarge(text) | Self::LoopbackPeerUrl(text) => text,
+                    Self::Internal(text) => text,
+                    Self::WithoutCode(error) => error.text(),
                 }
             }
         }
@@ -222,35 +233,72 @@ api_errors! {
     Unserved = Unimplemented, "kvorum: not supported";
     /// This member is a learner, which only supports a few calls.
     LearnerUnsupported = FailedPrecondition, "etcdserver: rpc not supported for learner";
+    /// A standby member has lost the active site.
+    CutOff = Unavailable,
+        "kvorum: this standby member has no leader, and has not executed the request; use another member";
+    /// See [`crate::Member::requires_v2_root`].
+    V2RootRequired = PermissionDenied,
+        "kvorum: permission denied: only v2 has users, so this call needs a root of v2; use `kvorumctl --user` with its correct password; \
+         etcdctl cannot send a v2 password, and needs a client certificate with the common name of a root of v2; \
+         --require-v2-root=false on the members admits everybody to this call, and so to all v2 data";
+    /// See [`crate::Member::waiting_for_auth`].
+    AuthOff = Unavailable,
+        "kvorum: authentication is off, so this member with --initial-root-password-file has not executed the request";
+    /// The member does not know a simple token, and still fetches those of its peers.
+    TokensPending = Unavailable,
+        "kvorum: this member is still fetching the tokens of the other members, and has not executed the request";
+    /// The member requires authentication, and was asked to turn it off.
+    AuthRequired = FailedPrecondition,
+        "kvorum: authentication cannot be disabled at a member with --initial-root-password-file; restart all members without \
+         that setting first";
 }
 
 impl ApiError {
-    /// The text of [`Self::cut_off`].
-    pub const CUT_OFF: &str =
-        "kvorum: this standby member has no leader, and has not executed the request; use another member";
-
-    /// The refusal of a standby member that has lost the active site.
-    pub fn cut_off() -> Self {
-        RefusalKind::CutOff.without_details()
+    /// A refusal for lack of memory. `details` continues the sentence, and begins with "for".
+    pub fn no_memory(details: impl fmt::Display) -> Self {
+        Self::NoMemory(format!("kvorum: not enough memory {details}").into())
     }
 
-    /// See [`crate::Member::requires_v2_root`].
-    pub fn v2_root_required() -> Self {
-        RefusalKind::V2RootRequired.without_details()
+    /// The refusal of a deletion.
+    pub fn deletion_too_large(details: impl fmt::Display) -> Self {
+        Self::DeletionTooLarge(format!("kvorum: too many keys to delete at once: {details}").into())
     }
 
-    /// Whether the caller has not proven a user who may do this. It goes by the text, which locks and elections pass on without its code.
+    /// The refusal of a membership change because of a peer URL on loopback.
+    pub fn loopback_peer_url(details: impl fmt::Display) -> Self {
+        Self::LoopbackPeerUrl(
+            format!("kvorum: other hosts cannot reach a peer URL on loopback: {details}").into(),
+        )
+    }
+
+    /// Whether the caller has not proven a user who may do this.
     pub fn is_denial(&self) -> bool {
-        [
-            Self::PermissionDenied,
-            Self::InvalidAuthToken,
-            Self::UserEmpty,
-            Self::AuthFailed,
-            Self::AuthOldRevision,
-        ]
-        .iter()
-        .any(|denial| denial.text() == self.text())
-            || RefusalKind::of(self) == Some(RefusalKind::V2RootRequired)
+        match self {
+            Self::PermissionDenied
+            | Self::InvalidAuthToken
+            | Self::UserEmpty
+            | Self::AuthFailed
+            | Self::AuthOldRevision
+            | Self::V2RootRequired => true,
+            Self::WithoutCode(error) => error.is_denial(),
+            _ => false,
+        }
+    }
+
+    /// The HTTP status in the v2 API. With 507, the request has changed nothing.
+    pub fn v2_status(&self, is_write: bool) -> u16 {
+        match self {
+            Self::RequestTooLarge | Self::PasswordEmpty | Self::PasswordTooLong => 400,
+            // etcd's status for a change of users that is never allowed.
+            Self::AuthRequired => 403,
+            // etcd's status for a change that does not fit the current members. Its Go client shows the body.
+            Self::LoopbackPeerUrl(_) => 409,
+            // Clients try the next member after this status as after 500, but the Go client names it.
+            Self::NoSpace | Self::TooManyLeases | Self::NoMemory(_) | Self::DeletionTooLarge(_) => 507,
+            Self::Unsent if !is_write => 507,
+            // etcd's status for every failure of a member. Its Go client reports it as "has no leader", and drops the body.
+            _ => 500,
+        }
     }
 }
 
@@ -261,3 +309,47 @@ impl fmt::Display for ApiError {
 }
 
 impl std::error::Error for ApiError {}
+
+/// Why a member fails a health check.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum HealthError {
+    /// The member knows no leader.
+    NoLeader,
+    /// The read of the check has failed.
+    Read(ApiError),
+    /// The member serves no clients, for this reason.
+    NotServing(String),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn texts_codes_and_statuses_are_stable() {
+        for (error, text, code, status) in [
+            (ApiError::no_memory("for x"), "kvorum: not enough memory for x", 8, 507),
+            (ApiError::deletion_too_large("x"), "kvorum: too many keys to delete at once: x", 8, 507),
+            (
+                ApiError::loopback_peer_url("x"),
+                "kvorum: other hosts cannot reach a peer URL on loopback: x",
+                9,
+                409,
+            ),
+            (ApiError::CutOff, "kvorum: this standby member has no leader", 14, 500),
+            (ApiError::V2RootRequired, "kvorum: permission denied: only v2 has users", 7, 500),
+            (ApiError::AuthOff, "kvorum: authentication is off", 14, 500),
+            (ApiError::TokensPending, "kvorum: this member is still fetching the tokens", 14, 500),
+            (ApiError::AuthRequired, "kvorum: authentication cannot be disabled", 9, 403),
+            (ApiError::NoSpace, "etcdserver: mvcc: database space exceeded", 8, 507),
+            (ApiError::Unsent, "kvorum: the request was executed", 8, 500),
+            (ApiError::TooManyRequests, "etcdserver: too many requests", 2, 500),
+            (ApiError::Internal("x: kvorum: not enough memory".to_owned()), "x: ", 2, 500),
+        ] {
+            assert!(error.text().starts_with(text), "{error}");
+            assert_eq!((error.code() as u8, error.v2_status(true)), (code, status), "{error}");
+            assert_eq!(error.is_denial(), error == ApiError::V2RootRequired);
+        }
+        assert_eq!(ApiError::Unsent.v2_status(false), 507);
+    }
+}

@@ -7,7 +7,6 @@ mod error;
 mod events;
 mod lease;
 mod maintenance;
-mod refusal;
 mod stats;
 mod v2;
 mod v2auth;
@@ -15,11 +14,10 @@ pub mod version;
 mod watch;
 
 pub use auth::{AuthReply, AuthRequest, Caller};
-pub use error::{ApiError, Code};
+pub use error::{ApiError, Code, HealthError};
 pub use events::{ClusterEvent, ClusterEventKind};
 pub use lease::{GrantedLease, LeaseStatus};
 pub use maintenance::{Downgrade, RangeStream, SnapshotChunk, SnapshotStream};
-pub use refusal::RefusalKind;
 pub use stats::{
     AppendRates, KeyspaceStats, Latency, MemberVersionReport, OpCounts, PeerStats, Progress, ProgressState,
     RaftRole, RaftStats, StageLatencies, Stats,
@@ -107,8 +105,10 @@ pub struct Status {
     pub raft_term: Term,
     /// The last index applied.
     pub raft_applied_index: Index,
-    /// Current problems, one sentence each, in etcd's words.
+    /// Current problems other than alarms, one sentence each, in etcd's words.
     pub errors: Vec<String>,
+    /// The active alarms of all members.
+    pub alarms: Vec<Alarm>,
     /// Whether this member is a learner.
     pub learner: bool,
     /// The quota of the database in bytes; 0 if there is none.
@@ -169,7 +169,7 @@ pub trait Member: Send + Sync + 'static {
         false
     }
 
-    /// Whether this is a standby member that refuses what needs a leader, with [`ApiError::cut_off`].
+    /// Whether this is a standby member that refuses what needs a leader, with [`ApiError::CutOff`].
     fn is_cut_off(&self) -> bool {
         false
     }
@@ -448,8 +448,8 @@ pub trait Member: Send + Sync + 'static {
     }
 
     /// Whether this member can serve requests: checked with a linearizable read, or for `Serializable` by its own
-    /// state. The error is the reason that etcd's `/health` reports.
-    async fn health(&self, consistency: Consistency) -> Result<(), String>;
+    /// state.
+    async fn health(&self, consistency: Consistency) -> Result<(), HealthError>;
 
     /// The longest durations during the last `span` of the work that can delay requests; zeros if they are unknown.
     fn stages(&self, span: Duration) -> StageLatencies {

@@ -3,11 +3,19 @@
 use api::{ApiError, Code};
 
 /// etcd's services are clients of their own member. They keep the text of its errors but lose the code.
-/// A member that stops keeps its code, so that clients repeat the call.
+/// A member that stops keeps its code, so that clients repeat the call. So do the refusals below, which etcd does not have.
 pub(crate) fn strip_grpc_code(error: ApiError) -> ApiError {
-    if error.code() == Code::Unknown || error == ApiError::Stopped {
-        error
-    } else {
-        ApiError::Broken(error.text().to_owned())
+    match error {
+        ApiError::Stopped
+        | ApiError::NoMemory(_)
+        | ApiError::DeletionTooLarge(_)
+        | ApiError::LoopbackPeerUrl(_)
+        | ApiError::CutOff
+        | ApiError::V2RootRequired
+        | ApiError::AuthOff
+        | ApiError::TokensPending
+        | ApiError::AuthRequired => error,
+        _ if error.code() == Code::Unknown => error,
+        _ => ApiError::WithoutCode(Box::new(error)),
     }
 }

@@ -231,5 +231,5 @@ pub(crate) fn put_op(key: &Key, value: Bytes, lease: LeaseId) -> TxnOp {
 }
 
 pub(crate) fn unexpected_reply() -> ApiError {
-    ApiError::Broken("kvorum: unexpected response to a transaction".to_owned())
+    ApiError::Internal("kvorum: unexpected response to a transaction".to_owned())
 }

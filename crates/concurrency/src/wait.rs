@@ -83,7 +83,7 @@ pub(crate) fn classify_reply(reply: &WatchReply) -> Result<WatchReplyKind, ApiEr
         WatchBody::Events { .. } => Ok(WatchReplyKind::Events),
         WatchBody::Canceled { compacted: Some(_), .. } => Ok(WatchReplyKind::Compacted),
         WatchBody::Canceled { reason, .. } | WatchBody::Refused { reason } => {
-            Err(ApiError::Broken(reason.clone()))
+            Err(ApiError::Internal(reason.clone()))
         }
     }
 }

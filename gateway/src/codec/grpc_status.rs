@@ -1,5 +1,6 @@
 //! How a gRPC call reports its end.
 
+use api::ApiError;
 use http::header::{HeaderMap, HeaderName, HeaderValue};
 use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 
@@ -21,11 +22,7 @@ const MESSAGE_ESCAPES: &AsciiSet = &CONTROLS.add(b'%');
 /// The headers or trailers for an error.
 #[expect(clippy::missing_panics_doc, reason = "the text is escaped")]
 pub fn status_headers(error: &RpcError) -> HeaderMap {
-    let is_unexecuted = || {
-        error.text == api::ApiError::CUT_OFF
-            || error.text == api::RefusalKind::TokensPending.without_details().text()
-    };
-    if error.code == api::Code::Unavailable && is_unexecuted() {
+    if matches!(error.kind, Some(ApiError::CutOff | ApiError::TokensPending)) {
         let mut headers = status_headers(&RpcError::new(error.code, NOT_SENT));
         headers.insert(REASON, HeaderValue::from_str(&error.text).expect("both texts are visible ASCII"));
         return headers;

@@ -17,42 +17,38 @@ pub(crate) const BRIDGED_KEYS: &str = "only v2 has users, so v3 clients have the
 
 /// The advice for an error of `rpc`, if the error often comes from a mistake in writing the request.
 pub(crate) fn for_error(error: &RpcError, rpc: Option<Rpc>) -> Option<String> {
-    let is = |known: ApiError| error.text == known.text();
     let example = |advice: &str| rpc.map(|rpc| format!("{advice}, as in curl -d '{}'", example_request(rpc)));
-    if is(ApiError::EmptyKey) {
-        let hint = example("send the field key in base64 in the JSON body, not in the URL")?;
-        let all_keys = "; to read all keys, set both key and range_end to AA==";
-        Some(hint + if rpc == Some(Rpc::Range) { all_keys } else { "" })
-    } else if is(ApiError::KeyNotFound) && rpc == Some(Rpc::Txn) {
-        let advice = "a put with ignore_value or ignore_lease needs a key that exists, and each operation needs one of \
-             request_range, request_put, request_delete_range and request_txn";
-        Some(advice.to_owned())
-    } else if is(ApiError::UserEmpty) && rpc == Some(Rpc::UserAdd) {
-        example("send the field name").map(|hint| format!("{hint}; if authentication is enabled, {LOGIN}"))
-    } else if is(ApiError::UserEmpty) || is(ApiError::InvalidAuthToken) {
-        Some(LOGIN.to_owned())
-    } else if is(ApiError::PasswordEmpty) {
-        example("send the field password")
-    } else if is(ApiError::AuthFailed) {
-        example("send the name and the password of a v3 user as plain text, not in base64")
-    } else if is(ApiError::LeaseNotFound) {
-        let advice = "the lease has expired or was revoked, or its id is wrong; send the id in decimal and as a string, \
-             because JavaScript and jq can round large numbers";
-        Some(advice.to_owned())
-    } else if is(ApiError::MemberNotFound) {
-        example("send the id in decimal and as a string, as /v3/cluster/member/list shows it")
-    } else if [
-        ApiError::RoleEmpty,
-        ApiError::PermissionNotGiven,
-        ApiError::BadMemberUrls,
-        ApiError::MissingLeaderKey,
-    ]
-    .into_iter()
-    .any(is)
-    {
-        example("check the names and the form of the fields")
-    } else {
-        None
+    match error.kind.as_ref()? {
+        ApiError::EmptyKey => {
+            let hint = example("send the field key in base64 in the JSON body, not in the URL")?;
+            let all_keys = "; to read all keys, set both key and range_end to AA==";
+            Some(hint + if rpc == Some(Rpc::Range) { all_keys } else { "" })
+        }
+        ApiError::KeyNotFound if rpc == Some(Rpc::Txn) => {
+            let advice = "a put with ignore_value or ignore_lease needs a key that exists, and each operation needs one of \
+                 request_range, request_put, request_delete_range and request_txn";
+            Some(advice.to_owned())
+        }
+        ApiError::UserEmpty if rpc == Some(Rpc::UserAdd) => example("send the field name")
+            .map(|hint| format!("{hint}; if authentication is enabled, {LOGIN}")),
+        ApiError::UserEmpty | ApiError::InvalidAuthToken => Some(LOGIN.to_owned()),
+        ApiError::PasswordEmpty => example("send the field password"),
+        ApiError::AuthFailed => {
+            example("send the name and the password of a v3 user as plain text, not in base64")
+        }
+        ApiError::LeaseNotFound => {
+            let advice = "the lease has expired or was revoked, or its id is wrong; send the id in decimal and as a string, \
+                 because JavaScript and jq can round large numbers";
+            Some(advice.to_owned())
+        }
+        ApiError::MemberNotFound | ApiError::MemberRemoved => {
+            example("send the id in decimal and as a string, as /v3/cluster/member/list shows it")
+        }
+        ApiError::RoleEmpty
+        | ApiError::PermissionNotGiven
+        | ApiError::BadMemberUrls
+        | ApiError::MissingLeaderKey => example("check the names and the form of the fields"),
+        _ => None,
     }
 }
 

@@ -117,7 +117,7 @@ impl Metadata {
             return Err(RpcError::new(Code::InvalidArgument, "etcdserver: invalid client api version"));
         }
         if self.requires_leader() && !member.has_leader() {
-            return Err(if member.is_cut_off() { ApiError::cut_off() } else { ApiError::NoLeader }.into());
+            return Err(if member.is_cut_off() { ApiError::CutOff } else { ApiError::NoLeader }.into());
         }
         Ok(())
     }

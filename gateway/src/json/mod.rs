@@ -70,7 +70,7 @@ pub(crate) async fn handle(request: Request<'_>) -> Response<Body> {
     let refuse = |error: RpcError| {
         // A call that was executed has its answer already.
         audit::end_unreadable_call();
-        if error.text == api::ApiError::PermissionDenied.text() && shared.member.requires_v2_root() {
+        if error.kind == Some(api::ApiError::PermissionDenied) && shared.member.requires_v2_root() {
             return error_response_with_hint(&error, Some(json_hint::BRIDGED_KEYS));
         }
         error_response_with_hint(&error, json_hint::for_error(&error, Some(rpc)).as_deref())

@@ -2,12 +2,12 @@
 
 use std::sync::{Arc, LazyLock};
 
-use api::{ApiError, Consistency, Member, Reply, Status};
+use api::{ApiError, Consistency, HealthError, Member, Reply, Status};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use telemetry::Scrape;
 use tracing::{error, warn};
-use types::{MemberCondition, MemberState};
+use types::{AlarmKind, MemberCondition, MemberState};
 
 use crate::body::text::{JSON, TEXT_PLAIN};
 use crate::body::{Body, text};
@@ -161,7 +161,11 @@ async fn health_response(shared: &GatewayState, query: &Form, lists_peers: bool)
         if is_serializable(query) { Consistency::Serializable } else { Consistency::Linearizable };
     let result = match first_active_alarm(shared.member.as_ref(), query).await {
         Some(reason) => Err(reason),
-        None => shared.member.health(consistency).await,
+        None => shared.member.health(consistency).await.map_err(|error| match error {
+            HealthError::NoLeader => "RAFT NO LEADER".to_owned(),
+            HealthError::Read(error) => format!("RANGE ERROR:{error}"),
+            HealthError::NotServing(reason) => reason,
+        }),
     };
     match result {
         Ok(()) => {
@@ -180,22 +184,19 @@ async fn health_response(shared: &GatewayState, query: &Form, lists_peers: bool)
 /// The first active alarm that is not excluded, in the format of `/health`.
 async fn first_active_alarm(member: &dyn Member, query: &Form) -> Option<String> {
     let status = member.status().await.ok()?;
-    let mut raised =
-        member_alarms(&status).filter(|alarm| !query.get_all("exclude").any(|excluded| excluded == *alarm));
-    raised.next().map(|alarm| match alarm {
-        "NOSPACE" | "CORRUPT" => format!("ALARM {alarm}"),
-        _ => "ALARM UNKNOWN".to_owned(),
-    })
+    let mut raised = member_alarms(&status).map(|alarm| alarm.to_string());
+    raised
+        .find(|alarm| !query.get_all("exclude").any(|excluded| excluded == alarm.as_str()))
+        .map(|alarm| format!("ALARM {alarm}"))
 }
 
-/// The alarms that concern a member. They are listed in the errors of its status, in the form
-/// `memberID:1 alarm:NOSPACE `. Unlike in etcd, a CORRUPT alarm takes only the named member out of service. If all of them
+/// The alarms that concern a member. Unlike in etcd, a CORRUPT alarm takes only the named member out of service. If all of them
 /// were unhealthy, Kubernetes would send the clients to none.
-fn member_alarms(status: &Reply<Status>) -> impl Iterator<Item = &str> {
-    let own = format!("memberID:{}", status.header.member.0);
-    let alarms = status.body.errors.iter().filter_map(|error| error.split_once("alarm:"));
-    let alarms = alarms.map(|(member, alarm)| (member.trim(), alarm.trim()));
-    alarms.filter(move |(member, alarm)| *alarm != "CORRUPT" || *member == own).map(|(_, alarm)| alarm)
+fn member_alarms(status: &Reply<Status>) -> impl Iterator<Item = AlarmKind> {
+    let alarms = status.body.alarms.iter();
+    alarms
+        .filter(|alarm| alarm.kind != AlarmKind::Corrupt || alarm.member == status.header.member)
+        .map(|alarm| alarm.kind)
 }
 
 /// A request to `/livez` or `/readyz`, or to one of their checks.
@@ -238,10 +239,10 @@ impl HealthCheck {
     async fn run(self, member: &dyn Member) -> Result<(), String> {
         let read = async |consistency| {
             // `/health` has different texts for some errors.
-            member.health(consistency).await.map_err(|reason| match reason.strip_prefix("RANGE ERROR:") {
-                Some(error) => error.to_owned(),
-                None if reason == "RAFT NO LEADER" => ApiError::NoLeader.to_string(),
-                None => reason,
+            member.health(consistency).await.map_err(|error| match error {
+                HealthError::NoLeader => ApiError::NoLeader.to_string(),
+                HealthError::Read(error) => error.to_string(),
+                HealthError::NotServing(reason) => reason,
             })
         };
         match self {
@@ -249,7 +250,7 @@ impl HealthCheck {
             Self::LinearizableRead => read(Consistency::Linearizable).await,
             Self::DataCorruption => {
                 let status = member.status().await.map_err(|api_error| api_error.to_string())?;
-                if member_alarms(&status).any(|alarm| alarm == "CORRUPT") {
+                if member_alarms(&status).any(|alarm| alarm == AlarmKind::Corrupt) {
                     Err("alarm activated: CORRUPT".to_owned())
                 } else {
                     Ok(())

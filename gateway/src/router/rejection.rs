@@ -128,7 +128,7 @@ pub(crate) fn cut_off<B>(request: &Request<B>, serves_stale_reads: bool) -> Opti
         }
         None => request.method().is_safe() || !request.uri().path().starts_with("/v2/"),
     };
-    (!is_served).then(|| not_executed(request, api::ApiError::CUT_OFF))
+    (!is_served).then(|| not_executed(request, api::ApiError::CutOff.text()))
 }
 
 /// Patroni stays with a member that answers with an error, and goes on to the next one only if the connection breaks.

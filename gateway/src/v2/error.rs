@@ -1,6 +1,6 @@
 //! Errors of `/v2/members` and `/v2/auth`: a status and a message in JSON.
 
-use api::{ApiError, RefusalKind};
+use api::ApiError;
 use http::{Response, StatusCode};
 
 use crate::body::Body;
@@ -18,8 +18,7 @@ pub(super) struct HttpError {
 
 impl HttpError {
     pub(super) fn new(status: StatusCode, message: impl Into<String>) -> Self {
-        let message = message.into();
-        Self { status, hint: hint::for_http_error(status, &message), message }
+        Self { status, hint: hint::for_http_error(status), message: message.into() }
     }
 
     /// Adds advice that only the caller can give.
@@ -41,14 +40,10 @@ impl HttpError {
             | ApiError::PasswordTooLong
             | ApiError::TooManyRequests
             | ApiError::Unsent
-            | ApiError::NoSpace => fault.text(),
-            _ if matches!(
-                RefusalKind::of(fault),
-                Some(RefusalKind::AuthOff | RefusalKind::AuthRequired | RefusalKind::NoMemory)
-            ) =>
-            {
-                fault.text()
-            }
+            | ApiError::NoSpace
+            | ApiError::NoMemory(_)
+            | ApiError::AuthOff
+            | ApiError::AuthRequired => fault.text(),
             _ => "Internal Server Error",
         };
         Self::new(status_of(fault, true), message)

@@ -96,13 +96,10 @@ pub(super) fn for_key_error(error: &V2Error) -> Option<&'static str> {
 }
 
 /// The advice for an error of `/v2/members` or `/v2/auth`.
-pub(super) fn for_http_error(status: StatusCode, message: &str) -> Option<&'static str> {
+pub(super) fn for_http_error(status: StatusCode) -> Option<&'static str> {
     Some(match status {
         StatusCode::UNAUTHORIZED => LOGIN,
         StatusCode::UNSUPPORTED_MEDIA_TYPE => "add -H 'Content-Type: application/json'",
-        StatusCode::NOT_FOUND if message.starts_with("No such member") => {
-            "end the path with the hexadecimal id that GET /v2/members shows"
-        }
         _ => return None,
     })
 }

@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use admission::QueueKind;
-use api::{ApiError, RefusalKind};
+use api::ApiError;
 use bytes::Bytes;
 use types::v2::{Event, Node};
 
@@ -64,7 +64,7 @@ pub(super) fn explain_refusal(shared: &GatewayState, error: ApiError) -> ApiErro
         return error;
     }
     shared.metrics.limits.response_bytes.increment(1);
-    RefusalKind::NoMemory.error(
+    ApiError::no_memory(
         "for this listing; read it in pages with the parameters limit=1000 and after=KEY, where KEY is the last key of the previous page; \
          if there is no memory for a page, lower the limit or leave out recursive; a whole listing needs a higher memory limit or --response-memory",
     )

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{ApiError, Consistency, Member, RefusalKind};
+use api::{ApiError, Consistency, Member};
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use serde_json::Value;
@@ -21,6 +21,7 @@ use crate::v2::{JSON_BYTES_MAX, basic_auth, users};
 
 fn no_such_member(id: &str) -> HttpError {
     HttpError::new(StatusCode::NOT_FOUND, format!("No such member: {id}"))
+        .with_hint("end the path with the hexadecimal id that GET /v2/members shows")
 }
 
 /// Answers a request below `/v2/members`.
@@ -263,7 +264,7 @@ fn change_failed(error: &ApiError) -> HttpError {
     if error.is_denial() {
         return HttpError::internal(error);
     }
-    let is_conflict = RefusalKind::of(error) == Some(RefusalKind::LoopbackPeerUrl);
+    let is_conflict = matches!(error, ApiError::LoopbackPeerUrl(_));
     HttpError::new(
         if is_conflict { StatusCode::CONFLICT } else { StatusCode::INTERNAL_SERVER_ERROR },
         error.text(),

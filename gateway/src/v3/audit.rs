@@ -53,22 +53,16 @@ pub(crate) fn end_unreadable_call() {
     audit::with_current(|entry| entry.answer(Verdict::Failed("the request cannot be read".into())));
 }
 
-/// Errors are known by their text, because locks and elections have no codes.
 fn verdict(error: &RpcError) -> Verdict {
-    use ApiError::{Broken, TimedOut, TimedOutConnectionLost, TimedOutLeaderFailed, Unsent};
+    use ApiError::{TimedOut, TimedOutConnectionLost, TimedOutLeaderFailed, Unsent};
     let text = error.text.clone();
-    if Broken(text.to_string()).is_denial() {
-        Verdict::Denied(text)
-    } else if [TimedOut, TimedOutLeaderFailed, TimedOutConnectionLost, Unsent]
-        .iter()
-        .any(|known| known.text() == text)
-        || error.code == Code::Unavailable
-    {
-        Verdict::Unknown(text)
-    } else if matches!(error.code, Code::Canceled | Code::DeadlineExceeded) {
-        Verdict::Canceled
-    } else {
-        Verdict::Failed(text)
+    match (&error.kind, error.code) {
+        (Some(kind), _) if kind.is_denial() => Verdict::Denied(text),
+        // Locks and elections report timeouts without their code.
+        (Some(TimedOut | TimedOutLeaderFailed | TimedOutConnectionLost | Unsent), _)
+        | (_, Code::Unavailable) => Verdict::Unknown(text),
+        (_, Code::Canceled | Code::DeadlineExceeded) => Verdict::Canceled,
+        _ => Verdict::Failed(text),
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{Code, Member};
+use api::{ApiError, Member};
 use concurrency::LeaderKey;
 use proto::{v3electionpb as election, v3lockpb as pb};
 use types::{LeaseId, Revision};
@@ -100,8 +100,7 @@ fn mark_request_blocking() {
 
 /// An invalid revision is treated like that of a deleted key.
 fn leader_key_from_proto(leader: Option<election::LeaderKey>) -> Result<LeaderKey, RpcError> {
-    let missing = || RpcError::new(Code::Unknown, "\"leader\" field must be provided");
-    let election::LeaderKey { name, key, rev, lease } = leader.ok_or_else(missing)?;
+    let election::LeaderKey { name, key, rev, lease } = leader.ok_or(ApiError::MissingLeaderKey)?;
     let rev = Revision::from_wire(rev).unwrap_or_default();
     Ok(LeaderKey { name, key, rev, lease: LeaseId(lease) })
 }

@@ -84,7 +84,7 @@ pub(crate) async fn status(
         raft_index: status.raft_index.0,
         raft_term: status.raft_term.0,
         raft_applied_index: status.raft_applied_index.0,
-        errors: status.errors,
+        errors: status.errors.into_iter().chain(status.alarms.iter().map(ToString::to_string)).collect(),
         db_size_in_use: bytes(status.db_bytes_in_use),
         is_learner: status.learner,
         storage_version: api::version::STORAGE.to_owned(),

@@ -30,7 +30,7 @@ pub(crate) async fn usage(
         member.require_root().await?;
     }
     if member.waiting_for_auth().is_some() {
-        return Err(api::RefusalKind::AuthOff.without_details().into());
+        return Err(ApiError::AuthOff.into());
     }
     let shows_v2 = is_v2_root || was_checked && is_checked();
     let heaviest = call.scheduler().top_usage(usize::MAX);

@@ -29,6 +29,8 @@ pub(crate) struct FakeMember {
     pub(crate) calls: Mutex<Vec<String>>,
     /// The errors in its status.
     pub(crate) errors: Mutex<Vec<String>>,
+    /// The alarms in its status.
+    pub(crate) alarms: Mutex<Vec<Alarm>>,
     /// Whether it is a learner.
     pub(crate) learner: AtomicBool,
     /// The current leader.
@@ -53,6 +55,7 @@ impl FakeMember {
             this: this.clone(),
             calls: Mutex::default(),
             errors: Mutex::default(),
+            alarms: Mutex::default(),
             learner: AtomicBool::default(),
             leader: Mutex::new(MemberId(2)),
             gate: Semaphore::new(0),
@@ -84,7 +87,7 @@ fn error_for_key(key: &[u8]) -> Result<(), ApiError> {
         Some(b"space") => ApiError::NoSpace,
         Some(b"busy") => ApiError::TooManyRequests,
         Some(b"corrupt") => ApiError::Corrupt,
-        Some(_) => ApiError::Broken("100% broken: \u{e4}\n".to_owned()),
+        Some(_) => ApiError::Internal("100% broken: \u{e4}\n".to_owned()),
     })
 }
 
@@ -220,6 +223,7 @@ impl Member for FakeMember {
             raft_term: Term(3),
             raft_applied_index: Index(9),
             errors: self.errors.lock().clone(),
+            alarms: self.alarms.lock().clone(),
             learner: self.is_learner(),
             db_bytes_quota: 2_147_483_648,
         }))
@@ -440,10 +444,10 @@ impl Member for FakeMember {
         Ok(V2Reply { result, raft_index: Index(9), raft_term: Term(3) })
     }
 
-    async fn health(&self, consistency: Consistency) -> Result<(), String> {
+    async fn health(&self, consistency: Consistency) -> Result<(), api::HealthError> {
         let leaderless = *self.leader.lock() == MemberId(0);
         if leaderless && consistency == Consistency::Linearizable {
-            return Err("RAFT NO LEADER".to_owned());
+            return Err(api::HealthError::NoLeader);
         }
         Ok(())
     }

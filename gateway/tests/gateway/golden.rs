@@ -14,7 +14,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 
 use crate::TestGateway;
 use gateway::Limits;
-use types::MemberId;
+use types::{Alarm, AlarmKind, MemberId};
 
 #[tokio::test]
 async fn plain_http_matches_golden_file() {
@@ -52,8 +52,11 @@ async fn probes_of_unhealthy_member_match_golden_file() {
     let gateway = TestGateway::start(Limits::default()).await;
     gateway.fake.learner.store(true, Ordering::Relaxed);
     *gateway.fake.leader.lock() = MemberId(0);
-    let errors = ["etcdserver: no leader", "memberID:2 alarm:CORRUPT ", "memberID:1 alarm:NOSPACE "];
-    *gateway.fake.errors.lock() = errors.map(str::to_owned).to_vec();
+    *gateway.fake.errors.lock() = vec!["etcdserver: no leader".to_owned()];
+    *gateway.fake.alarms.lock() = vec![
+        Alarm { member: MemberId(2), kind: AlarmKind::Corrupt },
+        Alarm { member: MemberId(1), kind: AlarmKind::NoSpace },
+    ];
     check_golden_file_with_gateway(gateway, include_str!("golden/unwell.txt")).await;
 }
 
@@ -61,7 +64,7 @@ async fn probes_of_unhealthy_member_match_golden_file() {
 #[tokio::test]
 async fn corrupt_alarm_of_other_member_keeps_probes_healthy() {
     let gateway = TestGateway::start(Limits::default()).await;
-    *gateway.fake.errors.lock() = vec!["memberID:1 alarm:CORRUPT ".to_owned()];
+    *gateway.fake.alarms.lock() = vec![Alarm { member: MemberId(1), kind: AlarmKind::Corrupt }];
     let text = "content-type: text/plain; charset=utf-8";
     let nosniff = "x-content-type-options: nosniff";
     let health =

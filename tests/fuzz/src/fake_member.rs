@@ -203,7 +203,7 @@ impl Member for FakeMember {
         Some(self)
     }
 
-    async fn health(&self, _consistency: Consistency) -> Result<(), String> {
+    async fn health(&self, _consistency: Consistency) -> Result<(), api::HealthError> {
         Ok(())
     }
 

@@ -408,7 +408,7 @@ impl Member for FakeMember {
         Err(ApiError::Unserved)
     }
 
-    async fn health(&self, _: Consistency) -> Result<(), String> {
+    async fn health(&self, _: Consistency) -> Result<(), api::HealthError> {
         Ok(())
     }
 

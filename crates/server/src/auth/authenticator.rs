@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{ApiError, Caller, RefusalKind};
+use api::{ApiError, Caller};
 use auth::Auth;
 use auth::tokens::Tokens;
 use stdx::Clock;
@@ -61,9 +61,8 @@ impl Authenticator {
             Tokens::Simple(simple) => simple.owner_of(token, self.clock.now()),
             Tokens::Signed(signer) => signer.verify(token, self.now_s()),
         });
-        let proof = proof.ok_or_else(|| {
-            if is_pending { RefusalKind::TokensPending.without_details() } else { ApiError::InvalidAuthToken }
-        })?;
+        let proof = proof
+            .ok_or_else(|| if is_pending { ApiError::TokensPending } else { ApiError::InvalidAuthToken })?;
         let still_proves = auth.is_identity_valid(&proof);
         match self.tokens() {
             // The token is about to be removed.

@@ -316,5 +316,5 @@ impl SnapshotStream for ExportStream {
 }
 
 fn snapshot_error(error: &BackupError) -> ApiError {
-    ApiError::Broken(format!("kvorum: the snapshot failed: {}", error_chain(error)))
+    ApiError::Internal(format!("kvorum: the snapshot failed: {}", error_chain(error)))
 }

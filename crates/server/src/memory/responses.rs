@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use admission::QueueKind;
-use api::{ApiError, RefusalKind};
+use api::ApiError;
 
 use crate::memory::MemoryState;
 use crate::memory::read_cost::ReadCost;
@@ -89,7 +89,7 @@ pub(crate) fn check_previous_values_fit(memory: &MemoryState, cost: ReadCost) ->
     let bytes_max =
         if cost.bytes / 5 * 4 > apply::ROWS_BYTES_MAX { apply::ROWS_BYTES_MAX } else { usize::MAX };
     match memory.limit.bytes().map(|limit| outcomes(limit).min(bytes_max)) {
-        Some(free) if bytes > free => Err(RefusalKind::NoMemory.error(format!(
+        Some(free) if bytes > free => Err(ApiError::no_memory(format!(
             "for the previous values: they need {} MiB, and {} MiB are free; nothing was deleted; \
              delete smaller ranges or without prev_kv, or raise the memory limit",
             bytes >> 20,

@@ -6,7 +6,7 @@
 //!
 //! INVARIANT: at such a member, disabled authentication never counts as a permission.
 
-use api::{ApiError, RefusalKind};
+use api::ApiError;
 use parking_lot::Mutex;
 use types::{MemberCondition, MemberState, NextStep};
 
@@ -46,21 +46,21 @@ impl Node {
 
     /// For a request whose API has no authentication. Fails if this member requires it.
     pub(crate) fn check_may_serve_without_auth(&self) -> Result<(), ApiError> {
-        if self.requires_auth() { Err(RefusalKind::AuthOff.without_details()) } else { Ok(()) }
+        if self.requires_auth() { Err(ApiError::AuthOff) } else { Ok(()) }
     }
 
     /// Fails if this member requires authentication, and v3 has none now. Call it after a decision of [`auth::Auth`], which
     /// permits everything while it is disabled.
     pub(crate) fn check_required_v3_auth(&self) -> Result<(), ApiError> {
         if self.lacks_required_auth() {
-            return Err(RefusalKind::AuthOff.without_details());
+            return Err(ApiError::AuthOff);
         }
         Ok(())
     }
 
     /// Fails if this member requires authentication.
     pub(crate) fn check_auth_may_be_disabled(&self) -> Result<(), ApiError> {
-        if self.requires_auth() { Err(RefusalKind::AuthRequired.without_details()) } else { Ok(()) }
+        if self.requires_auth() { Err(ApiError::AuthRequired) } else { Ok(()) }
     }
 
     /// `condition`, unless missing authentication is what keeps this member from serving.

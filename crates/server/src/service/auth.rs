@@ -164,7 +164,7 @@ impl Member {
                     let token = signer.sign(name, revision, self.node.authenticator.now_s());
                     Ok(token.map(AuthReply::Token).map_err(|why| match why {
                         SignError::VerifyOnly => ApiError::VerifyOnly,
-                        SignError::Failed => ApiError::Broken(why.to_string()),
+                        SignError::Failed => ApiError::Internal(why.to_string()),
                     })?)
                 }
             };

@@ -42,5 +42,5 @@ pub(crate) fn map_membership_error(why: MembershipError) -> ApiError {
 
 // Cannot happen: a command determines the type of its outcome. Still, it is an error and not a panic.
 pub(crate) fn unexpected_outcome() -> ApiError {
-    ApiError::Broken("kvorum: the outcome of the request has an unexpected type".to_owned())
+    ApiError::Internal("kvorum: the outcome of the request has an unexpected type".to_owned())
 }

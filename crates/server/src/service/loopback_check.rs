@@ -2,7 +2,7 @@
 //!
 //! It depends on this machine's addresses, so it runs before the change is proposed, as a part of `--strict-reconfig-check`.
 
-use api::{ApiError, RefusalKind};
+use api::ApiError;
 use members::{Change, Location, changed_voter, check_loopback, routable_urls};
 use types::MemberRecord;
 
@@ -25,8 +25,7 @@ impl Member {
             let is_this_member = voter.id == self.id;
             located.push(locate(voter, is_this_member).await);
         }
-        check_loopback(&locate(changed, false).await, &located)
-            .map_err(|conflict| RefusalKind::LoopbackPeerUrl.error(conflict))
+        check_loopback(&locate(changed, false).await, &located).map_err(ApiError::loopback_peer_url)
     }
 }
 

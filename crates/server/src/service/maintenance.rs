@@ -15,7 +15,7 @@ impl Member {
         let _demand = self.watch_queue.history_demands.register_defragmentation();
         tokio::select! {
             Ok(result) = self.defragmenter.request(&self.node.disk) => {
-                result.map_err(|error| ApiError::Broken(format!("kvorum: cannot defragment: {}", stdx::error_chain(&*error))))
+                result.map_err(|error| ApiError::Internal(format!("kvorum: cannot defragment: {}", stdx::error_chain(&*error))))
             }
             _ = shared.wait_stop_reason() => Err(ApiError::Stopped),
             () = shared.wait_stopping() => Err(ApiError::Stopped),
@@ -32,7 +32,7 @@ impl Member {
         let has_leader = || self.node.shared.leader() != MemberId(0);
         if self.node.disk.is_low() && has_leader() && self.read_index().await.is_err() && has_leader() {
             let reason = "kvorum: this member lacks recent writes, because its disk is full: save the snapshot from the leader";
-            return Err(ApiError::Broken(reason.to_owned()));
+            return Err(ApiError::Internal(reason.to_owned()));
         }
         let (dir, header) = (self.outgoing_snapshots.dir(), self.response_header(self.revision()));
         self.exporter.start_export(&self.node, dir, header, self.metrics.backend_snapshot.clone()).await

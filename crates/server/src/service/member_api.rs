@@ -217,7 +217,7 @@ implement_calls! {
             member.has_visible_v3_keys(caller, &path).await;
         async fn v2_sizes(query: types::V2SizesQuery) -> Result<Option<types::V2Sizes>, ApiError> =
             member.measure_v2_tree(query).await;
-        async fn health(consistency: Consistency) -> Result<(), String> =
+        async fn health(consistency: Consistency) -> Result<(), api::HealthError> =
             member.check_health(consistency).await;
         async fn reports() -> Vec<MemberVersionReport> = member_reports::collect_member_reports(&member.node, member.id).await;
         async fn draining() -> () = member.lock_calls.wait_draining().await;

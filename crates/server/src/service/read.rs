@@ -75,7 +75,7 @@ impl Member {
             let mut cut_off = shared.cut_off.subscribe();
             tokio::select! {
                 () = shared.wait_for_leader_change(MemberId(0)) => Ok(()),
-                _ = timeout(self.node.config.raft.request_timeout(), cut_off.wait_for(|is_cut_off| *is_cut_off)) => Err(ApiError::cut_off()),
+                _ = timeout(self.node.config.raft.request_timeout(), cut_off.wait_for(|is_cut_off| *is_cut_off)) => Err(ApiError::CutOff),
             }
         })
         .await

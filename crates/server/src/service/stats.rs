@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use api::{
-    ApiError, Consistency, KeyspaceStats, PeerStats, Progress, ProgressState, RaftRole, RaftStats, Reply,
-    Stats, Status,
+    ApiError, Consistency, HealthError, KeyspaceStats, PeerStats, Progress, ProgressState, RaftRole,
+    RaftStats, Reply, Stats, Status,
 };
 use consensus::{PeerState, Role};
 use types::v2::Timestamp;
@@ -51,7 +51,6 @@ impl Member {
             errors.push(ApiError::NoLeader.text().to_owned());
         }
         let replicated = self.node.state.load_full();
-        errors.extend(replicated.alarms.list().iter().map(ToString::to_string));
         let body = Status {
             db_bytes_in_use: replicated.store.db_size_in_use_bytes(),
             db_bytes: replicated.store.db_size_bytes(),
@@ -60,6 +59,7 @@ impl Member {
             raft_term: shared.term(),
             raft_applied_index: shared.applied_index(),
             errors,
+            alarms: replicated.alarms.list(),
             learner: replicated.members.is_learner(self.id),
             db_bytes_quota: self.node.quota.bytes().unwrap_or(0),
         };
@@ -76,23 +76,23 @@ impl Member {
     }
 
     /// See [`api::Member::health`].
-    pub(crate) async fn check_health(&self, consistency: Consistency) -> Result<(), String> {
+    pub(crate) async fn check_health(&self, consistency: Consistency) -> Result<(), HealthError> {
         if consistency == Consistency::Linearizable && self.node.shared.leader() == MemberId(0) {
-            return Err(self.lost_directory_advice().unwrap_or_else(|| "RAFT NO LEADER".to_owned()));
+            return Err(self.lost_directory_advice().map_or(HealthError::NoLeader, HealthError::NotServing));
         }
         // A restart, which follows a failed liveness probe, does not help a member with the CORRUPT alarm.
         let ready = match consistency {
             Consistency::Serializable => self.wait_until_caught_up(consistency).await,
             Consistency::Linearizable => self.wait_for_consistency(consistency).await,
         };
-        ready.map_err(|error| format!("RANGE ERROR:{error}"))?;
+        ready.map_err(HealthError::Read)?;
         if consistency == Consistency::Linearizable && !self.has_joined() {
-            return Err("kvorum: this member does not serve clients yet".to_owned());
+            return Err(HealthError::NotServing("kvorum: this member does not serve clients yet".to_owned()));
         }
         if let Some(condition) =
             self.node.waiting_for_auth().filter(|_| consistency == Consistency::Linearizable)
         {
-            return Err(format!("kvorum: this member is {condition}"));
+            return Err(HealthError::NotServing(format!("kvorum: this member is {condition}")));
         }
         Ok(())
     }

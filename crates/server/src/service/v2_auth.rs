@@ -41,7 +41,7 @@ impl Member {
             (None, Some(name)) => V2Caller::Certificate(name.to_string()),
             (None, None) => V2Caller::Unreadable,
         };
-        if self.permits(caller, Access::Root).await? { Ok(()) } else { Err(ApiError::v2_root_required()) }
+        if self.permits(caller, Access::Root).await? { Ok(()) } else { Err(ApiError::V2RootRequired) }
     }
 
     /// The hash of the user's password, if the login has that password.

@@ -53,10 +53,9 @@ impl Member {
         }
         // Clients open a stream again after this error, but would not repeat the creation of a watch.
         if self.node.authenticator.token_sync.is_pending()
-            && let Err(error) = self.node.identify_caller(&caller)
-            && api::RefusalKind::of(&error) == Some(api::RefusalKind::TokensPending)
+            && matches!(self.node.identify_caller(&caller), Err(ApiError::TokensPending))
         {
-            return Err(error);
+            return Err(ApiError::TokensPending);
         }
         Ok(MemberWatchStream {
             client: self.watch_queue.open_stream(requires_leader)?,

@@ -195,9 +195,7 @@ pub(crate) fn cancel_reason(error: &ApiError) -> &'static str {
             "rpc error: code = InvalidArgument desc = etcdserver: revision of auth store is old"
         }
         // A client does not repeat the creation of a watch, but it may log in again.
-        _ if api::RefusalKind::of(error) == Some(api::RefusalKind::TokensPending) => {
-            cancel_reason(&ApiError::InvalidAuthToken)
-        }
+        ApiError::TokensPending => cancel_reason(&ApiError::InvalidAuthToken),
         _ => "rpc error: code = PermissionDenied desc = etcdserver: permission denied",
     }
 }

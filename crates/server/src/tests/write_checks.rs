@@ -164,8 +164,8 @@ fn error_name(result: Result<(), ApiError>) -> &'static str {
         Err(ApiError::InvalidAuthToken) => "token",
         Err(ApiError::UserEmpty) => "user",
         Err(ApiError::RequestTooLarge) => "large",
-        Err(ApiError::Broken(text)) if text.contains("for more keys: ") => "growth",
-        Err(ApiError::Broken(text)) if text.contains("for more keys of ") => "key",
+        Err(ApiError::NoMemory(text)) if text.contains("for more keys: ") => "growth",
+        Err(ApiError::NoMemory(text)) if text.contains("for more keys of ") => "key",
         Err(error) => panic!("no table expects this error: {error}"),
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! A row holds a whole user or role, so a command of a few bytes can write megabytes, and the log's limits do not see them.
 
-use api::{ApiError, RefusalKind};
+use api::ApiError;
 use apply::RECORD_BYTES_MAX;
 use command::Command;
 
@@ -45,7 +45,7 @@ impl Member {
         match memory.smallest_voter() {
             Some((capacity, voter)) if grows && bytes > GUARDED_ROW_BYTES_MIN.max(capacity / ROW_DIVISOR) => {
                 self.metrics.growth_refused.increment(1);
-                Err(RefusalKind::NoMemory.error(format!(
+                Err(ApiError::no_memory(format!(
                     "for a larger user or role: this one has {} MiB, which is the most that member {voter} can rewrite; \
                      nothing was written; divide it into several, or raise the memory limit of that member",
                     bytes >> 20

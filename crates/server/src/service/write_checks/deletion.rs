@@ -2,7 +2,7 @@
 //!
 //! A deletion frees nothing by itself: it writes two rows for each key. If the disk has no space for them, they stay in memory.
 
-use api::{ApiError, RefusalKind};
+use api::ApiError;
 use command::Command;
 use mvcc::Mvcc;
 use space::limits;
@@ -43,7 +43,7 @@ pub(super) fn check_deletion_fits(
         && !matches!(command, Command::RevokeLeases(_))
         && let Some(free) = memory.free_for_request().filter(|free| held > *free)
     {
-        return Err(RefusalKind::DeletionTooLarge.error(format!(
+        return Err(ApiError::deletion_too_large(format!(
             "that needs {} MiB of memory, and {} MiB are free; nothing was deleted; \
              delete smaller ranges, or raise the memory limit; once all members have run 0.5 or later at the same time and without --max-level, free disk space is enough",
             held.div_ceil(1 << 20),
@@ -52,7 +52,7 @@ pub(super) fn check_deletion_fits(
     }
     let room = room_for_rows(memory, &state.store).max(GUARDED_ROWS_BYTES_MIN);
     if rows > room {
-        return Err(RefusalKind::DeletionTooLarge.error(format!(
+        return Err(ApiError::deletion_too_large(format!(
             "the disk is short of space; recording the deletion takes {} MiB, and there \
              is room for {} MiB; nothing was deleted; delete smaller ranges and compact after each, or free some space",
             rows.div_ceil(1 << 20),

@@ -4,7 +4,7 @@
 
 use std::sync::atomic::Ordering;
 
-use api::{ApiError, RefusalKind};
+use api::ApiError;
 use bridge::Layout;
 use command::Command;
 use memory::MemoryPlan;
@@ -56,7 +56,7 @@ impl Member {
             return Ok(());
         }
         self.metrics.growth_refused.increment(1);
-        Err(RefusalKind::NoMemory.error(format!(
+        Err(ApiError::no_memory(format!(
             "for more keys of {bytes} bytes; nothing was written; use shorter keys, delete keys and compact, \
              or raise the memory limit"
         )))
@@ -84,7 +84,7 @@ impl Member {
             state.members.list().into_iter().find(|member| member.id == voter).map(|member| member.name);
         let (name, used) = (name.unwrap_or_default(), bytes >> 20);
         let accounts = state.accounts_bytes();
-        Err(RefusalKind::NoMemory.error(match fragmented {
+        Err(ApiError::no_memory(match fragmented {
             None if accounts > bytes / 2 => format!(
                 "for more keys, users and roles: users and roles use {} MiB, and member {name} ({voter}) has room for {} MiB; \
                  nothing was written; delete users, roles or permissions, or raise the memory limit of that member",
