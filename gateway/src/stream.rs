@@ -17,7 +17,7 @@ use std::task::{Context, Poll};
 use std::time::Duration;
 
 use admission::{MemoryCharge, Request, UnsentEvents};
-use api::{ApiError, Code, Member};
+use api::{ApiError, Caller, Code};
 use bytes::{BufMut, Bytes, BytesMut};
 use http::{HeaderMap, HeaderValue};
 use hyper::body::Frame;
@@ -54,8 +54,8 @@ pub(crate) type CallFuture = Pin<Box<dyn Future<Output = Result<(), RpcError>> +
 /// The context, requests and responses of a streaming call.
 pub(crate) struct StreamCall {
     pub(crate) shared: Arc<GatewayState>,
-    /// The member with the permissions of the caller.
-    pub(crate) member: Arc<dyn Member>,
+    /// A stream has it even while authentication is disabled, because that may be enabled while the stream is open.
+    pub(crate) caller: Caller,
     pub(crate) rpc: Rpc,
     pub(crate) metadata: Metadata,
     /// Requests.

@@ -14,6 +14,14 @@ pub struct Caller {
     pub peer_name: Option<Arc<str>>,
     /// Where the request comes from, if known. Addresses are served in turn where that matters.
     pub address: Option<IpAddr>,
+    /// Whether it may read the status, the members, the sites, the id of the history and the events without being a user.
+    pub is_public: bool,
+}
+
+impl Caller {
+    /// The caller for what the public HTTP routes show to everybody, for the program's own calls, and for unary calls while
+    /// authentication is disabled. Apart from [`Self::is_public`], it is a client without credentials.
+    pub const PUBLIC: &Self = &Self { token: None, peer_name: None, address: None, is_public: true };
 }
 
 /// A request about users and roles.

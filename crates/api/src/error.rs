@@ -236,12 +236,12 @@ api_errors! {
     /// A standby member has lost the active site.
     CutOff = Unavailable,
         "kvorum: this standby member has no leader, and has not executed the request; use another member";
-    /// See [`crate::Member::requires_v2_root`].
+    /// See [`crate::AuthApi::requires_v2_root`].
     V2RootRequired = PermissionDenied,
         "kvorum: permission denied: only v2 has users, so this call needs a root of v2; use `kvorumctl --user` with its correct password; \
          etcdctl cannot send a v2 password, and needs a client certificate with the common name of a root of v2; \
          --require-v2-root=false on the members admits everybody to this call, and so to all v2 data";
-    /// See [`crate::Member::waiting_for_auth`].
+    /// See [`crate::AuthApi::waiting_for_auth`].
     AuthOff = Unavailable,
         "kvorum: authentication is off, so this member with --initial-root-password-file has not executed the request";
     /// The member does not know a simple token, and still fetches those of its peers.

@@ -88,23 +88,17 @@ pub trait V2Auth: Send + Sync {
     async fn wait_for_change(&self, seen: u64);
 
     /// Whether [`V2Auth::permits`] must be asked even while authentication is disabled, because it then refuses everybody.
-    fn is_required(&self) -> bool {
-        false
-    }
+    fn is_required(&self) -> bool;
 
     /// Whether `caller` is allowed to do `access`. A password check takes a while the first time, and fails if too many
     /// checks are in progress.
     async fn permits(&self, caller: V2Caller, access: Access) -> Result<bool, ApiError>;
 
     /// Whether `caller` has proven to be a user, whatever that user may do. It costs as much as [`V2Auth::permits`].
-    async fn is_user(&self, caller: V2Caller) -> Result<bool, ApiError> {
-        self.permits(caller, Access::Root).await
-    }
+    async fn is_user(&self, caller: V2Caller) -> Result<bool, ApiError>;
 
     /// Waits for the memory of a response, before its users and roles are read.
-    async fn reserve_response(&self, _read: V2AuthRead<'_>) -> Result<(), ApiError> {
-        Ok(())
-    }
+    async fn reserve_response(&self, read: V2AuthRead<'_>) -> Result<(), ApiError>;
 
     /// All visible users.
     fn users(&self) -> Vec<User>;

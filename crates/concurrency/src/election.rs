@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{ApiError, Consistency, Header, Member};
+use api::{ApiError, Caller, Consistency, Header, Member};
 use bytes::Bytes;
 use types::{CompareTarget, Key, KeyValue, LeaseId, Revision, Txn};
 
@@ -35,11 +35,13 @@ pub struct CampaignReply {
 /// while waiting.
 pub async fn campaign(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     name: Bytes,
     lease: LeaseId,
     value: Bytes,
 ) -> Result<CampaignReply, ApiError> {
-    let owner = lock_waiter::acquire(member, &name, lease, Some(value)).await.map_err(strip_grpc_code)?;
+    let owner =
+        lock_waiter::acquire(member, caller, &name, lease, Some(value)).await.map_err(strip_grpc_code)?;
     let owner = owner.ok_or_else(|| strip_grpc_code(ApiError::NotElected))?;
     let leader =
         LeaderKey { name, key: owner.key.as_bytes().clone(), rev: owner.created, lease: owner.lease };
@@ -49,6 +51,7 @@ pub async fn campaign(
 /// Changes the value of the leader.
 pub async fn proclaim(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     leader: &LeaderKey,
     value: Bytes,
 ) -> Result<Header, ApiError> {
@@ -58,14 +61,18 @@ pub async fn proclaim(
         success: vec![lock_waiter::put_op(&key, value, leader.lease)],
         failure: Vec::new(),
     };
-    let reply = member.txn(txn, false).await.map_err(strip_grpc_code)?;
+    let reply = member.txn(caller, txn, false).await.map_err(strip_grpc_code)?;
     if reply.body.succeeded { Ok(reply.header) } else { Err(strip_grpc_code(ApiError::NotElected)) }
 }
 
 /// The key and value of the current leader. Fails with [`ApiError::NoElectedLeader`] if there is none.
-pub async fn leader(member: &Arc<dyn Member>, name: Bytes) -> Result<(Header, KeyValue), ApiError> {
+pub async fn leader(
+    member: &Arc<dyn Member>,
+    caller: &Caller,
+    name: Bytes,
+) -> Result<(Header, KeyValue), ApiError> {
     let found = member
-        .range(session::lock_owner_query(&name), Consistency::Linearizable)
+        .range(caller, session::lock_owner_query(&name), Consistency::Linearizable)
         .await
         .map_err(strip_grpc_code)?;
     match found.body.kvs.into_iter().next() {
@@ -75,9 +82,13 @@ pub async fn leader(member: &Arc<dyn Member>, name: Bytes) -> Result<(Header, Ke
 }
 
 /// Gives up the leadership. Succeeds also if it was already lost.
-pub async fn resign(member: &Arc<dyn Member>, leader: &LeaderKey) -> Result<Header, ApiError> {
+pub async fn resign(
+    member: &Arc<dyn Member>,
+    caller: &Caller,
+    leader: &LeaderKey,
+) -> Result<Header, ApiError> {
     let key = Key::new(leader.key.clone()).ok_or_else(|| strip_grpc_code(ApiError::EmptyKey))?;
     let removal = lock_waiter::conditional_delete_txn(&key, CompareTarget::Create(leader.rev.to_wire()));
-    let reply = member.txn(removal, false).await.map_err(strip_grpc_code)?;
+    let reply = member.txn(caller, removal, false).await.map_err(strip_grpc_code)?;
     Ok(reply.header)
 }

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{ApiError, Header, Member};
+use api::{ApiError, Caller, Header, Member};
 use bytes::Bytes;
 use types::{DeleteRange, Key, KeyRange, LeaseId};
 
@@ -21,15 +21,20 @@ pub struct LockReply {
 /// Waits until `lease` holds the lock `name`. Without a lease, grants one for a minute, which is not kept alive.
 /// Locking again with the same lease has no effect. Fails with [`ApiError::SessionExpired`] if the lease ends while
 /// waiting.
-pub async fn lock(member: &Arc<dyn Member>, name: Bytes, lease: LeaseId) -> Result<LockReply, ApiError> {
-    let owner = lock_waiter::acquire(member, &name, lease, None).await.map_err(strip_grpc_code)?;
+pub async fn lock(
+    member: &Arc<dyn Member>,
+    caller: &Caller,
+    name: Bytes,
+    lease: LeaseId,
+) -> Result<LockReply, ApiError> {
+    let owner = lock_waiter::acquire(member, caller, &name, lease, None).await.map_err(strip_grpc_code)?;
     let owner = owner.ok_or_else(|| strip_grpc_code(ApiError::SessionExpired))?;
     Ok(LockReply { header: owner.acquired, key: owner.key.as_bytes().clone() })
 }
 
 /// Releases a lock. Succeeds also if the lock is not held.
-pub async fn unlock(member: &Arc<dyn Member>, key: Bytes) -> Result<Header, ApiError> {
+pub async fn unlock(member: &Arc<dyn Member>, caller: &Caller, key: Bytes) -> Result<Header, ApiError> {
     let key = Key::new(key).ok_or_else(|| strip_grpc_code(ApiError::EmptyKey))?;
     let delete = DeleteRange { range: KeyRange::single(key), prev_kv: false };
-    Ok(member.delete_range(delete).await.map_err(strip_grpc_code)?.header)
+    Ok(member.delete_range(caller, delete).await.map_err(strip_grpc_code)?.header)
 }

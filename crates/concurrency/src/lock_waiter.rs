@@ -9,7 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{ApiError, Code, Header, Member, Reply};
+use api::{ApiError, Caller, Code, Header, Member, Reply};
 use bytes::Bytes;
 use tokio::runtime::Handle;
 use tokio::task::JoinHandle;
@@ -41,15 +41,24 @@ pub(crate) struct LockOwner {
 /// Without a `value`, an existing key keeps its own.
 pub(crate) async fn acquire(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     name: &[u8],
     lease: LeaseId,
     value: Option<Bytes>,
 ) -> Result<Option<LockOwner>, ApiError> {
     let can_repeat = lease.is_some();
-    let lease = session::grant_lease_if_none(member, lease).await?;
+    let lease = session::grant_lease_if_none(member, caller, lease).await?;
     let key = session::waiter_key(name, lease);
-    let mut claim =
-        LockWaiter { member, name, key, lease, value, state: LockWaiterState::Finished, is_shared: false };
+    let mut claim = LockWaiter {
+        member,
+        caller,
+        name,
+        key,
+        lease,
+        value,
+        state: LockWaiterState::Finished,
+        is_shared: false,
+    };
     let mut is_first = true;
     loop {
         let acquired = tokio::select! {
@@ -74,6 +83,7 @@ pub(crate) async fn acquire(
 /// Dropping it withdraws the key, even if the transaction that writes it is still running.
 struct LockWaiter<'a> {
     member: &'a Arc<dyn Member>,
+    caller: &'a Caller,
     name: &'a [u8],
     key: Key,
     lease: LeaseId,
@@ -111,9 +121,15 @@ impl LockWaiter<'_> {
             let mut acquired = reply.header;
             if first_kv_of_range_op(&reply, 1).is_some_and(|oldest| oldest.create_revision != created) {
                 let key = self.key.as_bytes();
-                let turn =
-                    wait::wait_until_oldest_key(self.member, self.name, key, created, &mut self.is_shared)
-                        .await?;
+                let turn = wait::wait_until_oldest_key(
+                    self.member,
+                    self.caller,
+                    self.name,
+                    key,
+                    created,
+                    &mut self.is_shared,
+                )
+                .await?;
                 let Some((header, own)) = turn else { break };
                 if own.mod_revision != reply.header.revision {
                     reply = self.write_key(created, own.value).await?;
@@ -137,8 +153,8 @@ impl LockWaiter<'_> {
             success: vec![put_op(&self.key, value, self.lease), oldest.clone()],
             failure: vec![TxnOp::Range(RangeQuery::new(KeyRange::single(self.key.clone()))), oldest],
         };
-        let member = Arc::clone(self.member);
-        let writing = audit::in_current_scope(async move { member.txn(txn, false).await });
+        let (member, caller) = (Arc::clone(self.member), self.caller.clone());
+        let writing = audit::in_current_scope(async move { member.txn(&caller, txn, false).await });
         self.state = LockWaiterState::Writing(tokio::spawn(writing));
         let LockWaiterState::Writing(writing) = &mut self.state else { return Err(unexpected_reply()) };
         let reply = writing.await.unwrap_or(Err(ApiError::Stopped));
@@ -161,6 +177,7 @@ impl Drop for LockWaiter<'_> {
         {
             runtime.spawn(audit::in_current_scope(delete_waiter_key(
                 Arc::clone(self.member),
+                self.caller.clone(),
                 self.key.clone(),
                 stage,
             )));
@@ -168,7 +185,7 @@ impl Drop for LockWaiter<'_> {
     }
 }
 
-async fn delete_waiter_key(member: Arc<dyn Member>, key: Key, stage: LockWaiterState) {
+async fn delete_waiter_key(member: Arc<dyn Member>, caller: Caller, key: Key, stage: LockWaiterState) {
     let written = match stage {
         LockWaiterState::Writing(writing) => {
             writing.await.ok().and_then(Result::ok).and_then(|reply| waiter_key_revision(&key, &reply))
@@ -179,7 +196,7 @@ async fn delete_waiter_key(member: Arc<dyn Member>, key: Key, stage: LockWaiterS
     let Some(written) = written else { return };
     let deadline = Instant::now() + WITHDRAW_TIME_MAX;
     while let Err(error) =
-        member.txn(conditional_delete_txn(&key, CompareTarget::Mod(written.to_wire())), false).await
+        member.txn(&caller, conditional_delete_txn(&key, CompareTarget::Mod(written.to_wire())), false).await
         && (error.code() == Code::Unavailable || error == ApiError::TooManyRequests)
         && error != ApiError::Stopped
         && Instant::now() < deadline

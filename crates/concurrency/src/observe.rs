@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::sync::Arc;
 
-use api::{ApiError, Consistency, Header, Member, WatchBody, WatchReply, WatchStream};
+use api::{ApiError, Caller, Consistency, Header, Member, WatchBody, WatchReply, WatchStream};
 use bytes::Bytes;
 use types::{Event, EventKind, KeyValue};
 
@@ -11,13 +11,14 @@ use crate::wait::{self, WatchReplyKind};
 use crate::{error, session};
 
 /// Starts to observe an election.
-pub fn observe(member: Arc<dyn Member>, name: Bytes) -> Observer {
-    Observer { member, name, state: ObserveState::Unknown, pending: VecDeque::new() }
+pub fn observe(member: Arc<dyn Member>, caller: Caller, name: Bytes) -> Observer {
+    Observer { member, caller, name, state: ObserveState::Unknown, pending: VecDeque::new() }
 }
 
 /// An observer of an election.
 pub struct Observer {
     member: Arc<dyn Member>,
+    caller: Caller,
     name: Bytes,
     state: ObserveState,
     // Leaders and values from the last watch reply. Empty before the next reply is read.
@@ -66,14 +67,16 @@ impl Observer {
 
     /// Reads the current leader.
     async fn read_leader(&mut self) -> Result<(), ApiError> {
-        let found =
-            self.member.range(session::lock_owner_query(&self.name), Consistency::Linearizable).await?;
+        let found = self
+            .member
+            .range(&self.caller, session::lock_owner_query(&self.name), Consistency::Linearizable)
+            .await?;
         let start = found.header.revision.next();
         if let Some(kv) = found.body.kvs.into_iter().next() {
             return self.watch_leader(found.header, kv, start);
         }
         let spec = wait::watch_spec(session::prefix_range(&self.name), start);
-        let mut stream = self.member.watch(false)?;
+        let mut stream = self.member.watch(&self.caller, false)?;
         stream.create(api::WatchSpec { without_deletes: true, ..spec });
         self.state = ObserveState::NoLeader(stream);
         Ok(())
@@ -81,7 +84,7 @@ impl Observer {
 
     /// Reports a leader and watches its key from a revision on.
     fn watch_leader(&mut self, header: Header, kv: KeyValue, start: types::Revision) -> Result<(), ApiError> {
-        let mut stream = self.member.watch(false)?;
+        let mut stream = self.member.watch(&self.caller, false)?;
         stream.create(wait::watch_spec(wait::single_key_range(&kv.key), start));
         self.state = ObserveState::Leader(stream);
         self.pending.push_back((header, kv));

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{ApiError, Member};
+use api::{ApiError, Caller, Member};
 use types::{Key, KeyRange, LeaseId, RangeQuery, SortOrder, SortTarget};
 
 /// The TTL in seconds of a lease that is granted for a caller without one. Nobody keeps it alive.
@@ -11,12 +11,13 @@ const DEFAULT_TTL: i64 = 60;
 /// The lease of the caller, or a new one.
 pub(crate) async fn grant_lease_if_none(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     lease: LeaseId,
 ) -> Result<LeaseId, ApiError> {
     if lease.is_some() {
         return Ok(lease);
     }
-    Ok(member.lease_grant(LeaseId::NONE, DEFAULT_TTL).await?.body.id)
+    Ok(member.lease_grant(caller, LeaseId::NONE, DEFAULT_TTL).await?.body.id)
 }
 
 /// The key of a lease under a name. Like Go, formats a negative ID as a minus sign and its absolute value.

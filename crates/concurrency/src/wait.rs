@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{ApiError, Consistency, Header, Member, WatchBody, WatchId, WatchReply, WatchSpec};
+use api::{ApiError, Caller, Consistency, Header, Member, WatchBody, WatchId, WatchReply, WatchSpec};
 use bytes::Bytes;
 use types::{EventKind, KeyRange, KeyValue, RangeQuery, Revision, RevisionBounds, SortOrder, SortTarget};
 
@@ -16,6 +16,7 @@ const OWN_WATCH: WatchId = WatchId(2);
 /// was deleted first, because its lease ended or a client removed it. Sets `is_rewritten` if it is written meanwhile.
 pub(crate) async fn wait_until_oldest_key(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     name: &[u8],
     own: &Bytes,
     created: Revision,
@@ -30,25 +31,28 @@ pub(crate) async fn wait_until_oldest_key(
         ..RangeQuery::new(session::prefix_range(name))
     };
     loop {
-        let found = member.range(older.clone(), Consistency::Linearizable).await?;
-        let current = member.range(RangeQuery::new(single_key_range(own)), Consistency::Linearizable).await?;
+        let found = member.range(caller, older.clone(), Consistency::Linearizable).await?;
+        let current =
+            member.range(caller, RangeQuery::new(single_key_range(own)), Consistency::Linearizable).await?;
         let kv = current.body.kvs.into_iter().find(|kv| kv.create_revision == created);
         let Some(kv) = kv else { return Ok(None) };
         *is_rewritten |= kv.version > 1;
         let Some(last) = found.body.kvs.first() else { return Ok(Some((current.header, kv))) };
-        wait_until_deleted(member, &last.key, own, found.header.revision.next(), is_rewritten).await?;
+        wait_until_deleted(member, caller, &last.key, own, found.header.revision.next(), is_rewritten)
+            .await?;
     }
 }
 
 /// Waits until one of the two keys is deleted, or that is unknown because the events were compacted.
 async fn wait_until_deleted(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     older: &Bytes,
     own: &Bytes,
     start: Revision,
     is_rewritten: &mut bool,
 ) -> Result<(), ApiError> {
-    let mut stream = member.watch(false)?;
+    let mut stream = member.watch(caller, false)?;
     stream.create(WatchSpec {
         without_puts: true,
         id: Some(PREDECESSOR_WATCH),

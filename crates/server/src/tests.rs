@@ -15,7 +15,10 @@ use std::sync::{Arc, Barrier};
 use std::time::{Duration, Instant};
 
 use ::auth::tokens::{SimpleTokens, Tokens};
-use api::{ApiError, Compact, Consistency, Member as _, V2Ttl};
+use api::{
+    ApiError, AuthApi as _, Caller, ClusterApi as _, Compact, Consistency, KvApi as _, LeaseApi as _,
+    MaintenanceApi as _, StatusApi as _, V2Api as _, V2Ttl, WatchApi as _,
+};
 use bytes::Bytes;
 use stdx::{Clock, ManualClock, SystemClock};
 use store::{Options, Store};
@@ -127,7 +130,8 @@ fn put_request(name: &'static str, value: impl Into<Bytes>) -> Put {
 
 /// All keys in the form `key=value@revision`.
 async fn all_keys(member: &Member, consistency: Consistency) -> Vec<String> {
-    let reply = member.range(RangeQuery::new(KeyRange::all()), consistency).await.expect("readable");
+    let reply =
+        member.range(Caller::PUBLIC, RangeQuery::new(KeyRange::all()), consistency).await.expect("readable");
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
     let pair = |kv: &types::KeyValue| format!("{}={}@{}", text(&kv.key), text(&kv.value), kv.mod_revision.0);
     reply.body.kvs.iter().map(pair).collect()
@@ -139,7 +143,7 @@ async fn restart_keeps_both_keyspaces_and_revision() {
     let data_dir = folder::open(parent.path()).expect("free");
     let member = Member::start(&single_member_config(), &test_handles(), &data_dir).expect("starts");
     wait_ready(&member).await;
-    let first = member.put(put_request("a", "1")).await.expect("written");
+    let first = member.put(Caller::PUBLIC, put_request("a", "1")).await.expect("written");
     assert_eq!((first.header.revision, first.header.member), (Revision(2), MEMBER));
     let swap = Txn {
         compare: vec![Compare {
@@ -150,25 +154,28 @@ async fn restart_keeps_both_keyspaces_and_revision() {
         success: vec![TxnOp::Put(put_request("a", "2")), TxnOp::Put(put_request("b", ""))],
         failure: vec![],
     };
-    let swapped = member.txn(swap.clone(), false).await.expect("done").body;
+    let swapped = member.txn(Caller::PUBLIC, swap.clone(), false).await.expect("done").body;
     assert!(swapped.succeeded && matches!(swapped.responses[..], [_, _]));
-    assert!(!member.txn(swap, false).await.expect("done").body.succeeded, "the revision has changed");
+    assert!(
+        !member.txn(Caller::PUBLIC, swap, false).await.expect("done").body.succeeded,
+        "the revision has changed"
+    );
     let compact = Compact { revision: 3, physical: true };
-    member.compact(compact).await.expect("compacted, and gone from disk");
-    assert_eq!(member.compact(compact).await.err(), Some(ApiError::Compacted));
+    member.compact(Caller::PUBLIC, compact).await.expect("compacted, and gone from disk");
+    assert_eq!(member.compact(Caller::PUBLIC, compact).await.err(), Some(ApiError::Compacted));
     let write = v2_set("/v2", Expiry::Never);
     assert_eq!(member.v2_write(write, V2Ttl::Never).await.expect("written").result.expect("done").index, 4);
-    let hash = member.hash_kv(None).await.expect("hashed").body;
+    let hash = member.hash_kv(Caller::PUBLIC, None).await.expect("hashed").body;
     member.stop();
     drop(member);
 
     let member = Member::start(&single_member_config(), &test_handles(), &data_dir).expect("starts again");
     wait_ready(&member).await;
     assert_eq!(all_keys(&member, Consistency::Linearizable).await, ["a=2@3", "b=@3"]);
-    assert_eq!(member.hash_kv(None).await.expect("hashed").body, hash);
+    assert_eq!(member.hash_kv(Caller::PUBLIC, None).await.expect("hashed").body, hash);
     assert_eq!(v2_value(&member, "/v2").await.as_deref(), Some("v"), "both keyspaces are restored");
     assert_eq!(
-        member.put(put_request("c", "3")).await.expect("written").header.revision,
+        member.put(Caller::PUBLIC, put_request("c", "3")).await.expect("written").header.revision,
         Revision(4),
         "revisions continue"
     );
@@ -178,14 +185,14 @@ async fn restart_keeps_both_keyspaces_and_revision() {
 async fn linearizable_read_sees_acknowledged_writes() {
     let member = TestDisks::new().start_member(&single_member_config()).await;
     for number in 0..200_u64 {
-        member.put(put_request("a", number.to_string())).await.expect("written");
+        member.put(Caller::PUBLIC, put_request("a", number.to_string())).await.expect("written");
         assert_eq!(
             all_keys(&member, Consistency::Linearizable).await,
             [format!("a={number}@{}", number + 2)]
         );
     }
     let read = Txn { success: vec![TxnOp::Range(RangeQuery::new(KeyRange::all()))], ..Txn::default() };
-    let reply = member.txn(read, false).await.expect("readable").body;
+    let reply = member.txn(Caller::PUBLIC, read, false).await.expect("readable").body;
     assert!(
         matches!(&reply.responses[..], [one] if matches!(&one.reply, OpReply::Range(range) if range.count == 1))
     );
@@ -197,26 +204,39 @@ async fn oversized_request_is_refused_without_effect() {
     config.api.limits.request_bytes_max = 1000;
     let member = TestDisks::new().start_member(&config).await;
     let before = member.header().revision;
-    assert_eq!(member.put(put_request("a", vec![0; 1000])).await.err(), Some(ApiError::RequestTooLarge));
+    assert_eq!(
+        member.put(Caller::PUBLIC, put_request("a", vec![0; 1000])).await.err(),
+        Some(ApiError::RequestTooLarge)
+    );
     assert_eq!(member.header().revision, before);
-    member.put(put_request("a", vec![0; 900])).await.expect("it fits");
+    member.put(Caller::PUBLIC, put_request("a", vec![0; 900])).await.expect("it fits");
 }
 
 #[tokio::test]
 async fn wal_failure_stops_member_and_keeps_acknowledged_writes() {
     let disks = TestDisks::new();
     let member = disks.start_member(&single_member_config()).await;
-    member.put(put_request("a", "kept")).await.expect("written");
+    member.put(Caller::PUBLIC, put_request("a", "kept")).await.expect("written");
     disks.wal.fail_next_sync_of("00000001.seg").expect("the first segment");
-    assert_eq!(member.put(put_request("a", "unknown")).await.err(), Some(ApiError::Stopped), "not a timeout");
+    assert_eq!(
+        member.put(Caller::PUBLIC, put_request("a", "unknown")).await.err(),
+        Some(ApiError::Stopped),
+        "not a timeout"
+    );
     let reason = member.wait_stop_reason().await.to_string();
     assert!(reason.starts_with("cannot sync 00000001.seg in the log directory"), "{reason}");
-    assert_eq!(member.put(put_request("b", "late")).await.err(), Some(ApiError::Stopped));
+    assert_eq!(member.put(Caller::PUBLIC, put_request("b", "late")).await.err(), Some(ApiError::Stopped));
     let read = RangeQuery::new(KeyRange::all());
-    assert_eq!(member.range(read.clone(), Consistency::Linearizable).await.err(), Some(ApiError::Stopped));
-    assert_eq!(member.range(read, Consistency::Serializable).await.err(), Some(ApiError::Stopped));
+    assert_eq!(
+        member.range(Caller::PUBLIC, read.clone(), Consistency::Linearizable).await.err(),
+        Some(ApiError::Stopped)
+    );
+    assert_eq!(
+        member.range(Caller::PUBLIC, read, Consistency::Serializable).await.err(),
+        Some(ApiError::Stopped)
+    );
     let physical = Compact { revision: 2, physical: true };
-    assert_eq!(member.compact(physical).await.err(), Some(ApiError::Stopped));
+    assert_eq!(member.compact(Caller::PUBLIC, physical).await.err(), Some(ApiError::Stopped));
     drop(member);
 
     // A failed member flushes nothing, so all of this comes from the WAL.
@@ -263,12 +283,12 @@ async fn thread_panic_stops_the_member() {
         let clock = Arc::new(FaultyClock { broken: AtomicBool::new(false), fails_on, pause: None });
         let handles = Handles { clock: Arc::clone(&clock) as _, ..test_handles() };
         let member = TestDisks::new().start_member_with(&single_member_config(), &handles).await;
-        member.put(put_request("a", "kept")).await.expect("written");
+        member.put(Caller::PUBLIC, put_request("a", "kept")).await.expect("written");
         clock.broken.store(true, Ordering::SeqCst);
         // Whether this lease is granted depends on which thread fails.
-        let _ = member.lease_grant(LeaseId(7), 60).await;
+        let _ = member.lease_grant(Caller::PUBLIC, LeaseId(7), 60).await;
         assert_eq!(member.wait_stop_reason().await.to_string(), reason);
-        assert_eq!(member.put(put_request("a", "late")).await.err(), Some(ApiError::Stopped));
+        assert_eq!(member.put(Caller::PUBLIC, put_request("a", "late")).await.err(), Some(ApiError::Stopped));
     }
 }
 
@@ -296,7 +316,7 @@ async fn read_behind_a_failing_entry_is_not_released() {
         meet_applier().await.expect("no panic");
         released.await
     };
-    let (granted, released) = tokio::join!(member.lease_grant(LeaseId(7), 60), read);
+    let (granted, released) = tokio::join!(member.lease_grant(Caller::PUBLIC, LeaseId(7), 60), read);
     assert!(granted.is_err());
     assert!(released.is_err(), "the state may be half changed");
 }
@@ -308,7 +328,13 @@ fn v2_set(path: &str, expiry: Expiry) -> Write {
 
 async fn v2_value(member: &Member, path: &str) -> Option<String> {
     let get = v2::Get { path: v2::Path::clean(path), recursive: false, sorted: false };
-    let event = member.v2_get(get, Consistency::Serializable).await.expect("answered").result.ok()?;
+    let event = member
+        .v2_get(get, v2::Page::ALL, Consistency::Serializable)
+        .await
+        .expect("answered")
+        .0
+        .result
+        .ok()?;
     event.node.value.as_ref().map(|value| String::from_utf8_lossy(value).into_owned())
 }
 
@@ -332,7 +358,7 @@ async fn v2_node_expires_after_its_ttl() {
 #[tokio::test]
 async fn metrics_have_etcd_names() {
     let member = TestDisks::new().start_member(&single_member_config()).await;
-    member.put(put_request("a", "1")).await.expect("written");
+    member.put(Caller::PUBLIC, put_request("a", "1")).await.expect("written");
     all_keys(&member, Consistency::Linearizable).await;
     let metrics = member.metrics();
     for line in [

@@ -61,7 +61,7 @@ impl Metadata {
         let token = token.map(|token| Secret::new(token.strip_prefix(b"Bearer ").unwrap_or(token)));
         // The request was forwarded by an etcd gateway, which uses its own certificate (CVE-2018-16886).
         let is_passed_on = self.0.contains_key("grpcgateway-accept");
-        Caller { token, peer_name: peer_name.filter(|_| !is_passed_on).cloned(), address }
+        Caller { token, peer_name: peer_name.filter(|_| !is_passed_on).cloned(), address, is_public: false }
     }
 
     /// The API version that the client reports.

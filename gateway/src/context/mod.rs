@@ -99,11 +99,6 @@ pub(crate) struct GatewayState {
 }
 
 impl GatewayState {
-    /// The member with the permissions of `caller`.
-    pub(crate) fn authenticated_member(&self, caller: Caller) -> Arc<dyn Member> {
-        Arc::clone(&self.member).for_caller(caller)
-    }
-
     /// Logs a request if it was slow.
     pub(crate) fn log_if_slow(&self, what: &str, took: Duration) {
         if took > self.limits.slow_after {
@@ -111,17 +106,17 @@ impl GatewayState {
         }
     }
 
-    /// The member for a request that has arrived completely. `authenticated` is only created while authentication is
-    /// enabled.
-    pub(crate) fn member_for_caller<'a>(
-        &'a self,
-        authenticated: &'a OnceLock<Arc<dyn Member>>,
-        caller: impl FnOnce() -> Caller,
-    ) -> &'a Arc<dyn Member> {
+    /// The caller of a unary call that has arrived completely. Its credentials are only read, and kept in `credentials`, while
+    /// the member checks them.
+    pub(crate) fn unary_caller<'a>(
+        &self,
+        credentials: &'a OnceLock<Caller>,
+        read: impl FnOnce() -> Caller,
+    ) -> &'a Caller {
         if self.member.auth_enabled() || self.member.requires_v2_root() {
-            authenticated.get_or_init(|| self.authenticated_member(caller()))
+            credentials.get_or_init(read)
         } else {
-            &self.member
+            Caller::PUBLIC
         }
     }
 }

@@ -59,8 +59,8 @@ pub(crate) fn handle<'a>(
     with_unary!(
         rpc,
         handler => Box::pin(async move {
-            let authenticated = &OnceLock::new();
-            unary::UnaryCall { shared, rpc, metrics, metadata, body, connection, authenticated }.run(handler).await
+            let credentials = &OnceLock::new();
+            unary::UnaryCall { shared, rpc, metrics, metadata, body, connection, credentials }.run(handler).await
         }),
         _ => not_served(head.uri.path()),
     )
@@ -81,7 +81,6 @@ async fn handle_stream(
     let gzip = encoding == Encoding::Gzip;
     let caller = metadata.caller(connection.peer_name.as_ref(), connection.address);
     shared.member.identify_caller(&caller);
-    let member = shared.authenticated_member(caller);
     let body = ReadAheadBody::new(body, connection.new_memory_charge());
     let requests = RequestReader::Grpc(MessageReader::new(
         Arc::clone(shared),
@@ -98,7 +97,7 @@ async fn handle_stream(
     );
     let call = StreamCall {
         shared: Arc::clone(shared),
-        member,
+        caller,
         rpc,
         metadata,
         requests,

@@ -3,7 +3,7 @@
 use std::future::Future;
 use std::sync::{Arc, OnceLock};
 
-use api::{Code, Member};
+use api::{Caller, Code, Member};
 use bytes::Bytes;
 use http::Response;
 use hyper::body::{Body as _, Incoming};
@@ -37,13 +37,16 @@ pub(crate) struct UnaryCall<'a> {
     pub(crate) metadata: Metadata,
     pub(crate) body: Incoming,
     pub(crate) connection: &'a Connection,
-    /// The member with the permissions of the caller, once it is needed.
-    pub(crate) authenticated: &'a OnceLock<Arc<dyn Member>>,
+    /// The credentials of the caller, once they are needed.
+    pub(crate) credentials: &'a OnceLock<Caller>,
 }
 
 impl<'a> UnaryCall<'a> {
     /// Reads the request, executes it and returns the response.
-    pub(crate) async fn run<Q, A, F>(&mut self, handler: fn(&'a Arc<dyn Member>, Q) -> F) -> Response<Body>
+    pub(crate) async fn run<Q, A, F>(
+        &mut self,
+        handler: fn(&'a Arc<dyn Member>, &'a Caller, Q) -> F,
+    ) -> Response<Body>
     where
         Q: Message + Default + Audited + 'static,
         A: Message + 'static,
@@ -90,7 +93,7 @@ impl<'a> UnaryCall<'a> {
     async fn execute<Q, A, F>(
         &mut self,
         encoding: Encoding,
-        handler: fn(&'a Arc<dyn Member>, Q) -> F,
+        handler: fn(&'a Arc<dyn Member>, &'a Caller, Q) -> F,
     ) -> Result<A, RpcError>
     where
         Q: Message + Default + Audited + 'static,
@@ -124,7 +127,7 @@ impl<'a> UnaryCall<'a> {
             request.record();
         }
         ignored::check_unary(&request, &self.shared.strictness)?;
-        handler(self.shared.member_for_caller(self.authenticated, caller), request).await
+        handler(&self.shared.member, self.shared.unary_caller(self.credentials, caller), request).await
     }
 
     /// Reads the single message of a call, and the end of the stream.

@@ -4,7 +4,7 @@ use std::any::Any;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
 
-use api::Member;
+use api::{Caller, Member};
 use bytes::Bytes;
 use prost::Message;
 
@@ -38,8 +38,11 @@ impl<A: Message + Any> AnyResponse for A {
 }
 
 /// A handler with its decoded request.
-type BoundHandler<'a> =
-    Box<dyn FnOnce(&'a Arc<dyn Member>) -> BoxFuture<'a, Result<Box<dyn AnyResponse>, RpcError>> + Send + 'a>;
+type BoundHandler<'a> = Box<
+    dyn FnOnce(&'a Arc<dyn Member>, &'a Caller) -> BoxFuture<'a, Result<Box<dyn AnyResponse>, RpcError>>
+        + Send
+        + 'a,
+>;
 
 /// A call whose body has been read.
 pub(super) struct UnaryCall<'a> {
@@ -67,7 +70,7 @@ impl UnaryCall<'_> {
             let strictness = Arc::clone(&shared.strictness);
             offload_if_large(length, LARGE_BYTES_MIN, move || parse(body, &strictness)).await??
         };
-        let (bytes, authenticated) = (message.len(), OnceLock::new());
+        let (bytes, credentials) = (message.len(), OnceLock::new());
         let handler = with_unary!(
             rpc,
             handler => bind(handler, message, &shared.strictness),
@@ -81,7 +84,7 @@ impl UnaryCall<'_> {
             shared.metrics.count_unary_request(shared.metrics.for_rpc(rpc), bytes, metadata.api_version());
             let call = async {
                 metadata.check_api_version_and_leader(shared.member.as_ref())?;
-                handler(shared.member_for_caller(&authenticated, caller)).await
+                handler(&shared.member, shared.unary_caller(&credentials, caller)).await
             };
             Metadata::with_timeout(metadata.time_left(), call).await
         };
@@ -108,7 +111,7 @@ impl UnaryCall<'_> {
 
 /// Decodes the request of `handler`, and adds it to the audit record.
 fn bind<'a, Q, A, F>(
-    handler: fn(&'a Arc<dyn Member>, Q) -> F,
+    handler: fn(&'a Arc<dyn Member>, &'a Caller, Q) -> F,
     message: Bytes,
     strictness: &Strictness,
 ) -> Result<BoundHandler<'a>, RpcError>
@@ -120,5 +123,7 @@ where
     let request = Q::decode(message).map_err(|error| invalid_argument(&error))?;
     request.record();
     ignored::check_unary(&request, strictness)?;
-    Ok(Box::new(move |member| Box::pin(async move { Ok(Box::new(handler(member, request).await?) as _) })))
+    Ok(Box::new(move |member, caller| {
+        Box::pin(async move { Ok(Box::new(handler(member, caller, request).await?) as _) })
+    }))
 }

@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use api::{ClusterEventKind, Code, Consistency, Member};
+use api::{Caller, ClusterEventKind, Code, Consistency};
 use cors::{BrowserError, is_console_call};
 use http::header::{
     ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, LOCATION, REFERRER_POLICY,
@@ -228,13 +228,8 @@ async fn check_v2_login(
     Ok(json!({ "valid": is_valid? }))
 }
 
-fn member_for_caller(
-    shared: &GatewayState,
-    request: &Request<()>,
-    connection: &Connection,
-) -> Result<Arc<dyn Member>, RpcError> {
-    let metadata = Metadata::from_json(request.headers())?;
-    Ok(shared.authenticated_member(metadata.caller(connection.peer_name.as_ref(), connection.address)))
+fn v3_caller(request: &Request<()>, connection: &Connection) -> Result<Caller, RpcError> {
+    Ok(Metadata::from_json(request.headers())?.caller(connection.peer_name.as_ref(), connection.address))
 }
 
 /// For everybody who may list the members.
@@ -243,7 +238,7 @@ async fn member_reports(
     request: &Request<()>,
     connection: &Connection,
 ) -> Result<Value, RpcError> {
-    member_for_caller(shared, request, connection)?.members(Consistency::Serializable).await?;
+    shared.member.members(&v3_caller(request, connection)?, Consistency::Serializable).await?;
     let one = |report: api::MemberVersionReport| json!({ "id": report.id.0.to_string(), "version": report.version, "applied": report.applied.map(|index| index.0) });
     Ok(shared.member.reports().await.into_iter().map(one).collect())
 }
@@ -262,5 +257,5 @@ async fn recent_events(
         };
         json!({ "time": event.wall_ns / 1_000_000, "kind": kind, "problem": event.is_problem, "text": event.text })
     };
-    Ok(member_for_caller(shared, request, connection)?.recent_events().await?.into_iter().map(one).collect())
+    Ok(shared.member.recent_events(&v3_caller(request, connection)?).await?.into_iter().map(one).collect())
 }

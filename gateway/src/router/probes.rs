@@ -2,7 +2,7 @@
 
 use std::sync::{Arc, LazyLock};
 
-use api::{ApiError, Consistency, HealthError, Member, Reply, Status};
+use api::{ApiError, Caller, Consistency, HealthError, Member, Reply, Status};
 use bytes::Bytes;
 use http::{Method, Request, Response, StatusCode};
 use telemetry::Scrape;
@@ -109,8 +109,8 @@ fn health_body(shared: &GatewayState, reason: &str, lists_peers: bool) -> String
 /// Whether the JSON API would give this caller the member list. As there, a certificate is no user, because it may be a proxy's.
 async fn may_list_members(shared: &GatewayState, request: &Request<()>, connection: &Connection) -> bool {
     let Ok(metadata) = Metadata::from_json(request.headers()) else { return false };
-    let member = shared.authenticated_member(metadata.caller(None, connection.address));
-    !connection.is_monitor && member.members(Consistency::Serializable).await.is_ok()
+    let caller = metadata.caller(None, connection.address);
+    !connection.is_monitor && shared.member.members(&caller, Consistency::Serializable).await.is_ok()
 }
 
 fn is_serializable(query: &Form) -> bool {
@@ -183,7 +183,7 @@ async fn health_response(shared: &GatewayState, query: &Form, lists_peers: bool)
 
 /// The first active alarm that is not excluded, in the format of `/health`.
 async fn first_active_alarm(member: &dyn Member, query: &Form) -> Option<String> {
-    let status = member.status().await.ok()?;
+    let status = member.status(Caller::PUBLIC).await.ok()?;
     let mut raised = member_alarms(&status).map(|alarm| alarm.to_string());
     raised
         .find(|alarm| !query.get_all("exclude").any(|excluded| excluded == alarm.as_str()))
@@ -249,7 +249,8 @@ impl HealthCheck {
             Self::SerializableRead => read(Consistency::Serializable).await,
             Self::LinearizableRead => read(Consistency::Linearizable).await,
             Self::DataCorruption => {
-                let status = member.status().await.map_err(|api_error| api_error.to_string())?;
+                let status =
+                    member.status(Caller::PUBLIC).await.map_err(|api_error| api_error.to_string())?;
                 if member_alarms(&status).any(|alarm| alarm == AlarmKind::Corrupt) {
                     Err("alarm activated: CORRUPT".to_owned())
                 } else {
@@ -257,7 +258,8 @@ impl HealthCheck {
                 }
             }
             Self::NonLearner => {
-                let status = member.status().await.map_err(|api_error| api_error.to_string())?.body;
+                let status =
+                    member.status(Caller::PUBLIC).await.map_err(|api_error| api_error.to_string())?.body;
                 if status.learner && member.is_learner() {
                     Err("not supported for learner".to_owned())
                 } else {

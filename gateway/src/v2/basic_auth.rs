@@ -3,9 +3,8 @@
 //! INVARIANT: while authentication is disabled and not required, only that state is checked.
 
 use std::net::IpAddr;
-use std::sync::Arc;
 
-use api::{ApiError, Caller, Member, Secret, V2Auth, V2Caller};
+use api::{ApiError, Caller, Secret, V2Auth, V2Caller};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, Response};
 use parking_lot::Mutex;
@@ -40,13 +39,13 @@ pub(crate) async fn is_request_permitted(
     }
 }
 
-/// The member on behalf of a root of v2, for a call that v3 checks again. `None` if the caller is no root.
-pub(crate) async fn member_for_root(
+/// A root of v2 as the caller of a call that v3 checks again. `None` if the client is no root.
+pub(crate) async fn root_caller(
     shared: &GatewayState,
     headers: &HeaderMap,
     connection: &Connection,
-) -> Result<Option<Arc<dyn Member>>, ApiError> {
-    let anonymous = Arc::clone(&shared.member);
+) -> Result<Option<Caller>, ApiError> {
+    let anonymous = Caller::PUBLIC.clone();
     let Some(auth) = active_auth(shared) else { return Ok(Some(anonymous)) };
     // If each API has its own users, a name of v2 proves nothing in v3.
     let has_two_sets = || shared.member.auth_enabled() && !auth.follows_v3();
@@ -60,7 +59,7 @@ pub(crate) async fn member_for_root(
         V2Caller::Token(token) => (Some(token), None),
         V2Caller::Guest | V2Caller::Unreadable => (None, None),
     };
-    Ok(Some(shared.authenticated_member(Caller { token, peer_name, address: connection.address })))
+    Ok(Some(Caller { token, peer_name, address: connection.address, is_public: false }))
 }
 
 /// Adds the cause to a refusal for lack of permission, if that cause is the authentication of v3.

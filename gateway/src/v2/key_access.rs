@@ -145,7 +145,7 @@ impl KeyAccess {
 pub(super) async fn look_up(shared: &GatewayState, path: &Path) -> Result<V2Reply, ApiError> {
     let get = Get { path: path.clone(), recursive: false, sorted: false };
     let (reply, _) =
-        shared.member.v2_get_page(get, Page::new(String::new(), 1), Consistency::Linearizable).await?;
+        shared.member.v2_get(get, Page::new(String::new(), 1), Consistency::Linearizable).await?;
     Ok(reply)
 }
 

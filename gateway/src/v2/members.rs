@@ -1,8 +1,6 @@
 //! The cluster's members in v2: `/v2/members` and `/v2/machines`, with etcd's error texts.
 
-use std::sync::Arc;
-
-use api::{ApiError, Consistency, Member};
+use api::{ApiError, Caller, Consistency};
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderMap, Method, Request, Response, StatusCode};
 use serde_json::Value;
@@ -38,10 +36,10 @@ pub(crate) async fn handle(
     if !matches!(*request.method(), Method::GET | Method::POST | Method::DELETE | Method::PUT) {
         return text::method_not_allowed("GET,POST,DELETE,PUT");
     }
-    let mut member = Arc::clone(&shared.member);
+    let mut caller = Caller::PUBLIC.clone();
     if *request.method() != Method::GET {
-        match basic_auth::member_for_root(shared, request.headers(), connection).await {
-            Ok(Some(of_root)) => member = of_root,
+        match basic_auth::root_caller(shared, request.headers(), connection).await {
+            Ok(Some(root)) => caller = root,
             Ok(None) => return users::insufficient_credentials(shared, connection),
             Err(error) => return HttpError::internal(&error).into_response(),
         }
@@ -57,17 +55,17 @@ pub(crate) async fn handle(
     let mut response = match head.method {
         Method::GET => list_members_or_leader(shared, rest).await.unwrap_or_else(HttpError::into_response),
         Method::POST => {
-            add(shared, &*member, &head.headers, upload).await.unwrap_or_else(HttpError::into_response)
+            add(shared, &caller, &head.headers, upload).await.unwrap_or_else(HttpError::into_response)
         }
         _ if lacks_id => {
             let mut response = text::method_not_allowed("");
             response.headers_mut().remove(ALLOW);
             response
         }
-        Method::PUT => update(shared, &*member, rest, &head.headers, upload)
+        Method::PUT => update(shared, &caller, rest, &head.headers, upload)
             .await
             .unwrap_or_else(HttpError::into_response),
-        _ => remove(&*member, rest).await.unwrap_or_else(HttpError::into_response),
+        _ => remove(shared, &caller, rest).await.unwrap_or_else(HttpError::into_response),
     };
     add_cluster_id(response.headers_mut(), shared.member.header().cluster);
     response
@@ -82,7 +80,7 @@ pub(crate) async fn handle_machines(shared: &GatewayState, method: &Method) -> R
         return text::method_not_allowed("GET,HEAD");
     }
     // Serializable, so that it works without a leader.
-    let members = shared.member.members(Consistency::Serializable).await;
+    let members = shared.member.members(Caller::PUBLIC, Consistency::Serializable).await;
     let mut urls: Vec<String> = members.map_or_else(
         |_| Vec::new(),
         |reply| reply.body.into_iter().flat_map(|member| member.client_urls).collect(),
@@ -96,14 +94,15 @@ async fn list_members_or_leader(shared: &GatewayState, rest: &str) -> Result<Res
         return Err(HttpError::new(StatusCode::NOT_FOUND, "Not found"));
     }
     let internal = |error: ApiError| HttpError::internal(&error);
-    let members = shared.member.members(Consistency::Serializable).await.map_err(internal)?.body;
+    let members =
+        shared.member.members(Caller::PUBLIC, Consistency::Serializable).await.map_err(internal)?.body;
     let mut text = String::new();
     if rest.is_empty() {
         text.push_str("{\"members\":");
         write_list(&mut text, &members, write_member);
         text.push('}');
     } else {
-        let leader = shared.member.status().await.map_err(internal)?.body.leader;
+        let leader = shared.member.status(Caller::PUBLIC).await.map_err(internal)?.body.leader;
         let leader = members.iter().find(|member| member.id == leader);
         let election = || HttpError::new(StatusCode::SERVICE_UNAVAILABLE, "During election");
         write_member(&mut text, leader.ok_or_else(election)?);
@@ -113,13 +112,13 @@ async fn list_members_or_leader(shared: &GatewayState, rest: &str) -> Result<Res
 
 async fn add(
     shared: &GatewayState,
-    member: &dyn Member,
+    caller: &Caller,
     headers: &HeaderMap,
     upload: &mut RequestBody,
 ) -> Result<Response<Body>, HttpError> {
     let peer_urls = read_peer_urls(shared, headers, upload).await?;
     let conflict = |message| HttpError::new(StatusCode::CONFLICT, message);
-    let added = member.member_add(peer_urls, false).await.map_err(|error| match error {
+    let added = shared.member.member_add(caller, peer_urls, false).await.map_err(|error| match error {
         ApiError::MemberExists => conflict("membership: ID exists"),
         ApiError::PeerUrlExists => conflict("membership: peerURL exists"),
         error => change_failed(&error),
@@ -131,14 +130,14 @@ async fn add(
 
 async fn update(
     shared: &GatewayState,
-    member: &dyn Member,
+    caller: &Caller,
     id: &str,
     headers: &HeaderMap,
     upload: &mut RequestBody,
 ) -> Result<Response<Body>, HttpError> {
     let known = parse_id(id)?;
     let peer_urls = read_peer_urls(shared, headers, upload).await?;
-    member.member_update(known, peer_urls).await.map_err(|error| match error {
+    shared.member.member_update(caller, known, peer_urls).await.map_err(|error| match error {
         ApiError::PeerUrlExists => HttpError::new(StatusCode::CONFLICT, "membership: peerURL exists"),
         ApiError::MemberNotFound => no_such_member(id),
         error => change_failed(&error),
@@ -146,8 +145,8 @@ async fn update(
     Ok(no_content())
 }
 
-async fn remove(member: &dyn Member, id: &str) -> Result<Response<Body>, HttpError> {
-    member.member_remove(parse_id(id)?).await.map_err(|error| match error {
+async fn remove(shared: &GatewayState, caller: &Caller, id: &str) -> Result<Response<Body>, HttpError> {
+    shared.member.member_remove(caller, parse_id(id)?).await.map_err(|error| match error {
         ApiError::MemberRemoved => {
             HttpError::new(StatusCode::GONE, format!("Member permanently removed: {id}"))
         }

@@ -278,14 +278,9 @@ async fn read(
     page: Option<Page>,
     consistency: Consistency,
 ) -> Result<(V2Reply, Option<bool>), ApiError> {
-    Ok(match page {
-        None => (shared.member.v2_get(get, consistency).await?, None),
-        Some(page) => shared
-            .member
-            .v2_get_page(get, page, consistency)
-            .await
-            .map(|(reply, more)| (reply, Some(more)))?,
-    })
+    let is_paged = page.is_some();
+    let (reply, has_more) = shared.member.v2_get(get, page.unwrap_or(Page::ALL), consistency).await?;
+    Ok((reply, is_paged.then_some(has_more)))
 }
 
 fn error_response(shared: &GatewayState, RequestError { code, cause }: RequestError) -> Response<Body> {

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{AuthReply, AuthRequest, Member, Secret};
+use api::{AuthReply, AuthRequest, Caller, Member, Secret};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use proto::{authpb, etcdserverpb as pb};
@@ -14,81 +14,100 @@ use crate::v3::unary::require_voter;
 
 pub(crate) async fn enable(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     _request: pb::AuthEnableRequest,
 ) -> Result<pb::AuthEnableResponse, RpcError> {
-    let (header, _) = execute_auth_request(member, AuthRequest::Enable).await?;
+    let (header, _) = execute_auth_request(member, caller, AuthRequest::Enable).await?;
     Ok(pb::AuthEnableResponse { header })
 }
 
 pub(crate) async fn disable(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     _request: pb::AuthDisableRequest,
 ) -> Result<pb::AuthDisableResponse, RpcError> {
-    let (header, _) = execute_auth_request(member, AuthRequest::Disable).await?;
+    let (header, _) = execute_auth_request(member, caller, AuthRequest::Disable).await?;
     Ok(pb::AuthDisableResponse { header })
 }
 
 pub(crate) async fn user_delete(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::AuthUserDeleteRequest,
 ) -> Result<pb::AuthUserDeleteResponse, RpcError> {
-    let (header, _) = execute_auth_request(member, AuthRequest::UserDelete { name: request.name }).await?;
+    let (header, _) =
+        execute_auth_request(member, caller, AuthRequest::UserDelete { name: request.name }).await?;
     Ok(pb::AuthUserDeleteResponse { header })
 }
 
 pub(crate) async fn user_change_password(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::AuthUserChangePasswordRequest,
 ) -> Result<pb::AuthUserChangePasswordResponse, RpcError> {
     let hashed = if request.password.is_empty() { request.hashed_password } else { String::new() };
     let change =
         AuthRequest::UserChangePassword { name: request.name, password: Secret::new(request.password) };
-    let header = set_password(member, change, &hashed).await?;
+    let header = set_password(member, caller, change, &hashed).await?;
     Ok(pb::AuthUserChangePasswordResponse { header })
 }
 
 pub(crate) async fn user_grant_role(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::AuthUserGrantRoleRequest,
 ) -> Result<pb::AuthUserGrantRoleResponse, RpcError> {
-    let (header, _) =
-        execute_auth_request(member, AuthRequest::UserGrantRole { user: request.user, role: request.role })
-            .await?;
+    let (header, _) = execute_auth_request(
+        member,
+        caller,
+        AuthRequest::UserGrantRole { user: request.user, role: request.role },
+    )
+    .await?;
     Ok(pb::AuthUserGrantRoleResponse { header })
 }
 
 pub(crate) async fn user_revoke_role(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::AuthUserRevokeRoleRequest,
 ) -> Result<pb::AuthUserRevokeRoleResponse, RpcError> {
-    let (header, _) =
-        execute_auth_request(member, AuthRequest::UserRevokeRole { user: request.name, role: request.role })
-            .await?;
+    let (header, _) = execute_auth_request(
+        member,
+        caller,
+        AuthRequest::UserRevokeRole { user: request.name, role: request.role },
+    )
+    .await?;
     Ok(pb::AuthUserRevokeRoleResponse { header })
 }
 
 pub(crate) async fn role_add(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::AuthRoleAddRequest,
 ) -> Result<pb::AuthRoleAddResponse, RpcError> {
-    let (header, _) = execute_auth_request(member, AuthRequest::RoleAdd { name: request.name }).await?;
+    let (header, _) =
+        execute_auth_request(member, caller, AuthRequest::RoleAdd { name: request.name }).await?;
     Ok(pb::AuthRoleAddResponse { header })
 }
 
 pub(crate) async fn role_delete(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::AuthRoleDeleteRequest,
 ) -> Result<pb::AuthRoleDeleteResponse, RpcError> {
-    let (header, _) = execute_auth_request(member, AuthRequest::RoleDelete { role: request.role }).await?;
+    let (header, _) =
+        execute_auth_request(member, caller, AuthRequest::RoleDelete { role: request.role }).await?;
     Ok(pb::AuthRoleDeleteResponse { header })
 }
 
 pub(crate) async fn role_revoke_permission(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::AuthRoleRevokePermissionRequest,
 ) -> Result<pb::AuthRoleRevokePermissionResponse, RpcError> {
     let (header, _) = execute_auth_request(
         member,
+        caller,
         AuthRequest::RoleRevokePermission {
             role: request.role,
             key: request.key,
@@ -101,26 +120,30 @@ pub(crate) async fn role_revoke_permission(
 
 pub(crate) async fn status(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     _request: pb::AuthStatusRequest,
 ) -> Result<pb::AuthStatusResponse, RpcError> {
-    let (header, reply) = execute_auth_request(member, AuthRequest::Status).await?;
+    let (header, reply) = execute_auth_request(member, caller, AuthRequest::Status).await?;
     let AuthReply::Status { enabled, revision } = reply else { return Err(unexpected_reply()) };
     Ok(pb::AuthStatusResponse { header, enabled, auth_revision: revision })
 }
 
 pub(crate) async fn authenticate(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::AuthenticateRequest,
 ) -> Result<pb::AuthenticateResponse, RpcError> {
     let password = Secret::new(request.password);
     let (header, reply) =
-        execute_auth_request(member, AuthRequest::Authenticate { name: request.name, password }).await?;
+        execute_auth_request(member, caller, AuthRequest::Authenticate { name: request.name, password })
+            .await?;
     let AuthReply::Token(token) = reply else { return Err(unexpected_reply()) };
     Ok(pb::AuthenticateResponse { header, token })
 }
 
 pub(crate) async fn user_add(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::AuthUserAddRequest,
 ) -> Result<pb::AuthUserAddResponse, RpcError> {
     let has_password = !request.options.unwrap_or_default().no_password;
@@ -128,70 +151,79 @@ pub(crate) async fn user_add(
         if has_password && request.password.is_empty() { request.hashed_password } else { String::new() };
     let password = Secret::new(request.password);
     let add = AuthRequest::UserAdd { name: request.name, password: has_password.then_some(password) };
-    let header = set_password(member, add, &hashed).await?;
+    let header = set_password(member, caller, add, &hashed).await?;
     Ok(pb::AuthUserAddResponse { header })
 }
 
 pub(crate) async fn user_get(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::AuthUserGetRequest,
 ) -> Result<pb::AuthUserGetResponse, RpcError> {
-    let (header, reply) = execute_auth_request(member, AuthRequest::UserGet { name: request.name }).await?;
+    let (header, reply) =
+        execute_auth_request(member, caller, AuthRequest::UserGet { name: request.name }).await?;
     Ok(pb::AuthUserGetResponse { header, roles: names_from_reply(reply)? })
 }
 
 pub(crate) async fn user_list(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     _request: pb::AuthUserListRequest,
 ) -> Result<pb::AuthUserListResponse, RpcError> {
-    let (header, reply) = execute_auth_request(member, AuthRequest::UserList).await?;
+    let (header, reply) = execute_auth_request(member, caller, AuthRequest::UserList).await?;
     Ok(pb::AuthUserListResponse { header, users: names_from_reply(reply)? })
 }
 
 pub(crate) async fn role_list(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     _request: pb::AuthRoleListRequest,
 ) -> Result<pb::AuthRoleListResponse, RpcError> {
-    let (header, reply) = execute_auth_request(member, AuthRequest::RoleList).await?;
+    let (header, reply) = execute_auth_request(member, caller, AuthRequest::RoleList).await?;
     Ok(pb::AuthRoleListResponse { header, roles: names_from_reply(reply)? })
 }
 
 pub(crate) async fn role_get(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::AuthRoleGetRequest,
 ) -> Result<pb::AuthRoleGetResponse, RpcError> {
-    let (header, reply) = execute_auth_request(member, AuthRequest::RoleGet { role: request.role }).await?;
+    let (header, reply) =
+        execute_auth_request(member, caller, AuthRequest::RoleGet { role: request.role }).await?;
     let AuthReply::Permissions(permissions) = reply else { return Err(unexpected_reply()) };
     Ok(pb::AuthRoleGetResponse { header, perm: permissions.into_iter().map(permission_to_proto).collect() })
 }
 
 pub(crate) async fn role_grant_permission(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::AuthRoleGrantPermissionRequest,
 ) -> Result<pb::AuthRoleGrantPermissionResponse, RpcError> {
     let permission = request.perm.map(permission_from_proto).transpose()?;
     let grant = AuthRequest::RoleGrantPermission { role: request.name, permission };
-    let (header, _) = execute_auth_request(member, grant).await?;
+    let (header, _) = execute_auth_request(member, caller, grant).await?;
     Ok(pb::AuthRoleGrantPermissionResponse { header })
 }
 
 async fn execute_auth_request(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: AuthRequest,
 ) -> Result<(Option<pb::ResponseHeader>, AuthReply), RpcError> {
     require_voter(member)?;
-    let reply = member.auth(request).await?;
+    let reply = member.auth(caller, request, None).await?;
     Ok((Some(convert::header_to_proto(reply.header)), reply.body))
 }
 
 /// Executes a request that sets a password. If `hashed` is not empty, it is the new password's hash in base64.
 async fn set_password(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: AuthRequest,
     hashed: &str,
 ) -> Result<Option<pb::ResponseHeader>, RpcError> {
     if hashed.is_empty() {
-        return Ok(execute_auth_request(member, request).await?.0);
+        return Ok(execute_auth_request(member, caller, request).await?.0);
     }
     require_voter(member)?;
     // Anything else would match no password, and lock the user out.
@@ -200,7 +232,7 @@ async fn set_password(
     let hash = hash.filter(|hash| is_bcrypt(hash)).ok_or_else(|| {
         RpcError::new(api::Code::InvalidArgument, "kvorum: hashedPassword is not a bcrypt hash in base64")
     })?;
-    Ok(Some(convert::header_to_proto(member.auth_with_hash(request, hash).await?.header)))
+    Ok(Some(convert::header_to_proto(member.auth(caller, request, Some(hash)).await?.header)))
 }
 
 /// `$2a$COST$`, and 53 characters of salt and hash.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{AlarmAction, ApiError, Code, Consistency, Header, Member};
+use api::{AlarmAction, ApiError, Caller, Code, Consistency, Header, Member};
 use proto::etcdserverpb as pb;
 use types::{Alarm, AlarmKind, MemberId, MemberRecord, MemberUrl, parse_urls};
 
@@ -12,10 +12,11 @@ use crate::v3::unary::{read_consistency, require_voter};
 
 pub(crate) async fn member_list(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::MemberListRequest,
 ) -> Result<pb::MemberListResponse, RpcError> {
     require_voter(member)?;
-    let reply = member.members(read_consistency(!request.linearizable)).await?;
+    let reply = member.members(caller, read_consistency(!request.linearizable)).await?;
     Ok(pb::MemberListResponse {
         header: header_without_revision(reply.header),
         members: members_to_proto(reply.body),
@@ -24,11 +25,13 @@ pub(crate) async fn member_list(
 
 pub(crate) async fn member_add(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::MemberAddRequest,
 ) -> Result<pb::MemberAddResponse, RpcError> {
     require_voter(member)?;
     let urls = parse_urls(request.peer_ur_ls.iter().map(String::as_str));
-    let reply = member.member_add(urls.map_err(|_| ApiError::BadMemberUrls)?, request.is_learner).await?;
+    let reply =
+        member.member_add(caller, urls.map_err(|_| ApiError::BadMemberUrls)?, request.is_learner).await?;
     Ok(pb::MemberAddResponse {
         header: header_without_revision(reply.header),
         member: Some(convert::member_to_proto(reply.body.member)),
@@ -38,10 +41,11 @@ pub(crate) async fn member_add(
 
 pub(crate) async fn member_remove(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::MemberRemoveRequest,
 ) -> Result<pb::MemberRemoveResponse, RpcError> {
     require_voter(member)?;
-    let reply = member.member_remove(MemberId(request.id)).await?;
+    let reply = member.member_remove(caller, MemberId(request.id)).await?;
     Ok(pb::MemberRemoveResponse {
         header: header_without_revision(reply.header),
         members: members_to_proto(reply.body),
@@ -50,6 +54,7 @@ pub(crate) async fn member_remove(
 
 pub(crate) async fn member_update(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::MemberUpdateRequest,
 ) -> Result<pb::MemberUpdateResponse, RpcError> {
     require_voter(member)?;
@@ -59,7 +64,7 @@ pub(crate) async fn member_update(
     if urls.is_empty() {
         return Err(ApiError::BadMemberUrls.into());
     }
-    let reply = member.member_update(MemberId(request.id), urls).await?;
+    let reply = member.member_update(caller, MemberId(request.id), urls).await?;
     Ok(pb::MemberUpdateResponse {
         header: header_without_revision(reply.header),
         members: members_to_proto(reply.body),
@@ -68,13 +73,17 @@ pub(crate) async fn member_update(
 
 pub(crate) async fn member_promote(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::MemberPromoteRequest,
 ) -> Result<pb::MemberPromoteResponse, RpcError> {
     require_voter(member)?;
     let id = MemberId(request.id);
-    let reply = member.member_promote(id).await;
+    let reply = member.member_promote(caller, id).await;
     if matches!(reply, Err(ApiError::MemberNotLearner))
-        && member.sites(Consistency::Serializable).await.is_ok_and(|survey| survey.body.sites.is_standby(id))
+        && member
+            .sites(caller, Consistency::Serializable)
+            .await
+            .is_ok_and(|survey| survey.body.sites.is_standby(id))
     {
         let text = "kvorum: a member of a standby site gets its vote only with `kvorumctl site promote`";
         return Err(RpcError::new(Code::FailedPrecondition, text));
@@ -88,16 +97,18 @@ pub(crate) async fn member_promote(
 
 pub(crate) async fn move_leader(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::MoveLeaderRequest,
 ) -> Result<pb::MoveLeaderResponse, RpcError> {
     require_voter(member)?;
-    member.move_leader(MemberId(request.target_id)).await?;
+    member.move_leader(caller, MemberId(request.target_id)).await?;
     // This response has no header in any version of etcd.
     Ok(pb::MoveLeaderResponse::default())
 }
 
 pub(crate) async fn alarm(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::AlarmRequest,
 ) -> Result<pb::AlarmResponse, RpcError> {
     use pb::alarm_request::AlarmAction as Wire;
@@ -111,11 +122,11 @@ pub(crate) async fn alarm(
         (Err(_), _) => return Err(unknown_value_error("alarm")),
         (Ok(Wire::Activate | Wire::Deactivate), None) => {
             // Every alarm has a kind, so nothing changes. The read refuses a caller without a valid token.
-            let header = convert::header_to_proto(member.alarm(AlarmAction::Get(None)).await?.header);
+            let header = convert::header_to_proto(member.alarm(caller, AlarmAction::Get(None)).await?.header);
             return Ok(pb::AlarmResponse { header: Some(header), alarms: Vec::new() });
         }
     };
-    let reply = member.alarm(action).await?;
+    let reply = member.alarm(caller, action).await?;
     let alarms = reply.body.into_iter().map(alarm_to_proto).collect();
     Ok(pb::AlarmResponse { header: Some(convert::header_to_proto(reply.header)), alarms })
 }

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use api::{Code, Member};
+use api::{Caller, Code, Member};
 use proto::health as pb;
 use proto::health::health_check_response::ServingStatus;
 
@@ -13,6 +13,7 @@ use crate::v3::unary::require_voter;
 
 pub(crate) async fn check(
     member: &Arc<dyn Member>,
+    _caller: &Caller,
     request: pb::HealthCheckRequest,
 ) -> Result<pb::HealthCheckResponse, RpcError> {
     require_voter(member)?;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use api::{ApiError, Member};
+use api::{ApiError, Caller, Member};
 use proto::etcdserverpb as pb;
 use tokio::time::Instant;
 use types::LeaseId;
@@ -18,29 +18,32 @@ use crate::v3::unary::require_voter;
 
 pub(crate) async fn grant(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::LeaseGrantRequest,
 ) -> Result<pb::LeaseGrantResponse, RpcError> {
     require_voter(member)?;
-    let reply = member.lease_grant(LeaseId(request.id), request.ttl).await?;
+    let reply = member.lease_grant(caller, LeaseId(request.id), request.ttl).await?;
     let header = Some(convert::header_to_proto(reply.header));
     Ok(pb::LeaseGrantResponse { header, id: reply.body.id.0, ttl: reply.body.ttl, error: String::new() })
 }
 
 pub(crate) async fn revoke(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::LeaseRevokeRequest,
 ) -> Result<pb::LeaseRevokeResponse, RpcError> {
     require_voter(member)?;
-    let reply = member.lease_revoke(LeaseId(request.id)).await?;
+    let reply = member.lease_revoke(caller, LeaseId(request.id)).await?;
     Ok(pb::LeaseRevokeResponse { header: Some(convert::header_to_proto(reply.header)) })
 }
 
 pub(crate) async fn time_to_live(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::LeaseTimeToLiveRequest,
 ) -> Result<pb::LeaseTimeToLiveResponse, RpcError> {
     require_voter(member)?;
-    let reply = member.lease_time_to_live(LeaseId(request.id), request.keys).await?;
+    let reply = member.lease_time_to_live(caller, LeaseId(request.id), request.keys).await?;
     Ok(pb::LeaseTimeToLiveResponse {
         header: Some(convert::header_to_proto(reply.header)),
         id: reply.body.id.0,
@@ -52,10 +55,11 @@ pub(crate) async fn time_to_live(
 
 pub(crate) async fn list(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     _request: pb::LeaseLeasesRequest,
 ) -> Result<pb::LeaseLeasesResponse, RpcError> {
     require_voter(member)?;
-    let reply = member.leases().await?;
+    let reply = member.leases(caller).await?;
     let leases = reply.body.into_iter().map(|id| pb::LeaseStatus { id: id.0 }).collect();
     Ok(pb::LeaseLeasesResponse { header: Some(convert::header_to_proto(reply.header)), leases })
 }
@@ -117,7 +121,6 @@ impl Unanswered {
 /// ends when it has nothing left to answer.
 pub(crate) async fn keep_alive(mut call: StreamCall) -> Result<(), RpcError> {
     call.admit().await?;
-    let member = Arc::clone(&call.member);
     let (mut is_denied, mut has_answered, opened) = (false, false, Instant::now());
     let (mut unanswered, mut end) = (Unanswered::default(), None);
     loop {
@@ -145,13 +148,13 @@ pub(crate) async fn keep_alive(mut call: StreamCall) -> Result<(), RpcError> {
         if ids.is_empty() {
             return Err(ApiError::PermissionDenied.into());
         }
-        let renewals = match renew(member.as_ref(), ids).await {
+        let renewals = match renew(call.shared.member.as_ref(), &call.caller, ids).await {
             // One of them has a key that the user may not write. The stream ends, but the others must not end with it.
             Err(ApiError::PermissionDenied) => {
                 is_denied = true;
                 let mut permitted = Vec::new();
                 for id in ids.iter().filter(|_| ids.len() > 1) {
-                    match renew(member.as_ref(), &[*id]).await {
+                    match renew(call.shared.member.as_ref(), &call.caller, &[*id]).await {
                         Err(ApiError::PermissionDenied) => {}
                         renewals => permitted.extend(renewals?),
                     }
@@ -168,8 +171,8 @@ pub(crate) async fn keep_alive(mut call: StreamCall) -> Result<(), RpcError> {
     }
 }
 
-async fn renew(member: &dyn Member, ids: &[LeaseId]) -> Result<Vec<Renewal>, ApiError> {
-    let reply = member.lease_keep_alive(ids.to_vec()).await?;
+async fn renew(member: &dyn Member, caller: &Caller, ids: &[LeaseId]) -> Result<Vec<Renewal>, ApiError> {
+    let reply = member.lease_keep_alive(caller, ids.to_vec()).await?;
     let header = Some(convert::header_to_proto(reply.header));
     let renewals = ids.iter().zip(reply.body);
     Ok(renewals

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{ApiError, Member};
+use api::{ApiError, Caller, Member};
 use concurrency::LeaderKey;
 use proto::{v3electionpb as election, v3lockpb as pb};
 use types::{LeaseId, Revision};
@@ -14,31 +14,34 @@ use crate::v3::unary::require_voter;
 
 pub(crate) async fn lock(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::LockRequest,
 ) -> Result<pb::LockResponse, RpcError> {
     require_voter(member)?;
     mark_request_blocking();
-    let held = concurrency::lock(member, request.name, LeaseId(request.lease)).await?;
+    let held = concurrency::lock(member, caller, request.name, LeaseId(request.lease)).await?;
     Ok(pb::LockResponse { header: Some(convert::header_to_proto(held.header)), key: held.key })
 }
 
 pub(crate) async fn unlock(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::UnlockRequest,
 ) -> Result<pb::UnlockResponse, RpcError> {
     require_voter(member)?;
-    let header = concurrency::unlock(member, request.key).await?;
+    let header = concurrency::unlock(member, caller, request.key).await?;
     Ok(pb::UnlockResponse { header: Some(convert::header_to_proto(header)) })
 }
 
 pub(crate) async fn campaign(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: election::CampaignRequest,
 ) -> Result<election::CampaignResponse, RpcError> {
     require_voter(member)?;
     let lease = LeaseId(request.lease);
     mark_request_blocking();
-    let elected = concurrency::campaign(member, request.name, lease, request.value).await?;
+    let elected = concurrency::campaign(member, caller, request.name, lease, request.value).await?;
     let LeaderKey { name, key, rev, lease } = elected.leader;
     let leader = election::LeaderKey { name, key, rev: rev.to_wire(), lease: lease.0 };
     Ok(election::CampaignResponse {
@@ -49,20 +52,22 @@ pub(crate) async fn campaign(
 
 pub(crate) async fn proclaim(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: election::ProclaimRequest,
 ) -> Result<election::ProclaimResponse, RpcError> {
     require_voter(member)?;
     let header =
-        concurrency::proclaim(member, &leader_key_from_proto(request.leader)?, request.value).await?;
+        concurrency::proclaim(member, caller, &leader_key_from_proto(request.leader)?, request.value).await?;
     Ok(election::ProclaimResponse { header: Some(convert::header_to_proto(header)) })
 }
 
 pub(crate) async fn leader(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: election::LeaderRequest,
 ) -> Result<election::LeaderResponse, RpcError> {
     require_voter(member)?;
-    let (header, kv) = concurrency::leader(member, request.name).await?;
+    let (header, kv) = concurrency::leader(member, caller, request.name).await?;
     Ok(election::LeaderResponse {
         header: Some(convert::header_to_proto(header)),
         kv: Some(convert::key_value_to_proto(kv)),
@@ -71,10 +76,11 @@ pub(crate) async fn leader(
 
 pub(crate) async fn resign(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: election::ResignRequest,
 ) -> Result<election::ResignResponse, RpcError> {
     require_voter(member)?;
-    let header = concurrency::resign(member, &leader_key_from_proto(request.leader)?).await?;
+    let header = concurrency::resign(member, caller, &leader_key_from_proto(request.leader)?).await?;
     Ok(election::ResignResponse { header: Some(convert::header_to_proto(header)) })
 }
 
@@ -83,7 +89,7 @@ pub(crate) async fn observe(mut call: StreamCall) -> Result<(), RpcError> {
     call.admit().await?;
     let request: election::LeaderRequest = call.single_request().await?;
     mark_request_blocking();
-    let mut observer = concurrency::observe(Arc::clone(&call.member), request.name);
+    let mut observer = concurrency::observe(Arc::clone(&call.shared.member), call.caller, request.name);
     loop {
         let (header, kv) = observer.next().await?;
         let header = Some(convert::header_to_proto(header));

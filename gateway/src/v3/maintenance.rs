@@ -16,7 +16,11 @@ pub(crate) async fn range_stream(mut call: StreamCall) -> Result<(), RpcError> {
     call.admit().await?;
     let request: pb::RangeRequest = call.single_request().await?;
     let consistency = unary::read_consistency(request.serializable);
-    let mut parts = call.member.range_stream(convert::range_from_proto(request)?, consistency).await?;
+    let mut parts = call
+        .shared
+        .member
+        .range_stream(&call.caller, convert::range_from_proto(request)?, consistency)
+        .await?;
     let transfer = ResponseTransfer::for_current_request(&call.shared);
     while let Some(part) = parts.next().await? {
         let range = convert::range_reply_to_proto(convert::header_to_proto(part.header), part.body);
@@ -31,7 +35,7 @@ pub(crate) async fn range_stream(mut call: StreamCall) -> Result<(), RpcError> {
 pub(crate) async fn snapshot(mut call: StreamCall) -> Result<(), RpcError> {
     call.admit().await?;
     let _request: pb::SnapshotRequest = call.single_request().await?;
-    let mut chunks = call.member.snapshot().await?;
+    let mut chunks = call.shared.member.snapshot(&call.caller).await?;
     while let Some(chunk) = chunks.next().await? {
         let answer = pb::SnapshotResponse {
             // etcd sends no header here.

@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{Consistency, Member};
+use api::{Caller, Consistency, Member};
 use proto::kvorumpb as pb;
 use types::{KeyStats, PrefixStatsQuery, Revision};
 
@@ -12,6 +12,7 @@ use crate::v3::unary::{read_consistency, require_voter};
 
 pub(crate) async fn prefix_stats(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::PrefixStatsRequest,
 ) -> Result<pb::PrefixStatsResponse, RpcError> {
     let consistency = read_consistency(request.serializable);
@@ -25,7 +26,7 @@ pub(crate) async fn prefix_stats(
     query.limit = usize::try_from(request.limit).unwrap_or(usize::MAX);
     query.at = u64::try_from(request.revision).ok().filter(|at| *at > 0).map(Revision);
     query.continuation = request.continuation;
-    let reply = member.prefix_stats(query, consistency).await?;
+    let reply = member.prefix_stats(caller, query, consistency).await?;
     let (groups, omitted) = reply.body.groups.finish();
     let groups = groups.into_iter().map(|group| pb::KeyGroup {
         name: group.name,

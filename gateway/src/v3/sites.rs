@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{Code, Member};
+use api::{Caller, Code, Member};
 use proto::kvorumpb as pb;
 use types::{MemberRecord, SiteName};
 
@@ -14,10 +14,11 @@ use crate::v3::unary::{read_consistency, require_voter};
 
 pub(crate) async fn site_list(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::SiteListRequest,
 ) -> Result<pb::SiteListResponse, RpcError> {
     require_voter(member)?;
-    let reply = member.sites(read_consistency(!request.linearizable)).await?;
+    let reply = member.sites(caller, read_consistency(!request.linearizable)).await?;
     let (survey, sites) = (&reply.body, &reply.body.sites);
     let text = |site: Option<&SiteName>| site.map(SiteName::to_string).unwrap_or_default();
     let micros = |lag: Option<Duration>| lag.and_then(|lag| lag.as_micros().try_into().ok()).unwrap_or(-1);
@@ -46,12 +47,13 @@ pub(crate) async fn site_list(
 
 pub(crate) async fn site_promote(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::SitePromoteRequest,
 ) -> Result<pb::SitePromoteResponse, RpcError> {
     require_voter(member)?;
     let site = SiteName::try_from(request.site)
         .map_err(|error| RpcError::new(Code::InvalidArgument, format!("kvorum: {error}")))?;
-    match member.promote_site(site, request.accept_fewer_failures).await? {
+    match member.promote_site(caller, site, request.accept_fewer_failures).await? {
         Ok(header) => Ok(pb::SitePromoteResponse { header: Some(header_to_proto(header)) }),
         Err(refusal) => Err(RpcError::new(Code::FailedPrecondition, format!("kvorum: {refusal}"))),
     }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use admission::Request;
-use api::{ApiError, Code, WatchStream};
+use api::{ApiError, Caller, Code, WatchStream};
 use prost::Message;
 
 use crate::rpc::Rpc;
@@ -31,7 +31,7 @@ fn require_leader(call: StreamCall) -> CallFuture {
     let running = dispatch_stream_call(call);
     Box::pin(async move {
         shared.member.wait_for_election().await;
-        let mut leader = shared.member.watch(true)?;
+        let mut leader = shared.member.watch(Caller::PUBLIC, true)?;
         tokio::select! {
             biased;
             outcome = running => outcome,
@@ -80,7 +80,7 @@ impl StreamCall {
             return Err(ApiError::LearnerUnsupported.into());
         }
         self.shared.metrics.count_stream_start(metadata.api_version());
-        self.member.wait_for_token().await;
+        member.wait_for_token(&self.caller).await;
         if metadata.requires_leader() {
             // The clients of a leader that has gone arrive during the election, and Go's would give up their watches.
             member.wait_for_election().await;

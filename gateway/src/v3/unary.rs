@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{ApiError, Code, Compact, Consistency, Downgrade, KvHash, Member};
+use api::{ApiError, Caller, Code, Compact, Consistency, Downgrade, KvHash, Member};
 use proto::etcdserverpb as pb;
 use types::Revision;
 
@@ -21,59 +21,65 @@ pub(crate) fn read_consistency(serializable: bool) -> Consistency {
 
 pub(crate) async fn range(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::RangeRequest,
 ) -> Result<pb::RangeResponse, RpcError> {
     let consistency = read_consistency(request.serializable);
     if consistency == Consistency::Linearizable {
         require_voter(member)?;
     }
-    let reply = member.range(convert::range_from_proto(request)?, consistency).await?;
+    let reply = member.range(caller, convert::range_from_proto(request)?, consistency).await?;
     Ok(convert::range_reply_to_proto(convert::header_to_proto(reply.header), reply.body))
 }
 
 pub(crate) async fn put(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::PutRequest,
 ) -> Result<pb::PutResponse, RpcError> {
     require_voter(member)?;
-    let reply = member.put(convert::put_from_proto(request)?).await?;
+    let reply = member.put(caller, convert::put_from_proto(request)?).await?;
     Ok(convert::put_reply_to_proto(convert::header_to_proto(reply.header), reply.body))
 }
 
 pub(crate) async fn delete_range(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::DeleteRangeRequest,
 ) -> Result<pb::DeleteRangeResponse, RpcError> {
     require_voter(member)?;
-    let reply = member.delete_range(convert::delete_range_from_proto(request)?).await?;
+    let reply = member.delete_range(caller, convert::delete_range_from_proto(request)?).await?;
     Ok(convert::delete_reply_to_proto(convert::header_to_proto(reply.header), reply.body))
 }
 
 pub(crate) async fn txn(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::TxnRequest,
 ) -> Result<pb::TxnResponse, RpcError> {
     require_voter(member)?;
     let (txn, serializable) = convert::txn_from_proto(request, member.limits().txn_ops_max)?;
-    let reply = member.txn(txn, serializable).await?;
+    let reply = member.txn(caller, txn, serializable).await?;
     Ok(convert::txn_reply_to_proto(convert::header_to_proto(reply.header), reply.body))
 }
 
 pub(crate) async fn compact(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::CompactionRequest,
 ) -> Result<pb::CompactionResponse, RpcError> {
     require_voter(member)?;
     let compact = Compact { revision: request.revision, physical: request.physical };
-    let reply = member.compact(compact).await?;
+    let reply = member.compact(caller, compact).await?;
     Ok(pb::CompactionResponse { header: Some(convert::header_to_proto(reply.header)) })
 }
 
 pub(crate) async fn status(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     _request: pb::StatusRequest,
 ) -> Result<pb::StatusResponse, RpcError> {
-    let reply = member.status().await?;
+    let reply = member.status(caller).await?;
     let bytes = |bytes: u64| i64::try_from(bytes).unwrap_or(i64::MAX);
     let status = reply.body;
     Ok(pb::StatusResponse {
@@ -95,19 +101,21 @@ pub(crate) async fn status(
 
 pub(crate) async fn hash(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     _request: pb::HashRequest,
 ) -> Result<pb::HashResponse, RpcError> {
     require_voter(member)?;
-    let reply = member.hash().await?;
+    let reply = member.hash(caller).await?;
     Ok(pb::HashResponse { header: Some(convert::header_to_proto(reply.header)), hash: reply.body })
 }
 
 pub(crate) async fn hash_kv(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::HashKvRequest,
 ) -> Result<pb::HashKvResponse, RpcError> {
     require_voter(member)?;
-    let reply = member.hash_kv(Revision::from_wire(request.revision)).await?;
+    let reply = member.hash_kv(caller, Revision::from_wire(request.revision)).await?;
     let KvHash { hash, compacted, revision } = reply.body;
     // etcd returns -1 before the first compaction.
     let compact_revision = if compacted == Revision::default() { -1 } else { compacted.to_wire() };
@@ -117,16 +125,18 @@ pub(crate) async fn hash_kv(
 
 pub(crate) async fn defragment(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     _request: pb::DefragmentRequest,
 ) -> Result<pb::DefragmentResponse, RpcError> {
     require_voter(member)?;
-    member.defragment().await?;
+    member.defragment(caller).await?;
     // This response has no header in any version of etcd.
     Ok(pb::DefragmentResponse::default())
 }
 
 pub(crate) async fn downgrade(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::DowngradeRequest,
 ) -> Result<pb::DowngradeResponse, RpcError> {
     use pb::downgrade_request::DowngradeAction as Wire;
@@ -137,6 +147,6 @@ pub(crate) async fn downgrade(
         Ok(Wire::Cancel) => Downgrade::Cancel,
         Err(_) => return Err(RpcError::new(Code::Unknown, "etcdserver: unknown method")),
     };
-    let reply = member.downgrade(action).await?;
+    let reply = member.downgrade(caller, action).await?;
     Ok(pb::DowngradeResponse { header: Some(convert::header_to_proto(reply.header)), version: reply.body })
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::{ClientIdentity, Request, Usage};
-use api::{ApiError, Member, Secret, V2Caller};
+use api::{ApiError, Caller, Member, Secret, V2Caller};
 use bytes::Bytes;
 use proto::kvorumpb::{self as pb, client_usage::Kind};
 use types::v2auth::Access;
@@ -20,6 +20,7 @@ const ROWS_MAX: usize = 10;
 
 pub(crate) async fn usage(
     member: &Arc<dyn Member>,
+    caller: &Caller,
     request: pb::UsageRequest,
 ) -> Result<pb::UsageResponse, RpcError> {
     // Root was only checked if authentication was enabled before and after.
@@ -27,7 +28,7 @@ pub(crate) async fn usage(
     let (was_checked, call) = (is_checked(), Request::current().ok_or(ApiError::Unserved)?);
     let is_v2_root = !member.auth_enabled() && may_read_v2_usage(member.as_ref(), request, &call).await?;
     if !is_v2_root || member.auth_enabled() {
-        member.require_root().await?;
+        member.require_root(caller).await?;
     }
     if member.waiting_for_auth().is_some() {
         return Err(ApiError::AuthOff.into());

@@ -53,7 +53,7 @@ const UNREAD_EVENTS_BYTES: usize = BATCH_BYTES_MAX / 4;
 pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
     let requires_leader = call.metadata.requires_leader();
     call.admit().await?;
-    let mut watches = call.member.watch(requires_leader)?;
+    let mut watches = call.shared.member.watch(&call.caller, requires_leader)?;
     watches.allow_stored_events();
     call.responses.on_backpressure = watches.backpressure_listener();
     let message_bytes_max = call.shared.message_bytes_max;

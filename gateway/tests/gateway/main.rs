@@ -2,14 +2,13 @@
 //! responses.
 
 mod descriptions;
-mod fake;
-mod fake_watches;
 mod floods;
 mod golden;
 mod grpc;
 mod ignored_parts;
 mod json_streams;
 mod limits;
+mod locks;
 mod mistakes;
 mod pings;
 mod queues;
@@ -21,14 +20,13 @@ mod websockets;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use fake_member::FakeMember;
 use gateway::{CorsConfig, Gateway, GatewayConfig, Limits};
 use telemetry::Registry;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-
-use fake::FakeMember;
 
 /// A running gateway with its fake member.
 struct TestGateway {

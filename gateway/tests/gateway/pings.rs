@@ -3,12 +3,11 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use fake_member::FakeMember;
 use gateway::{Connection, Gateway, GatewayConfig, Limits};
 use telemetry::Registry;
 use tokio::io::{AsyncWriteExt as _, duplex};
 use tokio::time::{Instant, interval};
-
-use crate::fake::FakeMember;
 
 const SECOND: Duration = Duration::from_secs(1);
 const PREFACE_AND_SETTINGS: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";

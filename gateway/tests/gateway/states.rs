@@ -2,14 +2,13 @@
 
 use std::time::Duration;
 
+use fake_member::FakeMember;
 use gateway::{Connection, CorsConfig, Gateway, GatewayConfig};
 use telemetry::Registry;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 use types::{MemberState, NextStep};
-
-use crate::fake::FakeMember;
 
 /// Each state, whether its member exists, and for how many seconds a request waits before it is refused.
 const STATES: [(MemberState, bool, Option<u64>); 7] = [

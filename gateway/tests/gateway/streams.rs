@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use api::{ApiError, WatchBody, WatchId, WatchReply};
 use bytes::Bytes;
+use fake_member::{HEADER, put_event};
 use proto::etcdserverpb as pb;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::lease_client::LeaseClient;
@@ -25,8 +26,6 @@ use tonic::{Code, Request, Status, Streaming};
 use types::MemberId;
 
 use crate::TestGateway;
-use crate::fake::HEADER;
-use crate::fake_watches::put_event;
 use crate::grpc::{code_and_text, connect_channel};
 use gateway::Limits;
 

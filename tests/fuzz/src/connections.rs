@@ -11,14 +11,13 @@ use api::V2Caller;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
+use fake_member::FakeMember;
 use gateway::{Connection, Gateway, GatewayConfig, Limits};
 use http::{Method, Request};
 use telemetry::Registry;
 use tokio::io::{AsyncReadExt, AsyncWriteExt, DuplexStream, duplex};
 use tokio::runtime::{Builder, Runtime};
 use tokio::task::yield_now;
-
-use crate::fake_member::{FakeMember, LAST_V2_CALLER};
 
 /// Buffer size in each direction: enough for all data of an input and its responses.
 const BUFFER_BYTES: usize = 1 << 20;
@@ -40,6 +39,7 @@ thread_local! {
 struct TestGateway {
     runtime: Runtime,
     gateway: Gateway,
+    member: Arc<FakeMember>,
 }
 
 /// A raw connection, HTTP/1 or HTTP/2.
@@ -69,9 +69,11 @@ pub(crate) fn fuzz_basic_auth(input: &[u8]) {
     let (is_plain, header) = (form % 2 == 1, format!("Basic {}", STANDARD.encode(rest)));
     let header = if is_plain { header.as_bytes() } else { rest };
     let request = [b"GET /v2/keys/a HTTP/1.1\r\nHost: a\r\nAuthorization: ", header, b"\r\n\r\n"].concat();
-    LAST_V2_CALLER.take();
-    GATEWAY.with(|gateway| gateway.request(&request));
-    let caller = LAST_V2_CALLER.take();
+    let caller = GATEWAY.with(|gateway| {
+        gateway.member.take_v2_caller();
+        gateway.request(&request);
+        gateway.member.take_v2_caller()
+    });
     if is_plain && header.len() <= AUTHORIZATION_BYTES_MAX {
         let sent = str::from_utf8(rest.split(|byte| *byte == b':').next().unwrap_or_default());
         match (caller, sent) {
@@ -139,12 +141,12 @@ fn split_first_line(input: &[u8]) -> (&[u8], &[u8]) {
 impl TestGateway {
     fn new() -> Self {
         let runtime = Builder::new_current_thread().enable_time().build().expect("a runtime");
-        let member: Arc<dyn api::Member> = Arc::new(FakeMember);
+        let member = FakeMember::for_fuzzing();
         // A client that has left should be forgotten soon.
         let limits = Limits { half_closed_time_max: Duration::from_millis(1), ..Limits::default() };
         let gateway = Gateway::new(GatewayConfig { limits, ..GatewayConfig::default() }, &Registry::new());
-        gateway.attach_member(member);
-        Self { runtime, gateway }
+        gateway.attach_member(member.clone());
+        Self { runtime, gateway, member }
     }
 
     /// Sends `bytes`, waits until the response is complete, closes the connection, and returns the response.

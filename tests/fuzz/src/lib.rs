@@ -8,7 +8,6 @@
 
 mod certificates;
 mod connections;
-mod fake_member;
 mod files;
 mod logs;
 mod peers;

@@ -26,7 +26,7 @@ pub(super) fn ready_text(config: &Config, member: &server::Member) -> String {
         _ => "TLS",
     };
     let on = |is_on: bool| if is_on { "on" } else { "off" };
-    let v2 = api::Member::v2_auth(member).filter(|_| config.server.api.enable_v2);
+    let v2 = api::V2Api::v2_auth(member).filter(|_| config.server.api.enable_v2);
     let v2 = v2
         .map(|auth| {
             format!(", v2 {}", if auth.follows_v3() { "with the users of v3" } else { on(auth.is_enabled()) })
@@ -45,7 +45,7 @@ pub(super) fn ready_text(config: &Config, member: &server::Member) -> String {
         list(&config.listen_peer_urls),
         tls(&config.listen_peer_urls),
         std::path::absolute(&config.data_dir).as_ref().unwrap_or(&config.data_dir).display(),
-        on(api::Member::auth_enabled(member)),
+        on(api::AuthApi::auth_enabled(member)),
         web.map(|url| format!("  Console   {url}/ui/\n")).unwrap_or_default(),
     )
 }

@@ -331,7 +331,10 @@ fn initial_cluster(config: &Config, mode: StartMode, params: &BootstrapParams) -
 
 /// Warns if the data directory and the flags have different peer URLs. The data directory takes precedence.
 async fn warn_if_peer_urls_differ(advertised: &[MemberUrl], member: &Member) {
-    let Ok(known) = api::Member::members(member, Consistency::Serializable).await else { return };
+    let Ok(known) = api::ClusterApi::members(member, api::Caller::PUBLIC, Consistency::Serializable).await
+    else {
+        return;
+    };
     let Some(own) = known.body.into_iter().find(|known| known.id == member.id()) else { return };
     let mut advertised: Vec<String> = advertised.iter().map(ToString::to_string).collect();
     let mut stored = own.peer_urls;

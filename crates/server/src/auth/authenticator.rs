@@ -7,7 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{ApiError, Caller};
+use api::ApiError;
 use auth::Auth;
 use auth::tokens::Tokens;
 use stdx::Clock;
@@ -17,9 +17,6 @@ use crate::auth::token_sync::TokenSync;
 
 /// How often a request is tried if users or roles keep changing meanwhile.
 pub(crate) const AUTH_ATTEMPTS_MAX: usize = 8;
-
-/// An unauthenticated caller.
-pub(crate) static ANONYMOUS: Caller = Caller { token: None, peer_name: None, address: None };
 
 /// Issues and verifies the tokens of this member.
 pub(crate) struct Authenticator {

@@ -77,7 +77,7 @@ impl V2StatsCounters {
         *self.keyspace_stats.lock()
     }
 
-    /// See [`api::Member::append_rates`].
+    /// See [`api::StatusApi::append_rates`].
     pub(crate) fn append_rates(&self) -> (AppendRates, AppendRates) {
         let sent = self.appends_sent.lock().rates();
         (sent, self.appends_received.lock().rates())

@@ -100,7 +100,7 @@ impl Node {
         Ok(author)
     }
 
-    /// See [`api::Member::requires_v2_root`].
+    /// See [`api::AuthApi::requires_v2_root`].
     pub(crate) fn requires_v2_root(&self) -> bool {
         let replicated = self.state.load();
         replicated.v2_auth.is_enabled() && !replicated.auth.is_enabled() && self.config.auth.require_v2_root

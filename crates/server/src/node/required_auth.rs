@@ -38,7 +38,7 @@ impl Node {
         self.requires_auth() && !self.state.load().auth.is_enabled()
     }
 
-    /// See [`api::Member::waiting_for_auth`].
+    /// See [`api::AuthApi::waiting_for_auth`].
     pub(crate) fn waiting_for_auth(&self) -> Option<MemberCondition> {
         self.lacks_required_auth()
             .then(|| self.required_auth.condition.lock().clone().unwrap_or_else(leader_enables_auth))

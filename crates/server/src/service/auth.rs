@@ -4,14 +4,15 @@
 
 use std::time::Instant;
 
-use api::{ApiError, AuthReply, AuthRequest, Caller, Consistency, Reply};
+use api::{ApiError, AuthApi, AuthReply, AuthRequest, Caller, Consistency, Reply};
+use async_trait::async_trait;
 use auth::tokens::{PREFIX_CHARS, SignError, Tokens};
 use bytes::Bytes;
 use command::{Command, Effect};
 use rand::seq::IndexedRandom as _;
 use types::{Access, AuthChange, AuthOpError, AuthOutcome, Author, Permission, ROOT, Secret};
 
-use crate::auth::authenticator::{ANONYMOUS, auth_error};
+use crate::auth::authenticator::auth_error;
 use crate::auth::passwords::{BusyError, Login, check_new_password, is_checkable_hash};
 use crate::member::Member;
 use crate::service::error::{map_command_error, unexpected_outcome};
@@ -26,13 +27,44 @@ const PASSWORD_BYTES_ADVISED: usize = 8;
 /// The characters of simple tokens.
 const TOKEN_ALPHABET: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
 
-impl Member {
-    /// Answers a request of `caller`.
-    pub(crate) async fn handle_auth(
+#[async_trait]
+impl AuthApi for Member {
+    fn auth_enabled(&self) -> bool {
+        self.node.state.load().auth.is_enabled()
+    }
+
+    fn requires_v2_root(&self) -> bool {
+        self.node.requires_v2_root()
+    }
+
+    fn waiting_for_auth(&self) -> Option<types::MemberCondition> {
+        self.node.waiting_for_auth()
+    }
+
+    async fn require_root(&self, caller: &Caller) -> Result<(), ApiError> {
+        self.wait_for_caller_token(caller).await;
+        self.require_root_of_either_api(caller).await
+    }
+
+    fn identify_caller(&self, caller: &Caller) {
+        // Invalid credentials are reported when the request is executed.
+        drop(self.node.identify_caller(caller));
+    }
+
+    async fn wait_for_token(&self, caller: &Caller) {
+        self.wait_for_caller_token(caller).await;
+    }
+
+    async fn auth(
         &self,
         caller: &Caller,
         request: AuthRequest,
+        hash: Option<String>,
     ) -> Result<Reply<AuthReply>, ApiError> {
+        self.begin_call(caller).await?;
+        if let Some(hash) = hash {
+            return self.set_password_hash(caller, request, hash).await;
+        }
         let change = match request {
             AuthRequest::Authenticate { name, password } => {
                 return self.authenticate(Login { name, password, address: caller.address }).await;
@@ -86,9 +118,11 @@ impl Member {
         };
         self.propose_auth_change(caller, change).await
     }
+}
 
-    /// Like [`Self::handle_auth`], for a request that sets a password whose hash the caller has computed.
-    pub(crate) async fn handle_auth_with_password_hash(
+impl Member {
+    /// Executes a request that sets a password whose hash the caller has computed.
+    async fn set_password_hash(
         &self,
         caller: &Caller,
         request: AuthRequest,
@@ -189,7 +223,7 @@ impl Member {
             return Ok(AuthReply::Token(token));
         }
         let change = AuthChange::Authenticate { user: name.to_owned(), token, revision, issued_s };
-        let outcome = self.write_as_caller(&ANONYMOUS, Command::Auth(change)).await?;
+        let outcome = self.write_as_caller(Caller::PUBLIC, Command::Auth(change)).await?;
         match map_command_error(outcome.result)? {
             Effect::Auth(AuthOutcome::Token { token, .. }) => {
                 self.node.authenticator.record_login(&token);
@@ -261,21 +295,4 @@ fn root_permission() -> Permission {
 
 pub(crate) fn map_busy_error(_: BusyError) -> ApiError {
     ApiError::TooManyRequests
-}
-
-impl Member {
-    /// If another member has just issued the caller's token, or tokens are being fetched, waits until it must be known here too.
-    pub(crate) async fn wait_for_caller_token(&self, caller: &Caller) {
-        let Some(token) = &caller.token else { return };
-        let applied = self.node.shared.applied_index().0;
-        if self.node.state.load().auth.is_enabled()
-            && self.node.authenticator.is_token_issue_unapplied(token, applied)
-        {
-            // If this fails, the caller's request fails with the right error.
-            let _ = self.wait_until_caught_up(Consistency::Linearizable).await;
-        }
-        let token_sync = &self.node.authenticator.token_sync;
-        token_sync.fetch_if_unconfirmed(&self.node.transport, token.expose());
-        token_sync.wait_for_fetch(Some(token.expose())).await;
-    }
 }

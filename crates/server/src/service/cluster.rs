@@ -5,30 +5,35 @@
 
 use std::time::{Duration, Instant};
 
-use api::{AddedMember, ApiError, Caller, Consistency, Reply};
+use api::{AddedMember, ApiError, Caller, ClusterApi, Consistency, Header, MemberVersionReport, Reply};
+use async_trait::async_trait;
 use command::{Command, Effect};
 use consensus::ProposalKind;
 use members::{
     Change, HEALTH_INTERVAL, PeerConnectivity, QuorumRisk, check_strict_reconfig, joining_member_id,
 };
-use types::{MemberId, MemberRecord, MemberUrl, Revision};
+use types::{MemberId, MemberRecord, MemberUrl, Revision, SiteName, SiteSurvey};
 
+use crate::config::VERSION;
 use crate::member::Member;
 use crate::node::Node;
 use crate::service::error::{map_command_error, map_membership_error, unexpected_outcome};
 use crate::service::read::has_stable_connection;
 use crate::service::write_checks::WriteOrigin;
-use crate::tasks::upgrade::is_fit_to_vote;
+use crate::tasks::sites::survey;
+use crate::tasks::upgrade::{is_fit_to_vote, query_peer_versions};
 
 /// The polling interval while waiting for a new leader.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
-impl Member {
-    /// Lists the members of the cluster.
-    pub(crate) async fn list_members(
+#[async_trait]
+impl ClusterApi for Member {
+    async fn members(
         &self,
+        caller: &Caller,
         consistency: Consistency,
     ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        self.begin_user_call(caller).await?;
         self.wait_until_caught_up(consistency).await?;
         // A list of usual size never waits, because health checks and clients that look for other members need it.
         if self.node.state.load().members.list_bytes() > apply::RECORD_BYTES_MAX {
@@ -38,13 +43,13 @@ impl Member {
         Ok(self.build_reply(Revision::default(), self.node.state.load().members.list()))
     }
 
-    /// Adds a member with a new id.
-    pub(crate) async fn add_member(
+    async fn member_add(
         &self,
         caller: &Caller,
-        peer_urls: &[MemberUrl],
+        peer_urls: Vec<MemberUrl>,
         learner: bool,
     ) -> Result<Reply<AddedMember>, ApiError> {
+        self.begin_call(caller).await?;
         self.require_v2_root(caller).await?;
         if peer_urls.is_empty() {
             return Err(ApiError::BadMemberUrls);
@@ -56,12 +61,32 @@ impl Member {
         Ok(Reply { header: reply.header, body: AddedMember { member, members: reply.body } })
     }
 
-    /// Promotes a learner to a voter. The leader checks whether it has caught up.
-    pub(crate) async fn promote_member(
+    async fn member_remove(
         &self,
         caller: &Caller,
         id: MemberId,
     ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        self.begin_call(caller).await?;
+        self.change_membership(caller, Change::Remove(id)).await
+    }
+
+    async fn member_update(
+        &self,
+        caller: &Caller,
+        id: MemberId,
+        peer_urls: Vec<MemberUrl>,
+    ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        self.begin_call(caller).await?;
+        let peer_urls = peer_urls.iter().map(ToString::to_string).collect();
+        self.change_membership(caller, Change::Update { id, peer_urls }).await
+    }
+
+    async fn member_promote(
+        &self,
+        caller: &Caller,
+        id: MemberId,
+    ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
+        self.begin_call(caller).await?;
         let reply = self.change_membership(caller, Change::Promote(id)).await;
         match &reply {
             Ok(_) => self.metrics.promoted.increment(1),
@@ -70,8 +95,72 @@ impl Member {
         reply
     }
 
+    async fn move_leader(&self, caller: &Caller, target: MemberId) -> Result<(), ApiError> {
+        self.begin_call(caller).await?;
+        self.require_root_of_either_api(caller).await?;
+        let shared = &self.node.shared;
+        if !shared.is_leader() {
+            return Err(ApiError::NotLeader);
+        }
+        if !self.node.state.load().members.voters().contains(&target) {
+            return Err(ApiError::BadTransferee);
+        }
+        let deadline = Instant::now() + self.node.config.raft.request_timeout();
+        tracing::info!(
+            { "local-member-id" } = %self.id, { "transferee-member-id" } = %target,
+            "leadership transfer starting"
+        );
+        let mut connection = self.node.connected_since(target);
+        self.node.driver.transfer_leadership(target);
+        while shared.leader() != target {
+            // Raft gives up after an election timeout. Writes wait during each attempt, so only a new connection gets one.
+            let current = self.node.connected_since(target);
+            if std::mem::replace(&mut connection, current) != current && current.is_some() {
+                self.node.driver.transfer_leadership(target);
+            }
+            if shared.has_failed_or_was_removed() {
+                return Err(ApiError::Stopped);
+            }
+            if Instant::now() > deadline {
+                return Err(ApiError::TransferTimedOut);
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    async fn sites(&self, caller: &Caller, consistency: Consistency) -> Result<Reply<SiteSurvey>, ApiError> {
+        self.begin_user_call(caller).await?;
+        self.wait_until_caught_up(consistency).await?;
+        Ok(self.build_reply(Revision::default(), survey(&self.node).await))
+    }
+
+    async fn promote_site(
+        &self,
+        caller: &Caller,
+        site: SiteName,
+        accepts_fewer_failures: bool,
+    ) -> Result<Result<Header, String>, ApiError> {
+        self.begin_call(caller).await?;
+        self.activate_site(caller, site, accepts_fewer_failures).await
+    }
+
+    async fn reports(&self) -> Vec<MemberVersionReport> {
+        let (node, me) = (&*self.node, self.id);
+        let own = MemberVersionReport::new(me, Some(VERSION.to_owned()), Some(node.shared.applied_index()));
+        let peers =
+            node.state.load().members.list().into_iter().map(|member| member.id).filter(|id| *id != me);
+        let reports = query_peer_versions(node, peers)
+            .await
+            .into_iter()
+            .map(|(peer, version)| MemberVersionReport::new(peer, version.kvorum, version.applied));
+        reports.chain([own]).collect()
+    }
+}
+
+impl Member {
     /// Makes a membership change if it is valid, and returns the new member list.
-    pub(crate) async fn change_membership(
+    async fn change_membership(
         &self,
         caller: &Caller,
         change: Change,
@@ -144,39 +233,6 @@ impl Member {
                 QuorumRisk::Unhealthy => ApiError::Unhealthy,
             }
         })
-    }
-
-    /// Transfers the leadership to another voter, and waits until that member is the leader.
-    pub(crate) async fn transfer_leadership(&self, target: MemberId) -> Result<(), ApiError> {
-        let shared = &self.node.shared;
-        if !shared.is_leader() {
-            return Err(ApiError::NotLeader);
-        }
-        if !self.node.state.load().members.voters().contains(&target) {
-            return Err(ApiError::BadTransferee);
-        }
-        let deadline = Instant::now() + self.node.config.raft.request_timeout();
-        tracing::info!(
-            { "local-member-id" } = %self.id, { "transferee-member-id" } = %target,
-            "leadership transfer starting"
-        );
-        let mut connection = self.node.connected_since(target);
-        self.node.driver.transfer_leadership(target);
-        while shared.leader() != target {
-            // Raft gives up after an election timeout. Writes wait during each attempt, so only a new connection gets one.
-            let current = self.node.connected_since(target);
-            if std::mem::replace(&mut connection, current) != current && current.is_some() {
-                self.node.driver.transfer_leadership(target);
-            }
-            if shared.has_failed_or_was_removed() {
-                return Err(ApiError::Stopped);
-            }
-            if Instant::now() > deadline {
-                return Err(ApiError::TransferTimedOut);
-            }
-            tokio::time::sleep(POLL_INTERVAL).await;
-        }
-        Ok(())
     }
 }
 

@@ -2,25 +2,21 @@
 
 use std::time::Instant;
 
-use admission::QueueKind;
-use api::{AlarmAction, ApiError, Caller, Compact, Consistency, KvHash, Reply};
+use api::{ApiError, Caller, Compact, Consistency, KvApi, RangeStream, Reply};
 use apply::authorize_txn;
+use async_trait::async_trait;
 use command::{Command, Effect};
-use consensus::ProposalKind;
 use mvcc::ReadError;
 use types::{
-    Alarm, DeleteRange, DeleteReply, KeyRange, PrefixStatsPage, PrefixStatsQuery, Put, PutReply, RangeQuery,
+    DeleteRange, DeleteReply, KeyRange, PrefixStatsPage, PrefixStatsQuery, Put, PutReply, RangeQuery,
     RangeReply, Revision, SortOrder, SortTarget, Txn, TxnOp, TxnReply,
 };
 
 use crate::auth::authenticator::{AUTH_ATTEMPTS_MAX, auth_error};
 use crate::member::Member;
 use crate::memory::read_cost::{ReadCost, range_reply_bytes, txn_reply_bytes};
-use crate::service::admission_control::{
-    first_txn_key, read_blocking, read_cached_or_blocking, set_request_key_prefix,
-};
+use crate::service::admission_control::{first_txn_key, read_cached_or_blocking, set_request_key_prefix};
 use crate::service::error::{map_command_error, unexpected_outcome};
-use crate::service::write_checks::WriteOrigin;
 use crate::state::replicated::ReplicatedState;
 
 /// The size of a page if that of the memory plan is not free.
@@ -55,6 +51,126 @@ fn complete_sort_orders(txn: &mut Txn) {
             TxnOp::Txn(nested) => complete_sort_orders(nested),
             TxnOp::Put(_) | TxnOp::Delete(_) => {}
         }
+    }
+}
+
+#[async_trait]
+impl KvApi for Member {
+    async fn range(
+        &self,
+        caller: &Caller,
+        query: RangeQuery,
+        consistency: Consistency,
+    ) -> Result<Reply<RangeReply>, ApiError> {
+        self.begin_call(caller).await?;
+        self.handle_range(caller, query, consistency).await
+    }
+
+    async fn range_stream(
+        &self,
+        caller: &Caller,
+        query: RangeQuery,
+        consistency: Consistency,
+    ) -> Result<Box<dyn RangeStream>, ApiError> {
+        self.begin_call(caller).await?;
+        self.handle_range_stream(caller, query, consistency).await
+    }
+
+    async fn prefix_stats(
+        &self,
+        caller: &Caller,
+        query: PrefixStatsQuery,
+        consistency: Consistency,
+    ) -> Result<Reply<PrefixStatsPage>, ApiError> {
+        self.begin_call(caller).await?;
+        self.wait_for_consistency(consistency).await?;
+        let range = KeyRange::with_prefix(query.prefix.clone());
+        let may_read = || self.node.authorize(caller)?.permissions.check_read(&range).map_err(auth_error);
+        may_read()?;
+        set_request_key_prefix(Some(&query.prefix));
+        let scan = ReadCost { keys: u64::MAX, ..ReadCost::default() };
+        let read = |state: &ReplicatedState, query: &PrefixStatsQuery, _| state.mvcc.prefix_stats(query);
+        let size = |page: &PrefixStatsPage| page.groups.memory_bytes() + page.continuation.len();
+        let page = self.read_with_admission(&query, scan, read, size).await?;
+        may_read()?;
+        Ok(self.build_reply(self.revision(), page.map_err(|error| self.handle_read_error(error))?))
+    }
+
+    async fn put(&self, caller: &Caller, put: Put) -> Result<Reply<PutReply>, ApiError> {
+        self.begin_call(caller).await?;
+        let outcome = self.write_as_caller(caller, Command::Put(put)).await?;
+        match map_command_error(outcome.result)? {
+            Effect::Put(reply) => Ok(self.build_reply(outcome.revision, reply)),
+            _ => Err(unexpected_outcome()),
+        }
+    }
+
+    async fn delete_range(
+        &self,
+        caller: &Caller,
+        delete: DeleteRange,
+    ) -> Result<Reply<DeleteReply>, ApiError> {
+        self.begin_call(caller).await?;
+        let outcome = self.write_as_caller(caller, Command::DeleteRange(delete)).await?;
+        match map_command_error(outcome.result)? {
+            Effect::DeleteRange(reply) => Ok(self.build_reply(outcome.revision, reply)),
+            _ => Err(unexpected_outcome()),
+        }
+    }
+
+    async fn txn(
+        &self,
+        caller: &Caller,
+        mut txn: Txn,
+        serializable_reads: bool,
+    ) -> Result<Reply<TxnReply>, ApiError> {
+        self.begin_call(caller).await?;
+        complete_sort_orders(&mut txn);
+        if txn.is_read_only() {
+            let timer = self.metrics.work.durations.start_request("ReadonlyTxn");
+            let consistency =
+                if serializable_reads { Consistency::Serializable } else { Consistency::Linearizable };
+            self.wait_for_consistency(consistency).await?;
+            for _ in 0..AUTH_ATTEMPTS_MAX {
+                let authorization = self.node.authorize(caller)?;
+                authorize_txn(&authorization.permissions, &self.node.state.load().leases, &txn)
+                    .map_err(auth_error)?;
+                set_request_key_prefix(first_txn_key(&txn));
+                let cost = read_cached_or_blocking(&self.node, &txn, ReadCost::for_txn).await?;
+                let read =
+                    |state: &ReplicatedState, txn: &Txn, bytes_max| state.mvcc.read_txn(txn, bytes_max);
+                let found =
+                    self.read_with_admission(&txn, cost, read, |(_, reply)| txn_reply_bytes(reply)).await?;
+                if self.node.is_authorization_current(&authorization) {
+                    let (revision, reply) = found.map_err(|error| self.handle_read_error(error))?;
+                    self.metrics.operations.count_read_txn(&reply);
+                    timer.record_success(Instant::now());
+                    return Ok(self.build_reply(revision, reply));
+                }
+            }
+            return Err(ApiError::AuthOldRevision);
+        }
+        let outcome = self.write_as_caller(caller, Command::Txn(txn)).await?;
+        match map_command_error(outcome.result)? {
+            Effect::Txn(reply) => Ok(self.build_reply(outcome.revision, reply)),
+            _ => Err(unexpected_outcome()),
+        }
+    }
+
+    async fn compact(&self, caller: &Caller, compact: Compact) -> Result<Reply<()>, ApiError> {
+        self.begin_call(caller).await?;
+        let outcome = self.write_as_caller(caller, Command::Compact(compact.revision)).await?;
+        map_command_error(outcome.result)?;
+        if compact.physical
+            && let Some(revision) = Revision::from_wire(compact.revision)
+        {
+            let _demand = self.watch_queue.history_demands.register_compaction();
+            tokio::select! {
+                () = self.node.shared.wait_physical_compaction(revision) => {}
+                _ = self.node.shared.wait_stop_reason() => return Err(ApiError::Stopped),
+            }
+        }
+        Ok(self.build_reply(outcome.revision, ()))
     }
 }
 
@@ -120,156 +236,5 @@ impl Member {
         } else {
             cost
         })
-    }
-
-    /// Reads one page of the sizes below a prefix, with the permissions that reading all its keys needs.
-    pub(crate) async fn handle_prefix_stats(
-        &self,
-        caller: &Caller,
-        query: PrefixStatsQuery,
-        consistency: Consistency,
-    ) -> Result<Reply<PrefixStatsPage>, ApiError> {
-        self.wait_for_consistency(consistency).await?;
-        let range = KeyRange::with_prefix(query.prefix.clone());
-        let may_read = || self.node.authorize(caller)?.permissions.check_read(&range).map_err(auth_error);
-        may_read()?;
-        set_request_key_prefix(Some(&query.prefix));
-        let scan = ReadCost { keys: u64::MAX, ..ReadCost::default() };
-        let read = |state: &ReplicatedState, query: &PrefixStatsQuery, _| state.mvcc.prefix_stats(query);
-        let size = |page: &PrefixStatsPage| page.groups.memory_bytes() + page.continuation.len();
-        let page = self.read_with_admission(&query, scan, read, size).await?;
-        may_read()?;
-        Ok(self.build_reply(self.revision(), page.map_err(|error| self.handle_read_error(error))?))
-    }
-
-    /// Writes a key.
-    pub(crate) async fn handle_put(&self, caller: &Caller, put: Put) -> Result<Reply<PutReply>, ApiError> {
-        let outcome = self.write_as_caller(caller, Command::Put(put)).await?;
-        match map_command_error(outcome.result)? {
-            Effect::Put(reply) => Ok(self.build_reply(outcome.revision, reply)),
-            _ => Err(unexpected_outcome()),
-        }
-    }
-
-    /// Deletes a range.
-    pub(crate) async fn handle_delete_range(
-        &self,
-        caller: &Caller,
-        delete: DeleteRange,
-    ) -> Result<Reply<DeleteReply>, ApiError> {
-        let outcome = self.write_as_caller(caller, Command::DeleteRange(delete)).await?;
-        match map_command_error(outcome.result)? {
-            Effect::DeleteRange(reply) => Ok(self.build_reply(outcome.revision, reply)),
-            _ => Err(unexpected_outcome()),
-        }
-    }
-
-    /// Executes a transaction.
-    pub(crate) async fn handle_txn(
-        &self,
-        caller: &Caller,
-        mut txn: Txn,
-        serializable_reads: bool,
-    ) -> Result<Reply<TxnReply>, ApiError> {
-        complete_sort_orders(&mut txn);
-        if txn.is_read_only() {
-            let timer = self.metrics.work.durations.start_request("ReadonlyTxn");
-            let consistency =
-                if serializable_reads { Consistency::Serializable } else { Consistency::Linearizable };
-            self.wait_for_consistency(consistency).await?;
-            for _ in 0..AUTH_ATTEMPTS_MAX {
-                let authorization = self.node.authorize(caller)?;
-                authorize_txn(&authorization.permissions, &self.node.state.load().leases, &txn)
-                    .map_err(auth_error)?;
-                set_request_key_prefix(first_txn_key(&txn));
-                let cost = read_cached_or_blocking(&self.node, &txn, ReadCost::for_txn).await?;
-                let read =
-                    |state: &ReplicatedState, txn: &Txn, bytes_max| state.mvcc.read_txn(txn, bytes_max);
-                let found =
-                    self.read_with_admission(&txn, cost, read, |(_, reply)| txn_reply_bytes(reply)).await?;
-                if self.node.is_authorization_current(&authorization) {
-                    let (revision, reply) = found.map_err(|error| self.handle_read_error(error))?;
-                    self.metrics.operations.count_read_txn(&reply);
-                    timer.record_success(Instant::now());
-                    return Ok(self.build_reply(revision, reply));
-                }
-            }
-            return Err(ApiError::AuthOldRevision);
-        }
-        let outcome = self.write_as_caller(caller, Command::Txn(txn)).await?;
-        match map_command_error(outcome.result)? {
-            Effect::Txn(reply) => Ok(self.build_reply(outcome.revision, reply)),
-            _ => Err(unexpected_outcome()),
-        }
-    }
-
-    /// Compacts the history.
-    pub(crate) async fn handle_compact(
-        &self,
-        caller: &Caller,
-        compact: Compact,
-    ) -> Result<Reply<()>, ApiError> {
-        let outcome = self.write_as_caller(caller, Command::Compact(compact.revision)).await?;
-        map_command_error(outcome.result)?;
-        if compact.physical
-            && let Some(revision) = Revision::from_wire(compact.revision)
-        {
-            let _demand = self.watch_queue.history_demands.register_compaction();
-            tokio::select! {
-                () = self.node.shared.wait_physical_compaction(revision) => {}
-                _ = self.node.shared.wait_stop_reason() => return Err(ApiError::Stopped),
-            }
-        }
-        Ok(self.build_reply(outcome.revision, ()))
-    }
-
-    /// Hashes the whole keyspace.
-    pub(crate) async fn hash_keyspace(&self) -> Result<Reply<u32>, ApiError> {
-        let began = Instant::now();
-        let hash = read_blocking(&self.node, QueueKind::Scans, |replicated| replicated.mvcc.hash())
-            .await?
-            .map_err(|error| self.handle_read_error(error))?;
-        self.metrics.work.hash.record(began.elapsed());
-        Ok(self.build_reply(self.revision(), hash))
-    }
-
-    /// Hashes the history up to a revision.
-    pub(crate) async fn hash_history(&self, revision: Option<Revision>) -> Result<Reply<KvHash>, ApiError> {
-        let began = Instant::now();
-        let hash =
-            read_blocking(&self.node, QueueKind::Scans, move |replicated| replicated.mvcc.hash_kv(revision))
-                .await?
-                .map_err(|error| self.handle_read_error(error))?;
-        self.metrics.work.hash_kv.record(began.elapsed());
-        let body = KvHash { hash: hash.hash, compacted: hash.compacted, revision: hash.revision };
-        Ok(self.build_reply(self.revision(), body))
-    }
-
-    /// Lists, raises or disarms alarms.
-    pub(crate) async fn handle_alarm(
-        &self,
-        caller: &Caller,
-        action: AlarmAction,
-    ) -> Result<Reply<Vec<Alarm>>, ApiError> {
-        let (raise, alarm) = match action {
-            AlarmAction::Get(kind) => {
-                self.node.require_user(caller)?;
-                let timer = self.metrics.work.durations.start_request("Alarm");
-                self.wait_until_caught_up(Consistency::Linearizable).await?;
-                timer.record_success(Instant::now());
-                let mut alarms = self.node.state.load().alarms.list();
-                alarms.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
-                return Ok(self.build_reply(self.revision(), alarms));
-            }
-            AlarmAction::Raise(alarm) => (true, alarm),
-            AlarmAction::Lower(alarm) => (false, alarm),
-        };
-        let command = Command::Alarm { raise, member: alarm.member, kind: alarm.kind };
-        self.require_root_of_either_api(caller).await?;
-        let outcome = self.write(WriteOrigin::Operator(caller), command, ProposalKind::Normal).await?;
-        match map_command_error(outcome.result)? {
-            Effect::Alarms(alarms) => Ok(self.build_reply(outcome.revision, alarms)),
-            _ => Err(unexpected_outcome()),
-        }
     }
 }

@@ -2,7 +2,8 @@
 
 use std::time::Duration;
 
-use api::{ApiError, Caller, Consistency, GrantedLease, LeaseStatus, Reply};
+use api::{ApiError, Caller, Consistency, GrantedLease, LeaseApi, LeaseStatus, Reply};
+use async_trait::async_trait;
 use auth::Permissions;
 use command::{Command, Effect, Revocation};
 use lease::Leases;
@@ -20,14 +21,15 @@ use crate::state::ticket::ConfirmedLeader;
 /// The pause before asking again if the leader had no answer yet.
 const RETRY_PAUSE: Duration = Duration::from_millis(20);
 
-impl Member {
-    /// Grants a lease.
-    pub(crate) async fn grant_lease(
+#[async_trait]
+impl LeaseApi for Member {
+    async fn lease_grant(
         &self,
         caller: &Caller,
         id: LeaseId,
         ttl: i64,
     ) -> Result<Reply<GrantedLease>, ApiError> {
+        self.begin_call(caller).await?;
         let id = if id.is_some() { id } else { random_lease_id() };
         let ttl = ttl.max(self.min_lease_ttl());
         let outcome = self.write_as_caller(caller, Command::GrantLease { id, ttl }).await?;
@@ -39,8 +41,8 @@ impl Member {
         }
     }
 
-    /// Revokes a lease, whatever time it has left.
-    pub(crate) async fn revoke_lease(&self, caller: &Caller, id: LeaseId) -> Result<Reply<()>, ApiError> {
+    async fn lease_revoke(&self, caller: &Caller, id: LeaseId) -> Result<Reply<()>, ApiError> {
+        self.begin_call(caller).await?;
         let command = Command::RevokeLeases(vec![Revocation { id, born: None }]);
         let outcome = self.write_as_caller(caller, command).await?;
         match map_command_error(outcome.result)? {
@@ -49,30 +51,12 @@ impl Member {
         }
     }
 
-    /// Lists all leases.
-    pub(crate) async fn list_leases(&self, caller: &Caller) -> Result<Reply<Vec<LeaseId>>, ApiError> {
-        self.node.require_user(caller)?;
-        self.wait_for_consistency(Consistency::Linearizable).await?;
-        // The id, and its encoding.
-        let bytes = self.node.state.load().leases.len() * 3 * size_of::<LeaseId>();
-        reserve_response_memory(bytes).await?;
-        // A user must be allowed to read every key that is attached to any lease. The TTLs of bridged keys hide no lease of v3.
-        if self.node.guarded_bridge().is_none() {
-            self.authorize_lease_keys(caller, |permissions, leases| {
-                leases.all_attached_keys_match(|key| permissions.can_read_key(key))
-            })?;
-        }
-        let mut ids = self.node.state.load().leases.ids();
-        self.node.leader_leases.sort_by_time_left(&mut ids);
-        Ok(self.build_reply(self.revision(), ids))
-    }
-
-    /// Renews leases for their whole TTL. It does not wait for those on which an entry is pending, whose answer is `None`.
-    pub(crate) async fn keep_alive(
+    async fn lease_keep_alive(
         &self,
         caller: &Caller,
-        ids: &[LeaseId],
+        ids: Vec<LeaseId>,
     ) -> Result<Reply<Vec<Option<i64>>>, ApiError> {
+        self.begin_call(caller).await?;
         self.node.require_user(caller)?;
         self.authorize_lease_keys(caller, |permissions, leases| {
             ids.iter().all(|id| permissions.can_write_all(|from| leases.seek_key(*id, from)))
@@ -94,13 +78,13 @@ impl Member {
         Ok(self.build_reply(self.revision(), times))
     }
 
-    /// Returns the state of a lease: its keys as this member knows them, and its remaining time from the leader.
-    pub(crate) async fn time_to_live(
+    async fn lease_time_to_live(
         &self,
         caller: &Caller,
         id: LeaseId,
         keys: bool,
     ) -> Result<Reply<LeaseStatus>, ApiError> {
+        self.begin_call(caller).await?;
         self.node.require_user(caller)?;
         let leaderless = |error| {
             // Distinguishes the same cases as etcd.
@@ -131,6 +115,26 @@ impl Member {
         Ok(self.build_reply(self.revision(), status))
     }
 
+    async fn leases(&self, caller: &Caller) -> Result<Reply<Vec<LeaseId>>, ApiError> {
+        self.begin_call(caller).await?;
+        self.node.require_user(caller)?;
+        self.wait_for_consistency(Consistency::Linearizable).await?;
+        // The id, and its encoding.
+        let bytes = self.node.state.load().leases.len() * 3 * size_of::<LeaseId>();
+        reserve_response_memory(bytes).await?;
+        // A user must be allowed to read every key that is attached to any lease. The TTLs of bridged keys hide no lease of v3.
+        if self.node.guarded_bridge().is_none() {
+            self.authorize_lease_keys(caller, |permissions, leases| {
+                leases.all_attached_keys_match(|key| permissions.can_read_key(key))
+            })?;
+        }
+        let mut ids = self.node.state.load().leases.ids();
+        self.node.leader_leases.sort_by_time_left(&mut ids);
+        Ok(self.build_reply(self.revision(), ids))
+    }
+}
+
+impl Member {
     /// Checks the caller's permissions for keys of leases. Root has all permissions, so no key is checked.
     fn authorize_lease_keys(
         &self,

@@ -1,13 +1,129 @@
-//! Requests for defragmentations and snapshots.
+//! The calls with which an operator inspects and maintains a member: status, alarms, hashes, snapshots and defragmentation.
 
-use api::{ApiError, SnapshotStream};
-use types::MemberId;
+use std::time::Instant;
+
+use admission::QueueKind;
+use api::{
+    AlarmAction, ApiError, Caller, ClusterEvent, Consistency, Downgrade, KvHash, MaintenanceApi, Reply,
+    SnapshotStream, Status,
+};
+use async_trait::async_trait;
+use command::{Command, Effect};
+use consensus::ProposalKind;
+use types::{Alarm, HistoryId, MemberId, Revision};
 
 use crate::member::Member;
+use crate::service::admission_control::read_blocking;
+use crate::service::error::{map_command_error, unexpected_outcome};
+use crate::service::write_checks::WriteOrigin;
 
-impl Member {
-    /// Defragments the database, and waits until that is done. It continues if the caller stops waiting.
-    pub(crate) async fn run_defragment(&self) -> Result<(), ApiError> {
+#[async_trait]
+impl MaintenanceApi for Member {
+    async fn status(&self, caller: &Caller) -> Result<Reply<Status>, ApiError> {
+        self.begin_user_call(caller).await?;
+        let shared = &self.node.shared;
+        let leader = shared.leader();
+        let mut errors = Vec::new();
+        if let Some(reason) = self.lost_directory_advice() {
+            errors.push(reason);
+        } else if leader == MemberId(0) {
+            errors.push(ApiError::NoLeader.text().to_owned());
+        }
+        let replicated = self.node.state.load_full();
+        let body = Status {
+            db_bytes_in_use: replicated.store.db_size_in_use_bytes(),
+            db_bytes: replicated.store.db_size_bytes(),
+            leader,
+            raft_index: shared.commit_index(),
+            raft_term: shared.term(),
+            raft_applied_index: shared.applied_index(),
+            errors,
+            alarms: replicated.alarms.list(),
+            learner: replicated.members.is_learner(self.id),
+            db_bytes_quota: self.node.quota.bytes().unwrap_or(0),
+        };
+        Ok(self.build_reply(self.revision(), body))
+    }
+
+    async fn history_id(&self, caller: &Caller) -> Result<Reply<Option<HistoryId>>, ApiError> {
+        self.begin_user_call(caller).await?;
+        let id = match self.node.state.load().history() {
+            Some(types::HistoryState::Named(id, _)) => Some(id),
+            _ => None,
+        };
+        Ok(self.build_reply(self.revision(), id))
+    }
+
+    async fn recent_events(&self, caller: &Caller) -> Result<Vec<ClusterEvent>, ApiError> {
+        self.begin_user_call(caller).await?;
+        Ok(self.node.events.lock().newest_first())
+    }
+
+    async fn alarm(&self, caller: &Caller, action: AlarmAction) -> Result<Reply<Vec<Alarm>>, ApiError> {
+        self.begin_call(caller).await?;
+        let (raise, alarm) = match action {
+            AlarmAction::Get(kind) => {
+                self.node.require_user(caller)?;
+                let timer = self.metrics.work.durations.start_request("Alarm");
+                self.wait_until_caught_up(Consistency::Linearizable).await?;
+                timer.record_success(Instant::now());
+                let mut alarms = self.node.state.load().alarms.list();
+                alarms.retain(|alarm| kind.is_none_or(|kind| alarm.kind == kind));
+                return Ok(self.build_reply(self.revision(), alarms));
+            }
+            AlarmAction::Raise(alarm) => (true, alarm),
+            AlarmAction::Lower(alarm) => (false, alarm),
+        };
+        let command = Command::Alarm { raise, member: alarm.member, kind: alarm.kind };
+        self.require_root_of_either_api(caller).await?;
+        let outcome = self.write(WriteOrigin::Operator(caller), command, ProposalKind::Normal).await?;
+        match map_command_error(outcome.result)? {
+            Effect::Alarms(alarms) => Ok(self.build_reply(outcome.revision, alarms)),
+            _ => Err(unexpected_outcome()),
+        }
+    }
+
+    async fn hash(&self, caller: &Caller) -> Result<Reply<u32>, ApiError> {
+        self.begin_root_call(caller).await?;
+        let began = Instant::now();
+        let hash = read_blocking(&self.node, QueueKind::Scans, |replicated| replicated.mvcc.hash())
+            .await?
+            .map_err(|error| self.handle_read_error(error))?;
+        self.metrics.work.hash.record(began.elapsed());
+        Ok(self.build_reply(self.revision(), hash))
+    }
+
+    async fn hash_kv(&self, caller: &Caller, revision: Option<Revision>) -> Result<Reply<KvHash>, ApiError> {
+        self.begin_root_call(caller).await?;
+        let began = Instant::now();
+        let hash =
+            read_blocking(&self.node, QueueKind::Scans, move |replicated| replicated.mvcc.hash_kv(revision))
+                .await?
+                .map_err(|error| self.handle_read_error(error))?;
+        self.metrics.work.hash_kv.record(began.elapsed());
+        let body = KvHash { hash: hash.hash, compacted: hash.compacted, revision: hash.revision };
+        Ok(self.build_reply(self.revision(), body))
+    }
+
+    async fn snapshot(&self, caller: &Caller) -> Result<Box<dyn SnapshotStream>, ApiError> {
+        self.begin_call(caller).await?;
+        self.require_root_of_either_api(caller).await?;
+        if self.node.shared.is_unreadable() {
+            return Err(ApiError::Stopped);
+        }
+        // With a full disk, this member may have stopped accepting entries long ago. Without a leader, there may be no
+        // better copy than its own.
+        let has_leader = || self.node.shared.leader() != MemberId(0);
+        if self.node.disk.is_low() && has_leader() && self.read_index().await.is_err() && has_leader() {
+            let reason = "kvorum: this member lacks recent writes, because its disk is full: save the snapshot from the leader";
+            return Err(ApiError::Internal(reason.to_owned()));
+        }
+        let (dir, header) = (self.outgoing_snapshots.dir(), self.response_header(self.revision()));
+        self.exporter.start_export(&self.node, dir, header, self.metrics.backend_snapshot.clone()).await
+    }
+
+    async fn defragment(&self, caller: &Caller) -> Result<(), ApiError> {
+        self.begin_root_call(caller).await?;
         let shared = &self.node.shared;
         if shared.has_failed_or_was_removed() {
             return Err(ApiError::Stopped);
@@ -22,19 +138,8 @@ impl Member {
         }
     }
 
-    /// Starts a snapshot of the current state.
-    pub(crate) async fn export_snapshot(&self) -> Result<Box<dyn SnapshotStream>, ApiError> {
-        if self.node.shared.is_unreadable() {
-            return Err(ApiError::Stopped);
-        }
-        // With a full disk, this member may have stopped accepting entries long ago. Without a leader, there may be no
-        // better copy than its own.
-        let has_leader = || self.node.shared.leader() != MemberId(0);
-        if self.node.disk.is_low() && has_leader() && self.read_index().await.is_err() && has_leader() {
-            let reason = "kvorum: this member lacks recent writes, because its disk is full: save the snapshot from the leader";
-            return Err(ApiError::Internal(reason.to_owned()));
-        }
-        let (dir, header) = (self.outgoing_snapshots.dir(), self.response_header(self.revision()));
-        self.exporter.start_export(&self.node, dir, header, self.metrics.backend_snapshot.clone()).await
+    async fn downgrade(&self, caller: &Caller, action: Downgrade) -> Result<Reply<String>, ApiError> {
+        self.begin_root_call(caller).await?;
+        self.handle_downgrade(&action)
     }
 }

@@ -1,17 +1,19 @@
 //! The handlers of requests, from clients and from other members.
+//!
+//! Each trait of [`api::Member`] is implemented in the file of its subject.
 
 pub(crate) mod admission_control;
 pub(crate) mod auth;
+mod authorize;
 pub(crate) mod cluster;
 pub(crate) mod downgrade;
 pub(crate) mod error;
 pub(crate) mod join;
 pub(crate) mod kv;
 pub(crate) mod lease;
+mod lock;
 mod loopback_check;
 pub(crate) mod maintenance;
-pub(crate) mod member_api;
-mod member_reports;
 pub(crate) mod metrics;
 pub(crate) mod peer;
 pub(crate) mod propose;
@@ -19,11 +21,10 @@ pub(crate) mod range_stream;
 pub(crate) mod read;
 mod records;
 pub(crate) mod sites;
-mod stats;
+mod status;
 pub(crate) mod v2;
-pub(crate) mod v2_auth;
-pub(crate) mod v2_bridge;
-mod v2_v3_users;
 pub(crate) mod watch;
 pub(crate) mod watch_auth;
 mod write_checks;
+
+impl api::Member for crate::member::Member {}

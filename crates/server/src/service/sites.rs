@@ -1,12 +1,12 @@
-//! The requests that list the sites, and make another one the active site. The leader then moves the votes (`tasks::sites`).
+//! The request that makes another site the active one. The leader then moves the votes (`tasks::sites`).
 
 use std::time::{Duration, Instant};
 
-use api::{ApiError, Caller, Consistency, Header, Reply};
+use api::{ApiError, Caller, Header};
 use command::{CommandError, SiteChange};
 use consensus::ProposalKind;
 use members::{SiteRefusal, check_site_hashes, check_site_promotion};
-use types::{Revision, SiteName, SiteSurvey};
+use types::{Revision, SiteName};
 
 use crate::member::Member;
 use crate::service::error::map_command_error;
@@ -23,12 +23,6 @@ const HASH_TIMEOUT: Duration = Duration::from_secs(30);
 const HASHED_BYTES_PER_SECOND: u64 = 16 << 20;
 
 impl Member {
-    /// Lists the sites.
-    pub(crate) async fn list_sites(&self, consistency: Consistency) -> Result<Reply<SiteSurvey>, ApiError> {
-        self.wait_until_caught_up(consistency).await?;
-        Ok(self.build_reply(Revision::default(), survey(&self.node).await))
-    }
-
     /// Makes `site` the active site, if all its members are current, and have the voters' data.
     pub(crate) async fn activate_site(
         &self,

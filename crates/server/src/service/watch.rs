@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::task::{Context, Poll, ready};
 use std::time::Instant;
 
-use api::{ApiError, Caller, Header, WatchBody, WatchReply, WatchStream};
+use api::{ApiError, Caller, Header, WatchApi, WatchBody, WatchReply, WatchStream};
 use mvcc::ReadError;
 use tokio::sync::Semaphore;
 use types::{ClusterId, MemberId, SharedEvent, WatchId, WatchSpec};
@@ -19,7 +19,7 @@ use crate::service::watch_auth::{WatchAuthorizer, cancel_reason};
 use crate::watch::dispatcher::{DispatcherMessage, MESSAGES_MAX, WatchDispatcher, WatchStreamHandle};
 
 /// A stream of watches.
-pub(crate) struct MemberWatchStream {
+struct MemberWatchStream {
     watch_queue: Arc<WatchDispatcher>,
     client: Arc<WatchStreamHandle>,
     // Taken from the outbox, but not returned yet.
@@ -34,13 +34,8 @@ pub(crate) struct MemberWatchStream {
     member: MemberId,
 }
 
-impl Member {
-    /// Opens a stream of watches.
-    pub(crate) fn open_watch_stream(
-        &self,
-        caller: Caller,
-        requires_leader: bool,
-    ) -> Result<MemberWatchStream, ApiError> {
+impl WatchApi for Member {
+    fn watch(&self, caller: &Caller, requires_leader: bool) -> Result<Box<dyn WatchStream>, ApiError> {
         let shared = &self.node.shared;
         if shared.has_failed_or_was_removed() {
             return Err(ApiError::Stopped);
@@ -53,22 +48,22 @@ impl Member {
         }
         // Clients open a stream again after this error, but would not repeat the creation of a watch.
         if self.node.authenticator.token_sync.is_pending()
-            && matches!(self.node.identify_caller(&caller), Err(ApiError::TokensPending))
+            && matches!(self.node.identify_caller(caller), Err(ApiError::TokensPending))
         {
             return Err(ApiError::TokensPending);
         }
-        Ok(MemberWatchStream {
+        Ok(Box::new(MemberWatchStream {
             client: self.watch_queue.open_stream(requires_leader)?,
             watch_queue: Arc::clone(&self.watch_queue),
             replies: VecDeque::new(),
             stored: None,
             allows_stored: false,
-            guard: WatchAuthorizer::new(caller, &self.node),
+            guard: WatchAuthorizer::new(caller.clone(), &self.node),
             node: Arc::clone(&self.node),
             operations: Arc::clone(&self.metrics.operations),
             cluster: self.cluster,
             member: self.id,
-        })
+        }))
     }
 }
 

@@ -9,7 +9,7 @@ use types::Revision;
 /// The number of owners that are remembered. If an older one repeats its call, that costs a write.
 const OWNERS_MAX: usize = 1024;
 
-/// See [`api::Member::draining`] and [`api::Member::report_owner`].
+/// See [`api::LockApi::draining`] and [`api::LockApi::report_owner`].
 #[derive(Default)]
 pub(crate) struct LockServiceState {
     is_draining: watch::Sender<bool>,

@@ -269,7 +269,7 @@ impl SharedStatus {
         self.leader() == MemberId(0) && (*self.cut_off.borrow() || self.outdated.load(Ordering::Relaxed))
     }
 
-    /// See [`api::Member::unavailable_reason`].
+    /// See [`api::StatusApi::unavailable_reason`].
     pub(crate) fn unavailable_reason(&self) -> Option<&str> {
         const OUTDATED: &str = "kvorum: this member has no leader, and its peers have other data, as after a restore that it has \
             missed; use another member";

@@ -1,7 +1,7 @@
 //! Tests what reads and writes reserve for their responses.
 
 use admission::{Config, Request, Scheduler};
-use api::{Consistency, Member as _};
+use api::{Caller, Consistency, KvApi as _, StatusApi as _};
 use types::{DeleteRange, Key, KeyRange, Put, RangeQuery, SortOrder};
 
 use super::{TestDisks, put_request, single_member_config};
@@ -26,11 +26,12 @@ async fn reservation_covers_response_despite_wrong_estimate() {
     for number in 0..KEYS * 3 / 2 {
         let key = Key::new(format!("{number:03}").into()).expect("not empty");
         let value = vec![7; if number < KEYS { VALUE_BYTES } else { 0 }];
-        member.put(Put { key, ..put_request("-", value) }).await.expect("written");
+        member.put(Caller::PUBLIC, Put { key, ..put_request("-", value) }).await.expect("written");
     }
     let (all, bytes) = (RangeQuery::new(KeyRange::all()), KEYS * VALUE_BYTES);
     let read = async |query: RangeQuery| {
-        let (reply, reserved) = run_as_request(member.range(query, Consistency::Linearizable)).await;
+        let (reply, reserved) =
+            run_as_request(member.range(Caller::PUBLIC, query, Consistency::Linearizable)).await;
         (reply.expect("read").body.kvs.iter().map(|kv| kv.value.len()).sum::<usize>(), reserved)
     };
     let covers = |(read, reserved): (usize, usize), expected: usize, factor: usize| {
@@ -43,8 +44,10 @@ async fn reservation_covers_response_despite_wrong_estimate() {
     assert_eq!(read(RangeQuery { count_only: true, ..all.clone() }).await, (0, 0));
 
     let before = member.header().revision;
-    let (deleted, reserved) =
-        run_as_request(member.delete_range(DeleteRange { range: KeyRange::all(), prev_kv: true })).await;
+    let (deleted, reserved) = run_as_request(
+        member.delete_range(Caller::PUBLIC, DeleteRange { range: KeyRange::all(), prev_kv: true }),
+    )
+    .await;
     covers(
         (deleted.expect("deleted").body.prev_kvs.iter().map(|kv| kv.value.len()).sum(), reserved),
         bytes,

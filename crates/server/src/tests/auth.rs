@@ -12,8 +12,7 @@ pub(super) async fn auth_request(
     caller: &Caller,
     request: AuthRequest,
 ) -> Result<AuthReply, ApiError> {
-    let as_caller = Arc::clone(member).for_caller(caller.clone());
-    as_caller.auth(request).await.map(|reply| reply.body)
+    member.auth(caller, request, None).await.map(|reply| reply.body)
 }
 
 pub(super) async fn sign_in(member: &Arc<Member>, name: &str) -> Caller {
@@ -85,9 +84,8 @@ fn put_request(key: &'static str, lease: LeaseId) -> Put {
 async fn requests_are_authorized_by_the_callers_roles() {
     let (_disks, member, root) = member_with_auth().await;
     let alice = sign_in(&member, "alice").await;
-    let put = |caller: &Caller, key| {
-        let as_caller = Arc::clone(&member).for_caller(caller.clone());
-        async move { as_caller.put(put_request(key, LeaseId::NONE)).await.map(|reply| reply.body) }
+    let put = async |caller: &Caller, key| {
+        member.put(caller, put_request(key, LeaseId::NONE)).await.map(|reply| reply.body)
     };
     assert_eq!(put(&alice, "a1").await, Ok(PutReply::default()));
     assert_eq!(put(&alice, "x").await, Err(ApiError::PermissionDenied));
@@ -102,16 +100,18 @@ async fn requests_are_authorized_by_the_callers_roles() {
     assert_eq!(put(&by_name("nobody"), "a1").await, Err(ApiError::PermissionDenied));
     let both = Caller { peer_name: Some("root".into()), ..alice.clone() };
     assert_eq!(put(&both, "x").await, Err(ApiError::PermissionDenied));
-    // Requests to the member itself are unauthenticated.
-    assert_eq!(member.put(put_request("a1", LeaseId::NONE)).await.map(drop), Err(ApiError::UserEmpty));
+    // The public caller has no credentials.
+    assert_eq!(
+        member.put(Caller::PUBLIC, put_request("a1", LeaseId::NONE)).await.map(drop),
+        Err(ApiError::UserEmpty)
+    );
     let query = || RangeQuery::new(KeyRange::single(static_key("x")));
-    let read = member.range(query(), Consistency::Linearizable).await.map(drop);
+    let read = member.range(Caller::PUBLIC, query(), Consistency::Linearizable).await.map(drop);
     assert_eq!(read, Err(ApiError::UserEmpty));
-    let as_caller = Arc::clone(&member).for_caller(alice.clone());
-    assert!(as_caller.range(query(), Consistency::Serializable).await.is_ok());
+    assert!(member.range(&alice, query(), Consistency::Serializable).await.is_ok());
     let all = RangeQuery::new(KeyRange::all());
     assert_eq!(
-        as_caller.range(all, Consistency::Serializable).await.map(drop),
+        member.range(&alice, all, Consistency::Serializable).await.map(drop),
         Err(ApiError::PermissionDenied)
     );
     let wrong = AuthRequest::Authenticate { name: "alice".into(), password: Secret::new("x") };
@@ -132,36 +132,49 @@ async fn requests_are_authorized_by_the_callers_roles() {
 async fn cve_2023_32082_lease_keys_need_read_permission() {
     let (_disks, member, root) = member_with_auth().await;
     let alice = sign_in(&member, "alice").await;
-    let as_caller = |caller: &Caller| Arc::clone(&member).for_caller(caller.clone());
-    let (root, alice) = (as_caller(&root), as_caller(&alice));
-    let anonymous = as_caller(&Caller::default());
-    let secret = root.lease_grant(LeaseId::NONE, 100).await.expect("granted").body.id;
-    root.put(put_request("secret", secret)).await.expect("written");
-    let own = alice.lease_grant(LeaseId::NONE, 100).await.expect("granted").body.id;
-    alice.put(put_request("a1", own)).await.expect("written");
-    assert_eq!(alice.lease_time_to_live(secret, true).await.map(drop), Err(ApiError::PermissionDenied));
-    assert!(alice.lease_time_to_live(secret, false).await.is_ok());
-    assert_eq!(alice.lease_time_to_live(own, true).await.expect("her own").body.keys, ["a1"]);
-    assert_eq!(alice.lease_keep_alive(vec![secret]).await.map(drop), Err(ApiError::PermissionDenied));
-    assert_eq!(alice.lease_keep_alive(vec![own]).await.expect("her own").body, [Some(100)]);
-    assert_eq!(alice.lease_revoke(secret).await.map(drop), Err(ApiError::PermissionDenied));
-    assert_eq!(alice.leases().await.map(drop), Err(ApiError::PermissionDenied));
-    assert_eq!(root.leases().await.expect("root").body.len(), 2);
-    assert_eq!(alice.put(put_request("a2", secret)).await.map(drop), Err(ApiError::PermissionDenied));
-    assert_eq!(anonymous.lease_grant(LeaseId::NONE, 100).await.map(drop), Err(ApiError::UserEmpty));
-    assert_eq!(anonymous.lease_revoke(own).await.map(drop), Err(ApiError::UserEmpty));
-    assert_eq!(anonymous.lease_time_to_live(own, false).await.map(drop), Err(ApiError::UserEmpty));
-    assert_eq!(anonymous.members(Consistency::Serializable).await.map(drop), Err(ApiError::UserEmpty));
-    assert_eq!(anonymous.status().await.map(drop), Err(ApiError::UserEmpty));
+    let anonymous = Caller::default();
+    let secret = member.lease_grant(&root, LeaseId::NONE, 100).await.expect("granted").body.id;
+    member.put(&root, put_request("secret", secret)).await.expect("written");
+    let own = member.lease_grant(&alice, LeaseId::NONE, 100).await.expect("granted").body.id;
+    member.put(&alice, put_request("a1", own)).await.expect("written");
     assert_eq!(
-        alice.compact(Compact { revision: 2, physical: false }).await.map(drop),
+        member.lease_time_to_live(&alice, secret, true).await.map(drop),
         Err(ApiError::PermissionDenied)
     );
-    assert_eq!(alice.snapshot().await.map(drop), Err(ApiError::PermissionDenied));
-    assert_eq!(alice.hash_kv(None).await.map(drop), Err(ApiError::PermissionDenied));
-    assert_eq!(alice.defragment().await, Err(ApiError::PermissionDenied));
-    assert!(alice.status().await.is_ok() && alice.members(Consistency::Serializable).await.is_ok());
-    alice.lease_revoke(own).await.expect("her own");
+    assert!(member.lease_time_to_live(&alice, secret, false).await.is_ok());
+    assert_eq!(member.lease_time_to_live(&alice, own, true).await.expect("her own").body.keys, ["a1"]);
+    assert_eq!(
+        member.lease_keep_alive(&alice, vec![secret]).await.map(drop),
+        Err(ApiError::PermissionDenied)
+    );
+    assert_eq!(member.lease_keep_alive(&alice, vec![own]).await.expect("her own").body, [Some(100)]);
+    assert_eq!(member.lease_revoke(&alice, secret).await.map(drop), Err(ApiError::PermissionDenied));
+    assert_eq!(member.leases(&alice).await.map(drop), Err(ApiError::PermissionDenied));
+    assert_eq!(member.leases(&root).await.expect("root").body.len(), 2);
+    assert_eq!(
+        member.put(&alice, put_request("a2", secret)).await.map(drop),
+        Err(ApiError::PermissionDenied)
+    );
+    assert_eq!(member.lease_grant(&anonymous, LeaseId::NONE, 100).await.map(drop), Err(ApiError::UserEmpty));
+    assert_eq!(member.lease_revoke(&anonymous, own).await.map(drop), Err(ApiError::UserEmpty));
+    assert_eq!(member.lease_time_to_live(&anonymous, own, false).await.map(drop), Err(ApiError::UserEmpty));
+    assert_eq!(
+        member.members(&anonymous, Consistency::Serializable).await.map(drop),
+        Err(ApiError::UserEmpty)
+    );
+    assert_eq!(member.status(&anonymous).await.map(drop), Err(ApiError::UserEmpty));
+    assert_eq!(
+        member.compact(&alice, Compact { revision: 2, physical: false }).await.map(drop),
+        Err(ApiError::PermissionDenied)
+    );
+    assert_eq!(member.snapshot(&alice).await.map(drop), Err(ApiError::PermissionDenied));
+    assert_eq!(member.hash_kv(&alice, None).await.map(drop), Err(ApiError::PermissionDenied));
+    assert_eq!(member.defragment(&alice).await, Err(ApiError::PermissionDenied));
+    assert!(
+        member.status(&alice).await.is_ok()
+            && member.members(&alice, Consistency::Serializable).await.is_ok()
+    );
+    member.lease_revoke(&alice, own).await.expect("her own");
 }
 
 // GHSA-xg4h-6gfc-h4m8: a permission for one key does not include the keys after it.
@@ -169,8 +182,7 @@ async fn cve_2023_32082_lease_keys_need_read_permission() {
 async fn ghsa_xg4h_6gfc_h4m8_watch_needs_lasting_read_permission() {
     let (_disks, member, root) = member_with_auth().await;
     let alice = sign_in(&member, "alice").await;
-    let alice = Arc::clone(&member).for_caller(alice);
-    let mut stream = alice.watch(false).expect("opened");
+    let mut stream = member.watch(&alice, false).expect("opened");
     stream.create(watch_spec(KeyRange { start: "x".into(), end: types::RangeEnd::Unbounded }, None));
     let reply = stream.next().await.expect("an answer");
     let denied = "rpc error: code = PermissionDenied desc = etcdserver: permission denied";
@@ -180,16 +192,15 @@ async fn ghsa_xg4h_6gfc_h4m8_watch_needs_lasting_read_permission() {
     for _ in 0..2 {
         assert!(matches!(stream.next().await.expect("an answer").body, WatchBody::Created));
     }
-    let as_root = Arc::clone(&member).for_caller(root.clone());
-    as_root.put(put_request("a1", LeaseId::NONE)).await.expect("written");
+    member.put(&root, put_request("a1", LeaseId::NONE)).await.expect("written");
     assert!(matches!(stream.next().await.expect("an event").body, WatchBody::Events { .. }));
     let revoke =
         AuthRequest::RoleRevokePermission { role: "r".into(), key: "a".into(), range_end: "b".into() };
     auth_request(&member, &root, revoke).await.expect("it was granted");
-    as_root.put(put_request("a1", LeaseId::NONE)).await.expect("written");
+    member.put(&root, put_request("a1", LeaseId::NONE)).await.expect("written");
     let reply = stream.next().await.expect("an answer");
     assert!(matches!(&reply.body, WatchBody::Canceled { reason, .. } if reason == denied), "{reply:?}");
-    as_root.put(put_request("x", LeaseId::NONE)).await.expect("written");
+    member.put(&root, put_request("x", LeaseId::NONE)).await.expect("written");
     let reply = stream.next().await.expect("the other watch continues");
     assert!(
         matches!(&reply.body, WatchBody::Events { events, .. } if events[0].event.kv.key == "x"),
@@ -209,8 +220,7 @@ async fn password_change_ends_tokens_and_watches() {
             ApiError::AuthOldRevision
         };
         let (_disks, member, stolen) = member_with_token_provider(tokens).await;
-        let thief = Arc::clone(&member).for_caller(stolen.clone());
-        let mut stream = thief.watch(false).expect("opened");
+        let mut stream = member.watch(&stolen, false).expect("opened");
         stream.create(watch_spec(KeyRange::all(), None));
         assert!(matches!(stream.next().await.expect("an answer").body, WatchBody::Created));
         let change = |password| AuthRequest::UserChangePassword {
@@ -220,9 +230,9 @@ async fn password_change_ends_tokens_and_watches() {
         auth_request(&member, &stolen, change("another password")).await.expect("root may");
         auth_request(&member, &stolen, change("root-password")).await.expect_err("the token is invalid");
         assert_eq!(auth_request(&member, &stolen, AuthRequest::Disable).await, Err(gone.clone()));
-        assert_eq!(thief.lease_grant(LeaseId::NONE, 100).await.map(drop), Err(gone.clone()));
-        assert_eq!(thief.members(Consistency::Serializable).await.map(drop), Err(gone.clone()));
-        assert_eq!(thief.snapshot().await.map(drop), Err(gone));
+        assert_eq!(member.lease_grant(&stolen, LeaseId::NONE, 100).await.map(drop), Err(gone.clone()));
+        assert_eq!(member.members(&stolen, Consistency::Serializable).await.map(drop), Err(gone.clone()));
+        assert_eq!(member.snapshot(&stolen).await.map(drop), Err(gone));
         let reply = stream.next().await.expect("an answer");
         assert!(matches!(&reply.body, WatchBody::Canceled { .. }), "the watch continues: {reply:?}");
     }
@@ -235,14 +245,13 @@ async fn unauthorized_writes_do_not_enter_the_log() {
     let committed = || member.node.shared.commit_index();
     let before = committed();
     for caller in [&Caller::default(), &alice] {
-        let as_caller = Arc::clone(&member).for_caller(caller.clone());
         for _ in 0..10 {
-            as_caller.put(put_request("x", LeaseId::NONE)).await.expect_err("not permitted");
+            member.put(caller, put_request("x", LeaseId::NONE)).await.expect_err("not permitted");
         }
         auth_request(&member, caller, AuthRequest::Disable).await.expect_err("not permitted");
     }
     assert_eq!(committed(), before);
-    Arc::clone(&member).for_caller(root).put(put_request("x", LeaseId::NONE)).await.expect("root may");
+    member.put(&root, put_request("x", LeaseId::NONE)).await.expect("root may");
     assert!(committed() > before);
 }
 
@@ -258,14 +267,16 @@ async fn login_timing_does_not_reveal_user_existence() {
         AuthRequest::UserGrantRole { user: "root".into(), role: "root".into() },
         AuthRequest::Enable,
     ] {
-        member.auth(request).await.expect("legal");
+        member.auth(Caller::PUBLIC, request, None).await.expect("legal");
     }
     let quickest = async |name: &str| {
         let mut quickest = Duration::MAX;
         for number in 0..3 {
             let password = Secret::new(format!("wrong {number}"));
             let began = Instant::now();
-            let refused = member.auth(AuthRequest::Authenticate { name: name.into(), password }).await;
+            let refused = member
+                .auth(Caller::PUBLIC, AuthRequest::Authenticate { name: name.into(), password }, None)
+                .await;
             assert_eq!(refused.map(drop), Err(ApiError::AuthFailed));
             quickest = quickest.min(began.elapsed());
         }
@@ -280,7 +291,7 @@ async fn login_timing_does_not_reveal_user_existence() {
 async fn enabling_auth_ends_unauthenticated_watches() {
     let disks = TestDisks::new();
     let member = disks.start_member(&single_member_config()).await;
-    let mut stream = Arc::clone(&member).for_caller(Caller::default()).watch(false).expect("opened");
+    let mut stream = member.watch(&Caller::default(), false).expect("opened");
     stream.create(watch_spec(KeyRange::all(), None));
     assert!(matches!(stream.next().await.expect("an answer").body, WatchBody::Created));
     let password = Some(Secret::new("root-password"));
@@ -289,7 +300,7 @@ async fn enabling_auth_ends_unauthenticated_watches() {
         AuthRequest::UserGrantRole { user: "root".into(), role: "root".into() },
         AuthRequest::Enable,
     ] {
-        member.auth(request).await.expect("legal");
+        member.auth(Caller::PUBLIC, request, None).await.expect("legal");
     }
     assert_eq!(stream.next().await.map(drop), Err(ApiError::UserEmpty));
 }
@@ -297,41 +308,42 @@ async fn enabling_auth_ends_unauthenticated_watches() {
 #[tokio::test]
 async fn maintenance_calls_need_root_and_status_needs_a_user() {
     let (_disks, member, root) = member_with_auth().await;
-    let as_caller = |caller: Caller| Arc::clone(&member).for_caller(caller);
-    let errors = async |view: &dyn api::Member| {
+    let errors = async |caller: &Caller| {
         let for_root = [
-            view.hash().await.err(),
-            view.hash_kv(None).await.err(),
-            view.move_leader(MEMBER).await.err(),
-            view.defragment().await.err(),
-            view.downgrade(api::Downgrade::Cancel).await.err(),
+            member.hash(caller).await.err(),
+            member.hash_kv(caller, None).await.err(),
+            member.move_leader(caller, MEMBER).await.err(),
+            member.defragment(caller).await.err(),
+            member.downgrade(caller, api::Downgrade::Cancel).await.err(),
         ];
         (
             for_root.to_vec(),
-            vec![view.status().await.err(), view.members(Consistency::Serializable).await.err()],
+            vec![
+                member.status(caller).await.err(),
+                member.members(caller, Consistency::Serializable).await.err(),
+            ],
         )
     };
     let expect =
         |for_root: Option<ApiError>, for_users: Option<ApiError>| (vec![for_root; 5], vec![for_users; 2]);
-    let alice = as_caller(sign_in(&member, "alice").await);
-    let (anonymous, no_user) = (as_caller(Caller::default()), Some(ApiError::UserEmpty));
-    assert_eq!(errors(&*as_caller(root)).await, expect(None, None));
-    assert_eq!(errors(&*alice).await, expect(Some(ApiError::PermissionDenied), None));
-    assert_eq!(errors(&*anonymous).await, expect(no_user.clone(), no_user.clone()));
-    assert_eq!(errors(&*member).await, expect(no_user.clone(), None));
-    assert_eq!(member.snapshot().await.err(), no_user);
+    let alice = sign_in(&member, "alice").await;
+    let (anonymous, no_user) = (Caller::default(), Some(ApiError::UserEmpty));
+    assert_eq!(errors(&root).await, expect(None, None));
+    assert_eq!(errors(&alice).await, expect(Some(ApiError::PermissionDenied), None));
+    assert_eq!(errors(&anonymous).await, expect(no_user.clone(), no_user.clone()));
+    assert_eq!(errors(Caller::PUBLIC).await, expect(no_user.clone(), None));
+    assert_eq!(member.snapshot(Caller::PUBLIC).await.err(), no_user);
 }
 
 #[tokio::test]
 async fn stats_need_no_permission() {
     let (_disks, member, _root) = member_with_auth().await;
-    let anonymous = Arc::clone(&member).for_caller(Caller::default());
-    assert_eq!(anonymous.raft_stats().map(|stats| stats.leader), Some(MEMBER));
-    assert_eq!(anonymous.reports().await.iter().map(|report| report.id).collect::<Vec<_>>(), [MEMBER]);
+    assert_eq!(member.raft_stats().map(|stats| stats.leader), Some(MEMBER));
+    assert_eq!(member.reports().await.iter().map(|report| report.id).collect::<Vec<_>>(), [MEMBER]);
     // A single member sends no entries, and a rate is zero a second after the last one.
     cluster::wait_until("the rate of sent entries is forwarded", || {
         member.node.shared.v2_stats.count_append_sent(100);
-        anonymous.append_rates().0.bytes > 0.0
+        member.append_rates().0.bytes > 0.0
     })
     .await;
 }

@@ -13,7 +13,7 @@ fn unknown_lease_status(id: i64) -> LeaseStatus {
 }
 
 async fn lease_status(member: &Member, id: i64) -> LeaseStatus {
-    member.lease_time_to_live(LeaseId(id), true).await.expect("answered").body
+    member.lease_time_to_live(Caller::PUBLIC, LeaseId(id), true).await.expect("answered").body
 }
 
 /// Asks again while an entry on one of the leases is pending, as the gateway does.
@@ -21,7 +21,7 @@ pub(super) async fn keep_alive(member: &Member, ids: &[i64]) -> Vec<i64> {
     let ids: Vec<LeaseId> = ids.iter().copied().map(LeaseId).collect();
     let renewed = async {
         loop {
-            let answers = member.lease_keep_alive(ids.clone()).await.expect("answered").body;
+            let answers = member.lease_keep_alive(Caller::PUBLIC, ids.clone()).await.expect("answered").body;
             if let Some(times) = answers.into_iter().collect::<Option<Vec<i64>>>() {
                 return times;
             }
@@ -38,7 +38,7 @@ pub(super) async fn keep_alive(member: &Member, ids: &[i64]) -> Vec<i64> {
 async fn lease_edge_cases_are_answered_as_in_etcd() {
     let member = TestDisks::new().start_member(&single_member_config()).await;
     let grant = async |id, ttl| {
-        let granted = member.lease_grant(LeaseId(id), ttl).await;
+        let granted = member.lease_grant(Caller::PUBLIC, LeaseId(id), ttl).await;
         granted.map(|Reply { header, body }| (header.revision.0, body.id.0, body.ttl))
     };
     let (revision, id, ttl) = grant(0, 10).await.expect("granted");
@@ -55,21 +55,30 @@ async fn lease_edge_cases_are_answered_as_in_etcd() {
     assert_eq!(lease_status(&member, 0).await, unknown_lease_status(0));
     assert_eq!(keep_alive(&member, &[999, 7, 0, -7]).await, [0, 10, 0, 10]);
     for id in [999, 0] {
-        assert_eq!(member.lease_revoke(LeaseId(id)).await.err(), Some(ApiError::LeaseNotFound));
+        assert_eq!(
+            member.lease_revoke(Caller::PUBLIC, LeaseId(id)).await.err(),
+            Some(ApiError::LeaseNotFound)
+        );
     }
-    assert_eq!(member.put(leased_put("a", 999)).await.err(), Some(ApiError::LeaseNotFound));
+    assert_eq!(member.put(Caller::PUBLIC, leased_put("a", 999)).await.err(), Some(ApiError::LeaseNotFound));
     for name in ["b", "a", "c"] {
-        member.put(leased_put(name, 7)).await.expect("written");
+        member.put(Caller::PUBLIC, leased_put(name, 7)).await.expect("written");
     }
-    member.put(leased_put("c", 10)).await.expect("written");
+    member.put(Caller::PUBLIC, leased_put("c", 10)).await.expect("written");
     let status = lease_status(&member, 7).await;
     assert!((9..=10).contains(&status.ttl) && status.granted_ttl == 10, "{status:?}");
     assert_eq!(status.keys, ["a", "b"]);
     // Revoking a lease creates a revision only if the lease has keys.
-    assert_eq!(member.lease_revoke(LeaseId(-7)).await.map(|reply| reply.header.revision), Ok(Revision(5)));
-    assert_eq!(member.lease_revoke(LeaseId(7)).await.map(|reply| reply.header.revision), Ok(Revision(6)));
+    assert_eq!(
+        member.lease_revoke(Caller::PUBLIC, LeaseId(-7)).await.map(|reply| reply.header.revision),
+        Ok(Revision(5))
+    );
+    assert_eq!(
+        member.lease_revoke(Caller::PUBLIC, LeaseId(7)).await.map(|reply| reply.header.revision),
+        Ok(Revision(6))
+    );
     assert_eq!(all_keys(&member, Consistency::Linearizable).await, ["c=v@5"]);
-    let leases = member.leases().await.expect("answered").body;
+    let leases = member.leases(Caller::PUBLIC).await.expect("answered").body;
     assert!(leases.len() >= 2 && leases.ends_with(&[LeaseId(10)]), "{leases:?}");
     let metrics = member.metrics();
     for line in
@@ -82,9 +91,9 @@ async fn lease_edge_cases_are_answered_as_in_etcd() {
 #[tokio::test]
 async fn expired_lease_deletes_its_keys_at_one_revision() {
     let member = TestDisks::new().start_member(&single_member_config()).await;
-    member.lease_grant(LeaseId(7), 1).await.expect("granted");
+    member.lease_grant(Caller::PUBLIC, LeaseId(7), 1).await.expect("granted");
     for name in ["a", "b"] {
-        member.put(leased_put(name, 7)).await.expect("written");
+        member.put(Caller::PUBLIC, leased_put(name, 7)).await.expect("written");
     }
     let began = Instant::now();
     while began.elapsed() < Duration::from_millis(2500) {
@@ -118,8 +127,8 @@ async fn lease_survives_member_stall() {
     let clock = Arc::new(ManualClock::new(NEW_YEAR_NS));
     let handles = Handles { clock: Arc::clone(&clock) as _, ..test_handles() };
     let member = TestDisks::new().start_member_with(&single_member_config(), &handles).await;
-    member.lease_grant(LeaseId(7), 2).await.expect("granted");
-    member.put(leased_put("a", 7)).await.expect("written");
+    member.lease_grant(Caller::PUBLIC, LeaseId(7), 2).await.expect("granted");
+    member.put(Caller::PUBLIC, leased_put("a", 7)).await.expect("written");
     clock.advance(Duration::from_hours(1));
     // Reason to sleep: nothing should happen, and otherwise it would happen within these rounds.
     tokio::time::sleep(Duration::from_millis(400)).await;
@@ -144,8 +153,8 @@ async fn restart_keeps_leases_and_checkpointed_ttl() {
     config.api.lease_checkpoint_interval = Some(Duration::from_secs(2));
     let disks = TestDisks::new();
     let member = disks.start_member_with(&config, &handles).await;
-    member.lease_grant(LeaseId(7), 100).await.expect("granted");
-    member.put(leased_put("a", 7)).await.expect("written");
+    member.lease_grant(Caller::PUBLIC, LeaseId(7), 100).await.expect("granted");
+    member.put(Caller::PUBLIC, leased_put("a", 7)).await.expect("written");
     let left = || member.node.state.load().leases.get(LeaseId(7)).map(|info| info.remaining);
     let mut passed = 0;
     while left() == Some(0) {

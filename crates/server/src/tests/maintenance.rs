@@ -3,7 +3,7 @@
 use std::fs;
 use std::sync::Arc;
 
-use api::{ApiError, Consistency, Downgrade, Member as _};
+use api::{ApiError, Caller, Consistency, Downgrade, KvApi as _, MaintenanceApi as _, StatusApi as _};
 use mvcc::Mvcc;
 use stdx::ManualClock;
 use store::{Options, Store};
@@ -23,7 +23,7 @@ async fn start_member_in(data_dir: &TempDir) -> (Arc<Member>, folder::DataDir) {
 
 /// Returns a complete snapshot, after checking the length that was announced.
 async fn download_snapshot(member: &Member) -> Vec<u8> {
-    let mut stream = member.snapshot().await.expect("begins");
+    let mut stream = member.snapshot(Caller::PUBLIC).await.expect("begins");
     let (mut bytes, mut end) = (Vec::new(), None);
     while let Some(chunk) = stream.next().await.expect("readable") {
         bytes.extend_from_slice(&chunk.body.bytes);
@@ -39,15 +39,15 @@ async fn snapshot_holds_complete_state_at_one_revision() {
     let parent = tempfile::tempdir().expect("a folder for the test");
     let (member, _data_dir) = start_member_in(&parent).await;
     for value in 0..100 {
-        member.put(put_request("a", format!("{value}"))).await.expect("written");
+        member.put(Caller::PUBLIC, put_request("a", format!("{value}"))).await.expect("written");
     }
-    member.put(put_request("b", vec![7; 900 << 10])).await.expect("written");
+    member.put(Caller::PUBLIC, put_request("b", vec![7; 900 << 10])).await.expect("written");
     let before = all_keys(&member, Consistency::Serializable).await;
     let revision = member.header().revision;
-    let mut stream = member.snapshot().await.expect("begins");
+    let mut stream = member.snapshot(Caller::PUBLIC).await.expect("begins");
     let first = stream.next().await.expect("readable").expect("the head");
     assert_eq!(first.header.revision, revision);
-    member.put(put_request("later", "1")).await.expect("written");
+    member.put(Caller::PUBLIC, put_request("later", "1")).await.expect("written");
     let mut bytes = first.body.bytes.to_vec();
     while let Some(chunk) = stream.next().await.expect("readable") {
         bytes.extend_from_slice(&chunk.body.bytes);
@@ -91,15 +91,15 @@ async fn start_recovers_from_stale_or_damaged_key_index_cache() {
     };
     let member = start().await;
     for name in ["a", "b", "c"] {
-        member.put(put_request(name, "1")).await.expect("written");
+        member.put(Caller::PUBLIC, put_request(name, "1")).await.expect("written");
     }
     drop(member);
     let older = fs::read(&file).expect("written when the member stopped");
     let member = start().await;
-    member.put(put_request("a", "2")).await.expect("written");
+    member.put(Caller::PUBLIC, put_request("a", "2")).await.expect("written");
     let range = KeyRange::single(static_key("b"));
-    member.delete_range(DeleteRange { range, prev_kv: false }).await.expect("deleted");
-    member.put(put_request("d", "1")).await.expect("written");
+    member.delete_range(Caller::PUBLIC, DeleteRange { range, prev_kv: false }).await.expect("deleted");
+    member.put(Caller::PUBLIC, put_request("d", "1")).await.expect("written");
     let expect = all_keys(&member, Consistency::Serializable).await;
     assert_eq!(expect, ["a=2@5", "c=1@4", "d=1@7"]);
     drop(member);
@@ -124,7 +124,7 @@ async fn snapshot_beyond_the_per_connection_limit_waits() {
     let registry = telemetry::Registry::new();
     let scheduler = admission::Scheduler::new(admission::Config::default(), &registry);
     let connection = scheduler.open_memory_account(None);
-    let begin = || admission::Request::new(connection.clone()).scope(member.snapshot());
+    let begin = || admission::Request::new(connection.clone()).scope(member.snapshot(Caller::PUBLIC));
     let mut share = Vec::new();
     for _ in 0..4 {
         share.push(begin().await.expect("begins"));
@@ -144,15 +144,18 @@ async fn defragment_frees_space_while_serving() {
     let parent = tempfile::tempdir().expect("a folder for the test");
     let (member, _data_dir) = start_member_in(&parent).await;
     for value in 0..50_u8 {
-        member.put(put_request("a", vec![value; 100 << 10])).await.expect("written");
+        member.put(Caller::PUBLIC, put_request("a", vec![value; 100 << 10])).await.expect("written");
     }
     let revision = member.header().revision;
-    member.compact(super::Compact { revision: revision.to_wire(), physical: true }).await.expect("compacted");
-    member.defragment().await.expect("accepted");
-    member.defragment().await.expect("accepted again");
-    member.put(put_request("b", "1")).await.expect("written");
+    member
+        .compact(Caller::PUBLIC, super::Compact { revision: revision.to_wire(), physical: true })
+        .await
+        .expect("compacted");
+    member.defragment(Caller::PUBLIC).await.expect("accepted");
+    member.defragment(Caller::PUBLIC).await.expect("accepted again");
+    member.put(Caller::PUBLIC, put_request("b", "1")).await.expect("written");
     assert!(!member.defragmenter.is_running(), "the answer comes when it is done");
-    assert!(member.status().await.expect("answers").body.db_bytes < 1 << 20);
+    assert!(member.status(Caller::PUBLIC).await.expect("answers").body.db_bytes < 1 << 20);
     assert_eq!(all_keys(&member, Consistency::Linearizable).await.len(), 2);
 }
 
@@ -164,16 +167,19 @@ async fn defragment_frees_rows_that_the_corruption_check_reads() {
     super::cluster::wait_until("the first check is over", || hashes.newest_hash_index().is_some()).await;
     for number in 0..200 {
         let key: &str = number.to_string().leak();
-        member.put(put_request(key, vec![7; 1 << 20])).await.expect("written");
-        member.put(put_request(key, "")).await.expect("written");
+        member.put(Caller::PUBLIC, put_request(key, vec![7; 1 << 20])).await.expect("written");
+        member.put(Caller::PUBLIC, put_request(key, "")).await.expect("written");
     }
-    member.defragment().await.expect("accepted");
+    member.defragment(Caller::PUBLIC).await.expect("accepted");
     let (before, first) = (store.db_size_bytes(), hashes.wanted_index());
     member.node.propose_encoded_entry(command::encode_hash_check());
     super::cluster::wait_until("the check has begun", || hashes.wanted_index() > first).await;
     let revision = member.header().revision;
-    member.compact(super::Compact { revision: revision.to_wire(), physical: true }).await.expect("compacted");
-    member.defragment().await.expect("accepted");
+    member
+        .compact(Caller::PUBLIC, super::Compact { revision: revision.to_wire(), physical: true })
+        .await
+        .expect("compacted");
+    member.defragment(Caller::PUBLIC).await.expect("accepted");
     let after = store.db_size_bytes();
     assert!(after < before / 10, "{after} of {before} bytes remain");
     assert_eq!(hashes.newest_hash_index(), Some(hashes.wanted_index()), "the check is not given up");
@@ -190,7 +196,7 @@ async fn auto_compaction_follows_revision_and_time_retention() {
         config.storage.auto_compaction_retention = retention;
         let member = super::TestDisks::new().start_member_with(&config, &handles).await;
         for value in 0..5 {
-            member.put(put_request("a", format!("{value}"))).await.expect("written");
+            member.put(Caller::PUBLIC, put_request("a", format!("{value}"))).await.expect("written");
         }
         assert_eq!(compacted(&member), Revision(0));
         let expect = if retention == Retention::Revisions(2) { Revision(4) } else { Revision(6) };
@@ -206,7 +212,7 @@ async fn auto_compaction_follows_revision_and_time_retention() {
 async fn downgrade_is_always_refused() {
     let parent = tempfile::tempdir().expect("a folder for the test");
     let (member, _data_dir) = start_member_in(&parent).await;
-    let ask = async |action| member.downgrade(action).await.map(|reply| reply.body);
+    let ask = async |action| member.downgrade(Caller::PUBLIC, action).await.map(|reply| reply.body);
     assert_eq!(ask(Downgrade::Validate("x".to_owned())).await, Err(ApiError::BadVersion));
     assert_eq!(ask(Downgrade::Validate("3.6.0".to_owned())).await, Err(ApiError::BadDowngrade));
     assert_eq!(ask(Downgrade::Enable("3.6".to_owned())).await, Err(ApiError::BadDowngrade));

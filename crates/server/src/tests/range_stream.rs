@@ -1,6 +1,6 @@
 //! Tests ranges that are answered in chunks.
 
-use api::{ApiError, Consistency, Member as _, RangeStream};
+use api::{ApiError, Caller, Consistency, KvApi as _, RangeStream};
 use types::{KeyRange, KeyValue, RangeQuery, Revision, RevisionBounds, SortOrder, SortTarget};
 
 use super::{Compact, TestDisks, put_request, single_member_config, static_key};
@@ -13,13 +13,13 @@ async fn member_with_keys() -> (TestDisks, std::sync::Arc<Member>) {
     let disks = TestDisks::new();
     let member = disks.start_member(&single_member_config()).await;
     for name in ["a", "b", "c", "d", "e"] {
-        member.put(put_request(name, vec![b'x'; VALUE_BYTES])).await.expect("written");
+        member.put(Caller::PUBLIC, put_request(name, vec![b'x'; VALUE_BYTES])).await.expect("written");
     }
     (disks, member)
 }
 
 async fn open_stream(member: &Member, query: RangeQuery) -> Result<Box<dyn RangeStream>, ApiError> {
-    member.range_stream(query, Consistency::Linearizable).await
+    member.range_stream(Caller::PUBLIC, query, Consistency::Linearizable).await
 }
 
 /// The keys of each chunk, and the last chunk's `count` and `more`.
@@ -70,10 +70,13 @@ async fn range_stream_keeps_its_revision_until_compacted() {
     let (_disks, member) = member_with_keys().await;
     let mut stream = open_stream(&member, RangeQuery::new(KeyRange::all())).await.expect("begins");
     stream.next().await.expect("a part").expect("the first");
-    let newest = member.put(put_request("c", "new")).await.expect("written").header.revision;
+    let newest = member.put(Caller::PUBLIC, put_request("c", "new")).await.expect("written").header.revision;
     let part = stream.next().await.expect("a part").expect("the second");
     assert_eq!((part.body.kvs[0].mod_revision, part.header.revision), (Revision(4), Revision(6)));
-    member.compact(Compact { revision: newest.to_wire(), physical: false }).await.expect("compacted");
+    member
+        .compact(Caller::PUBLIC, Compact { revision: newest.to_wire(), physical: false })
+        .await
+        .expect("compacted");
     assert_eq!(stream.next().await, Err(ApiError::Compacted));
 }
 

@@ -22,7 +22,7 @@ async fn sort_target_without_an_order_sorts_all_keys_before_the_limit() {
     // By each target, the order is the reverse of that of the keys.
     for (writes, name) in (1..).zip(["f", "e", "d", "c", "b", "a"]) {
         for _ in 0..writes {
-            member.put(put_request(name, vec![writes; 300 << 10])).await.expect("written");
+            member.put(Caller::PUBLIC, put_request(name, vec![writes; 300 << 10])).await.expect("written");
         }
     }
     let txn = |op| Txn { compare: Vec::new(), success: vec![op], failure: Vec::new() };
@@ -37,18 +37,23 @@ async fn sort_target_without_an_order_sorts_all_keys_before_the_limit() {
             (RangeQuery { limit: 5, create_bounds: without_first, ..all.clone() }, "edcba", false),
         ] {
             let expected = (keys.to_owned(), more, 6);
-            let reply = member.range(query.clone(), Consistency::Linearizable).await.expect("read").body;
+            let reply = member
+                .range(Caller::PUBLIC, query.clone(), Consistency::Linearizable)
+                .await
+                .expect("read")
+                .body;
             assert_eq!(summary(&reply), expected, "{query:?}");
             assert!(reply.kvs.iter().all(|kv| kv.value.is_empty() == query.keys_only), "{query:?}");
             let read_only = txn(TxnOp::Range(query.clone()));
             for txn in [txn(TxnOp::Txn(read_only.clone())), read_only] {
-                let reply = member.txn(txn, false).await.expect("executed").body;
+                let reply = member.txn(Caller::PUBLIC, txn, false).await.expect("executed").body;
                 assert_eq!(summary(first_range(&reply)), expected, "{query:?} in a transaction");
             }
             if query.mod_bounds.is_bounded() || query.create_bounds.is_bounded() {
                 continue;
             }
-            let mut stream = member.range_stream(query, Consistency::Linearizable).await.expect("begins");
+            let mut stream =
+                member.range_stream(Caller::PUBLIC, query, Consistency::Linearizable).await.expect("begins");
             let mut joined = RangeReply::default();
             while let Some(part) = stream.next().await.expect("a part") {
                 assert!(part.body.kvs.len() <= 2 && joined.count == 0, "only the last part has a count");

@@ -38,14 +38,24 @@ fn format_events(reply: &WatchReply) -> Vec<String> {
 #[tokio::test]
 async fn watch_sees_only_events_after_its_creation() {
     let member = TestDisks::new().start_member(&single_member_config()).await;
-    let mut stream = api::Member::watch(&*member, true).expect("opened");
+    let mut stream = member.watch(Caller::PUBLIC, true).expect("opened");
     for round in 0..50 {
-        let before = member.put(put_request("a", format!("{round}"))).await.expect("written").header.revision;
+        let before = member
+            .put(Caller::PUBLIC, put_request("a", format!("{round}")))
+            .await
+            .expect("written")
+            .header
+            .revision;
         stream.create(watch_spec(KeyRange::single(static_key("a")), None));
         let created = next_reply(&mut *stream).await;
         assert!(matches!(created.body, WatchBody::Created), "{created:?}");
         assert_eq!((created.header.revision, created.id), (before, WatchId(round)));
-        let after = member.put(put_request("a", format!("{round}+"))).await.expect("written").header.revision;
+        let after = member
+            .put(Caller::PUBLIC, put_request("a", format!("{round}+")))
+            .await
+            .expect("written")
+            .header
+            .revision;
         let reply = next_reply(&mut *stream).await;
         assert_eq!(format_events(&reply), [format!("a={round}+@{after} was {round}")]);
         assert_eq!(reply.header.revision, after);
@@ -60,17 +70,17 @@ async fn watch_sees_only_events_after_its_creation() {
     member.stop();
     let ended = tokio::time::timeout(Duration::from_secs(20), stream.next()).await.expect("ends");
     assert_eq!(ended.err(), Some(ApiError::Stopped));
-    assert_eq!(api::Member::watch(&*member, false).err(), Some(ApiError::Stopped));
+    assert_eq!(member.watch(Caller::PUBLIC, false).err(), Some(ApiError::Stopped));
 }
 
 #[tokio::test]
 async fn invalid_watches_are_refused_as_in_etcd() {
     let member = TestDisks::new().start_member(&single_member_config()).await;
     for value in ["1", "2", "3"] {
-        member.put(put_request("a", value)).await.expect("written");
+        member.put(Caller::PUBLIC, put_request("a", value)).await.expect("written");
     }
-    member.compact(Compact { revision: 3, physical: true }).await.expect("compacted");
-    let mut stream = api::Member::watch(&*member, false).expect("opened");
+    member.compact(Caller::PUBLIC, Compact { revision: 3, physical: true }).await.expect("compacted");
+    let mut stream = member.watch(Caller::PUBLIC, false).expect("opened");
     for compacted_start in [0, 1, 2] {
         stream.create(watch_spec(KeyRange::single(static_key("a")), Some(compacted_start)));
         assert!(matches!(next_reply(&mut *stream).await.body, WatchBody::Created));
@@ -101,8 +111,8 @@ async fn invalid_watches_are_refused_as_in_etcd() {
 async fn slow_watcher_catches_up_without_blocking_others() {
     const WRITES: u64 = 3_000;
     let member = TestDisks::new().start_member(&single_member_config()).await;
-    let mut slow = api::Member::watch(&*member, false).expect("opened");
-    let mut fast = api::Member::watch(&*member, false).expect("opened");
+    let mut slow = member.watch(Caller::PUBLIC, false).expect("opened");
+    let mut fast = member.watch(Caller::PUBLIC, false).expect("opened");
     for stream in [&mut slow, &mut fast] {
         stream.create(watch_spec(KeyRange::all(), None));
         assert!(matches!(next_reply(&mut **stream).await.body, WatchBody::Created));
@@ -111,7 +121,10 @@ async fn slow_watcher_catches_up_without_blocking_others() {
     let writing = tokio::spawn(async move {
         for number in 0..WRITES {
             let value = vec![b'0' + (number % 10) as u8; 4096];
-            writer.put(put_request(["a", "b", "c"][(number % 3) as usize], value)).await.expect("written");
+            writer
+                .put(Caller::PUBLIC, put_request(["a", "b", "c"][(number % 3) as usize], value))
+                .await
+                .expect("written");
         }
     });
     let follow = async |stream: &mut dyn WatchStream| {
@@ -129,14 +142,14 @@ async fn slow_watcher_catches_up_without_blocking_others() {
     };
     follow(&mut *fast).await;
     writing.await.expect("written");
-    let metrics = api::Member::metrics(&*member);
+    let metrics = member.metrics();
     assert!(metrics.contains("etcd_debugging_mvcc_slow_watcher_total 1\n"), "the slow one lags: {metrics}");
     slow.progress();
     follow(&mut *slow).await;
     let progress = next_reply(&mut *slow).await;
     assert!(matches!(progress.body, WatchBody::Progress) && progress.header.revision.0 == 1 + WRITES);
     // It has caught up again.
-    member.put(put_request("a", "last")).await.expect("written");
+    member.put(Caller::PUBLIC, put_request("a", "last")).await.expect("written");
     assert_eq!(format_events(&next_reply(&mut *slow).await).len(), 1);
 }
 
@@ -147,15 +160,15 @@ async fn watches_created_during_writes_miss_no_event() {
     let writer = Arc::clone(&member);
     let writing = tokio::spawn(async move {
         for number in 0..2_000 {
-            writer.put(put_request("a", format!("{number}"))).await.expect("written");
+            writer.put(Caller::PUBLIC, put_request("a", format!("{number}"))).await.expect("written");
         }
     });
-    let mut stream = api::Member::watch(&*member, false).expect("opened");
+    let mut stream = member.watch(Caller::PUBLIC, false).expect("opened");
     let mut expect = std::collections::BTreeMap::new();
     let mut requested = std::collections::VecDeque::new();
     while expect.len() < WATCHES || expect.values().any(|next| *next < 2_002) {
         if expect.len() + requested.len() < WATCHES {
-            let revision = api::Member::header(&*member).revision;
+            let revision = member.header().revision;
             let start = (expect.len() % 3 > 0).then_some(1 + revision.0 / (1 + expect.len() as u64 % 2));
             stream.create(watch_spec(KeyRange::single(static_key("a")), start));
             requested.push_back(start);
@@ -184,10 +197,10 @@ async fn idle_watch_gets_progress_notification() {
     let mut config = single_member_config();
     config.api.watch_progress_notify_interval = Duration::from_millis(100);
     let member = TestDisks::new().start_member(&config).await;
-    let mut stream = api::Member::watch(&*member, false).expect("opened");
+    let mut stream = member.watch(Caller::PUBLIC, false).expect("opened");
     stream.create(WatchSpec { progress_notify: true, ..watch_spec(KeyRange::single(static_key("a")), None) });
     assert!(matches!(next_reply(&mut *stream).await.body, WatchBody::Created));
-    let revision = member.put(put_request("b", "1")).await.expect("written").header.revision;
+    let revision = member.put(Caller::PUBLIC, put_request("b", "1")).await.expect("written").header.revision;
     let progress = loop {
         let progress = next_reply(&mut *stream).await;
         assert!(matches!(progress.body, WatchBody::Progress), "{progress:?}");

@@ -64,7 +64,7 @@ async fn member_in(conditions: &[&str]) -> (Arc<Member>, Caller) {
     let disks = TestDisks::new();
     let member = disks.start_member(&config(None)).await;
     member.v2_write(v2_set("/old", Expiry::Never), V2Ttl::Never).await.expect("written");
-    member.put(put_request("old", "v")).await.expect("written");
+    member.put(Caller::PUBLIC, put_request("old", "v")).await.expect("written");
     member.stop();
     drop(member);
 
@@ -85,13 +85,13 @@ async fn member_in(conditions: &[&str]) -> (Arc<Member>, Caller) {
         let add = AuthRequest::UserAdd { name: "root".into(), password: Some(Secret::new("password")) };
         let grant = AuthRequest::UserGrantRole { user: "root".into(), role: "root".into() };
         for request in [add, grant, AuthRequest::Enable] {
-            member.auth(request).await.expect("legal");
+            member.auth(Caller::PUBLIC, request, None).await.expect("legal");
         }
     }
-    let root = Arc::clone(&member).for_caller(Caller { peer_name: Some("root".into()), ..Caller::default() });
+    let root = Caller { peer_name: Some("root".into()), ..Caller::default() };
     for (condition, kind) in [("alarm", AlarmKind::NoSpace), ("corrupt", AlarmKind::Corrupt)] {
         if has(condition) {
-            root.alarm(AlarmAction::Raise(Alarm { member: MEMBER, kind })).await.expect("raised");
+            member.alarm(&root, AlarmAction::Raise(Alarm { member: MEMBER, kind })).await.expect("raised");
         }
     }
     if has("full") {
@@ -112,9 +112,8 @@ fn put_of_long_key(bytes: usize) -> Put {
 }
 
 async fn run_write(member: &Arc<Member>, caller: &Caller, name: &str) -> &'static str {
-    let client = Arc::clone(member).for_caller(caller.clone());
     let v2_write = async |write, ttl| {
-        client.v2_write(write, ttl).await.map(|reply| drop(reply.result.expect("valid in this tree")))
+        member.v2_write(write, ttl).await.map(|reply| drop(reply.result.expect("valid in this tree")))
     };
     let set = |path: &str, value: Vec<u8>, refresh| Write::Set {
         path: v2::Path::clean(path),
@@ -125,23 +124,26 @@ async fn run_write(member: &Arc<Member>, caller: &Caller, name: &str) -> &'stati
     };
     let large = vec![0; REQUEST_BYTES_MAX];
     error_name(match name {
-        "empty" => client.put(put_request("old", "")).await.map(drop),
-        "put" => client.put(put_request("old", "longer")).await.map(drop),
-        "new" => client.put(put_request("new", "v")).await.map(drop),
-        "long" => client.put(put_of_long_key(LONG_KEY_BYTES)).await.map(drop),
-        "large" => client.put(put_request("large", large)).await.map(drop),
+        "empty" => member.put(caller, put_request("old", "")).await.map(drop),
+        "put" => member.put(caller, put_request("old", "longer")).await.map(drop),
+        "new" => member.put(caller, put_request("new", "v")).await.map(drop),
+        "long" => member.put(caller, put_of_long_key(LONG_KEY_BYTES)).await.map(drop),
+        "large" => member.put(caller, put_request("large", large)).await.map(drop),
         "txn" => {
             // The put is in a branch that is not taken.
             let inner = Txn { success: vec![TxnOp::Put(put_request("nested", "v"))], ..Txn::default() };
-            client.txn(Txn { failure: vec![TxnOp::Txn(inner)], ..Txn::default() }, false).await.map(drop)
+            member
+                .txn(caller, Txn { failure: vec![TxnOp::Txn(inner)], ..Txn::default() }, false)
+                .await
+                .map(drop)
         }
-        "lease" => client.lease_grant(LeaseId(7), 600).await.map(drop),
+        "lease" => member.lease_grant(caller, LeaseId(7), 600).await.map(drop),
         "delete" => {
-            client.delete_range(DeleteRange { range: KeyRange::all(), prev_kv: true }).await.map(drop)
+            member.delete_range(caller, DeleteRange { range: KeyRange::all(), prev_kv: true }).await.map(drop)
         }
         "alarm" => {
             let absent = Alarm { member: MemberId(1), kind: AlarmKind::NoSpace };
-            client.alarm(AlarmAction::Lower(absent)).await.map(drop)
+            member.alarm(caller, AlarmAction::Lower(absent)).await.map(drop)
         }
         "v2-same" => v2_write(v2_set("/old", Expiry::Never), V2Ttl::Never).await,
         "v2-new" => v2_write(v2_set("/new", Expiry::Never), V2Ttl::Never).await,
@@ -205,7 +207,7 @@ async fn v2_write_gets_the_error_of_the_first_check_that_fails() {
 async fn only_long_keys_that_are_proposed_count_against_later_ones() {
     let (member, _) = member_in(&[]).await;
     leave_memory(&member, 19 * LONG_KEY_BYTES);
-    let put = async |put| error_name(member.put(put).await.map(drop));
+    let put = async |put| error_name(member.put(Caller::PUBLIC, put).await.map(drop));
     assert_eq!(put(put_of_long_key(4 * LONG_KEY_BYTES)).await, "key");
     let large = Put { value: vec![0; REQUEST_BYTES_MAX].into(), ..put_of_long_key(LONG_KEY_BYTES) };
     let results = [

@@ -1,6 +1,6 @@
 //! Tests renewals while a member does not apply its log.
 
-use api::Member as _;
+use api::{Caller, KvApi as _, LeaseApi as _};
 use types::LeaseId;
 
 use super::super::leases::keep_alive;
@@ -15,14 +15,15 @@ async fn start_cluster() -> Cluster {
 /// Grants the leases 1 and 2 for a minute, and waits until every member has them.
 async fn grant_two_leases(cluster: &Cluster) {
     for id in [1, 2] {
-        cluster.member(0).lease_grant(LeaseId(id), 60).await.expect("granted");
+        cluster.member(0).lease_grant(Caller::PUBLIC, LeaseId(id), 60).await.expect("granted");
     }
     cluster.wait_converged().await;
 }
 
 /// Lease 1 is renewed in the same call.
 async fn assert_renewal_waits(member: &Member, id: i64) {
-    let answers = member.lease_keep_alive(vec![LeaseId(id), LeaseId(1)]).await.expect("answered").body;
+    let answers =
+        member.lease_keep_alive(Caller::PUBLIC, vec![LeaseId(id), LeaseId(1)]).await.expect("answered").body;
     assert_eq!(answers, [None, Some(60)], "lease {id}");
 }
 
@@ -33,14 +34,22 @@ async fn leader_with_a_backlog_renews_all_leases_but_those_that_it_ends() {
     let (leader, follower) =
         (cluster.member(cluster.leader().await), cluster.member(cluster.follower().await));
     // A leader knows the time that is left only once it has caught up in its term.
-    leader.lease_time_to_live(LeaseId(1), false).await.expect("answered");
+    leader.lease_time_to_live(Caller::PUBLIC, LeaseId(1), false).await.expect("answered");
     let stall = leader.applier.stall();
-    follower.lease_revoke(LeaseId(2)).await.expect("revoked");
-    follower.lease_grant(LeaseId(3), 30).await.expect("granted");
-    follower.lease_grant(LeaseId(4), i64::MAX).await.expect_err("the TTL is too large");
+    follower.lease_revoke(Caller::PUBLIC, LeaseId(2)).await.expect("revoked");
+    follower.lease_grant(Caller::PUBLIC, LeaseId(3), 30).await.expect("granted");
+    follower.lease_grant(Caller::PUBLIC, LeaseId(4), i64::MAX).await.expect_err("the TTL is too large");
     assert_eq!(keep_alive(follower, &[1, 3, 9]).await, [60, 30, 0]);
     assert_eq!(keep_alive(leader, &[1, 9]).await, [60, 0]);
-    assert_eq!(follower.lease_time_to_live(LeaseId(1), false).await.expect("answered").body.granted_ttl, 60);
+    assert_eq!(
+        follower
+            .lease_time_to_live(Caller::PUBLIC, LeaseId(1), false)
+            .await
+            .expect("answered")
+            .body
+            .granted_ttl,
+        60
+    );
     for (member, id) in [(follower, 2), (leader, 2), (leader, 3), (follower, 4)] {
         assert_renewal_waits(member, id).await;
     }
@@ -54,9 +63,9 @@ async fn member_with_a_backlog_renews_as_a_follower_and_as_the_new_leader() {
     grant_two_leases(&cluster).await;
     let (old, new) = (cluster.member(cluster.leader().await), cluster.member(cluster.follower().await));
     let stall = new.applier.stall();
-    old.lease_revoke(LeaseId(2)).await.expect("revoked");
-    old.lease_grant(LeaseId(3), 30).await.expect("granted");
-    old.put(put_request("a", "v")).await.expect("written");
+    old.lease_revoke(Caller::PUBLIC, LeaseId(2)).await.expect("revoked");
+    old.lease_grant(Caller::PUBLIC, LeaseId(3), 30).await.expect("granted");
+    old.put(Caller::PUBLIC, put_request("a", "v")).await.expect("written");
     assert_eq!(keep_alive(new, &[1, 2, 3]).await, [60, 0, 30]);
     old.node.driver.transfer_leadership(new.id);
     wait_until("the member with the backlog leads", || new.node.shared.is_confirmed_leader()).await;
@@ -83,7 +92,9 @@ async fn checkpoint_survives_restart_of_all_members_unless_a_renewal_has_followe
         cluster.wait_ready(number).await;
     }
     let member = cluster.member(0);
-    let left = async |id| member.lease_time_to_live(LeaseId(id), false).await.expect("answered").body.ttl;
+    let left = async |id| {
+        member.lease_time_to_live(Caller::PUBLIC, LeaseId(id), false).await.expect("answered").body.ttl
+    };
     let (dead, renewed) = (left(2).await, left(1).await);
     assert!(dead <= 56 && renewed >= dead + 2, "{renewed} s and {dead} s");
 }
@@ -95,7 +106,7 @@ async fn leader_with_a_backlog_resets_a_checkpoint_once() {
         config.api.lease_checkpoint_interval = Some(Duration::from_secs(4));
     };
     let cluster = Cluster::start_with(3, settings).await;
-    cluster.member(0).lease_grant(LeaseId(1), 60).await.expect("granted");
+    cluster.member(0).lease_grant(Caller::PUBLIC, LeaseId(1), 60).await.expect("granted");
     let leader = cluster.member(cluster.leader().await);
     let has_checkpoint =
         || leader.node.state.load().leases.get(LeaseId(1)).is_some_and(|info| info.remaining > 0);
@@ -103,7 +114,7 @@ async fn leader_with_a_backlog_resets_a_checkpoint_once() {
     cluster.wait_converged().await;
     let follower = cluster.member(cluster.follower().await);
     let _stall = leader.applier.stall();
-    follower.put(put_request("a", "v")).await.expect("written");
+    follower.put(Caller::PUBLIC, put_request("a", "v")).await.expect("written");
     let last = leader.node.driver.status().last;
     for _ in 0..3 {
         assert_eq!(keep_alive(follower, &[1]).await, [60]);

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use api::{Consistency, Member as _};
+use api::{Caller, Consistency, KvApi as _, StatusApi as _};
 
 use super::{Cluster, TIMEOUT, wait_until};
 use crate::tests::{all_keys, put_request};
@@ -21,7 +21,7 @@ fn short_wal_config(config: &mut Config, _: &mut Handles) {
 pub(super) async fn cluster_with_lagging_member() -> (Cluster, usize) {
     let mut cluster = Cluster::start_with(3, short_wal_config).await;
     let lagging = cluster.follower().await;
-    cluster.member(lagging).put(put_request("a", "1")).await.expect("written");
+    cluster.member(lagging).put(Caller::PUBLIC, put_request("a", "1")).await.expect("written");
     cluster.wait_converged().await;
     cluster.stop(lagging);
     write_until_wal_released(&cluster).await;
@@ -33,14 +33,18 @@ async fn write_until_wal_released(cluster: &Cluster) {
     let writer = cluster.leader().await;
     let node = &cluster.member(writer).node;
     for _ in 0..600 {
-        cluster.member(writer).put(put_request("a", vec![b'x'; 2_000])).await.expect("written");
+        cluster
+            .member(writer)
+            .put(Caller::PUBLIC, put_request("a", vec![b'x'; 2_000]))
+            .await
+            .expect("written");
     }
-    cluster.member(writer).put(put_request("b", "last")).await.expect("written");
+    cluster.member(writer).put(Caller::PUBLIC, put_request("b", "last")).await.expect("written");
     let began = Instant::now();
     // The WAL is deleted up to where it was at an earlier check. On a busy machine, all writes can be between two checks.
     while node.shared.wal_released_index().0 <= 100 {
         assert!(began.elapsed() < TIMEOUT, "timed out waiting until the log was deleted");
-        cluster.member(writer).put(put_request("b", "last")).await.expect("written");
+        cluster.member(writer).put(Caller::PUBLIC, put_request("b", "last")).await.expect("written");
         // Reason to sleep: the polling interval.
         tokio::time::sleep(Duration::from_millis(5)).await;
     }

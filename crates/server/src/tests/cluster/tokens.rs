@@ -2,7 +2,7 @@
 
 use std::sync::atomic::{AtomicI64, Ordering};
 
-use api::{AuthRequest, Caller, Member as _};
+use api::{AuthRequest, Caller, MaintenanceApi as _};
 use stdx::ManualClock;
 use types::Secret;
 
@@ -29,8 +29,11 @@ async fn new_token_works_at_once_at_members_whose_clocks_differ_by_days() {
     for issuer in 0..3 {
         let root = sign_in(cluster.member(issuer), "root").await;
         for number in 0..3 {
-            let as_root = Arc::clone(cluster.member(number)).for_caller(root.clone());
-            assert_eq!(as_root.status().await.map(drop), Ok(()), "from {issuer} at {number}");
+            assert_eq!(
+                cluster.member(number).status(&root).await.map(drop),
+                Ok(()),
+                "from {issuer} at {number}"
+            );
         }
     }
 }

@@ -1,11 +1,19 @@
-//! Requests for the v2 keyspace. A large listing waits for its memory and a thread, like a range.
+//! Requests for the v2 keyspace, which is made of v3 keys if the bridge is enabled.
+//!
+//! A large listing waits for its memory and a thread, like a range.
+
+mod auth;
+mod bridge;
+mod v3_users;
 
 use std::sync::Arc;
 
 use admission::QueueKind;
-use api::{ApiError, Consistency, V2Reply, V2Ttl, V2Watcher};
+use api::{ApiError, Consistency, V2Api, V2Auth, V2Caller, V2Reply, V2Ttl, V2Watcher};
+use async_trait::async_trait;
 use command::{Command, Effect};
-use types::v2::{Event, Expiry, Get, Page, V2Error, Watch, Write};
+use types::v2::{Event, Expiry, Get, Page, Path, V2Error, Watch, Write};
+use types::{V2Sizes, V2SizesQuery};
 use v2store::{ListingSize, V2Store};
 
 use crate::member::Member;
@@ -15,6 +23,7 @@ use crate::service::admission_control::{
     INLINE_BYTES_MAX, read_blocking, reserve_response_memory, try_reserve_response_memory,
 };
 use crate::service::error::{map_command_error, unexpected_outcome};
+use crate::state::replicated::ReplicatedState;
 
 /// A TTL above 200 years counts as none. Its end could wrap around into the past, and delete the node at once.
 const TTL_SECONDS_MAX: u64 = 200 * 365 * 86_400;
@@ -22,9 +31,13 @@ const TTL_SECONDS_MAX: u64 = 200 * 365 * 86_400;
 /// What a read has found, and whether children follow its page.
 pub(crate) type V2ReadResult = Result<(Event, bool), V2Error>;
 
-impl Member {
-    /// Answers a v2 read, from v3 keys if the bridge is enabled, and tells whether children follow the page.
-    pub(crate) async fn handle_v2_get(
+#[async_trait]
+impl V2Api for Member {
+    fn v2_enabled(&self) -> bool {
+        self.node.config.api.enable_v2
+    }
+
+    async fn v2_get(
         &self,
         get: Get,
         page: Page,
@@ -43,8 +56,12 @@ impl Member {
         Ok((self.build_v2_reply(result.map(|(event, _)| Arc::new(event))), has_more))
     }
 
-    /// Executes a v2 write, on v3 keys if the bridge is enabled. The leader moves its times, see [`command::restamp`].
-    pub(crate) async fn handle_v2_write(&self, mut write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError> {
+    fn allows_large_v2_listings(&self) -> bool {
+        self.node.memory.allows_large_v2_listings
+    }
+
+    async fn v2_write(&self, mut write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError> {
+        // The leader later moves the times of the command to its own present (`command::restamp`).
         let now = self.wall_time();
         let expires = match ttl {
             V2Ttl::Seconds(seconds) if seconds <= TTL_SECONDS_MAX => Expiry::from_ttl(now, seconds),
@@ -70,8 +87,7 @@ impl Member {
         }
     }
 
-    /// Starts a v2 watch.
-    pub(crate) fn handle_v2_watch(&self, watch: Watch) -> Result<Result<V2Watcher, V2Error>, ApiError> {
+    async fn v2_watch(&self, watch: Watch) -> Result<Result<V2Watcher, V2Error>, ApiError> {
         self.metrics.operations.count_v2_watch();
         let shared = &self.node.shared;
         if shared.is_corrupt() {
@@ -96,6 +112,34 @@ impl Member {
         }))
     }
 
+    async fn is_v2_path_in_v3(&self, caller: V2Caller, path: Path) -> bool {
+        self.has_visible_v3_keys(caller, &path).await
+    }
+
+    async fn v2_sizes(&self, query: V2SizesQuery) -> Result<Option<V2Sizes>, ApiError> {
+        // The keys of the bridge are measured as v3 keys.
+        if self.node.v2_bridge.key_layout().is_some() {
+            return Ok(None);
+        }
+        self.wait_for_consistency(Consistency::Serializable).await?;
+        let scan = ReadCost { keys: u64::MAX, ..ReadCost::default() };
+        let read = |state: &ReplicatedState, query: &V2SizesQuery, bytes_max| {
+            state.v2.sizes(query, bytes_max).ok_or(mvcc::ReadError::TooLarge)
+        };
+        let sizes = self.read_with_admission(&query, scan, read, V2Sizes::memory_bytes).await?;
+        sizes.map(Some).map_err(|error| self.handle_read_error(error))
+    }
+
+    fn v2_recent_events(&self, after: u64) -> Option<(u64, Vec<Arc<Event>>)> {
+        self.node.v2_bridge.key_layout().is_none().then(|| self.node.state.load().v2.recent_events(after))
+    }
+
+    fn v2_auth(&self) -> Option<&dyn V2Auth> {
+        Some(self)
+    }
+}
+
+impl Member {
     /// Reads a file or lists a directory.
     async fn v2_read(&self, get: Get, page: Page) -> Result<V2ReadResult, ApiError> {
         let small = self.node.state.load().v2.get_page(

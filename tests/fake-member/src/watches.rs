@@ -12,10 +12,10 @@ use bytes::Bytes;
 use tokio::sync::mpsc;
 use types::{Event, EventKind, KeyValue, LeaseId, Revision};
 
-use crate::fake::{FakeMember, HEADER};
+use crate::{FakeMember, HEADER};
 
 /// The responses that the test provides for a stream.
-pub(crate) type ReplyReceiver = mpsc::Receiver<Result<WatchReply, ApiError>>;
+pub type ReplyReceiver = mpsc::Receiver<Result<WatchReply, ApiError>>;
 
 /// The watches of one stream.
 pub(crate) struct FakeWatches {
@@ -44,7 +44,7 @@ impl Drop for FakeWatches {
 
 impl WatchStream for FakeWatches {
     fn create(&mut self, spec: WatchSpec) {
-        self.fake.record_call(format!(
+        self.fake.record_call(format_args!(
             "watch {:?} start={:?} id={:?} flags={}{}{}{}{}",
             spec.range,
             spec.start.map(|start| start.0),
@@ -72,14 +72,14 @@ impl WatchStream for FakeWatches {
     }
 
     fn cancel(&mut self, id: WatchId) {
-        self.fake.record_call(format!("cancel {}", id.0));
+        self.fake.record_call(format_args!("cancel {}", id.0));
         if self.ids.contains(&id) {
             self.queue_reply(id, WatchBody::Canceled { compacted: None, reason: String::new() });
         }
     }
 
     fn progress(&mut self) {
-        self.fake.record_call("progress".to_owned());
+        self.fake.record_call(format_args!("progress"));
         self.queue_reply(WatchId::NONE, WatchBody::Progress);
     }
 
@@ -99,7 +99,7 @@ impl WatchStream for FakeWatches {
 }
 
 /// The event for a put.
-pub(crate) fn put_event(key: &'static [u8], revision: u64, value: Bytes) -> Arc<SharedEvent> {
+pub fn put_event(key: &'static [u8], revision: u64, value: Bytes) -> Arc<SharedEvent> {
     let kv = KeyValue {
         key: Bytes::from_static(key),
         value,

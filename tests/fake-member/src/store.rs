@@ -1,4 +1,4 @@
-//! A fake member that stores its keys in a map and its history in a list.
+//! The keyspace for the tests of locks and elections. It stores its keys in a map and its history in a list.
 
 use std::collections::BTreeMap;
 use std::pin::Pin;
@@ -6,26 +6,23 @@ use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
 use api::{
-    AddedMember, AlarmAction, ApiError, Compact, Consistency, Downgrade, GrantedLease, Header, KvHash,
-    LeaseStatus, Member, RangeStream, Reply, SharedEvent, SnapshotStream, Status, V2Reply, V2Ttl, WatchBody,
-    WatchId, WatchReply, WatchSpec, WatchStream,
+    ApiError, GrantedLease, Header, Reply, SharedEvent, WatchBody, WatchId, WatchReply, WatchSpec,
+    WatchStream,
 };
-use async_trait::async_trait;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use types::{
-    Alarm, CompareResult, CompareTarget, DeleteRange, DeleteReply, Event, EventKind, KeyValue, LeaseId,
-    Limits, MemberId, MemberRecord, MemberUrl, OpReply, Put, PutReply, RangeQuery, RangeReply, Revision,
-    SortOrder, Txn, TxnOp, TxnReply, TxnResponse, v2,
+    CompareResult, CompareTarget, DeleteRange, DeleteReply, Event, EventKind, KeyValue, LeaseId, OpReply,
+    Put, PutReply, RangeQuery, RangeReply, Revision, SortOrder, Txn, TxnOp, TxnReply, TxnResponse,
 };
 
-/// The fake member.
-pub(crate) struct FakeStore {
+/// The keys, leases and watches of a [`crate::FakeMember`].
+pub struct FakeStore {
     state: Mutex<Keyspace>,
     changed: watch::Sender<u64>,
     /// Each transaction takes a permit.
-    pub(crate) txn_permits: Semaphore,
+    pub txn_permits: Semaphore,
 }
 
 #[derive(Default)]
@@ -39,7 +36,8 @@ struct Keyspace {
 }
 
 impl FakeStore {
-    pub(crate) fn new() -> Arc<Self> {
+    /// An empty keyspace.
+    pub fn new() -> Arc<Self> {
         let state = Keyspace { revision: 1, ..Keyspace::default() };
         Arc::new(Self {
             state: Mutex::new(state),
@@ -49,30 +47,32 @@ impl FakeStore {
     }
 
     /// All keys with their values, in order.
-    pub(crate) fn keys(&self) -> Vec<String> {
+    pub fn keys(&self) -> Vec<String> {
         let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
         let state = self.state.lock();
         state.keys.values().map(|kv| format!("{}={}", text(&kv.key), text(&kv.value))).collect()
     }
 
     /// Waits until `condition` is true for the keys.
-    pub(crate) async fn wait_for_keys(&self, condition: impl Fn(&[String]) -> bool) {
+    pub async fn wait_for_keys(&self, condition: impl Fn(&[String]) -> bool) {
         let mut changes = self.changed.subscribe();
         while !condition(&self.keys()) {
-            changes.changed().await.expect("the fake exists");
+            // The sender lives as long as `self`.
+            let _ = changes.changed().await;
         }
     }
 
     /// Waits until this many watches are open, which means that calls are waiting.
-    pub(crate) async fn wait_for_watches(&self, count: usize) {
+    pub async fn wait_for_watches(&self, count: usize) {
         let mut changes = self.changed.subscribe();
         while self.state.lock().watches != count {
-            changes.changed().await.expect("the fake exists");
+            // The sender lives as long as `self`.
+            let _ = changes.changed().await;
         }
     }
 
     /// Ends a lease.
-    pub(crate) fn expire_lease(&self, lease: LeaseId) {
+    pub fn expire_lease(&self, lease: LeaseId) {
         self.mutate_keyspace(|state| {
             state.leases.retain(|known| *known != lease);
             let bound: Vec<Bytes> =
@@ -81,7 +81,8 @@ impl FakeStore {
         });
     }
 
-    pub(crate) fn compact(&self) {
+    /// Compacts the whole history.
+    pub fn compact(&self) {
         self.mutate_keyspace(|state| state.compacted = state.revision);
     }
 
@@ -249,170 +250,39 @@ impl WatchStream for FakeWatchStream {
     }
 }
 
-/// The API of a [`FakeStore`], which is shared with its watch streams.
-pub(crate) struct FakeMember(pub(crate) Arc<FakeStore>);
-
 impl FakeStore {
-    fn header(&self) -> Header {
+    pub(crate) fn header(&self) -> Header {
         Header { revision: Revision(self.state.lock().revision), ..Header::default() }
     }
-}
 
-#[async_trait]
-impl Member for FakeMember {
-    fn for_caller(self: Arc<Self>, _caller: api::Caller) -> Arc<dyn Member> {
-        self
+    pub(crate) fn range(&self, query: &RangeQuery) -> Reply<RangeReply> {
+        let found = self.state.lock().range(query);
+        self.reply(found)
     }
 
-    fn header(&self) -> Header {
-        self.0.header()
-    }
-
-    fn limits(&self) -> Limits {
-        Limits::default()
-    }
-
-    fn v2_enabled(&self) -> bool {
-        false
-    }
-
-    fn has_leader(&self) -> bool {
-        true
-    }
-
-    fn is_learner(&self) -> bool {
-        false
-    }
-
-    async fn range(&self, query: RangeQuery, _: Consistency) -> Result<Reply<RangeReply>, ApiError> {
-        let found = self.0.state.lock().range(&query);
-        Ok(self.0.reply(found))
-    }
-
-    async fn put(&self, put: Put) -> Result<Reply<PutReply>, ApiError> {
-        self.0.mutate_keyspace(|state| state.put(&put))?;
-        Ok(self.0.reply(PutReply::default()))
-    }
-
-    async fn delete_range(&self, delete: DeleteRange) -> Result<Reply<DeleteReply>, ApiError> {
-        let deleted = self.0.mutate_keyspace(|state| {
+    pub(crate) fn delete_range(&self, delete: &DeleteRange) -> Reply<DeleteReply> {
+        let deleted = self.mutate_keyspace(|state| {
             let keys: Vec<Bytes> =
                 state.keys.keys().filter(|key| delete.range.contains(key)).cloned().collect();
             state.delete(&keys)
         });
-        Ok(self.0.reply(DeleteReply { deleted, prev_kvs: Vec::new() }))
+        self.reply(DeleteReply { deleted, prev_kvs: Vec::new() })
     }
 
-    async fn txn(&self, txn: Txn, _: bool) -> Result<Reply<TxnReply>, ApiError> {
-        self.0.txn_permits.acquire().await.map_err(|_| ApiError::Stopped)?.forget();
-        let done = self.0.mutate_keyspace(|state| state.txn(&txn))?;
-        Ok(self.0.reply(done))
+    pub(crate) async fn txn(&self, txn: &Txn) -> Result<Reply<TxnReply>, ApiError> {
+        self.txn_permits.acquire().await.map_err(|_| ApiError::Stopped)?.forget();
+        let done = self.mutate_keyspace(|state| state.txn(txn))?;
+        Ok(self.reply(done))
     }
 
-    fn watch(&self, _: bool) -> Result<Box<dyn WatchStream>, ApiError> {
-        self.0.mutate_keyspace(|state| state.watches += 1);
-        Ok(Box::new(FakeWatchStream { member: Arc::clone(&self.0), watches: Vec::new(), changed: None }))
+    pub(crate) fn watch(self: &Arc<Self>) -> Box<dyn WatchStream> {
+        self.mutate_keyspace(|state| state.watches += 1);
+        Box::new(FakeWatchStream { member: Arc::clone(self), watches: Vec::new(), changed: None })
     }
 
-    async fn lease_grant(&self, id: LeaseId, ttl: i64) -> Result<Reply<GrantedLease>, ApiError> {
+    pub(crate) fn lease_grant(&self, id: LeaseId, ttl: i64) -> Reply<GrantedLease> {
         let id = if id.is_some() { id } else { LeaseId(0x77) };
-        self.0.mutate_keyspace(|state| state.leases.push(id));
-        Ok(self.0.reply(GrantedLease { id, ttl }))
-    }
-
-    async fn lease_revoke(&self, _: LeaseId) -> Result<Reply<()>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn lease_keep_alive(&self, _: Vec<LeaseId>) -> Result<Reply<Vec<Option<i64>>>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn lease_time_to_live(&self, _: LeaseId, _: bool) -> Result<Reply<LeaseStatus>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn leases(&self) -> Result<Reply<Vec<LeaseId>>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn range_stream(&self, _: RangeQuery, _: Consistency) -> Result<Box<dyn RangeStream>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn snapshot(&self) -> Result<Box<dyn SnapshotStream>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn defragment(&self) -> Result<(), ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn downgrade(&self, _: Downgrade) -> Result<Reply<String>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn compact(&self, _: Compact) -> Result<Reply<()>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn hash(&self) -> Result<Reply<u32>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn hash_kv(&self, _: Option<Revision>) -> Result<Reply<KvHash>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn status(&self) -> Result<Reply<Status>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn members(&self, _: Consistency) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn member_add(&self, _: Vec<MemberUrl>, _: bool) -> Result<Reply<AddedMember>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn member_remove(&self, _: MemberId) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn member_update(
-        &self,
-        _: MemberId,
-        _: Vec<MemberUrl>,
-    ) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn member_promote(&self, _: MemberId) -> Result<Reply<Vec<MemberRecord>>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn move_leader(&self, _: MemberId) -> Result<(), ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn alarm(&self, _: AlarmAction) -> Result<Reply<Vec<Alarm>>, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn v2_get(&self, _: v2::Get, _: Consistency) -> Result<V2Reply, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn v2_write(&self, _: v2::Write, _: V2Ttl) -> Result<V2Reply, ApiError> {
-        Err(ApiError::Unserved)
-    }
-
-    async fn health(&self, _: Consistency) -> Result<(), api::HealthError> {
-        Ok(())
-    }
-
-    fn metrics(&self) -> String {
-        String::new()
+        self.mutate_keyspace(|state| state.leases.push(id));
+        self.reply(GrantedLease { id, ttl })
     }
 }

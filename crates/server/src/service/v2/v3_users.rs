@@ -93,7 +93,7 @@ impl Member {
         })
     }
 
-    /// See [`api::Member::is_v2_path_in_v3`]. The names of v3 keys often lack the leading slash.
+    /// See [`api::V2Api::is_v2_path_in_v3`]. The names of v3 keys often lack the leading slash.
     pub(super) async fn has_visible_v3_keys(&self, caller: V2Caller, path: &Path) -> bool {
         let replicated = self.node.state.load_full();
         let permissions = match (replicated.auth.is_enabled(), replicated.v2_auth.is_enabled()) {

@@ -1,82 +1,69 @@
-//! The status and the health of the member, and its statistics for `/v2/stats` and `/debug/vars`.
+//! The state and the health of the member, and its statistics for `/v2/stats` and `/debug/vars`.
 
 use std::time::Duration;
 
 use api::{
-    ApiError, Consistency, HealthError, KeyspaceStats, PeerStats, Progress, ProgressState, RaftRole,
-    RaftStats, Reply, Stats, Status,
+    AppendRates, Consistency, Header, HealthError, KeyspaceStats, PeerStats, Progress, ProgressState,
+    RaftRole, RaftStats, StageLatencies, Stats, StatusApi,
 };
+use async_trait::async_trait;
 use consensus::{PeerState, Role};
 use types::v2::Timestamp;
-use types::{Index, MemberId, V2Sizes, V2SizesQuery};
+use types::{Index, Limits, MemberId};
 
 use crate::member::Member;
-use crate::memory::read_cost::ReadCost;
-use crate::state::replicated::ReplicatedState;
 
-impl Member {
-    /// The largest v2 directories. The keys of the bridge are measured as v3 keys.
-    pub(crate) async fn measure_v2_tree(&self, query: V2SizesQuery) -> Result<Option<V2Sizes>, ApiError> {
-        if self.node.v2_bridge.key_layout().is_some() {
-            return Ok(None);
-        }
-        self.wait_for_consistency(Consistency::Serializable).await?;
-        let scan = ReadCost { keys: u64::MAX, ..ReadCost::default() };
-        let read = |state: &ReplicatedState, query: &V2SizesQuery, bytes_max| {
-            state.v2.sizes(query, bytes_max).ok_or(mvcc::ReadError::TooLarge)
-        };
-        let sizes = self.read_with_admission(&query, scan, read, V2Sizes::memory_bytes).await?;
-        sizes.map(Some).map_err(|error| self.handle_read_error(error))
+#[async_trait]
+impl StatusApi for Member {
+    fn header(&self) -> Header {
+        self.response_header(self.revision())
     }
 
-    /// What this member tells its peers about itself.
-    pub fn peer_status(&self) -> bootstrap::MemberStatus {
-        self.node.peers.status()
+    fn limits(&self) -> Limits {
+        self.node.config.api.limits
     }
 
-    /// If its directory is gone, the latest advice about that.
-    fn lost_directory_advice(&self) -> Option<String> {
-        let (first, latest) = (self.node.shared.lost_directory()?, self.node.peers.condition.borrow());
-        Some(if latest.state == types::MemberState::Fenced { &latest.reason } else { first }.to_owned())
+    fn unavailable_reason(&self) -> Option<&str> {
+        self.node.shared.unavailable_reason()
     }
 
-    /// See [`api::Member::status`].
-    pub(crate) fn collect_status(&self) -> Reply<Status> {
-        let shared = &self.node.shared;
-        let leader = shared.leader();
-        let mut errors = Vec::new();
-        if let Some(reason) = self.lost_directory_advice() {
-            errors.push(reason);
-        } else if leader == MemberId(0) {
-            errors.push(ApiError::NoLeader.text().to_owned());
-        }
-        let replicated = self.node.state.load_full();
-        let body = Status {
-            db_bytes_in_use: replicated.store.db_size_in_use_bytes(),
-            db_bytes: replicated.store.db_size_bytes(),
-            leader,
-            raft_index: shared.commit_index(),
-            raft_term: shared.term(),
-            raft_applied_index: shared.applied_index(),
-            errors,
-            alarms: replicated.alarms.list(),
-            learner: replicated.members.is_learner(self.id),
-            db_bytes_quota: self.node.quota.bytes().unwrap_or(0),
-        };
-        self.build_reply(self.revision(), body)
+    fn is_removed(&self) -> bool {
+        self.node.shared.is_removed()
     }
 
-    /// See [`api::Member::history_id`].
-    pub(crate) fn read_history_id(&self) -> Reply<Option<types::HistoryId>> {
-        let id = match self.node.state.load().history() {
-            Some(types::HistoryState::Named(id, _)) => Some(id),
-            _ => None,
-        };
-        self.build_reply(self.revision(), id)
+    fn has_failed(&self) -> bool {
+        self.node.shared.has_failed_or_was_removed()
     }
 
-    /// See [`api::Member::health`].
-    pub(crate) async fn check_health(&self, consistency: Consistency) -> Result<(), HealthError> {
+    fn is_cut_off(&self) -> bool {
+        self.node.shared.is_cut_off()
+    }
+
+    fn is_learner(&self) -> bool {
+        self.node.config.cluster.site.is_none() && self.node.state.load().members.is_learner(self.id)
+    }
+
+    fn has_leader(&self) -> bool {
+        self.node.shared.leader() != MemberId(0)
+    }
+
+    async fn wait_for_election(&self) {
+        self.node.shared.wait_for_election(self.node.config.raft.election_timeout).await;
+    }
+
+    fn working_memory_percent(&self) -> usize {
+        self.node.memory.plan().queue_percent
+    }
+
+    fn spare_key_memory_bytes(&self) -> Option<isize> {
+        self.node.memory.spare_bytes(&self.node.state.load())
+    }
+
+    fn unreleased_key_memory_bytes(&self) -> usize {
+        self.node.memory.fragmented_bytes()
+    }
+
+    async fn health(&self, consistency: Consistency) -> Result<(), HealthError> {
         if consistency == Consistency::Linearizable && self.node.shared.leader() == MemberId(0) {
             return Err(self.lost_directory_advice().map_or(HealthError::NoLeader, HealthError::NotServing));
         }
@@ -97,8 +84,7 @@ impl Member {
         Ok(())
     }
 
-    /// See [`api::Member::stats`].
-    pub(crate) fn v2_stats(&self) -> Stats {
+    fn stats(&self) -> Option<Stats> {
         let (shared, counts) = (&self.node.shared, &self.node.shared.v2_stats);
         let (leader, now) = (shared.leader(), Timestamp(self.clock.wall_ns()));
         let age = i64::try_from(shared.uptime().as_nanos()).unwrap_or(i64::MAX);
@@ -113,7 +99,7 @@ impl Member {
             .collect();
         peers.sort_unstable_by_key(|peer| peer.id);
         let me = self.node.state.load().members.get(self.id);
-        Stats {
+        Some(Stats {
             name: me.map(|me| me.name).unwrap_or_default(),
             id: self.id,
             stand: match leader {
@@ -132,11 +118,14 @@ impl Member {
                 watchers: self.node.v2_watches.count() as u64,
                 ..counts.keyspace_stats()
             },
-        }
+        })
     }
 
-    /// See [`api::Member::raft_stats`].
-    pub(crate) fn collect_raft_stats(&self) -> RaftStats {
+    fn append_rates(&self) -> (AppendRates, AppendRates) {
+        self.node.shared.v2_stats.append_rates()
+    }
+
+    fn raft_stats(&self) -> Option<RaftStats> {
         let status = self.node.driver.status();
         let mut progress: Vec<Progress> = status
             .peers
@@ -157,7 +146,7 @@ impl Member {
             progress.push(Progress { id: self.id, matched, next, feed: ProgressState::Replicate });
             progress.sort_unstable_by_key(|member| member.id);
         }
-        RaftStats {
+        Some(RaftStats {
             id: self.id,
             term: status.term,
             vote: status.vote,
@@ -171,6 +160,27 @@ impl Member {
             applied: self.node.shared.applied_index(),
             progress,
             transferee: status.transferee,
-        }
+        })
+    }
+
+    fn stages(&self, span: Duration) -> StageLatencies {
+        self.metrics.work.stage_latencies(span)
+    }
+
+    fn metrics(&self) -> String {
+        self.metrics.render(self)
+    }
+}
+
+impl Member {
+    /// What this member tells its peers about itself.
+    pub fn peer_status(&self) -> bootstrap::MemberStatus {
+        self.node.peers.status()
+    }
+
+    /// If its directory is gone, the latest advice about that.
+    pub(super) fn lost_directory_advice(&self) -> Option<String> {
+        let (first, latest) = (self.node.shared.lost_directory()?, self.node.peers.condition.borrow());
+        Some(if latest.state == types::MemberState::Fenced { &latest.reason } else { first }.to_owned())
     }
 }
