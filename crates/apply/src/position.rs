@@ -60,7 +60,6 @@ fn encode(position: Position, fingerprint: Fingerprint) -> [u8; 28] {
     row
 }
 
-/// A row of an earlier version has no fingerprint: the chain starts there.
 fn decode(row: &[u8]) -> Result<(Position, Fingerprint), PositionError> {
     let (body, sum) = row.split_last_chunk::<4>().ok_or(PositionError::Damaged)?;
     if crc32c::crc32c(body).to_be_bytes() != *sum {
@@ -69,9 +68,6 @@ fn decode(row: &[u8]) -> Result<(Position, Fingerprint), PositionError> {
     let (words, rest) = body.as_chunks::<8>();
     let word = |bytes: &[u8; 8]| u64::from_be_bytes(*bytes);
     match (words, rest) {
-        ([index, term], []) => {
-            Ok((Position { index: Index(word(index)), term: Term(word(term)) }, Fingerprint::default()))
-        }
         ([index, term, chain], []) => {
             Ok((Position { index: Index(word(index)), term: Term(word(term)) }, Fingerprint(word(chain))))
         }
@@ -100,10 +96,10 @@ mod tests {
     }
 
     #[test]
-    fn row_without_fingerprint_still_decodes() {
+    fn row_without_fingerprint_is_refused() {
         let mut row = [0, 0, 0, 0, 0, 0, 0, 7, 0, 0, 0, 0, 0, 0, 0, 3, 0, 0, 0, 0];
         let sum = crc32c::crc32c(&row[..16]);
         row[16..].copy_from_slice(&sum.to_be_bytes());
-        assert_eq!(decode(&row).expect("whole"), (POSITION, Fingerprint(0)));
+        assert!(matches!(decode(&row), Err(PositionError::Damaged)));
     }
 }

@@ -12,7 +12,7 @@ use crate::row::Damage;
 /// Sorts before all rows of nodes, whose keys begin with a slash.
 const KIND: u8 = 0;
 
-/// Sorts after the rows of the old format, whose second byte is at most 3.
+/// The second byte of a key. A row with any other is refused as damaged.
 const BATCH: u8 = 4;
 
 /// The end of the rows of events.
@@ -22,13 +22,13 @@ const ACTION: u8 = 0b00111;
 const REFRESH: u8 = 0b01000;
 const REPLACES: u8 = 0b10000;
 
-// Flags of a node. The old format uses the same flags and the same action numbers.
-pub(crate) const VALUE: u8 = 0b001;
-pub(crate) const DIRECTORY: u8 = 0b010;
-pub(crate) const EXPIRES: u8 = 0b100;
+// Flags of a node.
+const VALUE: u8 = 0b001;
+const DIRECTORY: u8 = 0b010;
+const EXPIRES: u8 = 0b100;
 
 /// Actions by their numbers.
-pub(crate) const ACTIONS: [Action; 7] = [
+const ACTIONS: [Action; 7] = [
     Action::Set,
     Action::Create,
     Action::Update,

@@ -21,7 +21,6 @@ use std::sync::Arc;
 use types::v2::{Action, Event, Node as V2Node, Watch};
 
 use crate::event_row::{self, RemovedFileValue};
-use crate::legacy_events;
 use crate::node::{Content, Node};
 use crate::row::RowWriter;
 
@@ -47,36 +46,12 @@ pub(crate) struct History {
     pub(crate) is_disk_low: bool,
     /// The lowest index covered by the history; with no events, the index of the next event.
     oldest_index: u64,
-    /// The rows that hold the events, in order.
-    rows: VecDeque<EventRowLocation>,
+    /// The rows that hold the events, in order, each by the index of its first event.
+    rows: VecDeque<u64>,
     /// The keyspace index up to which rows have been written.
     staged: u64,
     /// Values of files removed with their directory since then; see [`event_row::RemovedFileValue`].
     kept: Vec<RemovedFileValue>,
-}
-
-/// The location of a row.
-#[derive(Clone, Copy, Debug)]
-pub(crate) enum EventRowLocation {
-    /// The row of a batch whose first event has this index.
-    Batch(u64),
-    /// A row in the old format, with the single event of this index.
-    Slot(u64),
-}
-
-impl EventRowLocation {
-    fn first_index(self) -> u64 {
-        match self {
-            Self::Batch(first) | Self::Slot(first) => first,
-        }
-    }
-
-    fn remove(self, rows: &mut RowWriter<'_, '_>) {
-        match self {
-            Self::Batch(first) => rows.remove_events(&event_row::key(first)),
-            Self::Slot(index) => rows.remove_events(&legacy_events::row_key(index)),
-        }
-    }
 }
 
 impl History {
@@ -104,14 +79,14 @@ impl History {
     /// Removes all events and their rows. The next event follows `index`.
     pub(crate) fn clear(&mut self, index: u64, rows: &mut RowWriter<'_, '_>) {
         let empty = Self { plan: self.plan, ..Self::without_events_up_to_index(index) };
-        for row in std::mem::replace(self, empty).rows {
-            row.remove(rows);
+        for first in std::mem::replace(self, empty).rows {
+            rows.remove_events(&event_row::key(first));
         }
     }
 
     /// Adds the events of a row loaded from disk. Rows must be added in order.
-    pub(crate) fn restore_row(&mut self, place: EventRowLocation, events: impl IntoIterator<Item = Event>) {
-        self.rows.push_back(place);
+    pub(crate) fn restore_row(&mut self, first: u64, events: impl IntoIterator<Item = Event>) {
+        self.rows.push_back(first);
         for event in events {
             self.staged = event.index;
             self.push(Arc::new(event));
@@ -182,7 +157,7 @@ impl History {
 
     /// Keeps the values of files below a removed node, if the events that wrote them are still in the history.
     pub(crate) fn save_removed_subtree_values(&mut self, removed: &Node) {
-        let first = self.rows.front().map_or(self.staged + 1, |row| row.first_index());
+        let first = self.rows.front().copied().unwrap_or(self.staged + 1);
         self.save_values_modified_since(first.min(self.oldest_index), removed);
     }
 
@@ -215,27 +190,26 @@ impl History {
         rows.put_index(index);
         let mut kept = std::mem::take(&mut self.kept);
         if self.is_disk_low && self.unshared_bytes > LOW_DISK_BYTES_MAX {
-            self.rows.drain(..).for_each(|row| row.remove(rows));
+            self.rows.drain(..).for_each(|first| rows.remove_events(&event_row::key(first)));
             self.staged = index;
             return;
         }
         self.evict_until_row_fits(&mut kept);
         // A row ends where the next one begins.
-        let end = |next: Option<&EventRowLocation>| next.map_or(self.staged + 1, |next| next.first_index());
-        while let Some(row) = self.rows.front().copied()
-            && end(self.rows.get(1)) <= self.oldest_index
+        while let Some(first) = self.rows.front().copied()
+            && self.rows.get(1).copied().unwrap_or(self.staged + 1) <= self.oldest_index
         {
-            row.remove(rows);
+            rows.remove_events(&event_row::key(first));
             self.rows.pop_front();
         }
         if let Some(oldest) = self.events.front() {
             let first = oldest.index.max(self.staged + 1);
-            let first_stored = self.rows.front().map_or(first, |row| row.first_index());
+            let first_stored = self.rows.front().copied().unwrap_or(first);
             kept.retain(|(index, _)| *index >= first_stored);
             let skipped = usize::try_from(first - oldest.index).expect("its index is in the history");
             let events = self.events.iter().skip(skipped).map(AsRef::as_ref);
             rows.put_events(&event_row::key(first), event_row::encode(events, &kept));
-            self.rows.push_back(EventRowLocation::Batch(first));
+            self.rows.push_back(first);
         }
         self.staged = index;
     }

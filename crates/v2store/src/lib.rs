@@ -21,7 +21,6 @@ mod expiries;
 mod export_import;
 mod history;
 mod keyspace;
-mod legacy_events;
 mod listing;
 mod load;
 mod load_history;

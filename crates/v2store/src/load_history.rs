@@ -11,9 +11,8 @@ use types::v2::{Event, Path};
 
 use crate::INDEX_FIRST;
 use crate::event_row::{self, END};
-use crate::history::{EventRowLocation, History};
+use crate::history::History;
 use crate::keyspace::Keyspace;
-use crate::legacy_events;
 use crate::load::{OpenError, damaged_row_error};
 use crate::node::Content;
 use crate::row::{self, Damage};
@@ -21,7 +20,8 @@ use crate::row::{self, Damage};
 /// The events as read from disk, in order.
 #[derive(Default)]
 struct StoredEvents {
-    rows: Vec<(EventRowLocation, Vec<Event>)>,
+    /// Each row, with the index of its first event.
+    rows: Vec<(u64, Vec<Event>)>,
     kept: BTreeMap<u64, Bytes>,
 }
 
@@ -29,11 +29,9 @@ struct StoredEvents {
 /// the history starts after the current index.
 pub(crate) fn load_history(store: &Store, keyspace: &Keyspace) -> Result<History, OpenError> {
     let mut stored = read_stored_events(store)?;
-    // Rows of the old format are sorted by slot, not by index.
-    stored.rows.sort_by_key(|(_, events)| events.first().map(|event| event.index));
     let index = keyspace.index();
-    let mut history = match stored.rows.first().and_then(|(_, events)| events.first()) {
-        Some(first) if first.index > INDEX_FIRST + 1 => History::without_events_up_to_index(first.index - 1),
+    let mut history = match stored.rows.first() {
+        Some(&(first, _)) if first > INDEX_FIRST + 1 => History::without_events_up_to_index(first - 1),
         None if index > INDEX_FIRST => History::without_events_up_to_index(index),
         _ => History::new(index),
     };
@@ -43,8 +41,8 @@ pub(crate) fn load_history(store: &Store, keyspace: &Keyspace) -> Result<History
         return Err(damaged_row_error(row::INDEX_KEY, Damage::Index));
     }
     stored.fill_event_values(keyspace)?;
-    for (row, events) in stored.rows {
-        history.restore_row(row, events);
+    for (first, events) in stored.rows {
+        history.restore_row(first, events);
     }
     for (index, value) in stored.kept {
         history.count_removed_value(index, value.len());
@@ -66,17 +64,9 @@ fn read_stored_events(store: &Store) -> Result<StoredEvents, OpenError> {
 
 impl StoredEvents {
     fn add_row(&mut self, key: &[u8], row: &[u8]) -> Result<(), Damage> {
-        if key.len() == legacy_events::KEY_BYTES {
-            let event = row::decode_legacy_event(key, row)?;
-            if legacy_events::row_key(event.index) != key {
-                return Err(Damage::Index);
-            }
-            self.rows.push((EventRowLocation::Slot(event.index), vec![event]));
-            return Ok(());
-        }
         let record = row::decode_events(key, row)?;
         let first = record.events.first().ok_or(Damage::Short)?.index;
-        self.rows.push((EventRowLocation::Batch(first), record.events));
+        self.rows.push((first, record.events));
         self.kept.extend(record.kept);
         Ok(())
     }

@@ -6,10 +6,9 @@
 
 use bytes::Bytes;
 use store::{Batch, CHECKSUM_BYTES, Family, append_checksum, strip_checksum};
-use types::v2::{Event, Timestamp};
+use types::v2::Timestamp;
 
 use crate::event_row::{self, EventBatch};
-use crate::legacy_events;
 use crate::node::{Content, Node};
 
 /// The key of the index in `Family::Meta`: eight bytes, big-endian, followed by their checksum.
@@ -152,11 +151,6 @@ pub(crate) fn decode(key: &[u8], row: &[u8]) -> Result<Node, Damage> {
 /// Decodes a row of events.
 pub(crate) fn decode_events(key: &[u8], row: &[u8]) -> Result<EventBatch, Damage> {
     event_row::decode(event_row::decode_key(key)?, verify_and_strip_checksum(key, row)?)
-}
-
-/// Decodes a row of the old format.
-pub(crate) fn decode_legacy_event(key: &[u8], row: &[u8]) -> Result<Event, Damage> {
-    legacy_events::decode(verify_and_strip_checksum(key, row)?)
 }
 
 /// Decodes the row of the index.

@@ -85,37 +85,6 @@ fn history_keeps_values_of_files_deleted_with_their_directory() {
     assert_history_survives_reload(&mut fixture);
 }
 
-#[test]
-fn legacy_event_rows_are_read_and_evicted() {
-    let mut fixture = Fixture::new();
-    fixture.apply(&set_request("/dir/file", "value", Expiry::Never), timestamp_at_ms(0)).expect("set");
-    fixture
-        .apply(&set_request("/dir-1", "", Expiry::At(timestamp_at_ms(1))), timestamp_at_ms(0))
-        .expect("set");
-    let (_, events) = fixture.history();
-    let mut batch = fixture.store().batch();
-    batch.delete_range(Family::V2, &event_row::key(0), &event_row::END);
-    // Rows as written by the old version, without their checksums.
-    let one =
-        b"\0\0\0\0\0\0\0\0\0\x04\0\0\0\t/dir/file\x01\0\0\0\0\0\0\0\x04\0\0\0\0\0\0\0\x04\0\0\0\x05value";
-    let two = b"\0\0\0\0\0\0\0\0\0\x05\0\0\0\x06/dir-1\x05\0\0\0\0\0\0\0\x05\0\0\0\0\0\0\0\x05\
-        \x18\xe9\x97\xc5D\xb6B@\0\0\0\0\0\0\0\x01\0\0\0\0";
-    for (key, row) in [([0, 0, 4], &one[..]), ([0, 0, 5], &two[..])] {
-        row::RowWriter::new(&mut batch).put_events(&key, row.to_vec());
-    }
-    fixture.store().write(batch).expect("write");
-    fixture.reload();
-    assert_eq!(fixture.history(), (1, events));
-    fixture.apply(&set_request("/dir/file", "after", Expiry::Never), timestamp_at_ms(0)).expect("set");
-    assert_eq!(count_event_rows(&fixture), 3);
-    assert_history_survives_reload(&mut fixture);
-    for _ in 0..999 {
-        fixture.apply(&set_request("/b", "v", Expiry::Never), timestamp_at_ms(0)).expect("set");
-    }
-    assert_eq!(count_event_rows(&fixture), 1000);
-    assert_history_survives_reload(&mut fixture);
-}
-
 /// Replaces or removes one row after two events, and checks the error on opening.
 fn assert_open_rejects_event_row(key: &[u8], row: Option<Vec<u8>>, expect: Damage) {
     let fixture = Fixture::new();
@@ -148,7 +117,7 @@ fn open_rejects_inconsistent_history() {
     assert_open_rejects_event_row(&event_row::key(5), Some(row()), Damage::Lost);
     assert_open_rejects_event_row(&event_row::key(5), Some(vec![0]), Damage::Short);
     assert_open_rejects_event_row(&[0, 9], Some(row()), Damage::Key);
-    assert_open_rejects_event_row(&[0, 3, 1], Some(row()), Damage::Short);
+    assert_open_rejects_event_row(&[0, 3, 1], Some(row()), Damage::Key);
     // The history may be missing completely, but not partially.
     assert_open_rejects_event_row(b"/a/", None, Damage::Lost);
 }
