@@ -6,6 +6,7 @@
 //! INVARIANT: decoding returns either a valid message between the two members of the connection, or an error.
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use integer_encoding::VarInt as _;
 use protobuf::Message as _;
 use raft::eraftpb::{Message, MessageType};
 use types::{MemberId, Term};
@@ -220,15 +221,9 @@ fn has_valid_field_lengths(mut bytes: &[u8]) -> bool {
 }
 
 fn take_varint(bytes: &mut &[u8]) -> Option<u64> {
-    let mut number = 0;
-    for shift in (0..u64::BITS).step_by(7) {
-        let byte = *bytes.split_off_first()?;
-        number |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(number);
-        }
-    }
-    None
+    let (number, length) = u64::decode_var(bytes)?;
+    *bytes = &bytes[length..];
+    Some(number)
 }
 
 /// Whether a raft message may come from another member. Some are internal, and proposals have their own message type.

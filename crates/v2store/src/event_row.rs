@@ -5,6 +5,7 @@
 //! no event of its own, so the batch that removes it stores its value next to the events.
 
 use bytes::Bytes;
+use integer_encoding::{VarInt as _, VarIntWriter as _};
 use types::v2::{Action, Event, Node, Timestamp};
 
 use crate::row::Damage;
@@ -142,13 +143,8 @@ fn put_length_prefixed(row: &mut Vec<u8>, bytes: &[u8]) {
     row.extend_from_slice(bytes);
 }
 
-/// Writes a varint: seven bits per byte, lowest first; the highest bit is set if more bytes follow.
-fn put_varint(row: &mut Vec<u8>, mut number: u64) {
-    while number >= 0x80 {
-        row.push(number as u8 | 0x80);
-        number >>= 7;
-    }
-    row.push(number as u8);
+fn put_varint(row: &mut Vec<u8>, number: u64) {
+    row.write_varint(number).expect("a vector takes any bytes");
 }
 
 /// The unread rest of a row.
@@ -162,15 +158,10 @@ impl<'a> RowReader<'a> {
     }
 
     fn read_varint(&mut self) -> Result<u64, Damage> {
-        let mut number = 0;
-        for shift in (0..u64::BITS).step_by(7) {
-            let byte = self.read_u8()?;
-            number |= u64::from(byte & 0x7f) << shift;
-            if byte < 0x80 {
-                return Ok(number);
-            }
-        }
-        Err(Damage::Flags)
+        let damage = if self.0.len() < u64::MAX.required_space() { Damage::Short } else { Damage::Flags };
+        let (number, length) = u64::decode_var(self.0).ok_or(damage)?;
+        self.0 = &self.0[length..];
+        Ok(number)
     }
 
     fn read_length_prefixed(&mut self) -> Result<&'a [u8], Damage> {

@@ -2,6 +2,7 @@
 //! needs a hundred times more memory than the two bytes of an empty one.
 
 use api::{ApiError, Code};
+use integer_encoding::VarInt as _;
 use types::{Limits, TXN_DEPTH_MAX};
 
 use crate::rpc::Rpc;
@@ -90,16 +91,9 @@ fn next_field<'a>(message: &mut &'a [u8]) -> Option<(u64, &'a [u8])> {
 }
 
 fn read_varint(message: &mut &[u8]) -> Option<u64> {
-    let mut value = 0;
-    for shift in (0..64).step_by(7) {
-        let (byte, rest) = message.split_first()?;
-        *message = rest;
-        value |= u64::from(byte & 0x7f) << shift;
-        if byte & 0x80 == 0 {
-            return Some(value);
-        }
-    }
-    None
+    let (number, length) = u64::decode_var(message)?;
+    *message = &message[length..];
+    Some(number)
 }
 
 #[cfg(test)]

@@ -4,6 +4,8 @@
 //! and the create revision, the version, and the lease. Numbers are stored with seven bits per byte. So a new key with
 //! a short name needs about twenty bytes, without an allocation of its own.
 
+use integer_encoding::VarInt as _;
+
 use crate::row::{ChangePosition, KeyMeta};
 
 /// A leaf with more entries than this is split.
@@ -189,7 +191,7 @@ pub(crate) fn take_entry<'r>(run: &mut &'r [u8]) -> Option<(&'r [u8], KeyMeta)> 
 }
 
 fn put_length<'r>(key: &[u8], buffer: &'r mut [u8; VARINT_BYTES_MAX]) -> &'r [u8] {
-    let used = put_varint(buffer, 0, key.len() as u64).unwrap_or(0);
+    let used = (key.len() as u64).encode_var(buffer);
     &buffer[..used]
 }
 
@@ -201,7 +203,7 @@ fn put_meta<'r>(meta: &KeyMeta, buffer: &'r mut [u8; META_BYTES_MAX]) -> &'r [u8
         meta.version,
         meta.lease as u64,
     ];
-    let used = fields.into_iter().try_fold(0, |used, field| put_varint(buffer, used, field)).unwrap_or(0);
+    let used = fields.into_iter().fold(0, |used, field| used + field.encode_var(&mut buffer[used..]));
     &buffer[..used]
 }
 
@@ -220,17 +222,7 @@ fn split_entry_key(mut raw: &[u8]) -> (&[u8], &[u8]) {
     raw.split_at(length.min(raw.len()))
 }
 
-fn put_varint(into: &mut [u8], at: usize, mut number: u64) -> Option<usize> {
-    let mut at = at;
-    while number >= 0x80 {
-        *into.get_mut(at)? = number as u8 | 0x80;
-        number >>= 7;
-        at += 1;
-    }
-    *into.get_mut(at)? = number as u8;
-    Some(at + 1)
-}
-
+/// Every lookup runs this many times. The checks of `VarInt::decode_var` make the search in a leaf a fifth slower, or more.
 fn take_varint(from: &mut &[u8]) -> u64 {
     let mut number = 0;
     let mut shift = 0;
