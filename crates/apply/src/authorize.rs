@@ -31,6 +31,9 @@ pub fn authorize(
         Command::Auth(AuthChange::Authenticate { .. })
         | Command::SetMember(_)
         | Command::CheckpointLeases(_)
+        | Command::RaiseLevel(_)
+        | Command::CheckHash
+        | Command::NameHistory(_)
         | Command::V2 { .. }
         | Command::V2Auth(_)
         | Command::BridgedV2 { .. }
@@ -41,7 +44,8 @@ pub fn authorize(
         | Command::AddMember(_)
         | Command::PromoteMember(_)
         | Command::RemoveMember(_)
-        | Command::UpdateMember { .. } => auth.require_root(author),
+        | Command::UpdateMember { .. }
+        | Command::Site(_) => auth.require_root(author),
     }
 }
 

@@ -1,4 +1,4 @@
-//! Executes the commands and control items of one entry.
+//! Executes the commands of one entry.
 //!
 //! INVARIANT: the batch gets the row of a user or role once per entry, however many commands change it. The same holds for
 //! changes of a member's URLs and name.
@@ -10,8 +10,7 @@ use auth::Auth;
 use bridge::{Layout, WriteContext, WriteOutcome};
 use bytes::Bytes;
 use command::{
-    Command, CommandError, CommandWithAuthor, Effect, EntryItem, GrantedLease, Outcome, Revocation,
-    V2BridgeWriteResult,
+    Command, CommandError, CommandWithAuthor, Effect, GrantedLease, Outcome, Revocation, V2BridgeWriteResult,
 };
 use lease::{LeaseInfo, Leases};
 use members::{Change, Members};
@@ -26,9 +25,12 @@ use crate::{ApplyError, apply_site_change, authorize, conversion, fork, history,
 
 /// The list is added later: see [`crate::Records`].
 const MEMBERS_CHANGED: Effect = Effect::Members(Vec::new());
+/// The effect of a command that reports nothing. The fingerprint covers the kind of effect, so it must stay this one.
+const NO_CONTENT: Effect = Effect::SetMember;
 
 pub(crate) struct CommandExecutor<'a, 'w> {
     pub(crate) index: Index,
+    pub(crate) store: &'a Store,
     pub(crate) writer: &'a mut Writer<'w>,
     pub(crate) v2: &'a V2Store,
     pub(crate) v2_auth: &'a V2Auth,
@@ -52,7 +54,7 @@ impl<'w> CommandExecutor<'_, 'w> {
         &mut self,
         authored: CommandWithAuthor,
         batch: &mut Batch<'_>,
-    ) -> Result<Outcome, mvcc::WriteError> {
+    ) -> Result<Outcome, ApplyError> {
         let CommandWithAuthor { author, command } = authored;
         let result = match authorize::authorize(self.auth, self.leases, &author, &command) {
             _ if is_refused_under_nospace(&command) && self.alarms.is_raised(AlarmKind::NoSpace) => {
@@ -74,55 +76,32 @@ impl<'w> CommandExecutor<'_, 'w> {
         }
     }
 
-    /// Executes an item that is not a command.
-    pub(crate) fn apply_control_item(
-        &self,
-        step: EntryItem,
-        store: &Store,
-        batch: &mut Batch<'_>,
-    ) -> Result<Outcome, ApplyError> {
-        // The effect without any content.
-        let mut result = Ok(Effect::SetMember);
-        match step {
-            EntryItem::RaiseLevel(level) => level::raise_cluster_level(store, level, batch)?,
-            EntryItem::CheckHash => {}
-            EntryItem::NameHistory(id) => history::set_history_id(store, id, self.index, batch)?,
-            EntryItem::Site(author, change) => {
-                result = self.auth.require_root(&author).map_err(CommandError::Auth).and_then(|()| {
-                    apply_site_change(self.members, change, batch).map_err(CommandError::Member)?;
-                    Ok(MEMBERS_CHANGED)
-                });
-            }
-            _ => {
-                return Err(ApplyError::Entry {
-                    index: self.index,
-                    source: command::DecodeError::Unknown("step"),
-                });
-            }
-        }
-        Ok(Outcome { revision: self.revision(), result, lacks_rows: false })
-    }
-
     fn execute(
         &mut self,
         command: Command,
         batch: &mut Batch<'_>,
-    ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
+    ) -> Result<Result<Effect, CommandError>, ApplyError> {
+        let index = self.index;
+        let failed = |source| ApplyError::Mvcc { index, source };
         Ok(match command {
             Command::Put(put) if put.lease.is_some() && !self.leases.contains(put.lease) => {
                 Err(CommandError::LeaseNotFound)
             }
-            Command::Put(put) => separate_command_error(self.writer.put(&put))?.map(Effect::Put),
-            Command::DeleteRange(delete) => {
-                separate_command_error(self.writer.delete_range(&delete))?.map(Effect::DeleteRange)
+            Command::Put(put) => {
+                separate_command_error(self.writer.put(&put)).map_err(failed)?.map(Effect::Put)
             }
+            Command::DeleteRange(delete) => separate_command_error(self.writer.delete_range(&delete))
+                .map_err(failed)?
+                .map(Effect::DeleteRange),
             Command::Txn(txn) => {
                 let exists = |lease| self.leases.contains(lease);
-                separate_command_error(self.writer.txn_with_leases(&txn, &exists))?.map(Effect::Txn)
+                separate_command_error(self.writer.txn_with_leases(&txn, &exists))
+                    .map_err(failed)?
+                    .map(Effect::Txn)
             }
-            Command::Compact(revision) => {
-                separate_command_error(self.writer.compact(revision))?.map(|()| Effect::Compact)
-            }
+            Command::Compact(revision) => separate_command_error(self.writer.compact(revision))
+                .map_err(failed)?
+                .map(|()| Effect::Compact),
             Command::V2 { write, now } => Ok(Effect::V2(self.v2.apply(&write, now, batch))),
             Command::V2Auth(change) => {
                 let verdict = self.v2_auth.apply(&change, &mut self.changed.v2_auth);
@@ -130,10 +109,10 @@ impl<'w> CommandExecutor<'_, 'w> {
                 Ok(Effect::V2Auth(verdict.result))
             }
             Command::BridgedV2 { prefix, write, now, lease } => {
-                self.apply_bridged_v2_write(prefix, &write, now, lease, batch)?
+                self.apply_bridged_v2_write(prefix, &write, now, lease, batch).map_err(failed)?
             }
             Command::ExpireBridged { prefix, leases } => {
-                self.expire_bridged_v2_keys(prefix, &leases, batch)?
+                self.expire_bridged_v2_keys(prefix, &leases, batch).map_err(failed)?
             }
             Command::SetMember(member) => {
                 let done = self.members.apply_member_attributes(&member);
@@ -166,7 +145,7 @@ impl<'w> CommandExecutor<'_, 'w> {
                 Ok(Effect::Alarms(done.into_iter().collect()))
             }
             Command::GrantLease { id, ttl } => self.grant_lease(id, ttl, batch),
-            Command::RevokeLeases(leases) => self.revoke_leases(&leases, batch)?,
+            Command::RevokeLeases(leases) => self.revoke_leases(&leases, batch).map_err(failed)?,
             Command::CheckpointLeases(mut leases) => {
                 leases.retain(|lease| {
                     self.leases.apply_checkpoint(lease.id, lease.born, lease.remaining, batch).is_ok()
@@ -177,6 +156,18 @@ impl<'w> CommandExecutor<'_, 'w> {
                 let done = self.auth.apply(change, self.index, &mut self.changed.auth);
                 done.map(Effect::Auth).map_err(CommandError::Auth)
             }
+            Command::RaiseLevel(level) => {
+                level::raise_cluster_level(self.store, level, batch)?;
+                Ok(NO_CONTENT)
+            }
+            Command::CheckHash => Ok(NO_CONTENT),
+            Command::NameHistory(id) => {
+                history::set_history_id(self.store, id, index, batch)?;
+                Ok(NO_CONTENT)
+            }
+            Command::Site(change) => apply_site_change(self.members, change, batch)
+                .map(|()| MEMBERS_CHANGED)
+                .map_err(CommandError::Member),
         })
     }
 

@@ -25,7 +25,7 @@ use std::sync::Arc;
 
 use auth::Auth;
 use bytes::Bytes;
-use command::{EntryItem, Outcome, decode_entry_items};
+use command::{Command, Outcome, decode_commands};
 use lease::Leases;
 use members::Members;
 use mvcc::{Changes, Mvcc};
@@ -329,13 +329,14 @@ impl StateMachine {
                 return Err(ApplyError::Gap { applied: position.index, got: entry.index });
             }
             position = Position { index: entry.index, term: entry.term };
-            let commands = decode_entry_items(entry.data.clone())
+            let commands = decode_commands(entry.data.clone())
                 .map_err(|source| ApplyError::Entry { index: entry.index, source })?;
             let mut rows_left = response_memory.unwrap_or(ENTRY_ROWS_BYTES_MAX);
             let (revision_before, mut digest) = (writer.revision(), fingerprint.begin_entry(entry));
             let failed = |source| ApplyError::Mvcc { index: entry.index, source };
             let mut executor = CommandExecutor {
                 index: entry.index,
+                store: &self.store,
                 writer: &mut writer,
                 v2: &self.v2,
                 v2_auth: &self.v2_auth,
@@ -346,7 +347,7 @@ impl StateMachine {
                 changed: ChangedRecords::default(),
             };
             let mut done = Vec::with_capacity(commands.len());
-            for (number, step) in commands.into_iter().enumerate() {
+            for (number, authored) in commands.into_iter().enumerate() {
                 if end.is_some_and(|end| executor.writer.revision() >= end) {
                     break;
                 }
@@ -356,14 +357,12 @@ impl StateMachine {
                     Some(_) => executor.writer.limit_response_memory(rows_max),
                     None => executor.writer.limit_response_bytes(rows_max),
                 }
-                let mut outcome = if let EntryItem::Command(authored) = step {
-                    self.command_labels.push(authored.command.label());
-                    executor.apply(authored, &mut batch).map_err(failed)?
-                } else {
-                    is_hash_due |= !matches!(step, EntryItem::Site(..));
-                    self.command_labels.push(None);
-                    executor.apply_control_item(step, &self.store, &mut batch)?
-                };
+                is_hash_due |= matches!(
+                    authored.command,
+                    Command::RaiseLevel(_) | Command::CheckHash | Command::NameHistory(_)
+                );
+                self.command_labels.push(authored.command.label());
+                let mut outcome = executor.apply(authored, &mut batch)?;
                 digest.add_outcome(&outcome);
                 records.add_to_fingerprint(&outcome, &mut digest);
                 let rows_bytes = rows_max - executor.writer.response_bytes_left()

@@ -9,8 +9,8 @@ mod records;
 use command::{Command, CommandError, Effect, Revocation};
 use store::{Options, Store};
 use types::{
-    Alarm, AlarmKind, DeleteRange, Key, KeyRange, LeaseId, MemberId, MembershipError, Put, RangeQuery, Txn,
-    TxnOp,
+    Alarm, AlarmKind, Author, DeleteRange, Key, KeyRange, LeaseId, MemberId, MembershipError, Put,
+    RangeQuery, Txn, TxnOp,
 };
 
 use super::*;
@@ -54,7 +54,7 @@ fn entries_from_commands(after: u64, commands: &[Command]) -> Vec<Entry> {
     let entry = |(index, command): (u64, &Command)| Entry {
         index: Index(index),
         term: Term(2),
-        data: command.encode(),
+        data: command.encode(&Author::Nobody),
         awaited: vec![0],
     };
     (after + 1..).zip(commands).map(entry).collect()
@@ -257,7 +257,7 @@ fn rows_are_omitted_only_from_the_oversized_response() {
     let mut machine = bootstrapped_machine(&options);
     let Command::Put(small) = put_command(false) else { unreachable!("it is a put") };
     apply_commands(&mut machine, &[Command::Put(Put { value: vec![7; 100 << 10].into(), ..small })]);
-    let reading = |count| txn_command(vec![range_all_op(); count]).encode();
+    let reading = |count| txn_command(vec![range_all_op(); count]).encode(&Author::Nobody);
     // About 150, 150 and 290 MiB.
     let data = [reading(1500), reading(1500), reading(3000)].concat().into();
     let entry = Entry { index: Index(3), term: Term(2), data, awaited: vec![0, 1, 2] };

@@ -5,9 +5,9 @@ use bytes::{Buf, Bytes};
 use prost::Message;
 use types::v2::{Condition, Expiry, Path, Timestamp, Write};
 use types::{
-    AlarmKind, Author, Compare, CompareResult, CompareTarget, DeleteRange, Identity, Index, Key, KeyRange,
-    LEVEL, LeaseId, MemberId, MemberRecord, Put, RangeEnd, RangeQuery, Revision, RevisionBounds, SortOrder,
-    SortTarget, Txn, TxnOp,
+    AlarmKind, Author, Compare, CompareResult, CompareTarget, DeleteRange, HistoryId, Identity, Index, Key,
+    KeyRange, LEVEL, LeaseId, MemberId, MemberRecord, Put, RangeEnd, RangeQuery, Revision, RevisionBounds,
+    SortOrder, SortTarget, Txn, TxnOp,
 };
 
 use crate::record::{
@@ -15,7 +15,7 @@ use crate::record::{
     LeaseCheckpointRecord, LeaseRevokeRecord, MemberInfoRecord, Operation, PutRecord, RangeQueryRecord,
     TxnOpRecord, TxnOperation, TxnRecord, V2WriteRecord,
 };
-use crate::{Checkpoint, Command, CommandWithAuthor, EntryItem, Revocation, SiteChange, auth, v2auth};
+use crate::{Checkpoint, Command, CommandWithAuthor, Revocation, SiteChange, auth, v2auth};
 
 /// Why the bytes of a log entry cannot be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -31,22 +31,8 @@ pub enum DecodeError {
     Unknown(&'static str),
 }
 
-/// Decodes all commands of a log entry, in order, without their authors. Values share the entry's memory.
-pub fn decode_commands(data: Bytes) -> Result<Vec<Command>, DecodeError> {
-    Ok(decode_commands_with_authors(data)?.into_iter().map(|authored| authored.command).collect())
-}
-
-/// Decodes all commands of a log entry, in order, with their authors. Fails if the entry has other [`EntryItem`]s.
-pub fn decode_commands_with_authors(data: Bytes) -> Result<Vec<CommandWithAuthor>, DecodeError> {
-    let authored = |step| match step {
-        EntryItem::Command(authored) => Ok(authored),
-        _ => Err(DecodeError::Unknown("operation")),
-    };
-    decode_entry_items(data)?.into_iter().map(authored).collect()
-}
-
-/// Decodes everything in a log entry, in order.
-pub fn decode_entry_items(mut data: Bytes) -> Result<Vec<EntryItem>, DecodeError> {
+/// Decodes all commands of a log entry, in order. Values share the entry's memory.
+pub fn decode_commands(mut data: Bytes) -> Result<Vec<CommandWithAuthor>, DecodeError> {
     let mut commands = Vec::new();
     while data.has_remaining() {
         let length = prost::decode_length_delimiter(&mut data)?;
@@ -59,13 +45,7 @@ pub fn decode_entry_items(mut data: Bytes) -> Result<Vec<EntryItem>, DecodeError
             return Err(DecodeError::Unknown("field"));
         }
         let author = decode_author(&mut record)?;
-        commands.push(match record.operation {
-            Some(Operation::RaiseLevel(level)) if level <= LEVEL => EntryItem::RaiseLevel(level),
-            Some(Operation::CheckHash(true)) => EntryItem::CheckHash,
-            Some(Operation::NameHistory(id)) => EntryItem::NameHistory(types::HistoryId(id)),
-            Some(Operation::Site(site)) => EntryItem::Site(author, SiteChange::decode(site)?),
-            _ => EntryItem::Command(CommandWithAuthor { author, command: decode_command(record)? }),
-        });
+        commands.push(CommandWithAuthor { author, command: decode_command(record)? });
     }
     Ok(commands)
 }
@@ -131,12 +111,11 @@ fn decode_command(record: CommandRecord) -> Result<Command, DecodeError> {
         }
         Operation::V2Auth(record) => Command::V2Auth(v2auth::from_record(record)?),
         Operation::Auth(record) => Command::Auth(auth::from_record(record)?),
-        Operation::RaiseLevel(_)
-        | Operation::CheckHash(_)
-        | Operation::NameHistory(_)
-        | Operation::Site(_) => {
-            return Err(DecodeError::Unknown("level"));
-        }
+        Operation::RaiseLevel(level) if level <= LEVEL => Command::RaiseLevel(level),
+        Operation::CheckHash(true) => Command::CheckHash,
+        Operation::RaiseLevel(_) | Operation::CheckHash(false) => return Err(DecodeError::Unknown("level")),
+        Operation::NameHistory(id) => Command::NameHistory(HistoryId(id)),
+        Operation::Site(record) => Command::Site(SiteChange::from_record(record)?),
     })
 }
 

@@ -16,25 +16,6 @@ use crate::record::{
 };
 use crate::{Checkpoint, Command, Revocation, auth, v2auth};
 
-/// Encodes [`crate::EntryItem::RaiseLevel`], preceded by its length.
-pub fn encode_level(level: u32) -> Bytes {
-    encode_control_item(Operation::RaiseLevel(level))
-}
-
-/// Encodes [`crate::EntryItem::CheckHash`], preceded by its length.
-pub fn encode_hash_check() -> Bytes {
-    encode_control_item(Operation::CheckHash(true))
-}
-
-/// Encodes [`crate::EntryItem::NameHistory`], preceded by its length.
-pub fn encode_history_id(id: types::HistoryId) -> Bytes {
-    encode_control_item(Operation::NameHistory(id.0))
-}
-
-fn encode_control_item(operation: Operation) -> Bytes {
-    encode_operation(operation, 0, &Author::Member)
-}
-
 pub(crate) fn encode(command: &Command, author: &Author, more_copies: u32) -> Bytes {
     let operation = match command {
         Command::Put(put) => Operation::Put(put_record(put)),
@@ -68,11 +49,12 @@ pub(crate) fn encode(command: &Command, author: &Author, more_copies: u32) -> By
         }),
         Command::V2Auth(change) => Operation::V2Auth(v2auth::to_record(change)),
         Command::Auth(change) => Operation::Auth(auth::to_record(change)),
+        Command::RaiseLevel(level) => Operation::RaiseLevel(*level),
+        Command::CheckHash => Operation::CheckHash(true),
+        Command::NameHistory(id) => Operation::NameHistory(id.0),
+        Command::Site(change) => Operation::Site(change.to_record()),
     };
-    encode_operation(operation, count_rewritten_values(command).saturating_add(more_copies), author)
-}
-
-pub(crate) fn encode_operation(operation: Operation, copies: u32, author: &Author) -> Bytes {
+    let copies = count_rewritten_values(command).saturating_add(more_copies);
     let mut record = CommandRecord { operation: Some(operation), copies, ..CommandRecord::default() };
     match author {
         Author::Nobody => {}

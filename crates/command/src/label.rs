@@ -23,7 +23,11 @@ impl Command {
             | Self::PromoteMember(_)
             | Self::RemoveMember(_)
             | Self::UpdateMember { .. }
-            | Self::V2Auth(_) => return None,
+            | Self::V2Auth(_)
+            | Self::RaiseLevel(_)
+            | Self::CheckHash
+            | Self::NameHistory(_)
+            | Self::Site(_) => return None,
         })
     }
 }

@@ -63,14 +63,15 @@ mod tests {
         let checkpoint = |remaining| Checkpoint { id: LeaseId(4), born: Index(9), remaining };
         let bridged = Operation::V2(V2WriteRecord { lease: 5, ..V2WriteRecord::default() });
         let bridged = CommandRecord { operation: Some(bridged), ..CommandRecord::default() };
-        let entry = [
-            Command::GrantLease { id: LeaseId(1), ttl: 10 }.encode(),
-            Command::Compact(7).encode(),
-            Command::RevokeLeases(revocation(2)).encode(),
-            Command::ExpireBridged { prefix: Bytes::from_static(b"/v2"), leases: revocation(3) }.encode(),
-            Command::CheckpointLeases(vec![checkpoint(30), checkpoint(0)]).encode(),
-            bridged.encode_length_delimited_to_vec().into(),
+        let commands = [
+            Command::GrantLease { id: LeaseId(1), ttl: 10 },
+            Command::Compact(7),
+            Command::RevokeLeases(revocation(2)),
+            Command::ExpireBridged { prefix: Bytes::from_static(b"/v2"), leases: revocation(3) },
+            Command::CheckpointLeases(vec![checkpoint(30), checkpoint(0)]),
         ];
+        let mut entry = commands.map(|command| command.encode(&types::Author::Nobody)).concat();
+        entry.extend(bridged.encode_length_delimited_to_vec());
         let expected = [
             (1, LeaseChange::Grant),
             (2, LeaseChange::End),
@@ -79,6 +80,6 @@ mod tests {
             (4, LeaseChange::Reset(Index(9))),
             (5, LeaseChange::Grant),
         ];
-        assert_eq!(lease_changes(&entry.concat()), expected.map(|(id, change)| (LeaseId(id), change)));
+        assert_eq!(lease_changes(&entry), expected.map(|(id, change)| (LeaseId(id), change)));
     }
 }

@@ -22,10 +22,11 @@ use bytes::Bytes;
 use prost::Message as _;
 use types::v2::{self, Timestamp};
 
-use types::{AlarmKind, AuthChange, Author, DeleteRange, Index, LeaseId, MemberId, MemberRecord, Put, Txn};
+use types::{
+    AlarmKind, AuthChange, Author, DeleteRange, HistoryId, Index, LeaseId, MemberId, MemberRecord, Put, Txn,
+};
 
-pub use decode::{DecodeError, decode_commands, decode_commands_with_authors, decode_entry_items};
-pub use encode::{encode_hash_check, encode_history_id, encode_level};
+pub use decode::{DecodeError, decode_commands};
 pub use lease_changes::lease_changes;
 pub use outcome::{CommandError, Effect, GrantedLease, Outcome, V2BridgeWriteResult};
 pub use restamp::restamp;
@@ -108,6 +109,14 @@ pub enum Command {
     V2Auth(types::v2auth::Change),
     /// Changes v3 users and roles. Passwords were hashed by the proposer.
     Auth(AuthChange),
+    /// Records that all members support this level.
+    RaiseLevel(u32),
+    /// Makes every member hash its stored content after this entry. Needs level 2.
+    CheckHash,
+    /// Records that all members support level 3, and gives the history this id unless it has one.
+    NameHistory(HistoryId),
+    /// Changes the sites. Needs level 6.
+    Site(SiteChange),
 }
 
 /// A command and its author, whose permissions are checked when the command is applied.
@@ -117,21 +126,6 @@ pub struct CommandWithAuthor {
     pub author: Author,
     /// The command.
     pub command: Command,
-}
-
-/// A part of a log entry.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub enum EntryItem {
-    /// A command.
-    Command(CommandWithAuthor),
-    /// Records that all members support this level.
-    RaiseLevel(u32),
-    /// Makes every member hash its stored content after this entry. Needs level 2.
-    CheckHash,
-    /// Records that all members support level 3, and gives the history this id unless it has one.
-    NameHistory(types::HistoryId),
-    /// A change of the sites, and its author.
-    Site(Author, SiteChange),
 }
 
 /// A lease to be revoked.
@@ -154,9 +148,6 @@ pub struct Checkpoint {
     pub remaining: i64,
 }
 
-/// The maximum size of a command's encoding beyond the client's data: lengths, tags, flags.
-pub const OVERHEAD_BYTES_MAX: usize = 64;
-
 /// A stored value that a command writes again counts as this many bytes.
 const COPY_BYTES: usize = 64 << 10;
 
@@ -169,17 +160,12 @@ pub fn weight(encoded: &[u8]) -> usize {
 }
 
 impl Command {
-    /// Encodes the command without an author, preceded by its length.
-    pub fn encode(&self) -> Bytes {
-        self.encode_with_author(&Author::Nobody)
-    }
-
     /// Encodes the command with an author, preceded by its length.
-    pub fn encode_with_author(&self, author: &Author) -> Bytes {
+    pub fn encode(&self, author: &Author) -> Bytes {
         encode::encode(self, author, 0)
     }
 
-    /// Like [`Self::encode`], for a command that will need `bytes` of memory which its size does not show. They count in its
+    /// Like [`Self::encode`] without an author, for a command that will need `bytes` of memory which its size does not show. They count in its
     /// [`weight`].
     pub fn encode_with_weight(&self, bytes: usize) -> Bytes {
         encode::encode(self, &Author::Nobody, u32::try_from(bytes / COPY_BYTES).unwrap_or(u32::MAX))

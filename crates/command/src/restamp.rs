@@ -35,8 +35,8 @@ fn decode_v2_record(mut encoded: Bytes) -> Option<CommandRecord> {
 
 #[cfg(test)]
 mod tests {
-    use types::LeaseId;
     use types::v2::{Expiry, Path, Write};
+    use types::{Author, LeaseId};
 
     use super::*;
     use crate::Command;
@@ -67,7 +67,7 @@ mod tests {
         // Field 15, with the value 1.
         let mut unknown = [&known[..], &[15 << 3, 1]].concat();
         unknown[0] += 2;
-        for encoded in [Command::Compact(3).encode(), unknown.into(), Bytes::new()] {
+        for encoded in [Command::Compact(3).encode(&Author::Nobody), unknown.into(), Bytes::new()] {
             assert_eq!(restamp(encoded.clone(), || Timestamp(9)), encoded);
         }
     }

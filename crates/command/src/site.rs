@@ -1,10 +1,9 @@
 //! The changes of sites, and their encoding. They need level 6.
 
-use bytes::Bytes;
-use types::{Author, MemberId, MemberSite, SiteName};
+use types::{MemberId, MemberSite, SiteName};
 
 use crate::DecodeError;
-use crate::record::{Operation, SiteRecord};
+use crate::record::SiteRecord;
 
 /// A change of the sites, or one that follows from them.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -18,8 +17,7 @@ pub enum SiteChange {
 }
 
 impl SiteChange {
-    /// Encodes the change with an author, preceded by its length.
-    pub fn encode_with_author(&self, author: &Author) -> Bytes {
+    pub(crate) fn to_record(&self) -> SiteRecord {
         let (kind, member, site, previous, may_bootstrap) = match self {
             Self::Set(id, None) => (1, id.0, None, None, false),
             Self::Set(id, Some(site)) => (1, id.0, Some(&site.name), None, site.may_bootstrap),
@@ -27,11 +25,10 @@ impl SiteChange {
             Self::Demote(id) => (3, id.0, None, None, false),
         };
         let [site, previous] = [site, previous].map(|name| name.map(SiteName::to_string));
-        let record = SiteRecord { kind, member, site, previous, may_bootstrap };
-        crate::encode::encode_operation(Operation::Site(record), 0, author)
+        SiteRecord { kind, member, site, previous, may_bootstrap }
     }
 
-    pub(crate) fn decode(record: SiteRecord) -> Result<Self, DecodeError> {
+    pub(crate) fn from_record(record: SiteRecord) -> Result<Self, DecodeError> {
         let [site, previous] = [record.site, record.previous]
             .map(|name| name.map(SiteName::try_from).transpose().map_err(|_| DecodeError::Unknown("site")));
         let (id, may_bootstrap) = (MemberId(record.member), record.may_bootstrap);
@@ -46,8 +43,10 @@ impl SiteChange {
 
 #[cfg(test)]
 mod tests {
+    use types::Author;
+
     use super::*;
-    use crate::{EntryItem, decode_entry_items};
+    use crate::{Command, CommandWithAuthor, decode_commands};
 
     #[test]
     fn site_changes_keep_their_encoding() {
@@ -63,11 +62,12 @@ mod tests {
             (SiteChange::Activate(name("w"), Some(name("e"))), b"\x08\x02\x1a\x01w\x22\x01e"),
             (SiteChange::Demote(id), b"\x08\x03\x11\x07\0\0\0\0\0\0\0"),
         ] {
-            let (encoded, length) = (change.encode_with_author(&Author::Nobody), bytes.len() as u8);
-            assert_eq!(encoded, [&[length + 3, 0xca, 1, length], bytes].concat(), "{change:?}");
+            let command = Command::Site(change);
+            let (encoded, length) = (command.encode(&Author::Nobody), bytes.len() as u8);
+            assert_eq!(encoded, [&[length + 3, 0xca, 1, length], bytes].concat(), "{command:?}");
             assert_eq!(
-                decode_entry_items(encoded).expect("valid"),
-                [EntryItem::Site(Author::Nobody, change)]
+                decode_commands(encoded).expect("valid"),
+                [CommandWithAuthor { author: Author::Nobody, command }]
             );
         }
     }
@@ -75,7 +75,7 @@ mod tests {
     #[test]
     fn unknown_kind_and_invalid_name_are_not_decoded() {
         let decode = |kind, site: &str| {
-            SiteChange::decode(SiteRecord { kind, site: Some(site.to_owned()), ..SiteRecord::default() })
+            SiteChange::from_record(SiteRecord { kind, site: Some(site.to_owned()), ..SiteRecord::default() })
         };
         assert!(decode(2, "a").is_ok() && decode(4, "a").is_err() && decode(2, "a b").is_err());
     }

@@ -149,7 +149,7 @@ fn size_estimate_grows_for_commands_that_rewrite_stored_values() {
         ignore_lease: false,
     };
     let copies = |command: &Command, author: &Author| {
-        let encoded = command.encode_with_author(author);
+        let encoded = command.encode(author);
         (weight(&encoded) - encoded.len()) / COPY_BYTES
     };
     let [light, heavy] = [false, true].map(|copied| TxnOp::Put(put(copied)));
@@ -177,8 +177,9 @@ fn size_estimate_grows_for_commands_that_rewrite_stored_values() {
 
 #[test]
 fn concatenated_encodings_decode_as_a_sequence() {
-    let joined: Vec<u8> = sample_commands().iter().flat_map(|command| command.encode().to_vec()).collect();
-    assert_eq!(decode_commands(joined.into()).expect("decodes"), sample_commands());
+    let joined: Vec<u8> =
+        sample_commands().iter().flat_map(|command| command.encode(&Author::Nobody).to_vec()).collect();
+    assert_eq!(decode_without_authors(joined.into()), sample_commands());
 }
 
 #[test]
@@ -190,10 +191,7 @@ fn author_round_trips_with_its_command() {
     ];
     for (command, author) in sample_commands().into_iter().zip(authors.into_iter().cycle()) {
         let authored = CommandWithAuthor { author: author.clone(), command };
-        assert_eq!(
-            decode_commands_with_authors(authored.command.encode_with_author(&author)).expect("decodes"),
-            [authored]
-        );
+        assert_eq!(decode_commands(authored.command.encode(&author)).expect("decodes"), [authored]);
     }
 }
 
@@ -224,7 +222,7 @@ fn auth_changes() -> Vec<AuthChange> {
 #[test]
 fn truncated_command_fails_to_decode() {
     for command in sample_commands() {
-        let bytes = command.encode();
+        let bytes = command.encode(&Author::Nobody);
         for cut in 1..bytes.len() {
             assert!(decode_commands(bytes.slice(..cut)).is_err(), "{command:?} cut at {cut}");
         }
@@ -240,7 +238,7 @@ fn txn_of_maximum_depth_round_trips() {
     let txn = (1..TXN_DEPTH_MAX)
         .fold(innermost, |inner, _| Txn { success: vec![TxnOp::Txn(inner)], ..Txn::default() });
     let command = Command::Txn(txn);
-    assert_eq!(decode_commands(command.encode()).expect("decodes"), [command]);
+    assert_eq!(decode_without_authors(command.encode(&Author::Nobody)), [command]);
 }
 
 #[test]
@@ -255,30 +253,30 @@ fn encodings_match_golden_bytes() {
         21, 0x0a, 19, 0x0a, 1, b'k', 0x12, 1, b'v', 0x19, 0xf9, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff, 0xff,
         0x20, 1, 0x30, 1,
     ];
-    assert_eq!(Command::Put(put_request("k")).encode().as_ref(), expect);
+    assert_eq!(Command::Put(put_request("k")).encode(&Author::Nobody).as_ref(), expect);
 
     let expect: &[u8] = &[
         25, 0x3a, 23, 0x09, 3, 0, 0, 0, 0, 0, 0, 0, 0x1a, 10, b'h', b't', b't', b'p', b':', b'/', b'/', b'c',
         b':', b'3', 0x28, 1,
     ];
-    assert_eq!(Command::AddMember(joining_member()).encode().as_ref(), expect);
+    assert_eq!(Command::AddMember(joining_member()).encode(&Author::Nobody).as_ref(), expect);
     let expect: &[u8] = &[9, 0x49, 1, 0, 0, 0, 0, 0, 0, 0];
-    assert_eq!(Command::RemoveMember(MemberId(1)).encode().as_ref(), expect);
+    assert_eq!(Command::RemoveMember(MemberId(1)).encode(&Author::Nobody).as_ref(), expect);
     let expect: &[u8] = &[15, 0x5a, 13, 0x08, 1, 0x11, 2, 0, 0, 0, 0, 0, 0, 0, 0x18, 1];
     let alarm = Command::Alarm { raise: true, member: MemberId(2), kind: AlarmKind::NoSpace };
-    assert_eq!(alarm.encode().as_ref(), expect);
+    assert_eq!(alarm.encode(&Author::Nobody).as_ref(), expect);
 
     let expect: &[u8] = &[13, 0x62, 11, 0x09, 7, 0, 0, 0, 0, 0, 0, 0, 0x10, 20];
-    assert_eq!(Command::GrantLease { id: LeaseId(7), ttl: 10 }.encode().as_ref(), expect);
+    assert_eq!(Command::GrantLease { id: LeaseId(7), ttl: 10 }.encode(&Author::Nobody).as_ref(), expect);
     let expect: &[u8] = &[15, 0x6a, 13, 0x0a, 11, 0x09, 7, 0, 0, 0, 0, 0, 0, 0, 0x10, 9];
     let revocation = Revocation { id: LeaseId(7), born: Some(Index(9)) };
-    assert_eq!(Command::RevokeLeases(vec![revocation]).encode().as_ref(), expect);
+    assert_eq!(Command::RevokeLeases(vec![revocation]).encode(&Author::Nobody).as_ref(), expect);
     let expect: &[u8] = &[18, 0x72, 16, 0x0a, 14, 0x09, 1, 0, 0, 0, 0, 0, 0, 0, 0x10, 0xac, 0x02, 0x18, 10];
-    assert_eq!(lease_checkpoint_command().encode().as_ref(), expect);
+    assert_eq!(lease_checkpoint_command().encode(&Author::Nobody).as_ref(), expect);
 
     let expect: &[u8] = &[11, 0xa2, 1, 8, 0x08, 1, 0x12, 1, b'n', 0x1a, 1, b'h'];
     let user = Change::PutUser { name: "n".to_owned(), hash: Some("h".to_owned()), listed: false };
-    assert_eq!(Command::V2Auth(user).encode().as_ref(), expect);
+    assert_eq!(Command::V2Auth(user).encode(&Author::Nobody).as_ref(), expect);
 }
 
 #[test]
@@ -292,16 +290,19 @@ fn unknown_field_is_refused_at_any_depth() {
 }
 
 #[test]
-fn control_items_keep_their_encoding_and_higher_level_is_refused() {
-    let entry = [crate::encode_level(2), crate::encode_hash_check()].concat();
-    assert_eq!(entry, b"\x06\xb0\x01\x02\x90\x01\x01\x06\xb8\x01\x01\x90\x01\x01");
-    let steps = crate::decode_entry_items(entry.into()).expect("known");
-    assert_eq!(steps, [crate::EntryItem::RaiseLevel(2), crate::EntryItem::CheckHash]);
-    let id = types::HistoryId(7);
-    assert_eq!(crate::encode_history_id(id)[..], [13, 0xc1, 1, 7, 0, 0, 0, 0, 0, 0, 0, 0x90, 1, 1]);
-    assert_eq!(
-        crate::decode_entry_items(crate::encode_history_id(id)).expect("known"),
-        [crate::EntryItem::NameHistory(id)]
-    );
-    assert!(crate::decode_entry_items(crate::encode_level(types::LEVEL + 1)).is_err());
+fn commands_of_levels_keep_their_encoding_and_higher_level_is_refused() {
+    for (command, bytes) in [
+        (Command::RaiseLevel(2), &b"\x06\xb0\x01\x02\x90\x01\x01"[..]),
+        (Command::CheckHash, b"\x06\xb8\x01\x01\x90\x01\x01"),
+        (Command::NameHistory(types::HistoryId(7)), &[13, 0xc1, 1, 7, 0, 0, 0, 0, 0, 0, 0, 0x90, 1, 1]),
+    ] {
+        let encoded = command.encode(&Author::Member);
+        assert_eq!(encoded, bytes, "{command:?}");
+        assert_eq!(decode_without_authors(encoded), [command]);
+    }
+    assert!(decode_commands(Command::RaiseLevel(types::LEVEL + 1).encode(&Author::Member)).is_err());
+}
+
+fn decode_without_authors(entry: Bytes) -> Vec<Command> {
+    decode_commands(entry).expect("decodes").into_iter().map(|authored| authored.command).collect()
 }

@@ -184,7 +184,7 @@ impl DataDirImport {
         match self.applier.predict_etcd_outcome(&self.machine, &command, &author, version) {
             EtcdOutcome::Executed => {
                 let rest = self.applier.apply(self.machine.store(), command, index, version)?;
-                Ok(rest.map_or_else(Bytes::new, |command| command.encode_with_author(&Author::Member)))
+                Ok(rest.map_or_else(Bytes::new, |command| command.encode(&Author::Member)))
             }
             EtcdOutcome::DependsOnRelease if command_changes_keys(&self.machine, &command)? => {
                 let text = format!(

@@ -88,7 +88,8 @@ mod tests {
             changes.push(AuthChange::GrantPermission { role: "w".to_owned(), permission });
         }
         changes.push(AuthChange::Enable);
-        let data = changes.into_iter().flat_map(|change| Command::Auth(change).encode()).collect();
+        let data =
+            changes.into_iter().flat_map(|change| Command::Auth(change).encode(&Author::Nobody)).collect();
         machine
             .apply([&Entry { index: Index(1), term: Term(1), data, awaited: Vec::new() }])
             .expect("applied");

@@ -148,7 +148,7 @@ pub(crate) fn check_entries_decode(
 /// The entry's checksum matches. If it cannot be decoded, another version has written it.
 fn check_entry_decodes(report: &mut VerifyReport, entry: Entry) {
     let index = entry.index;
-    if let Err(error) = command::decode_entry_items(consensus::entry_commands(entry)) {
+    if let Err(error) = command::decode_commands(consensus::entry_commands(entry)) {
         let what = format!("entry {index} cannot be decoded: {}", error_chain(&error));
         report.add_damage(Component::Log, wal_file_path(""), None, what);
     }

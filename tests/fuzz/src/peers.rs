@@ -1,7 +1,7 @@
 //! Data that members exchange: frames, the messages in them, and the commands that they add to the log.
 
 use bytes::Bytes;
-use command::{EntryItem, decode_commands_with_authors, decode_entry_items};
+use command::decode_commands;
 use consensus::Envelope;
 use transport::{FrameDecoder, FrameEncoder};
 use types::MemberId;
@@ -53,18 +53,11 @@ pub(crate) fn fuzz_envelope(input: &[u8]) {
 
 /// The data of a log entry.
 pub(crate) fn fuzz_command(input: &[u8]) {
-    for item in decode_entry_items(Bytes::copy_from_slice(input)).unwrap_or_default() {
-        if let EntryItem::Site(author, change) = &item {
-            let again =
-                decode_entry_items(change.encode_with_author(author)).expect("what was encoded is decoded");
-            assert_eq!(again, [item], "encoding a decoded change of the sites changes it");
-        }
-    }
-    let Ok(signed) = decode_commands_with_authors(Bytes::copy_from_slice(input)) else { return };
+    let Ok(signed) = decode_commands(Bytes::copy_from_slice(input)) else { return };
     let mut encoded = Vec::new();
     for one in &signed {
-        encoded.extend_from_slice(&one.command.encode_with_author(&one.author));
+        encoded.extend_from_slice(&one.command.encode(&one.author));
     }
-    let again = decode_commands_with_authors(encoded.into()).expect("what was encoded is decoded");
+    let again = decode_commands(encoded.into()).expect("what was encoded is decoded");
     assert_eq!(again, signed, "encoding decoded commands changes them");
 }

@@ -232,7 +232,7 @@ fn change_auth(machine: &mut StateMachine, change: AuthChange) -> Result<Effect,
     let entry = Entry {
         index: Index(machine.position().index.0 + 1),
         term: Term(2),
-        data: signed.command.encode_with_author(&signed.author),
+        data: signed.command.encode(&signed.author),
         awaited: vec![0],
     };
     let outcomes = machine.apply(&[entry]).expect("well-formed").outcomes;
@@ -479,7 +479,7 @@ fn permissions_are_enforced_during_nospace_alarm() {
     ];
     for (signed, refusal) in steps {
         let index = Index(machine.position().index.0 + 1);
-        let data = signed.command.encode_with_author(&signed.author);
+        let data = signed.command.encode(&signed.author);
         let entry = Entry { index, term: Term(2), data, awaited: vec![0] };
         let outcomes = machine.apply(&[entry]).expect("well-formed").outcomes;
         let outcome = outcomes.into_iter().flatten().next().expect("one").result;

@@ -44,7 +44,7 @@ fn spilling_at(bytes: usize) -> MemoryBudget {
 }
 
 pub(super) fn next_entry(machine: &StateMachine, commands: impl IntoIterator<Item = Command>) -> Entry {
-    let encoded: Vec<Bytes> = commands.into_iter().map(|command| command.encode()).collect();
+    let encoded: Vec<Bytes> = commands.into_iter().map(|command| command.encode(&Author::Nobody)).collect();
     let (index, awaited) = (Index(machine.position().index.0 + 1), (0..encoded.len()).collect());
     Entry { index, term: Term(2), data: encoded.concat().into(), awaited }
 }
@@ -185,7 +185,8 @@ fn below_its_level_only_an_entry_that_endangers_the_member_is_spilled() {
     };
     let mut machine = machine_with(MemoryBudget::for_member(Some(64 << 20)));
     assert!(!spills(&mut machine, 40) && spills(&mut machine, 80));
-    let raise = Entry { data: command::encode_level(SPILL_LEVEL), ..next_entry(&machine, []) };
+    let raise =
+        Entry { data: Command::RaiseLevel(SPILL_LEVEL).encode(&Author::Member), ..next_entry(&machine, []) };
     machine.apply([&raise]).expect("well-formed");
     assert!(!spills(&mut machine, 10) && spills(&mut machine, 40));
 }

@@ -19,7 +19,10 @@ fn apply_encoded(machine: &mut StateMachine, steps: &[Bytes]) {
 #[test]
 fn first_history_id_wins_even_in_one_batch() {
     let mut machine = bootstrapped_machine(&Options::in_memory());
-    apply_encoded(&mut machine, &[7, 8].map(|id| command::encode_history_id(HistoryId(id))));
+    apply_encoded(
+        &mut machine,
+        &[7, 8].map(|id| Command::NameHistory(HistoryId(id)).encode(&Author::Member)),
+    );
     assert_eq!(
         load_cluster_history(machine.store()).expect("read"),
         Some(ClusterHistory::new(HistoryId(7), Index(2), None))
@@ -33,13 +36,13 @@ fn restored_members_agree_whatever_the_indexes_and_checkpoints_of_their_leases()
     let restored = |commands: &[Command]| {
         let mut machine = bootstrapped_machine(&Options::in_memory());
         apply_commands(&mut machine, commands);
-        apply_encoded(&mut machine, &[command::encode_history_id(HistoryId(7))]);
+        apply_encoded(&mut machine, &[Command::NameHistory(HistoryId(7)).encode(&Author::Member)]);
         let store = Arc::clone(machine.store());
         machine.reset_log_position(position).expect("written");
         let mut machine = StateMachine::open(Arc::clone(&store)).expect("open");
         assert_eq!((machine.position(), load_cluster_history(&store).expect("read")), (position, None));
         let remaining = machine.leases().get(id).expect("kept").remaining;
-        apply_encoded(&mut machine, &[command::encode_level(3)]);
+        apply_encoded(&mut machine, &[Command::RaiseLevel(3).encode(&Author::Member)]);
         let content = content_hash(&store.snapshot(), &mut || true).expect("read");
         (remaining, (restored_data_hash(&store).expect("read"), content, machine.fingerprints().newest()))
     };

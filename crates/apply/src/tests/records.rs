@@ -234,10 +234,10 @@ impl Sequence {
             34 => Command::AddMember(member_record(id.0, "")),
             _ => {
                 let site = MemberSite::new(SiteName::try_from(name).expect("a valid name"), false);
-                return SiteChange::Set(id, Some(site)).encode_with_author(&Author::Member);
+                return Command::Site(SiteChange::Set(id, Some(site))).encode(&Author::Member);
             }
         };
-        command.encode_with_author(&Author::Member)
+        command.encode(&Author::Member)
     }
 }
 

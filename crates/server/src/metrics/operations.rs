@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use apply::{AppliedBatch, Entry};
-use command::{Command, Effect, EntryItem, Outcome, V2BridgeWriteResult, decode_entry_items};
+use command::{Command, Effect, Outcome, V2BridgeWriteResult, decode_commands};
 use mvcc::{Mvcc, ReadError};
 use telemetry::{Counter, Gauge, Registry};
 use types::v2::{self, Action};
@@ -278,9 +278,8 @@ pub(crate) fn rejected_v2_actions(entry: &Entry, outcomes: &[Outcome]) -> impl I
         )
     };
     let items =
-        outcomes.iter().any(is_rejected).then(|| decode_entry_items(entry.data.clone()).unwrap_or_default());
+        outcomes.iter().any(is_rejected).then(|| decode_commands(entry.data.clone()).unwrap_or_default());
     items.into_iter().flatten().zip(outcomes).filter_map(move |(item, outcome)| {
-        let EntryItem::Command(item) = item else { return None };
         let (Command::V2 { write, .. } | Command::BridgedV2 { write, .. }) = &item.command else {
             return None;
         };

@@ -171,7 +171,12 @@ impl Node {
 
     /// Proposes a command of the member's own, for which no client waits.
     pub(crate) fn propose_background(&self, command: &Command, kind: ProposalKind, ticket: WriteTicket) {
-        self.propose_and_step(command.encode_with_author(&Author::Member), kind, ticket);
+        self.propose_and_step(command.encode(&Author::Member), kind, ticket);
+    }
+
+    /// Proposes a command of the member's own. The caller proposes it again if it has no effect.
+    pub(crate) fn propose_without_reply(&self, command: &Command) {
+        self.propose_background(command, ProposalKind::Normal, WriteTicket::without_reply());
     }
 
     /// Proposes an entry of the member's own. `None` if it is refused, or has no outcome within `time_max` and the round trips.
@@ -204,11 +209,6 @@ impl Node {
             tokio::task::yield_now().await;
             replica.step();
         });
-    }
-
-    /// Proposes an encoded step that is no command. Its caller proposes it again if it has no effect.
-    pub(crate) fn propose_encoded_entry(&self, step: bytes::Bytes) {
-        self.propose_and_step(step, ProposalKind::Normal, WriteTicket::without_reply());
     }
 }
 

@@ -119,17 +119,18 @@ impl JoinHandler {
             progress.vacated_urls = old.peer_urls;
             propose(
                 node,
-                Command::RemoveMember(old.id).encode_with_author(&Author::Member),
+                Command::RemoveMember(old.id).encode(&Author::Member),
                 MemberChange::Remove(old.id),
             )
             .await?;
             node.audit_member_change("rejoin", "MemberRemove", old.id, &old.name);
         }
-        let mut entry = Command::AddMember(new).encode_with_author(&Author::Member).to_vec();
+        let mut entry = Command::AddMember(new).encode(&Author::Member).to_vec();
         // In the same entry, so that it counts as a member of its site while it fetches the data.
         if let Some(site) = context.site.filter(|_| context.sites.active.is_some()) {
             entry.extend(
-                SiteChange::Set(id, Some(MemberSite::new(site, false))).encode_with_author(&Author::Member),
+                Command::Site(SiteChange::Set(id, Some(MemberSite::new(site, false))))
+                    .encode(&Author::Member),
             );
         }
         propose(node, entry.into(), MemberChange::AddLearner(id)).await?;

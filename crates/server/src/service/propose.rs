@@ -61,7 +61,7 @@ impl Member {
                 WriteOrigin::V2 => {
                     command.encode_with_weight(hidden_v2_bytes(&self.node.state.load(), &command))
                 }
-                WriteOrigin::V3(_) | WriteOrigin::Operator(_) => command.encode_with_author(&checked.author),
+                WriteOrigin::V3(_) | WriteOrigin::Operator(_) => command.encode(&checked.author),
             };
             let outcome = self.admit_and_propose(data, kind, audit::current(), Some(&command)).await?;
             let is_outdated = matches!(outcome.result, Err(CommandError::Auth(AuthOpError::OldRevision)));

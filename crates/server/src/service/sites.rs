@@ -3,10 +3,10 @@
 use std::time::{Duration, Instant};
 
 use api::{ApiError, Caller, Header};
-use command::{CommandError, SiteChange};
+use command::{Command, CommandError, SiteChange};
 use consensus::ProposalKind;
 use members::{SiteRefusal, check_site_hashes, check_site_promotion};
-use types::{Revision, SiteName};
+use types::{Author, Revision, SiteName};
 
 use crate::member::Member;
 use crate::service::error::map_command_error;
@@ -56,12 +56,16 @@ impl Member {
                 Err(SiteRefusal::NoHash(_)) if began.elapsed() < HASH_TIMEOUT + size_time => {}
                 Err(refusal) => return Ok(Err(refusal.to_string())),
                 Ok(None) => drop(
-                    self.propose_with_record(command::encode_hash_check(), ProposalKind::Normal, None)
-                        .await?,
+                    self.propose_with_record(
+                        Command::CheckHash.encode(&Author::Member),
+                        ProposalKind::Normal,
+                        None,
+                    )
+                    .await?,
                 ),
                 Ok(Some(())) => {
                     let change = SiteChange::Activate(site.clone(), survey.sites.active);
-                    let data = change.encode_with_author(&node.require_root(caller)?);
+                    let data = Command::Site(change).encode(&node.require_root(caller)?);
                     match self.propose(data, ProposalKind::Normal).await?.result {
                         // The sites have changed since the survey.
                         Err(CommandError::Member(_)) => {}

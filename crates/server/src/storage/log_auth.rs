@@ -8,7 +8,7 @@ use std::path::Path;
 
 use apply::{ApplyError, Position};
 use auth::Auth;
-use command::{Command, EntryItem, decode_entry_items};
+use command::{Command, decode_commands};
 use folder::Generations;
 use store::{Options, Store};
 use types::v2::Write;
@@ -63,9 +63,8 @@ pub fn read_stored_auth(
         for entry in wal.entries(next, end, READ_BYTES)? {
             let index = Index(next);
             next += 1;
-            let items = decode_entry_items(consensus::entry_commands(entry));
-            for item in items.map_err(|source| ApplyError::Entry { index, source })? {
-                let EntryItem::Command(authored) = item else { continue };
+            let commands = decode_commands(consensus::entry_commands(entry));
+            for authored in commands.map_err(|source| ApplyError::Entry { index, source })? {
                 match authored.command {
                     Command::Auth(change) if v3.require_root(&authored.author).is_ok() => {
                         let _refused = v3.apply(change, index, &mut auth::ChangedRows::default());

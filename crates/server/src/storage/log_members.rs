@@ -2,7 +2,7 @@
 //! already run, and have entries that this one lacks.
 
 use apply::{ApplyError, Position, apply_site_change};
-use command::{Command, EntryItem, SiteChange, decode_entry_items};
+use command::{Command, SiteChange, decode_commands};
 use members::{Change, Members};
 use store::Store;
 use types::{Index, MemberRecord, Sites};
@@ -23,16 +23,8 @@ pub(crate) fn members_at_log_end(
         for entry in wal.entries(next, end, READ_BYTES)? {
             let (index, is_committed) = (Index(next), next <= commit.0);
             next += 1;
-            let items = decode_entry_items(consensus::entry_commands(entry));
-            for item in items.map_err(|source| ApplyError::Entry { index, source })? {
-                let authored = match item {
-                    EntryItem::Command(authored) => authored,
-                    EntryItem::Site(_, change) if is_committed || matches!(change, SiteChange::Set(..)) => {
-                        let _refused = apply_site_change(&members, change, &mut unwritten);
-                        continue;
-                    }
-                    _ => continue,
-                };
+            let commands = decode_commands(consensus::entry_commands(entry));
+            for authored in commands.map_err(|source| ApplyError::Entry { index, source })? {
                 let change = match authored.command {
                     Command::AddMember(new) => {
                         Change::Add(MemberRecord { learner: new.learner || !is_committed, ..new })
@@ -45,6 +37,10 @@ pub(crate) fn members_at_log_end(
                     }
                     Command::SetMember(published) => {
                         let _refused = members.apply_member_attributes(&published);
+                        continue;
+                    }
+                    Command::Site(change) if is_committed || matches!(change, SiteChange::Set(..)) => {
+                        let _refused = apply_site_change(&members, change, &mut unwritten);
                         continue;
                     }
                     _ => continue,

@@ -74,7 +74,7 @@ pub(crate) async fn initial_check(node: &Node, me: MemberId) {
         if proposed.is_none_or(|at| at.elapsed() > node.transport.with_round_trips(PEER_TIMEOUT))
             && hashes.is_check_due(Duration::ZERO, Revision(0))
         {
-            node.propose_encoded_entry(command::encode_hash_check());
+            node.propose_without_reply(&Command::CheckHash);
             proposed = Some(Instant::now());
         }
         tokio::time::sleep(RETRY_PAUSE / 10).await;

@@ -129,7 +129,7 @@ async fn take_step(node: &Node, step: &Command, term: Term) -> Option<()> {
         return None;
     }
     // Unlike `Author::Member`, this author may change users only while authentication is off.
-    let entry = step.encode_with_author(&Author::Nobody);
+    let entry = step.encode(&Author::Nobody);
     let cause = match node.propose_within(STEP_TIMEOUT, entry, ProposalKind::Chore(term)).await?.result {
         Ok(_) => return Some(()),
         Err(CommandError::Auth(why)) => auth_error(why).to_string(),

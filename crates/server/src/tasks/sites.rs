@@ -42,7 +42,7 @@ pub(super) async fn publish_site(node: &Node) -> bool {
         "publishing the site of this member, because its flags differ from what the cluster has recorded"
     );
     let change = SiteChange::Set(node.peers.identity.member, node.config.cluster.site.clone());
-    propose(node, change.encode_with_author(&Author::Member), ProposalKind::Normal).await
+    propose(node, Command::Site(change).encode(&Author::Member), ProposalKind::Normal).await
 }
 
 /// Returns whether it has succeeded.
@@ -62,16 +62,16 @@ pub(super) async fn take_step(node: &Node, step: SiteStep) -> bool {
         SiteStep::Activate(site) => {
             tracing::info!(%site, "making the leader's site the active one");
             let change = SiteChange::Activate(site, None);
-            propose(node, change.encode_with_author(author), ProposalKind::Chore(node.shared.term())).await
+            propose(node, Command::Site(change).encode(author), ProposalKind::Chore(node.shared.term())).await
         }
         SiteStep::Promote(id) => {
             let kind = ProposalKind::Change(MemberChange::Promote(id));
-            propose(node, Command::PromoteMember(id).encode_with_author(author), kind).await
+            propose(node, Command::PromoteMember(id).encode(author), kind).await
         }
         // Raft demotes a voter that is added as a learner.
         SiteStep::Demote(id) => {
             let kind = ProposalKind::Change(MemberChange::AddLearner(id));
-            propose(node, SiteChange::Demote(id).encode_with_author(author), kind).await
+            propose(node, Command::Site(SiteChange::Demote(id)).encode(author), kind).await
         }
         SiteStep::Transfer(id) => {
             tracing::info!({ "transferee-member-id" } = %id, "transferring the leadership to the active site");

@@ -6,9 +6,10 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
+use command::Command;
 use consensus::ProposalKind;
 use tokio::task::JoinSet;
-use types::{FIRST_LEVEL, HISTORY_LEVEL, HistoryId, HistoryState, MemberId};
+use types::{Author, FIRST_LEVEL, HISTORY_LEVEL, HistoryId, HistoryState, MemberId};
 
 use crate::config::{InitialRootPassword, VERSION};
 use crate::node::Node;
@@ -57,7 +58,7 @@ pub(crate) async fn negotiate_level(node: &Node, me: MemberId) {
             "all members support a higher level; raising the cluster's"
         );
         if replicated.level() < HISTORY_LEVEL && level >= HISTORY_LEVEL {
-            let entry = command::encode_history_id(HistoryId(rand::random()));
+            let entry = Command::NameHistory(HistoryId(rand::random())).encode(&Author::Member);
             // No later level may come before this entry.
             if node.propose_within(PEER_TIMEOUT, entry, ProposalKind::Normal).await.is_none()
                 || level == HISTORY_LEVEL
@@ -65,7 +66,7 @@ pub(crate) async fn negotiate_level(node: &Node, me: MemberId) {
                 return;
             }
         }
-        node.propose_encoded_entry(command::encode_level(level));
+        node.propose_without_reply(&Command::RaiseLevel(level));
     }
 }
 

@@ -4,6 +4,7 @@ use std::fs;
 use std::sync::Arc;
 
 use api::{ApiError, Caller, Consistency, Downgrade, KvApi as _, MaintenanceApi as _, StatusApi as _};
+use command::Command;
 use mvcc::Mvcc;
 use stdx::ManualClock;
 use store::{Options, Store};
@@ -172,7 +173,7 @@ async fn defragment_frees_rows_that_the_corruption_check_reads() {
     }
     member.defragment(Caller::PUBLIC).await.expect("accepted");
     let (before, first) = (store.db_size_bytes(), hashes.wanted_index());
-    member.node.propose_encoded_entry(command::encode_hash_check());
+    member.node.propose_without_reply(&Command::CheckHash);
     super::cluster::wait_until("the check has begun", || hashes.wanted_index() > first).await;
     let revision = member.header().revision;
     member

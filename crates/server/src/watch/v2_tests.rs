@@ -8,7 +8,7 @@ use apply::{Entry, StateMachine};
 use command::{Command, Effect};
 use store::{Options, Store};
 use types::v2::{Expiry, Path, Timestamp, Write};
-use types::{Index, Term};
+use types::{Author, Index, Term};
 
 use super::*;
 use crate::state::replicated::ReplicatedState;
@@ -38,7 +38,7 @@ impl V2Fixture {
 
     /// Applies a write without delivering its events.
     fn apply(machine: &mut StateMachine, write: Write) -> Vec<Arc<Event>> {
-        let data = Command::V2 { write, now: Timestamp(0) }.encode();
+        let data = Command::V2 { write, now: Timestamp(0) }.encode(&Author::Nobody);
         let index = Index(machine.position().index.0 + 1);
         let applied =
             machine.apply(&[Entry { index, term: Term(1), data, awaited: vec![0] }]).expect("applied");
@@ -234,7 +234,7 @@ impl BridgeFixture {
 
     fn apply(&mut self, command: &Command) -> mvcc::Changes {
         let index = Index(self.machine.position().index.0 + 1);
-        let entry = Entry { index, term: Term(1), data: command.encode(), awaited: vec![0] };
+        let entry = Entry { index, term: Term(1), data: command.encode(&Author::Nobody), awaited: vec![0] };
         self.machine.apply(&[entry]).expect("applied").changes
     }
 

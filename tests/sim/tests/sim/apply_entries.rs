@@ -7,7 +7,7 @@ use consensus::{CommittedEntry, ConfirmedReads, MemberChange};
 use rand::RngExt as _;
 use stdx::error_chain;
 use types::v2::{Expiry, Timestamp, Write};
-use types::{DeleteRange, KeyRange, LeaseId, RangeEnd, RangeQuery};
+use types::{Author, DeleteRange, KeyRange, LeaseId, RangeEnd, RangeQuery};
 
 use crate::disk::read_rows;
 use crate::history::{Request, Response};
@@ -224,8 +224,11 @@ impl World {
         };
         for entry in run {
             let commands = decode_commands(entry.data.clone()).unwrap_or_default();
-            let data: Vec<u8> =
-                commands.into_iter().flat_map(&changes).flat_map(|done| done.encode()).collect();
+            let data: Vec<u8> = commands
+                .into_iter()
+                .flat_map(|authored| changes(authored.command))
+                .flat_map(|done| done.encode(&Author::Nobody))
+                .collect();
             entry.data = data.into();
         }
     }

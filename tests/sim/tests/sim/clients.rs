@@ -278,7 +278,7 @@ fn compare_and_swap(key: &str, seen: u64, number: u64) -> Command {
 fn describe_request(request: &Request) -> String {
     match request {
         Request::Write { data } => match command::decode_commands(data.clone()) {
-            Ok(commands) => format!("{commands:?}"),
+            Ok(commands) => format!("{:?}", commands.iter().map(|one| &one.command).collect::<Vec<_>>()),
             Err(error) => error.to_string(),
         },
         Request::LinearRead(range) => format!("read {range:?}"),

@@ -5,7 +5,7 @@ use std::sync::atomic::Ordering;
 use command::Command;
 use consensus::{MemberChange, Proposal, ProposalKind};
 use rand::RngExt as _;
-use types::{AlarmKind, MemberId, MemberRecord};
+use types::{AlarmKind, Author, MemberId, MemberRecord};
 use wal::sim::PowerLossPolicy;
 
 use crate::history::Request;
@@ -181,7 +181,7 @@ impl World {
         };
         self.trace.log(self.now, || format!("{node}    is asked for {command:?}"));
         // These commands are not searched in the log, so they may repeat.
-        let proposal = Proposal { data: command.encode(), ticket: u64::MAX, kind };
+        let proposal = Proposal { data: command.encode(&Author::Nobody), ticket: u64::MAX, kind };
         if let Some(process) = &mut self.members[node].process {
             process.replica.propose(&mut vec![proposal]);
         }

@@ -4,7 +4,7 @@
 
 use bytes::Bytes;
 use command::{Command, Outcome};
-use types::{KeyRange, KeyValue, Revision};
+use types::{Author, KeyRange, KeyValue, Revision};
 
 /// A request.
 #[derive(Clone, Debug)]
@@ -125,6 +125,6 @@ impl History {
 impl Request {
     /// A write of `command`.
     pub(crate) fn from_command(command: &Command) -> Self {
-        Self::Write { data: command.encode() }
+        Self::Write { data: command.encode(&Author::Nobody) }
     }
 }

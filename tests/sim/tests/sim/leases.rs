@@ -11,7 +11,7 @@ use lease::{Backlog, Expirer, ExpiryCommand, ExpiryObservation, LeaseInfo, Lease
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use stdx::ProposalStatus;
-use types::{Index, LeaseId, MemberId, Term};
+use types::{Author, Index, LeaseId, MemberId, Term};
 
 use crate::history::{Request, Response};
 use crate::invariants::CheckResult;
@@ -235,8 +235,8 @@ impl World {
             }
             RenewalResult::Pending | RenewalResult::Checkpointed(_) => {
                 if let RenewalResult::Checkpointed(LeaseRef { id, born }) = renewal {
-                    let data =
-                        Command::CheckpointLeases(vec![Checkpoint { id, born, remaining: 0 }]).encode();
+                    let data = Command::CheckpointLeases(vec![Checkpoint { id, born, remaining: 0 }])
+                        .encode(&Author::Nobody);
                     let (ticket, kind) = (self.leasing.new_ticket(), ProposalKind::UrgentChore(term));
                     process.replica.propose(&mut vec![Proposal { data, ticket, kind }]);
                 }
@@ -333,7 +333,7 @@ impl World {
         };
         self.checks.leases.record_proposal(node, &raft_state, &due.expired, self.now);
         self.trace.log(self.now, || format!("{node}    proposes {due:?}"));
-        let (ticket, data) = (self.leasing.new_ticket(), to_log_command(&due).encode());
+        let (ticket, data) = (self.leasing.new_ticket(), to_log_command(&due).encode(&Author::Nobody));
         (state.in_flight, state.status) =
             (Some((ticket, raft_state.term, due.expired)), ProposalStatus::Pending);
         process.replica.propose(&mut vec![Proposal { data, ticket, kind }]);

@@ -5,6 +5,7 @@ use std::time::Duration;
 use command::Command;
 use consensus::{Proposal, ProposalKind};
 use stdx::ProposalStatus;
+use types::Author;
 use types::v2::Timestamp;
 use v2store::V2Expirer;
 
@@ -56,7 +57,8 @@ impl World {
             self.trace.log(self.now, || format!("{node}    proposes {write:?}"));
             self.checks.expiry.record_proposal(node, &raft_state, wall, clock);
             let kind = if skips_check { ProposalKind::Normal } else { ProposalKind::Chore(raft_state.term) };
-            let (ticket, data) = (self.leasing.new_ticket(), Command::V2 { write, now: wall }.encode());
+            let (ticket, data) =
+                (self.leasing.new_ticket(), Command::V2 { write, now: wall }.encode(&Author::Nobody));
             *entry = (ticket, ProposalStatus::Pending);
             process.replica.propose(&mut vec![Proposal { data, ticket, kind }]);
         }

@@ -157,7 +157,7 @@ impl Member {
         if !is_raised && let Some(_raising) = quota.try_begin_raising_alarm() {
             // The client gets the same error if this fails, and the next write tries again.
             let raise = Command::Alarm { raise: true, member: alarm.member, kind: alarm.kind }
-                .encode_with_author(&Author::Member);
+                .encode(&Author::Member);
             let _raised = self.propose_with_record(raise, ProposalKind::Normal, None).await;
         }
     }

@@ -187,7 +187,7 @@ impl PeriodicTasks<'_> {
         for check in checks {
             match check {
                 Check::Level => enqueue(BackgroundJob::NegotiateLevel),
-                Check::ContentHash => node.propose_encoded_entry(command::encode_hash_check()),
+                Check::ContentHash => node.propose_without_reply(&Command::CheckHash),
                 Check::OwnFingerprint => enqueue(BackgroundJob::CompareSelf),
                 Check::AllFingerprints => enqueue(BackgroundJob::CompareAll),
             }

@@ -6,6 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use command::{Command, Outcome};
 use consensus::MemberChange;
+use types::Author;
 
 use super::{CheckResult, Violation, ensure_invariant};
 
@@ -53,6 +54,7 @@ impl CommittedLog {
         }
         let commands = command::decode_commands(entry.data.clone())
             .map_err(|error| Violation::new(NAME, format!("entry {index} cannot be read: {error}")))?;
+        let commands = commands.into_iter().map(|authored| authored.command).collect();
         let data = entry.data.clone();
         let change = entry.change;
         self.entries.insert(index, Entry { term, data, change, commands, outcomes: None, node });
@@ -81,7 +83,8 @@ impl CommittedLog {
     /// A command was answered: it must be at this position in the log.
     pub(crate) fn check_command_position(&self, index: u64, number: usize, wanted: &Bytes) -> CheckResult {
         let entry = self.entries.get(&index);
-        let found = entry.and_then(|entry| entry.commands.get(number)).map(Command::encode);
+        let found =
+            entry.and_then(|entry| entry.commands.get(number)).map(|command| command.encode(&Author::Nobody));
         ensure_invariant(NAME, found.as_ref() == Some(wanted), || {
             format!("the response was for command {number} of entry {index}, which is another command")
         })

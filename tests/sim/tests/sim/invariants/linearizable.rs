@@ -11,7 +11,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use command::{CommandError, Effect, Outcome};
-use types::{KeyRange, KeyValue, Revision};
+use types::{Author, KeyRange, KeyValue, Revision};
 
 use super::committed_log::CommittedLog;
 use super::model::{ExpectedResult, Model};
@@ -49,7 +49,7 @@ impl LinearizedWrites {
                 let expected = order.model.apply(*index, command);
                 let written =
                     WritePosition { position: (*index, at), revision: order.model.revision(), expected };
-                let Some(number) = numbers.get(&command.encode()) else { continue };
+                let Some(number) = numbers.get(&command.encode(&Author::Nobody)) else { continue };
                 let earlier = order.positions.insert(*number, written);
                 ensure_invariant(NAME, earlier.is_none(), || {
                     let first = earlier.map(|earlier| earlier.position);

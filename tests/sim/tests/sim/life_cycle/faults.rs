@@ -254,7 +254,7 @@ impl World {
         {
             self.change_sites(
                 host,
-                &SiteChange::Activate(site.name.clone(), survey.sites.active.clone()),
+                SiteChange::Activate(site.name.clone(), survey.sites.active.clone()),
                 ProposalKind::Normal,
             );
         }

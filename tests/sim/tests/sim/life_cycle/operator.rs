@@ -8,7 +8,7 @@ use command::Command;
 use consensus::{MemberChange, ProposalKind};
 use members::{Change, check_strict_reconfig};
 use rand::RngExt as _;
-use types::{MemberId, MemberRecord, MemberState, NextStep};
+use types::{Author, MemberId, MemberRecord, MemberState, NextStep};
 
 use super::PlantedFault;
 use super::host::{JoinMode, Process, TOKEN, host_of, name, url};
@@ -107,7 +107,7 @@ impl World {
             {
                 self.propose(
                     host,
-                    Command::UpdateMember { id, peer_urls: vec![url(host)] }.encode(),
+                    Command::UpdateMember { id, peer_urls: vec![url(host)] }.encode(&Author::Nobody),
                     ProposalKind::Normal,
                 );
             } else if member.is_ready

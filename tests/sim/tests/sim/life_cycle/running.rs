@@ -55,7 +55,7 @@ impl World {
             ignore_lease: false,
         };
         self.hosts[host].member().is_some_and(|member| member.is_ready)
-            && self.propose(host, Command::Put(put).encode(), ProposalKind::Normal)
+            && self.propose(host, Command::Put(put).encode(&Author::Nobody), ProposalKind::Normal)
     }
 
     fn become_ready(&mut self, host: usize) {
@@ -66,7 +66,7 @@ impl World {
         let Some(own) = member.database.machine.members().get(member.stored.member) else { return };
         if own.client_urls != [url(host)] {
             let published = MemberRecord { name: name(host), client_urls: vec![url(host)], ..own };
-            self.propose(host, Command::SetMember(published).encode(), ProposalKind::Normal);
+            self.propose(host, Command::SetMember(published).encode(&Author::Nobody), ProposalKind::Normal);
         } else if self.read_index(host) {
             self.hosts[host].parts().0.is_ready = true;
         }
@@ -81,9 +81,9 @@ impl World {
         if member.is_ready && member.streams.len() + 1 == member.stored.members.len() {
             let has_id = member.level >= HISTORY_LEVEL;
             let entry = if has_id {
-                command::encode_level(LEVEL)
+                Command::RaiseLevel(LEVEL).encode(&Author::Member)
             } else {
-                command::encode_history_id(HistoryId(self.rng.random()))
+                Command::NameHistory(HistoryId(self.rng.random())).encode(&Author::Member)
             };
             self.propose(host, entry, ProposalKind::Normal);
         }
@@ -173,7 +173,7 @@ impl World {
             RunAction::SurveySites => return Some(RunEvent::SitesSurveyed(self.survey_sites(host))),
             RunAction::PublishSite => {
                 let change = SiteChange::Set(machine.parts().1.member(), machine.flags.member_site());
-                return Some(RunEvent::StepTaken(self.change_sites(host, &change, ProposalKind::Normal)));
+                return Some(RunEvent::StepTaken(self.change_sites(host, change, ProposalKind::Normal)));
             }
             RunAction::MoveVote(step) => return Some(RunEvent::StepTaken(self.move_vote(host, step))),
             RunAction::Report(condition) => self.report(host, condition),
@@ -233,7 +233,7 @@ impl World {
         self.log(host, format_args!("takes the step {step:?}"));
         match step {
             SiteStep::Activate(site) => {
-                self.change_sites(host, &SiteChange::Activate(site, None), ProposalKind::Normal)
+                self.change_sites(host, SiteChange::Activate(site, None), ProposalKind::Normal)
             }
             SiteStep::Promote(id) => {
                 self.change_members(host, &Command::PromoteMember(id), MemberChange::Promote(id))
@@ -242,7 +242,7 @@ impl World {
                 self.count("demoted");
                 self.change_sites(
                     host,
-                    &SiteChange::Demote(id),
+                    SiteChange::Demote(id),
                     ProposalKind::Change(MemberChange::AddLearner(id)),
                 )
             }
@@ -254,11 +254,11 @@ impl World {
     }
 
     pub(super) fn change_members(&mut self, host: usize, command: &Command, change: MemberChange) -> bool {
-        self.propose(host, command.encode_with_author(&Author::Member), ProposalKind::Change(change))
+        self.propose(host, command.encode(&Author::Member), ProposalKind::Change(change))
     }
 
-    pub(super) fn change_sites(&mut self, host: usize, change: &SiteChange, kind: ProposalKind) -> bool {
-        self.propose(host, change.encode_with_author(&Author::Member), kind)
+    pub(super) fn change_sites(&mut self, host: usize, change: SiteChange, kind: ProposalKind) -> bool {
+        self.propose(host, Command::Site(change).encode(&Author::Member), kind)
     }
 
     pub(super) fn survey(&self, host: usize, request: u64) -> Survey {

@@ -206,11 +206,11 @@ impl World {
                 "timeout",
             )?;
         }
-        let mut entry =
-            Command::AddMember(new_learner(id, host)).encode_with_author(&Author::Member).to_vec();
+        let mut entry = Command::AddMember(new_learner(id, host)).encode(&Author::Member).to_vec();
         if let Some(site) = context.site.filter(|_| context.sites.active.is_some()) {
             entry.extend(
-                SiteChange::Set(id, Some(MemberSite::new(site, false))).encode_with_author(&Author::Member),
+                Command::Site(SiteChange::Set(id, Some(MemberSite::new(site, false))))
+                    .encode(&Author::Member),
             );
         }
         ensure(

@@ -10,7 +10,7 @@ use consensus::{
 };
 use store::{Options, Store};
 use types::v2::{self, Expiry, Path, Timestamp, Write};
-use types::{Index, Key, KeyRange, LeaseId, MemberId, MemberRecord, Put, RangeQuery, Term};
+use types::{Author, Index, Key, KeyRange, LeaseId, MemberId, MemberRecord, Put, RangeQuery, Term};
 use wal::sim::{PowerLossPolicy, SimDisk};
 use wal::{Batch, Durability, HardState, Identity, Wal};
 
@@ -103,7 +103,7 @@ impl MemberProcess {
             .map(|position| {
                 let value = format!("process {} position {position}", self.number);
                 Proposal {
-                    data: write_command_at(position, &value).encode(),
+                    data: write_command_at(position, &value).encode(&Author::Nobody),
                     ticket: value,
                     kind: ProposalKind::Normal,
                 }
