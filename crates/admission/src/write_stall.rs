@@ -48,20 +48,9 @@ impl WriteStall {
 }
 
 impl Scheduler {
-    /// Follows the database: the `backlog` of its compactions from 0 to 1, if they lag, and whether a write `is_waiting` for it.
-    /// Call it regularly.
-    pub fn record_write_stall(&self, backlog: Option<f64>, is_waiting: bool) {
-        self.record_write_stall_with_rate(backlog, None, is_waiting);
-    }
-
-    /// Like [`Self::record_write_stall`], for a database whose flushes allow only `rate_max` bytes per second.
-    /// A rate that only a fast disk reaches is no stall.
-    pub fn record_write_stall_with_rate(
-        &self,
-        backlog: Option<f64>,
-        rate_max: Option<f64>,
-        is_waiting: bool,
-    ) {
+    /// Follows the database: the `backlog` of its compactions from 0 to 1, if they lag, the bytes per second that its flushes
+    /// allow, and whether a write `is_waiting` for it. A `rate_max` that only a fast disk reaches is no stall. Call it regularly.
+    pub fn record_write_stall(&self, backlog: Option<f64>, rate_max: Option<f64>, is_waiting: bool) {
         let stall = &self.write_stall;
         // It falls slowly at first, because most backlogs end by themselves.
         let rate = backlog
@@ -128,7 +117,7 @@ mod tests {
     fn queues_follow_the_backlog_and_always_admit_one_write() {
         let scheduler = Scheduler::new(Config::default(), &telemetry::Registry::new());
         let kibibytes = |backlog| {
-            scheduler.record_write_stall(backlog, false);
+            scheduler.record_write_stall(backlog, None, false);
             scheduler.record_large_write(60_000, Duration::from_secs(1), Duration::ZERO);
             [QueueKind::SmallWrites, QueueKind::LargeWrites]
                 .map(|queue| scheduler.permit_pool(queue).stats().capacity >> 10)
@@ -156,7 +145,7 @@ mod tests {
         };
         assert_eq!([waited_seconds(100 * MIB).await, waited_seconds(MIB).await], [0, 0]);
 
-        scheduler.record_write_stall(Some(1.0), false);
+        scheduler.record_write_stall(Some(1.0), None, false);
         assert_eq!(
             [waited_seconds(MIB).await, waited_seconds(100).await, waited_seconds(2 * MIB).await],
             [0, 0, 16]
@@ -167,7 +156,7 @@ mod tests {
         let catch_up = async {
             // Reason to sleep: the clock is paused, so this only orders the events.
             sleep(Duration::from_secs(5)).await;
-            scheduler.record_write_stall(None, false);
+            scheduler.record_write_stall(None, None, false);
         };
         assert_eq!(tokio::join!(waited_seconds(MIB), catch_up).0, 5);
     }
@@ -177,7 +166,7 @@ mod tests {
         let scheduler = Scheduler::new(Config::default(), &telemetry::Registry::new());
         let rates = [(None, 1e8), (None, 1e6), (None, 0.0), (Some(0.0), 1e6), (Some(1.0), 1e6)].map(
             |(backlog, rate)| {
-                scheduler.record_write_stall_with_rate(backlog, Some(rate), false);
+                scheduler.record_write_stall(backlog, Some(rate), false);
                 scheduler.write_stall.rate()
             },
         );
@@ -189,7 +178,7 @@ mod tests {
         let (scheduler, begin) =
             (Scheduler::new(Config::default(), &telemetry::Registry::new()), Instant::now());
         for backlog in [1.0, 0.0] {
-            scheduler.record_write_stall(Some(backlog), false);
+            scheduler.record_write_stall(Some(backlog), None, false);
             scheduler.pace_write(QueueKind::LargeWrites, 16 * MIB).await;
         }
         assert_eq!(begin.elapsed().as_secs(), 1);

@@ -95,9 +95,7 @@ impl<'w> CommandExecutor<'_, 'w> {
                 .map(Effect::DeleteRange),
             Command::Txn(txn) => {
                 let exists = |lease| self.leases.contains(lease);
-                separate_command_error(self.writer.txn_with_leases(&txn, &exists))
-                    .map_err(failed)?
-                    .map(Effect::Txn)
+                separate_command_error(self.writer.txn(&txn, &exists)).map_err(failed)?.map(Effect::Txn)
             }
             Command::Compact(revision) => separate_command_error(self.writer.compact(revision))
                 .map_err(failed)?
@@ -186,7 +184,7 @@ impl<'w> CommandExecutor<'_, 'w> {
     ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
         let mut revoked = Vec::new();
         for lease in leases {
-            let Ok((born, mut keys)) = self.leases.apply_revoke_lazily(lease.id, lease.born, batch) else {
+            let Ok((born, mut keys)) = self.leases.apply_revoke(lease.id, lease.born, batch) else {
                 continue;
             };
             keys.try_for_each(|key| self.writer.apply_edit(KeyEdit::delete(key)))?;

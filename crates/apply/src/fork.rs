@@ -177,7 +177,7 @@ impl StateMachine {
         };
         let success: Vec<_> = keys.into_iter().filter_map(Key::new).map(touch).collect();
         writer.bump_revision(bump.saturating_sub(u64::from(!success.is_empty()))).map_err(failed)?;
-        writer.txn(&Txn { compare: Vec::new(), success, failure: Vec::new() }).map_err(failed)?;
+        writer.txn(&Txn { compare: Vec::new(), success, failure: Vec::new() }, &|_| true).map_err(failed)?;
         writer.stage(batch);
         self.v2.bump_index(bump, batch);
         self.v2.touch_nodes_modified_after(options.committed_v2_index, batch);

@@ -99,9 +99,9 @@ impl EventBuilder<'_> {
         Ok(())
     }
 
-    /// Returns up to `events_max` past events for which `wanted` is true, from one part of the history that starts at
-    /// index `since`, without the first `told` events at that index. Fails with error 401 if `since` is compacted.
-    pub fn read_history(
+    /// Like [`Self::read_history`], but never reads a revision in parts. Tests compare the two.
+    #[cfg(test)]
+    pub(crate) fn read_whole_revisions(
         &self,
         since: u64,
         told: usize,
@@ -111,9 +111,12 @@ impl EventBuilder<'_> {
         Ok(self.read_history_chunk(since, 0, told, events_max, wanted, |_| false)?.map(|(past, _)| past))
     }
 
-    /// Like [`Self::read_history`], at a cost that does not depend on the size of a revision. `told` counts from the change
-    /// number `first` at `since`, and [`EventHistoryChunk::told`] from the number that is returned.
-    pub fn read_history_from_change(
+    /// Returns up to `events_max` past events for which `wanted` is true, from one part of the history that starts at
+    /// index `since`, without the first `told` events at that index. Fails with error 401 if `since` is compacted.
+    ///
+    /// The cost does not depend on the size of a revision. `told` counts from the change number `first` at `since`, and
+    /// [`EventHistoryChunk::told`] from the number that is returned.
+    pub fn read_history(
         &self,
         since: u64,
         first: u32,

@@ -22,7 +22,7 @@ pub fn expire(
     born: Option<Index>,
 ) -> Result<Vec<RevokedLease>, WriteError> {
     let Some(info) = context.leases.get(id) else { return Ok(Vec::new()) };
-    let Ok((born, keys)) = context.leases.apply_revoke_lazily(id, born, context.batch) else {
+    let Ok((born, keys)) = context.leases.apply_revoke(id, born, context.batch) else {
         return Ok(Vec::new());
     };
     let mut leases = Vec::new();

@@ -56,7 +56,7 @@ impl KeySource for PublishedKeySource<'_> {
     }
 }
 
-/// A fast path for files, with two index lookups and one row read. Returns `None` if the caller must use [`get`].
+/// A fast path for files, with two index lookups and one row read. Returns `None` if the caller must use [`get_page`].
 pub fn get_file(
     layout: &Layout,
     mvcc: &Mvcc,
@@ -80,20 +80,8 @@ pub fn get_file(
     Ok(Some(event_for_get(node, index)))
 }
 
-/// Reads a file, or lists a directory; listings are always sorted by key. The result is consistent at one revision.
-/// Fails with [`ReadError::TooLarge`] if it has to read more than `bytes_max`.
-pub fn get(
-    layout: &Layout,
-    mvcc: &Mvcc,
-    leases: &Leases,
-    get: &Get,
-    now: Timestamp,
-    bytes_max: usize,
-) -> Result<Result<Event, V2Error>, ReadError> {
-    Ok(get_page(layout, mvcc, leases, get, &Page::ALL, now, bytes_max)?.map(|(event, _)| event))
-}
-
-/// Like [`get`] for a page, and tells whether children follow it.
+/// Reads a file, or a page of a directory sorted by key, and tells whether children follow it. The result is consistent at one
+/// revision. Fails with [`ReadError::TooLarge`] if it has to read more than `bytes_max`.
 pub fn get_page(
     layout: &Layout,
     mvcc: &Mvcc,

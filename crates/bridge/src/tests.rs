@@ -9,7 +9,7 @@ use bytes::Bytes;
 use lease::Leases;
 use mvcc::{ChangeTag, KeyEdit, Mvcc};
 use store::{Options, Store};
-use types::v2::{Event, Expiry, Get, Path, Timestamp, V2Error, Write};
+use types::v2::{Event, Expiry, Get, Page, Path, Timestamp, V2Error, Write};
 use types::{Index, KeyRange, LeaseId, RangeQuery};
 
 use super::*;
@@ -93,8 +93,9 @@ impl Fixture {
 
     fn get(&self, path: &str, recursive: bool, now: Timestamp) -> Result<Event, V2Error> {
         let get = Get { path: Path::clean(path), recursive, sorted: true };
-        let whole =
-            super::get(&self.layout, &self.mvcc, &self.leases, &get, now, usize::MAX).expect("readable");
+        let whole = get_page(&self.layout, &self.mvcc, &self.leases, &get, &Page::ALL, now, usize::MAX)
+            .expect("readable")
+            .map(|(event, _)| event);
         // The fast path must return the same result, if any.
         let file = get_file(&self.layout, &self.mvcc, &self.leases, &get.path, now).expect("readable");
         if let Some(file) = file {
@@ -119,13 +120,8 @@ impl Fixture {
     fn events_since(&self, mut since: u64, events_max: usize) -> Vec<Arc<Event>> {
         let (mut all, mut first, mut told) = (Vec::new(), 0, 0);
         loop {
-            let missed = self.event_builder(Timestamp(0)).read_history_from_change(
-                since,
-                first,
-                told,
-                events_max,
-                &|_| true,
-            );
+            let missed =
+                self.event_builder(Timestamp(0)).read_history(since, first, told, events_max, &|_| true);
             let (missed, next_first) = missed.expect("readable").expect("remembered");
             all.extend(missed.events);
             (since, first, told) = (missed.next, next_first, missed.told);
@@ -184,8 +180,9 @@ fn listing_pages_share_one_size_limit() {
         fixture.put_v3_key(&format!("/reg/dir/{number}"), &"v".repeat(10_000));
     }
     let all = Get { path: Path::clean("/dir"), recursive: true, sorted: true };
-    let list =
-        |bytes_max| get(&fixture.layout, &fixture.mvcc, &fixture.leases, &all, Timestamp(0), bytes_max);
+    let list = |bytes_max| {
+        get_page(&fixture.layout, &fixture.mvcc, &fixture.leases, &all, &Page::ALL, Timestamp(0), bytes_max)
+    };
     assert!(matches!(list(60_000), Err(mvcc::ReadError::TooLarge)));
-    assert_eq!(list(100_000).expect("it fits").expect("found").node.nodes.len(), 8);
+    assert_eq!(list(100_000).expect("it fits").expect("found").0.node.nodes.len(), 8);
 }

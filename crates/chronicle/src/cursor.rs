@@ -8,13 +8,13 @@
 //! have the same history.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::{fs, io};
 
 use bucket::Location;
 use types::{ClusterId, FORCED_TERMS, HistoryId, Index, MemberId, Term};
 
-use crate::file_names::{LogFile, log_files};
+use crate::file_names::LogFile;
 use crate::format::Chunk;
 use crate::read_ahead::ReadAhead;
 use crate::reader::{ReadError, Reader};
@@ -72,26 +72,9 @@ pub enum CursorError {
 }
 
 impl EntryCursor {
-    /// Like [`Self::for_history`], for files that name no history.
-    pub fn new(folder: &Path, cluster: ClusterId, after: Index, term: Term) -> Result<Self, CursorError> {
-        Self::for_history(folder, cluster, None, after, term)
-    }
-
-    /// Iterates over the entries of `cluster` and `history` in `folder` that come after the entry `after` with this term.
-    pub fn for_history(
-        folder: &Path,
-        cluster: ClusterId,
-        history: Option<HistoryId>,
-        after: Index,
-        term: Term,
-    ) -> Result<Self, CursorError> {
-        let failed = |source| CursorError::Folder { path: folder.to_owned(), source };
-        let files = log_files(folder).map_err(failed)?;
-        Ok(Self::for_files(Location::directory(folder), files, cluster, history, (after, term)))
-    }
-
-    /// Like [`Self::for_history`], for these files of any location, as [`LogFile::list`] returns them.
-    pub fn for_files(
+    /// Iterates over the entries of `cluster` and `history` that come after the entry `after` with this term. The `files` are
+    /// in the order of [`LogFile::list`].
+    pub fn new(
         location: Location,
         files: Vec<LogFile>,
         cluster: ClusterId,

@@ -68,13 +68,8 @@ impl SnapshotSummary {
 }
 
 impl LogFile {
-    /// The path of such a file in `folder`, without a history.
-    pub fn path(folder: &Path, member: MemberId, first: Index) -> PathBuf {
-        folder.join(format!("log-{:016x}-{:016x}.kvlog", member.0, first.0))
-    }
-
     /// The path of such a file in `folder`.
-    pub fn path_in_history(folder: &Path, history: HistoryId, member: MemberId, first: Index) -> PathBuf {
+    pub fn path(folder: &Path, history: HistoryId, member: MemberId, first: Index) -> PathBuf {
         folder.join(format!("log-{:016x}-{:016x}-{history}.kvlog", member.0, first.0))
     }
 
@@ -198,16 +193,6 @@ impl SnapshotFile {
     pub fn list(location: &Location, member: Option<MemberId>) -> io::Result<Vec<Self>> {
         list_files(location, "snapshot-", member, Self::parse)
     }
-}
-
-/// The archive files of all histories in `folder`, sorted by their first entries.
-pub fn log_files(folder: &Path) -> io::Result<Vec<LogFile>> {
-    LogFile::list(&Location::directory(folder), None)
-}
-
-/// The snapshots of all histories in `folder`, sorted by their last entries. Unfinished ones are ignored.
-pub fn snapshot_files(folder: &Path) -> io::Result<Vec<SnapshotFile>> {
-    SnapshotFile::list(&Location::directory(folder), None)
 }
 
 fn list_files<T: Ord>(

@@ -20,7 +20,7 @@ mod writer;
 mod tests;
 
 pub use cursor::{CursorError, EntryCursor};
-pub use file_names::{LogEnd, LogFile, SnapshotFile, SnapshotSummary, log_files, snapshot_files};
+pub use file_names::{LogEnd, LogFile, SnapshotFile, SnapshotSummary};
 pub use format::{Chunk, Entry, FileHeader};
 pub use plan::{
     CLOCK_SKEW_MAX, Catalog, Choice, HistoryExtent, ListedLog, ListedSnapshot, Plan, PlanError, Reach,

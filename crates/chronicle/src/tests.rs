@@ -1,9 +1,10 @@
 //! Tests with complete, overlapping and damaged archives.
 
 use std::fs;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use types::{ClusterId, Index, MemberId, Term};
+use bucket::Location;
+use types::{ClusterId, HistoryId, Index, MemberId, Term};
 
 use super::*;
 
@@ -17,6 +18,19 @@ fn entry_with_term(index: u64, term: u64) -> Entry {
     Entry { index: Index(index), term: Term(term), data: format!("entry {index}").into_bytes().into() }
 }
 
+/// The path that versions before 0.3 gave to a file. It names no history.
+fn old_path(folder: &Path, member: MemberId, first: Index) -> PathBuf {
+    folder.join(format!("log-{:016x}-{:016x}.kvlog", member.0, first.0))
+}
+
+fn create_old_file(folder: &Path, head: FileHeader) -> Writer {
+    let path = LogFile::path(folder, HistoryId(1), head.member, head.first);
+    let renamed = old_path(folder, head.member, head.first);
+    let writer = Writer::create(folder, HistoryId(1), head).expect("created");
+    fs::rename(path, renamed).expect("renamed");
+    writer
+}
+
 /// Writes a file of `member` with the entries `first` to `last`, two per chunk. The time of a chunk is its last index.
 fn write_file(folder: &Path, member: u64, first: u64, last: u64) {
     write_file_with_terms(folder, member, first, last, &|_| 2);
@@ -25,17 +39,17 @@ fn write_file(folder: &Path, member: u64, first: u64, last: u64) {
 /// The same, with a term for each index.
 fn write_file_with_terms(folder: &Path, member: u64, first: u64, last: u64, term: &dyn Fn(u64) -> u64) {
     let head = FileHeader { cluster: CLUSTER, member: MemberId(member), first: Index(first) };
-    let mut writer = Writer::create(folder, head).expect("created");
+    let mut writer = create_old_file(folder, head);
     let entries: Vec<Entry> = (first..=last).map(|index| entry_with_term(index, term(index))).collect();
     for chunk in entries.chunks(2) {
         writer.append(chunk.last().map_or(0, |last| last.index.0 as i64), chunk).expect("written");
     }
-    let length = fs::metadata(LogFile::path(folder, MemberId(member), Index(first))).expect("there").len();
+    let length = fs::metadata(old_path(folder, MemberId(member), Index(first))).expect("there").len();
     assert_eq!(writer.bytes(), length);
 }
 
 fn edit_file(folder: &Path, member: u64, first: u64, change: impl FnOnce(&mut Vec<u8>)) {
-    let path = LogFile::path(folder, MemberId(member), Index(first));
+    let path = old_path(folder, MemberId(member), Index(first));
     let mut bytes = fs::read(&path).expect("read");
     change(&mut bytes);
     fs::write(&path, bytes).expect("written");
@@ -47,7 +61,9 @@ fn read_indexes(folder: &Path, after: u64) -> Result<Vec<u64>, String> {
 }
 
 fn read_indexes_with_term(folder: &Path, after: u64, term: u64) -> Result<Vec<u64>, String> {
-    let mut walk = EntryCursor::new(folder, CLUSTER, Index(after), Term(term)).expect("the directory exists");
+    let location = Location::directory(folder);
+    let files = LogFile::list(&location, None).expect("the directory exists");
+    let mut walk = EntryCursor::new(location, files, CLUSTER, None, (Index(after), Term(term)));
     let mut indexes = Vec::new();
     loop {
         match walk.next_chunk() {
@@ -85,7 +101,7 @@ fn truncated_last_chunk_ends_the_archive() {
     assert_eq!(read_indexes(folder, 4), Ok(vec![5, 6, 7, 8]));
     write_file(folder, 1, 9, 10);
     assert_eq!(read_indexes(folder, 4), Ok(vec![5, 6, 7, 8, 9, 10]), "another file continues");
-    fs::remove_file(LogFile::path(folder, MemberId(1), Index(9))).expect("removed");
+    fs::remove_file(old_path(folder, MemberId(1), Index(9))).expect("removed");
     write_file(folder, 1, 10, 10);
     assert_eq!(read_indexes(folder, 4), Err("the archive has a gap: entries 9 to 9 are missing".to_owned()));
 }
@@ -126,7 +142,7 @@ fn histories_before_and_after_force_new_cluster_never_mix() {
         "from a later snapshot"
     );
     // The lost history ends right where a new member begins.
-    fs::remove_file(LogFile::path(folder, MemberId(1), Index(10))).expect("removed");
+    fs::remove_file(old_path(folder, MemberId(1), Index(10))).expect("removed");
     write_file_with_terms(folder, 3, 21, 30, &forced);
     assert_eq!(
         read_indexes(folder, 4),
@@ -134,7 +150,7 @@ fn histories_before_and_after_force_new_cluster_never_mix() {
     );
     assert_eq!(read_indexes_with_term(folder, 20, forced(20)), Ok((21..=30).collect()));
     // The new history is still shorter.
-    fs::remove_file(LogFile::path(folder, MemberId(3), Index(21))).expect("removed");
+    fs::remove_file(old_path(folder, MemberId(3), Index(21))).expect("removed");
     write_file_with_terms(folder, 1, 10, 12, &forced);
     let refused = read_indexes(folder, 4).expect_err("two histories");
     assert!(refused.starts_with(error), "{refused}");
@@ -146,7 +162,7 @@ fn files_of_another_cluster_are_skipped() {
     let folder = tempfile::tempdir().expect("a temporary directory");
     let folder = folder.path();
     let head = FileHeader { cluster: ClusterId(8), member: MemberId(9), first: Index(1) };
-    Writer::create(folder, head).and_then(|mut writer| writer.append(0, &[log_entry(1)])).expect("written");
+    create_old_file(folder, head).append(0, &[log_entry(1)]).expect("written");
     write_file(folder, 1, 3, 4);
     fs::write(folder.join("log-1.kvlog"), "not ours").expect("written");
     assert_eq!(read_indexes(folder, 2), Ok(vec![3, 4]));
@@ -160,5 +176,5 @@ fn snapshot_files_are_listed_by_parsing_their_names() {
     fs::write(&path, "").expect("written");
     fs::write(path.with_extension("db.tmp"), "").expect("written");
     let known = SnapshotFile { index: Index(0x1f), seconds: 1_700_000_000, member: MemberId(0xa), path };
-    assert_eq!(snapshot_files(folder).expect("read"), [known]);
+    assert_eq!(SnapshotFile::list(&Location::directory(folder), None).expect("read"), [known]);
 }

@@ -20,26 +20,13 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Like [`Self::create_in_history`], with a name as before 0.3.
-    pub fn create(folder: &Path, head: FileHeader) -> io::Result<Self> {
-        Self::create_at_path(folder, &LogFile::path(folder, head.member, head.first), head)
-    }
-
     /// Creates the file for `head` and makes its name durable. An existing file of that name has no entries and is
     /// overwritten.
-    pub fn create_in_history(folder: &Path, history: HistoryId, head: FileHeader) -> io::Result<Self> {
-        Self::create_at_path(
-            folder,
-            &LogFile::path_in_history(folder, history, head.member, head.first),
-            head,
-        )
-    }
-
-    fn create_at_path(folder: &Path, path: &Path, head: FileHeader) -> io::Result<Self> {
+    pub fn create(folder: &Path, history: HistoryId, head: FileHeader) -> io::Result<Self> {
         // Like the data directory, only for the owner.
         let mut options = OpenOptions::new();
         options.write(true).create(true).truncate(true).mode(0o600);
-        let mut file = options.open(path)?;
+        let mut file = options.open(LogFile::path(folder, history, head.member, head.first))?;
         let (bytes, crc) = head.encode();
         file.write_all(&bytes)?;
         file.sync_data()?;

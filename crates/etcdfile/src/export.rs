@@ -18,9 +18,8 @@ use crate::external_sort::{SortedRows, Sorter};
 use crate::revision::{self, EtcdRevision};
 use crate::{buckets, key_bucket, kvorum_bucket, messages, pipeline};
 
-/// From this average size of a version on, a block has so few that lookups are as cheap as a sort.
-const SORTED_VERSION_BYTES_MAX: u64 = 3 << 10;
-/// The same if each lookup reads the disk. On a cloud volume, an operation takes as long as 40 KB, and a sort moves each byte almost three times.
+/// From this average size of a version on, a block has so few that lookups are as cheap as a sort, even if each reads the disk.
+/// On a cloud volume, an operation takes as long as 40 KB, and a sort moves each byte almost three times.
 const SORTED_UNCACHED_VERSION_BYTES_MAX: u64 = 16 << 10;
 
 /// Why an export failed.
@@ -49,25 +48,6 @@ pub enum ExportError {
     Alarms(#[from] quota::OpenError),
 }
 
-/// Writes the whole `store` to `file` and completes it. Nothing else may write to the store meanwhile.
-pub fn write<W: Write>(
-    store: &Store,
-    head: &SnapshotHeader,
-    file: Writer<W>,
-) -> Result<(W, bolt::FileLayout), ExportError> {
-    write_with_history(store, head, None, file)
-}
-
-/// Like [`write()`], and records the history that the data belongs to.
-pub fn write_with_history<W: Write>(
-    store: &Store,
-    head: &SnapshotHeader,
-    history: Option<types::ClusterHistory>,
-    file: Writer<W>,
-) -> Result<(W, bolt::FileLayout), ExportError> {
-    write_buckets(store, head, history, file, |file| key_bucket::write(store, file).map(drop))
-}
-
 /// An export whose file is measured, so that it can be written as a stream. The store must not change meanwhile.
 pub struct PreparedExport {
     head: SnapshotHeader,
@@ -79,7 +59,7 @@ pub struct PreparedExport {
 }
 
 impl PreparedExport {
-    /// Measures the file that [`write_with_history`] writes. This is much faster than writing it to a sink. Fails as soon as
+    /// Measures the file that [`Self::write`] writes. This is much faster than writing it to a sink. Fails as soon as
     /// `is_wanted` returns false.
     pub fn measure(
         store: &Store,
@@ -99,21 +79,10 @@ impl PreparedExport {
         self.layout.bytes()
     }
 
-    /// Whether [`Self::sort`] saves time: many versions share a block of the database, which would be searched or
-    /// read again for each.
-    pub fn is_sort_cheaper(&self) -> bool {
-        self.file_bytes() < self.versions.saturating_mul(SORTED_VERSION_BYTES_MAX)
-    }
-
-    /// Like [`Self::is_sort_cheaper`], for a database whose files do not fit into the page cache.
-    pub fn is_sort_cheaper_than_disk_reads(&self) -> bool {
-        self.file_bytes() < self.versions.saturating_mul(SORTED_UNCACHED_VERSION_BYTES_MAX)
-    }
-
     /// Times a sample of lookups, and returns whether [`Self::sort`] can be faster than all of them.
     pub fn plan_sort(&mut self, store: &Store) -> Result<bool, ExportError> {
         // Besides its writes, a sort scans the database, and then its own file.
-        Ok(self.is_sort_cheaper_than_disk_reads()
+        Ok(self.file_bytes() < self.versions.saturating_mul(SORTED_UNCACHED_VERSION_BYTES_MAX)
             && mvcc::estimate_lookup_time(store, self.versions)? > 2 * self.scan_time)
     }
 
@@ -136,7 +105,7 @@ impl PreparedExport {
             let file = Writer::begin(pipe, self.layout)?;
             let written = write_buckets(store, &self.head, self.history, file, |file| match &self.sorted {
                 Some(sorted) => Ok(sorted.for_each(|key, row| file.put(key, row))?),
-                None => key_bucket::write(store, file).map(drop),
+                None => key_bucket::write(store, file, &|| true).map(drop),
             });
             written.map(drop)
         })?;

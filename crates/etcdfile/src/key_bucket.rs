@@ -25,12 +25,8 @@ const SMALL_STORE_BYTES: usize = 16 << 20;
 const KEY_FIELD: u32 = 1;
 const VALUE_FIELD: u32 = 5;
 
-/// Writes the rows, and looks each version up. Returns their number.
-pub(crate) fn write<W: Write>(store: &Store, file: &mut Writer<W>) -> Result<u64, ExportError> {
-    write_while(store, file, &|| true)
-}
-
-fn write_while<W: Write>(
+/// Writes the rows, and looks each version up. Returns their number. Fails as soon as `is_wanted` returns false.
+pub(crate) fn write<W: Write>(
     store: &Store,
     file: &mut Writer<W>,
     is_wanted: &dyn Fn() -> bool,
@@ -109,7 +105,7 @@ pub(crate) fn measure(
         if !is_wanted() {
             return Err(cancelled().into());
         }
-        let count = write_while(store, file, is_wanted)?;
+        let count = write(store, file, is_wanted)?;
         return Ok((count, scan_time.mul_f64(count as f64 / scanned_rows.max(1) as f64)));
     }
     rows.sort_unstable();

@@ -18,7 +18,7 @@ mod pipeline;
 mod revision;
 
 pub use digest::{Digest, digest, storage_version};
-pub use export::{ExportError, PreparedExport, write, write_with_history};
+pub use export::{ExportError, PreparedExport};
 pub use hash::{BucketHash, HistoryHash, hash_etcd, hash_history};
 pub use import::{ImportError, ImportReport, cluster_version, consistent_index, import_etcd};
 pub use kvorum_bucket::{import_bucket, read_header, read_history};

@@ -191,7 +191,7 @@ pub(crate) fn command_changes_keys(
     let done = match command {
         Command::Put(put) if !put.lease.is_some() || leases.contains(put.lease) => writer.put(put).map(drop),
         Command::DeleteRange(delete) => writer.delete_range(delete).map(drop),
-        Command::Txn(txn) => writer.txn_with_leases(txn, &|lease| leases.contains(lease)).map(drop),
+        Command::Txn(txn) => writer.txn(txn, &|lease| leases.contains(lease)).map(drop),
         Command::RevokeLeases(revoked) => {
             return Ok(revoked.iter().any(|lease| leases.key_count(lease.id) > 0));
         }

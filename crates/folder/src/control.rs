@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn control_file_advances_and_every_flipped_bit_is_refused() {
         let parent = tempfile::tempdir().expect("a folder");
-        let folder = crate::open(parent.path()).expect("free");
+        let folder = crate::open(parent.path(), None).expect("free");
         let identity = Identity { cluster: 1, member: 2, salt: 3 };
         let mut file = folder.control_file(identity, WalEnd::new(1, 80)).expect("created");
         for end in [WalEnd::new(2, 8), WalEnd::new(1, 4096)] {

@@ -98,7 +98,7 @@ mod tests {
         for has_wal_dir in [false, true] {
             let parent = tempfile::tempdir().expect("a folder");
             let (path, log) = (parent.path().join("data"), has_wal_dir.then(|| parent.path().join("wal")));
-            let dir = crate::open_with_wal(&path, log.as_deref()).expect("free");
+            let dir = crate::open(&path, log.as_deref()).expect("free");
             fs::write(dir.wal().join("00000001.seg"), "entries").expect("written");
             assert_eq!(read_fence(&path), None);
             for cause in ["first", "second"] {
@@ -110,7 +110,7 @@ mod tests {
             let aside = move_fenced_aside(&path, log.as_deref()).expect("moved");
             assert_eq!((read_fence(&path), read_fence(&aside).as_deref()), (None, Some("first")));
             assert_eq!(fs::read(aside.join("member/wal/00000001.seg")).expect("kept"), b"entries");
-            assert!(crate::open_with_wal(&path, log.as_deref()).expect("free").is_fresh());
+            assert!(crate::open(&path, log.as_deref()).expect("free").is_fresh());
         }
     }
 }

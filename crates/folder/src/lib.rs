@@ -204,14 +204,9 @@ pub enum DataDirError {
     },
 }
 
-/// Locks the data directory at `path`. Creates it if it does not exist.
-pub fn open(path: &Path) -> Result<DataDir, DataDirError> {
-    open_with_wal(path, None)
-}
-
-/// Like [`open`], with the WAL in another directory, to which `wal` becomes a link. Without `log`, it stays where it
-/// is.
-pub fn open_with_wal(path: &Path, log: Option<&Path>) -> Result<DataDir, DataDirError> {
+/// Locks the data directory at `path`. Creates it if it does not exist. With `log`, the WAL is in that directory, to which
+/// `wal` becomes a link. Without it, the WAL stays where it is.
+pub fn open(path: &Path, log: Option<&Path>) -> Result<DataDir, DataDirError> {
     create_or_check_dir(path)?;
     refuse_foreign_data(path, &member_dir(path))?;
     nested_data_dir::prepare_inner_data_dir(path)?;
@@ -481,7 +476,7 @@ mod tests {
             fs::write(at, text).expect("written");
         }
         let before = list_files(&path);
-        let (outcome, refused) = match open(&path) {
+        let (outcome, refused) = match open(&path, None) {
             Ok(folder) => (if folder.is_fresh() { "fresh".to_owned() } else { "old".to_owned() }, false),
             Err(error) => (error.to_string().replace(&path.display().to_string(), "DATA"), true),
         };
@@ -536,36 +531,36 @@ mod tests {
     #[test]
     fn open_refuses_a_file_as_data_dir() {
         let file = tempfile::NamedTempFile::new().expect("a temporary file");
-        let error = open(file.path()).expect_err("rejected").to_string();
+        let error = open(file.path(), None).expect_err("rejected").to_string();
         assert!(error.ends_with("is not a directory: use another path for --data-dir"), "{error}");
-        let error = open(&file.path().join("below")).expect_err("rejected").to_string();
+        let error = open(&file.path().join("below"), None).expect_err("rejected").to_string();
         assert!(error.starts_with("cannot "), "{error}");
     }
 
     #[test]
     fn second_open_fails_and_names_the_lock_holder() {
         let parent = tempfile::tempdir().expect("a temporary directory");
-        let folder = open(parent.path()).expect("not locked");
+        let folder = open(parent.path(), None).expect("not locked");
         folder.record_member_version("1.2.3");
         assert_eq!(last_member_version(parent.path()).as_deref(), Some("1.2.3"));
-        let error = open(parent.path()).expect_err("already locked").to_string();
+        let error = open(parent.path(), None).expect_err("already locked").to_string();
         let holder =
             format!(" is in use by another Kvorum process (pid {}): stop that process, ", std::process::id());
         assert!(error.contains(&holder), "{error}");
         drop(folder);
-        assert!(!open(parent.path()).expect("unlocked again").is_fresh());
+        assert!(!open(parent.path(), None).expect("unlocked again").is_fresh());
         assert_eq!(last_member_version(parent.path()).as_deref(), Some("1.2.3"), "a tool keeps it");
     }
 
     #[test]
     fn open_waits_for_a_reader_and_then_names_no_member() {
         let parent = tempfile::tempdir().expect("a temporary directory");
-        drop(open(parent.path()).expect("not locked"));
+        drop(open(parent.path(), None).expect("not locked"));
         let reader = open_read_only(parent.path()).expect("not locked");
-        let error = open(parent.path()).expect_err("it is read").to_string();
+        let error = open(parent.path(), None).expect_err("it is read").to_string();
         assert!(error.contains("another Kvorum process that reads it: "), "{error}");
         std::thread::scope(|scope| {
-            let opened = scope.spawn(|| open(parent.path()).map(drop));
+            let opened = scope.spawn(|| open(parent.path(), None).map(drop));
             drop(reader);
             opened.join().expect("no panic").expect("the reader has left");
         });
@@ -575,7 +570,7 @@ mod tests {
     fn cve_2020_15113_directories_have_mode_700() {
         let parent = tempfile::tempdir().expect("a temporary directory");
         let path = parent.path().join("a/b");
-        let folder = open(&path).expect("not locked");
+        let folder = open(&path, None).expect("not locked");
         assert!(folder.wal().is_dir() && folder.generations().snap_dir().is_dir());
         assert!(!has_wal(&path));
         // A first start that was interrupted, on a disk of its own.
@@ -593,22 +588,21 @@ mod tests {
     fn separate_wal_dir_is_linked_and_found_again() {
         let parent = tempfile::tempdir().expect("a temporary directory");
         let [data, log, other] = ["data", "log", "other"].map(|name| parent.path().join(name));
-        drop(open_with_wal(&data, Some(&log)).expect("created"));
-        let folder = open_with_wal(&data, Some(&log)).expect("already in place");
+        drop(open(&data, Some(&log)).expect("created"));
+        let folder = open(&data, Some(&log)).expect("already in place");
         fs::write(folder.wal().join("00000001.seg"), "x").expect("written");
         assert_eq!(fs::read_to_string(log.join("00000001.seg")).expect("the file was moved"), "x");
         assert!(has_wal(&data));
         folder.mark_wal_created().expect("recorded");
         drop(folder);
         fs::rename(log.join("00000001.seg"), parent.path().join("00000001.seg")).expect("moved away");
-        let refused = open(&data).expect_err("its disk is not mounted");
+        let refused = open(&data, None).expect_err("its disk is not mounted");
         assert!(matches!(&refused, DataDirError::LogGone { path } if path.ends_with("log")), "{refused}");
         fs::rename(parent.path().join("00000001.seg"), log.join("00000001.seg")).expect("moved back");
-        drop(open(&data).expect("the link is followed"));
-        let refused = open_with_wal(&data, Some(&other)).expect_err("the log is elsewhere");
+        drop(open(&data, None).expect("the link is followed"));
+        let refused = open(&data, Some(&other)).expect_err("the log is elsewhere");
         assert!(matches!(refused, DataDirError::LogElsewhere { .. }), "{refused}");
-        let refused =
-            open_with_wal(&parent.path().join("new"), Some(&log)).expect_err("the log of another member");
+        let refused = open(&parent.path().join("new"), Some(&log)).expect_err("the log of another member");
         assert!(matches!(refused, DataDirError::LogInTheWay { .. }), "{refused}");
     }
 }

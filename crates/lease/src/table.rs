@@ -276,18 +276,8 @@ impl Leases {
     }
 
     /// Ends a lease and stages this. If `born` is given, only the lease that was granted then is ended. Returns when
-    /// it was granted, and its keys in order, which the caller has to delete.
+    /// it was granted, and its keys in order, which the caller has to delete. Their memory is freed as the caller takes them.
     pub fn apply_revoke(
-        &self,
-        id: LeaseId,
-        born: Option<Index>,
-        batch: &mut Batch<'_>,
-    ) -> Result<(Index, Vec<Bytes>), LeaseError> {
-        self.apply_revoke_lazily(id, born, batch).map(|(born, keys)| (born, keys.collect()))
-    }
-
-    /// Like [`Self::apply_revoke`], without a list of the keys: their memory is freed as the caller takes them.
-    pub fn apply_revoke_lazily(
         &self,
         id: LeaseId,
         born: Option<Index>,

@@ -32,11 +32,12 @@ fn granted_leases_survive_restart() {
     leases.apply_key_move(b"c", LeaseId::NONE, LeaseId(7));
     leases.apply_key_move(b"c", LeaseId(7), LeaseId(-7));
     assert_eq!((leases.keys(LeaseId(7)), leases.key_count(LeaseId(-7))), (vec!["a".into(), "b".into()], 1));
-    assert_eq!(leases.apply_revoke(LeaseId(i64::MIN), Some(Index(4)), &mut batch), Err(LeaseError::NotFound));
-    assert_eq!(
-        leases.apply_revoke(LeaseId(i64::MIN), Some(Index(3)), &mut batch),
-        Ok((Index(3), Vec::new()))
-    );
+    let mut revoke = |born| {
+        let revoked = leases.apply_revoke(LeaseId(i64::MIN), Some(Index(born)), &mut batch);
+        revoked.map(|(born, keys)| (born, keys.count()))
+    };
+    assert_eq!(revoke(4), Err(LeaseError::NotFound));
+    assert_eq!(revoke(3), Ok((Index(3), 0)));
     store.write(batch).expect("write");
     let expect = [
         (LeaseId(-7), LeaseInfo { remaining: 12, ..lease_info(20, 3) }),

@@ -252,13 +252,9 @@ impl Mvcc {
         self.change_with_value(change, stored)
     }
 
-    /// Like [`Self::load_value`] for many changes, in place. Cheaper than one by one.
-    pub fn load_values<'a>(&self, changes: impl Iterator<Item = &'a mut Change>) -> Result<(), ReadError> {
-        self.load_values_within(changes, usize::MAX)
-    }
-
-    /// Like [`Self::load_values`], unless they reach `bytes_max`: [`ReadError::TooLarge`].
-    pub fn load_values_within<'a>(
+    /// Like [`Self::load_value`] for many changes, in place. Cheaper than one by one. Fails with [`ReadError::TooLarge`] if the
+    /// values reach `bytes_max`.
+    pub fn load_values<'a>(
         &self,
         changes: impl Iterator<Item = &'a mut Change>,
         bytes_max: usize,
@@ -282,13 +278,9 @@ impl Mvcc {
         }
     }
 
-    /// [`Self::kv_before_revision`] of many changes, in their order. Cheaper than one by one.
-    pub fn kvs_before_revision(&self, changes: &[&Change]) -> Result<Vec<Option<KeyValue>>, ReadError> {
-        self.kvs_before_revision_within(changes, usize::MAX)
-    }
-
-    /// Like [`Self::kvs_before_revision`], unless their values reach `bytes_max`: [`ReadError::TooLarge`].
-    pub fn kvs_before_revision_within(
+    /// [`Self::kv_before_revision`] of many changes, in their order. Cheaper than one by one. Fails with
+    /// [`ReadError::TooLarge`] if the values reach `bytes_max`.
+    pub fn kvs_before_revision(
         &self,
         changes: &[&Change],
         bytes_max: usize,

@@ -43,17 +43,9 @@ struct CompactionCursor {
 }
 
 impl Mvcc {
-    /// Deletes rows that can no longer be read. Checks at most `keys_max` changes.
+    /// Deletes rows that can no longer be read. Checks at most `changes_max` changes, and ends with the one at which `removed_max`
+    /// versions are deleted. Other writes wait only for the deletions, so a step may check many more changes than it deletes.
     pub fn physical_compaction_step(
-        &self,
-        keys_max: usize,
-    ) -> Result<CompactionStepResult, PhysicalCompactionError> {
-        self.physical_compaction_step_within(keys_max, usize::MAX)
-    }
-
-    /// Like [`Self::physical_compaction_step`], but also ends with the change at which `removed_max` versions are deleted.
-    /// Other writes wait only for the deletions, so a step may check many more changes than it deletes.
-    pub fn physical_compaction_step_within(
         &self,
         changes_max: usize,
         removed_max: usize,

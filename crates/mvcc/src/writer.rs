@@ -158,11 +158,6 @@ impl<'a> Writer<'a> {
         Ok(reply)
     }
 
-    /// Deletes keys at a single revision, in the given order. Keys that do not exist are ignored.
-    pub fn delete_keys(&mut self, keys: Vec<Bytes>) {
-        self.apply_edits(keys.into_iter().map(KeyEdit::delete).collect());
-    }
-
     /// Makes many changes at a single revision, in the given order. Does not check whether the leases exist.
     pub fn apply_edits(&mut self, edits: Vec<KeyEdit>) {
         for edit in edits {
@@ -187,17 +182,8 @@ impl<'a> Writer<'a> {
         std::mem::take(&mut self.moves)
     }
 
-    /// Executes a transaction, without checking whether its leases exist.
-    pub fn txn(&mut self, txn: &Txn) -> Result<TxnReply, WriteError> {
-        self.txn_with_leases(txn, &|_| true)
-    }
-
     /// Executes a transaction. It is rejected if an operation of a selected branch uses a lease that does not exist.
-    pub fn txn_with_leases(
-        &mut self,
-        txn: &Txn,
-        lease_exists: &dyn Fn(LeaseId) -> bool,
-    ) -> Result<TxnReply, WriteError> {
+    pub fn txn(&mut self, txn: &Txn, lease_exists: &dyn Fn(LeaseId) -> bool) -> Result<TxnReply, WriteError> {
         let plan = txn::select_branches(self, txn)?;
         txn::validate_ops(self, txn, &plan, lease_exists)?;
         let reply = txn::execute(self, txn, &plan)?;

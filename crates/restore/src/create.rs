@@ -234,8 +234,7 @@ fn create_data_dir_or_clean_up<E: From<RestoreError>>(
     take: impl FnOnce(&Path) -> Result<Origin, E>,
 ) -> Result<RestoreReport, E> {
     let temp_dir = plan.data_dir.join(RESTORE_STAGING);
-    let made = folder::open_with_wal(&temp_dir, plan.log.as_deref())
-        .map_err(|error| RestoreError::from(error).into());
+    let made = folder::open(&temp_dir, plan.log.as_deref()).map_err(|error| RestoreError::from(error).into());
     let made = made.and_then(|folder| {
         let received = folder.generations().snap_dir().join(RECEIVED);
         let origin = take(&received)?;

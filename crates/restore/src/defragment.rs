@@ -28,7 +28,7 @@ pub struct DefragReport {
 pub fn defragment(path: &Path, progress: &Progress) -> Result<DefragReport, RestoreError> {
     // `folder::open` would create a missing directory, so check first.
     drop(folder::open_read_only(path)?);
-    let folder = folder::open(path)?;
+    let folder = folder::open(path, None)?;
     let store = open_store(&folder.generations().current()?.path)?;
     let before_bytes = store.size_bytes();
     rewrite_files(&store, progress);
@@ -45,7 +45,7 @@ pub(crate) fn remove_compacted_history(
     let failed = |error| RestoreError::Disk { path: path.to_owned(), source: std::io::Error::other(error) };
     let mut removed = 0;
     while !progress.is_stopped() {
-        let step = machine.mvcc().physical_compaction_step(SWEEP_CHANGES_MAX).map_err(failed)?;
+        let step = machine.mvcc().physical_compaction_step(SWEEP_CHANGES_MAX, usize::MAX).map_err(failed)?;
         removed += step.removed;
         if step.done {
             break;

@@ -88,7 +88,7 @@ impl Backups {
         }
         let (location, after) = (self.location.clone(), (head.id.index, head.id.term));
         let mut cursor =
-            EntryCursor::for_files(location, plan.logs.clone(), head.cluster, plan.snapshot_history, after);
+            EntryCursor::new(location, plan.logs.clone(), head.cluster, plan.snapshot_history, after);
         let (mut wall_ns, mut is_end) = (None, plan.is_end);
         while last_index.is_none_or(|last| machine.position().index < last)
             && revision.is_none_or(|wanted| machine.mvcc().revision() < wanted)

@@ -62,17 +62,8 @@ enum CheckDepth {
     Start,
 }
 
-/// Checks the data directory at `path`, and its WAL even if that is in another directory.
-pub fn verify(path: &Path, stop: &CancelFlag) -> Result<VerifyReport, VerifyError> {
-    verify_with_wal(path, None, stop)
-}
-
-/// Like [`verify`], for a member that is started with `log` as `--wal-dir`.
-pub fn verify_with_wal(
-    path: &Path,
-    log: Option<&Path>,
-    stop: &CancelFlag,
-) -> Result<VerifyReport, VerifyError> {
+/// Checks the data directory at `path`, and its WAL even if that is in another directory. `log` is the member's `--wal-dir`.
+pub fn verify(path: &Path, log: Option<&Path>, stop: &CancelFlag) -> Result<VerifyReport, VerifyError> {
     verify_data_dir(path, log, CheckDepth::Full, stop)
 }
 

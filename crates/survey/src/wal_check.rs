@@ -37,7 +37,7 @@ pub(crate) fn check_records(
     path: PathBuf,
     control: Option<&ControlData>,
 ) -> Option<WalReader> {
-    let (inspected, end) = match wal::inspect_with_end_position(path.clone()) {
+    let inspected = match wal::inspect(path.clone()) {
         Ok(Some(found)) => found,
         Err(error) if path.is_dir() => {
             report.add_damage(Component::Log, wal_file_path(""), None, error_chain(&error));
@@ -54,7 +54,7 @@ pub(crate) fn check_records(
         }
     };
     if let Some(control) = control {
-        check_control_file(report, control, inspected.identity, end);
+        check_control_file(report, control, inspected.identity, inspected.end);
     }
     let owner = inspected.identity.map(|identity| (ClusterId(identity.cluster), MemberId(identity.member)));
     let mut summary = WalReport {

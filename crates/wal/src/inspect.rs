@@ -32,19 +32,14 @@ pub struct InspectionReport {
     pub bytes: u64,
     /// The state that a start would recover, or the error that it would report.
     pub found: Result<RecoveredState, OpenError>,
+    /// The end of the WAL, unless it is damaged.
+    pub end: Option<WalEnd>,
     /// Reads all intact entries: those before the damage, if there is any. `None` if the identity cannot be read.
     pub reader: Option<WalReader>,
 }
 
 /// Inspects the WAL in the directory `path`. `None` if there is no WAL.
 pub fn inspect(path: PathBuf) -> Result<Option<InspectionReport>, OpenError> {
-    Ok(inspect_with_end_position(path)?.map(|(inspection, _)| inspection))
-}
-
-/// Like [`inspect()`], with the end of the WAL, unless it is damaged.
-pub fn inspect_with_end_position(
-    path: PathBuf,
-) -> Result<Option<(InspectionReport, Option<WalEnd>)>, OpenError> {
     let disk = ReadOnlyDisk { path };
     let names = disk.list().context("list", "the files")?;
     let mut ids: Vec<u32> = names.iter().filter_map(|name| segment_id(name)).collect();
@@ -62,10 +57,14 @@ pub fn inspect_with_end_position(
     let identity = match identity {
         Ok(identity) => identity,
         Err(error) => {
-            return Ok(Some((
-                InspectionReport { identity: None, segments, bytes, found: Err(error), reader: None },
-                None,
-            )));
+            return Ok(Some(InspectionReport {
+                identity: None,
+                segments,
+                bytes,
+                found: Err(error),
+                end: None,
+                reader: None,
+            }));
         }
     };
     let seed = CrcSeed::new(&identity);
@@ -73,10 +72,7 @@ pub fn inspect_with_end_position(
     let reader = WalReader::new(Arc::new(Mutex::new(index)), seed);
     let end = found.as_ref().ok().map(|(_, end)| *end);
     let found = found.map(|(recovered, _)| recovered);
-    Ok(Some((
-        InspectionReport { identity: Some(identity), segments, bytes, found, reader: Some(reader) },
-        end,
-    )))
+    Ok(Some(InspectionReport { identity: Some(identity), segments, bytes, found, end, reader: Some(reader) }))
 }
 
 /// A read-only directory.

@@ -32,7 +32,7 @@ pub use batch::Batch;
 pub use disk::{Disk, DiskError, File, OsDisk};
 pub use error::{AppendError, OpenError};
 pub use identity::{Identity, is_initialized, read_identity};
-pub use inspect::{InspectionReport, inspect, inspect_with_end_position};
+pub use inspect::{InspectionReport, inspect};
 pub use log::{Config, Durability, Observer, Wal, WalEnd};
 pub use reader::{Entry, ReadError, WalReader};
 pub use record::HardState;

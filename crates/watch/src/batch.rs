@@ -206,13 +206,13 @@ pub(crate) fn load_events(
 /// Reads what is needed of the changes of one revision. Returns its size in bytes. A single change may exceed `bytes_max`.
 fn load_revision(items: &mut [BatchItem], mvcc: &Mvcc, bytes_max: usize) -> Result<usize, ReadError> {
     let bytes_max = if items.len() > 1 { bytes_max } else { usize::MAX };
-    mvcc.load_values_within(
+    mvcc.load_values(
         items.iter_mut().filter(|item| item.need >= NeededValues::Value).map(|item| &mut item.change),
         bytes_max,
     )?;
     let lacking = items.iter_mut().filter(|item| item.need == NeededValues::PrevKv && item.lacks_prev_kv());
     let (changes, targets): (Vec<_>, Vec<_>) = lacking.map(|item| (&item.change, &mut item.previous)).unzip();
-    for (target, previous) in targets.into_iter().zip(mvcc.kvs_before_revision_within(&changes, bytes_max)?) {
+    for (target, previous) in targets.into_iter().zip(mvcc.kvs_before_revision(&changes, bytes_max)?) {
         *target = PrevKv::Known(previous);
     }
     let needed = items.iter().filter(|item| item.need >= NeededValues::Value);

@@ -27,11 +27,11 @@ fn parts(mut bytes: &[u8]) -> impl Iterator<Item = &[u8]> {
 pub(crate) fn fuzz_archive_file(input: &[u8]) {
     let Some((form, bytes)) = input.split_first() else { return };
     let (dir, member) = (tempfile::tempdir().expect("a temporary directory"), MemberId(1));
-    let path = LogFile::path_in_history(dir.path(), HISTORY, member, Index(2));
+    let path = LogFile::path(dir.path(), HISTORY, member, Index(2));
     let mut file = bytes.to_vec();
     if form % 2 == 1 {
         let header = FileHeader { cluster: CLUSTER, member, first: Index(2) };
-        Writer::create_in_history(dir.path(), HISTORY, header).expect("created");
+        Writer::create(dir.path(), HISTORY, header).expect("created");
         file = fs::read(&path).expect("just written");
         let mut crc = crc32c::crc32c(&file[..40]);
         for part in parts(bytes).filter(|part| part.len() >= 8) {
@@ -51,8 +51,9 @@ pub(crate) fn fuzz_archive_file(input: &[u8]) {
     for target in [Target::End, Target::Time(5_000_000_000)] {
         let _plan = catalog.plan(target, None, &mut |files| chronicle::read_rounds(&location, files).0);
     }
-    let cursor = EntryCursor::for_history(dir.path(), CLUSTER, Some(HISTORY), Index(1), Term(1));
-    let (mut cursor, mut next) = (cursor.expect("it can be listed"), 2);
+    let files = LogFile::list(&location, None).expect("it can be listed");
+    let mut cursor = EntryCursor::new(location, files, CLUSTER, Some(HISTORY), (Index(1), Term(1)));
+    let mut next = 2;
     while let Ok(Some(chunk)) = cursor.next_chunk() {
         for entry in chunk.entries {
             assert_eq!(entry.index, Index(next), "an entry is missing or repeated");

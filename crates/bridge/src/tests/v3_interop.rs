@@ -156,7 +156,7 @@ fn compacted_index_is_refused_and_taken_lease_id_is_skipped() {
     fixture.with_write_context(|context| context.writer.compact(4).expect("compacted"));
     let refusal = fixture
         .event_builder(NOW)
-        .read_history(3, 0, 10, &|_| true)
+        .read_history(3, 0, 0, 10, &|_| true)
         .expect("readable")
         .expect_err("compacted");
     let expect =
@@ -187,7 +187,7 @@ fn large_revision_is_read_in_parts_at_linear_cost() {
         let (events, effort) = store::ReadStats::measure(|| fixture.events_since(since, 100));
         let whole = fixture
             .event_builder(Timestamp(0))
-            .read_history(since, 0, usize::MAX, &|_| true)
+            .read_whole_revisions(since, 0, usize::MAX, &|_| true)
             .expect("readable");
         assert_eq!(events, whole.expect("remembered").events);
         assert_eq!((events.len(), events[keys].node.value.as_deref()), (keys + 1, Some(&b"w"[..])));

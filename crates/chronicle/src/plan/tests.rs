@@ -209,7 +209,7 @@ impl Archive {
         let path = if is_whole {
             LogFile::whole_path(&self.location, history, MemberId(member), first, end)
         } else {
-            LogFile::path_in_history(self.dir.path(), history, MemberId(member), first)
+            LogFile::path(self.dir.path(), history, MemberId(member), first)
         };
         fs::write(&path, bytes).expect("written");
         self.logs.push(WrittenLog { history, member, number, path, entries, is_intact: true });
@@ -280,7 +280,7 @@ impl Archive {
         assert!(self.snapshots.iter().any(|found| found.file == plan.snapshot && !found.is_damaged));
         let after = (plan.snapshot.index, Term(2));
         let mut cursor =
-            EntryCursor::for_files(self.location.clone(), plan.logs.clone(), CLUSTER, Some(history), after);
+            EntryCursor::new(self.location.clone(), plan.logs.clone(), CLUSTER, Some(history), after);
         let mut reached = plan.snapshot.index.0;
         assert!(reached <= last, "the snapshot is after the target");
         while reached < last {

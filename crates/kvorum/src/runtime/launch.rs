@@ -155,7 +155,7 @@ impl RunningMember {
             let is_created = matches!(mode, StartMode::Create(_));
             let initial_cluster = initial_cluster(config, mode, &params);
             let advertised = (!is_created && config.peer_urls_are_given).then_some(params.peer_urls);
-            let folder = folder::open_with_wal(&config.data_dir, config.wal_dir.as_deref())?;
+            let folder = folder::open(&config.data_dir, config.wal_dir.as_deref())?;
             folder.record_member_version(crate::help::VERSION);
             crate::config::tokens::warn_if_bcrypt_cost_is_invalid(config);
             let server = server::Config { initial_cluster, ..config.server.clone() };
@@ -164,7 +164,7 @@ impl RunningMember {
         };
         let started = tokio::select! {
             started = start => started,
-            never = bootstrap_peer::serve_with_routes(&peers, routes) => match never {},
+            never = bootstrap_peer::serve(&peers, routes) => match never {},
         };
         if started.is_err() {
             // A surplus member of a discovery binds the same ports again, as a proxy.

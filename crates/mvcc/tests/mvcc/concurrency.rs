@@ -39,7 +39,7 @@ fn numbered_put(number: u64) -> Put {
 
 fn write_txn(mvcc: &Mvcc, store: &Store, txn: &Txn, compact: Option<i64>) {
     let mut writer = mvcc.begin_write();
-    writer.txn(txn).expect("txn");
+    writer.txn(txn, &|_| true).expect("txn");
     if let Some(revision) = compact {
         writer.compact(revision).expect("compact");
     }
@@ -105,7 +105,7 @@ fn concurrent_readers_see_no_partial_txn_and_miss_no_row() {
         }
         scope.spawn(|| {
             while !over.load(Ordering::Acquire) {
-                mvcc.physical_compaction_step(64).expect("sweep");
+                mvcc.physical_compaction_step(64, usize::MAX).expect("sweep");
             }
         });
         for number in 0.. {
@@ -126,7 +126,7 @@ fn concurrent_readers_see_no_partial_txn_and_miss_no_row() {
         }
         over.store(true, Ordering::Release);
     });
-    while !mvcc.physical_compaction_step(1_000).expect("sweep").done {}
+    while !mvcc.physical_compaction_step(1_000, usize::MAX).expect("sweep").done {}
     let reopened = Mvcc::open(store).expect("open");
     assert_eq!(reopened.hash_kv(None).expect("hash"), mvcc.hash_kv(None).expect("hash"));
     assert_eq!(reopened.key_count(), KEYS - 1);

@@ -60,7 +60,7 @@ impl Keyspace {
         self.publish(writer);
         let mut removed = 0;
         loop {
-            let swept = self.mvcc.physical_compaction_step(1_000).expect("sweep");
+            let swept = self.mvcc.physical_compaction_step(1_000, usize::MAX).expect("sweep");
             removed += swept.removed as u64;
             if swept.done {
                 return removed;
@@ -226,7 +226,7 @@ fn sweep_step_passes_over_creations_and_ends_at_its_removals() {
     keyspace.publish(writer);
     let mut steps = Vec::new();
     loop {
-        let step = keyspace.mvcc.physical_compaction_step_within(600, 10).expect("sweep");
+        let step = keyspace.mvcc.physical_compaction_step(600, 10).expect("sweep");
         steps.push((step.changes, step.removed));
         if step.done {
             break;
@@ -462,12 +462,12 @@ fn batched_change_reads_equal_single_reads() {
     let whole = keyspace.mvcc.changes(from, usize::MAX, usize::MAX, true).expect("read");
     let (mut chunk, _) =
         keyspace.mvcc.changes_without_values(from, 0, usize::MAX, usize::MAX, |_| false).expect("read");
-    keyspace.mvcc.load_values(chunk.list.iter_mut()).expect("loaded");
+    keyspace.mvcc.load_values(chunk.list.iter_mut(), usize::MAX).expect("loaded");
     let pair = |change: &Change| change.to_kv(Bytes::copy_from_slice(change.key()), change.value().clone());
     assert_eq!(chunk.list.len(), 1_100);
     assert!(chunk.list.iter().map(pair).eq(whole.list.iter().map(pair)));
     let changes: Vec<&Change> = chunk.list.iter().collect();
-    assert_eq!(keyspace.mvcc.kvs_before_revision(&changes).expect("read"), whole.previous);
+    assert_eq!(keyspace.mvcc.kvs_before_revision(&changes, usize::MAX).expect("read"), whole.previous);
 }
 
 #[test]

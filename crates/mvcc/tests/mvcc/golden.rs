@@ -211,7 +211,7 @@ fn apply_op(writer: &mut Writer<'_>, op: &TxnOp) -> Result<OpReply, WriteError> 
         TxnOp::Range(query) => OpReply::Range(writer.range(query)?),
         TxnOp::Put(put) => OpReply::Put(writer.put(put)?),
         TxnOp::Delete(delete) => OpReply::Delete(writer.delete_range(delete)?),
-        TxnOp::Txn(txn) => OpReply::Txn(writer.txn(txn)?),
+        TxnOp::Txn(txn) => OpReply::Txn(writer.txn(txn, &|_| true)?),
     })
 }
 
@@ -220,7 +220,7 @@ fn run_step(mvcc: &Mvcc, store: &Store, text: &str) -> String {
     let (verb, rest) = text.split_once(' ').unwrap_or((text, ""));
     match verb {
         "sweep" => {
-            let swept = mvcc.physical_compaction_step(parse_number(rest)).expect("sweep");
+            let swept = mvcc.physical_compaction_step(parse_number(rest), usize::MAX).expect("sweep");
             return format!("removed={}{}\n", swept.removed, if swept.done { " done" } else { "" });
         }
         "get" => {

@@ -163,7 +163,7 @@ impl StagingDir {
         let is_unused = |log: &Path| dir_entries(log).next().is_none();
         let log = first_usable_dir(&self.layout.etcd_wal, CONVERTED_WAL, is_unused);
         let log = self.layout.has_separate_wal.then_some(log);
-        let folder = folder::open_with_wal(&self.dir.join(INCOMPLETE), log.as_deref())?;
+        let folder = folder::open(&self.dir.join(INCOMPLETE), log.as_deref())?;
         let (generations, staged) = (folder.generations(), self.staged_database_path());
         let identity = Identity { cluster: owner.cluster.0, member: owner.member.0, salt: rand::random() };
         let (mut wal, _) = Wal::open(Arc::new(wal::OsDisk::new(folder.wal())), &wal::Config::new(identity))?;

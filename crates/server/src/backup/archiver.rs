@@ -339,7 +339,7 @@ impl ArchiveState<'_> {
             .filter(|(id, writer)| *id == history && writer.bytes() < FILE_BYTES_MAX && saved == self.saved);
         let mut writer = match writer {
             Some((_, writer)) => writer,
-            None => Writer::create_in_history(dir, history, head)?,
+            None => Writer::create(dir, history, head)?,
         };
         writer.append(wall_ns, entries)?;
         (self.writer, self.saved) = (Some((history, writer)), saved);

@@ -53,11 +53,7 @@ fn follow_write_stall_until(
         let is_busy = {
             let store = &state.load_full().store;
             let rate = store.write_rate_for_flush();
-            memory.scheduler.record_write_stall_with_rate(
-                store.compaction_backlog(),
-                rate,
-                store.is_write_waiting(),
-            );
+            memory.scheduler.record_write_stall(store.compaction_backlog(), rate, store.is_write_waiting());
             let before = std::mem::replace(written_bytes, store.written_bytes());
             written_bytes.abs_diff(before) >= STALL_WRITTEN_BYTES
                 || rate.is_some()

@@ -217,7 +217,7 @@ impl GarbageCollector<'_> {
             let is_idle = number > SWEEP_STEPS_MAX / 8 && self.node.shared.applied_index() == applied;
             let began = Instant::now();
             let removed_max = if is_idle { SWEEP_REMOVED_MAX_IDLE } else { SWEEP_REMOVED_MAX };
-            let step = mvcc.physical_compaction_step_within(SWEEP_CHANGES_MAX, removed_max)?;
+            let step = mvcc.physical_compaction_step(SWEEP_CHANGES_MAX, removed_max)?;
             if step.changes > 0 {
                 fail::fail_point!("amid-compaction");
                 self.components.sweeps.work.record_compaction_step(began.elapsed(), step.removed);

@@ -78,7 +78,7 @@ impl RestartableMember {
         let peer_runtime = self.runtime.as_ref().expect("until the end").handle().clone();
         let mut handles = Handles { peer_runtime, ..test_handles() };
         settings(&mut config, &mut handles);
-        let data_dir = folder::open(self.parent.path()).expect("free");
+        let data_dir = folder::open(self.parent.path(), None).expect("free");
         let member = Member::start(&config, &handles, &data_dir).expect("starts");
         member.serve_peers(listener, None).expect("serves");
         RunningMember { member, _data_dir: data_dir }

@@ -69,7 +69,7 @@ impl LaggingWatch {
     fn release_after(&mut self, seconds: u64) -> bool {
         self.now += Duration::from_secs(seconds);
         let is_released = self.hub.release_history(self.mvcc.compacted_revision(), None, self.now);
-        while !self.mvcc.physical_compaction_step(100).expect("swept").done {}
+        while !self.mvcc.physical_compaction_step(100, usize::MAX).expect("swept").done {}
         is_released
     }
 

@@ -214,7 +214,7 @@ impl World {
             process
                 .machine
                 .mvcc()
-                .physical_compaction_step(50)
+                .physical_compaction_step(50, usize::MAX)
                 .map_err(|error| store_error_to_violation(&error))?;
         }
         self.handle_ready(node)

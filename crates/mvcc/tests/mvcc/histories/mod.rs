@@ -135,7 +135,7 @@ fn apply_request(writer: &mut Writer<'_>, request: &Request) -> Result<Reply, Re
     let reply = match request {
         Request::Put(put) => writer.put(put).map(Reply::Put),
         Request::Delete(delete) => writer.delete_range(delete).map(Reply::Delete),
-        Request::Txn(txn) => writer.txn(txn).map(Reply::Txn),
+        Request::Txn(txn) => writer.txn(txn, &|_| true).map(Reply::Txn),
         Request::Compact(revision) => writer.compact(*revision).map(|()| Reply::Compact),
     };
     reply.map_err(|error| match error {
@@ -213,7 +213,7 @@ fn run_random_step(member: &mut TestMember, model: &mut Model, rng: &mut StdRng)
             assert_eq!(member.mvcc().read_txn(&txn, usize::MAX).map_err(request_error), expect, "{txn:?}");
         }
         15..18 => {
-            member.mvcc().physical_compaction_step(1 + rng.random_range(0..6)).expect("sweep");
+            member.mvcc().physical_compaction_step(1 + rng.random_range(0..6), usize::MAX).expect("sweep");
         }
         18 => member.reopen(),
         20.. => member.dump_index(1 + rng.random_range(0..5)),
@@ -234,7 +234,7 @@ fn check_final_state(member: &TestMember, model: &Model, mut twin: Option<&mut T
     }
     for swept in [false, true] {
         if swept {
-            while !mvcc.physical_compaction_step(3).expect("sweep").done {}
+            while !mvcc.physical_compaction_step(3, usize::MAX).expect("sweep").done {}
         }
         for at in model.compacted_revision().max(1)..=model.revision {
             let mut query = RangeQuery::new(types::KeyRange::all());

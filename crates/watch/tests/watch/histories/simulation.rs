@@ -103,7 +103,7 @@ impl Simulation {
                 self.compact();
                 self.in_flight.push_back(HubInput::Compacted(self.mvcc.compacted_revision()));
             }
-            37..40 => drop(self.mvcc.physical_compaction_step(100).expect("swept")),
+            37..40 => drop(self.mvcc.physical_compaction_step(100, usize::MAX).expect("swept")),
             40..50 => self.request_random_watch(),
             50..53 => self.request_cancel(),
             53..57 => self.request_progress(),
@@ -264,7 +264,7 @@ impl Simulation {
                     txn.success.push(TxnOp::Put(put_request(&key, value.into())));
                 }
             }
-            writer.txn(&txn).expect("done");
+            writer.txn(&txn, &|_| true).expect("done");
         }
         let mut batch = self.store.batch();
         writer.stage(&mut batch);
@@ -285,7 +285,7 @@ impl Simulation {
         } else {
             drop(writer);
         }
-        mvcc.physical_compaction_step(self.rng.random_range(0..20)).expect("swept");
+        mvcc.physical_compaction_step(self.rng.random_range(0..20), usize::MAX).expect("swept");
     }
 
     fn connect(&mut self) {
