@@ -58,12 +58,6 @@ impl Watch {
         Self::spawn(client, create, ResumePolicy::All)
     }
 
-    /// Starts a watch that resumes after the last event and ignores progress responses for that. Members of etcd before
-    /// 3.5.8 may send a progress response before earlier events.
-    pub fn open_ignoring_progress(client: &Client, create: WatchCreateRequest) -> Self {
-        Self::spawn(client, create, ResumePolicy::Events)
-    }
-
     /// Starts a watch that resumes after a progress response only if that cannot have overtaken events.
     pub fn open_checking_progress(client: &Client, create: WatchCreateRequest) -> Self {
         Self::spawn(client, create, ResumePolicy::OrderedProgress)
@@ -131,7 +125,6 @@ struct StreamState {
 enum ResumePolicy {
     /// Events and progress responses.
     All,
-    Events,
     /// Events, periodic notifications, and answers of members with [`Client::orders_progress_after_events`].
     OrderedProgress,
     /// There is no new stream.

@@ -83,11 +83,6 @@ impl EtcdDataDir {
         };
         Ok(Self { database: (path, database), snap, snapshots, segments })
     }
-
-    /// The size of the files of the WAL, in bytes.
-    pub fn log_bytes(&self) -> u64 {
-        self.segments.iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum()
-    }
 }
 
 /// All files with this suffix, sorted by name.

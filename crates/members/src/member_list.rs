@@ -166,20 +166,6 @@ impl Members {
         }
     }
 
-    /// Keeps only one member, as a voter, and removes all others. This is for an operator who has permanently lost a
-    /// majority: the change is not in the log, and no other member may continue with the old list.
-    pub fn remove_all_except(&self, id: MemberId, batch: &mut Batch<'_>) -> Result<(), MembershipError> {
-        let mut member_list = self.member_list.write();
-        member_list.require_member(id)?;
-        let others: Vec<MemberId> =
-            member_list.records.keys().copied().filter(|other| *other != id).collect();
-        for other in others {
-            remove_member(&mut member_list, other, batch);
-        }
-        update_record(&mut member_list, id, batch, |record| record.learner = false);
-        Ok(())
-    }
-
     /// Deletes all members, including the removed ones, and starts with `members`: the data continues in another
     /// cluster.
     pub fn replace_all(&self, members: &[MemberRecord], batch: &mut Batch<'_>) {

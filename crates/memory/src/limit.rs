@@ -67,17 +67,6 @@ impl MemoryLimit {
     pub fn plan(self) -> MemoryPlan {
         MemoryPlan::for_limit(self.bytes())
     }
-
-    /// The size of a cache or queue whose default is `bytes`. Below 1 GiB, it shrinks in proportion to the limit.
-    pub fn scale(self, bytes: usize) -> usize {
-        let limit = self.bytes().unwrap_or(u64::MAX).min(DEFAULT_LIMIT_BYTES as u64);
-        (bytes as u128 * u128::from(limit) / DEFAULT_LIMIT_BYTES as u128) as usize
-    }
-
-    /// What the limit has beyond the memory that the default sizes are made for, in bytes.
-    pub fn surplus_bytes(self) -> u64 {
-        self.bytes().unwrap_or(0).saturating_sub(DEFAULT_LIMIT_BYTES as u64)
-    }
 }
 
 /// Measures the memory that the kernel cannot reclaim, which leaves out cached files.
@@ -385,12 +374,5 @@ mod tests {
         };
         assert_eq!(v1("hierarchical_memory_limit 9223372036854771712\n"), Some(4096));
         assert_eq!((v1("hierarchical_memory_limit 700\n"), v1("")), (None, None));
-    }
-
-    #[test]
-    fn budgets_shrink_only_below_one_gibibyte() {
-        let limits = [MemoryLimit::new(128 << 20), MemoryLimit::new(8 << 30), MemoryLimit::default()];
-        assert_eq!(limits.map(|limit| limit.scale(64 << 20) >> 20), [8, 64, 64]);
-        assert_eq!(limits.map(MemoryLimit::surplus_bytes), [0, 7 << 30, 0]);
     }
 }

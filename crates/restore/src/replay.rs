@@ -30,14 +30,6 @@ pub enum ArchiveError {
     /// The files of the archive cannot be read.
     #[error(transparent)]
     Walk(#[from] CursorError),
-    /// There is no suitable snapshot.
-    #[error("no snapshot in {0} is old enough: specify a snapshot or a later target")]
-    NoBase(PathBuf),
-    /// There are snapshots of several clusters, or of histories that do not continue each other.
-    #[error(
-        "the directory contains snapshots of several clusters or histories: specify one, such as the newest, {0}, or {1}"
-    )]
-    Several(PathBuf, PathBuf),
     /// The snapshot is from etcd.
     #[error("an archive can only be applied to a Kvorum snapshot")]
     NotOurs,

@@ -79,11 +79,6 @@ impl Member {
         self.cluster
     }
 
-    /// The threads that hash and compare passwords.
-    pub fn passwords(&self) -> &Arc<Passwords> {
-        &self.passwords
-    }
-
     /// Gives the database `database_bytes`, and resizes the queues that do not follow [`crate::MemoryConfig::limit`] by
     /// themselves. It is cheap if nothing has changed, and may otherwise wait for the disk.
     pub fn fit_memory(&self, database_bytes: usize) {

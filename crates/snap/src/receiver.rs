@@ -169,11 +169,6 @@ impl Receiver {
         self.manifest.files().iter().zip(&self.complete_chunks).map(bytes).sum()
     }
 
-    /// Discards an incomplete chunk after the connection broke. It is requested again.
-    pub fn interrupt(&mut self) {
-        self.partial.clear();
-    }
-
     /// Adds data of `file` at `offset`. It must be what [`Self::wanted`] returns, and not exceed the end of the file.
     pub fn push(&mut self, file: &str, offset: u64, mut bytes: &[u8]) -> Result<(), ReceiveError> {
         let out_of_order = || ReceiveError::OutOfOrder { file: file.to_owned(), offset };

@@ -56,7 +56,8 @@ impl ManualClock {
     }
 
     /// Sets the wall clock, forwards or backwards. The monotonic clock does not change.
-    pub fn set_wall_ns(&self, wall_ns: i64) {
+    #[cfg(test)]
+    fn set_wall_ns(&self, wall_ns: i64) {
         self.update(|readings| readings.wall_ns = wall_ns);
     }
 

@@ -83,11 +83,6 @@ impl Client {
         self.loaded.current().expiries.clone()
     }
 
-    /// Reloads files that have changed. Should be called every few seconds, because there may be no handshakes.
-    pub fn reload(&self) {
-        self.loaded.refresh();
-    }
-
     /// Updates the metric for the expiry of the client's certificate, unless a server uses the same certificate.
     pub fn update_expiry_metric(&self) {
         for expiry in &self.loaded.current().expiries {

@@ -108,11 +108,6 @@ impl Server {
         (self.settings().side.label(), self.current_config().expiries.clone())
     }
 
-    /// Reloads files that have changed. Should be called every few seconds, because there may be no handshakes.
-    pub fn reload(&self) {
-        self.current_config();
-    }
-
     /// Completes when the client's certificate is revoked. The connection should be closed then.
     pub fn wait_revoked<S>(&self, stream: &ServerStream<S>) -> impl Future<Output = ()> + use<S> {
         self.loaded.source().1.wait_revoked(stream.get_ref().1.peer_certificates())

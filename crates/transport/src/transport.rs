@@ -129,7 +129,8 @@ impl Transport {
     }
 
     /// Waits until everything has stopped. To be called after [`Self::stop`].
-    pub async fn wait_stopped(&self) {
+    #[cfg(test)]
+    pub(crate) async fn wait_stopped(&self) {
         self.shared.tasks.wait().await;
     }
 }

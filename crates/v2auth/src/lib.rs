@@ -99,14 +99,6 @@ impl V2Auth {
         self.accounts.read().user(name)
     }
 
-    /// The names of the users who were granted `role`, sorted, including those that are not listed.
-    pub fn users_with_role(&self, role: &str) -> Vec<String> {
-        let accounts = self.accounts.read();
-        let users =
-            accounts.users.iter().filter(|(_, user)| user.roles.iter().flatten().any(|own| own == role));
-        users.map(|(name, _)| name.clone()).collect()
-    }
-
     /// The password hash of a user.
     pub fn password_hash(&self, name: &str) -> Option<Arc<str>> {
         self.accounts.read().password_hash(name)

@@ -26,6 +26,7 @@ mod index;
 mod preallocate;
 
 pub mod disk;
+#[cfg(any(test, feature = "sim"))]
 pub mod sim;
 
 pub use batch::Batch;

@@ -145,11 +145,6 @@ impl Wal {
         self.run_unless_failed(|wal| wal.try_append(batch, durability))
     }
 
-    /// Makes everything appended so far durable.
-    pub fn sync(&mut self) -> Result<(), AppendError> {
-        self.run_unless_failed(|wal| Ok(wal.sync_current_segment()?))
-    }
-
     /// Durably empties the WAL, because a snapshot up to `index` and `term` has replaced its entries. The next entry is
     /// `index + 1`.
     pub fn reset_to_snapshot(

@@ -537,12 +537,6 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    /// Sets whether a leader reports commits to followers only with the next append or heartbeat. This saves messages,
-    /// but delays responses at followers. Disabled except for measurements.
-    pub fn skip_commit_broadcast(&mut self, later: bool) {
-        self.node.skip_bcast_commit(later);
-    }
-
     pub(crate) fn refresh_members(&mut self) {
         let state = self.node.raft.prs().conf().to_conf_state();
         let sorted = |ids: &[u64]| {

@@ -131,7 +131,6 @@ fn wal_rejects_all_calls_after_failed_sync_or_write() {
         assert!(matches!(wal.append(&mut batch, Durability::Synced), Err(AppendError::Disk(_))));
         let changes = disk.change_count();
         assert!(matches!(wal.append(&mut batch, Durability::Synced), Err(AppendError::Failed)));
-        assert!(matches!(wal.sync(), Err(AppendError::Failed)));
         assert!(matches!(wal.release(1), Err(AppendError::Failed)));
         assert!(matches!(wal.reset_to_snapshot(9, 9, None), Err(AppendError::Failed)));
         assert_eq!(disk.change_count(), changes, "a failed log does not use the disk");
