@@ -6,10 +6,10 @@ use bytes::Bytes;
 use store::{Direction, Family, Span};
 use types::{EventKind, KeyRange, KeyValue, LeaseId, RangeEnd, RangeQuery, Revision};
 
-use crate::budget::ResponseBudget;
-use crate::cache::StoredVersion;
 use crate::key_index_cache::changes_after;
-use crate::range_query::{BytesArena, RangeEntry};
+use crate::read::budget::ResponseBudget;
+use crate::read::cache::StoredVersion;
+use crate::read::range_query::{BytesArena, RangeEntry};
 use crate::row::{ChangeKind, ChangePosition, ChangeTag, EventRecord, KeyMeta};
 use crate::{Damage, Mvcc, ReadError};
 

@@ -4,8 +4,8 @@ use store::{Batch, Direction, Family, ReadSnapshot, Span, Store};
 use types::Revision;
 
 use crate::error::RowReadError;
+use crate::read::view::resolve_revision;
 use crate::row::{self, ChangeKind, ChangePosition, VersionRecord};
-use crate::view::resolve_revision;
 use crate::{Mvcc, ReadError};
 
 /// A compaction records the hash at its revision if the keyspace has at most this many bytes: it has to read them all.

@@ -12,9 +12,9 @@ use store::{Cursor, Direction, Family, ReadSnapshot, Span};
 use types::{KeyRange, RangeEnd, RangeQuery, RangeReply, Revision};
 
 use self::versions::STEPS_MAX;
-use crate::budget::ResponseBudget;
-use crate::cache::{StoredVersion, ValueCache};
-use crate::range_query::{self, BytesArena, KeyVisitor, RangeEntry};
+use crate::read::budget::ResponseBudget;
+use crate::read::cache::{StoredVersion, ValueCache};
+use crate::read::range_query::{self, BytesArena, KeyVisitor, RangeEntry};
 use crate::row::{self, ChangeKind, ChangePosition, KeyMeta, VersionRecord};
 use crate::{Damage, Mvcc, ReadError};
 

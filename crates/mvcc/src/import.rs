@@ -5,6 +5,8 @@
 //!
 //! INVARIANT: the rows are the same as those that [`crate::Importer`] writes.
 
+pub(crate) mod unordered;
+
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 

@@ -7,16 +7,16 @@ use parking_lot::{Mutex, RwLock};
 use store::{Family, ReadSnapshot, Span, Store};
 use types::{KeyRange, KeyValue, LeaseId, RangeQuery, RangeReply, Revision, Txn, TxnReply};
 
-use crate::budget::ResponseBudget;
-use crate::cache::ValueCache;
-use crate::count_cache::RangeCountCache;
 use crate::index::Index;
+use crate::read::budget::ResponseBudget;
+use crate::read::cache::ValueCache;
+use crate::read::count_cache::RangeCountCache;
+use crate::read::range_query;
+use crate::read::view::{KeyspaceView, PublishedState, resolve_revision};
 use crate::row::{self, ChangeKind, VersionRecord};
 use crate::version::snapshot_revision;
-use crate::view::{KeyspaceView, PublishedState, resolve_revision};
 use crate::{
-    Damage, KeyIndexLoader, OpenError, ReadError, Writer, history, key_index_cache, range_query, txn,
-    uncommitted,
+    Damage, KeyIndexLoader, OpenError, ReadError, Writer, history, key_index_cache, txn, uncommitted,
 };
 
 /// How often a single read is repeated after a concurrent sweep removed its row, before it takes the lock.

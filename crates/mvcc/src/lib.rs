@@ -18,13 +18,8 @@
 //! INVARIANT: the revision never decreases, and is never less than the compacted revision.
 //! INVARIANT: the result of a request depends only on rows that a compaction keeps, never on the progress of a sweep.
 
-mod budget;
-mod cache;
 mod check;
-mod count_cache;
-mod delta;
 mod error;
-mod estimate;
 mod events;
 mod export;
 mod hash;
@@ -33,35 +28,29 @@ mod import;
 mod index;
 mod key_index_cache;
 mod keyspace;
-mod overlay;
-mod page;
 mod physical_compaction;
-mod prefix_sample;
-mod prefix_stats;
-mod range_query;
+mod read;
 mod row;
 mod txn;
 mod uncommitted;
-mod unordered_import;
 mod version;
-mod view;
 mod writer;
 
-pub use budget::with_memory_check;
 pub use check::{CheckReport, check};
 pub use error::{Damage, OpenError, PhysicalCompactionError, ReadError, RequestError, WriteError};
-pub use estimate::RangeCostEstimate;
 pub use events::{Change, Changes, HistoryChunk};
 pub use export::{estimate_lookup_time, for_each_version, for_each_version_by_key};
 pub use hash::{HashKv, hash_stored_keyspace, hash_visible_versions};
 pub use import::BulkImporter;
+pub use import::unordered::Importer;
 pub use key_index_cache::KeyIndexLoader;
 pub use keyspace::{IndexPart, LoadedIndexPart, Mvcc};
-pub use page::{Page, PageLimits};
 pub use physical_compaction::CompactionStepResult;
-pub use prefix_sample::{PrefixSample, SpaceUsage};
+pub use read::budget::with_memory_check;
+pub use read::estimate::RangeCostEstimate;
+pub use read::page::{Page, PageLimits};
+pub use read::prefix_sample::{PrefixSample, SpaceUsage};
 pub use row::ChangeTag;
 pub use uncommitted::remove_uncommitted_rows;
-pub use unordered_import::Importer;
 pub use version::{RevisionState, Version, VersionData, read_revision_state, stored_revision};
 pub use writer::{KeyEdit, LeaseMove, Writer};

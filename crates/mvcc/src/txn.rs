@@ -11,10 +11,10 @@ use types::{
     TxnResponse,
 };
 
-use crate::budget::ResponseBudget;
-use crate::range_query::{self, KeySource};
+use crate::read::budget::ResponseBudget;
+use crate::read::range_query::{self, KeySource};
+use crate::read::view::{KeyspaceView, resolve_revision};
 use crate::row::KeyMeta;
-use crate::view::{KeyspaceView, resolve_revision};
 use crate::writer::Writer;
 use crate::{ReadError, RequestError, WriteError};
 

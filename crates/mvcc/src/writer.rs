@@ -3,6 +3,7 @@
 //! A request is either executed completely or rejected completely. Only the writer itself sees its changes until
 //! [`Writer::publish`].
 
+mod overlay;
 mod overlay_view;
 mod spill;
 
@@ -14,14 +15,14 @@ use types::{
     Txn, TxnReply,
 };
 
+use self::overlay::Overlay;
 use self::overlay_view::OverlayView;
 use self::spill::Spill;
-use crate::budget::ResponseBudget;
 use crate::events::{Change, Changes};
-use crate::overlay::Overlay;
-use crate::range_query::{self, KeySource, RangeEntry};
+use crate::read::budget::ResponseBudget;
+use crate::read::range_query::{self, KeySource, RangeEntry};
+use crate::read::view::resolve_revision;
 use crate::row::{self, ChangeKind, ChangePosition, ChangeTag, EventRecord, KeyMeta, VersionRecord};
-use crate::view::resolve_revision;
 use crate::{Mvcc, ReadError, RequestError, WriteError, txn};
 
 /// What the two rows of a change take in a batch besides its key and value, at most.

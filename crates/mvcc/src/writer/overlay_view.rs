@@ -6,10 +6,10 @@ use store::{Direction, Family};
 use types::{KeyRange, RangeEnd};
 
 use super::Writer;
-use crate::budget::ResponseBudget;
 use crate::events::Change;
 use crate::index::Index;
-use crate::range_query::{KeySource, KeyVisitor, RangeEntry};
+use crate::read::budget::ResponseBudget;
+use crate::read::range_query::{KeySource, KeyVisitor, RangeEntry};
 use crate::row::{ChangeKind, ChangePosition, KeyMeta};
 use crate::{Damage, ReadError, history};
 

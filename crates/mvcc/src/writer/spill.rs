@@ -20,7 +20,7 @@ use types::Revision;
 use super::{LeaseMove, Writer, stage_changes};
 use crate::events::Change;
 use crate::index::Index;
-use crate::range_query::RangeEntry;
+use crate::read::range_query::RangeEntry;
 use crate::{WriteError, uncommitted};
 
 /// After its first spill, a writer has this fraction of its budget, because the changes before it stay in memory.

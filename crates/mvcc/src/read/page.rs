@@ -10,8 +10,8 @@ use store::{Direction, Family};
 use types::{KeyRange, KeyValue, Revision};
 
 use crate::history::SkipLimits;
-use crate::range_query::{BytesArena, KeySource, KeyVisitor, RangeEntry};
-use crate::view::{KeyspaceView, resolve_revision};
+use crate::read::range_query::{BytesArena, KeySource, KeyVisitor, RangeEntry};
+use crate::read::view::{KeyspaceView, resolve_revision};
 use crate::{Damage, Mvcc, ReadError, history};
 
 /// The approximate overhead of a pair, in bytes.

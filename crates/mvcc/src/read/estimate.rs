@@ -4,7 +4,8 @@
 
 use types::{KeyRange, RangeQuery, SortOrder};
 
-use crate::{Mvcc, range_query};
+use crate::Mvcc;
+use crate::read::range_query;
 
 /// The number of pairs that are looked at, and how many of a range each stands for at least.
 const SAMPLES_MAX: u64 = 16;

@@ -10,10 +10,10 @@ use bytes::Bytes;
 use store::{Direction, Family, ReadSnapshot};
 use types::{KeyRange, RangeEnd, RangeQuery, RangeReply, Revision};
 
-use crate::budget::ResponseBudget;
-use crate::delta::RangeDelta;
 use crate::index::Index;
-use crate::range_query::{self, BytesArena, KeySource, KeyVisitor, RangeEntry};
+use crate::read::budget::ResponseBudget;
+use crate::read::delta::RangeDelta;
+use crate::read::range_query::{self, BytesArena, KeySource, KeyVisitor, RangeEntry};
 use crate::row::KeyMeta;
 use crate::{Damage, Mvcc, ReadError, history};
 

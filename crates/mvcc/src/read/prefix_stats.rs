@@ -4,8 +4,8 @@ use bytes::Bytes;
 use store::Family;
 use types::{KeyGroups, KeyRange, KeyStats, PrefixStatsPage, PrefixStatsQuery};
 
+use crate::read::view::resolve_revision;
 use crate::row::{self, ChangeKind, VersionRecord};
-use crate::view::resolve_revision;
 use crate::{Mvcc, ReadError, history};
 
 /// A page ends after this many bytes of rows, which take some tens of milliseconds.

@@ -16,9 +16,9 @@ use quick_cache::{OptionsBuilder, Weighter};
 use rustc_hash::FxHasher;
 use store::{Family, ReadSnapshot, StoreError};
 
-use crate::budget::ResponseBudget;
 use crate::events::Change;
 use crate::history::versions;
+use crate::read::budget::ResponseBudget;
 use crate::row::{self, ChangeKind, ChangePosition, KeyMeta, VersionRecord};
 use crate::{Mvcc, ReadError};
 

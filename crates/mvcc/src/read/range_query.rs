@@ -11,7 +11,7 @@ use store::Direction;
 use types::{KeyRange, KeyValue, LeaseId, RangeQuery, RangeReply, Revision, SortOrder, SortTarget};
 
 use crate::ReadError;
-use crate::budget::ResponseBudget;
+use crate::read::budget::ResponseBudget;
 use crate::row::KeyMeta;
 
 /// The number of keys that are listed before their values are fetched, if the result is in key order.

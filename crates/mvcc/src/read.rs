@@ -1,0 +1,12 @@
+//! Reads of ranges and of single versions: the consistent view, the queries on it, their memory, and their caches.
+
+pub(crate) mod budget;
+pub(crate) mod cache;
+pub(crate) mod count_cache;
+pub(crate) mod delta;
+pub(crate) mod estimate;
+pub(crate) mod page;
+pub(crate) mod prefix_sample;
+mod prefix_stats;
+pub(crate) mod range_query;
+pub(crate) mod view;
