@@ -23,7 +23,7 @@ pub use change::{ApplyError, WriteContext, WriteOutcome, apply};
 pub use events::{EventBuilder, EventHistoryChunk, SEEK_CHANGES_MAX};
 pub use expire::expire;
 pub use layout::Layout;
-pub use read::{get_file, get_page, is_empty};
+pub use read::{get_file, get_page};
 
 /// A lease that a write granted for the TTL of its node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -126,10 +126,3 @@ fn get_from_tree(
 fn event_for_get(node: types::v2::Node, index: Revision) -> Event {
     Event { action: Action::Get, node, prev_node: None, index: index.0, refresh: false }
 }
-
-/// Whether the tree has no visible nodes.
-pub fn is_empty(layout: &Layout, mvcc: &Mvcc, leases: &Leases) -> Result<bool, ReadError> {
-    let source = PublishedKeySource::new(mvcc, usize::MAX);
-    let tree = V2TreeView::new(layout, &source, leases, Timestamp::default());
-    Ok(!tree.has_matching_node(&layout.directory_range(&Path::clean("/")), &mut |_| true)?)
-}

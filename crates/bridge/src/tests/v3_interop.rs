@@ -66,7 +66,6 @@ fn keys_without_valid_v2_path_are_hidden_and_untouched() {
         fixture.write_v3_key(key, Some("odd"));
     }
     assert_eq!(listed_keys(&list_keys_and_values(&fixture, "/")), [""]);
-    assert!(is_empty(&fixture.layout, &fixture.mvcc, &fixture.leases).expect("readable"));
     assert_eq!(error_code_and_cause(fixture.get("/d", false, NOW)), (code::KEY_NOT_FOUND, "/d".to_owned()));
     fixture.apply_v2_write(&set_request("/d/x", "even"), NOW).expect("set");
     assert_eq!(listed_keys(&list_keys_and_values(&fixture, "/")), ["", "/d", "/d/x"]);
