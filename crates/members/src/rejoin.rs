@@ -28,7 +28,7 @@ pub struct RejoinContext {
     /// The members that a recovery has removed, and that have not been added again.
     pub former_members: Vec<MemberRecord>,
     /// The names with which the leader would bootstrap a cluster after the loss of its data.
-    pub founders: Option<Vec<String>>,
+    pub bootstrap_names: Option<Vec<String>>,
     /// The sites of the members.
     pub sites: Sites,
     /// The `--site` of the member that asks.
@@ -136,7 +136,7 @@ impl RejoinContext {
             let founder = others.iter().find(may_bootstrap);
             return founder.map_or(Ok(()), |founder| Err(RejoinDenial::MayBootstrap(founder.id)));
         }
-        let Some(founders) = &self.founders else { return Ok(()) };
+        let Some(founders) = &self.bootstrap_names else { return Ok(()) };
         let names =
             others.iter().filter(|other| other.is_started()).map(|other| other.name.as_str()).chain([name]);
         let (listed, unlisted): (Vec<_>, Vec<_>) =
@@ -241,7 +241,7 @@ mod tests {
         );
         assert_eq!(plan("b", "c", |_| {}), Err(RejoinDenial::Ambiguous(MemberId(2), MemberId(3))));
         let short_list = |all: &mut RejoinContext| {
-            (all.admits_new_names, all.founders) = (true, Some(vec!["a".into(), "b".into()]));
+            (all.admits_new_names, all.bootstrap_names) = (true, Some(vec!["a".into(), "b".into()]));
         };
         assert_eq!(plan("d", "d", short_list), Err(RejoinDenial::FoundersInMinority));
     }

@@ -154,7 +154,7 @@ impl JoinHandler {
         context.peers = peer_connectivity(node, node.peers.identity.member);
         context.admits_new_names = node.config.cluster.auto_rejoin
             && !node.handles.is_peer_port_open.load(std::sync::atomic::Ordering::Relaxed);
-        context.founders.clone_from(&node.config.initial_cluster.bootstrap_names);
+        context.bootstrap_names.clone_from(&node.config.initial_cluster.bootstrap_names);
         context
     }
 

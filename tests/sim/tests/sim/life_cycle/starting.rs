@@ -193,7 +193,7 @@ impl World {
         }
         context.peers = self.connectivity(leader);
         context.admits_new_names = flags.mode == JoinMode::AutoRejoin;
-        context.founders = (context.admits_new_names && !flags.must_exist)
+        context.bootstrap_names = (context.admits_new_names && !flags.must_exist)
             .then(|| flags.listed.into_iter().map(name).collect());
         context.site.clone_from(&self.hosts[host].flags.site);
         let id = rejoined_member_id(self.rng.random());
