@@ -1,9 +1,9 @@
-//! The JSON form of v3 and the metrics of a member, over HTTP/1.1 with a connection for each request.
+//! The JSON form of v3, over HTTP/1.1 with a connection for each request.
 
 use std::net::SocketAddr;
 use std::time::Duration;
 
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 use base64::Engine as _;
 use serde_json::Value;
 
@@ -35,28 +35,6 @@ pub fn call_v3_with_timeout(
     let reply = http1::send_on_new_connection(address, &encode_v3_request(path, body), timeout)?;
     ensure!(reply.status == 200, "{path}: {}", reply.body_text());
     Ok(serde_json::from_slice(&reply.body)?)
-}
-
-/// The sum of the series of a metric whose labels contain `label`. Fails if there is none.
-pub fn metric_sum(address: SocketAddr, name: &str, label: &str) -> anyhow::Result<f64> {
-    metric_sum_at_path(address, "/metrics", name, label)
-}
-
-/// Like [`metric_sum`], on another page.
-pub(crate) fn metric_sum_at_path(
-    address: SocketAddr,
-    path: &str,
-    name: &str,
-    label: &str,
-) -> anyhow::Result<f64> {
-    let text =
-        http1::send_on_new_connection(address, &http1::encode_request("GET", path, &[], None), TIMEOUT)?
-            .body_text();
-    let series = text.lines().filter_map(|line| line.rsplit_once(' '));
-    let series =
-        series.filter(|(series, _)| series.split('{').next() == Some(name) && series.contains(label));
-    let sum = series.filter_map(|(_, value)| value.parse::<f64>().ok()).reduce(|sum, value| sum + value);
-    sum.with_context(|| format!("there is no {name} with {label:?}"))
 }
 
 fn encode_v3_request(path: &str, body: &Value) -> Vec<u8> {

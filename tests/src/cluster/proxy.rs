@@ -9,7 +9,7 @@ use anyhow::Context as _;
 
 use super::Cluster;
 use crate::wait::{TIMEOUT, until};
-use crate::{ServerBinary, free_port, http1, json};
+use crate::{ServerBinary, free_port, http1, metrics};
 
 /// The three proxies.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -80,7 +80,7 @@ impl Proxy {
             ProxyKind::Grpc => ("/proxy/metrics", "grpc_server_handled_total", "\"OK\""),
             ProxyKind::V2 => ("/metrics", "etcd_proxy_handled_total", "\"200\""),
         };
-        Ok(json::metric_sum_at_path(self.metrics, path, name, label)? as u64)
+        Ok(metrics::metric_sum_at_path(self.metrics, path, name, label)? as u64)
     }
 }
 

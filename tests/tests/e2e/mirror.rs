@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl_path;
+use ::tests::metrics::wait_metric;
 use ::tests::{Client, Cluster, EtcdRelease, ServerBinary, free_port, until};
 use anyhow::{Context as _, ensure};
 use proto::mvccpb::KeyValue;
@@ -295,8 +296,7 @@ fn mirror_of_a_quiet_prefix_continues_after_a_compaction_and_a_restart() -> anyh
         }
         sites.compact_source()?;
         let revision = sites.source()?.put("elsewhere", "3")? as f64;
-        let mirrored = || ::tests::json::metric_sum(metrics, "kvorumctl_mirror_revision", "").ok();
-        until(TIMEOUT, || mirrored().filter(|mirrored| *mirrored >= revision)).context("the mirror lags")?;
+        wait_metric(metrics, "kvorumctl_mirror_revision", "", revision..).context("the mirror lags")?;
         sites.primary.member_mut(0).kill()?;
         sites.primary.restart(0)?;
         sites.source()?.put("app/0", "restarted")?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, LagInjector, LagKind, LinkState};
 use ::tests::json::{self, base64};
-use ::tests::queue_metrics::{queue_length, queue_metric};
+use ::tests::metrics::queues::{queue_length, queue_metric};
 use ::tests::{Cluster, ServerBinary, StandaloneServer, until};
 use anyhow::{Context as _, ensure};
 use serde_json::json;

@@ -10,8 +10,8 @@ use std::{env, fs, thread};
 
 use ::tests::client::{lazy_channel, runtime};
 use ::tests::cluster::{ClusterConfig, Member};
-use ::tests::json::metric_sum;
 use ::tests::keep_alive::KeepAliveStream;
+use ::tests::metrics::{metric_sum, wait_metric};
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 use bytes::Bytes;
@@ -139,11 +139,8 @@ pub(crate) fn renew(member: &Member, lease: i64) -> anyhow::Result<i64> {
 
 /// Waits until the member has archived what it has applied so far.
 pub(crate) fn wait_archived(member: &Member) -> anyhow::Result<()> {
-    let metric = |name| metric_sum(member.address(), name, "");
-    let applied = metric("etcd_server_proposals_applied_total")?;
-    until(TIMEOUT, || metric("kvorum_archive_index").ok().filter(|archived| *archived >= applied))
-        .map(drop)
-        .context("the archive does not catch up")
+    let applied = metric_sum(member.address(), "etcd_server_proposals_applied_total", "")?;
+    wait_metric(member.address(), "kvorum_archive_index", "", applied..).map(drop)
 }
 
 /// The database of a stopped member that was installed from a snapshot.

@@ -2,14 +2,14 @@
 
 use ::tests::cluster::sites::{self, AUTO_REJOIN};
 use ::tests::cluster::{BackgroundWriter, Member};
-use ::tests::json::metric_sum;
+use ::tests::metrics::{metric_sum, wait_metric};
 use ::tests::operator_actions::wait_voters;
 use ::tests::{Cluster, etcdctl, repository_root, until};
 use anyhow::{Context as _, ensure};
 use store::{Direction, Family, Options, Span, Store};
 
 use crate::quick_start::check_curl_commands;
-use crate::{TIMEOUT, config, curl, read_file, wait_metric};
+use crate::{TIMEOUT, config, curl, read_file};
 
 /// Fails unless the member has the keys of the README's commands.
 fn check_keys(member: &Member) -> anyhow::Result<()> {
@@ -52,11 +52,11 @@ fn encrypted_backups_restore_the_state_before_a_deletion() -> anyhow::Result<()>
     let archive = format!("--archive-dir={}", backups.path().display());
     let mut cluster = Cluster::start(&config(1, &[&archive, &format!("--backup-recipients={recipient}")])?)?;
     let member = cluster.member_mut(0);
-    wait_metric(member, "kvorum_snapshots_saved_total", 1.0)?;
+    wait_metric(member.address(), "kvorum_snapshots_saved_total", "", 1.0..)?;
     check_curl_commands(member)?;
     let deleted = member.client()?.delete("color")?;
     let applied = metric_sum(member.address(), "etcd_server_proposals_applied_total", "")?;
-    wait_metric(member, "kvorum_archive_index", applied)?;
+    wait_metric(member.address(), "kvorum_archive_index", "", applied..)?;
     member.terminate()?;
     member.wipe()?;
     etcdctl::kvorumctl(&[
@@ -125,7 +125,7 @@ fn standby_site_takes_over_with_revisions_and_leases() -> anyhow::Result<()> {
 #[test]
 fn member_that_lost_a_row_gets_an_alarm() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&config(3, &["--corrupt-check-time=500ms"])?)?;
-    wait_metric(cluster.member(2), "kvorum_cluster_level", f64::from(types::LEVEL))?;
+    wait_metric(cluster.member(2).address(), "kvorum_cluster_level", "", f64::from(types::LEVEL)..)?;
     check_curl_commands(cluster.member(2))?;
     let id = cluster.member(2).client()?.member_id()?;
     cluster.member_mut(2).terminate()?;

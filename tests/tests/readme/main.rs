@@ -11,8 +11,7 @@ use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, Member};
 use ::tests::http1::{encode_request, send_on_new_connection};
-use ::tests::json::metric_sum;
-use ::tests::{ServerBinary, repository_root, table_after, until};
+use ::tests::{ServerBinary, repository_root, table_after};
 use anyhow::{Context as _, ensure};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -32,12 +31,6 @@ fn curl(member: &Member, method: &str, target: &str, data: Option<&str>) -> anyh
     let reply = send_on_new_connection(member.address(), &request, TIMEOUT)?;
     ensure!(reply.status < 300, "{method} {target}: {} {}", reply.status, reply.body_text());
     Ok(reply.body_text())
-}
-
-fn wait_metric(member: &Member, name: &str, least: f64) -> anyhow::Result<()> {
-    let reached =
-        until(TIMEOUT, || metric_sum(member.address(), name, "").ok().filter(|value| *value >= least));
-    reached.map(drop).with_context(|| format!("{name} stays below {least}"))
 }
 
 #[test]

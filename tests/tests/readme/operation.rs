@@ -3,14 +3,14 @@
 use std::fs;
 
 use ::tests::cluster::BackgroundWriter;
-use ::tests::json::metric_sum;
+use ::tests::metrics::{metric_sum, wait_metric};
 use ::tests::{Client, Cluster, etcdctl, until};
 use anyhow::{Context as _, ensure};
 use rand::SeedableRng as _;
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
 
-use crate::{TIMEOUT, config, wait_metric};
+use crate::{TIMEOUT, config};
 
 /// Writes 10 MB that hardly compress, and returns the value of each key.
 fn write_large_values(client: &Client) -> anyhow::Result<String> {
@@ -48,7 +48,7 @@ fn space_returns_after_a_compaction_while_writes_continue() -> anyhow::Result<()
     let writer = BackgroundWriter::start(member.address(), "small/", TIMEOUT)?;
     cluster.etcdctl(&[0], &["del", "--prefix", "large/"])?;
     client.compact(client.put("after", "the deletion")?)?;
-    wait_metric(member, "etcd_disk_backend_defrag_duration_seconds_count", 1.0)?;
+    wait_metric(member.address(), "etcd_disk_backend_defrag_duration_seconds_count", "", 1.0..)?;
     writer.wait_more_writes(1)?;
     writer.finish()?.check_no_failures()?;
     until(TIMEOUT, || client.status().ok().filter(|status| status.db_size < full / 2))

@@ -6,7 +6,8 @@ use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::{create_users, kvorumctl};
-use ::tests::json::{base64, call_v3, metric_sum, start_v3_call};
+use ::tests::json::{base64, call_v3, start_v3_call};
+use ::tests::metrics::metric_sum;
 use ::tests::{Client, Cluster, ServerBinary, StandaloneServer, grpc, http1, operator_actions};
 use anyhow::{Context, ensure};
 use serde_json::{Value, json};

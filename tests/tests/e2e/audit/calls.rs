@@ -5,7 +5,8 @@ use std::process::Command;
 
 use ::tests::cluster::{Proxy, ProxyKind};
 use ::tests::http1::{LineStream, encode_request};
-use ::tests::json::{base64, metric_sum, start_v3_call};
+use ::tests::json::{base64, start_v3_call};
+use ::tests::metrics::{metric_sum, wait_metric};
 use ::tests::{Cluster, repository_root, until};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
@@ -218,11 +219,6 @@ fn writes_whose_callers_have_left_are_recorded_with_their_outcome() -> anyhow::R
     let (member, others) = (Audited::of_member(&cluster, leader), cluster.other_members(leader));
     let client = cluster.member(leader).client()?;
     let revision = client.put("gone", "top-secret")?;
-    let wait_metric = |name, label, value| {
-        let is_reached =
-            || metric_sum(member.address, name, label).is_ok_and(|now| now >= value).then_some(());
-        until(TIMEOUT, is_reached).with_context(|| format!("{name} stays below {value}"))
-    };
     others.iter().try_for_each(|other| cluster.member(*other).pause())?;
     let v3 = start_v3_call(member.address, "kv/deleterange", &json!({"key": base64("gone")}))?;
     let v2 = LineStream::open(
@@ -230,9 +226,9 @@ fn writes_whose_callers_have_left_are_recorded_with_their_outcome() -> anyhow::R
         &encode_request("PUT", "/v2/keys/left", &[], Some(b"value=top-secret")),
         TIMEOUT,
     )?;
-    wait_metric("etcd_server_proposals_pending", "", 2.0)?;
+    wait_metric(member.address, "etcd_server_proposals_pending", "", 2.0..)?;
     drop((v3, v2));
-    wait_metric("etcd_server_proposals_failed_total", "", 2.0)?;
+    wait_metric(member.address, "etcd_server_proposals_failed_total", "", 2.0..)?;
     others.iter().try_for_each(|other| cluster.member(*other).resume())?;
     member.wait_line(
         &json!({"result": "ok", "unanswered": true, "deleted": ["gone"], "revision": revision + 1}),

@@ -4,7 +4,7 @@ use std::fs::{self, File};
 use std::io::{BufRead as _, BufReader};
 use std::process::Command;
 
-use ::tests::json::metric_sum;
+use ::tests::metrics::metric_sum;
 use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
 use rustix::process::Signal;

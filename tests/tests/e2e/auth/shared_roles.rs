@@ -1,6 +1,7 @@
 //! Users share the permissions of their roles.
 
-use ::tests::json::{base64, metric_sum};
+use ::tests::json::base64;
+use ::tests::metrics::metric_sum;
 use ::tests::{ServerBinary, StandaloneServer};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};

@@ -4,11 +4,12 @@ use std::path::{Path, PathBuf};
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
+use ::tests::metrics::{metric_sum, wait_metric};
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::automatic::{TIMEOUT, files_with_extension, read_metric};
+use super::automatic::{TIMEOUT, files_with_extension};
 
 const RESTORABLE: &str = "kvorum_backup_restorable_timestamp_seconds";
 
@@ -72,14 +73,13 @@ fn check_snapshot_without_quorum(restarts: bool) -> anyhow::Result<()> {
     cluster.spawn_member(0)?;
     ensure!(wait_snapshot_revision(&dir, 0)? == known);
     cluster.member(0).wait_log_text(&["wrote an automatic snapshot"])?;
-    assert_eq!(read_metric(&cluster, RESTORABLE), Some(0.0));
+    assert_eq!(metric_sum(cluster.member(0).address(), RESTORABLE, "").ok(), Some(0.0));
     if restarts {
         cluster.kill_members(&[0])?;
     }
     cluster.start_all()?;
     ensure!(wait_snapshot_revision(&dir, 1)? == missed);
-    let wait_counted =
-        |cluster: &Cluster| until(TIMEOUT, || read_metric(cluster, RESTORABLE).filter(|time| *time > 0.0));
+    let wait_counted = |cluster: &Cluster| wait_metric(cluster.member(0).address(), RESTORABLE, "", 1.0..);
     wait_counted(&cluster).context("the new snapshot does not count")?;
     // An election is no reason for another one.
     cluster.kill_members(&[0, 1, 2])?;
@@ -94,15 +94,11 @@ fn backups_of_a_running_member_age_when_it_loses_its_quorum() -> anyhow::Result<
     let config = ClusterConfig::new(&ServerBinary::kvorum()?, 3)
         .with_flags(&["--archive-dir=kept", "--snapshot-every=1s"]);
     let mut cluster = Cluster::start(&config)?;
-    until(TIMEOUT, || read_metric(&cluster, RESTORABLE).filter(|time| *time > 0.0)).context("no backup")?;
+    wait_metric(cluster.member(0).address(), RESTORABLE, "", 1.0..).context("no backup")?;
     cluster.kill_members(&[1, 2])?;
     for name in [RESTORABLE, "kvorum_snapshot_last_timestamp_seconds"] {
-        let age = || {
-            Some(
-                read_metric(&cluster, "kvorum_archive_last_timestamp_seconds")?
-                    - read_metric(&cluster, name)?,
-            )
-        };
+        let read = |name| metric_sum(cluster.member(0).address(), name, "").ok();
+        let age = || Some(read("kvorum_archive_last_timestamp_seconds")? - read(name)?);
         until(TIMEOUT, || age().filter(|age| *age > 8.0)).with_context(|| format!("{name} advances"))?;
     }
     cluster.mark_passed()

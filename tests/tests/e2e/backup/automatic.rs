@@ -9,30 +9,20 @@ use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::{kvorumctl, kvorumctl_path};
+use ::tests::metrics::{metric_sum, wait_metric};
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, ServerBinary, json, until};
+use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
 use crate::backup::state::{latest_revision_and_hash, run_kvorumctl};
+use crate::support::wait_archived;
 
 pub(super) const TIMEOUT: Duration = Duration::from_mins(1);
 
 pub(super) fn start_member_with_archive(dir: &TempDir, flags: &[&str]) -> anyhow::Result<Cluster> {
     let place = format!("--archive-dir={}", dir.path().join("kept").display());
     Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_flags(&[&place]).with_flags(flags))
-}
-
-/// The value of one of the member's metrics.
-pub(super) fn read_metric(cluster: &Cluster, name: &str) -> Option<f64> {
-    json::metric_sum(cluster.member(0).address(), name, "").ok()
-}
-
-/// Waits until everything that was applied is in the archive.
-pub(super) fn wait_entries_archived(cluster: &Cluster) -> anyhow::Result<()> {
-    let applied = read_metric(cluster, "etcd_server_proposals_applied_total").context("applied")?;
-    let archived = || read_metric(cluster, "kvorum_archive_index").filter(|archived| *archived >= applied);
-    until(TIMEOUT, archived).map(drop).context("the archive does not catch up")
 }
 
 /// The files with this extension, sorted by name.
@@ -53,9 +43,8 @@ fn automatic_snapshots_are_written_pruned_and_retried() -> anyhow::Result<()> {
     let mut cluster = start_member_with_archive(&dir, &["--snapshot-every=1s", "--snapshot-keep=2"])?;
     let client = cluster.member(0).client()?;
     let saved = |more: f64| {
-        let number = || read_metric(&cluster, "kvorum_snapshots_saved_total").filter(|saved| *saved >= more);
         client.put("key", &more.to_string())?;
-        until(TIMEOUT, number).context("no snapshot is written")
+        wait_metric(cluster.member(0).address(), "kvorum_snapshots_saved_total", "", more..)
     };
     for number in 1..5 {
         saved(f64::from(number))?;
@@ -71,15 +60,14 @@ fn automatic_snapshots_are_written_pruned_and_retried() -> anyhow::Result<()> {
     };
     until(TIMEOUT, || blocked().ok()).context("the directory cannot be replaced")?;
     cluster.member(0).wait_log_text(&["cannot write an automatic snapshot"])?;
-    let failed = || read_metric(&cluster, "kvorum_snapshots_failed_total").filter(|failed| *failed >= 1.0);
-    until(TIMEOUT, failed).context("the failure is not counted")?;
+    wait_metric(cluster.member(0).address(), "kvorum_snapshots_failed_total", "", 1.0..)?;
     client.put("key", "meanwhile")?;
     fs::remove_file(&kept)?;
     let given_back = || {
         fs::rename(&aside, &kept).or_else(|_| fs::remove_dir_all(&kept).and(Err(io::ErrorKind::Other.into())))
     };
     until(TIMEOUT, || given_back().ok()).context("the directory cannot be restored")?;
-    let before = read_metric(&cluster, "kvorum_snapshots_saved_total").context("a number")?;
+    let before = metric_sum(cluster.member(0).address(), "kvorum_snapshots_saved_total", "")?;
     saved(before + 1.0)?;
 
     cluster.member_mut(0).terminate()?;
@@ -141,7 +129,8 @@ pub(super) fn ensure_restore_refused(dir: &TempDir, words: &[&str], reason: &str
 
 /// The current time, once it is later than the second in which the first snapshot was created.
 fn time_after_snapshot(cluster: &Cluster) -> anyhow::Result<String> {
-    let saved = read_metric(cluster, "kvorum_snapshot_last_timestamp_seconds").unwrap_or_default();
+    let saved = metric_sum(cluster.member(0).address(), "kvorum_snapshot_last_timestamp_seconds", "")
+        .unwrap_or_default();
     let date = |form: &str| -> anyhow::Result<String> {
         let output = Command::new("date").args(["-u", form]).output()?;
         Ok(String::from_utf8(output.stdout)?.trim().to_owned())
@@ -156,8 +145,7 @@ fn archive_restores_to_any_revision_or_time() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let kept = dir.path().join("kept");
     let mut cluster = start_member_with_archive(&dir, &["--snapshot-every=1h"])?;
-    let until_saved = || read_metric(&cluster, "kvorum_snapshots_saved_total").filter(|saved| *saved >= 1.0);
-    until(TIMEOUT, until_saved).context("the first snapshot")?;
+    wait_metric(cluster.member(0).address(), "kvorum_snapshots_saved_total", "", 1.0..)?;
     let (mut hashes, mut moments) = (Vec::new(), Vec::new());
     for round in 0..2 {
         write_concurrently(&cluster, round)?;
@@ -167,7 +155,7 @@ fn archive_restores_to_any_revision_or_time() -> anyhow::Result<()> {
             &[("value", "x")],
         )?;
         hashes.push(latest_revision_and_hash(&cluster, 0)?);
-        wait_entries_archived(&cluster)?;
+        wait_archived(cluster.member(0))?;
         moments.push(time_after_snapshot(&cluster)?);
         // The restarted member must continue the archive where it was killed.
         cluster.member_mut(0).kill()?;
@@ -235,10 +223,9 @@ fn archive_omits_writes_lost_by_force_new_cluster() -> anyhow::Result<()> {
     cluster.member_mut(0).setup.flags.push("--force-new-cluster".to_owned());
     cluster.restart(0)?;
     cluster.member(0).client()?.put("after", "1")?;
-    let until_saved = || read_metric(&cluster, "kvorum_snapshots_saved_total").filter(|saved| *saved >= 1.0);
-    until(TIMEOUT, until_saved).context("no snapshot of the new history")?;
+    wait_metric(cluster.member(0).address(), "kvorum_snapshots_saved_total", "", 1.0..)?;
     cluster.member(0).client()?.put("after", "2")?;
-    wait_entries_archived(&cluster)?;
+    wait_archived(cluster.member(0))?;
     let copy = restore_and_start(&[&archive])?;
     let client = copy.member(0).client()?;
     ensure!(client.get("before")? == Some("1".to_owned()), "the beginning is missing");

@@ -5,21 +5,16 @@ use std::path::Path;
 use std::process::{Command, Output};
 use std::time::Duration;
 
+use ::tests::Cluster;
 use ::tests::etcdctl::{kvorumctl, kvorumctl_path};
+use ::tests::metrics::wait_metric;
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
 
-use super::automatic::{
-    files_with_extension, read_metric, restore_and_start, start_member_with_archive, wait_entries_archived,
-};
+use super::automatic::{files_with_extension, restore_and_start, start_member_with_archive};
+use crate::support::wait_archived;
 
 const TIMEOUT: Duration = Duration::from_mins(1);
-
-fn wait_metric(cluster: &Cluster, name: &str, least: f64) -> anyhow::Result<()> {
-    let reached = until(TIMEOUT, || read_metric(cluster, name).filter(|value| *value >= least));
-    reached.map(drop).with_context(|| format!("{name} stays below {least}"))
-}
 
 /// Runs a command as an error prints it, with `scratch` as its only folder.
 fn run_in_shell(command: &str, scratch: &Path) -> anyhow::Result<(Output, String)> {
@@ -61,7 +56,7 @@ fn older_snapshot_replaces_a_damaged_one_only_for_the_same_target() -> anyhow::R
     let dir = tempfile::tempdir()?;
     let (kept, mut cluster) =
         (dir.path().join("kept"), start_member_with_archive(&dir, &["--snapshot-every=1h"])?);
-    wait_metric(&cluster, "kvorum_snapshots_saved_total", 1.0)?;
+    wait_metric(cluster.member(0).address(), "kvorum_snapshots_saved_total", "", 1.0..)?;
     let last = cluster.member(0).client()?.put("key", "value")?;
     cluster.member_mut(0).terminate()?;
     let first = files_with_extension(&kept, ".db")?;
@@ -71,7 +66,7 @@ fn older_snapshot_replaces_a_damaged_one_only_for_the_same_target() -> anyhow::R
         .flags
         .extend(["--snapshot-every=1s".to_owned(), "--snapshot-keep=1000".to_owned()]);
     cluster.restart(0)?;
-    wait_metric(&cluster, "kvorum_snapshots_saved_total", 2.0)?;
+    wait_metric(cluster.member(0).address(), "kvorum_snapshots_saved_total", "", 2.0..)?;
     cluster.member_mut(0).terminate()?;
 
     // One is found damaged when it is listed, and the others when they are read.
@@ -94,7 +89,7 @@ fn older_snapshot_replaces_a_damaged_one_only_for_the_same_target() -> anyhow::R
 fn restore_offers_both_histories_after_an_abandoned_drill() -> anyhow::Result<()> {
     let dir = tempfile::tempdir()?;
     let mut cluster = start_member_with_archive(&dir, &["--snapshot-every=1s"])?;
-    wait_metric(&cluster, "kvorum_snapshots_saved_total", 1.0)?;
+    wait_metric(cluster.member(0).address(), "kvorum_snapshots_saved_total", "", 1.0..)?;
     cluster.member_mut(0).terminate()?;
     let original = cluster.dir().join("original");
     ensure!(
@@ -103,7 +98,7 @@ fn restore_offers_both_histories_after_an_abandoned_drill() -> anyhow::Result<()
     cluster.member_mut(0).setup.flags.push("--force-new-cluster".to_owned());
     cluster.restart(0)?;
     let in_drill = cluster.member(0).client()?.put("drill", "1")?;
-    wait_metric(&cluster, "kvorum_snapshots_saved_total", 2.0)?;
+    wait_metric(cluster.member(0).address(), "kvorum_snapshots_saved_total", "", 2.0..)?;
     cluster.member_mut(0).terminate()?;
 
     cluster.member_mut(0).setup.flags.pop();
@@ -111,7 +106,7 @@ fn restore_offers_both_histories_after_an_abandoned_drill() -> anyhow::Result<()
     cluster.restart(0)?;
     cluster.member(0).client()?.put("real", "1")?;
     let real = cluster.member(0).client()?.put("real", "2")?;
-    wait_metric(&cluster, "kvorum_snapshots_saved_total", 2.0)?;
+    wait_metric(cluster.member(0).address(), "kvorum_snapshots_saved_total", "", 2.0..)?;
     cluster.member_mut(0).terminate()?;
     let (reached, text) = dry_run(&dir.path().join("kept"))?;
     ensure!(reached == Err(vec![in_drill, real]), "{reached:?}: {text}");
@@ -123,7 +118,7 @@ fn member_writes_a_snapshot_when_its_archive_cannot_be_restored() -> anyhow::Res
     let dir = tempfile::tempdir()?;
     let (kept, mut cluster) =
         (dir.path().join("kept"), start_member_with_archive(&dir, &["--snapshot-every=1h"])?);
-    wait_metric(&cluster, "kvorum_backup_restorable_timestamp_seconds", 1.0)?;
+    wait_metric(cluster.member(0).address(), "kvorum_backup_restorable_timestamp_seconds", "", 1.0..)?;
     cluster.member(0).client()?.put("in the gap", "1")?;
     cluster.member_mut(0).terminate()?;
     let lost = files_with_extension(&kept, ".kvlog")?;
@@ -135,8 +130,8 @@ fn member_writes_a_snapshot_when_its_archive_cannot_be_restored() -> anyhow::Res
 
     cluster.restart(0)?;
     cluster.member(0).wait_log_text(&["the archive cannot be restored up to now"])?;
-    wait_metric(&cluster, "kvorum_backup_restorable_timestamp_seconds", 1.0)?;
-    wait_entries_archived(&cluster)?;
+    wait_metric(cluster.member(0).address(), "kvorum_backup_restorable_timestamp_seconds", "", 1.0..)?;
+    wait_archived(cluster.member(0))?;
     let (reached, text) = dry_run(&kept)?;
     ensure!(reached == Ok(last), "{text}");
     cluster.mark_passed()

@@ -6,14 +6,14 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
+use ::tests::metrics::{metric_sum, wait_metric};
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
-use super::automatic::{
-    ensure_restore_refused, files_with_extension, read_metric, restore_and_start, wait_entries_archived,
-};
+use super::automatic::{ensure_restore_refused, files_with_extension, restore_and_start};
 use super::disaster_recovery::restore_snapshot;
+use crate::support::wait_archived;
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -29,10 +29,9 @@ fn archive_flag(archive: &TempDir) -> String {
 
 /// Waits until the first member has written more snapshots than it keeps, and has archived everything.
 fn wait_snapshots_pruned(cluster: &Cluster) -> anyhow::Result<()> {
-    let saved = || read_metric(cluster, "kvorum_snapshots_saved_total").unwrap_or_default();
-    let before = saved();
-    until(TIMEOUT, || (saved() >= before + 4.0).then_some(())).context("no snapshots are written")?;
-    wait_entries_archived(cluster)
+    let (address, saved) = (cluster.member(0).address(), "kvorum_snapshots_saved_total");
+    wait_metric(address, saved, "", metric_sum(address, saved, "").unwrap_or_default() + 4.0..)?;
+    wait_archived(cluster.member(0))
 }
 
 fn stop_members(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
@@ -185,7 +184,7 @@ fn archive_continues_from_provisional_to_shared_history_id() -> anyhow::Result<(
     cluster.restart(0)?;
     let provisional = snapshots(2).context("no snapshots below level 3")?;
     cluster.member(0).client()?.put("/provisional", "1")?;
-    wait_entries_archived(&cluster)?;
+    wait_archived(cluster.member(0))?;
     assert_eq!(restore_and_list_keys(&[&flag])?, ["/provisional"]);
 
     cluster.restart(2)?;

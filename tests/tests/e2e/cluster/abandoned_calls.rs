@@ -6,6 +6,7 @@ use std::time::Duration;
 use ::tests::cluster::{ClusterConfig, LinkState, program_under_test};
 use ::tests::http1::{self, LineStream};
 use ::tests::json::{self, base64};
+use ::tests::metrics::{metric_sum, wait_metric};
 use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
@@ -82,17 +83,14 @@ fn unforwarded_write_is_dropped_when_its_client_disconnects() -> anyhow::Result<
         TIMEOUT,
     )?;
     let pending = |count| {
-        let is_so = || {
-            (json::metric_sum(address, "etcd_server_proposals_pending", "").ok()? as u64 == count)
-                .then_some(())
-        };
+        let is_so =
+            || (metric_sum(address, "etcd_server_proposals_pending", "").ok()? as u64 == count).then_some(());
         until(TIMEOUT, is_so).with_context(|| format!("not {count} pending writes"))
     };
     pending(2)?;
     drop((v3, v2));
-    let failed =
-        || (json::metric_sum(address, "etcd_server_proposals_failed_total", "").ok()? >= 2.0).then_some(());
-    until(TIMEOUT, failed).context("the member has not noticed that the clients left")?;
+    wait_metric(address, "etcd_server_proposals_failed_total", "", 2.0..)
+        .context("the member has not noticed that the clients left")?;
     cluster.links().heal();
     until(TIMEOUT, || client.put("later", "").ok()).context("no write after the partition")?;
     assert_eq!(client.get("abandoned")?, None);

@@ -2,15 +2,13 @@
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
-use ::tests::json::metric_sum;
-use ::tests::{Cluster, ServerBinary, until};
-use anyhow::{Context as _, ensure};
+use ::tests::metrics::wait_metric;
+use ::tests::{Cluster, ServerBinary};
+use anyhow::ensure;
 
 fn wait_level(cluster: &Cluster, wanted: u32) -> anyhow::Result<()> {
-    let level = || metric_sum(cluster.member(0).address(), "kvorum_cluster_level", "").ok();
-    let reached =
-        until(std::time::Duration::from_mins(1), || level().filter(|level| *level >= f64::from(wanted)));
-    assert_eq!(reached.context("the level does not rise")? as u32, wanted);
+    let level = wait_metric(cluster.member(0).address(), "kvorum_cluster_level", "", f64::from(wanted)..)?;
+    assert_eq!(level as u32, wanted);
     Ok(())
 }
 

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use ::tests::cluster::{BackgroundWriter, ClusterConfig, LagInjector, LagKind, LinkState, Member};
-use ::tests::json::metric_sum;
+use ::tests::metrics::metric_sum;
 use ::tests::operator_actions::{etcdctl_with_retry, register_member, wait_voters};
 use ::tests::{Client, Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};

@@ -4,7 +4,8 @@
 use std::time::Duration;
 
 use ::tests::cluster::{BackgroundWriter, ClusterConfig, LagInjector, LagKind};
-use ::tests::{Client, Cluster, json, until};
+use ::tests::metrics::metric_sum;
+use ::tests::{Client, Cluster, until};
 use anyhow::{Context as _, ensure};
 use rustix::process::{Pid, Resource, Rlimit, prlimit};
 
@@ -29,8 +30,7 @@ fn start_cluster_with_one_slow_disk() -> anyhow::Result<Cluster> {
 
 /// How often the slow member has synced its WAL.
 fn sync_count(cluster: &Cluster) -> anyhow::Result<u64> {
-    Ok(json::metric_sum(cluster.member(2).address(), "etcd_disk_wal_fsync_duration_seconds_count", "")?
-        as u64)
+    Ok(metric_sum(cluster.member(2).address(), "etcd_disk_wal_fsync_duration_seconds_count", "")? as u64)
 }
 
 /// Writes through member 0 while `leader` leads. Writes must not wait for the slow disk, and its member must not be

@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, LagInjector, LagKind, program_under_test};
-use ::tests::{Cluster, json, until};
+use ::tests::metrics::metric_sum;
+use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
 
 fn start_cluster_with_lag_injector() -> anyhow::Result<Cluster> {
@@ -39,9 +40,7 @@ fn blocked_log_output_blocks_neither_election_nor_shutdown_needs_cc() -> anyhow:
     cluster.member_mut(leader).kill()?;
     let client = cluster.member(others[0]).client()?;
     until(Duration::from_secs(30), || client.put("key", "value").ok()).context("no write")?;
-    ensure!(
-        json::metric_sum(cluster.member(others[0]).address(), "kvorum_log_lines_dropped_total", "")? < 1.0
-    );
+    ensure!(metric_sum(cluster.member(others[0]).address(), "kvorum_log_lines_dropped_total", "")? < 1.0);
     cluster.member_mut(others[0]).terminate()?;
     ensure!(!cluster.member(others[0]).log().contains("received signal"), "the log was not blocked");
     cluster.mark_passed()

@@ -1,8 +1,9 @@
 //! `--memory-limit` bounds what clients hold, without a cgroup.
 
 use ::tests::client::{lazy_channel, runtime};
+use ::tests::metrics::metric_sum;
 use ::tests::v2::V2Client;
-use ::tests::{Client, ServerBinary, StandaloneServer, json, until};
+use ::tests::{Client, ServerBinary, StandaloneServer, until};
 use anyhow::{Context as _, ensure};
 use proto::etcdserverpb::watch_client::WatchClient;
 use proto::etcdserverpb::watch_request::RequestUnion;
@@ -30,7 +31,7 @@ fn leaked_streams_are_refused_while_small_requests_go_on() -> anyhow::Result<()>
         "{refusal}"
     );
     ensure!(leaked.len() > 2000, "only {} streams", leaked.len());
-    ensure!(json::metric_sum(address, "kvorum_limit_used_ratio", "clients")? > 0.8);
+    ensure!(metric_sum(address, "kvorum_limit_used_ratio", "clients")? > 0.8);
 
     ensure!(v2.request("PUT", "/lock", &[("ttl", "600"), ("refresh", "true")])?.status == 200);
     ensure!(v2.request("DELETE", "/lock", &[])?.status == 200);

@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::json;
 use testbed::small_machine::MachineLimits;
 
-use super::{TIMEOUT, call, count_keys, expect_error, prefix, put_keys, wait_for_level, wait_for_metric};
+use super::{TIMEOUT, call, count_keys, expect_error, prefix, put_keys, wait_for_capacity, wait_for_level};
 
 /// A cluster whose first member is in a container, and has time for long requests.
 fn prepare_cluster(size: usize) -> anyhow::Result<Cluster> {
@@ -190,12 +190,12 @@ fn member_that_the_keys_outgrew_in_its_absence_is_not_killed_needs_root() -> any
     cluster.start_all()?;
     cluster.member_mut(0).terminate()?;
     let address = cluster.member(1).address();
-    wait_for_metric(address, "kvorum_memory_capacity_bytes", 0)?;
+    wait_for_capacity(address, 0)?;
     let lease = Client::with_timeout(address, TIMEOUT)?.grant_lease(3600)?;
     put_keys(address, "k/", 500_000, 0, lease)?;
     cluster.member_mut(0).spawn()?;
     cluster.member(0).wait_log_text(&["keys do not fit"])?;
-    wait_for_metric(address, "kvorum_memory_capacity_bytes", 64 << 20)?;
+    wait_for_capacity(address, 64 << 20)?;
     expect_error(put_keys(address, "l/", 1, 0, 0), "not enough memory for more keys")?;
     ensure!(cluster.member(0).machine().oom_kills()? == 0);
     cluster.mark_passed()
@@ -210,12 +210,12 @@ fn cluster_follows_a_limit_that_changes_in_place_needs_root() -> anyhow::Result<
     let (member, other) = (cluster.member(0), cluster.member(1).address());
     let mut watch = crate::support::open_watch(member.address(), 1)?;
     member.machine().set_memory_bytes(128 << 20)?;
-    wait_for_metric(other, "kvorum_memory_capacity_bytes", 64 << 20)?;
+    wait_for_capacity(other, 64 << 20)?;
     put_keys(member.address(), "large/", 10_000, 20_000, 0)?;
     let (mut v2, value) = (V2Client::new(&[other], TIMEOUT), "v".repeat(40_000));
     while v2.request("POST", "/queue", &[("value", &value)])?.status == 201 {}
     member.machine().set_memory_bytes(256 << 20)?;
-    wait_for_metric(other, "kvorum_memory_capacity_bytes", 160 << 20)?;
+    wait_for_capacity(other, 160 << 20)?;
     member.client()?.put("key", "new")?;
     ensure!(crate::support::next_change(&mut watch)?.events.len() == 1);
     finish(cluster)

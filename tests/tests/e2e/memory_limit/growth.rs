@@ -2,17 +2,17 @@
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
+use ::tests::metrics::metric_sum;
 use ::tests::v2::V2Client;
 use ::tests::{Client, Cluster, ServerBinary, StandaloneServer};
 use anyhow::ensure;
 
-use super::{TIMEOUT, call, expect_error, prefix, put_keys, wait_for_metric};
+use super::{TIMEOUT, call, expect_error, prefix, put_keys, wait_for_capacity};
 use crate::support::write_until_wal_truncated;
 
 const REFUSAL: &str = "not enough memory for more keys";
 const SMALL_LIMIT: &str = "--memory-limit=4000000";
 const SMALL_CAPACITY: u32 = 1_800_000;
-const CAPACITY: &str = "kvorum_memory_capacity_bytes";
 
 /// Three members, of which the last has little memory.
 fn start_unequal_cluster() -> anyhow::Result<Cluster> {
@@ -20,7 +20,7 @@ fn start_unequal_cluster() -> anyhow::Result<Cluster> {
     cluster.member_mut(2).setup.flags.push(SMALL_LIMIT.to_owned());
     cluster.start_members(&[0, 1])?;
     cluster.restart(2)?;
-    wait_for_metric(cluster.member(0).address(), CAPACITY, SMALL_CAPACITY)?;
+    wait_for_capacity(cluster.member(0).address(), SMALL_CAPACITY)?;
     Ok(cluster)
 }
 
@@ -69,15 +69,15 @@ fn smallest_voter_limits_all_members_unless_it_opts_out_or_is_gone() -> anyhow::
     let named = format!("member {} (", cluster.member(2).setup.name);
     expect_error(put_keys(address, "k/", 20_000, 0, 0), &named)?;
     cluster.member_mut(2).terminate()?;
-    wait_for_metric(address, CAPACITY, 0)?;
+    wait_for_capacity(address, 0)?;
     put_keys(address, "without/", 1, 0, 0)?;
     cluster.restart(2)?;
-    wait_for_metric(address, CAPACITY, SMALL_CAPACITY)?;
+    wait_for_capacity(address, SMALL_CAPACITY)?;
     expect_error(put_keys(address, "with/", 1, 0, 0), &named)?;
     cluster.member_mut(2).terminate()?;
     cluster.member_mut(2).setup.flags.push("--refuse-growth=false".to_owned());
     cluster.restart(2)?;
-    wait_for_metric(address, CAPACITY, 0)?;
+    wait_for_capacity(address, 0)?;
     put_keys(cluster.member(2).address(), "with/", 1, 0, 0)?;
     cluster.mark_passed()
 }
@@ -117,7 +117,7 @@ fn v2_values_fill_the_whole_capacity_and_each_deletion_makes_room() -> anyhow::R
     }
     ensure!(send("PUT", fitting)? == 300);
     ensure!(send("DELETE", 0)? == 0 && send("PUT", fitting)? == 0);
-    let history = ::tests::json::metric_sum(server.address(), "kvorum_memory_bytes", "v2_history")?;
+    let history = metric_sum(server.address(), "kvorum_memory_bytes", "v2_history")?;
     ensure!((4e6..4.3e6).contains(&history), "the history has {history} bytes");
     Ok(())
 }

@@ -4,7 +4,8 @@
 use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
-use ::tests::json::{base64, metric_sum};
+use ::tests::json::base64;
+use ::tests::metrics::metric_sum;
 use ::tests::{ServerBinary, StandaloneServer, http1};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};

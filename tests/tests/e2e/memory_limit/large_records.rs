@@ -4,7 +4,8 @@ use std::net::SocketAddr;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::http1::{self, LineStream, Reply};
-use ::tests::json::{base64, metric_sum};
+use ::tests::json::base64;
+use ::tests::metrics::metric_sum;
 use ::tests::{Client, Cluster, ServerBinary, StandaloneServer, until};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};

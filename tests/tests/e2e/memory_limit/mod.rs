@@ -19,7 +19,8 @@ use std::time::Duration;
 
 use ::tests::client::{lazy_channel, runtime};
 use ::tests::json::{self, base64};
-use ::tests::{ServerBinary, StandaloneServer, etcdctl, until};
+use ::tests::metrics::wait_metric;
+use ::tests::{ServerBinary, StandaloneServer, etcdctl};
 use anyhow::{Context as _, ensure};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::request_op::Request;
@@ -80,14 +81,14 @@ fn expect_error<T>(result: anyhow::Result<T>, text: &str) -> anyhow::Result<()> 
     Ok(())
 }
 
-fn wait_for_metric(address: SocketAddr, name: &str, wanted: u32) -> anyhow::Result<()> {
-    let is_reached =
-        || json::metric_sum(address, name, "").ok().filter(|value| *value as u32 == wanted).map(drop);
-    until(TIMEOUT, is_reached).with_context(|| format!("{name} is not {wanted}"))
+fn wait_for_level(address: SocketAddr) -> anyhow::Result<()> {
+    let level = f64::from(types::LEVEL);
+    wait_metric(address, "kvorum_cluster_level", "", level..=level).map(drop)
 }
 
-fn wait_for_level(address: SocketAddr) -> anyhow::Result<()> {
-    wait_for_metric(address, "kvorum_cluster_level", types::LEVEL)
+/// Waits until the member reports exactly this capacity for keys.
+fn wait_for_capacity(address: SocketAddr, bytes: u32) -> anyhow::Result<()> {
+    wait_metric(address, "kvorum_memory_capacity_bytes", "", f64::from(bytes)..=f64::from(bytes)).map(drop)
 }
 
 #[test]

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, LagInjector, LagKind, LinkState, sites};
 use ::tests::json::{self, base64};
+use ::tests::metrics::metric_sum;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, free_port, operator_actions, repository_root, until};
 use anyhow::{Context as _, ensure};
@@ -341,7 +342,7 @@ fn overload_member() -> anyhow::Result<AlertSet> {
     let mut uploads = fill_upload_queue(address)?;
     // The member ends uploads that stall for long.
     let fired = expect_alerts(&prometheus, OVERLOAD, || {
-        if json::metric_sum(address, "kvorum_queue_length", "uploads").is_ok_and(|waiting| waiting < 1.0) {
+        if metric_sum(address, "kvorum_queue_length", "uploads").is_ok_and(|waiting| waiting < 1.0) {
             uploads.extend(fill_upload_queue(address).into_iter().flatten());
         }
     })?;

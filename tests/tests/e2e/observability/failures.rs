@@ -3,7 +3,8 @@
 use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, program_under_test};
-use ::tests::json::{self, base64, metric_sum};
+use ::tests::json::{self, base64};
+use ::tests::metrics::metric_sum;
 use ::tests::{Cluster, http1, operator_actions, until};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};

@@ -4,7 +4,8 @@ use std::io::Write as _;
 use std::net::{SocketAddr, TcpStream};
 
 use ::tests::json::{self, base64};
-use ::tests::{ServerBinary, StandaloneServer, etcdctl, free_port, http1, until};
+use ::tests::metrics::wait_metric;
+use ::tests::{ServerBinary, StandaloneServer, etcdctl, free_port, http1};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
@@ -23,8 +24,7 @@ pub(super) fn fill_upload_queue(address: SocketAddr) -> anyhow::Result<Vec<TcpSt
         Ok(connection)
     };
     let uploads = (0..50).map(upload).collect::<anyhow::Result<_>>()?;
-    let waits = || (json::metric_sum(address, "kvorum_queue_length", "uploads").ok()? > 0.0).then_some(());
-    until(TIMEOUT, waits).context("no upload waits")?;
+    wait_metric(address, "kvorum_queue_length", "uploads", 1.0..).context("no upload waits")?;
     Ok(uploads)
 }
 

@@ -9,6 +9,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
+use ::tests::metrics::metric_sum;
 use ::tests::{Cluster, ServerBinary};
 use anyhow::{Context as _, ensure};
 use testbed::disk::TmpfsDisk;
@@ -57,7 +58,7 @@ fn threads_follow_the_memory_limit_and_not_the_cores_needs_cc() -> anyhow::Resul
     preload(&mut cluster, source)?;
     cluster.start_all()?;
     let member = cluster.member(0);
-    assert_eq!(::tests::json::metric_sum(member.address(), "kvorum_queue_capacity", "scans")? as u32, 4);
+    assert_eq!(metric_sum(member.address(), "kvorum_queue_capacity", "scans")? as u32, 4);
     let threads = fs::read_dir(format!("/proc/{}/task", member.pid().context("it runs")?))?.flatten();
     let names: String =
         threads.filter_map(|thread| fs::read_to_string(thread.path().join("comm")).ok()).collect();

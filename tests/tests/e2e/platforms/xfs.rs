@@ -5,7 +5,8 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use ::tests::cluster::{LagInjector, Member};
-use ::tests::{Cluster, json, until};
+use ::tests::metrics::wait_metric;
+use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
 use testbed::disk::TmpfsDisk;
@@ -122,8 +123,7 @@ fn space_beyond_the_end_of_an_unfinished_table_counts_as_free_needs_root() -> an
     ensure!(files.iter().any(|(_, _, excess)| *excess > 12 * MIB), "XFS does not speculate: {files:?}");
     // This alone is less than the reserve of 64 MiB.
     disk.fill_except(56 * MIB)?;
-    let free = || json::metric_sum(member.address(), "kvorum_disk_free_bytes", "").ok();
-    until(TIMEOUT, || free().filter(|free| (*free as u64) < 100 * MIB))
+    wait_metric(member.address(), "kvorum_disk_free_bytes", "", ..(100 * MIB) as f64)
         .context("the disk is not measured")?;
     member.client()?.put("meanwhile", "v")?;
     ensure!(!member.log().contains("the disk is almost full"));

@@ -3,12 +3,10 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use ::tests::json::metric_sum;
+use ::tests::metrics::wait_metric;
 use ::tests::object_store::{ObjectStore, PREFIX};
-use ::tests::until;
-use anyhow::{Context as _, ensure};
+use anyhow::ensure;
 
-use super::TIMEOUT;
 use super::page::Step;
 use super::site::{ALL, NODE1, NODE2, NODE3, Site, cluster_config};
 
@@ -18,7 +16,7 @@ const RESTORE: &str = "Restore the cluster";
 fn enable_archive(site: &mut Site, settings: &str) -> anyhow::Result<()> {
     site.append_settings(NODE1, settings)?;
     site.shell(NODE1, "systemctl restart kvorum")?;
-    wait_metric(site, "kvorum_snapshots_saved_total", 1)
+    wait_metric(site.cluster.member(NODE1).address(), "kvorum_snapshots_saved_total", "", 1.0..).map(drop)
 }
 
 fn enable_archive_dir(site: &mut Site) -> anyhow::Result<()> {
@@ -27,13 +25,8 @@ fn enable_archive_dir(site: &mut Site) -> anyhow::Result<()> {
 }
 
 fn wait_archived(site: &Site) -> anyhow::Result<()> {
-    wait_metric(site, "kvorum_archive_index", site.client(NODE1)?.status()?.raft_applied_index)
-}
-
-fn wait_metric(site: &Site, name: &str, least: u64) -> anyhow::Result<()> {
-    let read = || metric_sum(site.cluster.member(NODE1).address(), name, "").ok();
-    let reached = until(TIMEOUT, || read().filter(|value| *value >= least as f64));
-    reached.map(drop).with_context(|| format!("{name} stays below {least}"))
+    let applied = site.client(NODE1)?.status()?.raft_applied_index as f64;
+    wait_metric(site.cluster.member(NODE1).address(), "kvorum_archive_index", "", applied..).map(drop)
 }
 
 fn copy_to_other_machines(site: &Site, name: &str) -> anyhow::Result<()> {

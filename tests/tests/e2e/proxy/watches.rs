@@ -2,6 +2,7 @@
 
 use ::tests::client::{lazy_channel, runtime};
 use ::tests::cluster::{BackgroundWriter, ClusterConfig, LinkState};
+use ::tests::metrics::metric_sum;
 use ::tests::{Client, Cluster, EtcdRelease, ServerBinary, StandaloneServer, etcdctl};
 use anyhow::{Context, ensure};
 use proto::etcdserverpb::auth_client::AuthClient;
@@ -616,8 +617,7 @@ fn member_decides_when_an_election_ends_a_watch_or_a_login() -> anyhow::Result<(
     ensure!(error.contains("etcdserver: no leader"), "{error}");
     let ended = r#"grpc_code="Unavailable",grpc_method="Watch""#;
     let has_ended = |member: &&::tests::cluster::Member| {
-        ::tests::json::metric_sum(member.address(), "grpc_server_handled_total", ended)
-            .is_ok_and(|count| count > 0.0)
+        metric_sum(member.address(), "grpc_server_handled_total", ended).is_ok_and(|count| count > 0.0)
     };
     ensure!(members.iter().any(has_ended), "the proxy has given up before its member");
     let error = expect_error_text(runtime().block_on(login)?.map_err(Into::into))?;
@@ -635,7 +635,7 @@ fn watch_that_moves_during_an_election_lasts_until_its_new_member_gives_up() -> 
     let mut strict = WatchStream::open(&proxy, &[("hasleader", "true")])?;
     strict.create_watch(prefix_watch_request(0))?;
     let is_positive = |number: usize, name: &str, label: &str| {
-        ::tests::json::metric_sum(addresses[number], name, label).is_ok_and(|sum| sum > 0.0)
+        metric_sum(addresses[number], name, label).is_ok_and(|sum| sum > 0.0)
     };
     let has_watch = |number: &usize| is_positive(*number, "etcd_debugging_mvcc_watcher_total", "");
     let old = ::tests::until(TIMEOUT, || (0..2).find(has_watch)).context("no member has the watch")?;

@@ -7,6 +7,7 @@ use ::tests::client::{lazy_channel, runtime};
 use ::tests::cluster::{ClusterConfig, Member, Proxy, ProxyKind};
 use ::tests::http1::{LineStream, encode_request};
 use ::tests::json::{self, base64};
+use ::tests::metrics::metric_sum;
 use ::tests::{Client, Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 use proto::etcdserverpb::kv_client::KvClient;
@@ -76,7 +77,7 @@ fn compact(member: &Member) -> anyhow::Result<()> {
 }
 
 fn wait_for_space(member: &Member) -> anyhow::Result<()> {
-    let free = || json::metric_sum(member.address(), "kvorum_disk_free_bytes", "").ok();
+    let free = || metric_sum(member.address(), "kvorum_disk_free_bytes", "").ok();
     until(TIMEOUT, || free().filter(|free| *free > 1.5e8)).context("the disk stays full")?;
     member.client()?.put("new", "v").map(drop)
 }

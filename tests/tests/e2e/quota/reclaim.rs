@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
+use ::tests::metrics::metric_sum;
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, ServerBinary, json, until};
+use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 use rand::distr::{Alphanumeric, SampleString as _};
 use rand::rngs::StdRng;
@@ -33,7 +34,7 @@ fn start_on_small_disk(free_mib: u64) -> anyhow::Result<(Cluster, TmpfsDisk)> {
     };
     let used = until(TIMEOUT, used).context("the replaced files stay")?;
     disk.resize(used + (free_mib << 20))?;
-    let free = || json::metric_sum(cluster.member(0).address(), "kvorum_disk_free_bytes", "").ok();
+    let free = || metric_sum(cluster.member(0).address(), "kvorum_disk_free_bytes", "").ok();
     until(TIMEOUT, || free().filter(|free| *free < 1e8)).context("the member does not notice")?;
     Ok((cluster, disk))
 }

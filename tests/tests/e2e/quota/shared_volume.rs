@@ -5,8 +5,9 @@
 use std::fs;
 
 use ::tests::cluster::{LagInjector, Member};
+use ::tests::metrics::{metric_sum, wait_metric};
 use ::tests::v2::V2Client;
-use ::tests::{Cluster, json, until};
+use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
 use testbed::disk::TmpfsDisk;
 
@@ -56,10 +57,6 @@ fn release(member: &Member) -> anyhow::Result<()> {
     Ok(fs::remove_file(member.dir().join("held"))?)
 }
 
-fn metric(member: &Member, name: &str) -> u64 {
-    json::metric_sum(member.address(), name, "").map_or(0, |sum| sum as u64)
-}
-
 #[test]
 #[ignore = "make test-interop: needs root"]
 fn clients_leave_the_space_of_a_running_merge_without_an_alarm_needs_root() -> anyhow::Result<()> {
@@ -68,7 +65,7 @@ fn clients_leave_the_space_of_a_running_merge_without_an_alarm_needs_root() -> a
     disk.fill_except(260 * MIB)?;
     let (member, client, value) = (cluster.member(0), cluster.member(0).client()?, noise(1_000_000));
     compact(member)?;
-    until(TIMEOUT, || (metric(member, "kvorum_disk_reserved_bytes") > 50_000_000).then_some(()))
+    wait_metric(member.address(), "kvorum_disk_reserved_bytes", "", 50_000_001.0..)
         .context("no merge begins")?;
     let refusal = (0..300).find_map(|key| client.put(&format!("new/{key}"), &value).err());
     ensure!(refusal.is_some_and(|error| format!("{error:#}").contains("database space exceeded")));
@@ -101,13 +98,14 @@ fn merge_waits_for_a_backup_only_if_both_do_not_fit_needs_root() -> anyhow::Resu
         member.client()?.put("meanwhile", "v")?;
         ensure!(
             member.log().contains(DEFERRED) != fits_both
-                && metric(member, "kvorum_snapshots_saved_total") == 0
+                && metric_sum(member.address(), "kvorum_snapshots_saved_total", "").unwrap_or_default()
+                    == 0.0
         );
         release(member)?;
         member.wait_log_text(&["wrote an automatic snapshot"])?;
         wait_size_below(member, 90_000_000)?;
         ensure!(
-            metric(member, "kvorum_snapshots_failed_total") == 0
+            metric_sum(member.address(), "kvorum_snapshots_failed_total", "").unwrap_or_default() == 0.0
                 && !member.log().contains("the disk is almost full")
         );
         drop(disk);
@@ -138,7 +136,10 @@ fn small_volume_of_the_log_causes_no_merge_and_no_refusal_needs_root() -> anyhow
     cluster.start_all()?;
     let (member, client, value) = (cluster.member(0), cluster.member(0).client()?, noise(1_000_000));
     write_history(member, 200, 1, &value)?;
-    let merges = || metric(member, "etcd_disk_backend_defrag_duration_seconds_count");
+    let merges = || {
+        metric_sum(member.address(), "etcd_disk_backend_defrag_duration_seconds_count", "")
+            .map_or(0, |sum| sum as u64)
+    };
     let before = merges();
     (0..25).try_for_each(|key| client.put(&format!("{key:03}"), &value).map(drop))?;
     compact(member)?;

@@ -2,7 +2,7 @@
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
-use ::tests::json::metric_sum;
+use ::tests::metrics::metric_sum;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, StandaloneServer, until};
 use anyhow::{Context as _, ensure};

@@ -2,7 +2,7 @@
 
 use ::tests::cluster::{LinkState, Member};
 use ::tests::files::{copy_dir, ensure_unchanged};
-use ::tests::json::metric_sum;
+use ::tests::metrics::metric_sum;
 use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
 

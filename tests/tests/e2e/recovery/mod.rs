@@ -21,7 +21,7 @@ use std::process::Output;
 use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, Member};
-use ::tests::json::metric_sum;
+use ::tests::metrics::wait_metric;
 use ::tests::{Client, Cluster, until};
 use anyhow::{Context as _, ensure};
 
@@ -141,7 +141,5 @@ fn wait_moved_aside(member: &Member) -> anyhow::Result<PathBuf> {
 
 fn wait_split_brain(member: &Member) -> anyhow::Result<()> {
     expect_log(member, &["split brain", "recover --rejoin"])?;
-    until(TIMEOUT, || metric_sum(member.address(), "kvorum_split_brain", "").ok().filter(|sum| *sum > 0.0))
-        .map(drop)
-        .with_context(|| format!("the gauge of {} is 0", member.name))
+    wait_metric(member.address(), "kvorum_split_brain", "", 1.0..).map(drop)
 }

@@ -1,6 +1,7 @@
 //! The corruption checks find a member whose stored content differs, although it applied the same entries.
 
 use ::tests::cluster::ClusterConfig;
+use ::tests::metrics::wait_metric;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, http1, operator_actions, until};
 use anyhow::{Context, ensure};
@@ -13,16 +14,7 @@ fn cluster_with_missing_row(family: Family, prefix: &[u8], flags: &[&str]) -> an
     let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_flags(flags))?;
     let (client, address) = (cluster.member(0).client()?, cluster.member(0).address());
     // Raising the level is followed by a check, which must be over before the row is lost.
-    let hashed = || {
-        let metrics = http1::send_on_new_connection(
-            address,
-            &http1::encode_request("GET", "/metrics", &[], None),
-            TIMEOUT,
-        )
-        .ok()?;
-        metrics.body_text().contains(&format!("kvorum_cluster_level {}", types::LEVEL)).then_some(())
-    };
-    until(TIMEOUT, hashed).context("the level is not raised")?;
+    wait_metric(address, "kvorum_cluster_level", "", f64::from(types::LEVEL)..)?;
     client.put("key", "value")?;
     client.grant_lease(3600)?;
     V2Client::new(&[address], TIMEOUT).request_with_retry("PUT", "/node", &[("value", "x")])?;

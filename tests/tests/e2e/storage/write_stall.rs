@@ -4,7 +4,8 @@ use std::fs;
 use std::time::Duration;
 
 use ::tests::cluster::LagInjector;
-use ::tests::{Client, Cluster, etcdctl, http1, json, until};
+use ::tests::metrics::metric_sum;
+use ::tests::{Client, Cluster, etcdctl, http1, until};
 use anyhow::{Context as _, ensure};
 use testbed::disk::TmpfsDisk;
 
@@ -58,7 +59,7 @@ fn put_key(cluster: &Cluster, client: &Client, is_v2: bool, key: &str, value: &s
 
 /// The capacity of the queue for large writes.
 fn large_writes_kib(cluster: &Cluster) -> anyhow::Result<u64> {
-    Ok(json::metric_sum(cluster.member(0).address(), "kvorum_queue_capacity", "large-writes")? as u64 >> 10)
+    Ok(metric_sum(cluster.member(0).address(), "kvorum_queue_capacity", "large-writes")? as u64 >> 10)
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl_command;
-use ::tests::json::metric_sum;
+use ::tests::metrics::metric_sum;
 use ::tests::object_store::{ObjectStore, PREFIX};
 use ::tests::{Cluster, ServerBinary, StandaloneServer};
 use ::tls::{CertFiles, CertRequest};

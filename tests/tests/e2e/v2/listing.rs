@@ -3,8 +3,9 @@
 use std::time::Duration;
 
 use ::tests::http1::{self, LineStream};
+use ::tests::metrics::metric_sum;
 use ::tests::v2::V2Client;
-use ::tests::{ServerBinary, StandaloneServer, json, until};
+use ::tests::{ServerBinary, StandaloneServer, until};
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
@@ -162,7 +163,7 @@ fn slow_reader_keeps_deleted_values_until_new_keys_need_the_memory() -> anyhow::
         if is_refilled {
             post_jobs(&mut client, JOBS, &value)?;
             let ended = || {
-                json::metric_sum(server.address(), "kvorum_gateway_limits_total", "gave-way")
+                metric_sum(server.address(), "kvorum_gateway_limits_total", "gave-way")
                     .ok()
                     .filter(|count| *count > 0.0)
             };

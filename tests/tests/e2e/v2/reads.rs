@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, LinkState};
 use ::tests::http1::{self, LineStream};
+use ::tests::metrics::metric_sum;
 use ::tests::v2::{V2Client, basic_auth};
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
@@ -83,7 +84,7 @@ fn read_while_lagging(
     method: &str,
 ) -> anyhow::Result<http1::Reply> {
     let address = cluster.member(follower).address();
-    let received = || ::tests::json::metric_sum(address, "etcd_http_received_total", method).unwrap_or(0.0);
+    let received = || metric_sum(address, "etcd_http_received_total", method).unwrap_or(0.0);
     let before = received();
     thread::scope(|scope| {
         let reply = scope.spawn(|| http1::send_on_new_connection(address, request, TIMEOUT));

@@ -4,6 +4,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ::tests::cluster::{ClusterConfig, LagInjector, LinkState};
+use ::tests::metrics::metric_sum;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
@@ -35,9 +36,7 @@ fn refresh_that_arrives_late_does_not_shorten_the_ttl() -> anyhow::Result<()> {
         cluster.links().set_link_state(far, leader, LinkState::Silent);
         let (timely, late) = thread::scope(|scope| {
             let late = scope.spawn(|| refresh(&mut client(&cluster, far)));
-            let pending = || {
-                ::tests::json::metric_sum(cluster.member(far).address(), "etcd_server_proposals_pending", "")
-            };
+            let pending = || metric_sum(cluster.member(far).address(), "etcd_server_proposals_pending", "");
             let is_forwarded = until(TIMEOUT, || (pending().ok()? > 0.0).then_some(()));
             let timely = refresh(&mut near);
             cluster.links().heal();

@@ -8,7 +8,7 @@ use std::{env, fs, thread};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 use tests::http1::{self, LineStream};
-use tests::json::metric_sum;
+use tests::metrics::metric_sum;
 use tests::v2::{V2Client, V2Response};
 
 use super::engine::{Engine, print_uncaptured, run_command};

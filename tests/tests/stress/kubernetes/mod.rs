@@ -12,6 +12,7 @@ use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, Proxy, ProxyKind};
 use ::tests::etcdctl::kvorumctl;
+use ::tests::metrics::metric_sum;
 use ::tests::node::cache_dir;
 use ::tests::rehearsal::{self, RehearsalServer};
 use ::tests::{
@@ -240,13 +241,8 @@ fn thirty_concurrent_lists_of_fifteen_thousand_events_all_succeed() -> anyhow::R
     let alone = outcome(list(&dir.join("list"))?)?;
     let count = String::from_utf8_lossy(&fs::read(dir.join("list"))?).matches("Counted").count();
     ensure!(count == EVENT_COUNT, "a single list has {count} events: {alone}");
-    let sent = || {
-        json::metric_sum(
-            ([127, 0, 0, 1], ports[0][2]).into(),
-            "etcd_network_client_grpc_sent_bytes_total",
-            "",
-        )
-    };
+    let sent =
+        || metric_sum(([127, 0, 0, 1], ports[0][2]).into(), "etcd_network_client_grpc_sent_bytes_total", "");
     let sent_before = sent()?;
     let lists = (0..LISTS).map(|_| list(Path::new("/dev/null"))).collect::<Result<Vec<_>, _>>()?;
     let mut failed = lists.into_iter().map(outcome).collect::<anyhow::Result<Vec<_>>>()?;

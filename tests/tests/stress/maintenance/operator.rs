@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use std::{iter, thread};
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::json::metric_sum;
+use ::tests::metrics::metric_sum;
 use ::tests::{Cluster, ServerBinary, etcdctl, until};
 use anyhow::{Context as _, ensure};
 use base64::Engine as _;

@@ -9,7 +9,8 @@ use std::thread;
 use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{Cluster, EtcdRelease, ServerBinary, etcdctl, http1, until};
+use ::tests::metrics::wait_metric;
+use ::tests::{Cluster, EtcdRelease, ServerBinary, etcdctl, until};
 use anyhow::{Context, ensure};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -250,12 +251,7 @@ fn mirror_copies_from_and_to_etcd() -> anyhow::Result<()> {
                 line.strip_prefix("metrics: http://")?.strip_suffix("/metrics").map(str::to_owned)
             })
             .context("it does not print the address of its metrics")?;
-        let (request, address) = (http1::encode_request("GET", "/metrics", &[], None), address.parse()?);
-        let counted = until(TIMEOUT, || {
-            let reply = http1::send_on_new_connection(address, &request, Duration::from_secs(10)).ok()?;
-            reply.body_text().contains("\nkvorumctl_mirror_keys_written_total 42\n").then_some(())
-        });
-        counted.context("the metrics do not show 42 changes")?;
+        wait_metric(address.parse()?, "kvorumctl_mirror_keys_written_total", "", 42.0..=42.0)?;
         kill_process(Pid::from_child(&mirror.0), Signal::INT)?;
         let ended = until(TIMEOUT, || mirror.0.try_wait().ok()?).context("it stops")?;
         let last = lines.map_while(Result::ok).last().unwrap_or_default();

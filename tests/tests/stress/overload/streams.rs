@@ -5,6 +5,7 @@ use std::io::{Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
 use ::tests::cluster::{Cluster, ClusterConfig, program_under_test};
+use ::tests::metrics::{metric_sum, queues};
 use ::tests::{http1, until};
 use anyhow::{Context, ensure};
 use prost::Message;
@@ -156,10 +157,8 @@ impl StreamFlood {
         let held =
             (0..100).map(|_| connect_and_send_calls(address, &calls)).collect::<anyhow::Result<Vec<_>>>()?;
         let is_over = || match self.queue {
-            Some(queue) => {
-                fetch_metric(address, &format!(r#"kvorum_queue_length{{queue="{queue}"}}"#))
-                    >= Some(90 * u64::from(self.calls))
-            }
+            Some(queue) => queues::queue_length(address, queue)
+                .is_ok_and(|length| length as u64 >= 90 * u64::from(self.calls)),
             None => closed_connection_count(address) >= Some(50),
         };
         let ended = until(TIMEOUT, || (is_over() || memory_peak(pid).ok()? >= MEMORY_MAX).then_some(()));
@@ -238,14 +237,7 @@ fn send_frames_and_ping(socket: &mut TcpStream, frames: &[u8]) -> std::io::Resul
 
 /// The number of connections that were closed because of their backlog.
 fn closed_connection_count(address: SocketAddr) -> Option<u64> {
-    fetch_metric(address, r#"kvorum_gateway_limits_total{limit="backlog-bytes"}"#)
-}
-
-fn fetch_metric(address: SocketAddr, name: &str) -> Option<u64> {
-    let metrics =
-        http1::send_on_new_connection(address, &http1::encode_request("GET", "/metrics", &[], None), TIMEOUT)
-            .ok()?;
-    metrics.body_text().lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok())
+    metric_sum(address, "kvorum_gateway_limits_total", r#"limit="backlog-bytes""#).ok().map(|sum| sum as u64)
 }
 
 fn http2_frame(kind: u8, flags: u8, stream: u32, payload: &[u8]) -> Vec<u8> {

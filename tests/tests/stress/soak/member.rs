@@ -7,7 +7,7 @@ use std::{fs, thread};
 
 use anyhow::{Context as _, ensure};
 use tests::cluster::{ClusterConfig, Member};
-use tests::json::metric_sum;
+use tests::metrics::metric_sum;
 use tests::{Cluster, ServerBinary, http1, until};
 
 use super::client::{Client, TIMEOUT};

@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 
 use ::tests::client::runtime;
 use ::tests::cluster::ClusterConfig;
+use ::tests::metrics::metric_sum;
 use ::tests::{Cluster, ServerBinary};
 use anyhow::{Context as _, ensure};
 use client::{Client, Config, Endpoint, Watch, prefix_end};
@@ -19,7 +20,7 @@ use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use tokio::sync::watch;
 
-use super::{TIMEOUT, db_size, metric};
+use super::{TIMEOUT, db_size};
 use crate::soak::number_from_env;
 
 const PREFIX: &str = "key/";
@@ -70,7 +71,7 @@ fn compaction_at_quota_admits_ten_quotas_of_overwrites_through_a_leader_restart(
     ensure!(cluster.etcdctl(&[0], &["alarm", "list"])?.is_empty(), "an alarm is active");
     cluster.wait_equal_hashes(&[0, 1, 2])?;
     let count = |number| cluster.member(number).log().matches("the history was cut short").count();
-    let left = metric(cluster.member((leader + 1) % 3), "kvorum_history_seconds")?;
+    let left = metric_sum(cluster.member((leader + 1) % 3).address(), "kvorum_history_seconds", "")? as u64;
     eprintln!(
         "{PUTS} puts in {took:.0?}; the DB size was at most {} % of the quota; compactions by member: {:?}; {left} s of history",
         peak * 100 / quota,

@@ -18,7 +18,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ::tests::cluster::{ClusterConfig, Member};
-use ::tests::{Client, Cluster, ServerBinary, json, until};
+use ::tests::metrics::{metric_sum, wait_metric};
+use ::tests::{Client, Cluster, ServerBinary, json};
 use anyhow::{Context as _, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -52,12 +53,8 @@ fn dead_rows_fill_neither_quota_nor_volume_needs_root() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn metric(member: &Member, name: &str) -> anyhow::Result<u64> {
-    Ok(json::metric_sum(member.address(), name, "")? as u64)
-}
-
 fn db_size(member: &Member) -> anyhow::Result<u64> {
-    metric(member, "etcd_mvcc_db_total_size_in_bytes")
+    Ok(metric_sum(member.address(), "etcd_mvcc_db_total_size_in_bytes", "")? as u64)
 }
 
 fn compact(member: &Member) -> anyhow::Result<()> {
@@ -95,7 +92,7 @@ fn check_seed(seed: u64) -> anyhow::Result<()> {
     let live = defragment(cluster.member(0))?;
     let with_history = |bytes: u64| bytes + bytes / ROUND_DIVISOR;
     if mix.is_volume_tight {
-        let physical = metric(cluster.member(0), "kvorum_database_physical_bytes")?;
+        let physical = metric_sum(cluster.member(0).address(), "kvorum_database_physical_bytes", "")? as u64;
         // The data moves to another volume, because XFS cannot shrink.
         let tight =
             mount_volume(cluster.member(0), "tight", VOLUME_BYTES_MIN.max(4 * with_history(physical)))?;
@@ -128,18 +125,22 @@ fn check_seed(seed: u64) -> anyhow::Result<()> {
         })?;
         // Reason to sleep: this is the rate of the writers.
         thread::sleep(ROUND_TIME_MIN.saturating_sub(began.elapsed()));
-        let merges = || metric(member, "etcd_disk_defrag_inflight");
-        rounds_in_merge = if merges()? == 0 { 0 } else { rounds_in_merge + 1 };
+        let merges = metric_sum(member.address(), "etcd_disk_defrag_inflight", "")?;
+        rounds_in_merge = if merges == 0.0 { 0 } else { rounds_in_merge + 1 };
         if rounds_in_merge > ROUNDS_PER_MERGE_MAX {
-            until(TIMEOUT, || merges().ok().filter(|running| *running == 0))
+            wait_metric(member.address(), "etcd_disk_defrag_inflight", "", ..=0.0)
                 .context("a merge does not end")?;
         }
     }
 
     let member = cluster.member(0);
-    let in_use = || metric(member, "etcd_mvcc_db_total_size_in_use_in_bytes").ok();
-    let in_use = until(TIMEOUT, || in_use().filter(|bytes| *bytes <= live + live / 5))
-        .context("dead rows count as in use")?;
+    let in_use = wait_metric(
+        member.address(),
+        "etcd_mvcc_db_total_size_in_use_in_bytes",
+        "",
+        ..=(live + live / 5) as f64,
+    )
+    .context("dead rows count as in use")? as u64;
     let left = defragment(member)?;
     ensure!(in_use >= left - left / 5, "{in_use} bytes were in use, and {left} are left");
     ensure!(cluster.etcdctl(&[0], &["alarm", "list"])?.is_empty(), "an alarm is active");

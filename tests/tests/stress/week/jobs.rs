@@ -6,7 +6,7 @@ use std::fs;
 use ::tests::client::runtime;
 use ::tests::cluster::{ClusterConfig, Member};
 use ::tests::etcdctl::kvorumctl;
-use ::tests::json::metric_sum;
+use ::tests::metrics::metric_sum;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, http1};
 use anyhow::{Context as _, ensure};

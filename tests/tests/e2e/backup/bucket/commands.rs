@@ -3,6 +3,7 @@
 use std::fs;
 use std::process::{Command, Output};
 
+use ::tests::metrics::wait_metric;
 use ::tests::object_store::{ObjectStore, PREFIX, check_no_credentials};
 use ::tests::{ServerBinary, StandaloneServer, repository_root};
 use anyhow::{Context as _, ensure};
@@ -10,7 +11,7 @@ use serde_json::Value;
 
 use super::{
     failed_with, generate_key, list, open_prefix, prepare_cluster, restored_revision, succeeded,
-    wait_archived, wait_metric,
+    wait_archived,
 };
 
 /// Restores into a new directory. A failure must leave none.
@@ -87,7 +88,7 @@ fn restore_reaches_its_target_or_names_the_bad_object() -> anyhow::Result<()> {
     let mut cluster = prepare_cluster(&store, 1, &[])?;
     cluster.start_all()?;
     let member = cluster.member(0);
-    wait_metric(member, "kvorum_snapshots_saved_total", "", 1.0)?;
+    wait_metric(member.address(), "kvorum_snapshots_saved_total", "", 1.0..)?;
     for key in ["first", "second"] {
         member.client()?.put(key, "value")?;
         wait_archived(member)?;

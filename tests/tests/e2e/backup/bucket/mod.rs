@@ -11,8 +11,9 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, Member};
+use ::tests::metrics::wait_metric;
 use ::tests::object_store::{ObjectStore, PREFIX};
-use ::tests::{Cluster, ServerBinary, json, until};
+use ::tests::{Cluster, ServerBinary};
 use anyhow::{Context as _, ensure};
 use bucket::{Access, Location};
 
@@ -69,15 +70,9 @@ fn restored_revision(output: &Output) -> anyhow::Result<i64> {
     revision.with_context(|| text.clone())
 }
 
-fn wait_metric(member: &Member, name: &str, label: &str, least: f64) -> anyhow::Result<()> {
-    let reached = || json::metric_sum(member.address(), name, label).ok().filter(|value| *value >= least);
-    until(TIMEOUT, reached)
-        .map(drop)
-        .with_context(|| format!("{name} stays below {least}: {}", member.log_tail()))
-}
-
 /// Waits until the store has all that the member has applied by now, and a snapshot of its history.
 fn wait_archived(member: &Member) -> anyhow::Result<()> {
-    wait_metric(member, "kvorum_archive_index", "", member.client()?.status()?.raft_applied_index as f64)?;
-    wait_metric(member, "kvorum_snapshots_saved_total", "", 1.0)
+    let applied = member.client()?.status()?.raft_applied_index as f64;
+    wait_metric(member.address(), "kvorum_archive_index", "", applied..)?;
+    wait_metric(member.address(), "kvorum_snapshots_saved_total", "", 1.0..).map(drop)
 }

@@ -2,11 +2,12 @@
 
 use std::fs;
 
+use ::tests::metrics::{metric_sum, wait_metric};
 use ::tests::object_store::ObjectStore;
-use ::tests::{ServerBinary, StandaloneServer, json, until};
+use ::tests::{ServerBinary, StandaloneServer, until};
 use anyhow::{Context as _, ensure};
 
-use super::{TIMEOUT, generate_key, list, open_prefix, prepare_cluster, wait_archived, wait_metric};
+use super::{TIMEOUT, generate_key, list, open_prefix, prepare_cluster, wait_archived};
 
 #[test]
 #[ignore = "make test-interop: needs age and MinIO"]
@@ -18,7 +19,7 @@ fn snapshot_follows_a_deletion_and_the_start_of_encryption() -> anyhow::Result<(
     wait_archived(cluster.member(0))?;
     prefix.remove(&list(&prefix, "")?.into_iter().map(|(path, _)| path).collect::<Vec<_>>())?;
     cluster.member(0).wait_log_text(&["snapshots were deleted"])?;
-    wait_metric(cluster.member(0), "kvorum_snapshots_saved_total", "", 2.0)?;
+    wait_metric(cluster.member(0).address(), "kvorum_snapshots_saved_total", "", 2.0..)?;
 
     let recipient = generate_key(cluster.dir(), "key")?.1;
     let member = cluster.member_mut(0);
@@ -28,7 +29,7 @@ fn snapshot_follows_a_deletion_and_the_start_of_encryption() -> anyhow::Result<(
         .flags
         .extend(["--snapshot-every=24h".to_owned(), format!("--backup-recipients={recipient}")]);
     member.start()?;
-    wait_metric(member, "kvorum_snapshots_saved_total", "", 1.0)?;
+    wait_metric(member.address(), "kvorum_snapshots_saved_total", "", 1.0..)?;
     ensure!(
         list(&prefix, "snapshot-")?.iter().any(|(path, _)| path.extension().is_some_and(|end| end == "age"))
     );
@@ -51,7 +52,7 @@ fn failed_deletion_is_reported_until_it_is_repeated_with_success() -> anyhow::Re
     fs::remove_file(&first)?;
     node.restart()?;
     node.wait_log_text(&["cannot delete old backups"])?;
-    let failing = || json::metric_sum(node.address(), "kvorum_backup_failing", "snapshot").ok();
+    let failing = || metric_sum(node.address(), "kvorum_backup_failing", "snapshot").ok();
     ensure!(failing() == Some(1.0));
     fs::remove_dir(&old)?;
     fs::write(&old, "")?;

@@ -7,7 +7,7 @@ use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::Duration;
 
 use ::tests::etcdctl::kvorumctl_path;
-use ::tests::json::metric_sum;
+use ::tests::metrics::{metric_sum, wait_metric};
 use ::tests::object_store::{ObjectStore, check_no_credentials};
 use ::tests::operator_actions::wait_voters;
 use ::tests::v2::V2Client;
@@ -16,7 +16,6 @@ use anyhow::{Context as _, ensure};
 
 use super::{
     TIMEOUT, generate_key, list, open_prefix, prepare_cluster, printed, restored_revision, wait_archived,
-    wait_metric,
 };
 
 /// Writes `load/N` in v3, and then `/load/N` in v2, each until it is acknowledged. Returns the revision of each N.
@@ -51,7 +50,7 @@ fn suffer_faults(cluster: &mut Cluster, store: &mut ObjectStore, done: &AtomicUs
     };
     (0..3).try_for_each(|number| wait_archived(cluster.member(number)))?;
     store.kill();
-    wait_metric(cluster.member(0), "kvorum_backup_failing", "archive", 1.0)?;
+    wait_metric(cluster.member(0).address(), "kvorum_backup_failing", "archive", 1.0..)?;
     writes_go_on()?;
     cluster.member(0).wait_log_text(&["cannot write the archive"])?;
     let doctor =
@@ -134,7 +133,7 @@ fn check_total_loss(is_encrypted: bool) -> anyhow::Result<()> {
     };
     ensure!(nodes.iter().all(is_expected), "v2 has a gap, or a wrong value");
     // The new history prunes its own snapshots, and none of the old ones.
-    wait_metric(cluster.member(0), "kvorum_snapshots_saved_total", "", 4.0)?;
+    wait_metric(cluster.member(0).address(), "kvorum_snapshots_saved_total", "", 4.0..)?;
     let after = list(&prefix, "")?;
     ensure!(before.iter().all(|file| after.contains(file)), "the new cluster has deleted old backups");
     (0..3).try_for_each(|number| check_no_credentials(&cluster.member(number).log()))?;
@@ -173,7 +172,7 @@ fn first_start_waits_for_the_store_and_a_late_member_joins() -> anyhow::Result<(
     cluster.member(0).wait_log_text(&["waiting to bootstrap a cluster"])?;
     ensure!(!cluster.member(0).data_dir().exists());
     store.restart()?;
-    wait_metric(cluster.member(0), "kvorum_snapshots_saved_total", "", 1.0)?;
+    wait_metric(cluster.member(0).address(), "kvorum_snapshots_saved_total", "", 1.0..)?;
     cluster.member_mut(2).start()?;
     cluster.mark_passed()
 }
@@ -184,7 +183,7 @@ fn empty_member_that_starts_first_waits_and_rejoins_without_a_failed_backup() ->
     let store = ObjectStore::start()?;
     let mut cluster = prepare_cluster(&store, 3, &["--auto-rejoin", "--peer-network-trusted"])?;
     cluster.start_all()?;
-    wait_metric(cluster.member(1), "kvorum_snapshots_saved_total", "", 1.0)?;
+    wait_metric(cluster.member(1).address(), "kvorum_snapshots_saved_total", "", 1.0..)?;
     cluster.member(1).client()?.put("last", "kept")?;
     (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
     cluster.member(0).wipe()?;
@@ -194,7 +193,7 @@ fn empty_member_that_starts_first_waits_and_rejoins_without_a_failed_backup() ->
     wait_voters(&cluster, 3)?;
     let member = cluster.member(0);
     ensure!(member.client()?.get("last")?.as_deref() == Some("kept"));
-    wait_metric(member, "kvorum_snapshots_saved_total", "", 1.0)?;
+    wait_metric(member.address(), "kvorum_snapshots_saved_total", "", 1.0..)?;
     member.client()?.put("after", "the snapshot")?;
     wait_archived(member)?;
     for name in ["kvorum_snapshots_failed_total", "kvorum_archive_gaps_total"] {

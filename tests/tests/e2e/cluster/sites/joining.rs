@@ -1,7 +1,7 @@
 //! Members get their sites, and a second site joins without votes.
 
 use ::tests::cluster::sites::{self, AUTO_REJOIN, EAST, SiteList, WEST};
-use ::tests::json::metric_sum;
+use ::tests::metrics::wait_metric;
 use ::tests::operator_actions::etcdctl_with_retry;
 use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
@@ -161,8 +161,7 @@ fn three_voters_in_three_sites_keep_their_votes() -> anyhow::Result<()> {
     cluster.start_all()?;
     // The metrics show the survey from which the leader has decided.
     let leader = cluster.wait_leader()?;
-    let voters = || metric_sum(cluster.member(leader).address(), "kvorum_site_voters", "").ok();
-    until(TIMEOUT, || voters().filter(|sum| *sum as usize == 3))
+    wait_metric(cluster.member(leader).address(), "kvorum_site_voters", "", 3.0..=3.0)
         .context("the leader does not see the sites")?;
     sites::wait_healthy(&cluster, &[0, 1, 2])?;
     let refused = sites::promote_command(&cluster, leader, "a", &[])?.output()?;

@@ -3,7 +3,7 @@
 use ::tests::cluster::sites::{self, EAST, WEST};
 use ::tests::cluster::{LinkState, Member};
 use ::tests::etcdctl::kvorumctl_command;
-use ::tests::json::metric_sum;
+use ::tests::metrics::metric_sum;
 use ::tests::until;
 use anyhow::{Context as _, ensure};
 

@@ -5,7 +5,7 @@ use std::fs;
 use ::tests::cluster::{ClusterConfig, Member};
 use ::tests::etcdctl::kvorumctl;
 use ::tests::http1::{Reply, encode_request, send_on_new_connection};
-use ::tests::json::metric_sum;
+use ::tests::metrics::wait_metric;
 use ::tests::operator_actions::{add_member, register_member};
 use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
@@ -24,10 +24,8 @@ fn expect_condition(member: &Member, state: &str, reason: &str, next_step: &str)
     let has_all = |text: &str| [state, reason, next_step].iter().all(|part| text.contains(part));
     expect_log(member, &[state, reason, next_step])?;
     let labels = format!(r#"state="{state}",next_step="{next_step}""#);
-    until(TIMEOUT, || {
-        metric_sum(member.address(), "kvorum_member_state", &labels).ok().filter(|sum| *sum > 0.0)
-    })
-    .context("the metric lacks the state")?;
+    wait_metric(member.address(), "kvorum_member_state", &labels, 1.0..)
+        .context("the metric lacks the state")?;
     for path in ["/health", "/ui/"] {
         let reply = get(member, path)?;
         ensure!(reply.status == 503 && has_all(&reply.body_text()), "{path}: {}", reply.body_text());

@@ -2,7 +2,8 @@
 
 use ::tests::etcdctl::{create_users, kvorumctl};
 use ::tests::http2::Connection;
-use ::tests::{queue_metrics, until};
+use ::tests::metrics::queues;
+use ::tests::until;
 use anyhow::{Context as _, ensure};
 use proto::etcdserverpb::AuthenticateRequest;
 use proto::etcdserverpb::auth_client::AuthClient;
@@ -29,7 +30,7 @@ fn stalled_client_does_not_delay_another_and_is_logged() -> anyhow::Result<()> {
     ensure!(used_capacity_ratio(&server)? <= 0.75);
     check_list_served(&server, &server.connect(3)?)?;
     wait_for_queue_warning(&server, "127.0.0.2")?;
-    ensure!(queue_metrics::queue_metric(server.address, "oldest_seconds", LARGE)? > 0.0);
+    ensure!(queues::queue_metric(server.address, "oldest_seconds", LARGE)? > 0.0);
     read_and_check_lists(stalled)?;
     server.mark_passed()
 }
@@ -39,7 +40,7 @@ fn metrics_listener_shows_client_queues() -> anyhow::Result<()> {
     let monitor = std::net::SocketAddr::from(([127, 0, 0, 1], ::tests::free_port()?));
     let server = MemberFixture::start_with_flags(&[&format!("--listen-metrics-urls=http://{monitor}")])?;
     let stalled = server.send_unread_lists(&[&server.connect(2)?])?;
-    ensure!(queue_metrics::queue_length(monitor, LARGE)? > 0);
+    ensure!(queues::queue_length(monitor, LARGE)? > 0);
     read_and_check_lists(stalled)?;
     server.mark_passed()
 }
@@ -75,8 +76,8 @@ fn check_list_served(server: &MemberFixture, connection: &Connection) -> anyhow:
 }
 
 fn used_capacity_ratio(server: &MemberFixture) -> anyhow::Result<f64> {
-    Ok(queue_metrics::queue_metric(server.address, "used", LARGE)?
-        / queue_metrics::queue_metric(server.address, "capacity", LARGE)?)
+    Ok(queues::queue_metric(server.address, "used", LARGE)?
+        / queues::queue_metric(server.address, "capacity", LARGE)?)
 }
 
 /// Waits for the warning about the queue of lists. It must name the client, which no metric may do.

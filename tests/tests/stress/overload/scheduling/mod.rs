@@ -14,7 +14,8 @@ use std::time::Duration;
 use ::tests::client::runtime;
 use ::tests::cluster::{Cluster, ClusterConfig};
 use ::tests::http2::{Connection, PendingCall};
-use ::tests::{Client, ServerBinary, queue_metrics, until};
+use ::tests::metrics::queues;
+use ::tests::{Client, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 use prost::Message;
 use proto::etcdserverpb::request_op::Request as Op;
@@ -97,17 +98,17 @@ impl MemberFixture {
     /// Waits until some of these unary calls wait in `queue`, and all others are answered.
     fn wait_queued_or_answered(&self, queue: &str, calls: &[PendingCall]) -> anyhow::Result<usize> {
         let unanswered = || calls.iter().filter(|call| !call.is_answered()).count();
-        queue_metrics::wait_queue_length(self.address, queue, |length| length > 0 && length == unanswered())
+        queues::wait_queue_length(self.address, queue, |length| length > 0 && length == unanswered())
             .with_context(|| format!("{} of {} calls are not answered", unanswered(), calls.len()))
     }
 
     fn ensure_queue_not_empty(&self, queue: &str) -> anyhow::Result<()> {
-        ensure!(queue_metrics::queue_length(self.address, queue)? > 0, "nothing waits in {queue} any more");
+        ensure!(queues::queue_length(self.address, queue)? > 0, "nothing waits in {queue} any more");
         Ok(())
     }
 
     fn mark_passed(self) -> anyhow::Result<()> {
-        queue_metrics::wait_idle(self.address)?;
+        queues::wait_idle(self.address)?;
         self.cluster.mark_passed()
     }
 }

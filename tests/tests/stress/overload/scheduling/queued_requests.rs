@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use ::tests::http1::{self, LineStream};
 use ::tests::http2::Connection;
-use ::tests::json::{self, base64};
-use ::tests::queue_metrics;
+use ::tests::json::base64;
+use ::tests::metrics::{metric_sum, queues};
 use anyhow::{Context as _, bail, ensure};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::request_op::Request as Op;
@@ -30,8 +30,8 @@ const STREAMS: usize = 300;
 fn grpc_lists_wait_and_are_all_served() -> anyhow::Result<()> {
     let server = MemberFixture::start()?;
     let (_, calls) = server.stall_connections(|number| server.connect(2 + number))?;
-    let waiting = queue_metrics::queue_length(server.address, LARGE)?;
-    let metric = |name| queue_metrics::queue_metric(server.address, name, LARGE);
+    let waiting = queues::queue_length(server.address, LARGE)?;
+    let metric = |name| queues::queue_metric(server.address, name, LARGE);
     ensure!(metric("used")? <= metric("capacity")?);
     read_and_check_lists(calls)?;
     ensure!(metric("wait_seconds_count")? >= waiting as f64 && metric("wait_seconds_sum")? > 0.0);
@@ -82,7 +82,7 @@ fn check_http1_lists_served(server: &MemberFixture, request: &[u8]) -> anyhow::R
     let lists = (0..LIST_COUNT)
         .map(|_| LineStream::open(server.address, request, TIMEOUT))
         .collect::<Result<Vec<_>, _>>()?;
-    queue_metrics::wait_queue_length(server.address, LARGE, |length| length > 0)?;
+    queues::wait_queue_length(server.address, LARGE, |length| length > 0)?;
     let read = |call: LineStream| {
         let reply = call.into_reply()?;
         ensure!(reply.status == 200, "{}", reply.body_text());
@@ -104,7 +104,7 @@ pub(super) fn json_list_request(headers: &[(String, String)]) -> Vec<u8> {
 fn waiting_read_ends_at_its_deadline() -> anyhow::Result<()> {
     let server = MemberFixture::start()?;
     let (connections, stalled) = server.stall_connections(|_| server.connect(1))?;
-    let waiting = queue_metrics::queue_length(server.address, LARGE)?;
+    let waiting = queues::queue_length(server.address, LARGE)?;
 
     let mut request = tonic::Request::new(list_request());
     request.set_timeout(Duration::from_millis(500));
@@ -115,7 +115,7 @@ fn waiting_read_ends_at_its_deadline() -> anyhow::Result<()> {
     let reply = http1::send_on_new_connection(server.address, &request, TIMEOUT)?;
     ensure!(serde_json::from_slice::<Value>(&reply.body)?["code"] == 4, "{}", reply.status_line);
 
-    queue_metrics::wait_queue_length(server.address, LARGE, |length| length == waiting)?;
+    queues::wait_queue_length(server.address, LARGE, |length| length == waiting)?;
     read_and_check_lists(stalled)?;
     server.mark_passed()
 }
@@ -124,9 +124,8 @@ fn waiting_read_ends_at_its_deadline() -> anyhow::Result<()> {
 fn waiting_read_ends_when_client_disconnects() -> anyhow::Result<()> {
     let server = MemberFixture::start()?;
     let (connections, stalled) = server.stall_connections(|_| server.connect(1))?;
-    let waiting = queue_metrics::queue_length(server.address, LARGE)?;
-    let wait_for =
-        |more| queue_metrics::wait_queue_length(server.address, LARGE, |length| length == waiting + more);
+    let waiting = queues::queue_length(server.address, LARGE)?;
+    let wait_for = |more| queues::wait_queue_length(server.address, LARGE, |length| length == waiting + more);
 
     let cancelled = start_calls(&connections[0], "Range", &list_request(), 1);
     let over_http1 = LineStream::open(server.address, &json_list_request(&[]), TIMEOUT)?;
@@ -151,7 +150,7 @@ fn waiting_read_ends_when_client_disconnects() -> anyhow::Result<()> {
 fn range_streams_of_one_connection_all_end_with_their_data() -> anyhow::Result<()> {
     let server = MemberFixture::start()?;
     let calls = start_calls(&server.connect(1)?, "RangeStream", &two_value_range_request(), STREAMS);
-    queue_metrics::wait_queue_length(server.address, LARGE, |length| length > 0)?;
+    queues::wait_queue_length(server.address, LARGE, |length| length > 0)?;
     read_successful_responses(calls, check_stream_has_two_values)?;
     server.mark_passed()
 }
@@ -172,17 +171,15 @@ fn range_streams_of_one_connection_can_be_read_one_after_the_other() -> anyhow::
             let get = connection.start_kv_call("Range", &super::get_request("absent"));
             timeout(TIMEOUT, get.read::<proto::etcdserverpb::RangeResponse>()).await??;
         }
-        spawn_blocking(move || {
-            queue_metrics::wait_queue_length(address, LARGE, |length| length > STREAMS / 2)
-        })
-        .await??;
+        spawn_blocking(move || queues::wait_queue_length(address, LARGE, |length| length > STREAMS / 2))
+            .await??;
         for (number, call) in calls.into_iter().enumerate() {
             let parts = timeout(TIMEOUT, call.read()).await?.with_context(|| format!("stream {number}"))?;
             check_stream_has_two_values(parts)?;
         }
         anyhow::Ok(())
     })?;
-    let closed = json::metric_sum(server.address, "kvorum_gateway_limits_total", "")?;
+    let closed = metric_sum(server.address, "kvorum_gateway_limits_total", "")?;
     ensure!(closed == 0.0, "a limit was reached {closed} times");
     server.mark_passed()
 }

@@ -1,7 +1,7 @@
 //! Small requests do not wait behind large ones, even on the same connection. No write fails for lack of memory.
 
 use ::tests::http2::Connection;
-use ::tests::queue_metrics;
+use ::tests::metrics::queues;
 use anyhow::{Context as _, bail, ensure};
 use proto::etcdserverpb::compare::{CompareTarget, TargetUnion};
 use proto::etcdserverpb::kv_client::KvClient;
@@ -128,7 +128,7 @@ fn check_old_and_new_clients_served(
     queue: &str,
     mut earlier: WatchAndLeaseClient,
 ) -> anyhow::Result<()> {
-    queue_metrics::wait_queue_length(server.address, queue, |length| length > 0)?;
+    queues::wait_queue_length(server.address, queue, |length| length > 0)?;
     earlier.check_served()?;
     WatchAndLeaseClient::start(&earlier.connection)?.check_served()?;
     server.ensure_queue_not_empty(queue)
@@ -164,7 +164,7 @@ fn small_requests_overtake_queued_uploads_on_same_connection() -> anyhow::Result
     let quiet = WatchAndLeaseClient::start(&connection)?;
     let uploads = start_uploads(&connection, UPLOADS);
     // A connection may upload 32 MiB at once.
-    queue_metrics::wait_queue_length(server.address, "uploads", |length| length >= UPLOADS - 32)?;
+    queues::wait_queue_length(server.address, "uploads", |length| length >= UPLOADS - 32)?;
     check_old_and_new_clients_served(&server, "uploads", quiet)?;
     read_successful_responses(uploads, |_: Vec<PutResponse>| Ok(()))?;
     let written = block_on_with_timeout(async {

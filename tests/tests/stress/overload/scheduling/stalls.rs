@@ -4,7 +4,8 @@ use std::time::{Duration, Instant};
 
 use ::tests::client::runtime;
 use ::tests::http1::LineStream;
-use ::tests::{json, queue_metrics, until};
+use ::tests::metrics::{metric_sum, queues};
+use ::tests::until;
 use anyhow::{Context as _, ensure};
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::etcdserverpb::{PutResponse, RangeResponse};
@@ -58,7 +59,7 @@ fn stalled_http1_response_is_evicted_if_others_wait() -> anyhow::Result<()> {
     let began = Instant::now();
     let open = |_| LineStream::open(server.address, &json_list_request(&[]), TIMEOUT);
     let mut stalled = (0..LIST_COUNT).map(open).collect::<Result<Vec<_>, _>>()?;
-    queue_metrics::wait_queue_length(server.address, LARGE, |length| length > 0)?;
+    queues::wait_queue_length(server.address, LARGE, |length| length > 0)?;
     until(TIMEOUT, || (evicted_count(&server).ok()? > 0).then_some(())).context("no response is ended")?;
     ensure!(began.elapsed() > STALL_MIN, "a response was ended after {:?}", began.elapsed());
     let replies = std::thread::scope(|scope| {
@@ -80,7 +81,7 @@ fn stalled_upload_is_evicted_but_connection_survives() -> anyhow::Result<()> {
     let mut quiet = WatchAndLeaseClient::start(&connection)?;
     let began = Instant::now();
     let stalled = start_uploads(&connection, 40);
-    queue_metrics::wait_queue_length(server.address, "uploads", |length| length > 0)?;
+    queues::wait_queue_length(server.address, "uploads", |length| length > 0)?;
     until(TIMEOUT, || (evicted_count(&server).ok()? > 0).then_some(())).context("no upload is ended")?;
     ensure!(began.elapsed() > STALL_MIN, "an upload was ended after {:?}", began.elapsed());
     let results = read_responses(stalled, |_: Vec<PutResponse>| Ok(()))?;
@@ -99,5 +100,5 @@ fn stalled_upload_is_evicted_but_connection_survives() -> anyhow::Result<()> {
 }
 
 fn evicted_count(server: &MemberFixture) -> anyhow::Result<usize> {
-    Ok(json::metric_sum(server.address, "kvorum_gateway_limits_total", "\"gave-way\"")? as usize)
+    Ok(metric_sum(server.address, "kvorum_gateway_limits_total", "\"gave-way\"")? as usize)
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
 use ::tests::cluster::sites;
-use ::tests::json::metric_sum;
+use ::tests::metrics::metric_sum;
 use ::tests::{Cluster, free_port};
 use anyhow::{Context as _, ensure};
 

@@ -11,6 +11,7 @@ use ::tests::cluster::{
     ClusterConfig, LagInjector, LagKind, LinkState, Proxy, ProxyKind, program_under_test,
 };
 use ::tests::json::{self, base64};
+use ::tests::metrics::metric_sum;
 use ::tests::{Cluster, http1, until};
 use anyhow::{Context as _, ensure};
 use rand::RngExt as _;
@@ -205,7 +206,7 @@ impl PartialFailure {
             }
             Self::SlowLookupsAndBlockedLogs => {
                 let lost = |member: &SocketAddr| {
-                    json::metric_sum(*member, "etcd_network_disconnected_peers_total", "").ok()
+                    metric_sum(*member, "etcd_network_disconnected_peers_total", "").ok()
                 };
                 Some(run.members.iter().filter_map(lost).sum())
             }

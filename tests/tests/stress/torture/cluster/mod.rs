@@ -38,7 +38,8 @@ use std::sync::atomic::AtomicU64;
 use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, Proxy, ProxyKind, is_etcd, program_under_test};
-use ::tests::{Cluster, queue_metrics, until};
+use ::tests::metrics::queues;
+use ::tests::{Cluster, until};
 use anyhow::{Context, ensure};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
@@ -256,7 +257,7 @@ impl TortureRun {
         );
         if !is_etcd(&self.cluster.settings().program) {
             (0..self.cluster.len())
-                .try_for_each(|number| queue_metrics::wait_idle(self.cluster.member(number).address()))?;
+                .try_for_each(|number| queues::wait_idle(self.cluster.member(number).address()))?;
         }
         drop(self.proxy);
         self.cluster.mark_passed()?;

@@ -8,8 +8,9 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ::tests::cluster::{LinkState, ProxyKind};
+use ::tests::metrics::metric_sum;
 use ::tests::v2::V2Client;
-use ::tests::{Client, json, until};
+use ::tests::{Client, until};
 use anyhow::{Context as _, ensure};
 use rand::seq::IndexedRandom as _;
 
@@ -129,7 +130,7 @@ fn member_used_by_proxy(torture: &mut TortureRun) -> anyhow::Result<usize> {
                 member.client()?.member_id()? == torture.route.client(0, TIMEOUT)?.member_id()?,
             );
         }
-        Ok(json::metric_sum(member.address(), "etcd_debugging_mvcc_watcher_total", "")? > 0.0)
+        Ok(metric_sum(member.address(), "etcd_debugging_mvcc_watcher_total", "")? > 0.0)
     };
     let choose = || {
         let in_use: Vec<usize> = (0..3).filter(|number| is_in_use(number).unwrap_or_default()).collect();

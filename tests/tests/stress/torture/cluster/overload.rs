@@ -6,7 +6,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ::tests::cluster::{ClusterConfig, program_under_test};
-use ::tests::{Cluster, json, queue_metrics, until};
+use ::tests::metrics::queues;
+use ::tests::{Cluster, json, until};
 use anyhow::{Context as _, ensure};
 use rand::RngExt as _;
 use serde_json::json;
@@ -69,7 +70,7 @@ fn run_round(torture: &mut TortureRun, leader: usize) -> anyhow::Result<()> {
     let waited = || -> anyhow::Result<Vec<f64>> {
         run.members
             .iter()
-            .map(|member| queue_metrics::queue_metric(*member, "wait_seconds_count", "large-responses"))
+            .map(|member| queues::queue_metric(*member, "wait_seconds_count", "large-responses"))
             .collect()
     };
     let (waited_before, goal) = (waited()?, torture.history.acknowledged_count() + OPERATIONS);

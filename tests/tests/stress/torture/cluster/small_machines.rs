@@ -11,7 +11,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
-use ::tests::{Cluster, ServerBinary, client, json, operator_actions, until};
+use ::tests::metrics::wait_metric;
+use ::tests::{Cluster, ServerBinary, client, json, operator_actions};
 use anyhow::{Context as _, ensure};
 use bytes::Bytes;
 use proto::etcdserverpb::PutRequest;
@@ -170,7 +171,9 @@ fn save_snapshots(torture: &mut TortureRun, since: SystemTime) -> anyhow::Result
     let bytes = fs::metadata(&file)?.len() as usize;
     ensure!(bytes >= FILL_KEYS * FILL_VALUE_BYTES, "the snapshot has only {bytes} bytes");
     let seconds = since.duration_since(UNIX_EPOCH)?.as_secs_f64();
-    wait_metric_at_all_members(cluster, "kvorum_snapshot_last_timestamp_seconds", seconds)?;
+    for address in (0..cluster.len()).map(|number| cluster.member(number).address()) {
+        wait_metric(address, "kvorum_snapshot_last_timestamp_seconds", "", seconds..)?;
+    }
     Ok(writeln!(torture.report, "  {} has saved a snapshot of {} MiB", member.name, bytes >> 20)?)
 }
 
@@ -180,22 +183,16 @@ fn check_backups_restore(torture: &mut TortureRun) -> anyhow::Result<()> {
     kvorumctl(&["snapshot", "restore", "--dry-run", &saved_snapshot(cluster).to_string_lossy()])?;
     let client = cluster.member(0).client()?;
     let revision = fetch_current_revision(&client)?;
-    wait_metric_at_all_members(cluster, "kvorum_archive_index", client.status()?.raft_applied_index as f64)?;
+    let applied = client.status()?.raft_applied_index as f64;
+    for number in 0..cluster.len() {
+        wait_metric(cluster.member(number).address(), "kvorum_archive_index", "", applied..)?;
+    }
     let archive = format!("--archive-dir={}", archive_dir(cluster).display());
     let output = kvorumctl(&["snapshot", "restore", "--dry-run", &archive])?;
     let reached = output.split_once("reached revision ").and_then(|(_, rest)| rest.split(' ').next());
     let reached = reached.and_then(|number| number.parse::<i64>().ok());
     ensure!(reached >= Some(revision), "the backups do not reach revision {revision}: {output}");
     Ok(write!(torture.report, "  {output}")?)
-}
-
-fn wait_metric_at_all_members(cluster: &Cluster, name: &str, min: f64) -> anyhow::Result<()> {
-    for number in 0..cluster.len() {
-        let member = cluster.member(number);
-        until(ROUND_TIMEOUT, || json::metric_sum(member.address(), name, "").ok().filter(|now| *now >= min))
-            .with_context(|| format!("{name} of {} stays below {min}", member.name))?;
-    }
-    Ok(())
 }
 
 /// Also adds each member's memory to the report.

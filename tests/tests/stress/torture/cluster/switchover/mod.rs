@@ -13,7 +13,8 @@ use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::cluster::sites::{self, EAST, WEST};
-use ::tests::{Cluster, ServerBinary, queue_metrics, until};
+use ::tests::metrics::queues;
+use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 use rand::RngExt as _;
 
@@ -154,7 +155,7 @@ fn run_under_load(
     eprint!("{}", torture.report);
     checked?;
     torture.watchers.map_or(Ok(()), Watchers::finish)?;
-    run.members.iter().try_for_each(|member| queue_metrics::wait_idle(*member))?;
+    run.members.iter().try_for_each(|member| queues::wait_idle(*member))?;
     torture.cluster.mark_passed()
 }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 
 use anyhow::Context as _;
 
+use super::{fetch_page, metric_sum};
 use crate::wait::{TIMEOUT, until};
-use crate::{http1, json};
 
 /// The values of the label `queue`.
 pub const ALL: [&str; 10] = [
@@ -25,7 +25,7 @@ pub const ALL: [&str; 10] = [
 
 /// `kvorum_queue_<name>` of one queue. Fails if there is no such series.
 pub fn queue_metric(member: SocketAddr, name: &str, queue: &str) -> anyhow::Result<f64> {
-    json::metric_sum(member, &format!("kvorum_queue_{name}"), &format!("queue=\"{queue}\""))
+    metric_sum(member, &format!("kvorum_queue_{name}"), &format!("queue=\"{queue}\""))
 }
 
 /// The number of requests that wait in a queue.
@@ -55,9 +55,7 @@ pub fn wait_idle(member: SocketAddr) -> anyhow::Result<()> {
 }
 
 fn non_idle_metrics(member: SocketAddr) -> anyhow::Result<BTreeMap<String, String>> {
-    let text =
-        http1::send_on_new_connection(member, &http1::encode_request("GET", "/metrics", &[], None), TIMEOUT)?
-            .body_text();
+    let text = fetch_page(member, "/metrics")?;
     let name = |metric: &str, queue: &str| format!("kvorum_queue_{metric}{{queue=\"{queue}\"}}");
     let expected = ALL.iter().flat_map(|queue| [name("used", queue), name("length", queue)]);
     let mut series: BTreeMap<String, String> =
