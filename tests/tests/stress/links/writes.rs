@@ -66,7 +66,7 @@ impl<'a> Writes<'a> {
     pub(super) fn is_applied(&self, member: usize, api: Api, key: &str) -> bool {
         let range = json!({"key": base64(key), "serializable": true, "count_only": true});
         match api {
-            Api::V2 => self.network.v2(member, "GET", key, &[]).is_ok(),
+            Api::V2 => self.network.v2(member, "GET", &format!("{key}?quorum=false"), &[]).is_ok(),
             Api::V3 => self.network.v3(member, "kv/range", &range).is_ok_and(|found| found["count"] == "1"),
         }
     }
@@ -76,7 +76,7 @@ impl<'a> Writes<'a> {
         for member in ALL {
             let range = json!({"key": base64("/"), "range_end": base64("0"), "serializable": true});
             let v3 = self.network.v3(member, "kv/range", &range)?;
-            let v2 = self.network.v2(member, "GET", "/", &[])?.nodes();
+            let v2 = self.network.v2(member, "GET", "/?quorum=false", &[])?.nodes();
             for ((api, key), value) in &*self.acknowledged.lock() {
                 let is_there = if *api == Api::V2 {
                     v2.iter().any(|node| (&node.0, &node.1) == (key, value))

@@ -175,7 +175,7 @@ fn compact_and_defragment(session: &mut FailoverClient) -> anyhow::Result<()> {
 /// and v3 revision so far.
 fn probe_member(session: &mut FailoverClient, newest: &mut [u64; 2]) -> anyhow::Result<u64> {
     let mut checked = 0;
-    let index = session.send("GET", "/v2/keys/none", V2_ROOT, "");
+    let index = session.send("GET", "/v2/keys/none?quorum=false", V2_ROOT, "");
     let index = index.and_then(|reply| reply.header("x-etcd-index")?.parse().ok());
     for (method, path, body) in [
         ("PUT", "/v2/keys/guarded", "value=anybody"),
