@@ -9,8 +9,6 @@
 mod calls;
 mod choice;
 pub mod decision;
-#[doc(hidden)]
-mod deprecated;
 mod discovery;
 mod discovery_proxy;
 mod error;
@@ -35,8 +33,6 @@ use members::{InitialCluster, MemberUrl};
 use types::{ClusterId, MemberId, MemberRecord};
 
 pub use calls::{CALL_INTERVAL, LOCAL_CALL_WAIT, calling_cluster, sole_member_wait};
-#[doc(hidden)]
-pub use deprecated::*;
 pub use discovery::DiscoveryError;
 pub use discovery_proxy::discovered_members;
 pub use error::BootstrapError;

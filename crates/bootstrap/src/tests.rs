@@ -5,15 +5,16 @@
 mod fake_dns;
 
 use std::net::{Ipv4Addr, SocketAddr};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use hyper::body::Bytes;
 use hyper::service::service_fn;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
-use tokio::net::TcpListener;
+use tokio::net::{TcpListener, TcpSocket};
 
 use super::*;
+use crate::decision::{Answer, BackupState, Decision, DirectoryState, Reply, StartFlags, decide};
 
 /// Returns a status and a body for a method and a path without query.
 type FakeHttpHandler = Arc<dyn Fn(&Method, &str) -> (u16, String) + Send + Sync>;
@@ -38,20 +39,71 @@ async fn start_fake_server(answers: FakeHttpHandler) -> SocketAddr {
     address
 }
 
-/// Starts a fake member that reports the member list `members`.
-async fn fake_member(members: &str) -> SocketAddr {
-    let members = members.to_owned();
-    start_fake_server(Arc::new(move |_, path| match path {
-        "/members" => (200, members.clone()),
-        _ => (404, String::new()),
-    }))
-    .await
+/// Starts a fake member `a`, whose status may depend on its URL. Returns that URL.
+async fn fake_member(status: impl FnOnce(&str) -> MemberStatus) -> String {
+    let body = Arc::new(OnceLock::<String>::new());
+    let served = Arc::clone(&body);
+    let address = start_fake_server(Arc::new(move |_, _| (200, served.get().expect("set").clone()))).await;
+    let url = format!("http://{address}");
+    let status = MemberStatus { name: Some("a".to_owned()), ..status(&url) };
+    body.set(serde_json::to_string(&status).expect("it is JSON")).expect("once");
+    url
 }
 
-/// A single attempt.
-async fn try_join_from_list(params: &BootstrapParams, list: &str) -> Result<BootstrapConfig, BootstrapError> {
-    let planned = new_cluster_config(params, &InitialCluster::parse(list)?, &params.token)?;
-    deprecated::guards::try_join(params, &planned).await
+/// The status of a member of the cluster `cafe` that knows a leader.
+fn serving(members: Vec<MemberRecord>) -> MemberStatus {
+    let leader_urls = vec!["http://leader:1".to_owned()];
+    MemberStatus {
+        phase: Phase::Running,
+        cluster: ClusterId(0xcafe),
+        members,
+        leader_urls,
+        ..MemberStatus::default()
+    }
+}
+
+/// A member with an empty name has never started.
+fn record(id: u64, name: &str, url: &str) -> MemberRecord {
+    let client_urls = (!name.is_empty()).then(|| format!("http://{name}:1")).into_iter().collect();
+    MemberRecord {
+        id: MemberId(id),
+        name: name.to_owned(),
+        peer_urls: vec![url.to_owned()],
+        client_urls,
+        learner: false,
+    }
+}
+
+/// A URL that refuses connections for as long as the socket exists.
+fn closed_port() -> (TcpSocket, String) {
+    let socket = TcpSocket::new_v4().expect("a socket");
+    socket.bind((Ipv4Addr::LOCALHOST, 0).into()).expect("a port");
+    let url = format!("http://{}", socket.local_addr().expect("bound"));
+    (socket, url)
+}
+
+/// The decision of a starting member, once each other member has been asked.
+async fn decide_start(params: &BootstrapParams, directory: DirectoryState) -> Decision {
+    let mut flags = StartFlags::new(params, find_initial_members(params, None).await.expect("valid flags"));
+    let answers = StatusPoller::ask_once(None, flags.other_urls().collect()).await;
+    flags.resolve_aliases(&answers).await;
+    decide(&flags, &directory, &answers, &BackupState::None)
+}
+
+fn describe(decision: Decision) -> String {
+    match decision {
+        Decision::Join(joined) => {
+            format!("joins cluster {} member {} of {}", joined.cluster, joined.member, joined.members.len())
+        }
+        Decision::Wait(reason) => format!("waits: {reason}"),
+        Decision::Refuse(reason) => reason.to_string(),
+        other => format!("{other:?}"),
+    }
+}
+
+/// The flags of the member `b`, with this `--initial-cluster`.
+fn listing(list: String) -> BootstrapParams {
+    bootstrap_params(OWN_URL, InitialClusterSource::List(list))
 }
 
 fn bootstrap_params(urls: &str, source: InitialClusterSource) -> BootstrapParams {
@@ -72,79 +124,52 @@ fn error_text<T: std::fmt::Debug>(result: Result<T, BootstrapError>) -> String {
 
 const OWN_URL: &str = "http://127.0.0.1:2";
 
-/// Member `b` at `OWN_URL` joins with `list`. `A` stands for the URL of a fake member that reports `members`.
-async fn assert_join_result(list: &str, members: &'static str, expect: &str) {
-    let own = Arc::new(std::sync::OnceLock::<String>::new());
-    let told = Arc::clone(&own);
-    let address = start_fake_server(Arc::new(move |_, _| {
-        (200, members.replace('A', told.get().map_or("", String::as_str)))
-    }))
-    .await;
-    own.set(format!("http://{address}")).expect("once");
-    let list = list.replace('A', &format!("http://{address}"));
+/// The member `b` joins a cluster that has the member `a`, and `others`.
+async fn join_beside(others: &[MemberRecord]) -> String {
+    let url = fake_member(|url| serving([&[record(10, "a", url)], others].concat())).await;
     // As in etcd, only the list counts, and not the advertised URLs.
-    let plan = BootstrapParams {
-        joins: true,
-        ..bootstrap_params("http://127.0.0.1:99", InitialClusterSource::List(list.clone()))
-    };
-    let said = try_join_from_list(&plan, &list).await.map_or_else(
-        |error| error.to_string(),
-        |beginning| {
-            format!(
-                "cluster {} member {} of {}",
-                beginning.cluster,
-                beginning.member,
-                beginning.members.len()
-            )
-        },
-    );
-    assert!(said.contains(expect), "{list}: {said}");
+    let list = InitialClusterSource::List(format!("a={url},b={OWN_URL}"));
+    let params = BootstrapParams { joins: true, ..bootstrap_params("http://127.0.0.1:99", list) };
+    describe(decide_start(&params, DirectoryState::Empty).await)
 }
 
 #[tokio::test]
 async fn joining_member_must_be_added_and_unstarted() {
-    let two = r#"[{"id":10,"peerURLs":["A"],"name":"a","clientURLs":["http://a:1"]},
-        {"id":11,"peerURLs":["http://127.0.0.1:2"],"name":"","clientURLs":[]}]"#;
-    let one = r#"[{"id":10,"peerURLs":["A"],"name":"a","clientURLs":["http://a:1"]}]"#;
-    let other = r#"[{"id":10,"peerURLs":["A"],"name":"a","clientURLs":["http://a:1"]},
-        {"id":11,"peerURLs":["http://127.0.0.1:3"],"name":"","clientURLs":[]}]"#;
-    let started = r#"[{"id":10,"peerURLs":["A"],"name":"a","clientURLs":["http://a:1"]},
-        {"id":11,"peerURLs":["http://127.0.0.1:2"],"name":"b","clientURLs":["http://b:1"]}]"#;
-    let list = "a=A,b=http://127.0.0.1:2";
-    assert_join_result(list, started, "member b has already been bootstrapped; ").await;
-    assert_join_result(list, two, "cluster cafe member b of 2").await;
-    assert_join_result(list, one, "error validating peerURLs cafe: a \"a\" [http://127.0.0.1:").await;
-    assert_join_result(
-        list,
-        one,
-        ": member count is unequal; --initial-cluster names 2 members and the cluster has 1",
-    )
-    .await;
-    assert_join_result(list, one, "run `etcdctl member add b --peer-urls=http://127.0.0.1:2` before").await;
-    assert_join_result(
-        list,
-        other,
-        "PeerURLs: no match found for existing member (b, [http://127.0.0.1:3]); the cluster does not know this member",
-    )
-    .await;
-    assert_join_result(list, "[]", "member count is unequal").await;
+    for (others, expect) in [
+        (vec![record(11, "b", OWN_URL)], "member b has already been bootstrapped; "),
+        (vec![record(11, "", OWN_URL)], "joins cluster cafe member b of 2"),
+        (vec![], "error validating peerURLs cafe: a \"a\" [http://127.0.0.1:"),
+        (vec![], ": member count is unequal; --initial-cluster names 2 members and the cluster has 1"),
+        (vec![], "run `etcdctl member add b --peer-urls=http://127.0.0.1:2` before"),
+        (
+            vec![record(11, "", "http://127.0.0.1:3")],
+            "PeerURLs: no match found for existing member (b, [http://127.0.0.1:3]); the cluster does not know this member",
+        ),
+    ] {
+        let said = join_beside(&others).await;
+        assert!(said.contains(expect), "{said}");
+    }
+    let url = fake_member(|_| serving(Vec::new())).await;
+    let params = BootstrapParams { joins: true, ..listing(format!("a={url},b={OWN_URL}")) };
+    let said = describe(decide_start(&params, DirectoryState::Empty).await);
+    assert!(said.contains("member count is unequal"), "{said}");
 }
 
 #[tokio::test]
 async fn failed_join_reports_the_error_of_each_url() {
-    let alone = BootstrapParams { joins: true, ..bootstrap_params(OWN_URL, InitialClusterSource::Alone) };
+    let join = async |list| {
+        describe(decide_start(&BootstrapParams { joins: true, ..listing(list) }, DirectoryState::Empty).await)
+    };
     let records = "cannot fetch cluster info from peer urls: could not retrieve cluster information from the given URLs; ";
     assert_eq!(
-        error_text(try_join_from_list(&alone, "b=http://127.0.0.1:2").await),
+        join(format!("b={OWN_URL}")).await,
         format!(
             "{records}--initial-cluster contains only this member: add the other members. If all members have lost their data, run `kvorum restore` for each"
         )
     );
-    let text = error_text(try_join_from_list(&alone, "a=http://127.0.0.1:1,b=http://127.0.0.1:2").await);
-    assert!(
-        text.starts_with(&format!("{records}http://127.0.0.1:1: ")) && text.contains("refused"),
-        "{text}"
-    );
+    let (_socket, closed) = closed_port();
+    let text = join(format!("a={closed},b={OWN_URL}")).await;
+    assert!(text.starts_with(&format!("{records}{closed}: ")) && text.contains("refused"), "{text}");
 }
 
 #[tokio::test]
@@ -180,7 +205,11 @@ async fn invalid_initial_cluster_is_refused_with_a_hint() {
     ] {
         assert_eq!(
             error_text(
-                create_or_join(&bootstrap_params(urls, InitialClusterSource::List(list.to_owned()))).await
+                find_initial_members(
+                    &bootstrap_params(urls, InitialClusterSource::List(list.to_owned())),
+                    None
+                )
+                .await
             ),
             expect,
             "{list}"
@@ -191,79 +220,81 @@ async fn invalid_initial_cluster_is_refused_with_a_hint() {
         ..bootstrap_params(OWN_URL, InitialClusterSource::Discovery("http://127.0.0.1:1/x".to_owned()))
     };
     assert!(
-        error_text(create_or_join(&both).await)
+        error_text(find_initial_members(&both, None).await)
             .starts_with("discovery URL should not be set when joining existing")
     );
 }
 
 #[tokio::test]
 async fn member_that_has_started_cannot_bootstrap_again() {
-    let list = "a=http://127.0.0.1:1,b=http://127.0.0.1:2,c=http://127.0.0.1:3";
-    let beginning = create_or_join(&bootstrap_params(OWN_URL, InitialClusterSource::List(list.to_owned())))
-        .await
-        .expect("not bootstrapped yet");
-    assert_eq!((beginning.members.len(), beginning.joins), (3, false));
-    let own = beginning.members.iter().find(|member| member.name == "b").expect("found");
-    assert_eq!(own.id, beginning.member);
+    let (_socket, closed) = closed_port();
+    let params = |url: &str| listing(format!("a={url},b={OWN_URL},c={closed}"));
+    let start_beside = async |status: fn(BootstrapConfig) -> MemberStatus| {
+        let url = fake_member(|url| status(config_from_flags(&params(url)))).await;
+        (decide_start(&params(&url), DirectoryState::Empty).await, url)
+    };
 
-    let mut known = [
-        format!(r#"[{{"id":ID,"peerURLs":["{OWN_URL}"],"name":"b","clientURLs":["http://b:1"]}}]"#),
-        format!(r#"[{{"id":ID,"peerURLs":["{OWN_URL}"],"name":"b","clientURLs":[]}}]"#),
-    ]
-    .map(|text| text.replace("ID", &beginning.member.0.to_string()))
-    .into_iter();
-    let started = fake_member(&known.next().expect("two")).await;
-    let list = format!("a=http://{started},b={OWN_URL}");
-    let text = error_text(create_or_join(&bootstrap_params(OWN_URL, InitialClusterSource::List(list))).await);
-    let expect = format!("member {} has already been bootstrapped; ", beginning.member);
-    assert!(text.starts_with(&expect), "{text}");
-    let unstarted = fake_member(&known.next().expect("two")).await;
-    let list = format!("a=http://{unstarted},b={OWN_URL}");
-    create_or_join(&bootstrap_params(OWN_URL, InitialClusterSource::List(list)))
-        .await
-        .expect("never started");
-    let foreign =
-        fake_member(r#"[{"id":5,"peerURLs":["http://x:1"],"name":"a","clientURLs":["http://a:1"]}]"#).await;
-    let text = error_text(
-        create_or_join(&bootstrap_params(
-            OWN_URL,
-            InitialClusterSource::List(format!("a=http://{foreign},b={OWN_URL}")),
-        ))
-        .await,
+    let (decision, _) = start_beside(|planned| MemberStatus {
+        phase: Phase::Empty,
+        cluster: planned.cluster,
+        ..MemberStatus::default()
+    })
+    .await;
+    let Decision::Bootstrap(initial) = decision else { panic!("{decision:?}") };
+    assert_eq!((initial.members.len(), initial.joins), (3, false));
+    let own = initial.members.iter().find(|member| member.name == "b").expect("found");
+    assert_eq!(own.id, initial.member);
+
+    let (started, _) = start_beside(|planned| MemberStatus {
+        cluster: planned.cluster,
+        ..serving(vec![record(planned.member.0, "b", OWN_URL)])
+    })
+    .await;
+    let text = describe(started);
+    assert!(
+        text.starts_with(&format!("member {} has already been bootstrapped; ", initial.member)),
+        "{text}"
     );
-    let expect = format!("a cluster without this member is already running at http://{foreign}: ");
-    assert!(text.starts_with(&expect), "{text}");
+
+    let (unstarted, _) =
+        start_beside(|planned| MemberStatus { cluster: planned.cluster, ..serving(planned.members) }).await;
+    assert!(matches!(unstarted, Decision::Bootstrap(_)), "{unstarted:?}");
+
+    let (foreign, url) = start_beside(|_| serving(vec![record(5, "a", "http://127.0.0.1:3")])).await;
+    let text = describe(foreign);
+    assert!(
+        text.starts_with(&format!("waits: a cluster without this member is already running at {url}: ")),
+        "{text}"
+    );
 }
 
 #[tokio::test]
 async fn data_dir_of_another_cluster_is_detected() {
-    let other = fake_member("[]").await;
-    let plan = bootstrap_params(
-        OWN_URL,
-        InitialClusterSource::List(format!("a=http://{other},b={OWN_URL},c=http://127.0.0.1:1")),
-    );
-    let neighbours = reachable_peers(&plan).await;
-    let expect = ReachablePeer {
-        url: format!("http://{other}"),
-        cluster: ClusterId(0xcafe),
-        knows_this_member: false,
+    const ELSEWHERE: &str = "http://127.0.0.1:3";
+    let restart = async |cluster, recorded_url: &str, peer: &str| {
+        let own = MemberStatus {
+            cluster: ClusterId(cluster),
+            member: MemberId(1),
+            members: vec![record(1, "b", recorded_url)],
+            ..MemberStatus::default()
+        };
+        let params = listing(format!("a={peer},b={OWN_URL}"));
+        describe(decide_start(&params, DirectoryState::Intact(Box::new(own))).await)
     };
-    assert_eq!(neighbours, [expect]);
-    let members = format!(r#"[{{"id":5,"peerURLs":["{OWN_URL}"],"name":"x","clientURLs":[]}}]"#);
-    let other = fake_member(&members).await;
-    let aware = super::reachable_peers(&BootstrapParams {
-        source: InitialClusterSource::List(format!("a=http://{other},b={OWN_URL}")),
-        ..plan
-    })
-    .await;
-    assert!(aware.iter().all(|neighbour| neighbour.knows_this_member) && aware.len() == 1, "{aware:?}");
-    check_cluster_id(&neighbours, ClusterId(0xcafe)).expect("the same");
-    check_cluster_id(&[], ClusterId(1)).expect("no contradiction");
-    let text = check_cluster_id(&neighbours, ClusterId(0xbee)).expect_err("another cluster").to_string();
-    assert!(
-        text.starts_with("the data directory belongs to another cluster (bee) than the members in"),
-        "{text}"
-    );
+    let unaware = fake_member(|url| serving(vec![record(5, "a", url)])).await;
+    let aware = fake_member(|_| serving(vec![record(5, "x", OWN_URL)])).await;
+    let (_socket, closed) = closed_port();
+    let refusal = "the data directory belongs to another cluster (bee) than the members in";
+    for (cluster, recorded_url, peer, expect) in [
+        (0xcafe, ELSEWHERE, &unaware, "Restart"),
+        (0xbee, ELSEWHERE, &closed, "Restart"),
+        (0xbee, ELSEWHERE, &unaware, refusal),
+        (0xbee, OWN_URL, &unaware, "Restart"),
+        (0xbee, OWN_URL, &aware, refusal),
+    ] {
+        let text = restart(cluster, recorded_url, peer).await;
+        assert!(text.starts_with(expect), "{cluster:x} {recorded_url} {peer}: {text}");
+    }
 }
 
 /// Runs discovery with a service that always returns the same size, members and result of a registration.
@@ -275,13 +306,13 @@ async fn assert_discovery_result(size: &'static str, nodes: &'static str, put: &
         _ => (404, "404 page not found".to_owned()),
     }))
     .await;
-    let begun = create_or_join(&bootstrap_params(
-        OWN_URL,
-        InitialClusterSource::Discovery(format!("http://{service}/x")),
-    ))
+    let begun = find_initial_members(
+        &bootstrap_params(OWN_URL, InitialClusterSource::Discovery(format!("http://{service}/x"))),
+        None,
+    )
     .await;
-    let said = begun
-        .map_or_else(|error| error.to_string(), |beginning| format!("{} members", beginning.members.len()));
+    let said =
+        begun.map_or_else(|error| error.to_string(), |initial| format!("{} members", initial.members.len()));
     assert!(said.starts_with(expect), "{size} {nodes}: {said}");
 }
 
@@ -363,7 +394,11 @@ async fn discovery_errors_are_reported_with_their_cause() {
         ),
     ] {
         let text = error_text(
-            create_or_join(&bootstrap_params(OWN_URL, InitialClusterSource::Discovery(url.to_owned()))).await,
+            find_initial_members(
+                &bootstrap_params(OWN_URL, InitialClusterSource::Discovery(url.to_owned())),
+                None,
+            )
+            .await,
         );
         assert!(text.starts_with(expect), "{text}");
     }
@@ -433,7 +468,7 @@ async fn distant_member_is_not_silent_if_the_election_timeout_allows_for_it() {
     let mut poller = StatusPoller::new(None, PEER_TIMEOUT).with_election_timeout(Duration::from_secs(6));
     poller.clear();
     poller.ask([url]);
-    while matches!(poller.answers()[0].reply, decision::Reply::Pending) {
+    while matches!(poller.answers()[0].reply, Reply::Pending) {
         poller.changed().await;
     }
     assert!(poller.answers()[0].status().is_some());
@@ -441,7 +476,6 @@ async fn distant_member_is_not_silent_if_the_election_timeout_allows_for_it() {
 
 #[test]
 fn listing_of_the_backups_outlasts_the_wait_for_distant_members() {
-    use decision::{Answer, BackupState, DirectoryState, Reply, StartFlags};
     use life_cycle::{StartAction, StartEvent, Starting};
 
     let began = std::time::Instant::now();
