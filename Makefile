@@ -95,7 +95,7 @@ test-interop:
 	.ci/test interop $(FLAGS)
 
 PARTS := models storage storage-xfs faults recovery sites standby links overload queues memory soak week proxies migration upgrades \
-  old-upgrades clients maintenance monitoring kubernetes kubelet compose compose-machines compose-memory systemd
+  clients maintenance monitoring kubernetes kubelet compose compose-machines compose-memory systemd
 
 test-parts:
 	echo $(PARTS)

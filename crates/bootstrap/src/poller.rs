@@ -4,13 +4,13 @@ use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
-use serde_json::Value;
+use hyper::StatusCode;
 use stdx::{SyncBoxFuture, error_chain};
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use transport::{CONVERSION_PATH, FetchError, JoinStatus, STATUS_PATH, get_members, get_url, post_url};
-use types::{ClusterId, HistoryState, Index};
+use transport::{FetchError, STATUS_PATH, get_members, get_url, post_url};
+use types::ClusterId;
 
 use crate::PEER_TIMEOUT;
 use crate::calls::status_path_from_member_of;
@@ -151,6 +151,7 @@ async fn poll_url(
             }
             // A request can get lost while the member takes over the port from the process that has started it.
             Err(_) if was_opening.is_some_and(|at| at.elapsed() < PEER_TIMEOUT) => {}
+            Err(FetchError::OldVersion) => report(Reply::OldVersion),
             Err(error) => report(Reply::Silent(describe_failure(&url, &error))),
         }
         // A silent machine has had its pause, and may return at any moment.
@@ -189,7 +190,7 @@ fn describe_failure(url: &str, error: &FetchError) -> String {
     }
 }
 
-/// Asks the process at the peer URL `url` about itself, which may be of any version, or etcd.
+/// Asks the process at the peer URL `url` about itself. It may be etcd.
 pub async fn fetch_status(url: &str, tls: Option<&tls::Client>) -> Result<MemberStatus, FetchError> {
     fetch_status_at(url, STATUS_PATH, tls).await
 }
@@ -215,42 +216,15 @@ fn fetch_status_at<'a>(
 ) -> SyncBoxFuture<'a, Result<MemberStatus, FetchError>> {
     Box::pin(async move {
         let response = get_url(url, path, tls, PEER_TIMEOUT).await?;
-        match parse_status(&response.body) {
-            Some(status) if status.is_upgraded() => Ok(status),
-            _ => Box::pin(fetch_from_older_routes(url, tls)).await,
+        if let Some(status) = parse_status(&response.body).filter(|status| !status.is_etcd()) {
+            return Ok(status);
         }
+        let list = get_members(url, tls, PEER_TIMEOUT).await?;
+        // etcd does not know the path. Kvorum before 0.4 refuses it, like every path below `/kvorum` that is only for members.
+        if response.status != StatusCode::NOT_FOUND {
+            return Err(FetchError::OldVersion);
+        }
+        let cluster = list.cluster.unwrap_or_default();
+        Ok(MemberStatus { phase: Phase::Running, cluster, members: list.members, ..MemberStatus::default() })
     })
-}
-
-/// Puts together what etcd and the versions before 0.4 say.
-async fn fetch_from_older_routes(url: &str, tls: Option<&tls::Client>) -> Result<MemberStatus, FetchError> {
-    let json = |path| async move {
-        let body = get_url(url, path, tls, PEER_TIMEOUT).await?.body;
-        Ok::<Value, FetchError>(serde_json::from_slice(&body).unwrap_or_default())
-    };
-    let (cluster, join) = JoinStatus::fetch(url, tls, PEER_TIMEOUT).await.unwrap_or_default();
-    let mut status = MemberStatus {
-        cluster,
-        rejoins: join.rejoins,
-        leader_urls: join.leader_urls,
-        ..MemberStatus::default()
-    };
-    let list = match get_members(url, tls, PEER_TIMEOUT).await {
-        Err(FetchError::Refused { .. }) if join.is_empty => {
-            return Ok(MemberStatus { phase: Phase::Empty, ..status });
-        }
-        list => list?,
-    };
-    let (version, conversion) = (json("/version").await?, json(CONVERSION_PATH).await?);
-    status.phase = match (join.is_empty, conversion["etcd"].is_null()) {
-        (true, _) => Phase::Bootstrapped,
-        (false, true) => Phase::Running,
-        (false, false) => Phase::Opening,
-    };
-    (status.cluster, status.members) = (list.cluster.unwrap_or(cluster), list.members);
-    status.awaited = serde_json::from_value(conversion["awaited"].clone()).unwrap_or_default();
-    status.applied = Index(version["applied"].as_u64().unwrap_or_default());
-    status.history = version["history"].as_str().and_then(HistoryState::parse);
-    status.restore_hash = version["restoreHash"].as_u64();
-    Ok(status)
 }

@@ -42,8 +42,6 @@ pub struct PeerRecords {
     /// Members whose `--force-new-cluster` was refused, and that have not connected since. They cannot record that themselves,
     /// because a refusal changes nothing.
     pub refused_forces: BTreeSet<MemberId>,
-    /// When version 0.4 has forced a new cluster on this member, by its wall clock. It only shows that an age is unreliable.
-    pub forced_at_ms: Option<u64>,
     pub(crate) choices: Vec<RecoveryChoice>,
     /// Whether the voters have been in several sites, of which none could become the active one.
     pub(crate) has_spread_voters: bool,
@@ -55,7 +53,7 @@ pub struct PeerRecords {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
 pub struct Handshake {
-    /// Empty for a version before 0.4.
+    /// What it knows about the others.
     pub records: PeerRecords,
     /// The end of its log.
     pub last_entry: (Term, Index),
@@ -84,7 +82,7 @@ pub struct Successor {
 #[serde(default, rename_all = "camelCase")]
 #[expect(clippy::struct_excessive_bools, reason = "independent facts")]
 pub struct MemberStatus {
-    /// Its `--name`. `None` for etcd, and for a version before 0.4.
+    /// Its `--name`. `None` for etcd.
     pub name: Option<String>,
     /// A random number by which a process recognizes its own answer.
     pub process: Option<u64>,
@@ -122,9 +120,9 @@ pub struct MemberStatus {
     pub successor: Option<Successor>,
     /// Whether it has given up its data for that.
     pub(crate) is_rejoining: bool,
-    /// Whether the operator has confirmed a recovery beside it. Version 0.4 does not say.
+    /// Whether the operator has confirmed a recovery beside it. `None` while it is starting.
     pub(crate) is_recovering: Option<bool>,
-    /// See [`types::MemberCondition::peer_failures`]. Versions before 0.6 do not say.
+    /// See [`types::MemberCondition::peer_failures`].
     pub(crate) peer_failures: Vec<String>,
     /// Whether it has the CORRUPT alarm.
     pub is_corrupt: bool,
@@ -209,16 +207,6 @@ impl Successor {
     }
 }
 
-/// What version 0.3 asks for.
-impl From<MemberStatus> for transport::JoinStatus {
-    fn from(status: MemberStatus) -> Self {
-        let mut older = Self::default();
-        (older.is_empty, older.rejoins, older.leader_urls) =
-            (!status.has_data(), status.rejoins, status.leader_urls);
-        older
-    }
-}
-
 impl MemberStatus {
     /// Whether it has, or may have, anything that a cluster has written.
     pub fn has_data(&self) -> bool {
@@ -233,7 +221,7 @@ impl MemberStatus {
         if let Some(member) = self.records().mismatches(peer.records()).find(counts) {
             return Err(DirectoryMismatch(member));
         }
-        // A version before 0.4 names no directory. But a member that has served has applied more than its bootstrap.
+        // This member may have no record of that directory. But a member that has served has applied more than its bootstrap.
         let is_recorded = [self, peer].iter().all(|one| one.directory_of(peer.member).is_some());
         let is_new =
             peer.history == Some(HistoryState::Unnamed(Index(1))) && peer.handshake.last_entry.1 <= Index(1);
@@ -251,8 +239,8 @@ impl MemberStatus {
         self.records().directories.get(&member).copied()
     }
 
-    pub(crate) fn is_upgraded(&self) -> bool {
-        self.name.is_some()
+    pub(crate) fn is_etcd(&self) -> bool {
+        self.name.is_none()
     }
 
     pub(crate) fn is_restored(&self) -> bool {

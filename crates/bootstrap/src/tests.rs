@@ -297,6 +297,25 @@ async fn data_dir_of_another_cluster_is_detected() {
     }
 }
 
+#[tokio::test]
+async fn etcd_is_told_from_a_member_of_an_old_version() {
+    let ask = async |other_paths: u16| {
+        let members = r#"[{"id":5,"peerURLs":["http://a:2"],"name":"a","clientURLs":["http://a:1"]}]"#;
+        let address = start_fake_server(Arc::new(move |_, path| match path {
+            "/members" => (200, members.to_owned()),
+            _ => (other_paths, String::new()),
+        }))
+        .await;
+        StatusPoller::ask_once(None, vec![format!("http://{address}")]).await.remove(0)
+    };
+    let etcd = MemberStatus { leader_urls: Vec::new(), ..serving(vec![record(5, "a", "http://a:2")]) };
+    assert_eq!(ask(404).await.status(), Some(&etcd));
+    // An old member answers 412 when it runs, and 503 while it converts etcd's data.
+    for status in [412, 503] {
+        assert!(matches!(ask(status).await.reply, Reply::OldVersion), "{status}");
+    }
+}
+
 /// Runs discovery with a service that always returns the same size, members and result of a registration.
 async fn assert_discovery_result(size: &'static str, nodes: &'static str, put: &'static str, expect: &str) {
     let service = start_fake_server(Arc::new(move |method, path| match (method, path) {

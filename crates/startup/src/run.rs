@@ -13,7 +13,7 @@ use restore::StagingDir;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
-use transport::{JOIN_PATH, JoinStatus, STATUS_PATH};
+use transport::STATUS_PATH;
 use types::{ClusterId, MemberCondition, MemberState, NextStep};
 
 use crate::conversion::{self, PeerPortContent};
@@ -119,12 +119,11 @@ impl Startup {
                     other_call.send_replace(Some((caller, Instant::now())));
                 }
             }
-            let body = match path.split('?').next()? {
-                STATUS_PATH => serde_json::to_vec(&status),
-                JOIN_PATH => serde_json::to_vec(&JoinStatus::from(status)),
-                _ => return conversion(path),
-            };
-            Some(RouteResponse { cluster, content_type: "application/json", body: body.ok()?.into() })
+            if path.split('?').next()? != STATUS_PATH {
+                return conversion(path);
+            }
+            let body = serde_json::to_vec(&status).ok()?.into();
+            Some(RouteResponse { cluster, content_type: "application/json", body })
         })
     }
 

@@ -6,7 +6,7 @@
 //! | `/kvorum/fingerprint?index=N` | the fingerprint at index N, as a decimal number |
 //! | `/kvorum/conversion` | for anybody: whether the data was converted from etcd's, and who is awaited |
 //! | `/kvorum/status` | for anybody: what the decision about a start needs to know. A `POST` has the sender's |
-//! | `/kvorum/join` | for anybody: whether this member has data. A `POST` adds a member that has none |
+//! | `POST /kvorum/join` | for anybody: adds a member that has no data |
 //! | `POST /kvorum/leases` | the leader's response to the inquiry in the body |
 //! | `/kvorum/tokens?QUERY` | a page of the hashes of simple tokens |
 //! | `/kvorum/snapshot/ID` | the manifest of a snapshot |
@@ -143,12 +143,6 @@ pub(crate) async fn handle_join(
     body: Incoming,
 ) -> Response<ResponseBody> {
     const REQUEST_BYTES_MAX: usize = 16 << 10;
-    let respond = |json: serde_json::Result<String>| {
-        with_cluster_id_header(shared, text_response(StatusCode::OK, JSON, json.unwrap_or_default()))
-    };
-    if request.method != Method::POST {
-        return respond(serde_json::to_string(&shared.peer_api.join_status()));
-    }
     let body = read_anonymous_body(request, body, REQUEST_BYTES_MAX).await;
     let Some(request) = body.and_then(|body| serde_json::from_slice(&body).ok()) else {
         return error_response(StatusCode::BAD_REQUEST, "the body is not valid, or too long");
@@ -158,10 +152,11 @@ pub(crate) async fn handle_join(
     };
     conn.is_joining.store(true, Ordering::Relaxed);
     match joining.await {
-        Ok((id, members)) => respond(serde_json::to_string(&JoinResponse {
-            id: id.0,
-            members: members.into_iter().map(Into::into).collect(),
-        })),
+        Ok((id, members)) => {
+            let joined = JoinResponse { id: id.0, members: members.into_iter().map(Into::into).collect() };
+            let json = serde_json::to_string(&joined).unwrap_or_default();
+            with_cluster_id_header(shared, text_response(StatusCode::OK, JSON, json))
+        }
         Err(reason) => error_response(StatusCode::CONFLICT, &reason),
     }
 }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use types::{Index, MemberId, MemberRecord};
 
-use crate::join::{JoinRequest, JoinResult, JoinStatus};
+use crate::join::{JoinRequest, JoinResult};
 
 /// One of the two streams to a peer.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -133,11 +133,6 @@ pub trait PeerApi: Send + Sync + 'static {
 
     /// A stream with this handshake was refused, because `peer` is a removed member.
     fn removed_peer_connected(&self, _peer: MemberId, _handshake: &str) {}
-
-    /// What a member without data is told.
-    fn join_status(&self) -> JoinStatus {
-        JoinStatus::default()
-    }
 
     /// Adds a member without data. Nothing but the connection proves who asks. `None` if that is not enabled.
     fn join(&self, _request: JoinRequest) -> Option<Pin<Box<dyn Future<Output = JoinResult> + Send>>> {

@@ -1,4 +1,4 @@
-//! The messages with which a member without data finds out about the others, and asks the leader for a new identity.
+//! The messages with which a member without data asks the leader for a new identity.
 
 use std::time::Duration;
 
@@ -6,22 +6,10 @@ use serde::{Deserialize, Serialize};
 use tls::Client;
 use types::{ClusterId, MemberId, MemberRecord};
 
-use crate::fetch::{FetchError, FullResponse, MemberJson, request_url};
+use crate::fetch::{FetchError, MemberJson, request_url};
 
-/// `GET` returns a [`JoinStatus`], and `POST` takes a [`JoinRequest`].
-pub const JOIN_PATH: &str = "/kvorum/join";
-
-/// What a process says about itself.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default, rename_all = "camelCase")]
-pub struct JoinStatus {
-    /// It has no data, or only that of a founder which has never voted.
-    pub is_empty: bool,
-    /// It runs with `--auto-rejoin`.
-    pub rejoins: bool,
-    /// The peer URLs of the leader that it knows.
-    pub leader_urls: Vec<String>,
-}
+/// The path to which a [`JoinRequest`] is posted.
+pub(crate) const JOIN_PATH: &str = "/kvorum/join";
 
 /// Who wants to join.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -47,17 +35,6 @@ pub(crate) struct JoinResponse {
     pub(crate) members: Vec<MemberJson>,
 }
 
-impl JoinStatus {
-    /// Asks `url`. The cluster is the one that it has, or would found.
-    pub async fn fetch(
-        url: &str,
-        tls: Option<&Client>,
-        time_max: Duration,
-    ) -> Result<(ClusterId, Self), FetchError> {
-        parse(&request_url(url, JOIN_PATH, None, tls, time_max).await?)
-    }
-}
-
 impl JoinRequest {
     /// Sends it to the leader at `url`. Returns the cluster, the new id, and all members.
     pub async fn send(
@@ -67,15 +44,11 @@ impl JoinRequest {
         time_max: Duration,
     ) -> Result<(ClusterId, MemberId, Vec<MemberRecord>), FetchError> {
         let body = serde_json::to_vec(self)?.into();
-        let (cluster, JoinResponse { id, members }) =
-            parse(&request_url(url, JOIN_PATH, Some(body), tls, time_max).await?)?;
+        let response = request_url(url, JOIN_PATH, Some(body), tls, time_max).await?;
+        let Some(cluster) = response.cluster.filter(|_| response.status == http::StatusCode::OK) else {
+            return Err(response.to_refusal());
+        };
+        let JoinResponse { id, members } = serde_json::from_slice(&response.body)?;
         Ok((cluster, MemberId(id), members.into_iter().map(MemberRecord::from).collect()))
-    }
-}
-
-fn parse<T: serde::de::DeserializeOwned>(response: &FullResponse) -> Result<(ClusterId, T), FetchError> {
-    match response.cluster.filter(|_| response.status == http::StatusCode::OK) {
-        Some(cluster) => Ok((cluster, serde_json::from_slice(&response.body)?)),
-        None => Err(response.to_refusal()),
     }
 }

@@ -36,7 +36,7 @@ pub use fetch::{FetchError, FullResponse, MemberList, Response, get_members, get
 pub use frame::{FRAME_BYTES_MAX, FrameDecoder, FrameEncoder, FrameError};
 pub use handlers::{CONVERSION_PATH, INQUIRY_BYTES_MAX, STATUS_PATH, members_json};
 pub use interface::{Channel, Inbox, InquiryFuture, Peer, PeerApi, PeerHealth};
-pub use join::{JOIN_PATH, JoinRequest, JoinResult, JoinStatus};
+pub use join::{JoinRequest, JoinResult};
 pub use peer_conn::{AddressError, set_local_address};
 pub use peer_headers::HandshakeError;
 pub use transport::Transport;

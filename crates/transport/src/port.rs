@@ -126,7 +126,7 @@ async fn serve_http1(shared: &Arc<TransportState>, stream: PeerConn, conn: &Arc<
             handlers::handle_peer_query(shared, conn, &parts, body).await
         } else if parts.method == Method::POST && parts.uri.path() == crate::STATUS_PATH {
             handlers::handle_announcement(shared, conn, &parts, body).await
-        } else if parts.uri.path() == crate::JOIN_PATH {
+        } else if parts.method == Method::POST && parts.uri.path() == crate::join::JOIN_PATH {
             handlers::handle_join(shared, conn, &parts, body).await
         } else {
             handlers::handle_get(shared, conn, &parts).await

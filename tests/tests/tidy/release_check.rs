@@ -70,7 +70,7 @@ impl Repository {
 #[test]
 #[ignore = "make test-interop: needs git"]
 fn long_tests_resume_with_the_stalest_part_that_fits() {
-    let repository = Repository::new("a b c old-upgrades");
+    let repository = Repository::new("a b c");
     for part in ["b", "a"] {
         repository.succeeds(&format!("full run {part}"));
         repository.commit_change();

@@ -152,6 +152,8 @@ pub enum Reply {
     Pending,
     /// It has failed, for this reason.
     Silent(String),
+    /// A member of a version before 0.4 has answered. It does not say what data it has.
+    OldVersion,
     /// A process has answered.
     Status(Box<MemberStatus>),
 }
@@ -189,9 +191,14 @@ pub fn decide(
     backups: &BackupState,
 ) -> Decision {
     let peers = Peers { answers, process: flags.process };
+    let may_begin_history = flags.forces || matches!(directory, DirectoryState::Empty);
+    let old_member = answers.iter().find(|answer| matches!(answer.reply, Reply::OldVersion));
     match directory {
-        DirectoryState::Empty => without_data::decide(flags, peers, backups),
         DirectoryState::Damaged(damage) => Decision::Refuse(RefuseReason::Damaged(damage.clone())),
+        _ if may_begin_history && let Some(answer) = old_member => {
+            Decision::Wait(WaitReason::OldVersion(answer.url.clone()))
+        }
+        DirectoryState::Empty => without_data::decide(flags, peers, backups),
         DirectoryState::Etcd => with_data::check_force(flags, None, peers).unwrap_or(Decision::Convert),
         DirectoryState::Intact(own) => with_data::decide(flags, own, peers),
         DirectoryState::Fenced(_, cluster) if let Some(kept) = flags.reversed_successor(*cluster, peers) => {
@@ -288,7 +295,7 @@ impl Answer {
     pub fn status(&self) -> Option<&MemberStatus> {
         match &self.reply {
             Reply::Status(status) => Some(status),
-            Reply::Pending | Reply::Silent(_) => None,
+            Reply::Pending | Reply::Silent(_) | Reply::OldVersion => None,
         }
     }
 }
@@ -323,10 +330,10 @@ impl<'a> Peers<'a> {
         self.answers.iter().any(|answer| matches!(answer.reply, Reply::Pending))
     }
 
-    /// The status of `member`, from that member itself. Older versions do not say who they are, so there the URL decides.
+    /// The status of `member`, from that member itself. etcd does not say who it is, so there the URL decides.
     fn status_of(self, member: &MemberRecord) -> Option<&'a MemberStatus> {
         let is_it = |(answer, peer): &(&Answer, &MemberStatus)| {
-            peer.member == member.id || !peer.is_upgraded() && member.peer_urls.contains(&answer.url)
+            peer.member == member.id || peer.is_etcd() && member.peer_urls.contains(&answer.url)
         };
         self.statuses().find(is_it).map(|(_, status)| status)
     }

@@ -174,7 +174,7 @@ fn check_identity(own: &MemberStatus, peers: Peers<'_>) -> Option<Decision> {
         if has_other_directory && (own.shares_origin_with(peer) || !own.has_data()) {
             return Some(Verdict::LostData);
         }
-        let cannot_prove = !peer.is_upgraded() || own.records().directories.len() <= 1;
+        let cannot_prove = own.records().directories.len() <= 1;
         let is_newly_restored = own.is_restored() && own.history_id().is_none();
         let is_own_history = relation == Relation::Same
             || relation == Relation::Unproven && cannot_prove && !is_newly_restored;
@@ -230,15 +230,13 @@ fn check_forks(flags: &StartFlags, own: &MemberStatus, peers: Peers<'_>) -> Opti
     let cluster = || peers.statuses().map(|(_, peer)| peer).filter(is_same_history).chain([own]);
     let has_kept_quorum = |member: MemberId, fork: &MemberStatus| {
         let contact = flags.contacts.get(&member);
-        // Version 0.4 computes the age from this time on its wall clock.
-        let fork_age = fork.fork_age.filter(|_| fork.records().forced_at_ms.is_none());
         cluster().any(|one| {
             let is_older_than = |age| one.handshake.quorum_age.is_some_and(|quorum_age| quorum_age > age);
             // Without the fork's age, a cluster goes on if it served before this member met the fork.
-            let is_older = match fork_age.or(contact.map(|contact| contact.no_fork)) {
-                Some(age) if one.is_upgraded() => is_older_than(age),
-                _ => one.has_leader(),
-            };
+            let is_older = fork
+                .fork_age
+                .or(contact.map(|contact| contact.no_fork))
+                .map_or_else(|| one.has_leader(), is_older_than);
             is_older
                 || contact.and_then(|contact| contact.heard).is_some_and(is_older_than)
                 || one.records().split_off.contains(&member)
@@ -258,7 +256,7 @@ fn conflicting_voters<'a>(
         .filter(|(member, _, peer)| !member.learner && peer.has_data() && own.conflicts_with(peer))
         .collect();
     different.sort_by_key(|(member, _, peer)| (peer.member, member.id));
-    different.dedup_by_key(|(member, _, peer)| if peer.is_upgraded() { peer.member } else { member.id });
+    different.dedup_by_key(|(member, _, peer)| if peer.is_etcd() { member.id } else { peer.member });
     different
 }
 
@@ -280,11 +278,8 @@ fn check_minority(own: &MemberStatus, peers: Peers<'_>) -> Option<Decision> {
         return None;
     }
     let different = conflicting_voters(own, peers.answers);
-    // Version 0.3 does not say whether it is a fork.
-    let may_be_replaced =
-        different.iter().any(|(_, answer, peer)| !peer.is_upgraded() && has_removed(own, answer, peer));
     let (voters, (_, answer, peer)) = (own.voters().count(), different.first()?);
-    if is_majority(voters.saturating_sub(different.len()), voters) && !may_be_replaced {
+    if is_majority(voters.saturating_sub(different.len()), voters) {
         return None;
     }
     let names = different.iter().map(|(member, ..)| describe_member(member)).collect::<Vec<_>>().join(", ");
@@ -295,7 +290,7 @@ fn check_minority(own: &MemberStatus, peers: Peers<'_>) -> Option<Decision> {
     } else {
         RefuseReason::OtherHistory(names)
     };
-    Some(if may_be_replaced { Decision::Refuse(reason) } else { Decision::Wait(WaitReason::Blocked(reason)) })
+    Some(Decision::Wait(WaitReason::Blocked(reason)))
 }
 
 fn other_cluster(own: &MemberStatus, answer: &Answer, peer: &MemberStatus) -> RefuseReason {

@@ -135,7 +135,7 @@ fn decide_rejoin(
         // The operator who has restored one member is about to restore this one.
         let is_being_restored =
             peer.is_restored() && peer.members.iter().all(|member| member.client_urls.is_empty());
-        let is_certain = peer.is_upgraded() && (peer.has_leader() || have_all_answered && !is_being_restored);
+        let is_certain = !peer.is_etcd() && (peer.has_leader() || have_all_answered && !is_being_restored);
         if is_certain || peer.awaited.contains(&id) {
             return take_identity(flags, peer, id);
         }
@@ -215,25 +215,19 @@ fn decide_bootstrap(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState)
 
 /// For each other initial member that has not agreed to this bootstrap, the reason.
 fn absent_members(flags: &StartFlags, peers: Peers<'_>) -> Vec<WaitReason> {
-    // Version 0.3 does not say its name, so two such answers may come from one process.
-    let mut is_nameless_counted = false;
-    let mut objection = |member: &MemberRecord| {
+    let objection = |member: &MemberRecord| {
         let answers = || peers.answers.iter().filter(|answer| member.peer_urls.contains(&answer.url));
         let url = member.peer_urls.join(",");
         let Some(peer) = answers().find_map(Answer::status) else {
             return Some(WaitReason::Silent(url, answers().map(describe_reply).next().unwrap_or_default()));
         };
-        let is_it = match &peer.name {
-            Some(name) => *name == member.name,
-            None => !std::mem::replace(&mut is_nameless_counted, true),
-        };
-        if !is_it {
+        if peer.name.as_ref() != Some(&member.name) {
             return Some(WaitReason::OtherName(url, member.name.clone()));
         }
         (peer.cluster != flags.cluster).then_some(WaitReason::OtherFlags(url, peer.cluster))
     };
     let mut absent: Vec<_> =
-        flags.members.iter().filter(|member| member.id != flags.member).filter_map(&mut objection).collect();
+        flags.members.iter().filter(|member| member.id != flags.member).filter_map(objection).collect();
     // A mistake in the flags is the more useful reason.
     absent.sort_by_key(|reason| {
         (matches!(reason, WaitReason::Silent(..)), matches!(reason, WaitReason::OtherFlags(..)))
@@ -248,7 +242,7 @@ fn wait_for_other_cluster(flags: &StartFlags, answer: &Answer) -> Decision {
         Some((peer, own)) if peer.has_seen_run(own.id) => WaitReason::ListedByOtherCluster(url),
         Some(_) => WaitReason::AlreadyAdded(url),
         // Nobody could add it now.
-        None if answer.status().is_some_and(|peer| peer.is_upgraded() && !peer.has_leader()) => {
+        None if answer.status().is_some_and(|peer| !peer.is_etcd() && !peer.has_leader()) => {
             WaitReason::NoLeader(url)
         }
         None => WaitReason::Blocked(BootstrapError::ClusterRuns { url, name: flags.name.clone() }.into()),
@@ -258,7 +252,7 @@ fn wait_for_other_cluster(flags: &StartFlags, answer: &Answer) -> Decision {
 fn describe_reply(answer: &Answer) -> String {
     match &answer.reply {
         Reply::Silent(why) => why.clone(),
-        Reply::Pending | Reply::Status(_) => "it has no data".to_owned(),
+        Reply::Pending | Reply::OldVersion | Reply::Status(_) => "it has no data".to_owned(),
     }
 }
 

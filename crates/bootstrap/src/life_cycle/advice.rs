@@ -48,9 +48,12 @@ impl WaitReason {
     fn next_step(&self) -> NextStep {
         match self {
             Self::FirstAnswers | Self::BackupListing | Self::NotRunning(_) => NextStep::None,
-            Self::Silent(..) | Self::HadData(_) | Self::NoLeader(_) | Self::Fenced(_) | Self::NoSuccessor => {
-                NextStep::StartMembers
-            }
+            Self::Silent(..)
+            | Self::OldVersion(_)
+            | Self::HadData(_)
+            | Self::NoLeader(_)
+            | Self::Fenced(_)
+            | Self::NoSuccessor => NextStep::StartMembers,
             Self::Blocked(refusal) => refusal.next_step(),
             Self::BackupsUnreadable(_) | Self::OtherName(..) | Self::OtherFlags(..) | Self::NoActiveSite => {
                 NextStep::CorrectFlags
@@ -96,11 +99,9 @@ pub(super) fn fit_to_answers(step: NextStep, flags: &StartFlags, answers: &[Answ
     if step == NextStep::StartMembers && answers.is_empty() {
         return NextStep::CorrectFlags;
     }
-    // etcd, and the versions before 0.4, do not say whether they have a leader.
-    let running = answers
-        .iter()
-        .filter_map(Answer::status)
-        .filter(|peer| peer.is_upgraded() && !peer.members.is_empty());
+    // etcd does not say whether it has a leader.
+    let running =
+        answers.iter().filter_map(Answer::status).filter(|peer| !peer.is_etcd() && !peer.members.is_empty());
     let Some(peer) = running.max_by_key(|peer| (peer.has_leader(), peer.applied)) else { return step };
     let is_listed = flags.own_record(peer).is_some();
     let step = match step {

@@ -62,7 +62,7 @@ impl Running {
         debug_assert!(saved.directories.contains_key(&member));
         Self {
             member,
-            records: PeerRecords { forced_at_ms: None, ..saved.clone() },
+            records: saved.clone(),
             // The caller may have added to them.
             saved: PeerRecords { choices: Vec::new(), ..saved },
             forked_at: has_forked.then_some(now),

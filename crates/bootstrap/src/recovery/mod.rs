@@ -163,9 +163,9 @@ impl Survey {
             return Err(refusal);
         }
         let intact = survivors.into_iter().filter(|one| !one.is_corrupt);
-        // Version 0.4 expects the highest id to win.
-        let competes = |one: &MemberStatus| one.member == own.member || one.is_recovering != Some(false);
-        let rival = intact.clone().find(|one| one.member != own.member && one.is_recovering == Some(true));
+        // Among equal logs, only the members beside which a recovery was confirmed compete with this one.
+        let competes = |one: &MemberStatus| one.member == own.member || one.is_recovering == Some(true);
+        let rival = intact.clone().find(|one| one.member != own.member && competes(one));
         match intact.max_by_key(|one| (one.handshake.last_entry, competes(one), one.member)) {
             None => Err(RecoveryRefusal::Corrupt),
             Some(best) if best.member != own.member => Err(RecoveryRefusal::NotBest(name(best))),
@@ -237,6 +237,9 @@ impl Survey {
         let (own, name) = (&self.own, describe_member(member));
         let answers =
             || self.answers.iter().flatten().filter(|answer| member.peer_urls.contains(&answer.url));
+        if answers().any(|answer| matches!(answer.reply, Reply::OldVersion)) {
+            return Err(RecoveryRefusal::OldVersion(name));
+        }
         let Some(peer) = answers().filter_map(Answer::status).find(|peer| peer.member != own.member) else {
             let why = answers().find_map(|answer| match &answer.reply {
                 Reply::Silent(why) => Some(format!("cannot reach {}: {why}", answer.url)),
@@ -257,7 +260,7 @@ impl Survey {
             _ if is_lost && (peer.phase == Phase::Fenced || peer.cluster != own.cluster) => Ok(Finding::Lost),
             Phase::Fenced => Err(RecoveryRefusal::Silent(name, "it is fenced, or has failed".to_owned())),
             _ if own.conflicts_with(peer) => Err(RecoveryRefusal::OtherHistory(name)),
-            _ if !peer.is_upgraded() => Err(RecoveryRefusal::OldVersion(name)),
+            _ if peer.is_etcd() => Err(RecoveryRefusal::OldVersion(name)),
             _ if !has_entries(peer) && !peer.has_leader() => Ok(Finding::Empty),
             _ if is_lost && !self.moved.contains(&member.id) => Err(RecoveryRefusal::NotLost(name)),
             _ => Ok(Finding::Survivor(peer)),

@@ -243,7 +243,7 @@ impl TokenSync {
                     return Err(PassError::Failed);
                 }
                 Ok(page) => table.merge(cursor, &page, asked),
-                // The peer has an earlier version, or signed tokens.
+                // The peer has signed tokens.
                 Err(FetchError::Refused { status: 404, .. }) => return Ok(()),
                 Err(FetchError::Unknown(_)) => return Err(PassError::NotAPeer),
                 Err(error) => {

@@ -8,7 +8,7 @@ use types::{Index, MemberHealth, MemberId};
 /// The maximum length of an answer.
 const ANSWER_BYTES_MAX: usize = 4096;
 
-/// Older versions lack some of this, and a member that is still starting has no figures.
+/// A member that is still starting has no figures.
 #[derive(serde::Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub(crate) struct PeerVersion {

@@ -217,7 +217,7 @@ impl SnapshotFetcher {
         Ok(())
     }
 
-    /// The memory of the sender's state, which is about that of its snapshot. Versions before 0.5 do not tell.
+    /// The memory of the sender's state, which is about that of its snapshot.
     async fn query_resident_bytes(&self, offer: &SnapshotOffer) -> Option<usize> {
         query_peer_version(&self.transport, offer.from, QUERY_TIMEOUT).await?.resident_bytes
     }

@@ -109,8 +109,7 @@ impl JoinHandler {
             old => old?,
         };
         let sender = self.fetch_status(&new.peer_urls).await.map_err(JoinError::Unreachable)?;
-        let has_the_name =
-            !request.name.is_empty() && sender.name.as_ref().is_none_or(|name| *name == request.name);
+        let has_the_name = !request.name.is_empty() && sender.name.as_ref() == Some(&request.name);
         if sender.has_data() || !sender.rejoins || !has_the_name {
             return Err(JoinError::OtherProcess);
         }

@@ -7,7 +7,7 @@ use std::sync::{Arc, OnceLock, Weak};
 use apply::EtcdConversionRecord;
 use bootstrap::{Handshake, Phase};
 use bytes::Bytes;
-use transport::{InquiryFuture, JoinRequest, JoinResult, JoinStatus, PeerApi};
+use transport::{InquiryFuture, JoinRequest, JoinResult, PeerApi};
 use types::{Index, MemberId, MemberRecord};
 
 use crate::node::{Node, lease};
@@ -140,12 +140,12 @@ impl PeerApi for PeerApiHandler {
         history: Option<types::HistoryState>,
         handshake: Option<&str>,
     ) -> Result<(), Box<dyn std::error::Error>> {
-        let handshake: Option<Handshake> = handshake.map(serde_json::from_str).transpose()?;
-        let last_entry = handshake.as_ref().map(|handshake| handshake.last_entry);
-        self.peers.admit(peer, history, handshake.unwrap_or_default())?;
+        let handshake: Handshake = serde_json::from_str(handshake.ok_or("it runs a version before 0.4.0")?)?;
+        let last_entry = handshake.last_entry;
+        self.peers.admit(peer, history, handshake)?;
         // The port is served only when the node exists, so the peer's own stream never comes too early.
-        if let Some((node, last)) = self.node.get().and_then(Weak::upgrade).zip(last_entry) {
-            node.driver.replica_handle().report_peer_log(peer, last);
+        if let Some(node) = self.node.get().and_then(Weak::upgrade) {
+            node.driver.replica_handle().report_peer_log(peer, last_entry);
         }
         Ok(())
     }
@@ -153,10 +153,6 @@ impl PeerApi for PeerApiHandler {
     fn removed_peer_connected(&self, peer: MemberId, handshake: &str) {
         let Ok(theirs) = serde_json::from_str::<Handshake>(handshake) else { return };
         self.peers.report(bootstrap::life_cycle::RunEvent::RemovedPeerConnected(peer, theirs));
-    }
-
-    fn join_status(&self) -> JoinStatus {
-        self.peers.status().into()
     }
 
     fn join(&self, request: JoinRequest) -> Option<Pin<Box<dyn Future<Output = JoinResult> + Send>>> {

@@ -33,7 +33,7 @@ pub(super) async fn decide_join(
         None => bootstrap::find_own_member_id(params, &census.members).await,
     };
     let Some(member) = member else { return JoinDecision::Refused(peer.url.clone()) };
-    // Version 0.2 does not record who has started. etcd's intact data shows that this member has not.
+    // Data that version 0.2 has converted does not record who has started. etcd's intact data shows that this member has not.
     let awaits =
         |peer: &Peer| peer.report.id.map_or(own.is_some(), |_| peer.report.awaited.contains(&member.0));
     if let Some((peer, _)) = converted().find(|(peer, _)| !awaits(peer)) {

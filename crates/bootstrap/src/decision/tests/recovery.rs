@@ -3,7 +3,9 @@
 use types::{HistoryId, HistoryState, Index, MemberId, RecoveryRecord, Term};
 
 use super::{CLUSTER, HISTORY, answer, bootstrapped, empty, flags, record, restored, running, url};
-use crate::decision::{BackupState, Decision, DirectoryState, StartFlags, Verdict, WaitReason, decide};
+use crate::decision::{
+    Answer, BackupState, Decision, DirectoryState, Reply, StartFlags, Verdict, WaitReason, decide,
+};
 use crate::recovery::{RecoveryRefusal, Survey};
 use crate::status::{MemberStatus, Phase, Successor};
 
@@ -52,7 +54,7 @@ fn recovery_is_refused_for_each_doubt_about_another_member() {
         successor: Some(Successor::new(&running(2, 30), &recovered(3, NEW, &[HISTORY], &[]))),
         ..empty(2)
     };
-    let older = MemberStatus { name: None, ..running(2, 30) };
+    let etcd = MemberStatus { name: None, ..running(2, 30) };
     for (second, is_lost, expected) in [
         (None, true, Ok(())),
         (Some(empty(2)), true, Ok(())),
@@ -74,11 +76,21 @@ fn recovery_is_refused_for_each_doubt_about_another_member() {
         (Some(restored(2)), true, Err(RecoveryRefusal::OtherHistory(name()))),
         (Some(recovered(2, NEW, &[HISTORY], &[])), true, Err(RecoveryRefusal::OtherHistory(name()))),
         (Some(waiting), true, Err(RecoveryRefusal::OtherRecovery(name()))),
-        (Some(older), false, Err(RecoveryRefusal::OldVersion(name()))),
+        (Some(etcd), false, Err(RecoveryRefusal::OldVersion(name()))),
     ] {
         let lost: &[u64] = if is_lost { &[2, 3] } else { &[3] };
         assert_eq!(check(running(1, 30), &[(2, second.clone()), (3, None)], lost), expected, "{second:?}");
     }
+}
+
+#[test]
+fn member_of_an_old_version_cannot_be_named_as_lost() {
+    let answers = Some(vec![Answer::new(&url(2), Reply::OldVersion), answer(3, None)]);
+    let survey = Survey { own: running(1, 30), answers, ..Survey::default() };
+    assert_eq!(
+        survey.check(&["m2", "m3"].map(str::to_owned)),
+        Err(RecoveryRefusal::OldVersion("m2".to_owned()))
+    );
 }
 
 #[test]
@@ -98,22 +110,28 @@ fn recovery_is_refused_for_the_state_of_the_member_or_a_wrong_list() {
     assert_eq!(alone(recovered(1, NEW, &[HISTORY], &[]), &[2, 3]), Err(RecoveryRefusal::AlreadyRecovered));
 }
 
-/// Of four voters and the learner 5, the members 1, 2 and 5 survive, with all combinations of logs and alarms.
+/// Of four voters and the learner 5, the members 1, 2 and 5 survive, with all combinations of logs and alarms. The operator
+/// confirms the recovery beside the first that passes.
 #[test]
 fn exactly_one_intact_survivor_passes_and_it_has_the_best_log() {
     const SURVIVORS: [u64; 3] = [1, 2, 5];
     const STATES: [(u64, u64, bool); 4] = [(2, 30, false), (2, 40, false), (3, 20, false), (3, 50, true)];
     for case in 0..STATES.len().pow(3) {
-        let survivors = [0, 1, 2].map(|at| {
+        let mut survivors = [0, 1, 2].map(|at| {
             let (term, index, is_corrupt) = STATES[case / STATES.len().pow(at) % STATES.len()];
             let mut status = MemberStatus { is_corrupt, ..running(SURVIVORS[at as usize], index) };
             status.members = (1..=5).map(|number| record(number, true)).collect();
             (status.members[4].learner, status.handshake.last_entry.0) = (true, Term(term));
             status
         });
-        let answers: Vec<_> = survivors.iter().map(|one| (one.member.0, Some(one.clone()))).collect();
-        let passed: Vec<_> =
-            survivors.iter().filter(|own| check((*own).clone(), &answers, &[3, 4]).is_ok()).collect();
+        let passes = |own: &MemberStatus, all: &[MemberStatus]| {
+            let answers: Vec<_> = all.iter().map(|one| (one.member.0, Some(one.clone()))).collect();
+            check(own.clone(), &answers, &[3, 4]).is_ok()
+        };
+        if let Some(first) = survivors.iter().position(|own| passes(own, &survivors)) {
+            survivors[first].is_recovering = Some(true);
+        }
+        let passed: Vec<_> = survivors.iter().filter(|own| passes(own, &survivors)).collect();
         let best = survivors.iter().filter(|one| !one.is_corrupt).map(|one| one.handshake.last_entry).max();
         let logs: Vec<_> = passed.iter().map(|one| one.handshake.last_entry).collect();
         assert_eq!(logs, Vec::from_iter(best), "case {case}");

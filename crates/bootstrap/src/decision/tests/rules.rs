@@ -156,11 +156,20 @@ fn peer_that_comes_later_fences_a_member_without_its_data() {
 }
 
 #[test]
-fn stream_of_an_emptied_older_version_is_refused() {
-    let older = |status| MemberStatus { handshake: crate::Handshake::default(), ..status };
-    assert!(running(2, 20).check_directories(&older(bootstrapped(1))).is_err());
-    assert!(running(2, 20).check_directories(&older(running(1, 30))).is_ok());
-    assert!(bootstrapped(2).check_directories(&older(bootstrapped(1))).is_ok());
+fn stream_of_an_emptied_member_is_refused_without_a_record_of_its_directory() {
+    let unrecorded = |status| MemberStatus { handshake: crate::Handshake::default(), ..status };
+    assert!(unrecorded(running(2, 20)).check_directories(&bootstrapped(1)).is_err());
+    assert!(unrecorded(running(2, 20)).check_directories(&running(1, 30)).is_ok());
+    assert!(unrecorded(bootstrapped(2)).check_directories(&bootstrapped(1)).is_ok());
+}
+
+#[test]
+fn no_history_begins_beside_a_member_of_an_old_version() {
+    let answers = [answer(2, empty(2)), Answer::new(&url(3), Reply::OldVersion)];
+    check(&flags(1, false), &DirectoryState::Empty, &answers, "Wait(OldVersion");
+    let intact = DirectoryState::Intact(Box::new(MemberStatus { phase: Phase::Opening, ..running(1, 30) }));
+    check(&StartFlags { forces: true, ..flags(1, false) }, &intact, &answers, "Wait(OldVersion");
+    check_running(&running(1, 30), &answers, "Restart");
 }
 
 #[test]

@@ -128,12 +128,9 @@ fn quorum_since_the_last_contact_goes_on_whatever_age_the_fork_reports() {
 
 #[test]
 fn fork_of_unknown_age_fences_only_a_member_that_starts() {
-    let mut by_wall_clock = fork(Some(Duration::from_hours(1)));
-    by_wall_clock.handshake.records.forced_at_ms = Some(1);
-    for met in [fork(None), by_wall_clock].map(|fork| serving(Some(fork))) {
-        assert!(is_fenced([(0, met.clone()), (200, met.clone())]));
-        assert!(!is_fenced([(0, serving(None)), (200, serving(None)), (400, met)]));
-    }
+    let met = serving(Some(fork(None)));
+    assert!(is_fenced([(0, met.clone()), (200, met.clone())]));
+    assert!(!is_fenced([(0, serving(None)), (200, serving(None)), (400, met)]));
 }
 
 #[test]

@@ -13,7 +13,7 @@ pub(super) async fn fetch_condition(client: &client::Client, timeout: Option<Dur
     Some(format!("{}: {} (next step: {})", state?, detail?, next?).replace(char::is_control, " "))
 }
 
-/// Why the members at these clients do not reach their peers. etcd, and versions before 0.6, do not say.
+/// Why the members at these clients do not reach their peers. etcd does not say.
 pub(super) async fn fetch_peer_failures(
     clients: Vec<client::Client>,
     timeout: Option<Duration>,

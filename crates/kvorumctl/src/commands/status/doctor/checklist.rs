@@ -42,7 +42,7 @@ fn highest(members: &[MemberFacts], name: &str) -> Option<f64> {
 }
 
 fn check_compaction(members: &[MemberFacts], now: f64) -> Option<Finding> {
-    // etcd and Kvorum before 0.4 do not report the setting, so they are in neither list.
+    // etcd does not report the setting, so it is in neither list.
     let names_with = |is_on: bool| -> Vec<&str> {
         let setting = |member: &MemberFacts| member.metrics.as_ref()?.sum("kvorum_auto_compaction_enabled");
         let matching = members.iter().filter(|member| setting(member).is_some_and(|on| (on > 0.0) == is_on));

@@ -332,7 +332,7 @@ impl Findings<'_> {
         }
     }
 
-    /// Kvorum's own version and level. Members of version 0.1, and of etcd, report neither.
+    /// Kvorum's own version and level. etcd reports neither.
     fn check_cluster_level(&mut self) {
         /// What each level adds, from the second on.
         const LEVEL_FEATURES: [&str; types::LEVEL as usize - 1] = [
@@ -746,8 +746,7 @@ impl Findings<'_> {
             |time: f64| (unix_now_seconds() as f64 + member.clock_offset.unwrap_or(0.0) - time).max(0.0);
         let started = metrics.sum("process_start_time_seconds").unwrap_or(0.0);
         let archived = metrics.sum("kvorum_archive_last_timestamp_seconds");
-        // Members before 0.4 do not check whether their archive can be restored.
-        let Some(until) = metrics.sum("kvorum_backup_restorable_timestamp_seconds").or(archived) else {
+        let Some(until) = metrics.sum("kvorum_backup_restorable_timestamp_seconds") else {
             return;
         };
         let interval = metrics.sum("kvorum_snapshot_interval_seconds").filter(|_| archived.is_none());
