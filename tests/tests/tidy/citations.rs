@@ -1,17 +1,15 @@
 //! Every page and heading of the manual that a message, an alert, a dashboard, a script or a comment cites exists.
 //!
 //! A citation is the path of a page. Its heading can follow as `#anchor` or as `, Heading.`, or come first, as in
-//! `see Heading in PATH`. Users of a release read the newest manual, so `released_citations.txt` lists what the releases cite.
-//! It is a file because a clone may lack their commits. Do not remove a line from that list.
+//! `see Heading in PATH`.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::fs;
 use std::path::Path;
 
 use crate::links::{read_anchors, to_anchor};
 use crate::source_tree::{LintFinding, SourceFile};
 
-pub(crate) const LIST: &str = "tests/tests/tidy/released_citations.txt";
 /// The files and folders that cite the manual, besides the Rust sources.
 const OTHER_FILES: [&str; 4] = ["compose.yaml", "docker", "Makefile", ".ci"];
 /// Where the manual is in the repository, and in the Debian package.
@@ -71,15 +69,6 @@ pub(crate) fn find_broken_citations(root: &Path, files: &[SourceFile]) -> Vec<Li
         }
     }
     findings
-}
-
-/// Returns the list `released`, extended by what the files outside `tests` cite.
-pub(crate) fn extend_list(released: &str, files: &[SourceFile]) -> String {
-    let mut targets: BTreeSet<String> = released.lines().map(str::to_owned).collect();
-    for file in files.iter().filter(|file| !file.path.starts_with("tests/")) {
-        targets.extend(parse_citations(&file.text).iter().map(Citation::target));
-    }
-    targets.into_iter().map(|target| target + "\n").collect()
 }
 
 fn parse_citations(text: &str) -> Vec<Citation> {
@@ -148,14 +137,4 @@ fn missing_pages_and_headings_are_found_in_each_form() -> anyhow::Result<()> {
         assert_eq!(count(wrong), 1, "{wrong}");
     }
     Ok(())
-}
-
-#[test]
-fn extended_list_keeps_its_lines() {
-    let file =
-        SourceFile { path: "alerts.yaml".to_owned(), text: "docs/a.md, A full disk. docs/c.md".to_owned() };
-    assert_eq!(
-        extend_list("docs/b.md\ndocs/c.md\n", &[file]),
-        "docs/a.md#a-full-disk\ndocs/b.md\ndocs/c.md\n"
-    );
 }

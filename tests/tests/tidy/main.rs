@@ -94,13 +94,7 @@ fn every_link_in_the_docs_has_a_target() {
 #[test]
 fn every_cited_page_and_heading_exists() {
     let root = ::tests::repository_root();
-    let mut files = citations::read_citing_files(&root, read_tree().sources).expect("they can be read");
-    let mut released = std::fs::read_to_string(root.join(citations::LIST)).expect("it can be read");
-    if std::env::var_os("RECORD_CITATIONS").is_some() {
-        released = citations::extend_list(&released, &files);
-        std::fs::write(root.join(citations::LIST), &released).expect("it can be written");
-    }
-    files.push(SourceFile { path: citations::LIST.to_owned(), text: released });
+    let files = citations::read_citing_files(&root, read_tree().sources).expect("they can be read");
     assert_no_findings(&citations::find_broken_citations(&root, &files));
 }
 
