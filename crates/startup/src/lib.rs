@@ -6,7 +6,6 @@
 //! INVARIANT: while it waits, the data directory is neither locked nor changed, so a volume can still be mounted or restored.
 
 mod backups;
-mod conversion;
 mod directory;
 mod error;
 pub mod peer_port;

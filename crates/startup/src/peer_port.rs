@@ -19,7 +19,7 @@ pub use tls::ListenerRef as Socket;
 use tls::{AcceptedSocket, PortKind, Server};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-use types::ClusterId;
+use transport::RouteResponse;
 
 const PLAIN_TEXT: &str = "text/plain; charset=utf-8";
 
@@ -30,13 +30,6 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 
 /// Further responses by their path and query.
 pub type RouteHandler = Arc<dyn Fn(&str) -> Option<RouteResponse> + Send + Sync>;
-
-/// A successful response.
-pub struct RouteResponse {
-    pub(crate) cluster: ClusterId,
-    pub(crate) content_type: &'static str,
-    pub(crate) body: Bytes,
-}
 
 /// Answers on these sockets, each with its TLS configuration, until the future is dropped.
 pub async fn serve(ports: &[(Socket<'_>, Option<Arc<Server>>)], pages: RouteHandler) -> Infallible {

@@ -9,15 +9,15 @@ use bootstrap::decision::{
 use bootstrap::life_cycle::{StartAction, StartEvent, Starting};
 use bootstrap::{BootstrapConfig, BootstrapParams, InitialClusterSource, MemberStatus, StatusPoller};
 use folder::DataDirError;
+use migration::conversion::{self, PeerPortContent};
 use restore::StagingDir;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
-use transport::STATUS_PATH;
+use transport::{RouteResponse, STATUS_PATH};
 use types::{ClusterId, MemberCondition, MemberState, NextStep};
 
-use crate::conversion::{self, PeerPortContent};
-use crate::peer_port::{RouteHandler, RouteResponse};
+use crate::peer_port::RouteHandler;
 use crate::{StartupError, StartupSettings, backups, directory, v3_discovery};
 
 /// The pause between two requests to one peer.
@@ -76,7 +76,7 @@ impl Startup {
     /// Locks etcd's data, if the directory has any. This reads no data, so it is quick.
     pub fn new(settings: StartupSettings) -> Result<Self, StartupError> {
         let startup = Self {
-            staging: if settings.is_being_restored() { None } else { conversion::find_etcd_data(&settings)? },
+            staging: if settings.is_being_restored() { None } else { find_etcd_data(&settings)? },
             settings,
             directory: None,
             process: rand::random(),
@@ -105,8 +105,7 @@ impl Startup {
 
     /// What the peer port has to serve until the member does.
     pub fn routes(&self) -> RouteHandler {
-        let (status, conversion) =
-            (self.status.subscribe(), conversion::route_handler(self.conversion.subscribe()));
+        let (status, conversion) = (self.status.subscribe(), self.conversion.subscribe());
         let (called_at, other_call) = (self.called_at.clone(), self.other_call.clone());
         let planned = bootstrap::config_from_flags(&self.settings.params).cluster;
         Arc::new(move |path| {
@@ -120,7 +119,7 @@ impl Startup {
                 }
             }
             if path.split('?').next()? != STATUS_PATH {
-                return conversion(path);
+                return conversion.borrow().as_ref()?.respond(path);
             }
             let body = serde_json::to_vec(&status).ok()?.into();
             Some(RouteResponse { cluster, content_type: "application/json", body })
@@ -326,14 +325,21 @@ impl Startup {
     async fn convert(&mut self) -> Result<Option<StartMode>, StartupError> {
         let Some(staging) = self.staging.take() else {
             // The volume was mounted during the wait.
-            self.staging = conversion::find_etcd_data(&self.settings)?;
+            self.staging = find_etcd_data(&self.settings)?;
             return Ok(None);
         };
         self.report(
             MemberState::Starting,
             "it converts the data of etcd, together with the other members; see its log",
         );
-        Box::pin(conversion::run(staging, &self.settings, &self.conversion)).await?;
+        let settings = conversion::Settings {
+            params: &self.settings.params,
+            data_dir: &self.settings.data_dir,
+            force_new_cluster: self.settings.force_new_cluster,
+        };
+        Box::pin(conversion::run(staging, settings, &self.conversion))
+            .await
+            .map_err(|error| conversion_error(&self.settings, error))?;
         match self.inspect().await? {
             // The other members have just agreed on this data.
             DirectoryState::Intact(_) => Ok(Some(StartMode::Restart)),
@@ -363,6 +369,15 @@ impl Startup {
     fn report(&self, state: MemberState, reason: &str) {
         self.condition.send_replace(state.because(reason, NextStep::None));
     }
+}
+
+fn find_etcd_data(settings: &StartupSettings) -> Result<Option<StagingDir>, StartupError> {
+    conversion::find_etcd_data(&settings.data_dir, settings.wal_dir.as_deref())
+        .map_err(|error| conversion_error(settings, error))
+}
+
+fn conversion_error(settings: &StartupSettings, error: conversion::Error) -> StartupError {
+    StartupError::Conversion(settings.data_dir.clone(), error.into())
 }
 
 fn start_flags(settings: &StartupSettings, planned: BootstrapConfig, process: u64) -> StartFlags {

@@ -23,7 +23,7 @@ use http_body_util::{BodyExt, Limited};
 use hyper::body::Incoming;
 use tokio::sync::{OwnedSemaphorePermit, mpsc};
 use tokio::time::timeout;
-use types::{Index, MemberId, MemberRecord};
+use types::{ClusterId, Index, MemberId, MemberRecord};
 
 use crate::fetch::MemberJson;
 use crate::frame::FrameEncoder;
@@ -49,6 +49,16 @@ pub const CONVERSION_PATH: &str = "/kvorum/conversion";
 pub const STATUS_PATH: &str = "/kvorum/status";
 const JSON: &str = "application/json";
 const PLAIN: &str = "text/plain; charset=utf-8";
+
+/// A successful response of a member that is still starting, and so has no transport yet.
+pub struct RouteResponse {
+    /// The cluster that it belongs to, or would bootstrap.
+    pub cluster: ClusterId,
+    /// The media type of the body.
+    pub content_type: &'static str,
+    /// The body.
+    pub body: Bytes,
+}
 
 /// Answers a GET request.
 pub(crate) async fn handle_get(

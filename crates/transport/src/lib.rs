@@ -34,7 +34,7 @@ mod tests;
 pub use config::Config;
 pub use fetch::{FetchError, FullResponse, MemberList, Response, get_members, get_url, post_url};
 pub use frame::{FRAME_BYTES_MAX, FrameDecoder, FrameEncoder, FrameError};
-pub use handlers::{CONVERSION_PATH, INQUIRY_BYTES_MAX, STATUS_PATH, members_json};
+pub use handlers::{CONVERSION_PATH, INQUIRY_BYTES_MAX, RouteResponse, STATUS_PATH, members_json};
 pub use interface::{Channel, Inbox, InquiryFuture, Peer, PeerApi, PeerHealth};
 pub use join::{JoinRequest, JoinResult};
 pub use peer_conn::{AddressError, set_local_address};

@@ -3,7 +3,7 @@
 //! It is a warning only while an older version runs the member, or has run it last. Afterwards, and for restored data, it is a note, at which no script stops.
 
 use flags::settings::Settings;
-use rehearsal::{Restriction, StoredAccess, V2Settings};
+use migration::rehearsal::{Restriction, StoredAccess, V2Settings};
 
 use crate::config::bool_flag;
 use crate::runtime::root_password::READ_ATTEMPTS_MAX;

@@ -1,4 +1,4 @@
-//! The command line of `kvorum rehearse`: options, etcd's flags and signals. The crate `rehearsal` does the work.
+//! The command line of `kvorum rehearse`: options, etcd's flags and signals. [`migration::rehearsal`] does the work.
 
 mod options;
 mod plan;
@@ -7,7 +7,7 @@ use std::io;
 use std::process::ExitCode;
 
 use flags::parse::{CommandLineError, ParsedArgs, parse};
-use rehearsal::{CheckOutcome, CheckReport};
+use migration::rehearsal::{self, CheckOutcome, CheckReport};
 use tokio::signal::unix::{SignalKind, signal};
 
 use self::options::Options;

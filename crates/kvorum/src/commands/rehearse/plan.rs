@@ -3,7 +3,7 @@
 use bootstrap::InitialClusterSource;
 use flags::Flag;
 use flags::settings::Settings;
-use rehearsal::{CheckOutcome, CheckReport, Plan, ServerTls};
+use migration::rehearsal::{CheckOutcome, CheckReport, Plan, ServerTls};
 use telemetry::Registry;
 
 use super::options::Options;

@@ -10,13 +10,13 @@ use proto::etcdserverpb::{self as pb, MemberListRequest, StatusRequest, StatusRe
 use restore::RehearsalReport;
 use stdx::error_chain;
 
-use crate::connect::{
+use super::connect::{
     Connection, connect, dedup_keeping_order, local_member_endpoints, parse_endpoint_lists,
 };
-use crate::error::Error;
-use crate::lockout::{Restriction, StoredAccess};
-use crate::plan::Plan;
-use crate::report::{CheckOutcome, CheckReport, format_size, print_progress};
+use super::error::Error;
+use super::lockout::{Restriction, StoredAccess};
+use super::plan::Plan;
+use super::report::{CheckOutcome, CheckReport, format_size, print_progress};
 
 /// The timeout of a call that takes no work.
 pub(crate) const CALL_TIMEOUT: Duration = Duration::from_secs(15);

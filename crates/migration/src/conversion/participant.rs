@@ -24,8 +24,9 @@ use super::member_state::{AcceptedConversion, AcceptorState, EntryId, LogRange, 
 use super::paxos::{PaxosAction, next_action};
 use super::peers::{POLL_INTERVAL, Peer, PeerPoller};
 use super::transfer::{ConversionPeer, ConvertedFiles, FetchError, PeerPortContent, snapshot_id};
-use super::{Error, LOG_INTERVAL, LocalEtcdDataStatus, block_reason, reset_to_empty_member, run_blocking};
-use crate::StartupSettings;
+use super::{
+    Error, LOG_INTERVAL, LocalEtcdDataStatus, Settings, block_reason, reset_to_empty_member, run_blocking,
+};
 
 /// Once a majority is present, the others get this long to start, because one of them may know more. Once a majority has
 /// the result, they get this long to finish fetching it, instead of beginning again with a snapshot.
@@ -51,7 +52,7 @@ impl<'a> Participant<'a> {
     pub(super) async fn run(
         staging: &'a Arc<StagingDir>,
         conversion: Conversion,
-        settings: &'a StartupSettings,
+        settings: Settings<'a>,
         published: &'a watch::Sender<Option<PeerPortContent>>,
     ) -> Result<LocalEtcdDataStatus, Error> {
         let conversion = Arc::new(conversion);
@@ -74,7 +75,7 @@ impl<'a> Participant<'a> {
         let mut this = Self {
             staging,
             conversion,
-            params: &settings.params,
+            params: settings.params,
             published,
             claim,
             offer: None,

@@ -13,53 +13,76 @@ mod paxos;
 mod peers;
 mod transfer;
 
+use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apply::EtcdConversionRecord;
-use bootstrap::BootstrapConfig;
+use bootstrap::{BootstrapConfig, BootstrapParams};
 use restore::{Conversion, ConvertError, StagingDir};
 use stdx::error_chain;
 use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tracing::{info, warn};
 
-pub(crate) use transfer::{PeerPortContent, route_handler};
+pub use transfer::PeerPortContent;
 
 use self::join::{JoinDecision, decide_join};
 use self::participant::Participant;
 use self::peers::{POLL_INTERVAL, PeerPoller};
-use crate::{StartupError, StartupSettings};
 
 const LOG_INTERVAL: Duration = Duration::from_secs(5);
 
+/// The flags that a conversion needs.
+#[derive(Clone, Copy)]
+pub struct Settings<'a> {
+    /// The member's name, its peers and its TLS.
+    pub params: &'a BootstrapParams,
+    /// `--data-dir`.
+    pub data_dir: &'a Path,
+    /// `--force-new-cluster`.
+    pub force_new_cluster: bool,
+}
+
 /// Why a start on etcd's data ends.
 #[derive(Debug, thiserror::Error)]
-enum Error {
+pub enum Error {
+    /// The files cannot be read or converted.
     #[error(transparent)]
     Convert(#[from] ConvertError),
+    /// The member at this URL runs etcd.
     #[error(
         "the member at {0} still runs etcd, and a cluster cannot have both. If this is a rolling update, stop it now, and \
          start etcd on this member again. Then stop etcd on all machines, and only then start Kvorum on all of them"
     )]
     Etcd(String),
+    /// The others have converted less than this member has committed.
     #[error(
         "the cluster was converted at entry {converted}, but this member has committed entries up to {committed}: stop all \
          members, decide which data counts, and restore that on all"
     )]
-    Ahead { converted: u64, committed: u64 },
+    Ahead {
+        /// The last entry of the converted data.
+        converted: u64,
+        /// The last entry that this member knows to be committed.
+        committed: u64,
+    },
+    /// The converted cluster at this URL does not await this member.
     #[error(
         "the member at {0} already runs on converted data, and this one has served there before, or is no member there. \
          To restore this data, stop all members first. To join, move its directories aside, and add this member again"
     )]
     NotAwaited(String),
+    /// The data is damaged, and no other member can provide it.
     #[error(
         "{}. Without other members, restore a backup. If only the log is damaged, `kvorumctl snapshot restore \
          --skip-hash-check` takes member/snap/db, without the last writes and without v2 data", error_chain(.0)
     )]
     Unusable(ConvertError),
+    /// The stored promises cannot be read.
     #[error("the file `ballots` of the interrupted conversion is damaged")]
     Ballots(#[source] serde_json::Error),
+    /// A disk or a task has failed.
     #[error(transparent)]
     Other(Box<dyn std::error::Error + Send + Sync>),
 }
@@ -72,29 +95,24 @@ enum LocalEtcdDataStatus {
     Unconfirmed,
 }
 
-fn conversion_error(settings: &StartupSettings, error: Error) -> StartupError {
-    StartupError::Conversion(settings.data_dir.clone(), error.into())
-}
-
 /// Locks and checks the data directory, if it is etcd's. This reads no data, so it is quick.
-pub(crate) fn find_etcd_data(settings: &StartupSettings) -> Result<Option<StagingDir>, StartupError> {
-    restore::repair_wal_link(&settings.data_dir)
-        .and_then(|()| StagingDir::find(&settings.data_dir, settings.wal_dir.as_deref()))
-        .map_err(|error| conversion_error(settings, error.into()))
+pub fn find_etcd_data(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<StagingDir>, Error> {
+    restore::repair_wal_link(data_dir)?;
+    Ok(StagingDir::find(data_dir, wal_dir)?)
 }
 
 /// Makes the data directory ours. Waits for the other members without a time limit. They must be able to read
-/// `published`, by [`route_handler`].
-pub(crate) async fn run(
+/// `published`, by [`PeerPortContent::respond`].
+pub async fn run(
     staging: StagingDir,
-    settings: &StartupSettings,
+    settings: Settings<'_>,
     published: &watch::Sender<Option<PeerPortContent>>,
-) -> Result<(), StartupError> {
+) -> Result<(), Error> {
     let staging = Arc::new(staging);
     let kept: Vec<String> =
         staging.etcd_backup_paths().iter().map(|path| path.display().to_string()).collect();
     let kept = kept.join(" ");
-    match convert(&staging, settings, published).await.map_err(|error| conversion_error(settings, error))? {
+    match convert(&staging, settings, published).await? {
         LocalEtcdDataStatus::Served => warn!(
             kept,
             "etcd's files are kept unchanged; delete them with `rm -r` when the cluster works. Going back to them \
@@ -117,10 +135,10 @@ pub(crate) async fn run(
 
 async fn convert(
     staging: &Arc<StagingDir>,
-    settings: &StartupSettings,
+    settings: Settings<'_>,
     published: &watch::Sender<Option<PeerPortContent>>,
 ) -> Result<LocalEtcdDataStatus, Error> {
-    let (params, mut urls) = (&settings.params, Vec::new());
+    let (params, mut urls) = (settings.params, Vec::new());
     let intact = async {
         let conversion = run_blocking(staging, |staging| Ok(Conversion::read(Arc::clone(staging))?)).await?;
         let summary = conversion.summary();

@@ -7,8 +7,8 @@ use std::path::{Path, PathBuf};
 use restore::DirLayout;
 use stdx::error_chain;
 
-use crate::plan::Plan;
-use crate::report::{CheckOutcome, CheckReport, format_size};
+use super::plan::Plan;
+use super::report::{CheckOutcome, CheckReport, format_size};
 
 /// Returns the size of etcd's WAL in bytes, if its directories are on this machine.
 pub(crate) fn check_directories(plan: &Plan, report: &mut CheckReport) -> Option<u64> {

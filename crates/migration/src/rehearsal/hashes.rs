@@ -16,10 +16,10 @@ use restore::EtcdSnapshot;
 use tokio::io::{AsyncWriteExt as _, BufWriter};
 use types::Revision;
 
-use crate::cluster::{CALL_TIMEOUT, EtcdCluster, call_error, call_with_timeout};
-use crate::error::Error;
-use crate::report::{CheckOutcome, CheckReport, print_progress};
-use crate::scratch::ScratchDir;
+use super::cluster::{CALL_TIMEOUT, EtcdCluster, call_error, call_with_timeout};
+use super::error::Error;
+use super::report::{CheckOutcome, CheckReport, print_progress};
+use super::scratch::ScratchDir;
 
 /// A snapshot is fetched at least this often, if compactions make that necessary.
 const ATTEMPTS_MIN: usize = 3;

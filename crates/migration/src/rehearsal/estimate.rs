@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use restore::RehearsalReport;
 
-use crate::cluster::EtcdCluster;
-use crate::plan::Plan;
-use crate::report::format_size;
+use super::cluster::EtcdCluster;
+use super::plan::Plan;
+use super::report::format_size;
 
 /// 1 Gbit/s, which all members that fetch the result share.
 const NETWORK_BYTES_PER_SECOND: f64 = 125e6;

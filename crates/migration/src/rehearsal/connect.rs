@@ -9,7 +9,7 @@ use http_body_util::Empty;
 use hyper::body::Bytes;
 use stdx::error_chain;
 
-use crate::plan::{Plan, ServerTls};
+use super::plan::{Plan, ServerTls};
 
 const DIAL_TIMEOUT: Duration = Duration::from_secs(5);
 const PING_TIMEOUT: Duration = Duration::from_secs(30);

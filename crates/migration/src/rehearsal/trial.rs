@@ -10,9 +10,9 @@ use std::path::{Path, PathBuf};
 
 use restore::RestorePlan;
 
-use crate::cluster::EtcdCluster;
-use crate::error::Error;
-use crate::plan::{Plan, ServerTls};
+use super::cluster::EtcdCluster;
+use super::error::Error;
+use super::plan::{Plan, ServerTls};
 
 const NAME: &str = "rehearsal";
 /// Below the range for outgoing connections, and that of Kubernetes' node ports.

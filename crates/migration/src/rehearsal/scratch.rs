@@ -12,9 +12,9 @@ use std::time::{Duration, Instant};
 use restore::{Progress, RehearsalError};
 use tempfile::TempDir;
 
-use crate::error::Error;
-use crate::plan::Plan;
-use crate::report::{format_size, print_progress};
+use super::error::Error;
+use super::plan::Plan;
+use super::report::{format_size, print_progress};
 
 /// etcd may need this much for new WAL files, in bytes. It also keeps the size of its database, to grow or to receive one.
 const WAL_RESERVE_BYTES: u64 = 256 << 20;

@@ -7,7 +7,7 @@ use std::time::Duration;
 use client::{Credentials, Endpoint};
 use members::MemberUrl;
 
-use crate::lockout::V2Settings;
+use super::lockout::V2Settings;
 
 /// Builds the TLS client with which Kvorum would call its peers. It may generate a certificate in the given directory.
 pub type PeerTlsBuilder = Box<dyn Fn(&Path) -> Result<Option<Arc<tls::Client>>, String>>;

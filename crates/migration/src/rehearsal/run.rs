@@ -6,13 +6,13 @@ use std::process::ExitCode;
 use restore::{RehearsalError, RehearsalReport};
 use stdx::error_chain;
 
-use crate::cluster::EtcdCluster;
-use crate::error::Error;
-use crate::plan::Plan;
-use crate::report::{CheckOutcome, CheckReport, format_size};
-use crate::scratch::ScratchDir;
-use crate::trial::TrialCluster;
-use crate::{estimate, hashes, host};
+use super::cluster::EtcdCluster;
+use super::error::Error;
+use super::plan::Plan;
+use super::report::{CheckOutcome, CheckReport, format_size};
+use super::scratch::ScratchDir;
+use super::trial::TrialCluster;
+use super::{estimate, hashes, host};
 
 /// Adds all checks to `report`, prints the verdict, and returns its exit status. It blocks, and has its own runtime.
 ///

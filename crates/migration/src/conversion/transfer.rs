@@ -15,13 +15,11 @@ use hyper::body::Bytes;
 use snap::{CHUNK_BYTES, Manifest, ReceiveError, Receiver, SnapshotId};
 use stdx::error_chain;
 use tokio::runtime::Handle;
-use tokio::sync::watch;
-use transport::CONVERSION_PATH;
+use transport::{CONVERSION_PATH, RouteResponse};
 use types::{ClusterId, Index, Term};
 
 use super::member_state::{AcceptedConversion, MemberState};
 use super::peers::ConversionStatus;
-use crate::peer_port::{RouteHandler, RouteResponse};
 
 /// Each chunk has a connection of its own, so several are requested at once.
 const REQUESTS_MAX: usize = 4;
@@ -37,7 +35,7 @@ pub(super) struct ConvertedFiles {
 
 /// Everything that the peer port serves.
 #[derive(Clone)]
-pub(crate) struct PeerPortContent {
+pub struct PeerPortContent {
     pub(super) cluster: ClusterId,
     /// The response at `/members`.
     pub(super) members: Bytes,
@@ -45,11 +43,10 @@ pub(crate) struct PeerPortContent {
     pub(super) offer: Option<ConvertedFiles>,
 }
 
-/// Serves the latest value of `published`.
-pub(crate) fn route_handler(published: watch::Receiver<Option<PeerPortContent>>) -> RouteHandler {
-    Arc::new(move |path| {
-        let published = published.borrow();
-        let PeerPortContent { cluster, members, claim, offer } = published.as_ref()?;
+impl PeerPortContent {
+    /// `None` if nothing is served at `path`.
+    pub fn respond(&self, path: &str) -> Option<RouteResponse> {
+        let Self { cluster, members, claim, offer } = self;
         let json = |body| Some(RouteResponse { cluster: *cluster, content_type: "application/json", body });
         if path == "/members" {
             // A member that has lost its directory learns from this that it must not bootstrap again.
@@ -75,7 +72,7 @@ pub(crate) fn route_handler(published: watch::Receiver<Option<PeerPortContent>>)
             }
         };
         Some(RouteResponse { cluster: *cluster, content_type: "application/octet-stream", body })
-    })
+    }
 }
 
 pub(super) fn snapshot_id(accepted: &AcceptedConversion) -> SnapshotId {
