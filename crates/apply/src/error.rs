@@ -87,12 +87,12 @@ pub enum RestoreClusterError {
     #[error("nothing was ever applied to this state")]
     Empty,
     /// The revision would be too large.
-    #[error("the revision {revision} cannot be raised by {leap}")]
-    Leap {
+    #[error("the revision {revision} cannot be raised by {bump_revision}")]
+    BumpRevision {
         /// The current revision.
         revision: Revision,
         /// The requested increase.
-        leap: u64,
+        bump_revision: u64,
     },
     /// The batch could not be written.
     #[error(transparent)]

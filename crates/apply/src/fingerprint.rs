@@ -41,12 +41,12 @@ impl Fingerprint {
         Self(digest.0)
     }
 
-    /// The value after the data was given to a new cluster with these members, skipping `leap` revisions.
+    /// The value after the data was given to a new cluster with these members, skipping `bump_revision` revisions.
     #[must_use]
-    pub(crate) fn chain_restore(self, members: &[MemberRecord], leap: Option<u64>) -> Self {
+    pub(crate) fn chain_restore(self, members: &[MemberRecord], bump_revision: Option<u64>) -> Self {
         let mut digest = FingerprintHasher(self.0);
         digest.add_number(Self::from_members(members).0);
-        digest.add_number(leap.unwrap_or(0));
+        digest.add_number(bump_revision.unwrap_or(0));
         Self(digest.0)
     }
 

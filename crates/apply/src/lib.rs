@@ -180,30 +180,32 @@ impl StateMachine {
     }
 
     /// Durably gives the state to a new cluster, which has these members, and no removed members. The v3
-    /// keyspace can skip `leap` revisions, see [`mvcc::Writer::bump_revision`], and v2 then skips as many indexes. It starts at the first level. Everything else stays the
+    /// keyspace can skip `bump_revision` revisions, see [`mvcc::Writer::bump_revision`], and v2 then skips as many indexes. It starts at the first level. Everything else stays the
     /// same, including alarms and the position, after which the log continues.
     pub fn restore_cluster(
         &mut self,
         members: &[MemberRecord],
-        leap: Option<u64>,
+        bump_revision: Option<u64>,
     ) -> Result<(), RestoreClusterError> {
         if self.position == Position::default() {
             return Err(RestoreClusterError::Empty);
         }
         let mut writer = self.mvcc.begin_write();
-        if let Some(leap) = leap {
+        if let Some(bump_revision) = bump_revision {
             let revision = writer.revision();
-            writer.bump_revision(leap).map_err(|_| RestoreClusterError::Leap { revision, leap })?;
+            writer
+                .bump_revision(bump_revision)
+                .map_err(|_| RestoreClusterError::BumpRevision { revision, bump_revision })?;
         }
         let mut batch = self.store.batch();
         writer.stage(&mut batch);
-        if let Some(leap) = leap {
-            self.v2.bump_index(leap, &mut batch);
+        if let Some(bump_revision) = bump_revision {
+            self.v2.bump_index(bump_revision, &mut batch);
         }
         self.members.replace_all(members, &mut batch);
         batch.delete(store::Family::Meta, types::LEVEL_ROW);
         self.level = None;
-        self.fingerprint = self.fingerprint.chain_restore(members, leap);
+        self.fingerprint = self.fingerprint.chain_restore(members, bump_revision);
         self.position.write_to_batch(self.fingerprint, &mut batch);
         self.store.write(batch)?;
         writer.publish();

@@ -30,14 +30,14 @@ impl Counters {
         }
     }
 
-    /// One of `seen` that this state would not exceed after a jump by `leap`, and a jump that is enough for all. That is
+    /// One of `seen` that this state would not exceed after a jump by `bump_revision`, and a jump that is enough for all. That is
     /// rounded, so that members whose data ends at different entries suggest the same.
-    pub(crate) fn find_conflict(self, seen: &[Self], leap: u64) -> Option<(Self, u64)> {
+    pub(crate) fn find_conflict(self, seen: &[Self], bump_revision: u64) -> Option<(Self, u64)> {
         let lead = |seen: &Self| {
             seen.revision.0.saturating_sub(self.revision.0).max(seen.v2_index.saturating_sub(self.v2_index))
         };
-        let term = restored_position(self.term, Some(leap)).term;
-        let conflict = seen.iter().find(|seen| lead(seen) >= leap.max(1) || seen.term >= term)?;
+        let term = restored_position(self.term, Some(bump_revision)).term;
+        let conflict = seen.iter().find(|seen| lead(seen) >= bump_revision.max(1) || seen.term >= term)?;
         let jumps = |seen: &Self| {
             let terms = (seen.term.0 / FORCED_TERMS).saturating_sub(self.term.0 / FORCED_TERMS);
             terms.max(lead(seen).saturating_add(REVISION_JUMP / 2) / REVISION_JUMP) + 1
@@ -52,8 +52,8 @@ pub(crate) fn check(
     plan: &RestorePlan,
     target: Counters,
 ) -> Result<(), RecoveryError> {
-    let Some(leap) = plan.leap else { return Ok(()) };
-    match target.find_conflict(&served_histories(histories, plan, target), leap) {
+    let Some(bump_revision) = plan.bump_revision else { return Ok(()) };
+    match target.find_conflict(&served_histories(histories, plan, target), bump_revision) {
         Some((Counters { revision, term, .. }, bump)) => {
             Err(RecoveryError::BumpTooSmall { revision, term, bump })
         }
@@ -67,8 +67,10 @@ pub(crate) fn served_histories(
     plan: &RestorePlan,
     target: Counters,
 ) -> Vec<Counters> {
-    let (begin, position) =
-        (target.revision.0.saturating_add(plan.leap.unwrap_or(0)), restored_position(target.term, plan.leap));
+    let (begin, position) = (
+        target.revision.0.saturating_add(plan.bump_revision.unwrap_or(0)),
+        restored_position(target.term, plan.bump_revision),
+    );
     let is_this_restore = |history: &HistoryExtent| {
         history.term.0 / FORCED_TERMS == position.term.0 / FORCED_TERMS
             && !history.members.contains(&plan.member)
@@ -97,7 +99,7 @@ mod tests {
     #[test]
     fn each_counter_that_would_go_back_is_refused_and_the_suggested_bump_is_enough() {
         let backup = counters((50, 70, 3));
-        for (seen, leap, suggested) in [
+        for (seen, bump_revision, suggested) in [
             ((900, 900, 9), REVISION_JUMP, None),
             ((50, 70, 3), 0, None),
             ((51, 70, 3), 0, Some(1)),
@@ -108,9 +110,9 @@ mod tests {
             ((50, 2_600_000_000, 3), REVISION_JUMP, Some(4)),
         ] {
             let seen = [counters(seen)];
-            let bump = backup.find_conflict(&seen, leap).map(|(_, bump)| bump);
+            let bump = backup.find_conflict(&seen, bump_revision).map(|(_, bump)| bump);
             assert_eq!(bump, suggested.map(|jumps| jumps * REVISION_JUMP), "{seen:?}");
-            assert_eq!(backup.find_conflict(&seen, bump.unwrap_or(leap)), None);
+            assert_eq!(backup.find_conflict(&seen, bump.unwrap_or(bump_revision)), None);
         }
     }
 }

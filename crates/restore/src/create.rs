@@ -27,9 +27,9 @@ pub(crate) const REVISION_JUMP: u64 = 1_000_000_000;
 /// Where the log of a restored cluster begins, so that members whose snapshots end at different entries agree. The index is
 /// beyond that of a member that was bootstrapped empty, which therefore gets a snapshot, and the term makes it lose elections.
 /// The term is also beyond those that clients have seen, which Patroni requires.
-pub(crate) fn restored_position(backup: Term, leap: Option<u64>) -> Position {
+pub(crate) fn restored_position(backup: Term, bump_revision: Option<u64>) -> Position {
     let term = (backup.0 / FORCED_TERMS)
-        .saturating_add((leap.unwrap_or(0) / REVISION_JUMP).max(1))
+        .saturating_add((bump_revision.unwrap_or(0) / REVISION_JUMP).max(1))
         .saturating_mul(FORCED_TERMS);
     Position { index: Index(consensus::BOOTSTRAP_INDEX + 1), term: Term(term) }
 }
@@ -234,7 +234,8 @@ fn create_data_dir_or_clean_up<E: From<RestoreError>>(
     take: impl FnOnce(&Path) -> Result<Origin, E>,
 ) -> Result<RestoreReport, E> {
     let temp_dir = plan.data_dir.join(RESTORE_STAGING);
-    let made = folder::open(&temp_dir, plan.log.as_deref()).map_err(|error| RestoreError::from(error).into());
+    let made =
+        folder::open(&temp_dir, plan.wal_dir.as_deref()).map_err(|error| RestoreError::from(error).into());
     let made = made.and_then(|folder| {
         let received = folder.generations().snap_dir().join(RECEIVED);
         let origin = take(&received)?;
@@ -265,7 +266,7 @@ impl TargetDirs {
     fn check_empty(plan: &RestorePlan) -> Result<Self, RestoreError> {
         let is_new =
             is_missing_dir(&plan.data_dir).ok_or_else(|| RestoreError::Taken(plan.data_dir.clone()))?;
-        let is_new_wal = match &plan.log {
+        let is_new_wal = match &plan.wal_dir {
             Some(log) => is_missing_dir(log).ok_or_else(|| RestoreError::LogTaken(log.clone()))?,
             None => false,
         };
@@ -274,10 +275,10 @@ impl TargetDirs {
 
     /// Removes everything that was created. Files that cannot be removed are recognizable as incomplete by their name.
     fn clean_up(self, temp_dir: &Path, plan: &RestorePlan) {
-        for entry in plan.log.iter().filter_map(|log| fs::read_dir(log).ok()).flatten().flatten() {
+        for entry in plan.wal_dir.iter().filter_map(|log| fs::read_dir(log).ok()).flatten().flatten() {
             let _left = fs::remove_file(entry.path());
         }
-        if let Some(log) = plan.log.as_ref().filter(|_| self.is_new_wal) {
+        if let Some(log) = plan.wal_dir.as_ref().filter(|_| self.is_new_wal) {
             let _left = fs::remove_dir(log);
         }
         let _left = fs::remove_dir_all(temp_dir);
@@ -304,7 +305,7 @@ pub(crate) fn create_member(
     plan: &RestorePlan,
 ) -> Result<RestoreReport, RestoreError> {
     let generations = folder.generations();
-    let position = restored_position(origin.position().term, plan.leap);
+    let position = restored_position(origin.position().term, plan.bump_revision);
     let database = generations.move_in_snapshot_db(received, position.index)?;
     let restored = reset_membership(&database, origin, position, plan)?;
     generations.activate(position)?;
@@ -346,7 +347,7 @@ fn reset_membership(
     if told != found {
         return Err(RestoreError::Mixed { told, found });
     }
-    machine.restore_cluster(&plan.members, plan.leap)?;
+    machine.restore_cluster(&plan.members, plan.bump_revision)?;
     let restored =
         RestoreReport { origin, revision: machine.mvcc().revision(), alarms: machine.alarms().list().len() };
     let failed = |error| RestoreError::Disk { path: plan.data_dir.clone(), source: io::Error::other(error) };

@@ -11,7 +11,7 @@ pub struct RestorePlan {
     /// The new data directory.
     pub data_dir: PathBuf,
     /// The directory of the WAL, if it is not in the data directory.
-    pub log: Option<PathBuf>,
+    pub wal_dir: Option<PathBuf>,
     /// The ID of the cluster.
     pub cluster: ClusterId,
     /// The ID of the member.
@@ -19,7 +19,7 @@ pub struct RestorePlan {
     /// All members including this one, ordered by ID.
     pub members: Vec<MemberRecord>,
     /// The number by which the v3 revision and the v2 index are increased, if any. All history before that is compacted.
-    pub leap: Option<u64>,
+    pub bump_revision: Option<u64>,
     /// Accept a bbolt file whose checksum is missing or wrong.
     pub skip_hash_check: bool,
 }
@@ -62,11 +62,11 @@ impl RestorePlan {
         let member = own.ok_or_else(|| InitialClusterError::LocalName(name.to_owned()))?.id;
         Ok(Self {
             data_dir,
-            log: None,
+            wal_dir: None,
             cluster: cluster.cluster_id(token)?,
             member,
             members,
-            leap: None,
+            bump_revision: None,
             skip_hash_check: false,
         })
     }

@@ -150,7 +150,8 @@ impl MemberSpec {
     ) -> Result<StagedRestore, StageError> {
         self.check(old)?;
         // The members and the bump are checked below, when the backup is known.
-        let draft = RestorePlan { leap: None, ..self.plan(data_dir, &self.list_of_one(), &self.token)? };
+        let draft =
+            RestorePlan { bump_revision: None, ..self.plan(data_dir, &self.list_of_one(), &self.token)? };
         let folder = folder::open(data_dir, wal_dir).map_err(RestoreError::from)?;
         let received = folder.generations().snap_dir().join(RECEIVED);
         let failed = |source| RestoreError::Disk { path: data_dir.to_owned(), source };
@@ -228,7 +229,7 @@ impl MemberSpec {
         let plan = RestorePlan::new(data_dir.to_owned(), &self.name, members, &self.peer_urls, token)
             .map_err(StageError::Plan)?;
         Ok(RestorePlan {
-            leap: (self.bump > 0).then_some(self.bump),
+            bump_revision: (self.bump > 0).then_some(self.bump),
             skip_hash_check: self.skip_hash_check,
             ..plan
         })

@@ -217,7 +217,7 @@ impl RestoreCommand {
                 "The new files belong to root. If the member runs as another user, give it both directories with `chown -R`.",
             );
         }
-        if staged.plan.leap.is_some() {
+        if staged.plan.bump_revision.is_some() {
             say("If you use Flannel, restart flanneld on every host when the cluster serves.");
         }
         if staged.report.alarms > 0 {

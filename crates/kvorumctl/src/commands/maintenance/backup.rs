@@ -56,7 +56,7 @@ impl BackupArgs {
             let (initial_cluster, urls) = (initial_cluster.join(","), urls.join(","));
             let plan = RestorePlan::new(target.clone(), &name, &initial_cluster, &urls, "backup")
                 .map_err(|error| CliError::general(error_chain(&error)))?;
-            let plan = RestorePlan { log: target_wal, ..plan };
+            let plan = RestorePlan { wal_dir: target_wal, ..plan };
             let restored = restore_data_dir(&source, wal_dir.as_deref(), false, &plan).map_err(|error| {
                 let mut failure = restore_error(&error);
                 if !matches!(error, RestoreError::Taken(_) | RestoreError::LogTaken(_)) {

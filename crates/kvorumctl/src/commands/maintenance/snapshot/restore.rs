@@ -102,7 +102,7 @@ impl RestoreArgs {
         let mut plan = self.build_plan()?;
         let scratch = self.dry_run.then(scratch_dir).transpose()?;
         if let Some(scratch) = &scratch {
-            (plan.data_dir, plan.log) = (scratch.path().join("data"), None);
+            (plan.data_dir, plan.wal_dir) = (scratch.path().join("data"), None);
         }
         if self.name.is_none()
             && self.initial_cluster.is_none()
@@ -264,7 +264,7 @@ impl RestoreArgs {
         values
             .map(|(name, value, _)| format!("--{name}={value}"))
             .chain(self.identities.identity.iter().map(|path| format!("--identity={}", path.display())))
-            .chain(self.bump_revision.map(|leap| format!("--bump-revision={leap}")))
+            .chain(self.bump_revision.map(|bump| format!("--bump-revision={bump}")))
             .chain(switches.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| format!("--{name}")))
             .collect()
     }
@@ -286,8 +286,8 @@ impl RestoreArgs {
             "" => PathBuf::from(format!("{name}.etcd")),
             dir => PathBuf::from(dir),
         };
-        let log = Some(PathBuf::from(&self.wal_dir))
-            .filter(|log| !self.wal_dir.is_empty() && *log != data_dir.join("member/wal"));
+        let wal_dir = Some(PathBuf::from(&self.wal_dir))
+            .filter(|dir| !self.wal_dir.is_empty() && *dir != data_dir.join("member/wal"));
         let plan = RestorePlan::new(
             data_dir,
             name,
@@ -296,7 +296,12 @@ impl RestoreArgs {
             &self.initial_cluster_token,
         );
         let plan = plan.map_err(|error| error_with_causes(&error))?;
-        Ok(RestorePlan { log, leap: self.bump_revision, skip_hash_check: self.skip_hash_check, ..plan })
+        Ok(RestorePlan {
+            wal_dir,
+            bump_revision: self.bump_revision,
+            skip_hash_check: self.skip_hash_check,
+            ..plan
+        })
     }
 }
 
@@ -331,7 +336,7 @@ fn scratch_dir() -> Result<tempfile::TempDir, CliError> {
 
 /// Writes one of etcdutl's log lines.
 fn log_step(message: &str, source: &Path, plan: &RestorePlan) {
-    let wal_dir = plan.log.clone().unwrap_or_else(|| plan.data_dir.join("member/wal"));
+    let wal_dir = plan.wal_dir.clone().unwrap_or_else(|| plan.data_dir.join("member/wal"));
     let snap = plan.data_dir.join("member/snap");
     let [source, wal_dir, data, snap] = [source, &wal_dir, &plan.data_dir, &snap].map(Path::to_string_lossy);
     etcdctl_compat::log_etcdutl_line(
