@@ -271,7 +271,6 @@ fn parse_file(path: &str, text: &str) -> Result<Option<serde_norway::Mapping>, F
         Err(FileError::Form { path: path.to_owned(), form, reason: reason.trim_end().replace('\n', " ") })
     };
     let is_named = |ending: &str| path.to_ascii_lowercase().ends_with(ending);
-    let text = text.trim_start_matches('\u{feff}');
     let toml = || toml::from_str::<Value>(text);
     let yaml = parse_yaml(text);
     match yaml {

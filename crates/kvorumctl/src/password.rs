@@ -29,7 +29,7 @@ pub(crate) fn require_non_empty(password: String) -> Result<String, CliError> {
     if password.is_empty() { Err(CliError::bad_arguments("empty password")) } else { Ok(password) }
 }
 
-/// Reads a line from stdin, without its newline. It may come from a file in any Unicode encoding.
+/// Reads a line from stdin, without its newline. It may come from a file in UTF-8 or UTF-16.
 pub(crate) fn read_line() -> io::Result<String> {
     let line = stdx::LineDecoder::default().read_line(&mut io::stdin().lock())?.unwrap_or_default();
     Ok(line.trim_end_matches('\n').to_owned())

@@ -1,5 +1,5 @@
 //! Small additions to the standard library: a replaceable clock, errors with their causes, messages of panics, Go's
-//! duration format, durable and paced file writes, text in any Unicode encoding, batched wakeups of tasks, the proposals
+//! duration format, durable and paced file writes, text in UTF-8 or UTF-16, batched wakeups of tasks, the proposals
 //! of timed jobs, free disk space, SHA-256, and quoted paths.
 //!
 //! Code that reads the time gets an `Arc<dyn Clock>`, so that tests can control it.
@@ -34,6 +34,6 @@ pub use proposal::{ProposalStatus, ProposalTracker};
 pub use quotes::{QuotedPathError, check_unquoted_path, strip_quotes};
 pub use sha256::Sha256;
 pub use shell::shell_quote;
-pub use text::{LineDecoder, decode_text};
+pub use text::{LineDecoder, decode_pem, decode_text};
 pub use wake_batch::WakeBatch;
 pub use write_pacer::WritePacer;

@@ -1,66 +1,10 @@
-//! Reads text as editors and shells save it: UTF-8, UTF-16 or UTF-32, with or without a byte order mark, and with LF, CRLF
-//! or CR at the ends of lines.
+//! Reads text as editors and shells save it: UTF-8, or UTF-16 with a byte order mark, and with LF, CRLF or CR at the ends of lines.
 //!
-//! INVARIANT: bytes that are not valid in the encoding are an error. They are never replaced.
+//! INVARIANT: bytes that are not valid in the encoding are an error, except in the comments of a PEM file.
 
 use std::io::{self, BufRead};
 
-const BOM: char = '\u{feff}';
-const CR: u32 = 0x0d;
-const LF: u32 = 0x0a;
-
-#[derive(Clone, Copy, Debug)]
-enum Encoding {
-    Utf8,
-    Utf16 { is_big_endian: bool },
-    Utf32 { is_big_endian: bool },
-}
-
-impl Encoding {
-    /// By the rules of YAML: a text begins with a byte order mark, or with an ASCII character.
-    fn detect(start: &[u8]) -> Self {
-        match start {
-            [0, 0, 0xfe, 0xff, ..] | [0, 0, 0, _, ..] => Self::Utf32 { is_big_endian: true },
-            [0xff, 0xfe, 0, 0, ..] | [_, 0, 0, 0, ..] => Self::Utf32 { is_big_endian: false },
-            [0xfe, 0xff, ..] | [0, _, ..] => Self::Utf16 { is_big_endian: true },
-            [0xff, 0xfe, ..] | [_, 0, ..] => Self::Utf16 { is_big_endian: false },
-            _ => Self::Utf8,
-        }
-    }
-
-    fn unit_bytes(self) -> usize {
-        match self {
-            Self::Utf8 => 1,
-            Self::Utf16 { .. } => 2,
-            Self::Utf32 { .. } => 4,
-        }
-    }
-
-    fn code_unit(self, bytes: &[u8]) -> u32 {
-        let append = |unit: u32, byte: &u8| unit << 8 | u32::from(*byte);
-        match self {
-            Self::Utf16 { is_big_endian: false } | Self::Utf32 { is_big_endian: false } => {
-                bytes.iter().rev().fold(0, append)
-            }
-            _ => bytes.iter().fold(0, append),
-        }
-    }
-
-    fn decode(self, bytes: Vec<u8>) -> Option<String> {
-        let units = bytes.chunks(self.unit_bytes()).map(|unit| self.code_unit(unit));
-        match self {
-            Self::Utf8 => String::from_utf8(bytes).ok(),
-            _ if !bytes.len().is_multiple_of(self.unit_bytes()) => None,
-            Self::Utf16 { .. } => char::decode_utf16(units.map(|unit| unit as u16)).map(Result::ok).collect(),
-            Self::Utf32 { .. } => units.map(char::from_u32).collect(),
-        }
-    }
-
-    fn invalid_encoding_error(self, line: u64) -> io::Error {
-        let text = format!("line {line} is not valid UTF-{}; save the file as UTF-8", 8 * self.unit_bytes());
-        io::Error::new(io::ErrorKind::InvalidData, text)
-    }
-}
+use encoding_rs::{Decoder, DecoderResult, UTF_8, UTF_16BE, UTF_16LE};
 
 /// The text of a file, without a byte order mark, and with LF at the ends of its lines.
 pub fn decode_text(mut bytes: &[u8]) -> io::Result<String> {
@@ -71,37 +15,51 @@ pub fn decode_text(mut bytes: &[u8]) -> io::Result<String> {
     Ok(text.replace('\r', "\n"))
 }
 
+/// The text of a PEM file. Its comments may be in any encoding, so invalid bytes become U+FFFD, which a parser refuses in a block.
+pub fn decode_pem(bytes: &[u8]) -> String {
+    // `cat` joins files that each begin with a byte order mark.
+    UTF_8.decode(bytes).0.replace('\u{feff}', "")
+}
+
 /// Reads the lines of one text, and consumes nothing after the line that it returns.
-#[derive(Debug, Default)]
 pub struct LineDecoder {
-    encoding: Option<Encoding>,
+    decoder: Decoder,
     /// Whether the first line has ended with LF. A CR inside a later line is then part of its content.
     has_lf_ends: bool,
     lines: u64,
 }
 
+impl Default for LineDecoder {
+    fn default() -> Self {
+        Self { decoder: UTF_8.new_decoder(), has_lf_ends: false, lines: 0 }
+    }
+}
+
 impl LineDecoder {
     /// The next line; `None` at the end. Its last character is LF, unless the input ends within it.
     pub fn read_line(&mut self, input: &mut impl BufRead) -> io::Result<Option<String>> {
-        let encoding = match self.encoding {
-            Some(encoding) => encoding,
-            None => *self.encoding.insert(Encoding::detect(input.fill_buf()?)),
-        };
-        let (width, mut bytes) = (encoding.unit_bytes(), Vec::new());
-        if width == 1 && self.has_lf_ends {
-            input.read_until(b'\n', &mut bytes)?;
-        } else {
-            self.read_units(encoding, input, &mut bytes)?;
+        let is_line_end = |byte: &u8| matches!(byte, b'\r' | b'\n');
+        let (mut line, mut is_after_line_end) = (String::new(), false);
+        while !line.ends_with('\n') {
+            let bytes = input.fill_buf()?;
+            // In UTF-16LE, one more byte belongs to a CR or LF.
+            let last = if is_after_line_end { Some(0) } else { bytes.iter().position(is_line_end) };
+            let piece = last.and_then(|last| bytes.get(..=last)).unwrap_or(bytes);
+            let (length, decoded_before) = (piece.len(), line.len());
+            self.decode(piece, &mut line)?;
+            let Some(last) = piece.last() else { break };
+            is_after_line_end = is_line_end(last);
+            input.consume(length);
+            let is_at_cr = line[decoded_before..].ends_with('\r');
+            if is_at_cr && !self.has_lf_ends && !input.fill_buf()?.starts_with(self.encoded_lf()) {
+                break;
+            }
         }
-        if bytes.is_empty() {
+        if line.is_empty() {
             return Ok(None);
         }
         self.lines += 1;
-        let mut line = encoding.decode(bytes).ok_or_else(|| encoding.invalid_encoding_error(self.lines))?;
-        if self.lines == 1 {
-            self.has_lf_ends = line.ends_with('\n');
-            line = line.trim_start_matches(BOM).to_owned();
-        }
+        self.has_lf_ends |= self.lines == 1 && line.ends_with('\n');
         if line.ends_with(['\r', '\n']) {
             line.truncate(line.trim_end_matches(['\r', '\n']).len());
             line.push('\n');
@@ -109,32 +67,30 @@ impl LineDecoder {
         Ok(Some(line))
     }
 
-    /// Appends code units up to the end of a line, including that end.
-    fn read_units(
-        &self,
-        encoding: Encoding,
-        input: &mut impl BufRead,
-        bytes: &mut Vec<u8>,
-    ) -> io::Result<()> {
-        let width = encoding.unit_bytes();
-        while let Some(&byte) = input.fill_buf()?.first() {
-            input.consume(1);
-            bytes.push(byte);
-            if !bytes.len().is_multiple_of(width) {
-                continue;
-            }
-            let is_end = match encoding.code_unit(&bytes[bytes.len() - width..]) {
-                LF => true,
-                CR if !self.has_lf_ends => {
-                    input.fill_buf()?.get(..width).is_none_or(|next| encoding.code_unit(next) != LF)
-                }
-                _ => false,
-            };
-            if is_end {
-                break;
-            }
+    /// Appends the text of `bytes`, which are empty at the end of the input.
+    fn decode(&mut self, bytes: &[u8], line: &mut String) -> io::Result<()> {
+        let room = self.decoder.max_utf8_buffer_length_without_replacement(bytes.len());
+        line.reserve(room.expect("a buffer is far smaller than the address space"));
+        let (result, _) = self.decoder.decode_to_string_without_replacement(bytes, line, bytes.is_empty());
+        let encoding = self.decoder.encoding();
+        if bytes.is_empty() {
+            // A decoder must not be used after the end, but a terminal can go on after it.
+            self.decoder = encoding.new_decoder_without_bom_handling();
         }
-        Ok(())
+        if result == DecoderResult::InputEmpty {
+            return Ok(());
+        }
+        let bits = if encoding == UTF_8 { 8 } else { 16 };
+        let text = format!("line {} is not valid UTF-{bits}; save the file as UTF-8", self.lines + 1);
+        Err(io::Error::new(io::ErrorKind::InvalidData, text))
+    }
+
+    fn encoded_lf(&self) -> &'static [u8] {
+        match self.decoder.encoding() {
+            encoding if encoding == UTF_16LE => b"\n\0",
+            encoding if encoding == UTF_16BE => b"\0\n",
+            _ => b"\n",
+        }
     }
 }
 
@@ -151,16 +107,14 @@ mod tests {
     fn every_encoding_and_line_end_gives_the_same_text() {
         // In UTF-16, the second line contains the bytes of CR and LF.
         let clean = "# ä\n\u{d0a}\u{a0d} 🦀\n\nend";
-        for (bom, end) in
-            ["", "\u{feff}"].into_iter().flat_map(|bom| ["\n", "\r\n", "\r"].map(|end| (bom, end)))
-        {
-            let text = format!("{bom}{}", clean.replace('\n', end));
-            let saved: [Vec<u8>; 5] = [
-                text.clone().into_bytes(),
-                text.encode_utf16().flat_map(u16::to_le_bytes).collect(),
-                text.encode_utf16().flat_map(u16::to_be_bytes).collect(),
-                text.chars().map(u32::from).flat_map(u32::to_le_bytes).collect(),
-                text.chars().map(u32::from).flat_map(u32::to_be_bytes).collect(),
+        for end in ["\n", "\r\n", "\r"] {
+            let text = clean.replace('\n', end);
+            let with_bom = format!("\u{feff}{text}");
+            let saved: [Vec<u8>; 4] = [
+                text.into_bytes(),
+                with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect(),
+                with_bom.encode_utf16().flat_map(u16::to_be_bytes).collect(),
+                with_bom.into_bytes(),
             ];
             for bytes in saved {
                 assert_eq!(decode_text(&bytes).expect("valid"), clean, "{bytes:?}");
@@ -177,6 +131,14 @@ mod tests {
     fn lone_cr_ends_a_line_in_files_but_not_in_streams() {
         assert_eq!(decode_lines(b"a\nb\rc\r\n"), ["a\n", "b\rc\n"]);
         assert_eq!(decode_text(b"a\nb\rc\r\n").expect("valid"), "a\nb\nc\n");
+    }
+
+    #[test]
+    fn nothing_after_the_line_is_consumed() {
+        for mut input in [&b"a\nrest"[..], b"a\r\nrest", b"a\rrest", b"\xff\xfea\0\r\0\n\0rest"] {
+            let line = LineDecoder::default().read_line(&mut input).expect("valid");
+            assert_eq!((line.as_deref(), input), (Some("a\n"), &b"rest"[..]));
+        }
     }
 
     #[test]

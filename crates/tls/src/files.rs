@@ -69,18 +69,17 @@ pub(crate) fn warn_if_world_readable(path: &Path) {
     }
 }
 
-/// Editors on Windows begin a file with a byte order mark, and `cat` joins such files.
+/// The text of a PEM file.
 pub(crate) fn read_pem(path: &Path) -> Result<String, TlsError> {
-    Ok(String::from_utf8_lossy(&read(path)?).replace('\u{feff}', ""))
+    Ok(stdx::decode_pem(&read(path)?))
 }
 
-/// The content of a file, in UTF-8 if it is text. DER, and PEM with comments in other encodings, stay as they are.
+/// The content of a file that is not too large.
 pub(crate) fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
     let refused = |source| TlsError::Read { path: path.to_owned(), source };
     let size = fs::metadata(path).map_err(refused)?.len();
     if size > FILE_BYTES_MAX {
         return Err(refused(std::io::Error::other(format!("larger than {FILE_BYTES_MAX} bytes"))));
     }
-    let bytes = fs::read(path).map_err(refused)?;
-    Ok(stdx::decode_text(&bytes).map_or(bytes, String::into_bytes))
+    fs::read(path).map_err(refused)
 }

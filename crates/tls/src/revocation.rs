@@ -27,7 +27,9 @@ pub(crate) struct RevokedSerials {
 impl RevokedSerials {
     /// Reads one or more lists from a file.
     pub(crate) fn read(path: &Path) -> Result<Arc<Self>, TlsError> {
-        let serials = parse_serials(&files::read(path)?)
+        let bytes = files::read(path)?;
+        // A file with a list in DER is not text.
+        let serials = parse_serials(stdx::decode_text(&bytes).as_ref().map_or(&bytes[..], String::as_bytes))
             .map_err(|reason| TlsError::Crl { path: path.to_owned(), reason })?;
         Ok(Arc::new(Self { serials, source: path.display().to_string() }))
     }

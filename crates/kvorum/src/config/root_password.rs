@@ -75,7 +75,7 @@ mod tests {
                 }
             }
         }
-        for utf16 in [&b"\xff\xfea\0b\0\r\0\n\0"[..], b"\xfe\xff\0a\0b", b"a\0b\0"] {
+        for utf16 in [&b"\xff\xfea\0b\0\r\0\n\0"[..], b"\xfe\xff\0a\0b"] {
             assert_eq!(outcome(utf16), "plain <ab>");
         }
     }
@@ -85,6 +85,7 @@ mod tests {
         for bytes in [&b"caf\xe9"[..], b"\xff\xfea"] {
             assert!(outcome(bytes).contains("save the file as UTF-8"));
         }
+        assert_eq!(outcome(b"a\0b\0"), "Err(Content(Invisible))", "UTF-16 without a byte order mark");
         assert_eq!(outcome(&HASH[..59]), "Err(Content(DamagedHash))");
         assert_eq!(outcome(HASH.replace("$04$", "$03$")), "Err(Content(DamagedHash))");
         let of_empty = "root:$2a$04$abcdefghijklmnopqrstuubyCG3zY1GIXMyxfivm.ClDiInHzxjiq";

@@ -43,9 +43,7 @@ pub(crate) fn token_provider(config: &Config) -> Result<Tokens, AuthError> {
     let is_secret = matches!(options.method, Method::Hs256 | Method::Hs384 | Method::Hs512);
     // Every byte of a shared secret counts. The other keys are PEM.
     let read = |path| {
-        read_key_file(path).map(|bytes| {
-            if is_secret { bytes } else { stdx::decode_text(&bytes).map_or(bytes, String::into_bytes) }
-        })
+        read_key_file(path).map(|bytes| if is_secret { bytes } else { stdx::decode_pem(&bytes).into_bytes() })
     };
     let public = options.public_key.as_deref().map(read).transpose()?;
     let private = options.private_key.as_deref().map(read).transpose()?;

@@ -252,9 +252,8 @@ fn env_var_cannot_replace_data_dir_with_empty_one() {
 }
 
 #[test]
-fn yaml_with_bom_anchors_and_duplicate_keys_is_accepted() {
+fn yaml_with_anchors_and_duplicate_keys_is_accepted() {
     for text in [
-        "\u{feff}name: a\nquota-backend-bytes: 8000000000",
         "# first\rname: a\rquota-backend-bytes: 8000000000\r---\r",
         "name: a\n# pasted\u{2028}quota-backend-bytes: 8000000000\n",
         "name: a\r\nquota-backend-bytes: 8e+09\r\n",
@@ -282,8 +281,9 @@ fn encoding_and_line_ends_of_a_file_do_not_matter() {
     };
     for (name, clean) in [("a.yml", "# first\nname: ä\n"), ("a.toml", "# first\nname = 'ä'\n")] {
         for text in ["\r", "\r\n"].map(|end| clean.replace('\n', end)) {
-            let utf_16: Vec<u8> = text.encode_utf16().flat_map(u16::to_le_bytes).collect();
-            for bytes in [text.as_bytes(), &utf_16, &[b"\xff\xfe", &utf_16[..]].concat()] {
+            let with_bom = format!("\u{feff}{text}");
+            let utf_16: Vec<u8> = with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect();
+            for bytes in [text.as_bytes(), with_bom.as_bytes(), &utf_16] {
                 assert_eq!(read(name, bytes).as_deref(), Ok("ä"), "{bytes:?}");
             }
         }
