@@ -15,10 +15,11 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use net::ProgressSocket;
 use socket2::{SockRef, TcpKeepalive};
 use stdx::BoxFuture;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::UnixStream;
 use tokio::sync::oneshot;
 use tokio::time::timeout;
+use tokio_util::io::InspectReader;
 use tonic::body::Body;
 
 use crate::Config;
@@ -82,7 +83,13 @@ where
         }
         tune(&mut builder);
         let (notify, first_read) = oneshot::channel();
-        let stream = TokioIo::new(FirstReadNotifier { stream, first_read: Some(notify) });
+        let mut notify = Some(notify);
+        let stream = TokioIo::new(InspectReader::new(stream, move |bytes: &[u8]| {
+            if let Some(notify) = notify.take_if(|_| !bytes.is_empty()) {
+                // The receiver is gone after a timeout.
+                let _ = notify.send(());
+            }
+        }));
         let (sender, connection) = builder.handshake(stream).await.map_err(|error| root_cause(&error))?;
         // If the connection fails, the pending requests return the error.
         tokio::spawn(async move { drop(connection.await) });
@@ -122,60 +129,6 @@ async fn with_dial_timeout<T>(config: &Config, step: impl Future<Output = io::Re
     }
     let late = |_| io::Error::new(io::ErrorKind::TimedOut, format!("no answer within {within:?}"));
     timeout(within, step).await.map_err(late)?
-}
-
-/// A stream that reports when the first bytes arrive.
-struct FirstReadNotifier {
-    stream: ProgressSocket<Box<dyn Transport>>,
-    first_read: Option<oneshot::Sender<()>>,
-}
-
-impl AsyncRead for FirstReadNotifier {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        let before = buffer.filled().len();
-        let read = Pin::new(&mut self.stream).poll_read(context, buffer);
-        if buffer.filled().len() > before
-            && let Some(first_read) = self.first_read.take()
-        {
-            // The receiver is gone after a timeout.
-            let _ = first_read.send(());
-        }
-        read
-    }
-}
-
-impl AsyncWrite for FirstReadNotifier {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(context, bytes)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        chunks: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(context, chunks)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(context)
-    }
 }
 
 /// The protocol on a connection.

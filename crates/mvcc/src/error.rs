@@ -1,7 +1,5 @@
 //! The errors, one enum per operation. Errors of a request are separate from errors that end the process.
 
-use std::fmt::Write as _;
-
 use store::{Family, StoreError};
 
 /// The stored history was changed by a disk error, a memory error or a bug.
@@ -15,12 +13,7 @@ pub struct Damage {
 
 impl Damage {
     pub(crate) fn new(what: &'static str, family: Family, row: &[u8]) -> Self {
-        let mut hex = String::with_capacity(row.len() * 2);
-        for byte in row {
-            // Writing into a string cannot fail.
-            let _ = write!(hex, "{byte:02x}");
-        }
-        Self { what, family: family.name(), row: hex }
+        Self { what, family: family.name(), row: hex::encode(row) }
     }
 
     pub(crate) fn checksum_mismatch(family: Family, row: &[u8]) -> Self {

@@ -2,7 +2,7 @@
 //!
 //! INVARIANT: as in Go, a host is compared only with the subject alternative names, never with the common name.
 
-use std::fmt::{self, Write as _};
+use std::fmt;
 use std::net::IpAddr;
 
 use time::OffsetDateTime;
@@ -117,12 +117,7 @@ pub(crate) fn strip_leading_zeros(serial: &[u8]) -> &[u8] {
 
 /// Formats like `%x` in Go.
 pub(crate) fn to_hex(bytes: &[u8]) -> String {
-    let mut digits = String::new();
-    for byte in bytes {
-        // Writing to memory cannot fail.
-        let _ = write!(digits, "{byte:02x}");
-    }
-    digits.trim_start_matches('0').to_owned()
+    hex::encode(bytes).trim_start_matches('0').to_owned()
 }
 
 /// A time in RFC 3339 format.

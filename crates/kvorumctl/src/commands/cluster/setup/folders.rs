@@ -230,10 +230,7 @@ fn escape(text: &str, special: &[char]) -> String {
 }
 
 fn hex_digest(content: &[u8]) -> String {
-    Sha256::digest(content).iter().fold(String::new(), |mut text, byte| {
-        let _ = write!(text, "{byte:02x}");
-        text
-    })
+    hex::encode(Sha256::digest(content))
 }
 
 fn short_digest(content: &[u8]) -> String {

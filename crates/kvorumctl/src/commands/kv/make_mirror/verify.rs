@@ -10,7 +10,6 @@ use stdx::Sha256;
 use tokio::time::sleep;
 
 use super::{Mirror, RETRY_DELAY, is_compacted};
-use crate::commands::kv::transfer::to_hex;
 use crate::error::{CliError, CliResult};
 use crate::go;
 use crate::output::{Fields, Output, Printable};
@@ -131,7 +130,7 @@ impl KeySummary {
     }
 
     fn sha256(&self) -> String {
-        to_hex(&self.hasher.clone().finalize())
+        hex::encode(self.hasher.clone().finalize())
     }
 
     fn format_line(&self, name: &str) -> String {

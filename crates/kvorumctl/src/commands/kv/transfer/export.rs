@@ -11,7 +11,7 @@ use serde_json::{Map, Value};
 use stdx::Sha256;
 use tempfile::NamedTempFile;
 
-use super::{header_line, insert_bytes_field, to_hex, trailer_line};
+use super::{header_line, insert_bytes_field, trailer_line};
 use crate::commands::support::common::key_range;
 use crate::commands::support::pages::RangePager;
 use crate::commands::support::progress;
@@ -104,7 +104,7 @@ impl ExportArgs {
                  `kvorumctl migrate` copies them to v3",
             );
         }
-        sink.write(&json_line(&trailer_line(keys, &to_hex(&sum.finalize()))))?;
+        sink.write(&json_line(&trailer_line(keys, &hex::encode(sum.finalize()))))?;
         sink.finish(self.file.as_deref())?;
         eprint_line(&format!("exported {keys} keys at revision {}", pages.revision));
         Ok(())

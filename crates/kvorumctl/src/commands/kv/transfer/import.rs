@@ -17,7 +17,7 @@ use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest,
 use serde_json::{Value, json};
 use stdx::Sha256;
 
-use super::{ExportLine, ExportedKeyValue, parse_line, to_hex};
+use super::{ExportLine, ExportedKeyValue, parse_line};
 use crate::commands::support::common::{key_range, unchanged_txn_compare};
 use crate::commands::support::pages::RangePager;
 use crate::commands::support::progress;
@@ -178,7 +178,9 @@ impl ImportArgs {
                     }
                 }
                 ExportLine::End { keys: count, sha256 } => {
-                    if !self.skip_hash_check && (count != keys || sha256 != to_hex(&sum.clone().finalize())) {
+                    if !self.skip_hash_check
+                        && (count != keys || sha256 != hex::encode(sum.clone().finalize()))
+                    {
                         return Err(edited("the checksum does not match: a line was changed or is missing"));
                     }
                     is_complete = true;

@@ -83,11 +83,6 @@ fn parse_line(text: &str) -> Result<ExportLine, String> {
     Ok(ExportLine::Key(ExportedKeyValue { key, value }))
 }
 
-/// A SHA-256 in hex.
-pub(super) fn to_hex(sum: &[u8]) -> String {
-    sum.iter().map(|byte| format!("{byte:02x}")).collect::<Vec<_>>().concat()
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -9,8 +9,6 @@ use proto::etcdserverpb::{
     AlarmRequest, AlarmType, AuthStatusRequest, Member, RangeRequest, StatusRequest, StatusResponse,
 };
 use serde_json::{Value, json};
-use time::PrimitiveDateTime;
-use time::macros::format_description;
 use tokio::task::JoinSet;
 
 use crate::commands::status::condition::{fetch_condition, fetch_peer_failures, split_condition};
@@ -248,11 +246,13 @@ async fn probe_member(
     let fetched = metrics::fetch_metrics(&client, &target.endpoint, timeout).await;
     if let Some((metrics, page)) = fetched.filter(|(metrics, _)| topology::metrics_match_member(metrics, id))
     {
-        let date = page.headers.get("date").and_then(|date| date.to_str().ok()).and_then(parse_http_date);
+        let date =
+            page.headers.get("date").and_then(|date| httpdate::parse_http_date(date.to_str().ok()?).ok());
         let ours = clock + tasks.elapsed() / 2;
-        let ours = ours.duration_since(SystemTime::UNIX_EPOCH).map_or(0.0, |since| since.as_secs_f64());
+        let seconds =
+            |time: SystemTime| time.duration_since(SystemTime::UNIX_EPOCH).unwrap_or_default().as_secs_f64();
         // The date has no fractions; assume the middle of the second.
-        facts.clock_offset = date.map(|date| date as f64 + 0.5 - ours);
+        facts.clock_offset = date.map(|date| seconds(date) + 0.5 - seconds(ours));
         // A gRPC proxy has no ID, and never serves v2.
         if id != 0 && metrics.sum("kvorum_api_without_auth").is_none() {
             facts.v2_auth = V2Auth::fetch(&client, timeout).await.ok();
@@ -260,14 +260,6 @@ async fn probe_member(
         facts.metrics = Some(metrics);
     }
     facts
-}
-
-/// Parses an HTTP date into seconds since 1970.
-fn parse_http_date(text: &str) -> Option<i64> {
-    let form = format_description!(
-        "[weekday repr:short], [day] [month repr:short] [year] [hour]:[minute]:[second] GMT"
-    );
-    Some(PrimitiveDateTime::parse(text, form).ok()?.assume_utc().unix_timestamp())
 }
 
 /// Reads the certificate files given by flags.
@@ -288,14 +280,4 @@ fn read_cert_expiries(session: &Session) -> Vec<(&'static str, PathBuf, Result<i
             (flag, path, first)
         })
         .collect()
-}
-
-#[cfg(test)]
-mod tests {
-    #[test]
-    fn http_dates_are_parsed() {
-        assert_eq!(super::parse_http_date("Thu, 01 Jan 1970 00:01:00 GMT"), Some(60));
-        assert_eq!(super::parse_http_date("Sun, 22 Nov 2026 04:21:24 GMT"), Some(1_795_321_284));
-        assert_eq!(super::parse_http_date("yesterday"), None);
-    }
 }
