@@ -22,7 +22,7 @@ use crate::codec::BytesCodec;
 use crate::config::Config;
 use crate::connection::Connection;
 use crate::endpoint::Endpoint;
-use crate::error::{AttemptError, ClientError, EndpointFailure};
+use crate::error::{AttemptError, ClientError, EndpointFailure, Failure, FailureKind};
 use crate::race::ConnectionRace;
 use crate::token::{self, SharedAuthToken, TokenState};
 
@@ -233,7 +233,7 @@ impl Client {
         loop {
             let Some((target, connection)) = until(deadline, self.connect(&mut race)).await else {
                 for number in race.pending {
-                    retries.record_failure(&self.targets[number], "no connection in time");
+                    retries.record_failure(&self.targets[number], Failure::other("no connection in time"));
                 }
                 return Err(retries.into_deadline_error(false));
             };
@@ -251,8 +251,12 @@ impl Client {
                 Some(Err(error)) => error,
                 None => {
                     let sent = sent_at.is_some();
-                    let reason = if sent { "no answer in time" } else { "no answer to the login in time" };
-                    retries.record_failure(target, reason);
+                    let failure = if sent {
+                        Failure::other("no answer in time")
+                    } else {
+                        Failure::new(FailureKind::LoginTimeout, "no answer to the login in time")
+                    };
+                    retries.record_failure(target, failure);
                     return Err(retries.into_deadline_error(sent && !repeatable));
                 }
             };
@@ -281,23 +285,22 @@ impl Client {
         retries: &mut RetryState,
     ) -> Result<(), ClientError> {
         match error {
-            AttemptError::NotSent(reason) => retries.record_failure(target, &reason),
-            AttemptError::Broken(reason) if repeatable => retries.record_failure(target, &reason),
-            AttemptError::Broken(reason) => {
-                let failure = EndpointFailure { place: target.endpoint.to_string(), reason };
-                return Err(ClientError::Broken { failure });
+            AttemptError::NotSent(failure) => retries.record_failure(target, failure),
+            AttemptError::Broken(failure) if repeatable => retries.record_failure(target, failure),
+            AttemptError::Broken(failure) => {
+                return Err(ClientError::Broken { failure: failure.at(target.endpoint.to_string()) });
             }
             AttemptError::Credentials(status) | AttemptError::Refused(status)
                 if self.should_skip_learner(target, &status, retries) =>
             {
-                retries.record_failure(target, status.message());
+                retries.record_failure(target, Failure::other(status.message()));
             }
             AttemptError::Refused(status) if status.message() == NOT_SERVING => {
                 let reason = status.metadata().get(REASON).and_then(|reason| reason.to_str().ok());
-                retries.record_failure(target, reason.unwrap_or(NOT_SERVING));
+                retries.record_failure(target, Failure::other(reason.unwrap_or(NOT_SERVING)));
             }
             AttemptError::Refused(status) if self.targets.len() > 1 && status.message() == NO_LEADER => {
-                retries.record_failure(target, status.message());
+                retries.record_failure(target, Failure::other(status.message()));
             }
             AttemptError::Credentials(status) => {
                 return Err(ClientError::Credentials(Box::new(ClientError::Refused(status))));
@@ -320,7 +323,7 @@ impl Client {
                 if !passes {
                     return Err(ClientError::Refused(status));
                 }
-                retries.record_failure(target, status.message());
+                retries.record_failure(target, Failure::other(status.message()));
             }
         }
         Ok(())
@@ -350,7 +353,7 @@ impl Client {
     async fn connect(
         &self,
         race: &mut ConnectionRace<Connection>,
-    ) -> (&EndpointConnection, Result<Connection, String>) {
+    ) -> (&EndpointConnection, Result<Connection, Failure>) {
         loop {
             let number = self.next_index.fetch_add(1, Ordering::Relaxed) % self.targets.len().max(1);
             let target = self.targets.get(number).expect("a client has at least one endpoint");
@@ -429,7 +432,7 @@ impl Client {
         }
         let path = PathAndQuery::from_static(AuthenticateRequest::PATH);
         let codec = ProstCodec::<AuthenticateRequest, AuthenticateResponse>::default();
-        grpc.ready().await.map_err(|lost| AttemptError::NotSent(lost.to_string()))?;
+        grpc.ready().await.map_err(|lost| AttemptError::NotSent(Failure::of_root_cause(&lost)))?;
         match grpc.unary(request, path, codec).await.map_err(AttemptError::from) {
             Ok(reply) => {
                 let token = reply.into_inner().token.parse().map_err(|_| {
@@ -449,10 +452,10 @@ impl Client {
                     target.local_token.get_or_init(SharedAuthToken::default);
                 }
                 let reason = status.metadata().get(REASON).and_then(|reason| reason.to_str().ok());
-                Err(AttemptError::NotSent(reason.unwrap_or(status.message()).to_owned()))
+                Err(AttemptError::NotSent(Failure::other(reason.unwrap_or(status.message()))))
             }
             Err(AttemptError::Refused(status)) => Err(AttemptError::Credentials(status)),
-            Err(AttemptError::Broken(reason)) => Err(AttemptError::NotSent(reason)),
+            Err(AttemptError::Broken(failure)) => Err(AttemptError::NotSent(failure)),
             Err(other) => Err(other),
         }
     }
@@ -472,7 +475,7 @@ impl EndpointConnection {
     }
 
     /// Returns the connection, reconnecting if necessary.
-    async fn connection(&self, config: &Config) -> Result<Connection, String> {
+    async fn connection(&self, config: &Config) -> Result<Connection, Failure> {
         let mut connection = self.connection.lock().await;
         if let Some(connection) = connection.as_ref().filter(|connection| connection.is_open()) {
             return Ok(connection.clone());
@@ -496,10 +499,10 @@ struct RetryState {
 
 impl RetryState {
     /// Records a failure. Only the last one of each endpoint is kept.
-    fn record_failure(&mut self, target: &EndpointConnection, reason: &str) {
+    fn record_failure(&mut self, target: &EndpointConnection, failure: Failure) {
         self.since_backoff += 1;
         self.token_renewals = 0;
-        let failure = EndpointFailure { place: target.endpoint.to_string(), reason: reason.to_owned() };
+        let failure = failure.at(target.endpoint.to_string());
         match self.failures.iter_mut().find(|known| known.place == failure.place) {
             Some(known) => *known = failure,
             None => self.failures.push(failure),

@@ -24,7 +24,7 @@ use tonic::body::Body;
 
 use crate::Config;
 use crate::endpoint::{Address, Endpoint};
-use crate::error::{ConnectionError, root_cause};
+use crate::error::{ConnectionError, Failure, FailureKind};
 
 /// The transport of a connection.
 pub trait Transport: AsyncRead + AsyncWrite + Send + Unpin {}
@@ -49,7 +49,7 @@ impl Connection {
     pub(crate) fn open<'a>(
         endpoint: &'a Endpoint,
         config: &'a Config,
-    ) -> BoxFuture<'a, Result<Self, String>> {
+    ) -> BoxFuture<'a, Result<Self, Failure>> {
         Box::pin(async move { Ok(Self { sender: open_http2(endpoint, config, |_| ()).await? }) })
     }
 
@@ -64,7 +64,7 @@ pub async fn open_http2<B>(
     endpoint: &Endpoint,
     config: &Config,
     tune: impl FnOnce(&mut http2::Builder<TokioExecutor>),
-) -> Result<http2::SendRequest<B>, String>
+) -> Result<http2::SendRequest<B>, Failure>
 where
     B: hyper::body::Body<Data: Send, Error: Into<Box<dyn Error + Send + Sync>>> + Send + Unpin + 'static,
 {
@@ -90,25 +90,26 @@ where
                 let _ = notify.send(());
             }
         }));
-        let (sender, connection) = builder.handshake(stream).await.map_err(|error| root_cause(&error))?;
+        let (sender, connection) =
+            builder.handshake(stream).await.map_err(|error| Failure::of_root_cause(&error))?;
         // If the connection fails, the pending requests return the error.
         tokio::spawn(async move { drop(connection.await) });
         // The kernel also accepts connections for a process that hangs. But a member sends its settings first.
         let settings = with_dial_timeout(config, async { Ok(first_read.await) }).await;
-        let settings = settings.map_err(|error| format!("connect: {error}"))?;
-        settings.map_err(|_| "connect: the connection was closed".to_owned())?;
+        let settings = settings.map_err(|error| Failure::of_connect(&error))?;
+        settings.map_err(|_| Failure::new(FailureKind::Closed, "connect: the connection was closed"))?;
         Ok(sender)
     };
     Box::pin(handshake).await
 }
 
 /// Opens the transport for HTTP/1.
-pub async fn open_http1(endpoint: &Endpoint, config: &Config) -> Result<Box<dyn Transport>, String> {
+pub async fn open_http1(endpoint: &Endpoint, config: &Config) -> Result<Box<dyn Transport>, Failure> {
     open(endpoint, config, Protocol::Http1).await
 }
 
 /// Opens the socket of an endpoint, without TLS whatever its scheme is.
-pub async fn open_socket(endpoint: &Endpoint, config: &Config) -> Result<Box<dyn Transport>, String> {
+pub async fn open_socket(endpoint: &Endpoint, config: &Config) -> Result<Box<dyn Transport>, Failure> {
     open(endpoint, config, Protocol::Opaque).await
 }
 
@@ -116,9 +117,9 @@ async fn open(
     endpoint: &Endpoint,
     config: &Config,
     protocol: Protocol,
-) -> Result<Box<dyn Transport>, String> {
+) -> Result<Box<dyn Transport>, Failure> {
     prefetch_dns(endpoint).await;
-    connect_transport(endpoint, config, protocol).await.map_err(|error| format!("connect: {error}"))
+    connect_transport(endpoint, config, protocol).await.map_err(|error| Failure::of_connect(&error))
 }
 
 /// Limits one step of opening a connection: TCP, TLS or the member's first frame. Each takes a round trip of its own.

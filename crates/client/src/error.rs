@@ -1,9 +1,10 @@
 //! Errors of requests.
 
 use std::error::Error;
-use std::fmt;
 use std::sync::Arc;
+use std::{fmt, io};
 
+use tls::{ConnectError, RejectionKind};
 use tonic::{Code, Status};
 
 /// The failure of one endpoint.
@@ -13,6 +14,75 @@ pub struct EndpointFailure {
     pub place: String,
     /// A description for the user.
     pub reason: String,
+    /// What a program can act on.
+    pub kind: FailureKind,
+}
+
+/// The failures of an endpoint that callers tell apart.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum FailureKind {
+    /// Nothing listens at the endpoint.
+    ConnectionRefused,
+    /// The endpoint closed the connection before it had sent anything.
+    Closed,
+    /// TLS has ended the connection.
+    Tls(RejectionKind),
+    /// The endpoint answers in a protocol other than HTTP/2.
+    NotHttp2,
+    /// A member is connected, but has not answered the login in time.
+    LoginTimeout,
+    /// Any other failure, including all that a member reports.
+    Other,
+}
+
+/// Why an attempt to reach an endpoint failed.
+#[derive(Debug)]
+pub struct Failure {
+    /// A description for the user.
+    pub reason: String,
+    /// What a program can act on.
+    pub kind: FailureKind,
+}
+
+impl Failure {
+    pub(crate) fn new(kind: FailureKind, reason: impl Into<String>) -> Self {
+        Self { reason: reason.into(), kind }
+    }
+
+    /// A failure of no particular kind.
+    pub fn other(reason: impl Into<String>) -> Self {
+        Self::new(FailureKind::Other, reason)
+    }
+
+    /// A connection could not be opened.
+    pub(crate) fn of_connect(error: &io::Error) -> Self {
+        let handshake = error.get_ref().and_then(|inner| inner.downcast_ref::<ConnectError>());
+        let kind = match (handshake, error.kind()) {
+            (Some(ConnectError::Refused(_, kind)), _) => FailureKind::Tls(*kind),
+            (Some(ConnectError::Broken(_)), _) | (_, io::ErrorKind::ConnectionReset) => FailureKind::Closed,
+            (_, io::ErrorKind::ConnectionRefused) => FailureKind::ConnectionRefused,
+            _ => FailureKind::Other,
+        };
+        Self::new(kind, format!("connect: {error}"))
+    }
+
+    /// An open connection has failed. The innermost cause is usually the most specific one.
+    pub(crate) fn of_root_cause(error: &(dyn Error + 'static)) -> Self {
+        let cause = std::iter::successors(Some(error), |&error| error.source()).last().unwrap_or(error);
+        let http2_reason = cause.downcast_ref::<h2::Error>().and_then(h2::Error::reason);
+        let kind = match cause.downcast_ref::<io::Error>().map(RejectionKind::of) {
+            // In TLS 1.3, the client's handshake ends before the server looks for its certificate.
+            Some(kind @ RejectionKind::CertificateRequired) => FailureKind::Tls(kind),
+            _ if http2_reason == Some(h2::Reason::FRAME_SIZE_ERROR) => FailureKind::NotHttp2,
+            _ => FailureKind::Other,
+        };
+        Self::new(kind, cause.to_string())
+    }
+
+    /// Names the endpoint that has failed.
+    pub fn at(self, place: String) -> EndpointFailure {
+        EndpointFailure { place, reason: self.reason, kind: self.kind }
+    }
 }
 
 /// Why a request failed.
@@ -71,9 +141,9 @@ impl ClientError {
 #[derive(Debug)]
 pub(crate) enum AttemptError {
     /// The request was not sent.
-    NotSent(String),
+    NotSent(Failure),
     /// The request was sent, but there was no response.
-    Broken(String),
+    Broken(Failure),
     /// The member returned an error.
     Refused(Status),
     /// Authentication failed.
@@ -86,18 +156,15 @@ impl From<Status> for AttemptError {
         let mut cause: Option<&(dyn Error + 'static)> = Some(source);
         while let Some(error) = cause {
             if let Some(lost) = error.downcast_ref::<ConnectionError>() {
-                return if lost.sent {
-                    Self::Broken(lost.to_string())
-                } else {
-                    Self::NotSent(lost.to_string())
-                };
+                let failure = Failure::of_root_cause(lost);
+                return if lost.sent { Self::Broken(failure) } else { Self::NotSent(failure) };
             }
             cause = error.source();
         }
         match status.code() {
             // Created by the client itself, for example because a message exceeds a limit.
             Code::OutOfRange | Code::ResourceExhausted | Code::InvalidArgument => Self::Refused(status),
-            _ => Self::Broken(root_cause(source)),
+            _ => Self::Broken(Failure::of_root_cause(source)),
         }
     }
 }
@@ -111,7 +178,7 @@ pub(crate) struct ConnectionError {
 
 impl fmt::Display for ConnectionError {
     fn fmt(&self, formatter: &mut fmt::Formatter<'_>) -> fmt::Result {
-        formatter.write_str(&root_cause(self.cause.as_ref()))
+        formatter.write_str(&Failure::of_root_cause(self.cause.as_ref()).reason)
     }
 }
 
@@ -119,15 +186,4 @@ impl Error for ConnectionError {
     fn source(&self) -> Option<&(dyn Error + 'static)> {
         Some(self.cause.as_ref())
     }
-}
-
-/// The text of the innermost cause, which is usually the most specific one.
-pub(crate) fn root_cause(error: &dyn Error) -> String {
-    let mut text = error.to_string();
-    let mut cause = error.source();
-    while let Some(error) = cause {
-        text = error.to_string();
-        cause = error.source();
-    }
-    text
 }

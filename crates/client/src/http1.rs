@@ -19,7 +19,7 @@ use tokio::time::timeout;
 
 use crate::client::{HAS_LEADER, REASON};
 use crate::endpoint::Endpoint;
-use crate::error::{ClientError, EndpointFailure, root_cause};
+use crate::error::{ClientError, Failure};
 use crate::race::ConnectionRace;
 use crate::{Client, Config, connection};
 
@@ -64,7 +64,7 @@ impl HttpRequest {
 
 /// Why an endpoint did not respond.
 struct SendError {
-    reason: String,
+    failure: Failure,
     /// Whether the request may have been received.
     sent: bool,
 }
@@ -113,7 +113,7 @@ impl Client {
                     connection::prefetch_dns(&endpoint).await;
                     let time_max = time_max.unwrap_or(Duration::MAX);
                     let opened = timeout(time_max, connection::open_http1(&endpoint, client.config())).await;
-                    opened.unwrap_or_else(|_| Err(format!("no answer within {time_max:?}")))
+                    opened.unwrap_or_else(|_| Err(Failure::other(format!("no answer within {time_max:?}"))))
                 });
             }
             let Some((number, stream)) = race.next().await else { continue };
@@ -121,8 +121,12 @@ impl Client {
             let asked = send_request(stream, endpoint, self.config(), request, is_last);
             let asked = match time_max {
                 Some(time_max) => {
-                    let late =
-                        |_| Err(SendError { reason: format!("no answer within {time_max:?}"), sent: true });
+                    let late = |_| {
+                        Err(SendError {
+                            failure: Failure::other(format!("no answer within {time_max:?}")),
+                            sent: true,
+                        })
+                    };
                     timeout(time_max, asked).await.unwrap_or_else(late)
                 }
                 None => asked.await,
@@ -140,7 +144,7 @@ impl Client {
                 }
                 Ok(page) => return Ok(page),
                 Err(error) => {
-                    let failure = EndpointFailure { place: endpoint.to_string(), reason: error.reason };
+                    let failure = error.failure.at(endpoint.to_string());
                     if error.sent && request.method != Method::GET {
                         return Err(ClientError::Broken { failure });
                     }
@@ -154,18 +158,18 @@ impl Client {
 
 /// Only the last endpoint is asked to wait until its member serves.
 fn send_request<'a>(
-    stream: Result<Box<dyn connection::Transport>, String>,
+    stream: Result<Box<dyn connection::Transport>, Failure>,
     endpoint: &'a Endpoint,
     config: &'a Config,
     wanted: &'a HttpRequest,
     is_last: bool,
 ) -> BoxFuture<'a, Result<HttpResponse, SendError>> {
     Box::pin(async move {
-        let unsent = |reason| SendError { reason, sent: false };
-        let lost = |reason| SendError { reason, sent: true };
+        let unsent = |failure| SendError { failure, sent: false };
+        let lost = |failure| SendError { failure, sent: true };
         let stream = stream.map_err(unsent)?;
         let handshake = http1::handshake(TokioIo::new(stream)).await;
-        let (mut requests, connection) = handshake.map_err(|error| unsent(root_cause(&error)))?;
+        let (mut requests, connection) = handshake.map_err(|error| unsent(Failure::of_root_cause(&error)))?;
         let mut request = Request::builder()
             .method(wanted.method.clone())
             .uri(wanted.path.as_str())
@@ -179,15 +183,17 @@ fn send_request<'a>(
         if let Some(kind) = wanted.content_type {
             request = request.header(CONTENT_TYPE, kind);
         }
-        let request =
-            request.body(Full::new(wanted.body.clone())).map_err(|error| unsent(error.to_string()))?;
+        let request = request
+            .body(Full::new(wanted.body.clone()))
+            .map_err(|error| unsent(Failure::other(error.to_string())))?;
         // The connection task is aborted when this function ends or is canceled.
         let mut tasks = JoinSet::new();
         tasks.spawn(connection);
-        let response = requests.send_request(request).await.map_err(|error| lost(root_cause(&error)))?;
+        let response =
+            requests.send_request(request).await.map_err(|error| lost(Failure::of_root_cause(&error)))?;
         let (head, body) = response.into_parts();
         let body = Limited::new(body, config.reply_bytes_max).collect().await;
-        let body = body.map_err(|error| lost(error.to_string()))?.to_bytes();
+        let body = body.map_err(|error| lost(Failure::other(error.to_string())))?.to_bytes();
         Ok(HttpResponse { status: head.status.as_u16(), headers: head.headers, body })
     })
 }

@@ -36,7 +36,7 @@ pub use config::{Config, Credentials, Tls, TlsFiles};
 pub use connection::{Transport, is_listening, open_http1, open_http2, open_socket};
 pub use discovery::{DiscoveryError, SrvRecord, discover, srv_records};
 pub use endpoint::{Endpoint, EndpointError};
-pub use error::{ClientError, EndpointFailure};
+pub use error::{ClientError, EndpointFailure, Failure, FailureKind};
 pub use http::Method;
 pub use http1::{HttpRequest, HttpResponse};
 pub use lease::{KeepAlive, KeepAliveEvent, keep_alive_once};

@@ -8,7 +8,7 @@ use proto::v3electionpb::{LeaderRequest, LeaderResponse};
 use tonic::codec::Streaming;
 
 use crate::client::Client;
-use crate::error::{AttemptError, ClientError, EndpointFailure};
+use crate::error::{AttemptError, ClientError};
 
 /// A request with a stream of responses.
 pub trait StreamingCall: prost::Message + Clone + 'static {
@@ -60,8 +60,8 @@ impl<Q: StreamingCall> ResponseStream<Q> {
                 AttemptError::Refused(status) | AttemptError::Credentials(status) => {
                     ClientError::Refused(status)
                 }
-                AttemptError::NotSent(reason) | AttemptError::Broken(reason) => {
-                    ClientError::Cut { failure: EndpointFailure { place: self.endpoints.clone(), reason } }
+                AttemptError::NotSent(failure) | AttemptError::Broken(failure) => {
+                    ClientError::Cut { failure: failure.at(self.endpoints.clone()) }
                 }
             })),
         }

@@ -2,7 +2,8 @@
 
 use std::fmt::Write as _;
 
-use client::ClientError;
+use client::{ClientError, FailureKind};
+use tls::RejectionKind;
 
 /// Exit codes, as in etcdctl.
 pub(crate) mod exit {
@@ -118,36 +119,32 @@ fn etcdctl_message(error: &ClientError) -> String {
 const PEER_PORT_HINT: &str =
     "this looks like a peer port (2380) or a metrics port: use the client port, usually 2379";
 
-/// The client's reason if a member is connected, but does not answer a login.
-pub(crate) const LOGIN_TIMEOUT: &str = "no answer to the login";
 const QUORUM_HINT: &str = "the cluster needs a quorum, so more than half of the voters must run: check with `endpoint health --cluster`";
 
 /// A hint for an endpoint that accepted the socket, but did not get as far as the request.
 fn connection_hint(failure: &client::EndpointFailure) -> Option<&'static str> {
-    let has = |words: &[&str]| words.iter().any(|word| failure.reason.contains(word));
-    let was_closed = has(&["connect: the connection was closed", "connect: Connection reset"]);
-    Some(match () {
-        () if has(&["InvalidContentType", "handshake eof"]) => {
+    const CERTIFICATE_HINT: &str =
+        "the member requires a client certificate from a CA that it trusts: use --cert and --key";
+    Some(match failure.kind {
+        FailureKind::Tls(RejectionKind::NotTls) => {
             "this port does not use TLS: use http://, and leave out --cacert, --cert and --key"
         }
-        () if has(&["unknown authority"]) => {
+        FailureKind::Tls(RejectionKind::UnknownAuthority) => {
             "name the CA that has signed the member's certificate with --cacert"
         }
-        () if has(&["certificate is valid for"]) => {
+        // rustls has one error for this, for a certificate without any names, and for a name that is not allowed.
+        FailureKind::Tls(_) if failure.reason.contains("certificate is valid for") => {
             "use a name that the certificate has, or create one with this name"
         }
-        () if has(&["remote error: tls", "CertificateRequired"])
-            || was_closed && failure.place.starts_with("https") =>
-        {
-            "the member requires a client certificate from a CA that it trusts: use --cert and --key"
-        }
-        () if was_closed => "this port seems to require TLS: use https://, with --cacert",
-        () if has(&["frame with invalid size"]) => PEER_PORT_HINT,
-        () if has(&[LOGIN_TIMEOUT]) => {
+        FailureKind::Tls(RejectionKind::CertificateRequired | RejectionKind::Alert) => CERTIFICATE_HINT,
+        FailureKind::Closed if failure.place.starts_with("https") => CERTIFICATE_HINT,
+        FailureKind::Closed => "this port seems to require TLS: use https://, with --cacert",
+        FailureKind::NotHttp2 => PEER_PORT_HINT,
+        FailureKind::LoginTimeout => {
             "a login needs a quorum, so more than half of the voters must run; with a client certificate, `status` works without --user"
         }
-        () if has(&["no leader"]) => QUORUM_HINT,
-        () => return None,
+        _ if failure.reason.contains("no leader") => QUORUM_HINT,
+        _ => return None,
     })
 }
 

@@ -18,7 +18,7 @@ use crate::revocation::{CurrentCrls, RevokedSerials};
 use crate::server::{handshake_failure_text, load_certified_key, load_roots};
 use crate::settings::{ClientSettings, Trust};
 use crate::verifiers::ServerVerifier;
-use crate::{TlsError, reject_reason};
+use crate::{RejectionKind, TlsError, reject_reason};
 
 /// An outgoing TLS connection.
 pub type ClientStream<S = TcpStream> = tokio_rustls::client::TlsStream<S>;
@@ -31,7 +31,7 @@ pub enum ConnectError {
     Host(String),
     /// One side rejected the certificate of the other, or they have no common protocol.
     #[error("{0}")]
-    Refused(String),
+    Refused(String, RejectionKind),
     /// The connection was lost.
     #[error("the connection was closed during the TLS handshake")]
     Broken(#[source] io::Error),
@@ -123,7 +123,7 @@ impl Client {
         let (done, reason) =
             reject_reason::capture_reject_reason(TlsConnector::from(config).connect(name, socket)).await;
         done.map_err(|error| match handshake_failure_text(&error, reason) {
-            Some(text) => ConnectError::Refused(text),
+            Some(text) => ConnectError::Refused(text, RejectionKind::of(&error)),
             None => ConnectError::Broken(error),
         })
     }

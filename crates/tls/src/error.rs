@@ -1,7 +1,9 @@
-//! Errors of TLS files. Every message names the file.
+//! Errors of TLS files, whose messages name the file, and the kinds of failed handshakes.
 
 use std::io;
 use std::path::PathBuf;
+
+use rustls::{AlertDescription, CertificateError, InvalidMessage};
 
 /// Why TLS cannot be set up. Messages begin with etcd's text where it has one.
 #[derive(Debug, thiserror::Error)]
@@ -85,8 +87,40 @@ pub enum TlsError {
     Setup(#[from] rustls::Error),
 }
 
+/// Why TLS has ended a connection.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum RejectionKind {
+    /// The other side does not speak TLS.
+    NotTls,
+    /// No trusted CA has signed the other side's certificate.
+    UnknownAuthority,
+    /// The other side requires a certificate, and got none.
+    CertificateRequired,
+    /// The other side has sent another alert.
+    Alert,
+    /// Any other reason.
+    Other,
+}
+
+impl RejectionKind {
+    /// Classifies an error of a handshake, or of a stream after it.
+    pub fn of(error: &io::Error) -> Self {
+        match error.get_ref().and_then(|inner| inner.downcast_ref::<rustls::Error>()) {
+            Some(rustls::Error::InvalidMessage(InvalidMessage::InvalidContentType)) => Self::NotTls,
+            Some(rustls::Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
+                Self::UnknownAuthority
+            }
+            Some(rustls::Error::AlertReceived(AlertDescription::CertificateRequired)) => {
+                Self::CertificateRequired
+            }
+            Some(rustls::Error::AlertReceived(_)) => Self::Alert,
+            _ => Self::Other,
+        }
+    }
+}
+
 /// Whether the cause of a failed connection is that one side has rejected the other's certificate or protocol. It takes a text,
-/// because the cause may come from another process. Each marker has a space, so no host name matches.
+/// because members report their causes to each other as texts. Each marker has a space, so no host name matches.
 pub fn is_rejection(cause: &str) -> bool {
     [" tls: ", " certificate ", " TLS for peer "].iter().any(|marker| cause.contains(marker))
 }

@@ -40,7 +40,7 @@ mod server;
 mod tests;
 
 pub use client::{Client, ClientStream, ConnectError};
-pub use error::{TlsError, is_rejection};
+pub use error::{RejectionKind, TlsError, is_rejection};
 pub use expiry::not_after;
 pub use generate::{CertFiles, CertRequest, GeneratedCertPair, generate_certs};
 pub use inspect::{excludes_certificates_of, lacks_host};

@@ -64,7 +64,7 @@ pub(super) fn unavailable_error(error: &ClientError, status: u8) -> CliError {
     }
     let reasons = error.failures().iter().enumerate().map(|(at, failure)| {
         let host = failure.place.rsplit('/').next().unwrap_or_default();
-        let reason = if failure.reason.contains("onnection refused") {
+        let reason = if failure.kind == client::FailureKind::ConnectionRefused {
             format!("dial tcp {host}: connect: connection refused")
         } else {
             format!("{host}: {}", failure.reason)

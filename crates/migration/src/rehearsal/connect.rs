@@ -66,7 +66,7 @@ async fn connect_endpoint(endpoint: &Endpoint, plan: &Plan) -> Result<Connection
     let mut candidates = vec![None];
     if endpoint.is_secure(plain.prefers_tls) {
         // So that a member that is down is not tried with every certificate.
-        client::open_socket(endpoint, &plain).await?;
+        client::open_socket(endpoint, &plain).await.map_err(|failure| failure.reason)?;
         candidates = tls_candidates(plan).into_iter().map(Some).collect();
     }
     let mut failures = Vec::new();
@@ -74,7 +74,10 @@ async fn connect_endpoint(endpoint: &Endpoint, plan: &Plan) -> Result<Connection
         let attempt = async {
             let tls = files.as_ref().map(Tls::new).transpose().map_err(|error| error_chain(&error))?;
             let config = Config { tls, ..plain.clone() };
-            client::open_http2::<Empty<Bytes>>(endpoint, &config, |_| ()).await.map(|_| config)
+            client::open_http2::<Empty<Bytes>>(endpoint, &config, |_| ())
+                .await
+                .map(|_| config)
+                .map_err(|failure| failure.reason)
         };
         match Box::pin(attempt).await {
             Ok(config) => {

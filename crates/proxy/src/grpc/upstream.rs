@@ -426,7 +426,10 @@ impl Upstream {
                 .max_local_error_reset_streams(self.limits.broken_streams_max)
                 .keep_alive_while_idle(self.pings_when_idle);
         });
-        let opened = opened.await.inspect_err(|reason| drop(member.mark_unreachable(reason)))?;
+        let opened = opened
+            .await
+            .map_err(|failure| failure.reason)
+            .inspect_err(|reason| drop(member.mark_unreachable(reason)))?;
         Ok((opened.clone(), member.connections.add_connection(opened)))
     }
 }

@@ -135,7 +135,7 @@ impl Forwarder {
                 let admitted = member.connections.admit_connection().await;
                 admitted.map_err(|reason| format!("{}: {reason}", member.endpoint()))?;
                 let opened = client::open_socket(member.endpoint(), &client::Config::default()).await;
-                opened.map_err(|reason| member.mark_unreachable(&reason))
+                opened.map_err(|failure| member.mark_unreachable(&failure.reason))
             };
             let left = self.members.wait_for_untried_failover(&member, |other| {
                 untried.iter().any(|one| Arc::ptr_eq(one, other))

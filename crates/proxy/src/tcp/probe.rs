@@ -126,7 +126,7 @@ impl Prober {
 
     async fn request_version(&self, endpoint: &Endpoint) -> ProbeResult {
         let opened = client::open_socket(endpoint, &client::Config::default()).await;
-        let mut stream = opened.map_err(|reason| (Health::Unreachable, reason))?;
+        let mut stream = opened.map_err(|failure| (Health::Unreachable, failure.reason))?;
         let (host, via, mut response) = (endpoint.authority(), &self.via, Vec::new());
         let request =
             format!("GET /version HTTP/1.1\r\nHost: {host}\r\nVia: {via}\r\nConnection: close\r\n\r\n");
@@ -147,7 +147,9 @@ impl Prober {
 pub(super) async fn check_port(endpoint: &Endpoint) -> io::Result<()> {
     let Some(port) = tcp_port(endpoint) else {
         let opened = client::open_socket(endpoint, &client::Config::default()).await;
-        return opened.map(drop).map_err(|reason| io::Error::other(reason.trim_start_matches("connect: ")));
+        return opened
+            .map(drop)
+            .map_err(|failure| io::Error::other(failure.reason.trim_start_matches("connect: ")));
     };
     let addresses = net::resolve_host(endpoint.host()).await?;
     let mut attempts: JoinSet<_> =

@@ -259,7 +259,8 @@ impl Upstream {
     }
 
     async fn connect(&self, member: &Member<IdleConnections>) -> Result<SendRequest<Full<Bytes>>, String> {
-        let stream = client::open_http1(member.endpoint(), &self.config).await?;
+        let stream =
+            client::open_http1(member.endpoint(), &self.config).await.map_err(|failure| failure.reason)?;
         let stream = TokioIo::new(TimeoutStream::new(stream, self.read_timeout, self.write_timeout));
         let (sender, connection) =
             http1::handshake(stream).await.map_err(|error| stdx::error_chain(&error))?;

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use client::{ClientError, Config, Endpoint};
+use client::{ClientError, Config, Endpoint, Failure, FailureKind};
 use proto::etcdserverpb::{Member, MemberListRequest, StatusRequest, StatusResponse};
 use proto::kvorumpb::{SiteListRequest, SiteListResponse};
 use tokio::task::JoinSet;
@@ -109,7 +109,7 @@ pub(super) fn raft_role_name(status: &StatusResponse) -> &'static str {
 }
 
 /// Fails at once if the connection is refused, whereas the client would retry.
-async fn check_connectable(endpoint: &Endpoint, dial_timeout: Duration) -> Result<(), String> {
+async fn check_connectable(endpoint: &Endpoint, dial_timeout: Duration) -> Result<(), Failure> {
     client::open_socket(endpoint, &Config { dial_timeout, ..Config::default() }).await.map(drop)
 }
 
@@ -123,14 +123,14 @@ pub(super) fn fetch_endpoint_status(
     async move {
         check_connectable(&endpoint, dial_timeout)
             .await
-            .map_err(|reason| endpoint_error(&endpoint, reason))?;
+            .map_err(|failure| endpoint_error(&endpoint, failure))?;
         let is_held = async {
             tokio::time::sleep(CONDITION_DELAY).await;
             fetch_condition(&client, timeout).await.filter(|condition| !condition.starts_with("serving"))
         };
         tokio::select! {
             status = client.call(StatusRequest {}, timeout) => status,
-            Some(condition) = is_held => Err(endpoint_error(&endpoint, condition)),
+            Some(condition) = is_held => Err(endpoint_error(&endpoint, Failure::other(condition))),
         }
     }
 }
@@ -153,8 +153,8 @@ fn without_member_list(replies: EndpointStatusResults) -> Result<Topology, CliEr
     }
 }
 
-fn endpoint_error(endpoint: &Endpoint, reason: String) -> ClientError {
-    let failures = vec![client::EndpointFailure { place: endpoint.to_string(), reason }];
+fn endpoint_error(endpoint: &Endpoint, failure: Failure) -> ClientError {
+    let failures = vec![failure.at(endpoint.to_string())];
     ClientError::Deadline { failures, may_have_happened: false }
 }
 
@@ -176,7 +176,8 @@ async fn fetch_statuses(
     for (at, endpoint) in endpoints.into_iter().enumerate() {
         let status = fetch_endpoint_status(session, &endpoint);
         tasks.spawn(async move { (at, status.await) });
-        let late = endpoint_error(&endpoint, "no answer in time; --command-timeout waits longer".to_owned());
+        let late =
+            endpoint_error(&endpoint, Failure::other("no answer in time; --command-timeout waits longer"));
         replies.push((endpoint, Err(late)));
     }
     loop {
@@ -363,6 +364,6 @@ fn unreachable_error(replies: EndpointStatusResults) -> CliError {
 fn is_login_unanswered(error: &ClientError) -> bool {
     match error.failures() {
         [] => matches!(error, ClientError::Credentials(_)),
-        failures => failures.iter().any(|failure| failure.reason.contains(crate::error::LOGIN_TIMEOUT)),
+        failures => failures.iter().any(|failure| failure.kind == FailureKind::LoginTimeout),
     }
 }
