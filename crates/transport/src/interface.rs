@@ -67,14 +67,10 @@ pub trait PeerApi: Send + Sync + 'static {
     fn members(&self) -> Vec<MemberRecord>;
 
     /// The last entry of etcd's log, if the data was converted from its data directory.
-    fn converted(&self) -> Option<Index> {
-        None
-    }
+    fn converted(&self) -> Option<Index>;
 
     /// The id of that conversion, and the members that have not started since.
-    fn etcd_conversion_status(&self) -> Option<(u64, Vec<MemberId>)> {
-        None
-    }
+    fn etcd_conversion_status(&self) -> Option<(u64, Vec<MemberId>)>;
 
     /// Whether this id belongs to a removed member. Such ids are never reused.
     fn is_removed(&self, member: MemberId) -> bool;
@@ -83,61 +79,43 @@ pub trait PeerApi: Send + Sync + 'static {
     fn fingerprint(&self, index: Index) -> Option<u64>;
 
     /// The hash of the stored content after the entry `index`, if it was computed and is still available.
-    fn content_hash(&self, _index: Index) -> Option<u64> {
-        None
-    }
+    fn content_hash(&self, index: Index) -> Option<u64>;
 
     /// The page of the hashes of simple tokens that a query string asks for, if there is one. Must not block.
-    fn token_hashes(&self, _query: &str) -> Option<Bytes> {
-        None
-    }
+    fn token_hashes(&self, query: &str) -> Option<Bytes>;
 
     /// The level that every member must support.
-    fn cluster_level(&self) -> u32 {
-        types::FIRST_LEVEL
-    }
+    fn cluster_level(&self) -> u32;
 
     /// Identifies the data that this member's cluster was restored from, or `None` while it has no data. Members with
     /// different hashes refuse each other.
-    fn restore_hash(&self) -> Option<u64> {
-        None
-    }
+    fn restore_hash(&self) -> Option<u64>;
 
     /// This member's history. Members whose histories conflict refuse each other.
-    fn history(&self) -> Option<types::HistoryState> {
-        None
-    }
+    fn history(&self) -> Option<types::HistoryState>;
 
     /// The JSON at [`crate::STATUS_PATH`].
-    fn status(&self) -> Option<String> {
-        None
-    }
+    fn status(&self) -> Option<String>;
 
     /// A recovered member has sent its status to [`crate::STATUS_PATH`]. Must not block.
-    fn receive_announcement(&self, _status: &[u8]) {}
+    fn receive_announcement(&self, status: &[u8]);
 
     /// What this member tells the other end of each stream. It must fit into a header.
-    fn handshake(&self) -> Option<String> {
-        None
-    }
+    fn handshake(&self) -> Option<String>;
 
     /// Has the last word on a stream from or to `peer`, whose history and [`Self::handshake`] these are. Must not block.
     fn admit_stream(
         &self,
-        _peer: MemberId,
-        _history: Option<types::HistoryState>,
-        _handshake: Option<&str>,
-    ) -> Result<(), Box<dyn std::error::Error>> {
-        Ok(())
-    }
+        peer: MemberId,
+        history: Option<types::HistoryState>,
+        handshake: Option<&str>,
+    ) -> Result<(), Box<dyn std::error::Error>>;
 
     /// A stream with this handshake was refused, because `peer` is a removed member.
-    fn removed_peer_connected(&self, _peer: MemberId, _handshake: &str) {}
+    fn removed_peer_connected(&self, peer: MemberId, handshake: &str);
 
     /// Adds a member without data. Nothing but the connection proves who asks. `None` if that is not enabled.
-    fn join(&self, _request: JoinRequest) -> Option<Pin<Box<dyn Future<Output = JoinResult> + Send>>> {
-        None
-    }
+    fn join(&self, request: JoinRequest) -> Option<Pin<Box<dyn Future<Output = JoinResult> + Send>>>;
 
     /// Answers an inquiry from another member, of at most [`crate::INQUIRY_BYTES_MAX`] bytes.
     fn inquire(&self, inquiry: Bytes) -> InquiryFuture;

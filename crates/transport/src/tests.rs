@@ -148,6 +148,51 @@ impl PeerApi for RecordingInbox {
         let from = usize::try_from(offset).expect("small").min(bytes.len());
         Ok(Some(bytes.slice(from..bytes.len().min(from + length_max))))
     }
+
+    fn converted(&self) -> Option<Index> {
+        None
+    }
+
+    fn etcd_conversion_status(&self) -> Option<(u64, Vec<MemberId>)> {
+        None
+    }
+
+    fn content_hash(&self, _: Index) -> Option<u64> {
+        None
+    }
+
+    fn token_hashes(&self, _: &str) -> Option<Bytes> {
+        None
+    }
+
+    fn cluster_level(&self) -> u32 {
+        types::FIRST_LEVEL
+    }
+
+    fn restore_hash(&self) -> Option<u64> {
+        None
+    }
+
+    fn status(&self) -> Option<String> {
+        None
+    }
+
+    fn receive_announcement(&self, _: &[u8]) {}
+
+    fn handshake(&self) -> Option<String> {
+        None
+    }
+
+    fn admit_stream(
+        &self,
+        _: MemberId,
+        _: Option<HistoryState>,
+        _: Option<&str>,
+    ) -> Result<(), Box<dyn std::error::Error>> {
+        Ok(())
+    }
+
+    fn removed_peer_connected(&self, _: MemberId, _: &str) {}
 }
 
 /// A member: a transport with its recorded events and its URL.
