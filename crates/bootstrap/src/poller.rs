@@ -1,15 +1,15 @@
 //! Asks peer URLs for their status, again and again. Each has its own task, so one that hangs delays no other.
 
-use std::io::ErrorKind;
 use std::sync::Arc;
 use std::time::Duration;
 
 use hyper::StatusCode;
 use stdx::{SyncBoxFuture, error_chain};
+use tls::RejectionKind;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
-use transport::{FetchError, STATUS_PATH, get_members, get_url, post_url};
+use transport::{DialFailure, FetchError, STATUS_PATH, get_members, get_url, post_url};
 use types::ClusterId;
 
 use crate::PEER_TIMEOUT;
@@ -143,7 +143,7 @@ async fn poll_url(
     let (mut was_opening, mut failures) = (None::<Instant>, 0_u32);
     loop {
         failures = if result.is_ok() { 0 } else { failures.saturating_add(1) };
-        let is_closed = matches!(&result, Err(FetchError::Dial { source, .. }) if source.kind() == ErrorKind::ConnectionRefused);
+        let is_closed = matches!(result, Err(FetchError::Dial { kind: DialFailure::ConnectionRefused, .. }));
         match result {
             Ok(status) => {
                 was_opening = (status.phase == Phase::Opening).then(Instant::now);
@@ -170,23 +170,20 @@ async fn poll_url(
 /// The cause of a failed request, without its URL. A peer that closes the connection does not say why, so a guess is appended.
 /// A guess must not match [`tls::is_rejection`].
 fn describe_failure(url: &str, error: &FetchError) -> String {
-    let FetchError::Dial { source, .. } = error else { return error_chain(error) };
+    let FetchError::Dial { kind, source, .. } = error else { return error_chain(error) };
     let cause = error_chain(source);
-    let is_closed = ["connection closed", "close_notify", "reset by peer", "Broken pipe"]
-        .iter()
-        .any(|text| cause.contains(text));
-    if cause.contains("InvalidContentType") {
-        "tls: this port does not use TLS, so compare the scheme with its --listen-peer-urls".to_owned()
-    } else if cause.contains("remote error: tls") && cause.contains("certificate") {
-        format!("the caller's certificate is rejected: {cause}")
-    } else if !is_closed || cause.contains("handshake") {
-        cause
-    } else if url.starts_with("https") || url.starts_with("unixs") {
-        format!(
+    match kind {
+        DialFailure::Tls(RejectionKind::NotTls) => {
+            "tls: this port does not use TLS, so compare the scheme with its --listen-peer-urls".to_owned()
+        }
+        DialFailure::Tls(RejectionKind::CertificateRequired | RejectionKind::CertificateRejected) => {
+            format!("the caller's certificate is rejected: {cause}")
+        }
+        DialFailure::Closed if url.starts_with("https") || url.starts_with("unixs") => format!(
             "{cause} (perhaps the peer has stopped, or the caller's address is not in the caller's certificate)"
-        )
-    } else {
-        format!("{cause} (perhaps the peer has stopped, or expects the scheme https)")
+        ),
+        DialFailure::Closed => format!("{cause} (perhaps the peer has stopped, or expects the scheme https)"),
+        _ => cause,
     }
 }
 

@@ -136,7 +136,9 @@ fn connection_hint(failure: &client::EndpointFailure) -> Option<&'static str> {
         FailureKind::Tls(_) if failure.reason.contains("certificate is valid for") => {
             "use a name that the certificate has, or create one with this name"
         }
-        FailureKind::Tls(RejectionKind::CertificateRequired | RejectionKind::Alert) => CERTIFICATE_HINT,
+        FailureKind::Tls(
+            RejectionKind::CertificateRequired | RejectionKind::CertificateRejected | RejectionKind::Alert,
+        ) => CERTIFICATE_HINT,
         FailureKind::Closed if failure.place.starts_with("https") => CERTIFICATE_HINT,
         FailureKind::Closed => "this port seems to require TLS: use https://, with --cacert",
         FailureKind::NotHttp2 => PEER_PORT_HINT,

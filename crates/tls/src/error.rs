@@ -96,6 +96,8 @@ pub enum RejectionKind {
     UnknownAuthority,
     /// The other side requires a certificate, and got none.
     CertificateRequired,
+    /// The other side does not accept the certificate that it got.
+    CertificateRejected,
     /// The other side has sent another alert.
     Alert,
     /// Any other reason.
@@ -113,6 +115,14 @@ impl RejectionKind {
             Some(rustls::Error::AlertReceived(AlertDescription::CertificateRequired)) => {
                 Self::CertificateRequired
             }
+            Some(rustls::Error::AlertReceived(
+                AlertDescription::BadCertificate
+                | AlertDescription::UnknownCA
+                | AlertDescription::CertificateExpired
+                | AlertDescription::CertificateRevoked
+                | AlertDescription::CertificateUnknown
+                | AlertDescription::UnsupportedCertificate,
+            )) => Self::CertificateRejected,
             Some(rustls::Error::AlertReceived(_)) => Self::Alert,
             _ => Self::Other,
         }

@@ -358,7 +358,9 @@ pub(crate) fn load_certified_key(
 pub fn with_go_error_message(error: io::Error) -> io::Error {
     let is_of_tls = error.get_ref().is_some_and(<dyn std::error::Error + Send + Sync>::is::<rustls::Error>);
     match handshake_failure_text(&error, None).filter(|_| is_of_tls) {
-        Some(text) => io::Error::new(error.kind(), text),
+        Some(text) => {
+            io::Error::new(error.kind(), crate::ConnectError::Refused(text, crate::RejectionKind::of(&error)))
+        }
         None => error,
     }
 }

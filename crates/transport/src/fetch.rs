@@ -3,6 +3,8 @@
 //! INVARIANT: every response has a maximum size, and ends when nothing arrives for a limited time.
 
 use std::collections::VecDeque;
+use std::error::Error;
+use std::io::ErrorKind;
 use std::pin::pin;
 use std::time::Duration;
 
@@ -13,7 +15,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::Incoming;
 use serde::{Deserialize, Serialize};
 use stdx::SyncBoxFuture;
-use tls::Client;
+use tls::{Client, ConnectError, RejectionKind};
 use tokio::runtime::Handle;
 use tokio::time::{Instant, sleep, timeout};
 use types::{ClusterId, MemberId, MemberRecord};
@@ -49,6 +51,8 @@ pub enum FetchError {
     Dial {
         /// The URL.
         url: String,
+        /// What kind of reason it is.
+        kind: DialFailure,
         /// The reason.
         #[source]
         source: std::io::Error,
@@ -85,6 +89,38 @@ pub enum FetchError {
     /// The process lists members, and is not etcd, but has no status.
     #[error("it runs a version before 0.4.0")]
     OldVersion,
+}
+
+/// How a request has failed before its response began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum DialFailure {
+    /// Nothing listens at the address.
+    ConnectionRefused,
+    /// TLS has ended the connection.
+    Tls(RejectionKind),
+    /// The peer has closed the established connection, without saying why.
+    Closed,
+    /// Any other way.
+    Other,
+}
+
+impl DialFailure {
+    fn of(error: &(dyn Error + 'static)) -> Self {
+        let causes = || std::iter::successors(Some(error), |&error| error.source());
+        let Some(cause) = causes().find_map(|cause| cause.downcast_ref::<std::io::Error>()) else {
+            let mut http = causes().filter_map(|cause| cause.downcast_ref::<hyper::Error>());
+            let is_closed = http.any(|error| error.is_incomplete_message() || error.is_canceled());
+            return if is_closed { Self::Closed } else { Self::Other };
+        };
+        match (cause.get_ref().and_then(|inner| inner.downcast_ref::<ConnectError>()), cause.kind()) {
+            (Some(ConnectError::Refused(_, kind)), _) => Self::Tls(*kind),
+            (None, ErrorKind::ConnectionRefused) => Self::ConnectionRefused,
+            (None, ErrorKind::UnexpectedEof | ErrorKind::ConnectionReset | ErrorKind::BrokenPipe) => {
+                Self::Closed
+            }
+            _ => Self::Other,
+        }
+    }
 }
 
 /// A response to [`get_url`].
@@ -247,9 +283,9 @@ pub(crate) async fn request_peer(
 }
 
 /// The cause of an error of the pool, whose own text says nothing.
-fn source_as_io_error(error: &(dyn std::error::Error + 'static)) -> std::io::Error {
+fn source_as_io_error(error: &(dyn Error + 'static)) -> std::io::Error {
     let cause = error.source().unwrap_or(error);
-    let kind = cause.downcast_ref().map_or(std::io::ErrorKind::Other, std::io::Error::kind);
+    let kind = cause.downcast_ref().map_or(ErrorKind::Other, std::io::Error::kind);
     std::io::Error::new(kind, stdx::error_chain(cause))
 }
 
@@ -279,8 +315,11 @@ impl Response {
         let mut request = request.body(Full::new(inquiry.unwrap_or_default()))?;
         *request.headers_mut() = headers;
         let response = pool.request(request).await;
-        let unreachable =
-            |error| FetchError::Dial { url: url.to_owned(), source: source_as_io_error(&error) };
+        let unreachable = |error| FetchError::Dial {
+            url: url.to_owned(),
+            kind: DialFailure::of(&error),
+            source: source_as_io_error(&error),
+        };
         let (parts, body) = response.map_err(unreachable)?.into_parts();
         Ok(Self {
             status: parts.status,

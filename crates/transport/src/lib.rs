@@ -32,7 +32,9 @@ mod transport;
 mod tests;
 
 pub use config::Config;
-pub use fetch::{FetchError, FullResponse, MemberList, Response, get_members, get_url, post_url};
+pub use fetch::{
+    DialFailure, FetchError, FullResponse, MemberList, Response, get_members, get_url, post_url,
+};
 pub use frame::{FRAME_BYTES_MAX, FrameDecoder, FrameEncoder, FrameError};
 pub use handlers::{CONVERSION_PATH, INQUIRY_BYTES_MAX, RouteResponse, STATUS_PATH, members_json};
 pub use interface::{Channel, Inbox, InquiryFuture, Peer, PeerApi, PeerHealth};
