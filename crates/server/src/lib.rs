@@ -37,18 +37,18 @@ mod member;
 
 mod service;
 
-mod bootstrap;
+mod start;
 
 pub use auth::passwords;
-pub use bootstrap::StartError;
-pub use bootstrap::force_new_cluster::ForceClusterError;
-pub use bootstrap::stopped::stopped_member_status;
 pub use config::{
     ApiConfig, AuthConfig, BackupConfig, CheckConfig, ClusterConfig, Config, Handles, InitialCluster,
     InitialClusterState, InitialRootPassword, MemoryConfig, RaftConfig, StorageConfig,
 };
 pub use member::Member;
 pub use quota::Retention;
+pub use start::StartError;
+pub use start::force_new_cluster::ForceClusterError;
+pub use start::stopped::stopped_member_status;
 pub use state::status::StopReason;
 pub use storage::log_auth::{StoredAuth, read_stored_auth};
 

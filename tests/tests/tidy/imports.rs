@@ -6,7 +6,7 @@ use crate::source_tree::{LintFinding, SourceFile};
 const ORDERS: [(&str, &str); 5] = [
     (
         "crates/server/src/",
-        "config metrics state memory space storage auth lease watch raft node tasks backup member service bootstrap",
+        "config metrics state memory space storage auth lease watch raft node tasks backup member service start",
     ),
     (
         "gateway/src/",

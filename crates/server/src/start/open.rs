@@ -16,11 +16,11 @@ use types::{ClusterId, HistoryId, Index, MemberId, Term};
 use wal::{Disk, HardState, Identity, Observer, RecoveredState, Wal};
 
 use crate::backup::owner::provisional_history_id;
-use crate::bootstrap::StartError;
-use crate::bootstrap::force_new_cluster::{force_new_cluster, read_recovery_plan};
 use crate::config::{Config, InitialClusterState};
 use crate::metrics::Metrics;
 use crate::metrics::wal_sync::{RecentSyncs, SyncRecord};
+use crate::start::StartError;
+use crate::start::force_new_cluster::{force_new_cluster, read_recovery_plan};
 
 /// Opens the database at `path`, also on a full disk.
 pub(super) fn open_database(

@@ -4,8 +4,8 @@
 
 use std::error::Error;
 
-use ::bootstrap::{MemberStatus, PeerRecords, Phase};
 use apply::Position;
+use bootstrap::{MemberStatus, PeerRecords, Phase};
 use folder::ReadOnlyDataDir;
 use quota::Alarms;
 use store::{Options, Store};
