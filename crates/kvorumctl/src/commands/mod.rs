@@ -12,7 +12,7 @@ pub(crate) mod support;
 use clap::{Command, Subcommand};
 
 use self::auth::{enable, role, user};
-use self::cluster::{downgrade, member, migrate, move_leader, setup, site};
+use self::cluster::{deploy, downgrade, member, migrate, move_leader, site};
 use self::concurrency::{elect, lease, lock};
 use self::kv::{compaction, del, get, keys, ls, make_mirror, put, transfer, txn, watch};
 use self::local::{completion, context, man, options, tls, version};
@@ -102,7 +102,7 @@ pub(crate) enum CliCommand {
     Check(check::CheckCommand),
     /// Prepare the machines of a cluster, and keep them current.
     #[command(subcommand)]
-    Cluster(setup::ClusterCommand),
+    Cluster(deploy::ClusterCommand),
     /// Create a CA and certificates.
     #[command(subcommand)]
     Tls(tls::TlsCommand),
