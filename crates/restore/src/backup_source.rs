@@ -4,8 +4,8 @@
 use std::path::{Path, PathBuf};
 
 use bucket::Access;
-use chronicle::{Plan, PlanError, SnapshotFile, Target};
 use stdx::shell_quote;
+use wal_archive::{Plan, PlanError, SnapshotFile, Target};
 
 use crate::locate::warn_about_unused_archive;
 use crate::{

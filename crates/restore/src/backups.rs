@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 
 use bolt::Reader;
 use bucket::Location;
-use chronicle::{
+use stdx::error_chain;
+use types::{HistoryId, Index, MemberId, Revision};
+use wal_archive::{
     Catalog, CursorError, ListedSnapshot, LogFile, Plan, Reach, Refusal, SnapshotFile, SnapshotSummary,
     Target, read_rounds,
 };
-use stdx::error_chain;
-use types::{HistoryId, Index, MemberId, Revision};
 
 use crate::create::restore_snapshot;
 use crate::{ArchiveError, Progress, RestoreError, RestorePlan, RestoreReport, SnapshotSource, SourceError};

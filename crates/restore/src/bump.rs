@@ -3,8 +3,8 @@
 //! INVARIANT: the archive and the old data can only refuse a restore. Each host restores by itself, so the result must not
 //! depend on them.
 
-use chronicle::HistoryExtent;
 use types::{FORCED_TERMS, Revision, Term};
+use wal_archive::HistoryExtent;
 
 use crate::create::{REVISION_JUMP, restored_position};
 use crate::{RecoveryError, RestorePlan};

@@ -90,7 +90,7 @@ impl RestorePoint {
 
 /// Warns if an automatic snapshot is restored without the archive that continues it in the same place.
 pub(crate) fn warn_about_unused_archive(snapshot: &Path, access: &Access, warn: fn(&str)) {
-    let Some(dir) = chronicle::SnapshotFile::parse(snapshot).and(snapshot.parent()) else { return };
+    let Some(dir) = wal_archive::SnapshotFile::parse(snapshot).and(snapshot.parent()) else { return };
     let dir = if dir.as_os_str().is_empty() { Path::new(".") } else { dir };
     // The restore itself does not need the listing.
     let Ok(mut backups) = Backups::list_path(dir, access) else { return };

@@ -3,8 +3,8 @@
 use std::path::{Path, PathBuf};
 
 use apply::{Entry, Position};
-use chronicle::{CursorError, EntryCursor, Plan, Target};
 use types::{Index, Revision};
+use wal_archive::{CursorError, EntryCursor, Plan, Target};
 
 use crate::create::open_machine;
 use crate::defragment::remove_compacted_history;

@@ -4,8 +4,8 @@ use std::path::PathBuf;
 
 use bootstrap::decision::BackupState;
 use bucket::Location;
-use chronicle::{LogFile, SnapshotFile};
 use types::MemberRecord;
+use wal_archive::{LogFile, SnapshotFile};
 
 use crate::StartupSettings;
 

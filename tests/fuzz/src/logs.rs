@@ -6,10 +6,10 @@
 use std::collections::BTreeMap;
 use std::fs;
 
-use chronicle::{
+use types::{ClusterHistory, ClusterId, HistoryId, Index, MemberId, Revision, Term};
+use wal_archive::{
     Catalog, EntryCursor, FileHeader, ListedSnapshot, LogFile, SnapshotFile, SnapshotSummary, Target, Writer,
 };
-use types::{ClusterHistory, ClusterId, HistoryId, Index, MemberId, Revision, Term};
 
 use crate::snapshot_rows::{Buckets, bolt_file};
 
@@ -49,7 +49,7 @@ pub(crate) fn fuzz_archive_file(input: &[u8]) {
     catalog.snapshots.push(ListedSnapshot::new(snapshot, Some(summary)));
     let _damage = catalog.add_log(&location, LogFile::parse(&path).expect("a valid name"));
     for target in [Target::End, Target::Time(5_000_000_000)] {
-        let _plan = catalog.plan(target, None, &mut |files| chronicle::read_rounds(&location, files).0);
+        let _plan = catalog.plan(target, None, &mut |files| wal_archive::read_rounds(&location, files).0);
     }
     let files = LogFile::list(&location, None).expect("it can be listed");
     let mut cursor = EntryCursor::new(location, files, CLUSTER, Some(HISTORY), (Index(1), Term(1)));

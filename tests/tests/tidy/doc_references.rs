@@ -23,7 +23,7 @@ pub(crate) fn find_broken_references(document: &SourceFile, sources: &[SourceFil
                 && !path.is_empty()
                 && name.starts_with(char::is_alphabetic)
             {
-                [format!("crates/{krate}/src"), format!("{krate}/src")]
+                [format!("crates/{}/src", krate.replace('_', "-")), format!("{krate}/src")]
                     .iter()
                     .any(|root| item_path_exists(root, path, sources))
             } else {

@@ -14,7 +14,6 @@ use std::time::{Duration, Instant};
 
 use apply::Position;
 use bucket::Location;
-use chronicle::{Entry, FileHeader, LogFile, Segment, Writer, last_entry};
 use consensus::entry_commands;
 use space::Volume;
 use space::limits::entry_floor;
@@ -22,6 +21,7 @@ use stdx::{Clock, error_chain};
 use telemetry::{Counter, Gauge, Registry};
 use types::{ClusterId, HistoryId, Index, MemberId, Term};
 use wal::{ReadError, WalReader};
+use wal_archive::{Entry, FileHeader, LogFile, Segment, Writer, last_entry};
 
 use crate::backup::error::BackupError;
 use crate::backup::owner::BackupIdentity;

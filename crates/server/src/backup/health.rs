@@ -7,8 +7,8 @@
 use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
-use chronicle::{Catalog, ListedSnapshot, LogFile, SnapshotFile, SnapshotSummary, Target};
 use types::{Index, Revision, Term};
+use wal_archive::{Catalog, ListedSnapshot, LogFile, SnapshotFile, SnapshotSummary, Target};
 
 use crate::backup::error::BackupError;
 use crate::backup::owner::BackupIdentity;

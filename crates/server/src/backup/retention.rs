@@ -8,10 +8,10 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
 use bucket::Location;
-use chronicle::{LogFile, SnapshotFile, Target, expired_files};
 use space::{Reservation, Volume};
 use stdx::error_chain;
 use types::Index;
+use wal_archive::{LogFile, SnapshotFile, Target, expired_files};
 
 use crate::backup::error::BackupError;
 use crate::backup::owner::BackupIdentity;

@@ -17,12 +17,12 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
 use bucket::Location;
-use chronicle::{SnapshotFile, SnapshotSummary};
 use space::{Reservation, Volume, Writer};
 use stdx::{Clock, error_chain};
 use store::StoreError;
 use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
 use types::{ClusterId, HistoryId, Index, MemberId};
+use wal_archive::{SnapshotFile, SnapshotSummary};
 
 use crate::backup::error::BackupError;
 use crate::backup::health::HealthCheck;

@@ -3,11 +3,11 @@
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 
-use chronicle::Target;
 use flags::Flag;
 use flags::arguments::{Argument, split_arguments};
 use flags::quotes::quotes_hint;
 use types::{Index, Revision};
+use wal_archive::Target;
 
 use crate::commands::{REVISION_BUMP_DEFAULT, REVISION_BUMP_MAX};
 use crate::help::RESTORE_OPTIONS;

@@ -5,8 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use bucket::Access;
-use chronicle::Target;
 use restore::BackupSource;
+use wal_archive::Target;
 
 use super::interrupt::Interrupt;
 use super::member::{ConfiguredMember, is_same_place};

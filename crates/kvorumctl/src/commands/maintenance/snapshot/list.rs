@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use bucket::Access;
-use chronicle::Target;
 use clap::Args;
 use restore::RestorePoint;
 use restore::format_time;
+use wal_archive::Target;
 
 use super::location::{list_backups, location_error, off_thread, open_location, warn_about_problems};
 use crate::error::{CliError, CliResult};

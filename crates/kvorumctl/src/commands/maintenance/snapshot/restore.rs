@@ -5,7 +5,6 @@ use std::fs::Permissions;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
-use chronicle::Target;
 use clap::Args;
 use restore::{
     BackupSource, Origin, Progress, RecoveryError, ReplayReport, RestoreError, RestorePlan, RestoreReport,
@@ -13,6 +12,7 @@ use restore::{
 };
 use stdx::error_chain;
 use types::{DEFAULT_MEMBER_NAME, Index, Revision};
+use wal_archive::Target;
 
 use super::location::{IdentityArgs, off_thread};
 use crate::commands::support::blocking::{run_with_progress_bar, warn_of_root_files};
