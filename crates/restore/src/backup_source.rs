@@ -3,7 +3,7 @@
 
 use std::path::{Path, PathBuf};
 
-use bucket::Access;
+use backup_store::Access;
 use stdx::shell_quote;
 use wal_archive::{Plan, PlanError, SnapshotFile, Target};
 
@@ -80,7 +80,12 @@ impl BackupSource {
         progress: &Progress,
         announce: impl Fn(&Path),
     ) -> Result<RestoreReport, RecoveryError> {
-        if self.named.as_deref().or(self.backups.as_ref().map(Backups::path)).is_some_and(bucket::is_url) {
+        if self
+            .named
+            .as_deref()
+            .or(self.backups.as_ref().map(Backups::path))
+            .is_some_and(backup_store::is_url)
+        {
             member.check_targets()?;
         }
         // Unlike /tmp, the disk of the data directory is known to be large and writable.

@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use backup_store::Location;
 use bolt::Reader;
-use bucket::Location;
 use stdx::error_chain;
 use types::{HistoryId, Index, MemberId, Revision};
 use wal_archive::{
@@ -237,14 +237,14 @@ impl Backups {
 /// Whether the fault is in the snapshot's file, so that an older one may do.
 fn is_damage(error: &SourceError) -> bool {
     match error {
-        SourceError::Io { source, .. } => bucket::is_damage(source),
+        SourceError::Io { source, .. } => backup_store::is_damage(source),
         SourceError::Unsummed(_) | SourceError::Foreign(_) | SourceError::Damaged { .. } => true,
         SourceError::Stopped => false,
     }
 }
 
 fn read_summary(path: &Path) -> Result<SnapshotSummary, SourceError> {
-    if bucket::is_url(path) {
+    if backup_store::is_url(path) {
         let source = io::Error::other("it was copied from a directory, so it is used only if you name it");
         return Err(SourceError::Io { path: path.to_owned(), source });
     }

@@ -3,7 +3,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bucket::{Access, Location};
+use backup_store::{Access, Location};
 
 use crate::{Backups, RestoreError, RestorePoint, format_time};
 
@@ -48,7 +48,7 @@ impl Backups {
 
     /// The backups in `path`, if that is a URL which names no object.
     pub fn list_if_prefix(path: &Path, access: &Access) -> Result<Option<Self>, LocateError> {
-        if !bucket::is_url(path) {
+        if !backup_store::is_url(path) {
             return Ok(None);
         }
         let failed = |error| LocateError::unusable(path, &error);

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
-use bucket::{Access, Location};
+use backup_store::{Access, Location};
 
 /// The offset of the magic number in files of bbolt, etcd's database, and its bytes.
 const BOLT_MAGIC_AT: usize = 16;
@@ -117,9 +117,9 @@ impl SnapshotSource {
         const PART_BYTES: u64 = 1 << 20;
         let failed = |source| SourceError::Io { path: path.to_owned(), source };
         let is_encrypted =
-            || path.is_file() && File::open(path).and_then(bucket::is_encrypted).unwrap_or(false);
+            || path.is_file() && File::open(path).and_then(backup_store::is_encrypted).unwrap_or(false);
         let is_pipe = || path.metadata().is_ok_and(|about| about.file_type().is_fifo());
-        if !bucket::is_url(path) && !is_pipe() && !is_encrypted() {
+        if !backup_store::is_url(path) && !is_pipe() && !is_encrypted() {
             return Self::open(path, progress);
         }
         let mut content =

@@ -309,7 +309,7 @@ impl MemberSpec {
         for path in self
             .backup_locations
             .iter()
-            .filter(|path| Some(path.as_path()) != listed && (bucket::is_url(path) || path.exists()))
+            .filter(|path| Some(path.as_path()) != listed && (backup_store::is_url(path) || path.exists()))
         {
             match Backups::list_path(path, &access) {
                 Ok(mut backups) => histories.extend(backups.catalog().extents()),

@@ -269,5 +269,5 @@ pub struct BackupConfig {
     /// The directory or the `s3://` URL for the archive of applied entries, if it is enabled.
     pub archive_dir: Option<PathBuf>,
     /// The credentials for a bucket, and the keys to which backups are encrypted.
-    pub access: bucket::Access,
+    pub access: backup_store::Access,
 }

@@ -2,15 +2,15 @@
 
 use std::path::PathBuf;
 
+use backup_store::Location;
 use bootstrap::decision::BackupState;
-use bucket::Location;
 use types::MemberRecord;
 use wal_archive::{LogFile, SnapshotFile};
 
 use crate::StartupSettings;
 
 fn buckets(settings: &StartupSettings) -> impl Iterator<Item = &PathBuf> {
-    settings.archive_dir.iter().chain(&settings.snapshot_dir).filter(|path| bucket::is_url(path))
+    settings.archive_dir.iter().chain(&settings.snapshot_dir).filter(|path| backup_store::is_url(path))
 }
 
 /// What is known without a request.
@@ -45,7 +45,7 @@ fn restore_command(settings: &StartupSettings, members: &[MemberRecord]) -> Stri
     let own_urls: Vec<String> = params.peer_urls.iter().map(ToString::to_string).collect();
     // The command is run in another directory than the member.
     let path = |path: &PathBuf| {
-        let absolute = std::path::absolute(path).ok().filter(|_| !bucket::is_url(path));
+        let absolute = std::path::absolute(path).ok().filter(|_| !backup_store::is_url(path));
         absolute.as_ref().unwrap_or(path).display().to_string()
     };
     let flags = [

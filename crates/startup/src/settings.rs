@@ -35,7 +35,7 @@ pub struct StartupSettings {
     /// `--archive-dir`.
     pub archive_dir: Option<PathBuf>,
     /// The credentials for those two.
-    pub backup_access: bucket::Access,
+    pub backup_access: backup_store::Access,
     /// `--discovery-token` and its companions.
     pub v3_discovery: Option<V3DiscoverySettings>,
     /// `--discovery-proxy`.
@@ -83,7 +83,7 @@ impl StartupSettings {
             site: None,
             snapshot_dir: None,
             archive_dir: None,
-            backup_access: bucket::Access::default(),
+            backup_access: backup_store::Access::default(),
             v3_discovery: None,
             discovery_proxy: None,
             ignored_settings: None,

@@ -11,7 +11,7 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::{fs, io};
 
-use bucket::Location;
+use backup_store::Location;
 use types::{ClusterId, FORCED_TERMS, HistoryId, Index, MemberId, Term};
 
 use crate::file_names::LogFile;

@@ -7,7 +7,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bucket::{ENCRYPTED_SUFFIX, Location};
+use backup_store::{ENCRYPTED_SUFFIX, Location};
 use types::{ClusterHistory, ClusterId, HistoryId, Index, MemberId, Revision, Term};
 
 /// An archive file: `log-MEMBER-FIRST-HISTORY.kvlog`, each with sixteen hexadecimal digits.

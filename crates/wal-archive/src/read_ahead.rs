@@ -3,7 +3,7 @@
 use std::collections::VecDeque;
 use std::thread::{self, JoinHandle};
 
-use bucket::Location;
+use backup_store::Location;
 
 use crate::file_names::LogFile;
 use crate::reader::{ReadError, Reader};

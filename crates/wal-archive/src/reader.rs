@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io::{self, BufReader, Read};
 use std::path::{Path, PathBuf};
 
-use bucket::Location;
+use backup_store::Location;
 use bytes::{Buf, Bytes};
 use types::{Index, Term};
 
@@ -79,7 +79,7 @@ impl ReadError {
     /// Whether the fault is in this file, so that another copy may do. A missing key or a store that is down is not.
     pub fn is_damage(&self) -> bool {
         match self {
-            Self::Io { source, .. } => bucket::is_damage(source),
+            Self::Io { source, .. } => backup_store::is_damage(source),
             Self::Foreign(_) | Self::CutOff { .. } | Self::Damaged { .. } => true,
         }
     }

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use bucket::Location;
+use backup_store::Location;
 use types::{ClusterId, HistoryId, Index, MemberId, Term};
 
 use super::*;

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::OpenOptionsExt;
 use std::path::Path;
 
-use bucket::Location;
+use backup_store::Location;
 use types::HistoryId;
 
 use crate::file_names::{LogEnd, LogFile};

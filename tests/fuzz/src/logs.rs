@@ -42,7 +42,7 @@ pub(crate) fn fuzz_archive_file(input: &[u8]) {
     }
     fs::write(&path, file).expect("written");
 
-    let (location, mut catalog) = (bucket::Location::directory(dir.path()), Catalog::new(dir.path()));
+    let (location, mut catalog) = (backup_store::Location::directory(dir.path()), Catalog::new(dir.path()));
     let history = ClusterHistory::new(HISTORY, Index(1), None);
     let snapshot = SnapshotFile { index: Index(1), seconds: 1, member, path: "snapshot".into() };
     let summary = SnapshotSummary::new(CLUSTER, Term(1), Revision(1), Some(history));

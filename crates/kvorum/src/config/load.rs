@@ -3,8 +3,8 @@
 use std::error::Error;
 use std::path::PathBuf;
 
+use backup_store::{Access, Location};
 use bootstrap::InitialClusterSource;
-use bucket::{Access, Location};
 use flags::precedence::find_ignored_etcd_data_dir;
 use flags::settings::Settings;
 
@@ -33,8 +33,11 @@ impl Config {
         config.startup.backup_access = backup_access(settings, &config, environment)?;
         if let Some(backups) = &mut config.server.backups {
             backups.access = config.startup.backup_access.clone();
-            let has_bucket =
-                backups.archive_dir.iter().chain([&backups.snapshot_dir]).any(|path| bucket::is_url(path));
+            let has_bucket = backups
+                .archive_dir
+                .iter()
+                .chain([&backups.snapshot_dir])
+                .any(|path| backup_store::is_url(path));
             let ca = environment.iter().find(|(name, _)| has_bucket && name == "AWS_CA_BUNDLE");
             config.bucket_ca = ca.map(|(_, path)| path.trim().into());
         }
@@ -138,13 +141,13 @@ fn backup_access(
     {
         let Some(path) = path else { continue };
         // It would be taken for a directory, which is lost with the machine.
-        if !bucket::is_url(path) && path.to_string_lossy().contains("://") {
+        if !backup_store::is_url(path) && path.to_string_lossy().contains("://") {
             return Err(format!(
                 "--{flag} must be a directory or s3://bucket/prefix; AWS_ENDPOINT_URL names the server"
             )
             .into());
         }
-        if bucket::is_url(path) {
+        if backup_store::is_url(path) {
             flags::quotes::check_bucket_variables(environment)?;
         }
         Location::open(path, &access).map_err(|error| format!("--{flag}: {error}"))?;

@@ -140,7 +140,7 @@ fn backup_config(settings: &Settings) -> Result<Option<BackupConfig>, ConfigErro
         snapshot_every,
         snapshot_keep,
         archive_dir,
-        access: bucket::Access::default(),
+        access: backup_store::Access::default(),
     }))
 }
 

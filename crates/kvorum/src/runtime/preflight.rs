@@ -56,7 +56,7 @@ pub(crate) fn check_backup_dirs(config: &Config) -> Result<Option<BackupDirError
         .iter()
         .map(|path| ("archive-dir", path))
         .chain([("snapshot-dir", &backups.snapshot_dir)]);
-    let error = dirs.filter(|(_, path)| !bucket::is_url(path)).find_map(|(flag, path)| {
+    let error = dirs.filter(|(_, path)| !backup_store::is_url(path)).find_map(|(flag, path)| {
         Some(BackupDirError { flag, path: path.clone(), source: startup::check_writable_dir(path).err()? })
     });
     let has_data = folder::has_wal(&config.data_dir)

@@ -13,7 +13,7 @@ use std::sync::atomic::Ordering;
 use std::time::{Duration, Instant};
 
 use apply::Position;
-use bucket::Location;
+use backup_store::Location;
 use consensus::entry_commands;
 use space::Volume;
 use space::limits::entry_floor;

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
-use bucket::Location;
+use backup_store::Location;
 use space::{Reservation, Volume};
 use stdx::error_chain;
 use types::Index;

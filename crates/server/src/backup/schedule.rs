@@ -16,7 +16,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
-use bucket::Location;
+use backup_store::Location;
 use space::{Reservation, Volume, Writer};
 use stdx::{Clock, error_chain};
 use store::StoreError;
@@ -275,7 +275,7 @@ impl SnapshotWriter {
         let (mut own, wall_s) = (self.own_snapshots()?, self.now_s());
         // One from before encryption was turned on or off does not count.
         let is_encrypted =
-            |file: &SnapshotFile| file.path.to_string_lossy().ends_with(bucket::ENCRYPTED_SUFFIX);
+            |file: &SnapshotFile| file.path.to_string_lossy().ends_with(backup_store::ENCRYPTED_SUFFIX);
         own.retain(|file| {
             file.history_id() == last.history && is_encrypted(file) != self.location.suffix().is_empty()
         });

@@ -587,7 +587,7 @@ impl Member {
         let named = |name: &str| thread::Builder::new().name(name.to_owned());
         let signals = Arc::new(SnapshotArchiveSignals::default());
         let open = |path, retry_timeout| {
-            bucket::Location::open(path, &backups.access.clone().with_retry_timeout(retry_timeout))
+            backup_store::Location::open(path, &backups.access.clone().with_retry_timeout(retry_timeout))
         };
         let archive =
             backups.archive_dir.as_ref().map(|path| open(path, archiver::STORE_RETRY_TIMEOUT)).transpose()?;

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use bucket::Location;
+use backup_store::Location;
 use types::{ClusterId, HistoryId, Index, Term};
 
 use crate::file_names::{LogEnd, LogFile, SnapshotFile, SnapshotSummary};

@@ -5,7 +5,7 @@ use std::fs;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use bucket::Location;
+use backup_store::Location;
 use proptest::prelude::*;
 use types::{ClusterHistory, ClusterId, MemberId, Term};
 

@@ -11,7 +11,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bucket::Location;
+use backup_store::Location;
 use types::{Index, MemberId};
 
 use super::catalog::ListedLog;

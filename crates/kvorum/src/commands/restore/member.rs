@@ -184,7 +184,7 @@ impl fmt::Display for ConfiguredMember {
     fn fmt(&self, out: &mut fmt::Formatter<'_>) -> fmt::Result {
         // Such a URL has a password.
         let show = |path: &PathBuf| match path.to_string_lossy() {
-            text if bucket::is_url(path) && text.contains('@') => "(not shown)".to_owned(),
+            text if backup_store::is_url(path) && text.contains('@') => "(not shown)".to_owned(),
             text => text.into_owned(),
         };
         write!(out, "The member's settings, from {}:", self.origin)?;

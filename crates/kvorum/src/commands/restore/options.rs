@@ -56,7 +56,7 @@ pub(super) fn usage() -> String {
 
 /// Makes a path independent of the current directory. A URL stays as it is.
 pub(super) fn absolute(path: &Path) -> PathBuf {
-    std::path::absolute(path).ok().filter(|_| !bucket::is_url(path)).unwrap_or_else(|| path.to_owned())
+    std::path::absolute(path).ok().filter(|_| !backup_store::is_url(path)).unwrap_or_else(|| path.to_owned())
 }
 
 impl RestoreOptions {

@@ -4,7 +4,7 @@ use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
 
-use bucket::Access;
+use backup_store::Access;
 use restore::BackupSource;
 use wal_archive::Target;
 
@@ -64,7 +64,7 @@ fn choose(
         Some(source) if !is_own(&source) && source.is_dir() => (None, Some(source)),
         // A single snapshot is continued only if a target asks for that.
         Some(source) if !is_own(&source) => {
-            let continues = options.target.is_some() && !bucket::is_url(&source);
+            let continues = options.target.is_some() && !backup_store::is_url(&source);
             (Some(source), archive.filter(|_| continues))
         }
         _ => match (member.snapshot_dir.clone(), archive) {

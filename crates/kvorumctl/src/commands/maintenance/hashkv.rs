@@ -30,11 +30,13 @@ impl HashKvArgs {
             return Err(CliError::bad_arguments("hashkv requires exactly one argument"));
         };
         let at = Some(Revision(self.rev)).filter(|at| at.0 > 0);
-        let hash =
-            inspect_snapshot(input_path(name)?, bucket::Access::default(), 1, move |source, temp_dir| {
-                hash_file(source, at, temp_dir)
-            })
-            .await?;
+        let hash = inspect_snapshot(
+            input_path(name)?,
+            backup_store::Access::default(),
+            1,
+            move |source, temp_dir| hash_file(source, at, temp_dir),
+        )
+        .await?;
         output.show(&HashOutput(hash))
     }
 }

@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::path::{Path, PathBuf};
 
-use bucket::Access;
+use backup_store::Access;
 use restore::{Progress, SnapshotSource};
 use stdx::error_chain;
 

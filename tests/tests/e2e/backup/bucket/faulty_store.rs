@@ -9,7 +9,7 @@ use std::thread;
 
 use ::tests::object_store::{ObjectStore, PREFIX};
 use anyhow::{Context as _, ensure};
-use bucket::{Access, Location};
+use backup_store::{Access, Location};
 
 /// What the front does with a request.
 enum Action {

@@ -15,7 +15,7 @@ use ::tests::metrics::wait_metric;
 use ::tests::object_store::{ObjectStore, PREFIX};
 use ::tests::{Cluster, ServerBinary};
 use anyhow::{Context as _, ensure};
-use bucket::{Access, Location};
+use backup_store::{Access, Location};
 
 const TIMEOUT: Duration = Duration::from_mins(2);
 

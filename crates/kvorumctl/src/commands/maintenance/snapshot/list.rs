@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use bucket::Access;
+use backup_store::Access;
 use clap::Args;
 use restore::RestorePoint;
 use restore::format_time;
@@ -70,7 +70,9 @@ impl ListArgs {
 
 fn is_database(path: &Path) -> bool {
     let name = path.to_string_lossy();
-    Path::new(name.trim_end_matches(bucket::ENCRYPTED_SUFFIX)).extension().is_some_and(|end| end == "db")
+    Path::new(name.trim_end_matches(backup_store::ENCRYPTED_SUFFIX))
+        .extension()
+        .is_some_and(|end| end == "db")
 }
 
 fn point_row(point: &RestorePoint) -> [String; 7] {

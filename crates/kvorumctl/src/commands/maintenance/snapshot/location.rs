@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use bucket::{Access, Location};
+use backup_store::{Access, Location};
 use clap::Args;
 use restore::{Backups, LocateError};
 use stdx::error_chain;

@@ -9,7 +9,7 @@ use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use bucket::{Access, Location};
+use backup_store::{Access, Location};
 use bytes::Bytes;
 use clap::Args;
 use client::ClientError;
@@ -140,7 +140,7 @@ type QueuedChunk = Option<(Bytes, u64)>;
 /// An object with the name of a prefix would hide the backups in that, on some stores.
 fn name_in_prefix(name: &str, access: &Access) -> Result<String, CliError> {
     let path = Path::new(name);
-    let is_prefix = bucket::is_url(path)
+    let is_prefix = backup_store::is_url(path)
         && (name.ends_with('/')
             || name.matches('/').count() == 2
             || open_location(path, access)?
@@ -151,13 +151,13 @@ fn name_in_prefix(name: &str, access: &Access) -> Result<String, CliError> {
     }
     let time =
         OffsetDateTime::now_utc().format(format_description!("[year][month][day]T[hour][minute][second]Z"));
-    let suffix = if access.encrypts() { bucket::ENCRYPTED_SUFFIX } else { "" };
+    let suffix = if access.encrypts() { backup_store::ENCRYPTED_SUFFIX } else { "" };
     Ok(format!("{}/{MANUAL_PREFIX}{}.db{suffix}", name.trim_end_matches('/'), time.unwrap_or_default()))
 }
 
 impl SnapshotSink {
     async fn create(path: PathBuf, access: Access) -> Result<Self, CliError> {
-        if !bucket::is_url(&path) && !access.encrypts() {
+        if !backup_store::is_url(&path) && !access.encrypts() {
             let part = PartialSnapshotFile::create(&path)?;
             log_etcdctl_json("created temporary db file", &[("path", &part.path.to_string_lossy())]);
             return Ok(Self::File(part));
@@ -194,7 +194,7 @@ impl SnapshotSink {
         let (sender, mut chunks) = mpsc::channel(CHUNKS_QUEUED_MAX);
         let write = move || {
             let first = chunks.blocking_recv();
-            bucket::write_stream(&access, &mut file, |output| copy_chunks(first, &mut chunks, output))
+            backup_store::write_stream(&access, &mut file, |output| copy_chunks(first, &mut chunks, output))
                 .and_then(|()| OutputStream::sync(&file))
                 .map_err(|error| {
                     let text = format!("could not write to {stream} ({error}); the output is incomplete");
