@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
+use backend::Store;
 use command::{Effect, Outcome, V2BridgeWriteResult};
 use memory::{MemoryFlags, MemoryPlan};
-use store::Store;
 use types::v2;
 
 use crate::ROWS_BYTES_MAX;

@@ -4,8 +4,8 @@
 //! far compacted history was removed, how v2 events are grouped into rows, the member list, which initial members take from
 //! their flags, and the remaining time of leases, which restored members may have from different checkpoints.
 
+use backend::{Family, ReadSnapshot, Span};
 use mvcc::ReadError;
-use store::{Family, ReadSnapshot, Span};
 
 /// `pause` is called after about this many bytes.
 pub const HASH_STEP_BYTES: usize = 1 << 20;

@@ -3,7 +3,7 @@
 //! INVARIANT: a member is awaited until it has published itself once. So one that is still awaited has never served, and
 //! may join without data.
 
-use store::{Batch, Direction, Family, Span, Store, StoreError};
+use backend::{Batch, Direction, Family, Span, Store, StoreError};
 use types::{Index, MemberId};
 
 const ID_ROW: &[u8] = b"convert/id";

@@ -1,7 +1,7 @@
 //! The errors, one enum per operation.
 
+use backend::StoreError;
 use command::DecodeError;
-use store::StoreError;
 use types::{Index, MemberId, Revision};
 
 use crate::PositionError;

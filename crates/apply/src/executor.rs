@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use auth::Auth;
+use backend::{Batch, Store};
 use bridge::{Layout, WriteContext, WriteOutcome};
 use bytes::Bytes;
 use command::{
@@ -16,7 +17,6 @@ use lease::{LeaseInfo, Leases};
 use members::{Change, Members};
 use mvcc::{KeyEdit, LeaseMove, Writer};
 use quota::Alarms;
-use store::{Batch, Store};
 use types::{Alarm, AlarmKind, Index, LeaseId, MemberId, Revision, Txn, TxnOp, v2};
 use v2auth::V2Auth;
 use v2store::V2Store;
@@ -115,13 +115,13 @@ impl<'w> CommandExecutor<'_, 'w> {
             Command::SetMember(member) => {
                 let done = self.members.apply_member_attributes(&member);
                 self.changed.members.extend(done.is_ok().then_some(member.id));
-                batch.delete(store::Family::Meta, &conversion::unpublished_member_key(member.id));
+                batch.delete(backend::Family::Meta, &conversion::unpublished_member_key(member.id));
                 done.map(|()| Effect::SetMember).map_err(CommandError::Member)
             }
             Command::AddMember(member) => {
                 let done = self.change_members(&Change::Add(member.clone()), batch);
                 for url in member.peer_urls.iter().filter(|_| done.is_ok()) {
-                    batch.delete(store::Family::Meta, &fork::vacant_url_key(url));
+                    batch.delete(backend::Family::Meta, &fork::vacant_url_key(url));
                 }
                 done
             }

@@ -2,10 +2,10 @@
 //!
 //! INVARIANT: a fork is one batch, and repeating its plan changes nothing.
 
+use backend::{Batch, Family, Store, StoreError};
 use bytes::Bytes;
 use mvcc::Writer;
 use serde::{Deserialize, Serialize};
-use store::{Batch, Family, Store, StoreError};
 use types::{
     ClusterHistory, HISTORY_ROW, HistoryId, Key, LEVEL, LeaseId, MemberId, MemberRecord, Put, RecoveryRecord,
     Revision, Sites, Term, Txn, TxnOp,

@@ -1,6 +1,6 @@
 //! The id of the cluster's history, as stored in the database: see [`ClusterHistory`].
 
-use store::{Batch, Family, Store, StoreError};
+use backend::{Batch, Family, Store, StoreError};
 use types::{ClusterHistory, HISTORY_LEVEL, HISTORY_ROW, HistoryId, Index};
 
 /// The history, once the cluster has given it an id.

@@ -1,6 +1,6 @@
 //! The cluster's level, as stored in the database: see [`types::LEVEL`].
 
-use store::{Batch, Family, Store, StoreError};
+use backend::{Batch, Family, Store, StoreError};
 use types::{FIRST_LEVEL, LEVEL_ROW};
 
 /// The level that all members are known to support.

@@ -24,13 +24,13 @@ mod site;
 use std::sync::Arc;
 
 use auth::Auth;
+use backend::{Store, StoreError};
 use bytes::Bytes;
 use command::{Command, Outcome, decode_commands};
 use lease::Leases;
 use members::Members;
 use mvcc::{Changes, Mvcc};
 use quota::Alarms;
-use store::{Store, StoreError};
 use types::{Index, MemberRecord, Revision, SPILL_LEVEL, Term};
 use v2auth::V2Auth;
 use v2store::V2Store;
@@ -203,7 +203,7 @@ impl StateMachine {
             self.v2.bump_index(bump_revision, &mut batch);
         }
         self.members.replace_all(members, &mut batch);
-        batch.delete(store::Family::Meta, types::LEVEL_ROW);
+        batch.delete(backend::Family::Meta, types::LEVEL_ROW);
         self.level = None;
         self.fingerprint = self.fingerprint.chain_restore(members, bump_revision);
         self.position.write_to_batch(self.fingerprint, &mut batch);

@@ -1,6 +1,6 @@
 //! The position up to which the log was applied, as stored in the database.
 
-use store::{Batch, Family, Store, StoreError};
+use backend::{Batch, Family, Store, StoreError};
 use types::{Index, Term};
 
 use crate::fingerprint::Fingerprint;

@@ -6,8 +6,8 @@
 //! INVARIANT: members that were restored from equal data have the same position, fingerprint and [`restored_data_hash`],
 //! wherever in the old log their data was taken. For different data, the hash differs.
 
+use backend::{Direction, Family, Span, Store, StoreError};
 use mvcc::ReadError;
-use store::{Direction, Family, Span, Store, StoreError};
 
 use crate::content_hash::{LeaseTtlHashing, hash_rows};
 use crate::{Fingerprint, Position, StateMachine};

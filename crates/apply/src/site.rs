@@ -1,8 +1,8 @@
 //! Applies the changes of sites.
 
+use backend::Batch;
 use command::SiteChange;
 use members::Members;
-use store::Batch;
 use types::MembershipError;
 
 /// Applies `change` to `members` if it is allowed, and adds its rows to the batch. Checks no permission.

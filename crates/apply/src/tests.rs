@@ -6,8 +6,8 @@ mod history;
 mod leases;
 mod records;
 
+use backend::{Options, Store};
 use command::{Command, CommandError, Effect, Revocation};
-use store::{Options, Store};
 use types::{
     Alarm, AlarmKind, Author, DeleteRange, Key, KeyRange, LeaseId, MemberId, MembershipError, Put,
     RangeQuery, Txn, TxnOp,
@@ -112,8 +112,8 @@ fn lost_write_changes_fingerprint_once_its_key_is_written() {
     // The rows of the write are lost without the state machine's knowledge, as by a faulty disk or a bug.
     bad.store().flush().expect("flush");
     let mut batch = bad.store().batch();
-    batch.delete_range(store::Family::Keys, b"", b"\xff");
-    batch.delete_range(store::Family::Revisions, b"", b"\xff\xff\xff\xff\xff\xff\xff\xff\xff");
+    batch.delete_range(backend::Family::Keys, b"", b"\xff");
+    batch.delete_range(backend::Family::Revisions, b"", b"\xff\xff\xff\xff\xff\xff\xff\xff\xff");
     bad.store().write(batch).expect("write");
     bad.store().flush().expect("flush");
     drop(bad);

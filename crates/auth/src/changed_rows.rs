@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use store::{Batch, Family};
+use backend::{Batch, Family};
 
 use crate::accounts::Accounts;
 use crate::row;

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use store::{Batch, Family};
+use backend::{Batch, Family};
 use types::Permission;
 
 use crate::Auth;

@@ -1,7 +1,7 @@
 //! The format of users and roles in the database. docs/FORMATS.md describes it.
 
+use backend::{append_checksum, strip_checksum};
 use bytes::{Buf, BufMut, Bytes};
-use store::{append_checksum, strip_checksum};
 use types::{Access, Permission};
 
 use crate::accounts::{Role, User};

@@ -4,8 +4,8 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use backend::{Batch, Direction, Family, Span, Store, StoreError};
 use parking_lot::{RwLock, RwLockReadGuard};
-use store::{Batch, Direction, Family, Span, Store, StoreError};
 use types::{AuthChange, AuthOpError, AuthOutcome, Author, Identity, Index, Permission};
 
 use crate::accounts::{Accounts, Role};

@@ -1,9 +1,9 @@
 //! The kinds of writes. Each first does all checks, then makes all changes in one revision, then creates the event.
 
+use backend::Batch;
 use bytes::Bytes;
 use lease::{LeaseInfo, Leases, TTL_MAX_SECONDS};
 use mvcc::{ChangeTag, KeyEdit, LeaseMove, WriteError, Writer};
-use store::Batch;
 use types::v2::{
     Action, Condition, Event, Expiry, Node as V2Node, PATH_DEPTH_MAX, Path, Timestamp, V2Error, Write, code,
 };

@@ -5,10 +5,10 @@ mod v3_interop;
 
 use std::sync::Arc;
 
+use backend::{Options, Store};
 use bytes::Bytes;
 use lease::Leases;
 use mvcc::{ChangeTag, KeyEdit, Mvcc};
-use store::{Options, Store};
 use types::v2::{Event, Expiry, Get, Page, Path, Timestamp, V2Error, Write};
 use types::{Index, KeyRange, LeaseId, RangeQuery};
 

@@ -4,6 +4,7 @@ use std::fs::File;
 use std::io::Write;
 use std::time::Duration;
 
+use backend::{Store, StoreError};
 use bolt::{WriteError, Writer};
 use bytes::Bytes;
 use mvcc::RevisionState;
@@ -11,7 +12,6 @@ use prost::Message;
 use proto::{authpb, etcdserverpb};
 use serde_json::json;
 use snap::SnapshotHeader;
-use store::{Store, StoreError};
 use types::{Access, AlarmKind, MemberRecord};
 
 use crate::external_sort::{SortedRows, Sorter};
@@ -259,7 +259,7 @@ mod tests {
     use super::*;
 
     fn store_with_history() -> (Store, SnapshotHeader) {
-        let store = Store::open_in_memory(&store::Options::in_memory()).expect("opens");
+        let store = Store::open_in_memory(&backend::Options::in_memory()).expect("opens");
         let mut importer = Importer::new(&store);
         for change in 0..2000_u32 {
             let (key, value) =

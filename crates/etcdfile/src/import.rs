@@ -1,12 +1,12 @@
 //! Imports an etcd database file into Kvorum's database.
 
+use backend::{Batch, Family, Store, StoreError};
 use bolt::{BoltError, ReadAt, Reader, Row};
 use bytes::Bytes;
 use lease::{LeaseInfo, Leases, TTL_MAX_SECONDS};
 use mvcc::{BulkImporter, Version, VersionData};
 use prost::Message;
 use proto::{authpb, etcdserverpb, mvccpb};
-use store::{Batch, Family, Store, StoreError};
 use types::{Access, Alarm, AlarmKind, Index, LeaseId, MemberId, Permission, Revision, Term};
 
 use crate::{buckets, messages, revision};
@@ -299,8 +299,8 @@ impl<'s> BatchWriter<'s> {
 #[cfg(test)]
 mod tests {
 
+    use backend::Options;
     use bolt::Writer;
-    use store::Options;
 
     use super::*;
     use crate::revision::{EtcdRevision, encode};

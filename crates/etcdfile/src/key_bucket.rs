@@ -6,12 +6,12 @@ use std::io::{self, Sink, Write};
 use std::ops::ControlFlow;
 use std::time::{Duration, Instant};
 
+use backend::Store;
 use bolt::{WriteError, Writer};
 use mvcc::Version;
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint};
 use proto::mvccpb::KeyValue;
-use store::Store;
 
 use crate::ExportError;
 use crate::external_sort::{SortedRows, Sorter};

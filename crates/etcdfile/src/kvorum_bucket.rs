@@ -2,9 +2,9 @@
 //!
 //! It does not contain the values of v3 keys, which are only stored in etcd's bucket.
 
+use backend::{Family, Span, Store};
 use bolt::{BoltError, FileLayout, ReadAt, Reader, Row, Writer};
 use snap::{SnapshotHeader, SnapshotId};
-use store::{Family, Span, Store};
 use types::{ClusterHistory, ClusterId, Index, MemberId, Revision, Term};
 
 use crate::import::{BatchWriter, ImportError, import_keys};

@@ -8,9 +8,9 @@ use std::collections::BTreeSet;
 
 use apply::{ApplyError, OpenError, StateMachine};
 use auth::{Auth, RoleRecord};
+use backend::{Batch, Store};
 use command::Command;
 use mvcc::WriteError;
-use store::{Batch, Store};
 use types::{Alarm, AlarmKind, AuthChange, Author, Index, Permission, TxnOp};
 
 use crate::DirImportError;

@@ -3,9 +3,9 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use backend::StoreError;
 use bolt::BoltError;
 use etcdfile::ImportError;
-use store::StoreError;
 
 use crate::log::WalError;
 use crate::v2_tree::TreeError;

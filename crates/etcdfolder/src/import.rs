@@ -4,9 +4,9 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use apply::{Entry as OurEntry, Position, StateMachine};
+use backend::Store;
 use bytes::Bytes;
 use command::Command;
-use store::Store;
 use types::v2::{Get, Timestamp, Write};
 use types::{Author, Index, Term};
 use v2auth::V2Auth;

@@ -64,8 +64,8 @@ mod tests {
     use std::sync::Arc;
 
     use apply::{Entry, Position, StateMachine};
+    use backend::{Options, Store};
     use proto::etcdserverpb as pb;
-    use store::{Options, Store};
     use types::{Access, AuthChange, Identity, Index, Permission, Term};
 
     use super::*;

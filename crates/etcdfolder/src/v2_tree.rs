@@ -3,9 +3,9 @@
 use std::borrow::Cow;
 use std::collections::BTreeMap;
 
+use backend::Batch;
 use bytes::Bytes;
 use serde::Deserialize;
-use store::Batch;
 use types::v2::Path;
 
 use crate::go_time;

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use backend::Batch;
 use serde::Deserialize;
-use store::Batch;
 use types::v2auth::{Change, GUEST, Rights, Role};
 use v2auth::{ChangedRows, V2Auth};
 

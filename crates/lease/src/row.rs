@@ -1,6 +1,6 @@
 //! The format of a lease in the database, which docs/FORMATS.md describes.
 
-use store::{CHECKSUM_BYTES, append_checksum, strip_checksum};
+use backend::{CHECKSUM_BYTES, append_checksum, strip_checksum};
 use types::v2::Timestamp;
 use types::{Index, LeaseId};
 

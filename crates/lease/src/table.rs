@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Bound;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use backend::{Batch, Direction, Family, Span, Store, StoreError};
 use bytes::Bytes;
 use parking_lot::RwLock;
-use store::{Batch, Direction, Family, Span, Store, StoreError};
 use types::v2::Timestamp;
 use types::{Index, LeaseId};
 

@@ -1,6 +1,6 @@
 //! Tests the table (restarts, damage, the order of errors) and the lessor, which must not end a lease too early.
 
-use store::{Options, Store};
+use backend::{Options, Store};
 use types::v2::Timestamp;
 use types::{Index, LeaseId, Term};
 

@@ -1,7 +1,7 @@
 //! The members of the cluster: a list in memory, and one row per member on disk.
 
+use backend::{Batch, Direction, Family, Span, Store, StoreError};
 use parking_lot::RwLock;
-use store::{Batch, Direction, Family, Span, Store, StoreError};
 use types::{MemberId, MemberRecord, MembershipError};
 
 use crate::row::{self, Damage, MemberRow};
@@ -220,7 +220,7 @@ fn put_member(member_list: &mut MemberList, record: MemberRecord, batch: &mut Ba
 #[cfg(test)]
 mod tests {
 
-    use store::Options;
+    use backend::Options;
 
     use super::*;
 

@@ -1,6 +1,6 @@
 //! The rows of members in the database. docs/FORMATS.md describes them byte by byte.
 
-use store::{CHECKSUM_BYTES, append_checksum, strip_checksum};
+use backend::{CHECKSUM_BYTES, append_checksum, strip_checksum};
 use types::{MemberId, MemberRecord};
 
 const LEARNER: u8 = 0b1;

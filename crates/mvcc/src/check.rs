@@ -5,7 +5,7 @@
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 
-use store::{Family, ReadSnapshot, Span, Store, StoreError};
+use backend::{Family, ReadSnapshot, Span, Store, StoreError};
 use types::{LeaseId, Revision};
 
 use crate::row::{self, ChangeKind, ChangePosition, EventRecord, VersionRecord};
@@ -179,7 +179,7 @@ impl Checker {
 mod tests {
     use std::sync::Arc;
 
-    use store::Options;
+    use backend::Options;
     use types::{DeleteRange, Key, KeyRange, Put};
 
     use super::*;
@@ -223,8 +223,8 @@ mod tests {
         let mut version = Vec::new();
         row::row_key(b"a", ChangePosition::new(4, 0), &mut version);
         let record = store.get(Family::Keys, &version).expect("readable").expect("there").to_vec();
-        let change = |batch: &mut store::Batch<'_>| batch.delete(Family::Keys, &version);
-        let write = |change: &dyn Fn(&mut store::Batch<'_>)| {
+        let change = |batch: &mut backend::Batch<'_>| batch.delete(Family::Keys, &version);
+        let write = |change: &dyn Fn(&mut backend::Batch<'_>)| {
             let mut batch = store.batch();
             change(&mut batch);
             store.write(batch).expect("written");

@@ -1,6 +1,6 @@
 //! The errors, one enum per operation. Errors of a request are separate from errors that end the process.
 
-use store::{Family, StoreError};
+use backend::{Family, StoreError};
 
 /// The stored history was changed by a disk error, a memory error or a bug.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

@@ -2,8 +2,8 @@
 //!
 //! INVARIANT: all changes of one revision are returned together, in the order in which they were made.
 
+use backend::{Direction, Family, Span};
 use bytes::Bytes;
-use store::{Direction, Family, Span};
 use types::{EventKind, KeyRange, KeyValue, LeaseId, RangeEnd, RangeQuery, Revision};
 
 use crate::key_index_cache::changes_after;

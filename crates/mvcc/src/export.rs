@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::ops::{ControlFlow, Range};
 use std::time::{Duration, Instant};
 
-use store::{Family, ReadSnapshot, Span, Store};
+use backend::{Family, ReadSnapshot, Span, Store};
 
 use crate::history::versions;
 use crate::row::{self, ChangeKind, ChangePosition, EventRecord, KeyMeta, VersionRecord};
@@ -233,7 +233,7 @@ mod tests {
     #[test]
     fn both_orders_visit_every_version_whatever_its_size() {
         let mut rng = StdRng::seed_from_u64(1);
-        let store = Store::open_in_memory(&store::Options::in_memory()).expect("opens");
+        let store = Store::open_in_memory(&backend::Options::in_memory()).expect("opens");
         let (mut importer, mut written) = (Importer::new(&store), Vec::new());
         for main in 2..1500 {
             // Runs of small values let the window grow, and large ones then overflow it.

@@ -1,6 +1,6 @@
 //! Hashes for comparing the data of members.
 
-use store::{Batch, Direction, Family, ReadSnapshot, Span, Store};
+use backend::{Batch, Direction, Family, ReadSnapshot, Span, Store};
 use types::Revision;
 
 use crate::error::RowReadError;

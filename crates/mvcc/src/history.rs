@@ -7,8 +7,8 @@ pub(crate) mod versions;
 
 use std::ops::ControlFlow;
 
+use backend::{Cursor, Direction, Family, ReadSnapshot, Span};
 use bytes::Bytes;
-use store::{Cursor, Direction, Family, ReadSnapshot, Span};
 use types::{KeyRange, RangeEnd, RangeQuery, RangeReply, Revision};
 
 use self::versions::STEPS_MAX;

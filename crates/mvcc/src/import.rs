@@ -10,7 +10,7 @@ pub(crate) mod unordered;
 use std::cmp::Reverse;
 use std::collections::BTreeSet;
 
-use store::{Direction, Family, Span, Store, StoreError};
+use backend::{Direction, Family, Span, Store, StoreError};
 use types::{LeaseId, Revision};
 
 use crate::row::{self, ChangeKind, ChangePosition, ChangeTag, EventRecord, VersionRecord};
@@ -223,7 +223,7 @@ fn attached_leases(store: &Store) -> Result<BTreeSet<LeaseId>, OpenError> {
 #[cfg(test)]
 mod tests {
 
-    use store::Options;
+    use backend::Options;
 
     use super::*;
     use crate::{Importer, VersionData};

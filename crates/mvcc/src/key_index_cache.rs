@@ -13,7 +13,7 @@
 use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
-use store::{Cursor, Family, ReadSnapshot, Span, Store};
+use backend::{Cursor, Family, ReadSnapshot, Span, Store};
 use types::{LeaseId, Revision};
 
 use crate::history::versions;
@@ -152,7 +152,7 @@ mod tests {
     #[test]
     fn changes_in_many_windows_give_the_same_index_as_a_scan() {
         let mut rng = StdRng::seed_from_u64(1);
-        let store = Arc::new(Store::open_in_memory(&store::Options::in_memory()).expect("opens"));
+        let store = Arc::new(Store::open_in_memory(&backend::Options::in_memory()).expect("opens"));
         let mut importer = Importer::new(&store);
         for main in 2..500 {
             let held = Some(VersionData { create: 2, version: main, lease: 0, value: b"value" });

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use backend::{Family, ReadSnapshot, Span, Store};
 use parking_lot::{Mutex, RwLock};
-use store::{Family, ReadSnapshot, Span, Store};
 use types::{KeyRange, KeyValue, LeaseId, RangeQuery, RangeReply, Revision, Txn, TxnReply};
 
 use crate::index::Index;

@@ -9,7 +9,7 @@
 //! Each call writes one batch with the deletions and the new progress, so after a crash either both exist or neither. A
 //! sweep never touches rows after the compacted revision, so it does not conflict with readers or the writer.
 
-use store::{Batch, Direction, Family, Span, Store};
+use backend::{Batch, Direction, Family, Span, Store};
 use types::Revision;
 
 use crate::hash::HistoryHash;

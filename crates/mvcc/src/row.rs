@@ -3,7 +3,7 @@
 //! Row keys sort like user keys, and newest first within a user key. A record starts with a checksum over its row key
 //! and the rest of the record, so both a flipped bit and a record under the wrong key are detected.
 
-use store::{CHECKSUM_BYTES, Family, row_checksum};
+use backend::{CHECKSUM_BYTES, Family, row_checksum};
 use types::Revision;
 
 use crate::Damage;

@@ -5,7 +5,7 @@
 
 use std::ops::ControlFlow;
 
-use store::Direction;
+use backend::Direction;
 use types::{
     Compare, CompareResult, CompareTarget, LeaseId, OpReply, RangeQuery, Revision, Txn, TxnOp, TxnReply,
     TxnResponse,

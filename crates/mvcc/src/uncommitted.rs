@@ -5,7 +5,7 @@
 //!
 //! INVARIANT: without that mark, newer rows are damage, and are not removed.
 
-use store::{Family, ReadSnapshot, Store};
+use backend::{Family, ReadSnapshot, Store};
 use types::Revision;
 
 use crate::key_index_cache::changes_after;

@@ -1,6 +1,6 @@
 //! A version of a key as it is exported and imported, and the stored revisions of the keyspace.
 
-use store::{Batch, Family, ReadSnapshot, Store};
+use backend::{Batch, Family, ReadSnapshot, Store};
 use types::Revision;
 
 use crate::OpenError;

@@ -7,9 +7,9 @@ mod overlay;
 mod overlay_view;
 mod spill;
 
+use backend::{Batch, Family};
 use bytes::Bytes;
 use parking_lot::MutexGuard;
-use store::{Batch, Family};
 use types::{
     DeleteRange, DeleteReply, KeyRange, KeyValue, LeaseId, Put, PutReply, RangeQuery, RangeReply, Revision,
     Txn, TxnReply,

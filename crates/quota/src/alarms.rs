@@ -4,8 +4,8 @@
 
 use std::collections::BTreeSet;
 
+use backend::{Batch, Direction, Family, Span, Store, StoreError, row_checksum};
 use parking_lot::RwLock;
-use store::{Batch, Direction, Family, Span, Store, StoreError, row_checksum};
 use types::{Alarm, AlarmKind, MemberId};
 
 /// The prefix of a row's key, before the member id and the kind.
@@ -111,7 +111,7 @@ fn decode_row(key: &[u8], row: &[u8]) -> Option<Alarm> {
 #[cfg(test)]
 mod tests {
 
-    use store::Options;
+    use backend::Options;
 
     use super::*;
 

@@ -6,11 +6,11 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use apply::{Position, RestoreClusterError, StateMachine};
+use backend::{Options, Store, StoreError};
 use etcdfile::ImportError;
 use etcdfolder::EtcdDataDir;
 use folder::{DataDir, DataDirError, RESTORE_STAGING};
 use snap::SnapshotHeader;
-use store::{Options, Store, StoreError};
 use types::{ClusterId, FORCED_TERMS, Index, Revision, Term};
 use wal::{HardState, Identity, Wal};
 

@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use apply::StateMachine;
-use store::{Family, Store};
+use backend::{Family, Store};
 
 use crate::create::open_store;
 use crate::{Progress, RestoreError, SourceError};

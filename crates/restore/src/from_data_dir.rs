@@ -11,9 +11,9 @@ use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
 
 use apply::{Entry, Position, StateMachine};
+use backend::{Options, Store};
 use folder::{DataDirError, Generations};
 use members::Members;
-use store::{Options, Store};
 use types::{ClusterId, Index, MemberRecord, Term};
 use wal::WalReader;
 
@@ -49,7 +49,7 @@ pub fn data_dir_owner(path: &Path, log: Option<&Path>) -> Result<Option<MemberRe
     }
 }
 
-pub(crate) fn open_read_only(database: &Path) -> Result<Store, store::StoreError> {
+pub(crate) fn open_read_only(database: &Path) -> Result<Store, backend::StoreError> {
     Store::open_read_only(database, &Options { memory_bytes: MEMORY_BYTES, ..Options::default() })
 }
 

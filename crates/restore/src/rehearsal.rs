@@ -7,11 +7,11 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apply::StateMachine;
+use backend::Store;
 use bolt::Reader;
 use etcdfile::{ExportError, HistoryHash};
 use folder::Generations;
 use snap::{SnapshotHeader, SnapshotId};
-use store::Store;
 use types::Revision;
 
 use crate::create::open_store;

@@ -19,9 +19,9 @@ use api::{
     ApiError, AuthApi as _, Caller, ClusterApi as _, Compact, Consistency, KvApi as _, LeaseApi as _,
     MaintenanceApi as _, StatusApi as _, V2Api as _, V2Ttl, WatchApi as _,
 };
+use backend::{Options, Store};
 use bytes::Bytes;
 use stdx::{Clock, ManualClock, SystemClock};
-use store::{Options, Store};
 use telemetry::Registry;
 use types::v2::{self, Expiry, Write};
 use types::{

@@ -10,9 +10,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use backend::{CompactionBound, JobSpace, Store};
 use parking_lot::Mutex;
 use stdx::DiskSpace;
-use store::{CompactionBound, JobSpace, Store};
 
 use crate::limits::{backup_floor, borrowing_floor, reserve};
 

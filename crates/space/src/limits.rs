@@ -15,8 +15,8 @@
 
 use std::time::Duration;
 
+use backend::Store;
 use stdx::DiskSpace;
-use store::Store;
 
 /// The longest time between two readings.
 pub const READING_INTERVAL: Duration = Duration::from_millis(200);

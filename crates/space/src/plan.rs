@@ -2,8 +2,8 @@
 //!
 //! A plan can be 200 ms old, so the store measures again within its writes and flushes.
 
+use backend::Store;
 use stdx::DiskSpace;
-use store::Store;
 
 use crate::ledger::{Reserved, Volume};
 use crate::limits::{

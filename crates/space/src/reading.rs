@@ -2,8 +2,8 @@
 
 use std::time::Instant;
 
+use backend::DeadRows;
 use parking_lot::{Condvar, Mutex};
-use store::DeadRows;
 use types::Index;
 
 use crate::plan::VolumePlan;

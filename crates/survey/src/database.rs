@@ -7,12 +7,12 @@ use std::path::{Path, PathBuf};
 
 use apply::Position;
 use auth::Auth;
+use backend::{Family, Options, Span, Store};
 use folder::Generation;
 use lease::Leases;
 use members::Members;
 use quota::Alarms;
 use stdx::error_chain;
-use store::{Family, Options, Span, Store};
 use types::{LeaseId, MemberRecord, Revision};
 use v2auth::V2Auth;
 use v2store::V2Store;

@@ -15,8 +15,8 @@ mod sizes;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use backend::{Batch, Store, StoreError};
 use parking_lot::RwLock;
-use store::{Batch, Store, StoreError};
 use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
 
 use accounts::Accounts;

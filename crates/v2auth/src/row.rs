@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use store::{Batch, CHECKSUM_BYTES, Direction, Family, Span, Store, append_checksum, strip_checksum};
+use backend::{Batch, CHECKSUM_BYTES, Direction, Family, Span, Store, append_checksum, strip_checksum};
 use types::v2auth::Rights;
 
 use crate::OpenError;

@@ -2,7 +2,7 @@
 
 mod model;
 
-use store::Options;
+use backend::Options;
 use types::v2auth::{ROOT, Rights};
 
 use super::*;
@@ -107,12 +107,12 @@ fn open_fails_and_names_damaged_row() {
     let auth = V2Auth::open(&store).expect("open");
     apply(&auth, &store, &put_user("ann"));
     let key = b"v2auth/user/ann";
-    let good = store.get(store::Family::Meta, key).expect("read").expect("it is there").to_vec();
+    let good = store.get(backend::Family::Meta, key).expect("read").expect("it is there").to_vec();
     for bit in 0..good.len() * 8 {
         let mut bad = good.clone();
         bad[bit / 8] ^= 1 << (bit % 8);
         let mut batch = store.batch();
-        batch.put(store::Family::Meta, key, &bad);
+        batch.put(backend::Family::Meta, key, &bad);
         store.write(batch).expect("write");
         let error = V2Auth::open(&store).err().expect("the damage is detected");
         assert_eq!(error.to_string(), "the row v2auth/user/ann of the v2 users is damaged", "bit {bit}");

@@ -1,7 +1,7 @@
 //! Writes v2 nodes into a store whose v2 keyspace is not open, and reads them back, for imports.
 
+use backend::{Batch, Family, Span, Store};
 use bytes::Bytes;
-use store::{Batch, Family, Span, Store};
 use types::v2::{Path, Timestamp};
 
 use crate::event_row;

@@ -31,8 +31,8 @@ mod stats;
 
 use std::sync::Arc;
 
+use backend::{Batch, Store};
 use parking_lot::RwLock;
-use store::{Batch, Store};
 use types::v2::{Event, Get, Page, Path, Timestamp, V2Error, Watch, Write, code};
 
 pub use expirer::V2Expirer;
@@ -49,7 +49,7 @@ pub const INDEX_FIRST: u64 = 3;
 
 /// The approximate bytes that the event history has in the files of the database.
 pub fn history_file_bytes(store: &Store) -> u64 {
-    store.file_bytes_before(store::Family::V2, &event_row::END)
+    store.file_bytes_before(backend::Family::V2, &event_row::END)
 }
 
 /// The v2 keyspace of one member. Any thread may read; a single thread applies writes.

@@ -1,6 +1,6 @@
 //! Loads and validates the keyspace.
 
-use store::{Direction, Family, Span, Store, StoreError};
+use backend::{Direction, Family, Span, Store, StoreError};
 use types::v2::{PATH_DEPTH_MAX, Path};
 
 use crate::INDEX_FIRST;

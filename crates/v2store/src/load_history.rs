@@ -5,8 +5,8 @@
 
 use std::collections::BTreeMap;
 
+use backend::{Direction, Family, Span, Store};
 use bytes::Bytes;
-use store::{Direction, Family, Span, Store};
 use types::v2::{Event, Path};
 
 use crate::INDEX_FIRST;

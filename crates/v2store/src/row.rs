@@ -4,8 +4,8 @@
 //! one range of rows, from `/a/` to `/a0`, because `0` is the character after the slash. A directory sorts before its
 //! contents.
 
+use backend::{Batch, CHECKSUM_BYTES, Family, append_checksum, strip_checksum};
 use bytes::Bytes;
-use store::{Batch, CHECKSUM_BYTES, Family, append_checksum, strip_checksum};
 use types::v2::Timestamp;
 
 use crate::event_row::{self, EventBatch};

@@ -6,7 +6,7 @@ mod recorded_sessions;
 mod rows;
 mod stored_history;
 
-use store::{Options, Store};
+use backend::{Options, Store};
 use types::v2::{Event, Expiry, Path, Timestamp, V2Error, Write};
 
 use crate::V2Store;
@@ -83,8 +83,8 @@ impl Fixture {
     /// Empties the keyspace, which is much cheaper than creating a new database.
     fn clear(&mut self) {
         let mut batch = self.store().batch();
-        batch.delete_range(store::Family::V2, b"\0", b"0");
-        batch.delete(store::Family::Meta, crate::row::INDEX_KEY);
+        batch.delete_range(backend::Family::V2, b"\0", b"0");
+        batch.delete(backend::Family::Meta, crate::row::INDEX_KEY);
         self.store().write(batch).expect("write");
         self.reload();
         assert_eq!(self.v2.index(), crate::INDEX_FIRST);

@@ -6,11 +6,11 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use auth::Auth;
+use backend::{Options, Store};
 use bolt::{Reader, WriteError, Writer};
 use lease::Leases;
 use mvcc::Mvcc;
 use quota::Alarms;
-use store::{Options, Store};
 
 /// The sorted buckets. An input refers to them by their index.
 const BUCKETS: [&[u8]; 9] =

@@ -86,7 +86,7 @@ pub(crate) fn file_names(dir: &Path) -> anyhow::Result<Vec<String>> {
 
 /// Writes a key into the database of a stopped member, bypassing Raft.
 pub(crate) fn insert_key_offline(database: &Path) -> anyhow::Result<()> {
-    let store = Arc::new(store::Store::open(database, &store::Options::default())?);
+    let store = Arc::new(backend::Store::open(database, &backend::Options::default())?);
     let machine = apply::StateMachine::open(Arc::clone(&store))?;
     let mut writer = machine.mvcc().begin_write();
     let key = Key::new(Bytes::from_static(b"ghost")).context("a key")?;

@@ -6,7 +6,7 @@ use ::tests::metrics::{metric_sum, wait_metric};
 use ::tests::operator_actions::wait_voters;
 use ::tests::{Cluster, etcdctl, repository_root, until};
 use anyhow::{Context as _, ensure};
-use store::{Direction, Family, Options, Span, Store};
+use backend::{Direction, Family, Options, Span, Store};
 
 use crate::quick_start::check_curl_commands;
 use crate::{TIMEOUT, config, curl, read_file};

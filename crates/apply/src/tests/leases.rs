@@ -2,10 +2,10 @@
 
 use std::collections::BTreeMap;
 
+use backend::Options;
 use command::{Checkpoint, Command, CommandError, Effect, Outcome, Revocation};
 use lease::LeaseInfo;
 use proptest::prelude::*;
-use store::Options;
 use types::{
     Compare, CompareResult, CompareTarget, DeleteRange, Index, Key, KeyRange, LeaseId, Put, RangeQuery, Txn,
     TxnOp,

@@ -1,7 +1,7 @@
 //! An entry of many small changes to a large user, role or member costs one copy of it, and has the results of 0.9.0.
 
+use backend::Family;
 use command::SiteChange;
-use store::Family;
 use types::v2auth::{Change, ChangeResult, Rights, Role};
 use types::{Access, AuthChange, Author, MemberSite, Permission, SiteName};
 

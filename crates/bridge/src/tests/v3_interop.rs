@@ -183,7 +183,7 @@ fn large_revision_is_read_in_parts_at_linear_cost() {
             .chain([edit("/reg/e/a".into(), Some("w"))]);
         fixture.with_write_context(|context| context.writer.apply_edits(mixed.collect()));
         let since = fixture.mvcc.revision().0;
-        let (events, effort) = store::ReadStats::measure(|| fixture.events_since(since, 100));
+        let (events, effort) = backend::ReadStats::measure(|| fixture.events_since(since, 100));
         let whole = fixture
             .event_builder(Timestamp(0))
             .read_whole_revisions(since, 0, usize::MAX, &|_| true)

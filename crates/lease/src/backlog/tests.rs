@@ -1,6 +1,6 @@
 //! Tests renewals at a leader that has not applied its whole log.
 
-use store::{Options, Store};
+use backend::{Options, Store};
 use types::Term;
 
 use super::*;

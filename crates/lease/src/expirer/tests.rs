@@ -1,6 +1,6 @@
 //! Steps the expirer of a leader that has one lease.
 
-use store::{Options, Store};
+use backend::{Options, Store};
 use types::LeaseId;
 
 use super::*;

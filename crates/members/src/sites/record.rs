@@ -2,7 +2,7 @@
 //!
 //! INVARIANT: no change, however late it is applied, leaves fewer voters than the active site has members.
 
-use store::{Batch, Family, Store, append_checksum, strip_checksum};
+use backend::{Batch, Family, Store, append_checksum, strip_checksum};
 use types::{MemberId, MemberSite, MembershipError, SiteName, Sites};
 
 use super::are_enough_voters;

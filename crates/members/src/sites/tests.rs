@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use store::{Options, Store};
+use backend::{Options, Store};
 use types::{MemberHealth, MemberSite, MembershipError};
 
 use super::*;

@@ -5,7 +5,7 @@
 
 use std::ops::ControlFlow;
 
-use store::{Cursor, Direction, Family, ReadSnapshot, Span};
+use backend::{Cursor, Direction, Family, ReadSnapshot, Span};
 
 use crate::error::RowReadError;
 use crate::row::{self, ChangePosition, VersionRecord};

@@ -1,7 +1,7 @@
 //! Imports versions in any order, for tests and a failpoint. Which version followed which is determined at the end, from
 //! the order of keys.
 
-use store::{Batch, Family, Span, Store};
+use backend::{Batch, Family, Span, Store};
 use types::{LeaseId, Revision};
 
 use crate::OpenError;

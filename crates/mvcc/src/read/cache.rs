@@ -9,12 +9,12 @@ use std::hash::BuildHasherDefault;
 use std::ops::ControlFlow;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use backend::{Family, ReadSnapshot, StoreError};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use quick_cache::sync::{Cache, DefaultLifecycle};
 use quick_cache::{OptionsBuilder, Weighter};
 use rustc_hash::FxHasher;
-use store::{Family, ReadSnapshot, StoreError};
 
 use crate::events::Change;
 use crate::history::versions;

@@ -3,8 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use backend::{Direction, Family, ReadSnapshot, Span};
 use bytes::Bytes;
-use store::{Direction, Family, ReadSnapshot, Span};
 use types::{KeyRange, Revision};
 
 use crate::ReadError;

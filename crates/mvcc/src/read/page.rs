@@ -5,8 +5,8 @@
 
 use std::ops::ControlFlow;
 
+use backend::{Direction, Family};
 use bytes::Bytes;
-use store::{Direction, Family};
 use types::{KeyRange, KeyValue, Revision};
 
 use crate::history::SkipLimits;

@@ -3,8 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
+use backend::{Family, Span};
 use bytes::Bytes;
-use store::{Family, Span};
 
 use crate::row::{self, ChangeKind, VersionRecord};
 use crate::{Mvcc, ReadError};
@@ -123,7 +123,7 @@ fn two_segment_prefix(key: &[u8]) -> &[u8] {
 mod tests {
     use std::sync::Arc;
 
-    use store::{Options, Store};
+    use backend::{Options, Store};
     use types::{DeleteRange, Key, KeyRange, LeaseId, Put};
 
     use super::*;

@@ -1,7 +1,7 @@
 //! Adds up the rows below a prefix, a page at a time. A page can end within the history of a key.
 
+use backend::Family;
 use bytes::Bytes;
-use store::Family;
 use types::{KeyGroups, KeyRange, KeyStats, PrefixStatsPage, PrefixStatsQuery};
 
 use crate::read::view::resolve_revision;
@@ -76,7 +76,7 @@ impl Mvcc {
 mod tests {
     use std::sync::Arc;
 
-    use store::{Options, Store};
+    use backend::{Options, Store};
     use types::{DeleteRange, Key, LeaseId, Put, Revision};
 
     use super::*;

@@ -6,8 +6,8 @@
 use std::cmp::Ordering;
 use std::ops::ControlFlow;
 
+use backend::Direction;
 use bytes::{Bytes, BytesMut};
-use store::Direction;
 use types::{KeyRange, KeyValue, LeaseId, RangeQuery, RangeReply, Revision, SortOrder, SortTarget};
 
 use crate::ReadError;

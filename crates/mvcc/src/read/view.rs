@@ -6,8 +6,8 @@
 use std::cell::Cell;
 use std::ops::{Bound, ControlFlow};
 
+use backend::{Direction, Family, ReadSnapshot};
 use bytes::Bytes;
-use store::{Direction, Family, ReadSnapshot};
 use types::{KeyRange, RangeEnd, RangeQuery, RangeReply, Revision};
 
 use crate::index::Index;

@@ -2,7 +2,7 @@
 
 use std::ops::{ControlFlow, Range};
 
-use store::{Direction, Family};
+use backend::{Direction, Family};
 use types::{KeyRange, RangeEnd};
 
 use super::Writer;

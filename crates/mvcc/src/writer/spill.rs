@@ -13,8 +13,8 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use backend::Family;
 use parking_lot::RwLockWriteGuard;
-use store::Family;
 use types::Revision;
 
 use super::{LeaseMove, Writer, stage_changes};

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread;
 
+use backend::{Options, Store};
 use bytes::Bytes;
 use mvcc::{Mvcc, ReadError};
-use store::{Options, Store};
 use types::{DeleteRange, Key, KeyRange, LeaseId, Put, RangeQuery, SortOrder, Txn, TxnOp};
 
 /// More than one chunk, so that the index changes during a read.

@@ -2,9 +2,9 @@
 
 use std::sync::Arc;
 
+use backend::{Options, ReadStats, Store};
 use bytes::Bytes;
 use mvcc::{Change, Mvcc, PageLimits};
-use store::{Options, ReadStats, Store};
 use types::{DeleteRange, Key, KeyRange, LeaseId, Put, RangeEnd, RangeQuery, Revision, SortOrder};
 
 const PAGE_KEYS: u64 = 50;

@@ -12,9 +12,9 @@
 use std::fmt::Write as _;
 use std::sync::Arc;
 
+use backend::{Options, Store};
 use bytes::Bytes;
 use mvcc::{Mvcc, ReadError, WriteError, Writer};
-use store::{Options, Store};
 use types::{
     Compare, CompareResult, CompareTarget, DeleteRange, Key, KeyRange, KeyValue, LeaseId, OpReply, Put,
     RangeEnd, RangeQuery, RangeReply, Revision, SortOrder, SortTarget, Txn, TxnOp, TxnReply,

@@ -13,8 +13,8 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use apply::{EtcdConversionRecord, StateMachine};
+use backend::{Store, StoreError};
 use etcdfolder::{DataDirImport, EtcdDataDir, StateDigest, Summary};
-use store::{Store, StoreError};
 use types::Index;
 
 pub use placement::{DirLayout, space_needed};

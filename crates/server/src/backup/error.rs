@@ -9,7 +9,7 @@ pub(crate) enum BackupError {
     #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
-    Store(#[from] store::StoreError),
+    Store(#[from] backend::StoreError),
     #[error(transparent)]
     Position(#[from] apply::PositionError),
     #[error(transparent)]

@@ -5,8 +5,8 @@
 //!
 //! INVARIANT: a member only continues, replaces and deletes files that it owns. Files without an id have no owner.
 
+use backend::{Store, StoreError};
 use stdx::Sha256;
-use store::{Store, StoreError};
 use types::{ClusterHistory, HistoryId, Index, MemberId};
 
 /// A member at one point of its history.

@@ -16,10 +16,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::{Duration, Instant};
 
+use backend::StoreError;
 use backup_store::Location;
 use space::{Reservation, Volume, Writer};
 use stdx::{Clock, error_chain};
-use store::StoreError;
 use telemetry::{Buckets, Counter, Gauge, Histogram, Registry};
 use types::{ClusterId, HistoryId, Index, MemberId};
 use wal_archive::{SnapshotFile, SnapshotSummary};

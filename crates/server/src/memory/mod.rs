@@ -15,9 +15,9 @@ use std::time::Duration;
 use admission::Scheduler;
 use apply::MemoryBudget;
 use arc_swap::{ArcSwap, Guard};
+use backend::Store;
 use memory::{MemoryFlags, MemoryGauge, MemoryLimit, MemoryPlan};
 use parking_lot::Mutex;
-use store::Store;
 use types::MemberId;
 
 use crate::config::MemoryConfig;

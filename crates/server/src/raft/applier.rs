@@ -161,7 +161,7 @@ impl Applier {
     }
 
     /// A checkpoint would flush without regard to the free space.
-    pub(crate) fn flush_for_checkpoint(&self, store: &store::Store) -> Result<(), String> {
+    pub(crate) fn flush_for_checkpoint(&self, store: &backend::Store) -> Result<(), String> {
         let has_flushed = self.context.disk.flush_if_fits(store).map_err(|error| error_chain(&error))?;
         if has_flushed { Ok(()) } else { Err("the disk is almost full: free some space first".to_owned()) }
     }

@@ -9,10 +9,10 @@ use std::thread::{self, JoinHandle};
 use std::time::{Duration, Instant};
 
 use apply::HASH_STEP_BYTES;
+use backend::Store;
 use consensus::Mailbox;
 use parking_lot::Mutex;
 use stdx::error_chain;
-use store::Store;
 use types::{Index, Revision};
 
 use crate::raft::background_job::BackgroundJob;

@@ -128,7 +128,7 @@ pub(crate) async fn read_cached_or_blocking<Q: Clone + Send + 'static, T: Send +
     query: &Q,
     read: fn(&Mvcc, &Q) -> T,
 ) -> Result<T, ApiError> {
-    if let Some(found) = store::without_disk_reads(|| read(&node.state.load().mvcc, query)) {
+    if let Some(found) = backend::without_disk_reads(|| read(&node.state.load().mvcc, query)) {
         return Ok(found);
     }
     let query = query.clone();
@@ -178,7 +178,7 @@ impl Member {
             }
             let is_small =
                 cost.keys <= INLINE_KEYS_MAX && bytes_max <= INLINE_BYTES_MAX && !cost.is_uncertain;
-            let inline = || store::without_disk_reads(|| read(&self.node.state.load(), query, bytes_max));
+            let inline = || backend::without_disk_reads(|| read(&self.node.state.load(), query, bytes_max));
             let found = if let Some(found) = is_small.then(inline).flatten() {
                 found
             } else {

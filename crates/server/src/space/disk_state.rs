@@ -7,9 +7,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use backend::{Store, StoreError};
 use space::limits::RESERVATION_WAIT_MAX;
 use space::{Ledger, Readings, Reservation, Volume, VolumePlan, Writer};
-use store::{Store, StoreError};
 use tokio::sync::Notify;
 
 /// The space that is left on the volumes of the database and of the WAL.
@@ -124,8 +124,8 @@ impl DiskState {
 
 #[cfg(test)]
 mod tests {
+    use backend::Options;
     use space::Reserved;
-    use store::Options;
 
     use super::*;
     use crate::space::quota_state::QuotaState;

@@ -4,12 +4,12 @@
 
 use std::time::Instant;
 
+use backend::{CompactionBound, Family, SizeScope, Span, Store, StoreError};
 use space::limits::{
     DEAD_BYTES_MIN, RECLAIM_MARGIN_BYTES, RESERVATION_WAIT_MAX, is_short_for_flush, reserve,
 };
 use space::{Policy, Reading, Reservation, Step, Trigger, Verdict};
 use stdx::error_chain;
-use store::{CompactionBound, Family, SizeScope, Span, Store, StoreError};
 
 use crate::space::worker::WorkerContext;
 use crate::state::replicated::ReplicatedState;

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Instant;
 
+use backend::{Family, SizeScope, Store};
 use space::limits::{ALLOWANCE_BYTES_MAX, READING_INTERVAL, UNFLUSHED_BYTES_MAX, backup_floor, reserve};
 use space::{Reading, Reservation, SpaceLevel, Volume, VolumePlan, Writer, entry_bytes};
-use store::{Family, SizeScope, Store};
 use wal::WalReader;
 
 use crate::memory::MemoryState;

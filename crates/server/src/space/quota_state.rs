@@ -11,10 +11,10 @@
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 
+use backend::{Family, SizeScope, Store};
 use parking_lot::Mutex;
 use space::V2Size;
 use space::limits::EXEMPT_DIVISOR;
-use store::{Family, SizeScope, Store};
 
 use crate::space::disk_state::DiskState;
 use crate::state::replicated::ReplicatedState;
@@ -180,7 +180,7 @@ impl QuotaState {
 
 #[cfg(test)]
 mod tests {
-    use store::Options;
+    use backend::Options;
 
     use super::*;
 

@@ -4,10 +4,10 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
+use backend::SizeScope;
 use parking_lot::Mutex;
 use space::{Event, Job, MergeResult, Policy, Reading, Trigger};
 use stdx::error_chain;
-use store::SizeScope;
 use telemetry::Histogram;
 use tokio::sync::oneshot;
 use wal::WalReader;

@@ -10,9 +10,9 @@ use std::path::Path;
 use std::time::Duration;
 
 use apply::{ApplyError, Entry, ForceNewClusterError, ForkPlan, StateMachine};
+use backend::{Store, StoreError};
 use consensus::entry_commands;
 use folder::{DataDirError, RecoveryFile};
-use store::{Store, StoreError};
 use types::{HistoryId, Index, Term};
 use wal::{AppendError, Batch, Durability, HardState, ReadError, Wal};
 

@@ -13,13 +13,13 @@ use std::thread::{self, JoinHandle};
 use std::time::Duration;
 
 use apply::{Position, StateMachine};
+use backend::{Store, StoreError};
 use consensus::{Driver, DriverConfig, LogError, Mailbox, Replica, ReplicaConfig, ReplicaHandle};
 use folder::{DataDir, DataDirError};
 use parking_lot::Mutex;
 use quota::QuotaMonitor;
 use space::WalRetention;
 use stdx::{error_chain, panic_text};
-use store::{Store, StoreError};
 use transport::Transport;
 use types::v2::Timestamp;
 use types::{ClusterId, HistoryId, Index, MemberId, MemberRecord};
@@ -158,7 +158,7 @@ impl Member {
     /// soon as the threads run; [`Member::wait_ready`] waits until the member can serve.
     pub fn start(config: &Config, handles: &Handles, data_dir: &DataDir) -> Result<Arc<Self>, StartError> {
         let options =
-            store::Options { memory_bytes: config.memory.database_bytes, ..store::Options::default() };
+            backend::Options { memory_bytes: config.memory.database_bytes, ..backend::Options::default() };
         let generations = data_dir.generations();
         let live = generations.remove_stale_databases()?;
         let store = open::open_database(&live.path, &options, &data_dir.wal())?;

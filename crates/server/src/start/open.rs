@@ -25,14 +25,14 @@ use crate::start::force_new_cluster::{force_new_cluster, read_recovery_plan};
 /// Opens the database at `path`, also on a full disk.
 pub(super) fn open_database(
     path: &Path,
-    options: &store::Options,
+    options: &backend::Options,
     wal_dir: &Path,
-) -> Result<store::Store, StartError> {
+) -> Result<backend::Store, StartError> {
     let free_bytes = |dir: &Path| wal::OsDisk::new(dir).free_bytes().unwrap_or(u64::MAX);
     if free_bytes(path).max(free_bytes(wal_dir)) < OPEN_BYTES_MIN {
         wal::remove_unused_segment(&wal::OsDisk::new(wal_dir))?;
     }
-    Ok(store::Store::open_within_free_space(path, options)?)
+    Ok(backend::Store::open_within_free_space(path, options)?)
 }
 
 /// The state and the WAL that belongs to it.

@@ -5,10 +5,10 @@
 use std::error::Error;
 
 use apply::Position;
+use backend::{Options, Store};
 use bootstrap::{MemberStatus, PeerRecords, Phase};
 use folder::ReadOnlyDataDir;
 use quota::Alarms;
-use store::{Options, Store};
 use types::{Alarm, AlarmKind, ClusterId, Index, MemberId, Term};
 
 use crate::state::peer_registry::describe_history;

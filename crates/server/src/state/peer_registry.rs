@@ -107,7 +107,7 @@ impl PeerRegistry {
 }
 
 /// Adds to `status` the history of the data in `store`, and where that comes from.
-pub(crate) fn describe_history(store: &store::Store, status: &mut MemberStatus) {
+pub(crate) fn describe_history(store: &backend::Store, status: &mut MemberStatus) {
     status.history = history_state(store);
     let Some(history) = apply::load_cluster_history(store).ok().flatten() else { return };
     status.parent = history.parent;

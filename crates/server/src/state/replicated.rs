@@ -8,11 +8,11 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use apply::{EtcdConversionRecord, Fingerprints, StateMachine};
 use arc_swap::{ArcSwap, Guard};
 use auth::Auth;
+use backend::{Family, Store};
 use lease::Leases;
 use members::Members;
 use mvcc::Mvcc;
 use quota::Alarms;
-use store::{Family, Store};
 use v2auth::V2Auth;
 use v2store::V2Store;
 

@@ -12,11 +12,11 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 
 use apply::{Position, StateMachine};
+use backend::{Options, Store};
 use folder::Generations;
 use parking_lot::Mutex;
 use snap::SnapshotId;
 use stdx::error_chain;
-use store::{Options, Store};
 
 use crate::storage::load;
 

@@ -74,7 +74,7 @@ impl DirectoryGuard {
     }
 
     /// A segment or a table that is in use, and was deleted. This costs a `stat` for each.
-    pub(crate) fn find_lost_file(&self, store: &store::Store, wal: &wal::WalReader) -> Option<PathBuf> {
+    pub(crate) fn find_lost_file(&self, store: &backend::Store, wal: &wal::WalReader) -> Option<PathBuf> {
         let in_use = || {
             wal.segment_names()
                 .into_iter()

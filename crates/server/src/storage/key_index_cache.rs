@@ -13,9 +13,9 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use backend::Store;
 use mvcc::{KeyIndexLoader, Mvcc, OpenError};
 use stdx::error_chain;
-use store::Store;
 use types::Revision;
 
 use crate::space::disk_state::DiskState;

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::thread;
 
 use apply::{IndexPart, OpenError, StateMachine};
-use store::Store;
+use backend::Store;
 
 use crate::storage::key_index_cache;
 

@@ -8,9 +8,9 @@ use std::path::Path;
 
 use apply::{ApplyError, Position};
 use auth::Auth;
+use backend::{Options, Store};
 use command::{Command, decode_commands};
 use folder::Generations;
-use store::{Options, Store};
 use types::v2::Write;
 use types::v2auth::{GUEST, Rights};
 use types::{Index, Permission, V2_ANONYMOUS_ROLE};

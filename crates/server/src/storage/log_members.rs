@@ -2,9 +2,9 @@
 //! already run, and have entries that this one lacks.
 
 use apply::{ApplyError, Position, apply_site_change};
+use backend::Store;
 use command::{Command, SiteChange, decode_commands};
 use members::{Change, Members};
-use store::Store;
 use types::{Index, MemberRecord, Sites};
 use wal::WalReader;
 

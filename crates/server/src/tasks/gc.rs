@@ -89,7 +89,7 @@ pub(crate) fn run(
 #[derive(Debug, thiserror::Error)]
 enum GcError {
     #[error(transparent)]
-    Flush(#[from] store::StoreError),
+    Flush(#[from] backend::StoreError),
     #[error(transparent)]
     Position(#[from] apply::PositionError),
     #[error(transparent)]

@@ -4,10 +4,10 @@ use std::fs;
 use std::sync::Arc;
 
 use api::{ApiError, Caller, Consistency, Downgrade, KvApi as _, MaintenanceApi as _, StatusApi as _};
+use backend::{Options, Store};
 use command::Command;
 use mvcc::Mvcc;
 use stdx::ManualClock;
-use store::{Options, Store};
 use tempfile::TempDir;
 use types::{DeleteRange, KeyRange, MemberId, RangeQuery, Revision};
 

@@ -5,8 +5,8 @@ use std::pin::pin;
 use std::task::{Context, Poll, Waker};
 
 use apply::{Entry, StateMachine};
+use backend::{Options, Store};
 use command::{Command, Effect};
-use store::{Options, Store};
 use types::v2::{Expiry, Path, Timestamp, Write};
 use types::{Author, Index, Term};
 

@@ -8,7 +8,7 @@
 
 use std::time::{Duration, Instant};
 
-use store::{DeadRows, SizeScope};
+use backend::{DeadRows, SizeScope};
 
 use crate::limits::{
     BLOATED_DIVISOR, DEAD_BYTES_MIN, FAILURE_PAUSE, GAIN_BYTES_MIN, RETRY_PAUSE, ROOM_DIVISOR,

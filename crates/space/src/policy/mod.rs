@@ -13,7 +13,7 @@ pub(crate) mod wal_retention;
 
 use std::time::{Duration, Instant};
 
-use store::{CompactionBound, Family, SizeScope};
+use backend::{CompactionBound, Family, SizeScope};
 
 use self::dead_rows::DeadRowSchedule;
 use self::v2::V2Schedule;

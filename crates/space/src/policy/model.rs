@@ -153,7 +153,7 @@ impl Model {
 
     /// Like the store, it measures again, and flushes only what fits. A reading follows.
     fn flush(&mut self) {
-        if self.unflushed + store::Store::FLUSH_MARGIN_BYTES <= self.unreserved(DATA) {
+        if self.unflushed + backend::Store::FLUSH_MARGIN_BYTES <= self.unreserved(DATA) {
             let dead = self.unflushed * self.overwritten_percent / 100;
             (self.live, self.dead) = (self.live + self.unflushed - dead, self.dead + dead);
             self.client_bytes += std::mem::take(&mut self.unflushed);

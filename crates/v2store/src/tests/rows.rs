@@ -1,6 +1,6 @@
 //! The rows on disk, the detection of damaged rows, and the limit on the depth of paths.
 
-use store::{Direction, Family, Span};
+use backend::{Direction, Family, Span};
 use types::v2::{Expiry, Get, PATH_DEPTH_MAX, Path, Write, code};
 
 use super::{Fixture, set_request, timestamp_at_ms};

@@ -1,7 +1,7 @@
 //! The history on disk: dropped events leave no rows behind, and all others are restored completely, including the
 //! values of files that no longer exist.
 
-use store::{Direction, Family, Span};
+use backend::{Direction, Family, Span};
 use types::v2::{Expiry, Path, Write};
 
 use super::{Fixture, set_request, timestamp_at_ms};

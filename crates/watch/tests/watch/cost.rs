@@ -6,9 +6,9 @@ use std::task::{Context, Poll, Waker};
 use std::time::Instant;
 
 use allocation_counter::measure;
+use backend::{Options, ReadStats, Store};
 use bytes::Bytes;
 use mvcc::{Changes, Mvcc};
-use store::{Options, ReadStats, Store};
 use types::{DeleteRange, Key, KeyRange, LeaseId, Put, RangeEnd, Revision, WatchSpec};
 use watch::{Hub, Limits, Outbox, Reply, StreamId};
 

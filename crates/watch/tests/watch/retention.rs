@@ -5,8 +5,8 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use backend::{Options, Store};
 use mvcc::Mvcc;
-use store::{Options, Store};
 use types::{Key, KeyRange, LeaseId, Put, Revision, WatchSpec};
 use watch::{Body, HistoryDemand, Hub, Limits, Outbox, StreamId, TakeResult};
 

@@ -11,7 +11,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use store::{Direction, Family, Options, Span, Store, StoreError};
+use backend::{Direction, Family, Options, Span, Store, StoreError};
 use wal::sim::SimDisk;
 use wal::{Disk, File};
 

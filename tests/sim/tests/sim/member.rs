@@ -8,6 +8,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use apply::{Position, StateMachine};
+use backend::Family;
 use bytes::Bytes;
 use consensus::{
     BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, ConfirmedReads, EntryFetch, FetchedEntries, Replica,
@@ -15,7 +16,6 @@ use consensus::{
 };
 use parking_lot::Mutex;
 use stdx::error_chain;
-use store::Family;
 use types::{Index, LeaseId, MemberId, MemberRecord, Term};
 use wal::sim::{PowerLossPolicy, SimDisk};
 use wal::{HardState, Identity, Wal};

@@ -6,12 +6,12 @@ use std::rc::Rc;
 use std::sync::Arc;
 
 use apply::{Position, StateMachine};
+use backend::Family;
 use bytes::Bytes;
 use consensus::{CommittedEntry, DriverError, SnapshotMeta, SnapshotOffer, WalAppend, persist_appends};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use stdx::error_chain;
-use store::Family;
 use wal::sim::PowerLossPolicy;
 use wal::{AppendError, Batch};
 

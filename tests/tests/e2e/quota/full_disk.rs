@@ -157,11 +157,13 @@ fn database_of_a_restore_reports_a_full_disk_instead_of_waiting_needs_root() -> 
     for (mib, memory_bytes, value) in flush_fails_first.into_iter().chain(compaction_fails_first) {
         let dir = tempfile::tempdir()?;
         let disk = TmpfsDisk::mount(&dir.path().join("disk"), mib << 20)?;
-        let store =
-            store::Store::open(disk.dir(), &store::Options { memory_bytes, ..store::Options::default() })?;
+        let store = backend::Store::open(
+            disk.dir(),
+            &backend::Options { memory_bytes, ..backend::Options::default() },
+        )?;
         let written = (0..(200 << 20) / value.len()).try_for_each(|_| {
             let mut batch = store.batch();
-            batch.put(store::Family::Keys, &random.random::<[u8; 8]>(), value);
+            batch.put(backend::Family::Keys, &random.random::<[u8; 8]>(), value);
             store.write(batch)
         });
         let error = anyhow::Error::from(written.err().context("all writes are accepted")?);

@@ -5,7 +5,7 @@ use ::tests::metrics::wait_metric;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, http1, operator_actions, until};
 use anyhow::{Context, ensure};
-use store::{Direction, Family, Options, Span, Store};
+use backend::{Direction, Family, Options, Span, Store};
 
 use super::TIMEOUT;
 

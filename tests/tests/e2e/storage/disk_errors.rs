@@ -5,8 +5,8 @@ use std::fs;
 use ::tests::cluster::LagInjector;
 use ::tests::until;
 use anyhow::{Context as _, ensure};
+use backend::{Family, Options, Store};
 use stdx::DiskSpace;
-use store::{Family, Options, Store};
 use testbed::disk::TmpfsDisk;
 
 use super::TIMEOUT;

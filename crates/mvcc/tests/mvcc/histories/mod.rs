@@ -8,12 +8,12 @@ mod model;
 
 use std::sync::Arc;
 
+use backend::{Family, Options, Store};
 use generator::{random_query, random_read_txn, random_request};
 use model::{Model, Reply, Request};
 use mvcc::{IndexPart, KeyIndexLoader, Mvcc, ReadError, RequestError, WriteError, Writer};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use store::{Family, Options, Store};
 use types::{RangeQuery, Revision};
 
 /// The test's own position, which is part of every batch like the applied index of a member.

@@ -22,7 +22,7 @@ impl Member {
         let now = self.wall_time();
         let v2_bridge = Arc::clone(&self.node.v2_bridge);
         let layout = v2_bridge.key_layout().ok_or_else(unexpected_outcome)?;
-        let file = store::without_disk_reads(|| {
+        let file = backend::without_disk_reads(|| {
             let replicated = self.node.state.load();
             get_file(layout, &replicated.mvcc, &replicated.leases, &get.path, now)
         });

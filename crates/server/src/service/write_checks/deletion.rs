@@ -3,10 +3,10 @@
 //! A deletion frees nothing by itself: it writes two rows for each key. If the disk has no space for them, they stay in memory.
 
 use api::ApiError;
+use backend::Store;
 use command::Command;
 use mvcc::Mvcc;
 use space::limits;
-use store::Store;
 use types::v2::Write;
 use types::{KeyRange, RangeQuery, SPILL_LEVEL, TxnOp};
 

@@ -13,11 +13,11 @@ mod tests;
 use std::sync::{Arc, Weak};
 use std::time::{Duration, Instant};
 
+use backend::{SizeScope, Store};
 use command::{Command, CommandError};
 use consensus::{Mailbox, ProposalKind};
 use quota::{QuotaAction, QuotaCompaction, QuotaObservation, Retention};
 use stdx::{Clock, ProposalStatus};
-use store::{SizeScope, Store};
 use telemetry::Registry;
 use types::v2::Timestamp;
 use types::{AlarmKind, MemberId, MemberRecord};

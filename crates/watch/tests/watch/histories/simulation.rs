@@ -5,11 +5,11 @@ use std::sync::Arc;
 use std::task::{Context, Poll, Waker};
 use std::time::{Duration, Instant};
 
+use backend::{Direction, Family, Options, Span, Store};
 use bytes::Bytes;
 use mvcc::{Changes, Mvcc};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
-use store::{Direction, Family, Options, Span, Store};
 use types::{DeleteRange, Key, KeyRange, LeaseId, Put, RangeEnd, Revision, Txn, TxnOp, WatchId, WatchSpec};
 use watch::{FetchedHistory, HistoryFetch, Hub, Limits, Outbox, StreamId, TakeResult};
 

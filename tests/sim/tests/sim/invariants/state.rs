@@ -4,8 +4,8 @@
 use std::collections::BTreeMap;
 
 use apply::{Fingerprint, StateMachine};
+use backend::Family;
 use command::Outcome;
-use store::Family;
 use types::v2::{Path, Watch};
 use v2store::HISTORY_EVENTS_MAX;
 

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use apply::{Entry, Position, StateMachine};
+use backend::{Options, Store};
 use bytes::Bytes;
 use command::Command;
 use consensus::{
     BOOTSTRAP_INDEX, BOOTSTRAP_TERM, NoSnapshots, Proposal, ProposalKind, Replica, ReplicaConfig,
 };
-use store::{Options, Store};
 use types::v2::{self, Expiry, Path, Timestamp, Write};
 use types::{Author, Index, Key, KeyRange, LeaseId, MemberId, MemberRecord, Put, RangeQuery, Term};
 use wal::sim::{PowerLossPolicy, SimDisk};

@@ -7,9 +7,9 @@ use ::tests::cluster::ClusterConfig;
 use ::tests::json::base64;
 use ::tests::{Cluster, EtcdRelease, ServerBinary, free_port, until};
 use anyhow::{Context, ensure};
+use backend::{Options, Store};
 use etcdfolder::{DataDirImport, EtcdDataDir, StateDigest};
 use serde_json::{Value, json};
-use store::{Options, Store};
 use types::Index;
 
 use super::api::JsonClient;
