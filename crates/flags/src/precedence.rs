@@ -91,7 +91,7 @@ pub fn find_ignored_etcd_data_dir(settings: &Settings) -> Option<PathBuf> {
     ["", "/var/lib/etcd"]
         .into_iter()
         .map(|parent| PathBuf::from(parent).join(&name))
-        .find(|path| folder::has_etcd_data(path, None))
+        .find(|path| datadir::has_etcd_data(path, None))
 }
 
 /// Whether the variables name other data that exists, and so stay in force.
@@ -100,7 +100,7 @@ fn env_names_other_data_dir(file: &Settings, all: &Settings) -> bool {
 }
 
 fn is_empty_dir(folder: &str) -> bool {
-    folder::is_empty_dir(Path::new(folder)).unwrap_or(true)
+    datadir::is_empty_dir(Path::new(folder)).unwrap_or(true)
 }
 
 /// Whether `urls` has a URL without TLS that `known` lacks.

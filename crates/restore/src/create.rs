@@ -7,9 +7,9 @@ use std::sync::Arc;
 
 use apply::{Position, RestoreClusterError, StateMachine};
 use backend::{Options, Store, StoreError};
+use datadir::{DataDir, DataDirError, RESTORE_STAGING};
 use etcdfile::ImportError;
 use etcdfolder::EtcdDataDir;
-use folder::{DataDir, DataDirError, RESTORE_STAGING};
 use snap::SnapshotHeader;
 use types::{ClusterId, FORCED_TERMS, Index, Revision, Term};
 use wal::{HardState, Identity, Wal};
@@ -163,7 +163,7 @@ pub enum RestoreError {
 
 /// What a restore into `data_dir` has written so far, if one is running or was killed.
 pub fn unfinished_restore(data_dir: &Path) -> Option<PathBuf> {
-    [data_dir.join(RESTORE_STAGING), folder::member_dir(data_dir).with_file_name(RESTORE_STAGING)]
+    [data_dir.join(RESTORE_STAGING), datadir::member_dir(data_dir).with_file_name(RESTORE_STAGING)]
         .into_iter()
         .find(|path| path.exists())
 }
@@ -235,7 +235,7 @@ fn create_data_dir_or_clean_up<E: From<RestoreError>>(
 ) -> Result<RestoreReport, E> {
     let temp_dir = plan.data_dir.join(RESTORE_STAGING);
     let made =
-        folder::open(&temp_dir, plan.wal_dir.as_deref()).map_err(|error| RestoreError::from(error).into());
+        datadir::open(&temp_dir, plan.wal_dir.as_deref()).map_err(|error| RestoreError::from(error).into());
     let made = made.and_then(|folder| {
         let received = folder.generations().snap_dir().join(RECEIVED);
         let origin = take(&received)?;
@@ -290,7 +290,7 @@ impl TargetDirs {
 
 /// Whether the directory has to be created; `None` if it exists and is not empty, or cannot be read.
 fn is_missing_dir(path: &Path) -> Option<bool> {
-    match folder::is_empty_dir(path) {
+    match datadir::is_empty_dir(path) {
         Ok(true) => Some(false),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Some(true),
         Ok(false) | Err(_) => None,
@@ -325,7 +325,7 @@ fn complete_data_dir(
     let restored = create_member(&folder, received, origin, plan)?;
     drop(folder);
     fs::rename(temp_dir.join(MEMBER), plan.data_dir.join(MEMBER)).map_err(on_disk)?;
-    folder::sync(&plan.data_dir)?;
+    datadir::sync(&plan.data_dir)?;
     fs::remove_dir(temp_dir).map_err(on_disk)?;
     Ok(restored)
 }

@@ -26,9 +26,9 @@ pub struct DefragReport {
 
 /// Defragments the live database in the data directory `path`.
 pub fn defragment(path: &Path, progress: &Progress) -> Result<DefragReport, RestoreError> {
-    // `folder::open` would create a missing directory, so check first.
-    drop(folder::open_read_only(path)?);
-    let folder = folder::open(path, None)?;
+    // `datadir::open` would create a missing directory, so check first.
+    drop(datadir::open_read_only(path)?);
+    let folder = datadir::open(path, None)?;
     let store = open_store(&folder.generations().current()?.path)?;
     let before_bytes = store.size_bytes();
     rewrite_files(&store, progress);

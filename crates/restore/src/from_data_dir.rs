@@ -12,7 +12,7 @@ use std::path::{Path, PathBuf};
 
 use apply::{Entry, Position, StateMachine};
 use backend::{Options, Store};
-use folder::{DataDirError, Generations};
+use datadir::{DataDirError, Generations};
 use members::Members;
 use types::{ClusterId, Index, MemberRecord, Term};
 use wal::WalReader;
@@ -29,21 +29,21 @@ const ATTEMPTS_MAX: usize = 5;
 
 /// Whether `path` is a data directory of Kvorum.
 pub fn is_kvorum_dir(path: &Path) -> bool {
-    folder::member_dir(path).join("format").is_file()
+    datadir::member_dir(path).join("format").is_file()
 }
 
 /// Checks that `path` is a data directory of Kvorum and not in use.
 pub fn check_data_dir(path: &Path) -> Result<(), RestoreError> {
-    drop(folder::open_read_only(path)?);
+    drop(datadir::open_read_only(path)?);
     Ok(())
 }
 
 /// The member that owns the data directory, if the WAL and the database identify it. `log` is the directory of the WAL, if
 /// it is stored elsewhere.
 pub fn data_dir_owner(path: &Path, log: Option<&Path>) -> Result<Option<MemberRecord>, RestoreError> {
-    match folder::open_read_only(path) {
+    match datadir::open_read_only(path) {
         Err(DataDirError::InUse { .. }) => {
-            retry_until_ok(|| read_owner_record(&folder::member_dir(path), log))
+            retry_until_ok(|| read_owner_record(&datadir::member_dir(path), log))
         }
         data_dir => read_owner_record(data_dir?.member_dir(), log),
     }
@@ -74,7 +74,7 @@ pub(crate) fn import_dir(
     salvage: bool,
     received: &Path,
 ) -> Result<Origin, RestoreError> {
-    let data_dir = match folder::open_read_only(path) {
+    let data_dir = match datadir::open_read_only(path) {
         Err(DataDirError::InUse { .. }) if !salvage => {
             return retry_until_ok(|| import_live_dir(path, log, received));
         }
@@ -92,7 +92,7 @@ pub(crate) fn import_dir(
 fn import_live_dir(path: &Path, log: Option<&Path>, received: &Path) -> Result<Origin, RestoreError> {
     let failed = |source| RestoreError::Disk { path: received.to_owned(), source };
     // A data directory with only the format and the WAL.
-    let (member, image) = (folder::member_dir(path), received.with_extension("log"));
+    let (member, image) = (datadir::member_dir(path), received.with_extension("log"));
     let image_log = image.join("member/wal");
     for (folder, inner) in [(received, received), (&image, &image_log)] {
         if folder.exists() {

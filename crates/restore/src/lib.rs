@@ -37,8 +37,8 @@ pub use convert::{
     Conversion, ConvertError, DirLayout, MemberIdentity, StagingDir, repair_wal_link, space_needed,
 };
 pub use create::{Origin, RestoreError, RestoreReport, restore, restore_data_dir, unfinished_restore};
+pub use datadir::{create_data_dir_as_owner, create_files_as_owner_of};
 pub use defragment::{DefragReport, defragment};
-pub use folder::{create_data_dir_as_owner, create_files_as_owner_of};
 pub use from_data_dir::{check_data_dir, data_dir_owner, is_kvorum_dir};
 pub use hash::{FileHash, HashError, hash_file};
 pub use locate::{LocateError, MANUAL_PREFIX};

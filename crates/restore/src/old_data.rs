@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use apply::StateMachine;
-use folder::Generations;
+use datadir::Generations;
 use stdx::error_chain;
 use types::{FORCED_TERMS, HistoryId, MemberRecord, Term};
 
@@ -36,12 +36,12 @@ impl OldData {
     /// as beside a running member, only the databases are read.
     pub fn read(path: &Path, wal_dir: Option<&Path>, scratch: Option<&Path>) -> Self {
         let mut old = Self::default();
-        let has_files = ["format", "snap"].iter().any(|name| folder::member_dir(path).join(name).exists());
-        let replaced = folder::replaced_data_dirs(path).into_iter().map(|dir| (dir, None));
+        let has_files = ["format", "snap"].iter().any(|name| datadir::member_dir(path).join(name).exists());
+        let replaced = datadir::replaced_data_dirs(path).into_iter().map(|dir| (dir, None));
         for (dir, wal_dir) in has_files.then(|| (path.to_owned(), wal_dir)).into_iter().chain(replaced) {
-            let problem = if folder::has_etcd_data(&dir, None) {
+            let problem = if datadir::has_etcd_data(&dir, None) {
                 "etcd has written it".to_owned()
-            } else if let Err(error) = old.add(&dir, folder::find_wal(&dir, wal_dir), scratch) {
+            } else if let Err(error) = old.add(&dir, datadir::find_wal(&dir, wal_dir), scratch) {
                 match error {
                     RestoreError::OwnLog { .. }
                     | RestoreError::NoLog(_)
@@ -77,7 +77,7 @@ impl OldData {
     }
 
     fn add(&mut self, dir: &Path, log: PathBuf, scratch: Option<&Path>) -> Result<(), RestoreError> {
-        let database = Generations::new(folder::member_dir(dir)).current()?.path;
+        let database = Generations::new(datadir::member_dir(dir)).current()?.path;
         let flushed = open_without_keys(open_read_only(&database)?)?;
         let end = wal::inspect(log.clone()).ok().flatten().and_then(|log| log.found.ok());
         let (applied, last) = (flushed.position().index.0, end.as_ref().map(|end| end.last_index));

@@ -9,8 +9,8 @@ use std::time::{Duration, Instant};
 use apply::StateMachine;
 use backend::Store;
 use bolt::Reader;
+use datadir::Generations;
 use etcdfile::{ExportError, HistoryHash};
-use folder::Generations;
 use snap::{SnapshotHeader, SnapshotId};
 use types::Revision;
 

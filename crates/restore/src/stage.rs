@@ -152,7 +152,7 @@ impl MemberSpec {
         // The members and the bump are checked below, when the backup is known.
         let draft =
             RestorePlan { bump_revision: None, ..self.plan(data_dir, &self.list_of_one(), &self.token)? };
-        let folder = folder::open(data_dir, wal_dir).map_err(RestoreError::from)?;
+        let folder = datadir::open(data_dir, wal_dir).map_err(RestoreError::from)?;
         let received = folder.generations().snap_dir().join(RECEIVED);
         let failed = |source| RestoreError::Disk { path: data_dir.to_owned(), source };
         let (origin, mut members) = source.try_snapshots(data_dir, progress, |snapshot, archive| {

@@ -140,7 +140,7 @@ async fn all_keys(member: &Member, consistency: Consistency) -> Vec<String> {
 #[tokio::test]
 async fn restart_keeps_both_keyspaces_and_revision() {
     let parent = tempfile::tempdir().expect("a folder for the test");
-    let data_dir = folder::open(parent.path(), None).expect("free");
+    let data_dir = datadir::open(parent.path(), None).expect("free");
     let member = Member::start(&single_member_config(), &test_handles(), &data_dir).expect("starts");
     wait_ready(&member).await;
     let first = member.put(Caller::PUBLIC, put_request("a", "1")).await.expect("written");

@@ -4,7 +4,7 @@
 
 use bootstrap::decision::DirectoryState;
 use bootstrap::{BootstrapError, MemberStatus, PeerRecords};
-use folder::DataDirError;
+use datadir::DataDirError;
 use members::InitialClusterError;
 use survey::VerifyError;
 use types::{ClusterId, MemberRecord};
@@ -22,8 +22,8 @@ pub(crate) fn inspect(settings: &StartupSettings) -> Result<DirectoryState, Star
     }
     if let Some(verdict) = settings.verdict() {
         // The WAL may be half moved aside.
-        let control = folder::open_read_only(path)?.control_data()?.map(|control| control.identity);
-        let identity = control.or_else(|| wal::read_identity(&folder::member_dir(path).join("wal")));
+        let control = datadir::open_read_only(path)?.control_data()?.map(|control| control.identity);
+        let identity = control.or_else(|| wal::read_identity(&datadir::member_dir(path).join("wal")));
         return Ok(DirectoryState::Fenced(verdict, ClusterId(identity.unwrap_or_default().cluster)));
     }
     let found = match survey::verify_before_start(path, settings.wal_dir.as_deref()) {
@@ -44,7 +44,7 @@ pub(crate) fn inspect(settings: &StartupSettings) -> Result<DirectoryState, Star
     (status.cluster, status.member) = log.owner.unwrap_or_default();
     status.members = found.database.map(|database| database.members).unwrap_or_default();
     // The member reports a file that cannot be read.
-    let records = folder::read_peers(&folder::member_dir(path)).ok().flatten();
+    let records = datadir::read_peers(&datadir::member_dir(path)).ok().flatten();
     status.handshake.records = records.and_then(|bytes| PeerRecords::decode(&bytes)).unwrap_or_default();
     Ok(DirectoryState::Intact(Box::new(status)))
 }
@@ -52,7 +52,7 @@ pub(crate) fn inspect(settings: &StartupSettings) -> Result<DirectoryState, Star
 /// The identity of the member that has the directory, and the members at the end of its log. It takes no lock, so that member
 /// may be running.
 pub(crate) fn read_unlocked(settings: &StartupSettings) -> Option<MemberStatus> {
-    let dir = folder::open_unlocked(&settings.data_dir).ok()?;
+    let dir = datadir::open_unlocked(&settings.data_dir).ok()?;
     let stored = (0..READ_ATTEMPTS_MAX).find_map(|_| server::stopped_member_status(&dir).ok())?;
     let mut status = MemberStatus::default();
     (status.cluster, status.member, status.members) = (stored.cluster, stored.member, stored.members);
@@ -82,12 +82,12 @@ pub(crate) fn check_reopens(
     is_running: bool,
 ) -> Result<(), DataDirError> {
     if let Some(wanted) = wal_dir {
-        folder::check_wal_dir(data_dir, wanted)?;
+        datadir::check_wal_dir(data_dir, wanted)?;
     }
     if is_running {
         return Ok(());
     }
-    for path in [folder::member_dir(data_dir), folder::find_wal(data_dir, wal_dir.as_deref())] {
+    for path in [datadir::member_dir(data_dir), datadir::find_wal(data_dir, wal_dir.as_deref())] {
         check_writable_dir(&path).map_err(|source| DataDirError::Io {
             act: "write to the directory",
             path,
@@ -122,9 +122,9 @@ fn check_new_dirs(StartupSettings { data_dir, wal_dir, .. }: &StartupSettings) -
         })?;
     }
     // A start that was interrupted has linked it already.
-    let is_linked = |dir| folder::is_same_file(&folder::member_dir(data_dir).join("wal"), dir);
+    let is_linked = |dir| datadir::is_same_file(&datadir::member_dir(data_dir).join("wal"), dir);
     match wal_dir {
-        Some(dir) if !is_linked(dir) && !folder::is_empty_dir(dir).unwrap_or(true) => {
+        Some(dir) if !is_linked(dir) && !datadir::is_empty_dir(dir).unwrap_or(true) => {
             Err(StartupError::WalWithoutData(data_dir.clone()))
         }
         _ => Ok(()),

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use bootstrap::BootstrapError;
 use bootstrap::decision::RefuseReason;
-use folder::DataDirError;
+use datadir::DataDirError;
 use stdx::error_chain;
 
 /// One sentence for the operator.

@@ -8,7 +8,7 @@ use bootstrap::decision::{
 };
 use bootstrap::life_cycle::{StartAction, StartEvent, Starting};
 use bootstrap::{BootstrapConfig, BootstrapParams, InitialClusterSource, MemberStatus, StatusPoller};
-use folder::DataDirError;
+use datadir::DataDirError;
 use migration::conversion::{self, PeerPortContent};
 use restore::StagingDir;
 use tokio::sync::watch;
@@ -277,7 +277,7 @@ impl Startup {
                     StartAction::MoveAside => return self.move_aside().map(|()| None),
                     StartAction::Resume(successor) => {
                         let json = serde_json::to_vec(&successor).unwrap_or_default();
-                        folder::remove_fence(&folder::member_dir(&self.settings.data_dir), &json)?;
+                        datadir::remove_fence(&datadir::member_dir(&self.settings.data_dir), &json)?;
                         warn!("this member is no longer fenced, because its history is the one that is kept");
                         return Ok(None);
                     }
@@ -348,11 +348,11 @@ impl Startup {
     }
 
     fn move_aside(&self) -> Result<(), StartupError> {
-        let kept = folder::move_fenced_aside(&self.settings.data_dir, self.settings.wal_dir.as_deref())?;
+        let kept = datadir::move_fenced_aside(&self.settings.data_dir, self.settings.wal_dir.as_deref())?;
         audit::record_history_change(
             self.audit.as_ref(),
             "Rejoin",
-            &folder::read_fence(&kept).unwrap_or_default(),
+            &datadir::read_fence(&kept).unwrap_or_default(),
         );
         warn!(kept = %kept.display(), "moved the fenced data aside; this member joins its cluster again");
         Ok(())

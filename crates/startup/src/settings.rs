@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bootstrap::decision::{StartKind, Verdict};
 use bootstrap::{BootstrapParams, Successor};
-use folder::RecoveryFile;
+use datadir::RecoveryFile;
 
 /// The flags of a member, as far as they matter before it opens its data.
 #[derive(Clone, Debug)]
@@ -98,7 +98,7 @@ impl StartupSettings {
 
     /// Whether a recovery has ended the member, and another start would go on with it.
     pub fn would_continue_recovery(&self) -> bool {
-        is_superseded(&self.data_dir) || RecoveryFile::Plan.exists(&folder::member_dir(&self.data_dir))
+        is_superseded(&self.data_dir) || RecoveryFile::Plan.exists(&datadir::member_dir(&self.data_dir))
     }
 
     /// The cluster that this member has to join, if a recovery has replaced its data, or the data that it has moved aside.
@@ -106,34 +106,34 @@ impl StartupSettings {
         let dir = if self.has_data() || self.verdict().is_some() {
             self.data_dir.clone()
         } else {
-            folder::last_moved_aside(&self.data_dir)?
+            datadir::last_moved_aside(&self.data_dir)?
         };
-        let stored = RecoveryFile::Successor.read(&folder::member_dir(&dir)).ok().flatten();
+        let stored = RecoveryFile::Successor.read(&datadir::member_dir(&dir)).ok().flatten();
         is_superseded(&dir)
             .then(|| stored.and_then(|json| serde_json::from_slice(&json).ok()).unwrap_or_default())
     }
 
     /// Why the data directory is fenced, if it is.
     pub fn verdict(&self) -> Option<Verdict> {
-        folder::read_fence(&self.data_dir).as_deref().map(Verdict::from_name)
+        datadir::read_fence(&self.data_dir).as_deref().map(Verdict::from_name)
     }
 
     pub(crate) fn has_etcd_data(&self) -> bool {
-        folder::has_etcd_data(&self.data_dir, self.wal_dir.as_deref())
+        datadir::has_etcd_data(&self.data_dir, self.wal_dir.as_deref())
     }
 
     pub(crate) fn is_being_restored(&self) -> bool {
-        folder::is_being_replaced(&self.data_dir)
+        datadir::is_being_replaced(&self.data_dir)
             || restore::unfinished_restore(&self.data_dir).is_some() && !self.has_data()
     }
 
     pub(crate) fn has_data(&self) -> bool {
-        (folder::has_wal(&self.data_dir) || self.has_etcd_data())
-            && !folder::is_being_replaced(&self.data_dir)
+        (datadir::has_wal(&self.data_dir) || self.has_etcd_data())
+            && !datadir::is_being_replaced(&self.data_dir)
     }
 }
 
 fn is_superseded(data_dir: &Path) -> bool {
-    let verdict = folder::read_fence(data_dir).as_deref().map(Verdict::from_name);
+    let verdict = datadir::read_fence(data_dir).as_deref().map(Verdict::from_name);
     matches!(verdict, Some(Verdict::Superseded | Verdict::Rejoining))
 }

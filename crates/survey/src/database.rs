@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use apply::Position;
 use auth::Auth;
 use backend::{Family, Options, Span, Store};
-use folder::Generation;
+use datadir::Generation;
 use lease::Leases;
 use members::Members;
 use quota::Alarms;

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use folder::DataDirError;
+use datadir::DataDirError;
 use wal::Disk as _;
 
 pub use database::DatabaseReport;
@@ -80,7 +80,7 @@ fn verify_data_dir(
     stop: &CancelFlag,
 ) -> Result<VerifyReport, VerifyError> {
     let mut found = VerifyReport::new(path);
-    let data_dir = match folder::open_read_only(path) {
+    let data_dir = match datadir::open_read_only(path) {
         Ok(data_dir) => data_dir,
         // Only the format file is damaged. Nothing else is checked without it.
         Err(DataDirError::Damaged { path }) => {
@@ -112,10 +112,10 @@ fn verify_data_dir(
         }
         Err(refused) => return Err(refused.into()),
     };
-    found.notes.extend(folder::read_fence(path).map(|cause| {
+    found.notes.extend(datadir::read_fence(path).map(|cause| {
         format!("the member is fenced ({cause}), and does not start: see docs/operations/startup.md")
     }));
-    if folder::RecoveryFile::Request.exists(data_dir.member_dir()) {
+    if datadir::RecoveryFile::Request.exists(data_dir.member_dir()) {
         found.notes.push(
             "a request of `kvorum recover` is pending; remove member/recovery-request to cancel it"
                 .to_owned(),
@@ -143,7 +143,8 @@ fn verify_data_dir(
     wal_check::check_wal_continues_database(&mut found, reader.as_ref());
     if !found.damages.is_empty() {
         // What cannot be read looks missing or broken.
-        match folder::check_readable(data_dir.member_dir(), 2).and_then(|()| folder::check_readable(&log, 1))
+        match datadir::check_readable(data_dir.member_dir(), 2)
+            .and_then(|()| datadir::check_readable(&log, 1))
         {
             Err(DataDirError::Io { path, source, .. })
                 if depth != CheckDepth::Start && source.kind() != std::io::ErrorKind::PermissionDenied =>
@@ -157,7 +158,7 @@ fn verify_data_dir(
     let unread = found
         .damages
         .iter()
-        .find_map(|damage| Some((path.join(&damage.file), folder::find_os_error(&damage.what)?)));
+        .find_map(|damage| Some((path.join(&damage.file), datadir::find_os_error(&damage.what)?)));
     if let Some((path, (cause, hint))) = unread {
         if depth == CheckDepth::Start {
             return Err(DataDirError::Io { act: "read", path, source: std::io::Error::other(cause) }.into());

@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use folder::Generation;
+use datadir::Generation;
 
 use crate::{DAMAGES_MAX, DatabaseReport, WalReport};
 
@@ -119,7 +119,7 @@ impl VerifyReport {
             (name == "db" || name.starts_with("db-")) && live.is_some_and(|live| live.path != *path)
         };
         let dead = names(member).into_iter().filter(is_dead).chain(
-            names(&member.join("snap")).into_iter().filter(|path| !path.ends_with(folder::ETCD_DATABASE)),
+            names(&member.join("snap")).into_iter().filter(|path| !path.ends_with(datadir::ETCD_DATABASE)),
         );
         for path in dead {
             let name = path.strip_prefix(&self.folder).unwrap_or(&path).display();

@@ -2,7 +2,7 @@
 
 use std::path::{Path, PathBuf};
 
-use folder::ControlData;
+use datadir::ControlData;
 use stdx::error_chain;
 use types::{ClusterId, MemberId};
 use wal::{Entry, Identity, OpenError, ReadError, RecoveredState, WalEnd, WalReader};

@@ -21,15 +21,15 @@ pub(super) fn v2_settings(settings: &Settings) -> V2Settings {
 pub(super) fn notice_line(settings: &Settings) -> Option<String> {
     let (path, wal_dir) = (flags::precedence::data_dir(settings), settings.path_value("wal-dir"));
     let v2 = v2_settings(settings);
-    if !v2.is_served || folder::has_etcd_data(&path, wal_dir.as_deref()) {
+    if !v2.is_served || datadir::has_etcd_data(&path, wal_dir.as_deref()) {
         return None;
     }
-    let is_upgrade = folder::last_member_version(&path).is_none();
+    let is_upgrade = datadir::last_member_version(&path).is_none();
     let read = || server::read_stored_auth(&path, wal_dir.as_deref());
     let stored = match (1..READ_ATTEMPTS_MAX).fold(read(), |result, _| result.or_else(|_| read())) {
         Ok(stored) => stored?,
         Err(error) => {
-            return (is_upgrade && folder::has_wal(&path)).then(|| {
+            return (is_upgrade && datadir::has_wal(&path)).then(|| {
                 let cause = stdx::error_chain(&*error);
                 let text = format!("clients can be locked out if only one API has users, and the users could not be read: {cause}");
                 line("warning", &text)

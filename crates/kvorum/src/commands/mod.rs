@@ -157,7 +157,7 @@ fn run_member(mut settings: Settings, invocation: Invocation, restart: &RestartS
     };
     restart.ignore_one_time_flags(&mut config);
     // Before any thread or log file exists. If root lacks the right to do that, it runs as itself.
-    drop(folder::create_files_as_owner_of(&config.data_dir.join("member")));
+    drop(datadir::create_files_as_owner_of(&config.data_dir.join("member")));
     // A summary replaces the log lines that scripts wait for.
     let has_summary = ready_summary::is_enabled(&invocation.name, &settings);
     let init = if has_summary { init_terminal_log } else { init_queued_log };
@@ -281,7 +281,7 @@ async fn serve_member(
         serving.clone(),
     ));
     reporters.spawn(ping_watchdog(manager.clone()));
-    let is_conversion = folder::has_etcd_data(&config.data_dir, config.wal_dir.as_deref());
+    let is_conversion = datadir::has_etcd_data(&config.data_dir, config.wal_dir.as_deref());
     let mut running = tokio::select! {
         running = RunningMember::start(config, registry, state.clone()) => running?,
         // etcd's units may have a time limit for the start, which a conversion would exceed again and again.

@@ -37,7 +37,7 @@ pub(super) fn ignored_settings(
     environment: &[(String, String)],
 ) -> Option<String> {
     let data = match bitnami_dir.join("member").try_exists() {
-        _ if data_dir == bitnami_dir || folder::is_same_file(data_dir, bitnami_dir) => None,
+        _ if data_dir == bitnami_dir || datadir::is_same_file(data_dir, bitnami_dir) => None,
         Ok(true) => Some(IgnoredSetting::Data(bitnami_dir.display())),
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {
             Some(IgnoredSetting::Unreadable(bitnami_dir.display()))

@@ -101,7 +101,7 @@ impl Config {
             return Err(RejoinConfigError::Discovery);
         }
         // Its cluster needs it, and it refuses the joins instead.
-        let has_data = folder::has_wal(&self.data_dir)
+        let has_data = datadir::has_wal(&self.data_dir)
             && self.peer_security.requires_certificates(&self.listen_peer_urls);
         if self.server.cluster.auto_rejoin && !has_data && self.is_peer_port_open() {
             return Err(RejoinConfigError::OpenPeerPort);

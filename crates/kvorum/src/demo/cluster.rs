@@ -82,7 +82,7 @@ impl Cluster {
     pub(super) fn find_up(&mut self, name: &str) -> Vec<usize> {
         let (mut found, superseded) = (self.find(name), Some(Verdict::Superseded.name()));
         found.retain(|at| {
-            self.is_running(*at) && folder::read_fence(&self.data_dir(*at)).as_deref() != superseded
+            self.is_running(*at) && datadir::read_fence(&self.data_dir(*at)).as_deref() != superseded
         });
         found
     }

@@ -12,7 +12,7 @@ const PURGE_SCRIPT: &str = "/var/lib/dpkg/info/etcd-server.postrm";
 
 pub(super) fn report_risk_of_purge(config: &Config, registry: &Registry) {
     let home = Path::new(ETCD_HOME).canonicalize().ok().filter(|_| Path::new(PURGE_SCRIPT).exists());
-    let log = folder::member_dir(&config.data_dir).join("wal");
+    let log = datadir::member_dir(&config.data_dir).join("wal");
     let parents = [&config.data_dir, &log].into_iter().chain(&config.wal_dir).flat_map(|dir| dir.ancestors());
     let is_at_risk = home.is_some_and(|home| {
         parents.filter_map(|dir| dir.canonicalize().ok()).any(|dir| dir.starts_with(&home))

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use api::Consistency;
 use bootstrap::BootstrapParams;
+use datadir::{DataDir, DataDirError};
 use flags::feature_gates::Gates;
-use folder::{DataDir, DataDirError};
 use gateway::Listener;
 use members::{MemberUrl, Scheme};
 use server::{InitialCluster, InitialClusterState, Member, StartError};
@@ -77,7 +77,7 @@ fn start_error_hint(error: &StartError) -> &'static str {
     match error {
         // It has the hint already.
         StartError::DataFolder(_) => "",
-        _ if let Some((_, hint)) = folder::find_os_error(&error_chain(error)) => hint,
+        _ if let Some((_, hint)) = datadir::find_os_error(&error_chain(error)) => hint,
         StartError::Log(_) | StartError::Store(_) | StartError::State(_) | StartError::Mixed(_) => {
             "; run `kvorum verify --data-dir` with this directory to see what is damaged and how to repair it"
         }
@@ -155,7 +155,7 @@ impl RunningMember {
             let is_created = matches!(mode, StartMode::Create(_));
             let initial_cluster = initial_cluster(config, mode, &params);
             let advertised = (!is_created && config.peer_urls_are_given).then_some(params.peer_urls);
-            let folder = folder::open(&config.data_dir, config.wal_dir.as_deref())?;
+            let folder = datadir::open(&config.data_dir, config.wal_dir.as_deref())?;
             folder.record_member_version(crate::help::VERSION);
             crate::config::tokens::warn_if_bcrypt_cost_is_invalid(config);
             let server = server::Config { initial_cluster, ..config.server.clone() };

@@ -23,7 +23,7 @@ pub(crate) async fn wait_for_removal(
     loop {
         let urls = lost.urls_to_ask(&poller.answers());
         poller.ask(urls);
-        lost.would_force = *has_force_flag && folder::has_wal(&settings.data_dir);
+        lost.would_force = *has_force_flag && datadir::has_wal(&settings.data_dir);
         let Some(advice) = lost.reason_to_stay(&poller.answers()) else {
             return tracing::warn!(
                 "this member has lost its data directory and was removed from its cluster, so it exits"

@@ -59,8 +59,8 @@ pub(crate) fn check_backup_dirs(config: &Config) -> Result<Option<BackupDirError
     let error = dirs.filter(|(_, path)| !backup_store::is_url(path)).find_map(|(flag, path)| {
         Some(BackupDirError { flag, path: path.clone(), source: startup::check_writable_dir(path).err()? })
     });
-    let has_data = folder::has_wal(&config.data_dir)
-        || folder::has_etcd_data(&config.data_dir, config.wal_dir.as_deref());
+    let has_data = datadir::has_wal(&config.data_dir)
+        || datadir::has_etcd_data(&config.data_dir, config.wal_dir.as_deref());
     match error {
         Some(error) if !has_data => Err(error),
         warning => Ok(warning),

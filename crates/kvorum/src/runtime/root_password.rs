@@ -26,7 +26,7 @@ enum DataState {
 impl DataState {
     fn read(config: &Config) -> Self {
         let (path, wal_dir) = (&config.data_dir, config.wal_dir.as_deref());
-        if folder::has_etcd_data(path, wal_dir) {
+        if datadir::has_etcd_data(path, wal_dir) {
             return Self::Etcd;
         }
         (0..READ_ATTEMPTS_MAX)

@@ -1,14 +1,14 @@
 //! Where the result of a conversion goes, so that the database and the WAL each stay on the disk that etcd had them on.
 //!
 //! Plain directories are exchanged. If a part is linked or mounted, nothing can be moved, and the result lies inside
-//! etcd's directories instead (`folder::member_dir`).
+//! etcd's directories instead (`datadir::member_dir`).
 //!
 //! INVARIANT: nothing is written, and no file of etcd is opened. So all this can be asked beside a running etcd.
 
 use std::fs;
 use std::path::{Path, PathBuf};
 
-use folder::{ETCD_DATABASE, is_link_or_mount, is_same_file};
+use datadir::{ETCD_DATABASE, is_link_or_mount, is_same_file};
 use rustix::fs::{Access, AtFlags, CWD, accessat, statfs};
 
 use super::{ConvertError, dir_size_bytes, io_error};

@@ -16,7 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use apply::{EtcdConversionRecord, Position, StateMachine};
-use folder::{CONVERTED_WAL, ETCD_BACKUP, ETCD_DATABASE, Generations, NESTED, is_same_file};
+use datadir::{CONVERTED_WAL, ETCD_BACKUP, ETCD_DATABASE, Generations, NESTED, is_same_file};
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use types::{ClusterId, MemberId, MemberRecord, Term};
 use wal::{HardState, Identity, Wal};
@@ -50,7 +50,7 @@ pub struct StagingDir {
 impl StagingDir {
     /// `None` if the data directory is not etcd's. Reads none of etcd's data, and changes nothing.
     pub fn find(data_dir: &Path, wal_dir: Option<&Path>) -> Result<Option<Self>, ConvertError> {
-        if !folder::has_etcd_data(data_dir, wal_dir) {
+        if !datadir::has_etcd_data(data_dir, wal_dir) {
             return Ok(None);
         }
         let layout = DirLayout::resolve(data_dir, wal_dir)?;
@@ -92,8 +92,8 @@ impl StagingDir {
 
     /// Saves `bytes` atomically and durably.
     pub fn save_ballots(&self, bytes: &[u8]) -> Result<(), ConvertError> {
-        folder::create_dir_synced(&self.dir).map_err(data_error)?;
-        folder::replace_file(
+        datadir::create_dir_synced(&self.dir).map_err(data_error)?;
+        datadir::replace_file(
             &self.dir,
             BALLOTS,
             &[self.etcd_database_size_and_mtime().as_bytes(), bytes].concat(),
@@ -110,7 +110,7 @@ impl StagingDir {
 
     /// Discards the result, complete or not, unless it was activated.
     pub fn clear(&self) -> Result<(), ConvertError> {
-        if !folder::has_etcd_data(&self.layout.data_dir, Some(&self.layout.etcd_wal)) {
+        if !datadir::has_etcd_data(&self.layout.data_dir, Some(&self.layout.etcd_wal)) {
             return Ok(());
         }
         let (complete, incomplete) = (self.dir.join(MEMBER), self.dir.join(INCOMPLETE));
@@ -142,7 +142,7 @@ impl StagingDir {
     /// Starts again. Returns the directory in which the database must be created.
     pub fn begin_conversion(&self) -> Result<PathBuf, ConvertError> {
         self.clear()?;
-        folder::create_dir_synced(&self.dir.join(INCOMPLETE)).map_err(data_error)?;
+        datadir::create_dir_synced(&self.dir.join(INCOMPLETE)).map_err(data_error)?;
         Ok(self.staged_database_path())
     }
 
@@ -156,14 +156,14 @@ impl StagingDir {
         let (complete, incomplete) = (self.dir.join(MEMBER), self.dir.join(INCOMPLETE));
         fs::rename(incomplete.join(MEMBER), &complete).map_err(io_error(&complete))?;
         fs::remove_dir(&incomplete).map_err(io_error(&incomplete))?;
-        folder::sync(&self.dir).map_err(data_error)
+        datadir::sync(&self.dir).map_err(data_error)
     }
 
     fn build_data_dir(&self, owner: MemberIdentity, position: Position) -> Result<(), RestoreError> {
         let is_unused = |log: &Path| dir_entries(log).next().is_none();
         let log = first_usable_dir(&self.layout.etcd_wal, CONVERTED_WAL, is_unused);
         let log = self.layout.has_separate_wal.then_some(log);
-        let folder = folder::open(&self.dir.join(INCOMPLETE), log.as_deref())?;
+        let folder = datadir::open(&self.dir.join(INCOMPLETE), log.as_deref())?;
         let (generations, staged) = (folder.generations(), self.staged_database_path());
         let identity = Identity { cluster: owner.cluster.0, member: owner.member.0, salt: rand::random() };
         let (mut wal, _) = Wal::open(Arc::new(wal::OsDisk::new(folder.wal())), &wal::Config::new(identity))?;
@@ -213,7 +213,7 @@ impl StagingDir {
         if self.layout.is_nested {
             self.link_etcd_database_backup()?;
             fail::fail_point!("before-exchange");
-            folder::link_inner_data_dir(&parent, self.dir.strip_prefix(&parent).unwrap_or(&self.dir))
+            datadir::link_inner_data_dir(&parent, self.dir.strip_prefix(&parent).unwrap_or(&self.dir))
                 .map_err(data_error)?;
         } else {
             fail::fail_point!("before-exchange");
@@ -223,7 +223,7 @@ impl StagingDir {
                 .map_err(|error| ConvertError::NoExchange(error.into()))?;
         }
         fail::fail_point!("after-exchange");
-        [&self.dir, &parent].into_iter().try_for_each(|path| folder::sync(path)).map_err(data_error)?;
+        [&self.dir, &parent].into_iter().try_for_each(|path| datadir::sync(path)).map_err(data_error)?;
         // It is never read again.
         drop(fs::remove_file(self.dir.join(BALLOTS)));
         Ok(())
@@ -234,9 +234,9 @@ impl StagingDir {
         let (database, backup) = (self.layout.etcd_database(), self.backup_dir());
         let kept = backup.join(ETCD_DATABASE);
         if database.exists() && !kept.exists() {
-            folder::create_dir_synced(&backup).map_err(data_error)?;
+            datadir::create_dir_synced(&backup).map_err(data_error)?;
             fs::hard_link(&database, &kept).map_err(io_error(&kept))?;
-            folder::sync(&backup).map_err(data_error)?;
+            datadir::sync(&backup).map_err(data_error)?;
         }
         Ok(())
     }
@@ -273,7 +273,7 @@ fn first_usable_dir(parent: &Path, name: &str, is_usable: impl Fn(&Path) -> bool
 
 /// Whether a directory has nothing but an earlier attempt.
 fn is_staging_dir(folder: &Path) -> bool {
-    !folder::is_link_or_mount(folder)
+    !datadir::is_link_or_mount(folder)
         && dir_entries(folder).all(|path| match path.file_name().and_then(|name| name.to_str()) {
             // Only a directory on which a member has run has a control file.
             Some(MEMBER) => path.join("format").exists() && !path.join("control").exists(),
@@ -293,7 +293,7 @@ pub fn repair_wal_link(data_dir: &Path) -> Result<(), ConvertError> {
     if is_loop && wal::read_identity(&log).is_some() {
         renameat_with(CWD, &log, CWD, &wal, RenameFlags::EXCHANGE)
             .map_err(|error| io_error(&wal)(error.into()))?;
-        folder::sync(&data_dir.join(MEMBER)).map_err(data_error)?;
+        datadir::sync(&data_dir.join(MEMBER)).map_err(data_error)?;
     }
     Ok(())
 }

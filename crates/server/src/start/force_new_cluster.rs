@@ -12,7 +12,7 @@ use std::time::Duration;
 use apply::{ApplyError, Entry, ForceNewClusterError, ForkPlan, StateMachine};
 use backend::{Store, StoreError};
 use consensus::entry_commands;
-use folder::{DataDirError, RecoveryFile};
+use datadir::{DataDirError, RecoveryFile};
 use types::{HistoryId, Index, Term};
 use wal::{AppendError, Batch, Durability, HardState, ReadError, Wal};
 

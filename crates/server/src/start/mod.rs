@@ -15,7 +15,7 @@ use std::time::Duration;
 use apply::{Position, StateMachine};
 use backend::{Store, StoreError};
 use consensus::{Driver, DriverConfig, LogError, Mailbox, Replica, ReplicaConfig, ReplicaHandle};
-use folder::{DataDir, DataDirError};
+use datadir::{DataDir, DataDirError};
 use parking_lot::Mutex;
 use quota::QuotaMonitor;
 use space::WalRetention;

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use apply::{ForkPlan, Position, StateMachine};
 use consensus::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
-use folder::RecoveryFile;
+use datadir::RecoveryFile;
 use parking_lot::Mutex;
 use space::limits::OPEN_BYTES_MIN;
 use telemetry::{Gauge, Histogram};

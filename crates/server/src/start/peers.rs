@@ -30,10 +30,10 @@ pub(super) fn open_registry(
     let aside = shared
         .member_dir()
         .and_then(Path::parent)
-        .and_then(folder::last_moved_aside)
-        .map(|dir| folder::member_dir(&dir));
+        .and_then(datadir::last_moved_aside)
+        .map(|dir| datadir::member_dir(&dir));
     for dir in shared.member_dir().into_iter().chain(aside.as_deref()) {
-        let json = folder::RecoveryFile::Successor.read(dir).ok().flatten().unwrap_or_default();
+        let json = datadir::RecoveryFile::Successor.read(dir).ok().flatten().unwrap_or_default();
         let before = saved.clone();
         saved.add_choice_of(&serde_json::from_slice(&json).unwrap_or_default());
         if saved != before && Some(dir) == shared.member_dir() {
@@ -63,7 +63,7 @@ pub(super) fn open_registry(
 /// The records in the directory `member_dir`, if they were written on the WAL that has the id `directory`. Without them, the
 /// member learns the same from the first peer that it meets.
 fn load_records(member_dir: &Path, member: MemberId, directory: u64) -> Option<PeerRecords> {
-    let bytes = folder::read_peers(member_dir).inspect_err(|error| {
+    let bytes = datadir::read_peers(member_dir).inspect_err(|error| {
         tracing::warn!(%error, "the data directories of the other members are unknown, and are recorded again");
     });
     PeerRecords::decode(&bytes.ok()??).filter(|records| records.directories.get(&member) == Some(&directory))

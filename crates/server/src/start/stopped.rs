@@ -7,7 +7,7 @@ use std::error::Error;
 use apply::Position;
 use backend::{Options, Store};
 use bootstrap::{MemberStatus, PeerRecords, Phase};
-use folder::ReadOnlyDataDir;
+use datadir::ReadOnlyDataDir;
 use quota::Alarms;
 use types::{Alarm, AlarmKind, ClusterId, Index, MemberId, Term};
 
@@ -38,7 +38,7 @@ pub fn stopped_member_status(dir: &ReadOnlyDataDir) -> Result<MemberStatus, Box<
     // A snapshot may have been installed just before the member stopped.
     let last = (Term(wal.term(wal.last_index()).unwrap_or_default()), Index(wal.last_index()));
     status.handshake.last_entry = last.max((position.term, position.index));
-    let records = folder::read_peers(dir.member_dir()).ok().flatten();
+    let records = datadir::read_peers(dir.member_dir()).ok().flatten();
     status.handshake.records = records.and_then(|bytes| PeerRecords::decode(&bytes)).unwrap_or_default();
     Ok(status)
 }

@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use bootstrap::Successor;
 use bootstrap::decision::{RefuseReason, Verdict};
 use consensus::{RaftState, Role};
-use folder::RecoveryFile;
+use datadir::RecoveryFile;
 use tokio::sync::watch;
 use types::{Index, MemberId, Revision, Term};
 
@@ -376,7 +376,7 @@ impl SharedStatus {
         if !self.is_removed() {
             audit::record_history_change(self.audit.get(), "Fence", verdict.name());
         }
-        if let Some(Err(error)) = self.member_dir().map(|dir| folder::write_fence(dir, verdict.name())) {
+        if let Some(Err(error)) = self.member_dir().map(|dir| datadir::write_fence(dir, verdict.name())) {
             tracing::error!(%error, "cannot record that this member is fenced; do not start it again with this data");
         }
     }

@@ -13,7 +13,7 @@ use std::sync::{Arc, Weak};
 
 use apply::{Position, StateMachine};
 use backend::{Options, Store};
-use folder::Generations;
+use datadir::Generations;
 use parking_lot::Mutex;
 use snap::SnapshotId;
 use stdx::error_chain;

@@ -60,7 +60,7 @@ impl PinnedPath {
 }
 
 impl DirectoryGuard {
-    pub(crate) fn new(data_dir: &folder::DataDir, databases: Arc<DatabaseGenerations>) -> io::Result<Self> {
+    pub(crate) fn new(data_dir: &datadir::DataDir, databases: Arc<DatabaseGenerations>) -> io::Result<Self> {
         let wal = data_dir.wal();
         let fixed = wal
             .ancestors()

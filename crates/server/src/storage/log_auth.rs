@@ -10,7 +10,7 @@ use apply::{ApplyError, Position};
 use auth::Auth;
 use backend::{Options, Store};
 use command::{Command, decode_commands};
-use folder::Generations;
+use datadir::Generations;
 use types::v2::Write;
 use types::v2auth::{GUEST, Rights};
 use types::{Index, Permission, V2_ANONYMOUS_ROLE};
@@ -45,7 +45,7 @@ pub fn read_stored_auth(
     path: &Path,
     wal_dir: Option<&Path>,
 ) -> Result<Option<StoredAuth>, Box<dyn Error + Send + Sync>> {
-    let wal_path = folder::find_wal(path, wal_dir);
+    let wal_path = datadir::find_wal(path, wal_dir);
     if !wal_path.try_exists()? {
         return Ok(None);
     }
@@ -55,7 +55,8 @@ pub fn read_stored_auth(
         return Ok(None);
     };
     let options = Options { memory_bytes: MEMORY_BYTES, ..Options::default() };
-    let store = Store::open_read_only(&Generations::new(folder::member_dir(path)).current()?.path, &options)?;
+    let store =
+        Store::open_read_only(&Generations::new(datadir::member_dir(path)).current()?.path, &options)?;
     let (v3, v2) = (Auth::open(&store)?, V2Auth::open(&store)?);
     let mut has_v2_keys = v2store::has_nodes(&store)?;
     let (mut next, end) = (Position::load(&store)?.unwrap_or_default().index.0 + 1, wal.last_index() + 1);

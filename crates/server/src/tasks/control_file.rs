@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use folder::ControlFile;
+use datadir::ControlFile;
 use stdx::error_chain;
 
 use crate::metrics::maintenance::MaintenanceMetrics;

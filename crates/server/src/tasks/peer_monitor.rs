@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use bootstrap::life_cycle::{Observation, RunAction, RunEvent};
 use bootstrap::{CALL_INTERVAL, StatusPoller, announce_status};
-use folder::RecoveryFile;
+use datadir::RecoveryFile;
 use stdx::error_chain;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -213,7 +213,7 @@ impl PeerMonitor<'_> {
         else {
             return;
         };
-        let saved = folder::write_peers(dir, &records.encode());
+        let saved = datadir::write_peers(dir, &records.encode());
         match &saved {
             Ok(()) => drop(peers.step(RunEvent::RecordsSaved(records))),
             Err(_) if self.has_save_failed => {}

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use apply::{ForkPlan, RecoveryOptions};
 use bootstrap::StatusPoller;
 use bootstrap::recovery::{MemberFacts, RecoveryRequest, RecoveryRoster, Survey, join_names};
-use folder::RecoveryFile;
+use datadir::RecoveryFile;
 use types::HistoryId;
 
 use crate::node::Node;

@@ -13,7 +13,7 @@ use std::net::TcpListener;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use folder::DataDir;
+use datadir::DataDir;
 use tempfile::TempDir;
 use tokio::runtime::Runtime;
 use types::{MemberId, MemberRecord, MemberUrl, parse_urls};
@@ -78,7 +78,7 @@ impl RestartableMember {
         let peer_runtime = self.runtime.as_ref().expect("until the end").handle().clone();
         let mut handles = Handles { peer_runtime, ..test_handles() };
         settings(&mut config, &mut handles);
-        let data_dir = folder::open(self.parent.path(), None).expect("free");
+        let data_dir = datadir::open(self.parent.path(), None).expect("free");
         let member = Member::start(&config, &handles, &data_dir).expect("starts");
         member.serve_peers(listener, None).expect("serves");
         RunningMember { member, _data_dir: data_dir }

@@ -15,8 +15,8 @@ use super::{all_keys, put_request, single_member_config, static_key, test_handle
 use crate::storage::key_index_cache;
 use crate::{Handles, Member, Retention};
 
-async fn start_member_in(data_dir: &TempDir) -> (Arc<Member>, folder::DataDir) {
-    let data_dir = folder::open(data_dir.path(), None).expect("free");
+async fn start_member_in(data_dir: &TempDir) -> (Arc<Member>, datadir::DataDir) {
+    let data_dir = datadir::open(data_dir.path(), None).expect("free");
     let member = Member::start(&single_member_config(), &test_handles(), &data_dir).expect("starts");
     wait_ready(&member).await;
     (member, data_dir)
@@ -76,7 +76,7 @@ async fn snapshot_holds_complete_state_at_one_revision() {
 #[tokio::test]
 async fn start_recovers_from_stale_or_damaged_key_index_cache() {
     let parent = tempfile::tempdir().expect("a folder for the test");
-    let data_dir = folder::open(parent.path(), None).expect("free");
+    let data_dir = datadir::open(parent.path(), None).expect("free");
     let mut config = single_member_config();
     config.storage.key_index_cache_bytes_min = 0;
     let database = parent.path().join("member/db");

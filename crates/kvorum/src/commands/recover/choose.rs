@@ -79,7 +79,7 @@ pub(super) fn keep(member: &LocalMember<'_>, options: &RecoverOptions) -> Result
         Some(verdict) => return Err(RecoverError::Fenced(verdict)),
         None => match survey_with_choice(member)? {
             survey if !survey.own.is_given_up() => {
-                let earlier = folder::last_moved_aside(&options.data_dir).map_or("", |_| MOVED_ASIDE);
+                let earlier = datadir::last_moved_aside(&options.data_dir).map_or("", |_| MOVED_ASIDE);
                 return Ok(format!("This member is not fenced, so nothing was changed.\n{earlier}"));
             }
             survey if survey.facts.is_some() => return Err(RecoverError::MustStopToKeep),

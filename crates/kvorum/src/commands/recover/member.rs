@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use bootstrap::decision::{Answer, Verdict};
 use bootstrap::recovery::{RecoveryAction, RecoveryRequest, Survey};
 use bootstrap::{StatusPoller, Successor};
-use folder::{DataDirError, RecoveryFile};
+use datadir::{DataDirError, RecoveryFile};
 use stdx::{Clock as _, SystemClock};
 
 use super::RecoverError;
@@ -42,15 +42,15 @@ pub(super) fn poll<T>(timeout: Duration, mut check: impl FnMut() -> Option<T>) -
 
 impl<'a> LocalMember<'a> {
     pub(super) fn open(options: &'a RecoverOptions) -> Result<Self, DataDirError> {
-        let dir = folder::member_dir(&options.data_dir);
+        let dir = datadir::member_dir(&options.data_dir);
         if matches!(dir.try_exists(), Ok(false)) {
             return Err(DataDirError::Absent { path: options.data_dir.clone() });
         }
-        Ok(Self { options, _lock: folder::lock_for_recovery(&dir)?, dir })
+        Ok(Self { options, _lock: datadir::lock_for_recovery(&dir)?, dir })
     }
 
     pub(super) fn verdict(&self) -> Option<Verdict> {
-        folder::read_fence(&self.options.data_dir).as_deref().map(Verdict::from_name)
+        datadir::read_fence(&self.options.data_dir).as_deref().map(Verdict::from_name)
     }
 
     pub(super) fn request_path(&self) -> PathBuf {
@@ -64,7 +64,7 @@ impl<'a> LocalMember<'a> {
 
     /// Asks the member if it runs, and reads its directory otherwise.
     pub(super) fn survey(&self) -> Result<Survey, RecoverError> {
-        match folder::open_read_only(&self.options.data_dir) {
+        match datadir::open_read_only(&self.options.data_dir) {
             Err(DataDirError::InUse { .. }) => self.request(RecoveryAction::Survey),
             dir => survey_stopped(&self.options.data_dir, dir?),
         }
@@ -112,20 +112,20 @@ impl<'a> LocalMember<'a> {
 
     /// Lets the member serve its own history instead of joining `successor`.
     pub(super) fn keep_history(&self, successor: Successor) -> Result<(), DataDirError> {
-        folder::remove_fence(&self.dir, &serde_json::to_vec(&successor.reversed()).unwrap_or_default())
+        datadir::remove_fence(&self.dir, &serde_json::to_vec(&successor.reversed()).unwrap_or_default())
     }
 
     /// Lets a member that is fenced or stopped move its data aside.
     pub(super) fn allow_rejoin(&self, successor: &Successor) -> Result<(), DataDirError> {
         // A supervisor must not have started it since the survey.
         let _lock =
-            self.verdict().is_none().then(|| folder::open_read_only(&self.options.data_dir)).transpose()?;
+            self.verdict().is_none().then(|| datadir::open_read_only(&self.options.data_dir)).transpose()?;
         RecoveryFile::Successor.write(&self.dir, &serde_json::to_vec(successor).unwrap_or_default())?;
         RecoveryFile::Fence.write(&self.dir, format!("{}\n", Verdict::Rejoining.name()).as_bytes())
     }
 }
 
-fn survey_stopped(path: &Path, dir: folder::ReadOnlyDataDir) -> Result<Survey, RecoverError> {
+fn survey_stopped(path: &Path, dir: datadir::ReadOnlyDataDir) -> Result<Survey, RecoverError> {
     let report =
         survey::verify_before_start(path, None).map_err(|error| RecoverError::Unreadable(error.into()))?;
     if let Some(damage) = report.damages.first() {

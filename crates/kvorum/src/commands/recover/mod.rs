@@ -14,7 +14,7 @@ use std::time::Duration;
 
 use bootstrap::decision::Verdict;
 use bootstrap::recovery::{RecoveryAction, RecoveryRefusal, RecoveryRoster, Survey};
-use folder::DataDirError;
+use datadir::DataDirError;
 
 use self::member::{LocalMember, REQUEST_LIFETIME, poll};
 use self::options::RecoverOptions;
@@ -85,7 +85,7 @@ pub(super) fn run(words: &[String], environment: &[(String, String)]) -> ExitCod
     {
         Ok(text) => print_stdout(&text),
         Err(RecoverError::NotSuperseded | RecoverError::Folder(DataDirError::Absent { .. }))
-            if options.rejoins && folder::last_moved_aside(&options.data_dir).is_some() =>
+            if options.rejoins && datadir::last_moved_aside(&options.data_dir).is_some() =>
         {
             print_stdout(
                 "This member has already moved its data aside, and has met no other history since.\n",

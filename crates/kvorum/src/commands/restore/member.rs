@@ -157,7 +157,7 @@ impl ConfiguredMember {
 }
 
 pub(super) fn is_same_place(one: &Path, other: &Path) -> bool {
-    absolute(one) == absolute(other) || folder::is_same_file(one, other)
+    absolute(one) == absolute(other) || datadir::is_same_file(one, other)
 }
 
 /// The member's peer URLs as `list` spells them. As at a start, a host name may stand for its address.

@@ -1,6 +1,6 @@
 //! `kvorum restore`: replaces the data of a stopped member by a backup.
 //!
-//! The crate `restore` stages and checks the new data, and `folder::Replacement` exchanges it for the old. This module finds the
+//! The crate `restore` stages and checks the new data, and `datadir::Replacement` exchanges it for the old. This module finds the
 //! member's settings, and talks to the operator.
 
 mod auth_report;
@@ -16,8 +16,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::process::ExitCode;
 
+use datadir::{DataDirError, ReplaceError, Replacement};
 use flags::settings::Origin;
-use folder::{DataDirError, ReplaceError, Replacement};
 use restore::{LocateError, OldData, RestoreReport, StageError, StagedRestore};
 use stdx::{error_chain, shell_quote};
 use types::Revision;
@@ -141,13 +141,13 @@ impl RestoreCommand {
         if self.options.is_dry_run {
             return self.dry_run();
         }
-        let old = folder::member_dir(data_dir);
+        let old = datadir::member_dir(data_dir);
         let existing = [old.as_path(), data_dir].into_iter().chain(wal_dir).find(|dir| dir.exists());
-        folder::create_data_dir_as_owner(existing.unwrap_or(data_dir)).map_err(CommandError::Owner)?;
+        datadir::create_data_dir_as_owner(existing.unwrap_or(data_dir)).map_err(CommandError::Owner)?;
         if self.options.removes_old {
             return self.remove_old();
         }
-        let was_interrupted = folder::is_being_replaced(data_dir);
+        let was_interrupted = datadir::is_being_replaced(data_dir);
         let is_given = |flag| self.options.path_flags.iter().any(|word| word.starts_with(flag));
         if let Some(log) =
             wal_dir.filter(|log| log.join("meta").exists() && !old.exists() && !was_interrupted)
@@ -176,7 +176,7 @@ impl RestoreCommand {
             .tempdir();
         let scratch = scratch.map_err(CommandError::Scratch)?;
         let is_running =
-            matches!(folder::open_read_only(&self.member.data_dir), Err(DataDirError::InUse { .. }));
+            matches!(datadir::open_read_only(&self.member.data_dir), Err(DataDirError::InUse { .. }));
         let old = self.read_old_data((!is_running).then(|| scratch.path()));
         let staged = self.stage(&old, (scratch.path(), None))?;
         say(&format!("dry run: {} would be {}", self.member.spec.name, describe(&staged)));
@@ -288,7 +288,7 @@ impl RestoreCommand {
 
     fn remove_old(&self) -> Result<(), CommandError> {
         let mut had_old_data = false;
-        folder::remove_replaced(&self.member.data_dir, self.member.wal_dir.as_deref(), |dirs| {
+        datadir::remove_replaced(&self.member.data_dir, self.member.wal_dir.as_deref(), |dirs| {
             had_old_data = !dirs.is_empty();
             for dir in dirs {
                 say(&format!("old data: {}", dir.display()));
