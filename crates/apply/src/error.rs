@@ -23,7 +23,7 @@ pub enum OpenError {
     V2Auth(#[source] v2auth::OpenError),
     /// The member list cannot be read.
     #[error("cannot open the member list")]
-    Members(#[source] members::OpenError),
+    Members(#[source] membership::OpenError),
     /// The alarms cannot be read.
     #[error("cannot open the alarms")]
     Alarms(#[source] quota::OpenError),

@@ -14,7 +14,7 @@ use command::{
     Command, CommandError, CommandWithAuthor, Effect, GrantedLease, Outcome, Revocation, V2BridgeWriteResult,
 };
 use lease::{LeaseInfo, Leases};
-use members::{Change, Members};
+use membership::{Change, Members};
 use mvcc::{KeyEdit, LeaseMove, Writer};
 use quota::Alarms;
 use types::{Alarm, AlarmKind, Index, LeaseId, MemberId, Revision, Txn, TxnOp, v2};

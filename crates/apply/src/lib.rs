@@ -28,7 +28,7 @@ use backend::{Store, StoreError};
 use bytes::Bytes;
 use command::{Command, Outcome, decode_commands};
 use lease::Leases;
-use members::Members;
+use membership::Members;
 use mvcc::{Changes, Mvcc};
 use quota::Alarms;
 use types::{Index, MemberRecord, Revision, SPILL_LEVEL, Term};

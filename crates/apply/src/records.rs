@@ -6,7 +6,7 @@
 //! record when it has the memory.
 
 use command::{Command, Effect, Outcome};
-use members::Members;
+use membership::Members;
 use types::v2auth::ChangeResult;
 use v2auth::V2Auth;
 

@@ -2,7 +2,7 @@
 
 use backend::Batch;
 use command::SiteChange;
-use members::Members;
+use membership::Members;
 use types::MembershipError;
 
 /// Applies `change` to `members` if it is allowed, and adds its rows to the batch. Checks no permission.

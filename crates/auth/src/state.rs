@@ -17,7 +17,7 @@ const FIRST_REVISION: u64 = 1;
 
 /// The users and roles of one member. Any thread may read; a single thread applies changes.
 ///
-/// A reader may see a change before its batch is written, as in the crate `members`.
+/// A reader may see a change before its batch is written, as in the crate `membership`.
 #[derive(Debug)]
 pub struct Auth {
     // Copies of the fields in `accounts` that every request reads, without the lock.

@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use members::{MemberUrl, is_loopback};
+use membership::{MemberUrl, is_loopback};
 use types::ClusterId;
 
 use crate::PEER_TIMEOUT;
@@ -58,7 +58,7 @@ mod tests {
             ("https://node1:2380", 100, 3000),
             ("https://node1:2380", 50_000, 5500),
         ] {
-            let parsed = members::parse_urls(urls.split(',')).expect("URLs");
+            let parsed = membership::parse_urls(urls.split(',')).expect("URLs");
             assert_eq!(
                 sole_member_wait(&parsed, Duration::from_millis(election)).as_millis(),
                 expect,

@@ -13,7 +13,7 @@
 use std::time::Duration;
 
 use hyper::{Method, Uri};
-use members::{InitialCluster, InitialClusterError, member_id};
+use membership::{InitialCluster, InitialClusterError, member_id};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Deserialize;
 use tokio::time::sleep;

@@ -1,6 +1,6 @@
 //! Errors of bootstrapping and joining: etcd's text where it has one, and what to do about it.
 
-use members::InitialClusterError;
+use membership::InitialClusterError;
 use types::{ClusterId, MemberId};
 
 use crate::discovery::DiscoveryError;

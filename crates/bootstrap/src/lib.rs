@@ -29,7 +29,7 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use members::{InitialCluster, MemberUrl};
+use membership::{InitialCluster, MemberUrl};
 use types::{ClusterId, MemberId, MemberRecord};
 
 pub use calls::{CALL_INTERVAL, LOCAL_CALL_WAIT, calling_cluster, sole_member_wait};

@@ -2,7 +2,7 @@
 
 use std::net::UdpSocket;
 
-use members::{InitialCluster, MemberUrl};
+use membership::{InitialCluster, MemberUrl};
 
 use crate::decision::{Answer, StartFlags};
 use crate::{BootstrapParams, InitialClusterSource, PEER_TIMEOUT};

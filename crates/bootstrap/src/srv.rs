@@ -9,7 +9,7 @@ use std::net::{IpAddr, SocketAddr};
 
 use hickory_resolver::TokioResolver;
 use hickory_resolver::net::NetError;
-use members::{InitialCluster, InitialClusterError, MemberUrl, Scheme};
+use membership::{InitialCluster, InitialClusterError, MemberUrl, Scheme};
 use stdx::BoxFuture;
 
 use crate::{BootstrapError, BootstrapParams};

@@ -42,7 +42,7 @@ pub enum ExportError {
     Auth(#[from] auth::OpenError),
     /// The members cannot be read.
     #[error("cannot read the members")]
-    Members(#[from] members::OpenError),
+    Members(#[from] membership::OpenError),
     /// The alarms cannot be read.
     #[error("cannot read the alarms")]
     Alarms(#[from] quota::OpenError),
@@ -205,7 +205,7 @@ fn write_leases<W: Write>(store: &Store, file: &mut Writer<W>) -> Result<(), Exp
 }
 
 fn write_members<W: Write>(store: &Store, file: &mut Writer<W>) -> Result<(), ExportError> {
-    let members = members::Members::open(store)?;
+    let members = membership::Members::open(store)?;
     let named = |record: MemberRecord| (format!("{:x}", record.id.0), record);
     let mut list: Vec<(String, MemberRecord)> = members.list().into_iter().map(named).collect();
     list.sort_by(|one, other| one.0.cmp(&other.0));

@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 use apply::{Entry, Position, StateMachine};
 use backend::{Options, Store};
 use datadir::{DataDirError, Generations};
-use members::Members;
+use membership::Members;
 use types::{ClusterId, Index, MemberRecord, Term};
 use wal::WalReader;
 

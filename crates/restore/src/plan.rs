@@ -2,7 +2,7 @@
 
 use std::path::PathBuf;
 
-use members::{InitialCluster, InitialClusterError, MemberUrl, UrlError, parse_urls};
+use membership::{InitialCluster, InitialClusterError, MemberUrl, UrlError, parse_urls};
 use types::{ClusterId, MemberId, MemberRecord};
 
 /// The parameters of a restore.

@@ -5,7 +5,7 @@
 use bootstrap::decision::DirectoryState;
 use bootstrap::{BootstrapError, MemberStatus, PeerRecords};
 use datadir::DataDirError;
-use members::InitialClusterError;
+use membership::InitialClusterError;
 use survey::VerifyError;
 use types::{ClusterId, MemberRecord};
 

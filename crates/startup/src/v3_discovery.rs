@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use bootstrap::{BootstrapError, BootstrapParams, DiscoveryError, InitialClusterSource};
 use client::{Call, Client, ClientError, Code, Tls};
-use members::{InitialCluster, member_id};
+use membership::{InitialCluster, member_id};
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 use proto::mvccpb::KeyValue;
 use tokio::time::sleep;

@@ -10,7 +10,7 @@ use auth::Auth;
 use backend::{Family, Options, Span, Store};
 use datadir::Generation;
 use lease::Leases;
-use members::Members;
+use membership::Members;
 use quota::Alarms;
 use stdx::error_chain;
 use types::{LeaseId, MemberRecord, Revision};

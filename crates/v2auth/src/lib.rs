@@ -27,7 +27,7 @@ pub const NAMES_MAX: usize = 100_000;
 
 /// The users and roles of one member. Any thread may read; a single thread applies changes.
 ///
-/// A reader may see a change before its batch is written, as in the crate `members`.
+/// A reader may see a change before its batch is written, as in the crate `membership`.
 pub struct V2Auth {
     // A copy of `Accounts::enabled` that is read without the lock, for the many requests while authentication is
     // disabled.

@@ -4,7 +4,7 @@
 //!
 //! INVARIANT: only a change is refused. A member always starts with the name and the client URLs that it has published.
 
-use members::MemberUrl;
+use membership::MemberUrl;
 use types::{DEFAULT_MEMBER_NAME, MemberRecord};
 
 use super::{Answer, Decision, Peers, RefuseReason, Reply, StartFlags, WaitReason, describe_member};

@@ -85,7 +85,7 @@ impl WaitReason {
 
 /// The step for what a leader, of any version, has answered to a request for an identity.
 pub(super) fn step_after_denial(reason: &str) -> NextStep {
-    if reason.contains(&members::RejoinDenial::NoSuchVoter.to_string()) {
+    if reason.contains(&membership::RejoinDenial::NoSuchVoter.to_string()) {
         NextStep::AddMember
     } else if reason.contains(" --") {
         NextStep::CorrectFlags

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use members::SiteStep;
+use membership::SiteStep;
 use types::{MemberCondition, MemberHealth, MemberId, MemberSite, SiteSurvey};
 
 use crate::decision::{Answer, RefuseReason, Verdict};

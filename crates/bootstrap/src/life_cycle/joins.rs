@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use members::RejoinContext;
+use membership::RejoinContext;
 use types::MemberId;
 
 use crate::MemberStatus;

@@ -5,7 +5,7 @@
 
 use std::time::{Duration, Instant};
 
-use members::{SiteStep, is_rejoined_member_id, next_site_step};
+use membership::{SiteStep, is_rejoined_member_id, next_site_step};
 use types::{MemberId, MemberRecord, SiteSurvey};
 
 use super::{Observation, RunAction};

@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 
 use flags::Flag;
 use flags::settings::Settings;
-use members::MemberUrl;
+use membership::MemberUrl;
 
 use crate::config::Config;
 use crate::help;

@@ -87,7 +87,7 @@ impl Config {
 
     /// For each advertised client URL that means another machine to each client.
     pub(crate) fn wildcard_warnings(&self) -> impl Iterator<Item = WildcardClientUrl> {
-        let urls = self.advertise_client_urls.iter().filter(|url| members::is_wildcard(url));
+        let urls = self.advertise_client_urls.iter().filter(|url| membership::is_wildcard(url));
         urls.map(|url| WildcardClientUrl { flag: "advertise-client-urls", url: url.to_string() })
     }
 

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flags::feature_gates::{Gates, compact_hash_check_interval};
 use flags::settings::Settings;
-use members::MemberUrl;
+use membership::MemberUrl;
 use memory::MemoryLimit;
 use server::{
     ApiConfig, AuthConfig, BackupConfig, CheckConfig, ClusterConfig, InitialCluster, MemoryConfig,

@@ -26,7 +26,7 @@ use flags::values::{
     parse_bool, parse_bytes, parse_duration, parse_duration_in_units, parse_unsigned, parse_urls,
 };
 use flags::{Effect, Flag, Kind};
-use members::{MemberUrl, UrlError};
+use membership::{MemberUrl, UrlError};
 use startup::StartupSettings;
 use telemetry::{LogFormat, LogLevel, LogOutput, LogSettings, Rotation, TraceSettings};
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flags::settings::Settings;
-use members::{MemberUrl, Scheme};
+use membership::{MemberUrl, Scheme};
 use telemetry::Registry;
 use tls::{
     AllowedNames, CertPair, Client, ClientCertPolicy, ClientSettings, PortKind, Protocol, ProtocolError,

@@ -9,7 +9,7 @@ use ::proxy::{ClusterFile, Port, V2Proxy};
 use bootstrap::{BootstrapError, DiscoveryError, InitialClusterSource};
 use flags::settings::{Notice, Origin, Settings};
 use flags::{Effect, Flag};
-use members::InitialCluster;
+use membership::InitialCluster;
 use telemetry::Registry;
 use tracing::{info, warn};
 

@@ -9,7 +9,7 @@ use bootstrap::BootstrapParams;
 use datadir::{DataDir, DataDirError};
 use flags::feature_gates::Gates;
 use gateway::Listener;
-use members::{MemberUrl, Scheme};
+use membership::{MemberUrl, Scheme};
 use server::{InitialCluster, InitialClusterState, Member, StartError};
 use startup::{StartMode, Startup, StartupError};
 use stdx::{SystemClock, error_chain};

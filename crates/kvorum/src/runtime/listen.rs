@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use gateway::Listener;
-use members::MemberUrl;
+use membership::MemberUrl;
 use socket2::{SockRef, TcpKeepalive};
 use tls::Server;
 use tokio::net::{TcpListener, TcpSocket, UnixListener, lookup_host};

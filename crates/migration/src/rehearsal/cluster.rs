@@ -5,7 +5,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use client::{Call, Client, ClientError, Code};
-use members::MemberUrl;
+use membership::MemberUrl;
 use proto::etcdserverpb::{self as pb, MemberListRequest, StatusRequest, StatusResponse};
 use restore::RehearsalReport;
 use stdx::error_chain;

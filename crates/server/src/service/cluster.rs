@@ -9,7 +9,7 @@ use api::{AddedMember, ApiError, Caller, ClusterApi, Consistency, Header, Member
 use async_trait::async_trait;
 use command::{Command, Effect};
 use consensus::ProposalKind;
-use members::{
+use membership::{
     Change, HEALTH_INTERVAL, PeerConnectivity, QuorumRisk, check_strict_reconfig, joining_member_id,
 };
 use types::{MemberId, MemberRecord, MemberUrl, Revision, SiteName, SiteSurvey};

@@ -12,7 +12,7 @@ use bootstrap::life_cycle::JoinTracker;
 use bytes::Bytes;
 use command::{Command, SiteChange};
 use consensus::{MemberChange, ProposalKind};
-use members::{RejoinContext, RejoinDenial, rejoined_member_id};
+use membership::{RejoinContext, RejoinDenial, rejoined_member_id};
 use stdx::error_chain;
 use tokio::sync::Mutex;
 use tokio::task::JoinSet;
@@ -45,7 +45,7 @@ pub(crate) enum JoinError {
     )]
     NoTls,
     #[error(transparent)]
-    Urls(#[from] members::UrlError),
+    Urls(#[from] membership::UrlError),
     #[error("the leader cannot reach this member: {}", error_chain(.0))]
     Unreachable(FetchError),
     #[error("another process answers at this member's peer URL")]

@@ -3,7 +3,7 @@
 //! It depends on this machine's addresses, so it runs before the change is proposed, as a part of `--strict-reconfig-check`.
 
 use api::ApiError;
-use members::{Change, Location, changed_voter, check_loopback, routable_urls};
+use membership::{Change, Location, changed_voter, check_loopback, routable_urls};
 use types::MemberRecord;
 
 use crate::member::Member;

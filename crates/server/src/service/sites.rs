@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use api::{ApiError, Caller, Header};
 use command::{Command, CommandError, SiteChange};
 use consensus::ProposalKind;
-use members::{SiteRefusal, check_site_hashes, check_site_promotion};
+use membership::{SiteRefusal, check_site_hashes, check_site_promotion};
 use types::{Author, Revision, SiteName};
 
 use crate::member::Member;

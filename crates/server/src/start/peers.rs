@@ -45,8 +45,8 @@ pub(super) fn open_registry(
     (identity.name, identity.cluster, identity.member) =
         (Some(config.cluster.name.clone()), base.cluster, base.id);
     identity.process = Some(rand::random());
-    identity.rejoins =
-        config.cluster.auto_rejoin || config.cluster.auto_replace && members::is_rejoined_member_id(base.id);
+    identity.rejoins = config.cluster.auto_rejoin
+        || config.cluster.auto_replace && membership::is_rejoined_member_id(base.id);
     let registry = PeerRegistry {
         identity,
         state: Arc::clone(state),

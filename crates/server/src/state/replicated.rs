@@ -10,7 +10,7 @@ use arc_swap::{ArcSwap, Guard};
 use auth::Auth;
 use backend::{Family, Store};
 use lease::Leases;
-use members::Members;
+use membership::Members;
 use mvcc::Mvcc;
 use quota::Alarms;
 use v2auth::V2Auth;

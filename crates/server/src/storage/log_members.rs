@@ -4,7 +4,7 @@
 use apply::{ApplyError, Position, apply_site_change};
 use backend::Store;
 use command::{Command, SiteChange, decode_commands};
-use members::{Change, Members};
+use membership::{Change, Members};
 use types::{Index, MemberRecord, Sites};
 use wal::WalReader;
 

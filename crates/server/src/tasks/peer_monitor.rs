@@ -150,7 +150,7 @@ impl PeerMonitor<'_> {
                 self.spawn(async move { RunEvent::StepTaken(sites::publish_site(&node).await) });
             }
             RunAction::MoveVote(step) => {
-                self.is_promoting |= step == members::SiteStep::Promote(node.peers.identity.member);
+                self.is_promoting |= step == membership::SiteStep::Promote(node.peers.identity.member);
                 self.spawn(async move { RunEvent::StepTaken(sites::take_step(&node, step).await) });
             }
             RunAction::SetCutOff(is_cut_off) => {

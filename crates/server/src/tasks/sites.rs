@@ -5,7 +5,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use command::{Command, SiteChange};
 use consensus::{MemberChange, ProposalKind};
-use members::SiteStep;
+use membership::SiteStep;
 use tokio::time::timeout;
 use types::{Author, SiteSurvey};
 

@@ -26,7 +26,7 @@ struct Placeholders(BTreeMap<String, String>);
 impl Placeholders {
     fn new(node: &StandaloneServer) -> Self {
         let url = format!("http://127.0.0.1:{}", node.peer_port);
-        let id = members::member_id(&[url], "etcd-cluster");
+        let id = membership::member_id(&[url], "etcd-cluster");
         let mut names = Self(BTreeMap::from([("peer".to_owned(), node.peer_port.to_string())]));
         names.set_member_id(("member", "member-hex"), id);
         names

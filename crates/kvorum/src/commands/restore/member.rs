@@ -13,7 +13,7 @@ use flags::precedence;
 use flags::quotes::QuotedValue;
 use flags::settings::{Origin, Settings};
 use flags::values::parse_bool;
-use members::{InitialCluster, MemberUrl};
+use membership::{InitialCluster, MemberUrl};
 use restore::{MemberSpec, OldData};
 use server::InitialRootPassword;
 
@@ -168,7 +168,7 @@ fn listed_peer_urls(settings: &Settings, list: &str) -> Option<Vec<MemberUrl>> {
     }
     let mut params = BootstrapParams {
         name: name.to_owned(),
-        peer_urls: members::parse_urls(settings.value("initial-advertise-peer-urls").split(',')).ok()?,
+        peer_urls: membership::parse_urls(settings.value("initial-advertise-peer-urls").split(',')).ok()?,
         token: String::new(),
         source: InitialClusterSource::List(list.to_owned()),
         joins: false,

@@ -165,7 +165,7 @@ impl World {
             Fault::RemoveEmptied => {
                 let id = machine.emptied().map(|emptied| emptied.lost.own.member);
                 if let Some((id, leader)) = id.zip(self.leaders().pop()) {
-                    self.run_member_command(leader, members::Change::Remove(id));
+                    self.run_member_command(leader, membership::Change::Remove(id));
                 }
             }
             Fault::SnapshotDisk => machine.disk_snapshot = machine.dir.as_ref().map(Directory::copy),
@@ -250,7 +250,7 @@ impl World {
         let standby =
             survey.sites.members.values().find(|site| Some(&site.name) != survey.sites.active.as_ref());
         if let Some(site) =
-            standby.filter(|site| members::check_site_promotion(&survey, &site.name, true).is_ok())
+            standby.filter(|site| membership::check_site_promotion(&survey, &site.name, true).is_ok())
         {
             self.change_sites(
                 host,

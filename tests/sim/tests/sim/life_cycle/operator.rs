@@ -6,7 +6,7 @@ use bootstrap::decision::Verdict;
 use bootstrap::recovery::{RecoveryAction, RecoveryRefusal, RecoveryRequest};
 use command::Command;
 use consensus::{MemberChange, ProposalKind};
-use members::{Change, check_strict_reconfig};
+use membership::{Change, check_strict_reconfig};
 use rand::RngExt as _;
 use types::{Author, MemberId, MemberRecord, MemberState, NextStep};
 

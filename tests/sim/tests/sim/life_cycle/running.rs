@@ -8,7 +8,7 @@ use bootstrap::life_cycle::{Observation, RunAction, RunEvent};
 use bootstrap::recovery::{RecoveryRoster, Survey};
 use command::{Command, SiteChange};
 use consensus::{MemberChange, ProposalKind};
-use members::SiteStep;
+use membership::SiteStep;
 use rand::RngExt as _;
 use types::{
     Author, HISTORY_LEVEL, HistoryId, LEVEL, MemberHealth, MemberRecord, MembershipError, SITES_LEVEL,

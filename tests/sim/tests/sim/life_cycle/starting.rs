@@ -9,7 +9,7 @@ use bootstrap::life_cycle::{Running, StartAction, StartEvent, Starting};
 use bootstrap::{BootstrapConfig, config_from_flags};
 use command::{Command, SiteChange};
 use consensus::{MemberChange, ProposalKind};
-use members::{PeerConnectivity, is_rejoined_member_id, rejoined_member_id};
+use membership::{PeerConnectivity, is_rejoined_member_id, rejoined_member_id};
 use rand::RngExt as _;
 use types::{Author, HistoryId, Index, MemberId, MemberRecord, MemberSite, Term};
 
@@ -236,7 +236,7 @@ impl World {
         PeerConnectivity {
             local: member.stored.member,
             connected: open_for(0),
-            healthy: open_for(members::HEALTH_INTERVAL.as_secs() * SECOND),
+            healthy: open_for(membership::HEALTH_INTERVAL.as_secs() * SECOND),
         }
     }
 }
