@@ -8,7 +8,6 @@ use std::sync::Arc;
 
 use auth::Auth;
 use backend::{Batch, Store};
-use bridge::{Layout, WriteContext, WriteOutcome};
 use bytes::Bytes;
 use command::{
     Command, CommandError, CommandWithAuthor, Effect, GrantedLease, Outcome, Revocation, V2BridgeWriteResult,
@@ -19,6 +18,7 @@ use mvcc::{KeyEdit, LeaseMove, Writer};
 use quota::Alarms;
 use types::{Alarm, AlarmKind, Index, LeaseId, MemberId, Revision, Txn, TxnOp, v2};
 use v2auth::V2Auth;
+use v2bridge::{Layout, WriteContext, WriteOutcome};
 use v2store::V2Store;
 
 use crate::{ApplyError, apply_site_change, authorize, conversion, fork, history, level};
@@ -204,13 +204,13 @@ impl<'w> CommandExecutor<'_, 'w> {
     ) -> Result<Result<Effect, CommandError>, mvcc::WriteError> {
         let layout = Layout::new(prefix);
         let mut context = self.bridge_write_context(&layout, batch);
-        let WriteOutcome { result, granted, ended } = match bridge::apply(&mut context, write, now, lease) {
+        let WriteOutcome { result, granted, ended } = match v2bridge::apply(&mut context, write, now, lease) {
             Ok(written) => written,
-            Err(bridge::ApplyError::Lease(why)) => return Ok(Err(from_lease_error(why))),
-            Err(bridge::ApplyError::Keyspace(error)) => return Err(error),
+            Err(v2bridge::ApplyError::Lease(why)) => return Ok(Err(from_lease_error(why))),
+            Err(v2bridge::ApplyError::Keyspace(error)) => return Err(error),
         };
         let born = self.index;
-        let granted = granted.map(|bridge::GrantedLease { id, ttl, deadline }| GrantedLease {
+        let granted = granted.map(|v2bridge::GrantedLease { id, ttl, deadline }| GrantedLease {
             id,
             ttl,
             born,
@@ -230,7 +230,7 @@ impl<'w> CommandExecutor<'_, 'w> {
         let mut context = self.bridge_write_context(&layout, batch);
         let mut revoked = Vec::new();
         for lease in leases {
-            revoked.append(&mut bridge::expire(&mut context, lease.id, lease.born)?);
+            revoked.append(&mut v2bridge::expire(&mut context, lease.id, lease.born)?);
         }
         Ok(if revoked.is_empty() { Err(CommandError::LeaseNotFound) } else { Ok(Effect::Revoked(revoked)) })
     }

@@ -1,11 +1,11 @@
 //! A memory budget changes no result, and a crash after any spill leaves no part of its entry.
 
 use backend::{Direction, Family, Span};
-use bridge::{EventBuilder, Layout};
 use parking_lot::Mutex;
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use types::v2::{Condition, Event, Expiry, Path, Timestamp, Write};
+use v2bridge::{EventBuilder, Layout};
 
 use super::*;
 

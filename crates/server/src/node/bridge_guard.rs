@@ -7,11 +7,11 @@ use std::sync::Arc;
 
 use api::Caller;
 use auth::{Permissions, Ranges, Rights};
-use bridge::Layout;
 use bytes::Bytes;
 use parking_lot::Mutex;
 use types::v2auth::{Access, GUEST};
 use types::{Key, KeyRange, RangeEnd};
+use v2bridge::Layout;
 
 use crate::node::Node;
 

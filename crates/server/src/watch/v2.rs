@@ -16,12 +16,12 @@ use std::time::Instant;
 
 use api::{V2Events, V2SharedEvent};
 use async_trait::async_trait;
-use bridge::EventHistoryChunk;
 use mvcc::ReadError;
 use parking_lot::Mutex;
 use stdx::{LocalWaker, WakeBatch, error_chain};
 use types::Revision;
 use types::v2::{Event, V2Error, Watch};
+use v2bridge::EventHistoryChunk;
 use v2store::{ancestor_paths, matches_watch, removes_directory};
 use watch::{Backpressure, HistoryDemand, StallTimer};
 

@@ -5,11 +5,11 @@
 
 use std::sync::{Arc, Once};
 
-use bridge::{EventBuilder, Layout};
 use command::{Effect, Outcome, V2BridgeWriteResult};
 use mvcc::{Changes, ReadError};
 use stdx::Clock;
 use types::v2::{Action, Event, Get, Timestamp};
+use v2bridge::{EventBuilder, Layout};
 
 use crate::state::replicated::ReplicatedState;
 

@@ -3,9 +3,9 @@
 use std::sync::Arc;
 
 use api::{ApiError, V2Reply};
-use bridge::{get_file, get_page};
 use command::{Command, Effect, V2BridgeWriteResult};
 use types::v2::{Get, Page, Timestamp, Write};
+use v2bridge::{get_file, get_page};
 
 use crate::member::Member;
 use crate::memory::read_cost::ReadCost;

@@ -8,11 +8,11 @@ use std::sync::Arc;
 
 use api::{ApiError, Caller, NodeKinds, PathRights, V2Caller};
 use auth::{Permissions, Ranges, Rights};
-use bridge::Layout;
 use bytes::Bytes;
 use types::v2::Path;
 use types::v2auth::Access;
 use types::{Author, KeyRange, V2_ANONYMOUS_ROLE};
+use v2bridge::Layout;
 
 use crate::auth::passwords::Login;
 use crate::member::Member;

@@ -72,7 +72,7 @@ pub(super) fn room_for_rows(memory: &MemoryState, store: &Store) -> u64 {
 fn command_rows_bytes(ReplicatedState { mvcc, leases, .. }: &ReplicatedState, command: &Command) -> u64 {
     match command {
         Command::BridgedV2 { prefix, write: Write::Delete { path, recursive: true, .. }, .. } => {
-            range_rows_bytes(mvcc, &bridge::Layout::new(prefix.clone()).directory_range(path))
+            range_rows_bytes(mvcc, &v2bridge::Layout::new(prefix.clone()).directory_range(path))
         }
         Command::DeleteRange(delete) => range_rows_bytes(mvcc, &delete.range),
         Command::Txn(txn) => {

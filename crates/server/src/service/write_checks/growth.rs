@@ -5,11 +5,11 @@
 use std::sync::atomic::Ordering;
 
 use api::ApiError;
-use bridge::Layout;
 use command::Command;
 use memory::MemoryPlan;
 use types::v2::{Expiry, Path, Write};
 use types::{Key, KeyRange, LeaseId, Put, RangeQuery, Txn, TxnOp};
+use v2bridge::Layout;
 
 use super::accounts::grows_accounts;
 use super::estimate_txn;
