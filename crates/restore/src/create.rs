@@ -31,7 +31,7 @@ pub(crate) fn restored_position(backup: Term, bump_revision: Option<u64>) -> Pos
     let term = (backup.0 / FORCED_TERMS)
         .saturating_add((bump_revision.unwrap_or(0) / REVISION_JUMP).max(1))
         .saturating_mul(FORCED_TERMS);
-    Position { index: Index(consensus::BOOTSTRAP_INDEX + 1), term: Term(term) }
+    Position { index: Index(raft_node::BOOTSTRAP_INDEX + 1), term: Term(term) }
 }
 
 /// The result of a restore.

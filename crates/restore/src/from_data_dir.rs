@@ -181,7 +181,7 @@ fn apply_wal_entries(
         let entry = |entry: wal::Entry| Entry {
             index: Index(entry.index),
             term: Term(entry.term),
-            data: consensus::entry_commands(entry),
+            data: raft_node::entry_commands(entry),
             awaited: Vec::new(),
         };
         let entries: Vec<Entry> = entries.into_iter().map(entry).collect();

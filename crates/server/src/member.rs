@@ -5,8 +5,8 @@ use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-use consensus::Mailbox;
 use parking_lot::Mutex;
+use raft_node::Mailbox;
 use space::limits::shutdown_flush_floor;
 use stdx::{Clock, error_chain};
 use tokio::net::TcpListener;

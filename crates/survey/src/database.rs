@@ -55,7 +55,7 @@ pub(crate) fn is_fresh_database(live: &Generation) -> bool {
     let options = Options { memory_bytes: MEMORY_BYTES, ..Options::default() };
     let applied = || Position::load(&Store::open_read_only(&live.path, &options).ok()?).ok()?;
     live.snapshot.is_none()
-        && (!has_tables || applied().is_some_and(|applied| applied.index.0 <= consensus::BOOTSTRAP_INDEX))
+        && (!has_tables || applied().is_some_and(|applied| applied.index.0 <= raft_node::BOOTSTRAP_INDEX))
 }
 
 /// Checks the current database.

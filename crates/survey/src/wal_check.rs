@@ -148,7 +148,7 @@ pub(crate) fn check_entries_decode(
 /// The entry's checksum matches. If it cannot be decoded, another version has written it.
 fn check_entry_decodes(report: &mut VerifyReport, entry: Entry) {
     let index = entry.index;
-    if let Err(error) = command::decode_commands(consensus::entry_commands(entry)) {
+    if let Err(error) = command::decode_commands(raft_node::entry_commands(entry)) {
         let what = format!("entry {index} cannot be decoded: {}", error_chain(&error));
         report.add_damage(Component::Log, wal_file_path(""), None, what);
     }
@@ -162,7 +162,7 @@ pub(crate) fn check_wal_continues_database(report: &mut VerifyReport, reader: Op
     let Some(log) = report.log.filter(|_| !report.is_damaged(Component::Log)) else { return };
     // The member stopped after its database was created or replaced, and before the WAL was reset. The next start does
     // that.
-    let base = database.snapshot.map_or(consensus::BOOTSTRAP_INDEX, |snapshot| snapshot.index.0);
+    let base = database.snapshot.map_or(raft_node::BOOTSTRAP_INDEX, |snapshot| snapshot.index.0);
     let term = reader.and_then(|reader| reader.term(applied));
     if applied == base && log.first <= applied + 1 && term != Some(database.applied.term.0) {
         report

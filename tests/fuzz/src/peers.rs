@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 use command::decode_commands;
-use consensus::Envelope;
+use raft_node::Envelope;
 use transport::{FrameDecoder, FrameEncoder};
 use types::MemberId;
 

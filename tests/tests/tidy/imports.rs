@@ -14,7 +14,7 @@ const ORDERS: [(&str, &str); 5] = [
          server",
     ),
     (
-        "crates/consensus/src/",
+        "crates/raft-node/src/",
         "logger sync mailbox proposal snapshot status message entry_context storage replica driver",
     ),
     ("crates/kvorum/src/", "help config runtime proxy demo commands"),

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use apply::Position;
 use backup_store::Location;
-use consensus::entry_commands;
+use raft_node::entry_commands;
 use space::Volume;
 use space::limits::entry_floor;
 use stdx::{Clock, error_chain};

@@ -262,7 +262,7 @@ impl SnapshotWriter {
             || saved < applied
                 && self.wal.entries(saved.0 + 1, applied.0 + 1, ELECTIONS_BYTES_MAX).is_ok_and(|entries| {
                     entries.last().is_some_and(|entry| entry.index == applied.0)
-                        && entries.into_iter().all(|entry| consensus::entry_commands(entry).is_empty())
+                        && entries.into_iter().all(|entry| raft_node::entry_commands(entry).is_empty())
                 })
     }
 

@@ -4,9 +4,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use command::{Effect, GrantedLease, Outcome};
-use consensus::WalAppend;
 use lease::{Backlog, LeaseInfo, LeaseRef, Lessor, RenewalResult};
 use parking_lot::Mutex;
+use raft_node::WalAppend;
 use stdx::Clock;
 use types::v2::Timestamp;
 use types::{LeaseId, Term};

@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use command::{Checkpoint, Command};
-use consensus::ProposalKind;
 use lease::LeaseRef;
+use raft_node::ProposalKind;
 use tokio::time::timeout;
 use types::{LeaseId, MemberId};
 

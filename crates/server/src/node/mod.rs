@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 
 use api::ApiError;
 use command::Command;
-use consensus::{Driver, ProposalKind, QueueError};
 use mvcc::ReadError;
+use raft_node::{Driver, ProposalKind, QueueError};
 use stdx::error_chain;
 use tokio::sync::oneshot;
 use types::{Author, MemberHealth, MemberId, MembershipError, SiteSurvey};

@@ -14,12 +14,12 @@ use std::time::Instant;
 
 use apply::{AppliedBatch, ApplyError, Entry, Position, StateMachine};
 use command::{Effect, Outcome, V2BridgeWriteResult};
-use consensus::{
+use mvcc::{Changes, ReadError};
+use parking_lot::{Mutex, MutexGuard};
+use raft_node::{
     CommittedEntry, ConfirmedReads, DriverError, Envelope, Mailbox, MemberChange, ProposeError, RaftState,
     ReplicaHandle, Sink, SnapshotMeta, SnapshotOffer,
 };
-use mvcc::{Changes, ReadError};
-use parking_lot::{Mutex, MutexGuard};
 use snap::SnapshotId;
 use stdx::{error_chain, panic_text};
 use transport::Peer;
@@ -521,7 +521,7 @@ impl Applier {
 }
 
 impl Sink<WriteTicket, ReadTicket> for Applier {
-    fn appended(&self, append: &consensus::WalAppend) {
+    fn appended(&self, append: &raft_node::WalAppend) {
         self.context.leader_leases.on_appended(append);
     }
 
@@ -602,7 +602,7 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
     }
 
     fn failed(&self, failure: DriverError) {
-        if let DriverError::Log(consensus::LogError::Forgotten { commit, last }) = failure {
+        if let DriverError::Log(raft_node::LogError::Forgotten { commit, last }) = failure {
             tracing::error!(commit, last, "the leader has counted on entries that this member no longer has");
             return self.context.shared.fence(bootstrap::decision::Verdict::RolledBack);
         }

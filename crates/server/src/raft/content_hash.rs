@@ -10,8 +10,8 @@ use std::time::{Duration, Instant};
 
 use apply::HASH_STEP_BYTES;
 use backend::Store;
-use consensus::Mailbox;
 use parking_lot::Mutex;
+use raft_node::Mailbox;
 use stdx::error_chain;
 use types::{Index, Revision};
 

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use consensus::{Envelope, ReplicaHandle};
+use raft_node::{Envelope, ReplicaHandle};
 use telemetry::{Buckets, Counter, Histogram, Registry};
 use transport::{Inbox, Transport};
 use types::{MemberId, Term};
@@ -53,8 +53,8 @@ impl RaftSender {
                 self.shared.v2_stats.count_append_sent(message.bytes());
             }
             let channel = match message.channel() {
-                consensus::PeerChannel::Vital => transport::Channel::Vital,
-                consensus::PeerChannel::Bulk => transport::Channel::Bulk,
+                raft_node::PeerChannel::Vital => transport::Channel::Vital,
+                raft_node::PeerChannel::Bulk => transport::Channel::Bulk,
             };
             self.transport.send(message.to, channel, message.encode());
         }

@@ -10,8 +10,8 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use consensus::{ReplicaHandle, SnapshotOffer};
 use parking_lot::Mutex;
+use raft_node::{ReplicaHandle, SnapshotOffer};
 use snap::{Manifest, Receiver, SnapshotId, prune};
 use space::limits::{READING_INTERVAL, reserve};
 use space::{Reservation, Volume, Writer};

@@ -12,8 +12,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use consensus::{Mailbox, PeerState, ReplicaStatus, SnapshotMeta, SnapshotSource};
 use parking_lot::Mutex;
+use raft_node::{Mailbox, PeerState, ReplicaStatus, SnapshotMeta, SnapshotSource};
 use snap::{Manifest, SnapshotId, prune, read_chunk};
 use telemetry::Registry;
 use types::{ClusterId, Index, MemberId};

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use api::{AddedMember, ApiError, Caller, ClusterApi, Consistency, Header, MemberVersionReport, Reply};
 use async_trait::async_trait;
 use command::{Command, Effect};
-use consensus::ProposalKind;
 use membership::{
     Change, HEALTH_INTERVAL, PeerConnectivity, QuorumRisk, check_strict_reconfig, joining_member_id,
 };
+use raft_node::ProposalKind;
 use types::{MemberId, MemberRecord, MemberUrl, Revision, SiteName, SiteSurvey};
 
 use crate::config::VERSION;
@@ -178,9 +178,9 @@ impl Member {
             Change::Add(member) => {
                 let id = member.id;
                 let change = if member.learner {
-                    consensus::MemberChange::AddLearner(id)
+                    raft_node::MemberChange::AddLearner(id)
                 } else {
-                    consensus::MemberChange::AddVoter(id)
+                    raft_node::MemberChange::AddVoter(id)
                 };
                 (Command::AddMember(member), ProposalKind::Change(change))
             }
@@ -188,16 +188,16 @@ impl Member {
                 if !Box::pin(is_fit_to_vote(&self.node, id)).await {
                     return Err(ApiError::LearnerNotReady);
                 }
-                (Command::PromoteMember(id), ProposalKind::Change(consensus::MemberChange::Promote(id)))
+                (Command::PromoteMember(id), ProposalKind::Change(raft_node::MemberChange::Promote(id)))
             }
             Change::Remove(id) => {
-                (Command::RemoveMember(id), ProposalKind::Change(consensus::MemberChange::Remove(id)))
+                (Command::RemoveMember(id), ProposalKind::Change(raft_node::MemberChange::Remove(id)))
             }
             Change::Update { id, peer_urls } => {
                 (Command::UpdateMember { id, peer_urls }, ProposalKind::Normal)
             }
         };
-        if matches!(kind, ProposalKind::Change(consensus::MemberChange::Remove(id)) if id == self.id) {
+        if matches!(kind, ProposalKind::Change(raft_node::MemberChange::Remove(id)) if id == self.id) {
             // The others then need not detect that their leader is gone.
             self.step_down().await;
         }

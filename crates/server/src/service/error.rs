@@ -6,10 +6,10 @@ use types::MembershipError;
 
 use crate::auth::authenticator;
 
-pub(crate) fn map_queue_error(why: consensus::QueueError) -> ApiError {
+pub(crate) fn map_queue_error(why: raft_node::QueueError) -> ApiError {
     match why {
-        consensus::QueueError::Busy => ApiError::TooManyRequests,
-        consensus::QueueError::Stopped => ApiError::Stopped,
+        raft_node::QueueError::Busy => ApiError::TooManyRequests,
+        raft_node::QueueError::Stopped => ApiError::Stopped,
     }
 }
 

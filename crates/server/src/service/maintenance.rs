@@ -9,7 +9,7 @@ use api::{
 };
 use async_trait::async_trait;
 use command::{Command, Effect};
-use consensus::ProposalKind;
+use raft_node::ProposalKind;
 use types::{Alarm, HistoryId, MemberId, Revision};
 
 use crate::member::Member;

@@ -8,7 +8,7 @@ use api::{ApiError, Caller};
 use apply::Records;
 use bytes::Bytes;
 use command::{Command, CommandError, Outcome};
-use consensus::{ProposalKind, ProposeError};
+use raft_node::{ProposalKind, ProposeError};
 use telemetry::Counter;
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;

@@ -4,8 +4,8 @@ use std::time::{Duration, Instant};
 
 use api::{ApiError, Caller, Header};
 use command::{Command, CommandError, SiteChange};
-use consensus::ProposalKind;
 use membership::{SiteRefusal, check_site_hashes, check_site_promotion};
+use raft_node::ProposalKind;
 use types::{Author, Revision, SiteName};
 
 use crate::member::Member;

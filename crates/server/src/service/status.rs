@@ -7,7 +7,7 @@ use api::{
     RaftRole, RaftStats, StageLatencies, Stats, StatusApi,
 };
 use async_trait::async_trait;
-use consensus::{PeerState, Role};
+use raft_node::{PeerState, Role};
 use types::v2::Timestamp;
 use types::{Index, Limits, MemberId};
 

@@ -11,8 +11,8 @@ use std::time::Duration;
 
 use apply::{ApplyError, Entry, ForceNewClusterError, ForkPlan, StateMachine};
 use backend::{Store, StoreError};
-use consensus::entry_commands;
 use datadir::{DataDirError, RecoveryFile};
+use raft_node::entry_commands;
 use types::{HistoryId, Index, Term};
 use wal::{AppendError, Batch, Durability, HardState, ReadError, Wal};
 

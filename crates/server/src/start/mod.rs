@@ -14,10 +14,10 @@ use std::time::Duration;
 
 use apply::{Position, StateMachine};
 use backend::{Store, StoreError};
-use consensus::{Driver, DriverConfig, LogError, Mailbox, Replica, ReplicaConfig, ReplicaHandle};
 use datadir::{DataDir, DataDirError};
 use parking_lot::Mutex;
 use quota::QuotaMonitor;
+use raft_node::{Driver, DriverConfig, LogError, Mailbox, Replica, ReplicaConfig, ReplicaHandle};
 use space::WalRetention;
 use stdx::{error_chain, panic_text};
 use transport::Transport;

@@ -7,9 +7,9 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apply::{ForkPlan, Position, StateMachine};
-use consensus::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
 use datadir::RecoveryFile;
 use parking_lot::Mutex;
+use raft_node::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
 use space::limits::OPEN_BYTES_MIN;
 use telemetry::{Gauge, Histogram};
 use types::{ClusterId, HistoryId, Index, MemberId, Term};

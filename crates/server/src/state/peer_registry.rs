@@ -5,8 +5,8 @@ use std::time::Instant;
 
 use bootstrap::life_cycle::{RunAction, RunEvent, Running};
 use bootstrap::{DirectoryMismatch, Handshake, MemberStatus, Phase};
-use consensus::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
 use parking_lot::Mutex;
+use raft_node::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
 use stdx::Clock;
 use tokio::sync::{Notify, watch};
 use types::{HistoryState, Index, MemberCondition, MemberId, Term};

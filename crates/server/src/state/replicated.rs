@@ -76,7 +76,7 @@ impl ReplicatedState {
     /// See [`apply::restored_data_hash`]. `None` for a member that has applied nothing: it can get its data from anybody.
     pub(crate) fn restored_data_hash(&self) -> Option<u64> {
         let (applied, _) = self.fingerprints.newest()?;
-        apply::restored_data_hash(&self.store).ok().filter(|_| applied.0 > consensus::BOOTSTRAP_INDEX)
+        apply::restored_data_hash(&self.store).ok().filter(|_| applied.0 > raft_node::BOOTSTRAP_INDEX)
     }
 
     /// `None` if the database cannot be read.

@@ -7,8 +7,8 @@ use std::time::{Duration, Instant};
 
 use bootstrap::Successor;
 use bootstrap::decision::{RefuseReason, Verdict};
-use consensus::{RaftState, Role};
 use datadir::RecoveryFile;
+use raft_node::{RaftState, Role};
 use tokio::sync::watch;
 use types::{Index, MemberId, Revision, Term};
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use audit::{Record, Verdict};
 use command::{CommandError, Effect, Outcome};
-use consensus::ProposeError;
+use raft_node::ProposeError;
 use stdx::ProposalStatus;
 use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;

@@ -51,7 +51,7 @@ pub fn read_stored_auth(
     }
     let Some(log) = wal::inspect(wal_path)? else { return Ok(None) };
     log.found?;
-    let Some(wal) = log.reader.filter(|wal| wal.last_index() > consensus::BOOTSTRAP_INDEX) else {
+    let Some(wal) = log.reader.filter(|wal| wal.last_index() > raft_node::BOOTSTRAP_INDEX) else {
         return Ok(None);
     };
     let options = Options { memory_bytes: MEMORY_BYTES, ..Options::default() };
@@ -64,7 +64,7 @@ pub fn read_stored_auth(
         for entry in wal.entries(next, end, READ_BYTES)? {
             let index = Index(next);
             next += 1;
-            let commands = decode_commands(consensus::entry_commands(entry));
+            let commands = decode_commands(raft_node::entry_commands(entry));
             for authored in commands.map_err(|source| ApplyError::Entry { index, source })? {
                 match authored.command {
                     Command::Auth(change) if v3.require_root(&authored.author).is_ok() => {
@@ -78,7 +78,7 @@ pub fn read_stored_auth(
         }
     }
     // A restore leaves the log at the index after that of a bootstrap. A cluster adds at least two entries before it serves.
-    let has_run = wal.last_index() > consensus::BOOTSTRAP_INDEX + 1;
+    let has_run = wal.last_index() > raft_node::BOOTSTRAP_INDEX + 1;
     Ok(Some(StoredAuth {
         is_v3_enabled: v3.is_enabled(),
         is_v2_enabled: v2.is_enabled(),

@@ -23,7 +23,7 @@ pub(crate) fn members_at_log_end(
         for entry in wal.entries(next, end, READ_BYTES)? {
             let (index, is_committed) = (Index(next), next <= commit.0);
             next += 1;
-            let commands = decode_commands(consensus::entry_commands(entry));
+            let commands = decode_commands(raft_node::entry_commands(entry));
             for authored in commands.map_err(|source| ApplyError::Entry { index, source })? {
                 let change = match authored.command {
                     Command::AddMember(new) => {

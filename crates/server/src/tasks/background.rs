@@ -3,7 +3,7 @@
 
 use std::time::{Duration, Instant};
 
-use consensus::Mailbox;
+use raft_node::Mailbox;
 use types::MemberId;
 
 use crate::node::Node;

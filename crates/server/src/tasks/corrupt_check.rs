@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use command::Command;
-use consensus::ProposalKind;
+use raft_node::ProposalKind;
 use tokio::sync::oneshot;
 use tokio::task::JoinSet;
 use transport::Transport;

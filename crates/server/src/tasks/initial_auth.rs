@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use auth::Auth;
 use command::{Command, CommandError};
-use consensus::ProposalKind;
+use raft_node::ProposalKind;
 use tokio::time::{sleep, timeout};
 use types::{AuthChange, Author, MemberCondition, MemberId, MemberState, NextStep, ROOT, Term};
 

@@ -4,8 +4,8 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use command::{Checkpoint, Command, Effect, Revocation};
-use consensus::ProposalKind;
 use lease::{Expirer, ExpiryCommand, ExpiryObservation, LeaseRef, STALL_MS};
+use raft_node::ProposalKind;
 use types::v2::Timestamp;
 
 use crate::node::Node;

@@ -5,9 +5,9 @@
 use std::fmt::Write as _;
 
 use command::Command;
-use consensus::ProposalKind;
 use mvcc::PrefixSample;
 use quota::{AlarmChange, QuotaMonitor, Threshold};
+use raft_node::ProposalKind;
 use space::limits::BLOATED_DIVISOR;
 use stdx::error_chain;
 

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use command::{Command, SiteChange};
-use consensus::{MemberChange, ProposalKind};
 use membership::SiteStep;
+use raft_node::{MemberChange, ProposalKind};
 use tokio::time::timeout;
 use types::{Author, SiteSurvey};
 

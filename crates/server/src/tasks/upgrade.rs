@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use command::Command;
-use consensus::ProposalKind;
+use raft_node::ProposalKind;
 use tokio::task::JoinSet;
 use types::{Author, FIRST_LEVEL, HISTORY_LEVEL, HistoryId, HistoryState, MemberId};
 

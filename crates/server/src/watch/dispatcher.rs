@@ -13,10 +13,10 @@ use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering, fence};
 use std::time::{Duration, Instant};
 
 use api::ApiError;
-use consensus::Mailbox;
 use memory::MemoryPressure;
 use mvcc::{Change, Changes, Mvcc, ReadError};
 use parking_lot::Mutex;
+use raft_node::Mailbox;
 use stdx::error_chain;
 use types::{MemberId, Revision, WatchId, WatchSpec};
 use watch::{CloseReason, FetchedHistory, HistoryFetch, Hub, HubCounts, Limits, Outbox, StreamId};

@@ -3,7 +3,7 @@
 
 use apply::{AppliedBatch, Entry, StateMachine};
 use command::{Command, Outcome, decode_commands};
-use consensus::{CommittedEntry, ConfirmedReads, MemberChange};
+use raft_node::{CommittedEntry, ConfirmedReads, MemberChange};
 use rand::RngExt as _;
 use stdx::error_chain;
 use types::v2::{Expiry, Timestamp, Write};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use command::{Command, Outcome};
-use consensus::{Proposal, ProposalKind, Role};
+use raft_node::{Proposal, ProposalKind, Role};
 use rand::RngExt as _;
 use types::v2::{self, Expiry, Path, Timestamp};
 use types::{

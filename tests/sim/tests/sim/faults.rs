@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 
 use command::Command;
-use consensus::{MemberChange, Proposal, ProposalKind};
+use raft_node::{MemberChange, Proposal, ProposalKind};
 use rand::RngExt as _;
 use types::{AlarmKind, Author, MemberId, MemberRecord};
 use wal::sim::PowerLossPolicy;

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use command::{Checkpoint, Command, Effect, Revocation};
-use consensus::{Proposal, ProposalKind, WalAppend};
 use lease::{Backlog, Expirer, ExpiryCommand, ExpiryObservation, LeaseInfo, LeaseRef, Lessor, RenewalResult};
+use raft_node::{Proposal, ProposalKind, WalAppend};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use stdx::ProposalStatus;

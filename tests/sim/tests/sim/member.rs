@@ -10,11 +10,11 @@ use std::sync::Arc;
 use apply::{Position, StateMachine};
 use backend::Family;
 use bytes::Bytes;
-use consensus::{
+use parking_lot::Mutex;
+use raft_node::{
     BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, ConfirmedReads, EntryFetch, FetchedEntries, Replica,
     ReplicaConfig, SnapshotMeta, SnapshotSource, WalAppend,
 };
-use parking_lot::Mutex;
 use stdx::error_chain;
 use types::{Index, LeaseId, MemberId, MemberRecord, Term};
 use wal::sim::{PowerLossPolicy, SimDisk};

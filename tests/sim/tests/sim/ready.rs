@@ -1,6 +1,6 @@
 //! Processes the output of a member's replica.
 
-use consensus::{CommittedEntry, ConfirmedReads, ProposeError, Role, SnapshotOffer, WalAppend};
+use raft_node::{CommittedEntry, ConfirmedReads, ProposeError, Role, SnapshotOffer, WalAppend};
 use rand::RngExt as _;
 use types::Index;
 

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use apply::{Position, StateMachine};
 use backend::Family;
 use bytes::Bytes;
-use consensus::{CommittedEntry, DriverError, SnapshotMeta, SnapshotOffer, WalAppend, persist_appends};
+use raft_node::{CommittedEntry, DriverError, SnapshotMeta, SnapshotOffer, WalAppend, persist_appends};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use stdx::error_chain;

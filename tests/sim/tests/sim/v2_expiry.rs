@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use command::Command;
-use consensus::{Proposal, ProposalKind};
+use raft_node::{Proposal, ProposalKind};
 use stdx::ProposalStatus;
 use types::Author;
 use types::v2::Timestamp;

@@ -7,7 +7,7 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BinaryHeap};
 
 use bytes::Bytes;
-use consensus::{BOOTSTRAP_INDEX, Envelope, SnapshotOffer};
+use raft_node::{BOOTSTRAP_INDEX, Envelope, SnapshotOffer};
 use rand::rngs::StdRng;
 use rand::{RngExt as _, SeedableRng as _};
 use wal::sim::PowerLossPolicy;

@@ -28,7 +28,7 @@ pub(super) mod growth;
 use api::{ApiError, Caller, Consistency};
 use apply::is_refused_under_nospace;
 use command::Command;
-use consensus::ProposalKind;
+use raft_node::ProposalKind;
 use types::v2::Write;
 use types::{Alarm, AlarmKind, AuthOpError, Author, Txn, TxnOp};
 

@@ -15,8 +15,8 @@ use std::time::{Duration, Instant};
 
 use backend::{SizeScope, Store};
 use command::{Command, CommandError};
-use consensus::{Mailbox, ProposalKind};
 use quota::{QuotaAction, QuotaCompaction, QuotaObservation, Retention};
+use raft_node::{Mailbox, ProposalKind};
 use stdx::{Clock, ProposalStatus};
 use telemetry::Registry;
 use types::v2::Timestamp;

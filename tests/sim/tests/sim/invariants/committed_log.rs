@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use command::{Command, Outcome};
-use consensus::MemberChange;
+use raft_node::MemberChange;
 use types::Author;
 
 use super::{CheckResult, Violation, ensure_invariant};
@@ -38,7 +38,7 @@ impl CommittedLog {
     pub(crate) fn check_commit(
         &mut self,
         node: usize,
-        entry: &consensus::CommittedEntry<u64>,
+        entry: &raft_node::CommittedEntry<u64>,
     ) -> CheckResult {
         let (index, term) = (entry.index.0, entry.term.0);
         if let Some(first) = self.entries.get(&index) {

@@ -1,7 +1,7 @@
 //! When a message is sent, everything that it claims is on the sender's disk: its term (including its vote), and
 //! the entries that it acknowledges. Only a leader may send entries that are not on its own disk yet.
 
-use consensus::Envelope;
+use raft_node::Envelope;
 use wal::Wal;
 
 use super::{CheckResult, ensure_invariant};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use consensus::{RaftState, Role};
+use raft_node::{RaftState, Role};
 
 use super::{CheckResult, ensure_invariant};
 

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use command::{Command, Effect, Outcome};
-use consensus::RaftState;
 use lease::LeaseRef;
+use raft_node::RaftState;
 use types::{Index, LeaseId, Term};
 
 use super::{CheckResult, Violation, ensure_invariant};

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use consensus::{MemberChange, ReplicaStatus};
+use raft_node::{MemberChange, ReplicaStatus};
 use types::MemberId;
 
 use super::{CheckResult, ensure_invariant};

@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 
 use command::{Command, Effect, Outcome};
-use consensus::RaftState;
+use raft_node::RaftState;
 use types::v2::{Timestamp, Write};
 
 use super::{Violation, ensure_invariant};

@@ -7,7 +7,7 @@ use apply::{ForkPlan, Position, StateMachine};
 use bootstrap::decision::{DirectoryState, Verdict};
 use bootstrap::recovery::RecoveryRequest;
 use bootstrap::{BootstrapConfig, MemberStatus, PeerRecords, Successor};
-use consensus::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
+use raft_node::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
 use types::{ClusterId, FORCED_TERMS, Index, MemberId, MemberRecord, Term};
 use wal::sim::SimDisk;
 use wal::{HardState, Identity, Wal};

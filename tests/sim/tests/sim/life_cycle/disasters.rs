@@ -4,7 +4,7 @@ use std::ops::Range;
 
 use bootstrap::recovery::RecoveryAction;
 use command::Command;
-use consensus::MemberChange;
+use raft_node::MemberChange;
 use rand::RngExt as _;
 use types::{NextStep, SiteName};
 

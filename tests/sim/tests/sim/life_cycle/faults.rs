@@ -3,7 +3,7 @@
 use bootstrap::config_from_flags;
 use bootstrap::recovery::RecoveryAction;
 use command::SiteChange;
-use consensus::ProposalKind;
+use raft_node::ProposalKind;
 use rand::RngExt as _;
 
 use super::directory::Directory;

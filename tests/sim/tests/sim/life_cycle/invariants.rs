@@ -7,7 +7,7 @@ use bootstrap::Phase;
 use bootstrap::decision::{RefuseReason, Verdict};
 use bootstrap::recovery::RecoveryAction;
 use bytes::Bytes;
-use consensus::{BOOTSTRAP_INDEX, CommittedEntry, Role};
+use raft_node::{BOOTSTRAP_INDEX, CommittedEntry, Role};
 use types::{Index, MemberId, Term};
 
 use super::UNDETECTABLE;

@@ -8,7 +8,7 @@ use apply::{Entry, ForkPlan};
 use bootstrap::life_cycle::{JoinTracker, Running};
 use bootstrap::{MemberStatus, Phase};
 use bytes::Bytes;
-use consensus::{
+use raft_node::{
     BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, Envelope, Replica, ReplicaConfig, Role, SnapshotMeta,
     SnapshotOffer, persist_appends,
 };
@@ -66,7 +66,7 @@ pub(super) fn fork(dir: &mut Directory, database: &mut Database, wal: &mut Wal, 
             wal.reader().entries(machine.position().index.0 + 1, last + 1, u64::MAX).expect("the disk works");
         for entry in entries {
             let (index, term) = (Index(entry.index), Term(entry.term));
-            let entry = Entry { index, term, data: consensus::entry_commands(entry), awaited: Vec::new() };
+            let entry = Entry { index, term, data: raft_node::entry_commands(entry), awaited: Vec::new() };
             machine.replay(&[entry], None).expect("it is valid");
         }
     }
@@ -212,7 +212,7 @@ impl Member {
         if self.stored.applied != self.database.machine.position().index {
             self.read_database();
         }
-        if committed.iter().any(|entry| matches!(entry.change, Some(consensus::MemberChange::AddLearner(_))))
+        if committed.iter().any(|entry| matches!(entry.change, Some(raft_node::MemberChange::AddLearner(_))))
         {
             dir.flush(&self.database);
         }

@@ -7,7 +7,7 @@ use bootstrap::decision::{Reply, Verdict};
 use bootstrap::life_cycle::{RunEvent, StartEvent};
 use bootstrap::{MemberStatus, Phase};
 use bytes::Bytes;
-use consensus::{LogError, Proposal, ProposalKind};
+use raft_node::{LogError, Proposal, ProposalKind};
 use rand::RngExt as _;
 use types::{HistoryState, MemberId};
 
@@ -281,7 +281,7 @@ impl World {
         self.request(host, |replica, ticket| replica.read(&mut vec![ticket]))
     }
 
-    fn request(&mut self, host: usize, send: impl FnOnce(&mut consensus::Replica<u64, u64>, u64)) -> bool {
+    fn request(&mut self, host: usize, send: impl FnOnce(&mut raft_node::Replica<u64, u64>, u64)) -> bool {
         if !self.members().any(|(at, member)| at == host && member.has_leader()) {
             return false;
         }

@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use bootstrap::decision::Verdict;
 use bootstrap::recovery::{RecoveryAction, RecoveryRefusal, RecoveryRequest};
 use command::Command;
-use consensus::{MemberChange, ProposalKind};
 use membership::{Change, check_strict_reconfig};
+use raft_node::{MemberChange, ProposalKind};
 use rand::RngExt as _;
 use types::{Author, MemberId, MemberRecord, MemberState, NextStep};
 

@@ -7,8 +7,8 @@ use bootstrap::decision::{Answer, Reply, Verdict};
 use bootstrap::life_cycle::{Observation, RunAction, RunEvent};
 use bootstrap::recovery::{RecoveryRoster, Survey};
 use command::{Command, SiteChange};
-use consensus::{MemberChange, ProposalKind};
 use membership::SiteStep;
+use raft_node::{MemberChange, ProposalKind};
 use rand::RngExt as _;
 use types::{
     Author, HISTORY_LEVEL, HistoryId, LEVEL, MemberHealth, MemberRecord, MembershipError, SITES_LEVEL,

@@ -8,8 +8,8 @@ use bootstrap::decision::{BackupState, DirectoryState, StartFlags, StartKind};
 use bootstrap::life_cycle::{Running, StartAction, StartEvent, Starting};
 use bootstrap::{BootstrapConfig, config_from_flags};
 use command::{Command, SiteChange};
-use consensus::{MemberChange, ProposalKind};
 use membership::{PeerConnectivity, is_rejoined_member_id, rejoined_member_id};
+use raft_node::{MemberChange, ProposalKind};
 use rand::RngExt as _;
 use types::{Author, HistoryId, Index, MemberId, MemberRecord, MemberSite, Term};
 

@@ -6,7 +6,7 @@ use apply::{Entry, Position, StateMachine};
 use backend::{Options, Store};
 use bytes::Bytes;
 use command::Command;
-use consensus::{
+use raft_node::{
     BOOTSTRAP_INDEX, BOOTSTRAP_TERM, NoSnapshots, Proposal, ProposalKind, Replica, ReplicaConfig,
 };
 use types::v2::{self, Expiry, Path, Timestamp, Write};
