@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 
 use backup_store::Location;
-use bootstrap::decision::BackupState;
+use lifecycle::decision::BackupState;
 use types::MemberRecord;
 use wal_archive::{LogFile, SnapshotFile};
 

@@ -2,9 +2,9 @@
 //!
 //! INVARIANT: nothing is created or changed.
 
-use bootstrap::decision::DirectoryState;
-use bootstrap::{BootstrapError, MemberStatus, PeerRecords};
 use datadir::DataDirError;
+use lifecycle::decision::DirectoryState;
+use lifecycle::{BootstrapError, MemberStatus, PeerRecords};
 use membership::InitialClusterError;
 use survey::VerifyError;
 use types::{ClusterId, MemberRecord};
@@ -36,7 +36,7 @@ pub(crate) fn inspect(settings: &StartupSettings) -> Result<DirectoryState, Star
         return Ok(DirectoryState::Damaged(format!("the {} is damaged: {damage}", damage.part.name())));
     }
     let Some(log) = found.log else {
-        bootstrap::validate_params(&settings.params).map_err(|error| blame_default_route(settings, error))?;
+        lifecycle::validate_params(&settings.params).map_err(|error| blame_default_route(settings, error))?;
         check_new_dirs(settings)?;
         return Ok(DirectoryState::Empty);
     };
@@ -59,7 +59,7 @@ pub(crate) fn read_unlocked(settings: &StartupSettings) -> Option<MemberStatus> 
     Some(status)
 }
 
-/// See [`bootstrap::decision::StartFlags::logged_members`]. After a crash, only the WAL may have the latest changes. It is read
+/// See [`lifecycle::decision::StartFlags::logged_members`]. After a crash, only the WAL may have the latest changes. It is read
 /// again only if the flags differ from the database.
 pub(crate) fn logged_members(settings: &StartupSettings, directory: &DirectoryState) -> Vec<MemberRecord> {
     let DirectoryState::Intact(own) = directory else { return Vec::new() };

@@ -2,9 +2,9 @@
 
 use std::path::PathBuf;
 
-use bootstrap::BootstrapError;
-use bootstrap::decision::RefuseReason;
 use datadir::DataDirError;
+use lifecycle::BootstrapError;
+use lifecycle::decision::RefuseReason;
 use stdx::error_chain;
 
 /// One sentence for the operator.

@@ -1,6 +1,6 @@
 //! The start of a member, up to the moment at which it opens its data.
 //!
-//! [`Startup`] collects the inputs of [`bootstrap::decision::decide`], which are the directory, the peers' answers and the
+//! [`Startup`] collects the inputs of [`lifecycle::decision::decide`], which are the directory, the peers' answers and the
 //! backups, and does what that says. It answers the other members meanwhile.
 //!
 //! INVARIANT: while it waits, the data directory is neither locked nor changed, so a volume can still be mounted or restored.

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bootstrap::decision::{
+use datadir::DataDirError;
+use lifecycle::decision::{
     Answer, BackupState, Decision, DirectoryState, RefuseReason, StartFlags, StartKind, WaitReason, decide,
 };
-use bootstrap::life_cycle::{StartAction, StartEvent, Starting};
-use bootstrap::{BootstrapConfig, BootstrapParams, InitialClusterSource, MemberStatus, StatusPoller};
-use datadir::DataDirError;
+use lifecycle::life_cycle::{StartAction, StartEvent, Starting};
+use lifecycle::{BootstrapConfig, BootstrapParams, InitialClusterSource, MemberStatus, StatusPoller};
 use migration::conversion::{self, PeerPortContent};
 use restore::StagingDir;
 use tokio::sync::watch;
@@ -52,7 +52,7 @@ pub struct Startup {
 /// Fails if a start would, for a reason that needs no other member. A member may be running on the directory.
 pub async fn check_locally(settings: &StartupSettings) -> Result<(), StartupError> {
     let mut settings = settings.clone();
-    bootstrap::align_own_urls(&mut settings.params).await;
+    lifecycle::align_own_urls(&mut settings.params).await;
     let (directory, is_running) = match directory::inspect(&settings) {
         Err(StartupError::Folder(DataDirError::InUse { .. })) => {
             let Some(running) = directory::read_unlocked(&settings) else { return Ok(()) };
@@ -60,9 +60,9 @@ pub async fn check_locally(settings: &StartupSettings) -> Result<(), StartupErro
         }
         directory => (directory?, false),
     };
-    let mut flags = start_flags(&settings, bootstrap::config_from_flags(&settings.params), 0);
+    let mut flags = start_flags(&settings, lifecycle::config_from_flags(&settings.params), 0);
     flags.logged_members = directory::logged_members(&settings, &directory);
-    let unasked = Answer::new("", bootstrap::decision::Reply::Pending);
+    let unasked = Answer::new("", lifecycle::decision::Reply::Pending);
     match decide(&flags, &directory, &[unasked], &BackupState::Unlisted) {
         Decision::Refuse(reason) => Err(refusal(&settings, reason)),
         _ if matches!(directory, DirectoryState::Intact(_)) => {
@@ -107,11 +107,11 @@ impl Startup {
     pub fn routes(&self) -> RouteHandler {
         let (status, conversion) = (self.status.subscribe(), self.conversion.subscribe());
         let (called_at, other_call) = (self.called_at.clone(), self.other_call.clone());
-        let planned = bootstrap::config_from_flags(&self.settings.params).cluster;
+        let planned = lifecycle::config_from_flags(&self.settings.params).cluster;
         Arc::new(move |path| {
             let status = status.borrow().clone();
             let cluster = status.cluster;
-            if let Some(caller) = bootstrap::calling_cluster(path) {
+            if let Some(caller) = lifecycle::calling_cluster(path) {
                 if caller == planned || caller == cluster {
                     called_at.send_replace(Some(Instant::now()));
                 } else {
@@ -174,7 +174,7 @@ impl Startup {
             return;
         }
         let mut poller = StatusPoller::new(self.settings.params.tls.clone(), POLL_INTERVAL);
-        poller.ask(bootstrap::other_peer_urls(&self.settings.params).await);
+        poller.ask(lifecycle::other_peer_urls(&self.settings.params).await);
         while !self.settings.has_data() {
             let reason = if self.settings.is_being_restored() {
                 "a restore into its data directory is running, or has failed or was killed; in that case, stop this member, and repeat \
@@ -197,7 +197,7 @@ impl Startup {
         if let Some(directory) = self.directory.take() {
             return Ok(directory);
         }
-        bootstrap::align_own_urls(&mut self.settings.params).await;
+        lifecycle::align_own_urls(&mut self.settings.params).await;
         self.report(MemberState::Starting, "it checks its data directory");
         let settings = self.settings.clone();
         spawn_blocking(move || directory::inspect(&settings)).await?.map_err(|error| match error {
@@ -214,7 +214,7 @@ impl Startup {
         let planned = if is_empty && self.settings.successor().is_none() {
             self.find_initial_members().await?
         } else {
-            bootstrap::config_from_flags(&self.settings.params)
+            lifecycle::config_from_flags(&self.settings.params)
         };
         let mut flags = start_flags(&self.settings, planned, self.process);
         let (settings, found) = (self.settings.clone(), directory.clone());
@@ -257,7 +257,7 @@ impl Startup {
                         poller.clear();
                     }
                     StartAction::RequestIdentity(leader) => {
-                        match bootstrap::request_identity(
+                        match lifecycle::request_identity(
                             &self.settings.params,
                             self.settings.site.clone(),
                             &leader,
@@ -291,7 +291,7 @@ impl Startup {
     }
 
     fn begin(&self, flags: &StartFlags, directory: &DirectoryState) -> Starting {
-        let wait = bootstrap::sole_member_wait(&self.settings.params.peer_urls, self.settings.election);
+        let wait = lifecycle::sole_member_wait(&self.settings.params.peer_urls, self.settings.election);
         if flags.would_bootstrap_alone() && matches!(directory, DirectoryState::Empty) {
             let reason = "it has no data and lists only itself, so it first waits for a call from members that were added later";
             self.report(MemberState::Starting, reason);
@@ -319,7 +319,7 @@ impl Startup {
         if let Some(discovery) = &settings.v3_discovery {
             v3_discovery::discover_members(&mut settings.params, discovery).await?;
         }
-        Ok(bootstrap::find_initial_members(&settings.params, settings.discovery_proxy.as_deref()).await?)
+        Ok(lifecycle::find_initial_members(&settings.params, settings.discovery_proxy.as_deref()).await?)
     }
 
     async fn convert(&mut self) -> Result<Option<StartMode>, StartupError> {

@@ -3,9 +3,9 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use bootstrap::decision::{StartKind, Verdict};
-use bootstrap::{BootstrapParams, Successor};
 use datadir::RecoveryFile;
+use lifecycle::decision::{StartKind, Verdict};
+use lifecycle::{BootstrapParams, Successor};
 
 /// The flags of a member, as far as they matter before it opens its data.
 #[derive(Clone, Debug)]
@@ -40,7 +40,7 @@ pub struct StartupSettings {
     pub v3_discovery: Option<V3DiscoverySettings>,
     /// `--discovery-proxy`.
     pub discovery_proxy: Option<String>,
-    /// See [`bootstrap::decision::StartFlags::ignored_settings`].
+    /// See [`lifecycle::decision::StartFlags::ignored_settings`].
     pub ignored_settings: Option<String>,
     /// `--election-timeout`, which tells how distant the other members may be.
     pub election: Duration,

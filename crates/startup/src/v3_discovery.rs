@@ -9,8 +9,8 @@
 
 use std::time::Duration;
 
-use bootstrap::{BootstrapError, BootstrapParams, DiscoveryError, InitialClusterSource};
 use client::{Call, Client, ClientError, Code, Tls};
+use lifecycle::{BootstrapError, BootstrapParams, DiscoveryError, InitialClusterSource};
 use membership::{InitialCluster, member_id};
 use proto::etcdserverpb::{PutRequest, RangeRequest};
 use proto::mvccpb::KeyValue;

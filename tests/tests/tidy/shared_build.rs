@@ -31,7 +31,7 @@ fn tests_add_no_feature_to_the_server_except_failpoints() {
 }
 
 /// Those of our crates that `make run` may leave unoptimized. What requests run of `net` is compiled in its callers.
-const OUTSIDE_REQUEST_PATH: [&str; 4] = ["bootstrap", "net", "migration", "startup"];
+const OUTSIDE_REQUEST_PATH: [&str; 4] = ["lifecycle", "net", "migration", "startup"];
 
 #[test]
 fn settings_of_server_and_tests_differ_only_for_our_crates() {

@@ -21,10 +21,10 @@ use std::os::unix::process::CommandExt as _;
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::process::ExitCode;
 
-use bootstrap::decision::{RefuseReason, Verdict};
 use flags::parse::{CommandLineError, ParsedArgs, parse};
 use flags::quotes::with_quoted_values;
 use flags::settings::{Notice, Settings};
+use lifecycle::decision::{RefuseReason, Verdict};
 use server::StopReason;
 use telemetry::{flush_log, init_queued_log, init_terminal_log};
 use tokio::signal::unix::{Signal, SignalKind, signal};

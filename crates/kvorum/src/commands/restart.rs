@@ -13,9 +13,9 @@ use std::os::unix::fs::FileExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::process::Command;
 
-use bootstrap::decision::StartKind;
 use flags::Flag;
 use flags::settings::{Origin, Settings};
+use lifecycle::decision::StartKind;
 use rustix::fs::{MemfdFlags, memfd_create};
 use rustix::process::{geteuid, getgid, getuid};
 use rustix::thread::{set_thread_res_gid, set_thread_res_uid};

@@ -4,9 +4,9 @@ use std::error::Error;
 use std::path::PathBuf;
 
 use backup_store::{Access, Location};
-use bootstrap::InitialClusterSource;
 use flags::precedence::find_ignored_etcd_data_dir;
 use flags::settings::Settings;
+use lifecycle::InitialClusterSource;
 
 use crate::config::urls::WildcardClientUrl;
 use crate::config::{Config, audit, bitnami, discovery, memory, root_password, traces};

@@ -19,13 +19,13 @@ pub(crate) mod urls;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use bootstrap::{BootstrapParams, InitialClusterSource};
 use flags::feature_gates::Gates;
 use flags::settings::{Origin, Settings};
 use flags::values::{
     parse_bool, parse_bytes, parse_duration, parse_duration_in_units, parse_unsigned, parse_urls,
 };
 use flags::{Effect, Flag, Kind};
+use lifecycle::{BootstrapParams, InitialClusterSource};
 use membership::{MemberUrl, UrlError};
 use startup::StartupSettings;
 use telemetry::{LogFormat, LogLevel, LogOutput, LogSettings, Rotation, TraceSettings};

@@ -10,8 +10,8 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use bootstrap::decision::Verdict;
 use client::{Client, Endpoint};
+use lifecycle::decision::Verdict;
 use proto::etcdserverpb::StatusRequest;
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
 

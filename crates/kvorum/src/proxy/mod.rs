@@ -49,7 +49,7 @@ pub(crate) enum StartError {
     #[error(transparent)]
     Srv(#[from] client::DiscoveryError),
     #[error(transparent)]
-    Discovery(#[from] bootstrap::DiscoveryError),
+    Discovery(#[from] lifecycle::DiscoveryError),
     #[error(transparent)]
     ClusterFile(#[from] ClusterFileError),
     #[error(transparent)]

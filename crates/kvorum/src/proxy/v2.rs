@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use ::proxy::{ClusterFile, Port, V2Proxy};
-use bootstrap::{BootstrapError, DiscoveryError, InitialClusterSource};
 use flags::settings::{Notice, Origin, Settings};
 use flags::{Effect, Flag};
+use lifecycle::{BootstrapError, DiscoveryError, InitialClusterSource};
 use membership::InitialCluster;
 use telemetry::Registry;
 use tracing::{info, warn};
@@ -224,7 +224,7 @@ async fn initial_peer_urls(startup: &startup::StartupSettings) -> Result<Vec<Str
     let list = match &startup.params.source {
         InitialClusterSource::List(list) => list.clone(),
         InitialClusterSource::Discovery(url) => {
-            bootstrap::discovered_members(url, startup.discovery_proxy.as_deref()).await?
+            lifecycle::discovered_members(url, startup.discovery_proxy.as_deref()).await?
         }
         InitialClusterSource::Srv { domain, suffix } => {
             let records = client::srv_records("etcd-server", domain, suffix).await?;

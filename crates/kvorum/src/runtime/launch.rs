@@ -5,10 +5,10 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use api::Consistency;
-use bootstrap::BootstrapParams;
 use datadir::{DataDir, DataDirError};
 use flags::feature_gates::Gates;
 use gateway::Listener;
+use lifecycle::BootstrapParams;
 use membership::{MemberUrl, Scheme};
 use server::{InitialCluster, InitialClusterState, Member, StartError};
 use startup::{StartMode, Startup, StartupError};
@@ -314,7 +314,7 @@ fn open_audit_log(config: &Config) -> Result<Option<Arc<audit::AuditLog>>, Launc
 
 /// The members that the start has decided on, or else those of the flags.
 fn initial_cluster(config: &Config, mode: StartMode, params: &BootstrapParams) -> InitialCluster {
-    let listed = bootstrap::config_from_flags(params);
+    let listed = lifecycle::config_from_flags(params);
     let listed_members = if config.peer_urls_are_given { listed.members.clone() } else { Vec::new() };
     let bootstrap_names = (config.server.cluster.auto_rejoin && !params.joins)
         .then(|| listed.members.iter().map(|member| member.name.clone()).collect());

@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use bootstrap::decision::LostDirectory;
-use bootstrap::{CALL_INTERVAL, MemberStatus, StatusPoller};
+use lifecycle::decision::LostDirectory;
+use lifecycle::{CALL_INTERVAL, MemberStatus, StatusPoller};
 use tokio::sync::watch;
 use types::MemberCondition;
 
@@ -19,7 +19,7 @@ pub(crate) async fn wait_for_removal(
     let (mut lost, mut poller) = (LostDirectory::default(), StatusPoller::new(tls, CALL_INTERVAL));
     poller.ask_as_member_of(own.cluster);
     (lost.own, lost.must_exist) = (own, settings.params.joins);
-    lost.listed_urls = bootstrap::other_peer_urls(&settings.params).await;
+    lost.listed_urls = lifecycle::other_peer_urls(&settings.params).await;
     loop {
         let urls = lost.urls_to_ask(&poller.answers());
         poller.ask(urls);

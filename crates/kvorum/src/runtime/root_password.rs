@@ -2,7 +2,7 @@
 //!
 //! INVARIANT: nothing is created or changed.
 
-use bootstrap::decision::StartKind;
+use lifecycle::decision::StartKind;
 use server::{InitialRootPassword, StoredAuth};
 
 use crate::config::Config;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use bootstrap::InitialClusterSource;
+use lifecycle::InitialClusterSource;
 use telemetry::Registry;
 
 use crate::config::Config;

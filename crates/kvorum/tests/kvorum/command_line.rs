@@ -1,10 +1,10 @@
 //! Table tests of the command line through the public API: arguments and variables in, settings or an error out.
 
-use bootstrap::InitialClusterSource;
 use flags::parse::{CommandLineError, ParsedArgs, parse};
 use flags::settings::{Notice, Origin, Settings};
 use flags::{Effect, Flag};
 use kvorum::config::Config;
+use lifecycle::InitialClusterSource;
 
 fn parse_command_line(line: &str, environment: &[(&str, &str)]) -> Result<ParsedArgs, CommandLineError> {
     let variables = environment.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));

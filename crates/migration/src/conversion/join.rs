@@ -3,7 +3,7 @@
 //! INVARIANT: only a member that the cluster still awaits joins this way. Any other may have voted in that cluster.
 
 use apply::EtcdConversionRecord;
-use bootstrap::{BootstrapConfig, BootstrapParams};
+use lifecycle::{BootstrapConfig, BootstrapParams};
 use types::{Index, MemberId};
 
 use super::peers::{PEER_TIMEOUT, Peer};
@@ -30,7 +30,7 @@ pub(super) async fn decide_join(
     };
     let member = match own {
         Some(own) => census.members.iter().any(|member| member.id == own).then_some(own),
-        None => bootstrap::find_own_member_id(params, &census.members).await,
+        None => lifecycle::find_own_member_id(params, &census.members).await,
     };
     let Some(member) = member else { return JoinDecision::Refused(peer.url.clone()) };
     // Data that version 0.2 has converted does not record who has started. etcd's intact data shows that this member has not.

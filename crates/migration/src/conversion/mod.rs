@@ -18,7 +18,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apply::EtcdConversionRecord;
-use bootstrap::{BootstrapConfig, BootstrapParams};
+use lifecycle::{BootstrapConfig, BootstrapParams};
 use restore::{Conversion, ConvertError, StagingDir};
 use stdx::error_chain;
 use tokio::sync::watch;
@@ -159,7 +159,7 @@ async fn convert(
         error => return Err(error),
     };
     if urls.is_empty() {
-        urls = bootstrap::other_peer_urls(params).await;
+        urls = lifecycle::other_peer_urls(params).await;
     }
     if urls.is_empty() || settings.force_new_cluster {
         return Err(if matches!(error, ConvertError::NotAMember) {

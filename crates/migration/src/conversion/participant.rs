@@ -9,8 +9,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apply::Position;
-use bootstrap::BootstrapParams;
 use etcdfolder::StateDigest;
+use lifecycle::BootstrapParams;
 use restore::{Conversion, StagingDir};
 use snap::Manifest;
 use tokio::runtime::Handle;

@@ -604,7 +604,7 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
     fn failed(&self, failure: DriverError) {
         if let DriverError::Log(raft_node::LogError::Forgotten { commit, last }) = failure {
             tracing::error!(commit, last, "the leader has counted on entries that this member no longer has");
-            return self.context.shared.fence(bootstrap::decision::Verdict::RolledBack);
+            return self.context.shared.fence(lifecycle::decision::Verdict::RolledBack);
         }
         self.context.shared.stop_with_failure(error_chain(&failure));
     }

@@ -7,10 +7,10 @@
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use bootstrap::MemberStatus;
-use bootstrap::life_cycle::JoinTracker;
 use bytes::Bytes;
 use command::{Command, SiteChange};
+use lifecycle::MemberStatus;
+use lifecycle::life_cycle::JoinTracker;
 use membership::{RejoinContext, RejoinDenial, rejoined_member_id};
 use raft_node::{MemberChange, ProposalKind};
 use stdx::error_chain;
@@ -163,7 +163,7 @@ impl JoinHandler {
         let time_max = STEP_TIMEOUT.max(self.election);
         let ask = |url: &String| {
             let (url, tls) = (url.clone(), self.tls.clone());
-            async move { timeout(time_max, bootstrap::fetch_status(&url, tls.as_deref())).await }
+            async move { timeout(time_max, lifecycle::fetch_status(&url, tls.as_deref())).await }
         };
         let mut requests: JoinSet<_> = urls.iter().map(ask).collect();
         let mut result = Err(FetchError::Silence(time_max));

@@ -34,7 +34,7 @@ async fn locate(member: MemberRecord, is_this_member: bool) -> (MemberRecord, Lo
     let urls = routable_urls(&member);
     let location = if urls.is_empty() {
         Location::Loopback
-    } else if is_this_member || bootstrap::leads_to_this_machine(&urls).await {
+    } else if is_this_member || lifecycle::leads_to_this_machine(&urls).await {
         Location::ThisHost
     } else {
         Location::OtherHost

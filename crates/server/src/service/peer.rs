@@ -5,8 +5,8 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock, Weak};
 
 use apply::EtcdConversionRecord;
-use bootstrap::{Handshake, Phase};
 use bytes::Bytes;
+use lifecycle::{Handshake, Phase};
 use transport::{InquiryFuture, JoinRequest, JoinResult, PeerApi};
 use types::{Index, MemberId, MemberRecord};
 
@@ -152,7 +152,7 @@ impl PeerApi for PeerApiHandler {
 
     fn removed_peer_connected(&self, peer: MemberId, handshake: &str) {
         let Ok(theirs) = serde_json::from_str::<Handshake>(handshake) else { return };
-        self.peers.report(bootstrap::life_cycle::RunEvent::RemovedPeerConnected(peer, theirs));
+        self.peers.report(lifecycle::life_cycle::RunEvent::RemovedPeerConnected(peer, theirs));
     }
 
     fn join(&self, request: JoinRequest) -> Option<Pin<Box<dyn Future<Output = JoinResult> + Send>>> {

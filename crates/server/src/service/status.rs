@@ -174,7 +174,7 @@ impl StatusApi for Member {
 
 impl Member {
     /// What this member tells its peers about itself.
-    pub fn peer_status(&self) -> bootstrap::MemberStatus {
+    pub fn peer_status(&self) -> lifecycle::MemberStatus {
         self.node.peers.status()
     }
 

@@ -3,8 +3,8 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use bootstrap::life_cycle::Running;
-use bootstrap::{MemberStatus, PeerRecords};
+use lifecycle::life_cycle::Running;
+use lifecycle::{MemberStatus, PeerRecords};
 use types::MemberId;
 use wal::WalReader;
 

@@ -6,8 +6,8 @@ use std::error::Error;
 
 use apply::Position;
 use backend::{Options, Store};
-use bootstrap::{MemberStatus, PeerRecords, Phase};
 use datadir::ReadOnlyDataDir;
+use lifecycle::{MemberStatus, PeerRecords, Phase};
 use quota::Alarms;
 use types::{Alarm, AlarmKind, ClusterId, Index, MemberId, Term};
 

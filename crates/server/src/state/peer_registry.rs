@@ -3,8 +3,8 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use bootstrap::life_cycle::{RunAction, RunEvent, Running};
-use bootstrap::{DirectoryMismatch, Handshake, MemberStatus, Phase};
+use lifecycle::life_cycle::{RunAction, RunEvent, Running};
+use lifecycle::{DirectoryMismatch, Handshake, MemberStatus, Phase};
 use parking_lot::Mutex;
 use raft_node::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
 use stdx::Clock;

@@ -5,9 +5,9 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::{Duration, Instant};
 
-use bootstrap::Successor;
-use bootstrap::decision::{RefuseReason, Verdict};
 use datadir::RecoveryFile;
+use lifecycle::Successor;
+use lifecycle::decision::{RefuseReason, Verdict};
 use raft_node::{RaftState, Role};
 use tokio::sync::watch;
 use types::{Index, MemberId, Revision, Term};

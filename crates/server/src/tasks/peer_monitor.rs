@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use bootstrap::life_cycle::{Observation, RunAction, RunEvent};
-use bootstrap::{CALL_INTERVAL, StatusPoller, announce_status};
 use datadir::RecoveryFile;
+use lifecycle::life_cycle::{Observation, RunAction, RunEvent};
+use lifecycle::{CALL_INTERVAL, StatusPoller, announce_status};
 use stdx::error_chain;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};

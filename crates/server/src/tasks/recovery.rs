@@ -6,9 +6,9 @@ use std::path::Path;
 use std::sync::Arc;
 
 use apply::{ForkPlan, RecoveryOptions};
-use bootstrap::StatusPoller;
-use bootstrap::recovery::{MemberFacts, RecoveryRequest, RecoveryRoster, Survey, join_names};
 use datadir::RecoveryFile;
+use lifecycle::StatusPoller;
+use lifecycle::recovery::{MemberFacts, RecoveryRequest, RecoveryRoster, Survey, join_names};
 use types::HistoryId;
 
 use crate::node::Node;

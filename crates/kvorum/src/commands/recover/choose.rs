@@ -1,8 +1,8 @@
 //! `--rejoin` and `--keep`: the choice between the two sides of a recovery. Neither deletes anything.
 
-use bootstrap::Successor;
-use bootstrap::decision::{Answer, Verdict};
-use bootstrap::recovery::RecoveryAction;
+use lifecycle::Successor;
+use lifecycle::decision::{Answer, Verdict};
+use lifecycle::recovery::RecoveryAction;
 
 use super::member::{LocalMember, ask_peers};
 use super::options::RecoverOptions;
@@ -101,7 +101,7 @@ pub(super) fn keep(member: &LocalMember<'_>, options: &RecoverOptions) -> Result
 }
 
 /// The member may not have run since the last command.
-fn survey_with_choice(member: &LocalMember<'_>) -> Result<bootstrap::recovery::Survey, RecoverError> {
+fn survey_with_choice(member: &LocalMember<'_>) -> Result<lifecycle::recovery::Survey, RecoverError> {
     let mut survey = member.survey()?;
     survey.own.handshake.records.add_choice_of(&member.successor()?);
     Ok(survey)

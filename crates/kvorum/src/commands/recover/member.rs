@@ -6,10 +6,10 @@ use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use bootstrap::decision::{Answer, Verdict};
-use bootstrap::recovery::{RecoveryAction, RecoveryRequest, Survey};
-use bootstrap::{StatusPoller, Successor};
 use datadir::{DataDirError, RecoveryFile};
+use lifecycle::decision::{Answer, Verdict};
+use lifecycle::recovery::{RecoveryAction, RecoveryRequest, Survey};
+use lifecycle::{StatusPoller, Successor};
 use stdx::{Clock as _, SystemClock};
 
 use super::RecoverError;

@@ -12,9 +12,9 @@ use std::io::{stderr, stdout};
 use std::process::ExitCode;
 use std::time::Duration;
 
-use bootstrap::decision::Verdict;
-use bootstrap::recovery::{RecoveryAction, RecoveryRefusal, RecoveryRoster, Survey};
 use datadir::DataDirError;
+use lifecycle::decision::Verdict;
+use lifecycle::recovery::{RecoveryAction, RecoveryRefusal, RecoveryRoster, Survey};
 
 use self::member::{LocalMember, REQUEST_LIFETIME, poll};
 use self::options::RecoverOptions;

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use bootstrap::recovery::{RecoveryRoster, Survey, join_names};
+use lifecycle::recovery::{RecoveryRoster, Survey, join_names};
 use stdx::shell_quote;
 use types::MemberRecord;
 

@@ -1,8 +1,8 @@
 //! Checks etcd's flags with the code that a start uses, and reads from them what a rehearsal needs.
 
-use bootstrap::InitialClusterSource;
 use flags::Flag;
 use flags::settings::Settings;
+use lifecycle::InitialClusterSource;
 use migration::rehearsal::{CheckOutcome, CheckReport, Plan, ServerTls};
 use telemetry::Registry;
 

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use bootstrap::{BootstrapParams, InitialClusterSource};
 use flags::parse::{ParsedArgs, parse};
 use flags::precedence;
 use flags::quotes::QuotedValue;
 use flags::settings::{Origin, Settings};
 use flags::values::parse_bool;
+use lifecycle::{BootstrapParams, InitialClusterSource};
 use membership::{InitialCluster, MemberUrl};
 use restore::{MemberSpec, OldData};
 use server::InitialRootPassword;
@@ -176,7 +176,7 @@ fn listed_peer_urls(settings: &Settings, list: &str) -> Option<Vec<MemberUrl>> {
         tls: None,
     };
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().ok()?;
-    runtime.block_on(bootstrap::align_own_urls(&mut params));
+    runtime.block_on(lifecycle::align_own_urls(&mut params));
     Some(params.peer_urls)
 }
 

@@ -135,7 +135,7 @@ impl PeriodicTasks<'_> {
                 node.propose_background(&command, ProposalKind::Normal, outcome.new_ticket());
             }
             Some(MembershipAction::Stop) => {
-                node.shared.stop(StopCause::Fenced(bootstrap::decision::Verdict::Removed));
+                node.shared.stop(StopCause::Fenced(lifecycle::decision::Verdict::Removed));
             }
             None => {}
         }

@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use apply::{ForkPlan, Position, StateMachine};
-use bootstrap::decision::{DirectoryState, Verdict};
-use bootstrap::recovery::RecoveryRequest;
-use bootstrap::{BootstrapConfig, MemberStatus, PeerRecords, Successor};
+use lifecycle::decision::{DirectoryState, Verdict};
+use lifecycle::recovery::RecoveryRequest;
+use lifecycle::{BootstrapConfig, MemberStatus, PeerRecords, Successor};
 use raft_node::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
 use types::{ClusterId, FORCED_TERMS, Index, MemberId, MemberRecord, Term};
 use wal::sim::SimDisk;

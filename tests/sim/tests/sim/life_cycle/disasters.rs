@@ -2,8 +2,8 @@
 
 use std::ops::Range;
 
-use bootstrap::recovery::RecoveryAction;
 use command::Command;
+use lifecycle::recovery::RecoveryAction;
 use raft_node::MemberChange;
 use rand::RngExt as _;
 use types::{NextStep, SiteName};

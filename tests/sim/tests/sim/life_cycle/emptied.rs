@@ -1,7 +1,7 @@
 //! A member whose directory is deleted while it runs. Drives [`LostDirectory`] as `kvorum` does, and checks its decisions against
 //! the real histories.
 
-use bootstrap::decision::{Answer, LostDirectory, Reply};
+use lifecycle::decision::{Answer, LostDirectory, Reply};
 use types::NextStep;
 
 use super::PlantedFault;

@@ -1,8 +1,8 @@
 //! What goes wrong: failures of hosts, disks, links and clocks, and commands at the wrong time or place.
 
-use bootstrap::config_from_flags;
-use bootstrap::recovery::RecoveryAction;
 use command::SiteChange;
+use lifecycle::config_from_flags;
+use lifecycle::recovery::RecoveryAction;
 use raft_node::ProposalKind;
 use rand::RngExt as _;
 

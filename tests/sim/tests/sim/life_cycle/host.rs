@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use bootstrap::decision::{Answer, Reply};
-use bootstrap::life_cycle::Starting;
-use bootstrap::{BootstrapParams, InitialClusterSource};
+use lifecycle::decision::{Answer, Reply};
+use lifecycle::life_cycle::Starting;
+use lifecycle::{BootstrapParams, InitialClusterSource};
 use types::{ClusterId, MemberCondition, MemberRecord, MemberSite, SiteName};
 
 use super::directory::Directory;

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use apply::ForkPlan;
-use bootstrap::Phase;
-use bootstrap::decision::{RefuseReason, Verdict};
-use bootstrap::recovery::RecoveryAction;
 use bytes::Bytes;
+use lifecycle::Phase;
+use lifecycle::decision::{RefuseReason, Verdict};
+use lifecycle::recovery::RecoveryAction;
 use raft_node::{BOOTSTRAP_INDEX, CommittedEntry, Role};
 use types::{Index, MemberId, Term};
 
@@ -192,7 +192,7 @@ impl World {
             .polls
             .iter()
             .filter_map(|poll| poll.answer.status())
-            .any(bootstrap::MemberStatus::has_leader)
+            .any(lifecycle::MemberStatus::has_leader)
         {
             self.truth.seen_with_data[host].clear();
         }

@@ -5,9 +5,9 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use apply::{Entry, ForkPlan};
-use bootstrap::life_cycle::{JoinTracker, Running};
-use bootstrap::{MemberStatus, Phase};
 use bytes::Bytes;
+use lifecycle::life_cycle::{JoinTracker, Running};
+use lifecycle::{MemberStatus, Phase};
 use raft_node::{
     BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, Envelope, Replica, ReplicaConfig, Role, SnapshotMeta,
     SnapshotOffer, persist_appends,

@@ -3,10 +3,10 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use bootstrap::decision::{Reply, Verdict};
-use bootstrap::life_cycle::{RunEvent, StartEvent};
-use bootstrap::{MemberStatus, Phase};
 use bytes::Bytes;
+use lifecycle::decision::{Reply, Verdict};
+use lifecycle::life_cycle::{RunEvent, StartEvent};
+use lifecycle::{MemberStatus, Phase};
 use raft_node::{LogError, Proposal, ProposalKind};
 use rand::RngExt as _;
 use types::{HistoryState, MemberId};

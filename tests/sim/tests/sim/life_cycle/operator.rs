@@ -2,9 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use bootstrap::decision::Verdict;
-use bootstrap::recovery::{RecoveryAction, RecoveryRefusal, RecoveryRequest};
 use command::Command;
+use lifecycle::decision::Verdict;
+use lifecycle::recovery::{RecoveryAction, RecoveryRefusal, RecoveryRequest};
 use membership::{Change, check_strict_reconfig};
 use raft_node::{MemberChange, ProposalKind};
 use rand::RngExt as _;
@@ -335,7 +335,7 @@ impl World {
     /// Stops the member, and gives up its recovery with `kvorum recover --rejoin`.
     pub(super) fn give_up(&mut self, host: usize) {
         let own = self.hosts[host].member().map(|member| member.status(self.instant()));
-        if let Some(lost) = own.as_ref().and_then(bootstrap::Successor::for_giving_up) {
+        if let Some(lost) = own.as_ref().and_then(lifecycle::Successor::for_giving_up) {
             self.count("given up");
             self.hosts[host].parts().1.successor = Some(lost);
             self.fence(host, Verdict::Rejoining);
@@ -348,10 +348,10 @@ impl World {
         let own = self.hosts[host]
             .member()
             .map(|member| member.status(self.instant()))
-            .filter(bootstrap::MemberStatus::is_given_up);
+            .filter(lifecycle::MemberStatus::is_given_up);
         let other_side =
             self.hosts[host].dir.as_ref().and_then(super::directory::Directory::required_successor);
-        if let Some(other_side) = other_side.or(own.map(|own| bootstrap::Successor::new(&own, &own))) {
+        if let Some(other_side) = other_side.or(own.map(|own| lifecycle::Successor::new(&own, &own))) {
             self.remove_fence(host, other_side.reversed());
         }
     }

@@ -1,12 +1,12 @@
-//! Drives [`bootstrap::life_cycle::Running`] as `server` does.
+//! Drives [`lifecycle::life_cycle::Running`] as `server` does.
 
 use std::time::Duration;
 
 use apply::{ForkPlan, RecoveryOptions};
-use bootstrap::decision::{Answer, Reply, Verdict};
-use bootstrap::life_cycle::{Observation, RunAction, RunEvent};
-use bootstrap::recovery::{RecoveryRoster, Survey};
 use command::{Command, SiteChange};
+use lifecycle::decision::{Answer, Reply, Verdict};
+use lifecycle::life_cycle::{Observation, RunAction, RunEvent};
+use lifecycle::recovery::{RecoveryRoster, Survey};
 use membership::SiteStep;
 use raft_node::{MemberChange, ProposalKind};
 use rand::RngExt as _;

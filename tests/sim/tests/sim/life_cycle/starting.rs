@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use apply::ForkPlan;
-use bootstrap::decision::{BackupState, DirectoryState, StartFlags, StartKind};
-use bootstrap::life_cycle::{Running, StartAction, StartEvent, Starting};
-use bootstrap::{BootstrapConfig, config_from_flags};
 use command::{Command, SiteChange};
+use lifecycle::decision::{BackupState, DirectoryState, StartFlags, StartKind};
+use lifecycle::life_cycle::{Running, StartAction, StartEvent, Starting};
+use lifecycle::{BootstrapConfig, config_from_flags};
 use membership::{PeerConnectivity, is_rejoined_member_id, rejoined_member_id};
 use raft_node::{MemberChange, ProposalKind};
 use rand::RngExt as _;
@@ -63,7 +63,7 @@ impl World {
         let (planned, directory) =
             (flags.cluster, machine.dir.as_ref().map_or(DirectoryState::Empty, Directory::inspect));
         machine.process = Process::Starting(
-            Box::new(Starting::new(now, flags, directory, BackupState::None, bootstrap::LOCAL_CALL_WAIT)),
+            Box::new(Starting::new(now, flags, directory, BackupState::None, lifecycle::LOCAL_CALL_WAIT)),
             planned,
         );
     }
@@ -111,7 +111,7 @@ impl World {
         }
     }
 
-    pub(super) fn remove_fence(&mut self, host: usize, successor: bootstrap::Successor) {
+    pub(super) fn remove_fence(&mut self, host: usize, successor: lifecycle::Successor) {
         self.log(host, format_args!("is no longer fenced"));
         self.count("resumed");
         let dir = self.hosts[host].dir.as_mut().expect("it has data");
