@@ -1,4 +1,4 @@
-//! Opens etcd's database, and reads what it records about its version and its members. `etcdfile` imports the rest.
+//! Opens etcd's database, and reads what it records about its version and its members. `etcd-snapshot` imports the rest.
 
 use std::fs::File;
 use std::io;
@@ -6,7 +6,7 @@ use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
 
 use bolt::{ReadAt, Reader};
-use etcdfile::ImportError;
+use etcd_snapshot::ImportError;
 
 use crate::membership::{Membership, decode_member, parse_id};
 use crate::messages::ConfState;
@@ -36,7 +36,7 @@ impl ReadAt for DatabaseFile<'_> {
 /// Opens the database that includes the entry `snapshot`.
 pub(crate) fn open_database(folder: &EtcdDataDir, snapshot: u64) -> Result<(PathBuf, File), DirImportError> {
     let (path, file) = &folder.database;
-    let database = etcdfile::consistent_index(&DatabaseFile::open(path, file)?)?.0;
+    let database = etcd_snapshot::consistent_index(&DatabaseFile::open(path, file)?)?.0;
     // In the second case, etcd received the database from another member, but stopped before putting it in place.
     let path = if database >= snapshot {
         path.clone()
@@ -54,7 +54,7 @@ pub(crate) fn open_database(folder: &EtcdDataDir, snapshot: u64) -> Result<(Path
 
 /// The oldest version of etcd that can have written the database.
 pub(crate) fn read_version(database: &Reader<impl ReadAt>) -> Result<EtcdVersion, ImportError> {
-    let mut version = EtcdVersion::parse(&etcdfile::cluster_version(database)?);
+    let mut version = EtcdVersion::parse(&etcd_snapshot::cluster_version(database)?);
     for_each_row(database, "meta", |key, value| {
         // There is a term since 3.5, also while the cluster still has an older version.
         if key == "term" && value.iter().any(|byte| *byte != 0) {
@@ -67,7 +67,7 @@ pub(crate) fn read_version(database: &Reader<impl ReadAt>) -> Result<EtcdVersion
 
 /// The ConfState, and since 3.6 the member list. Earlier versions run with any content in the buckets of that list.
 pub(crate) fn read_membership(database: &Reader<impl ReadAt>) -> Result<Membership, ImportError> {
-    let cluster_version = EtcdVersion::parse(&etcdfile::cluster_version(database)?);
+    let cluster_version = EtcdVersion::parse(&etcd_snapshot::cluster_version(database)?);
     let mut state = Membership { cluster_version, ..Membership::default() };
     for_each_row(database, "meta", |key, value| {
         if key == "confState" {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 
 use backend::StoreError;
 use bolt::BoltError;
-use etcdfile::ImportError;
+use etcd_snapshot::ImportError;
 
 use crate::log::WalError;
 use crate::v2_tree::TreeError;

@@ -51,7 +51,7 @@ impl DataDirImport {
         let Scan { snapshot: found, wal, database: (path, file), applied, records, .. } = Scan::read(folder)?;
         // The members are not imported, so they need not be certain: a restore replaces them, and a swap has its summary.
         let (replay, _) = records.replay();
-        etcdfile::import_etcd(&DatabaseFile::open(&path, &file)?, store)?;
+        etcd_snapshot::import_etcd(&DatabaseFile::open(&path, &file)?, store)?;
         let mut users = V2AuthTree::default();
         let mut batch = store.batch();
         v2_tree::stage_tree(&found.json, &mut users, &mut batch)?;

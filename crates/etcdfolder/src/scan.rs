@@ -36,7 +36,7 @@ impl Scan {
         let (snapshot, wal) = snapshot::load_with_wal(folder)?;
         let (path, file) = database::open_database(folder, snapshot.index)?;
         let database = DatabaseFile::open(&path, &file)?;
-        let index = etcdfile::consistent_index(&database)?;
+        let index = etcd_snapshot::consistent_index(&database)?;
         let mut records = Records {
             snapshot: Membership::from_snapshot(&snapshot)?,
             database: (index.0 > snapshot.index).then(|| database::read_membership(&database)).transpose()?,

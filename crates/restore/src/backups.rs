@@ -256,8 +256,8 @@ fn read_summary(path: &Path) -> Result<SnapshotSummary, SourceError> {
 fn read_bolt_summary(source: &SnapshotSource) -> Result<Option<(Index, SnapshotSummary)>, SourceError> {
     let failed = |error| source.bolt_error(error);
     let reader: Reader<&SnapshotSource> = Reader::open(source).map_err(failed)?;
-    let Some(head) = etcdfile::read_header(&reader).map_err(failed)? else { return Ok(None) };
-    let history = etcdfile::read_history(&reader).map_err(failed)?;
+    let Some(head) = etcd_snapshot::read_header(&reader).map_err(failed)? else { return Ok(None) };
+    let history = etcd_snapshot::read_history(&reader).map_err(failed)?;
     Ok(Some((head.id.index, SnapshotSummary::new(head.cluster, head.id.term, head.revision, history))))
 }
 

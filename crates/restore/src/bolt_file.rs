@@ -10,7 +10,7 @@ use std::thread;
 
 use apply::Position;
 use bolt::{BoltError, ReadAt, Reader};
-use etcdfile::{ImportError, ImportReport};
+use etcd_snapshot::{ImportError, ImportReport};
 use stdx::Sha256;
 use types::{MemberId, MemberRecord, Revision, Term};
 
@@ -81,7 +81,7 @@ impl SnapshotSource {
     /// Checks that the file is complete and, unless `may_lack_checksum`, that it has a checksum.
     pub(crate) fn check_bolt_length(&self, may_lack_checksum: bool) -> Result<(), SourceError> {
         let reader = Reader::open(self).map_err(|error| self.bolt_error(error))?;
-        let is_ours = etcdfile::read_header(&reader).map_err(|error| self.bolt_error(error))?.is_some();
+        let is_ours = etcd_snapshot::read_header(&reader).map_err(|error| self.bolt_error(error))?.is_some();
         let bytes = reader.bytes();
         if is_ours && SnapshotSource::size_bytes(self) > bytes + CHECKSUM_BYTES {
             return Err(self.damage_error("there is extra data at its end"));
@@ -104,15 +104,15 @@ impl SnapshotSource {
             Err(error) => return Err(error),
         }
         let reader = Reader::open(self).map_err(|error| self.bolt_error(error))?;
-        let found = etcdfile::digest(&reader).map_err(|error| self.bolt_error(error))?;
-        let etcdfile::Digest { hash, revision, rows, bytes } = found;
+        let found = etcd_snapshot::digest(&reader).map_err(|error| self.bolt_error(error))?;
+        let etcd_snapshot::Digest { hash, revision, rows, bytes } = found;
         Ok(Digest { revision: Revision(revision), rows, hash, bytes })
     }
 
     /// The storage version that the file records, if any.
     pub fn storage_version(&self) -> Result<Option<String>, SourceError> {
         Reader::open(self)
-            .and_then(|reader| etcdfile::storage_version(&reader))
+            .and_then(|reader| etcd_snapshot::storage_version(&reader))
             .map_err(|error| self.bolt_error(error))
     }
 
@@ -137,11 +137,11 @@ impl SnapshotSource {
         let store = open_store(received)?;
         let file = UnverifiedFile { source: self, is_damaged };
         let reader = Reader::open(file).map_err(|error| self.bolt_error(error))?;
-        if let Some(head) = etcdfile::read_header(&reader).map_err(|error| self.bolt_error(error))? {
-            etcdfile::import_bucket(&reader, &store).map_err(|error| self.import_error(error))?;
+        if let Some(head) = etcd_snapshot::read_header(&reader).map_err(|error| self.bolt_error(error))? {
+            etcd_snapshot::import_bucket(&reader, &store).map_err(|error| self.import_error(error))?;
             return Ok(Origin::Kvorum(head));
         }
-        let taken = etcdfile::import_etcd(&reader, &store).map_err(|error| self.import_error(error))?;
+        let taken = etcd_snapshot::import_etcd(&reader, &store).map_err(|error| self.import_error(error))?;
         let ImportReport { index, term, .. } = taken;
         // Files of etcd before 3.5 do not contain the term; any valid term works.
         let position = Position { index, term: term.max(Term(1)) };

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use apply::{Position, RestoreClusterError, StateMachine};
 use backend::{Options, Store, StoreError};
 use datadir::{DataDir, DataDirError, RESTORE_STAGING};
-use etcdfile::ImportError;
+use etcd_snapshot::ImportError;
 use etcdfolder::EtcdDataDir;
 use snap::SnapshotHeader;
 use types::{ClusterId, FORCED_TERMS, Index, Revision, Term};

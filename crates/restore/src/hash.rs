@@ -66,13 +66,13 @@ impl SnapshotSource {
     /// The hash of a file that was written or changed by etcd, otherwise `None`.
     fn hash_etcd_file(&self, at: Option<Revision>) -> Result<Option<FileHash>, HashError> {
         let reader = Reader::open(self).map_err(|error| RestoreError::from(self.bolt_error(error)))?;
-        if etcdfile::read_header(&reader)
+        if etcd_snapshot::read_header(&reader)
             .map_err(|error| RestoreError::from(self.bolt_error(error)))?
             .is_some()
         {
             return Ok(None);
         }
-        let found = etcdfile::hash_etcd(&reader, at).map_err(|error| self.import_error(error))?;
+        let found = etcd_snapshot::hash_etcd(&reader, at).map_err(|error| self.import_error(error))?;
         match at {
             Some(at) if at > found.last => Err(HashError::Future),
             Some(at) if found.compacted.is_some_and(|compacted| at <= compacted) => Err(HashError::Compacted),

@@ -10,7 +10,7 @@ use apply::StateMachine;
 use backend::Store;
 use bolt::Reader;
 use datadir::Generations;
-use etcdfile::{ExportError, HistoryHash};
+use etcd_snapshot::{ExportError, HistoryHash};
 use snap::{SnapshotHeader, SnapshotId};
 use types::Revision;
 
@@ -79,7 +79,7 @@ impl EtcdSnapshot {
         let source = SnapshotSource::open(path, progress).map_err(to_rehearsal_error)?;
         source.verify_bolt_file().map_err(to_rehearsal_error)?;
         if Reader::open(&source)
-            .and_then(|file| etcdfile::read_header(&file))
+            .and_then(|file| etcd_snapshot::read_header(&file))
             .is_ok_and(|head| head.is_some())
         {
             return Err(RehearsalError::NotEtcd);
@@ -131,7 +131,7 @@ impl EtcdSnapshot {
 
         let id = SnapshotId { index: position.index, term: position.term };
         let head = SnapshotHeader { cluster: plan.cluster, member: plan.member, id, revision };
-        let export = etcdfile::PreparedExport::measure(&store, &head, None, &|| !progress.is_stopped())?;
+        let export = etcd_snapshot::PreparedExport::measure(&store, &head, None, &|| !progress.is_stopped())?;
         let file =
             CancellableFile { file: File::create_new(&path).map_err(failed)?, progress: progress.clone() };
         export.write(&store, BufWriter::with_capacity(WRITE_BYTES, file))?.flush().map_err(failed)?;
@@ -159,7 +159,7 @@ fn hash_snapshot_history(
     compacted: Option<Revision>,
 ) -> Result<HistoryHash, RehearsalError> {
     let file = Reader::open(source).map_err(|error| to_rehearsal_error(source.bolt_error(error)))?;
-    etcdfile::hash_history(&file, None, compacted)
+    etcd_snapshot::hash_history(&file, None, compacted)
         .map_err(|error| to_rehearsal_error(source.import_error(error)))
 }
 

@@ -22,17 +22,17 @@ pub(crate) type Buckets<'a> = BTreeMap<&'a [u8], BTreeMap<&'a [u8], &'a [u8]>>;
 pub(crate) fn fuzz_snapshot_rows(input: &[u8]) {
     let buckets = parse_buckets(input);
     let reader = Reader::open(bolt_file(&buckets)).expect("what was written is opened");
-    let _ = etcdfile::digest(&reader);
-    let _ = etcdfile::hash_etcd(&reader, None);
-    let _ = etcdfile::consistent_index(&reader);
+    let _ = etcd_snapshot::digest(&reader);
+    let _ = etcd_snapshot::hash_etcd(&reader, None);
+    let _ = etcd_snapshot::consistent_index(&reader);
     let store = Store::open_in_memory(&Options::in_memory()).expect("memory takes it");
-    if matches!(etcdfile::read_header(&reader), Ok(Some(_))) {
-        let taken = etcdfile::import_bucket(&reader, &store);
+    if matches!(etcd_snapshot::read_header(&reader), Ok(Some(_))) {
+        let taken = etcd_snapshot::import_bucket(&reader, &store);
         // A damaged database with valid checksums is detected when it is opened.
         let _ = taken.map(|()| Mvcc::open(Arc::new(store)).map(drop));
         return;
     }
-    if etcdfile::import_etcd(&reader, &store).is_err() {
+    if etcd_snapshot::import_etcd(&reader, &store).is_err() {
         return;
     }
     Leases::open(&store).expect("the leases that were taken are opened");

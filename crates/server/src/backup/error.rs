@@ -15,7 +15,7 @@ pub(crate) enum BackupError {
     #[error(transparent)]
     Keyspace(#[from] mvcc::OpenError),
     #[error(transparent)]
-    Export(#[from] etcdfile::ExportError),
+    Export(#[from] etcd_snapshot::ExportError),
     #[error(transparent)]
     Wal(#[from] wal::ReadError),
     #[error("{0}")]

@@ -21,7 +21,7 @@ use apply::Position;
 use async_trait::async_trait;
 use backend::{Options, Store};
 use bytes::{Bytes, BytesMut};
-use etcdfile::PreparedExport;
+use etcd_snapshot::PreparedExport;
 use memory::MemoryPlan;
 use snap::{SnapshotHeader, SnapshotId};
 use space::{Volume, Writer};

@@ -58,10 +58,10 @@ async fn snapshot_holds_complete_state_at_one_revision() {
     let (file, sum) = bytes.split_last_chunk::<32>().expect("a checksum");
     assert_eq!(stdx::Sha256::digest(file), *sum);
     let file = bolt::Reader::open(file.to_vec()).expect("right");
-    let head = etcdfile::read_header(&file).expect("readable").expect("made here");
+    let head = etcd_snapshot::read_header(&file).expect("readable").expect("made here");
     assert_eq!((head.revision, head.member, head.cluster), (revision, member.id(), member.cluster()));
     let store = Arc::new(Store::open(&parent.path().join("restored"), &Options::default()).expect("opens"));
-    etcdfile::import_bucket(&file, &store).expect("right");
+    etcd_snapshot::import_bucket(&file, &store).expect("right");
     let keyspace = Mvcc::open(Arc::clone(&store)).expect("opens");
     let (at, reply) = keyspace.range(&RangeQuery::new(KeyRange::all())).expect("readable");
     assert_eq!((at, reply.kvs.len()), (revision, before.len()));
