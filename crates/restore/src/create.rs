@@ -8,8 +8,8 @@ use std::sync::Arc;
 use apply::{Position, RestoreClusterError, StateMachine};
 use backend::{Options, Store, StoreError};
 use datadir::{DataDir, DataDirError, RESTORE_STAGING};
+use etcd_datadir::EtcdDataDir;
 use etcd_snapshot::ImportError;
-use etcdfolder::EtcdDataDir;
 use snap::SnapshotHeader;
 use types::{ClusterId, FORCED_TERMS, Index, Revision, Term};
 use wal::{HardState, Identity, Wal};
@@ -104,10 +104,10 @@ pub enum RestoreError {
     Intake(#[source] ImportError),
     /// An etcd data directory cannot be used.
     #[error(transparent)]
-    EtcdFolder(#[from] etcdfolder::DataDirError),
+    EtcdFolder(#[from] etcd_datadir::DataDirError),
     /// An etcd data directory cannot be imported.
     #[error("cannot import etcd's data directory")]
-    Take(#[from] etcdfolder::DirImportError),
+    Take(#[from] etcd_datadir::DirImportError),
     /// The archive cannot be used.
     #[error(transparent)]
     Archive(#[from] ArchiveError),
@@ -222,7 +222,7 @@ pub fn restore_data_dir(
     }
     let folder = EtcdDataDir::open(folder, log)?;
     create_data_dir_or_clean_up(targets, plan, |received| {
-        let position = etcdfolder::import_dir(&folder, &Arc::new(open_store(received)?))?;
+        let position = etcd_datadir::import_dir(&folder, &Arc::new(open_store(received)?))?;
         Ok(Origin::Etcd(position))
     })
 }

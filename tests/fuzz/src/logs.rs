@@ -82,15 +82,15 @@ pub(crate) fn fuzz_etcd_wal(input: &[u8]) {
     }
     let dir = tempfile::tempdir().expect("a temporary directory");
     fs::write(dir.path().join(format!("{:016x}-{:016x}.wal", 0, 0)), file).expect("written");
-    let _owner = etcdfolder::read_wal_owner_and_last_index(dir.path());
+    let _owner = etcd_datadir::read_wal_owner_and_last_index(dir.path());
 
     let snap = dir.path().join("member/snap");
     fs::create_dir_all(&snap).expect("created");
     fs::write(snap.join("db"), bolt_file(&Buckets::from([(&b"meta"[..], BTreeMap::new())])))
         .expect("written");
     let folder =
-        etcdfolder::EtcdDataDir::open(dir.path(), Some(dir.path())).expect("it has a database and a WAL");
-    let _summary = etcdfolder::summarize(&folder);
+        etcd_datadir::EtcdDataDir::open(dir.path(), Some(dir.path())).expect("it has a database and a WAL");
+    let _summary = etcd_datadir::summarize(&folder);
 }
 
 fn push_varint(bytes: &mut Vec<u8>, mut number: u32) {

@@ -1,6 +1,6 @@
 //! Logs why no etcd data can be chosen.
 
-use etcdfolder::StateDigest;
+use etcd_datadir::StateDigest;
 use tracing::warn;
 use types::MemberId;
 

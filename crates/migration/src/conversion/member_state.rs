@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use etcdfolder::Summary;
+use etcd_datadir::Summary;
 use serde::{Deserialize, Serialize};
 
 /// An entry of etcd's log. Later ones compare greater, as in Raft's elections.

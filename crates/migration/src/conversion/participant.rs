@@ -9,7 +9,7 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use apply::Position;
-use etcdfolder::StateDigest;
+use etcd_datadir::StateDigest;
 use lifecycle::BootstrapParams;
 use restore::{Conversion, StagingDir};
 use snap::Manifest;

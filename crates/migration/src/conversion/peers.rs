@@ -4,7 +4,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcdfolder::StateDigest;
+use etcd_datadir::StateDigest;
 use serde::{Deserialize, Serialize};
 use stdx::error_chain;
 use tokio::sync::watch;

@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use etcdfolder::StateDigest;
+use etcd_datadir::StateDigest;
 use hyper::body::Bytes;
 use snap::{CHUNK_BYTES, Manifest, ReceiveError, Receiver, SnapshotId};
 use stdx::error_chain;

@@ -163,7 +163,7 @@ impl EtcdCluster {
         const PAUSE: Duration = Duration::from_millis(300);
         let mut reason = String::new();
         for _ in 0..ATTEMPTS {
-            let (cluster, id, last) = match etcdfolder::read_wal_owner_and_last_index(wal_dir) {
+            let (cluster, id, last) = match etcd_datadir::read_wal_owner_and_last_index(wal_dir) {
                 Ok(end) => end,
                 Err(error) => return report.add(CheckOutcome::Failed, "directory", &error_chain(&error)),
             };
@@ -263,7 +263,7 @@ impl EtcdCluster {
 fn check_versions(members: &[EtcdMember]) -> Result<(), Error> {
     for member in members {
         if let Ok((_, status)) = &member.connection {
-            etcdfolder::check_version(&status.version)
+            etcd_datadir::check_version(&status.version)
                 .map_err(|error| Error::Version(member.name(), error))?;
         }
     }

@@ -16,7 +16,7 @@ pub(crate) enum Error {
     #[error("the member is a learner, which gives no hash: add --endpoint with the client URL of a voter")]
     Learner,
     #[error("{0}: {1}")]
-    Version(String, etcdfolder::VersionError),
+    Version(String, etcd_datadir::VersionError),
     #[error("cannot use {path} for the copy: {reason}; choose another --scratch-dir")]
     Scratch { path: PathBuf, reason: String },
     #[error("cannot find a free port for the copy")]

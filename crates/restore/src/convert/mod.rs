@@ -14,7 +14,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use apply::{EtcdConversionRecord, StateMachine};
 use backend::{Store, StoreError};
-use etcdfolder::{DataDirImport, EtcdDataDir, StateDigest, Summary};
+use etcd_datadir::{DataDirImport, EtcdDataDir, StateDigest, Summary};
 use types::Index;
 
 pub use placement::{DirLayout, space_needed};
@@ -113,10 +113,10 @@ impl Conversion {
     pub fn read(staging: Arc<StagingDir>) -> Result<Self, ConvertError> {
         let DirLayout { data_dir, etcd_wal, .. } = &staging.layout;
         let etcd = EtcdDataDir::open(data_dir, Some(etcd_wal)).map_err(|error| match error {
-            etcdfolder::DataDirError::Used(_) => ConvertError::InUse,
+            etcd_datadir::DataDirError::Used(_) => ConvertError::InUse,
             error => data_error(error),
         })?;
-        let summary = etcdfolder::summarize(&etcd).map_err(data_error)?;
+        let summary = etcd_datadir::summarize(&etcd).map_err(data_error)?;
         if summary.members.iter().all(|member| member.id != summary.member) {
             return Err(ConvertError::NotAMember);
         }

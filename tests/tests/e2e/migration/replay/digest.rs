@@ -8,7 +8,7 @@ use ::tests::json::base64;
 use ::tests::{Cluster, EtcdRelease, ServerBinary, free_port, until};
 use anyhow::{Context, ensure};
 use backend::{Options, Store};
-use etcdfolder::{DataDirImport, EtcdDataDir, StateDigest};
+use etcd_datadir::{DataDirImport, EtcdDataDir, StateDigest};
 use serde_json::{Value, json};
 use types::Index;
 
