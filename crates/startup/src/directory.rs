@@ -6,8 +6,8 @@ use datadir::DataDirError;
 use lifecycle::decision::DirectoryState;
 use lifecycle::{BootstrapError, MemberStatus, PeerRecords};
 use membership::InitialClusterError;
-use survey::VerifyError;
 use types::{ClusterId, MemberRecord};
+use verify::VerifyError;
 
 use crate::{StartupError, StartupSettings, check_writable_dir};
 
@@ -26,9 +26,9 @@ pub(crate) fn inspect(settings: &StartupSettings) -> Result<DirectoryState, Star
         let identity = control.or_else(|| wal::read_identity(&datadir::member_dir(path).join("wal")));
         return Ok(DirectoryState::Fenced(verdict, ClusterId(identity.unwrap_or_default().cluster)));
     }
-    let found = match survey::verify_before_start(path, settings.wal_dir.as_deref()) {
+    let found = match verify::verify_before_start(path, settings.wal_dir.as_deref()) {
         Ok(found) => found,
-        Err(VerifyError::Folder(DataDirError::Absent { .. })) => survey::VerifyReport::default(),
+        Err(VerifyError::Folder(DataDirError::Absent { .. })) => verify::VerifyReport::default(),
         Err(VerifyError::Folder(refused)) => return Err(refused.into()),
         Err(VerifyError::Stopped) => unreachable!("nobody can cancel this check"),
     };

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use flags::arguments::{Argument, split_arguments};
 use serde_json::{Value, json};
-use survey::{CancelFlag, Damage, Remedy, VerifyReport};
+use verify::{CancelFlag, Damage, Remedy, VerifyReport};
 
 use crate::commands::config::CommandOutput;
 
@@ -43,7 +43,7 @@ pub fn run(words: &[String], environment: &[(String, String)]) -> CommandOutput 
     if let Err(error) = paths.into_iter().try_for_each(|(flag, path)| stdx::check_unquoted_path(flag, path)) {
         return usage_error(&error.to_string());
     }
-    match survey::verify(Path::new(folder), log.map(Path::new), &CancelFlag::default()) {
+    match verify::verify(Path::new(folder), log.map(Path::new), &CancelFlag::default()) {
         Ok(found) => report_output(&found, is_json),
         Err(error) => CommandOutput {
             text: String::new(),

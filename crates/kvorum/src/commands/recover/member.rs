@@ -127,7 +127,7 @@ impl<'a> LocalMember<'a> {
 
 fn survey_stopped(path: &Path, dir: datadir::ReadOnlyDataDir) -> Result<Survey, RecoverError> {
     let report =
-        survey::verify_before_start(path, None).map_err(|error| RecoverError::Unreadable(error.into()))?;
+        verify::verify_before_start(path, None).map_err(|error| RecoverError::Unreadable(error.into()))?;
     if let Some(damage) = report.damages.first() {
         return Err(RecoverError::Damaged(damage.to_string()));
     }
