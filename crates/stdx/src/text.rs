@@ -18,7 +18,7 @@ pub fn decode_text(mut bytes: &[u8]) -> io::Result<String> {
 /// The text of a PEM file. Its comments may be in any encoding, so invalid bytes become U+FFFD, which a parser refuses in a block.
 pub fn decode_pem(bytes: &[u8]) -> String {
     // `cat` joins files that each begin with a byte order mark.
-    UTF_8.decode(bytes).0.replace('\u{feff}', "")
+    UTF_8.decode(bytes).0.replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n")
 }
 
 /// Reads the lines of one text, and consumes nothing after the line that it returns.
@@ -59,7 +59,16 @@ impl LineDecoder {
             return Ok(None);
         }
         self.lines += 1;
-        self.has_lf_ends |= self.lines == 1 && line.ends_with('\n');
+        if self.lines == 1 {
+            self.has_lf_ends = line.ends_with('\n');
+            // A pipe of PowerShell can add a second byte order mark.
+            line = line.trim_start_matches('\u{feff}').to_owned();
+            // UTF-32, and UTF-16 without its mark, would pass for valid text, and set a password that nobody can type.
+            if line.chars().take(2).any(|char| char == '\0') {
+                let text = "line 1 has a NUL character; save the file as UTF-8";
+                return Err(io::Error::new(io::ErrorKind::InvalidData, text));
+            }
+        }
         if line.ends_with(['\r', '\n']) {
             line.truncate(line.trim_end_matches(['\r', '\n']).len());
             line.push('\n');
@@ -110,7 +119,8 @@ mod tests {
         for end in ["\n", "\r\n", "\r"] {
             let text = clean.replace('\n', end);
             let with_bom = format!("\u{feff}{text}");
-            let saved: [Vec<u8>; 4] = [
+            let saved: [Vec<u8>; 5] = [
+                format!("\u{feff}{with_bom}").into_bytes(),
                 text.into_bytes(),
                 with_bom.encode_utf16().flat_map(u16::to_le_bytes).collect(),
                 with_bom.encode_utf16().flat_map(u16::to_be_bytes).collect(),
@@ -118,6 +128,7 @@ mod tests {
             ];
             for bytes in saved {
                 assert_eq!(decode_text(&bytes).expect("valid"), clean, "{bytes:?}");
+                assert_eq!(decode_pem(&bytes), clean, "{bytes:?}");
                 assert_eq!(
                     decode_lines(&bytes),
                     clean.split_inclusive('\n').collect::<Vec<_>>(),
@@ -147,6 +158,9 @@ mod tests {
             (&b"a\nm\xfcde"[..], "line 2 is not valid UTF-8"),
             (b"\xff\xfea\0b", "line 1 is not valid UTF-16"),
             (b"\xff\xfe\n\0\x00\xd8", "line 2 is not valid UTF-16"),
+            (b"a\0b\0", "line 1 has a NUL"),
+            (b"\0a\0b", "line 1 has a NUL"),
+            (b"\xff\xfe\0\0a\0\0\0", "line 1 has a NUL"),
         ] {
             assert!(decode_text(bytes).is_err_and(|error| error.to_string().contains(words)), "{bytes:?}");
         }

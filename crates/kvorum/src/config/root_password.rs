@@ -82,10 +82,9 @@ mod tests {
 
     #[test]
     fn root_password_file_that_nobody_or_everybody_could_log_in_with_is_refused() {
-        for bytes in [&b"caf\xe9"[..], b"\xff\xfea"] {
+        for bytes in [&b"caf\xe9"[..], b"\xff\xfea", b"a\0b\0"] {
             assert!(outcome(bytes).contains("save the file as UTF-8"));
         }
-        assert_eq!(outcome(b"a\0b\0"), "Err(Content(Invisible))", "UTF-16 without a byte order mark");
         assert_eq!(outcome(&HASH[..59]), "Err(Content(DamagedHash))");
         assert_eq!(outcome(HASH.replace("$04$", "$03$")), "Err(Content(DamagedHash))");
         let of_empty = "root:$2a$04$abcdefghijklmnopqrstuubyCG3zY1GIXMyxfivm.ClDiInHzxjiq";
