@@ -95,7 +95,8 @@ impl CrateTable {
         manifests::parse_manifest_lines(&package.text)
             .into_iter()
             .filter_map(|entry| entry.dependency_name().map(|used| (entry.line, used)))
-            .filter(|(_, used)| forbidden(used))
+            // A crate depends on itself to turn on a feature for its tests.
+            .filter(|(_, used)| *used != name && forbidden(used))
             .map(|(line, used)| {
                 let what = format!("`{name}` may not use `{used}`; see the table in {DOCUMENT}");
                 LintFinding::new(&package.path, line, what)
