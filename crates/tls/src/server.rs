@@ -81,7 +81,13 @@ impl Server {
     /// Reads the files, and fails if they are not valid.
     pub fn new(settings: ServerSettings, registry: &Registry) -> Result<Arc<Self>, TlsError> {
         files::warn_if_world_readable(&settings.pair.key);
-        let side = settings.side;
+        let (side, suites) = (settings.side, settings.protocol.unsupported_suites());
+        if !suites.is_empty() {
+            tracing::warn!(
+                listener = ?side, { "cipher-suites" } = suites.join(","),
+                "ignoring cipher suites without forward secrecy or AEAD"
+            );
+        }
         let server = Self {
             handshake_limit: HandshakeLimit::new(settings.handshakes_max),
             reject_log: RejectLog::new(side),

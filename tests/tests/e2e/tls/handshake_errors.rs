@@ -137,7 +137,7 @@ fn peer_name_mismatch_logs_the_names_in_the_certificate() -> anyhow::Result<()> 
 #[ignore = "make test-interop: needs cfssl and curl"]
 fn only_configured_versions_and_cipher_suites_are_accepted() -> anyhow::Result<()> {
     let pki = standard_pki()?;
-    let suite = "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384";
+    let suite = "--cipher-suites=TLS_ECDHE_ECDSA_WITH_AES_256_GCM_SHA384,TLS_RSA_WITH_AES_128_CBC_SHA";
     for (flags, accepted, refused) in [
         (&["--tls-min-version=TLS1.3"][..], &["--tlsv1.3"][..], &[&["--tls-max", "1.2"][..]][..]),
         (
@@ -147,6 +147,9 @@ fn only_configured_versions_and_cipher_suites_are_accepted() -> anyhow::Result<(
         ),
     ] {
         let member = start_single_member(&ServerBinary::kvorum()?, &pki, flags)?;
+        if flags.contains(&suite) {
+            member.wait_log_line(&["ignoring cipher suites", "\"TLS_RSA_WITH_AES_128_CBC_SHA\""])?;
+        }
         let asked = |more: &[&str]| {
             let url = format!("{}/version", member.https_url());
             run_curl(&pki, Some("client"), &[more, &[&url]].concat())
