@@ -1,4 +1,4 @@
-//! A DNS server for tests. The tests of `bootstrap` and the end-to-end tests include this file with `#[path]`.
+//! A DNS server for tests. The tests of `lifecycle` and the end-to-end tests include this file with `#[path]`.
 
 use std::net::{Ipv4Addr, SocketAddr, ToSocketAddrs, UdpSocket};
 use std::{io, thread};

@@ -1,6 +1,6 @@
 //! Requests to a discovery service, each on its own connection.
 //!
-//! hyper speaks the protocol. A client with a connector of its own would bypass `dial` and the Go rules of `tls`.
+//! hyper speaks the protocol. A client with a connector of its own would bypass `net` and the Go rules of `tls`.
 //!
 //! INVARIANT: a request takes at most [`TIMEOUT`], and a response has at most [`RESPONSE_BYTES_MAX`] bytes.
 

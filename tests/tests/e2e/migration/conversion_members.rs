@@ -1,4 +1,4 @@
-//! The members after a swap from real etcd. `etcdfolder` has a table of further histories, for all versions.
+//! The members after a swap from real etcd. `etcd-datadir` has a table of further histories, for all versions.
 
 use std::collections::BTreeSet;
 use std::fs;
