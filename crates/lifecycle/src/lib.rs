@@ -14,12 +14,12 @@ mod discovery_proxy;
 mod error;
 mod http;
 mod join;
-pub mod life_cycle;
 mod peer_urls;
 mod poller;
 pub mod recovery;
 mod relation;
 mod srv;
+pub mod state_machine;
 mod status;
 
 #[cfg(test)]

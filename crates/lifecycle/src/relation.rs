@@ -63,7 +63,7 @@
 //! A member rejoins by itself only if it has applied nothing, or is a survivor of the peer's latest recovery. Any other member may
 //! have the only copy of some writes. `Kept` needs A to list a lost member that has not joined B since.
 //!
-//! `decision::with_data` turns a relation into a verdict, and `life_cycle::split_brain` reports rivals.
+//! `decision::with_data` turns a relation into a verdict, and `state_machine::split_brain` reports rivals.
 //!
 //! INVARIANT: no action deletes data. A fenced member keeps it in place, and one that rejoins moves it aside.
 //! INVARIANT: only a status that a peer has sent leads to a relation. Silence leads to none.

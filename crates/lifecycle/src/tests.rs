@@ -495,7 +495,7 @@ async fn distant_member_is_not_silent_if_the_election_timeout_allows_for_it() {
 
 #[test]
 fn listing_of_the_backups_outlasts_the_wait_for_distant_members() {
-    use life_cycle::{StartAction, StartEvent, Starting};
+    use state_machine::{StartAction, StartEvent, Starting};
 
     let began = std::time::Instant::now();
     let mut start = Starting::new(

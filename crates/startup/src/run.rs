@@ -7,7 +7,7 @@ use datadir::DataDirError;
 use lifecycle::decision::{
     Answer, BackupState, Decision, DirectoryState, RefuseReason, StartFlags, StartKind, WaitReason, decide,
 };
-use lifecycle::life_cycle::{StartAction, StartEvent, Starting};
+use lifecycle::state_machine::{StartAction, StartEvent, Starting};
 use lifecycle::{BootstrapConfig, BootstrapParams, InitialClusterSource, MemberStatus, StatusPoller};
 use migration::conversion::{self, PeerPortContent};
 use restore::StagingDir;

@@ -113,7 +113,7 @@ impl Inbox for RaftReceiver {
     }
 
     fn removed(&self, by: MemberId) {
-        self.peers.report(lifecycle::life_cycle::RunEvent::RemovalReported(by));
+        self.peers.report(lifecycle::state_machine::RunEvent::RemovalReported(by));
     }
 
     fn round_trip(&self, peer: MemberId, time: Duration) {

@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use command::{Command, SiteChange};
 use lifecycle::MemberStatus;
-use lifecycle::life_cycle::JoinTracker;
+use lifecycle::state_machine::JoinTracker;
 use membership::{RejoinContext, RejoinDenial, rejoined_member_id};
 use raft_node::{MemberChange, ProposalKind};
 use stdx::error_chain;

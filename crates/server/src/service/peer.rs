@@ -152,7 +152,7 @@ impl PeerApi for PeerApiHandler {
 
     fn removed_peer_connected(&self, peer: MemberId, handshake: &str) {
         let Ok(theirs) = serde_json::from_str::<Handshake>(handshake) else { return };
-        self.peers.report(lifecycle::life_cycle::RunEvent::RemovedPeerConnected(peer, theirs));
+        self.peers.report(lifecycle::state_machine::RunEvent::RemovedPeerConnected(peer, theirs));
     }
 
     fn join(&self, request: JoinRequest) -> Option<Pin<Box<dyn Future<Output = JoinResult> + Send>>> {

@@ -3,7 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use lifecycle::life_cycle::Running;
+use lifecycle::state_machine::Running;
 use lifecycle::{MemberStatus, PeerRecords};
 use types::MemberId;
 use wal::WalReader;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 use std::time::Instant;
 
-use lifecycle::life_cycle::{RunAction, RunEvent, Running};
+use lifecycle::state_machine::{RunAction, RunEvent, Running};
 use lifecycle::{DirectoryMismatch, Handshake, MemberStatus, Phase};
 use parking_lot::Mutex;
 use raft_node::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};

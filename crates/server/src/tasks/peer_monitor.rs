@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use datadir::RecoveryFile;
-use lifecycle::life_cycle::{Observation, RunAction, RunEvent};
+use lifecycle::state_machine::{Observation, RunAction, RunEvent};
 use lifecycle::{CALL_INTERVAL, StatusPoller, announce_status};
 use stdx::error_chain;
 use tokio::task::JoinSet;

@@ -7,8 +7,8 @@ use types::{ClusterId, HistoryId, HistoryState, Index, MemberId, MemberState, Ne
 use super::recovery::{recovered, with_leader};
 use super::{HISTORY as A, answer, bootstrapped, record, running};
 use crate::decision::Verdict;
-use crate::life_cycle::{Observation, RunAction, RunEvent, Running};
 use crate::recovery::{RecoveryAction, RecoveryRequest};
+use crate::state_machine::{Observation, RunAction, RunEvent, Running};
 use crate::{MemberStatus, Successor};
 
 const B: HistoryId = HistoryId(0xb);

@@ -32,8 +32,8 @@ fn led(status: MemberStatus) -> MemberStatus {
 
 #[test]
 fn member_whose_cluster_was_given_up_while_it_joined_rejoins_on_request() {
-    use crate::life_cycle::{Observation, RunAction, RunEvent, Running};
     use crate::recovery::{RecoveryAction, RecoveryRequest};
+    use crate::state_machine::{Observation, RunAction, RunEvent, Running};
 
     let rejoins = |last, members| {
         let (now, own) = (std::time::Instant::now(), MemberStatus { history: None, ..running(1, last) });

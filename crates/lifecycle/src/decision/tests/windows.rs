@@ -7,8 +7,8 @@ use types::{ClusterId, HistoryId, HistoryState, Index, MemberId};
 
 use super::{HISTORY, answer, empty, flags, record, restored, running, url};
 use crate::decision::{Answer, BackupState, DirectoryState, Reply, StartFlags};
-use crate::life_cycle::{Observation, RunAction, RunEvent, Running, StartAction, StartEvent, Starting};
 use crate::recovery::{RecoveryAction, RecoveryRequest};
+use crate::state_machine::{Observation, RunAction, RunEvent, Running, StartAction, StartEvent, Starting};
 use crate::{MemberStatus, Phase};
 
 const fn ms(count: u64) -> Duration {

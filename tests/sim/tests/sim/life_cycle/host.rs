@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use lifecycle::decision::{Answer, Reply};
-use lifecycle::life_cycle::Starting;
+use lifecycle::state_machine::Starting;
 use lifecycle::{BootstrapParams, InitialClusterSource};
 use types::{ClusterId, MemberCondition, MemberRecord, MemberSite, SiteName};
 

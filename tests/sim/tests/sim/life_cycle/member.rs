@@ -6,7 +6,7 @@ use std::time::Instant;
 
 use apply::{Entry, ForkPlan};
 use bytes::Bytes;
-use lifecycle::life_cycle::{JoinTracker, Running};
+use lifecycle::state_machine::{JoinTracker, Running};
 use lifecycle::{MemberStatus, Phase};
 use raft_node::{
     BOOTSTRAP_INDEX, BOOTSTRAP_TERM, CommittedEntry, Envelope, Replica, ReplicaConfig, Role, SnapshotMeta,

@@ -1,4 +1,4 @@
-//! The life cycle of members: the real [`lifecycle::life_cycle`], replica, WAL and state machine, on hosts with a supervisor.
+//! The life cycle of members: the real [`lifecycle::state_machine`], replica, WAL and state machine, on hosts with a supervisor.
 //! Hosts lose, copy and restore their disks, get mistaken flags, and are recovered and switched over. Then an operator who only
 //! follows the members' advice has to reach one healthy cluster.
 //!

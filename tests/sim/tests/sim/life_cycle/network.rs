@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use lifecycle::decision::{Reply, Verdict};
-use lifecycle::life_cycle::{RunEvent, StartEvent};
+use lifecycle::state_machine::{RunEvent, StartEvent};
 use lifecycle::{MemberStatus, Phase};
 use raft_node::{LogError, Proposal, ProposalKind};
 use rand::RngExt as _;

@@ -1,12 +1,12 @@
-//! Drives [`lifecycle::life_cycle::Running`] as `server` does.
+//! Drives [`lifecycle::state_machine::Running`] as `server` does.
 
 use std::time::Duration;
 
 use apply::{ForkPlan, RecoveryOptions};
 use command::{Command, SiteChange};
 use lifecycle::decision::{Answer, Reply, Verdict};
-use lifecycle::life_cycle::{Observation, RunAction, RunEvent};
 use lifecycle::recovery::{RecoveryRoster, Survey};
+use lifecycle::state_machine::{Observation, RunAction, RunEvent};
 use membership::SiteStep;
 use raft_node::{MemberChange, ProposalKind};
 use rand::RngExt as _;

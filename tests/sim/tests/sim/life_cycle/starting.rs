@@ -6,7 +6,7 @@ use std::time::Duration;
 use apply::ForkPlan;
 use command::{Command, SiteChange};
 use lifecycle::decision::{BackupState, DirectoryState, StartFlags, StartKind};
-use lifecycle::life_cycle::{Running, StartAction, StartEvent, Starting};
+use lifecycle::state_machine::{Running, StartAction, StartEvent, Starting};
 use lifecycle::{BootstrapConfig, config_from_flags};
 use membership::{PeerConnectivity, is_rejoined_member_id, rejoined_member_id};
 use raft_node::{MemberChange, ProposalKind};
