@@ -277,7 +277,7 @@ impl MemberStatus {
     pub(crate) fn history_id(&self) -> Option<HistoryId> {
         match self.history? {
             HistoryState::Named(id, _) => Some(id),
-            _ => None,
+            HistoryState::Unnamed(_) => None,
         }
     }
 

@@ -236,6 +236,6 @@ fn target_flag(target: Target) -> Option<String> {
         Target::Index(index) => Some(format!("--to-index={index}")),
         Target::Revision(revision) => Some(format!("--to-revision={revision}")),
         Target::Time(time) => Some(format!("--to-time={}", format_time_ns(time)?)),
-        _ => None,
+        Target::End => None,
     }
 }

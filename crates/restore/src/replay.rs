@@ -73,7 +73,7 @@ impl Backups {
             Target::Index(index) => (Some(index), None, None),
             Target::Revision(revision) => (None, Some(revision), None),
             Target::Time(time) => (None, None, Some(time)),
-            _ => (None, None, None),
+            Target::End => (None, None, None),
         };
         if let Some(wanted) = revision.filter(|wanted| machine.mvcc().revision() > *wanted) {
             return Err(ArchiveError::Begins { begin: machine.mvcc().revision(), wanted }.into());

@@ -15,9 +15,7 @@ pub(crate) fn begin_record(
     connection: &Connection,
 ) -> Option<Arc<Record>> {
     let log = shared.audit.as_ref()?;
-    let mut origin = Origin::default();
-    origin.api = "http";
-    origin.address = connection.socket_address;
+    let mut origin = Origin { api: "http", address: connection.socket_address, ..Origin::default() };
     origin.certificate.clone_from(&connection.peer_name);
     // Each proxy may add a line of its own.
     let forwarded: Vec<_> =

@@ -84,14 +84,14 @@ pub struct Limits {
 
 impl Limits {
     pub(crate) fn scheduler_config(&self) -> admission::Config {
-        let mut config = admission::Config::default();
-        config.upload_bytes = self.arriving_bytes_max;
-        // A connection gets half of this, and a waiter counts for at least what it leaves unread.
-        config.upload_queued_bytes = self.connection_window_bytes as usize / 2 * 3;
-        config.response_bytes = self.leaving_bytes_max;
-        config.backlog_bytes = self.backlog_bytes_max;
-        config.stall_timeout = self.leaving_patience;
-        config
+        admission::Config {
+            upload_bytes: self.arriving_bytes_max,
+            // A connection gets half of this, and a waiter counts for at least what it leaves unread.
+            upload_queued_bytes: self.connection_window_bytes as usize / 2 * 3,
+            response_bytes: self.leaving_bytes_max,
+            backlog_bytes: self.backlog_bytes_max,
+            stall_timeout: self.leaving_patience,
+        }
     }
 
     /// Maximum number of connections to the listeners for metrics, in addition to [`Self::connections_max`].

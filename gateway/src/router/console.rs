@@ -253,7 +253,7 @@ async fn recent_events(
             ClusterEventKind::Election => "election",
             ClusterEventKind::Alarm => "alarm",
             ClusterEventKind::Compaction => "compaction",
-            _ => "member",
+            ClusterEventKind::Member => "member",
         };
         json!({ "time": event.wall_ns / 1_000_000, "kind": kind, "problem": event.is_problem, "text": event.text })
     };

@@ -19,13 +19,14 @@ pub(crate) async fn prefix_stats(
     if consistency == Consistency::Linearizable {
         require_voter(member)?;
     }
-    let mut query = PrefixStatsQuery::default();
-    query.prefix = request.prefix;
-    query.separator = if request.separator.is_empty() { "/".into() } else { request.separator };
-    query.depth = usize::try_from(request.depth).unwrap_or(usize::MAX);
-    query.limit = usize::try_from(request.limit).unwrap_or(usize::MAX);
-    query.at = u64::try_from(request.revision).ok().filter(|at| *at > 0).map(Revision);
-    query.continuation = request.continuation;
+    let query = PrefixStatsQuery {
+        prefix: request.prefix,
+        separator: if request.separator.is_empty() { "/".into() } else { request.separator },
+        depth: usize::try_from(request.depth).unwrap_or(usize::MAX),
+        limit: usize::try_from(request.limit).unwrap_or(usize::MAX),
+        at: u64::try_from(request.revision).ok().filter(|at| *at > 0).map(Revision),
+        continuation: request.continuation,
+    };
     let reply = member.prefix_stats(caller, query, consistency).await?;
     let (groups, omitted) = reply.body.groups.finish();
     let groups = groups.into_iter().map(|group| pb::KeyGroup {

@@ -70,7 +70,7 @@ fn client_to_proto((client, usage): &(ClientIdentity, Usage)) -> pb::ClientUsage
         ClientIdentity::User(name) => (Kind::User, name.to_string()),
         ClientIdentity::V2User(name) => (Kind::V2User, name.to_string()),
         ClientIdentity::Address(address) => (Kind::Address, address.to_string()),
-        other => (Kind::Local, other.to_string()),
+        other @ ClientIdentity::Local => (Kind::Local, other.to_string()),
     };
     pb::ClientUsage { kind: kind.into(), name, usage: Some(usage_to_proto(usage)) }
 }

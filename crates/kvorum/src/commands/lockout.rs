@@ -9,12 +9,12 @@ use crate::config::bool_flag;
 use crate::runtime::root_password::READ_ATTEMPTS_MAX;
 
 pub(super) fn v2_settings(settings: &Settings) -> V2Settings {
-    let mut v2 = V2Settings::default();
-    v2.is_served = bool_flag(settings, "enable-v2");
-    v2.bridge_prefix =
-        Some(settings.value("v2-bridge-prefix").to_owned()).filter(|prefix| !prefix.is_empty());
-    v2.requires_root = bool_flag(settings, "require-v2-root");
-    v2
+    V2Settings {
+        is_served: bool_flag(settings, "enable-v2"),
+        bridge_prefix: Some(settings.value("v2-bridge-prefix").to_owned())
+            .filter(|prefix| !prefix.is_empty()),
+        requires_root: bool_flag(settings, "require-v2-root"),
+    }
 }
 
 /// `None` also for a directory that is empty, inaccessible or etcd's. Other checks, and the rehearsal, cover those.
@@ -36,12 +36,13 @@ pub(super) fn notice_line(settings: &Settings) -> Option<String> {
             });
         }
     };
-    let mut access = StoredAccess::default();
-    access.has_v3_auth = stored.is_v3_enabled;
-    access.has_v2_auth = stored.is_v2_enabled;
-    access.has_v2_keys = stored.has_v2_keys;
-    access.anonymous_permissions = stored.anonymous_permissions;
-    access.guest_rights = Some(stored.guest_rights);
+    let access = StoredAccess {
+        has_v3_auth: stored.is_v3_enabled,
+        has_v2_auth: stored.is_v2_enabled,
+        has_v2_keys: stored.has_v2_keys,
+        anonymous_permissions: stored.anonymous_permissions,
+        guest_rights: Some(stored.guest_rights),
+    };
     let restriction = Restriction::find(&v2, &access)?;
     Some(match restriction.warning().filter(|_| is_upgrade && stored.has_run) {
         Some(warning) => line("warning", &warning),

@@ -253,6 +253,9 @@ pub enum ConfigError {
 impl Config {
     /// Converts settings whose values have already been checked one by one. That is enough for a reload. A start uses
     /// `Config::load`, which adds what depends on files, on other variables and on the machine.
+    ///
+    /// # Panics
+    /// If a value has not been checked.
     pub fn read(settings: &Settings) -> Result<Self, ConfigError> {
         check_conflicts(settings)?;
         let raft = member::raft_config(settings)?;

@@ -573,9 +573,7 @@ fn feature_gates_replace_experimental_flags() {
             .lease_checkpoint_interval
             .is_some()
     );
-    assert!(
-        !gated("LeaseCheckpoint=false").expect("disabled").server.api.lease_checkpoint_interval.is_some()
-    );
+    assert!(gated("LeaseCheckpoint=false").expect("disabled").server.api.lease_checkpoint_interval.is_none());
     assert!(gated("InitialCorruptCheck=true").expect("one").server.checks.initial_corrupt_check);
     assert_eq!(
         gated("LeaseCheckpoint=false,LeaseCheckpointPersist=true").expect_err("one gate without the other"),

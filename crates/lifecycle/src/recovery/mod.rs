@@ -263,7 +263,7 @@ impl Survey {
             _ if peer.is_etcd() => Err(RecoveryRefusal::OldVersion(name)),
             _ if !has_entries(peer) && !peer.has_leader() => Ok(Finding::Empty),
             _ if is_lost && !self.moved.contains(&member.id) => Err(RecoveryRefusal::NotLost(name)),
-            _ => Ok(Finding::Survivor(peer)),
+            Phase::Running => Ok(Finding::Survivor(peer)),
         }
     }
 }

@@ -27,9 +27,11 @@ impl Mvcc {
         scanned_max: usize,
     ) -> Result<PrefixStatsPage, ReadError> {
         let view = self.view();
-        let mut page = PrefixStatsPage::default();
-        page.at = resolve_revision(query.at, view.revision, view.compacted)?;
-        page.groups = KeyGroups::new(query.limit);
+        let mut page = PrefixStatsPage {
+            at: resolve_revision(query.at, view.revision, view.compacted)?,
+            groups: KeyGroups::new(query.limit),
+            ..PrefixStatsPage::default()
+        };
         // The continuation is the last row that was counted. It comes from the client, and can only narrow the span.
         let last = query.continuation.as_ref();
         let mut span = history::row_span(&KeyRange::with_prefix(query.prefix.clone()));
@@ -109,9 +111,14 @@ mod tests {
 
     /// Each group as its name, its keys, their values' bytes and its history's bytes.
     fn measure(mvcc: &Mvcc, prefix: &'static str, at: u64, from: &[u8], scanned_max: usize) -> Vec<String> {
-        let mut query = PrefixStatsQuery::default();
-        (query.prefix, query.separator, query.depth) = (prefix.into(), "/".into(), 1);
-        (query.at, query.continuation) = (Some(Revision(at)), Bytes::copy_from_slice(from));
+        let mut query = PrefixStatsQuery {
+            prefix: prefix.into(),
+            separator: "/".into(),
+            depth: 1,
+            at: Some(Revision(at)),
+            continuation: Bytes::copy_from_slice(from),
+            ..PrefixStatsQuery::default()
+        };
         let mut all = KeyGroups::new(0);
         loop {
             let page = mvcc.prefix_stats_up_to(&query, scanned_max).expect("readable");

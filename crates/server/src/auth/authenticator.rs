@@ -58,8 +58,8 @@ impl Authenticator {
             Tokens::Simple(simple) => simple.owner_of(token, self.clock.now()),
             Tokens::Signed(signer) => signer.verify(token, self.now_s()),
         });
-        let proof = proof
-            .ok_or_else(|| if is_pending { ApiError::TokensPending } else { ApiError::InvalidAuthToken })?;
+        let proof =
+            proof.ok_or(if is_pending { ApiError::TokensPending } else { ApiError::InvalidAuthToken })?;
         let still_proves = auth.is_identity_valid(&proof);
         match self.tokens() {
             // The token is about to be removed.

@@ -58,8 +58,10 @@ pub(crate) struct MemoryState {
 impl MemoryState {
     pub(crate) fn new(config: &MemoryConfig, scheduler: Arc<Scheduler>, me: MemberId) -> Self {
         let MemoryConfig { limit, refuse_growth, .. } = *config;
-        let mut flags = MemoryFlags::default();
-        flags.database = (!config.shrinks_caches).then_some(config.database_bytes);
+        let flags = MemoryFlags {
+            database: (!config.shrinks_caches).then_some(config.database_bytes),
+            ..MemoryFlags::default()
+        };
         let plan = MemoryPlan::new(limit.bytes(), flags, 0);
         let capacity = plan.keys.filter(|_| refuse_growth);
         let gauge = MemoryGauge::new(limit);

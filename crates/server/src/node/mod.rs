@@ -85,8 +85,7 @@ impl Node {
         operation: &'static str,
         api: &'static str,
     ) -> Option<Arc<audit::Record>> {
-        let mut origin = audit::Origin::default();
-        origin.api = api;
+        let origin = audit::Origin { api, ..audit::Origin::default() };
         let record = audit::Record::new(Arc::clone(self.handles.audit.as_ref()?), origin);
         record.entry().set_operation(operation);
         record.entry().answer(audit::Verdict::Ok);
@@ -132,10 +131,13 @@ impl Node {
 
     /// What this member answers in a survey of the sites.
     pub(crate) fn health(&self) -> MemberHealth {
-        let mut health = MemberHealth::default();
-        (health.applied, health.lag) = (self.shared.applied_index(), self.peers.lag());
-        health.is_full = self.is_full() || self.memory.is_too_small_to_vote();
-        health.is_corrupt = self.shared.is_corrupt();
+        let mut health = MemberHealth {
+            applied: self.shared.applied_index(),
+            lag: self.peers.lag(),
+            is_full: self.is_full() || self.memory.is_too_small_to_vote(),
+            is_corrupt: self.shared.is_corrupt(),
+            ..MemberHealth::default()
+        };
         let allowed = self
             .state
             .load()

@@ -49,8 +49,8 @@ pub(crate) fn run(node: &Node, stop: &StopSignal) {
 }
 
 fn observe(node: &Node, outcome: &mut OutcomeReceiver) -> ExpiryObservation {
-    let mut seen = ExpiryObservation::default();
-    seen.confirmed_term = node.shared.confirmed_term();
+    let mut seen =
+        ExpiryObservation { confirmed_term: node.shared.confirmed_term(), ..ExpiryObservation::default() };
     if seen.confirmed_term.is_some() {
         seen.last = node.driver.status().last;
         // Only a quota raises the alarm. The leader does not know whether the disks of the other members are full.

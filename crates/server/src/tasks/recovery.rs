@@ -69,12 +69,14 @@ pub(super) async fn survey(
     // A leader may have appeared during the wait.
     let members = std::mem::replace(&mut survey.own, node.peers.status()).members;
     (survey.own.members, survey.own.sites) = (members, sites);
-    let mut facts = MemberFacts::default();
-    facts.revision = replicated.mvcc.revision().0;
-    facts.leased_keys = replicated.leases.ids().into_iter().map(|id| replicated.leases.key_count(id)).sum();
-    (facts.grows_back, facts.is_disk_low) = (config.cluster.rejoins(), node.disk.is_low());
-    facts.level = Some(replicated.level());
-    facts.lag = node.peers.lag();
+    let facts = MemberFacts {
+        revision: replicated.mvcc.revision().0,
+        leased_keys: replicated.leases.ids().into_iter().map(|id| replicated.leases.key_count(id)).sum(),
+        grows_back: config.cluster.rejoins(),
+        is_disk_low: node.disk.is_low(),
+        level: Some(replicated.level()),
+        lag: node.peers.lag(),
+    };
     survey.facts = Some(facts);
     Ok(survey)
 }
@@ -86,8 +88,11 @@ fn write_plan(
     roster: &RecoveryRoster,
     survey: &Survey,
 ) -> Result<(), RequestError> {
-    let mut options = RecoveryOptions::default();
-    (options.revision_bump, options.keeps_leases) = (request.revision_bump, request.keeps_leases);
+    let mut options = RecoveryOptions {
+        revision_bump: request.revision_bump,
+        keeps_leases: request.keeps_leases,
+        ..RecoveryOptions::default()
+    };
     let replicated = node.state.load();
     (options.committed_revision, options.committed_v2_index) =
         (replicated.mvcc.revision().0, replicated.v2.index());

@@ -131,8 +131,10 @@ fn survey_stopped(path: &Path, dir: datadir::ReadOnlyDataDir) -> Result<Survey, 
     if let Some(damage) = report.damages.first() {
         return Err(RecoverError::Damaged(damage.to_string()));
     }
-    let mut survey = Survey::default();
-    survey.own = server::stopped_member_status(&dir).map_err(RecoverError::Unreadable)?;
+    let mut survey = Survey {
+        own: server::stopped_member_status(&dir).map_err(RecoverError::Unreadable)?,
+        ..Survey::default()
+    };
     // Until then, the member cannot start.
     drop(dir);
     survey.answers = ask_peers(survey.other_urls())?;

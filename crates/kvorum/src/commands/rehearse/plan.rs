@@ -71,25 +71,27 @@ pub(super) fn read_plan(options: Options, settings: &Settings, config: Option<Co
         .filter(|name| Flag::named(name).is_some_and(|flag| settings.value(name) != flag.default));
     let url_flags = ["listen-client-urls"].into_iter().chain(advertised);
 
-    let mut plan = Plan::default();
-    plan.scratch_dir = options.scratch_dir;
-    plan.endpoint = options.endpoint;
-    plan.cacert = options.cacert;
-    plan.pair = options.pair;
-    plan.credentials = options.credentials;
-    plan.name = settings.value("name").into();
-    plan.data_dir = flags::precedence::data_dir(settings);
-    plan.wal_dir = path("wal-dir");
-    plan.client_urls = url_flags.map(|flag| settings.value(flag).to_owned()).collect();
-    plan.etcd_cacerts = CA_FLAGS.into_iter().filter_map(path).collect();
-    plan.etcd_pairs = CERT_FLAG_PREFIXES.into_iter().filter_map(pair).collect();
-    plan.client_port_tls = server_tls(settings, "");
-    plan.peer_port_tls = server_tls(settings, "peer-");
-    plan.force_new_cluster = bool_flag(settings, "force-new-cluster");
-    plan.quota_bytes = crate::config::storage::backend_quota_bytes(settings);
-    plan.v2 = v2_settings(settings);
-    plan.election_timeout = duration_flag(settings, "election-timeout");
-    plan.trial_flags = trial_flags(settings);
+    let mut plan = Plan {
+        scratch_dir: options.scratch_dir,
+        endpoint: options.endpoint,
+        cacert: options.cacert,
+        pair: options.pair,
+        credentials: options.credentials,
+        name: settings.value("name").into(),
+        data_dir: flags::precedence::data_dir(settings),
+        wal_dir: path("wal-dir"),
+        client_urls: url_flags.map(|flag| settings.value(flag).to_owned()).collect(),
+        etcd_cacerts: CA_FLAGS.into_iter().filter_map(path).collect(),
+        etcd_pairs: CERT_FLAG_PREFIXES.into_iter().filter_map(pair).collect(),
+        client_port_tls: server_tls(settings, ""),
+        peer_port_tls: server_tls(settings, "peer-"),
+        force_new_cluster: bool_flag(settings, "force-new-cluster"),
+        quota_bytes: crate::config::storage::backend_quota_bytes(settings),
+        v2: v2_settings(settings),
+        election_timeout: duration_flag(settings, "election-timeout"),
+        trial_flags: trial_flags(settings),
+        ..Plan::default()
+    };
     if let Some(config) = config {
         plan.advertise_peer_urls.clone_from(&config.advertise_peer_urls);
         plan.peer_tls = Some(Box::new(move |scratch| {

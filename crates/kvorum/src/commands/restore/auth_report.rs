@@ -40,14 +40,16 @@ fn root_password_line(hash: &Secret, password: &InitialRootPassword) -> Option<S
         InitialRootPassword::Plain(plain) => matches_hash(plain, &String::from_utf8_lossy(hash.expose())),
         // The leader stores the file's hash unchanged.
         InitialRootPassword::Hash(own) => own.expose() == hash.expose(),
-        _ => false,
+        InitialRootPassword::Unusable(_) => false,
     };
     let doubt = match password {
         InitialRootPassword::Plain(_) => "",
         InitialRootPassword::Hash(_) => {
             " Only their hashes could be compared, which also differ if the same password was hashed twice."
         }
-        _ => " They may be the same: the file is unusable, so they were not compared.",
+        InitialRootPassword::Unusable(_) => {
+            " They may be the same: the file is unusable, so they were not compared."
+        }
     };
     (!is_same).then(|| {
         format!(

@@ -92,11 +92,17 @@ impl StatCommand {
     async fn run(self, session: &Session) -> CliResult {
         let is_for_people = matches!(session.output.format, Format::Simple | Format::Table);
         let given = self.limit.filter(|limit| *limit > 0);
-        let mut query = PrefixStatsQuery::default();
-        query.limit =
-            if is_for_people && self.limit.is_none() { GROUPS_SHOWN } else { given.unwrap_or(GROUPS_MAX) };
-        (query.prefix, query.separator, query.depth) =
-            (self.prefix.into(), self.separator.into(), self.depth);
+        let query = PrefixStatsQuery {
+            limit: if is_for_people && self.limit.is_none() {
+                GROUPS_SHOWN
+            } else {
+                given.unwrap_or(GROUPS_MAX)
+            },
+            prefix: self.prefix.into(),
+            separator: self.separator.into(),
+            depth: self.depth,
+            ..PrefixStatsQuery::default()
+        };
         let bar = progress::counting_spinner("keys");
         let counted = ask_member(session, &query, self.rev, &bar).await?;
         let has_history = counted.is_some();
@@ -199,11 +205,15 @@ async fn read_keys(
 }
 
 fn stats_from_proto(from: &pb::KeyStats) -> KeyStats {
-    let mut stats = KeyStats::default();
-    (stats.keys, stats.key_bytes, stats.value_bytes) = (from.keys, from.key_bytes, from.value_bytes);
-    (stats.versions, stats.leased) = (from.versions, from.leased);
-    (stats.newest_revision, stats.history_bytes) = (from.newest_revision, from.history_bytes);
-    stats
+    KeyStats {
+        keys: from.keys,
+        key_bytes: from.key_bytes,
+        value_bytes: from.value_bytes,
+        versions: from.versions,
+        leased: from.leased,
+        newest_revision: from.newest_revision,
+        history_bytes: from.history_bytes,
+    }
 }
 
 fn stats_json(stats: &KeyStats, has_history: bool) -> Value {

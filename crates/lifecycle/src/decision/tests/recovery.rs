@@ -18,11 +18,13 @@ pub(super) fn recovered(
     ancestors: &[HistoryId],
     survivors: &[u64],
 ) -> MemberStatus {
-    let mut recovery = RecoveryRecord::default();
-    (recovery.history, recovery.ancestors) = (history, ancestors.to_vec());
-    recovery.former_members =
-        (1..=3).filter(|other| *other != number).map(|other| record(other, true)).collect();
-    recovery.survivors = survivors.iter().copied().map(MemberId).collect();
+    let recovery = RecoveryRecord {
+        history,
+        ancestors: ancestors.to_vec(),
+        former_members: (1..=3).filter(|other| *other != number).map(|other| record(other, true)).collect(),
+        survivors: survivors.iter().copied().map(MemberId).collect(),
+        ..RecoveryRecord::default()
+    };
     MemberStatus {
         members: vec![record(number, true)],
         leader_urls: vec![url(number)],

@@ -357,13 +357,15 @@ impl World {
     }
 
     pub(super) fn leave_request(&mut self, host: usize, action: RecoveryAction, lost: Vec<String>) {
-        let mut request = RecoveryRequest::default();
-        request.id = self.rng.random();
-        request.action = action;
-        request.lost = lost;
-        request.revision_bump = 1_000_000_000;
-        request.expires_at_ms = self.wall_ms(host)
-            + if self.hosts[host].member().is_some() { REPLY_TIMEOUT_MS } else { REQUEST_LIFETIME_MS };
+        let request = RecoveryRequest {
+            id: self.rng.random(),
+            action,
+            lost,
+            revision_bump: 1_000_000_000,
+            expires_at_ms: self.wall_ms(host)
+                + if self.hosts[host].member().is_some() { REPLY_TIMEOUT_MS } else { REQUEST_LIFETIME_MS },
+            ..RecoveryRequest::default()
+        };
         if let Some(dir) = self.hosts[host].dir.as_mut().filter(|dir| dir.fence.is_none()) {
             dir.request = Some(request);
         }

@@ -262,9 +262,11 @@ impl World {
     }
 
     pub(super) fn survey(&self, host: usize, request: u64) -> Survey {
-        let mut survey = Survey::default();
-        survey.request = request;
-        survey.own = self.hosts[host].member().expect("it runs").status(self.instant());
+        let mut survey = Survey {
+            request,
+            own: self.hosts[host].member().expect("it runs").status(self.instant()),
+            ..Survey::default()
+        };
         let ask = |url: &String| {
             let status = self.fetch_status(host, host_at(url)).map(Box::new);
             Answer::new(url, status.map_or(Reply::Silent(String::new()), Reply::Status))
