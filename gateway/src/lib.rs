@@ -46,10 +46,8 @@ mod server;
 
 pub use config::GatewayConfig;
 pub use context::Connection;
-pub use cors::CorsConfig;
 pub use limits::Limits;
 pub use server::Gateway;
-pub use tls::Listener;
 
 /// gRPC's framing and statuses, the repair and the checks of requests, and the console's paths, for the proxies.
 pub mod wire {

@@ -31,7 +31,7 @@ pub(crate) struct DowntimeSettings {
 }
 
 /// Measures both starts on the same data, and prints a table.
-pub(crate) async fn run(settings: &DowntimeSettings) -> Result<ExitCode> {
+pub(crate) async fn run_swap(settings: &DowntimeSettings) -> Result<ExitCode> {
     let [kvorum, etcd] = &systems::find_server_programs(&settings.systems, settings.kvorum.as_deref())?[..]
     else {
         bail!("--systems must name Kvorum, and then one etcd");

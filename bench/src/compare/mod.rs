@@ -25,15 +25,15 @@ use anyhow::{Result, bail, ensure};
 
 use self::cluster::Cluster;
 pub(crate) use self::conditions::Conditions;
-pub(crate) use self::conversion_downtime::{DowntimeSettings, run as run_swap};
-pub(crate) use self::proxy::{ProxySettings, run as run_proxy};
+pub(crate) use self::conversion_downtime::{DowntimeSettings, run_swap};
+pub(crate) use self::proxy::{ProxySettings, run_proxy};
 
 use self::cases::{ClientRouting, LoadCaseGroup};
 pub(crate) use self::settings::{BenchSuite, Settings};
 pub(crate) use self::suite::background::{
     FIRST_MIXED_SEED, MIXED_SEED_COUNT, Seed, SeedSettings, feature_names,
 };
-pub(crate) use self::suite::sites::{SitesSettings, run as run_sites};
+pub(crate) use self::suite::sites::{SitesSettings, run_sites};
 pub(crate) use self::suite::{RowSizes, headline_line_names, row_names, scenario_names, training_settings};
 pub(crate) use self::systems::SYSTEM_NAMES;
 use self::systems::ServerProgram;

@@ -47,7 +47,7 @@ impl Drop for ProxyProcess {
 }
 
 /// Prints a table with the medians.
-pub(crate) async fn run(settings: &ProxySettings) -> Result<ExitCode> {
+pub(crate) async fn run_proxy(settings: &ProxySettings) -> Result<ExitCode> {
     let systems = systems::find_server_programs(&settings.systems, settings.kvorum.as_deref())?;
     let versions: Vec<&str> = systems.iter().map(|system| system.version.as_str()).collect();
     output::print_line(&format!(

@@ -26,7 +26,6 @@ pub use stats::{
     AppendRates, KeyspaceStats, Latency, MemberVersionReport, OpCounts, PeerStats, Progress, ProgressState,
     RaftRole, RaftStats, StageLatencies, Stats,
 };
-pub use types::{Secret, SharedEvent, WatchId, WatchSpec};
 pub use v2::{V2Events, V2Reply, V2SharedEvent, V2Ttl, V2Watcher};
 pub use v2auth::{NodeKinds, PathRights, V2Auth, V2AuthRead, V2Caller};
 pub use watch::{StoredEvents, WatchBody, WatchReply, WatchStream};

@@ -37,7 +37,7 @@ pub use read::cached::without_disk_reads;
 pub use read::cursor::{Cursor, Direction, Span};
 pub use read::snapshot::ReadSnapshot;
 pub use read::stats::ReadStats;
-pub use rocksdb::DBPinnableSlice as Pinned;
+pub use rocksdb::DBPinnableSlice;
 pub use size::dead_rows::{DeadRows, SizeScope};
 pub use size::usage::{MemoryUsage, Usage};
 
@@ -191,14 +191,14 @@ impl Store {
     }
 
     /// The latest value of `key`.
-    pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Pinned<'_>>, StoreError> {
+    pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<DBPinnableSlice<'_>>, StoreError> {
         self.db
             .get_pinned_cf_opt(self.cf_handle(family), key, &self.read_options())
             .map_err(read::cached::read_error)
     }
 
     /// The value of `key` in the files, ignoring data that is only in memory: the value that the next start would find.
-    pub fn get_flushed(&self, family: Family, key: &[u8]) -> Result<Option<Pinned<'_>>, StoreError> {
+    pub fn get_flushed(&self, family: Family, key: &[u8]) -> Result<Option<DBPinnableSlice<'_>>, StoreError> {
         let mut read = ReadOptions::default();
         read.set_read_tier(ReadTier::Persisted);
         self.db.get_pinned_cf_opt(self.cf_handle(family), key, &read).map_err(StoreError::Read)

@@ -57,7 +57,7 @@ impl Access {
             return Err(BucketError::NoRecipient.into());
         }
         // Some kinds of recipients cannot be combined.
-        crate::encryption::write(&self, &mut io::sink(), |_| Ok(()))?;
+        crate::encryption::write_stream(&self, &mut io::sink(), |_| Ok(()))?;
         Ok(self)
     }
 

@@ -21,7 +21,7 @@ fn read_start(file: impl Read) -> io::Result<Vec<u8>> {
 }
 
 /// Passes what `content` writes on to `file`, encrypted if there are recipients.
-pub fn write(
+pub fn write_stream(
     access: &Access,
     file: &mut dyn Write,
     content: impl FnOnce(&mut dyn Write) -> io::Result<()>,

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use access::Access;
-pub use encryption::{is_encrypted, write as write_stream};
+pub use encryption::{is_encrypted, write_stream};
 pub use error::is_damage;
 
 /// What the name of an encrypted file ends with.
@@ -116,7 +116,7 @@ impl Location {
         bytes: u64,
         content: impl FnOnce(&mut dyn Write) -> io::Result<()>,
     ) -> io::Result<u64> {
-        let content = |file: &mut dyn Write| encryption::write(&self.access, file, content);
+        let content = |file: &mut dyn Write| encryption::write_stream(&self.access, file, content);
         match &self.bucket {
             Some(bucket) => bucket.upload(path, bytes, content),
             None => directory::write(path, content),

@@ -77,7 +77,7 @@ impl Observer {
         }
         let spec = wait::watch_spec(session::prefix_range(&self.name), start);
         let mut stream = self.member.watch(&self.caller, false)?;
-        stream.create(api::WatchSpec { without_deletes: true, ..spec });
+        stream.create(types::WatchSpec { without_deletes: true, ..spec });
         self.state = ObserveState::NoLeader(stream);
         Ok(())
     }

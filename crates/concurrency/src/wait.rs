@@ -2,9 +2,12 @@
 
 use std::sync::Arc;
 
-use api::{ApiError, Caller, Consistency, Header, Member, WatchBody, WatchId, WatchReply, WatchSpec};
+use api::{ApiError, Caller, Consistency, Header, Member, WatchBody, WatchReply};
 use bytes::Bytes;
-use types::{EventKind, KeyRange, KeyValue, RangeQuery, Revision, RevisionBounds, SortOrder, SortTarget};
+use types::{
+    EventKind, KeyRange, KeyValue, RangeQuery, Revision, RevisionBounds, SortOrder, SortTarget, WatchId,
+    WatchSpec,
+};
 
 use crate::session;
 

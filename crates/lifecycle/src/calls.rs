@@ -6,8 +6,8 @@
 
 use std::time::Duration;
 
-use membership::{MemberUrl, is_loopback};
-use types::ClusterId;
+use membership::is_loopback;
+use types::{ClusterId, MemberUrl};
 
 use crate::PEER_TIMEOUT;
 use crate::poller::CLOSED_PORT_INTERVAL;
@@ -58,7 +58,7 @@ mod tests {
             ("https://node1:2380", 100, 3000),
             ("https://node1:2380", 50_000, 5500),
         ] {
-            let parsed = membership::parse_urls(urls.split(',')).expect("URLs");
+            let parsed = types::parse_urls(urls.split(',')).expect("URLs");
             assert_eq!(
                 sole_member_wait(&parsed, Duration::from_millis(election)).as_millis(),
                 expect,

@@ -29,8 +29,8 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use membership::{InitialCluster, MemberUrl};
-use types::{ClusterId, MemberId, MemberRecord};
+use membership::InitialCluster;
+use types::{ClusterId, MemberId, MemberRecord, MemberUrl};
 
 pub use calls::{CALL_INTERVAL, LOCAL_CALL_WAIT, calling_cluster, sole_member_wait};
 pub use discovery::DiscoveryError;

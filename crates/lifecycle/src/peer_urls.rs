@@ -2,7 +2,8 @@
 
 use std::net::UdpSocket;
 
-use membership::{InitialCluster, MemberUrl};
+use membership::InitialCluster;
+use types::MemberUrl;
 
 use crate::decision::{Answer, StartFlags};
 use crate::{BootstrapParams, InitialClusterSource, PEER_TIMEOUT};

@@ -9,8 +9,9 @@ use std::net::{IpAddr, SocketAddr};
 
 use hickory_resolver::TokioResolver;
 use hickory_resolver::net::NetError;
-use membership::{InitialCluster, InitialClusterError, MemberUrl, Scheme};
+use membership::{InitialCluster, InitialClusterError};
 use stdx::BoxFuture;
+use types::{MemberUrl, Scheme};
 
 use crate::{BootstrapError, BootstrapParams};
 

@@ -109,7 +109,7 @@ fn listing(list: String) -> BootstrapParams {
 fn bootstrap_params(urls: &str, source: InitialClusterSource) -> BootstrapParams {
     BootstrapParams {
         name: "b".to_owned(),
-        peer_urls: membership::parse_urls(urls.split(',')).expect("well-formed"),
+        peer_urls: types::parse_urls(urls.split(',')).expect("well-formed"),
         token: "t".to_owned(),
         source,
         joins: false,

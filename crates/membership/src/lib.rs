@@ -27,4 +27,3 @@ pub use row::Damage;
 pub use rules::{Change, LEARNERS_MAX};
 pub use sites::{SiteRefusal, SiteStep, check_site_hashes, check_site_promotion, next_site_step};
 pub use strict_reconfig::{HEALTH_INTERVAL, PeerConnectivity, QuorumRisk, check_strict_reconfig};
-pub use types::{MemberUrl, Scheme, UrlError, parse_urls};

@@ -2,8 +2,8 @@
 
 use std::path::PathBuf;
 
-use membership::{InitialCluster, InitialClusterError, MemberUrl, UrlError, parse_urls};
-use types::{ClusterId, MemberId, MemberRecord};
+use membership::{InitialCluster, InitialClusterError};
+use types::{ClusterId, MemberId, MemberRecord, MemberUrl, UrlError, parse_urls};
 
 /// The parameters of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]

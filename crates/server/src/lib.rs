@@ -45,7 +45,6 @@ pub use config::{
     InitialClusterState, InitialRootPassword, MemoryConfig, RaftConfig, StorageConfig,
 };
 pub use member::Member;
-pub use quota::Retention;
 pub use start::StartError;
 pub use start::force_new_cluster::ForceClusterError;
 pub use start::stopped::stopped_member_status;

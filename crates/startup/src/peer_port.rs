@@ -15,8 +15,7 @@ use hyper::service::service_fn;
 use hyper::{Method, Request, Response, StatusCode};
 use hyper_util::rt::{TokioIo, TokioTimer};
 use stdx::BoxFuture;
-pub use tls::ListenerRef as Socket;
-use tls::{AcceptedSocket, PortKind, Server};
+use tls::{AcceptedSocket, ListenerRef, PortKind, Server};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 use transport::RouteResponse;
@@ -32,7 +31,7 @@ const CONNECTION_TIME_MAX: Duration = Duration::from_secs(5);
 pub type RouteHandler = Arc<dyn Fn(&str) -> Option<RouteResponse> + Send + Sync>;
 
 /// Answers on these sockets, each with its TLS configuration, until the future is dropped.
-pub async fn serve(ports: &[(Socket<'_>, Option<Arc<Server>>)], pages: RouteHandler) -> Infallible {
+pub async fn serve(ports: &[(ListenerRef<'_>, Option<Arc<Server>>)], pages: RouteHandler) -> Infallible {
     let mut tasks = JoinSet::new();
     let listeners: Vec<_> = ports.iter().map(|(listener, _)| *listener).collect();
     loop {

@@ -6,8 +6,9 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{ApiError, Caller, Code, Member, Secret};
+use api::{ApiError, Caller, Code, Member};
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
+use types::Secret;
 
 use crate::codec::grpc_frame::Encoding;
 use crate::status::RpcError;

@@ -4,10 +4,11 @@
 
 use std::net::IpAddr;
 
-use api::{ApiError, Caller, Secret, V2Auth, V2Caller};
+use api::{ApiError, Caller, V2Auth, V2Caller};
 use http::header::AUTHORIZATION;
 use http::{HeaderMap, Response};
 use parking_lot::Mutex;
+use types::Secret;
 use types::v2auth::Access;
 
 use crate::body::Body;

@@ -2,11 +2,11 @@
 
 use std::sync::Arc;
 
-use api::{AuthReply, AuthRequest, Caller, Member, Secret};
+use api::{AuthReply, AuthRequest, Caller, Member};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use proto::{authpb, etcdserverpb as pb};
-use types::{Access, Permission};
+use types::{Access, Permission, Secret};
 
 use crate::status::RpcError;
 use crate::v3::convert;

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use admission::{ClientIdentity, Request, Usage};
-use api::{ApiError, Caller, Member, Secret, V2Caller};
+use api::{ApiError, Caller, Member, V2Caller};
 use bytes::Bytes;
 use proto::kvorumpb::{self as pb, client_usage::Kind};
+use types::Secret;
 use types::v2auth::Access;
 
 use crate::status::RpcError;

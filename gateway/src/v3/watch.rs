@@ -13,14 +13,14 @@ use std::sync::Arc;
 use std::task::Poll;
 
 use admission::MemoryAccount;
-use api::{ApiError, SharedEvent, WatchBody, WatchId, WatchReply, WatchSpec, WatchStream};
+use api::{ApiError, WatchBody, WatchReply, WatchStream};
 use bytes::Bytes;
 use prost::Message as _;
 use prost::encoding::{WireType, encode_key, encode_varint, encoded_len_varint, key_len};
 use proto::etcdserverpb::watch_request::RequestUnion;
 use proto::{etcdserverpb as pb, mvccpb};
 use tokio::time::Instant;
-use types::{Event, EventKind, Key, KeyRange, Revision};
+use types::{Event, EventKind, Key, KeyRange, Revision, SharedEvent, WatchId, WatchSpec};
 
 use self::delay::DelayedRequests;
 use self::json_line::EventSource;

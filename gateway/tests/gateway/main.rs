@@ -20,8 +20,9 @@ mod websockets;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
+use cors::CorsConfig;
 use fake_member::FakeMember;
-use gateway::{CorsConfig, Gateway, GatewayConfig, Limits};
+use gateway::{Gateway, GatewayConfig, Limits};
 use telemetry::Registry;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};

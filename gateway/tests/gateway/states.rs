@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
+use cors::CorsConfig;
 use fake_member::FakeMember;
-use gateway::{Connection, CorsConfig, Gateway, GatewayConfig};
+use gateway::{Connection, Gateway, GatewayConfig};
 use telemetry::Registry;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::sync::watch;

@@ -3,7 +3,7 @@
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use api::{ApiError, WatchBody, WatchId, WatchReply};
+use api::{ApiError, WatchBody, WatchReply};
 use bytes::Bytes;
 use fake_member::{HEADER, put_event};
 use proto::etcdserverpb as pb;
@@ -23,7 +23,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::metadata::MetadataValue;
 use tonic::transport::Channel;
 use tonic::{Code, Request, Status, Streaming};
-use types::MemberId;
+use types::{MemberId, WatchId};
 
 use crate::TestGateway;
 use crate::grpc::{code_and_text, connect_channel};

@@ -5,16 +5,14 @@ use std::pin::Pin;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, ready};
 
-use api::{
-    ApiError, GrantedLease, Header, Reply, SharedEvent, WatchBody, WatchId, WatchReply, WatchSpec,
-    WatchStream,
-};
+use api::{ApiError, GrantedLease, Header, Reply, WatchBody, WatchReply, WatchStream};
 use bytes::Bytes;
 use parking_lot::Mutex;
 use tokio::sync::{Semaphore, watch};
 use types::{
     CompareResult, CompareTarget, DeleteRange, DeleteReply, Event, EventKind, KeyValue, LeaseId, OpReply,
-    Put, PutReply, RangeQuery, RangeReply, Revision, SortOrder, Txn, TxnOp, TxnReply, TxnResponse,
+    Put, PutReply, RangeQuery, RangeReply, Revision, SharedEvent, SortOrder, Txn, TxnOp, TxnReply,
+    TxnResponse, WatchId, WatchSpec,
 };
 
 /// The keys, leases and watches of a [`crate::FakeMember`].

@@ -1,7 +1,8 @@
 //! The authentication of v2 for the fuzzer: there are no users, and every request is permitted.
 
-use api::{ApiError, Secret, V2Auth, V2AuthRead, V2Caller};
+use api::{ApiError, V2Auth, V2AuthRead, V2Caller};
 use async_trait::async_trait;
+use types::Secret;
 use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
 
 use crate::FakeMember;

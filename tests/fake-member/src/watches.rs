@@ -7,10 +7,10 @@ use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll};
 
-use api::{ApiError, SharedEvent, WatchBody, WatchId, WatchReply, WatchSpec, WatchStream};
+use api::{ApiError, WatchBody, WatchReply, WatchStream};
 use bytes::Bytes;
 use tokio::sync::mpsc;
-use types::{Event, EventKind, KeyValue, LeaseId, Revision};
+use types::{Event, EventKind, KeyValue, LeaseId, Revision, SharedEvent, WatchId, WatchSpec};
 
 use crate::{FakeMember, HEADER};
 

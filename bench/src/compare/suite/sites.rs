@@ -57,7 +57,7 @@ struct Write {
 }
 
 /// Measures both, and prints two tables.
-pub(crate) async fn run(settings: &SitesSettings) -> Result<ExitCode> {
+pub(crate) async fn run_sites(settings: &SitesSettings) -> Result<ExitCode> {
     let kvorum = systems::find_server_programs(&["kvorum".to_owned()], settings.kvorum.as_deref())?.remove(0);
     let dir = tempfile::Builder::new().prefix("kvorum-bench-").tempdir_in(&settings.dir);
     let dir = dir.context("cannot create a data folder")?;

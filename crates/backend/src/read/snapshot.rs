@@ -6,7 +6,7 @@ use std::sync::atomic::Ordering;
 use rocksdb::{ReadOptions, Snapshot};
 
 use crate::read::cached::{self, read_error};
-use crate::{Cursor, Direction, Family, Pinned, Span, Store, StoreError};
+use crate::{Cursor, DBPinnableSlice, Direction, Family, Span, Store, StoreError};
 
 /// A scan over all rows reads ahead in each of its files, by this part of the store's memory, and at most this many bytes.
 const READ_AHEAD_DIVISOR: usize = 32;
@@ -45,13 +45,17 @@ impl<'a> ReadSnapshot<'a> {
     }
 
     /// The value of `key` in this snapshot.
-    pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<Pinned<'_>>, StoreError> {
+    pub fn get(&self, family: Family, key: &[u8]) -> Result<Option<DBPinnableSlice<'_>>, StoreError> {
         let read = self.read_options();
         self.store.database().get_pinned_cf_opt(self.store.cf_handle(family), key, &read).map_err(read_error)
     }
 
     /// The values of several keys, which must be in ascending order. Cheaper than reading them one by one.
-    pub fn get_many(&self, family: Family, keys: &[Vec<u8>]) -> Result<Vec<Option<Pinned<'_>>>, StoreError> {
+    pub fn get_many(
+        &self,
+        family: Family,
+        keys: &[Vec<u8>],
+    ) -> Result<Vec<Option<DBPinnableSlice<'_>>>, StoreError> {
         debug_assert!(keys.is_sorted(), "keys must be in ascending order");
         if !cached::are_disk_reads_allowed() {
             // RocksDB's MultiGet reads the disk even if it is told not to.

@@ -394,8 +394,7 @@ async fn wait_for_member_stop(
 
 /// Logs the URLs of the member, in etcd's words.
 fn log_urls(config: &Config, member: &server::Member) {
-    let list =
-        |urls: &[membership::MemberUrl]| urls.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
+    let list = |urls: &[types::MemberUrl]| urls.iter().map(ToString::to_string).collect::<Vec<_>>().join(",");
     info!(
         { "local-member-id" } = %member.id(),
         { "initial-advertise-peer-urls" } = list(&config.advertise_peer_urls),

@@ -4,7 +4,7 @@ use std::io::IsTerminal as _;
 
 use flags::Flag;
 use flags::settings::Settings;
-use membership::MemberUrl;
+use types::MemberUrl;
 
 use crate::config::Config;
 use crate::help;

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use flags::feature_gates::{Gates, compact_hash_check_interval};
 use flags::settings::Settings;
-use membership::MemberUrl;
 use memory::MemoryLimit;
 use server::{
     ApiConfig, AuthConfig, BackupConfig, CheckConfig, ClusterConfig, InitialCluster, MemoryConfig,
     RaftConfig, StorageConfig,
 };
-use types::Limits;
+use types::{Limits, MemberUrl};
 
 use crate::config::{
     ConfigError, bool_flag, bytes_flag, duration_flag, storage, tokens, u64_flag, usize_flag,

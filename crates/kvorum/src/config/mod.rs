@@ -26,9 +26,9 @@ use flags::values::{
 };
 use flags::{Effect, Flag, Kind};
 use lifecycle::{BootstrapParams, InitialClusterSource};
-use membership::{MemberUrl, UrlError};
 use startup::StartupSettings;
 use telemetry::{LogFormat, LogLevel, LogOutput, LogSettings, Rotation, TraceSettings};
+use types::{MemberUrl, UrlError};
 
 use crate::config::memory::MemoryBudgets;
 use crate::config::tls::{Security, TlsFlagError};
@@ -79,7 +79,7 @@ pub struct Config {
     /// Limits of a client connection.
     pub gateway_limits: gateway::Limits,
     /// Allowed hosts and origins, for web browsers.
-    pub cors: gateway::CorsConfig,
+    pub cors: cors::CorsConfig,
     /// Whether the JSON API of v3 is served.
     pub enable_grpc_gateway: bool,
     /// Whether the web console is served.
@@ -356,7 +356,7 @@ fn gateway_limits(settings: &Settings) -> gateway::Limits {
     }
 }
 
-fn cors_config(settings: &Settings) -> Result<gateway::CorsConfig, ConfigError> {
+fn cors_config(settings: &Settings) -> Result<cors::CorsConfig, ConfigError> {
     let mut urls = advertised_urls(settings, "advertise-client-urls", "listen-client-urls")?;
     urls.extend(advertised_urls(settings, "initial-advertise-peer-urls", "listen-peer-urls")?);
     // The URLs to listen on have no names besides localhost.
@@ -366,17 +366,14 @@ fn cors_config(settings: &Settings) -> Result<gateway::CorsConfig, ConfigError> 
 }
 
 /// Checks the values of `--host-whitelist` and `--cors`.
-pub(crate) fn parse_cors(
-    hosts: Vec<String>,
-    origins: Vec<String>,
-) -> Result<gateway::CorsConfig, ConfigError> {
+pub(crate) fn parse_cors(hosts: Vec<String>, origins: Vec<String>) -> Result<cors::CorsConfig, ConfigError> {
     let is_origin = |word: &&String| {
         let rest = word.strip_prefix("http://").or_else(|| word.strip_prefix("https://"));
         word.as_str() == "*" || rest.is_some_and(|host| !host.is_empty() && !host.contains('/'))
     };
     match origins.iter().find(|word| !is_origin(word)) {
         Some(word) => Err(ConfigError::Origin(word.clone())),
-        None => Ok(gateway::CorsConfig::new(hosts, origins)),
+        None => Ok(cors::CorsConfig::new(hosts, origins)),
     }
 }
 

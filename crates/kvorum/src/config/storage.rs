@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flags::settings::Settings;
 use flags::values::{parse_duration, parse_signed_bytes};
-use server::Retention;
+use quota::Retention;
 
 use crate::config::{CHECKED, ConfigError, bytes_flag};
 

@@ -7,13 +7,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flags::settings::Settings;
-use membership::{MemberUrl, Scheme};
 use telemetry::Registry;
 use tls::{
     AllowedNames, CertPair, Client, ClientCertPolicy, ClientSettings, PortKind, Protocol, ProtocolError,
     Server, ServerSettings, TlsError, Trust, Version,
 };
 use tracing::{info, warn};
+use types::{MemberUrl, Scheme};
 
 use crate::config::{bool_flag, u64_flag};
 

@@ -6,7 +6,7 @@ use flags::Flag;
 use flags::defaults::lists_only_localhost;
 use flags::settings::Settings;
 use flags::values::parse_urls;
-use membership::MemberUrl;
+use types::MemberUrl;
 
 use crate::config::{ConfigError, urls_flag};
 

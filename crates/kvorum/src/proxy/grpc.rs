@@ -32,8 +32,7 @@ pub(crate) async fn start(options: &Options) -> Result<RunningProxy, StartError>
     options.text_value("namespace").clone_into(&mut proxy.namespace);
     let host = std::fs::read_to_string("/proc/sys/kernel/hostname").unwrap_or_default();
     let url = Some(options.text_value("advertise-client-url")).filter(|url| !url.is_empty());
-    let parse =
-        |url: &str| membership::MemberUrl::parse(&format!("http://{}", url.rsplit("://").next()?)).ok();
+    let parse = |url: &str| types::MemberUrl::parse(&format!("http://{}", url.rsplit("://").next()?)).ok();
     if let Some(url) = url.filter(|url| parse(url).is_some_and(|url| membership::is_wildcard(&url))) {
         warn!(
             "{}",

@@ -116,7 +116,7 @@ impl Options {
     }
 
     /// The rules for browsers at the routes that the proxy answers itself.
-    fn cors_config(&self) -> Result<gateway::CorsConfig, StartError> {
+    fn cors_config(&self) -> Result<cors::CorsConfig, StartError> {
         let list = |flag| self.list_value(flag).map(str::to_owned).collect();
         let config = parse_cors(list("host-whitelist"), list("cors"))
             .or(Err(self.value_error("cors", "an origin is of the form https://host:port")))?;

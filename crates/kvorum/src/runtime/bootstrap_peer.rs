@@ -2,8 +2,8 @@
 
 use std::convert::Infallible;
 
-use gateway::Listener;
-use startup::peer_port::{self, RouteHandler, Socket};
+use startup::peer_port::{self, RouteHandler};
+use tls::{Listener, ListenerRef};
 
 use crate::runtime::listen::Port;
 
@@ -11,8 +11,8 @@ use crate::runtime::listen::Port;
 /// dropped.
 pub(crate) async fn serve(ports: &[Port<Listener>], routes: RouteHandler) -> Infallible {
     let sockets = ports.iter().map(|port| match &port.listener {
-        Listener::Tcp(listener) => (Socket::Tcp(listener), port.tls.clone()),
-        Listener::Unix(listener) => (Socket::Unix(listener), port.tls.clone()),
+        Listener::Tcp(listener) => (ListenerRef::Tcp(listener), port.tls.clone()),
+        Listener::Unix(listener) => (ListenerRef::Unix(listener), port.tls.clone()),
     });
     peer_port::serve(&sockets.collect::<Vec<_>>(), routes).await
 }

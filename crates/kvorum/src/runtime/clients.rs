@@ -5,8 +5,9 @@
 use std::sync::Arc;
 use std::thread;
 
-use gateway::{Gateway, GatewayConfig, Listener};
+use gateway::{Gateway, GatewayConfig};
 use telemetry::{Registry, Tracer};
+use tls::Listener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 

@@ -7,16 +7,16 @@ use std::sync::Arc;
 use api::Consistency;
 use datadir::{DataDir, DataDirError};
 use flags::feature_gates::Gates;
-use gateway::Listener;
 use lifecycle::BootstrapParams;
-use membership::{MemberUrl, Scheme};
 use server::{InitialCluster, InitialClusterState, Member, StartError};
 use startup::{StartMode, Startup, StartupError};
 use stdx::{SystemClock, error_chain};
 use telemetry::{Registry, TraceError, Tracer};
+use tls::Listener;
 use tokio::sync::watch;
 use tokio::task::JoinSet;
 use tracing::warn;
+use types::{MemberUrl, Scheme};
 
 use crate::config::Config;
 use crate::config::tls::SecurityError;

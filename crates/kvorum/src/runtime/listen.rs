@@ -10,11 +10,10 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
-use gateway::Listener;
-use membership::MemberUrl;
 use socket2::{SockRef, TcpKeepalive};
-use tls::Server;
+use tls::{Listener, Server};
 use tokio::net::{TcpListener, TcpSocket, UnixListener, lookup_host};
+use types::MemberUrl;
 
 /// Length of the accept queue. The kernel may have a lower limit.
 const BACKLOG_MAX: u32 = 4096;

@@ -4,7 +4,7 @@
 
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 
-use membership::{MemberUrl, Scheme};
+use types::{MemberUrl, Scheme};
 
 use crate::config::Config;
 use crate::runtime::listen::{ListenError, choose_address, socket_path};

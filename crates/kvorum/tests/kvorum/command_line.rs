@@ -101,7 +101,7 @@ fn database_memory_flag_sets_memory_with_a_minimum() {
 fn quota_and_retention_parse_in_all_notations() {
     use std::time::Duration;
 
-    use server::Retention::{self, All, Revisions, Time};
+    use quota::Retention::{self, All, Revisions, Time};
     for (word, expect) in [
         ("0", Some(2 << 30)),
         ("8589934592", Some(8 << 30)),

@@ -14,7 +14,7 @@ use std::io::{self, IsTerminal as _, Write as _};
 use serde_json::Value;
 
 pub(crate) use fields::Fields;
-pub(crate) use json::{base64, message_to_json, to_go_json_line as json_line};
+pub(crate) use json::{base64, message_to_json, to_go_json_line};
 pub(crate) use table::Table;
 pub(crate) use text::{pluralize, terminal_width, wrap_words};
 

@@ -6,7 +6,7 @@ use serde_json::{Map, Value, json};
 
 use super::session::V2Reply;
 use crate::error::CliResult;
-use crate::output::{eprint_line, json_line, print, print_line};
+use crate::output::{eprint_line, print, print_line, to_go_json_line};
 
 /// An output format.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -56,7 +56,7 @@ impl Format {
             }
             Self::Json => {
                 let event = json!({"action": action, "node": to_go_client_node(node), "prevNode": to_go_client_node(previous)});
-                print(json_line(&event).as_bytes())
+                print(to_go_json_line(&event).as_bytes())
             }
             Self::Other(name) => {
                 eprint_line(&format!("Unsupported output format: {name}"));

@@ -4,8 +4,7 @@
 //!
 //! INVARIANT: only a change is refused. A member always starts with the name and the client URLs that it has published.
 
-use membership::MemberUrl;
-use types::{DEFAULT_MEMBER_NAME, MemberRecord};
+use types::{DEFAULT_MEMBER_NAME, MemberRecord, MemberUrl};
 
 use super::{Answer, Decision, Peers, RefuseReason, Reply, StartFlags, WaitReason, describe_member};
 use crate::status::{MemberStatus, Phase};

@@ -5,10 +5,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use client::{Call, Client, ClientError, Code};
-use membership::MemberUrl;
 use proto::etcdserverpb::{self as pb, MemberListRequest, StatusRequest, StatusResponse};
 use restore::RehearsalReport;
 use stdx::error_chain;
+use types::MemberUrl;
 
 use super::connect::{
     Connection, connect, dedup_keeping_order, local_member_endpoints, parse_endpoint_lists,

@@ -32,7 +32,7 @@ pub(crate) fn local_member_endpoints(plan: &Plan) -> Vec<Endpoint> {
 
 /// The endpoints in comma-separated lists of URLs. An address that stands for all is replaced by that of loopback.
 pub(crate) fn parse_endpoint_lists<'a>(lists: impl IntoIterator<Item = &'a str>) -> Vec<Endpoint> {
-    let urls = lists.into_iter().filter_map(|list| membership::parse_urls(list.split(',')).ok()).flatten();
+    let urls = lists.into_iter().filter_map(|list| types::parse_urls(list.split(',')).ok()).flatten();
     let texts = urls.map(|url| match url.host().parse::<IpAddr>() {
         Ok(address) if address.is_unspecified() => {
             url.as_str().replacen(url.host(), if address.is_ipv4() { "127.0.0.1" } else { "::1" }, 1)

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use client::{Credentials, Endpoint};
-use membership::MemberUrl;
+use types::MemberUrl;
 
 use super::lockout::V2Settings;
 

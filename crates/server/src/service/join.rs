@@ -45,7 +45,7 @@ pub(crate) enum JoinError {
     )]
     NoTls,
     #[error(transparent)]
-    Urls(#[from] membership::UrlError),
+    Urls(#[from] types::UrlError),
     #[error("the leader cannot reach this member: {}", error_chain(.0))]
     Unreachable(FetchError),
     #[error("another process answers at this member's peer URL")]

@@ -5,8 +5,9 @@ use std::path::Path;
 use std::sync::Arc;
 use std::thread;
 
-use apply::{IndexPart, OpenError, StateMachine};
+use apply::{OpenError, StateMachine};
 use backend::Store;
+use mvcc::IndexPart;
 
 use crate::storage::key_index_cache;
 

@@ -13,7 +13,8 @@ use types::{DeleteRange, KeyRange, MemberId, RangeQuery, Revision};
 
 use super::{all_keys, put_request, single_member_config, static_key, test_handles, wait_ready};
 use crate::storage::key_index_cache;
-use crate::{Handles, Member, Retention};
+use crate::{Handles, Member};
+use quota::Retention;
 
 async fn start_member_in(data_dir: &TempDir) -> (Arc<Member>, datadir::DataDir) {
     let data_dir = datadir::open(data_dir.path(), None).expect("free");

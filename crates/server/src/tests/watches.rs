@@ -1,7 +1,7 @@
 //! Tests watches on a whole member: which events they get, slow readers, progress, and how streams end.
 
-use api::{WatchBody, WatchId, WatchReply, WatchSpec, WatchStream};
-use types::RangeEnd;
+use api::{WatchBody, WatchReply, WatchStream};
+use types::{RangeEnd, WatchId, WatchSpec};
 
 use super::*;
 
@@ -27,7 +27,7 @@ pub(super) async fn next_reply(stream: &mut dyn WatchStream) -> WatchReply {
 fn format_events(reply: &WatchReply) -> Vec<String> {
     let WatchBody::Events { events, .. } = &reply.body else { panic!("no events: {reply:?}") };
     let text = |bytes: &Bytes| String::from_utf8_lossy(bytes).into_owned();
-    let shown = |event: &std::sync::Arc<api::SharedEvent>| {
+    let shown = |event: &std::sync::Arc<types::SharedEvent>| {
         let types::Event { kv, prev, .. } = &event.event;
         let prev = prev.as_ref().map_or_else(String::new, |prev| format!(" was {}", text(&prev.value)));
         format!("{}={}@{}{prev}", text(&kv.key), text(&kv.value), kv.mod_revision)

@@ -7,10 +7,11 @@
 
 use std::sync::Arc;
 
-use api::{SharedEvent, StoredEvents};
+use api::StoredEvents;
 use bytes::{Buf as _, BufMut as _, BytesMut};
 use prost::Message as _;
 use proto::etcdserverpb::WatchResponse;
+use types::SharedEvent;
 
 use super::{copied_bytes, event_to_proto};
 use crate::codec::json_codec::LineEncoder;

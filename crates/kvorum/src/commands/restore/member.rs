@@ -13,9 +13,10 @@ use flags::quotes::QuotedValue;
 use flags::settings::{Origin, Settings};
 use flags::values::parse_bool;
 use lifecycle::{BootstrapParams, InitialClusterSource};
-use membership::{InitialCluster, MemberUrl};
+use membership::InitialCluster;
 use restore::{MemberSpec, OldData};
 use server::InitialRootPassword;
+use types::MemberUrl;
 
 use super::CommandError;
 use super::options::{RestoreOptions, absolute};
@@ -168,7 +169,7 @@ fn listed_peer_urls(settings: &Settings, list: &str) -> Option<Vec<MemberUrl>> {
     }
     let mut params = BootstrapParams {
         name: name.to_owned(),
-        peer_urls: membership::parse_urls(settings.value("initial-advertise-peer-urls").split(',')).ok()?,
+        peer_urls: types::parse_urls(settings.value("initial-advertise-peer-urls").split(',')).ok()?,
         token: String::new(),
         source: InitialClusterSource::List(list.to_owned()),
         joins: false,
