@@ -212,13 +212,20 @@ fn fetch_status_at<'a>(
     tls: Option<&'a tls::Client>,
 ) -> SyncBoxFuture<'a, Result<MemberStatus, FetchError>> {
     Box::pin(async move {
-        let response = get_url(url, path, tls, PEER_TIMEOUT).await?;
-        if let Some(status) = parse_status(&response.body).filter(|status| !status.is_etcd()) {
+        let own_status = |body: &[u8]| parse_status(body).filter(|status| !status.is_etcd());
+        if let Some(status) = own_status(&get_url(url, path, tls, PEER_TIMEOUT).await?.body) {
             return Ok(status);
         }
         let list = get_members(url, tls, PEER_TIMEOUT).await?;
+        // The first answer may have been that of a proxy, while the member behind it was down.
+        let response = get_url(url, path, tls, PEER_TIMEOUT).await?;
+        if let Some(status) = own_status(&response.body) {
+            return Ok(status);
+        }
         // etcd does not know the path. Kvorum before 0.4 refuses it, like every path below `/kvorum` that is only for members.
-        if response.status != StatusCode::NOT_FOUND {
+        if response.status == StatusCode::PRECONDITION_FAILED
+            || response.status == StatusCode::SERVICE_UNAVAILABLE
+        {
             return Err(FetchError::OldVersion);
         }
         let cluster = list.cluster.unwrap_or_default();

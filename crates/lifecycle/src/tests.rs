@@ -5,6 +5,7 @@
 mod fake_dns;
 
 use std::net::{Ipv4Addr, SocketAddr};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use hyper::body::Bytes;
@@ -309,10 +310,29 @@ async fn etcd_is_told_from_a_member_of_an_old_version() {
         StatusPoller::ask_once(None, vec![format!("http://{address}")]).await.remove(0)
     };
     let etcd = MemberStatus { leader_urls: Vec::new(), ..serving(vec![record(5, "a", "http://a:2")]) };
-    assert_eq!(ask(404).await.status(), Some(&etcd));
+    // A proxy before etcd may forbid the paths that it does not know.
+    for status in [404, 403] {
+        assert_eq!(ask(status).await.status(), Some(&etcd), "{status}");
+    }
     // An old member answers 412 when it runs, and 503 while it converts etcd's data.
     for status in [412, 503] {
         assert!(matches!(ask(status).await.reply, Reply::OldVersion), "{status}");
+    }
+}
+
+#[tokio::test]
+async fn member_that_returns_behind_a_proxy_is_not_taken_for_etcd_or_an_old_version() {
+    for of_proxy in [404, 502, 503] {
+        let status = MemberStatus { name: Some("a".to_owned()), ..MemberStatus::default() };
+        let (body, is_back) = (serde_json::to_string(&status).expect("it is JSON"), AtomicBool::new(false));
+        let address = start_fake_server(Arc::new(move |_, path| match path {
+            _ if !is_back.swap(true, Ordering::Relaxed) => (of_proxy, String::new()),
+            "/members" => (200, "[]".to_owned()),
+            _ => (200, body.clone()),
+        }))
+        .await;
+        let answer = StatusPoller::ask_once(None, vec![format!("http://{address}")]).await.remove(0);
+        assert_eq!(answer.status(), Some(&status), "{of_proxy}");
     }
 }
 
