@@ -16,9 +16,22 @@ pub fn decode_text(mut bytes: &[u8]) -> io::Result<String> {
 }
 
 /// The text of a PEM file. Its comments may be in any encoding, so invalid bytes become U+FFFD, which a parser refuses in a block.
-pub fn decode_pem(bytes: &[u8]) -> String {
+pub fn decode_pem(bytes: &[u8]) -> io::Result<String> {
     // `cat` joins files that each begin with a byte order mark.
-    UTF_8.decode(bytes).0.replace('\u{feff}', "").replace("\r\n", "\n").replace('\r', "\n")
+    let text = UTF_8.decode(bytes).0.replace('\u{feff}', "");
+    refuse_leading_nul(&text)?;
+    Ok(text.replace("\r\n", "\n").replace('\r', "\n"))
+}
+
+/// UTF-32, and UTF-16 without its mark, would pass for valid text, and set a password that nobody can type.
+fn refuse_leading_nul(text: &str) -> io::Result<()> {
+    if text.chars().take(2).any(|char| char == '\0') {
+        return Err(io::Error::new(
+            io::ErrorKind::InvalidData,
+            "line 1 has a NUL character; save the file as UTF-8",
+        ));
+    }
+    Ok(())
 }
 
 /// Reads the lines of one text, and consumes nothing after the line that it returns.
@@ -63,11 +76,7 @@ impl LineDecoder {
             self.has_lf_ends = line.ends_with('\n');
             // A pipe of PowerShell can add a second byte order mark.
             line = line.trim_start_matches('\u{feff}').to_owned();
-            // UTF-32, and UTF-16 without its mark, would pass for valid text, and set a password that nobody can type.
-            if line.chars().take(2).any(|char| char == '\0') {
-                let text = "line 1 has a NUL character; save the file as UTF-8";
-                return Err(io::Error::new(io::ErrorKind::InvalidData, text));
-            }
+            refuse_leading_nul(&line)?;
         }
         if line.ends_with(['\r', '\n']) {
             line.truncate(line.trim_end_matches(['\r', '\n']).len());
@@ -128,7 +137,7 @@ mod tests {
             ];
             for bytes in saved {
                 assert_eq!(decode_text(&bytes).expect("valid"), clean, "{bytes:?}");
-                assert_eq!(decode_pem(&bytes), clean, "{bytes:?}");
+                assert_eq!(decode_pem(&bytes).expect("valid"), clean, "{bytes:?}");
                 assert_eq!(
                     decode_lines(&bytes),
                     clean.split_inclusive('\n').collect::<Vec<_>>(),
@@ -164,5 +173,8 @@ mod tests {
         ] {
             assert!(decode_text(bytes).is_err_and(|error| error.to_string().contains(words)), "{bytes:?}");
         }
+        assert!(
+            decode_pem(b"-\0-\0").is_err_and(|error| error.to_string().contains("save the file as UTF-8"))
+        );
     }
 }

@@ -71,7 +71,7 @@ pub(crate) fn warn_if_world_readable(path: &Path) {
 
 /// The text of a PEM file.
 pub(crate) fn read_pem(path: &Path) -> Result<String, TlsError> {
-    Ok(stdx::decode_pem(&read(path)?))
+    stdx::decode_pem(&read(path)?).map_err(|source| TlsError::Read { path: path.to_owned(), source })
 }
 
 /// The content of a file that is not too large.

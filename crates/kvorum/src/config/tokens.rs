@@ -41,10 +41,7 @@ pub(crate) fn token_provider(config: &Config) -> Result<Tokens, AuthError> {
         tracing::warn!(keys = options.unknown.join(","), "unknown JWT options");
     }
     let is_secret = matches!(options.method, Method::Hs256 | Method::Hs384 | Method::Hs512);
-    // Every byte of a shared secret counts. The other keys are PEM.
-    let read = |path| {
-        read_key_file(path).map(|bytes| if is_secret { bytes } else { stdx::decode_pem(&bytes).into_bytes() })
-    };
+    let read = |path| read_key_file(path, is_secret);
     let public = options.public_key.as_deref().map(read).transpose()?;
     let private = options.private_key.as_deref().map(read).transpose()?;
     if let Some(path) = &options.private_key {
@@ -82,8 +79,11 @@ pub(crate) fn warn_if_bcrypt_cost_is_invalid(config: &Config) {
     );
 }
 
-fn read_key_file(path: &Path) -> Result<Vec<u8>, AuthError> {
-    fs::read(path).map_err(|source| AuthError::File { path: path.to_owned(), source })
+/// Every byte of a shared secret counts. The other keys are PEM.
+fn read_key_file(path: &Path, is_secret: bool) -> Result<Vec<u8>, AuthError> {
+    let decode =
+        |bytes: Vec<u8>| if is_secret { Ok(bytes) } else { stdx::decode_pem(&bytes).map(String::into_bytes) };
+    fs::read(path).and_then(decode).map_err(|source| AuthError::File { path: path.to_owned(), source })
 }
 
 fn warn_if_others_can_read(path: &Path) {
