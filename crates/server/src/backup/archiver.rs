@@ -242,7 +242,7 @@ impl ArchiveState<'_> {
         Ok(())
     }
 
-    /// Lets the WAL release the entries up to `last`, which are durable in the archive.
+    /// Lets the WAL release the entries up to `last`, which the archive has, or does not need.
     fn mark_archived(&self, last: Index) {
         self.archiver.node.shared.set_archived_index(last);
         self.archiver.signals.archived.store(last.0, Ordering::Release);
@@ -253,8 +253,7 @@ impl ArchiveState<'_> {
     fn start_after(&mut self, last: Index) -> Index {
         let next = Index(last.0 + 1);
         (self.next, self.writer, self.start) = (Some(next), None, last);
-        self.archiver.node.shared.set_archived_index(last);
-        self.archiver.signals.archived.store(last.0, Ordering::Release);
+        self.mark_archived(last);
         next
     }
 

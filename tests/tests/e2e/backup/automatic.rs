@@ -294,3 +294,21 @@ fn killed_or_failed_restore_leaves_no_partial_data_dir() -> anyhow::Result<()> {
     ensure!(target.join("member").exists());
     cluster.mark_passed()
 }
+
+#[test]
+fn archive_index_is_reported_after_a_restart_in_an_idle_cluster() -> anyhow::Result<()> {
+    let dir = tempfile::tempdir()?;
+    let archive = format!("--archive-dir={}", dir.path().join("kept").display());
+    let mut cluster =
+        Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_flags(&[&archive]))?;
+    let follower = (cluster.wait_leader()? + 1) % 3;
+    cluster.member(follower).wait_history_id()?;
+    wait_metric(cluster.member(follower).address(), "kvorum_snapshots_saved_total", "", 1.0..)?;
+    cluster.member(follower).client()?.put("key", "value")?;
+    wait_archived(cluster.member(follower))?;
+    let archived = metric_sum(cluster.member(follower).address(), "kvorum_archive_index", "")?;
+    cluster.member_mut(follower).terminate()?;
+    cluster.restart(follower)?;
+    wait_metric(cluster.member(follower).address(), "kvorum_archive_index", "", archived..)?;
+    cluster.mark_passed()
+}
