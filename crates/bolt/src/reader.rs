@@ -16,6 +16,16 @@ pub trait ReadAt {
     fn bytes(&self) -> u64;
 }
 
+impl ReadAt for std::fs::File {
+    fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
+        std::os::unix::fs::FileExt::read_exact_at(self, into, offset)
+    }
+
+    fn bytes(&self) -> u64 {
+        self.metadata().map_or(0, |about| about.len())
+    }
+}
+
 impl ReadAt for Vec<u8> {
     fn read_at(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let offset = usize::try_from(offset).map_err(|_| io::ErrorKind::UnexpectedEof)?;

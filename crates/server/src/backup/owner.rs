@@ -3,7 +3,7 @@
 //! A cluster gives its history an id through the log, once all members support that. Until then, each member uses a
 //! provisional id, which is derived from the random salt of its WAL, and so changes whenever its data directory is new.
 //!
-//! INVARIANT: a member only continues, replaces and deletes files that it owns. Files without an id have no owner.
+//! INVARIANT: a member only continues and replaces files that it owns. Files without an id have no owner.
 
 use backend::{Store, StoreError};
 use stdx::Sha256;

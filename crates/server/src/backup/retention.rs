@@ -1,7 +1,12 @@
 //! Deletes the automatic snapshots and archive files that are no longer needed.
 //!
-//! INVARIANT: files of other histories are never deleted, not even to free space: see [`BackupIdentity`].
+//! A member that is replaced gets a new id, and so no longer owns its earlier files. Therefore each member also deletes the files of
+//! removed members.
+//!
+//! INVARIANT: files of other histories are never deleted, not even to free space: see [`super::owner`].
+//! INVARIANT: a file of a removed member is deleted only if all snapshots that this member keeps have its entries.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -10,11 +15,10 @@ use std::sync::atomic::Ordering;
 use backup_store::Location;
 use space::{Reservation, Volume};
 use stdx::error_chain;
-use types::Index;
+use types::{ClusterHistory, FORCED_TERMS, Index};
 use wal_archive::{LogFile, SnapshotFile, Target, expired_files};
 
 use crate::backup::error::BackupError;
-use crate::backup::owner::BackupIdentity;
 use crate::backup::schedule::SnapshotWriter;
 
 /// Snapshots are deleted for a newer one that does not fit otherwise, but not the newest ones.
@@ -67,42 +71,76 @@ impl SnapshotWriter {
         let plan = self.own_catalog(owner, &own, &logs).plan(Target::End, None, &mut |_| Vec::new());
         let (old_snapshots, old_logs) = expired_files(&own, &logs, count, plan.ok().as_ref());
         remove_old_files(&self.location, &old_snapshots)?;
+        self.archive.as_ref().map_or(Ok(()), |archive| remove_old_files(archive, &old_logs))?;
         let kept: Vec<_> =
             own.iter().filter(|file| !old_snapshots.contains(&file.path)).map(|file| file.index).collect();
-        if let Some(oldest) = kept
-            .iter()
-            .min()
-            .filter(|_| self.prunes_removed_members && kept.len() >= self.backups.snapshot_keep)
-        {
-            self.prune_removed_members(*oldest)?;
-        }
-        self.archive.as_ref().map_or(Ok(()), |archive| remove_old_files(archive, &old_logs))
+        let oldest = kept.iter().min().filter(|_| kept.len() >= self.backups.snapshot_keep);
+        oldest.map_or(Ok(()), |oldest| self.prune_removed_members(owner.history, *oldest))
     }
 
     /// Deletes the files of this history that removed members have written, and that end before the entry `kept`.
-    fn prune_removed_members(&self, kept: Index) -> Result<(), BackupError> {
-        let (history, members) =
-            (self.load_backup_identity()?.history.id, Arc::clone(&self.node.state.load().members));
-        let is_orphan = |member, id| id == Some(history) && members.is_removed(member);
-        let snapshots = SnapshotFile::list(&self.location, None)?.into_iter();
-        let old = snapshots.filter(|file| is_orphan(file.member, file.history_id()) && file.index <= kept);
-        remove_old_files(&self.location, &old.map(|file| file.path).collect::<Vec<_>>())?;
-        let Some(archive) = &self.archive else { return Ok(()) };
-        let logs = LogFile::list(archive, None)?
-            .into_iter()
-            .filter(|file| is_orphan(file.member, file.history_id()));
-        let old =
-            logs.filter(|file| file.first <= kept && file.find_end().is_some_and(|end| end.index <= kept));
-        remove_old_files(archive, &old.map(|file| file.path).collect::<Vec<_>>())
+    fn prune_removed_members(&self, history: ClusterHistory, kept: Index) -> Result<(), BackupError> {
+        let members = Arc::clone(&self.node.state.load().members);
+        if members.removed_ids().is_empty() {
+            return Ok(());
+        }
+        let mut snapshots = SnapshotFile::list(&self.location, None)?;
+        snapshots.retain(|file| members.is_removed(file.member));
+        let early = snapshots.iter().filter(|file| self.precedes_history_id(file, history));
+        let mut ids: BTreeSet<_> = early.filter_map(SnapshotFile::history_id).collect();
+        // Such an id that went on beyond the entry that named this history is that of an earlier cluster.
+        for id in
+            snapshots.iter().filter(|file| file.index > history.since).filter_map(SnapshotFile::history_id)
+        {
+            ids.remove(&id);
+        }
+        ids.insert(history.id);
+        let is_orphan =
+            |member, id: Option<_>| members.is_removed(member) && id.is_some_and(|id| ids.contains(&id));
+        // The archive goes first, because only the snapshots show which provisional ids are of this history.
+        if let Some(archive) = &self.archive {
+            let is_old = |file: &LogFile| {
+                let last = if file.history_id() == Some(history.id) { kept } else { kept.min(history.since) };
+                is_orphan(file.member, file.history_id())
+                    && file.first <= last
+                    && file.find_end().is_some_and(|end| end.index <= last)
+            };
+            let old = LogFile::list(archive, None)?.into_iter().filter(is_old);
+            remove_old_files(archive, &old.map(|file| file.path).collect::<Vec<_>>())?;
+        }
+        let is_old = |file: &SnapshotFile| is_orphan(file.member, file.history_id()) && file.index <= kept;
+        self.remove_partial_files(is_old);
+        let old = snapshots.into_iter().filter(is_old);
+        remove_old_files(&self.location, &old.map(|file| file.path).collect::<Vec<_>>())
     }
 
-    /// Deletes snapshots that were not finished before the last restart.
-    pub(super) fn remove_partial_files(&self, owner: BackupIdentity) {
+    /// Whether a member of this cluster took this snapshot under its provisional id, before the cluster named `history`. After a
+    /// restore or a forced start, that cannot be told from a snapshot of the earlier history, so then the answer is no.
+    fn precedes_history_id(&self, file: &SnapshotFile, history: ClusterHistory) -> bool {
+        let term = self.wal.term(self.node.shared.applied_index().0);
+        if file.index > history.since || term.is_none_or(|term| term >= FORCED_TERMS) {
+            return false;
+        }
+        let read = || {
+            let reader = bolt::Reader::open(fs::File::open(&file.path).ok()?).ok()?;
+            Some((
+                etcd_snapshot::read_header(&reader).ok()??.cluster,
+                etcd_snapshot::read_history(&reader).ok()?,
+            ))
+        };
+        let origin = file.named_summary().map(|summary| (summary.cluster, summary.history)).or_else(read);
+        origin.is_some_and(|(cluster, its)| {
+            cluster == self.cluster && its.is_some_and(|its| its.is_provisional())
+        })
+    }
+
+    /// Deletes unfinished snapshots, if their writer has abandoned them.
+    pub(super) fn remove_partial_files(&self, is_abandoned: impl Fn(&SnapshotFile) -> bool) {
         let Ok(entries) = fs::read_dir(&self.backups.snapshot_dir) else { return };
         for entry in entries.flatten() {
             if entry.path().extension().is_some_and(|extension| extension == "tmp")
                 && let Some(file) = SnapshotFile::parse(&entry.path().with_extension(""))
-                && owner.owns_file(file.member, file.history_id())
+                && is_abandoned(&file)
                 && let Err(error) = fs::remove_file(entry.path())
             {
                 tracing::warn!(

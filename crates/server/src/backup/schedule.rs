@@ -77,8 +77,6 @@ pub(crate) struct SnapshotWriter {
     pub(crate) backups: BackupConfig,
     pub(crate) location: Location,
     pub(crate) archive: Option<Location>,
-    /// Members that rejoin get new ids, so nobody else would delete the files of the old ones.
-    pub(crate) prunes_removed_members: bool,
     pub(crate) cluster: ClusterId,
     pub(crate) member: MemberId,
     pub(crate) clock: Arc<dyn Clock>,
@@ -203,14 +201,14 @@ impl SnapshotWriter {
         if is_starting && shared.uptime() < START_WAIT_MAX {
             return Ok(());
         }
-        // A cluster that has never come together leaves nothing in a bucket, where it would count as a backup.
-        if owner.history.is_provisional() && self.location.is_bucket() && shared.leader_changes() == 0 {
+        // A cluster that has never come together leaves no backup, which would keep its members from bootstrapping again.
+        if owner.history.is_provisional() && shared.leader_changes() == 0 {
             return Ok(());
         }
         if last.history != Some(owner.history.id) {
             *last = LastSnapshot { history: Some(owner.history.id), ..LastSnapshot::default() };
             last.unconfirmed_from = (!is_alone).then_some(self.commit_at_start);
-            self.remove_partial_files(owner);
+            self.remove_partial_files(|file| owner.owns_file(file.member, file.history_id()));
             self.warn_about_foreign_snapshots(owner);
         }
         let now = self.clock.now();

@@ -617,7 +617,6 @@ impl Member {
             backups: backups.clone(),
             location: open(&backups.snapshot_dir, schedule::STORE_RETRY_TIMEOUT)?,
             archive,
-            prunes_removed_members: config.cluster.auto_rejoin,
             cluster: self.cluster,
             member: self.id,
             clock: Arc::clone(&self.clock),
