@@ -1,41 +1,105 @@
-//! Looks for backups in the buckets of a member without data, which must not bootstrap an empty cluster beside them.
+//! Looks for the backups of a member without data, which must not bootstrap an empty cluster beside them.
+//!
+//! Ids alone do not show whose backups they are: a restore, a replacement or a new peer URL gives a cluster other ids than its flags
+//! lead to. So a file counts unless its content shows another cluster. Files in a bucket and encrypted files always count, because
+//! a member has neither the permission nor the key to read them.
 
+use std::collections::BTreeSet;
+use std::io;
 use std::path::PathBuf;
 
 use backup_store::Location;
 use lifecycle::decision::BackupState;
-use types::MemberRecord;
+use restore::SnapshotCluster;
+use types::{ClusterId, FORCED_TERMS, MemberId, MemberRecord};
 use wal_archive::{LogFile, SnapshotFile};
 
 use crate::StartupSettings;
 
-fn buckets(settings: &StartupSettings) -> impl Iterator<Item = &PathBuf> {
-    settings.archive_dir.iter().chain(&settings.snapshot_dir).filter(|path| backup_store::is_url(path))
+const DEFAULT_PEER_PORT: &str = "2380";
+
+fn locations(settings: &StartupSettings) -> impl Iterator<Item = &PathBuf> {
+    let snapshots = settings.snapshot_dir.iter().filter(|_| settings.snapshot_dir != settings.archive_dir);
+    settings.archive_dir.iter().chain(snapshots)
 }
 
-/// What is known without a request.
+/// What is known without a listing.
 pub(crate) fn unlisted(settings: &StartupSettings) -> BackupState {
-    if buckets(settings).next().is_some() { BackupState::Unlisted } else { BackupState::None }
+    if locations(settings).next().is_some() { BackupState::Unlisted } else { BackupState::None }
 }
 
-/// Lists the buckets. `members` are the initial ones.
+/// Lists the directories and buckets. `members` are the initial ones.
 pub(crate) async fn list(settings: &StartupSettings, members: &[MemberRecord]) -> BackupState {
-    for path in buckets(settings) {
+    for path in locations(settings) {
         let (location, path, access) =
             (path.display().to_string(), path.clone(), settings.backup_access.clone());
-        let listing = tokio::task::spawn_blocking(move || Location::open(&path, &access)?.list("")).await;
-        let files = match listing.map_err(std::io::Error::from).flatten() {
-            Ok(files) => files,
+        let planned = PlannedCluster::new(members, &settings.params.token);
+        let search = move || planned.has_backups_in(&Location::open(&path, &access)?);
+        match tokio::task::spawn_blocking(search).await.map_err(io::Error::from).flatten() {
+            Ok(false) => {}
+            Ok(true) => return BackupState::Found { location, command: restore_command(settings, members) },
             Err(error) => return BackupState::Unreadable(format!("{location}: {error}")),
-        };
-        if files
-            .iter()
-            .any(|file| SnapshotFile::parse(&file.path).is_some() || LogFile::parse(&file.path).is_some())
-        {
-            return BackupState::Found { location, command: restore_command(settings, members) };
         }
     }
     BackupState::None
+}
+
+/// The cluster that the flags would bootstrap.
+struct PlannedCluster {
+    id: ClusterId,
+    /// The ids of its members, and those that they had if the cluster began without TLS, at the same port or at the default one.
+    members: BTreeSet<MemberId>,
+    peer_urls: BTreeSet<String>,
+}
+
+impl PlannedCluster {
+    fn new(members: &[MemberRecord], token: &str) -> Self {
+        let ids: Vec<_> = members.iter().map(|member| member.id).collect();
+        let peer_urls: BTreeSet<_> = members.iter().flat_map(|member| member.peer_urls.clone()).collect();
+        let secure = peer_urls.iter().filter_map(|url| url.strip_prefix("https://")?.rsplit_once(':'));
+        let before_tls = secure
+            .flat_map(|(host, port)| [port, DEFAULT_PEER_PORT].map(|port| format!("http://{host}:{port}")))
+            .map(|url| membership::member_id(&[url], token));
+        Self { id: membership::cluster_id(&ids), members: before_tls.chain(ids).collect(), peer_urls }
+    }
+
+    fn has_backups_in(&self, location: &Location) -> io::Result<bool> {
+        let files = match location.list("") {
+            Err(error) if error.kind() == io::ErrorKind::NotFound && !location.is_bucket() => Vec::new(),
+            files => files?,
+        };
+        // One readable file of another cluster speaks for all files of its writer.
+        let (mut writers, mut foreign) = (BTreeSet::new(), BTreeSet::new());
+        for path in files.iter().map(|file| &file.path) {
+            let is_local = !location.is_bucket();
+            let (writer, is_own) = if let Some(file) = SnapshotFile::parse(path) {
+                let content = is_local.then(|| SnapshotCluster::read(path).ok()).flatten();
+                (file.member, content.map(|cluster| self.is_same(&cluster)))
+            } else if let Some(file) = LogFile::parse(path) {
+                let content = is_local.then(|| wal_archive::Reader::open(path).ok()).flatten();
+                (file.member, content.map(|log| log.header().cluster == self.id))
+            } else {
+                continue;
+            };
+            if self.members.contains(&writer) || is_own == Some(true) {
+                return Ok(true);
+            }
+            writers.insert(writer);
+            foreign.extend(is_own.map(|_| writer));
+        }
+        Ok(writers != foreign)
+    }
+
+    /// Whether `found` is this cluster, or what has become of it.
+    fn is_same(&self, found: &SnapshotCluster) -> bool {
+        let ids: Vec<_> = found.members.iter().map(|member| member.id).collect();
+        // It still has the ids of its bootstrap, so at the same URLs, it had another token.
+        let is_as_bootstrapped = found.term.0 < FORCED_TERMS && membership::cluster_id(&ids) == found.id;
+        let mut urls = found.members.iter().flat_map(|member| &member.peer_urls);
+        found.id == self.id
+            || ids.iter().any(|id| self.members.contains(id))
+            || !is_as_bootstrapped && urls.any(|url| self.peer_urls.contains(url))
+    }
 }
 
 fn restore_command(settings: &StartupSettings, members: &[MemberRecord]) -> String {
@@ -71,4 +135,49 @@ fn restore_command(settings: &StartupSettings, members: &[MemberRecord]) -> Stri
         .chain(flags)
         .collect::<Vec<_>>()
         .join(" ")
+}
+
+#[cfg(test)]
+mod tests {
+    use types::Term;
+
+    use super::*;
+
+    fn members(urls: &str, token: &str) -> Vec<MemberRecord> {
+        let record = |url: &str| {
+            let peer_urls = vec![url.to_owned()];
+            let id = membership::member_id(&peer_urls, token);
+            MemberRecord { id, name: String::new(), peer_urls, client_urls: Vec::new(), learner: false }
+        };
+        urls.split(' ').map(record).collect()
+    }
+
+    fn bootstrapped(urls: &str, token: &str) -> SnapshotCluster {
+        let members = members(urls, token);
+        let ids: Vec<_> = members.iter().map(|member| member.id).collect();
+        SnapshotCluster { id: membership::cluster_id(&ids), term: Term(2), members }
+    }
+
+    #[test]
+    fn cluster_is_recognized_after_its_ids_or_urls_have_changed() {
+        const URLS: &str = "https://a:1 https://b:1";
+        let restored = |urls| SnapshotCluster { term: Term(FORCED_TERMS), ..bootstrapped(urls, "restore") };
+        let replaced =
+            |urls| SnapshotCluster { members: members(URLS, "later"), ..bootstrapped(urls, "own") };
+        let planned = PlannedCluster::new(&members(URLS, "own"), "own");
+        for (case, found, is_same) in [
+            ("unchanged", bootstrapped(URLS, "own"), true),
+            ("before TLS", bootstrapped("http://a:1 http://b:1", "own"), true),
+            ("before TLS at another port", bootstrapped("http://a:2380 http://b:2380", "own"), true),
+            ("before it has grown", bootstrapped("https://a:1", "own"), true),
+            ("all members replaced", replaced(URLS), true),
+            ("grown and replaced", replaced("https://a:1"), true),
+            ("restored", restored(URLS), true),
+            ("another token", bootstrapped(URLS, "other"), false),
+            ("other machines", bootstrapped("https://c:1", "own"), false),
+            ("restored on other machines", restored("https://c:1"), false),
+        ] {
+            assert_eq!(planned.is_same(&found), is_same, "{case}");
+        }
+    }
 }

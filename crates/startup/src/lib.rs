@@ -15,6 +15,6 @@ mod v3_discovery;
 mod writable;
 
 pub use error::StartupError;
-pub use run::{StartMode, Startup, check_locally};
+pub use run::{StartMode, Startup, check_backups, check_locally};
 pub use settings::{StartupSettings, V3DiscoverySettings};
 pub use writable::{check_writable, check_writable_dir};

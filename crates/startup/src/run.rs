@@ -72,6 +72,32 @@ pub async fn check_locally(settings: &StartupSettings) -> Result<(), StartupErro
     }
 }
 
+/// Fails if backups would keep this member from starting. If that depends on the other members, or the backups cannot be listed,
+/// it returns a warning.
+pub async fn check_backups(settings: &StartupSettings) -> Result<Option<String>, StartupError> {
+    if settings.has_data() || settings.is_being_restored() || settings.params.joins {
+        return Ok(None);
+    }
+    let mut settings = settings.clone();
+    lifecycle::align_own_urls(&mut settings.params).await;
+    let flags = start_flags(&settings, lifecycle::config_from_flags(&settings.params), 0);
+    let is_listed = settings.v3_discovery.is_none()
+        && matches!(settings.params.source, InitialClusterSource::Alone | InitialClusterSource::List(_));
+    match backups::list(&settings, &flags.members).await {
+        BackupState::None | BackupState::Unlisted => Ok(None),
+        BackupState::Unreadable(why) => Ok(Some(format!(
+            "this member has no data, and cannot bootstrap a cluster until it can list the backups: {why}"
+        ))),
+        BackupState::Found { location, command } if is_listed && flags.would_bootstrap_alone() => {
+            Err(refusal(&settings, RefuseReason::BackupsExist { location, command }))
+        }
+        BackupState::Found { location, .. } => Ok(Some(format!(
+            "this member has no data, and {location} has backups, so it starts only if its cluster runs. If all data is \
+             lost, run `kvorum restore` for each member. To start an empty cluster on purpose, move those backups away"
+        ))),
+    }
+}
+
 impl Startup {
     /// Locks etcd's data, if the directory has any. This reads no data, so it is quick.
     pub fn new(settings: StartupSettings) -> Result<Self, StartupError> {

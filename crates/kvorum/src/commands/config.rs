@@ -1,7 +1,7 @@
 //! `kvorum config show` and `kvorum config check`: print the settings of a member, and check them.
 //!
 //! They read the same arguments, variables and file as a member, and start nothing. `check` also reads the files
-//! that they name, and the data directory.
+//! that they name and the data directory, and lists the backups of a member without data.
 
 use std::error::Error;
 use std::fmt::Write as _;
@@ -64,12 +64,15 @@ pub fn run(words: &[String], environment: &[(String, String)]) -> CommandOutput 
             status: 0,
         };
     }
-    let result = validate(&mut settings, environment);
+    let result = validate(&mut settings, environment).and_then(|config| {
+        Ok((preflight::check_backups(&config).map_err(|refused| refused.to_string())?, config))
+    });
     // Also with invalid settings, because the scripts start a member that does not serve all the same.
     let text = lockout::notice_line(&settings).unwrap_or_default();
     match result {
-        Ok(config) => {
-            let text = text + &valid_config_text(&config, &settings);
+        Ok((warning, config)) => {
+            let warning = warning.map(|warning| format!("warning: {warning}\n")).unwrap_or_default();
+            let text = text + &warning + &valid_config_text(&config, &settings);
             CommandOutput { text, complaint: String::new(), status: 0 }
         }
         Err(refused) => CommandOutput { text, ..CommandOutput::error(1, refused) },

@@ -69,12 +69,23 @@ pub(crate) fn check_backup_dirs(config: &Config) -> Result<Option<BackupDirError
 
 /// Fails if the data directory cannot be used, or if it is empty and the bootstrap flags contradict each other.
 pub(crate) fn check_data_dir(config: &Config) -> Result<(), LaunchError> {
+    run_check(|| startup::check_locally(&config.startup))
+}
+
+/// Fails if a member without data would not start beside its backups, and returns a warning if it might not.
+pub(crate) fn check_backups(config: &Config) -> Result<Option<String>, LaunchError> {
+    run_check(|| startup::check_backups(&config.startup))
+}
+
+fn run_check<T: Send, F: Future<Output = Result<T, startup::StartupError>>>(
+    begin: impl FnOnce() -> F + Send,
+) -> Result<T, LaunchError> {
     let check = || {
         let runtime = tokio::runtime::Builder::new_current_thread()
             .enable_all()
             .build()
             .map_err(LaunchError::Thread)?;
-        Ok(runtime.block_on(startup::check_locally(&config.startup))?)
+        Ok(runtime.block_on(begin())?)
     };
     // The caller may be within a runtime of its own.
     std::thread::scope(|scope| scope.spawn(check).join())

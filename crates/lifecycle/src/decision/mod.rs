@@ -115,10 +115,10 @@ pub enum DirectoryState {
     Intact(Box<MemberStatus>),
 }
 
-/// What the buckets for backups contain.
+/// What the directories or buckets for backups contain.
 #[derive(Clone, Debug, Default)]
 pub enum BackupState {
-    /// There is no bucket, or it has no backups.
+    /// There are no backups that may be of this cluster.
     #[default]
     None,
     /// They have not been listed recently.
@@ -127,7 +127,7 @@ pub enum BackupState {
     Unreadable(String),
     /// There are backups.
     Found {
-        /// The bucket and the prefix.
+        /// The directory, or the bucket and the prefix.
         location: String,
         /// The command that restores this member from them.
         command: String,

@@ -89,11 +89,12 @@ pub enum RefuseReason {
     #[error(
         "this member has no data, and no other member of its cluster runs, but {location} has backups, so no empty cluster is \
          bootstrapped. If other members still have their data, start them first. If all have lost it, run `{command}` for each \
-         member, and start them again; or choose another prefix to begin without that data. With the member's settings, \
-         `kvorum restore` needs none of these flags, and also raises the revision"
+         member, and start them again. With the member's settings, `kvorum restore` needs none of these flags. To start an empty \
+         cluster on purpose, move those backups away, for example into a subfolder, or choose another directory or prefix for the \
+         new ones"
     )]
     BackupsExist {
-        /// The bucket and the prefix.
+        /// The directory, or the bucket and the prefix.
         location: String,
         /// The command that restores this member.
         command: String,

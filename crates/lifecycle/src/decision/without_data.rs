@@ -178,15 +178,17 @@ fn decide_bootstrap(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState)
     if flags.is_called_by_cluster && flags.members.len() == 1 {
         return Decision::Wait(WaitReason::ClusterHasGrown);
     }
+    let has_majority = is_majority(flags.members.len() - absent.len(), flags.members.len());
     match backups {
         BackupState::None => {}
         BackupState::Unlisted => return Decision::Wait(WaitReason::BackupListing),
         BackupState::Unreadable(why) => return Decision::Wait(WaitReason::BackupsUnreadable(why.clone())),
         BackupState::Found { location, command } => {
             let reason = RefuseReason::BackupsExist { location: location.clone(), command: command.clone() };
-            // The others may only be slower to start.
-            let waits =
-                flags.rejoins && !absent.is_empty() || peers.statuses().any(|(_, peer)| peer.has_data());
+            // The others may only be slower to start. It exits only where it would have bootstrapped.
+            let waits = !absent.is_empty() && (flags.rejoins || !has_majority)
+                || !flags.seen_with_data.is_empty()
+                || peers.statuses().any(|(_, peer)| peer.has_data());
             return if waits {
                 Decision::Wait(WaitReason::Blocked(reason))
             } else {
@@ -200,7 +202,6 @@ fn decide_bootstrap(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState)
     if let Some(url) = flags.seen_with_data.first() {
         return Decision::Wait(WaitReason::HadData(url.clone()));
     }
-    let has_majority = is_majority(flags.members.len() - absent.len(), flags.members.len());
     match absent.into_iter().next() {
         // The member that should be there may run, at an address that its name does not resolve to yet.
         Some(reason @ WaitReason::OtherName(..)) => Decision::Wait(reason),

@@ -7,13 +7,14 @@ use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::metrics::{metric_sum, wait_metric};
+use ::tests::operator_actions::{member_id, replace_member, wait_voters};
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
 use super::automatic::{ensure_restore_refused, files_with_extension, restore_and_start};
 use super::disaster_recovery::restore_snapshot;
-use crate::support::wait_archived;
+use crate::support::{file_names, wait_archived};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 
@@ -36,6 +37,10 @@ fn wait_snapshots_pruned(cluster: &Cluster) -> anyhow::Result<()> {
 
 fn stop_members(cluster: &mut Cluster, members: &[usize]) -> anyhow::Result<()> {
     members.iter().try_for_each(|number| cluster.member_mut(*number).terminate().map(drop))
+}
+
+pub(super) fn move_files(from: &Path, to: &Path) -> anyhow::Result<()> {
+    Ok(file_names(from)?.iter().try_for_each(|name| fs::rename(from.join(name), to.join(name)))?)
 }
 
 fn read_files(dir: &Path) -> anyhow::Result<BTreeMap<PathBuf, Vec<u8>>> {
@@ -70,8 +75,12 @@ fn wiped_members_keep_the_old_backups() -> anyhow::Result<()> {
         let mut cluster = prepare_cluster(&archive, size, "1s")?;
         let mut live = |key: &str| {
             running.iter().try_for_each(|number| cluster.member(*number).wipe())?;
+            // The members bootstrap only while they do not see the old backups, as if their volume were not mounted.
+            let aside = tempfile::tempdir()?;
+            move_files(archive.path(), aside.path())?;
             running.iter().try_for_each(|number| cluster.spawn_member(*number))?;
             running.iter().try_for_each(|number| cluster.member_mut(*number).wait_ready())?;
+            move_files(aside.path(), archive.path())?;
             cluster.member(0).client()?.put(key, "1")?;
             wait_snapshots_pruned(&cluster)?;
             // The second run reaches a higher revision than the first.
@@ -206,5 +215,67 @@ fn archive_continues_from_provisional_to_shared_history_id() -> anyhow::Result<(
     for snapshot in provisional {
         assert_eq!(restore_and_list_keys(&[&snapshot.to_string_lossy(), &flag])?, all);
     }
+    cluster.mark_passed()
+}
+
+#[test]
+fn retention_deletes_the_backups_of_replaced_members_but_not_those_from_before_a_restore()
+-> anyhow::Result<()> {
+    const ALL: [usize; 3] = [0, 1, 2];
+    let archive = tempfile::tempdir()?;
+    let mut cluster = prepare_cluster(&archive, 3, "1s")?;
+    let files_of = |id: u64| {
+        let mut names = file_names(archive.path()).ok()?;
+        names.retain(|name| name.contains(&format!("-{id:016x}-")));
+        Some(names)
+    };
+    let wait_snapshots = |id, count| {
+        let is_snapshot = |name: &&String| Path::new(name).extension().is_some_and(|end| end == "db");
+        until(TIMEOUT, || files_of(id).filter(|names| names.iter().filter(is_snapshot).count() >= count))
+            .context("a snapshot is missing")
+    };
+    for number in ALL {
+        cluster
+            .member_mut(number)
+            .setup
+            .flags
+            .extend(["--auto-replace", "--peer-network-trusted"].map(String::from));
+    }
+    // The first member keeps its snapshot from before the history has an id.
+    cluster.member_mut(0).setup.flags.extend(["--max-level=2", "--snapshot-every=1h"].map(String::from));
+    cluster.start_all()?;
+    let first = member_id(&cluster, &[1], &cluster.member(0).setup.name)?;
+    wait_snapshots(first, 1)?;
+    cluster.member(0).client()?.put("/early", "1")?;
+    stop_members(&mut cluster, &[0])?;
+    cluster.member_mut(0).setup.flags.retain(|flag| flag != "--max-level=2");
+    cluster.restart(0)?;
+    wait_snapshots(first, 2)?;
+    cluster.kill_members(&[0])?;
+    cluster.member(0).wipe()?;
+    cluster.spawn_member(0)?;
+    until(TIMEOUT, || files_of(first).filter(Vec::is_empty)).context("its backups stay")?;
+    wait_voters(&cluster, 3)?;
+
+    // With the same token, the restored members get the ids of the first ones again.
+    let file = cluster.dir().join("saved.db");
+    cluster.etcdctl(&[1], &["snapshot", "save", &file.to_string_lossy()])?;
+    stop_members(&mut cluster, &ALL)?;
+    assert_eq!(restore_and_list_keys(&[&archive_flag(&archive)])?, ["/early"]);
+    let earlier = read_files(archive.path())?;
+    for number in ALL {
+        cluster.member(number).wipe()?;
+        restore_snapshot(&cluster, number, &file, &cluster.member(number).setup.token)?;
+    }
+    cluster.start_all()?;
+    cluster.member(2).wait_history_id()?;
+    let history = cluster.member(2).peer_status()?["history"]["Named"][0].as_u64().context("no history")?;
+    let third = member_id(&cluster, &[1], &cluster.member(2).setup.name)?;
+    let has_files = || Some(files_of(third)?.iter().any(|name| name.contains(&format!("{history:016x}"))));
+    until(TIMEOUT, || has_files().filter(|has| *has)).context("the restored member writes no backup")?;
+    cluster.kill_members(&[2])?;
+    replace_member(&mut cluster, 2)?;
+    until(TIMEOUT, || has_files().filter(|has| !has)).context("the removed member's backups stay")?;
+    ensure_files_unchanged(&earlier)?;
     cluster.mark_passed()
 }

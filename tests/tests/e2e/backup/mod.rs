@@ -6,6 +6,7 @@ mod automatic;
 mod bucket;
 mod difficult_restores;
 mod disaster_recovery;
+mod empty_start;
 mod history_ids;
 mod interrupted_save;
 mod live_backup;

@@ -124,6 +124,8 @@ fn backups_prevent_a_bootstrap_but_no_join() {
         );
         assert!(format!("{decision:?}").starts_with(expected), "{decision:?} in place of {expected}");
     }
+    let alone = decide(&flags(1, false), &DirectoryState::Empty, &[answer(2, None), answer(3, None)], &found);
+    assert!(format!("{alone:?}").starts_with("Wait(Blocked(BackupsExist"), "{alone:?}");
 }
 
 #[test]

@@ -106,9 +106,12 @@ fn check_total_loss(is_encrypted: bool) -> anyhow::Result<()> {
     (0..3).try_for_each(|number| cluster.spawn_member(number))?;
     let mut reported = Vec::new();
     for number in 0..3 {
-        ensure!(!cluster.member_mut(number).wait_exit()?.success(), "an empty member has started");
-        let line =
-            cluster.member(number).wait_log_line(&["has backups, so no empty cluster is bootstrapped"])?;
+        let line = cluster.member(number).wait_log_line(&["so no empty cluster is bootstrapped"])?;
+        ensure!(!cluster.member(number).is_healthy(), "an empty member has started");
+        // One that has found no majority still waits.
+        if cluster.member_mut(number).is_running() {
+            cluster.member_mut(number).kill()?;
+        }
         let command = line.split('`').nth(1).context("a command")?.replace("KEY-FILE", &key);
         let mut shell = Command::new("/bin/sh");
         shell.args(["-c", &command]).env_clear().envs(store.environment());
