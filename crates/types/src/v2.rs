@@ -147,15 +147,23 @@ pub struct Page {
     pub after: String,
     /// The maximum number of children.
     pub limit: usize,
+    /// Whether hidden nodes, whose names begin with an underscore, are listed too.
+    pub includes_hidden: bool,
 }
 
 impl Page {
-    /// All children.
+    /// All children that are not hidden.
     pub const ALL: Self = Self::new(String::new(), usize::MAX);
 
     /// At most `limit` children, which follow the name `after`.
     pub const fn new(after: String, limit: usize) -> Self {
-        Self { after, limit }
+        Self { after, limit, includes_hidden: false }
+    }
+
+    /// The page for the directories below this one: all children, and the hidden ones if this page has them.
+    #[must_use]
+    pub fn for_subtree(&self) -> Self {
+        Self { after: String::new(), limit: usize::MAX, includes_hidden: self.includes_hidden }
     }
 }
 

@@ -27,7 +27,7 @@ impl V2TreeView<'_, PublishedKeySource<'_>> {
             let LookupResult::Node(node) = self.find_node(&path)? else { continue };
             let mut response = self.response_node(&path, &node);
             if get.recursive && matches!(node, Node::Directory(_)) {
-                response.nodes = self.list_directory(&path, true)?;
+                response.nodes = self.list_directory(&path, true, page.includes_hidden)?;
             }
             nodes.push(response);
         }
@@ -47,7 +47,7 @@ impl V2TreeView<'_, PublishedKeySource<'_>> {
             self.visit_nodes(&range, true, &mut |place, kv| {
                 let mut below = place.path.components().skip(depth);
                 let Some(name) = below.next() else { return ControlFlow::Continue(()) };
-                if name.starts_with('_') {
+                if !page.includes_hidden && name.starts_with('_') {
                     next_key = Some(key_of(AFTER_HIDDEN_NAMES).into());
                     return ControlFlow::Break(());
                 }

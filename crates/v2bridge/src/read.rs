@@ -113,8 +113,8 @@ fn get_from_tree(
     let node = tree.require_node(&get.path)?;
     let listed = match node {
         Node::File(_) => Ok((Vec::new(), false)),
-        Node::Directory(_) if *page == Page::ALL => {
-            tree.list_directory(&get.path, get.recursive).map(|nodes| (nodes, false))
+        Node::Directory(_) if *page == page.for_subtree() => {
+            tree.list_directory(&get.path, get.recursive, page.includes_hidden).map(|nodes| (nodes, false))
         }
         Node::Directory(_) => tree.list_page(get, page),
     };

@@ -145,7 +145,12 @@ impl<'a, S: KeySource> V2TreeView<'a, S> {
     }
 
     /// The visible children of a directory; with `recursive`, the whole visible subtree.
-    pub(crate) fn list_directory(&self, path: &Path, recursive: bool) -> Result<Vec<V2Node>, S::Error> {
+    pub(crate) fn list_directory(
+        &self,
+        path: &Path,
+        recursive: bool,
+        includes_hidden: bool,
+    ) -> Result<Vec<V2Node>, S::Error> {
         let mut root = ListingNode::default();
         let mut range = self.layout.directory_range(path);
         loop {
@@ -191,7 +196,7 @@ impl<'a, S: KeySource> V2TreeView<'a, S> {
             }
         }
         let prefix = if path.is_root() { "" } else { path.as_str() };
-        Ok(self.child_nodes(prefix, root))
+        Ok(self.child_nodes(prefix, root, includes_hidden))
     }
 
     /// The directory at a path, if there is one. Reads only its first keys.
@@ -285,8 +290,8 @@ impl<'a, S: KeySource> V2TreeView<'a, S> {
         }
     }
 
-    fn child_nodes(&self, prefix: &str, branch: ListingNode) -> Vec<V2Node> {
-        let seen = branch.children.into_iter().filter(|(name, _)| !name.starts_with('_'));
+    fn child_nodes(&self, prefix: &str, branch: ListingNode, includes_hidden: bool) -> Vec<V2Node> {
+        let seen = branch.children.into_iter().filter(|(name, _)| includes_hidden || !name.starts_with('_'));
         seen.map(|(name, child)| {
             let path = Path::clean(&format!("{prefix}/{name}"));
             match child.file {
@@ -295,7 +300,7 @@ impl<'a, S: KeySource> V2TreeView<'a, S> {
                     let directory =
                         Directory { marker: child.marker.clone(), since: child.since, has_children: true };
                     let mut response = self.directory_node(&path, &directory);
-                    response.nodes = self.child_nodes(path.as_str(), child);
+                    response.nodes = self.child_nodes(path.as_str(), child, includes_hidden);
                     response
                 }
             }

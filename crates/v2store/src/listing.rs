@@ -38,14 +38,14 @@ impl ListingSize {
         recursive: bool,
         max: Self,
     ) -> Option<()> {
-        for (name, child) in node.visible_children(&page.after).take(page.limit) {
+        for (name, child) in node.visible_children(page).take(page.limit) {
             let key_bytes = key_bytes + 1 + name.len();
             self.add_node(key_bytes, child);
             if self.copied_bytes > max.copied_bytes || self.total_bytes > max.total_bytes {
                 return None;
             }
             if recursive && child.has_children() {
-                self.add_children(key_bytes, child, &Page::ALL, true, max)?;
+                self.add_children(key_bytes, child, &page.for_subtree(), true, max)?;
             }
         }
         Some(())
@@ -77,13 +77,13 @@ impl Keyspace {
 
 /// Gives `response` a page of the children of `node`. Returns whether more follow.
 fn list_children(response: &mut V2Node, node: &Node, page: &Page, recursive: bool, now: Timestamp) -> bool {
-    let mut children = node.visible_children(&page.after);
+    let mut children = node.visible_children(page);
     // A growing vector would need up to three times the memory that was measured.
     response.nodes.reserve_exact(children.clone().take(page.limit).count());
     for (name, child) in children.by_ref().take(page.limit) {
         let mut listed = response_node_for_key([&response.key, "/", name].concat(), child, now);
         if recursive && child.has_children() {
-            list_children(&mut listed, child, &Page::ALL, true, now);
+            list_children(&mut listed, child, &page.for_subtree(), true, now);
         }
         response.nodes.push(listed);
     }

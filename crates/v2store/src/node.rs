@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound::{Excluded, Included, Unbounded};
 
 use bytes::Bytes;
-use types::v2::{Expiry, Timestamp};
+use types::v2::{Expiry, Page, Timestamp};
 
 /// The nodes of a directory by name. Since they share a parent, this is also the order of their full keys.
 pub(crate) type Children = BTreeMap<Box<str>, Node>;
@@ -56,15 +56,17 @@ impl Node {
         }
     }
 
-    /// The children that a listing shows after the name `after`. Hidden names are adjacent, so none of them is visited.
+    /// The children that a listing shows from the start of `page` on. Hidden names are adjacent, so they are skipped at once.
     pub(crate) fn visible_children<'a>(
         &'a self,
-        after: &str,
+        page: &Page,
     ) -> impl Iterator<Item = (&'a str, &'a Node)> + Clone + use<'a> {
+        let after = page.after.as_str();
+        let skipped_end = if page.includes_hidden { HIDDEN_NAMES.start } else { HIDDEN_NAMES.end };
         let range =
             |bounds| self.children().map(|children| children.range::<str, _>(bounds)).unwrap_or_default();
         let before_hidden = range((Included(after.min(HIDDEN_NAMES.start)), Excluded(HIDDEN_NAMES.start)));
-        let after_hidden = range((Included(after.max(HIDDEN_NAMES.end)), Unbounded));
+        let after_hidden = range((Included(after.max(skipped_end)), Unbounded));
         let mut children = before_hidden.chain(after_hidden).map(|(name, child)| (&**name, child)).peekable();
         children.next_if(|(name, _)| *name == after);
         children

@@ -79,7 +79,10 @@ impl KeyAccess {
     pub(crate) fn new(caller: V2Caller, access: Access, operation: &KeyOperation) -> Self {
         let of_read = |recursive: bool| if recursive { Reach::Subtree } else { Reach::Node };
         let (path, reach, reads) = match operation {
-            KeyOperation::Get { get, .. } => (get.path.clone(), of_read(get.recursive), true),
+            KeyOperation::Get { get, page, .. } => {
+                let includes_hidden = page.as_ref().is_some_and(|page| page.includes_hidden);
+                (get.path.clone(), of_read(get.recursive || includes_hidden), true)
+            }
             KeyOperation::Watch(watch) => (watch.path.clone(), of_read(watch.recursive), true),
             KeyOperation::Write { write, .. } => reach_of_write(write),
         };

@@ -21,18 +21,28 @@ const LARGE_BYTES_MIN: usize = 256 * 1024;
 const CHUNKED_BYTES_MIN: usize = QueueKind::MEDIUM_RESPONSE_BYTES_MAX;
 const START: &str = r#"{"action":"get","node":"#;
 
-/// Encodes the answer to a read. `has_more` is given for a page.
+/// What the answer for a page says besides its nodes.
+#[derive(Clone, Copy)]
+pub(crate) struct PageEnd {
+    pub(super) has_more: bool,
+    /// etcd ignores the parameter `hidden`, so the answer confirms it.
+    pub(super) includes_hidden: bool,
+}
+
+/// Encodes the answer to a read.
 pub(super) async fn listing_body(
     shared: &GatewayState,
     event: Arc<Event>,
-    has_more: Option<bool>,
+    page_end: Option<PageEnd>,
 ) -> Result<Body, ApiError> {
     let node = Arc::unwrap_or_clone(event).node;
     let bytes = node.memory_bytes();
-    let end = match has_more {
+    let end = match page_end.map(|end| (end.has_more, end.includes_hidden)) {
         None => "}\n",
-        Some(true) => ",\"more\":true}\n",
-        Some(false) => ",\"more\":false}\n",
+        Some((true, false)) => ",\"more\":true}\n",
+        Some((false, false)) => ",\"more\":false}\n",
+        Some((true, true)) => ",\"more\":true,\"includesHidden\":true}\n",
+        Some((false, true)) => ",\"more\":false,\"includesHidden\":true}\n",
     };
     let body = if bytes < CHUNKED_BYTES_MIN {
         let encode = move || {

@@ -35,6 +35,7 @@ use crate::shutdown::Shutdown;
 
 use form::{Form, MediaType};
 use key_access::{Grant, KeyAccess};
+use listing::PageEnd;
 use params::{KeyOperation, RequestError};
 use watch::Watcher;
 
@@ -82,7 +83,7 @@ pub(crate) async fn handle_keys(
     let is_read = matches!(operation, KeyOperation::Get { .. });
     let access = (auth.is_some() || matches!(operation, KeyOperation::Watch(_))).then(|| {
         let (write, recursive) =
-            (!matches!(*method, Method::GET | Method::HEAD), params::is_recursive(&form));
+            (!matches!(*method, Method::GET | Method::HEAD), params::reaches_subtree(&form));
         let caller = basic_auth::identify_caller(&head.headers, connection);
         KeyAccess::new(caller, Access::Key { path: key.to_owned(), write, recursive }, &operation)
     });
@@ -127,7 +128,7 @@ pub(crate) async fn handle_keys(
             basic_auth::active_auth(shared).filter(|auth| Some(auth.revision()) != users_revision)
     {
         let caller = basic_auth::identify_caller(&head.headers, connection);
-        let access = KeyAccess::for_read(caller, key, params::is_recursive(&form));
+        let access = KeyAccess::for_read(caller, key, params::reaches_subtree(&form));
         // Boxed, so that other requests need no memory for it.
         if !Box::pin(access.still_has(auth, grant)).await {
             return insufficient_credentials(shared, connection);
@@ -248,7 +249,7 @@ async fn execute_key_operation(
                 Ok((reply, _)) if !grant.permits_result(&reply) => {
                     Ok(insufficient_credentials(shared, connection))
                 }
-                Ok((reply, has_more)) => response::event_response(shared, reply, false, has_more).await,
+                Ok((reply, page_end)) => response::event_response(shared, reply, false, page_end).await,
                 Err(error) => Err(error),
             }
             .map_err(|error| listing::explain_refusal(shared, error))
@@ -277,10 +278,10 @@ async fn read(
     get: Get,
     page: Option<Page>,
     consistency: Consistency,
-) -> Result<(V2Reply, Option<bool>), ApiError> {
-    let is_paged = page.is_some();
+) -> Result<(V2Reply, Option<PageEnd>), ApiError> {
+    let includes_hidden = page.as_ref().map(|page| page.includes_hidden);
     let (reply, has_more) = shared.member.v2_get(get, page.unwrap_or(Page::ALL), consistency).await?;
-    Ok((reply, is_paged.then_some(has_more)))
+    Ok((reply, includes_hidden.map(|includes_hidden| PageEnd { has_more, includes_hidden })))
 }
 
 fn error_response(shared: &GatewayState, RequestError { code, cause }: RequestError) -> Response<Body> {

@@ -82,6 +82,11 @@ pub(crate) fn parse(method: &Method, key: &str, form: &Form) -> Result<KeyOperat
         _ => {
             let quorum = form.get_first("quorum").map(|_| params.quorum);
             if params.wait && !params.quorum {
+                if parse_flag(form, "hidden")? {
+                    let cause =
+                        "\"hidden\" cannot be used with \"wait\"; wait for a hidden key by its own path";
+                    return Err(RequestError::new(209, cause));
+                }
                 let (recursive, stream, since) = (params.recursive, params.stream, params.wait_index);
                 return Ok(KeyOperation::Watch(Watch { path, recursive, stream, since }));
             }
@@ -148,11 +153,12 @@ fn validate(method: &Method, form: &Form) -> Result<Params, RequestError> {
     })
 }
 
-/// `limit` and `after`, which etcd does not have. An empty `after` asks for the first page.
+/// `limit`, `after` and `hidden`, which etcd does not have. An empty `after` asks for the first page.
 fn parse_page(directory: &Path, form: &Form) -> Result<Option<Page>, RequestError> {
     let (limit, after) = (parse_number(form, "limit", 209)?, form.get_first("after"));
+    let includes_hidden = parse_flag(form, "hidden")?;
     let limit = match limit {
-        None if after.is_none() => return Ok(None),
+        None if after.is_none() && !includes_hidden => return Ok(None),
         Some(0) => return Err(RequestError::new(209, "invalid value for \"limit\"")),
         limit => limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX),
     };
@@ -160,7 +166,7 @@ fn parse_page(directory: &Path, form: &Form) -> Result<Option<Page>, RequestErro
     let name = name.ok_or_else(|| {
         RequestError::new(209, "\"after\" must be the full key of a child of this directory")
     })?;
-    Ok(Some(Page::new(name.to_owned(), limit)))
+    Ok(Some(Page { after: name.to_owned(), limit, includes_hidden }))
 }
 
 fn child_name<'a>(directory: &Path, key: &'a [u8]) -> Option<&'a str> {
@@ -168,9 +174,10 @@ fn child_name<'a>(directory: &Path, key: &'a [u8]) -> Option<&'a str> {
     (Path::clean(parent) == *directory).then_some(name)
 }
 
-/// Whether a valid request includes everything below its key.
-pub(crate) fn is_recursive(form: &Form) -> bool {
-    parse_flag(form, "recursive").unwrap_or(false)
+/// Whether a valid request needs the permission for everything below its key. Hidden children are shown only to a caller who
+/// could read each of them by its path.
+pub(crate) fn reaches_subtree(form: &Form) -> bool {
+    ["recursive", "hidden"].into_iter().any(|name| parse_flag(form, name).unwrap_or(false))
 }
 
 /// Whether a valid request asks to wait, even if `quorum` makes it a read.

@@ -15,7 +15,7 @@ use types::{ClusterId, Index, Term};
 use crate::body::Body;
 use crate::context::GatewayState;
 use crate::v2::hint;
-use crate::v2::listing::listing_body;
+use crate::v2::listing::{PageEnd, listing_body};
 
 /// The capacity for the headers of a response, including those of CORS and HTTP.
 const HEADERS_CAPACITY: usize = 12;
@@ -31,7 +31,7 @@ pub(crate) async fn event_response(
     shared: &GatewayState,
     reply: V2Reply,
     quiet: bool,
-    has_more: Option<bool>,
+    page_end: Option<PageEnd>,
 ) -> Result<Response<Body>, ApiError> {
     let cluster = shared.member.header().cluster;
     let event = match reply.result {
@@ -39,11 +39,11 @@ pub(crate) async fn event_response(
         Err(refused) => return Ok(error_response(cluster, &refused)),
     };
     let (index, is_created) = (event.index, event_created_node(&event));
-    let mut response = Response::new(if event.node.nodes.is_empty() && has_more.is_none() {
+    let mut response = Response::new(if event.node.nodes.is_empty() && page_end.is_none() {
         Body::from_bytes(encode_event(&event, quiet))
     } else {
         // Boxed, so that other requests need no memory for it.
-        Box::pin(listing_body(shared, event, has_more)).await?
+        Box::pin(listing_body(shared, event, page_end)).await?
     });
     *response.headers_mut() = HeaderMap::with_capacity(HEADERS_CAPACITY);
     if is_created {
