@@ -48,6 +48,8 @@ macro_rules! api_errors {
             /// After a membership change, a voter on another host would have to reach a peer URL on loopback.
             /// [`Self::loopback_peer_url`] builds the text.
             LoopbackPeerUrl(Box<str>),
+            /// The member cannot confirm that its snapshot would have every acknowledged write. [`Self::stale_snapshot`] builds the text.
+            StaleSnapshot(Box<str>),
             /// An internal error of this member, described by the text, which is logged and sent to the caller.
             Internal(String),
             /// Another error as locks and elections pass it on: with its text, but with the code [`Code::Unknown`].
@@ -60,7 +62,8 @@ macro_rules! api_errors {
                 match self {
                     $(Self::$name => Code::$code,)*
                     Self::NoMemory(_) | Self::DeletionTooLarge(_) => Code::ResourceExhausted,
-                    Self::LoopbackPeerUrl(_) => Code::FailedPrecondition,
+                    // After `Unavailable`, etcdctl would ask for the snapshot again without end.
+                    Self::LoopbackPeerUrl(_) | Self::StaleSnapshot(_) => Code::FailedPrecondition,
                     Self::Internal(_) | Self::WithoutCode(_) => Code::Unknown,
                 }
             }
@@ -69,7 +72,10 @@ macro_rules! api_errors {
             pub fn text(&self) -> &str {
                 match self {
                     $(Self::$name => $text,)*
-                    Self::NoMemory(text) | Self::DeletionTooLarge(text) | Self::LoopbackPeerUrl(text) => text,
+                    Self::NoMemory(text)
+                    | Self::DeletionTooLarge(text)
+                    | Self::LoopbackPeerUrl(text)
+                    | Self::StaleSnapshot(text) => text,
                     Self::Internal(text) => text,
                     Self::WithoutCode(error) => error.text(),
                 }
@@ -271,6 +277,22 @@ impl ApiError {
         )
     }
 
+    /// The refusal of a snapshot. `cause` continues the sentence after "because".
+    pub fn stale_snapshot(cause: impl fmt::Display) -> Self {
+        Self::StaleSnapshot(
+            format!(
+                "kvorum: this member may lack recent writes, because {cause}; save the snapshot from another member, or use \
+                 `kvorumctl snapshot save --allow-stale` to save what this member has"
+            )
+            .into(),
+        )
+    }
+
+    /// Whether `text` is that of [`Self::stale_snapshot`].
+    pub fn is_stale_snapshot_text(text: &str) -> bool {
+        text.starts_with("kvorum: this member may lack recent writes")
+    }
+
     /// Whether the caller has not proven a user who may do this.
     pub fn is_denial(&self) -> bool {
         match self {
@@ -336,6 +358,12 @@ mod tests {
                 9,
                 409,
             ),
+            (
+                ApiError::stale_snapshot("x"),
+                "kvorum: this member may lack recent writes, because x; ",
+                9,
+                500,
+            ),
             (ApiError::CutOff, "kvorum: this standby member has no leader", 14, 500),
             (ApiError::V2RootRequired, "kvorum: permission denied: only v2 has users", 7, 500),
             (ApiError::AuthOff, "kvorum: authentication is off", 14, 500),
@@ -348,6 +376,10 @@ mod tests {
         ] {
             assert!(error.text().starts_with(text), "{error}");
             assert_eq!((error.code() as u8, error.v2_status(true)), (code, status), "{error}");
+            assert_eq!(
+                ApiError::is_stale_snapshot_text(error.text()),
+                matches!(error, ApiError::StaleSnapshot(_))
+            );
             assert_eq!(error.is_denial(), error == ApiError::V2RootRequired);
         }
         assert_eq!(ApiError::Unsent.v2_status(false), 507);

@@ -18,7 +18,7 @@ pub use auth::{AuthReply, AuthRequest, Caller};
 pub use error::{ApiError, Code, HealthError};
 pub use events::{ClusterEvent, ClusterEventKind};
 pub use lease::{GrantedLease, LeaseStatus};
-pub use maintenance::{Downgrade, RangeStream, SnapshotChunk, SnapshotStream};
+pub use maintenance::{Downgrade, RangeStream, Snapshot, SnapshotChunk, SnapshotOptions, SnapshotStream};
 pub use member::{
     AuthApi, ClusterApi, KvApi, LeaseApi, LockApi, MaintenanceApi, Member, StatusApi, V2Api, WatchApi,
 };

@@ -1,8 +1,10 @@
 //! Requests for maintenance.
 
+use std::fmt;
+
 use async_trait::async_trait;
 use bytes::Bytes;
-use types::RangeReply;
+use types::{RangeReply, Secret};
 
 use crate::{ApiError, Reply};
 
@@ -15,6 +17,29 @@ pub enum Downgrade {
     Enable(String),
     /// Cancel the downgrade.
     Cancel,
+}
+
+/// What a client says about the snapshot that it asks for.
+#[derive(Clone, Debug, Default)]
+pub struct SnapshotOptions {
+    /// Whether it takes what the member has, even if that lacks acknowledged writes.
+    pub allows_stale: bool,
+    /// Root's name and password, in the form of HTTP's basic authentication. They replace a login, which needs a quorum.
+    pub credentials: Option<Secret>,
+}
+
+/// A snapshot for a client.
+pub struct Snapshot {
+    /// Whether a quorum has confirmed that it has every write that was acknowledged before the call.
+    pub is_confirmed: bool,
+    /// The content.
+    pub chunks: Box<dyn SnapshotStream>,
+}
+
+impl fmt::Debug for Snapshot {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Snapshot").field("is_confirmed", &self.is_confirmed).finish_non_exhaustive()
+    }
 }
 
 /// A chunk of a snapshot.

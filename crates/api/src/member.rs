@@ -17,8 +17,8 @@ use types::{
 use crate::{
     AddedMember, AlarmAction, ApiError, AppendRates, AuthReply, AuthRequest, Caller, ClusterEvent, Compact,
     Consistency, Downgrade, GrantedLease, Header, HealthError, KvHash, LeaseStatus, MemberVersionReport,
-    RaftStats, RangeStream, Reply, SnapshotStream, StageLatencies, Stats, Status, V2Auth, V2Caller, V2Reply,
-    V2Ttl, V2Watcher, WatchStream,
+    RaftStats, RangeStream, Reply, Snapshot, SnapshotOptions, StageLatencies, Stats, Status, V2Auth,
+    V2Caller, V2Reply, V2Ttl, V2Watcher, WatchStream,
 };
 
 /// A member as the gateway sees it.
@@ -254,8 +254,9 @@ pub trait MaintenanceApi {
     /// The hash of the history up to a revision; `None` is the current one. As in etcd, a negative one is a future one.
     async fn hash_kv(&self, caller: &Caller, revision: Option<Revision>) -> Result<Reply<KvHash>, ApiError>;
 
-    /// A snapshot of all data of this member, for backups.
-    async fn snapshot(&self, caller: &Caller) -> Result<Box<dyn SnapshotStream>, ApiError>;
+    /// A snapshot of all data, for backups. It has every write that was acknowledged before the call, unless the options allow a
+    /// stale one, or the member has lost its directory and may have the last copy.
+    async fn snapshot(&self, caller: &Caller, options: SnapshotOptions) -> Result<Snapshot, ApiError>;
 
     /// Returns free space to the file system, and waits until that is done. It continues if the caller stops waiting.
     async fn defragment(&self, caller: &Caller) -> Result<(), ApiError>;

@@ -13,7 +13,7 @@ use tokio::time::{Instant, sleep, sleep_until, timeout_at};
 use tokio_stream::Stream;
 use tonic::client::Grpc;
 use tonic::codec::Streaming;
-use tonic::metadata::MetadataValue;
+use tonic::metadata::{Ascii, MetadataValue};
 use tonic::{Code, Request, Response, Status};
 use tonic_prost::ProstCodec;
 
@@ -52,6 +52,8 @@ pub struct Client {
     targets: Arc<[Arc<EndpointConnection>]>,
     next_index: Arc<AtomicUsize>,
     token: Arc<SharedAuthToken>,
+    /// Sent with every call.
+    metadata: Vec<(&'static str, MetadataValue<Ascii>)>,
 }
 
 /// The future of a call on a connection.
@@ -88,6 +90,7 @@ impl Client {
             targets,
             next_index: Arc::new(AtomicUsize::new(0)),
             token: Arc::new(token),
+            metadata: Vec::new(),
         }
     }
 
@@ -120,6 +123,30 @@ impl Client {
         let known = self.targets.iter().find(|target| target.endpoint == *endpoint);
         let target = known.map_or_else(|| Arc::new(EndpointConnection::new(endpoint.clone())), Arc::clone);
         Self { targets: Arc::new([target]), ..self.clone() }
+    }
+
+    /// A client whose snapshots may lack acknowledged writes, and so need no quorum.
+    #[must_use]
+    pub fn allowing_stale_snapshots(&self) -> Self {
+        let mut client = self.clone();
+        client.metadata.push(("kvorum-allow-stale", MetadataValue::from_static("true")));
+        client
+    }
+
+    /// A client that does not log in, which needs a quorum, but sends the password with its calls. Members accept that only for
+    /// a snapshot. It has its own metadata key, because etcd would log it as an invalid token. `None` without credentials.
+    pub fn without_login(&self) -> Option<Self> {
+        let mut password = token::basic_authorization(self.config.credentials.as_ref()?)?;
+        password.set_sensitive(true);
+        let mut client = Self::new(Config {
+            endpoints: self.endpoints().cloned().collect(),
+            credentials: None,
+            token: None,
+            ..Config::clone(&self.config)
+        });
+        client.metadata.clone_from(&self.metadata);
+        client.metadata.push(("kvorum-credentials", password));
+        Some(client)
     }
 
     /// Sends a request and waits for the response, at most for `timeout`.
@@ -388,13 +415,16 @@ impl Client {
         if let Some(left) = left {
             request.set_timeout(left);
         }
+        for (key, value) in &self.metadata {
+            request.metadata_mut().insert(*key, value.clone());
+        }
         let token = match token {
             TokenState::Valid(token) => Some(token),
             TokenState::AuthDisabled => {
                 // The refusal of a snapshot arrives after its stream was opened, and is not retried.
                 let is_wanted =
                     self.token().sends_v2_password.load(Ordering::Relaxed) || path.ends_with("/Snapshot");
-                self.config.credentials.as_ref().filter(|_| is_wanted).and_then(token::for_v2_root)
+                self.config.credentials.as_ref().filter(|_| is_wanted).and_then(token::basic_authorization)
             }
             TokenState::Missing => None,
         };

@@ -56,7 +56,7 @@ impl SharedAuthToken {
 
 /// What takes the place of the token if only v2 has users. etcd 3.4 takes it for an invalid token, so a call has it only after
 /// a member has asked for it.
-pub(crate) fn for_v2_root(user: &crate::config::Credentials) -> Option<MetadataValue<Ascii>> {
+pub(crate) fn basic_authorization(user: &crate::config::Credentials) -> Option<MetadataValue<Ascii>> {
     use base64::prelude::{BASE64_STANDARD, Engine as _};
     format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{}", user.name, user.password))).parse().ok()
 }

@@ -149,10 +149,14 @@ async function* lines(response) {
   }
 }
 
-/** The responses of a streaming call. @param {string} path @param {object[]} requests @param {AbortSignal} signal */
-export async function* v3Stream(path, requests, signal) {
+/**
+ * The responses of a streaming call.
+ * @param {string} path @param {object[]} requests @param {AbortSignal} signal @param {Record<string, string>} [metadata]
+ */
+export async function* v3Stream(path, requests, signal, metadata) {
   const body = requests.map((one) => JSON.stringify(one)).join("");
-  for await (const line of lines(await request(`v3/${path}`, tokenHeader(), { method: "POST", body, signal }))) {
+  const headers = { ...tokenHeader(), ...metadata };
+  for await (const line of lines(await request(`v3/${path}`, headers, { method: "POST", body, signal }))) {
     if (line.error) throw new ApiError(line.error.message, line.error.http_code);
     yield line.result;
   }

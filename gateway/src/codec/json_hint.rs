@@ -44,6 +44,9 @@ pub(crate) fn for_error(error: &RpcError, rpc: Option<Rpc>) -> Option<String> {
         ApiError::MemberNotFound | ApiError::MemberRemoved => {
             example("send the id in decimal and as a string, as /v3/cluster/member/list shows it")
         }
+        ApiError::StaleSnapshot(_) => Some(
+            "to get what this member has, send the header Grpc-Metadata-Kvorum-Allow-Stale: true".to_owned(),
+        ),
         ApiError::RoleEmpty
         | ApiError::PermissionNotGiven
         | ApiError::BadMemberUrls

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use api::{ApiError, Caller, Code, Member};
+use api::{ApiError, Caller, Code, Member, SnapshotOptions};
 use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
 use types::Secret;
 
@@ -73,6 +73,14 @@ impl Metadata {
     /// Whether the call must end if there is no leader.
     pub(crate) fn requires_leader(&self) -> bool {
         self.0.get("hasleader").is_some_and(|value| value == "true")
+    }
+
+    /// What a client asks of a snapshot, beyond etcd's request.
+    pub(crate) fn snapshot_options(&self) -> SnapshotOptions {
+        SnapshotOptions {
+            allows_stale: self.0.get("kvorum-allow-stale").is_some_and(|value| value == "true"),
+            credentials: self.0.get("kvorum-credentials").map(|value| Secret::new(value.as_bytes())),
+        }
     }
 
     /// The compression of the client's messages, also used for responses.

@@ -1,5 +1,6 @@
 //! Range streams and snapshots.
 
+use api::Snapshot;
 use bytes::Bytes;
 use proto::etcdserverpb as pb;
 
@@ -33,13 +34,15 @@ pub(crate) async fn range_stream(mut call: StreamCall) -> Result<(), RpcError> {
 
 /// Sends a snapshot of all data of this member.
 pub(crate) async fn snapshot(mut call: StreamCall) -> Result<(), RpcError> {
+    let options = call.metadata.snapshot_options();
     call.admit().await?;
     let _request: pb::SnapshotRequest = call.single_request().await?;
-    let mut chunks = call.shared.member.snapshot(&call.caller).await?;
+    let Snapshot { mut is_confirmed, mut chunks } =
+        call.shared.member.snapshot(&call.caller, options).await?;
     while let Some(chunk) = chunks.next().await? {
         let answer = pb::SnapshotResponse {
-            // etcd sends no header here.
-            header: None,
+            // etcd sends no header here, so one in the first response can tell the client that the snapshot is confirmed.
+            header: std::mem::take(&mut is_confirmed).then(|| convert::header_to_proto(chunk.header)),
             remaining_bytes: chunk.body.remaining,
             blob: Bytes::new(),
             version: types::SNAPSHOT_STORAGE_VERSION.to_owned(),

@@ -413,7 +413,7 @@ async fn snapshots_and_ranges_are_streamed_in_chunks() {
     for (remaining, length) in [(100, 5), (32, 68), (0, 32)] {
         let chunk = next_message(&mut chunks).await;
         assert_eq!((chunk.remaining_bytes, chunk.blob.as_ref()), (remaining, &vec![7; length][..]));
-        assert_eq!((chunk.header, chunk.version.as_str()), (None, "3.6.0"));
+        assert_eq!((chunk.header.is_some(), chunk.version.as_str()), (remaining == 100, "3.6.0"));
     }
     assert_eq!(chunks.message().await.expect("no error"), None);
     let error = WatchClient::new(channel).watch(tokio_stream::empty()).await;

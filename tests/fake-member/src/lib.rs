@@ -18,8 +18,9 @@ use api::{
     AddedMember, AlarmAction, ApiError, AppendRates, AuthApi, AuthReply, AuthRequest, Caller, ClusterApi,
     ClusterEvent, Compact, Consistency, Downgrade, GrantedLease, Header, HealthError, KvApi, KvHash,
     LeaseApi, LeaseStatus, LockApi, MaintenanceApi, Member, MemberVersionReport, RaftStats, RangeStream,
-    Reply, SnapshotChunk, SnapshotStream, StageLatencies, Stats, Status, StatusApi, V2Api, V2Auth, V2Caller,
-    V2Events, V2Reply, V2SharedEvent, V2Ttl, V2Watcher, WatchApi, WatchStream,
+    Reply, Snapshot, SnapshotChunk, SnapshotOptions, SnapshotStream, StageLatencies, Stats, Status,
+    StatusApi, V2Api, V2Auth, V2Caller, V2Events, V2Reply, V2SharedEvent, V2Ttl, V2Watcher, WatchApi,
+    WatchStream,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -506,12 +507,13 @@ impl MaintenanceApi for FakeMember {
         Ok(reply_with_header(KvHash { hash: 17, compacted: Revision(0), revision: Revision(7) }))
     }
 
-    async fn snapshot(&self, _: &Caller) -> Result<Box<dyn SnapshotStream>, ApiError> {
+    async fn snapshot(&self, _: &Caller, options: SnapshotOptions) -> Result<Snapshot, ApiError> {
         self.record_call(format_args!("snapshot"));
         let chunk = |remaining, length: usize| {
             Ok(reply_with_header(SnapshotChunk { remaining, bytes: vec![7; length].into() }))
         };
-        Ok(Box::new(FakeReplyStream(vec![chunk(100, 5), chunk(32, 68), chunk(0, 32)].into_iter())))
+        let chunks = FakeReplyStream(vec![chunk(100, 5), chunk(32, 68), chunk(0, 32)].into_iter());
+        Ok(Snapshot { is_confirmed: !options.allows_stale, chunks: Box::new(chunks) })
     }
 
     async fn defragment(&self, _: &Caller) -> Result<(), ApiError> {

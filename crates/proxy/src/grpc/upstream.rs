@@ -7,7 +7,7 @@ use std::error::Error;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use api::Code;
+use api::{ApiError, Code};
 use bytes::Bytes;
 use client::Call;
 use gateway::Limits;
@@ -254,6 +254,7 @@ impl Upstream {
                     }
                 }
                 Some(error) if RETRY_ELSEWHERE.contains(&&*error.text) => {}
+                Some(error) if ApiError::is_stale_snapshot_text(&error.text) => {}
                 Some(error) if is_idempotent && error.code == Code::Unavailable => {}
                 _ => return Ok(reply),
             }
@@ -324,7 +325,9 @@ impl Upstream {
                 sent => break sent?,
             }
         };
-        let first = if method.streams_out { None } else { response.body_mut().frame().await };
+        // A member refuses a snapshot only after the head of its response.
+        let awaits_first = !method.streams_out || method.name == "Snapshot";
+        let first = if awaits_first { response.body_mut().frame().await } else { None };
         let first = first.transpose().map_err(|error| SendError {
             reason: stdx::error_chain(&error),
             delivery: DeliveryState::Unknown,

@@ -5,7 +5,8 @@
 //!
 //! A member without a quorum saves what it has, but that snapshot is *unconfirmed*: it may lack writes of the others, so it does not
 //! count as a fresh backup. No file records that. Nothing is committed without a quorum, so after a restart, a snapshot is
-//! unconfirmed if the member has committed nothing since.
+//! unconfirmed if the member has committed nothing since. Its name has the time at which the member last applied an entry, so
+//! that no listing or restore takes it for the state of a later time.
 //!
 //! INVARIANT: a snapshot with its final name is complete and durable.
 
@@ -143,6 +144,8 @@ struct LastSnapshot {
     index: Index,
     /// The snapshots from this entry on are unconfirmed.
     unconfirmed_from: Option<Index>,
+    /// The member's applied entry, and the time in seconds by which it was applied.
+    applied_at: Option<(Index, u64)>,
     /// Older ones still have to be deleted.
     needs_pruning: bool,
     health: HealthCheck,
@@ -211,6 +214,10 @@ impl SnapshotWriter {
             self.remove_partial_files(|file| owner.owns_file(file.member, file.history_id()));
             self.warn_about_foreign_snapshots(owner);
         }
+        let applied = shared.applied_index();
+        if last.applied_at.is_none_or(|(index, _)| index != applied) {
+            last.applied_at = Some((applied, self.now_s() + 1));
+        }
         let now = self.clock.now();
         self.update_due_time(last, now)?;
         let is_due = last.due_at.is_some_and(|at| now >= at);
@@ -228,7 +235,9 @@ impl SnapshotWriter {
         if !(is_current || base_wanted || is_due && applied > last.index) {
             return self.check_health_if_due(&mut last.health);
         }
-        self.save_snapshot(stop, is_current).inspect_err(|_| {
+        // A state that was saved before would get the name of its earlier file.
+        let applied_at = last.applied_at.filter(|(index, _)| !is_current && *index > last.index);
+        self.save_snapshot(stop, is_current, applied_at).inspect_err(|_| {
             self.signals.base_wanted.fetch_or(base_wanted, Ordering::AcqRel);
         })?;
         (last.due_at, last.seen_at, last.index) =
@@ -328,8 +337,14 @@ impl SnapshotWriter {
         Ok(own)
     }
 
-    /// Gives up when the member stops: a large snapshot takes longer than a service manager waits.
-    fn save_snapshot(&self, stop: &StopSignal, is_confirmed: bool) -> Result<(), BackupError> {
+    /// Gives up when the member stops: a large snapshot takes longer than a service manager waits. If the snapshot has no entry
+    /// after that of `applied_at`, it is dated by that time.
+    fn save_snapshot(
+        &self,
+        stop: &StopSignal,
+        is_confirmed: bool,
+        applied_at: Option<(Index, u64)>,
+    ) -> Result<(), BackupError> {
         let began = Instant::now();
         let copy = self.snap_dir.join(CHECKPOINT_DIR);
         // Left over from a failed attempt.
@@ -354,7 +369,9 @@ impl SnapshotWriter {
             space.grant();
         }
         // Rounded up, so that the snapshot contains nothing from after this time.
-        let seconds = self.now_s() + 1;
+        let seconds = applied_at
+            .filter(|(index, _)| copy.head.id.index <= *index)
+            .map_or_else(|| self.now_s() + 1, |(_, seconds)| seconds);
         let summary =
             SnapshotSummary::new(self.cluster, copy.head.id.term, copy.head.revision, Some(copy.history));
         let path = SnapshotFile::path_in_location(

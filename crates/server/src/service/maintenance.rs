@@ -1,11 +1,13 @@
 //! The calls with which an operator inspects and maintains a member: status, alarms, hashes, snapshots and defragmentation.
 
+mod snapshot;
+
 use std::time::Instant;
 
 use admission::QueueKind;
 use api::{
     AlarmAction, ApiError, Caller, ClusterEvent, Consistency, Downgrade, KvHash, MaintenanceApi, Reply,
-    SnapshotStream, Status,
+    Snapshot, SnapshotOptions, Status,
 };
 use async_trait::async_trait;
 use command::{Command, Effect};
@@ -105,21 +107,9 @@ impl MaintenanceApi for Member {
         Ok(self.build_reply(self.revision(), body))
     }
 
-    async fn snapshot(&self, caller: &Caller) -> Result<Box<dyn SnapshotStream>, ApiError> {
+    async fn snapshot(&self, caller: &Caller, options: SnapshotOptions) -> Result<Snapshot, ApiError> {
         self.begin_call(caller).await?;
-        self.require_root_of_either_api(caller).await?;
-        if self.node.shared.is_unreadable() {
-            return Err(ApiError::Stopped);
-        }
-        // With a full disk, this member may have stopped accepting entries long ago. Without a leader, there may be no
-        // better copy than its own.
-        let has_leader = || self.node.shared.leader() != MemberId(0);
-        if self.node.disk.is_low() && has_leader() && self.read_index().await.is_err() && has_leader() {
-            let reason = "kvorum: this member lacks recent writes, because its disk is full: save the snapshot from the leader";
-            return Err(ApiError::Internal(reason.to_owned()));
-        }
-        let (dir, header) = (self.outgoing_snapshots.dir(), self.response_header(self.revision()));
-        self.exporter.start_export(&self.node, dir, header, self.metrics.backend_snapshot.clone()).await
+        self.start_snapshot(caller, &options).await
     }
 
     async fn defragment(&self, caller: &Caller) -> Result<(), ApiError> {

@@ -1,7 +1,7 @@
 //! Tests users and roles through the API.
 
 use ::auth::tokens::{Method, Signer};
-use api::{ApiError, AuthReply, AuthRequest, Caller, WatchBody};
+use api::{ApiError, AuthReply, AuthRequest, Caller, SnapshotOptions, WatchBody};
 use types::{Access, Permission, PutReply, Secret};
 
 use super::watches::watch_spec;
@@ -167,7 +167,10 @@ async fn cve_2023_32082_lease_keys_need_read_permission() {
         member.compact(&alice, Compact { revision: 2, physical: false }).await.map(drop),
         Err(ApiError::PermissionDenied)
     );
-    assert_eq!(member.snapshot(&alice).await.map(drop), Err(ApiError::PermissionDenied));
+    assert_eq!(
+        member.snapshot(&alice, SnapshotOptions::default()).await.map(drop),
+        Err(ApiError::PermissionDenied)
+    );
     assert_eq!(member.hash_kv(&alice, None).await.map(drop), Err(ApiError::PermissionDenied));
     assert_eq!(member.defragment(&alice).await, Err(ApiError::PermissionDenied));
     assert!(
@@ -232,7 +235,7 @@ async fn password_change_ends_tokens_and_watches() {
         assert_eq!(auth_request(&member, &stolen, AuthRequest::Disable).await, Err(gone.clone()));
         assert_eq!(member.lease_grant(&stolen, LeaseId::NONE, 100).await.map(drop), Err(gone.clone()));
         assert_eq!(member.members(&stolen, Consistency::Serializable).await.map(drop), Err(gone.clone()));
-        assert_eq!(member.snapshot(&stolen).await.map(drop), Err(gone));
+        assert_eq!(member.snapshot(&stolen, SnapshotOptions::default()).await.map(drop), Err(gone));
         let reply = stream.next().await.expect("an answer");
         assert!(matches!(&reply.body, WatchBody::Canceled { .. }), "the watch continues: {reply:?}");
     }
@@ -332,7 +335,7 @@ async fn maintenance_calls_need_root_and_status_needs_a_user() {
     assert_eq!(errors(&alice).await, expect(Some(ApiError::PermissionDenied), None));
     assert_eq!(errors(&anonymous).await, expect(no_user.clone(), no_user.clone()));
     assert_eq!(errors(Caller::PUBLIC).await, expect(no_user.clone(), None));
-    assert_eq!(member.snapshot(Caller::PUBLIC).await.err(), no_user);
+    assert_eq!(member.snapshot(Caller::PUBLIC, SnapshotOptions::default()).await.err(), no_user);
 }
 
 #[tokio::test]

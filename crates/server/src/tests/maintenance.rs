@@ -3,7 +3,10 @@
 use std::fs;
 use std::sync::Arc;
 
-use api::{ApiError, Caller, Consistency, Downgrade, KvApi as _, MaintenanceApi as _, StatusApi as _};
+use api::{
+    ApiError, Caller, Consistency, Downgrade, KvApi as _, MaintenanceApi as _, SnapshotOptions,
+    StatusApi as _,
+};
 use backend::{Options, Store};
 use command::Command;
 use mvcc::Mvcc;
@@ -25,7 +28,8 @@ async fn start_member_in(data_dir: &TempDir) -> (Arc<Member>, datadir::DataDir) 
 
 /// Returns a complete snapshot, after checking the length that was announced.
 async fn download_snapshot(member: &Member) -> Vec<u8> {
-    let mut stream = member.snapshot(Caller::PUBLIC).await.expect("begins");
+    let mut stream =
+        member.snapshot(Caller::PUBLIC, SnapshotOptions::default()).await.expect("begins").chunks;
     let (mut bytes, mut end) = (Vec::new(), None);
     while let Some(chunk) = stream.next().await.expect("readable") {
         bytes.extend_from_slice(&chunk.body.bytes);
@@ -46,7 +50,8 @@ async fn snapshot_holds_complete_state_at_one_revision() {
     member.put(Caller::PUBLIC, put_request("b", vec![7; 900 << 10])).await.expect("written");
     let before = all_keys(&member, Consistency::Serializable).await;
     let revision = member.header().revision;
-    let mut stream = member.snapshot(Caller::PUBLIC).await.expect("begins");
+    let mut stream =
+        member.snapshot(Caller::PUBLIC, SnapshotOptions::default()).await.expect("begins").chunks;
     let first = stream.next().await.expect("readable").expect("the head");
     assert_eq!(first.header.revision, revision);
     member.put(Caller::PUBLIC, put_request("later", "1")).await.expect("written");
@@ -126,7 +131,11 @@ async fn snapshot_beyond_the_per_connection_limit_waits() {
     let registry = telemetry::Registry::new();
     let scheduler = admission::Scheduler::new(admission::Config::default(), &registry);
     let connection = scheduler.open_memory_account(None);
-    let begin = || admission::Request::new(connection.clone()).scope(member.snapshot(Caller::PUBLIC));
+    // Without a read index, the call reaches its queue when it is first polled.
+    let options = SnapshotOptions { allows_stale: true, ..SnapshotOptions::default() };
+    let begin = || {
+        admission::Request::new(connection.clone()).scope(member.snapshot(Caller::PUBLIC, options.clone()))
+    };
     let mut share = Vec::new();
     for _ in 0..4 {
         share.push(begin().await.expect("begins"));

@@ -19,20 +19,41 @@ const ROOM_RATIO = 0.9;
 /** Offers the file only after its last byte has arrived. @param {AbortSignal} signal */
 function snapshot(signal) {
   const progress = muted("A copy of all data, from which a cluster can be restored.");
-  const save = async () => {
+  const warning = h("div", {});
+  /** @param {Record<string, string>} [metadata] */
+  const save = async (metadata) => {
     const parts = [];
-    let [received, isComplete] = [0, false];
-    for await (const { blob = "", remaining_bytes } of v3Stream("maintenance/snapshot", [{}], signal)) {
+    let [received, isComplete, isConfirmed] = [0, false, false];
+    for await (const { header, blob = "", remaining_bytes } of v3Stream(
+      "maintenance/snapshot",
+      [{}],
+      signal,
+      metadata,
+    )) {
       const part = new Blob([toArray(atob(blob))]);
       parts.push(part);
+      // Only a snapshot that a quorum has confirmed begins with a header.
+      isConfirmed ||= Boolean(header);
       isComplete = !remaining_bytes && part.size === CHECKSUM_BYTES;
       fill(progress, `${size((received += part.size))} received`);
     }
     // A proxy that speaks HTTP/1.0 to the member, as nginx does, takes a broken transfer for its end.
     if (!isComplete) throw new Error("The snapshot has ended too early, and was not saved.");
+    fill(
+      warning,
+      !isConfirmed && notice("warn", "This snapshot has only what this member had, and may lack recent writes."),
+    );
     download(parts, `kvorum-${new Date().toISOString().replace(/:|\.\d+/g, "")}.db`);
   };
-  return card("Snapshot", progress, box("actions", button("Download a snapshot", save)));
+  const saveOrAsk = () =>
+    save().catch((error) => {
+      const cause = /^kvorum: this member may lack recent writes, because (.*?);/.exec(error.message)?.[1];
+      if (!cause) throw error;
+      const text = `This member may lack recent writes, because ${cause}. Another member may have a complete snapshot.`;
+      const saveStale = () => save({ "grpc-metadata-kvorum-allow-stale": "true" });
+      dialog("Download what this member has?", [h("p", {}, text)], "Download anyway", saveStale);
+    });
+  return card("Snapshot", progress, warning, box("actions", button("Download a snapshot", saveOrAsk)));
 }
 
 /** @param {number} kept The number of recent revisions whose history stays. @param {() => void} reload */

@@ -16,6 +16,7 @@ mod repeated;
 mod restore_advice;
 mod restore_errors;
 mod sites;
+mod stale_snapshots;
 mod start_during_restore;
 mod state;
 mod verify;

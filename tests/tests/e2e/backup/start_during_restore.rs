@@ -95,7 +95,16 @@ fn running_member_that_missed_a_restore_turns_clients_away_while_it_sees_that() 
         !wait.receive().is_err_and(|error| error.kind() == std::io::ErrorKind::WouldBlock),
         "the wait goes on"
     );
-    save_snapshot(&cluster, 2)?;
+    ensure!(save_snapshot(&cluster, 2).is_err(), "its old data passes for a current snapshot");
+    let (url, file) = (cluster.member(2).setup.client_url(), cluster.dir().join("old.db"));
+    ::tests::etcdctl::kvorumctl(&[
+        "--endpoints",
+        &url,
+        "snapshot",
+        "save",
+        "--allow-stale",
+        &file.to_string_lossy(),
+    ])?;
 
     cluster.kill_members(&[0, 1])?;
     for member in [0, 1].map(|number| cluster.member(number)) {

@@ -73,6 +73,12 @@ fn pages_show_v2_locks_snapshot_and_leader_at_length() -> anyhow::Result<()> {
 }
 
 #[test]
+#[ignore = "make test-interop: needs Chromium"]
+fn snapshot_without_a_quorum_is_downloaded_only_after_a_question() -> anyhow::Result<()> {
+    run_browser_test("snapshot.js", &[])
+}
+
+#[test]
 #[ignore = "make test-full PART=monitoring: takes long"]
 fn live_view_updates_through_failover_at_length() -> anyhow::Result<()> {
     run_browser_test("failover.js", &[])

@@ -241,7 +241,10 @@ fn logins_go_to_the_others_unless_the_member_may_have_the_last_copy() -> anyhow:
     }
     let (endpoint, file) =
         (format!("--endpoints={}", cluster.member(2).address()), cluster.dir().join("copy.db"));
-    etcdctl::kvorumctl(&[&endpoint, "--user=root:secret", "snapshot", "save", &file.to_string_lossy()])?;
+    let save = [&endpoint, "--user=root:secret", "snapshot", "save", &file.to_string_lossy()];
+    let refused = etcdctl::kvorumctl(&save).err().context("an old snapshot is saved")?.to_string();
+    ensure!(refused.contains("its data directory is gone") && refused.contains("--allow-stale"), "{refused}");
+    etcdctl::kvorumctl(&[&save[..], &["--allow-stale"]].concat())?;
 
     for number in [0, 2] {
         let endpoint = format!("--endpoints={}", cluster.member(number).address());

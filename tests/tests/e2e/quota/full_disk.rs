@@ -74,7 +74,7 @@ fn lagging_member_refuses_to_save_outdated_snapshot_needs_root() -> anyhow::Resu
     let file = cluster.dir().join("snapshot.db");
     let saved = cluster.etcdctl(&[2], &["snapshot", "save", &file.to_string_lossy()]);
     let refused = saved.err().context("the snapshot is saved")?.to_string();
-    ensure!(refused.contains("this member lacks recent writes"), "{refused}");
+    ensure!(refused.contains("this member may lack recent writes"), "{refused}");
     disks[2].remove_filler()?;
     cluster.wait_equal_hashes(&[0, 1, 2])?;
     drop(disks);

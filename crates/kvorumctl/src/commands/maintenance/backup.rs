@@ -17,7 +17,8 @@ const DEFAULT_PEER_URL: &str = "http://localhost:2380";
 #[derive(Debug, Args)]
 #[command(
     after_help = "A Kvorum member may keep running; etcd must be stopped. The copy is a new cluster with only this member: start it \
-                  with --data-dir DIR, then add the others.\n\nExample:\n  kvorumctl backup \
+                  with --data-dir DIR, then add the others. It has only what this member has received, so use `snapshot save` \
+                  for a backup that is sure to have every acknowledged write.\n\nExample:\n  kvorumctl backup \
                   --data-dir /var/lib/kvorum --backup-dir /backup/kvorum"
 )]
 pub(crate) struct BackupArgs {

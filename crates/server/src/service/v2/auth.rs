@@ -2,10 +2,12 @@
 //!
 //! INVARIANT: passwords are hashed and compared on separate threads, and only hashes enter the log.
 
+use std::net::IpAddr;
 use std::sync::Arc;
 
 use api::{ApiError, Consistency, PathRights, V2Auth, V2AuthRead, V2Caller};
 use async_trait::async_trait;
+use auth::Permissions;
 use command::{Command, Effect};
 use types::Secret;
 use types::v2::Path;
@@ -29,6 +31,23 @@ impl Member {
     pub(crate) async fn require_root_of_either_api(&self, caller: &api::Caller) -> Result<(), ApiError> {
         self.require_v2_root(caller).await?;
         self.node.require_root(caller).map(drop)
+    }
+
+    /// Like [`Self::require_root_of_either_api`], for a caller that sends its password instead of logging in.
+    pub(crate) async fn require_root_password(
+        &self,
+        credentials: &Secret,
+        address: Option<IpAddr>,
+    ) -> Result<(), ApiError> {
+        if !self.node.state.load().auth.is_enabled() {
+            let caller = api::Caller { token: Some(credentials.clone()), address, ..api::Caller::default() };
+            return self.require_root_of_either_api(&caller).await;
+        }
+        match self.v3_user_permissions(V2Caller::from_authorization(credentials.expose(), address)).await? {
+            Some(Permissions::All) => Ok(()),
+            Some(Permissions::Some(_)) => Err(ApiError::PermissionDenied),
+            None => Err(ApiError::AuthFailed),
+        }
     }
 
     /// Admits only a root of v2 while only v2 has users, and otherwise everybody.

@@ -1,5 +1,6 @@
 //! `snapshot`: saves the whole database of a member to a file, checks such files, and restores them into a new cluster.
 
+mod download;
 mod list;
 pub(crate) mod location;
 pub(crate) mod restore;

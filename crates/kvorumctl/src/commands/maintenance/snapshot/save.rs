@@ -7,13 +7,11 @@ use std::fs::{File, OpenOptions, TryLockError};
 use std::io::{self, IsTerminal as _, Write};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use backup_store::{Access, Location};
 use bytes::Bytes;
 use clap::Args;
-use client::ClientError;
-use proto::etcdserverpb::{SnapshotRequest, StatusRequest};
 use restore::MANUAL_PREFIX;
 use stdx::Sha256;
 use time::OffsetDateTime;
@@ -21,6 +19,7 @@ use time::macros::format_description;
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
 
+use super::download::Download;
 use super::location::{location_error, off_thread, open_location};
 use crate::commands::support::progress;
 use crate::commands::support::signal::StopSignal;
@@ -35,12 +34,11 @@ use crate::session::Session;
 const CHECKSUM_BYTES: usize = 32;
 /// Chunks that wait to be encrypted or uploaded.
 const CHUNKS_QUEUED_MAX: usize = 4;
-/// How often the member is asked for its status until the first byte arrives.
-const PROBE_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Args)]
 #[command(
-    after_help = "If it writes to stdout or into a pipe, only the exit status shows that the snapshot is complete, so use \
+    after_help = "The snapshot has every write that was acknowledged before the command began, so it needs a quorum. Of several \
+                  endpoints, the command uses one that has a quorum.\n\nIf it writes to stdout or into a pipe, only the exit status shows that the snapshot is complete, so use \
                   `set -o pipefail`.\n\nExamples:\n  kvorumctl --endpoints=127.0.0.1:2379 snapshot save backup.db\n  \
                   kvorumctl snapshot save - | gzip > backup.db.gz"
 )]
@@ -51,6 +49,9 @@ pub(crate) struct SaveArgs {
     /// Encrypt the snapshot with age to these public keys, separated by commas.
     #[arg(long, value_name = "KEYS")]
     recipients: Option<String>,
+    /// Save what the member has, even if it has no quorum or lags behind. The snapshot may then lack acknowledged writes. Needs exactly one endpoint.
+    #[arg(long)]
+    allow_stale: bool,
 }
 
 impl SaveArgs {
@@ -60,7 +61,7 @@ impl SaveArgs {
             _ => return Err(CliError::bad_arguments("snapshot save expects one argument")),
         };
         let endpoints: Vec<String> = session.client.endpoints().map(ToString::to_string).collect();
-        if endpoints.len() != 1 {
+        if endpoints.len() != 1 && (self.allow_stale || etcdctl_compat::is_active()) {
             return Err(CliError::new(
                 exit::INTERRUPTED,
                 format!(
@@ -92,8 +93,8 @@ impl SaveArgs {
         let (endpoint, started) = (endpoints.concat(), Instant::now());
         log_etcdctl_json("fetching snapshot", &[("endpoint", &endpoint)]);
         let stopped = CliError::new(exit::INTERRUPTED, sink.stopped_text());
-        let (version, size) = tokio::select! {
-            fetched = download_snapshot(session, &mut sink) => tokio::select! {
+        let (version, size, warning) = tokio::select! {
+            fetched = download_snapshot(session, self.allow_stale, &mut sink) => tokio::select! {
                 finished = sink.finish(fetched, Path::new(name)) => finished?,
                 // The reader of a pipe may never take the rest.
                 () = stop.recv(), if is_stream => return Err(stopped),
@@ -106,6 +107,9 @@ impl SaveArgs {
             &[("endpoint", &endpoint), ("size", &size), ("took", &took), ("etcd-version", &version)],
         );
         log_etcdctl_json("saved", &[("path", name)]);
+        if let Some(warning) = warning {
+            eprint_line(&format!("warning: {warning}"));
+        }
         if is_stream {
             eprint_line(&format!("Snapshot written to {}", if name == "-" { "stdout" } else { name }));
             return Ok(());
@@ -276,26 +280,24 @@ fn copy_chunks(
     Ok(())
 }
 
-/// Verifies the checksum. Returns the storage version, which etcd sends since 3.6, and the size.
-async fn download_snapshot(session: &Session, sink: &mut SnapshotSink) -> Result<(String, String), CliError> {
+/// Verifies the checksum. Returns the storage version, which etcd sends since 3.6, the size, and a warning about the content.
+async fn download_snapshot(
+    session: &Session,
+    allows_stale: bool,
+    sink: &mut SnapshotSink,
+) -> Result<(String, String, Option<&'static str>), CliError> {
     let outcome = sink.outcome_text();
-    let interrupted = |error| {
-        let mut failure = CliError::from(error).with_status(exit::INTERRUPTED);
+    let interrupted = |error: CliError| {
+        let mut failure = error.with_status(exit::INTERRUPTED);
         failure.details.push(outcome.to_owned());
         failure
     };
-    probe_member(session).await.map_err(interrupted)?;
     let mut bar = progress::spinner("the member prepares the snapshot");
-    // The first byte has no deadline, because the member reads the whole database to determine the size of the file.
-    let opened = tokio::select! {
-        opened = session.client.call_streaming(SnapshotRequest {}, session.long_command_timeout()) => opened,
-        error = probe_until_lost(session) => Err(error),
-    };
-    let mut chunks = opened.map_err(interrupted)?;
+    let mut download = Download::begin(session, allows_stale).await.map_err(interrupted)?;
     // The tail has the last bytes received, which may be the checksum.
     let (mut version, mut hasher, mut tail, mut bytes) = (String::new(), Sha256::new(), Vec::new(), 0);
-    while let Some(chunk) = chunks.next().await {
-        let chunk = chunk.map_err(interrupted)?;
+    while let Some(chunk) = download.next().await {
+        let chunk = chunk.map_err(|error| interrupted(error.into()))?;
         if bytes == 0 {
             bar.finish_and_clear();
             bar = progress::bytes_bar(0);
@@ -313,24 +315,7 @@ async fn download_snapshot(session: &Session, sink: &mut SnapshotSink) -> Result
         let text = format!("sha256 checksum not found or wrong [bytes: {bytes}]; {outcome}");
         return Err(CliError::new(exit::INTERRUPTED, text));
     }
-    Ok((version, go::format_size(bytes)))
-}
-
-/// Fails if the member does not respond. A refusal is a response.
-async fn probe_member(session: &Session) -> Result<(), ClientError> {
-    match session.client.call(StatusRequest {}, session.timeout()).await {
-        Err(error @ (ClientError::Deadline { .. } | ClientError::Broken { .. })) => Err(error),
-        _ => Ok(()),
-    }
-}
-
-async fn probe_until_lost(session: &Session) -> ClientError {
-    loop {
-        tokio::time::sleep(PROBE_INTERVAL).await;
-        if let Err(error) = probe_member(session).await {
-            return error;
-        }
-    }
+    Ok((version, go::format_size(bytes), download.warning))
 }
 
 impl PartialSnapshotFile {
