@@ -113,7 +113,8 @@ fn restore_command(settings: &StartupSettings, members: &[MemberRecord]) -> Stri
         absolute.as_ref().unwrap_or(path).display().to_string()
     };
     let flags = [
-        ("archive-dir", settings.archive_dir.as_ref().map(path)),
+        // Only this flag takes a directory by itself, also one that has only snapshots.
+        ("archive-dir", locations(settings).next().map(path)),
         ("identity", settings.backup_access.encrypts().then(|| "KEY-FILE".to_owned())),
         ("data-dir", Some(path(&settings.data_dir))),
         ("wal-dir", settings.wal_dir.as_ref().map(path)),
@@ -122,12 +123,7 @@ fn restore_command(settings: &StartupSettings, members: &[MemberRecord]) -> Stri
         ("initial-cluster-token", Some(params.token.clone())),
         ("initial-advertise-peer-urls", Some(own_urls.join(","))),
     ];
-    let snapshots = settings
-        .snapshot_dir
-        .as_ref()
-        .filter(|_| settings.snapshot_dir != settings.archive_dir)
-        .map(path)
-        .map(stdx::shell_quote);
+    let snapshots = locations(settings).nth(1).map(path).map(stdx::shell_quote);
     let flags =
         flags.into_iter().filter_map(|(name, value)| Some(format!("--{name} {}", stdx::shell_quote(value?))));
     std::iter::once("kvorumctl snapshot restore".to_owned())

@@ -4,6 +4,7 @@ use std::fs;
 use std::path::Path;
 
 use ::tests::cluster::{ClusterConfig, Member};
+use ::tests::etcdctl::kvorumctl;
 use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
 
@@ -46,6 +47,10 @@ fn member_refuses_beside_its_backups_also_after_a_restore_until_they_are_moved()
         let mut cluster = single_member(flag, backups.path())?;
         run_and_lose_data(&mut cluster)?;
         expect_refused(cluster.member_mut(0))?;
+
+        let line = cluster.member(0).wait_log_line(&[REFUSAL])?;
+        let advised = line.split('`').nth(1).context("no command is logged")?;
+        kvorumctl(&advised.split(' ').skip(1).chain(["--dry-run"]).collect::<Vec<_>>())?;
 
         // The restored cluster has other ids than the flags lead to.
         let restore = cluster.member(0).restore_command(&["--yes"]).output()?;
