@@ -104,7 +104,10 @@ fn check_write_commands(member: &TestMember, dir: &Path, target: &Client, url: &
     for (words, sentence) in [
         (&[to.as_str(), "import", lines.as_str()][..], "0 created"),
         (&[from.as_str(), "migrate", "--prefix=v2/", there.as_str()], "migrate stopped: 0 keys were written"),
-        (&[from.as_str(), "make-mirror", "--prefix=full/", url], "nothing was written or deleted"),
+        (
+            &[from.as_str(), "make-mirror", "--prefix=full/", "--no-position", url],
+            "nothing was written or deleted",
+        ),
     ] {
         let output = run_with_env(&[&["--command-timeout=60s"], words].concat(), &[])?;
         let text = stderr_text(&output);
@@ -123,8 +126,7 @@ fn check_mirror_waits_for_disk_space(
     url: &str,
 ) -> anyhow::Result<()> {
     let from = format!("--endpoints={}", member.url());
-    let words =
-        [from.as_str(), "--command-timeout=60s", "make-mirror", "--prefix=full/", "--position=mirror", url];
+    let words = [from.as_str(), "--command-timeout=60s", "make-mirror", "--prefix=full/", url];
     let mut mirror = spawn_ctl(&words)?;
     let mut lines = BufReader::new(mirror.stderr.take().context("it was piped")?).lines();
     let response = lines.by_ref().map_while(Result::ok).find(|line| line.contains("does not accept writes"));

@@ -1,4 +1,7 @@
 //! A mirror with a position never destroys its copy: not after a failover, and not when the source has another history.
+//! `default_position` has the same for a mirror without `--position`.
+
+mod default_position;
 
 use std::fs;
 use std::net::SocketAddr;
@@ -286,7 +289,7 @@ fn value_at_the_request_limit_is_followed_and_copied() -> anyhow::Result<()> {
 #[test]
 fn mirror_of_a_quiet_prefix_continues_after_a_compaction_and_a_restart() -> anyhow::Result<()> {
     let mut sites = Sites::start(&ServerBinary::kvorum()?)?;
-    for flags in [&["--position=mirror/app"][..], &[]] {
+    for flags in [&["--position=mirror/app"][..], &["--no-position"]] {
         let metrics = std::net::SocketAddr::from(([127, 0, 0, 1], ::tests::free_port()?));
         sites.spawn_mirror(&[flags, &[&format!("--metrics-listen={metrics}")]].concat())?;
         // The second change can only have come through the watch.

@@ -1,7 +1,8 @@
 //! Copies all keys at one revision of the source.
 //!
-//! A first copy owns the destination, and writes several transactions at once. A later one first checks that the
-//! destination is as the mirror has left it, and then writes one transaction after the other, each with the new digest.
+//! With `--overwrite` or `--position`, a first copy owns the destination, and writes several transactions at once. Any other
+//! copy with a position first checks that it would lose nothing. Then it writes one transaction after the other, each with the
+//! new digest, so that a repeated copy can tell its own keys from those of other clients.
 //!
 //! INVARIANT: a copy saves the position before it writes, so that delayed transactions of an earlier run fail.
 //! INVARIANT: a later copy that is refused by its checks has written nothing.
@@ -23,6 +24,9 @@ use crate::go;
 /// The maximum number of transactions in flight.
 const WRITES_MAX: usize = 4;
 
+/// A restore, a recovery or a forced start raises the revision by at least this much.
+const REVISION_BUMP_MIN: i64 = 1_000_000_000;
+
 /// Collects the changes of a copy into transactions, and writes them.
 struct CopyWriter<'a> {
     mirror: &'a Arc<Mirror>,
@@ -36,8 +40,12 @@ struct CopyWriter<'a> {
 /// What a later copy has found before it writes.
 #[derive(Debug, Default)]
 struct Survey {
+    /// The source's revision that would be copied.
+    revision: i64,
     digest: Digest,
     has_differences: bool,
+    /// Whether keys were left out because of `--keep-other-keys`.
+    has_other_keys: bool,
     /// The first key that would be deleted.
     surplus: Option<KeyValue>,
     /// The first key that would be changed, and is certainly another client's.
@@ -67,13 +75,22 @@ impl Survey {
         if let Some(pair) = self.foreign.as_ref().filter(|_| has_first_copy(state)) {
             return Err(foreign_write_error(&pair.key));
         }
-        if self.has_differences && state.digest.is_some_and(|digest| digest != self.digest) {
+        let has_changed = state.digest.is_some_and(|digest| digest != self.digest);
+        if self.has_other_keys && has_changed {
+            let text = "the source has deleted mirrored keys, or another client has changed them, and with --keep-other-keys \
+                        the mirror cannot tell which: delete the outdated keys at the destination yourself";
+            return Err(refusal_to_overwrite(text.to_owned()));
+        }
+        if self.has_differences && has_changed {
             let text = "another client has changed keys at the destination, and a new copy would undo that";
             return Err(refusal_to_overwrite(text.to_owned()));
         }
         // The mirrored history has no such key, as a source that was restored from a backup has.
         if state.is_complete && self.oldest_difference.is_some_and(|oldest| oldest <= state.revision) {
             return Err(HistoryError::Keys(state.revision).into());
+        }
+        if self.has_differences && !is_same_history && self.revision - state.revision >= REVISION_BUMP_MIN {
+            return Err(HistoryError::Bump { mirrored: state.revision, now: self.revision }.into());
         }
         match self.surplus.as_ref().filter(|_| !is_same_history) {
             None => Ok(()),
@@ -95,15 +112,46 @@ fn differ(here: Option<&KeyValue>, there: Option<&KeyValue>) -> bool {
 }
 
 impl Mirror {
-    /// Writes all keys of the source, deletes none, and returns their revision.
+    /// Writes all keys of the source without a position, and returns their revision. Only `--overwrite` deletes keys.
     pub(super) async fn copy_all_keys(self: &Arc<Self>) -> Result<i64, CliError> {
         self.progress.start_copy();
         let (mut source, mut writer) = (self.source_keys(0), CopyWriter::new(self, None));
-        while let Some(pair) = source.next().await? {
-            writer.push((Some(pair), None)).await?;
+        let revision = source.revision().await?;
+        if self.flags.overwrite && !self.flags.keep_other_keys {
+            let mut target = self.target_keys(0);
+            while let Some(pair) = source.next_pair(&mut target).await? {
+                writer.push(pair).await?;
+            }
+        } else {
+            if !self.flags.no_position {
+                self.check_copy_leaves_no_surplus(revision).await?;
+            }
+            while let Some(pair) = source.next().await? {
+                writer.push((Some(pair), None)).await?;
+            }
         }
         writer.finish().await?;
-        Ok(source.revision().await?)
+        Ok(revision)
+    }
+
+    /// Fails if the destination lacks a key that was mirrored, and that the source has had ever since. An operator who deletes
+    /// the copy may not know of the default key, and the mirror would report an incomplete copy as up to date.
+    pub(super) async fn check_no_key_is_missing(&self, position: &mut MirrorPosition) -> CliResult {
+        let mirrored = position.state().map_or(0, |state| state.revision);
+        let (mut source, mut target) = (self.source_keys(0), self.target_keys(0));
+        while let Some(pair) = source.next_pair(&mut target).await? {
+            if let (Some(here), None) = pair
+                && here.create_revision <= mirrored
+            {
+                // A source with another history is the more important cause.
+                self.check_history(position).await?;
+                return Err(refusal_to_overwrite(format!(
+                    "the destination lacks mirrored keys, such as {}: another client has deleted them",
+                    go::quote(&here.key)
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Makes the destination equal to the current revision of the source.
@@ -113,9 +161,13 @@ impl Mirror {
         let (mut source, mut target) = (self.source_keys(0), self.target_keys(0));
         let mut state = MirrorState { revision: source.revision().await?, history, ..MirrorState::default() };
         if position.state().is_some() {
-            let mut survey = Survey::default();
+            let mut survey = Survey { revision: state.revision, ..Survey::default() };
             while let Some(pair) = source.next_pair(&mut target).await? {
-                survey.add(pair, position.mod_revision());
+                if self.flags.keep_other_keys && pair.0.is_none() {
+                    survey.has_other_keys = true;
+                } else {
+                    survey.add(pair, position.mod_revision());
+                }
             }
             // Asked after the reading, so that the answer also covers a source that was replaced meanwhile.
             let is_same_history = self.check_history(position).await?;
@@ -123,6 +175,9 @@ impl Mirror {
             survey.check(&saved, is_same_history)?;
             state.digest = has_first_copy(&saved).then_some(survey.digest);
             (source, target) = (self.source_keys(state.revision), self.target_keys(target.revision().await?));
+        } else if !self.flags.overwrite && self.flags.position.is_none() {
+            let (checked, digest) = self.check_copy_only_adds(state.revision).await?;
+            (target, state.digest) = (self.target_keys(checked), Some(digest));
         }
         self.write_if_unchanged(&[], &ModRevisions::new(), position, state.clone()).await?;
 
@@ -131,6 +186,8 @@ impl Mirror {
         while let Some((here, there)) = source.next_pair(&mut target).await? {
             if let Some(here) = &here {
                 digest.add(here);
+            } else if self.flags.keep_other_keys {
+                continue;
             }
             let has_lease = there.as_ref().is_some_and(|pair| pair.lease != 0);
             if differ(here.as_ref(), there.as_ref()) || is_first && has_lease {
@@ -230,8 +287,24 @@ mod tests {
             let there = target.iter().find(|found| found.0 == key).map(|found| pair(key, found.1, found.2));
             survey.add((here, there), 5);
         }
-        let state = MirrorState { revision: 10, is_complete: true, digest: Some(digest), history: None };
+        let state =
+            MirrorState { revision: 10, is_complete: true, digest: Some(digest), ..Default::default() };
         survey.check(&state, is_same_history).err().map(|error| error.to_text())
+    }
+
+    #[test]
+    fn raised_revision_stops_a_copy_unless_the_history_is_known_or_nothing_differs() {
+        let state = MirrorState { revision: 10, is_complete: true, ..Default::default() };
+        let is_refused = |revision, has_differences, is_same_history| {
+            Survey { revision, has_differences, ..Default::default() }.check(&state, is_same_history).is_err()
+        };
+        let raised = 10_i64.pow(13);
+        assert!(is_refused(raised, true, false));
+        assert!(
+            !is_refused(raised, true, true)
+                && !is_refused(raised, false, false)
+                && !is_refused(1000, true, false)
+        );
     }
 
     #[test]

@@ -39,8 +39,8 @@ pub(super) struct Feed<'a> {
     /// One batch for each revision.
     queue: VecDeque<Batch>,
     queue_bytes: usize,
-    /// The changes that have arrived of a response in several fragments.
-    fragments: Vec<(i64, Change)>,
+    /// The changes that have arrived of a response in several fragments. That of a position is `None`.
+    fragments: Vec<(i64, Option<Change>)>,
     /// The source has sent everything up to this revision.
     received: i64,
     /// The revision of the last progress response that cannot have overtaken events.
@@ -54,7 +54,7 @@ pub(super) struct Feed<'a> {
 impl<'a> Feed<'a> {
     /// Watches from revision `start` on. With a position, it returns when the source has answered.
     pub(super) async fn open(mirror: &'a Mirror, start: i64) -> Self {
-        let ((key, range_end), has_position) = (mirror.source_range(), mirror.flags.position.is_some());
+        let ((key, range_end), has_position) = (mirror.source_range(), mirror.flags.keeps_position());
         let create = WatchCreateRequest {
             key,
             range_end,
@@ -91,7 +91,7 @@ impl<'a> Feed<'a> {
     /// The queued changes that fit into one transaction.
     pub(super) fn take_batch(&mut self) -> Option<Batch> {
         let batch =
-            Batch::take_from(&mut self.queue, self.mirror.txn_room(), self.mirror.flags.position.is_some());
+            Batch::take_from(&mut self.queue, self.mirror.txn_room(), self.mirror.flags.keeps_position());
         self.queue_bytes = self.queue.iter().flat_map(|batch| &batch.changes).map(queued_bytes).sum();
         batch
     }
@@ -160,9 +160,7 @@ impl<'a> Feed<'a> {
         }
         for (revision, change) in self.fragments.drain(..) {
             self.received = self.received.max(revision);
-            if self.mirror.is_position_key(&change.key) {
-                continue;
-            }
+            let Some(change) = change else { continue };
             self.queue_bytes += queued_bytes(&change);
             match self.queue.back_mut().filter(|batch| batch.revision == revision) {
                 Some(batch) => batch.changes.push(change),
@@ -173,16 +171,17 @@ impl<'a> Feed<'a> {
     }
 
     /// The revision of an event, and what it means for the destination.
-    fn to_change(&self, event: Event) -> Result<(i64, Change), FeedEnd> {
+    fn to_change(&self, event: Event) -> Result<(i64, Option<Change>), FeedEnd> {
         let is_put = event.r#type() == EventType::Put;
         let pair = event.kv.unwrap_or_default();
-        let is_new = is_put && pair.version == 1;
-        if self.mirror.flags.position.is_some() && !is_new && event.prev_kv.is_none() {
+        let Some(key) = self.mirror.dest_key(&pair.key) else { return Ok((pair.mod_revision, None)) };
+        // The digest needs the previous value. A mirror with `--rev` has none, and may start at the compacted revision.
+        let (flags, is_new) = (&self.mirror.flags, is_put && pair.version == 1);
+        if flags.keeps_position() && flags.rev <= 0 && !is_new && event.prev_kv.is_none() {
             return Err(FeedEnd::Compacted);
         }
-        let key = self.mirror.dest_key(&pair.key);
         let before = Digest::of(&key, event.prev_kv.as_ref().map(|previous| &previous.value));
-        Ok((pair.mod_revision, Change { key, value: is_put.then_some(pair.value), before }))
+        Ok((pair.mod_revision, Some(Change { key, value: is_put.then_some(pair.value), before })))
     }
 }
 

@@ -25,9 +25,7 @@ impl Mirror {
         loop {
             let batch = feed.next_batch().await.map_err(|end| match end {
                 FeedEnd::Disconnected => CliError::general("the watch has ended"),
-                FeedEnd::Compacted => {
-                    CliError::new(exit::INTERRUPTED, "etcdserver: mvcc: required revision has been compacted")
-                }
+                FeedEnd::Compacted => compacted_error(),
                 FeedEnd::Failed(error) => error,
             })?;
             for part in self.txn_room().split(&batch.changes) {
@@ -37,20 +35,45 @@ impl Mirror {
         }
     }
 
+    /// Mirrors the changes from `--rev` on, or those after the position.
+    pub(super) async fn follow_without_copy(&self, position: &mut MirrorPosition) -> CliResult {
+        if position.state().is_none() {
+            let source = self.identify_source().await?;
+            let target = self.call_with_retry(&self.target, position.read_request()).await?;
+            let state = MirrorState {
+                revision: source.revision.min(self.flags.rev - 1),
+                is_complete: true,
+                history: source.history,
+                digest: None,
+                dest_start_revision: Some(target.header.map_or(0, |header| header.revision)),
+            };
+            self.write_if_unchanged(&[], &ModRevisions::new(), position, state).await?;
+        }
+        self.follow_until_compacted(position).await?;
+        let mut failure = compacted_error();
+        failure.details.push(
+            "hint: the source no longer has these changes. To copy all keys, leave out --rev".to_owned(),
+        );
+        Err(failure)
+    }
+
     /// Mirrors the changes after the position, until the source no longer has the next ones.
     pub(super) async fn follow_until_compacted(&self, position: &mut MirrorPosition) -> CliResult {
         loop {
-            let revision = position.state().map_or(0, |state| state.revision);
+            // The source may not have reached `--rev` yet.
+            let revision = position.state().map_or(0, |state| state.revision).max(self.flags.rev.max(1) - 1);
             self.progress.start_following(revision);
             // The watch comes first: it waits for a source that is down, which may return as another one.
             let mut feed = Feed::open(self, revision + 1).await;
-            if !self.check_history(position).await? {
+            if self.flags.rev > 0 {
+                self.check_source_ids(position).await?;
+            } else if !self.check_history(position).await? {
                 return Ok(());
             }
             match self.write_feed(&mut feed, position).await? {
                 FeedEnd::Disconnected => {
                     // The last change of a quiet prefix may be compacted, which would cost a new copy.
-                    if position.state().is_some_and(|state| state.revision < feed.confirmed) {
+                    if position.state().is_some_and(|state| state.revision.max(revision) < feed.confirmed) {
                         let batch = Batch { revision: feed.confirmed, changes: Vec::new() };
                         self.write_batch(&batch, &ModRevisions::new(), position).await?;
                     }
@@ -77,6 +100,7 @@ impl Mirror {
                 },
             };
             let last_write = position.mod_revision();
+            let dest_start = position.state().and_then(|state| state.dest_start_revision);
             let write = async {
                 match checked.take() {
                     Some((batch, expected)) => self.write_batch(&batch, &expected, position).await,
@@ -87,7 +111,7 @@ impl Mirror {
             let (written, found) = feed.receive_during(async { tokio::join!(write, read) }).await;
             let (written, found) = (written?, found?);
             if let Some(batch) = next {
-                let expected = expected_revisions(&batch, &found, &written, last_write)
+                let expected = expected_revisions(&batch, &found, &written, last_write, dest_start)
                     .map_err(|key| foreign_write_error(key))?;
                 checked = Some((batch, expected));
             }
@@ -119,18 +143,26 @@ impl Mirror {
     }
 }
 
+fn compacted_error() -> CliError {
+    CliError::new(exit::INTERRUPTED, "etcdserver: mvcc: required revision has been compacted")
+}
+
 /// The keys of a batch that are to be written, with the revisions that they must have then, or a key that another client has changed. `found` was
-/// read while the mirror wrote the keys in `written`; `last_write` is the revision of its write before that.
+/// read while the mirror wrote the keys in `written`; `last_write` is the revision of its write before that. A mirror that has made no
+/// copy knows nothing about keys that are missing, or not newer than `dest_start`.
 fn expected_revisions<'a>(
     batch: &'a Batch,
     found: &BTreeMap<Bytes, KeyValue>,
     written: &ModRevisions,
     last_write: i64,
+    dest_start: Option<i64>,
 ) -> Result<ModRevisions, &'a Bytes> {
     let mut expected = ModRevisions::new();
     for change in &batch.changes {
         let found = found.get(&change.key);
-        let revision = match (written.get(&change.key), change.action(found, last_write)) {
+        let is_unknown = dest_start.is_some_and(|start| found.is_none_or(|pair| pair.mod_revision <= start));
+        let action = if is_unknown { Action::Write } else { change.action(found, last_write) };
+        let revision = match (written.get(&change.key), action) {
             (Some(revision), _) => *revision,
             (None, Action::Write) => found.map_or(0, |pair| pair.mod_revision),
             (None, Action::Skip) => continue,

@@ -16,7 +16,7 @@ use crate::error::CliError;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct SourceIdentity {
     cluster: u64,
-    revision: i64,
+    pub(super) revision: i64,
     pub(super) history: Option<String>,
 }
 
@@ -33,6 +33,10 @@ pub(super) enum HistoryError {
     Revision { mirrored: i64, now: i64 },
     #[error("the source has another history: its keys at revision {0} are not those that were mirrored")]
     Keys(i64),
+    #[error(
+        "the source's revision has jumped from {mirrored} to {now}: it was probably restored, recovered or forced"
+    )]
+    Bump { mirrored: i64, now: i64 },
 }
 
 impl From<HistoryError> for CliError {
@@ -105,7 +109,7 @@ impl Mirror {
         Err(error.into())
     }
 
-    /// Fails if the ids show that the source was replaced during a copy.
+    /// Fails if the ids show that the source was replaced.
     pub(super) async fn check_source_ids(&self, position: &MirrorPosition) -> Result<(), CliError> {
         let Some(state) = position.state() else { return Ok(()) };
         self.identify_source().await?.continues(position.cluster(), state)?;

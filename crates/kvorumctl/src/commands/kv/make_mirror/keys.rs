@@ -11,7 +11,7 @@ use super::change::Digest;
 use super::{Mirror, RETRY_DELAY};
 use crate::commands::support::pages::RangePager;
 
-/// The keys of one side in order, with the names that they have at the destination, and without the position.
+/// The keys of one side in order, with the names that they have at the destination, and without positions.
 pub(super) struct KeyReader<'a> {
     mirror: &'a Mirror,
     is_source: bool,
@@ -41,6 +41,11 @@ impl KeyReader<'_> {
     pub(super) async fn revision(&mut self) -> Result<i64, ClientError> {
         self.fill().await?;
         Ok(self.pages.revision)
+    }
+
+    pub(super) async fn has_next(&mut self) -> Result<bool, ClientError> {
+        self.fill().await?;
+        Ok(!self.page.is_empty())
     }
 
     pub(super) async fn next(&mut self) -> Result<Option<KeyValue>, ClientError> {
@@ -74,10 +79,12 @@ impl KeyReader<'_> {
         while self.page.is_empty() {
             match self.pages.next().await {
                 Ok(None) => break,
+                Ok(Some(page)) if self.is_source => {
+                    let rename =
+                        |pair: KeyValue| Some(KeyValue { key: self.mirror.dest_key(&pair.key)?, ..pair });
+                    self.page = page.into_iter().filter_map(rename).collect();
+                }
                 Ok(Some(mut page)) => {
-                    for pair in page.iter_mut().filter(|_| self.is_source) {
-                        pair.key = self.mirror.dest_key(&pair.key);
-                    }
                     page.retain(|pair| !self.mirror.is_position_key(&pair.key));
                     self.page = page.into();
                 }

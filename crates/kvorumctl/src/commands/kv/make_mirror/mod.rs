@@ -1,18 +1,21 @@
 //! `make-mirror`: copies keys to another cluster, and then mirrors all changes.
 //!
-//! With `--position KEY`, the position is saved in a key at the destination, and the mirror continues from there after
-//! a restart. If the history since then was compacted, the keys that differ are copied again.
+//! The position is saved in a key at the destination, and the mirror continues from there after a restart. If the history
+//! since then was compacted, the keys that differ are copied again. With `--no-position`, and by default under the name
+//! `etcdctl`, there is no such key, and each start copies everything.
 //!
-//! `--verify` compares both clusters instead. With a position, it compares the destination with the source revision
+//! `--verify` compares both clusters instead. With `--position`, it compares the destination with the source revision
 //! that the position refers to, so the mirror may keep running.
 //!
 //! INVARIANT: each transaction of the source is written in one transaction, unless it exceeds the limits.
 //! INVARIANT: with a position, no key at the destination ever returns to an older state.
 //! INVARIANT: after its first copy, a mirror with a position replaces and deletes only what it has written itself.
+//! INVARIANT: a first copy deletes keys only with `--overwrite` or `--position`.
 
 mod change;
 mod copy;
 mod feed;
+mod first_copy;
 mod follow;
 mod history;
 mod keys;
@@ -31,28 +34,27 @@ use client::{Call, Client, ClientError, Code};
 use proto::etcdserverpb::RangeRequest;
 use tokio::time::sleep;
 
-use self::position::MirrorPosition;
+use self::position::{DEFAULT_KEYS_PREFIX, MirrorPosition};
 use self::progress::Progress;
 use crate::commands::support::common::key_range;
 use crate::commands::support::signal::run_until_signal;
 use crate::error::{CliError, CliResult};
 use crate::flags::parse_duration;
 use crate::go;
-use crate::output::eprint_line;
+use crate::output::{eprint_line, etcdctl_compat};
 use crate::session::{Session, client_config};
 
 /// The pause before a request without a response is repeated. Repeating a write of the mirror is harmless.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-const OVERWRITE_HINT: &str = "hint: the mirror has stopped to protect the destination. With --verify instead of --position, it \
+const OVERWRITE_HINT: &str = "hint: the mirror has stopped to protect the destination. With --verify, and without --position, it \
                               lists the keys that differ. To discard them at the destination, run it once with --overwrite";
 
 #[derive(Clone, Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 #[command(
     after_help = "Examples:\n  kvorumctl make-mirror --prefix=app/ --dest-prefix=copy/ other:2379\n  kvorumctl make-mirror \
-                  --position=mirror/app --prefix=app/ other:2379\n  kvorumctl make-mirror --position=mirror/app \
-                  --prefix=app/ --verify other:2379"
+                  --prefix=app/ --overwrite other:2379\n  kvorumctl make-mirror --prefix=app/ --verify other:2379"
 )]
 pub(crate) struct MakeMirrorArgs {
     /// Endpoints of the destination cluster.
@@ -70,12 +72,18 @@ pub(crate) struct MakeMirrorArgs {
     /// Only mirror changes from this revision on; copy nothing first.
     #[arg(long, default_value = "0", value_parser = go::parse_int, value_name = "REVISION")]
     rev: i64,
-    /// Save the position in this key at the destination, and continue from it after a restart. The first copy deletes keys
-    /// at the destination that the source does not have. Afterwards, the mirror stops before it undoes another client's write.
-    #[arg(long, value_name = "KEY", conflicts_with = "rev")]
+    /// Save the position in this key at the destination, instead of the default key. The first copy then deletes keys at the
+    /// destination that the source does not have.
+    #[arg(long, value_name = "KEY")]
     position: Option<String>,
+    /// Save no position, and check nothing. Each start writes all keys again, and misses the deletions since the last run.
+    #[arg(long, conflicts_with = "position")]
+    no_position: bool,
+    /// Leave keys that only the destination has. A copy neither stops at them nor deletes them.
+    #[arg(long)]
+    keep_other_keys: bool,
     /// Ignore the saved position, and make the destination equal to the source. What others have written there is lost.
-    #[arg(long, requires = "position", conflicts_with = "verify")]
+    #[arg(long, conflicts_with = "verify")]
     overwrite: bool,
     /// Compare both clusters by hash and write nothing.
     #[arg(long, conflicts_with = "rev")]
@@ -125,6 +133,16 @@ impl MakeMirrorArgs {
         if self.dest_prefix.is_empty() && !self.no_dest_prefix { &self.prefix } else { &self.dest_prefix }
     }
 
+    /// etcdctl writes no key of its own, and scripts that call it may rely on that.
+    fn keeps_position(&self) -> bool {
+        self.position.is_some() || !(self.no_position || etcdctl_compat::is_active())
+    }
+
+    /// What the default keys of this mirror start with, whatever its source is.
+    fn default_position_prefix(&self) -> String {
+        position::default_key_prefix(&self.prefix, self.target_prefix(), self.rev.max(0))
+    }
+
     pub(crate) async fn run(self, session: &Session) -> CliResult {
         let [destination] = self.args.as_slice() else {
             return Err(CliError::bad_arguments("make-mirror takes one destination argument"));
@@ -133,8 +151,10 @@ impl MakeMirrorArgs {
             let text = "`--dest-prefix` and `--no-dest-prefix` cannot be set at the same time, choose one";
             return Err(CliError::bad_arguments(text));
         }
-        if self.position.is_some() && (self.no_dest_prefix && !self.prefix.is_empty()) {
-            let text = "--position needs a separate prefix at the destination: use --dest-prefix";
+        let deletes_in_first_copy =
+            self.position.is_some() && self.rev <= 0 && !self.keep_other_keys && !self.verify;
+        if deletes_in_first_copy && self.no_dest_prefix && !self.prefix.is_empty() {
+            let text = "--position needs a separate prefix at the destination: use --dest-prefix, or --keep-other-keys";
             return Err(CliError::bad_arguments(text));
         }
         let mut globals = session.globals.clone();
@@ -161,10 +181,10 @@ impl MakeMirrorArgs {
         }
         let (source, request) = (mirror.source.clone(), mirror.source_revision_request());
         let (every, listen) = (mirror.flags.progress_every, mirror.flags.metrics_listen.clone());
-        let next = match (&mirror.flags.position, mirror.flags.overwrite) {
-            (None, _) => "without --position the next run starts from the beginning",
-            (Some(_), false) => "run the same command again to continue",
-            (Some(_), true) => "run the command again without --overwrite to continue",
+        let next = match (mirror.flags.keeps_position(), mirror.flags.overwrite) {
+            (false, _) => "without --position the next run starts from the beginning",
+            (true, false) => "run the same command again to continue",
+            (true, true) => "run the command again without --overwrite to continue",
         };
         let work = async {
             let served = metrics_port::serve(listen, Arc::clone(&progress));
@@ -193,17 +213,18 @@ impl MakeMirrorArgs {
 
 impl Mirror {
     async fn run(self: &Arc<Self>) -> CliResult {
-        let Some(key) = &self.flags.position else {
+        if !self.flags.keeps_position() {
             let start = if self.flags.rev > 0 { self.flags.rev } else { self.copy_all_keys().await? + 1 };
             return self.follow_without_position(start).await;
-        };
-        let (mut position, _) = self.load_position(key).await?;
+        }
+        let (mut position, _) = self.load_position().await?;
+        eprint_line(&format!("the position is kept in {} at the destination", go::quote(position.key())));
         let done = Box::pin(self.run_from(&mut position)).await;
         if done.is_ok() || position.was_written() {
             return done;
         }
         // The last write of a mirror that was killed can arrive after its successor has read the position.
-        match self.load_position(key).await {
+        match self.load_position().await {
             Ok((mut later, _)) if later.mod_revision() != position.mod_revision() => {
                 Box::pin(self.run_from(&mut later)).await
             }
@@ -212,14 +233,37 @@ impl Mirror {
     }
 
     /// Reads the position saved by an earlier run. Also returns the destination's revision at that time.
-    async fn load_position(&self, key: &str) -> Result<(MirrorPosition, i64), CliError> {
+    async fn load_position(&self) -> Result<(MirrorPosition, i64), CliError> {
         let header =
             self.source.call(self.source_revision_request(), self.timeout).await?.header.unwrap_or_default();
-        let mut position =
-            MirrorPosition::new(key, header.cluster_id, &self.flags.prefix, self.flags.target_prefix());
-        let reply = self.target.call(position.read_request(), self.timeout).await?;
+        let (flags, cluster) = (&self.flags, header.cluster_id);
+        let key = flags
+            .position
+            .clone()
+            .unwrap_or_else(|| format!("{}{cluster:x}", flags.default_position_prefix()));
+        let mut position = MirrorPosition::new(&key, cluster, &flags.prefix, flags.target_prefix())
+            .with_start_revision(flags.rev.max(0));
+        let reply = self.target.call(position.read_request(), self.timeout).await;
+        let reply = reply.map_err(|error| self.position_access_error(error))?;
         position.load(&reply, self.flags.overwrite)?;
         Ok((position, reply.header.map_or(0, |header| header.revision)))
+    }
+
+    /// The error of a request that reads or writes only the position.
+    fn position_access_error(&self, error: ClientError) -> CliError {
+        if error.code() != Some(Code::PermissionDenied) {
+            return error.into();
+        }
+        let mut failure = CliError::from(error);
+        failure.details.push(match &self.flags.position {
+            Some(key) => format!("hint: let --dest-user read and write {}, the key of --position", go::quote(key.as_bytes())),
+            None => format!(
+                "hint: the mirror keeps its position below {DEFAULT_KEYS_PREFIX} at the destination. Let --dest-user read and \
+                 write that prefix, or name another key with --position, which also lets the first copy delete keys that the \
+                 source lacks. With --no-position, the mirror needs no key, but misses deletions while it is down"
+            ),
+        });
+        failure
     }
 
     async fn run_from(self: &Arc<Self>, position: &mut MirrorPosition) -> CliResult {
@@ -231,10 +275,16 @@ impl Mirror {
             None if self.flags.overwrite => eprint_line(
                 "overwriting the destination; remove --overwrite before the next start, or it does so again",
             ),
+            None if self.flags.rev > 0 => eprint_line(&format!("starting at revision {}", self.flags.rev)),
             None => eprint_line("no saved position: copying everything"),
+        }
+        if self.flags.rev > 0 {
+            return self.follow_without_copy(position).await;
         }
         if !position.state().is_some_and(|state| state.is_complete) {
             self.copy_differences(position).await?;
+        } else if self.flags.position.is_none() {
+            self.check_no_key_is_missing(position).await?;
         }
         loop {
             self.follow_until_compacted(position).await?;
@@ -262,7 +312,7 @@ impl Mirror {
 
     /// Whether a read should be repeated: with a position, temporary errors are waited out.
     fn is_retried(&self, error: &ClientError) -> bool {
-        self.flags.position.is_some() && is_transient(error)
+        self.flags.keeps_position() && is_transient(error)
     }
 
     /// Sends a request that changes nothing.
@@ -275,14 +325,17 @@ impl Mirror {
         }
     }
 
-    /// The name of a source key at the destination.
-    fn dest_key(&self, key: &[u8]) -> Bytes {
+    /// The name of a source key at the destination, or `None` if it is a position on either side.
+    fn dest_key(&self, key: &[u8]) -> Option<Bytes> {
         let rest = key.strip_prefix(self.flags.prefix.as_bytes()).unwrap_or(key);
-        [self.flags.target_prefix().as_bytes(), rest].concat().into()
+        let name = Bytes::from([self.flags.target_prefix().as_bytes(), rest].concat());
+        (!key.starts_with(DEFAULT_KEYS_PREFIX.as_bytes()) && !self.is_position_key(&name)).then_some(name)
     }
 
+    /// Whether a key of the destination is this mirror's position, or the default key of any mirror.
     fn is_position_key(&self, key: &[u8]) -> bool {
-        self.flags.position.as_ref().is_some_and(|position| position.as_bytes() == key)
+        key.starts_with(DEFAULT_KEYS_PREFIX.as_bytes())
+            || self.flags.position.as_ref().is_some_and(|position| position.as_bytes() == key)
     }
 }
 

@@ -6,10 +6,25 @@
 use bytes::Bytes;
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
 use serde_json::{Value, json};
+use stdx::Sha256;
 
 use super::change::Digest;
 use super::refusal_to_overwrite;
 use crate::error::{CliError, CliResult};
+
+/// The default keys of all mirrors start with this. No mirror copies, compares or deletes such a key.
+pub(super) const DEFAULT_KEYS_PREFIX: &str = "__kvorumctl/mirror/";
+
+/// The default key of a mirror with these flags, up to the id of its source.
+pub(super) fn default_key_prefix(prefix: &str, dest_prefix: &str, start_revision: i64) -> String {
+    let mut hash = Sha256::new();
+    for text in [prefix, dest_prefix] {
+        hash.update(&(text.len() as u64).to_be_bytes());
+        hash.update(text.as_bytes());
+    }
+    hash.update(&start_revision.to_be_bytes());
+    format!("{DEFAULT_KEYS_PREFIX}{}/", hex::encode(&hash.finalize()[..8]))
+}
 
 /// The progress of a mirror.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -20,8 +35,11 @@ pub(super) struct MirrorState {
     pub(super) is_complete: bool,
     /// The id of the source's history, if the source tells it.
     pub(super) history: Option<String>,
-    /// What the mirror has left at the destination. It is unknown during the first copy, and in positions of 0.3.
+    /// What the mirror has left at the destination. It is unknown during a first copy that overwrites, with `--rev`, and in
+    /// positions of 0.3.
     pub(super) digest: Option<Digest>,
+    /// With `--rev`, the destination's revision at the first start. Keys that are not newer may have any value.
+    pub(super) dest_start_revision: Option<i64>,
 }
 
 /// The position.
@@ -33,6 +51,8 @@ pub(super) struct MirrorPosition {
     prefix: String,
     /// The prefix at the destination.
     dest_prefix: String,
+    /// That of `--rev`, or 0.
+    start_revision: i64,
     /// The destination's revision of the key; 0 if it does not exist.
     mod_revision: i64,
     state: Option<MirrorState>,
@@ -47,10 +67,15 @@ impl MirrorPosition {
             cluster,
             prefix: prefix.to_owned(),
             dest_prefix: dest_prefix.to_owned(),
+            start_revision: 0,
             mod_revision: 0,
             state: None,
             was_written: false,
         }
+    }
+
+    pub(super) fn with_start_revision(self, start_revision: i64) -> Self {
+        Self { start_revision, ..self }
     }
 
     pub(super) fn key(&self) -> &Bytes {
@@ -103,6 +128,13 @@ impl MirrorPosition {
                 self.prefix, self.dest_prefix
             )));
         }
+        let start_revision = value["startRevision"].as_i64().unwrap_or(0);
+        if start_revision != self.start_revision {
+            return Err(CliError::general(format!(
+                "{key} at the destination is the position of another mirror, with --rev={start_revision}: use another key, or \
+                 --overwrite to start again"
+            )));
+        }
         if cluster != format!("{:x}", self.cluster) {
             return Err(refusal_to_overwrite(format!(
                 "{key} at the destination is the position of another mirror, of cluster {cluster}, not of {:x}",
@@ -141,6 +173,10 @@ impl MirrorPosition {
         if let Some(Digest(digest)) = state.digest {
             value["digest"] = format!("{digest:032x}").into();
         }
+        if let Some(revision) = state.dest_start_revision {
+            value["startRevision"] = self.start_revision.into();
+            value["destStartRevision"] = revision.into();
+        }
         value.to_string().into()
     }
 }
@@ -153,6 +189,7 @@ fn decode(value: &Value) -> Option<(&str, &str, MirrorState)> {
         is_complete: complete.is_some(),
         history: value["history"].as_str().map(str::to_owned),
         digest: value["digest"].as_str().and_then(|digits| u128::from_str_radix(digits, 16).ok()).map(Digest),
+        dest_start_revision: value["destStartRevision"].as_i64(),
     };
     Some((value["cluster"].as_str()?, value["prefix"].as_str()?, state))
 }
@@ -184,6 +221,7 @@ mod tests {
             is_complete: true,
             history: Some("ab".into()),
             digest: Some(Digest(9)),
+            dest_start_revision: None,
         };
         assert_eq!(load(own(), own().encode(&state), false), Ok(Some(state)));
         for (older, is_complete) in [
@@ -195,6 +233,18 @@ mod tests {
         }
     }
 
+    /// A later release that computes another key would lose every position.
+    #[test]
+    fn default_key_is_stable_and_differs_with_each_flag() {
+        let key = default_key_prefix("app/", "copy/", 0);
+        assert_eq!(key, "__kvorumctl/mirror/b1ba44484e77f5ad/");
+        for (prefix, dest_prefix, revision) in
+            [("app/c", "opy/", 0), ("app/", "app/", 0), ("app/", "copy/", 1)]
+        {
+            assert_ne!(default_key_prefix(prefix, dest_prefix, revision), key);
+        }
+    }
+
     #[test]
     fn position_of_another_mirror_is_refused_unless_it_is_discarded() {
         let stored = own().encode(&MirrorState::default());
@@ -202,6 +252,7 @@ mod tests {
             MirrorPosition::new("mirror/app", 0xcafe, "app/", "new/"),
             MirrorPosition::new("mirror/app", 0xcafe, "", "copy/"),
             MirrorPosition::new("mirror/app", 1, "app/", "copy/"),
+            own().with_start_revision(7),
         ] {
             let text = load(other.clone(), stored.clone(), false).expect_err("another mirror");
             assert!(text.contains("another mirror") && text.contains("--overwrite"), "{text}");

@@ -1,7 +1,8 @@
 //! `make-mirror --verify`: checks whether both clusters have the same keys and values.
 //!
-//! With a position, the destination is read at one revision, and the source at the revision of the position at that
-//! time. So later changes are not included on either side. Without a position, both are read in their current state.
+//! With `--position`, the destination is read at one revision, and the source at the revision of the position at that
+//! time. So later changes are not included on either side. Otherwise both are read in their current state, so that
+//! "equal" also means that the mirror has no lag.
 
 use client::ClientError;
 use proto::mvccpb::KeyValue;
@@ -58,7 +59,8 @@ impl Mirror {
         let mut failure = CliError::general(format!("{} keys differ", compared.different));
         if self.flags.position.is_none() {
             failure.details.push(
-                "hint: if the source is changing, use --position to compare both at the same revision"
+                "hint: if the source is changing, compare both at the same revision: use --position with the key that the \
+                 mirror prints when it starts"
                     .to_owned(),
             );
         }
@@ -67,8 +69,8 @@ impl Mirror {
 
     async fn compare_clusters(&self) -> Result<KeyComparison, CliError> {
         let (mut source_at, mut target_at) = (0, 0);
-        if let Some(key) = &self.flags.position {
-            let (position, read_at) = self.load_position(key).await?;
+        if self.flags.position.is_some() {
+            let (position, read_at) = self.load_position().await?;
             let state = position.state().filter(|state| state.is_complete).ok_or_else(|| {
                 CliError::general(format!(
                     "the first copy is not complete yet, so there is nothing to compare (position {})",
@@ -98,6 +100,9 @@ impl Mirror {
             (source.revision().await?, target.revision().await?);
         let name = |pair: &KeyValue| pair.key.slice(self.flags.target_prefix().len().min(pair.key.len())..);
         while let Some((here, there)) = source.next_pair(&mut target).await? {
+            if self.flags.keep_other_keys && here.is_none() {
+                continue;
+            }
             for (summary, pair) in [(&mut compared.source, &here), (&mut compared.target, &there)] {
                 if let Some(pair) = pair {
                     summary.add(&name(pair), &pair.value);

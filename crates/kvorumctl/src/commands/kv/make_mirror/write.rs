@@ -29,10 +29,8 @@ pub(super) type ModRevisions = BTreeMap<Bytes, i64>;
 impl Mirror {
     /// The room in an empty transaction. The position needs one operation, too.
     pub(super) fn txn_room(&self) -> TxnRoom {
-        TxnRoom::new(match self.flags.position {
-            Some(_) => self.flags.max_txn_ops.max(2) - 1,
-            None => self.flags.max_txn_ops.max(1),
-        })
+        let operations = self.flags.max_txn_ops;
+        TxnRoom::new(if self.flags.keeps_position() { operations.max(2) - 1 } else { operations.max(1) })
     }
 
     /// Writes one transaction over whatever the keys contain, unless the position has changed.
@@ -80,6 +78,7 @@ impl Mirror {
         }
         let (reply, was_repeated) = match self.commit(&request).await {
             Ok(committed) => committed,
+            Err(error) if changes.is_empty() => return Err(self.position_access_error(error)),
             Err(error) => {
                 let put = plain_put(error, changes)?;
                 let checked = self.commit(&TxnRequest { success: Vec::new(), ..request }).await?;
