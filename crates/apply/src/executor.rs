@@ -21,7 +21,7 @@ use v2auth::V2Auth;
 use v2bridge::{Layout, WriteContext, WriteOutcome};
 use v2store::V2Store;
 
-use crate::{ApplyError, apply_site_change, authorize, conversion, fork, history, level};
+use crate::{ApplyError, CommandFilter, apply_site_change, authorize, conversion, fork, history, level};
 
 /// The list is added later: see [`crate::Records`].
 const MEMBERS_CHANGED: Effect = Effect::Members(Vec::new());
@@ -39,6 +39,7 @@ pub(crate) struct CommandExecutor<'a, 'w> {
     pub(crate) leases: &'a Leases,
     pub(crate) auth: &'a Auth,
     pub(crate) changed: ChangedRecords,
+    pub(crate) filter: Option<&'a CommandFilter>,
 }
 
 /// The records whose rows are not in the batch yet.
@@ -61,7 +62,12 @@ impl<'w> CommandExecutor<'_, 'w> {
                 Err(CommandError::NoSpace)
             }
             Err(why) => Err(CommandError::Auth(why)),
-            Ok(()) => self.execute(command, batch)?,
+            Ok(()) => match self.filter {
+                None => self.execute(command, batch)?,
+                Some(filter) => {
+                    filter(command).map_or(Ok(Ok(NO_CONTENT)), |kept| self.execute(kept, batch))?
+                }
+            },
         };
         move_leased_keys(self.leases, self.writer.take_lease_moves());
         Ok(Outcome { revision: self.revision(), result, lacks_rows: self.writer.take_rows_omitted_flag() })

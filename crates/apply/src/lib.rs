@@ -86,6 +86,9 @@ pub struct AppliedBatch {
     pub changes: Changes,
 }
 
+/// Replaces a command that has been authorized, or drops it.
+pub type CommandFilter = Box<dyn Fn(Command) -> Option<Command> + Send + Sync>;
+
 /// The whole replicated state. Any thread can read it at any time; a single caller applies entries.
 pub struct StateMachine {
     store: Arc<Store>,
@@ -102,6 +105,7 @@ pub struct StateMachine {
     is_hash_due: bool,
     command_labels: Vec<Option<&'static str>>,
     budget: MemoryBudget,
+    filter: Option<CommandFilter>,
     /// The cluster's level, once it was read.
     level: Option<u32>,
 }
@@ -131,6 +135,7 @@ impl StateMachine {
             is_hash_due: false,
             command_labels: Vec::new(),
             budget: MemoryBudget::default(),
+            filter: None,
             level: None,
             mvcc: Arc::new(mvcc),
             leases: Arc::new(leases),
@@ -148,6 +153,12 @@ impl StateMachine {
     pub fn with_memory_budget(mut self, budget: MemoryBudget) -> Self {
         self.set_memory_budget(budget);
         self
+    }
+
+    /// For a reader of backups, which needs only a part of the state. No member may run on the result.
+    #[must_use]
+    pub fn with_command_filter(self, filter: CommandFilter) -> Self {
+        Self { filter: Some(filter), ..self }
     }
 
     /// Like [`Self::with_memory_budget`], between two runs.
@@ -346,6 +357,7 @@ impl StateMachine {
                 leases: &self.leases,
                 auth: &self.auth,
                 changed: ChangedRecords::default(),
+                filter: self.filter.as_ref(),
             };
             let mut done = Vec::with_capacity(commands.len());
             for (number, authored) in commands.into_iter().enumerate() {

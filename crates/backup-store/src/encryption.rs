@@ -36,7 +36,7 @@ pub fn write_stream(
 }
 
 /// The content of `file`, whether or not it is encrypted.
-pub(crate) fn read(
+pub fn read_stream(
     access: &Access,
     mut file: impl Read + Send + 'static,
 ) -> io::Result<Box<dyn Read + Send>> {

@@ -18,7 +18,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 pub use access::Access;
-pub use encryption::{is_encrypted, write_stream};
+pub use encryption::{is_encrypted, read_stream, write_stream};
 pub use error::is_damage;
 
 /// What the name of an encrypted file ends with.
@@ -126,8 +126,8 @@ impl Location {
     /// The content of a file, decrypted if it is encrypted.
     pub fn read(&self, path: &Path) -> io::Result<Box<dyn Read + Send>> {
         match &self.bucket {
-            Some(bucket) => encryption::read(&self.access, s3_download::Download::start(bucket, path)?),
-            None => encryption::read(&self.access, std::fs::File::open(path)?),
+            Some(bucket) => read_stream(&self.access, s3_download::Download::start(bucket, path)?),
+            None => read_stream(&self.access, std::fs::File::open(path)?),
         }
     }
 

@@ -21,7 +21,7 @@ const BLOCKS_PER_RUN: usize = if cfg!(test) { 8 } else { 1024 };
 const HEAD_BYTES: usize = 8;
 
 /// Takes rows in any order.
-pub(crate) struct Sorter<'a> {
+pub struct Sorter<'a> {
     sorted: SortedRows,
     /// Asked before each run is written.
     has_space: &'a dyn Fn() -> bool,
@@ -35,14 +35,14 @@ pub(crate) struct Sorter<'a> {
 }
 
 /// The finished file.
-pub(crate) struct SortedRows {
+pub struct SortedRows {
     file: File,
     runs: Vec<Range<u64>>,
 }
 
 impl<'a> Sorter<'a> {
     /// `file` must be empty, and open for reading and writing. The sorter uses about `memory_bytes`, at most.
-    pub(crate) fn new(file: File, memory_bytes: usize, has_space: &'a dyn Fn() -> bool) -> Self {
+    pub fn new(file: File, memory_bytes: usize, has_space: &'a dyn Fn() -> bool) -> Self {
         Self {
             sorted: SortedRows { file, runs: Vec::new() },
             has_space,
@@ -55,7 +55,7 @@ impl<'a> Sorter<'a> {
     }
 
     /// Key and value must each be shorter than 1 GiB.
-    pub(crate) fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
+    pub fn add(&mut self, key: &[u8], value: &[u8]) -> io::Result<()> {
         self.starts.push((key_prefix(key), self.rows.len()));
         self.rows.put_u32(key.len() as u32);
         self.rows.put_u32(value.len() as u32);
@@ -68,7 +68,8 @@ impl<'a> Sorter<'a> {
         }
     }
 
-    pub(crate) fn finish(mut self) -> io::Result<SortedRows> {
+    /// Writes the remaining rows.
+    pub fn finish(mut self) -> io::Result<SortedRows> {
         self.write_run()?;
         Ok(self.sorted)
     }
@@ -107,7 +108,7 @@ impl<'a> Sorter<'a> {
 
 impl SortedRows {
     /// Passes each key and value to `visit`, in the order of the keys.
-    pub(crate) fn for_each<E: From<io::Error>>(
+    pub fn for_each<E: From<io::Error>>(
         &self,
         mut visit: impl FnMut(&[u8], &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {

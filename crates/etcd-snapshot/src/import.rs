@@ -123,9 +123,24 @@ pub(crate) fn import_keys(
     file: &Reader<impl ReadAt>,
     import: &mut BulkImporter<'_, ImportError>,
 ) -> Result<Revision, ImportError> {
-    let mut rows = file.bucket(buckets::KEY)?.ok_or(ImportError::Missing("key"))?;
+    for_each_version(file, |version, value_offset| import.add(version, value_offset))
+}
+
+/// The revision up to which the history in `file` is compacted.
+pub fn compacted_revision(file: &Reader<impl ReadAt>) -> Result<Option<Revision>, ImportError> {
+    Ok(read_meta(file)?.compacted)
+}
+
+/// Visits all versions in the order of the changes, each with the offset of its value in the file, if it can be read from there.
+/// Returns the last revision that has a row.
+pub fn for_each_version<E: From<ImportError>>(
+    file: &Reader<impl ReadAt>,
+    mut visit: impl FnMut(&Version<'_>, Option<u64>) -> Result<(), E>,
+) -> Result<Revision, E> {
+    let mut rows =
+        file.bucket(buckets::KEY).map_err(ImportError::File)?.ok_or(ImportError::Missing("key"))?;
     let (mut last, mut previous) = (Revision::default(), None);
-    while let Some(Row { key: row, value, .. }) = rows.next_row()? {
+    while let Some(Row { key: row, value, .. }) = rows.next_row().map_err(ImportError::File)? {
         if value.is_empty()
             && let Some((stamp, false)) = revision::decode(row)
         {
@@ -146,15 +161,12 @@ pub(crate) fn import_keys(
             read().ok_or_else(|| row_error("key", row))?;
         // The keys of a put and a deletion with the same revision differ, so the file's order allows both.
         if previous.replace((main, sub)) == Some((main, sub)) {
-            return Err(row_error("key", row));
+            return Err(row_error("key", row).into());
         }
         let value_offset =
             rows.value_offset().zip(field_offset(&message, &pair.value)).map(|(row, value)| row + value);
         let held = VersionData { create, version, lease: pair.lease, value: &pair.value };
-        import.add(
-            &Version { main, sub, key: &pair.key, held: (!is_tombstone).then_some(held) },
-            value_offset,
-        )?;
+        visit(&Version { main, sub, key: &pair.key, held: (!is_tombstone).then_some(held) }, value_offset)?;
         last = Revision(main);
     }
     Ok(last)
@@ -180,17 +192,27 @@ fn import_leases(
         let terms = LeaseInfo { ttl: ttl.min(TTL_MAX_SECONDS), remaining, born, deadline: None };
         leases.apply_grant(id, terms, &mut batch).map_err(|refusal| ImportError::Lease(id, refusal))
     };
-    if let Some(mut rows) = file.bucket(buckets::LEASE)? {
-        while let Some(Row { key, value, .. }) = rows.next_row()? {
-            let lease = messages::Lease::decode(value).map_err(|_| row_error("lease", key))?;
-            named.remove(&LeaseId(lease.id));
-            grant(LeaseId(lease.id), lease.ttl, lease.remaining.max(0))?;
-        }
-    }
+    for_each_lease(file, |id, ttl, remaining| {
+        named.remove(&id);
+        grant(id, ttl, remaining)
+    })?;
     for id in named {
         grant(id, TTL_MAX_SECONDS, 0)?;
     }
     Ok(store.write(batch)?)
+}
+
+/// Visits the leases in etcd's bucket, each with its TTL and with the seconds that remained at its last checkpoint.
+pub fn for_each_lease(
+    file: &Reader<impl ReadAt>,
+    mut visit: impl FnMut(LeaseId, i64, i64) -> Result<(), ImportError>,
+) -> Result<(), ImportError> {
+    let Some(mut rows) = file.bucket(buckets::LEASE)? else { return Ok(()) };
+    while let Some(Row { key, value, .. }) = rows.next_row()? {
+        let lease = messages::Lease::decode(value).map_err(|_| row_error("lease", key))?;
+        visit(LeaseId(lease.id), lease.ttl, lease.remaining.max(0))?;
+    }
+    Ok(())
 }
 
 fn import_auth(file: &Reader<impl ReadAt>, store: &Store) -> Result<(), ImportError> {
@@ -270,18 +292,20 @@ pub(crate) fn row_error(bucket: &'static str, key: &[u8]) -> ImportError {
 }
 
 /// Writes rows to a store in batches.
-pub(crate) struct BatchWriter<'s> {
+pub struct BatchWriter<'s> {
     store: &'s Store,
     batch: Batch<'s>,
     bytes: usize,
 }
 
 impl<'s> BatchWriter<'s> {
-    pub(crate) fn new(store: &'s Store) -> Self {
+    /// Begins with an empty batch.
+    pub fn new(store: &'s Store) -> Self {
         Self { store, batch: store.batch(), bytes: 0 }
     }
 
-    pub(crate) fn put(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
+    /// Adds a row, and writes the batch if it is full.
+    pub fn put(&mut self, family: Family, key: &[u8], value: &[u8]) -> Result<(), StoreError> {
         self.batch.put(family, key, value);
         self.bytes += key.len() + value.len();
         if self.bytes >= BATCH_BYTES {
@@ -291,7 +315,8 @@ impl<'s> BatchWriter<'s> {
         Ok(())
     }
 
-    pub(crate) fn finish(self) -> Result<(), StoreError> {
+    /// Writes the last batch.
+    pub fn finish(self) -> Result<(), StoreError> {
         self.store.write(self.batch)
     }
 }

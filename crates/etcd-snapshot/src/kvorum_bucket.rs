@@ -77,24 +77,38 @@ pub fn read_history(file: &Reader<impl ReadAt>) -> Result<Option<ClusterHistory>
 /// Restores a file with a [header](read_header) into an empty store, durably. The restored rows are identical to the original ones.
 pub fn import_bucket(file: &Reader<impl ReadAt>, store: &Store) -> Result<(), ImportError> {
     let mut batches = BatchWriter::new(store);
-    let mut rows = file.bucket(buckets::KVORUM)?.ok_or(ImportError::Missing("kvorum"))?;
     store.ingest(Family::Revisions, |changes| {
-        while let Some(Row { key, value, .. }) = rows.next_row()? {
-            let Some((letter, key)) = key.split_first() else { continue };
-            match FAMILY_PREFIXES.iter().find(|(of, _)| of == letter) {
-                Some((_, Family::Revisions)) => changes.put(key, value)?,
-                Some((_, family)) => batches.put(*family, key, value)?,
-                None if [*letter] == HEADER_KEY && key.is_empty() => {}
-                None => return Err(newer_format_error("kind of row").into()),
+        for_each_row(file, |family, key, value| {
+            match family {
+                Family::Revisions => changes.put(key, value)?,
+                _ => batches.put(family, key, value)?,
             }
-        }
-        Ok::<_, ImportError>(())
+            Ok::<_, ImportError>(())
+        })
     })?;
     batches.finish()?;
     let read_at = |offset, into: &mut [u8]| Ok(file.read_at(offset, into)?);
     mvcc::BulkImporter::new(store, &read_at)
         .import_versions_only(|import| import_keys(file, import).map(drop))?;
     store.flush()?;
+    Ok(())
+}
+
+/// Visits the rows in the separate bucket of a file with a [header](read_header), family by family, in the order of their keys.
+pub fn for_each_row<E: From<ImportError>>(
+    file: &Reader<impl ReadAt>,
+    mut visit: impl FnMut(Family, &[u8], &[u8]) -> Result<(), E>,
+) -> Result<(), E> {
+    let mut rows =
+        file.bucket(buckets::KVORUM).map_err(ImportError::File)?.ok_or(ImportError::Missing("kvorum"))?;
+    while let Some(Row { key, value, .. }) = rows.next_row().map_err(ImportError::File)? {
+        let Some((letter, key)) = key.split_first() else { continue };
+        match FAMILY_PREFIXES.iter().find(|(of, _)| of == letter) {
+            Some((_, family)) => visit(*family, key, value)?,
+            None if [*letter] == HEADER_KEY && key.is_empty() => {}
+            None => return Err(ImportError::File(newer_format_error("kind of row")).into()),
+        }
+    }
     Ok(())
 }
 

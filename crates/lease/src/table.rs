@@ -145,12 +145,18 @@ impl Leases {
         let span = Span { lower: Some(row::PREFIX.to_vec()), upper: Some(row::END.to_vec()) };
         let mut cursor = store.scan(Family::Meta, &span, Direction::Forward);
         while let Some((key, row)) = cursor.row() {
-            let damaged = || OpenError::Damaged { key: key.escape_ascii().to_string() };
-            let (id, info) = row::decode(key, row).ok_or_else(damaged)?;
-            visit(id, info)?;
+            if let Some((id, info)) = Self::decode_row(key, row)? {
+                visit(id, info)?;
+            }
             cursor.step();
         }
         Ok(cursor.finish().map_err(OpenError::from)?)
+    }
+
+    /// Decodes a row of [`Family::Meta`]; `None` if it is not that of a grant.
+    pub fn decode_row(key: &[u8], row: &[u8]) -> Result<Option<(LeaseId, LeaseInfo)>, OpenError> {
+        let damaged = || OpenError::Damaged { key: key.escape_ascii().to_string() };
+        key.starts_with(row::PREFIX).then(|| row::decode(key, row).ok_or_else(damaged)).transpose()
     }
 
     /// Attaches a key to the lease that it names, while the keyspace is opened.

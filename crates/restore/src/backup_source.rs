@@ -1,6 +1,8 @@
 //! The snapshots and the archive of one restore: finds the files, goes back to an older snapshot if one is damaged, and turns a
 //! refusal into commands that can be run instead.
 
+use std::cell::Cell;
+use std::io::Read;
 use std::path::{Path, PathBuf};
 
 use backup_store::Access;
@@ -10,7 +12,7 @@ use wal_archive::{Plan, PlanError, SnapshotFile, Target};
 use crate::locate::warn_about_unused_archive;
 use crate::{
     Backups, LocateError, Origin, Progress, RecoveryError, RestorePlan, RestoreReport, SnapshotSource,
-    format_time, format_time_ns, restore,
+    SourceError, format_time, format_time_ns, restore,
 };
 
 /// A snapshot is read for its checksum, for its keys, and for its values.
@@ -20,12 +22,14 @@ const PASSES: u64 = 3;
 pub struct BackupSource {
     /// The snapshot to begin with, unless the plan chooses it.
     named: Option<PathBuf>,
+    /// Its content, if the caller has already begun to read it.
+    stream: Option<Box<dyn Read + Send>>,
     pub(crate) backups: Option<Backups>,
     target: Target,
     pub(crate) access: Access,
     /// The snapshot that was tried last.
     snapshot: PathBuf,
-    warn: fn(&str),
+    pub(crate) warn: fn(&str),
 }
 
 impl BackupSource {
@@ -65,7 +69,13 @@ impl BackupSource {
             (Some(name), None, Some(backups)) => (Some(name), Some(backups)),
             (None, None, None) => return Err(LocateError::NoSource),
         };
-        Ok(Self { named, backups, target, access, snapshot: PathBuf::new(), warn })
+        Ok(Self { named, stream: None, backups, target, access, snapshot: PathBuf::new(), warn })
+    }
+
+    /// Takes the named snapshot from `stream` instead of opening it.
+    #[must_use]
+    pub fn with_stream(self, stream: Option<Box<dyn Read + Send>>) -> Self {
+        Self { stream, ..self }
     }
 
     /// The snapshot that the restore has used.
@@ -106,8 +116,16 @@ impl BackupSource {
         progress: &Progress,
         import: impl Fn(&mut SnapshotSource, Option<(&mut Backups, &Plan)>) -> Result<T, RecoveryError>,
     ) -> Result<T, RecoveryError> {
+        let stream = Cell::new(self.stream.take());
         let open = |path: &Path| {
-            let source = SnapshotSource::fetch(path, &self.access, temp_dir, progress.clone())?;
+            let source = match stream.take() {
+                Some(stream) => backup_store::read_stream(&self.access, stream)
+                    .map_err(|source| SourceError::Io { path: path.to_owned(), source })
+                    .and_then(|content| {
+                        SnapshotSource::copy_stream(path, content, temp_dir, progress.clone())
+                    }),
+                None => SnapshotSource::fetch(path, &self.access, temp_dir, progress.clone()),
+            }?;
             progress.expect_bytes(PASSES * source.size_bytes());
             Ok::<_, RecoveryError>(source)
         };

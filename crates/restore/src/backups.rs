@@ -239,7 +239,7 @@ fn is_damage(error: &SourceError) -> bool {
     match error {
         SourceError::Io { source, .. } => backup_store::is_damage(source),
         SourceError::Unsummed(_) | SourceError::Foreign(_) | SourceError::Damaged { .. } => true,
-        SourceError::Stopped => false,
+        SourceError::NoCopy { .. } | SourceError::Stopped => false,
     }
 }
 

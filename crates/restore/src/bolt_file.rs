@@ -40,7 +40,7 @@ impl ReadAt for &SnapshotSource {
 }
 
 /// A file whose reads fail as soon as another thread has found it damaged.
-struct UnverifiedFile<'a> {
+pub(crate) struct UnverifiedFile<'a> {
     source: &'a SnapshotSource,
     is_damaged: &'a AtomicBool,
 }
@@ -116,32 +116,43 @@ impl SnapshotSource {
             .map_err(|error| self.bolt_error(error))
     }
 
-    /// Like [`Self::import_bolt_file`], while a second thread verifies the checksum. A wrong one outranks the import's error.
-    pub(crate) fn import_and_verify_bolt_file(&self, received: &Path) -> Result<Origin, RestoreError> {
+    /// Runs `read`, while a second thread verifies the checksum, unless `skip_hash_check`. A wrong one outranks the error of `read`.
+    pub(crate) fn read_verified<T>(
+        &self,
+        skip_hash_check: bool,
+        read: impl FnOnce(&Reader<UnverifiedFile<'_>>) -> Result<T, RestoreError>,
+    ) -> Result<T, RestoreError> {
         let is_damaged = AtomicBool::new(false);
         let verify = || self.verify_checksum().inspect_err(|_| is_damaged.store(true, Ordering::Relaxed));
         thread::scope(|scope| {
-            let verifier = scope.spawn(verify);
-            let imported = self.import_until_damaged(received, &is_damaged);
-            verifier.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
-            imported
+            let verifier = (!skip_hash_check).then(|| scope.spawn(verify));
+            let done = Reader::open(UnverifiedFile { source: self, is_damaged: &is_damaged })
+                .map_err(|error| RestoreError::from(self.bolt_error(error)))
+                .and_then(|reader| read(&reader));
+            if let Some(verifier) = verifier {
+                verifier.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+            }
+            done
         })
+    }
+
+    /// Like [`Self::import_bolt_file`], and verifies the checksum.
+    pub(crate) fn import_and_verify_bolt_file(&self, received: &Path) -> Result<Origin, RestoreError> {
+        self.read_verified(false, |reader| self.import_rows(reader, received))
     }
 
     /// Imports the file into a new database in the directory `received`, which must not exist.
     pub(crate) fn import_bolt_file(&self, received: &Path) -> Result<Origin, RestoreError> {
-        self.import_until_damaged(received, &AtomicBool::new(false))
+        self.read_verified(true, |reader| self.import_rows(reader, received))
     }
 
-    fn import_until_damaged(&self, received: &Path, is_damaged: &AtomicBool) -> Result<Origin, RestoreError> {
+    fn import_rows(&self, reader: &Reader<impl ReadAt>, received: &Path) -> Result<Origin, RestoreError> {
         let store = open_store(received)?;
-        let file = UnverifiedFile { source: self, is_damaged };
-        let reader = Reader::open(file).map_err(|error| self.bolt_error(error))?;
-        if let Some(head) = etcd_snapshot::read_header(&reader).map_err(|error| self.bolt_error(error))? {
-            etcd_snapshot::import_bucket(&reader, &store).map_err(|error| self.import_error(error))?;
+        if let Some(head) = etcd_snapshot::read_header(reader).map_err(|error| self.bolt_error(error))? {
+            etcd_snapshot::import_bucket(reader, &store).map_err(|error| self.import_error(error))?;
             return Ok(Origin::Kvorum(head));
         }
-        let taken = etcd_snapshot::import_etcd(&reader, &store).map_err(|error| self.import_error(error))?;
+        let taken = etcd_snapshot::import_etcd(reader, &store).map_err(|error| self.import_error(error))?;
         let ImportReport { index, term, .. } = taken;
         // Files of etcd before 3.5 do not contain the term; any valid term works.
         let position = Position { index, term: term.max(Term(1)) };

@@ -1,5 +1,5 @@
-//! Creates the data directory of a new member from a snapshot of Kvorum or etcd, and summarizes the content of
-//! snapshots.
+//! Creates the data directory of a new member from a snapshot of Kvorum or etcd, summarizes the content of
+//! snapshots, and reads selected keys from any backup.
 //!
 //! The files are installed like a snapshot received from another member: they become the live database, and a new WAL
 //! continues after them. The difference is the membership, which is replaced by that of the plan. This crate does not
@@ -23,6 +23,7 @@ mod live_copy;
 mod locate;
 mod old_data;
 mod plan;
+mod read;
 mod rehearsal;
 mod replay;
 mod restored_auth;
@@ -45,10 +46,14 @@ pub use hash::{FileHash, HashError, hash_file};
 pub use locate::{LocateError, MANUAL_PREFIX};
 pub use old_data::OldData;
 pub use plan::{PlanError, RestorePlan};
+pub use read::{
+    BackupContent, BackupFacts, BackupKey, BackupKeys, BackupNode, BackupNodes, ReadError, Selection,
+    read_data_dir,
+};
 pub use rehearsal::{EtcdSnapshot, RehearsalError, RehearsalReport};
 pub use replay::{ArchiveError, ReplayReport};
 pub use restored_auth::RestoredAuth;
 pub use snapshot_cluster::SnapshotCluster;
-pub use source::{Progress, SnapshotSource, SourceError};
+pub use source::{Progress, SnapshotSource, SourceError, begins_like_snapshot};
 pub use stage::{MemberSpec, StageError, StagedRestore};
 pub use timestamp::{format_time, format_time_ns, parse_time};

@@ -45,6 +45,17 @@ pub enum SourceError {
         #[source]
         source: io::Error,
     },
+    /// The temporary copy of an object, a stream or an encrypted file cannot be written.
+    #[error("cannot read {path}: no copy can be written to {temp_dir}")]
+    NoCopy {
+        /// The file.
+        path: PathBuf,
+        /// The directory of the copy.
+        temp_dir: PathBuf,
+        /// The cause.
+        #[source]
+        source: io::Error,
+    },
     /// An etcd database without a checksum. The text begins like etcd's.
     #[error(
         "snapshot missing hash but --skip-hash-check=false: {0} was not created by `snapshot save`; if it is a \
@@ -67,6 +78,11 @@ pub enum SourceError {
     /// Canceled with [`Progress::stop`].
     #[error("stopped")]
     Stopped,
+}
+
+/// Whether the first bytes of a file are those of a snapshot that is not encrypted.
+pub fn begins_like_snapshot(head: &[u8]) -> bool {
+    head.get(BOLT_MAGIC_AT..).is_some_and(|rest| rest.starts_with(&BOLT_MAGIC))
 }
 
 impl Progress {
@@ -114,7 +130,6 @@ impl SnapshotSource {
         temp_dir: &Path,
         progress: Progress,
     ) -> Result<Self, SourceError> {
-        const PART_BYTES: u64 = 1 << 20;
         let failed = |source| SourceError::Io { path: path.to_owned(), source };
         let is_encrypted =
             || path.is_file() && File::open(path).and_then(backup_store::is_encrypted).unwrap_or(false);
@@ -122,11 +137,22 @@ impl SnapshotSource {
         if !backup_store::is_url(path) && !is_pipe() && !is_encrypted() {
             return Self::open(path, progress);
         }
-        let mut content =
+        let content =
             Location::open(path, access).and_then(|location| location.read(path)).map_err(failed)?;
-        let no_copy = |error| {
-            failed(io::Error::other(format!("no copy can be written to {}: {error}", temp_dir.display())))
-        };
+        Self::copy_stream(path, content, temp_dir, progress)
+    }
+
+    /// Copies the decrypted `content` of `path` to a file without a name in `temp_dir`.
+    pub(crate) fn copy_stream(
+        path: &Path,
+        mut content: impl Read,
+        temp_dir: &Path,
+        progress: Progress,
+    ) -> Result<Self, SourceError> {
+        const PART_BYTES: u64 = 1 << 20;
+        let failed = |source| SourceError::Io { path: path.to_owned(), source };
+        let no_copy =
+            |source| SourceError::NoCopy { path: path.to_owned(), temp_dir: temp_dir.to_owned(), source };
         let (mut file, mut part) = (tempfile::tempfile_in(temp_dir).map_err(no_copy)?, Vec::new());
         while content.by_ref().take(PART_BYTES).read_to_end(&mut part).map_err(failed)? > 0 {
             if progress.is_stopped() {
@@ -148,7 +174,7 @@ impl SnapshotSource {
         }
         let mut begin = Vec::new();
         Read::by_ref(&mut file).take(DETECT_BYTES).read_to_end(&mut begin).map_err(failed)?;
-        let is_bolt = begin.get(BOLT_MAGIC_AT..) == Some(&BOLT_MAGIC);
+        let is_bolt = begins_like_snapshot(&begin);
         Ok(Self { path: path.to_owned(), file, size_bytes: about.len(), progress, is_bolt })
     }
 

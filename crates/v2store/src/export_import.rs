@@ -9,6 +9,42 @@ use crate::load::{OpenError, damaged_row_error};
 use crate::node::{Content, Node};
 use crate::row::{self, RowWriter};
 
+/// A node as its row describes it.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct StoredNode {
+    /// Its path.
+    pub path: Path,
+    /// Its value; `None` for a directory.
+    pub value: Option<Bytes>,
+    /// When it expires, unless a directory above it expires earlier.
+    pub expiration: Option<Timestamp>,
+    /// The index of its creation.
+    pub created_index: u64,
+    /// The index of its last change.
+    pub modified_index: u64,
+}
+
+impl StoredNode {
+    /// Decodes a row of [`Family::V2`]; `None` for a row of events.
+    pub fn decode(key: &[u8], bytes: &[u8]) -> Result<Option<Self>, OpenError> {
+        if key < event_row::END.as_slice() {
+            return Ok(None);
+        }
+        let damaged = |damage| damaged_row_error(key, damage);
+        let path = Path::clean(row::decode_key(key).map_err(damaged)?);
+        let Node { created_index, modified_index, expiration, content } =
+            row::decode(key, bytes).map_err(damaged)?;
+        let value = if let Content::File(value) = content { Some(value) } else { None };
+        Ok(Some(Self { path, value, expiration, created_index, modified_index }))
+    }
+}
+
+/// Decodes a row of [`Family::Meta`]; `None` if it is not that of the index.
+pub fn decode_index_row(key: &[u8], bytes: &[u8]) -> Result<Option<u64>, OpenError> {
+    let decode = || row::decode_index(bytes).map_err(|damage| damaged_row_error(key, damage));
+    (key == row::INDEX_KEY).then(decode).transpose()
+}
+
 /// Stages a node; without a value it is a directory. The indexes are those of its creation and of its last change.
 pub fn stage_node(
     path: &Path,
@@ -30,10 +66,9 @@ pub fn for_each_node(
     let mut cursor =
         snapshot.scan_uncached(Family::V2, &Span { lower: Some(event_row::END.to_vec()), upper: None });
     while let Some((key, bytes)) = cursor.row() {
-        let path = row::decode_key(key).map_err(|damage| damaged_row_error(key, damage))?;
-        let node = row::decode(key, bytes).map_err(|damage| damaged_row_error(key, damage))?;
-        let value = if let Content::File(value) = &node.content { Some(&value[..]) } else { None };
-        visit(path, node.expiration, value);
+        if let Some(node) = StoredNode::decode(key, bytes)? {
+            visit(node.path.as_str(), node.expiration, node.value.as_deref());
+        }
         cursor.step();
     }
     Ok(cursor.finish()?)

@@ -36,7 +36,7 @@ use parking_lot::RwLock;
 use types::v2::{Event, Get, Page, Path, Timestamp, V2Error, Watch, Write, code};
 
 pub use expirer::V2Expirer;
-pub use export_import::{for_each_node, has_nodes, stage_index, stage_node};
+pub use export_import::{StoredNode, decode_index_row, for_each_node, has_nodes, stage_index, stage_node};
 pub use history::{HISTORY_BYTES_MAX, HISTORY_EVENTS_MAX, ancestor_paths, matches_watch, removes_directory};
 use keyspace::Keyspace;
 pub use listing::ListingSize;

@@ -5,6 +5,8 @@ mod list;
 pub(crate) mod location;
 pub(crate) mod restore;
 mod save;
+#[allow(dead_code)]
+pub(crate) mod source;
 pub(crate) mod status;
 
 use clap::Subcommand;

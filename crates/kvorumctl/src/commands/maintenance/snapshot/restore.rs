@@ -8,13 +8,13 @@ use std::path::{Path, PathBuf};
 use clap::Args;
 use restore::{
     BackupSource, Origin, Progress, RecoveryError, ReplayReport, RestoreError, RestorePlan, RestoreReport,
-    SourceError, check_data_dir, format_time_ns, is_kvorum_dir, parse_time, restore_data_dir,
+    SourceError, check_data_dir, format_time_ns, is_kvorum_dir, restore_data_dir,
 };
 use stdx::error_chain;
-use types::{DEFAULT_MEMBER_NAME, Index, Revision};
-use wal_archive::Target;
+use types::DEFAULT_MEMBER_NAME;
 
-use super::location::{IdentityArgs, off_thread};
+use super::location::off_thread;
+use super::source::SourceArgs;
 use crate::commands::support::blocking::{run_with_progress_bar, warn_of_root_files};
 use crate::commands::support::stream::input_path;
 use crate::error::{CliError, CliResult, exit};
@@ -25,7 +25,6 @@ const DEFAULT_TOKEN: &str = "etcd-cluster";
 const DEFAULT_PEER_URLS: &str = "http://localhost:2380";
 
 #[derive(Debug, Args)]
-#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 #[command(
     after_help = "Restore the same file on every member, each with its own name and URLs. They start as a new cluster.\n\
     `kvorum restore` takes all that from the member's configuration.\n\n\
@@ -56,45 +55,20 @@ pub(crate) struct RestoreArgs {
     /// Peer URLs of this member.
     #[arg(long, default_value = DEFAULT_PEER_URLS, value_name = "URLS")]
     initial_advertise_peer_urls: String,
-    /// Accept an etcd file without a checksum, such as a copy of member/snap/db.
-    #[arg(long)]
-    skip_hash_check: bool,
     /// Accepted for etcdutl; has no effect.
     #[arg(long, value_name = "BYTES")]
     initial_memory_map_size: Option<u64>,
     /// Raise the revision, and the index of v2, by this much, so that they are higher than any that clients have seen.
     #[arg(long, value_name = "N")]
     bump_revision: Option<u64>,
-    /// After the snapshot, replay this archive, which members wrote with their --archive-dir. Without FILE, begin with
-    /// the newest suitable snapshot there. It can be s3://bucket/prefix.
-    #[arg(long, value_name = "DIR", conflicts_with = "from_data_dir")]
-    archive_dir: Option<PathBuf>,
-    /// Replay the archive up to this revision.
-    #[arg(long, value_name = "N", conflicts_with_all = ["to_time", "from_data_dir"])]
-    to_revision: Option<u64>,
-    /// Replay the archive up to this time, such as 2026-11-22T04:30:00Z. The last three seconds before it may be missing.
-    #[arg(long, value_name = "TIME", conflicts_with = "from_data_dir", value_parser = parse_time)]
-    to_time: Option<i64>,
-    /// Replay the archive up to this log index. A refused restore prints commands that use this flag.
-    #[arg(long, value_name = "N", conflicts_with_all = ["to_revision", "to_time", "from_data_dir"])]
-    to_index: Option<u64>,
     /// Test the restore in a temporary directory in $TMPDIR, which is then deleted, and print the revision and the time that it reaches.
     #[arg(long)]
     dry_run: bool,
-    /// Restore from the data directory of a stopped member, of Kvorum or etcd, instead of a snapshot. Includes v2 data.
-    #[arg(long, value_name = "DIR")]
-    from_data_dir: Option<PathBuf>,
-    /// Directory of the log, if it is not in that data directory.
-    #[arg(long, value_name = "DIR", requires = "from_data_dir")]
-    from_wal_dir: Option<PathBuf>,
-    /// Restore from a Kvorum data directory whose log is damaged. The entries after the damage are lost.
-    #[arg(long, requires = "from_data_dir")]
-    salvage: bool,
     /// Mark all revisions before the raised one as compacted, so that watches start again. Needs --bump-revision.
     #[arg(long)]
     mark_compacted: bool,
     #[command(flatten)]
-    identities: IdentityArgs,
+    source: SourceArgs,
 }
 
 impl RestoreArgs {
@@ -116,7 +90,7 @@ impl RestoreArgs {
             )));
         }
         restore::create_data_dir_as_owner(&plan.data_dir).unwrap_or_else(warn_of_root_files);
-        let (source, restored) = match (&self.from_data_dir, self.args.as_slice()) {
+        let (source, restored) = match (&self.source.from_data_dir, self.args.as_slice()) {
             (Some(dir), []) => (dir.clone(), self.restore_dir(dir, &plan).await?),
             (None, names @ ([] | [_])) => self.restore_backups(names.first(), &plan, environment).await?,
             _ => return Err(CliError::bad_arguments("snapshot restore requires exactly one argument")),
@@ -174,7 +148,7 @@ impl RestoreArgs {
             log_step("restoring snapshot", dir, plan);
         }
         let (dir, wal_dir, salvage, member) =
-            (dir.to_owned(), self.from_wal_dir.clone(), self.salvage, plan.clone());
+            (dir.to_owned(), self.source.from_wal_dir.clone(), self.source.salvage, plan.clone());
         let work = move || restore_data_dir(&dir, wal_dir.as_deref(), salvage, &member);
         let done = run_with_progress_bar(0, Progress::default(), work).await?.map_err(RecoveryError::from);
         done.map_err(|error| self.with_outcome(error_with_causes(&error), &error, plan))
@@ -187,8 +161,8 @@ impl RestoreArgs {
         plan: &RestorePlan,
         environment: &BTreeMap<String, String>,
     ) -> Result<(PathBuf, RestoreReport), CliError> {
-        let (name, archive) = (name.map(input_path).transpose()?, self.archive_dir.clone());
-        let (target, access) = (self.target(), self.identities.access(environment)?);
+        let (name, archive) = (name.map(input_path).transpose()?, self.source.archive_dir.clone());
+        let (target, access) = (self.source.target(), self.source.identities.access(environment)?);
         let mut recovery = off_thread(move || {
             Ok(BackupSource::find(name, archive.as_deref(), target, access, eprint_line)?)
         })
@@ -239,12 +213,6 @@ impl RestoreArgs {
         failure
     }
 
-    fn target(&self) -> Target {
-        let revision = self.to_revision.map(|revision| Target::Revision(Revision(revision)));
-        let index = self.to_index.map(|index| Target::Index(Index(index)));
-        revision.or(index).or(self.to_time.map(Target::Time)).unwrap_or(Target::End)
-    }
-
     /// The given flags, except those that choose the data.
     fn member_flags(&self) -> Vec<String> {
         let values = [
@@ -258,12 +226,14 @@ impl RestoreArgs {
         let values = values.into_iter().filter(|(_, value, default)| value != default);
         let switches = [
             ("mark-compacted", self.mark_compacted),
-            ("skip-hash-check", self.skip_hash_check),
+            ("skip-hash-check", self.source.skip_hash_check),
             ("dry-run", self.dry_run),
         ];
         values
             .map(|(name, value, _)| format!("--{name}={value}"))
-            .chain(self.identities.identity.iter().map(|path| format!("--identity={}", path.display())))
+            .chain(
+                self.source.identities.identity.iter().map(|path| format!("--identity={}", path.display())),
+            )
             .chain(self.bump_revision.map(|bump| format!("--bump-revision={bump}")))
             .chain(switches.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| format!("--{name}")))
             .collect()
@@ -299,7 +269,7 @@ impl RestoreArgs {
         Ok(RestorePlan {
             wal_dir,
             bump_revision: self.bump_revision,
-            skip_hash_check: self.skip_hash_check,
+            skip_hash_check: self.source.skip_hash_check,
             ..plan
         })
     }
