@@ -8,6 +8,7 @@ mod difficult_restores;
 mod disaster_recovery;
 mod empty_start;
 mod history_ids;
+mod import;
 mod interrupted_save;
 mod live_backup;
 mod member_restore;
