@@ -8,7 +8,8 @@
 # 2. Convert its data into a new directory:
 #
 #      kvorumctl snapshot restore --from-data-dir /var/lib/etcd --data-dir /var/lib/kvorum-pod/data --name control-plane \
-#        --initial-cluster control-plane=https://10.0.1.10:2380 --initial-advertise-peer-urls https://10.0.1.10:2380
+#        --initial-cluster control-plane=https://10.0.1.10:2380 --initial-advertise-peer-urls https://10.0.1.10:2380 \
+#        --bump-revision=0 --keep-leases
 #
 # 3. Copy this file to /etc/kubernetes/manifests/etcd.yaml. It uses kubeadm's certificates.
 #

@@ -41,6 +41,14 @@ impl Fingerprint {
         Self(digest.0)
     }
 
+    /// A value that differs for each term.
+    #[must_use]
+    pub(crate) fn chain_term(self, term: types::Term) -> Self {
+        let mut digest = FingerprintHasher(self.0);
+        digest.add_number(term.0);
+        Self(digest.0)
+    }
+
     /// The value after the data was given to a new cluster with these members, skipping `bump_revision` revisions.
     #[must_use]
     pub(crate) fn chain_restore(self, members: &[MemberRecord], bump_revision: Option<u64>) -> Self {

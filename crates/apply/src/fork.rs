@@ -7,17 +7,16 @@ use bytes::Bytes;
 use mvcc::Writer;
 use serde::{Deserialize, Serialize};
 use types::{
-    ClusterHistory, HISTORY_ROW, HistoryId, Key, LEVEL, LeaseId, MemberId, MemberRecord, Put, RecoveryRecord,
-    Revision, Sites, Term, Txn, TxnOp,
+    ClusterHistory, HISTORY_ROW, HistoryId, Key, LEVEL, LeaseId, MemberId, MemberRecord, Put,
+    REVISION_BUMP_DEFAULT, RecoveryRecord, Revision, RevisionClock, Sites, Term, Txn, TxnOp,
 };
 
-use crate::{ApplyError, StateMachine, load_cluster_history};
+use crate::first_entry::stage_last_jump;
+use crate::{ApplyError, StateMachine, last_jump, load_cluster_history};
 
 const RECOVERY_ROW: &[u8] = b"apply/recovery";
 /// Followed by a peer URL of a former member. These are rows of their own, so that an entry can delete one without a read.
 const VACANT_PREFIX: &[u8] = b"apply/vacant/";
-/// Signed tokens carry the auth revision, which the lost members cannot have raised this far.
-const AUTH_REVISION_BUMP: u64 = 1_000_000_000;
 /// The record keeps this many ancestors, and as many former members.
 const REMEMBERED_MAX: usize = 64;
 
@@ -31,15 +30,21 @@ pub struct ForkPlan {
     pub member: MemberRecord,
     /// The term after which it begins.
     pub term: Term,
-    /// `None` for `--force-new-cluster`, which keeps revisions, leases and tokens.
+    /// `None` for `--force-new-cluster`.
     pub recovery: Option<RecoveryOptions>,
+    /// For a `--force-new-cluster` that removes a voter. Revisions, leases and tokens then end as in a recovery.
+    #[serde(skip)]
+    pub forced: Option<RecoveryOptions>,
+    /// The time of the plan. Without it, the revisions jump by exactly [`RecoveryOptions::revision_bump`].
+    #[serde(default)]
+    pub clock: Option<RevisionClock>,
 }
 
 /// What a recovery does in addition.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct RecoveryOptions {
-    /// How far the v3 revision and the v2 index jump.
+    /// How far the v3 revision and the v2 index jump at least.
     pub revision_bump: u64,
     /// The last v3 revision that is known to be committed.
     pub committed_revision: u64,
@@ -61,9 +66,12 @@ impl ForkPlan {
         member: MemberRecord,
         term: Term,
         recovery: Option<RecoveryOptions>,
+        clock: Option<RevisionClock>,
     ) -> Self {
         // The lost members may have continued the history with the next terms.
-        Self { history, member, term: Term(term.0.saturating_add(types::FORCED_TERMS)), recovery }
+        let later = clock.map(|clock| clock.0).filter(|clock| *clock > term.0);
+        let term = Term(later.unwrap_or(term.0.saturating_add(types::FORCED_TERMS)));
+        Self { history, member, term, recovery, forced: None, clock }
     }
 }
 
@@ -87,6 +95,10 @@ pub fn load_recovery_record(store: &Store) -> Result<Option<RecoveryRecord>, Sto
     Ok(Some(record))
 }
 
+pub(crate) fn stage_recovery_record(record: &RecoveryRecord, batch: &mut Batch<'_>) {
+    batch.put(Family::Meta, RECOVERY_ROW, &serde_json::to_vec(record).expect("it has only text and numbers"));
+}
+
 pub(crate) fn vacant_url_key(url: &str) -> Vec<u8> {
     [VACANT_PREFIX, url.as_bytes()].concat()
 }
@@ -94,7 +106,7 @@ pub(crate) fn vacant_url_key(url: &str) -> Vec<u8> {
 impl StateMachine {
     /// Durably begins the history of `plan` after the last applied entry. `provisional` is the id of the old history if the
     /// cluster has not given it one.
-    #[expect(clippy::missing_panics_doc, reason = "the record has only text and numbers")]
+    #[expect(clippy::missing_panics_doc, reason = "the leases are those of its own list")]
     pub fn fork(&mut self, plan: &ForkPlan, provisional: HistoryId) -> Result<(), ApplyError> {
         let parent = load_cluster_history(&self.store)?.map_or(provisional, |history| history.id);
         if parent == plan.history {
@@ -130,16 +142,18 @@ impl StateMachine {
                     .expect("the lease was just listed");
             }
         }
-        if let Some(options) = &plan.recovery {
-            self.bump_revisions(options, &mut writer, &mut batch)?;
-            self.end_tokens(plan.term, &mut batch);
-            let mut record = self.stage_recovery(plan.history, parent, options, others, sites, &mut batch)?;
-            record.start = Some((writer.revision().0.max(self.v2.index()), plan.term));
-            batch.put(
-                Family::Meta,
-                RECOVERY_ROW,
-                &serde_json::to_vec(&record).expect("it has only text and numbers"),
-            );
+        if let Some(options) = plan.recovery.as_ref().or(plan.forced.as_ref()) {
+            self.bump_revisions(options, plan.clock, &mut writer, &mut batch)?;
+            let mut record = load_recovery_record(&self.store)?.unwrap_or_default();
+            if plan.recovery.is_some() {
+                self.stage_recovery(&mut record, parent, options, others, sites, &mut batch)?;
+                record.history = plan.history;
+                record.start = Some((writer.revision().0.max(self.v2.index()), plan.term));
+            }
+            if !options.keeps_leases {
+                record.lease_cutoff = Some(self.position.index);
+            }
+            stage_recovery_record(&record, &mut batch);
         }
         self.store.write(batch)?;
         writer.publish();
@@ -147,22 +161,31 @@ impl StateMachine {
         Ok(self.store.flush()?)
     }
 
-    /// Makes all tokens invalid, also those of a history whose term has jumped less far than to `term`.
-    pub(crate) fn end_tokens(&self, term: Term, batch: &mut Batch<'_>) {
-        let jumps = (term.0 / types::FORCED_TERMS).saturating_sub(self.position.term.0 / types::FORCED_TERMS);
-        self.auth.bump_revision(AUTH_REVISION_BUMP.saturating_mul(jumps.clamp(1, AUTH_REVISION_BUMP)), batch);
-    }
-
+    /// Raises the v3 revision, the v2 index, and the auth revision, which ends all tokens.
+    ///
     /// The lost members may have used the revisions of uncommitted entries for other values of the same keys. So these keys get
     /// the last revision of the jump, which no client has seen.
     fn bump_revisions(
         &self,
         options: &RecoveryOptions,
+        clock: Option<RevisionClock>,
         writer: &mut Writer<'_>,
         batch: &mut Batch<'_>,
     ) -> Result<(), ApplyError> {
         let failed = |source| ApplyError::Mvcc { index: self.position.index, source };
-        let bump = options.revision_bump.min((u64::MAX >> 2).saturating_sub(writer.revision().0));
+        let last = last_jump(&self.store)?;
+        let bump_from = |known: u64, minimum: u64| {
+            let bump = clock.map_or(minimum, |clock| clock.bump(known, minimum, last));
+            bump.min((u64::MAX >> 2).saturating_sub(known))
+        };
+        if let Some(clock) = clock.max(last) {
+            stage_last_jump(clock, batch);
+        }
+        match clock {
+            Some(clock) => self.end_tokens(clock, batch),
+            None => self.auth.bump_revision(options.revision_bump.max(REVISION_BUMP_DEFAULT), batch),
+        }
+        let bump = bump_from(writer.revision().0, options.revision_bump);
         let keys = writer.keys_modified_after(Revision(options.committed_revision));
         let (value, lease) = (Bytes::new(), LeaseId::default());
         let touch = |key| {
@@ -179,26 +202,25 @@ impl StateMachine {
         writer.bump_revision(bump.saturating_sub(u64::from(!success.is_empty()))).map_err(failed)?;
         writer.txn(&Txn { compare: Vec::new(), success, failure: Vec::new() }, &|_| true).map_err(failed)?;
         writer.stage(batch);
-        self.v2.bump_index(bump, batch);
+        self.v2.bump_index(bump_from(self.v2.index(), options.revision_bump), batch);
         self.v2.touch_nodes_modified_after(options.committed_v2_index, batch);
         Ok(())
     }
 
     fn stage_recovery(
         &self,
-        history: HistoryId,
+        record: &mut RecoveryRecord,
         parent: HistoryId,
         options: &RecoveryOptions,
         removed: Vec<MemberRecord>,
         sites: Sites,
         batch: &mut Batch<'_>,
-    ) -> Result<RecoveryRecord, StoreError> {
+    ) -> Result<(), StoreError> {
         crate::level::raise_cluster_level(&self.store, LEVEL, batch)?;
         for member in &removed {
             self.alarms.disarm_member(member.id, batch);
             member.peer_urls.iter().for_each(|url| batch.put(Family::Meta, &vacant_url_key(url), &[]));
         }
-        let mut record = load_recovery_record(&self.store)?.unwrap_or_default();
         record
             .ancestors
             .extend([record.history, parent].into_iter().filter(|id| *id != HistoryId::default()));
@@ -208,11 +230,8 @@ impl StateMachine {
         record.lost_urls = lost.flat_map(|member| member.peer_urls.clone()).collect();
         record.former_members.extend(removed);
         record.former_members.drain(..record.former_members.len().saturating_sub(REMEMBERED_MAX));
-        (record.history, record.survivors) = (history, options.survivors.clone());
+        record.survivors.clone_from(&options.survivors);
         record.former_sites = sites.members.into_values().map(|site| site.name).collect();
-        if !options.keeps_leases {
-            record.lease_cutoff = Some(self.position.index);
-        }
-        Ok(record)
+        Ok(())
     }
 }

@@ -13,6 +13,7 @@ mod conversion;
 mod error;
 mod executor;
 mod fingerprint;
+mod first_entry;
 mod fork;
 mod history;
 mod level;
@@ -45,11 +46,12 @@ pub use conversion::EtcdConversionRecord;
 pub use error::{ApplyError, ForceNewClusterError, OpenError, RestoreClusterError};
 pub use executor::is_refused_under_nospace;
 pub use fingerprint::{FINGERPRINTS_MAX, Fingerprint, Fingerprints};
+pub use first_entry::{PendingHistory, last_jump};
 pub use fork::{ForkPlan, RecoveryOptions, load_recovery_record};
 pub use history::load_cluster_history;
 pub use level::cluster_level;
 pub use position::{Position, PositionError};
-pub use rebase::restored_data_hash;
+pub use rebase::{Rebase, restored_data_hash};
 pub use records::{RECORD_BYTES_MAX, Records};
 pub use site::apply_site_change;
 
@@ -108,6 +110,7 @@ pub struct StateMachine {
     filter: Option<CommandFilter>,
     /// The cluster's level, once it was read.
     level: Option<u32>,
+    pending: Option<PendingHistory>,
 }
 
 impl StateMachine {
@@ -137,6 +140,7 @@ impl StateMachine {
             budget: MemoryBudget::default(),
             filter: None,
             level: None,
+            pending: first_entry::load_pending(&store)?,
             mvcc: Arc::new(mvcc),
             leases: Arc::new(leases),
             v2: Arc::new(V2Store::open(&store).map_err(OpenError::V2)?),
@@ -269,8 +273,8 @@ impl StateMachine {
         &self.fingerprints
     }
 
-    /// Whether the last applied entry asks for a [`content_hash`]. A raise of the level does too, as the first check of
-    /// a new, restored or upgraded cluster. Such an entry ends its run.
+    /// Whether the last applied entry asks for a [`content_hash`]. A raise of the level and the first entry after a restore
+    /// do too, as the first check of a new, restored or upgraded cluster. Such an entry ends its run.
     pub fn is_hash_due(&self) -> bool {
         self.is_hash_due
     }
@@ -329,6 +333,7 @@ impl StateMachine {
         let mut fingerprints = Vec::new();
         let mut outcomes_bytes = 0;
         let mut is_hash_due = false;
+        let mut first_revision = None;
         let records = Records { members: &self.members, v2_auth: &self.v2_auth };
         self.command_labels.clear();
         for entry in run {
@@ -343,6 +348,10 @@ impl StateMachine {
             position = Position { index: entry.index, term: entry.term };
             let commands = decode_commands(entry.data.clone())
                 .map_err(|source| ApplyError::Entry { index: entry.index, source })?;
+            if let Some(pending) = self.pending {
+                self.begin_history(pending, entry, &mut writer, &mut batch)?;
+                (first_revision, is_hash_due) = (Some(writer.revision()), true);
+            }
             let mut rows_left = response_memory.unwrap_or(ENTRY_ROWS_BYTES_MAX);
             let (revision_before, mut digest) = (writer.revision(), fingerprint.begin_entry(entry));
             let failed = |source| ApplyError::Mvcc { index: entry.index, source };
@@ -397,7 +406,11 @@ impl StateMachine {
         self.v2.stage(&mut batch);
         position.write_to_batch(fingerprint, &mut batch);
         self.store.write(batch)?;
-        let changes = writer.publish();
+        let mut changes = writer.publish();
+        if let Some(revision) = first_revision {
+            // The skipped revisions have no changes, and nobody watches yet.
+            (changes.after, self.pending) = (revision, None);
+        }
         self.leases.drop_revoked();
         self.level = (!is_hash_due).then_some(level);
         (self.position, self.fingerprint, self.is_hash_due) = (position, fingerprint, is_hash_due);

@@ -308,6 +308,11 @@ impl DataDir {
         sync(&self.member.join("snap"))
     }
 
+    /// Sets the format of a directory that a restore creates to the level of its data, so that older versions refuse it.
+    pub fn set_format(&self, level: u32) -> Result<(), DataDirError> {
+        write_format(&self.member, level)
+    }
+
     /// The databases.
     pub fn generations(&self) -> Generations {
         Generations::new(self.member.clone())
@@ -416,6 +421,11 @@ fn take_lock(path: &Path, member: &Path) -> Result<File, DataDirError> {
 fn lock_holder(lock: &Path) -> String {
     let pid = fs::read_to_string(lock).ok().and_then(|text| text.lines().next()?.parse::<u32>().ok());
     pid.map(|pid| format!(" (pid {pid})")).unwrap_or_default()
+}
+
+/// The format of the data directory `path`, if it has one that this version supports. A member may be running on it.
+pub fn data_dir_format(path: &Path) -> Option<u32> {
+    read_format(path, &member_dir(path)).ok()?
 }
 
 /// The format version, if the format file exists. Fails if it is not supported.

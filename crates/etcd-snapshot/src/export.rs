@@ -48,10 +48,19 @@ pub enum ExportError {
     Alarms(#[from] quota::OpenError),
 }
 
+/// Where and when a member has taken a snapshot.
+#[derive(Clone, Copy, Debug)]
+pub struct Provenance {
+    /// The history of its cluster.
+    pub history: types::ClusterHistory,
+    /// The member's clock, in nanoseconds since 1970.
+    pub taken_ns: i64,
+}
+
 /// An export whose file is measured, so that it can be written as a stream. The store must not change meanwhile.
 pub struct PreparedExport {
     head: SnapshotHeader,
-    history: Option<types::ClusterHistory>,
+    provenance: Option<Provenance>,
     layout: bolt::FileLayout,
     versions: u64,
     scan_time: Duration,
@@ -64,14 +73,14 @@ impl PreparedExport {
     pub fn measure(
         store: &Store,
         head: &SnapshotHeader,
-        history: Option<types::ClusterHistory>,
+        provenance: Option<Provenance>,
         is_wanted: &dyn Fn() -> bool,
     ) -> Result<Self, ExportError> {
         let (mut versions, mut scan_time) = (0, Duration::ZERO);
-        let (_, layout) = write_buckets(store, head, history, Writer::for_layout_pass(), |file| {
+        let (_, layout) = write_buckets(store, head, provenance, Writer::for_layout_pass(), |file| {
             key_bucket::measure(store, file, is_wanted).map(|found| (versions, scan_time) = found)
         })?;
-        Ok(Self { head: *head, history, layout, versions, scan_time, sorted: None })
+        Ok(Self { head: *head, provenance, layout, versions, scan_time, sorted: None })
     }
 
     /// The length of the file.
@@ -103,10 +112,11 @@ impl PreparedExport {
     pub fn write<W: Write>(&self, store: &Store, mut sink: W) -> Result<W, ExportError> {
         pipeline::write_concurrently(&mut sink, |pipe| {
             let file = Writer::begin(pipe, self.layout)?;
-            let written = write_buckets(store, &self.head, self.history, file, |file| match &self.sorted {
-                Some(sorted) => Ok(sorted.for_each(|key, row| file.put(key, row))?),
-                None => key_bucket::write(store, file, &|| true).map(drop),
-            });
+            let written =
+                write_buckets(store, &self.head, self.provenance, file, |file| match &self.sorted {
+                    Some(sorted) => Ok(sorted.for_each(|key, row| file.put(key, row))?),
+                    None => key_bucket::write(store, file, &|| true).map(drop),
+                });
             written.map(drop)
         })?;
         Ok(sink)
@@ -116,7 +126,7 @@ impl PreparedExport {
 fn write_buckets<W: Write>(
     store: &Store,
     head: &SnapshotHeader,
-    history: Option<types::ClusterHistory>,
+    provenance: Option<Provenance>,
     mut file: Writer<W>,
     write_versions: impl FnOnce(&mut Writer<W>) -> Result<(), ExportError>,
 ) -> Result<(W, bolt::FileLayout), ExportError> {
@@ -127,9 +137,10 @@ fn write_buckets<W: Write>(
     file.bucket(buckets::KEY)?;
     write_versions(&mut file)?;
     kvorum_bucket::write_bucket(store, head, &mut file)?;
-    if let Some(history) = history {
+    if let Some(Provenance { history, taken_ns }) = provenance {
         file.bucket(buckets::KVORUM_HISTORY)?;
         file.put(buckets::KVORUM_HISTORY, &history.encode())?;
+        file.put(kvorum_bucket::TIME_KEY, &taken_ns.to_be_bytes())?;
     }
     write_leases(store, &mut file)?;
     write_members(store, &mut file)?;

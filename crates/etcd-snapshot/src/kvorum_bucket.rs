@@ -12,6 +12,8 @@ use crate::{ExportError, buckets};
 
 /// The key of the header row. It sorts after the rows of families with a smaller letter.
 const HEADER_KEY: &[u8] = b"h";
+/// The key of the row with the time, which follows that of the history in its bucket.
+pub(crate) const TIME_KEY: &[u8] = b"time";
 /// The version of the format.
 const FORMAT: u64 = 1;
 /// The families in this bucket, each with the first letter of its rows, in order. The family of keys is restored from
@@ -72,6 +74,17 @@ pub fn read_history(file: &Reader<impl ReadAt>) -> Result<Option<ClusterHistory>
         .and_then(|row| ClusterHistory::decode(row.value))
         .map(Some)
         .ok_or_else(|| newer_format_error("format"))
+}
+
+/// When a member has written the file, in nanoseconds since 1970. etcd and versions before 0.10 do not record that.
+pub fn read_time(file: &Reader<impl ReadAt>) -> Result<Option<i64>, BoltError> {
+    let Some(mut rows) = file.bucket(buckets::KVORUM_HISTORY)? else { return Ok(None) };
+    while let Some(Row { key, value, .. }) = rows.next_row()? {
+        if key == TIME_KEY {
+            return Ok(value.first_chunk().copied().map(i64::from_be_bytes));
+        }
+    }
+    Ok(None)
 }
 
 /// Restores a file with a [header](read_header) into an empty store, durably. The restored rows are identical to the original ones.

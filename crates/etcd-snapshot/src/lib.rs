@@ -18,11 +18,11 @@ mod pipeline;
 mod revision;
 
 pub use digest::{Digest, digest, storage_version};
-pub use export::{ExportError, PreparedExport};
+pub use export::{ExportError, PreparedExport, Provenance};
 pub use external_sort::{SortedRows, Sorter};
 pub use hash::{BucketHash, HistoryHash, hash_etcd, hash_history};
 pub use import::{
     BatchWriter, ImportError, ImportReport, cluster_version, compacted_revision, consistent_index,
     for_each_lease, for_each_version, import_etcd,
 };
-pub use kvorum_bucket::{for_each_row, import_bucket, read_header, read_history};
+pub use kvorum_bucket::{for_each_row, import_bucket, read_header, read_history, read_time};

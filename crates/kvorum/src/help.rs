@@ -48,7 +48,11 @@ pub(crate) const RECOVER_OPTIONS: [(&str, &str, &str); 8] = [
     ),
     ("dry-run", "", "Make the checks, and print what would happen."),
     ("yes", "", "Do not ask for confirmation."),
-    ("bump-revision", "NUMBER", "How far the v3 revision and the v2 index jump. Default: 1000000000."),
+    (
+        "bump-revision",
+        "NUMBER",
+        "Make the v3 revision and the v2 index jump at least this far. Default: to a value from the clock.",
+    ),
     ("keep-leases", "", "Let clients renew their old leases. A lock can then have two holders."),
     (
         "rejoin",
@@ -59,7 +63,7 @@ pub(crate) const RECOVER_OPTIONS: [(&str, &str, &str); 8] = [
 ];
 
 /// The options of `kvorum restore`, in the same form.
-pub(crate) const RESTORE_OPTIONS: [(&str, &str, &str); 13] = [
+pub(crate) const RESTORE_OPTIONS: [(&str, &str, &str); 15] = [
     ("yes", "", "Do not ask for confirmation."),
     (
         "dry-run",
@@ -88,8 +92,14 @@ pub(crate) const RESTORE_OPTIONS: [(&str, &str, &str); 13] = [
     (
         "bump-revision",
         "NUMBER",
-        "How far the v3 revision and the v2 index jump. Earlier revisions count as compacted, unless it is 0. Default: 1000000000.",
+        "Make the v3 revision and the v2 index jump at least this far. With 0, they stay, and so does the history. Default: to a value from the clock.",
     ),
+    (
+        "keep-leases",
+        "",
+        "Let clients renew the backup's leases. If later writes are lost, a lock can then have two holders.",
+    ),
+    ("allow-no-auth", "", "Restore a backup without authentication, although the old data has it enabled."),
     ("skip-hash-check", "", "Accept a file of etcd without a checksum, such as a copy of member/snap/db."),
     (
         "put-back",

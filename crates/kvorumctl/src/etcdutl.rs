@@ -143,7 +143,7 @@ impl EtcdutlCommand {
                 Err(CliError::bad_arguments("In order to download snapshot use: `etcdctl snapshot save ...`"))
             }
             Self::Hashkv(inner) => inner.run(output).await,
-            Self::Backup(inner) => inner.run().await,
+            Self::Backup(inner) => inner.run(environment).await,
             Self::Migrate(inner) => {
                 migrate::version::check_target_version(&inner.target_version, &inner.data_dir)
             }

@@ -13,6 +13,9 @@ use types::{ClusterId, HistoryId, HistoryState, Index, MemberId, MemberRecord, R
 
 use crate::choice::RecoveryChoice;
 
+/// The entry after which the log of a restored cluster begins.
+const RESTORED_INDEX: Index = Index(2);
+
 /// How far a process has got.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
@@ -59,6 +62,8 @@ pub struct Handshake {
     pub last_entry: (Term, Index),
     /// For how long its cluster has had a quorum without interruption, if it has one now.
     pub quorum_age: Option<Duration>,
+    /// Whether it is not sure to be connected to a majority of the voters. Unlike a leader, connections do not outlast a pause.
+    pub lacks_majority: bool,
 }
 
 /// The cluster that a member has to join, because a recovery has replaced its history.
@@ -134,8 +139,22 @@ pub struct MemberStatus {
 
 /// Why two members exchange no Raft messages.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
-#[error("member {0} has run on another data directory before, so it has lost its data and must not vote")]
-pub struct DirectoryMismatch(pub MemberId);
+pub enum AdmitError {
+    /// The two know this member by different directories.
+    #[error("member {0} has run on another data directory before, so it has lost its data and must not vote")]
+    OtherDirectory(MemberId),
+    /// Together, the two could continue an earlier restore of the same backup.
+    #[error(
+        "member {served} has served since a restore, which may be an earlier one than that of member {restored}. They connect \
+         only when member {served} has a quorum without it"
+    )]
+    EarlierRestore {
+        /// The member that has entries.
+        served: MemberId,
+        /// The one that has only the restored data.
+        restored: MemberId,
+    },
+}
 
 impl PeerRecords {
     /// The stored form.
@@ -214,19 +233,30 @@ impl MemberStatus {
     }
 
     /// Fails if this member must exchange no Raft messages with `peer`, although their ids and histories fit.
-    pub fn check_directories(&self, peer: &Self) -> Result<(), DirectoryMismatch> {
+    pub fn check_directories(&self, peer: &Self) -> Result<(), AdmitError> {
         // Before a history has an id, only the directories of third members can tell two bootstraps apart.
         let counts =
             |member: &MemberId| [self.member, peer.member].contains(member) || !self.has_history_id_of(peer);
         if let Some(member) = self.records().mismatches(peer.records()).find(counts) {
-            return Err(DirectoryMismatch(member));
+            return Err(AdmitError::OtherDirectory(member));
         }
         // This member may have no record of that directory. But a member that has served has applied more than its bootstrap.
         let is_recorded = [self, peer].iter().all(|one| one.directory_of(peer.member).is_some());
         let is_new =
             peer.history == Some(HistoryState::Unnamed(Index(1))) && peer.handshake.last_entry.1 <= Index(1);
         if !is_recorded && is_new && self.history_id().is_some() && self.has_seen_run(peer.member) {
-            return Err(DirectoryMismatch(peer.member));
+            return Err(AdmitError::OtherDirectory(peer.member));
+        }
+        // A member that is restored late looks like one of the next restore. So it may join a cluster, but never revive one.
+        for (served, restored) in [(self, peer), (peer, self)] {
+            if self.is_restored()
+                && restored.handshake.last_entry.1 == RESTORED_INDEX
+                && served.handshake.last_entry.1 > RESTORED_INDEX
+                && served.directory_of(restored.member).is_none()
+                && served.handshake.lacks_majority
+            {
+                return Err(AdmitError::EarlierRestore { served: served.member, restored: restored.member });
+            }
         }
         Ok(())
     }

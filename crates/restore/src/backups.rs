@@ -46,7 +46,7 @@ pub enum RecoveryError {
     /// Clients may have seen the revisions or terms that the restored cluster would use.
     #[error(
         "the restore would not begin above a history in the archive, which has reached about revision {revision} in term {term}: \
-         restore every host with --bump-revision={bump} --mark-compacted"
+         restore every host with --bump-revision={bump}"
     )]
     BumpTooSmall {
         /// Of that history.

@@ -116,6 +116,14 @@ impl SnapshotSource {
             .map_err(|error| self.bolt_error(error))
     }
 
+    /// When a member has written the file, if its content or its name says so.
+    pub(crate) fn taken_ns(&self) -> Result<Option<i64>, SourceError> {
+        let recorded = Reader::open(self).and_then(|reader| etcd_snapshot::read_time(&reader));
+        let named = wal_archive::SnapshotFile::parse(&self.path)
+            .and_then(|file| i64::try_from(file.seconds).ok()?.checked_mul(1_000_000_000));
+        Ok(recorded.map_err(|error| self.bolt_error(error))?.or(named))
+    }
+
     /// Runs `read`, while a second thread verifies the checksum, unless `skip_hash_check`. A wrong one outranks the error of `read`.
     pub(crate) fn read_verified<T>(
         &self,

@@ -5,42 +5,32 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use apply::{Position, RestoreClusterError, StateMachine};
+use apply::{Position, Rebase, RestoreClusterError, StateMachine};
 use backend::{Options, Store, StoreError};
 use datadir::{DataDir, DataDirError, RESTORE_STAGING};
 use etcd_datadir::EtcdDataDir;
 use etcd_snapshot::ImportError;
 use snap::SnapshotHeader;
-use types::{ClusterId, FORCED_TERMS, Index, Revision, Term};
+use types::{ClockError, ClusterId, REVISION_BUMP_DEFAULT, REVISION_CLOCK_LEVEL, Revision};
 use wal::{HardState, Identity, Wal};
 
-use crate::{ArchiveError, ReplayReport, RestorePlan, SnapshotSource, SourceError, from_data_dir};
+use crate::bump::RESTORED_INDEX;
+use crate::{ArchiveError, AuthState, ReplayReport, RestorePlan, SnapshotSource, SourceError, from_data_dir};
 
 /// The temporary directory of the imported database, inside the directory for snapshots.
 pub(crate) const RECEIVED: &str = "restore.recv";
 /// The only entry of a data directory.
 const MEMBER: &str = "member";
 
-/// The usual jump of the revision. The term jumps once for each of these.
-pub(crate) const REVISION_JUMP: u64 = 1_000_000_000;
-
-/// Where the log of a restored cluster begins, so that members whose snapshots end at different entries agree. The index is
-/// beyond that of a member that was bootstrapped empty, which therefore gets a snapshot, and the term makes it lose elections.
-/// The term is also beyond those that clients have seen, which Patroni requires.
-pub(crate) fn restored_position(backup: Term, bump_revision: Option<u64>) -> Position {
-    let term = (backup.0 / FORCED_TERMS)
-        .saturating_add((bump_revision.unwrap_or(0) / REVISION_JUMP).max(1))
-        .saturating_mul(FORCED_TERMS);
-    Position { index: Index(raft_node::BOOTSTRAP_INDEX + 1), term: Term(term) }
-}
-
 /// The result of a restore.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RestoreReport {
     /// The source of the data.
     pub origin: Origin,
-    /// The new revision of the v3 keyspace.
+    /// The revision of the backup, before any jump.
     pub revision: Revision,
+    /// Which APIs have authentication.
+    pub auth: AuthState,
     /// The number of active alarms.
     pub alarms: usize,
 }
@@ -151,6 +141,11 @@ pub enum RestoreError {
     /// The new WAL cannot be written.
     #[error("cannot create the log")]
     Begin(#[from] wal::AppendError),
+    /// The new cluster could not take its revision from the clock.
+    #[error(
+        "{0}. Set the clock. If it is right, add --max-level=7 on every member, which makes the revision jump without the clock"
+    )]
+    Clock(ClockError),
     /// The header of the snapshot does not match its database.
     #[error("the header of the snapshot says that it ends at {told:?}, but it ends at {found:?}")]
     Mixed {
@@ -159,6 +154,12 @@ pub enum RestoreError {
         /// The last entry applied to the database.
         found: Position,
     },
+}
+
+impl From<ClockError> for RestoreError {
+    fn from(error: ClockError) -> Self {
+        Self::Clock(error)
+    }
 }
 
 /// What a restore into `data_dir` has written so far, if one is running or was killed.
@@ -183,7 +184,7 @@ pub(crate) fn restore_snapshot<E: From<RestoreError>>(
     verify_snapshot(source, plan)?;
     create_data_dir_or_clean_up(targets, plan, |received| {
         let origin = import_snapshot(source, received, plan)?;
-        replay(received, origin, source)
+        Ok((replay(received, origin, source)?, source.taken_ns().map_err(RestoreError::from)?))
     })
 }
 
@@ -217,29 +218,29 @@ pub fn restore_data_dir(
     let targets = TargetDirs::check_empty(plan)?;
     if from_data_dir::is_kvorum_dir(folder) {
         return create_data_dir_or_clean_up(targets, plan, |received| {
-            from_data_dir::import_dir(folder, log, salvage, received)
+            Ok((from_data_dir::import_dir(folder, log, salvage, received)?, None))
         });
     }
     let folder = EtcdDataDir::open(folder, log)?;
     create_data_dir_or_clean_up(targets, plan, |received| {
         let position = etcd_datadir::import_dir(&folder, &Arc::new(open_store(received)?))?;
-        Ok(Origin::Etcd(position))
+        Ok((Origin::Etcd(position), None))
     })
 }
 
-/// `take` must create a database in the given directory, which does not exist yet.
+/// `take` must create a database in the given directory, which does not exist yet. It also returns the time of the snapshot.
 fn create_data_dir_or_clean_up<E: From<RestoreError>>(
     targets: TargetDirs,
     plan: &RestorePlan,
-    take: impl FnOnce(&Path) -> Result<Origin, E>,
+    take: impl FnOnce(&Path) -> Result<(Origin, Option<i64>), E>,
 ) -> Result<RestoreReport, E> {
     let temp_dir = plan.data_dir.join(RESTORE_STAGING);
     let made =
         datadir::open(&temp_dir, plan.wal_dir.as_deref()).map_err(|error| RestoreError::from(error).into());
     let made = made.and_then(|folder| {
         let received = folder.generations().snap_dir().join(RECEIVED);
-        let origin = take(&received)?;
-        Ok(complete_data_dir(folder, &received, origin, plan)?)
+        let (origin, taken_ns) = take(&received)?;
+        Ok(complete_data_dir(folder, &received, origin, taken_ns, plan)?)
     });
     if made.is_err() {
         targets.clean_up(&temp_dir, plan);
@@ -297,19 +298,29 @@ fn is_missing_dir(path: &Path) -> Option<bool> {
     }
 }
 
-/// Makes the database in `received` that of the new member in `folder`, and creates its WAL.
+/// Makes the database in `received` that of the new member in `folder`, and creates its WAL. `taken_ns` is the time of the snapshot.
 pub(crate) fn create_member(
     folder: &DataDir,
     received: &Path,
     origin: Origin,
+    taken_ns: Option<i64>,
     plan: &RestorePlan,
 ) -> Result<RestoreReport, RestoreError> {
     let generations = folder.generations();
-    let position = restored_position(origin.position().term, plan.bump_revision);
-    let database = generations.move_in_snapshot_db(received, position.index)?;
-    let restored = reset_membership(&database, origin, position, plan)?;
-    generations.activate(position)?;
-    create_wal(folder.wal(), position, plan)?;
+    let archived_ns = if let Origin::Replayed(_, replayed) = origin { replayed.wall_ns } else { None };
+    let rebase = Rebase {
+        position: plan.bump.position(origin.position().term),
+        keeps_leases: plan.bump.keeps_leases,
+        auth_bump: plan.bump.offline_bump().map_or(0, |bump| bump.max(REVISION_BUMP_DEFAULT)),
+        pending: plan.bump.pending(origin.position().term, taken_ns.max(archived_ns))?,
+    };
+    if rebase.pending.is_some() {
+        folder.set_format(REVISION_CLOCK_LEVEL)?;
+    }
+    let database = generations.move_in_snapshot_db(received, RESTORED_INDEX)?;
+    let restored = reset_membership(&database, origin, rebase, plan)?;
+    generations.activate(rebase.position)?;
+    create_wal(folder.wal(), rebase.position, plan)?;
     Ok(restored)
 }
 
@@ -318,11 +329,12 @@ fn complete_data_dir(
     folder: DataDir,
     received: &Path,
     origin: Origin,
+    taken_ns: Option<i64>,
     plan: &RestorePlan,
 ) -> Result<RestoreReport, RestoreError> {
     let on_disk = |source| RestoreError::Disk { path: plan.data_dir.clone(), source };
     let temp_dir = plan.data_dir.join(RESTORE_STAGING);
-    let restored = create_member(&folder, received, origin, plan)?;
+    let restored = create_member(&folder, received, origin, taken_ns, plan)?;
     drop(folder);
     fs::rename(temp_dir.join(MEMBER), plan.data_dir.join(MEMBER)).map_err(on_disk)?;
     datadir::sync(&plan.data_dir)?;
@@ -334,7 +346,7 @@ fn complete_data_dir(
 fn reset_membership(
     database: &Path,
     origin: Origin,
-    position: Position,
+    rebase: Rebase,
     plan: &RestorePlan,
 ) -> Result<RestoreReport, RestoreError> {
     // Reading the keys also finds those whose lease is missing, which only a damaged file has.
@@ -347,11 +359,15 @@ fn reset_membership(
     if told != found {
         return Err(RestoreError::Mixed { told, found });
     }
-    machine.restore_cluster(&plan.members, plan.bump_revision)?;
-    let restored =
-        RestoreReport { origin, revision: machine.mvcc().revision(), alarms: machine.alarms().list().len() };
+    let restored = RestoreReport {
+        origin,
+        revision: machine.mvcc().revision(),
+        auth: AuthState::of(&machine),
+        alarms: machine.alarms().list().len(),
+    };
+    machine.restore_cluster(&plan.members, plan.bump.offline_bump().filter(|bump| *bump > 0))?;
     let failed = |error| RestoreError::Disk { path: plan.data_dir.clone(), source: io::Error::other(error) };
-    machine.reset_log_position(position).map_err(failed)?;
+    machine.reset_log_position(rebase).map_err(failed)?;
     Ok(restored)
 }
 
@@ -382,16 +398,4 @@ fn create_wal(path: PathBuf, position: Position, plan: &RestorePlan) -> Result<(
     let hard_state = HardState { term, vote: 0, commit: index };
     wal.reset_to_snapshot(index, term, Some(hard_state))?;
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn restored_term_is_the_next_million() {
-        let terms = [0, 7, 999_999, 1_000_000, 1_000_004, 2_000_001]
-            .map(|term| restored_position(Term(term), None).term.0);
-        assert_eq!(terms, [1, 1, 1, 2, 2, 3].map(|millions| millions * FORCED_TERMS));
-    }
 }

@@ -35,11 +35,12 @@ mod timestamp;
 pub use backup_source::BackupSource;
 pub use backups::{Backups, RecoveryError, RestorePoint};
 pub use bolt_file::Digest;
+pub use bump::{BumpOptions, REVISION_BUMP_MAX};
 pub use convert::{
     Conversion, ConvertError, DirLayout, MemberIdentity, StagingDir, repair_wal_link, space_needed,
 };
 pub use create::{Origin, RestoreError, RestoreReport, restore, restore_data_dir, unfinished_restore};
-pub use datadir::{create_data_dir_as_owner, create_files_as_owner_of};
+pub use datadir::{create_data_dir_as_owner, create_files_as_owner_of, data_dir_format};
 pub use defragment::{DefragReport, defragment};
 pub use from_data_dir::{check_data_dir, data_dir_owner, is_kvorum_dir};
 pub use hash::{FileHash, HashError, hash_file};
@@ -52,7 +53,7 @@ pub use read::{
 };
 pub use rehearsal::{EtcdSnapshot, RehearsalError, RehearsalReport};
 pub use replay::{ArchiveError, ReplayReport};
-pub use restored_auth::RestoredAuth;
+pub use restored_auth::{AuthState, RestoredAuth};
 pub use snapshot_cluster::SnapshotCluster;
 pub use source::{Progress, SnapshotSource, SourceError, begins_like_snapshot};
 pub use stage::{MemberSpec, StageError, StagedRestore};

@@ -13,10 +13,10 @@ use datadir::Generations;
 use stdx::error_chain;
 use types::{FORCED_TERMS, HistoryId, MemberRecord, Term};
 
-use crate::RestoreError;
-use crate::bump::Counters;
-use crate::create::{open_machine, open_without_keys, restored_position};
+use crate::bump::{Counters, RESTORED_INDEX};
+use crate::create::{open_machine, open_without_keys};
 use crate::from_data_dir::{open_read_only, replay_wal};
+use crate::{AuthState, RestoreError};
 
 /// See the module documentation.
 #[derive(Debug, Default)]
@@ -27,6 +27,8 @@ pub struct OldData {
     pub unchecked: Vec<String>,
     /// The most recent data directory that has served, or may have.
     pub last_served: Option<PathBuf>,
+    /// Which APIs that data protects.
+    pub(crate) auth: AuthState,
     pub(crate) counters: Vec<Counters>,
     histories: Vec<HistoryId>,
 }
@@ -64,7 +66,7 @@ impl OldData {
         let is_same = history.is_none_or(|id| self.histories.contains(&id));
         self.counters.iter().any(|old| {
             old.revision >= backup.revision
-                && (is_same || old.term.0 / FORCED_TERMS > backup.term.0 / FORCED_TERMS)
+                && (is_same || old.term > backup.term && old.term.0 >= FORCED_TERMS)
         })
     }
 
@@ -82,11 +84,16 @@ impl OldData {
         let end = wal::inspect(log.clone()).ok().flatten().and_then(|log| log.found.ok());
         let (applied, last) = (flushed.position().index.0, end.as_ref().map(|end| end.last_index));
         let is_restored = apply::restored_data_hash(flushed.store())? != 0;
-        if is_restored && applied.max(last.unwrap_or(0)) <= restored_position(Term(0), None).index.0 {
+        if is_restored && applied.max(last.unwrap_or(0)) <= RESTORED_INDEX.0 {
             return last.map(drop).ok_or_else(|| RestoreError::NoLog(dir.to_owned()));
         }
         let term = flushed.position().term.max(Term(end.map_or(0, |end| end.hard_state.term)));
         let mut members = self.record(&flushed, term)?;
+        let mut auth = AuthState::of(&flushed);
+        if self.last_served.is_none() {
+            // It also counts if the log turns out to be damaged.
+            self.auth = auth;
+        }
         drop(flushed);
         if last.is_none_or(|last| last > applied) {
             members.clear();
@@ -96,14 +103,14 @@ impl OldData {
                 link_database(&database, copy.path()).map_err(failed)?;
                 let mut machine = open_machine(copy.path())?;
                 replay_wal(&mut machine, log, dir, false)?;
-                members = self.record(&machine, term)?;
+                (members, auth) = (self.record(&machine, term)?, AuthState::of(&machine));
             } else {
                 self.unchecked
                     .push(format!("the latest changes in {}: the member is running", dir.display()));
             }
         }
         if self.last_served.is_none() {
-            (self.last_served, self.members) = (Some(dir.to_owned()), members);
+            (self.last_served, self.members, self.auth) = (Some(dir.to_owned()), members, auth);
         }
         Ok(())
     }

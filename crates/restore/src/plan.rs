@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use membership::{InitialCluster, InitialClusterError};
 use types::{ClusterId, MemberId, MemberRecord, MemberUrl, UrlError, parse_urls};
 
+use crate::BumpOptions;
+
 /// The parameters of a restore.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RestorePlan {
@@ -18,8 +20,8 @@ pub struct RestorePlan {
     pub member: MemberId,
     /// All members including this one, ordered by ID.
     pub members: Vec<MemberRecord>,
-    /// The number by which the v3 revision and the v2 index are increased, if any. All history before that is compacted.
-    pub bump_revision: Option<u64>,
+    /// What becomes of revisions and leases.
+    pub bump: BumpOptions,
     /// Accept a bbolt file whose checksum is missing or wrong.
     pub skip_hash_check: bool,
 }
@@ -66,7 +68,7 @@ impl RestorePlan {
             cluster: cluster.cluster_id(token)?,
             member,
             members,
-            bump_revision: None,
+            bump: BumpOptions::default(),
             skip_hash_check: false,
         })
     }

@@ -108,7 +108,7 @@ impl EtcdSnapshot {
         let (path, progress) = (source.path.clone(), source.progress.clone());
         let failed = |source| to_rehearsal_error(RestoreError::Disk { path: path.clone(), source });
         let began = Instant::now();
-        let plan = RestorePlan { skip_hash_check: true, ..plan.clone() };
+        let plan = RestorePlan { skip_hash_check: true, bump: crate::BumpOptions::UNCHANGED, ..plan.clone() };
         let position = crate::restore(&mut source, &plan).map_err(to_rehearsal_error)?.origin.position();
         let restore_time = began.elapsed();
         drop(source);

@@ -101,7 +101,7 @@ impl Backups {
         let Origin::Kvorum(head) = origin else { return Err(ArchiveError::NotOurs.into()) };
         let mut machine = open_machine(received)?;
         let replayed = self.replay_entries(plan, head, source, None, &mut machine)?;
-        crate::bump::check(&self.catalog().extents(), member, crate::bump::Counters::of(&machine))?;
+        crate::bump::check(&self.catalog().extents(), member, &machine)?;
         machine.store().flush().map_err(RestoreError::from)?;
         remove_compacted_history(&machine, &member.data_dir, &source.progress)?;
         Ok(Origin::Replayed(head, replayed))

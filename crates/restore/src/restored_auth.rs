@@ -4,6 +4,41 @@ use apply::StateMachine;
 use types::v2auth::{GUEST, Rights};
 use types::{ROOT, Secret, V2_ANONYMOUS_ROLE};
 
+/// Which APIs have their authentication enabled. The users of v3 also protect v2, but not the other way round.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub enum AuthState {
+    /// Neither.
+    #[default]
+    Off,
+    /// Only v2.
+    OnlyV2,
+    /// v3, and therefore both.
+    On,
+}
+
+impl AuthState {
+    pub(crate) fn of(machine: &StateMachine) -> Self {
+        match (machine.auth().is_enabled(), machine.v2_auth().is_enabled()) {
+            (true, _) => Self::On,
+            (false, true) => Self::OnlyV2,
+            (false, false) => Self::Off,
+        }
+    }
+
+    /// A line for the report of a restore, unless both APIs are protected.
+    pub fn warning(self) -> Option<&'static str> {
+        match self {
+            Self::Off => Some(
+                "Authentication is off in this backup. Without --initial-root-password-file, the cluster serves everybody.",
+            ),
+            Self::OnlyV2 => Some(
+                "Authentication of v3 is off in this backup. Without --initial-root-password-file, v3 serves everybody.",
+            ),
+            Self::On => None,
+        }
+    }
+}
+
 /// What the restored data says about root, and about clients without a password.
 #[derive(Debug)]
 pub struct RestoredAuth {

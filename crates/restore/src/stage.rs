@@ -12,14 +12,13 @@ use std::time::Duration;
 use stdx::{error_chain, shell_quote};
 use types::{MemberRecord, Revision, Term};
 
-use crate::bump::{Counters, served_histories};
+use crate::bump::{Counters, Jump};
 use crate::create::{
-    RECEIVED, create_member, import_snapshot, open_store, open_without_keys, restored_position,
-    verify_snapshot,
+    RECEIVED, create_member, import_snapshot, open_store, open_without_keys, verify_snapshot,
 };
 use crate::{
-    BackupSource, Backups, OldData, Origin, PlanError, Progress, RecoveryError, RestoreError, RestorePlan,
-    RestoreReport, RestoredAuth, SourceError,
+    AuthState, BackupSource, Backups, BumpOptions, OldData, Origin, PlanError, Progress, RecoveryError,
+    RestoreError, RestorePlan, RestoreReport, RestoredAuth, SourceError,
 };
 
 /// A bucket that only serves as evidence must not hold up a restore from a file.
@@ -43,8 +42,10 @@ pub struct MemberSpec {
     pub token: String,
     /// Whether that is the token of the new cluster. Otherwise the new one is derived from it.
     pub is_token_final: bool,
-    /// How far the revision and the index of v2 jump. With 0, the history is not compacted either.
-    pub bump: u64,
+    /// What becomes of revisions and leases.
+    pub bump: BumpOptions,
+    /// Whether the backup may protect less than the old data, because the operator has agreed or the member turns authentication on.
+    pub may_lack_auth: bool,
     /// See [`RestorePlan::skip_hash_check`].
     pub skip_hash_check: bool,
     /// Where the member writes its backups.
@@ -107,10 +108,17 @@ pub enum StageError {
         /// The configured list.
         configured: String,
     },
+    /// The old data has users that the backup lacks.
+    #[error(
+        "the old data has authentication enabled, but {0} would be open to everybody after this restore. Choose a backup from \
+         after `auth enable`, or give every member --initial-root-password-file, which turns authentication on before the cluster \
+         serves. To restore without authentication, add --allow-no-auth on every member"
+    )]
+    AuthOff(&'static str),
     /// Clients may have seen the numbers that the restored cluster would use.
     #[error(
         "the revision, the index of v2 or the Raft term would go back, because {place} has reached about revision {revision} in \
-        term {term}. Repeat the restore with --bump-revision={bump} on every member, also on those that are already restored"
+        term {term}. Repeat the restore {advice} on every member, also on those that are already restored"
     )]
     GoesBack {
         /// The old data or the archive.
@@ -119,8 +127,8 @@ pub enum StageError {
         revision: Revision,
         /// Of that history.
         term: Term,
-        /// A jump that is enough for all known histories.
-        bump: u64,
+        /// How to get a jump that is enough for all known histories.
+        advice: String,
     },
 }
 
@@ -150,33 +158,42 @@ impl MemberSpec {
     ) -> Result<StagedRestore, StageError> {
         self.check(old)?;
         // The members and the bump are checked below, when the backup is known.
-        let draft =
-            RestorePlan { bump_revision: None, ..self.plan(data_dir, &self.list_of_one(), &self.token)? };
+        let draft = RestorePlan {
+            bump: BumpOptions::UNCHANGED,
+            ..self.plan(data_dir, &self.list_of_one(), &self.token)?
+        };
         let folder = datadir::open(data_dir, wal_dir).map_err(RestoreError::from)?;
         let received = folder.generations().snap_dir().join(RECEIVED);
         let failed = |source| RestoreError::Disk { path: data_dir.to_owned(), source };
-        let (origin, mut members) = source.try_snapshots(data_dir, progress, |snapshot, archive| {
-            if received.exists() {
-                fs::remove_dir_all(&received).map_err(failed)?;
-            }
-            verify_snapshot(snapshot, &draft)?;
-            Ok(match (import_snapshot(snapshot, &received, &draft)?, archive) {
-                (origin, Some((backups, plan))) => {
-                    (backups.replay(plan, &draft, &received, origin, snapshot)?, Vec::new())
+        let (origin, mut members, taken_ns) =
+            source.try_snapshots(data_dir, progress, |snapshot, archive| {
+                if received.exists() {
+                    fs::remove_dir_all(&received).map_err(failed)?;
                 }
-                (origin @ Origin::Etcd(_), None) => {
-                    (origin, snapshot.etcd_members().map_err(|error| snapshot.bolt_error(error))?)
-                }
-                (origin, None) => (origin, Vec::new()),
-            })
-        })?;
+                verify_snapshot(snapshot, &draft)?;
+                let (origin, members) = match (import_snapshot(snapshot, &received, &draft)?, archive) {
+                    (origin, Some((backups, plan))) => {
+                        (backups.replay(plan, &draft, &received, origin, snapshot)?, Vec::new())
+                    }
+                    (origin @ Origin::Etcd(_), None) => {
+                        (origin, snapshot.etcd_members().map_err(|error| snapshot.bolt_error(error))?)
+                    }
+                    (origin, None) => (origin, Vec::new()),
+                };
+                Ok((origin, members, snapshot.taken_ns()?))
+            })?;
         fail::fail_point!("during-replace");
 
         let machine = open_without_keys(open_store(&received).map_err(RestoreError::from)?)
             .map_err(RestoreError::from)?;
         members.extend(machine.members().list());
         self.check_members("the backup", &members, old)?;
-        let (target, mut unchecked) = (Counters::of(&machine), old.unchecked.clone());
+        if AuthState::of(&machine) < old.auth && !self.may_lack_auth {
+            let has_v2_users = AuthState::of(&machine) == AuthState::OnlyV2;
+            return Err(StageError::AuthOff(if has_v2_users { "v3" } else { "v2 and v3" }));
+        }
+        let jump = Jump::of(&machine, self.bump)?;
+        let (target, mut unchecked) = (jump.backup, old.unchecked.clone());
         let history = apply::load_cluster_history(machine.store()).map_err(RestoreError::from)?;
         if unchecked.is_empty() && !old.is_later_than(target, history.map(|history| history.id)) {
             unchecked.push(
@@ -189,23 +206,31 @@ impl MemberSpec {
             .ok_or(RestoreError::Source(SourceError::Stopped))?;
         let auth = RestoredAuth::of(&machine);
         drop(machine);
-        let term = restored_position(target.term, Some(self.bump)).term;
-        let derived = format!("{}-restored-{hash:08x}-{}-{term}-{}", self.token, target.revision, self.bump);
+        let (term, bump) = (
+            self.bump.position(target.term).term,
+            self.bump.revisions.unwrap_or(types::REVISION_BUMP_DEFAULT),
+        );
+        let derived = format!("{}-restored-{hash:08x}-{}-{term}-{bump}", self.token, target.revision);
         let plan =
             self.plan(data_dir, &self.members, if self.is_token_final { &self.token } else { &derived })?;
 
         let seen =
-            [old.counters.clone(), self.archived_counters(source, &plan, target, &mut unchecked)].concat();
-        if let Some((conflict, bump)) = target.find_conflict(&seen, self.bump) {
+            [old.counters.clone(), self.archived_counters(source, &plan, jump, &mut unchecked)].concat();
+        if let Some((conflict, bump)) = jump.find_conflict(&seen).map_err(RestoreError::from)? {
             let place = if old.counters.contains(&conflict) { "the old data" } else { "the archive" };
             return Err(StageError::GoesBack {
                 place,
                 revision: conflict.revision,
                 term: conflict.term,
-                bump,
+                // A number would put the new history further ahead than the clock does.
+                advice: if self.bump.jumps() {
+                    format!("with --bump-revision={bump}")
+                } else {
+                    "without --bump-revision=0".to_owned()
+                },
             });
         }
-        let report = create_member(&folder, &received, origin, &plan)?;
+        let report = create_member(&folder, &received, origin, taken_ns, &plan)?;
         Ok(StagedRestore { plan, report, auth, unchecked })
     }
 
@@ -228,11 +253,7 @@ impl MemberSpec {
     fn plan(&self, data_dir: &Path, members: &str, token: &str) -> Result<RestorePlan, StageError> {
         let plan = RestorePlan::new(data_dir.to_owned(), &self.name, members, &self.peer_urls, token)
             .map_err(StageError::Plan)?;
-        Ok(RestorePlan {
-            bump_revision: (self.bump > 0).then_some(self.bump),
-            skip_hash_check: self.skip_hash_check,
-            ..plan
-        })
+        Ok(RestorePlan { bump: self.bump, skip_hash_check: self.skip_hash_check, ..plan })
     }
 
     /// A learner always counts as a difference, because a restore creates only voters.
@@ -299,7 +320,7 @@ impl MemberSpec {
         &self,
         source: &mut BackupSource,
         plan: &RestorePlan,
-        target: Counters,
+        jump: Jump,
         unchecked: &mut Vec<String>,
     ) -> Vec<Counters> {
         let access = source.access.clone().with_retry_timeout(LISTING_RETRY_TIMEOUT);
@@ -316,14 +337,15 @@ impl MemberSpec {
                 Err(error) => unchecked.push(format!("this member's backups: {}", error_chain(&error))),
             }
         }
-        if self.bump == 0 && !histories.is_empty() {
+        if !self.bump.jumps() && !histories.is_empty() {
             // Its estimate is too high for a restore that continues exactly at the end.
             unchecked.push("the revisions in the archive: they are only estimated".to_owned());
             for history in &mut histories {
-                history.revision = target.revision;
+                history.revision =
+                    history.first_snapshot.map(|(_, first)| first.revision).unwrap_or_default();
             }
         }
-        served_histories(&histories, plan, target)
+        jump.served_histories(&histories, plan)
     }
 }
 

@@ -17,6 +17,7 @@ mod member;
 mod password_file;
 mod prefix_stats;
 mod revision;
+mod revision_clock;
 mod secret;
 mod site;
 mod url;
@@ -39,12 +40,13 @@ pub use kv::{
     TxnResponse,
 };
 pub use lease::LeaseChange;
-pub use level::{FIRST_LEVEL, LEVEL, LEVEL_ROW, SNAPSHOT_STORAGE_VERSION, SPILL_LEVEL};
+pub use level::{FIRST_LEVEL, LEVEL, LEVEL_ROW, REVISION_CLOCK_LEVEL, SNAPSHOT_STORAGE_VERSION, SPILL_LEVEL};
 pub use limits::{Limits, QUOTA_FULL_PERCENT, QUOTA_ROOM_PERCENT};
 pub use member::{Alarm, AlarmKind, DEFAULT_MEMBER_NAME, MemberRecord, MembershipError};
 pub use password_file::{PasswordFileError, PasswordLine};
 pub use prefix_stats::{KeyGroup, KeyGroups, KeyStats, PrefixStatsPage, PrefixStatsQuery};
 pub use revision::{FORCED_TERMS, Index, Revision, Term};
+pub use revision_clock::{ClockError, REVISION_BUMP_DEFAULT, RevisionClock};
 pub use secret::{PASSWORD_BYTES_MAX, Secret};
 pub use site::{MemberHealth, MemberSite, SITES_LEVEL, SiteName, SiteNameError, SiteSurvey, Sites};
 pub use url::{MemberUrl, Scheme, UrlError, parse_urls};

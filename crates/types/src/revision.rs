@@ -30,7 +30,7 @@ impl Revision {
     }
 }
 
-/// A start with `--force-new-cluster` and a restore raise the term by this number. The lost members may have written entries
+/// A new history that cannot take its term from the [clock](crate::RevisionClock) raises it by this number. The lost members may have written entries
 /// with the same indexes, but never reached such a term. So index and term still identify an entry and its history.
 pub const FORCED_TERMS: u64 = 1_000_000;
 

@@ -153,7 +153,9 @@ impl EntryCursor {
 
     /// Whether a chunk has the same history as the entries so far. In a history, terms never decrease.
     fn has_same_history(&mut self, chunk: &Chunk, member: MemberId) -> Result<bool, CursorError> {
-        let is_forced = |term: Term| term.0 >= self.term.0.saturating_add(FORCED_TERMS);
+        // A history with an id has its own files, and its first leader may take any term.
+        let is_forced =
+            |term: Term| self.history.is_none() && term.0 >= self.term.0.saturating_add(FORCED_TERMS);
         for entry in &chunk.entries {
             if entry.index < self.next {
                 if entry.term > self.term {

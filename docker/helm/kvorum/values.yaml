@@ -102,7 +102,7 @@ restore:
   enabled: false
   # A secret with the key `identity`, if the backups are encrypted.
   identitySecret: ""
-  # Such as a snapshot's URL, --to-time=..., or --bump-revision=1000000000 and --mark-compacted.
+  # Such as a snapshot's URL, or --to-time=....
   extraArgs: []
 
 monitoring:

@@ -48,11 +48,6 @@ use crate::runtime::lost_directory::wait_for_removal;
 use crate::runtime::systemd::Manager;
 use crate::runtime::{allocator, condition, rlimit};
 
-/// `--bump-revision` of `recover` and `restore`.
-const REVISION_BUMP_DEFAULT: u64 = 1_000_000_000;
-/// Clients that read JSON numbers as doubles would round revisions after a few larger jumps.
-const REVISION_BUMP_MAX: u64 = 1_000_000_000_000_000;
-
 /// Replaces this process by the command-line client.
 fn exec_cli_client(invocation: &Invocation, name: &str) -> ExitCode {
     let beside = std::env::current_exe().map(|own| own.with_file_name(name));

@@ -45,7 +45,7 @@ pub(super) fn server_config(
             force_new_cluster: bool_flag(settings, "force-new-cluster"),
             strict_reconfig_check: bool_flag(settings, "strict-reconfig-check"),
             max_learners: usize_flag(settings, "max-learners"),
-            max_level: u32::try_from(u64_flag(settings, "max-level")).ok().filter(|level| *level > 0),
+            max_level: max_level(settings),
             auto_rejoin: bool_flag(settings, "auto-rejoin"),
             auto_replace: bool_flag(settings, "auto-replace"),
         },
@@ -190,4 +190,9 @@ fn watch_progress_interval(settings: &Settings) -> Duration {
     let every = duration_flag(settings, "watch-progress-notify-interval");
     let every = if every.is_zero() { Duration::from_mins(10) } else { every };
     every.max(Duration::from_millis(100))
+}
+
+/// `--max-level`, unless it is 0.
+pub(crate) fn max_level(settings: &Settings) -> Option<u32> {
+    u32::try_from(u64_flag(settings, "max-level")).ok().filter(|level| *level > 0)
 }

@@ -30,6 +30,7 @@ use startup::StartupSettings;
 use telemetry::{LogFormat, LogLevel, LogOutput, LogSettings, Rotation, TraceSettings};
 use types::{MemberUrl, UrlError};
 
+pub(crate) use crate::config::member::max_level;
 use crate::config::memory::MemoryBudgets;
 use crate::config::tls::{Security, TlsFlagError};
 use crate::config::urls::advertised_urls;

@@ -158,7 +158,7 @@ impl CliCommand {
             Self::Alarm(action) => action.run(session).await,
             Self::Defrag(action) => action.run(session).await,
             Self::Snapshot(action) => action.run(session).await,
-            Self::Backup(action) => action.run().await,
+            Self::Backup(action) => action.run(&session.environment).await,
             Self::Hashkv(action) => action.run(session.output).await,
             Self::MakeMirror(action) => Box::pin(action.run(session)).await,
             Self::Migrate(action) => Box::pin(action.run(session)).await,

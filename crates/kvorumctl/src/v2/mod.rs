@@ -161,7 +161,9 @@ pub(crate) fn run(name: &'static str, invocation: &Invocation) -> CliResult {
         return print(strip_bool_values(&help.render_help().to_string()).as_bytes());
     };
     if let V2Command::Backup(command) = command {
-        return block_on(async { command.run().await.map_err(error::strip_error_prefix) });
+        return block_on(async {
+            command.run(&invocation.environment).await.map_err(error::strip_error_prefix)
+        });
     }
     block_on(async {
         let is_health = matches!(command, V2Command::ClusterHealth(_));

@@ -25,8 +25,11 @@ pub struct RecoveryRequest {
     pub action: RecoveryAction,
     /// The names, ids or sites of the members that are lost.
     pub lost: Vec<String>,
-    /// How far revisions jump.
+    /// How far revisions jump without the clock, as they do in a member of the last release.
     pub revision_bump: u64,
+    /// Whether the operator has chosen that number. It is then a minimum, and a wrong clock does not prevent the recovery.
+    #[serde(default)]
+    pub is_bump_chosen: bool,
     /// Whether the old leases can still be renewed.
     pub keeps_leases: bool,
     /// The request is void after this time, in milliseconds since 1970.

@@ -12,6 +12,10 @@ use crate::decision::ContactAges;
 /// as much.
 pub(super) const PAUSE_MAX: Duration = Duration::from_secs(3);
 
+/// Connections count for a majority when they have been seen for this long, and never with a longer pause. That is time enough
+/// to notice that a peer has closed one.
+const MAJORITY_SETTLE: Duration = Duration::from_secs(1);
+
 pub(super) struct QuorumTracker {
     started: Instant,
     /// When the process was last seen running.
@@ -19,6 +23,8 @@ pub(super) struct QuorumTracker {
     since: Option<Instant>,
     /// The same as a peer has reported it, and when.
     inherited: Option<(Instant, Instant)>,
+    /// When a majority of the voters was first and last seen connected.
+    majority: Option<(Instant, Instant)>,
     /// When each peer was last connected.
     pub(super) connected_at: BTreeMap<MemberId, Instant>,
     /// When its URL last gave another reply than that of a fork.
@@ -28,7 +34,15 @@ pub(super) struct QuorumTracker {
 impl QuorumTracker {
     pub(super) fn new(now: Instant) -> Self {
         let (connected_at, no_fork_at) = Default::default();
-        Self { started: now, observed_at: now, since: None, inherited: None, connected_at, no_fork_at }
+        Self {
+            started: now,
+            observed_at: now,
+            since: None,
+            inherited: None,
+            majority: None,
+            connected_at,
+            no_fork_at,
+        }
     }
 
     pub(super) fn age(&self, now: Instant) -> Option<Duration> {
@@ -44,6 +58,17 @@ impl QuorumTracker {
         let known = self.since.map(|since| (since, self.observed_at)).into_iter().chain(self.inherited);
         let since = known.filter(|(_, seen)| now - *seen < PAUSE_MAX).map(|(since, _)| since).min();
         (self.since, self.observed_at) = (has_quorum.then(|| since.unwrap_or(now)), now);
+    }
+
+    pub(super) fn observe_majority(&mut self, now: Instant, is_connected: bool) {
+        let first =
+            self.majority.filter(|(_, last)| now - *last < MAJORITY_SETTLE).map_or(now, |(first, _)| first);
+        self.majority = is_connected.then_some((first, now));
+    }
+
+    pub(super) fn has_majority(&self, now: Instant) -> bool {
+        self.majority
+            .is_some_and(|(first, last)| last - first >= MAJORITY_SETTLE && now - last < MAJORITY_SETTLE)
     }
 
     /// Also forgets former members.

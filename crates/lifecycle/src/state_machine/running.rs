@@ -21,7 +21,7 @@ use crate::decision::{
     forked_members, is_outdated, refused_forces,
 };
 use crate::recovery::RecoveryAction;
-use crate::{DirectoryMismatch, MemberStatus, PeerRecords};
+use crate::{AdmitError, MemberStatus, PeerRecords};
 
 /// The peers are asked for this long after all are connected, so that streams that keep breaking do not cancel each request.
 const ASK_LINGER: Duration = Duration::from_millis(500);
@@ -90,6 +90,7 @@ impl Running {
     pub fn describe(&self, now: Instant, own: &mut MemberStatus) {
         own.handshake.records.clone_from(&self.records);
         own.handshake.quorum_age = self.quorum.age(now);
+        own.handshake.lacks_majority = !self.quorum.has_majority(now);
         own.is_recovering = Some(self.requests.is_recovering());
         own.peer_failures.clone_from(&self.peer_failures);
         own.fork_age = self.forked_at.map(|at| now - at);
@@ -111,7 +112,7 @@ impl Running {
         now: Instant,
         mut own: MemberStatus,
         peer: &MemberStatus,
-    ) -> Result<(), DirectoryMismatch> {
+    ) -> Result<(), AdmitError> {
         self.describe(now, &mut own);
         own.check_directories(peer)?;
         self.records.merge(peer.records());
@@ -224,9 +225,10 @@ impl Running {
         Observation { own, connected, removed, .. }: &Observation,
     ) -> Option<RunAction> {
         let present = own.voters().filter(|voter| connected.contains(&voter.id)).count();
+        let has_majority = present > own.voters().count() / 2;
         // An election is no loss of the quorum.
-        let has_quorum = own.has_leader() || present > own.voters().count() / 2;
-        self.quorum.observe(now, has_quorum);
+        self.quorum.observe(now, own.has_leader() || has_majority);
+        self.quorum.observe_majority(now, has_majority);
         self.quorum.connected_at.extend(connected.iter().map(|id| (*id, now)));
         self.no_leader_since = self.no_leader_since.or(Some(now)).filter(|_| !own.has_leader());
         self.records.retain_absent(|id| !connected.contains(id) && !removed.contains(id));

@@ -1,6 +1,8 @@
 //! When a member tries to become leader, and when a leader gives up.
 
 use raft::StateRole;
+use raft::eraftpb::Message;
+use types::Term;
 
 use crate::replica::Replica;
 
@@ -11,6 +13,27 @@ const DISK_HANG_ELECTIONS: u64 = 3;
 const APPLY_HANG_ELECTIONS: u64 = 10;
 
 impl<W, R> Replica<W, R> {
+    /// Makes the first leader of a restored cluster use a term above `term()`. The caller has to raise that of a single voter,
+    /// which is elected without a message.
+    pub fn set_first_term(&mut self, term: impl Fn() -> Term + Send + 'static) {
+        self.first_term = Some((self.node.raft.raft_log.last_index(), Box::new(term)));
+    }
+
+    /// Raises the term when a peer grants a pre-vote, and so has no leader. If a member did that at its start, one that comes
+    /// late would depose the leader. Returns `grant` for the new term.
+    pub(crate) fn raise_to_first_term(&mut self, mut grant: Message) -> Message {
+        let raft = &mut self.node.raft;
+        self.first_term.take_if(|(last, _)| raft.raft_log.last_index() > *last);
+        if let Some((_, term)) = self.first_term.as_ref().filter(|_| raft.state == StateRole::PreCandidate) {
+            let term = term().0;
+            if term > raft.term {
+                (raft.term, raft.vote) = (term, raft::INVALID_ID);
+            }
+            grant.term = raft.term + 1;
+        }
+        grant
+    }
+
     /// Makes another member lead if a disk hangs. The followers' disks are enough to commit entries, but a leader only
     /// applies what is on its own disk, and until then nobody gets an answer from it. The database can be on another disk
     /// than the WAL.

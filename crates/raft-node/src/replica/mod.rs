@@ -155,6 +155,8 @@ pub struct Replica<W, R> {
     applied_at: u64,
     weigh: fn(&[u8]) -> usize,
     restamp: Box<dyn Fn(Bytes) -> Bytes + Send>,
+    // Until the log has an entry after this index, an election uses the term that the function returns.
+    first_term: Option<(u64, Box<dyn Fn() -> Term + Send>)>,
     writes: WalWriteProgress,
     // Messages that can be sent now.
     outbox: Vec<Envelope>,
@@ -251,6 +253,7 @@ impl<W, R> Replica<W, R> {
             applied_at: 0,
             weigh: config.weigh,
             restamp: Box::new(std::convert::identity),
+            first_term: None,
             writes: WalWriteProgress { vote: (saved.term, saved.vote), ..WalWriteProgress::default() },
             outbox: Vec::new(),
             last_append_response: None,
@@ -354,6 +357,10 @@ impl<W, R> Replica<W, R> {
                 if self.knows_better_log((Term(message.log_term), Index(message.index))) =>
             {
                 return;
+            }
+            MessageType::MsgRequestPreVoteResponse if !message.reject => {
+                let message = self.raise_to_first_term(message);
+                return self.step_raft(message);
             }
             MessageType::MsgHeartbeat if message.term >= self.node.raft.term => {
                 self.peer_logs = PeerLogs::default();

@@ -22,6 +22,7 @@ use types::{CompareTarget, HistoryId, Key, KeyRange, LeaseId, Put, Revision, Txn
 use super::key_set::KeySet;
 use super::{BackupNode, Selection, parent};
 use crate::RestoreError;
+use crate::bump::{CLOCK_TERM_MIN, RESTORED_INDEX};
 use crate::replay::ReplayState;
 
 /// Stands for a v2 value that does not matter. It is not empty, because a directory accepts only an empty one.
@@ -33,6 +34,8 @@ pub(super) struct Dependencies {
     head: SnapshotHeader,
     position: Position,
     history: Option<HistoryId>,
+    /// The id that the plan expects the history to get.
+    planned_history: Option<HistoryId>,
     keys: KeySet,
     /// The keys whose values are read.
     values: KeySet,
@@ -69,6 +72,10 @@ impl ReplayState for Dependencies {
             for authored in &commands {
                 self.add_command(&authored.command);
             }
+            if self.position.index == RESTORED_INDEX && entry.term.0 >= CLOCK_TERM_MIN {
+                // The first entry after a restore gives the history its id without a command.
+                self.history = self.planned_history;
+            }
             self.position = Position { index: entry.index, term: entry.term };
         }
         Ok(())
@@ -76,12 +83,17 @@ impl ReplayState for Dependencies {
 }
 
 impl Dependencies {
-    pub(super) fn new(selection: Selection, head: SnapshotHeader) -> Self {
+    pub(super) fn new(
+        selection: Selection,
+        head: SnapshotHeader,
+        planned_history: Option<HistoryId>,
+    ) -> Self {
         Self {
             selection,
             head,
             position: Position { index: head.id.index, term: head.id.term },
             history: None,
+            planned_history,
             keys: KeySet::default(),
             values: KeySet::default(),
             leases: HashSet::new(),

@@ -107,7 +107,7 @@ impl ReadJob<'_> {
         plan: &Plan,
         collector: &mut Collector<'_>,
     ) -> Result<(Revision, ReplayReport), RecoveryError> {
-        let mut dependencies = Dependencies::new(self.selection.clone(), head);
+        let mut dependencies = Dependencies::new(self.selection.clone(), head, plan.history);
         let index_max = index_after_target(backups, plan, head);
         let surveyed = backups.replay_entries(plan, head, source, index_max, &mut dependencies);
         let last = dependencies.position().index;

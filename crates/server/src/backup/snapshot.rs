@@ -175,7 +175,8 @@ pub(crate) fn copy_database(
     let id = SnapshotId { index: position.index, term: position.term };
     let head = SnapshotHeader { cluster, member, id, revision };
     let history = load_history(&store, provisional)?;
-    let mut export = PreparedExport::measure(&store, &head, Some(history), is_wanted)?;
+    let provenance = etcd_snapshot::Provenance { history, taken_ns: node.handles.clock.wall_ns() };
+    let mut export = PreparedExport::measure(&store, &head, Some(provenance), is_wanted)?;
     if let Some(CheckpointDir(dir)) = &files
         && export.plan_sort(&store)?
     {

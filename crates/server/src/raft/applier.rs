@@ -332,7 +332,11 @@ impl Applier {
         let counts_before = (machine.mvcc().key_count(), machine.mvcc().published_changes());
         let compacted_before = machine.mvcc().compacted_revision();
         fail::fail_point!("before-apply");
+        let begins_history = machine.pending_history().is_some();
         let applied = machine.apply(&entries)?;
+        if begins_history {
+            self.context.authenticator.record_auth_revision(machine.auth());
+        }
         machine.store().set_extra_memtable_bytes(0);
         fail::fail_point!("after-apply");
         if applied.changes.are_spilled() && self.context.state.load().level() < types::SPILL_LEVEL {

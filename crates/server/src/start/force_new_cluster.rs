@@ -9,12 +9,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use apply::{ApplyError, Entry, ForceNewClusterError, ForkPlan, StateMachine};
+use apply::{ApplyError, Entry, ForceNewClusterError, ForkPlan, RecoveryOptions, StateMachine};
 use backend::{Store, StoreError};
 use datadir::{DataDirError, RecoveryFile};
 use raft_node::entry_commands;
-use types::{HistoryId, Index, Term};
+use types::{ClockError, HistoryId, Index, MemberRecord, RevisionClock, Term};
 use wal::{AppendError, Batch, Durability, HardState, ReadError, Wal};
+
+use crate::storage::log_members::members_at_log_end;
 
 /// Entries are applied in batches of up to this many bytes of WAL.
 const BATCH_BYTES_MAX: u64 = 4 << 20;
@@ -37,6 +39,15 @@ pub enum ForceClusterError {
     /// The WAL cannot be written.
     #[error("cannot write the log")]
     Append(#[from] AppendError),
+    /// The revision cannot jump.
+    #[error(
+        "--force-new-cluster is refused, because {0}. Set the clock. If it is right, remove the flag, and run `kvorum recover` \
+         with --bump-revision=1000000000"
+    )]
+    Clock(ClockError),
+    /// The members cannot be read.
+    #[error("cannot read the members from the log")]
+    Members(#[source] Box<dyn std::error::Error + Send + Sync>),
 }
 
 /// The recovery that this start has to finish, if there is one.
@@ -48,14 +59,38 @@ pub(crate) fn read_recovery_plan(member_dir: &Path) -> Result<Option<ForkPlan>, 
         .transpose()
 }
 
-/// Applies the whole WAL and carries out `plan`. Returns the resulting hard state (term, vote, commit).
-pub(crate) fn force_new_cluster(
+/// The plan of `--force-new-cluster` for the member `own`. Applies the entries that are known to be committed.
+///
+/// Only another voter can have acknowledged writes that this member lacks. Without one, nothing jumps, because the flag may stay set.
+pub(crate) fn plan_forced_start(
     machine: &mut StateMachine,
-    wal: &mut Wal,
-    plan: &ForkPlan,
-    provisional: HistoryId,
-) -> Result<HardState, ForceClusterError> {
-    let (reader, last) = (wal.reader(), wal.last_index());
+    wal: &Wal,
+    own: MemberRecord,
+    wall_ns: i64,
+) -> Result<ForkPlan, ForceClusterError> {
+    let HardState { term, commit, .. } = wal.hard_state();
+    let (members, _) = members_at_log_end(machine.store(), &wal.reader(), Index(wal.last_index()))
+        .map_err(|error| ForceClusterError::Members(error.into()))?;
+    // An entry that has removed a voter may not be committed.
+    let removes_voter =
+        members.iter().chain(&machine.members().list()).any(|member| member.id != own.id && !member.learner);
+    let clock = RevisionClock::for_fork(wall_ns, Term(term));
+    let mut plan = ForkPlan::new(HistoryId(rand::random()), own, Term(term), None, clock.ok());
+    if removes_voter {
+        clock.map_err(ForceClusterError::Clock)?;
+        apply_wal(machine, wal, commit.min(wal.last_index()))?;
+        plan.forced = Some(RecoveryOptions {
+            committed_revision: machine.mvcc().revision().0,
+            committed_v2_index: machine.v2().index(),
+            ..RecoveryOptions::default()
+        });
+    }
+    Ok(plan)
+}
+
+/// Applies the entries up to `last`.
+fn apply_wal(machine: &mut StateMachine, wal: &Wal, last: u64) -> Result<(), ForceClusterError> {
+    let reader = wal.reader();
     while machine.position().index.0 < last {
         let next = machine.position().index.0 + 1;
         let run = reader.entries(next, last + 1, BATCH_BYTES_MAX)?;
@@ -70,6 +105,18 @@ pub(crate) fn force_new_cluster(
             .collect();
         machine.replay(&entries, None)?;
     }
+    Ok(())
+}
+
+/// Applies the whole WAL and carries out `plan`. Returns the resulting hard state (term, vote, commit).
+pub(crate) fn force_new_cluster(
+    machine: &mut StateMachine,
+    wal: &mut Wal,
+    plan: &ForkPlan,
+    provisional: HistoryId,
+) -> Result<HardState, ForceClusterError> {
+    let last = wal.last_index();
+    apply_wal(machine, wal, last)?;
     flush_when_it_fits(machine.store()).map_err(ApplyError::from)?;
     fail::fail_point!("before-fork");
     machine.fork(plan, provisional)?;
@@ -89,9 +136,12 @@ pub(crate) fn force_new_cluster(
             { "local-member-id" } = %plan.member.id, applied = last,
             "forced a new cluster: this member is now the only one; never start the others with their old data again"
         );
+    }
+    if plan.forced.is_some() {
         tracing::warn!(
-            "--force-new-cluster keeps revisions and leases: if this member had missed writes, watches miss events, and a lock \
-             can have two holders. Restart all clients, and remove the flag; `kvorum recover` needs neither"
+            revision = machine.mvcc().revision().0,
+            "the removed voters may have had later writes, so the revision has jumped, earlier ones count as compacted, and the \
+             old leases end. Remove --force-new-cluster, and restart flanneld on every host if you use Flannel"
         );
     }
     Ok(hard_state)

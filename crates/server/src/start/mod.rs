@@ -109,6 +109,9 @@ pub enum StartError {
     /// The WAL and the database do not match.
     #[error(transparent)]
     Mixed(#[from] LogError),
+    /// A restored member cannot trust its clock.
+    #[error("this member was restored, but {0}: set the clock, and start it again")]
+    Clock(types::ClockError),
     /// A new cluster could not be forced.
     #[error("cannot force a new cluster")]
     Alone(#[from] ForceClusterError),
@@ -222,9 +225,19 @@ impl Member {
             Some(dir) => Arc::new(LogDisk { disk, dir: dir.join("wal"), state: Arc::clone(&disk_state) }),
             None => disk,
         };
-        let opened = open_storage(config, machine, snapshot, member_dir, disk, &metrics)?;
+        let opened =
+            open_storage(config, handles.clock.wall_ns(), machine, snapshot, member_dir, disk, &metrics)?;
         set_info_gauges(&handles.registry, opened.id);
-        let OpenedStorage { machine, wal, recovered, cluster, id, has_left_cluster, has_recovered } = opened;
+        let OpenedStorage {
+            machine,
+            wal,
+            recovered,
+            cluster,
+            id,
+            has_left_cluster,
+            has_recovered,
+            first_term,
+        } = opened;
         let applied = machine.position().index;
         let mut voters = machine.members().voters();
         if applied == Index(0) {
@@ -254,6 +267,11 @@ impl Member {
         replica.set_cancellation_predicate(WriteTicket::is_abandoned);
         let clock = Arc::clone(&handles.clock);
         replica.set_restamp(move |data| command::restamp(data, || Timestamp(clock.wall_ns())));
+        if let Some(at_start) = first_term {
+            let clock = Arc::clone(&handles.clock);
+            let now = move || types::RevisionClock::at(clock.wall_ns()).unwrap_or(at_start).max(at_start);
+            replica.set_first_term(move || types::Term(now().0));
+        }
         replica.set_memory_limit(config.memory.limit);
         tracing::info!(
             { "cluster-id" } = %cluster, { "local-member-id" } = %id, applied = applied.0,

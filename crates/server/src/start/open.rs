@@ -6,21 +6,21 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::{Duration, Instant};
 
-use apply::{ForkPlan, Position, StateMachine};
+use apply::{Position, StateMachine};
 use datadir::RecoveryFile;
 use parking_lot::Mutex;
 use raft_node::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
 use space::limits::OPEN_BYTES_MIN;
 use telemetry::{Gauge, Histogram};
-use types::{ClusterId, HistoryId, Index, MemberId, Term};
-use wal::{Disk, HardState, Identity, Observer, RecoveredState, Wal};
+use types::{ClusterId, Index, MemberId, RevisionClock, Term};
+use wal::{Batch, Disk, Durability, HardState, Identity, Observer, RecoveredState, Wal};
 
 use crate::backup::owner::provisional_history_id;
 use crate::config::{Config, InitialClusterState};
 use crate::metrics::Metrics;
 use crate::metrics::wal_sync::{RecentSyncs, SyncRecord};
 use crate::start::StartError;
-use crate::start::force_new_cluster::{force_new_cluster, read_recovery_plan};
+use crate::start::force_new_cluster::{force_new_cluster, plan_forced_start, read_recovery_plan};
 
 /// Opens the database at `path`, also on a full disk.
 pub(super) fn open_database(
@@ -46,12 +46,15 @@ pub(crate) struct OpenedStorage {
     pub(crate) has_left_cluster: bool,
     /// Whether this start has finished a recovery.
     pub(crate) has_recovered: bool,
+    /// The clock at this start, if the member was restored and has no entry yet.
+    pub(crate) first_term: Option<RevisionClock>,
 }
 
 /// Opens the WAL, or creates it together with the initial state. `snapshot` is the position of the snapshot that the
 /// database was installed from, if any.
 pub(crate) fn open_storage(
     config: &Config,
+    wall_ns: i64,
     mut machine: StateMachine,
     snapshot: Option<Position>,
     member_dir: Option<&Path>,
@@ -98,6 +101,7 @@ pub(crate) fn open_storage(
     }
     let (cluster, id) = (ClusterId(recovered.identity.cluster), MemberId(recovered.identity.member));
     let provisional = provisional_history_id(recovered.identity.salt);
+    let first_term = first_term(&machine, &wal, wall_ns)?;
     let recovery = member_dir.map(read_recovery_plan).transpose()?.flatten();
     if let Some((plan, dir)) = recovery.as_ref().zip(member_dir) {
         recovered.hard_state = force_new_cluster(&mut machine, &mut wal, plan, provisional)?;
@@ -108,7 +112,7 @@ pub(crate) fn open_storage(
     if config.cluster.force_new_cluster && has_log && machine.position() != Position::default() {
         // A second fork would end the recovery's announcements. A member that is not in its own list is refused below.
         if let Some(own) = machine.members().get(id).filter(|_| recovery.is_none()) {
-            let plan = ForkPlan::new(HistoryId(rand::random()), own, Term(wal.hard_state().term), None);
+            let plan = plan_forced_start(&mut machine, &wal, own, wall_ns)?;
             recovered.hard_state = force_new_cluster(&mut machine, &mut wal, &plan, provisional)?;
         }
     } else if config.cluster.force_new_cluster {
@@ -121,6 +125,14 @@ pub(crate) fn open_storage(
     if machine.position() != Position::default() && !machine.members().contains(id) {
         return Err(StartError::NotAMember { member: id });
     }
+    if let Some(clock) =
+        first_term.filter(|clock| machine.members().voters() == [id] && clock.0 > recovered.hard_state.term)
+    {
+        recovered.hard_state = HardState { term: clock.0, vote: 0, ..recovered.hard_state };
+        let mut batch = Batch::new();
+        batch.hard_state(recovered.hard_state);
+        wal.append(&mut batch, Durability::Synced)?;
+    }
     let has_left_cluster = machine.members().removed_ids().len() > removed_before;
     Ok(OpenedStorage {
         machine,
@@ -130,7 +142,15 @@ pub(crate) fn open_storage(
         id,
         has_left_cluster,
         has_recovered: recovery.is_some(),
+        first_term,
     })
+}
+
+/// The clock's value, if this member may become the first leader of a restored cluster, whose term decides the jump.
+fn first_term(machine: &StateMachine, wal: &Wal, wall_ns: i64) -> Result<Option<RevisionClock>, StartError> {
+    let pending = machine.pending_history().filter(|_| wal.last_index() == machine.position().index.0);
+    let clock = pending.map(|pending| RevisionClock::at(wall_ns)?.not_before(pending.earliest));
+    clock.transpose().map_err(StartError::Clock)
 }
 
 /// Whether the WAL continues from `base` or a later entry. It does not if the process ended after a snapshot's

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use lifecycle::state_machine::{RunAction, RunEvent, Running};
-use lifecycle::{DirectoryMismatch, Handshake, MemberStatus, Phase};
+use lifecycle::{AdmitError, Handshake, MemberStatus, Phase};
 use parking_lot::Mutex;
 use raft_node::{BOOTSTRAP_INDEX, BOOTSTRAP_TERM};
 use stdx::Clock;
@@ -71,7 +71,7 @@ impl PeerRegistry {
         member: MemberId,
         history: Option<HistoryState>,
         handshake: Handshake,
-    ) -> Result<(), DirectoryMismatch> {
+    ) -> Result<(), AdmitError> {
         let (own, mut peer) = (self.status(), MemberStatus::default());
         (peer.member, peer.history, peer.handshake) = (member, history, handshake);
         self.life_cycle.lock().admit(Instant::now(), own, &peer)?;

@@ -9,7 +9,7 @@ use apply::{ForkPlan, RecoveryOptions};
 use datadir::RecoveryFile;
 use lifecycle::StatusPoller;
 use lifecycle::recovery::{MemberFacts, RecoveryRequest, RecoveryRoster, Survey, join_names};
-use types::HistoryId;
+use types::{HistoryId, REVISION_BUMP_DEFAULT, RevisionClock};
 
 use crate::node::Node;
 use crate::state::status::StopCause;
@@ -88,8 +88,12 @@ fn write_plan(
     roster: &RecoveryRoster,
     survey: &Survey,
 ) -> Result<(), RequestError> {
+    let clock = match RevisionClock::for_fork(node.handles.clock.wall_ns(), node.shared.term()) {
+        Err(error) if !request.is_bump_chosen => return Err(error.into()),
+        clock => clock.ok(),
+    };
     let mut options = RecoveryOptions {
-        revision_bump: request.revision_bump,
+        revision_bump: if request.is_bump_chosen { request.revision_bump } else { 0 },
         keeps_leases: request.keeps_leases,
         ..RecoveryOptions::default()
     };
@@ -100,11 +104,13 @@ fn write_plan(
     let own = node.state.load().members.get(node.peers.identity.member).ok_or("this member was removed")?;
     options.moved =
         survey.own.members.iter().filter(|member| survey.moved.contains(&member.id)).cloned().collect();
-    let (extra, term) = survey
-        .own
-        .recovery_base(options.committed_revision.min(options.committed_v2_index), node.shared.term());
-    options.revision_bump = options.revision_bump.saturating_add(extra);
-    let plan = ForkPlan::new(HistoryId(rand::random()), own, term, Some(options));
+    let known = options.committed_revision.min(options.committed_v2_index);
+    let (extra, term) = survey.own.recovery_base(known, node.shared.term());
+    // A recovery that was given up counts only if it began ahead of the clock.
+    if extra > 0 && clock.is_none_or(|clock| known.saturating_add(extra) >= clock.0) {
+        options.revision_bump = options.revision_bump.max(REVISION_BUMP_DEFAULT).saturating_add(extra);
+    }
+    let plan = ForkPlan::new(HistoryId(rand::random()), own, term, Some(options), clock);
     fail::fail_point!("before-recovery-plan");
     Ok(RecoveryFile::Plan.write(dir, &serde_json::to_vec(&plan)?)?)
 }

@@ -28,6 +28,9 @@
             {{- if $.Values.restore.identitySecret }}
             - --identity=/etc/kvorum/age/identity
             {{- end }}
+            {{- with $.Values.maxLevel }}
+            - --max-level={{ . }}
+            {{- end }}
             {{- range $.Values.restore.extraArgs }}
             - {{ quote . }}
             {{- end }}

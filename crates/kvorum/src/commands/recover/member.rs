@@ -86,7 +86,9 @@ impl<'a> LocalMember<'a> {
     pub(super) fn leave_request(&self, action: RecoveryAction) -> Result<u64, DataDirError> {
         let (options, mut request) = (self.options, RecoveryRequest::default());
         (request.id, request.action, request.lost) = (rand::random(), action, options.lost.clone());
-        (request.revision_bump, request.keeps_leases) = (options.revision_bump, options.keeps_leases);
+        request.revision_bump = options.revision_bump.unwrap_or(types::REVISION_BUMP_DEFAULT);
+        (request.is_bump_chosen, request.keeps_leases) =
+            (options.revision_bump.is_some(), options.keeps_leases);
         let now = Duration::from_nanos(SystemClock.wall_ns().unsigned_abs());
         request.expires_at_ms = (now + REQUEST_LIFETIME).as_millis() as u64;
         RecoveryFile::Request.write(&self.dir, &serde_json::to_vec(&request).unwrap_or_default())?;

@@ -30,6 +30,10 @@ const RESTART_TIMEOUT: Duration = Duration::from_mins(1);
 enum RecoverError {
     #[error("the recovery is refused, and nothing was changed: {0}")]
     Refused(#[from] RecoveryRefusal),
+    #[error(
+        "the recovery is refused, and nothing was changed: {0}. Set the clock. If it is right, add --bump-revision=1000000000"
+    )]
+    Clock(types::ClockError),
     #[error(transparent)]
     Folder(#[from] DataDirError),
     #[error("cannot read the data of the stopped member: {}", stdx::error_chain(&**.0))]
@@ -115,6 +119,11 @@ fn recover(member: &LocalMember<'_>, options: &RecoverOptions) -> Result<String,
         }
         (survey, roster) => (survey, roster?),
     };
+    if options.revision_bump.is_none() {
+        let wall_ns = stdx::Clock::wall_ns(&stdx::SystemClock);
+        types::RevisionClock::for_fork(wall_ns, survey.own.handshake.last_entry.0)
+            .map_err(RecoverError::Clock)?;
+    }
     write_ignoring_errors(&mut stdout(), &report::consequences(&survey, roster.as_ref(), options));
     if options.is_dry_run {
         return Ok(DRY_RUN.to_owned());

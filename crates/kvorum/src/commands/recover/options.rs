@@ -5,9 +5,9 @@ use std::path::PathBuf;
 
 use flags::arguments::{Argument, split_arguments};
 use flags::quotes::quotes_hint;
+use restore::REVISION_BUMP_MAX;
 
 use crate::commands::verify::data_dir_variable;
-use crate::commands::{REVISION_BUMP_DEFAULT, REVISION_BUMP_MAX};
 use crate::help::RECOVER_OPTIONS;
 
 #[derive(Debug, Default, PartialEq, Eq)]
@@ -15,7 +15,7 @@ use crate::help::RECOVER_OPTIONS;
 pub(super) struct RecoverOptions {
     pub(super) data_dir: PathBuf,
     pub(super) lost: Vec<String>,
-    pub(super) revision_bump: u64,
+    pub(super) revision_bump: Option<u64>,
     pub(super) keeps_leases: bool,
     pub(super) rejoins: bool,
     pub(super) keeps: bool,
@@ -59,9 +59,9 @@ impl RecoverOptions {
                 }
                 (Some("bump-revision"), Some(number)) => {
                     let bump = number.parse().ok().filter(|bump| (1..=REVISION_BUMP_MAX).contains(bump));
-                    options.revision_bump = bump.ok_or_else(|| {
+                    options.revision_bump = Some(bump.ok_or_else(|| {
                         format!("--bump-revision must be a number from 1 to {REVISION_BUMP_MAX}{hint}")
-                    })?;
+                    })?);
                 }
                 (Some("keep-leases"), _) => options.keeps_leases = is_on()?,
                 (Some("rejoin"), _) => options.rejoins = is_on()?,
@@ -78,16 +78,13 @@ impl RecoverOptions {
             .ok_or("--data-dir must name the member's data directory")?
             .into();
         let has_recovery_flags =
-            !options.lost.is_empty() || options.keeps_leases || options.revision_bump > 0;
+            !options.lost.is_empty() || options.keeps_leases || options.revision_bump.is_some();
         if options.rejoins && has_recovery_flags {
             return Err("--rejoin excludes --lost, --bump-revision and --keep-leases".to_owned());
         } else if options.keeps && (options.rejoins || has_recovery_flags) {
             return Err("--keep excludes --rejoin, --lost, --bump-revision and --keep-leases".to_owned());
         } else if !options.rejoins && !options.keeps && options.lost.is_empty() {
             return Err("--lost must name the members that are lost".to_owned());
-        }
-        if options.revision_bump == 0 {
-            options.revision_bump = REVISION_BUMP_DEFAULT;
         }
         Ok(Some(options))
     }
@@ -106,10 +103,7 @@ mod tests {
     fn lost_names_may_be_repeated_and_spaced() {
         let options = parse("--lost|a, b,|-lost=c|--yes=false|--dry-run").expect("valid").expect("no help");
         assert_eq!(options.lost, ["a", "b", "c"]);
-        assert_eq!(
-            (options.is_confirmed, options.is_dry_run, options.revision_bump),
-            (false, true, 1_000_000_000)
-        );
+        assert_eq!((options.is_confirmed, options.is_dry_run, options.revision_bump), (false, true, None));
     }
 
     #[test]

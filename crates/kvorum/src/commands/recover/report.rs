@@ -64,12 +64,12 @@ pub(super) fn consequences(
         text,
         "\nThe recovery makes {name} the only voter{site}, and deletes no file.\n\n  \
          Later writes are lost, also acknowledged ones. That includes changes of users and permissions.\n  \
-         The revision and the v2 index jump by {}, and the history of keys is compacted, so watchers list again.\n  \
+         The revision and the v2 index jump ahead{}, and the history of keys is compacted, so watchers list again.\n  \
          {leases}\n  \
          Clients have to log in again.\n\n\
          If the lost members can be started with their data, do that instead, which loses nothing. Otherwise make sure that\n\
          they are stopped or unreachable for clients, and that the longest TTL of a lock has passed since then.\n",
-        options.revision_bump
+        options.revision_bump.map(|bump| format!(" by at least {bump}")).unwrap_or_default()
     );
     if survey.facts.and_then(|facts| facts.level) != Some(types::LEVEL) {
         let _ = writeln!(

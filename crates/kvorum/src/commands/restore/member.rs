@@ -14,7 +14,7 @@ use flags::settings::{Origin, Settings};
 use flags::values::parse_bool;
 use lifecycle::{BootstrapParams, InitialClusterSource};
 use membership::InitialCluster;
-use restore::{MemberSpec, OldData};
+use restore::{BumpOptions, MemberSpec, OldData};
 use server::InitialRootPassword;
 use types::MemberUrl;
 
@@ -136,7 +136,11 @@ impl ConfiguredMember {
             options.token.clone().unwrap_or_else(|| settings.value("initial-cluster-token").to_owned());
         (spec.are_members_confirmed, spec.is_token_final) =
             (options.members.is_some(), options.token.is_some());
-        (spec.bump, spec.skip_hash_check) = (options.bump, options.skips_hash_check);
+        let max_level = crate::config::max_level(&settings);
+        (spec.bump, spec.skip_hash_check) =
+            (BumpOptions { max_level, ..options.bump }, options.skips_hash_check);
+        let root_password = root_password::read(&settings);
+        spec.may_lack_auth = options.allows_no_auth || root_password.is_some();
         spec.backup_locations = archive_dir.iter().chain(&snapshot_dir).cloned().collect();
         spec.backup_locations.dedup();
         Ok(Self {
@@ -145,7 +149,7 @@ impl ConfiguredMember {
             wal_dir: path("wal-dir"),
             snapshot_dir,
             archive_dir,
-            root_password: root_password::read(&settings),
+            root_password,
             environment,
             quoted,
             is_located: settings.is_set("data-dir") || settings.is_set("config-file"),

@@ -18,9 +18,8 @@ use std::process::ExitCode;
 
 use datadir::{DataDirError, ReplaceError, Replacement};
 use flags::settings::Origin;
-use restore::{LocateError, OldData, RestoreReport, StageError, StagedRestore};
+use restore::{LocateError, OldData, StageError, StagedRestore};
 use stdx::{error_chain, shell_quote};
-use types::Revision;
 
 use self::interrupt::Interrupt;
 use self::member::ConfiguredMember;
@@ -217,9 +216,7 @@ impl RestoreCommand {
                 "The new files belong to root. If the member runs as another user, give it both directories with `chown -R`.",
             );
         }
-        if staged.plan.bump_revision.is_some() {
-            say("If you use Flannel, restart flanneld on every host when the cluster serves.");
-        }
+        staged.plan.bump.describe().iter().for_each(|line| say(line));
         if staged.report.alarms > 0 {
             say(
                 "The backup has active alarms. Run `kvorumctl alarm disarm` when all members run, as the user root if there are users.",
@@ -253,8 +250,7 @@ impl RestoreCommand {
             }
             CommandError::Stage(lines)
         })?;
-        let backup =
-            RestoreReport { revision: Revision(staged.report.revision.0 - spec.bump), ..staged.report };
+        let backup = staged.report;
         say(&name_input(format!("The backup has {}", backup.summary(source.snapshot()))));
         if let Some(warning) = backup.snapshot_warning() {
             warn(warning);
@@ -263,10 +259,7 @@ impl RestoreCommand {
             say(&format!("Could not check {what}."));
         }
         if !staged.unchecked.is_empty() {
-            say(
-                "So make sure that the member list is complete. If the cluster was restored or recovered since this backup, add \
-                 1000000000 to --bump-revision for each time, unless you have already done so.",
-            );
+            say("So make sure that the member list is complete.");
         }
         Ok(staged)
     }
@@ -304,6 +297,9 @@ impl RestoreCommand {
     }
 
     fn report_auth(&self, staged: &StagedRestore) {
+        if let Some(warning) = staged.report.auth.warning().filter(|_| self.member.root_password.is_none()) {
+            say(warning);
+        }
         for line in auth_report::lines(&staged.auth, self.member.root_password.as_ref()) {
             say(&line);
         }

@@ -6,10 +6,10 @@ use std::path::{Path, PathBuf};
 use flags::Flag;
 use flags::arguments::{Argument, split_arguments};
 use flags::quotes::quotes_hint;
+use restore::{BumpOptions, REVISION_BUMP_MAX};
 use types::{Index, Revision};
 use wal_archive::Target;
 
-use crate::commands::{REVISION_BUMP_DEFAULT, REVISION_BUMP_MAX};
 use crate::help::RESTORE_OPTIONS;
 
 /// The options that choose the data, which a suggested command replaces.
@@ -26,7 +26,8 @@ pub(super) struct RestoreOptions {
     pub(super) identities: Vec<PathBuf>,
     pub(super) members: Option<String>,
     pub(super) token: Option<String>,
-    pub(super) bump: u64,
+    pub(super) bump: BumpOptions,
+    pub(super) allows_no_auth: bool,
     pub(super) skips_hash_check: bool,
     pub(super) is_dry_run: bool,
     pub(super) is_confirmed: bool,
@@ -66,7 +67,7 @@ impl RestoreOptions {
             RESTORE_OPTIONS.iter().any(|(known, value, _)| *known == name && !value.is_empty())
                 || Flag::named(name).is_some_and(Flag::takes_value)
         };
-        let mut options = Self { bump: REVISION_BUMP_DEFAULT, ..Self::default() };
+        let mut options = Self::default();
         for Argument { words, name, value } in split_arguments(words, takes_value) {
             let word = &words[0];
             match name {
@@ -130,7 +131,7 @@ impl RestoreOptions {
             "dry-run" => self.is_dry_run = is_on()?,
             "skip-hash-check" => self.skips_hash_check = is_on()?,
             "remove-old" => self.removes_old = is_on()?,
-            // `snapshot restore` needs it beside a bump, so operators are used to it.
+            // etcdutl needs it beside a bump, so operators are used to it.
             "mark-compacted" if is_on()? => {}
             "initial-cluster" | "initial-cluster-token" | "archive-dir" | "data-dir" if text.is_empty() => {
                 return Err(format!("--{name} needs a value"));
@@ -146,7 +147,9 @@ impl RestoreOptions {
             "bump-revision" if number()? > REVISION_BUMP_MAX => {
                 return Err(format!("--{name} must be at most {REVISION_BUMP_MAX}"));
             }
-            "bump-revision" => self.bump = number()?,
+            "bump-revision" => self.bump.revisions = Some(number()?),
+            "keep-leases" => self.bump.keeps_leases = is_on()?,
+            "allow-no-auth" => self.allows_no_auth = is_on()?,
             "to-revision" | "to-index" | "to-time" if self.target.is_some() => {
                 return Err("--to-revision, --to-time and --to-index exclude each other".to_owned());
             }

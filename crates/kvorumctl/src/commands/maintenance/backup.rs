@@ -1,6 +1,7 @@
 //! `backup`: copies the data directory of a Kvorum member or of a stopped etcd, like etcdutl 3.5 and the v2 client. The
 //! copy is a new single-member cluster, so it can never be mistaken for the old member.
 
+use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use clap::Args;
@@ -37,10 +38,12 @@ pub(crate) struct BackupArgs {
     /// Accepted for etcdutl: v3 keys are always copied.
     #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     with_v3: Option<String>,
+    #[command(flatten)]
+    bump: super::bump::BumpArgs,
 }
 
 impl BackupArgs {
-    pub(crate) async fn run(self) -> CliResult {
+    pub(crate) async fn run(self, environment: &BTreeMap<String, String>) -> CliResult {
         for (name, value) in [("data-dir", &self.data_dir), ("backup-dir", &self.target)] {
             if value.is_empty() {
                 return Err(CliError::bad_arguments(format!("backup requires --{name}")));
@@ -49,6 +52,9 @@ impl BackupArgs {
         let (source, target) = (PathBuf::from(&self.data_dir), PathBuf::from(&self.target));
         let target_wal = Some(PathBuf::from(&self.target_log))
             .filter(|log| !self.target_log.is_empty() && *log != target.join("member/wal"));
+        let mut bump = self.bump.options(environment)?;
+        // The version that has written the original must be able to start on the copy.
+        bump.max_level = bump.max_level.or(restore::data_dir_format(&source));
         let wal_dir = self.wal_dir;
         restore::create_data_dir_as_owner(&target).unwrap_or_else(warn_of_root_files);
         let done = run_with_progress_bar(0, Progress::default(), move || {
@@ -57,7 +63,7 @@ impl BackupArgs {
             let (initial_cluster, urls) = (initial_cluster.join(","), urls.join(","));
             let plan = RestorePlan::new(target.clone(), &name, &initial_cluster, &urls, "backup")
                 .map_err(|error| CliError::general(error_chain(&error)))?;
-            let plan = RestorePlan { wal_dir: target_wal, ..plan };
+            let plan = RestorePlan { wal_dir: target_wal, bump, ..plan };
             let restored = restore_data_dir(&source, wal_dir.as_deref(), false, &plan).map_err(|error| {
                 let mut failure = restore_error(&error);
                 if !matches!(error, RestoreError::Taken(_) | RestoreError::LogTaken(_)) {
@@ -75,6 +81,7 @@ impl BackupArgs {
             target.display(),
             restored.revision,
         ));
+        bump.describe().iter().for_each(|line| eprint_line(line));
         Ok(())
     }
 }

@@ -2,6 +2,7 @@
 
 pub(crate) mod alarm;
 pub(crate) mod backup;
+mod bump;
 pub(crate) mod defrag;
 pub(crate) mod hashkv;
 pub(crate) mod snapshot;

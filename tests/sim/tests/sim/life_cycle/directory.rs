@@ -70,7 +70,9 @@ impl Directory {
         let term = Term((machine.position().term.0 / FORCED_TERMS + 1) * FORCED_TERMS);
         let position = Position { index: Index(BOOTSTRAP_INDEX + 1), term };
         machine.restore_cluster(&initial.members, None).expect("the backup has data");
-        machine.reset_log_position(position).expect("it is in memory");
+        machine
+            .reset_log_position(apply::Rebase { position, keeps_leases: true, ..apply::Rebase::default() })
+            .expect("it is in memory");
         Self::new(initial, salt, read_rows(pooled.store()).expect("it is in memory"), position)
     }
 

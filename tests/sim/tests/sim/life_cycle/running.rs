@@ -288,7 +288,8 @@ impl World {
             options.revision_bump += extra;
         }
         let id = HistoryId(self.rng.random());
-        dir.plan = machine.members().get(dir.member()).map(|own| ForkPlan::new(id, own, term, Some(options)));
+        dir.plan =
+            machine.members().get(dir.member()).map(|own| ForkPlan::new(id, own, term, Some(options), None));
         self.restart_in_place(host);
     }
 }

@@ -138,7 +138,7 @@ impl World {
         let is_forced = forced.is_some();
         let plan = dir.plan.take().inspect(|_| dir.request = None);
         if let Some(plan) =
-            plan.or(forced.map(|own| ForkPlan::new(HistoryId(self.rng.random()), own, term, None)))
+            plan.or(forced.map(|own| ForkPlan::new(HistoryId(self.rng.random()), own, term, None, None)))
         {
             dir.history = Some(self.begin_fork(host, &plan));
             fork(&mut dir, &mut database, &mut wal, &plan);

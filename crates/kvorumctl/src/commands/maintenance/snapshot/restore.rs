@@ -15,6 +15,7 @@ use types::DEFAULT_MEMBER_NAME;
 
 use super::location::off_thread;
 use super::source::SourceArgs;
+use crate::commands::maintenance::bump::BumpArgs;
 use crate::commands::support::blocking::{run_with_progress_bar, warn_of_root_files};
 use crate::commands::support::stream::input_path;
 use crate::error::{CliError, CliResult, exit};
@@ -58,13 +59,12 @@ pub(crate) struct RestoreArgs {
     /// Accepted for etcdutl; has no effect.
     #[arg(long, value_name = "BYTES")]
     initial_memory_map_size: Option<u64>,
-    /// Raise the revision, and the index of v2, by this much, so that they are higher than any that clients have seen.
-    #[arg(long, value_name = "N")]
-    bump_revision: Option<u64>,
+    #[command(flatten)]
+    bump: BumpArgs,
     /// Test the restore in a temporary directory in $TMPDIR, which is then deleted, and print the revision and the time that it reaches.
     #[arg(long)]
     dry_run: bool,
-    /// Mark all revisions before the raised one as compacted, so that watches start again. Needs --bump-revision.
+    /// Accepted for etcdutl. The revisions before a jump always count as compacted.
     #[arg(long)]
     mark_compacted: bool,
     #[command(flatten)]
@@ -73,7 +73,7 @@ pub(crate) struct RestoreArgs {
 
 impl RestoreArgs {
     pub(crate) async fn run(self, environment: &BTreeMap<String, String>) -> CliResult {
-        let mut plan = self.build_plan()?;
+        let mut plan = self.build_plan(environment)?;
         let scratch = self.dry_run.then(scratch_dir).transpose()?;
         if let Some(scratch) = &scratch {
             (plan.data_dir, plan.wal_dir) = (scratch.path().join("data"), None);
@@ -127,9 +127,7 @@ impl RestoreArgs {
                 "warning: ETCD_FORCE_NEW_CLUSTER is set; remove it before you start the member, or it leaves the restored cluster",
             );
         }
-        if self.mark_compacted {
-            eprint_line("hint: if you use Flannel, restart flanneld on every host when the cluster serves");
-        }
+        plan.bump.describe().iter().map(String::as_str).chain(restored.auth.warning()).for_each(eprint_line);
         if restored.alarms > 0 {
             eprint_line(
                 "hint: the snapshot contains active alarms: see `alarm list`, and use `alarm disarm` when all members run",
@@ -234,22 +232,17 @@ impl RestoreArgs {
             .chain(
                 self.source.identities.identity.iter().map(|path| format!("--identity={}", path.display())),
             )
-            .chain(self.bump_revision.map(|bump| format!("--bump-revision={bump}")))
+            .chain(self.bump.flags())
             .chain(switches.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| format!("--{name}")))
             .collect()
     }
 
-    fn build_plan(&self) -> Result<RestorePlan, CliError> {
-        let missing = match (self.bump_revision, self.mark_compacted) {
-            (Some(0), _) => return Err(CliError::bad_arguments("--bump-revision has to be greater than 0")),
-            (Some(_), false) => Some("mark-compacted"),
-            (None, true) => Some("bump-revision"),
-            (Some(_), true) | (None, false) => None,
-        };
-        if let Some(missing) = missing {
-            return Err(CliError::general(format!(
-                "if any flags in the group [bump-revision mark-compacted] are set they must all be set; missing [{missing}]"
-            )));
+    fn build_plan(&self, environment: &BTreeMap<String, String>) -> Result<RestorePlan, CliError> {
+        let bump = self.bump.options(environment)?;
+        if self.mark_compacted && !bump.jumps() {
+            return Err(CliError::bad_arguments(
+                "--mark-compacted excludes --bump-revision=0, which keeps the history",
+            ));
         }
         let name = self.name.as_deref().unwrap_or(DEFAULT_MEMBER_NAME);
         let data_dir = match self.data_dir.as_str() {
@@ -266,12 +259,7 @@ impl RestoreArgs {
             &self.initial_cluster_token,
         );
         let plan = plan.map_err(|error| error_with_causes(&error))?;
-        Ok(RestorePlan {
-            wal_dir,
-            bump_revision: self.bump_revision,
-            skip_hash_check: self.source.skip_hash_check,
-            ..plan
-        })
+        Ok(RestorePlan { wal_dir, bump, skip_hash_check: self.source.skip_hash_check, ..plan })
     }
 }
 

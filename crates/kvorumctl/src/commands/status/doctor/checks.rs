@@ -342,6 +342,7 @@ impl Findings<'_> {
             "the protection of recoveries from old versions",
             "sites",
             "bounded memory for large deletions",
+            "the revision that a restore takes from the clock",
         ];
         for member in &self.facts.probed {
             let Some(metrics) = &member.metrics else { continue };

@@ -1,0 +1,50 @@
+//! The flags that decide what becomes of revisions and leases in a new data directory.
+
+use std::collections::BTreeMap;
+
+use clap::Args;
+use restore::{BumpOptions, REVISION_BUMP_MAX};
+
+use crate::error::CliError;
+
+#[derive(Debug, Args)]
+pub(crate) struct BumpArgs {
+    /// Make the revision and the index of v2 jump at least this far. With 0, they stay, and so does the history. Default: to a value from the clock.
+    #[arg(long, value_name = "N", value_parser = clap::value_parser!(u64).range(..=REVISION_BUMP_MAX))]
+    bump_revision: Option<u64>,
+    /// Let clients renew the backup's leases. If later writes are lost, a lock can then have two holders.
+    #[arg(long)]
+    keep_leases: bool,
+    /// The level that the members hold. Below 8, the revision jumps by a billion, without the clock. Default: ETCD_MAX_LEVEL.
+    #[arg(long, value_name = "LEVEL")]
+    max_level: Option<u32>,
+}
+
+impl BumpArgs {
+    pub(crate) fn options(&self, environment: &BTreeMap<String, String>) -> Result<BumpOptions, CliError> {
+        let parse = |text: &String| {
+            text.parse().map_err(|_| {
+                CliError::bad_arguments(format!("ETCD_MAX_LEVEL must be a number, and not {text:?}"))
+            })
+        };
+        let max_level = match self.max_level {
+            None => {
+                environment.get("ETCD_MAX_LEVEL").filter(|text| !text.is_empty()).map(parse).transpose()?
+            }
+            given => given,
+        };
+        let max_level = max_level.filter(|level| *level > 0);
+        Ok(BumpOptions { revisions: self.bump_revision, keeps_leases: self.keep_leases, max_level })
+    }
+
+    /// Those that were given, for a suggested command.
+    pub(crate) fn flags(&self) -> impl Iterator<Item = String> {
+        [
+            self.bump_revision.map(|bump| format!("--bump-revision={bump}")),
+            self.keep_leases.then(|| "--keep-leases".to_owned()),
+            self.max_level.map(|level| format!("--max-level={level}")),
+        ]
+        .into_iter()
+        .flatten()
+    }
+}
