@@ -87,10 +87,11 @@ impl ReadJob<'_> {
                 (head.map_or(last.max(compacted).max(Revision::FIRST), |head| head.revision), None)
             }
         };
-        let taken_ns =
+        let recorded_ns = etcd_snapshot::read_time(&file).map_err(|error| source.bolt_error(error))?;
+        let named_ns =
             || i64::try_from(SnapshotFile::parse(&source.path)?.seconds).ok()?.checked_mul(SECOND_NS);
         let facts = BackupFacts {
-            time_ns: replayed.and_then(|replayed| replayed.wall_ns).or_else(taken_ns),
+            time_ns: replayed.and_then(|replayed| replayed.wall_ns).or(recorded_ns).or_else(named_ns),
             cluster: head.map(|head| head.cluster),
             is_end_of_archive: replayed.is_some_and(|replayed| replayed.is_end),
             ..BackupFacts::new(&source.path, revision)

@@ -9,7 +9,7 @@ use backend::{Family, Options, Span, Store};
 use backup_store::Access;
 use bytes::Bytes;
 use command::{Command, Revocation};
-use etcd_snapshot::PreparedExport;
+use etcd_snapshot::{PreparedExport, Provenance};
 use snap::{SnapshotHeader, SnapshotId};
 use stdx::{Sha256, error_chain};
 use types::{
@@ -252,7 +252,8 @@ impl Member {
         let id = SnapshotId { index: state.index, term: TERM };
         let head = SnapshotHeader { cluster: CLUSTER, member: MEMBER, id, revision: state.revision };
         let history = apply::load_cluster_history(store).expect("readable");
-        let export = PreparedExport::measure(store, &head, history, &|| true).expect("measured");
+        let provenance = history.map(|history| Provenance { history, taken_ns: time_of(state.index) });
+        let export = PreparedExport::measure(store, &head, provenance, &|| true).expect("measured");
         let seconds = START_SECONDS + state.index.0;
         let path = SnapshotFile::path_in_history(self.dir.path(), HISTORY, MEMBER, state.index, seconds);
         fs::write(&path, with_checksum(export.write(store, Vec::new()).expect("written"))).expect("written");
