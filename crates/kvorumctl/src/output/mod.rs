@@ -87,6 +87,11 @@ impl Output {
         matches!(self.format, Format::Simple | Format::Table)
     }
 
+    /// Whether the parts of a list can be printed one after the other, as they arrive.
+    pub(crate) fn prints_in_parts(self) -> bool {
+        matches!(self.format, Format::Simple | Format::JsonLines | Format::Fields)
+    }
+
     /// Prints a result to stdout.
     pub(crate) fn show(self, result: &dyn Printable) -> CliResult {
         let unsupported =
@@ -119,6 +124,19 @@ impl Output {
         } else {
             bytes.to_vec()
         }
+    }
+
+    /// Like [`Self::format_bytes`], as one line of text.
+    pub(crate) fn format_text(self, bytes: &[u8]) -> String {
+        line_text(&self.format_bytes(bytes))
+    }
+}
+
+/// Bytes as one line of text. They are quoted if they are not UTF-8, or would break a line or control a terminal.
+pub(crate) fn line_text(bytes: &[u8]) -> String {
+    match std::str::from_utf8(bytes) {
+        Ok(text) if !text.contains(char::is_control) => text.to_owned(),
+        _ => crate::go::quote(bytes),
     }
 }
 

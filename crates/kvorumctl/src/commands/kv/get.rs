@@ -208,17 +208,12 @@ impl Printable for RangeResponse {
     }
 
     fn table(&self, output: Output) -> Option<Table> {
-        // Text that would break a row is quoted.
-        let cell = |bytes: &[u8]| match String::from_utf8(output.format_bytes(bytes)) {
-            Ok(text) if !text.contains(char::is_control) => text,
-            _ => go::quote(bytes),
-        };
         let mut table = Table::new(&["key", "value", "version", "revision", "lease"]);
         for pair in &self.kvs {
             let lease = if pair.lease == 0 { String::new() } else { format!("{:x}", pair.lease) };
             table.push_row(vec![
-                cell(&pair.key),
-                cell(&pair.value),
+                output.format_text(&pair.key),
+                output.format_text(&pair.value),
                 pair.version.to_string(),
                 pair.mod_revision.to_string(),
                 lease,

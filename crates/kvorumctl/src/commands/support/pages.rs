@@ -56,6 +56,11 @@ impl RangePager {
         Self { keys_only: true, limit: PAGE_KEYS_MAX, ..self }
     }
 
+    /// Leaves out the keys before `key`, which must be in the range.
+    pub(crate) fn skip_to(&mut self, key: &Bytes) {
+        self.next = self.next.take().map(|next| next.max(key.clone()));
+    }
+
     /// The next page, or `None` after the last one.
     pub(crate) async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, ClientError> {
         let Some(key) = self.next.take() else { return Ok(None) };
