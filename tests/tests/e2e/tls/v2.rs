@@ -105,7 +105,7 @@ fn v2_tree_is_migrated_over_https() -> anyhow::Result<()> {
         .stdin(Stdio::null())
         .output()?;
     let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
-    ensure!(output.status.success() && printed.contains("verified 3 keys"), "{printed}");
+    ensure!(output.status.success() && printed.contains("read back 3 keys"), "{printed}");
     // The key is /v2/a/b.
     let url = format!("{}/v3/kv/range", target.https_url());
     let value = || {

@@ -68,6 +68,43 @@ fn each_page_is_a_slice_of_the_whole_listing() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// The keys of all nodes below `node`.
+fn keys_below(node: &Value) -> Vec<String> {
+    let with_subtree = |child: &Value| {
+        [vec![child["key"].as_str().unwrap_or_default().to_owned()], keys_below(child)].concat()
+    };
+    children(node).iter().flat_map(with_subtree).collect()
+}
+
+#[test]
+fn hidden_nodes_are_listed_on_request_in_every_page() -> anyhow::Result<()> {
+    for flags in TREE_AND_BRIDGE {
+        let (_server, mut client) = start(flags)?;
+        for key in ["/Z", "/_d/_e/f", "/_h", "/a/_h"] {
+            ensure!(client.request("PUT", key, &[("value", "1")])?.status == 201);
+        }
+        let all = ["/Z", "/_d", "/_d/_e", "/_d/_e/f", "/_h", "/a", "/a/_h"];
+        for (query, expected) in [
+            ("hidden=true&recursive=true", &all[..]),
+            ("hidden=true", &["/Z", "/_d", "/_h", "/a"]),
+            ("hidden=true&recursive=true&limit=2", &all[..4]),
+            ("hidden=true&recursive=true&limit=1&after=/_d", &["/_h"]),
+            ("hidden=true&recursive=true&after=/_h", &all[5..]),
+            ("hidden=false&recursive=true", &["/Z", "/a"]),
+        ] {
+            let body = client.request("GET", &format!("/?{query}"), &[])?.body;
+            ensure!(keys_below(&body["node"]) == expected, "{flags:?} {query}: {body}");
+            ensure!((body["includesHidden"] == true) == query.starts_with("hidden=true"), "{query}: {body}");
+        }
+        for (method, path) in
+            [("GET", "/?hidden=maybe"), ("GET", "/?hidden=true&wait=true"), ("DELETE", "/Z?hidden=true")]
+        {
+            ensure!(client.request(method, path, &[])?.error_code() == 209, "{method} {path}");
+        }
+    }
+    Ok(())
+}
+
 #[test]
 fn page_parameters_are_checked_except_in_waits() -> anyhow::Result<()> {
     for flags in TREE_AND_BRIDGE {

@@ -99,7 +99,12 @@ fn migrate_copies_a_tree_between_etcd_and_kvorum() -> anyhow::Result<()> {
         printed.out
     );
     ensure!(
-        printed.out.contains("verified 157 keys") && !printed.out.contains("changed meanwhile"),
+        printed.out.contains("read back 157 keys") && !printed.out.contains("changed meanwhile"),
+        "{}",
+        printed.out
+    );
+    ensure!(
+        !printed.out.contains("verified") && printed.out.contains("name each with --path"),
         "{}",
         printed.out
     );
@@ -124,18 +129,21 @@ fn migrate_copies_a_tree_between_etcd_and_kvorum() -> anyhow::Result<()> {
     ensure!(read_tree(&mut source)? == read_tree(&mut target)?);
     let printed = run_migrate_command(etcd.address(), &[PREFIX, &to_us, "--path=/_hidden"])?;
     ensure!(printed.status == 0 && v3.get("/v2/_hidden/x")?.as_deref() == Some("h"), "{}", printed.err);
+    // etcd's listing does not show that this key is gone.
+    let printed = run_migrate_command(etcd.address(), &[PREFIX, &to_us, "--delete"])?;
+    ensure!(printed.status == 0 && v3.get("/v2/_hidden/x")?.is_some(), "{}", printed.err);
 
     // Migrate back: from our v2 API, which uses the bridge, to etcd's v3 keys.
     let to_etcd = format!("--dest-endpoints={}", etcd.address());
     let printed = run_migrate_command(ours.address(), &[PREFIX, &to_etcd])?;
     ensure!(
-        printed.status == 0 && printed.out.contains("created 158 keys"),
+        printed.status == 0 && printed.out.contains("created 159 keys"),
         "{}{}",
         printed.out,
         printed.err
     );
     let back = Client::new(etcd.address())?.get_prefix("/v2/")?;
-    ensure!(back.count == 158 && back.kvs.iter().filter(|kv| kv.lease != 0).count() == 3, "{}", back.count);
+    ensure!(back.count == 159 && back.kvs.iter().filter(|kv| kv.lease != 0).count() == 3, "{}", back.count);
     let absent = run_migrate_command(ours.address(), &[PREFIX, "--path=/absent"])?;
     ensure!(absent.status == 1 && absent.err.contains("Key not found"), "{}", absent.err);
     Ok(())
@@ -149,7 +157,7 @@ fn bridge_serves_the_tree_migrated_within_a_cluster() -> anyhow::Result<()> {
     let before = read_tree(&mut write_v2_tree(address)?)?;
     let printed = run_migrate_command(address, &[PREFIX])?;
     ensure!(
-        printed.status == 0 && printed.out.contains("verified 157 keys"),
+        printed.status == 0 && printed.out.contains("verified 158 keys"),
         "{}{}",
         printed.out,
         printed.err
@@ -161,6 +169,40 @@ fn bridge_serves_the_tree_migrated_within_a_cluster() -> anyhow::Result<()> {
     let after = read_tree(&mut V2Client::new(&[address], TIMEOUT))?;
     ensure!(before == after, "{after}");
     cluster.mark_passed()
+}
+
+#[test]
+fn second_run_is_verified_only_if_the_copy_equals_the_source() -> anyhow::Result<()> {
+    let member = StandaloneServer::start(&ServerBinary::kvorum()?, &[])?;
+    let (mut v2, v3) = (V2Client::new(&[member.address()], TIMEOUT), Client::new(member.address())?);
+    let migrate = |flags: &[&str], status: i32, text: &str| {
+        let CliOutput { out, err, status: actual } =
+            run_migrate_command(member.address(), &[&[PREFIX], flags].concat())?;
+        let printed = out + &err;
+        ensure!(actual == status && printed.contains(text), "{flags:?}: {printed}");
+        ensure!(printed.contains("verified") == text.contains("verified"), "{flags:?}: {printed}");
+        Ok(())
+    };
+    for path in ["/app/_dir/_gone", "/app/_state", "/apple"] {
+        v2.request("PUT", path, &[("value", "%EF%BF%BD")])?;
+    }
+    v2.request("PUT", "/empty", &[("dir", "true")])?;
+    migrate(&[], 0, "verified 4 keys")?;
+
+    v2.request("PUT", "/app/_state", &[("value", "2")])?;
+    v2.request("PUT", "/empty/a", &[("value", "1")])?;
+    v2.request("DELETE", "/app/_dir?recursive=true", &[])?;
+    v3.put("/v2/apples", "of a v3 client")?;
+    migrate(&[], 1, "exists: /v2/app/_state")?;
+    migrate(&["--overwrite"], 1, "extra: /v2/app/_dir/_gone\nextra: /v2/apples\nhint: use --delete")?;
+    migrate(&["--delete", "--dry-run"], 0, "delete /v2/app/_dir/_gone\n")?;
+    ensure!(v3.get("/v2/app/_dir/_gone")?.is_some() && v3.get("/v2/app/_state")?.as_deref() == Some("2"));
+    migrate(&["--delete", "--path=/app"], 0, "deleted 1 keys that the source lacks\nverified 1 keys")?;
+    ensure!(v3.get("/v2/app/_dir/_gone")?.is_none() && v3.get("/v2/apples")?.is_some());
+    migrate(&["--delete"], 0, "verified 3 keys")?;
+
+    v2.request("PUT", "/binary", &[("value", "%FF")])?;
+    migrate(&[], 1, "its value is not text: /binary\nError")
 }
 
 #[test]
@@ -177,7 +219,7 @@ fn migrate_reads_a_tree_in_pages_if_its_listing_is_refused_at_length() -> anyhow
     let to_target = format!("--dest-endpoints={}", target.address());
     let printed = run_migrate_command(source.address(), &[PREFIX, &to_target, "--command-timeout=60s"])?;
     ensure!(
-        printed.status == 0 && printed.out.contains("read 200 files and 5 dir"),
+        printed.status == 0 && printed.out.contains("read 201 files and 6 dir"),
         "{}{}",
         printed.out,
         printed.err

@@ -5,7 +5,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, program_under_test};
-use ::tests::{Cluster, http1, until};
+use ::tests::{Cluster, ServerBinary, http1, until};
 use anyhow::{Context, ensure};
 
 use crate::support::write_until_wal_truncated;
@@ -92,6 +92,22 @@ fn permissions_are_equal_on_all_members_after_failures() -> anyhow::Result<()> {
     }
     cluster.start_all()?;
     check_permissions(&cluster, "after a restart of all")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn hidden_nodes_are_listed_only_with_the_permission_for_the_subtree() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
+    let address = cluster.member(0).address();
+    create_users(address)?;
+    let grant = r#"{"role":"own","grant":{"kv":{"read":["/"]}}}"#;
+    ensure!(http_status(address, "PUT", "/v2/auth/roles/own", Some(ROOT), Some(grant)) == 200);
+    for (path, expected) in [("/", 200), ("/?hidden=true", 401), ("/own/?hidden=true", 200)] {
+        ensure!(
+            http_status(address, "GET", &format!("/v2/keys{path}"), Some(ANN), None) == expected,
+            "{path}"
+        );
+    }
     cluster.mark_passed()
 }
 

@@ -7,9 +7,10 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 use client::Client;
 use proto::etcdserverpb::{
-    LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest, request_op,
+    DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest, request_op,
 };
 use proto::mvccpb::KeyValue;
+use types::v2::Path;
 
 use super::source::V3Entry;
 use crate::commands::support::common::{key_range, unchanged_txn_compare};
@@ -24,11 +25,18 @@ const TXN_BYTES_MAX: usize = 512 << 10;
 pub(crate) struct V3Destination<'a> {
     pub(crate) client: &'a Client,
     pub(crate) timeout: Option<Duration>,
-    pub(crate) prefix: String,
+    pub(crate) scope: Scope,
     /// The time at which the source was read, or slightly earlier.
     pub(crate) read_at: Instant,
     /// The number of keys written so far.
     pub(crate) written: &'a AtomicUsize,
+}
+
+/// The keys about which the listings of the source can tell.
+pub(crate) struct Scope {
+    pub(crate) prefix: String,
+    pub(crate) paths: Vec<Path>,
+    pub(crate) includes_hidden: bool,
 }
 
 /// The comparison of the keys to copy with the existing ones.
@@ -42,39 +50,75 @@ pub(crate) struct KeyDiff<'e> {
     pub(crate) expiring: Vec<(&'e V3Entry, i64)>,
     /// Keys with a different value, and the revision of their last change.
     pub(crate) conflicting: Vec<(&'e V3Entry, i64)>,
+    /// Keys in the scope that the source lacks, and the revision of their last change.
+    pub(crate) extra: Vec<(Bytes, i64)>,
+}
+
+/// A write or a deletion, if the key still has this revision.
+struct KeyChange<'e> {
+    key: &'e Bytes,
+    mod_revision: i64,
+    /// `None` deletes the key.
+    entry: Option<&'e V3Entry>,
+}
+
+impl Scope {
+    fn contains(&self, key: &[u8]) -> bool {
+        let Some(name) = key.strip_prefix(self.prefix.as_bytes()) else { return false };
+        let node = [b"/", name].concat();
+        self.paths.iter().any(|path| {
+            let below = node.strip_prefix(path.as_str().trim_end_matches('/').as_bytes());
+            below.is_some_and(|below| {
+                let is_hidden = below.windows(2).any(|pair| pair == b"/_");
+                (below.is_empty() || below.starts_with(b"/")) && (self.includes_hidden || !is_hidden)
+            })
+        })
+    }
 }
 
 impl V3Destination<'_> {
-    /// Compares the entries with the existing keys.
+    /// Compares the entries, which are in key order, with the existing keys.
     pub(crate) async fn diff_with_existing<'e>(
         &self,
         entries: &'e [V3Entry],
     ) -> Result<KeyDiff<'e>, CliError> {
-        let existing = self.read_keys().await?;
+        let mut existing = self.read_keys().await?;
         let mut diff = KeyDiff::default();
         for entry in entries {
-            match existing.get(&entry.key) {
+            match existing.remove(&entry.key) {
                 None => diff.missing.push(entry),
-                Some(kv) if entry_matches_key_value(entry, kv) => {
+                Some(kv) if entry_matches_key_value(entry, &kv) => {
                     diff.same += 1;
                     diff.expiring.extend(entry.ttl.map(|_| (entry, kv.mod_revision)));
                 }
                 Some(kv) => diff.conflicting.push((entry, kv.mod_revision)),
             }
         }
+        let extra =
+            existing.into_values().filter(|kv| self.scope.contains(&kv.key) && !marks_directory(kv, entries));
+        diff.extra = extra.map(|kv| (kv.key, kv.mod_revision)).collect();
         Ok(diff)
     }
 
-    /// Writes missing keys, and replaces different ones and those that expire. Returns the revision of the last transaction.
-    pub(crate) async fn write_keys(&self, diff: &KeyDiff<'_>) -> Result<i64, CliError> {
+    /// Writes missing keys, replaces different ones and those that expire, and with `deletes` removes extra ones. Returns the
+    /// revision of the last transaction.
+    pub(crate) async fn write_keys(&self, diff: &KeyDiff<'_>, deletes: bool) -> Result<i64, CliError> {
         let missing = diff.missing.iter().map(|entry| (*entry, 0));
         let existing = diff.conflicting.iter().chain(&diff.expiring).copied();
-        let all: Vec<(&V3Entry, i64)> = missing.chain(existing).collect();
+        let puts = missing.chain(existing).map(|(entry, mod_revision)| KeyChange {
+            key: &entry.key,
+            mod_revision,
+            entry: Some(entry),
+        });
+        let extra = diff.extra.iter().filter(|_| deletes);
+        let deletions =
+            extra.map(|(key, mod_revision)| KeyChange { key, mod_revision: *mod_revision, entry: None });
+        let all: Vec<KeyChange<'_>> = puts.chain(deletions).collect();
         let (mut revision, mut rest) = (0, all.as_slice());
         while !rest.is_empty() {
             let mut bytes = 0;
-            let fits = |(entry, _): &&(&V3Entry, i64)| {
-                bytes += entry.key.len() + entry.value.len();
+            let fits = |change: &&KeyChange<'_>| {
+                bytes += change.key.len() + change.entry.map_or(0, |entry| entry.value.len());
                 bytes <= TXN_BYTES_MAX
             };
             let length = rest.iter().take(TXN_KEYS_MAX).take_while(fits).count().max(1);
@@ -86,38 +130,45 @@ impl V3Destination<'_> {
         Ok(revision)
     }
 
-    /// Checks that all keys have the copied values. Returns the number of checked keys, including those that have
-    /// expired since.
-    pub(crate) async fn verify_keys(&self, entries: &[V3Entry]) -> Result<usize, CliError> {
-        let existing = self.read_keys().await?;
+    /// Checks that all keys have the copied values, unless they have expired since. Returns the keys that the source lacks.
+    pub(crate) async fn verify_keys(&self, entries: &[V3Entry]) -> Result<Vec<Bytes>, CliError> {
+        let diff = self.diff_with_existing(entries).await?;
         let has_expired = |entry: &V3Entry| entry.ttl.is_some_and(|ttl| self.remaining_ttl(ttl) <= 0);
-        let wrong = entries.iter().filter(|entry| match existing.get(&entry.key) {
-            Some(kv) => kv.value != entry.value,
-            None => !has_expired(entry),
-        });
-        let wrong: Vec<String> =
-            wrong.map(|entry| format!("differs: {}", String::from_utf8_lossy(&entry.key))).collect();
+        let lost = diff.missing.iter().filter(|entry| !has_expired(entry));
+        let wrong: Vec<&Bytes> =
+            lost.chain(diff.conflicting.iter().map(|(entry, _)| entry)).map(|entry| &entry.key).collect();
         if wrong.is_empty() {
-            return Ok(entries.len());
+            return Ok(diff.extra.into_iter().map(|(key, _)| key).collect());
         }
         let text = format!("{} keys differ from the copied values: other clients write to them", wrong.len());
-        let details = wrong.into_iter().take(super::LISTED_MAX).collect();
-        Err(CliError { details, ..CliError::general(text) })
+        Err(CliError { details: super::list_keys("differs", wrong.into_iter()), ..CliError::general(text) })
     }
 
-    async fn write_txn(&self, batch: &[(&V3Entry, i64)]) -> Result<i64, CliError> {
+    async fn write_txn(&self, batch: &[KeyChange<'_>]) -> Result<i64, CliError> {
         let mut leases = Vec::new();
         let (mut compare, mut success) = (Vec::new(), Vec::new());
-        for (entry, mod_revision) in batch {
-            let lease = match entry.ttl {
-                Some(ttl) => self.grant_lease(ttl).await?,
-                None => 0,
+        for change in batch {
+            let key = change.key.clone();
+            compare.push(unchanged_txn_compare(key.clone(), change.mod_revision));
+            let request = if let Some(entry) = change.entry {
+                let lease = match entry.ttl {
+                    Some(ttl) => self.grant_lease(ttl).await?,
+                    None => 0,
+                };
+                leases.push(lease);
+                request_op::Request::RequestPut(PutRequest {
+                    key,
+                    value: entry.value.clone(),
+                    lease,
+                    ..PutRequest::default()
+                })
+            } else {
+                request_op::Request::RequestDeleteRange(DeleteRangeRequest {
+                    key,
+                    ..DeleteRangeRequest::default()
+                })
             };
-            leases.push(lease);
-            compare.push(unchanged_txn_compare(entry.key.clone(), *mod_revision));
-            let (key, value) = (entry.key.clone(), entry.value.clone());
-            let put = PutRequest { key, value, lease, ..PutRequest::default() };
-            success.push(RequestOp { request: Some(request_op::Request::RequestPut(put)) });
+            success.push(RequestOp { request: Some(request) });
         }
         let request = TxnRequest { compare, success, failure: Vec::new() };
         let reply = self.client.call(request, self.timeout).await?;
@@ -145,7 +196,7 @@ impl V3Destination<'_> {
 
     /// All keys with the prefix.
     async fn read_keys(&self) -> Result<BTreeMap<Bytes, KeyValue>, CliError> {
-        let range = key_range(self.prefix.clone().into(), true, false);
+        let range = key_range(self.scope.prefix.clone().into(), true, false);
         let mut pages = RangePager::new(self.client, range, 0, self.timeout);
         let mut keys = BTreeMap::new();
         while let Some(page) = pages.next().await? {
@@ -157,4 +208,13 @@ impl V3Destination<'_> {
 
 fn entry_matches_key_value(entry: &V3Entry, kv: &KeyValue) -> bool {
     kv.value == entry.value && (kv.lease != 0) == entry.ttl.is_some()
+}
+
+/// Whether a key only says that a directory of the source exists. An earlier run writes such a key while the directory is empty.
+fn marks_directory(kv: &KeyValue, entries: &[V3Entry]) -> bool {
+    let next = entries.get(entries.partition_point(|entry| entry.key < kv.key));
+    kv.key.ends_with(b"/")
+        && kv.value.is_empty()
+        && kv.lease == 0
+        && next.is_some_and(|entry| entry.key.starts_with(&kv.key))
 }

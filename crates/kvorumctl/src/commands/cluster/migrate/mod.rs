@@ -4,7 +4,8 @@
 //! has a TTL becomes the key of its path with a trailing slash. docs/COMPATIBILITY.md defines the mapping.
 //!
 //! INVARIANT: an existing key with a different value is only replaced with `--overwrite`, and only if it has not
-//! changed since it was compared.
+//! changed since it was compared. The same holds for the deletion of a key that the source lacks, and `--delete`.
+//! INVARIANT: the report says "verified" only if the copy equals the source.
 
 mod copy;
 mod report;
@@ -15,26 +16,31 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Instant;
 
+use bytes::Bytes;
 use clap::Args;
 use client::Client;
+use types::v2::Path;
 
 use crate::commands::support::signal::run_until_signal;
 use crate::commands::support::v2_auth::V2Auth;
 use crate::error::{CliError, CliResult, exit};
-use crate::output::print_line;
+use crate::output::{line_text, print_line};
 use crate::session::{self, Session};
 
-use copy::{KeyDiff, V3Destination};
+use copy::{KeyDiff, Scope, V3Destination};
 use report::MigrationReport;
+use source::V3Entry;
 
-/// The maximum number of conflicting keys that are listed.
+/// The maximum number of keys that an error lists.
 const LISTED_MAX: usize = 20;
 
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  kvorumctl migrate --prefix=/v2/ --dry-run\n  kvorumctl migrate --prefix=/v2/\n  \
+                  kvorumctl migrate --prefix=/v2/ --overwrite --delete\n  \
                   kvorumctl --endpoints=old:2379 migrate --prefix=/v2/ --dest-endpoints=new:2379"
 )]
+#[allow(clippy::struct_excessive_bools, reason = "each is a separate flag")]
 pub(crate) struct MigrateArgs {
     /// Prefix of the v3 keys: the node /a/b becomes PREFIX + a/b.
     #[arg(
@@ -48,12 +54,15 @@ pub(crate) struct MigrateArgs {
     /// Cluster to copy to. Default: the same cluster.
     #[arg(long, value_delimiter = ',', value_name = "URLS")]
     dest_endpoints: Vec<String>,
-    /// Node to copy; can be repeated. Hidden nodes (_NAME) are copied only if named.
+    /// Node to copy; can be repeated. From etcd, hidden nodes (_NAME) are copied only if named.
     #[arg(long = "path", default_value = "/", value_name = "PATH")]
     paths: Vec<String>,
     /// Replace existing keys that have another value.
     #[arg(long)]
     overwrite: bool,
+    /// Delete the keys below the prefix that the source lacks.
+    #[arg(long)]
+    delete: bool,
     /// Show what would be copied, and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -100,32 +109,74 @@ impl MigrateArgs {
         let read_at = Instant::now();
         let tree = source::read_tree(session, &self.paths, user).await?;
         let entries = source::to_v3_entries(&tree, self.prefix.as_bytes());
-        let (client, timeout, prefix) = (&target, session.timeout(), self.prefix.clone());
-        let destination = V3Destination { client, timeout, prefix, read_at, written };
+        let paths = self.paths.iter().map(|path| Path::clean(path)).collect();
+        let scope = Scope { prefix: self.prefix.clone(), paths, includes_hidden: tree.includes_hidden };
+        let destination =
+            V3Destination { client: &target, timeout: session.timeout(), scope, read_at, written };
         let diff = destination.diff_with_existing(&entries).await?;
-        let mut report = MigrationReport::new(&tree, &self.prefix, &diff);
+        let mut report = MigrationReport::new(&tree, &self.prefix, &diff, self.delete);
+        drop(tree);
         if self.dry_run {
             return self.print_dry_run(&diff, report, session);
         }
         if !diff.conflicting.is_empty() && !self.overwrite {
             return Err(Self::conflict_error(&diff));
         }
-        report.revision = destination.write_keys(&diff).await.map_err(|mut failure| {
+        report.revision = destination.write_keys(&diff, self.delete).await.map_err(|mut failure| {
             failure.details.push(interrupted_message(written));
             failure
         })?;
-        report.verified = destination.verify_keys(&entries).await?;
+        let extra = destination.verify_keys(&entries).await?;
+        (report.compared, report.extra) = (entries.len(), extra.len());
         report.index_after = source::current_v2_index(session, &self.paths, user).await?;
-        session.show(&report)
+        // The index also counts changes of other paths, refreshed TTLs, and with the bridge the writes of this command.
+        report.source_changed =
+            report.index_after != report.index && !self.source_still_has(session, user, &entries).await?;
+        session.show(&report)?;
+        if !extra.is_empty() {
+            let mut details = list_keys("extra", extra.iter());
+            details.push(
+                "hint: use --delete to remove them, unless v3 clients have written them; --dry-run lists all"
+                    .to_owned(),
+            );
+            let error = CliError::general(format!(
+                "the nodes were copied, but the copy has {} keys that the source lacks",
+                extra.len()
+            ));
+            return Err(CliError { details, ..error });
+        }
+        if !report.non_utf8.is_empty() {
+            return Err(CliError::general(
+                "the copy differs from the source, because v2 returns only text: let the writers of the listed nodes put them into v3",
+            ));
+        }
+        Ok(())
+    }
+
+    /// Whether a new listing of the source gives the same keys.
+    async fn source_still_has(
+        &self,
+        session: &Session,
+        user: Option<&str>,
+        copied: &[V3Entry],
+    ) -> Result<bool, CliError> {
+        let tree = source::read_tree(session, &self.paths, user).await?;
+        let now = source::to_v3_entries(&tree, self.prefix.as_bytes());
+        let is_same = |(now, old): (&V3Entry, &V3Entry)| {
+            now.key == old.key && now.value == old.value && now.ttl.is_some() == old.ttl.is_some()
+        };
+        Ok(now.len() == copied.len() && now.iter().zip(copied).all(is_same))
     }
 
     fn print_dry_run(&self, diff: &KeyDiff<'_>, mut report: MigrationReport, session: &Session) -> CliResult {
-        let show = |word: &str, key: &[u8]| print_line(&format!("{word} {}", String::from_utf8_lossy(key)));
-        for entry in &diff.missing {
-            show("create", &entry.key)?;
-        }
-        for (entry, _) in &diff.conflicting {
-            show(if self.overwrite { "overwrite" } else { "exists" }, &entry.key)?;
+        let missing = diff.missing.iter().map(|entry| ("create", &entry.key));
+        let conflicting = diff
+            .conflicting
+            .iter()
+            .map(|(entry, _)| (if self.overwrite { "overwrite" } else { "exists" }, &entry.key));
+        let extra = diff.extra.iter().map(|(key, _)| (if self.delete { "delete" } else { "extra" }, key));
+        for (word, key) in missing.chain(conflicting).chain(extra) {
+            print_line(&format!("{word} {}", line_text(key)))?;
         }
         report.dry_run = true;
         session.show(&report)
@@ -134,15 +185,16 @@ impl MigrateArgs {
     fn conflict_error(diff: &KeyDiff<'_>) -> CliError {
         let count = diff.conflicting.len();
         let text = format!("{count} keys exist with other values; nothing was copied");
-        let name = |key: &[u8]| format!("exists: {}", String::from_utf8_lossy(key));
-        let mut details: Vec<String> =
-            diff.conflicting.iter().take(LISTED_MAX).map(|(entry, _)| name(&entry.key)).collect();
-        if count > LISTED_MAX {
-            details.push(format!("and {} more", count - LISTED_MAX));
-        }
+        let mut details = list_keys("exists", diff.conflicting.iter().map(|(entry, _)| &entry.key));
         details.push("hint: use --overwrite to replace them, or another --prefix".to_owned());
         CliError { status: exit::ERROR, text: Some(text), details }
     }
+}
+
+/// The lines of an error that name its first keys.
+fn list_keys<'a>(word: &str, keys: impl ExactSizeIterator<Item = &'a Bytes>) -> Vec<String> {
+    let rest = (keys.len() > LISTED_MAX).then(|| format!("and {} more", keys.len() - LISTED_MAX));
+    keys.take(LISTED_MAX).map(|key| format!("{word}: {}", line_text(key))).chain(rest).collect()
 }
 
 /// A message about the incomplete copy.

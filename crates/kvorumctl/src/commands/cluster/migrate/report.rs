@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 
 use super::copy::KeyDiff;
 use super::source::V2Tree;
-use crate::output::{Fields, Output, Printable};
+use crate::output::{Fields, Output, Printable, line_text};
 
 /// The report.
 #[derive(Debug)]
@@ -22,13 +22,21 @@ pub(crate) struct MigrationReport {
     pub(crate) same: usize,
     /// The revision of the last transaction; 0 if nothing was written.
     pub(crate) revision: i64,
-    pub(crate) verified: usize,
+    pub(crate) deleted: usize,
+    /// The keys that were read back with their copied values.
+    pub(crate) compared: usize,
+    /// The keys that stay in the copy, although the source lacks them.
+    pub(crate) extra: usize,
+    pub(crate) includes_hidden: bool,
+    /// Whether the source had other nodes or values after the copy.
+    pub(crate) source_changed: bool,
     /// Paths whose values are not valid UTF-8, which v2's JSON cannot represent.
     pub(crate) non_utf8: Vec<String>,
 }
 
 impl MigrationReport {
-    pub(crate) fn new(tree: &V2Tree, prefix: &str, diff: &KeyDiff<'_>) -> Self {
+    pub(crate) fn new(tree: &V2Tree, prefix: &str, diff: &KeyDiff<'_>, deletes: bool) -> Self {
+        let deleted = if deletes { diff.extra.len() } else { 0 };
         let (files, directories, with_ttl) = tree.count_nodes();
         Self {
             dry_run: false,
@@ -42,15 +50,27 @@ impl MigrationReport {
             overwritten: diff.conflicting.len(),
             same: diff.same,
             revision: 0,
-            verified: 0,
+            deleted,
+            compared: 0,
+            extra: diff.extra.len() - deleted,
+            includes_hidden: tree.includes_hidden,
+            source_changed: false,
             non_utf8: tree.non_utf8_paths(),
         }
+    }
+
+    /// The number of keys, if the copy is known to equal the source.
+    fn verified(&self) -> Option<usize> {
+        let is_equal =
+            self.includes_hidden && !self.source_changed && self.extra == 0 && self.non_utf8.is_empty();
+        (is_equal && !self.dry_run).then_some(self.compared)
     }
 }
 
 impl Printable for MigrationReport {
     fn simple(&self, _output: Output) -> Vec<u8> {
         let Self { files, directories, with_ttl, index, prefix, created, overwritten, same, .. } = self;
+        let Self { deleted, extra, .. } = *self;
         let mut lines = vec![format!(
             "read {files} files and {directories} directories, {with_ttl} with a time to live, at index {index}"
         )];
@@ -59,20 +79,42 @@ impl Printable for MigrationReport {
                 "would create {created} keys below {prefix}; {overwritten} exist with other values, {same} \
                  are already the same"
             ));
+            lines.extend((deleted > 0).then(|| format!("would delete {deleted} keys that the source lacks")));
+            lines.extend(
+                (extra > 0).then(|| {
+                    format!("{extra} keys that the source lacks would stay, unless you add --delete")
+                }),
+            );
         } else {
             lines.push(format!(
                 "created {created} keys below {prefix}, overwrote {overwritten}, {same} were already the same"
             ));
-            lines.push(format!("verified {} keys", self.verified));
+            lines.extend((deleted > 0).then(|| format!("deleted {deleted} keys that the source lacks")));
+            lines.push(match self.verified() {
+                Some(count) => format!("verified {count} keys"),
+                None => {
+                    format!("read back {} keys, but the copy is not known to equal the source", self.compared)
+                }
+            });
         }
-        if self.index_after != self.index {
+        if !self.includes_hidden {
+            lines.push(
+                "the source cannot list hidden nodes (_NAME), so they were left out: name each with --path, or first move the \
+                 source to Kvorum 0.10.0 or later"
+                    .to_owned(),
+            );
+        }
+        if self.source_changed {
             lines.push(format!(
                 "the source changed meanwhile and is now at index {}: run it again to copy the changes",
                 self.index_after
             ));
         }
         for path in &self.non_utf8 {
-            lines.push(format!("not copied exactly, because its value is not text: {path}"));
+            lines.push(format!(
+                "not copied exactly, because its value is not text: {}",
+                line_text(path.as_bytes())
+            ));
         }
         lines.join("\n").into_bytes().into_iter().chain([b'\n']).collect()
     }
@@ -90,7 +132,12 @@ impl Printable for MigrationReport {
             "overwritten": self.overwritten,
             "same": self.same,
             "revision": self.revision,
-            "verified": self.verified,
+            "deleted": self.deleted,
+            "extra": self.extra,
+            "compared": self.compared,
+            "verified": self.verified().unwrap_or(0),
+            "includes_hidden": self.includes_hidden,
+            "source_changed": self.source_changed,
             "not_text": self.non_utf8,
         })
     }
@@ -108,7 +155,12 @@ impl Printable for MigrationReport {
         fields.push_value("Overwritten", self.overwritten);
         fields.push_value("Same", self.same);
         fields.push_value("Revision", self.revision);
-        fields.push_value("Verified", self.verified);
+        fields.push_value("Deleted", self.deleted);
+        fields.push_value("Extra", self.extra);
+        fields.push_value("Compared", self.compared);
+        fields.push_value("Verified", self.verified().unwrap_or(0));
+        fields.push_value("IncludesHidden", self.includes_hidden);
+        fields.push_value("SourceChanged", self.source_changed);
         fields.push_value("NotText", self.non_utf8.len());
         fields
     }

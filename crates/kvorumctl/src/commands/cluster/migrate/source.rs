@@ -18,6 +18,8 @@ const PATH_ESCAPES: &AsciiSet =
     &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
 /// The replacement for invalid UTF-8, which v2's JSON cannot represent.
 const REPLACEMENT_CHAR: char = '\u{fffd}';
+/// How an answer writes that replacement. The character itself is not escaped.
+const REPLACEMENT_ESCAPE: &str = "\\ufffd";
 /// The default timeout of a listing, which may have hundreds of megabytes.
 const LISTING_TIMEOUT: Duration = Duration::from_mins(1);
 const PAGE_NODES_MAX: usize = 4096;
@@ -31,6 +33,8 @@ pub(crate) struct V2Tree {
     /// The index when the first path was read; the others were read right after it.
     pub(crate) index: u64,
     pub(crate) nodes: Vec<V2Node>,
+    /// Whether every listing had the hidden nodes. etcd and older members leave them out.
+    pub(crate) includes_hidden: bool,
 }
 
 /// A node with its descendants.
@@ -41,6 +45,8 @@ pub(crate) struct V2Node {
     value: Option<String>,
     /// The remaining TTL in seconds, if any.
     ttl: Option<i64>,
+    /// Whether the answer has replaced bytes of its path or value.
+    is_mangled: bool,
     nodes: Vec<V2Node>,
 }
 
@@ -59,17 +65,18 @@ pub(crate) async fn read_tree(
     paths: &[String],
     user: Option<&str>,
 ) -> Result<V2Tree, CliError> {
-    let mut tree = V2Tree { index: 0, nodes: Vec::new() };
+    let mut tree = V2Tree { index: 0, nodes: Vec::new(), includes_hidden: true };
     for path in paths {
         let mut page = get_v2_path(session, path, "recursive=true", user).await?;
         let is_paged = page.status == STATUS_NO_MEMORY;
         if is_paged {
             page = get_v2_path(session, path, "limit=1", user).await?;
         }
-        let Listing { index, mut node, .. } = parse_listing(path, page)?;
+        let Listing { index, mut node, includes_hidden, .. } = parse_listing(path, page)?;
+        tree.includes_hidden &= includes_hidden;
         tree.index = if tree.index == 0 { index } else { tree.index };
         if is_paged {
-            node.nodes = read_in_pages(session, path, user).await?;
+            node.nodes = read_in_pages(session, path, user, &mut tree.includes_hidden).await?;
         }
         if node.path == "/" || node.path.is_empty() {
             tree.nodes.extend(node.nodes);
@@ -90,8 +97,13 @@ pub(crate) async fn current_v2_index(
     Ok(parse_listing(path, get_v2_path(session, path, "limit=1", user).await?)?.index)
 }
 
-/// The children of a directory with their descendants.
-async fn read_in_pages(session: &Session, path: &str, user: Option<&str>) -> Result<Vec<V2Node>, CliError> {
+/// The children of a directory with their descendants. Clears `has_all` if a page leaves out hidden nodes.
+async fn read_in_pages(
+    session: &Session,
+    path: &str,
+    user: Option<&str>,
+    has_all: &mut bool,
+) -> Result<Vec<V2Node>, CliError> {
     let (mut nodes, mut limit) = (Vec::<V2Node>::new(), PAGE_NODES_MAX);
     loop {
         // If even one child is too large, it is read without its descendants, and then in pages itself.
@@ -104,13 +116,14 @@ async fn read_in_pages(session: &Session, path: &str, user: Option<&str>) -> Res
             limit /= PAGE_DIVISOR;
             continue;
         }
-        let Listing { mut node, more, .. } = parse_listing(path, page)?;
+        let Listing { mut node, more, includes_hidden, .. } = parse_listing(path, page)?;
+        *has_all &= includes_hidden;
         if more.is_none() {
             // An older member has answered, with all children.
             nodes.clear();
         }
         for child in node.nodes.iter_mut().filter(|child| !recursive && child.value.is_none()) {
-            child.nodes = Box::pin(read_in_pages(session, &child.path, user)).await?;
+            child.nodes = Box::pin(read_in_pages(session, &child.path, user, has_all)).await?;
         }
         nodes.append(&mut node.nodes);
         if more != Some(true) {
@@ -127,7 +140,7 @@ async fn get_v2_path(
     user: Option<&str>,
 ) -> Result<HttpResponse, CliError> {
     let path = utf8_percent_encode(path.trim_start_matches('/'), PATH_ESCAPES);
-    let target = format!("/v2/keys/{path}?sorted=true&quorum=true&{query}");
+    let target = format!("/v2/keys/{path}?sorted=true&quorum=true&hidden=true&{query}");
     let timeout =
         if session.globals.command_timeout.is_some() { session.timeout() } else { Some(LISTING_TIMEOUT) };
     Ok(session.client.http_get(&target, user.map(basic_authorization).as_deref(), timeout).await?)
@@ -139,18 +152,25 @@ struct Listing {
     node: V2Node,
     /// Whether more children remain; `None` if the answer is not a page.
     more: Option<bool>,
+    includes_hidden: bool,
 }
 
 fn parse_listing(path: &str, page: HttpResponse) -> Result<Listing, CliError> {
     let path = path.trim_start_matches('/');
     let index = page.headers.get("x-etcd-index").and_then(|index| index.to_str().ok()?.parse().ok());
     let body: Option<Value> = serde_json::from_slice(&page.body).ok();
+    let has_replacements =
+        std::str::from_utf8(&page.body).is_ok_and(|text| text.contains(REPLACEMENT_ESCAPE));
     // It is as large as the nodes that are built next.
     drop(page.body);
     match (page.status, index, body) {
         (200, Some(index), Some(body)) => {
-            let node = body.get("node").and_then(parse_node).ok_or_else(|| not_a_node_error(path))?;
-            Ok(Listing { index, node, more: body["more"].as_bool() })
+            let node = body
+                .get("node")
+                .and_then(|node| parse_node(node, has_replacements))
+                .ok_or_else(|| not_a_node_error(path))?;
+            let includes_hidden = node.value.is_some() || body["includesHidden"] == true;
+            Ok(Listing { index, node, more: body["more"].as_bool(), includes_hidden })
         }
         (status, _, Some(body)) if body["errorCode"].is_number() => {
             let json = |field: &str| body[field].as_str().unwrap_or_default().to_owned();
@@ -170,15 +190,17 @@ fn not_a_node_error(path: &str) -> CliError {
 }
 
 /// Recursive, as deep as the response.
-fn parse_node(json: &Value) -> Option<V2Node> {
+fn parse_node(json: &Value, has_replacements: bool) -> Option<V2Node> {
     let nodes = json["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
     let value = json["value"].as_str().map(str::to_owned);
+    let is_mangled = |field: &str| json[field].as_str().is_some_and(|text| text.contains(REPLACEMENT_CHAR));
     Some(V2Node {
+        is_mangled: has_replacements && (is_mangled("key") || is_mangled("value")),
         path: json["key"].as_str().unwrap_or_default().to_owned(),
         value: if json["dir"].as_bool().unwrap_or(false) { None } else { Some(value?) },
         // v2 omits a TTL of 0, so use the presence of the expiration.
         ttl: json.get("expiration").map(|_| json["ttl"].as_i64().unwrap_or(0)),
-        nodes: nodes.iter().map(parse_node).collect::<Option<_>>()?,
+        nodes: nodes.iter().map(|node| parse_node(node, has_replacements)).collect::<Option<_>>()?,
     })
 }
 
@@ -226,11 +248,11 @@ impl V2Tree {
         count
     }
 
-    /// The paths of files whose values are not valid UTF-8.
+    /// The paths of nodes whose names or values are not valid UTF-8.
     pub(crate) fn non_utf8_paths(&self) -> Vec<String> {
         let mut damaged = Vec::new();
         self.for_each_node(&mut |node| {
-            if node.value.as_ref().is_some_and(|value| value.contains(REPLACEMENT_CHAR)) {
+            if node.is_mangled {
                 damaged.push(node.path.clone());
             }
         });
@@ -263,7 +285,11 @@ mod tests {
             {"key": "/e", "dir": true},
             {"key": "/f", "value": ""},
         ]});
-        let tree = V2Tree { index: 7, nodes: parse_node(&root).expect("a tree").nodes };
+        let tree = V2Tree {
+            index: 7,
+            nodes: parse_node(&root, false).expect("a tree").nodes,
+            includes_hidden: true,
+        };
         let entries = to_v3_entries(&tree, b"/p/");
         let json: Vec<_> = entries
             .iter()
