@@ -96,6 +96,8 @@ calls! {
     Usage = "kvorumpb.Admission" "Usage" "/admission/usage";
     PrefixStats = "kvorumpb.Keyspace" "PrefixStats" "/keyspace/prefixstats";
     History = "kvorumpb.Keyspace" "History" "/keyspace/history";
+    KeyVersions = "kvorumpb.Keyspace" "KeyVersions" "/keyspace/versions";
+    CompareMembers = "kvorumpb.Keyspace" "CompareMembers" "/keyspace/compare";
     SiteList = "kvorumpb.Sites" "SiteList" "/site/list";
     SitePromote = "kvorumpb.Sites" "SitePromote" "/site/promote";
     Watch = "etcdserverpb.Watch" "Watch" "/watch";

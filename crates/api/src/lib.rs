@@ -84,6 +84,28 @@ pub struct KvHash {
     pub revision: Revision,
 }
 
+/// The content hashes of all members after the same entry of the log.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberComparison {
+    /// The index of that entry.
+    pub index: Index,
+    /// All members, including learners.
+    pub members: Vec<MemberHash>,
+}
+
+/// One member in a [`MemberComparison`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct MemberHash {
+    /// Its id.
+    pub id: MemberId,
+    /// Its name, which is empty until it has started.
+    pub name: String,
+    /// Its hash, if it has reported one.
+    pub hash: Option<u64>,
+    /// Why it is not known to have the data of the others, as a clause that follows its name.
+    pub problem: Option<&'static str>,
+}
+
 /// The status of a member.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Status {

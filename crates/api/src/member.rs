@@ -9,16 +9,16 @@ use std::time::Duration;
 use async_trait::async_trait;
 use types::v2::{Get, Page, V2Error, Watch, Write};
 use types::{
-    Alarm, DeleteRange, DeleteReply, HistoryId, LeaseId, Limits, MemberId, MemberRecord, MemberUrl,
-    PrefixStatsPage, PrefixStatsQuery, Put, PutReply, RangeQuery, RangeReply, Revision, SiteName, SiteSurvey,
-    Txn, TxnReply,
+    Alarm, DeleteRange, DeleteReply, HistoryId, Key, KeyVersions, LeaseId, Limits, MemberId, MemberRecord,
+    MemberUrl, PrefixStatsPage, PrefixStatsQuery, Put, PutReply, RangeQuery, RangeReply, Revision, SiteName,
+    SiteSurvey, Txn, TxnReply,
 };
 
 use crate::{
     AddedMember, AlarmAction, ApiError, AppendRates, AuthReply, AuthRequest, Caller, ClusterEvent, Compact,
-    Consistency, Downgrade, GrantedLease, Header, HealthError, KvHash, LeaseStatus, MemberVersionReport,
-    RaftStats, RangeStream, Reply, Snapshot, SnapshotOptions, StageLatencies, Stats, Status, V2Auth,
-    V2Caller, V2Reply, V2Ttl, V2Watcher, WatchStream,
+    Consistency, Downgrade, GrantedLease, Header, HealthError, KvHash, LeaseStatus, MemberComparison,
+    MemberVersionReport, RaftStats, RangeStream, Reply, Snapshot, SnapshotOptions, StageLatencies, Stats,
+    Status, V2Auth, V2Caller, V2Reply, V2Ttl, V2Watcher, WatchStream,
 };
 
 /// A member as the gateway sees it.
@@ -64,6 +64,14 @@ pub trait KvApi {
         query: PrefixStatsQuery,
         consistency: Consistency,
     ) -> Result<Reply<PrefixStatsPage>, ApiError>;
+
+    /// One page of the stored versions of a key, from the revision `start` on, or from the oldest one. Linearizable.
+    async fn key_versions(
+        &self,
+        caller: &Caller,
+        key: Key,
+        start: Option<Revision>,
+    ) -> Result<Reply<KeyVersions>, ApiError>;
 
     /// Writes a key.
     async fn put(&self, caller: &Caller, put: Put) -> Result<Reply<PutReply>, ApiError>;
@@ -253,6 +261,9 @@ pub trait MaintenanceApi {
 
     /// The hash of the history up to a revision; `None` is the current one. As in etcd, a negative one is a future one.
     async fn hash_kv(&self, caller: &Caller, revision: Option<Revision>) -> Result<Reply<KvHash>, ApiError>;
+
+    /// Has all members hash their content at the same index, and waits for the hashes.
+    async fn compare_members(&self, caller: &Caller) -> Result<Reply<MemberComparison>, ApiError>;
 
     /// A snapshot of all data, for backups. It has every write that was acknowledged before the call, unless the options allow a
     /// stale one, or the member has lost its directory and may have the last copy.

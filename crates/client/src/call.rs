@@ -55,6 +55,19 @@ impl Call for kvorumpb::HistoryRequest {
     const REPEATABLE: bool = true;
 }
 
+impl Call for kvorumpb::KeyVersionsRequest {
+    type Reply = kvorumpb::KeyVersionsResponse;
+    const PATH: &'static str = "/kvorumpb.Keyspace/KeyVersions";
+    const REPEATABLE: bool = true;
+}
+
+impl Call for kvorumpb::CompareMembersRequest {
+    type Reply = kvorumpb::CompareMembersResponse;
+    const PATH: &'static str = "/kvorumpb.Keyspace/CompareMembers";
+    // Each attempt makes all members read their databases.
+    const REPEATABLE: bool = false;
+}
+
 impl Call for kvorumpb::PrefixStatsRequest {
     type Reply = kvorumpb::PrefixStatsResponse;
     const PATH: &'static str = "/kvorumpb.Keyspace/PrefixStats";

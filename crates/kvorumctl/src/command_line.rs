@@ -56,7 +56,10 @@ pub(crate) fn command_with_user_help(name: &str) -> Command {
 
 /// The groups of commands in the help.
 const GROUPS: [(&str, &[&str]); 6] = [
-    ("Keys", &["put", "get", "ls", "del", "txn", "watch", "compaction", "keys", "export", "import"]),
+    (
+        "Keys",
+        &["put", "get", "ls", "history", "del", "txn", "watch", "compaction", "keys", "export", "import"],
+    ),
     ("Leases, locks, elections", &["lease", "lock", "elect"]),
     (
         "Cluster",

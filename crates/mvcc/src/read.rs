@@ -5,6 +5,7 @@ pub(crate) mod cache;
 pub(crate) mod count_cache;
 pub(crate) mod delta;
 pub(crate) mod estimate;
+mod key_versions;
 pub(crate) mod page;
 pub(crate) mod prefix_sample;
 mod prefix_stats;

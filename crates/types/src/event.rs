@@ -1,6 +1,6 @@
-//! Changes to keys, as sent to watchers.
+//! Changes to keys, as sent to watchers, and as listed for one key.
 
-use crate::KeyValue;
+use crate::{KeyValue, Revision};
 
 /// The kind of a change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -20,4 +20,24 @@ pub struct Event {
     pub kv: KeyValue,
     /// The key before the change, if requested. `None` if it did not exist, or if that revision has been compacted.
     pub prev: Option<KeyValue>,
+}
+
+/// A page of the stored versions of one key.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct KeyVersions {
+    /// Writes and deletions, oldest first. Only the first one can be older than `compacted`.
+    pub events: Vec<Event>,
+    /// The revision that was current when the page was read.
+    pub revision: Revision,
+    /// The compacted revision; 0 before the first compaction.
+    pub compacted: Revision,
+    /// The revision with which the next page begins.
+    pub next: Option<Revision>,
+}
+
+impl Event {
+    /// The approximate memory of an event without `prev`.
+    pub fn memory_bytes(&self) -> usize {
+        size_of::<Self>() + self.kv.key.len() + self.kv.value.len()
+    }
 }

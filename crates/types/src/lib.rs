@@ -30,7 +30,7 @@ pub use auth::{
     Access, AuthChange, AuthOpError, AuthOutcome, Author, Identity, Permission, ROOT, V2_ANONYMOUS_ROLE,
 };
 pub use condition::{MemberCondition, MemberState, NextStep};
-pub use event::{Event, EventKind};
+pub use event::{Event, EventKind, KeyVersions};
 pub use history::{ClusterHistory, HISTORY_LEVEL, HISTORY_ROW, HistoryId, HistoryState, RecoveryRecord};
 pub use id::{ClusterId, LeaseId, MemberId};
 pub use key::{Key, KeyRange, RangeEnd};

@@ -67,7 +67,7 @@ pub(crate) fn push_field(fields: &mut String, hint: Option<&str>) {
 pub(crate) fn example_request(rpc: Rpc) -> &'static str {
     match rpc {
         Rpc::Put => r#"{"key":"Zm9v","value":"YmFy"}"#,
-        Rpc::Range | Rpc::DeleteRange | Rpc::Unlock => r#"{"key":"Zm9v"}"#,
+        Rpc::Range | Rpc::DeleteRange | Rpc::KeyVersions | Rpc::Unlock => r#"{"key":"Zm9v"}"#,
         Rpc::Txn => r#"{"success":[{"request_put":{"key":"Zm9v","value":"YmFy"}}]}"#,
         Rpc::Compact | Rpc::HashKv => r#"{"revision":"2"}"#,
         Rpc::Watch => r#"{"create_request":{"key":"Zm9v"}}"#,

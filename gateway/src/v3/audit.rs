@@ -28,11 +28,14 @@ pub(crate) fn begin_call(rpc: Rpc, api: &'static str) {
 /// Whether a call needs no line, unless it is denied or its request asks for one. Monitoring repeats those that are not about keys.
 fn is_read(rpc: Rpc) -> bool {
     use Rpc::{
-        Alarm, AuthStatus, HealthCheck, History, Leader, LeaseLeases, LeaseTimeToLive, MemberList,
-        PrefixStats, Range, RangeStream, SiteList, Status, Txn, Usage,
+        Alarm, AuthStatus, HealthCheck, History, KeyVersions, Leader, LeaseLeases, LeaseTimeToLive,
+        MemberList, PrefixStats, Range, RangeStream, SiteList, Status, Txn, Usage,
     };
     rpc.is_long_lived_stream()
-        || matches!(rpc, Range | RangeStream | Txn | Leader | PrefixStats | LeaseTimeToLive | LeaseLeases)
+        || matches!(
+            rpc,
+            Range | RangeStream | Txn | Leader | PrefixStats | KeyVersions | LeaseTimeToLive | LeaseLeases
+        )
         || matches!(rpc, Status | MemberList | Alarm | AuthStatus | HealthCheck | Usage | History | SiteList)
 }
 
@@ -99,7 +102,7 @@ audited! {
     without_details: pb::LeaseLeasesRequest, pb::StatusRequest, pb::HashRequest, pb::HashKvRequest,
         pb::SnapshotRequest, pb::MemberListRequest, pb::AuthEnableRequest, pb::AuthDisableRequest, pb::AuthStatusRequest,
         pb::AuthUserListRequest, pb::AuthRoleListRequest, health::HealthCheckRequest, kvorumpb::UsageRequest,
-        kvorumpb::HistoryRequest, kvorumpb::SiteListRequest;
+        kvorumpb::HistoryRequest, kvorumpb::CompareMembersRequest, kvorumpb::SiteListRequest;
     |request, entry|
     pb::DeleteRangeRequest => entry.add_key(request.key.clone(), request.range_end.clone()),
     pb::PutRequest => {
@@ -108,6 +111,7 @@ audited! {
     },
     pb::TxnRequest => describe_txn(entry, request),
     pb::CompactionRequest => entry.add_number("compact_revision", request.revision),
+    kvorumpb::KeyVersionsRequest => entry.add_key(request.key.clone(), Bytes::new()),
     kvorumpb::PrefixStatsRequest => add_prefix(entry, &request.prefix),
 
     pb::LeaseGrantRequest => entry.add_number("ttl", request.ttl),

@@ -13,7 +13,7 @@ use types::{
 
 use crate::v3::txn_check;
 
-fn key_from_proto(bytes: Bytes) -> Result<Key, ApiError> {
+pub(crate) fn key_from_proto(bytes: Bytes) -> Result<Key, ApiError> {
     Key::new(bytes).ok_or(ApiError::EmptyKey)
 }
 

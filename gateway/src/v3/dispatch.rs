@@ -56,6 +56,8 @@ macro_rules! with_unary {
             $crate::rpc::Rpc::Usage => { let $act = $crate::v3::usage::usage; $run }
             $crate::rpc::Rpc::PrefixStats => { let $act = $crate::v3::prefix_stats::prefix_stats; $run }
             $crate::rpc::Rpc::History => { let $act = $crate::v3::history::history; $run }
+            $crate::rpc::Rpc::KeyVersions => { let $act = $crate::v3::history::key_versions; $run }
+            $crate::rpc::Rpc::CompareMembers => { let $act = $crate::v3::unary::compare_members; $run }
             $crate::rpc::Rpc::SiteList => { let $act = $crate::v3::sites::site_list; $run }
             $crate::rpc::Rpc::SitePromote => { let $act = $crate::v3::sites::site_promote; $run }
             $($other => $other_run,)*

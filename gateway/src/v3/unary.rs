@@ -2,8 +2,8 @@
 
 use std::sync::Arc;
 
-use api::{ApiError, Caller, Code, Compact, Consistency, Downgrade, KvHash, Member};
-use proto::etcdserverpb as pb;
+use api::{ApiError, Caller, Code, Compact, Consistency, Downgrade, KvHash, Member, MemberHash};
+use proto::{etcdserverpb as pb, kvorumpb};
 use types::Revision;
 
 use crate::status::RpcError;
@@ -121,6 +121,27 @@ pub(crate) async fn hash_kv(
     let compact_revision = if compacted == Revision::default() { -1 } else { compacted.to_wire() };
     let header = Some(convert::header_to_proto(reply.header));
     Ok(pb::HashKvResponse { header, hash, compact_revision, hash_revision: revision.to_wire() })
+}
+
+pub(crate) async fn compare_members(
+    member: &Arc<dyn Member>,
+    caller: &Caller,
+    _request: kvorumpb::CompareMembersRequest,
+) -> Result<kvorumpb::CompareMembersResponse, RpcError> {
+    require_voter(member)?;
+    let reply = member.compare_members(caller).await?;
+    let hash_to_proto = |one: MemberHash| kvorumpb::MemberHash {
+        id: one.id.0,
+        name: one.name,
+        has_hash: one.hash.is_some(),
+        hash: one.hash.unwrap_or_default(),
+        problem: one.problem.unwrap_or_default().to_owned(),
+    };
+    Ok(kvorumpb::CompareMembersResponse {
+        header: Some(convert::header_to_proto(reply.header)),
+        index: reply.body.index.0,
+        members: reply.body.members.into_iter().map(hash_to_proto).collect(),
+    })
 }
 
 pub(crate) async fn defragment(

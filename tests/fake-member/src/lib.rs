@@ -17,9 +17,9 @@ use std::time::Duration;
 use api::{
     AddedMember, AlarmAction, ApiError, AppendRates, AuthApi, AuthReply, AuthRequest, Caller, ClusterApi,
     ClusterEvent, Compact, Consistency, Downgrade, GrantedLease, Header, HealthError, KvApi, KvHash,
-    LeaseApi, LeaseStatus, LockApi, MaintenanceApi, Member, MemberVersionReport, RaftStats, RangeStream,
-    Reply, Snapshot, SnapshotChunk, SnapshotOptions, SnapshotStream, StageLatencies, Stats, Status,
-    StatusApi, V2Api, V2Auth, V2Caller, V2Events, V2Reply, V2SharedEvent, V2Ttl, V2Watcher, WatchApi,
+    LeaseApi, LeaseStatus, LockApi, MaintenanceApi, Member, MemberComparison, MemberVersionReport, RaftStats,
+    RangeStream, Reply, Snapshot, SnapshotChunk, SnapshotOptions, SnapshotStream, StageLatencies, Stats,
+    Status, StatusApi, V2Api, V2Auth, V2Caller, V2Events, V2Reply, V2SharedEvent, V2Ttl, V2Watcher, WatchApi,
     WatchStream,
 };
 use async_trait::async_trait;
@@ -28,9 +28,10 @@ use parking_lot::Mutex;
 use tokio::sync::Semaphore;
 use types::v2::{Action, Event, Get, Node, Page, Timestamp, V2Error, Watch, Write};
 use types::{
-    Alarm, AlarmKind, ClusterId, DeleteRange, DeleteReply, HistoryId, Index, KeyValue, LeaseId, Limits,
-    MemberId, MemberRecord, MemberUrl, OpReply, PrefixStatsPage, PrefixStatsQuery, Put, PutReply, RangeQuery,
-    RangeReply, Revision, SiteName, SiteSurvey, Term, Txn, TxnOp, TxnReply, TxnResponse,
+    Alarm, AlarmKind, ClusterId, DeleteRange, DeleteReply, HistoryId, Index, Key, KeyValue, KeyVersions,
+    LeaseId, Limits, MemberId, MemberRecord, MemberUrl, OpReply, PrefixStatsPage, PrefixStatsQuery, Put,
+    PutReply, RangeQuery, RangeReply, Revision, SiteName, SiteSurvey, Term, Txn, TxnOp, TxnReply,
+    TxnResponse,
 };
 
 use crate::watches::FakeWatches;
@@ -211,6 +212,15 @@ impl KvApi for FakeMember {
             Ok(reply_with_header(RangeReply { kvs: vec![key_value(&query.range.start)], more, count: 2 }))
         };
         Ok(Box::new(FakeReplyStream(vec![part(true), part(false)].into_iter())))
+    }
+
+    async fn key_versions(
+        &self,
+        _: &Caller,
+        _: Key,
+        _: Option<Revision>,
+    ) -> Result<Reply<KeyVersions>, ApiError> {
+        Err(ApiError::Unserved)
     }
 
     async fn prefix_stats(
@@ -482,6 +492,10 @@ impl MaintenanceApi for FakeMember {
     }
 
     async fn history_id(&self, _: &Caller) -> Result<Reply<Option<HistoryId>>, ApiError> {
+        Err(ApiError::Unserved)
+    }
+
+    async fn compare_members(&self, _: &Caller) -> Result<Reply<MemberComparison>, ApiError> {
         Err(ApiError::Unserved)
     }
 

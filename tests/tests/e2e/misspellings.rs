@@ -41,6 +41,8 @@ const V3_REQUESTS: &str = r#"
 200 POST /v3/kv/range {"key":"<k/>","range_end":"<k0>","max_mod_revision":9,"min_create_revision":8}
 200 POST /v3/keyspace/prefixstats {"prefix":"<k>","separator":"</>","depth":1,"limit":5,"revision":8,"serializable":true,"continuation":""}
 200 POST /v3/keyspace/history {}
+200 POST /v3/keyspace/versions {"key":"<k/a>","start_revision":8}
+200 POST /v3/keyspace/compare {}
 200 POST /v3/watch {"create_request":{"key":"<k/>","range_end":"<k0>","start_revision":8,"prev_kv":true,"filters":["NODELETE"]}}
 200 POST /v3/watch {"create_request":{"key":"<k/a>","watch_id":5,"progress_notify":true,"fragment":true}} {"cancel_request":{"watch_id":5}}
 200 POST /v3/watch {"createRequest":{"key":"<k/a>"}} {"progress_request":{}}

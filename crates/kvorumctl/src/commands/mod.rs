@@ -14,7 +14,7 @@ use clap::{Command, Subcommand};
 use self::auth::{enable, role, user};
 use self::cluster::{deploy, downgrade, member, migrate, move_leader, site};
 use self::concurrency::{elect, lease, lock};
-use self::kv::{compaction, del, get, keys, ls, make_mirror, put, transfer, txn, watch};
+use self::kv::{compaction, del, get, history, keys, ls, make_mirror, put, transfer, txn, watch};
 use self::local::{completion, context, man, options, tls, version};
 use self::maintenance::{alarm, backup, defrag, hashkv, snapshot};
 use self::status::{check, doctor, endpoint, overview, top};
@@ -30,6 +30,8 @@ pub(crate) enum CliCommand {
     Get(get::GetArgs),
     /// List one level of the keys below a prefix.
     Ls(ls::LsArgs),
+    /// List the versions of a key, including its deletions.
+    History(history::HistoryArgs),
     /// Delete a key or a range of keys.
     Del(del::DelArgs),
     /// Compare, then read and write, in one transaction.
@@ -143,6 +145,7 @@ impl CliCommand {
             Self::Put(action) => action.run(session).await,
             Self::Get(action) => action.run(session).await,
             Self::Ls(action) => action.run(session).await,
+            Self::History(action) => Box::pin(action.run(session)).await,
             Self::Status(_) => overview::StatusArgs::run(session).await,
             Self::Del(action) => action.run(session).await,
             Self::Txn(action) => action.run(session).await,

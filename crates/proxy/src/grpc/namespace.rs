@@ -6,7 +6,7 @@ use api::Code;
 use bytes::Bytes;
 use gateway::wire::{self, RpcError};
 use prost::Message;
-use proto::{Method, etcdserverpb as pb, mvccpb, v3electionpb as election, v3lockpb as lock};
+use proto::{Method, etcdserverpb as pb, kvorumpb, mvccpb, v3electionpb as election, v3lockpb as lock};
 
 use crate::grpc::relay::{RewriteFn, encode_frame};
 
@@ -54,6 +54,13 @@ impl Namespace {
                     Ok(())
                 },
                 Self::unprefix_txn_response,
+            ),
+            "KeyVersions" => self.rewrite_call(
+                message,
+                |this, request: &mut kvorumpb::KeyVersionsRequest| this.prefix_nonempty_key(&mut request.key),
+                |this, response: &mut kvorumpb::KeyVersionsResponse| {
+                    this.unprefix_kvs(response.events.iter_mut().filter_map(|event| event.kv.as_mut()));
+                },
             ),
             "LeaseTimeToLive" => self.rewrite_call(
                 message,

@@ -52,7 +52,7 @@ const FORWARDED_HEADER: &str = "grpcgateway-accept";
 ///
 /// A first `Lock` or `Campaign` that fails deletes the key that the second one holds, and a late `Unlock` that of the next
 /// `Lock` with the same lease. `Resign` names the revision of its key.
-const IDEMPOTENT_METHODS: [&str; 21] = [
+const IDEMPOTENT_METHODS: [&str; 22] = [
     "Range",
     "LeaseTimeToLive",
     "LeaseLeases",
@@ -73,6 +73,7 @@ const IDEMPOTENT_METHODS: [&str; 21] = [
     "Usage",
     "PrefixStats",
     "History",
+    "KeyVersions",
     "SiteList",
 ];
 

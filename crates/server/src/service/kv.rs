@@ -8,8 +8,8 @@ use async_trait::async_trait;
 use command::{Command, Effect};
 use mvcc::ReadError;
 use types::{
-    DeleteRange, DeleteReply, KeyRange, PrefixStatsPage, PrefixStatsQuery, Put, PutReply, RangeQuery,
-    RangeReply, Revision, SortOrder, SortTarget, Txn, TxnOp, TxnReply,
+    DeleteRange, DeleteReply, Event, Key, KeyRange, KeyVersions, PrefixStatsPage, PrefixStatsQuery, Put,
+    PutReply, RangeQuery, RangeReply, Revision, SortOrder, SortTarget, Txn, TxnOp, TxnReply,
 };
 
 use crate::auth::authenticator::{AUTH_ATTEMPTS_MAX, auth_error};
@@ -94,6 +94,29 @@ impl KvApi for Member {
         let page = self.read_with_admission(&query, scan, read, size).await?;
         may_read()?;
         Ok(self.build_reply(self.revision(), page.map_err(|error| self.handle_read_error(error))?))
+    }
+
+    async fn key_versions(
+        &self,
+        caller: &Caller,
+        key: Key,
+        start: Option<Revision>,
+    ) -> Result<Reply<KeyVersions>, ApiError> {
+        self.begin_call(caller).await?;
+        self.wait_for_consistency(Consistency::Linearizable).await?;
+        let range = KeyRange::single(key.clone());
+        let may_read = || self.node.authorize(caller)?.permissions.check_read(&range).map_err(auth_error);
+        may_read()?;
+        set_request_key_prefix(Some(&range.start));
+        let scan = ReadCost { keys: u64::MAX, ..ReadCost::default() };
+        let read = |state: &ReplicatedState, (key, start): &(Key, Option<Revision>), bytes_max| {
+            state.mvcc.key_versions(key, *start, bytes_max)
+        };
+        let size = |page: &KeyVersions| page.events.iter().map(Event::memory_bytes).sum();
+        let page = self.read_with_admission(&(key, start), scan, read, size).await?;
+        may_read()?;
+        let page = page.map_err(|error| self.handle_read_error(error))?;
+        Ok(self.build_reply(page.revision, page))
     }
 
     async fn put(&self, caller: &Caller, put: Put) -> Result<Reply<PutReply>, ApiError> {

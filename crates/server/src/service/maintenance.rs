@@ -6,18 +6,20 @@ use std::time::Instant;
 
 use admission::QueueKind;
 use api::{
-    AlarmAction, ApiError, Caller, ClusterEvent, Consistency, Downgrade, KvHash, MaintenanceApi, Reply,
-    Snapshot, SnapshotOptions, Status,
+    AlarmAction, ApiError, Caller, ClusterEvent, Consistency, Downgrade, KvHash, MaintenanceApi,
+    MemberComparison, Reply, Snapshot, SnapshotOptions, Status,
 };
 use async_trait::async_trait;
 use command::{Command, Effect};
 use raft_node::ProposalKind;
-use types::{Alarm, HistoryId, MemberId, Revision};
+use types::{Alarm, Author, HistoryId, MemberId, Revision};
 
 use crate::member::Member;
 use crate::service::admission_control::read_blocking;
 use crate::service::error::{map_command_error, unexpected_outcome};
 use crate::service::write_checks::WriteOrigin;
+use crate::tasks::corrupt_check::HASH_LEVEL;
+use crate::tasks::member_comparison::wait_for_comparison;
 
 #[async_trait]
 impl MaintenanceApi for Member {
@@ -105,6 +107,20 @@ impl MaintenanceApi for Member {
         self.metrics.work.hash_kv.record(began.elapsed());
         let body = KvHash { hash: hash.hash, compacted: hash.compacted, revision: hash.revision };
         Ok(self.build_reply(self.revision(), body))
+    }
+
+    async fn compare_members(&self, caller: &Caller) -> Result<Reply<MemberComparison>, ApiError> {
+        self.begin_root_call(caller).await?;
+        self.read_index().await?;
+        if self.node.state.load().level() < HASH_LEVEL {
+            let reason = format!("kvorum: members compare their data only from level {HASH_LEVEL} on");
+            return Err(ApiError::Internal(reason));
+        }
+        let before = self.node.shared.applied_index();
+        self.propose_with_record(Command::CheckHash.encode(&Author::Member), ProposalKind::Normal, None)
+            .await?;
+        let comparison = wait_for_comparison(&self.node, before).await?;
+        Ok(self.build_reply(self.revision(), comparison))
     }
 
     async fn snapshot(&self, caller: &Caller, options: SnapshotOptions) -> Result<Snapshot, ApiError> {

@@ -10,17 +10,13 @@ use types::{Author, Revision, SiteName};
 
 use crate::member::Member;
 use crate::service::error::map_command_error;
-use crate::tasks::corrupt_check::collect_content_hashes;
+use crate::tasks::corrupt_check::{collect_content_hashes, content_hash_timeout};
 use crate::tasks::sites::survey;
 
 /// The pause before the site is checked again.
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// A member that is unhealthy for less time causes no refusal.
 const HEALTH_TIMEOUT: Duration = Duration::from_secs(3);
-/// The time limit for the hashes is this,
-const HASH_TIMEOUT: Duration = Duration::from_secs(30);
-/// and a second for every so many bytes of the database.
-const HASHED_BYTES_PER_SECOND: u64 = 16 << 20;
 
 impl Member {
     /// Makes `site` the active site, if all its members are current, and have the voters' data.
@@ -36,8 +32,7 @@ impl Member {
             return Ok(Err(SiteRefusal::NoLeader.to_string()));
         }
         let (began, before) = (Instant::now(), node.shared.applied_index());
-        let size_time =
-            Duration::from_secs(node.state.load().store.db_size_bytes() / HASHED_BYTES_PER_SECOND);
+        let hash_timeout = content_hash_timeout(node);
         let mut healthy_at = began;
         loop {
             // The hashes come first, so that the members are known to be healthy after that wait.
@@ -53,7 +48,7 @@ impl Member {
             });
             match checked {
                 Err(SiteRefusal::Unhealthy(..)) if healthy_at.elapsed() < HEALTH_TIMEOUT => {}
-                Err(SiteRefusal::NoHash(_)) if began.elapsed() < HASH_TIMEOUT + size_time => {}
+                Err(SiteRefusal::NoHash(_)) if began.elapsed() < hash_timeout => {}
                 Err(refusal) => return Ok(Err(refusal.to_string())),
                 Ok(None) => drop(
                     self.propose_with_record(

@@ -29,6 +29,25 @@ const RETRY_PAUSE: Duration = Duration::from_millis(100);
 const ANSWER_BYTES_MAX: usize = 64;
 /// The time limit for asking one peer.
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+/// The time limit for the content hashes of all members is this,
+const HASH_TIMEOUT: Duration = Duration::from_secs(30);
+/// and a second for every so many bytes of the database.
+const HASHED_BYTES_PER_SECOND: u64 = 16 << 20;
+
+/// What a member says when it is asked for a hash.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum HashAnswer {
+    Hash(u64),
+    /// It has none at this index, at least not yet.
+    Pending,
+    Unreachable,
+}
+
+impl HashAnswer {
+    pub(crate) fn hash(self) -> Option<u64> {
+        if let Self::Hash(hash) = self { Some(hash) } else { None }
+    }
+}
 
 /// The result of a comparison.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,45 +143,60 @@ async fn raise_corrupt_alarms(node: &Node, index: Index, verdict: HashVerdict, o
 
 async fn compare_with_peers(node: &Node, own: (MemberId, u64), path: &str) -> HashVerdict {
     let voters = node.state.load().members.voters();
-    let answers: Vec<_> = query_peer_hashes(node, path).await.chain([own]).collect();
+    let peers = query_peer_hashes(node, path).await.filter_map(|(peer, answer)| Some((peer, answer.hash()?)));
+    let answers: Vec<_> = peers.chain([own]).collect();
     majority_verdict(&answers, &voters)
 }
 
 /// The content hashes after entry `index`, of the members that have finished theirs.
 pub(crate) async fn collect_content_hashes(node: &Node, index: Index) -> BTreeMap<MemberId, u64> {
+    let answers = query_content_hashes(node, index).await;
+    answers.into_iter().filter_map(|(member, answer)| Some((member, answer.hash()?))).collect()
+}
+
+/// Asks every member for its content hash after entry `index`.
+pub(crate) async fn query_content_hashes(node: &Node, index: Index) -> BTreeMap<MemberId, HashAnswer> {
     let peers = query_peer_hashes(node, &content_hash_path(index)).await;
     let own = node.content_hashes.hash_at_index(index);
-    peers.chain(own.map(|own| (node.peers.identity.member, own.into()))).collect()
+    let own = own.map_or(HashAnswer::Pending, |own| HashAnswer::Hash(own.into()));
+    peers.chain([(node.peers.identity.member, own)]).collect()
+}
+
+/// How long the members may take for their content hashes.
+pub(crate) fn content_hash_timeout(node: &Node) -> Duration {
+    HASH_TIMEOUT + Duration::from_secs(node.state.load().store.db_size_bytes() / HASHED_BYTES_PER_SECOND)
 }
 
 fn content_hash_path(index: Index) -> String {
     format!("/kvorum/hash?index={}", index.0)
 }
 
-async fn query_peer_hashes(node: &Node, path: &str) -> impl Iterator<Item = (MemberId, u64)> + use<> {
+async fn query_peer_hashes(node: &Node, path: &str) -> impl Iterator<Item = (MemberId, HashAnswer)> + use<> {
     let (members, mut queries) = (node.state.load().members.list(), JoinSet::new());
     for peer in members.iter().map(|member| member.id).filter(|peer| *peer != node.peers.identity.member) {
         let query = query_hash(Arc::clone(&node.transport), peer, path.to_owned());
         let time_max = node.transport.with_round_trips(PEER_TIMEOUT);
-        queries.spawn(async move { Some((peer, tokio::time::timeout(time_max, query).await.ok()??)) });
+        queries.spawn(async move {
+            (peer, tokio::time::timeout(time_max, query).await.unwrap_or(HashAnswer::Unreachable))
+        });
     }
-    queries.join_all().await.into_iter().flatten()
+    queries.join_all().await.into_iter()
 }
 
-/// Returns the hash of a peer, if it answers.
-async fn query_hash(transport: Arc<Transport>, peer: MemberId, path: String) -> Option<u64> {
+async fn query_hash(transport: Arc<Transport>, peer: MemberId, path: String) -> HashAnswer {
     for _ in 0..TRIES_MAX {
         match transport.get(peer, &path).await {
             Ok(answer) => {
-                let text = answer.read_to_end(ANSWER_BYTES_MAX).await.ok()?;
-                return std::str::from_utf8(&text).ok()?.trim().parse().ok();
+                let text = answer.read_to_end(ANSWER_BYTES_MAX).await.ok();
+                let hash = text.and_then(|text| std::str::from_utf8(&text).ok()?.trim().parse().ok());
+                return hash.map_or(HashAnswer::Unreachable, HashAnswer::Hash);
             }
             // It has not applied the index yet, or has already evicted its fingerprint.
             Err(transport::FetchError::Refused { status: 404, .. }) => tokio::time::sleep(RETRY_PAUSE).await,
-            Err(_) => return None,
+            Err(_) => return HashAnswer::Unreachable,
         }
     }
-    None
+    HashAnswer::Pending
 }
 
 #[cfg(test)]

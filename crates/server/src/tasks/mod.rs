@@ -7,6 +7,7 @@ pub(crate) mod entry_limit;
 pub(crate) mod gc;
 pub(crate) mod initial_auth;
 pub(crate) mod lease_expiry;
+pub(crate) mod member_comparison;
 pub(crate) mod memory_capacity;
 pub(crate) mod peer_monitor;
 pub(crate) mod periodic;

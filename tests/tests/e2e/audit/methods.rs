@@ -29,6 +29,7 @@ const RECORDED: &str = r#"
     Maintenance/Defragment     maintenance/defragment {}
     Maintenance/Hash           maintenance/hash    {}
     Maintenance/HashKV         maintenance/hashkv  {}
+    Keyspace/CompareMembers    keyspace/compare    {}
     Maintenance/Snapshot       maintenance/snapshot {}
     Maintenance/MoveLeader     maintenance/transfer-leadership {"targetID":$SELF}
     Maintenance/Downgrade      maintenance/downgrade {"action":"CANCEL"}
@@ -59,6 +60,7 @@ const READS: &str = r#"
     KV/RangeStream             -                   {"key":"aw=="}
     KV/Txn                     kv/txn              {"success":[{"request_range":{"key":"aw=="}}]}
     Keyspace/PrefixStats       keyspace/prefixstats {}
+    Keyspace/KeyVersions       keyspace/versions   {"key":"aw=="}
     Keyspace/History           keyspace/history    {}
     Election/Leader            election/leader     {"name":"aw=="}
     Lease/LeaseKeepAlive       lease/keepalive     {"ID":7}

@@ -9,6 +9,7 @@ mod endpoints;
 mod export_import;
 mod full_disk;
 mod help;
+mod history;
 mod inspection;
 mod interruptions;
 mod locks;

@@ -220,8 +220,7 @@ impl Site {
     /// Checks the cluster as the page says, and that all members have all keys.
     pub(super) fn check_cluster(&mut self) -> anyhow::Result<()> {
         let printed = self.run(NODE1, CHECK, "endpoint health")?;
-        let hashes: Vec<&str> = printed.lines().filter_map(|line| Some(line.split_once(", ")?.1)).collect();
-        ensure!(hashes.len() == ALL.len() && hashes.iter().all(|hash| *hash == hashes[0]), "{printed}");
+        ensure!(printed.contains("all 3 members have the same data"), "{printed}");
         for number in ALL {
             let client = self.client(number)?;
             for key in &self.keys {

@@ -5,6 +5,7 @@ mod doctor;
 mod dropped_packets;
 mod failures;
 mod grpc;
+mod key_versions;
 mod lenient;
 mod metrics;
 mod prefix_stats;

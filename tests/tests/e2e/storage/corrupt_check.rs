@@ -1,6 +1,9 @@
 //! The corruption checks find a member whose stored content differs, although it applied the same entries.
 
+use std::sync::atomic::{AtomicBool, Ordering};
+
 use ::tests::cluster::ClusterConfig;
+use ::tests::etcdctl::kvorumctl_command;
 use ::tests::metrics::wait_metric;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, http1, operator_actions, until};
@@ -66,6 +69,65 @@ fn compact_hash_check_finds_a_lost_lease() -> anyhow::Result<()> {
     cluster.restart(2)?;
     cluster.etcdctl(&[0], &["compact", "2"])?;
     wait_corrupt_alarm(cluster)
+}
+
+/// Whether `endpoint hashkv --compare` succeeds, and all that it prints.
+fn compare(endpoints: &[String]) -> anyhow::Result<(bool, String)> {
+    let words = ["endpoint", "hashkv", "--compare", "--endpoints", &endpoints.join(",")];
+    let output = kvorumctl_command()?.args(words).output()?;
+    Ok((output.status.success(), String::from_utf8([output.stdout, output.stderr].concat())?))
+}
+
+#[test]
+fn comparison_names_the_member_that_lost_a_v2_node_a_lease_or_a_role() -> anyhow::Result<()> {
+    for (family, prefix) in
+        [(Family::V2, &b"/node"[..]), (Family::Meta, b"lease/"), (Family::Meta, b"auth/role/")]
+    {
+        let mut cluster = cluster_with_missing_row(family, prefix, &[])?;
+        cluster.restart(2)?;
+        let (is_equal, printed) = compare(&[cluster.member(0).setup.client_url()])?;
+        let blamed = format!("member {} differs from the majority", cluster.member(2).setup.name);
+        ensure!(!is_equal && printed.contains(&blamed) && !printed.contains("same data"), "{printed}");
+        wait_corrupt_alarm(cluster)?;
+    }
+    Ok(())
+}
+
+#[test]
+fn comparison_succeeds_beside_writes_and_fails_without_a_member() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
+    let leader = cluster.wait_leader()?;
+    let (client, endpoints) = (cluster.member(leader).client()?, [cluster.member(leader).setup.client_url()]);
+    let is_done = AtomicBool::new(false);
+    let (is_equal, printed) = std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            while !is_done.load(Ordering::Relaxed) {
+                client.put("key", "value")?;
+            }
+            anyhow::Ok(())
+        });
+        let compared = compare(&endpoints);
+        is_done.store(true, Ordering::Relaxed);
+        writer.join().expect("the writer does not panic").and(compared)
+    })?;
+    ensure!(is_equal && printed.contains("all 3 members have the same data"), "{printed}");
+
+    let follower = cluster.other_members(leader)[0];
+    cluster.member_mut(follower).kill()?;
+    let (is_equal, printed) = compare(&endpoints)?;
+    let missing = format!("member {} was not compared", cluster.member(follower).setup.name);
+    ensure!(!is_equal && printed.contains(&missing) && !printed.contains("same data"), "{printed}");
+    cluster.mark_passed()
+}
+
+#[test]
+fn comparison_fails_for_endpoints_of_separate_clusters() -> anyhow::Result<()> {
+    let config = ClusterConfig::new(&ServerBinary::kvorum()?, 1);
+    let clusters = [Cluster::start(&config)?, Cluster::start(&config)?];
+    let (is_equal, printed) =
+        compare(&clusters.each_ref().map(|cluster| cluster.member(0).setup.client_url()))?;
+    ensure!(!is_equal && printed.contains("belongs to another cluster"), "{printed}");
+    clusters.into_iter().try_for_each(Cluster::mark_passed)
 }
 
 #[test]

@@ -3,6 +3,7 @@
 pub(crate) mod compaction;
 pub(crate) mod del;
 pub(crate) mod get;
+pub(crate) mod history;
 pub(crate) mod keys;
 pub(crate) mod ls;
 pub(crate) mod make_mirror;

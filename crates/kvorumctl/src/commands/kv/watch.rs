@@ -191,7 +191,7 @@ async fn print_events(
     Err(CliError::new(exit::INTERRUPTED, "watch is canceled by the server"))
 }
 
-fn cancel_reason(reply: &WatchResponse) -> &str {
+pub(super) fn cancel_reason(reply: &WatchResponse) -> &str {
     match reply {
         reply if reply.compact_revision != 0 => "etcdserver: mvcc: required revision has been compacted",
         reply if !reply.cancel_reason.is_empty() => &reply.cancel_reason,
@@ -219,7 +219,7 @@ async fn run_event_command(command: &[OsString], event: &Event, reply: &WatchRes
     Err(CliError::silent(exit::ERROR))
 }
 
-fn event_type(event: &Event) -> &'static str {
+pub(super) fn event_type(event: &Event) -> &'static str {
     if event.r#type() == EventType::Delete { "DELETE" } else { "PUT" }
 }
 

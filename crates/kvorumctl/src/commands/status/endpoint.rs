@@ -10,6 +10,7 @@ use proto::etcdserverpb::{
 };
 use serde_json::{Map, Value};
 
+use super::compare::compare_members;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
 use crate::output::{Fields, Output, Printable, Table, eprint_line, etcdctl_compat, message_to_json};
@@ -30,11 +31,17 @@ enum EndpointCommand {
     Health,
     /// Show version, database size, leader and raft state.
     Status,
-    /// Show the hash of the key history, to compare members.
+    /// Show the hash of the v3 keys, or compare all data of all members.
+    #[command(
+        after_help = "Examples:\n  kvorumctl endpoint hashkv --compare\n  kvorumctl endpoint hashkv --cluster --rev=42"
+    )]
     Hashkv {
         /// Hash up to this revision; 0 means the latest.
         #[arg(long, default_value = "0", value_parser = go::parse_int, value_name = "REVISION")]
         rev: i64,
+        /// Compare v3, v2, leases and users of all members, and fail unless they are equal. Clients may write meanwhile.
+        #[arg(long, conflicts_with = "rev")]
+        compare: bool,
     },
 }
 
@@ -62,7 +69,10 @@ impl EndpointArgs {
                 session.show(&EndpointStatuses(replies))?;
                 failed.map_or(Ok(()), |_| Err(CliError::silent(exit::ERROR)))
             }
-            EndpointCommand::Hashkv { rev } => {
+            EndpointCommand::Hashkv { compare: true, .. } => {
+                Box::pin(compare_members(session, &endpoints)).await
+            }
+            EndpointCommand::Hashkv { rev, .. } => {
                 let (replies, failed) =
                     call_all_endpoints(session, &endpoints, HashKvRequest { revision: rev }, "hash").await;
                 session.show(&EndpointHashes(replies))?;
@@ -85,7 +95,7 @@ pub(crate) async fn select_endpoints(session: &Session, cluster: bool) -> Result
 }
 
 /// Sends a request to all endpoints in parallel and returns the responses in order. Prints errors on stderr.
-async fn call_all_endpoints<C: Call>(
+pub(super) async fn call_all_endpoints<C: Call>(
     session: &Session,
     endpoints: &[Endpoint],
     request: C,

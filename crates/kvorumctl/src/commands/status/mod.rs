@@ -1,6 +1,7 @@
 //! Commands that show how a cluster is doing.
 
 pub(crate) mod check;
+mod compare;
 mod condition;
 pub(crate) mod doctor;
 mod duplicate_id;

@@ -68,6 +68,7 @@ const CALLS: &[(Need, &str)] = &[
         V3Root("it shows no keys and changes none, and etcdctl cannot send a v2 password"),
         "Maintenance/Hash             maintenance/hash                {}
          Maintenance/HashKV           maintenance/hashkv              {}
+         Keyspace/CompareMembers      keyspace/compare                {}
          Maintenance/Defragment       maintenance/defragment          {}
          Maintenance/Downgrade        maintenance/downgrade           {}",
     ),
@@ -88,6 +89,7 @@ const CALLS: &[(Need, &str)] = &[
            KV/Txn                     kv/txn                          {"success":[{"request_delete_range":{"key":"L3g="}}]}
            Watch/Watch                watch                           {"create_request":{"key":"L2s=","start_revision":1}}
            Keyspace/PrefixStats       keyspace/prefixstats            {}
+           Keyspace/KeyVersions       keyspace/versions               {"key":"L2s="}
            Lock/Lock                  lock/lock                       {"name":"L3g=","lease":7}
            Lock/Unlock                lock/unlock                     {"key":"L3g="}
            Election/Campaign          election/campaign               {"name":"L3g=","lease":7}

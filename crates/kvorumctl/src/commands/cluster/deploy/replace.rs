@@ -76,6 +76,11 @@ impl ReplaceArgs {
                 dir.admin_command()
             );
         }
+        let _ = writeln!(
+            text,
+            "\nWhen all members serve, compare their data:\n  {} endpoint hashkv --compare",
+            dir.admin_command()
+        );
         print(text.as_bytes())
     }
 }
