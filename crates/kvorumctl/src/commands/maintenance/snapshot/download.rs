@@ -54,10 +54,15 @@ impl From<BeginError> for CliError {
     fn from(error: BeginError) -> Self {
         match error {
             BeginError::Call(error) => error.into(),
-            BeginError::Unconfirmed(error) => Self::from(error).wrap_message(
-                "cannot confirm that the snapshot would have all recent writes ({}); use `kvorumctl snapshot save --allow-stale` \
-                 with one endpoint to save what that member has",
-            ),
+            BeginError::Unconfirmed(error) => {
+                let mut failure = Self::from(error);
+                // That flag does not lengthen the read.
+                failure.details.retain(|line| !line.contains("--command-timeout"));
+                failure.wrap_message(
+                    "cannot confirm that the snapshot would have all recent writes ({}); use \
+                     `kvorumctl snapshot save --allow-stale` with one endpoint to save what that member has",
+                )
+            }
         }
     }
 }
