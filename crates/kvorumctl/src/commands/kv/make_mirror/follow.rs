@@ -14,7 +14,7 @@ use super::change::{Action, Batch};
 use super::feed::{Feed, FeedEnd};
 use super::position::{MirrorPosition, MirrorState};
 use super::write::ModRevisions;
-use super::{Mirror, RETRY_DELAY, foreign_write_error};
+use super::{MISSING_CHANGES_HINT, Mirror, RETRY_DELAY, foreign_write_error};
 use crate::error::{CliError, CliResult, exit};
 
 impl Mirror {
@@ -51,9 +51,7 @@ impl Mirror {
         }
         self.follow_until_compacted(position).await?;
         let mut failure = compacted_error();
-        failure.details.push(
-            "hint: the source no longer has these changes. To copy all keys, leave out --rev".to_owned(),
-        );
+        failure.details.push(MISSING_CHANGES_HINT.to_owned());
         Err(failure)
     }
 

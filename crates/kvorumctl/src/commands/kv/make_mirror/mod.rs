@@ -50,6 +50,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 const OVERWRITE_HINT: &str = "hint: the mirror has stopped to protect the destination. With --verify, and without --position, it \
                               lists the keys that differ. To discard them at the destination, run it once with --overwrite";
 
+const MISSING_CHANGES_HINT: &str =
+    "hint: the source no longer has these changes. To copy all keys, leave out --rev";
+
 #[derive(Clone, Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 #[command(
@@ -199,7 +202,8 @@ impl MakeMirrorArgs {
         let done = Box::pin(run_until_signal(work, on_signal)).await;
         done.map_err(|mut failure| {
             // If a signal stopped it, the message already contains this. After a refusal, repeating the command does not help.
-            if failure.text.is_some() && !failure.details.iter().any(|line| line == OVERWRITE_HINT) {
+            let is_final = |line: &String| line == OVERWRITE_HINT || line == MISSING_CHANGES_HINT;
+            if failure.text.is_some() && !failure.details.iter().any(is_final) {
                 failure.details.push(if progress.has_progress() {
                     progress.interrupted_message(next)
                 } else {
