@@ -247,7 +247,11 @@ impl MemberStatus {
         if !is_recorded && is_new && self.history_id().is_some() && self.has_seen_run(peer.member) {
             return Err(AdmitError::OtherDirectory(peer.member));
         }
-        // A member that is restored late looks like one of the next restore. So it may join a cluster, but never revive one.
+        self.check_same_restore(peer)
+    }
+
+    /// A member that is restored late looks like one of the next restore. So it may join a cluster, but never revive one.
+    pub(crate) fn check_same_restore(&self, peer: &Self) -> Result<(), AdmitError> {
         for (served, restored) in [(self, peer), (peer, self)] {
             if self.is_restored()
                 && restored.handshake.last_entry.1 == RESTORED_INDEX

@@ -152,7 +152,9 @@ impl Survey {
         let present: Vec<_> = own
             .voters()
             .filter(|voter| {
-                !self.moved.contains(&voter.id) && survivors.iter().any(|one| one.member == voter.id)
+                let can_connect =
+                    |one: &&MemberStatus| one.member == voter.id && own.check_same_restore(one).is_ok();
+                !self.moved.contains(&voter.id) && survivors.iter().any(can_connect)
             })
             .collect();
         if is_majority(present.len(), own.voters().count()) {

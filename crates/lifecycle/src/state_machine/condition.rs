@@ -68,7 +68,17 @@ impl ConditionReporter {
                      for good, run `kvorum recover --lost=NAMES` beside this member"
                 );
             }
-            let hint = if is_lasting { moved_member_hint(&seen.own, &seen.answers) } else { "" };
+            let mut peers = seen.answers.iter().filter_map(crate::decision::Answer::status);
+            let hint = if peers
+                .any(|peer| peer.cluster == seen.own.cluster && seen.own.check_same_restore(peer).is_err())
+            {
+                ". A member that was restored after others had served joins only while those have a quorum. Start them, or finish \
+                 the restore on every member. If one of them is lost, run `kvorum recover` beside another"
+            } else if is_lasting {
+                moved_member_hint(&seen.own, &seen.answers)
+            } else {
+                ""
+            };
             let reason = format!(
                 "it has no leader and no quorum, because it has no connection to {unreachable}{hint}"
             );
