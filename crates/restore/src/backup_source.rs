@@ -43,7 +43,8 @@ impl BackupSource {
     ) -> Result<Self, LocateError> {
         let archive = archive.map(|path| Backups::list_path(path, &access)).transpose()?;
         let prefix = match &name {
-            Some(name) if archive.is_some() && name.is_dir() => Some(Backups::list_path(name, &access)?),
+            Some(name) if name.is_dir() => Some(Backups::list_path(name, &access)?)
+                .filter(|place| archive.is_some() || place.has_snapshots()),
             Some(name) => Backups::list_if_prefix(name, &access)?,
             None => None,
         };
