@@ -29,6 +29,7 @@ pub mod node;
 pub mod object_store;
 pub mod operator_actions;
 pub mod rehearsal;
+pub mod revision_clock;
 pub mod text;
 pub mod v2;
 

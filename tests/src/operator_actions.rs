@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use anyhow::{Context, ensure};
 
-use crate::cluster::Cluster;
+use crate::cluster::{Cluster, Member};
 use crate::http1;
 use crate::wait::until;
 
@@ -57,21 +57,34 @@ pub fn save_snapshot(cluster: &Cluster, number: usize) -> anyhow::Result<PathBuf
     Ok(file)
 }
 
-/// Runs `snapshot restore` for this member.
+/// The flags with which a restore keeps the backup's revisions, history and leases.
+pub const KEEP_HISTORY: [&str; 2] = ["--bump-revision=0", "--keep-leases"];
+
+/// The flags with which `snapshot restore` creates the data directory of `member`.
+pub fn restore_flags(member: &Member, token: &str) -> [String; 5] {
+    [
+        format!("--name={}", member.setup.name),
+        format!("--initial-cluster={}", member.setup.initial_cluster),
+        format!("--initial-cluster-token={token}"),
+        format!("--initial-advertise-peer-urls={}", member.setup.peer_url()),
+        format!("--data-dir={}", member.data_dir().display()),
+    ]
+}
+
+/// Runs `snapshot restore` for this member, with default options.
 pub fn restore_snapshot(cluster: &Cluster, number: usize, file: &Path, token: &str) -> anyhow::Result<()> {
-    let member = cluster.member(number);
-    let (setup, dir) = (&member.setup, member.data_dir());
-    crate::etcdctl::kvorumctl(&[
-        "snapshot",
-        "restore",
-        &file.to_string_lossy(),
-        &format!("--name={}", setup.name),
-        &format!("--initial-cluster={}", setup.initial_cluster),
-        &format!("--initial-cluster-token={token}"),
-        &format!("--initial-advertise-peer-urls={}", setup.peer_url()),
-        &format!("--data-dir={}", dir.display()),
-    ])?;
-    Ok(())
+    restore_member(cluster.member(number), &[&file.to_string_lossy()], token)
+}
+
+/// Runs `snapshot restore` for this member with [`KEEP_HISTORY`]. `source` are the arguments that choose the data.
+pub fn restore_with_history(member: &Member, source: &[&str], token: &str) -> anyhow::Result<()> {
+    restore_member(member, &[source, &KEEP_HISTORY].concat(), token)
+}
+
+fn restore_member(member: &Member, words: &[&str], token: &str) -> anyhow::Result<()> {
+    let flags = restore_flags(member, token);
+    let flags = flags.each_ref().map(String::as_str);
+    crate::etcdctl::kvorumctl(&[&["snapshot", "restore"], words, &flags].concat()).map(drop)
 }
 
 /// The id of the member with this name, according to one of `at`.

@@ -206,6 +206,11 @@ impl Member {
         Ok(serde_json::from_slice(&http1::send_on_new_connection(address, &request, TIMEOUT)?.body)?)
     }
 
+    /// How many recoveries have led to its history.
+    pub fn recovery_count(&self) -> anyhow::Result<usize> {
+        Ok(self.peer_status()?["recovery"]["ancestors"].as_array().map_or(0, Vec::len))
+    }
+
     /// Whether it takes part in Raft, which needs no quorum.
     pub fn has_started_raft(&self) -> bool {
         self.peer_status()

@@ -128,6 +128,7 @@ pub struct Cluster {
     members: Vec<Member>,
     links: Option<PeerLinks>,
     created: usize,
+    created_at: u64,
     mark_passed: bool,
     dir: Option<TempDir>,
 }
@@ -158,8 +159,15 @@ impl Cluster {
             .context("make a directory")?;
         let links = settings.with_links.then(PeerLinks::new).transpose()?;
         let settings = settings.clone();
-        let mut cluster =
-            Self { settings, members: Vec::new(), links, created: 0, mark_passed: false, dir: Some(dir) };
+        let mut cluster = Self {
+            settings,
+            members: Vec::new(),
+            links,
+            created: 0,
+            created_at: crate::revision_clock::now(),
+            mark_passed: false,
+            dir: Some(dir),
+        };
         for _ in 0..cluster.settings.size {
             cluster.add_process("new")?;
         }
@@ -205,6 +213,11 @@ impl Cluster {
     pub fn mark_passed(mut self) -> anyhow::Result<()> {
         self.mark_passed = true;
         Ok(())
+    }
+
+    /// The value of the [revision clock](crate::revision_clock) before any member has run.
+    pub fn created_at(&self) -> u64 {
+        self.created_at
     }
 
     /// The settings of the cluster.

@@ -6,6 +6,7 @@ mod backup;
 mod bootstrap;
 mod client_quirks;
 mod cluster;
+mod counters;
 mod deployments;
 mod first_use;
 mod kvorumctl;

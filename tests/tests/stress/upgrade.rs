@@ -4,10 +4,12 @@ use std::fs;
 use std::process::Command;
 use std::time::Duration;
 
-use ::tests::cluster::ClusterConfig;
+use ::tests::cluster::{ClusterConfig, Member};
 use ::tests::etcdctl::kvorumctl;
 use ::tests::node::ServerKind;
-use ::tests::{Cluster, ServerBinary, repository_root, until};
+use ::tests::operator_actions::save_snapshot;
+use ::tests::v2::V2Client;
+use ::tests::{Cluster, ServerBinary, repository_root, revision_clock, until};
 use anyhow::{Context, ensure};
 use types::LEVEL;
 
@@ -15,6 +17,9 @@ use crate::torture::storage::load::BackgroundLoad;
 
 /// Version 0.9.0.
 pub(crate) const LAST_RELEASE: &str = "4c5d0c03";
+/// The level and the format of that version.
+pub(crate) const HELD: &str = "--max-level=7";
+const OLD_FORMAT: &str = "kvorum 7\n";
 const TIMEOUT: Duration = Duration::from_mins(1);
 /// Checked operations between two steps.
 const OPERATIONS: u64 = 2_000;
@@ -34,7 +39,7 @@ fn read_format(cluster: &Cluster, number: usize) -> std::io::Result<String> {
 fn whole_upgrade_at_a_held_level_is_killed_and_rolled_back() -> anyhow::Result<()> {
     let (old, new) = (build_release(LAST_RELEASE)?, ServerBinary::kvorum()?);
     for all in [&[0, 1, 2][..], &[0]] {
-        let flags = ["--bcrypt-cost=4", "--corrupt-check-time=1s", "--max-level=6"];
+        let flags = ["--bcrypt-cost=4", "--corrupt-check-time=1s"];
         let mut cluster = Cluster::start(&ClusterConfig::new(&old, all.len()).on_disk().with_flags(&flags))?;
         let load = BackgroundLoad::start(&cluster, 1, false)?;
         for number in all.iter().copied() {
@@ -42,6 +47,7 @@ fn whole_upgrade_at_a_held_level_is_killed_and_rolled_back() -> anyhow::Result<(
             let member = cluster.member_mut(number);
             member.terminate()?;
             member.set_program(&new);
+            member.setup.flags.push(HELD.to_owned());
             cluster.restart(number)?;
         }
         load.wait_more_operations(OPERATIONS)?;
@@ -52,13 +58,14 @@ fn whole_upgrade_at_a_held_level_is_killed_and_rolled_back() -> anyhow::Result<(
             let member = cluster.member_mut(number);
             member.kill()?;
             member.set_program(&old);
+            member.setup.flags.pop();
             cluster.restart(number)?;
         }
         load.wait_more_operations(OPERATIONS)?;
         load.finish()?;
         for number in all {
             let format = read_format(&cluster, *number)?;
-            ensure!(format == "kvorum 6\n", "the level was not held: {format}");
+            ensure!(format == OLD_FORMAT, "the level was not held: {format}");
         }
         cluster.mark_passed()?;
     }
@@ -68,7 +75,6 @@ fn whole_upgrade_at_a_held_level_is_killed_and_rolled_back() -> anyhow::Result<(
 #[test]
 #[ignore = "make test-full PART=upgrades: builds a release"]
 fn rolling_upgrade_from_0_9_with_a_rollback_loses_nothing() -> anyhow::Result<()> {
-    let old_format = "kvorum 7\n";
     let (old, new) = (build_release(LAST_RELEASE)?, ServerBinary::kvorum()?);
     let backups = tempfile::tempdir()?;
     let archive = format!("--archive-dir={}", backups.path().join("archive").display());
@@ -91,12 +97,12 @@ fn rolling_upgrade_from_0_9_with_a_rollback_loses_nothing() -> anyhow::Result<()
             || kvorumctl(&["snapshot", "restore", &archive, &format!("--to-revision={wanted}"), &target]);
         until(TIMEOUT, || restore().ok()).map_or_else(restore, Ok)
     };
-    wait_for_format(&cluster, old_format)?;
+    wait_for_format(&cluster, OLD_FORMAT)?;
     // The old version can answer from an old state after its start, so nobody reads at single members.
     let load = BackgroundLoad::start(&cluster, 1, false)?;
     for (number, program) in [(0, &new), (1, &new), (0, &old), (0, &new), (2, &new)] {
         load.wait_more_operations(OPERATIONS)?;
-        ensure!(read_format(&cluster, 1)? == old_format, "the level was raised while an old member ran");
+        ensure!(read_format(&cluster, 1)? == OLD_FORMAT, "the level was raised while an old member ran");
         ensure_restorable(&cluster)?;
         cluster.member_mut(number).terminate()?;
         cluster.member_mut(number).set_program(program);
@@ -111,24 +117,65 @@ fn rolling_upgrade_from_0_9_with_a_rollback_loses_nothing() -> anyhow::Result<()
     let doctor = doctor.unwrap_or_else(|warnings| warnings.to_string());
     ensure!(doctor.contains(&format!("supports level {LEVEL}; the cluster is at level {LEVEL}")), "{doctor}");
 
-    // From now on the old version refuses the data, unless it has the same level.
     cluster.member_mut(2).terminate()?;
-    cluster.member_mut(2).set_program(&old);
-    if old_format != new_format {
-        let started = cluster.restart(2);
-        ensure!(started.is_err_and(|error| error.to_string().contains("written by a newer Kvorum")));
-        cluster.member_mut(2).set_program(&new);
-    }
+    ensure_refused_by(&mut cluster, 2, &old)?;
+    cluster.member_mut(2).set_program(&new);
     cluster.restart(2)?;
     load.wait_more_operations(OPERATIONS)?;
-    if old_format == new_format {
-        for number in [1, 0] {
-            cluster.member_mut(number).terminate()?;
-            cluster.member_mut(number).set_program(&old);
-            cluster.restart(number)?;
-            load.wait_more_operations(OPERATIONS)?;
-        }
-    }
     load.finish()?;
+    cluster.mark_passed()
+}
+
+fn ensure_refused_by(cluster: &mut Cluster, number: usize, old: &ServerBinary) -> anyhow::Result<()> {
+    cluster.member_mut(number).set_program(old);
+    let started = cluster.restart(number);
+    ensure!(started.is_err_and(|error| error.to_string().contains("written by a newer Kvorum")));
+    Ok(())
+}
+
+/// Checks the saved key of each API, writes it again, and returns the revision and the v2 index of these writes.
+fn write_both_apis(member: &Member, saved: Option<&str>) -> anyhow::Result<[u64; 2]> {
+    let mut v2 = V2Client::new(&[member.address()], TIMEOUT);
+    let node = v2.request_with_retry("PUT", "/key", &[("value", "saved")])?;
+    assert_eq!(node.body["prevNode"]["value"].as_str(), saved);
+    assert_eq!(member.client()?.get("key")?.as_deref(), saved);
+    Ok([member.client()?.put("key", "saved")?.unsigned_abs(), node.modified_index()])
+}
+
+#[test]
+#[ignore = "make test-full PART=upgrades: builds a release"]
+fn last_release_restores_a_jumped_snapshot_and_opens_only_a_restore_at_a_held_level() -> anyhow::Result<()> {
+    let (old, new) = (build_release(LAST_RELEASE)?, ServerBinary::kvorum()?);
+    let mut cluster = Cluster::start(&ClusterConfig::new(&new, 1))?;
+    write_both_apis(cluster.member(0), None)?;
+    let file = save_snapshot(&cluster, 0)?.display().to_string();
+    let restore = |cluster: &mut Cluster, program: &ServerBinary, flags: &[&str]| {
+        let member = cluster.member_mut(0);
+        member.kill()?;
+        member.wipe()?;
+        member.set_program(program);
+        let output = member.restore_command(&[&file, "--yes"]).args(flags).output()?;
+        ensure!(output.status.success(), "{output:?}");
+        Ok(())
+    };
+    let since = revision_clock::now();
+    restore(&mut cluster, &new, &[])?;
+    ensure_refused_by(&mut cluster, 0, &old)?;
+    cluster.member_mut(0).set_program(&new);
+    cluster.restart(0)?;
+    write_both_apis(cluster.member(0), Some("saved"))?;
+    save_snapshot(&cluster, 0)?;
+    let lost = write_both_apis(cluster.member(0), Some("saved"))?;
+    let lost_term = cluster.member(0).client()?.status()?.raft_term;
+    lost.into_iter().try_for_each(|number| revision_clock::ensure_jumped(number, since))?;
+
+    for (program, flags) in [(&old, &[][..]), (&new, &[HELD])] {
+        restore(&mut cluster, program, flags)?;
+        cluster.member_mut(0).set_program(&old);
+        cluster.restart(0)?;
+        let now = write_both_apis(cluster.member(0), Some("saved"))?;
+        ensure!(now[0] > lost[0] && now[1] > lost[1], "{flags:?}: {now:?} follows {lost:?}");
+        ensure!(cluster.member(0).client()?.status()?.raft_term > lost_term, "the term has gone back");
+    }
     cluster.mark_passed()
 }

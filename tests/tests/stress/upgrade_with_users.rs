@@ -16,7 +16,7 @@ use ::tests::v2::{V2Client, V2Response};
 use ::tests::{Cluster, ServerBinary, repository_root, until};
 use anyhow::{Context, ensure};
 
-use crate::upgrade::{LAST_RELEASE, build_release};
+use crate::upgrade::{HELD, LAST_RELEASE, build_release};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
 const ALL: [usize; 3] = [0, 1, 2];
@@ -184,8 +184,11 @@ fn is_v2_open(cluster: &Cluster) -> anyhow::Result<Vec<bool>> {
     addresses(cluster).into_iter().map(is_open).collect()
 }
 
+/// The level is held, so that the last release can come back.
 fn start(program: &ServerBinary, flags: &[&str]) -> anyhow::Result<Cluster> {
-    Cluster::start(&ClusterConfig::new(program, ALL.len()).with_flags(&["--bcrypt-cost=4"]).with_flags(flags))
+    Cluster::start(
+        &ClusterConfig::new(program, ALL.len()).with_flags(&["--bcrypt-cost=4", HELD]).with_flags(flags),
+    )
 }
 
 #[test]

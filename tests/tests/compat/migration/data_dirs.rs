@@ -5,6 +5,7 @@ use std::net::SocketAddr;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
+use ::tests::operator_actions::KEEP_HISTORY;
 use ::tests::v2::{V2Client, basic_auth};
 use ::tests::{Cluster, EtcdRelease, http1};
 use anyhow::{Context, ensure};
@@ -98,7 +99,7 @@ fn convert_and_start(dir: &Path) -> anyhow::Result<Cluster> {
 
 fn restore_from_dir(dir: &Path, flags: &[&str]) -> anyhow::Result<String> {
     let from = format!("--from-data-dir={}", dir.display());
-    ServerKind::Kvorum.run_cli(&[&["snapshot", "restore", &from], flags].concat())
+    ServerKind::Kvorum.run_cli(&[&["snapshot", "restore", &from], flags, &KEEP_HISTORY].concat())
 }
 
 /// Checks that `dir` is rejected for this reason, and that no files are left behind.

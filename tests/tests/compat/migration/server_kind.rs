@@ -4,6 +4,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ::tests::cluster::ClusterConfig;
+use ::tests::operator_actions::KEEP_HISTORY;
 use ::tests::{Cluster, EtcdRelease, ServerBinary, etcdctl};
 use anyhow::{Context, bail};
 
@@ -46,7 +47,7 @@ impl ServerKind {
         Ok(printed)
     }
 
-    /// Restores `file` with the program's own tool, and starts a server with it.
+    /// Restores `file` with the program's own tool as in a planned move, and starts a server with it.
     pub(crate) fn restore_and_start(self, file: &Path, more: &[&str]) -> anyhow::Result<Cluster> {
         let mut cluster = Cluster::new_unstarted(&self.cluster_config()?)?;
         let (setup, dir) = (cluster.member(0).setup.clone(), cluster.member(0).data_dir());
@@ -61,6 +62,9 @@ impl ServerKind {
         let mut words = vec!["snapshot", "restore", &file];
         words.extend(flags.iter().map(String::as_str));
         words.extend(more);
+        if self == Self::Kvorum {
+            words.extend(KEEP_HISTORY);
+        }
         if let Err(refused) = self.run_cli(&words) {
             // There is nothing to keep for an analysis.
             cluster.mark_passed()?;

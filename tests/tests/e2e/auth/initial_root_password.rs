@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::thread;
 
 use ::tests::cluster::{ClusterConfig, Member};
+use ::tests::files::ensure_unchanged;
 use ::tests::json::base64;
 use ::tests::operator_actions::{register_member, save_snapshot};
 use ::tests::{Cluster, ServerBinary, http1, until};
@@ -425,6 +426,43 @@ fn config_check_warns_if_the_setting_would_close_a_cluster_that_serves() -> anyh
     ensure!(warning_of(member, &[SETTING])?.as_deref() == Some("would turn authentication on"));
     enable_auth(member.address(), PASSWORD, "alice")?;
     ensure!(warning_of(member, &[SETTING])?.is_none());
+    cluster.mark_passed()
+}
+
+#[test]
+fn restore_turns_authentication_off_only_on_request() -> anyhow::Result<()> {
+    let mut cluster = new_cluster(1, &["--require-v2-root=false"])?;
+    cluster.start_all()?;
+    let address = cluster.member(0).address();
+    let run = |member: &Member, words: &[&str], status, text: &str| {
+        let output = member.restore_command(words).arg("--yes").output()?;
+        crate::recovery::expect_output(&output, status, &[text]).map(drop)
+    };
+    let expect_refusal =
+        |member: &Member, file, text| ensure_unchanged(&member.data_dir(), || run(member, &[file], 1, text));
+    fs::rename(save_snapshot(&cluster, 0)?, cluster.dir().join("open.db"))?;
+    change_v2(address, "PUT /v2/auth/users/root", "old", Some(&json!({"user": "root", "password": "old"})))?;
+    change_v2(address, "PUT /v2/auth/enable", "old", None)?;
+    fs::rename(save_snapshot(&cluster, 0)?, cluster.dir().join("v2.db"))?;
+    cluster.kill_members(&[0])?;
+    expect_refusal(cluster.member(0), "../open.db", "would be open to everybody")?;
+    run(cluster.member(0), &["../v2.db", "--dry-run"], 0, "dry run")?;
+
+    cluster.restart(0)?;
+    ::tests::etcdctl::create_users(|words| cluster.etcdctl(&[0], words).map(drop))?;
+    cluster.kill_members(&[0])?;
+    let member = cluster.member_mut(0);
+    expect_refusal(member, "../open.db", "but v2 and v3 would be open to everybody")?;
+    expect_refusal(member, "../v2.db", "but v3 would be open to everybody")?;
+    run(member, &["../open.db", "--allow-no-auth"], 0, "the cluster serves everybody")?;
+    // Only the data that was moved aside has the users now.
+    expect_refusal(member, "../open.db", "--allow-no-auth")?;
+
+    member.setup.flags.push(SETTING.to_owned());
+    let report = restore(member, "open.db")?;
+    ensure!(!report.contains("serves everybody"), "{report}");
+    ensure_nobody_is_served(&mut cluster, Cluster::start_all)?;
+    ensure_root_has_password(&cluster, PASSWORD)?;
     cluster.mark_passed()
 }
 

@@ -16,6 +16,7 @@ use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
 use crate::backup::state::{latest_revision_and_hash, run_kvorumctl};
+use crate::cluster::startup::start_restored;
 use crate::support::wait_archived;
 
 pub(super) const TIMEOUT: Duration = Duration::from_mins(1);
@@ -101,22 +102,6 @@ fn write_concurrently(cluster: &Cluster, round: usize) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Starts a member with the data that `snapshot restore` creates with these arguments.
-pub(crate) fn restore_and_start(words: &[&str]) -> anyhow::Result<Cluster> {
-    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
-    let setup = cluster.member(0).setup.clone();
-    let flags = [
-        format!("--name={}", setup.name),
-        format!("--initial-cluster={}", setup.initial_cluster),
-        format!("--initial-advertise-peer-urls={}", setup.peer_url()),
-        format!("--data-dir={}", cluster.member(0).data_dir().display()),
-    ];
-    let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
-    kvorumctl(&[&["snapshot", "restore"], words, &flags].concat())?;
-    cluster.start_all()?;
-    Ok(cluster)
-}
-
 /// Checks that a restore with these arguments fails for this reason, and leaves no files behind.
 pub(super) fn ensure_restore_refused(dir: &TempDir, words: &[&str], reason: &str) -> anyhow::Result<()> {
     let target = dir.path().join("refused").to_string_lossy().into_owned();
@@ -175,7 +160,7 @@ fn archive_restores_to_any_revision_or_time() -> anyhow::Result<()> {
 
     let archive = format!("--archive-dir={}", kept.display());
     for (revision, hash_there) in hashes {
-        let copy = restore_and_start(&[&archive, &format!("--to-revision={revision}")])?;
+        let copy = start_restored(&[&archive, &format!("--to-revision={revision}")])?;
         ensure!(
             latest_revision_and_hash(&copy, 0)? == (revision, hash_there),
             "revision {revision} is another"
@@ -183,10 +168,10 @@ fn archive_restores_to_any_revision_or_time() -> anyhow::Result<()> {
         copy.mark_passed()?;
     }
     // Restore the state at a time between the two rounds.
-    let copy = restore_and_start(&[&archive, &format!("--to-time={}", between.0)])?;
+    let copy = start_restored(&[&archive, &format!("--to-time={}", between.0)])?;
     ensure!(latest_revision_and_hash(&copy, 0)? == between.1, "{} is another state", between.0);
     copy.mark_passed()?;
-    let copy = restore_and_start(&[&archive, "--to-time=2100-01-01T00:00:00Z"])?;
+    let copy = start_restored(&[&archive, "--to-time=2100-01-01T00:00:00Z"])?;
     ensure!(latest_revision_and_hash(&copy, 0)?.0 == last, "not everything was restored");
     copy.mark_passed()?;
     ensure_restore_refused(
@@ -226,7 +211,7 @@ fn archive_omits_writes_lost_by_force_new_cluster() -> anyhow::Result<()> {
     wait_metric(cluster.member(0).address(), "kvorum_snapshots_saved_total", "", 1.0..)?;
     cluster.member(0).client()?.put("after", "2")?;
     wait_archived(cluster.member(0))?;
-    let copy = restore_and_start(&[&archive])?;
+    let copy = start_restored(&[&archive])?;
     let client = copy.member(0).client()?;
     ensure!(client.get("before")? == Some("1".to_owned()), "the beginning is missing");
     ensure!(client.get("after")? == Some("2".to_owned()), "what the survivor wrote is missing");

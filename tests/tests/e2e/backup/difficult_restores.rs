@@ -1,20 +1,15 @@
-//! Restores on a bad day: with damaged and missing files, after a drill, for the second time, and as a dry run.
+//! Restores on a bad day: with damaged and missing files, after a drill, and as a dry run.
 
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Output};
-use std::time::Duration;
 
-use ::tests::Cluster;
-use ::tests::etcdctl::{kvorumctl, kvorumctl_path};
+use ::tests::etcdctl::kvorumctl_path;
 use ::tests::metrics::wait_metric;
-use ::tests::v2::V2Client;
 use anyhow::{Context as _, ensure};
 
-use super::automatic::{files_with_extension, restore_and_start, start_member_with_archive};
+use super::automatic::{files_with_extension, start_member_with_archive};
 use crate::support::wait_archived;
-
-const TIMEOUT: Duration = Duration::from_mins(1);
 
 /// Runs a command as an error prints it, with `scratch` as its only folder.
 fn run_in_shell(command: &str, scratch: &Path) -> anyhow::Result<(Output, String)> {
@@ -134,36 +129,5 @@ fn member_writes_a_snapshot_when_its_archive_cannot_be_restored() -> anyhow::Res
     wait_archived(cluster.member(0))?;
     let (reached, text) = dry_run(&kept)?;
     ensure!(reached == Ok(last), "{text}");
-    cluster.mark_passed()
-}
-
-#[test]
-fn each_restore_raises_the_term_and_a_bump_clears_the_events_of_v2() -> anyhow::Result<()> {
-    let dir = tempfile::tempdir()?;
-    let mut cluster = start_member_with_archive(&dir, &[])?;
-    let v2 = |cluster: &Cluster| V2Client::new(&[cluster.member(0).address()], TIMEOUT);
-    let write = |cluster: &Cluster| {
-        let reply = v2(cluster).request_with_retry("PUT", "/subnets/a", &[("value", "1")])?;
-        reply.body["node"]["modifiedIndex"].as_u64().context("an index")
-    };
-    for round in 1..=2 {
-        let file = dir.path().join(format!("{round}.db")).display().to_string();
-        let saved = write(&cluster)?;
-        kvorumctl(&["snapshot", "save", &file, "--endpoints", &cluster.member(0).setup.client_url()])?;
-        let restored = restore_and_start(&[&file, "--bump-revision=1000", "--mark-compacted"])?;
-        std::mem::replace(&mut cluster, restored).mark_passed()?;
-        ensure!(cluster.member(0).client()?.status()?.raft_term / 1_000_000 == round);
-        for index in [saved, saved + 50] {
-            let reply = v2(&cluster).request(
-                "GET",
-                &format!("/subnets?wait=true&recursive=true&waitIndex={index}"),
-                &[],
-            )?;
-            ensure!(reply.body["errorCode"] == 401, "{}", reply.body);
-        }
-        ensure!(write(&cluster)? > saved + 1000);
-        cluster.member_mut(0).kill()?;
-        cluster.restart(0)?;
-    }
     cluster.mark_passed()
 }

@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use ::tests::cluster::ClusterConfig;
-pub(super) use ::tests::operator_actions::restore_snapshot;
+use ::tests::operator_actions::restore_with_history;
+use ::tests::revision_clock::{self, ensure_jumped};
 use ::tests::{Cluster, ServerBinary};
 use anyhow::{Context, ensure};
 
@@ -34,7 +35,7 @@ fn snapshot_restores_all_data_after_total_loss() -> anyhow::Result<()> {
     for number in 0..3 {
         cluster.member_mut(number).kill()?;
         cluster.member(number).wipe()?;
-        restore_snapshot(&cluster, number, &file, "after the disaster")?;
+        restore_with_history(cluster.member(number), &[&file.to_string_lossy()], "after the disaster")?;
         // The unit file may still have the old token: the one in the data directory takes precedence.
         ensure!(cluster.member(number).setup.token == "tests");
     }
@@ -68,7 +69,7 @@ fn snapshot_restores_all_data_after_total_loss() -> anyhow::Result<()> {
 /// Restores the same file to a cluster of one, and adds another member.
 fn check_single_member_restore(file: &Path, expected: &str, revision: (i64, u32)) -> anyhow::Result<()> {
     let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
-    restore_snapshot(&cluster, 0, file, "tests")?;
+    restore_with_history(cluster.member(0), &[&file.to_string_lossy()], "tests")?;
     cluster.start_all()?;
     ensure!(latest_revision_and_hash(&cluster, 0)? == revision);
     let found = dump_state(&cluster, 0)?;
@@ -90,7 +91,7 @@ fn first_differing_line<'a>(found: &'a str, expected: &'a str) -> Option<(&'a st
 }
 
 #[test]
-fn bump_revision_makes_old_reads_and_watches_fail() -> anyhow::Result<()> {
+fn restore_makes_old_reads_and_watches_fail() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
     let client = cluster.member(0).client()?;
     for number in 0..10 {
@@ -112,12 +113,14 @@ fn bump_revision_makes_old_reads_and_watches_fail() -> anyhow::Result<()> {
     std::fs::create_dir_all(log.join("lost+found"))?;
     let log = format!("--wal-dir={}", log.display());
     let words = ["snapshot", "restore", &file, &name, &list, &urls, &dir, &log];
-    ::tests::etcdctl::kvorumctl(&[&words, &["--bump-revision=1000000", "--mark-compacted"][..]].concat())?;
+    let since = revision_clock::now();
+    ::tests::etcdctl::kvorumctl(&words)?;
     cluster.member_mut(0).setup.flags.push(log);
     cluster.restart(0)?;
-    ensure!(latest_revision_and_hash(&cluster, 0)?.0 == last + 1_000_000, "the revision was not raised");
+    let jumped = latest_revision_and_hash(&cluster, 0)?.0;
+    ensure_jumped(jumped, since)?;
     ensure!(run_kvorumctl(&cluster, &[0], &["get", "key"])? == "key\n9\n", "the data is missing");
-    for revision in [last, last + 1, last + 999_999] {
+    for revision in [last, last + 1, jumped - 1] {
         let revision = format!("--rev={revision}");
         let read = run_kvorumctl(&cluster, &[0], &["get", "key", &revision]);
         let read = read.err().context("an old revision can still be read")?.to_string();
@@ -127,15 +130,9 @@ fn bump_revision_makes_old_reads_and_watches_fail() -> anyhow::Result<()> {
         ensure!(watch.contains("required revision has been compacted"), "{watch}");
     }
     run_kvorumctl(&cluster, &[0], &["put", "key", "new"])?;
-    ensure!(
-        latest_revision_and_hash(&cluster, 0)?.0 == last + 1_000_001,
-        "the revision is wrong after a write"
-    );
+    ensure!(latest_revision_and_hash(&cluster, 0)?.0 == jumped + 1, "the revision is wrong after a write");
     cluster.member_mut(0).kill()?;
     cluster.restart(0)?;
-    ensure!(
-        latest_revision_and_hash(&cluster, 0)?.0 == last + 1_000_001,
-        "the revision is wrong after a restart"
-    );
+    ensure!(latest_revision_and_hash(&cluster, 0)?.0 == jumped + 1, "the revision is wrong after a restart");
     cluster.mark_passed()
 }

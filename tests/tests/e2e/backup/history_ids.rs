@@ -7,13 +7,13 @@ use std::time::Duration;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::metrics::{metric_sum, wait_metric};
-use ::tests::operator_actions::{member_id, replace_member, wait_voters};
+use ::tests::operator_actions::{member_id, replace_member, restore_snapshot, wait_voters};
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
 
-use super::automatic::{ensure_restore_refused, files_with_extension, restore_and_start};
-use super::disaster_recovery::restore_snapshot;
+use super::automatic::{ensure_restore_refused, files_with_extension};
+use crate::cluster::startup::start_restored;
 use crate::support::{file_names, wait_archived};
 
 const TIMEOUT: Duration = Duration::from_mins(1);
@@ -56,7 +56,7 @@ fn ensure_files_unchanged(files: &BTreeMap<PathBuf, Vec<u8>>) -> anyhow::Result<
 
 /// The keys after a restore with these arguments.
 fn restore_and_list_keys(words: &[&str]) -> anyhow::Result<Vec<String>> {
-    let copy = restore_and_start(words)?;
+    let copy = start_restored(words)?;
     let keys = copy.member(0).client()?.get_prefix("/")?.kvs;
     copy.mark_passed()?;
     Ok(keys.iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect())

@@ -18,7 +18,10 @@ use crate::support::{file_names, live_database, wait_archived};
 pub(super) const TIMEOUT: Duration = Duration::from_mins(1);
 /// From a member's directory.
 pub(super) const SNAPSHOT: &str = "../snapshot.db";
-const SECOND_BUMP: &str = "--bump-revision=2000000000";
+const NO_JUMP: &str = "--bump-revision=0";
+const GOES_BACK: &str = "would go back";
+/// A restore at this level does not use the clock.
+pub(super) const HELD: &str = "--max-level=7";
 pub(super) const WAL_DIR: &str = "--wal-dir=wal";
 
 pub(super) fn config(size: usize, flags: &[&str]) -> anyhow::Result<ClusterConfig> {
@@ -76,7 +79,8 @@ fn restore_for_put_back(member: &Member) -> anyhow::Result<String> {
 }
 
 #[test]
-fn second_restore_needs_a_larger_bump_and_a_member_that_missed_it_stays_out() -> anyhow::Result<()> {
+fn second_restore_is_refused_only_without_the_clock_and_a_member_that_missed_it_stays_out()
+-> anyhow::Result<()> {
     let mut cluster = prepare(3, &[])?;
     cluster.member(1).wipe()?;
     let piped = File::open(cluster.dir().join("snapshot.db"))?;
@@ -97,16 +101,17 @@ fn second_restore_needs_a_larger_bump_and_a_member_that_missed_it_stays_out() ->
     cluster.kill_members(&[0, 1, 2])?;
 
     for number in [0, 1] {
-        expect_refusal(cluster.member(number), &[SNAPSHOT], SECOND_BUMP)?;
-        restore(cluster.member(number), &[SNAPSHOT, SECOND_BUMP])?;
+        expect_refusal(cluster.member(number), &[SNAPSHOT, NO_JUMP], GOES_BACK)?;
+        expect_refusal(cluster.member(number), &[SNAPSHOT, HELD], GOES_BACK)?;
+        restore(cluster.member(number), &[SNAPSHOT])?;
     }
     // Only the data that was moved aside shows it now.
-    expect_refusal(cluster.member(0), &[SNAPSHOT], SECOND_BUMP)?;
+    expect_refusal(cluster.member(0), &[SNAPSHOT, NO_JUMP], GOES_BACK)?;
     cluster.spawn_member(2)?;
     cluster.start_members(&[0, 1])?;
     ensure!(cluster.member(0).client()?.put("later", "1")? > seen && !cluster.member(2).is_healthy());
     cluster.member_mut(2).kill()?;
-    restore(cluster.member(2), &[SNAPSHOT, SECOND_BUMP])?;
+    restore(cluster.member(2), &[SNAPSHOT])?;
     expect_value(cluster.member_mut(2), "saved")?;
     cluster.mark_passed()
 }
@@ -144,17 +149,14 @@ fn failed_restore_changes_nothing_and_unreadable_old_data_causes_no_refusal() ->
     expect_refusal(member, &["--put-back=member"], "no old data with the name")?;
     expect_refusal(member, &[SNAPSHOT, "--data-dir=other"], "add --wal-dir too")?;
     // The last write is only in the log.
-    expect_refusal(member, &[SNAPSHOT, "--bump-revision=1"], "--bump-revision=1000000000")?;
+    expect_refusal(member, &[SNAPSHOT, NO_JUMP], GOES_BACK)?;
+    expect_refusal(member, &[SNAPSHOT, HELD, "--bump-revision=1"], "--bump-revision=1000000000")?;
     ensure_unchanged(member.dir(), || {
         expect(&mut member.restore_command(&[SNAPSHOT]), 1, "not confirmed")?;
         restore(member, &[SNAPSHOT, "--dry-run"])
     })?;
     fs::write(member.data_dir().join("member/db/CURRENT"), "damaged")?;
-    expect(
-        &mut member.restore_command(&[SNAPSHOT, "--bump-revision=0", "--yes"]),
-        0,
-        "Could not check the old data",
-    )?;
+    expect(&mut member.restore_command(&[SNAPSHOT, NO_JUMP, "--yes"]), 0, "Could not check the old data")?;
     expect_value(member, "saved")?;
     cluster.mark_passed()
 }
@@ -180,8 +182,8 @@ fn own_archive_is_the_default_source_and_shows_a_bump_that_is_too_small() -> any
         member.terminate()?;
         fs::remove_dir_all(member.data_dir().join("member"))?;
     }
-    expect(&mut member.restore_command(&[SNAPSHOT]), 1, "the archive has reached")?;
-    let choice = expect_refusal(member, &[SECOND_BUMP], "  kvorum restore ")?;
+    expect(&mut member.restore_command(&[SNAPSHOT, HELD]), 1, "the archive has reached")?;
+    let choice = expect_refusal(member, &[], "  kvorum restore ")?;
     restore(member, &choice.split(' ').collect::<Vec<_>>())?;
     expect_value(member, "old")?;
     cluster.mark_passed()

@@ -16,6 +16,7 @@ mod mixed_sources;
 mod repeated;
 mod restore_advice;
 mod restore_errors;
+mod revisions;
 mod sites;
 mod stale_snapshots;
 mod start_during_restore;

@@ -4,12 +4,12 @@ use std::fs;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::{kvorumctl, kvorumctl_path};
+use ::tests::revision_clock::{self, ensure_jumped};
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 
+use super::member_restore::HELD;
 use crate::support::{file_names, wait_archived};
-
-const JUMP: i64 = 1_000_000_000;
 
 /// Returns what the command has printed.
 fn restore(cluster: &Cluster, number: usize, flags: &[&str]) -> anyhow::Result<String> {
@@ -56,10 +56,10 @@ fn start(size: usize) -> anyhow::Result<Cluster> {
 fn second_restore_begins_above_the_first_which_went_host_by_host() -> anyhow::Result<()> {
     let mut cluster = start(3)?;
     let target = format!("--to-revision={}", write_and_stop(&mut cluster, &[0, 1, 2])?);
-    for jumps in 1..=2 {
-        let flags = [&target, &format!("--bump-revision={}", jumps * JUMP), "--mark-compacted"];
+    for restores in 1..=2 {
+        let since = revision_clock::now();
         for number in 0..3 {
-            let printed = restore(&cluster, number, &flags)?;
+            let printed = restore(&cluster, number, &[&target])?;
             ensure!(
                 printed.contains("of the new cluster") && printed.contains("restart flanneld"),
                 "{printed}"
@@ -70,19 +70,16 @@ fn second_restore_begins_above_the_first_which_went_host_by_host() -> anyhow::Re
                 wait_archived(cluster.member(number))?;
             }
         }
-        assert_eq!(cluster.member(0).client()?.status()?.raft_term / 1_000_000, jumps.unsigned_abs());
+        ensure_jumped(cluster.member(0).client()?.status()?.raft_term, since)?;
         let is_listed = |rows: &String| {
             let ids = rows.lines().filter_map(|row| u64::from_str_radix(row.get(..16)?, 16).ok());
-            ids.collect::<std::collections::BTreeSet<_>>().len() as u64 == jumps.unsigned_abs() + 1
+            ids.collect::<std::collections::BTreeSet<_>>().len() == restores + 1
         };
         until(std::time::Duration::from_mins(1), || list(&cluster).ok().filter(is_listed))
             .context("a restore has several histories")?;
-        assert_eq!(write_and_stop(&mut cluster, &[0, 1, 2])? / JUMP, jumps);
-        let printed = restore(&cluster, 0, &flags)?;
-        ensure!(
-            printed.contains(&format!("every host with --bump-revision={}", (jumps + 1) * JUMP)),
-            "{printed}"
-        );
+        ensure_jumped(write_and_stop(&mut cluster, &[0, 1, 2])?, since)?;
+        let printed = restore(&cluster, 0, &[&target, HELD])?;
+        ensure!(printed.contains("every host with --bump-revision="), "{printed}");
     }
     cluster.mark_passed()
 }

@@ -95,10 +95,8 @@ fn restore_refuses_non_empty_dirs_and_invalid_flags() -> anyhow::Result<()> {
             "Error: URL scheme must be http, https, unix, or unixs: ftp://a:1\n",
         ),
         (&["--wal-dir=/etc"], "Error: wal-dir \"/etc\" not empty or could not be read\n"),
-        (&["--bump-revision=5"], "are set they must all be set; missing [mark-compacted]"),
-        (&["--mark-compacted"], "are set they must all be set; missing [bump-revision]"),
-        (&["--bump-revision=0", "--mark-compacted"], "--bump-revision has to be greater than 0"),
-        (&["--bump-revision=9223372036854775807", "--mark-compacted"], "cannot be raised by"),
+        (&["--bump-revision=0", "--mark-compacted"], "--mark-compacted excludes --bump-revision=0"),
+        (&["--bump-revision=9223372036854775807"], "1000000000000000"),
         (&["more"], "snapshot restore requires exactly one argument"),
     ] {
         let refused = restore(&[&[data.as_str()], words].concat())?;

@@ -15,6 +15,7 @@ use serde_json::Value;
 use crate::backup::state::{
     ROOT, dump_state, latest_revision_and_hash, run_kvorumctl, write_keys_and_enable_auth,
 };
+use crate::cluster::startup::start_restored;
 
 /// The exit status and report of `kvorum verify` for a directory.
 fn run_verify_command(dir: &Path) -> anyhow::Result<(i32, Value)> {
@@ -52,7 +53,7 @@ fn stopped_member_with_data() -> anyhow::Result<(Cluster, String, (i64, u32))> {
     write_keys_and_enable_auth(&first, 0)?;
     let file = first.dir().join("whole.db").display().to_string();
     run_kvorumctl(&first, &[0], &[ROOT, "snapshot", "save", &file])?;
-    let mut cluster = crate::backup::automatic::restore_and_start(&[&file])?;
+    let mut cluster = start_restored(&[&file])?;
     first.mark_passed()?;
     for number in 0..20 {
         run_kvorumctl(&cluster, &[0], &[ROOT, "put", &format!("later-{number}"), "x"])?;
@@ -181,7 +182,7 @@ fn salvage_restores_data_up_to_the_wal_damage() -> anyhow::Result<()> {
     let from = |path: &Path| format!("--from-data-dir={}", path.display());
 
     // An intact directory can be restored directly, and the directory of a stopped member can be backed up.
-    let copy = crate::backup::automatic::restore_and_start(&[&from(&dir)])?;
+    let copy = start_restored(&[&from(&dir)])?;
     ensure!(latest_revision_and_hash(&copy, 0)? == hashed, "the hash differs");
     ensure!(dump_state(&copy, 0)? == shown, "other data differs");
     copy.mark_passed()?;
@@ -234,7 +235,7 @@ fn restore_from_data_dir_keeps_the_last_acknowledged_write() -> anyhow::Result<(
         cluster.member_mut(number).kill()?;
     }
     let from = format!("--from-data-dir={}", cluster.member(leader).data_dir().display());
-    let restored = crate::backup::automatic::restore_and_start(&[&from])?;
+    let restored = start_restored(&[&from])?;
     ensure!(restored.member(0).client()?.get("key-9")?.as_deref() == Some("x"), "the last write is lost");
     restored.mark_passed()?;
     cluster.mark_passed()

@@ -9,6 +9,7 @@ use std::process::Command;
 
 use ::tests::cluster::{ClusterConfig, Member};
 use ::tests::files::copy_dir;
+use ::tests::operator_actions::KEEP_HISTORY;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, EtcdRelease, ServerBinary, http1, until};
 use anyhow::{Context, ensure};
@@ -337,7 +338,7 @@ fn second_conversion_keeps_the_backup_of_the_first() -> anyhow::Result<()> {
 
 fn restore_snapshot(snapshot: &Path, directories: &[(&str, &Path)]) -> anyhow::Result<()> {
     let mut command = Command::new(ServerBinary::kvorum()?.path.with_file_name("kvorumctl"));
-    command.args(["snapshot", "restore"]).arg(snapshot);
+    command.args(["snapshot", "restore"]).arg(snapshot).args(KEEP_HISTORY);
     for (flag, path) in directories {
         command.arg(flag).arg(path);
     }
@@ -455,10 +456,14 @@ fn wal_that_version_0_2_moved_into_the_backup_is_put_back() -> anyhow::Result<()
 fn one_survivor_starts_with_force_new_cluster() -> anyhow::Result<()> {
     let mut cluster = start_etcd(NEWEST, 3, &[])?;
     switch_to_kvorum(&mut cluster, &[0, 1, 2])?;
+    let since = ::tests::revision_clock::now();
     let refused = try_start_member(&mut cluster, &["--force-new-cluster"])?;
     ensure!(refused.is_none(), "{refused:?}");
-    ensure!(cluster.member(0).client()?.members()?.len() == 1);
-    ensure_data_intact(&cluster, 0)?;
+    let member = cluster.member(0);
+    ensure!(member.client()?.members()?.len() == 1);
+    assert_eq!(member.client()?.get("key")?.as_deref(), Some("new"));
+    assert_eq!(V2Client::new(&[member.address()], TIMEOUT).request("GET", "/node", &[])?.node("value"), "v2");
+    crate::counters::expect_jump(member, since, &[])?;
     cluster.mark_passed()
 }
 

@@ -5,6 +5,7 @@ use std::fs;
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::etcdctl::kvorumctl;
+use ::tests::operator_actions::KEEP_HISTORY;
 use ::tests::{Cluster, EtcdRelease, ServerBinary, free_port, http1, operator_actions, until};
 use anyhow::{Context, ensure};
 
@@ -110,7 +111,9 @@ fn ensure_swap_refused(cluster: &mut Cluster, reason: &str) -> anyhow::Result<()
 fn restore_from_data_dir(source: &Cluster) -> anyhow::Result<Cluster> {
     let target = prepare_single_member()?;
     let [from, to] = [source, &target].map(|cluster| cluster.member(0).data_dir().display().to_string());
-    kvorumctl(&["snapshot", "restore", "--from-data-dir", &from, "--data-dir", &to])?;
+    kvorumctl(
+        &[&["snapshot", "restore", "--from-data-dir", &from, "--data-dir", &to], &KEEP_HISTORY[..]].concat(),
+    )?;
     Ok(target)
 }
 

@@ -1,6 +1,7 @@
 //! The procedures of the recovery page that need no backup.
 
 use ::tests::cluster::LinkState;
+use ::tests::revision_clock::{self, ensure_jumped};
 use ::tests::{Client, ServerBinary, StandaloneServer, until};
 use anyhow::{Context as _, ensure};
 use testbed::disk::TmpfsDisk;
@@ -115,7 +116,9 @@ fn survivor_is_recovered_and_lost_write_is_read_from_the_member_that_returns() -
     let mut site = Site::start(&cluster_config()?)?;
     make_leader(&mut site.cluster, NODE3)?;
     site.cluster.kill_members(&[NODE1])?;
-    site.client(NODE3)?.put("lost", "found")?;
+    let lease = site.client(NODE3)?.grant_lease(3600)?;
+    let earlier = site.client(NODE3)?.put("lost", "earlier")?;
+    let (lost, since) = (site.client(NODE3)?.put("lost", "found")?, revision_clock::now());
     site.cluster.kill_members(&[NODE2, NODE3])?;
     site.cluster.member(NODE2).wipe()?;
     site.cluster.spawn_member(NODE1)?;
@@ -124,7 +127,7 @@ fn survivor_is_recovered_and_lost_write_is_read_from_the_member_that_returns() -
     site.run(NODE2, LOST, "systemctl stop")?;
     site.run(NODE3, LOST, "systemctl stop")?;
     site.run(NODE1, LOST, "--dry-run")?;
-    ensure!(site.put("alone")? > 1_000_000_000, "the revision has not jumped");
+    ensure_jumped(site.put("alone")?, since)?;
     site.run(NODE3, LOST, "--rejoin")?;
     grow_back(&mut site)?;
     ensure!(site.client(NODE3)?.get("lost")?.is_none(), "node3 serves the old history");
@@ -132,8 +135,15 @@ fn survivor_is_recovered_and_lost_write_is_read_from_the_member_that_returns() -
     site.run(NODE3, "Read the lost writes", "--from-data-dir")?;
     let rescued = format!("--data-dir={}", site.cluster.member(NODE3).dir().join("rescued").display());
     let rescued = StandaloneServer::start(&ServerBinary::kvorum()?, &[&rescued])?;
-    let value = Client::with_timeout(rescued.address(), TIMEOUT)?.get("lost")?;
-    ensure!(value.as_deref() == Some("found"), "the data that was moved aside has {value:?}");
+    let found = Client::with_timeout(rescued.address(), TIMEOUT)?.get_prefix("lost")?;
+    ensure!(
+        found.kvs.len() == 1 && found.kvs[0].value == "found",
+        "the data that was moved aside has {found:?}"
+    );
+    assert_eq!(found.header.map(|header| header.revision), Some(lost));
+    let run = |words: &[&str]| ::tests::etcdctl::run(&rescued.url(), words);
+    assert_eq!(run(&["get", "lost", &format!("--rev={earlier}")])?, "lost\nearlier\n");
+    ensure!(run(&["lease", "keep-alive", "--once", &format!("{lease:x}")])?.contains("TTL(3600)"));
     site.finish("A majority is lost for good")?.mark_passed()
 }
 

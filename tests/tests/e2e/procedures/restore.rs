@@ -5,6 +5,7 @@ use std::fs;
 
 use ::tests::metrics::wait_metric;
 use ::tests::object_store::{ObjectStore, PREFIX};
+use ::tests::revision_clock::{self, ensure_jumped};
 use anyhow::ensure;
 
 use super::page::Step;
@@ -45,7 +46,7 @@ fn sources(site: &mut Site) -> anyhow::Result<[Step; 3]> {
 
 fn restore(site: &mut Site, source: &Step) -> anyhow::Result<()> {
     ALL.into_iter().try_for_each(|machine| site.run(machine, RESTORE, "systemctl stop").map(drop))?;
-    let mut results = BTreeSet::new();
+    let (mut results, since) = (BTreeSet::new(), revision_clock::now());
     for machine in ALL {
         site.run_step(machine, source)?;
         let printed = site.run(machine, RESTORE, "$FROM")?;
@@ -54,7 +55,7 @@ fn restore(site: &mut Site, source: &Step) -> anyhow::Result<()> {
     ensure!(results.len() == 1, "the machines print different clusters or revisions: {results:?}");
     ALL.into_iter().try_for_each(|machine| site.run(machine, RESTORE, "systemctl start").map(drop))?;
     site.wait_serving()?;
-    ensure!(site.put("restored")? > 1_000_000_000, "the revision is not raised");
+    ensure_jumped(site.put("restored")?, since)?;
     ALL.into_iter().try_for_each(|machine| site.run(machine, RESTORE, "--remove-old").map(drop))
 }
 

@@ -3,6 +3,7 @@
 use std::fs;
 
 use ::tests::cluster::{ClusterConfig, LinkState, sites};
+use ::tests::revision_clock::{self, ensure_jumped};
 use ::tests::{Client, Cluster, ServerBinary, free_port, until};
 use anyhow::{Context as _, ensure};
 
@@ -127,10 +128,11 @@ fn drill_leaves_production_alone() -> anyhow::Result<()> {
 #[ignore = "make test-full PART=sites: six members, and two recoveries"]
 fn failover_is_given_up_before_and_after_it_has_fenced_the_east() -> anyhow::Result<()> {
     let mut sites = Sites::start()?;
-    for (jumps, is_away) in [(1, false), (2, true)] {
+    for is_away in [false, true] {
+        let since = revision_clock::now();
         sites.cluster.links().partition(&EAST, &WEST, LinkState::Cut);
         sites.fail_over(&WEST, "--lost=east")?;
-        assert_eq!(sites.client(WEST[0])?.put("key of the west", "")? / 1_000_000_000, jumps);
+        ensure_jumped(sites.client(WEST[0])?.put("key of the west", "")?, since)?;
         sites.put(EAST[0])?;
         if is_away {
             sites.cluster.kill_members(&[AWAY])?;

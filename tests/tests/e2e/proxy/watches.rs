@@ -3,6 +3,7 @@
 use ::tests::client::{lazy_channel, runtime};
 use ::tests::cluster::{BackgroundWriter, ClusterConfig, LinkState};
 use ::tests::metrics::metric_sum;
+use ::tests::operator_actions::KEEP_HISTORY;
 use ::tests::{Client, Cluster, EtcdRelease, ServerBinary, StandaloneServer, etcdctl};
 use anyhow::{Context, ensure};
 use proto::etcdserverpb::auth_client::AuthClient;
@@ -412,7 +413,8 @@ fn watches_get_events_from_their_own_revision_after_restore() -> anyhow::Result<
         format!("--initial-cluster=default={}", peer_url(&node)),
         format!("--initial-advertise-peer-urls={}", peer_url(&node)),
     ];
-    etcdctl::kvorumctl(&["snapshot", "restore", &backup, &flags[0], &flags[1], &flags[2]])?;
+    let words = ["snapshot", "restore", &backup, &flags[0], &flags[1], &flags[2]];
+    etcdctl::kvorumctl(&[&words[..], &KEEP_HISTORY].concat())?;
     node.restart()?;
     wait_member_watch_stream_count(&node, 1)?;
     let (mut new, client) = (start_watch(&proxy, prefix_watch_request(0))?, Client::new(node.address())?);

@@ -50,6 +50,7 @@ fn snapshot_on_full_disk_includes_unflushed_writes_needs_root() -> anyhow::Resul
         "snapshot",
         "restore",
         &file.to_string_lossy(),
+        "--bump-revision=0",
         &format!("--data-dir={}", restored.display()),
         &format!("--name={}", setup.name),
         &format!("--initial-cluster={}={}", setup.name, setup.peer_url()),

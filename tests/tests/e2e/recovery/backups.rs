@@ -6,11 +6,12 @@ use std::path::{Path, PathBuf};
 
 use ::tests::cluster::Member;
 use ::tests::operator_actions::{save_snapshot, wait_voters};
+use ::tests::revision_clock::{self, ensure_jumped};
 use ::tests::until;
 use anyhow::{Context as _, ensure};
 
 use super::clients::grant_with_key;
-use super::{JUMP, LOST, expect_superseded, recover, revision, start_named};
+use super::{LOST, expect_superseded, recover, revision, start_named};
 use crate::cluster::startup::{
     AUTO_REJOIN, TIMEOUT, config, expect_value, lose_volumes, start_restored, write,
 };
@@ -50,7 +51,9 @@ fn after_two_recoveries_each_history_restores_from_the_archive() -> anyhow::Resu
         }
         if !lost.is_empty() {
             cluster.kill_members(lost)?;
+            let since = revision_clock::now();
             recover(cluster.member(0), &[LOST])?;
+            ensure_jumped(revision(cluster.member(0))?, since)?;
         }
     }
     // One was lost in each recovery.
@@ -64,10 +67,10 @@ fn after_two_recoveries_each_history_restores_from_the_archive() -> anyhow::Resu
     }
 
     let flag = format!("--archive-dir={}", archive.display());
-    for (jumps, (snapshot, value, last)) in (0..).zip(histories) {
+    for (snapshot, value, last) in histories {
         let restored = start_restored(&[&snapshot.to_string_lossy(), &flag])?;
         expect_value(&restored, &[0], value)?;
-        assert_eq!((revision(restored.member(0))?, last / JUMP), (last, jumps));
+        assert_eq!(revision(restored.member(0))?, last);
         restored.mark_passed()?;
     }
     let newest = start_restored(&[&flag])?;
@@ -77,7 +80,7 @@ fn after_two_recoveries_each_history_restores_from_the_archive() -> anyhow::Resu
 }
 
 #[test]
-fn restored_snapshot_of_a_recovered_cluster_renews_leases_and_fences_nobody() -> anyhow::Result<()> {
+fn restored_snapshot_of_a_recovered_cluster_can_keep_its_leases_and_fences_nobody() -> anyhow::Result<()> {
     let mut cluster = start_named(&config()?)?;
     let old = grant_with_key(&cluster, 3600)?;
     lose_volumes(&mut cluster, &[1, 2])?;

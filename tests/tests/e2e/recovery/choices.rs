@@ -1,13 +1,14 @@
 //! Recoveries that do not count: they are given up, or are made by a member that was removed.
 
-use ::tests::ServerBinary;
 use ::tests::cluster::ClusterConfig;
+use ::tests::{ServerBinary, revision_clock};
 
 use super::{
-    JUMP, LOST, UNCHANGED, expect_output, expect_superseded, recover, recovered_cluster, rejoin, revision,
-    start_named, start_without_quorum, wait_moved_aside, wait_split_brain,
+    LOST, UNCHANGED, expect_output, expect_superseded, recover, recovered_cluster, rejoin, start_named,
+    start_without_quorum, wait_moved_aside, wait_split_brain,
 };
 use crate::cluster::startup::{TIMEOUT, expect_log, expect_value, write};
+use crate::counters::{expect_jump, write_v2};
 
 fn config() -> anyhow::Result<ClusterConfig> {
     Ok(ClusterConfig::new(&ServerBinary::kvorum()?, 3))
@@ -16,6 +17,7 @@ fn config() -> anyhow::Result<ClusterConfig> {
 #[test]
 fn fenced_side_is_kept_and_its_next_recovery_jumps_higher() -> anyhow::Result<()> {
     let mut cluster = recovered_cluster(&config()?)?;
+    let (given_up, since) = (write_v2(cluster.member(0), "given up")?, revision_clock::now());
     for number in [1, 2] {
         cluster.spawn_member(number)?;
         expect_superseded(cluster.member_mut(number))?;
@@ -32,8 +34,7 @@ fn fenced_side_is_kept_and_its_next_recovery_jumps_higher() -> anyhow::Result<()
 
     cluster.kill_members(&[0, 1])?;
     recover(cluster.member(2), &["--lost=m1,m2"])?;
-    assert_eq!(revision(cluster.member(2))? / JUMP, 2);
-    assert_eq!(cluster.member(2).client()?.status()?.raft_term / 1_000_000, 2);
+    expect_jump(cluster.member(2), since, &[given_up])?;
     cluster.mark_passed()
 }
 

@@ -1,4 +1,4 @@
-//! What clients see of a recovery that loses writes, and of `--force-new-cluster`.
+//! What clients see of a recovery that loses writes.
 
 use std::fs;
 
@@ -6,47 +6,22 @@ use ::tests::cluster::{LinkState, Member, Proxy, ProxyKind};
 use ::tests::http1::{LineStream, encode_request};
 use ::tests::json::{base64, call_v3};
 use ::tests::operator_actions::wait_voters;
+use ::tests::revision_clock::{self, ensure_jumped};
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, until};
 use anyhow::{Context as _, ensure};
-use proto::etcdserverpb::WatchResponse;
 use serde_json::{Value, json};
-use tonic::Streaming;
 
 use super::{
-    JUMP, LOST, expect_output, expect_recovered_once, recover, revision, start_named, start_without_quorum,
+    LOST, expect_output, expect_recovered_once, recover, revision, start_named, start_without_quorum,
     without_survivor,
 };
-use crate::cluster::startup::{
-    ALL, AUTO_REJOIN, FORCE, TIMEOUT, config, expect_log, expect_value, lose_volumes, spawn_once_with, write,
-};
+use crate::cluster::startup::{ALL, AUTO_REJOIN, TIMEOUT, config, lose_volumes, write};
+use crate::counters::{LARGE_BUMP, expect_compacted, expect_jump, write_v2};
 use crate::support::{make_leader, next_change, open_watch, renew};
 
 /// A TTL that does not end during a test, in seconds.
-const LONG_TTL: i64 = 3600;
-
-/// The numbers that clients remember.
-#[derive(Debug)]
-struct Numbers {
-    cluster_id: u64,
-    revision: i64,
-    term: u64,
-    v2_index: u64,
-}
-
-/// Writes a v2 node, and returns the numbers after that.
-fn write_v2(member: &Member, value: &str) -> anyhow::Result<Numbers> {
-    let mut v2 = V2Client::new(&[member.address()], TIMEOUT);
-    let v2_index = v2.request_with_retry("PUT", "/node", &[("value", value)])?.modified_index();
-    let header = member.client()?.get_prefix("key")?.header.context("a header")?;
-    Ok(Numbers { cluster_id: header.cluster_id, revision: header.revision, term: header.raft_term, v2_index })
-}
-
-fn expect_compacted(watch: &mut Streaming<WatchResponse>) -> anyhow::Result<()> {
-    let response = next_change(watch)?;
-    ensure!(response.canceled && response.compact_revision > JUMP, "the watch gets {response:?}");
-    Ok(())
-}
+pub(super) const LONG_TTL: i64 = 3600;
 
 /// Grants a lease with the key `leased-TTL`, and waits until the first member has both.
 pub(super) fn grant_with_key(cluster: &Cluster, ttl: i64) -> anyhow::Result<i64> {
@@ -62,6 +37,7 @@ fn recovery_that_loses_writes_reuses_no_number_and_makes_watchers_list_again() -
     let kept = write_v2(cluster.member(0), "first")?;
     let lost = without_survivor(&mut cluster, |cluster| write_v2(cluster.member(1), "lost"))?;
     start_without_quorum(&mut cluster, 0)?;
+    let since = revision_clock::now();
     let printed = recover(cluster.member(0), &[LOST])?;
     ensure!(printed.contains("lost: m") && printed.contains("Later writes are lost"), "{printed}");
     expect_recovered_once(&cluster, 0, "first")?;
@@ -69,15 +45,9 @@ fn recovery_that_loses_writes_reuses_no_number_and_makes_watchers_list_again() -
     let member = cluster.member(0);
     let mut v2 = V2Client::new(&[member.address()], TIMEOUT);
     assert_eq!(v2.request("GET", "/node", &[])?.node("value"), "first");
-    for seen in [&kept, &lost] {
-        expect_compacted(&mut open_watch(member.address(), seen.revision + 1)?)?;
-        let wait = v2.request("GET", &format!("/node?wait=true&waitIndex={}", seen.v2_index + 1), &[])?;
-        assert_eq!(wait.error_code(), 401, "{wait:?}");
-    }
-    let now = write_v2(member, "recovered")?;
-    assert_eq!((now.cluster_id, now.revision), (lost.cluster_id, kept.revision + JUMP));
-    ensure!(now.v2_index > kept.v2_index + JUMP as u64 && now.term > lost.term + 1000, "{now:?}, {lost:?}");
-    let mut watch = open_watch(member.address(), now.revision + 1)?;
+    let now = expect_jump(member, since, &[kept, lost])?;
+    assert_eq!(now.cluster_id, lost.cluster_id);
+    let mut watch = open_watch(member.address(), now.revision as i64 + 1)?;
     let written = member.client()?.put("key", "recovered")?;
     assert_eq!(next_change(&mut watch)?.events[0].kv.as_ref().map(|kv| kv.mod_revision), Some(written));
 
@@ -126,19 +96,23 @@ fn uncommitted_writes_get_no_revision_that_the_lost_members_gave_to_other_values
     ];
     cluster.kill_members(&[0])?;
     write(&cluster, &[1, 2], "lost")?;
-    let lost = write_v2(cluster.member(1), "lost")?;
+    write_v2(cluster.member(1), "lost")?;
     cluster.kill_members(&[1, 2])?;
     start_without_quorum(&mut cluster, 0)?;
+    let since = revision_clock::now();
     recover(cluster.member(0), &[LOST])?;
+    // The v2 index has jumped to the same value.
+    let jumped = revision(cluster.member(0))?;
+    ensure_jumped(jumped, since)?;
 
     for _ in 0..2 {
         let member = cluster.member(0);
         let key = member.client()?.get_prefix("key")?.kvs.remove(0);
-        assert_eq!((&key.value[..], key.mod_revision), (&b"pending"[..], lost.revision + JUMP));
+        assert_eq!((&key.value[..], key.mod_revision), (&b"pending"[..], jumped));
         assert_eq!(member.client()?.get_prefix("untouched")?.kvs[0].mod_revision, untouched);
         let node = V2Client::new(&[member.address()], TIMEOUT).request("GET", "/node", &[])?;
         assert_eq!(node.node("value"), "pending");
-        assert_eq!(node.modified_index(), lost.v2_index + JUMP as u64);
+        assert_eq!(node.modified_index(), jumped.unsigned_abs());
         cluster.kill_members(&[0])?;
         cluster.restart(0)?;
     }
@@ -204,12 +178,19 @@ fn options_keep_leases_and_set_the_jump_and_the_alarm_of_a_lost_member_ends() ->
     ensure!(cluster.member(0).client()?.put("key", "refused").is_err(), "the alarm has no effect");
     cluster.kill_members(&[1, 2])?;
 
-    let printed = recover(cluster.member(0), &[LOST, "--keep-leases", "--bump-revision=5000"])?;
-    ensure!(printed.contains("two holders") && printed.contains("jump by 5000"), "{printed}");
+    let printed =
+        recover(cluster.member(0), &[LOST, "--keep-leases", &format!("--bump-revision={LARGE_BUMP}")])?;
+    ensure!(
+        printed.contains("two holders") && printed.contains(&format!("by at least {LARGE_BUMP}")),
+        "{printed}"
+    );
     assert_eq!(alarm(&cluster, json!({}))?["alarms"], Value::Null);
     assert_eq!(renew(cluster.member(0), lease)?, LONG_TTL);
     let now = write_v2(cluster.member(0), "recovered")?;
-    assert_eq!((now.revision, now.v2_index), (before.revision + 5000, before.v2_index + 5001));
+    assert_eq!(
+        (now.revision, now.v2_index),
+        (before.revision + LARGE_BUMP, before.v2_index + LARGE_BUMP + 1)
+    );
     write(&cluster, &[0], "recovered")?;
     cluster.mark_passed()
 }
@@ -220,13 +201,13 @@ fn watcher_behind_the_grpc_proxy_is_told_to_list_again() -> anyhow::Result<()> {
     let proxy = Proxy::start_with_cluster(&mut cluster, ProxyKind::Grpc)?;
     write(&cluster, &ALL, "first")?;
     let mut watch = open_watch(proxy.address, revision(cluster.member(0))? + 1)?;
-    without_survivor(&mut cluster, |_| {
+    let lost = without_survivor(&mut cluster, |cluster| {
         assert_eq!(next_change(&mut watch)?.events.len(), 1);
-        Ok(())
+        revision(cluster.member(1))
     })?;
     start_without_quorum(&mut cluster, 0)?;
     recover(cluster.member(0), &[LOST])?;
-    expect_compacted(&mut watch)?;
+    expect_compacted(&mut watch, lost.unsigned_abs())?;
 
     let client = ::tests::Client::new(proxy.address)?;
     let listed = until(TIMEOUT, || client.get_prefix("key").ok()).context("the proxy does not serve")?;
@@ -235,20 +216,5 @@ fn watcher_behind_the_grpc_proxy_is_told_to_list_again() -> anyhow::Result<()> {
     let mut watch = open_watch(proxy.address, listed.header.context("a header")?.revision + 1)?;
     let written = client.put("key", "recovered")?;
     assert_eq!(next_change(&mut watch)?.events[0].kv.as_ref().map(|kv| kv.mod_revision), Some(written));
-    cluster.mark_passed()
-}
-
-#[test]
-fn force_new_cluster_keeps_revisions_and_leases_and_warns_about_them() -> anyhow::Result<()> {
-    let mut cluster = start_named(&config()?)?;
-    let (lease, before) = (grant_with_key(&cluster, LONG_TTL)?, write_v2(cluster.member(0), "first")?);
-    cluster.kill_members(&ALL)?;
-    spawn_once_with(&mut cluster, 0, &[FORCE])?;
-    expect_value(&cluster, &[0], "first")?;
-    let member = cluster.member(0);
-    expect_log(member, &["keeps revisions and leases", "kvorum recover"])?;
-    let now = write_v2(member, "forced")?;
-    assert_eq!((now.revision, now.v2_index), (before.revision, before.v2_index + 1));
-    assert_eq!(renew(member, lease)?, LONG_TTL);
     cluster.mark_passed()
 }

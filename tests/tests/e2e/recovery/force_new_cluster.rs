@@ -3,13 +3,17 @@
 use ::tests::cluster::{LinkState, Member};
 use ::tests::files::{copy_dir, ensure_unchanged};
 use ::tests::metrics::metric_sum;
-use ::tests::{Cluster, until};
+use ::tests::{Cluster, revision_clock, until};
 use anyhow::{Context as _, ensure};
 
+use super::clients::{LONG_TTL, grant_with_key};
+use super::{start_named, without_survivor};
 use crate::cluster::startup::{
     ALL, FORCE, REPLACED, TIMEOUT, config, expect_exit, expect_fenced, expect_log, expect_restorable,
     expect_value, spawn_once_with, start, write,
 };
+use crate::counters::{expect_jump, write_v2};
+use crate::support::renew;
 
 fn has_split_brain(member: &Member) -> anyhow::Result<bool> {
     Ok(metric_sum(member.address(), "kvorum_split_brain", "")? as u64 == 1)
@@ -123,5 +127,33 @@ fn second_member_is_not_forced_beside_the_first() -> anyhow::Result<()> {
     write(&cluster, &[0], "forced")?;
     spawn_once_with(&mut cluster, 1, &[FORCE])?;
     expect_exit(cluster.member_mut(1), &["was started with it too"])?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn forced_start_jumps_and_ends_leases_only_when_it_removes_a_voter() -> anyhow::Result<()> {
+    let mut cluster = start_named(&config()?)?;
+    let (old, kept) = (grant_with_key(&cluster, LONG_TTL)?, write_v2(cluster.member(0), "first")?);
+    let lost = without_survivor(&mut cluster, |cluster| write_v2(cluster.member(1), "lost"))?;
+    let (member, since) = (cluster.member_mut(0), revision_clock::now());
+    member.setup.flags.push(FORCE.to_owned());
+    member.start()?;
+    expect_log(member, &["the revision has jumped", "old leases end"])?;
+    let jumped = expect_jump(member, since, &[kept, lost])?;
+    let new = member.client()?.grant_lease(LONG_TTL)?;
+    assert_eq!((renew(member, old)?, renew(member, new)?), (0, LONG_TTL));
+    member.client()?.put("key", "forced")?;
+
+    // The flag is still set, and removes only a learner.
+    ::tests::operator_actions::register_member(&mut cluster, &[0], &["--learner"])?;
+    let member = cluster.member_mut(0);
+    member.kill()?;
+    member.start()?;
+    let now = write_v2(member, "again")?;
+    assert_eq!((now.revision, now.v2_index), (jumped.revision + 1, jumped.v2_index + 1));
+    assert_eq!((renew(member, old)?, renew(member, new)?), (0, LONG_TTL));
+    assert_eq!(member.client()?.members()?.len(), 1);
+    let before = format!("--rev={}", jumped.revision);
+    assert_eq!(cluster.etcdctl(&[0], &["get", "key", &before])?, "key\nfirst\n");
     cluster.mark_passed()
 }

@@ -10,14 +10,15 @@ use anyhow::{Context as _, ensure};
 use testbed::disk::TmpfsDisk;
 
 use super::{
-    JUMP, LOST, RECOVERED, expect_output, expect_recovered_once, expect_superseded, lose_quorum, recover,
-    recovered_cluster, rejoin, revision, start_named, start_without_quorum, wait_moved_aside,
+    LOST, RECOVERED, WRITES_MAX, expect_output, expect_recovered_once, expect_superseded, lose_quorum,
+    recover, recovered_cluster, rejoin, revision, start_named, start_without_quorum, wait_moved_aside,
     without_survivor,
 };
 use crate::cluster::startup::{
     ALL, AUTO_REJOIN, TIMEOUT, config, crash_at, expect_log, expect_restorable, expect_value,
     wait_raft_started, write,
 };
+use crate::counters::LARGE_BUMP;
 use crate::support::KillOnDrop;
 
 /// In the order in which a recovery reaches them.
@@ -44,7 +45,7 @@ fn stopped_and_killed_members_recover_when_they_start() -> anyhow::Result<()> {
             expect_output(&member.recover(&[LOST, "--dry-run"])?, 0, &["m1 is the best survivor"])
         })?;
         // The second request replaces the first.
-        expect_output(&member.recover(&[LOST, "--yes", "--bump-revision=7"])?, 0, &[])?;
+        expect_output(&member.recover(&[LOST, "--yes", &format!("--bump-revision={LARGE_BUMP}")])?, 0, &[])?;
         request_recovery(member, LOST)?;
         cluster.restart(0)?;
         expect_recovered_once(&cluster, 0, "first")?;
@@ -65,7 +66,7 @@ fn request_on_a_stopped_member_is_dropped_if_the_lost_members_are_back() -> anyh
     let request = cluster.member(0).data_dir().join("member/recovery-request");
     ensure!(until(TIMEOUT, || (!request.exists()).then_some(())).is_some(), "the request stays");
     expect_value(&cluster, &ALL, "second")?;
-    ensure!(revision(cluster.member(0))? < JUMP, "the revision has jumped");
+    ensure!(revision(cluster.member(0))? < WRITES_MAX, "the revision has jumped");
     cluster.mark_passed()
 }
 

@@ -22,13 +22,14 @@ use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, Member};
 use ::tests::metrics::wait_metric;
+use ::tests::revision_clock::ensure_jumped;
 use ::tests::{Client, Cluster, until};
 use anyhow::{Context as _, ensure};
 
 use crate::cluster::startup::{TIMEOUT, expect_log, expect_value, wait_raft_started, write};
 
-/// How far revisions jump by default.
-const JUMP: i64 = 1_000_000_000;
+/// No test writes this much, so only a jump leads beyond it.
+const WRITES_MAX: i64 = 1_000_000;
 const LOST: &str = "--lost=m2,m3";
 const RECOVERED: &str = "The cluster is recovered";
 const UNCHANGED: &str = "nothing was changed";
@@ -112,7 +113,8 @@ fn revision(member: &Member) -> anyhow::Result<i64> {
 fn expect_recovered_once(cluster: &Cluster, number: usize, value: &str) -> anyhow::Result<()> {
     expect_value(cluster, &[number], value)?;
     let member = cluster.member(number);
-    assert_eq!(revision(member)? / JUMP, 1);
+    ensure_jumped(revision(member)?, cluster.created_at())?;
+    assert_eq!(member.recovery_count()?, 1);
     let members = member.client()?.members()?;
     ensure!(members.len() == 1 && !members[0].is_learner, "the members are {members:?}");
     ensure!(!member.data_dir().join("member/recovery-plan").exists(), "the plan is left");

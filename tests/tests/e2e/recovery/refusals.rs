@@ -9,8 +9,8 @@ use ::tests::files::ensure_unchanged;
 use anyhow::{Context as _, ensure};
 
 use super::{
-    JUMP, LOST, RECOVERED, UNCHANGED, expect_output, expect_recovered_once, lose_quorum, recover, rejoin,
-    revision, start_named, start_without_quorum,
+    LOST, RECOVERED, UNCHANGED, WRITES_MAX, expect_output, expect_recovered_once, lose_quorum, recover,
+    rejoin, revision, start_named, start_without_quorum,
 };
 use crate::cluster::startup::{ALL, config, expect_value, write};
 use crate::support::file_names;
@@ -39,7 +39,7 @@ fn recover_with_answer(member: &Member, answer: &str) -> anyhow::Result<Output> 
 fn expect_old_history(mut cluster: Cluster, value: &str) -> anyhow::Result<()> {
     cluster.start_all()?;
     expect_value(&cluster, &ALL, value)?;
-    ensure!(revision(cluster.member(0))? < JUMP, "the revision has jumped");
+    ensure!(revision(cluster.member(0))? < WRITES_MAX, "the revision has jumped");
     cluster.mark_passed()
 }
 

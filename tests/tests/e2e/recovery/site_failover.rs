@@ -2,9 +2,10 @@
 
 use ::tests::Cluster;
 use ::tests::cluster::sites::{self, EAST, WEST};
+use ::tests::revision_clock::{self, ensure_jumped};
 use anyhow::{Context as _, ensure};
 
-use super::{JUMP, SUPERSEDED, expect_output, recover, rejoin};
+use super::{SUPERSEDED, expect_output, recover, rejoin};
 use crate::cluster::sites::{all_members, config, members_of, switch_over};
 use crate::cluster::startup::{
     expect_log, expect_value, expect_waiting, lose_volumes, wait_raft_started, write,
@@ -30,7 +31,8 @@ fn fail_over(cluster: &Cluster) -> anyhow::Result<String> {
 fn check_failovers(size: usize) -> anyhow::Result<()> {
     let mut cluster = sites::start(&config(size)?, size)?;
     let (all, east, west) = (all_members(&cluster), members_of(&cluster, EAST), members_of(&cluster, WEST));
-    for jumps in 1..=2 {
+    for recoveries in 1..=2 {
+        let since = revision_clock::now();
         write(&cluster, &all, "copied")?;
         cluster.kill_members(&west)?;
         write(&cluster, &east, "lost")?;
@@ -41,7 +43,8 @@ fn check_failovers(size: usize) -> anyhow::Result<()> {
         }
         fail_over(&cluster)?;
         expect_value(&cluster, &west, "copied")?;
-        assert_eq!(cluster.member(size).client()?.put("key", "recovered")? / JUMP, jumps);
+        ensure_jumped(cluster.member(size).client()?.put("key", "recovered")?, since)?;
+        assert_eq!(cluster.member(size).recovery_count()?, recoveries);
 
         for number in east.iter().copied() {
             cluster.spawn_member(number)?;
@@ -53,7 +56,7 @@ fn check_failovers(size: usize) -> anyhow::Result<()> {
         expect_value(&cluster, &east, "recovered")?;
         let names = file_names(&cluster.member(0).data_dir())?;
         let kept = names.iter().filter(|name| name.starts_with("fenced-")).count();
-        ensure!(kept == jumps as usize, "the data with the lost writes is not kept: {names:?}");
+        ensure!(kept == recoveries, "the data with the lost writes is not kept: {names:?}");
         switch_over(&cluster, 0, EAST, &[])?;
         assert_eq!(cluster.member(0).client()?.members()?.len(), all.len());
     }

@@ -9,6 +9,8 @@ use ::tests::cluster::ClusterConfig;
 use ::tests::cluster::sites::{self, EAST, WEST};
 use ::tests::etcdctl::kvorumctl;
 use ::tests::keep_alive::KeepAliveStream;
+use ::tests::operator_actions::KEEP_HISTORY;
+use ::tests::revision_clock::{self, ensure_jumped};
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, repository_root, until};
 use anyhow::{Context, ensure};
@@ -19,7 +21,7 @@ use crate::support::{file_checksums, prepare_single_member, try_start_member};
 /// The fixtures that have only the first kinds of data and directories.
 const SMALL_FIXTURES: [&str; 2] = ["format-1", "format-2"];
 /// Those with all kinds of data, and with directories of every origin.
-const FULL_FIXTURES: [&str; 9] = [
+const FULL_FIXTURES: [&str; 10] = [
     "format-2-ac9e4cb",
     "format-3",
     "format-3-d0a6047",
@@ -29,9 +31,10 @@ const FULL_FIXTURES: [&str; 9] = [
     "format-6-40c203f",
     "format-7",
     "format-7-334a548",
+    "format-8",
 ];
 /// Those that also have encrypted backups and a cluster of three.
-const CLUSTER_FIXTURES: [&str; 7] = [
+const CLUSTER_FIXTURES: [&str; 8] = [
     "format-3-d0a6047",
     "format-4",
     "format-5",
@@ -39,15 +42,20 @@ const CLUSTER_FIXTURES: [&str; 7] = [
     "format-6-40c203f",
     "format-7",
     "format-7-334a548",
+    "format-8",
 ];
 /// Those that also have the files `member/peers` and `member/fenced`.
-const FENCING_FIXTURES: [&str; 6] =
-    ["format-4", "format-5", "format-6", "format-6-40c203f", "format-7", "format-7-334a548"];
+const FENCING_FIXTURES: [&str; 7] =
+    ["format-4", "format-5", "format-6", "format-6-40c203f", "format-7", "format-7-334a548", "format-8"];
 /// Those that also have the files and rows of a recovery from a lost quorum.
-const RECOVERY_FIXTURES: [&str; 5] =
-    ["format-5", "format-6", "format-6-40c203f", "format-7", "format-7-334a548"];
+const RECOVERY_FIXTURES: [&str; 6] =
+    ["format-5", "format-6", "format-6-40c203f", "format-7", "format-7-334a548", "format-8"];
 /// Those that also have a cluster with sites.
-const SITE_FIXTURES: [&str; 4] = ["format-6", "format-6-40c203f", "format-7", "format-7-334a548"];
+const SITE_FIXTURES: [&str; 5] = ["format-6", "format-6-40c203f", "format-7", "format-7-334a548", "format-8"];
+/// Those that also have histories whose revision is from the clock.
+const CLOCK_FIXTURES: [&str; 1] = ["format-8"];
+/// The clock had this value before the first of them was written.
+const CLOCK_FIXTURES_SINCE: u64 = 6_300_000_000_000;
 /// Where the conversions have ended.
 const CONVERSION_STEPS: [&str; 4] = ["converted", "amid-conversion", "before-exchange", "after-exchange"];
 
@@ -149,7 +157,12 @@ fn check_full_fixture_data(cluster: &Cluster, number: usize) -> anyhow::Result<(
     Ok(())
 }
 
+/// Keeps the history and the leases.
 fn restore_fixture_backup(cluster: &Cluster, source: &[&str], into: &str) -> anyhow::Result<()> {
+    restore_with_options(cluster, &[source, &KEEP_HISTORY].concat(), into)
+}
+
+fn restore_with_options(cluster: &Cluster, source: &[&str], into: &str) -> anyhow::Result<()> {
     let (member, peer) = (cluster.member(0), cluster.member(0).setup.peer_url());
     let identity = [
         format!("--name={}", member.setup.name),
@@ -314,14 +327,25 @@ fn fenced_directories_of_every_format_keep_their_verdict_and_their_data() -> any
 }
 
 /// The first member must be alone, after one jump, with its data, and with a lease that cannot be renewed.
-fn check_recovered_member(cluster: &Cluster) -> anyhow::Result<()> {
+fn check_recovered_member(cluster: &Cluster, fixture: &str) -> anyhow::Result<()> {
     let client = cluster.member(0).client()?;
-    assert_eq!(client.get_prefix("a")?.header.map(|header| header.revision / 1_000_000_000), Some(1));
+    let revision = current_revision(cluster)?;
+    if CLOCK_FIXTURES.contains(&fixture) {
+        ensure_jumped(revision, CLOCK_FIXTURES_SINCE)?;
+        // Both began at the clock's value, and a second jump would have parted them.
+        ensure!(revision.abs_diff(client.status()?.raft_term) < 1000, "the revision is {revision}");
+    } else {
+        assert_eq!(revision / 1_000_000_000, 1);
+    }
     assert_eq!(client.members()?.len(), 1);
     assert_eq!(client.get("last")?.as_deref(), Some("write"));
     ensure!(client.get("leased")?.is_some(), "the lease has ended");
     assert_eq!(renew_lease(cluster, 42)?, 0);
     check_full_fixture_data(cluster, 0)
+}
+
+fn current_revision(cluster: &Cluster) -> anyhow::Result<u64> {
+    Ok(cluster.member(0).client()?.get_prefix("a")?.header.context("a header")?.revision.unsigned_abs())
 }
 
 fn renew_lease(cluster: &Cluster, lease: i64) -> anyhow::Result<i64> {
@@ -336,7 +360,7 @@ fn unfinished_recoveries_of_every_format_are_finished_once() -> anyhow::Result<(
         let mut cluster = prepare_fixture(fixture)?;
         for _ in 0..2 {
             assert_eq!(try_start_member(&mut cluster, &["--data-dir=recovering"])?, None);
-            check_recovered_member(&cluster)?;
+            check_recovered_member(&cluster, fixture)?;
             cluster.member_mut(0).kill()?;
         }
         cluster.mark_passed()?;
@@ -358,7 +382,7 @@ fn recovered_clusters_of_every_format_remember_their_leases_and_their_lost_membe
         let successor = cluster.member(1).peer_status()?["successor"]["history"].clone();
 
         cluster.restart(0)?;
-        check_recovered_member(&cluster)?;
+        check_recovered_member(&cluster, fixture)?;
         assert_eq!(renew_lease(&cluster, 44)?, 2_000_000_000);
         let record = &cluster.member(0).peer_status()?["recovery"];
         assert_eq!(record["history"], successor);
@@ -446,6 +470,68 @@ fn backups_with_sites_of_every_format_restore_without_them() -> anyhow::Result<(
 }
 
 #[test]
+fn jumped_directories_of_every_format_keep_their_revision_and_their_ended_leases() -> anyhow::Result<()> {
+    for fixture in CLOCK_FIXTURES {
+        let mut cluster = prepare_fixture(fixture)?;
+        for name in ["jumped", "forced-from-three"] {
+            let written = fs::read_to_string(cluster.member(0).dir().join(format!("{name}.revision")))?;
+            for _ in 0..2 {
+                assert_eq!(try_start_member(&mut cluster, &[&format!("--data-dir={name}")])?, None);
+                assert_eq!(current_revision(&cluster)?, written.trim().parse::<u64>()?, "{name}");
+                check_recovered_member(&cluster, fixture).context(name)?;
+                cluster.member_mut(0).terminate()?;
+            }
+        }
+        cluster.mark_passed()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn unstarted_restores_and_jumped_backups_of_every_format_jump_to_the_clock() -> anyhow::Result<()> {
+    for fixture in CLOCK_FIXTURES {
+        let mut cluster = prepare_fixture(fixture)?;
+        let dir = cluster.member(0).dir().display();
+        restore_with_options(&cluster, &[&format!("{dir}/jumped.db")], "from-snapshot")?;
+        restore_with_options(&cluster, &[&format!("--archive-dir={dir}/jumped-archive")], "from-archive")?;
+        for (name, last) in [("pending", None), ("from-snapshot", None), ("from-archive", Some("write"))] {
+            let since = revision_clock::now();
+            assert_eq!(try_start_member(&mut cluster, &[&format!("--data-dir={name}")])?, None);
+            crate::counters::expect_jump(cluster.member(0), since, &[]).context(name)?;
+            assert_eq!(cluster.member(0).client()?.get("last")?.as_deref(), last);
+            assert_eq!(renew_lease(&cluster, 42)?, 0);
+            check_full_fixture_data(&cluster, 0)?;
+            cluster.member_mut(0).terminate()?;
+        }
+        cluster.mark_passed()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn documented_moves_from_etcd_keep_revisions_history_and_leases() -> anyhow::Result<()> {
+    const SOURCE: &str = "plain-converted/data/etcd-backup";
+    let mut cluster = prepare_single_member()?;
+    unpack_fixture("conversions-ac9e4cb", cluster.member(0).dir(), &[SOURCE])?;
+    let source = format!("--from-data-dir={}", cluster.member(0).dir().join(SOURCE).display());
+    for (into, page) in
+        [("page", "docs/operations/migration.md"), ("pod", "docker/kubernetes/static-pod.yaml")]
+    {
+        let text = fs::read_to_string(repository_root().join(page))?.replace("\\\n", " ");
+        let is_move = |line: &&str| line.contains("snapshot restore") && line.contains("--initial-cluster");
+        let command = text.lines().find(is_move).with_context(|| format!("{page} has no restore"))?;
+        let is_option = |word: &&str| word.starts_with("--bump") || word.starts_with("--keep");
+        let words: Vec<_> = command.split_whitespace().filter(is_option).chain([source.as_str()]).collect();
+        restore_with_options(&cluster, &words, into)?;
+        start_and_check_fixture_data(&mut cluster, &[&format!("--data-dir={into}")], Some("write"))?;
+        assert_eq!(renew_lease(&cluster, 42)?, 2_000_000_000);
+        ensure!(current_revision(&cluster)? < 100, "the revision has jumped");
+        cluster.member_mut(0).terminate()?;
+    }
+    cluster.mark_passed()
+}
+
+#[test]
 fn upgrade_keeps_backups_that_have_no_history_id() -> anyhow::Result<()> {
     for fixture in ["format-1", "format-2-ac9e4cb"] {
         let mut cluster = prepare_fixture(fixture)?;
@@ -526,7 +612,7 @@ fn snapshot_of_a_newer_format_is_refused() -> anyhow::Result<()> {
 
 #[test]
 fn entry_that_was_partly_spilled_is_applied_whole() -> anyhow::Result<()> {
-    ["format-7", "format-7-334a548"].into_iter().try_for_each(check_spilled_entry)
+    ["format-7", "format-7-334a548", "format-8"].into_iter().try_for_each(check_spilled_entry)
 }
 
 fn check_spilled_entry(fixture: &str) -> anyhow::Result<()> {

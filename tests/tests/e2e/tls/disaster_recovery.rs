@@ -7,6 +7,7 @@ use std::fs;
 use std::path::Path;
 
 use ::tests::etcdctl::{self, kvorumctl};
+use ::tests::operator_actions::KEEP_HISTORY;
 use ::tests::{ServerBinary, StandaloneServer, until};
 use anyhow::{Context, ensure};
 use serde_json::Value;
@@ -177,7 +178,7 @@ fn tls_cluster_is_restored_from_snapshot_and_archive() -> anyhow::Result<()> {
     let archive = members[0].dir().join("kept");
     fs::rename(members[0].dir().join("archive"), &archive)?;
 
-    wipe_and_restore(&pki, &mut members, "first", &[&file])?;
+    wipe_and_restore(&pki, &mut members, "first", &[&[file.as_str()], &KEEP_HISTORY[..]].concat())?;
     ensure_members_have_state(&pki, &members, &saved)?;
     ensure!(current_revision(&pki, &members)? == saved_at, "the revision is not that of the snapshot");
 
@@ -188,8 +189,7 @@ fn tls_cluster_is_restored_from_snapshot_and_archive() -> anyhow::Result<()> {
 
     // Watches at old revisions must fail, so that clients start again.
     let archive = format!("--archive-dir={}", archive.display());
-    let words = [&archive, "--bump-revision=1000", "--mark-compacted"];
-    wipe_and_restore(&pki, &mut members, "third", &words)?;
+    wipe_and_restore(&pki, &mut members, "third", &[&archive])?;
     for since in [saved_at, later_at, later_at + 100] {
         let watch = run_kvorumctl(&pki, &members, &[ROOT, "watch", "key-1", &format!("--rev={since}")]);
         let response = watch.err().context("a watch at an old revision continues")?.to_string();
@@ -214,7 +214,8 @@ fn restore_to_revision(
     let refused = refused.err().context("a revision after the end is accepted")?.to_string();
     ensure!(refused.contains(&format!("the archive ends at revision {}", later + 5)), "{refused}");
     ensure!(!Path::new(&target).exists(), "files were left behind");
-    wipe_and_restore(pki, members, "second", &[&archive, &format!("--to-revision={later}")])
+    let target = format!("--to-revision={later}");
+    wipe_and_restore(pki, members, "second", &[[archive.as_str(), &target], KEEP_HISTORY].concat())
 }
 
 /// Sends a request of the JSON API with this token, which may be empty.

@@ -159,7 +159,7 @@ fn snapshot_restore_keeps_v2_store_and_event_history() -> anyhow::Result<()> {
     V2Client::new(&[address], TIMEOUT).request_with_retry("PUT", "/afterwards", &[("value", "1")])?;
     cluster.member_mut(0).kill()?;
     cluster.member(0).wipe()?;
-    operator_actions::restore_snapshot(&cluster, 0, &file, "tests")?;
+    operator_actions::restore_with_history(cluster.member(0), &[&file.to_string_lossy()], "tests")?;
     cluster.restart(0)?;
     wait_for_expected_tree(address, &expected, "a restore")?;
     let response = V2Client::new(&[address], TIMEOUT).request("POST", "/queue", &[("value", "next")])?;

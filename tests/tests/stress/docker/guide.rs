@@ -129,6 +129,7 @@ fn change_options_and_upgrade(operator: &mut Operator) -> anyhow::Result<()> {
     let failure = operator.shell("docker/rolling-restart").err().context("a wrong option is accepted")?;
     ensure!(failure.to_string().contains("infra0 does not serve"), "{failure}");
     operator.run("Change an option", &[1])?;
+    operator.shell("echo KVORUM_MAX_LEVEL=7 >> .env")?;
     for (block, version) in [(1, env!("CARGO_PKG_VERSION")), (2, "0.9.0"), (1, env!("CARGO_PKG_VERSION"))] {
         operator.run(UPGRADE, &[block])?;
         let versions =
@@ -136,7 +137,7 @@ fn change_options_and_upgrade(operator: &mut Operator) -> anyhow::Result<()> {
         ensure!(versions.matches(version).count() == MEMBERS.len(), "{versions}");
         operator.expect_value("first")?;
     }
-    Ok(())
+    operator.shell("sed -i /KVORUM_MAX_LEVEL/d .env; docker/rolling-restart").map(drop)
 }
 
 fn restore_from_each_source(operator: &mut Operator) -> anyhow::Result<()> {

@@ -9,6 +9,7 @@ use std::process::Command;
 use anyhow::{Context as _, ensure};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::{Value, json};
+use tests::revision_clock::{self, ensure_jumped};
 use tests::until;
 
 use super::engine::{Engine, run_command};
@@ -73,11 +74,12 @@ fn compose_cluster_is_recovered_repeatedly_and_takes_an_old_member_back_needs_ro
         let run = || {
             write(round)?;
             check_writes(&all_member_ports(), round)?;
+            let since = revision_clock::now();
             lose_majority_and_recover(&engine, returns)?;
             check_writes(&all_member_ports(), round)?;
             let header = range(MEMBERS[0].1, "any")?["header"].take();
-            let revision: usize = header["revision"].as_str().context("a revision")?.parse()?;
-            ensure!(revision / 1_000_000_000 == round, "the revision is {revision}");
+            let revision: u64 = header["revision"].as_str().context("a revision")?.parse()?;
+            ensure_jumped(revision, since)?;
             check_health(&engine)
         };
         run().with_context(|| format!("round {round}:\n{}", logs(&engine)))?;

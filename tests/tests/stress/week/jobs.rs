@@ -124,8 +124,9 @@ pub(super) fn check_backups(site: &Site, clients: &V3Clients) -> anyhow::Result<
     let mut restored =
         Cluster::new_unstarted(&ClusterConfig::new(&site.cluster.settings().program, 1).with_flags(&flags))?;
     let member = restored.member_mut(0);
+    // The archive is a week ahead of this clock, and a held level needs none.
     let line = format!(
-        "snapshot restore --archive-dir={} --data-dir={} --name={} --initial-cluster={} --initial-advertise-peer-urls={}",
+        "snapshot restore --max-level=7 --bump-revision=0 --keep-leases --archive-dir={} --data-dir={} --name={} --initial-cluster={} --initial-advertise-peer-urls={}",
         archive.display(),
         member.data_dir().display(),
         member.name,

@@ -143,8 +143,13 @@ async fn force_new_cluster_keeps_data_and_removes_others() {
     cluster.restart(survivor);
     cluster.wait_ready(survivor).await;
     let member = cluster.member(survivor);
-    assert_eq!(all_keys(member, Consistency::Linearizable).await, ["a=1@2"]);
+    // The key gets the revision of the jump if the survivor had not stored that it is committed.
+    let kept = all_keys(member, Consistency::Linearizable).await;
+    assert!(kept.len() == 1 && kept[0].starts_with("a=1@"), "{kept:?}");
     member.put(Caller::PUBLIC, put_request("a", "2")).await.expect("it serves alone");
+    let written = all_keys(member, Consistency::Linearizable).await;
+    let revision = written[0].strip_prefix("a=2@").and_then(|revision| revision.parse::<u64>().ok());
+    assert!(revision > Some(types::REVISION_BUMP_DEFAULT), "{written:?}");
     assert_eq!(member.members(Caller::PUBLIC, Consistency::Linearizable).await.expect("told").body.len(), 1);
 
     // Any other old member learns that it was removed, and new members can join.
@@ -162,5 +167,5 @@ async fn force_new_cluster_keeps_data_and_removes_others() {
         .body;
     let joined = cluster.join(slot, listener, added.member.id, &added.members);
     cluster.wait_ready(joined).await;
-    assert_eq!(all_keys(cluster.member(joined), Consistency::Linearizable).await, ["a=2@3"]);
+    assert_eq!(all_keys(cluster.member(joined), Consistency::Linearizable).await, written);
 }

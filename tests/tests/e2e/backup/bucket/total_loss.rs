@@ -9,7 +9,7 @@ use std::time::Duration;
 use ::tests::etcdctl::kvorumctl_path;
 use ::tests::metrics::{metric_sum, wait_metric};
 use ::tests::object_store::{ObjectStore, check_no_credentials};
-use ::tests::operator_actions::wait_voters;
+use ::tests::operator_actions::{KEEP_HISTORY, wait_voters};
 use ::tests::v2::V2Client;
 use ::tests::{Client, Cluster, until};
 use anyhow::{Context as _, ensure};
@@ -114,7 +114,10 @@ fn check_total_loss(is_encrypted: bool) -> anyhow::Result<()> {
         }
         let command = line.split('`').nth(1).context("a command")?.replace("KEY-FILE", &key);
         let mut shell = Command::new("/bin/sh");
-        shell.args(["-c", &command]).env_clear().envs(store.environment());
+        shell
+            .args(["-c", &format!("{command} {}", KEEP_HISTORY.join(" "))])
+            .env_clear()
+            .envs(store.environment());
         reported.push(restored_revision(&shell.env("PATH", kvorumctl_path()?.with_file_name("")).output()?)?);
     }
     ensure!(list(&prefix, "")? == before, "the backups have changed");

@@ -1,4 +1,4 @@
-//! Advice about the content of a backup: its gaps, its targets, its revisions and its alarms.
+//! Advice about the content of a backup: its gaps, its targets and its alarms.
 
 use std::fs;
 use std::path::PathBuf;
@@ -9,7 +9,7 @@ use ::tests::{Cluster, json, until};
 use anyhow::{Context as _, ensure};
 
 use super::super::member_restore::{SNAPSHOT, TIMEOUT, config, expect};
-use super::{ALL, expect_one_cluster, follow_on_all, members, prepare, wait_archived_snapshot, write};
+use super::{ALL, expect_one_cluster, follow_on_all, members, wait_archived_snapshot, write};
 use crate::support::{file_names, wait_archived};
 
 /// From a member's directory.
@@ -101,29 +101,6 @@ fn target_for_a_single_snapshot_is_reached_with_the_advised_archive() -> anyhow:
         expect(command.args([&option, ARCHIVE]), 0, "restored ")?;
     }
     expect_one_cluster(&mut cluster, "first")?;
-    cluster.mark_passed()
-}
-
-#[test]
-fn advised_bump_without_old_data_passes_the_revisions_of_an_earlier_restore() -> anyhow::Result<()> {
-    let mut cluster = prepare(3, &[])?;
-    follow_on_all(&cluster, SNAPSHOT, &[])?;
-    cluster.start_all()?;
-    let seen = cluster.member(0).client()?.put("key", "between")?;
-    cluster.kill_members(&ALL)?;
-    for member in members(&cluster) {
-        member.wipe()?;
-        let mut command = member.restore_command(&[SNAPSHOT, "--yes"]);
-        let advice = expect(&mut command, 0, "recovered since this backup, add ")?;
-        let [step, "to", option, ..] = advice.split(' ').collect::<Vec<_>>()[..] else {
-            anyhow::bail!("the advice has no option: {advice}")
-        };
-        let bump = 1_000_000_000 + step.parse::<u64>()?;
-        expect(command.arg(format!("{option}={bump}")), 0, "restored ")?;
-    }
-    expect_one_cluster(&mut cluster, "saved")?;
-    cluster.start_all()?;
-    ensure!(cluster.member(0).client()?.put("key", "later")? > seen);
     cluster.mark_passed()
 }
 

@@ -13,7 +13,7 @@ use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, free_port, repository_root, until};
 use anyhow::{Context as _, ensure};
 
-use super::member_restore::{SNAPSHOT, TIMEOUT, WAL_DIR, config, expect};
+use super::member_restore::{HELD, SNAPSHOT, TIMEOUT, WAL_DIR, config, expect};
 use crate::support::{file_names, wait_archived};
 
 const ALL: [usize; 3] = [0, 1, 2];
@@ -226,7 +226,7 @@ fn advised_list_and_bump_are_the_same_on_all_members_of_a_grown_cluster() -> any
         &["the backup has the members", "the old data has the members", "add --yes"],
     )?;
     expect_one_cluster(&mut cluster, "saved")?;
-    follow_on_all(&cluster, SNAPSHOT, &["would go back"])?;
+    follow_on_all(&cluster, &format!("{SNAPSHOT} {HELD}"), &["would go back"])?;
     expect_one_cluster(&mut cluster, "saved")?;
     cluster.mark_passed()
 }
@@ -239,14 +239,13 @@ fn earlier_forced_start_splits_no_restored_cluster() -> anyhow::Result<()> {
     member.start()?;
     member.kill()?;
     expect(&mut member.restore_command(&[SNAPSHOT, "--yes"]), 1, "is set (variable ETCD_FORCE_NEW_CLUSTER)")?;
-    let advice = format!("{SNAPSHOT} --bump-revision=2000000000");
     // A cluster of one cannot split.
     follow(
         member,
-        &format!("{advice} --dry-run --initial-cluster={}={}", member.setup.name, member.setup.peer_url()),
+        &format!("{SNAPSHOT} --dry-run --initial-cluster={}={}", member.setup.name, member.setup.peer_url()),
     )?;
     member.setup.flags.pop();
-    follow_on_all(&cluster, &advice, &["the old data has the members"])?;
+    follow_on_all(&cluster, SNAPSHOT, &["the old data has the members"])?;
     expect_one_cluster(&mut cluster, "saved")?;
     cluster.mark_passed()
 }

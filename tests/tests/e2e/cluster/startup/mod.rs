@@ -17,7 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, Member};
-use ::tests::etcdctl::kvorumctl;
+use ::tests::operator_actions::restore_with_history;
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context as _, ensure};
 
@@ -133,17 +133,10 @@ pub(crate) fn wait_raft_started(member: &Member) -> anyhow::Result<()> {
         .with_context(|| format!("{} does not start", member.name))
 }
 
-/// Starts a single member with the data that `snapshot restore` makes out of `source`.
+/// Starts a single member with the data that `snapshot restore` makes out of `source`, with its history and leases.
 pub(crate) fn start_restored(source: &[&str]) -> anyhow::Result<Cluster> {
     let mut restored = Cluster::new_unstarted(&ClusterConfig { size: 1, ..config()? })?;
-    let member = restored.member(0);
-    let identity = [
-        format!("--data-dir={}", member.data_dir().display()),
-        format!("--name={}", member.name),
-        format!("--initial-cluster={}", member.setup.initial_cluster),
-        format!("--initial-advertise-peer-urls={}", member.setup.peer_url()),
-    ];
-    kvorumctl(&[&["snapshot", "restore"], source, &identity.each_ref().map(String::as_str)].concat())?;
+    restore_with_history(restored.member(0), source, "restored")?;
     restored.start_all()?;
     Ok(restored)
 }

@@ -259,7 +259,7 @@ fn repeat_restore(network: &Network) -> anyhow::Result<()> {
         "head -c 999 backup.db > cut.db; node1/member restore cut.db --yes",
         "node1 was not stopped",
     )?;
-    expect_refusal(network, 5, "node1/member restore backups --bump-revision=3000000000", "not confirmed")?;
+    expect_refusal(network, 5, "node1/member restore backups", "not confirmed")?;
     network
         .shell(WORKSTATION, "prod/admin/kvorumctl --endpoints='[fd00::5]:2379' get after | grep restore")
         .map(drop)

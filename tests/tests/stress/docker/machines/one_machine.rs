@@ -61,7 +61,7 @@ fn move_to_machines(operator: &mut Operator) -> anyhow::Result<()> {
     let mut changes = vec![("machine5", "machine1"), ("machine6", "machine2"), ("machine7", "machine3")];
     operator.run_replacing(&[WORKSTATION], RESTORE, &[1], &changes)?;
     network.shell(WORKSTATION, "prod/admin/kvorumctl put key overwritten")?;
-    changes.push(("restore backup.db", "restore backup.db --yes --bump-revision=2000000000"));
+    changes.push(("restore backup.db", "restore backup.db --yes --initial-cluster-token=again-1"));
     operator.run_replacing(&[WORKSTATION], RESTORE, &[1], &changes)?;
     for machine in MACHINES {
         let read = format!(

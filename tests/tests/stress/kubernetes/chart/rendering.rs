@@ -89,6 +89,10 @@ fn check_held_level(release: &Release) -> anyhow::Result<()> {
         let found = items(&set["spec"]["template"]["spec"]["containers"][0]["env"])
             .find(|one| one["name"] == "ETCD_MAX_LEVEL");
         ensure!(found.map(|one| text(&one["value"])) == expected, "{values}: {found:?}");
+        let restore =
+            "--show-only=templates/restore.yaml --set=restore.enabled=true,backup.location=s3://b/p";
+        let jobs = serde_json::to_string(&release.template(&format!("kv chart {restore},{values}"))?)?;
+        ensure!(jobs.split_once("--max-level=").map(|(_, rest)| &rest[..1]) == expected, "{values}: {jobs}");
     }
     Ok(())
 }

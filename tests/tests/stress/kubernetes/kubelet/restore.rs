@@ -16,8 +16,8 @@ use super::node::{ADDRESS, Node};
 use super::release::{Release, UPGRADE};
 use crate::kubernetes::{ensure_refused, stdout_of};
 
-/// The last of the arguments in the guide's command, after which it has operators add their own.
-const LAST_ARGUMENT: &str = r#""--mark-compacted""#;
+/// The empty list in the guide's command, into which it has operators put their arguments.
+const NO_ARGUMENTS: &str = "extraArgs=[]";
 /// Where the backups go after the second restore.
 const NEW_LOCATION: &str = "s3://backups/third";
 
@@ -93,11 +93,11 @@ impl Store {
     }
 }
 
-/// The guide's command that restores, with one more argument.
+/// The guide's command that restores, with this argument.
 fn restore_command(argument: &str) -> anyhow::Result<String> {
     let [restore, _] = guide::blocks("Restore")?;
-    ensure!(restore.contains(LAST_ARGUMENT), "the guide has other arguments: {restore}");
-    Ok(restore.replace(LAST_ARGUMENT, &format!("{LAST_ARGUMENT},\"{argument}\"")))
+    ensure!(restore.contains(NO_ARGUMENTS), "the guide has other arguments: {restore}");
+    Ok(restore.replace(NO_ARGUMENTS, &format!("extraArgs=[\"{argument}\"]")))
 }
 
 /// Runs a restore that does not end in time, and returns the label selector for the pods of its jobs.

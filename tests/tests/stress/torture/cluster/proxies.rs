@@ -178,12 +178,16 @@ pub(super) fn compact_and_check_watchers(torture: &TortureRun) -> anyhow::Result
     .with_context(|| format!("a watch from the beginning is not told of the compaction at {revision}"))
 }
 
-/// Replaces the data of all members. Returns the revision of the snapshot.
+/// Replaces the data of all members without a jump, so that the proxy sees the revision go back. Returns the revision of the snapshot.
 fn restore_cluster(cluster: &mut Cluster, file: &Path) -> anyhow::Result<i64> {
     (0..3).try_for_each(|number| cluster.member_mut(number).kill())?;
     for number in 0..3 {
         cluster.member(number).wipe()?;
-        operator_actions::restore_snapshot(cluster, number, file, "restored")?;
+        operator_actions::restore_with_history(
+            cluster.member(number),
+            &[&file.to_string_lossy()],
+            "restored",
+        )?;
     }
     cluster.start_all()?;
     Ok(cluster.wait_equal_hashes(&[0, 1, 2])?.0)

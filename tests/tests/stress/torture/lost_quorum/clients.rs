@@ -1,6 +1,7 @@
 //! One client for each member, which reads and writes whenever that member answers, and the checks of what they see.
 //!
-//! A history is known by its generation: the number of recoveries before it, which a revision or a v2 index shows.
+//! A history is known by its generation: the number of recoveries before it, which a revision or a v2 index shows. Those
+//! of a history stay below the value that the revision clock has when the next recovery begins, and the next history starts above it.
 //!
 //! INVARIANT: an answer is checked only against what was known before its request was sent.
 
@@ -20,8 +21,6 @@ use proto::etcdserverpb::RangeRequest;
 use proto::etcdserverpb::kv_client::KvClient;
 use proto::mvccpb::KeyValue;
 
-/// The default of `--bump-revision`.
-const JUMP: u64 = 1_000_000_000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
 const REQUEST_INTERVAL: Duration = Duration::from_millis(40);
 /// A client reads all keys once in this many writes.
@@ -75,13 +74,10 @@ impl Ledger {
 #[derive(Default)]
 pub(super) struct Clients {
     ledger: Mutex<Ledger>,
+    /// The value of the revision clock before each recovery.
+    recoveries: Mutex<Vec<u64>>,
     next_key: AtomicU64,
     is_stopped: AtomicBool,
-}
-
-/// The generation of a revision or a v2 index.
-pub(super) fn generation_of(position: u64) -> u64 {
-    position / JUMP
 }
 
 /// Why the member in `data_dir` is fenced; empty if it is not.
@@ -91,7 +87,7 @@ pub(super) fn verdict(data_dir: &Path) -> String {
 
 /// What a member answers to a read of all keys.
 pub(super) struct Keys {
-    generation: u64,
+    pub(super) revision: u64,
     pairs: Vec<KeyValue>,
 }
 
@@ -112,10 +108,22 @@ pub(super) fn read(address: SocketAddr, serializable: bool, count_only: bool) ->
     let mut client = KvClient::new(lazy_channel(address, REQUEST_TIMEOUT)?);
     let reply = runtime().block_on(client.range(request))?.into_inner();
     let revision = reply.header.context("a reply has no header")?.revision;
-    Ok(Keys { generation: generation_of(revision as u64), pairs: reply.kvs })
+    Ok(Keys { revision: revision as u64, pairs: reply.kvs })
 }
 
 impl Clients {
+    /// Begins a generation. Returns the value of the revision clock, which its history must exceed.
+    pub(super) fn expect_recovery(&self) -> u64 {
+        let now = ::tests::revision_clock::now();
+        self.recoveries.lock().push(now);
+        now
+    }
+
+    /// The generation of a revision or a v2 index.
+    pub(super) fn generation_of(&self, position: u64) -> u64 {
+        self.recoveries.lock().partition_point(|began| *began <= position) as u64
+    }
+
     /// Runs the client of one member until [`Self::stop`].
     pub(super) fn run(&self, number: usize, address: SocketAddr, data_dir: &Path) -> anyhow::Result<()> {
         let (v3, mut v2) =
@@ -138,7 +146,9 @@ impl Clients {
             };
             check("a put", true, &mut || self.put(number, &v3, &key));
             check("a v2 put", true, &mut || self.put_v2(&mut v2, &key));
-            check("a serializable read", false, &mut || Some(read(address, true, true).ok()?.generation));
+            check("a serializable read", false, &mut || {
+                Some(self.generation_of(read(address, true, true).ok()?.revision))
+            });
             if turn % FULL_READ_EVERY == 0 {
                 check("a read", true, &mut || self.check_all_keys(number, address));
             }
@@ -157,9 +167,9 @@ impl Clients {
     pub(super) fn check_all_keys(&self, number: usize, address: SocketAddr) -> Option<u64> {
         let (acknowledged, kept) = (self.acknowledged(), self.ledger.lock().kept.clone());
         let keys = read(address, false, false).ok()?;
-        let (generation, found) = (keys.generation, keys.writes());
-        let own = acknowledged.iter().filter(|(revision, _)| generation_of(*revision) == generation);
-        let inherited = kept.iter().filter(|(revision, _)| generation_of(*revision) < generation);
+        let (generation, found) = (self.generation_of(keys.revision), keys.writes());
+        let own = acknowledged.iter().filter(|(revision, _)| self.generation_of(*revision) == generation);
+        let inherited = kept.iter().filter(|(revision, _)| self.generation_of(*revision) < generation);
         let missing: Vec<_> = inherited.chain(own).filter(|write| !found.contains(write)).collect();
         let mut ledger = self.ledger.lock();
         if let Some(first) = missing.first() {
@@ -192,7 +202,7 @@ impl Clients {
             .acknowledged
             .get(&number)?
             .iter()
-            .rfind(|(revision, _)| generation_of(*revision) == generation);
+            .rfind(|(revision, _)| self.generation_of(*revision) == generation);
         last.map(|(_, key)| key.clone())
     }
 
@@ -207,7 +217,7 @@ impl Clients {
 
     fn put(&self, number: usize, client: &Client, key: &str) -> Option<u64> {
         let write = (client.put(key, "value").ok()? as u64, key.to_owned());
-        let (generation, mut ledger) = (generation_of(write.0), self.ledger.lock());
+        let (generation, mut ledger) = (self.generation_of(write.0), self.ledger.lock());
         ledger.record_revision(&write);
         ledger.acknowledged.entry(number).or_default().push(write);
         Some(generation)
@@ -217,6 +227,6 @@ impl Clients {
         let response = client.request("PUT", "/last", &[("value", key)]).ok()?;
         let index = (response.status < 300).then(|| response.modified_index())?;
         self.ledger.lock().record_v2_index(index, key);
-        Some(generation_of(index))
+        Some(self.generation_of(index))
     }
 }

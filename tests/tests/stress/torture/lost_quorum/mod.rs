@@ -15,7 +15,7 @@ use std::thread;
 use std::time::{Duration, Instant};
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::operator_actions::wait_voters;
+use ::tests::operator_actions::{restore_with_history, wait_voters};
 use ::tests::{Cluster, ServerBinary};
 use anyhow::{Context as _, ensure};
 use rand::rngs::StdRng;
@@ -43,14 +43,18 @@ fn recoveries_keep_the_writes_of_survivors_at_length() -> anyhow::Result<()> {
 }
 
 #[test]
-fn forced_start_in_place_of_a_recovery_fails_the_checks() -> anyhow::Result<()> {
+fn restore_without_a_jump_in_place_of_a_recovery_fails_the_checks() -> anyhow::Result<()> {
     let lost = BTreeMap::from([(1, Loss::Killed), (2, Loss::Killed)]);
     let case = &Case { survivors: vec![0], lost, lagging: vec![0], interruptions: Vec::new() };
     under_load(3, &[], |supervisor, clients| {
         let rng = &mut StdRng::seed_from_u64(0);
         Round { supervisor, clients, case, rng, generation: 0 }.lose_quorum()?;
         supervisor.stop(0)?;
-        supervisor.cluster.member_mut(0).setup.flags.push("--force-new-cluster".to_owned());
+        let member = supervisor.cluster.member_mut(0);
+        let old = member.dir().join("old");
+        std::fs::rename(member.data_dir(), &old)?;
+        member.setup.initial_cluster = format!("{}={}", member.setup.name, member.setup.peer_url());
+        restore_with_history(member, &[&format!("--from-data-dir={}", old.display())], "restored")?;
         supervisor.start(0)?;
         let expected = [Violation::ReusedRevision, Violation::ReusedV2Index, Violation::MissingWrite];
         let are_found = |_: &Cluster| clients.violations().into_keys().eq(expected);

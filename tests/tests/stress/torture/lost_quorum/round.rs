@@ -9,13 +9,14 @@ use std::time::{Duration, Instant};
 use ::tests::Cluster;
 use ::tests::cluster::{LinkState, Member};
 use ::tests::operator_actions::wait_voters;
+use ::tests::revision_clock::ensure_jumped;
 use anyhow::{Context as _, bail, ensure};
 use rand::RngExt as _;
 use rand::rngs::StdRng;
 use rand::seq::SliceRandom as _;
 
 use super::case::{Case, Interruption, Loss};
-use super::clients::{Clients, generation_of, read, verdict};
+use super::clients::{Clients, read, verdict};
 use crate::torture::supervisor::Supervisor;
 
 const TIMEOUT: Duration = Duration::from_mins(2);
@@ -40,6 +41,7 @@ impl Round<'_, '_> {
         let moved_before: BTreeSet<_> =
             self.all().iter().flat_map(|number| moved_aside(self.member(*number))).collect();
         self.lose_quorum().context("the loss of the quorum")?;
+        let since = self.clients.expect_recovery();
         let recovered = self.recover().context("the recovery")?;
         self.wait_writes(&[recovered], 1)?;
         self.bring_back_lost_members().context("the return of the lost members")?;
@@ -56,7 +58,11 @@ impl Round<'_, '_> {
         }
         self.supervisor.cluster.wait_equal_hashes(&self.all())?;
         let (acknowledged, address) = (clients.acknowledged(), self.member(recovered).address());
-        let found = self.wait("a read", |_| read(address, false, false).ok())?.writes();
+        let keys = self.wait("a read", |_| read(address, false, false).ok())?;
+        ensure_jumped(keys.revision, since)?;
+        let recoveries = self.wait("a status", |cluster| cluster.member(recovered).recovery_count().ok())?;
+        ensure!(recoveries as u64 == expected, "there were {recoveries} recoveries, not {expected}");
+        let found = keys.writes();
         Ok(acknowledged.iter().filter(|write| !found.contains(write)).count())
     }
 
@@ -82,8 +88,9 @@ impl Round<'_, '_> {
         if case.needs_survivor_for_quorum() {
             // That includes what they have in their logs, and do not know to be committed.
             let (acknowledged, generation) = (self.clients.acknowledged(), self.generation);
-            self.clients
-                .require(acknowledged.into_iter().filter(|write| generation_of(write.0) == generation));
+            self.clients.require(
+                acknowledged.into_iter().filter(|write| self.clients.generation_of(write.0) == generation),
+            );
         }
         for number in &case.survivors {
             let address = self.member(*number).address();
