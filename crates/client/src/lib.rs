@@ -38,7 +38,7 @@ pub use discovery::{DiscoveryError, SrvRecord, discover, srv_records};
 pub use endpoint::{Endpoint, EndpointError};
 pub use error::{ClientError, EndpointFailure, Failure, FailureKind};
 pub use http::Method;
-pub use http1::{HttpRequest, HttpResponse};
+pub use http1::{HttpRequest, HttpResponse, KeptConnection};
 pub use lease::{KeepAlive, KeepAliveEvent, keep_alive_once};
 pub use range::prefix_end;
 pub use renewer::{LeaseRenewer, Renewal};
