@@ -282,6 +282,9 @@ pub trait V2Api {
     /// Whether the v2 API is enabled.
     fn v2_enabled(&self) -> bool;
 
+    /// The prefix of the v3 keys that v2 shows; `None` if v2 has a tree of its own.
+    fn v2_bridge_prefix(&self) -> Option<&str>;
+
     /// Reads the v2 keyspace, and tells whether children follow the page. `Serializable` is v2's `quorum=false`.
     async fn v2_get(
         &self,

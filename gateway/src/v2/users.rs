@@ -2,7 +2,8 @@
 
 use api::{ApiError, V2Auth, V2AuthRead};
 use bytes::Bytes;
-use http::{Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode};
+use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use types::Secret;
 use types::v2auth::{Access, Change, ChangeResult, Role, V2AuthError};
 
@@ -75,6 +76,11 @@ pub(crate) async fn handle(
     };
     let mut response = done.unwrap_or_else(HttpError::into_response);
     response::add_cluster_id(response.headers_mut(), shared.member.header().cluster);
+    // A tool that works on both APIs asks here first, and must know which keys they share.
+    if is_open && let Some(prefix) = shared.member.v2_bridge_prefix() {
+        let encoded = HeaderValue::try_from(utf8_percent_encode(prefix, NON_ALPHANUMERIC).to_string());
+        response.headers_mut().insert("x-kvorum-v2-bridge-prefix", encoded.expect("it is ASCII"));
+    }
     response
 }
 

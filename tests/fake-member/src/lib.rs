@@ -547,6 +547,10 @@ impl V2Api for FakeMember {
         true
     }
 
+    fn v2_bridge_prefix(&self) -> Option<&str> {
+        None
+    }
+
     async fn v2_get(&self, get: Get, _: Page, consistency: Consistency) -> Result<(V2Reply, bool), ApiError> {
         self.record_call(format_args!("{get:?} {consistency:?}"));
         let key = get.path.as_str();

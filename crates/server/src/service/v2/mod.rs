@@ -37,6 +37,10 @@ impl V2Api for Member {
         self.node.config.api.enable_v2
     }
 
+    fn v2_bridge_prefix(&self) -> Option<&str> {
+        self.node.config.api.v2_bridge_prefix.as_deref()
+    }
+
     async fn v2_get(
         &self,
         get: Get,
