@@ -26,7 +26,7 @@ pub(crate) mod exit {
 const NO_CLIENT_PORT: &str = "the endpoint answers, but does not serve the v3 API";
 
 /// An error message and the exit code.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CliError {
     pub(crate) status: u8,
     /// Printed after `Error: `. Without it, no such line is printed.

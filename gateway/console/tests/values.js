@@ -110,7 +110,7 @@ await inBrowser(async ({ page, open, click, confirm, see, row, type, input, down
   await click("Export");
   const file = await downloaded(() => confirm("Export"));
   const lines = (text) => `${text}`.trim().split("\n").slice(0, -1).map(JSON.parse);
-  kvorumctl("export", "expected.jsonl");
+  kvorumctl("export", "--api=v3", "expected.jsonl");
   assert.deepEqual(lines(file), lines(readFileSync("expected.jsonl")));
   await call("kv/deleterange", { key: base64("\0"), range_end: base64("\0") });
   writeFileSync("export.jsonl", file);

@@ -236,12 +236,6 @@ fn edited_export_is_refused_until_suggested_flag_is_given() -> anyhow::Result<()
             "{reason}: {refused:?}"
         );
     }
-    let pipe = dir.path().join("pipe").display().to_string();
-    ensure!(std::process::Command::new("mkfifo").arg(&pipe).status()?.success());
-    ensure!(
-        stderr_text(&member.run_kvorumctl(&["import", "--delete", &pipe])?)
-            .contains("must be a regular file")
-    );
 
     let done = import(&edited, &["--skip-hash-check"])?;
     ensure!(stdout_text(&done) == "1 created, 1 updated, 1 deleted, 1 unchanged\n", "{done:?}");

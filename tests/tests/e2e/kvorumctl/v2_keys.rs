@@ -26,7 +26,7 @@ fn v2_groups(member: &TestMember, flags: &str) -> anyhow::Result<(Value, String)
 }
 
 #[test]
-fn keys_stat_ranks_v2_directories_and_export_mentions_them() -> anyhow::Result<()> {
+fn keys_stat_ranks_v2_directories_and_export_counts_them() -> anyhow::Result<()> {
     let member = TestMember::start()?;
     ensure!(!stderr_text(&member.run_kvorumctl(&["export"])?).contains("v2"));
     ensure!(!stdout_text(&member.run_kvorumctl(&["keys", "stat"])?).contains("v2"));
@@ -56,7 +56,7 @@ fn keys_stat_ranks_v2_directories_and_export_mentions_them() -> anyhow::Result<(
         json!({"prefix": "/app/", "keys": 3, "directories": 1, "keyBytes": 26, "valueBytes": 15})
     );
     ensure!(stdout_text(&member.run_kvorumctl(&["keys", "stat"])?).contains("/_fleet/"));
-    ensure!(stderr_text(&member.run_kvorumctl(&["export"])?).contains("`kvorumctl snapshot save`"));
+    ensure!(stderr_text(&member.run_kvorumctl(&["export"])?).contains("0 keys and 1108 v2 nodes"));
     member.mark_passed()
 }
 

@@ -7,11 +7,14 @@ use ::tests::metrics::wait_metric;
 use ::tests::object_store::{ObjectStore, PREFIX};
 use ::tests::revision_clock::{self, ensure_jumped};
 use anyhow::ensure;
+use time::OffsetDateTime;
+use time::format_description::well_known::Rfc3339;
 
 use super::page::Step;
 use super::site::{ALL, NODE1, NODE2, NODE3, Site, cluster_config};
 
 const RESTORE: &str = "Restore the cluster";
+const DELETED: &str = "Keys were deleted or overwritten";
 
 /// Restarts node1 with these settings for its archive, and waits for its first snapshot.
 fn enable_archive(site: &mut Site, settings: &str) -> anyhow::Result<()> {
@@ -23,6 +26,18 @@ fn enable_archive(site: &mut Site, settings: &str) -> anyhow::Result<()> {
 fn enable_archive_dir(site: &mut Site) -> anyhow::Result<()> {
     let setting = format!("ETCD_ARCHIVE_DIR={}/backup", site.cluster.dir().display());
     enable_archive(site, &setting)
+}
+
+/// Gives each machine the access to the bucket, and the file `backup.key`.
+fn enable_encrypted_bucket(site: &mut Site, store: &ObjectStore) -> anyhow::Result<()> {
+    let variables: Vec<String> =
+        store.environment().iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let export = format!("export {}", variables.join(" "));
+    ALL.into_iter().try_for_each(|machine| site.shell(machine, &export).map(drop))?;
+    let recipient = site.shell(NODE1, "age-keygen -o backup.key 2> /dev/null && age-keygen -y backup.key")?;
+    copy_to_other_machines(site, "backup.key")?;
+    let access = variables.join("\n");
+    enable_archive(site, &format!("{access}\nETCD_ARCHIVE_DIR={PREFIX}\nETCD_BACKUP_RECIPIENTS={recipient}"))
 }
 
 fn wait_archived(site: &Site) -> anyhow::Result<()> {
@@ -88,17 +103,7 @@ fn cluster_is_restored_from_an_archive() -> anyhow::Result<()> {
 #[ignore = "make test-interop: needs age and MinIO"]
 fn cluster_is_restored_from_an_encrypted_bucket() -> anyhow::Result<()> {
     let (store, mut site) = (ObjectStore::start()?, Site::start(&cluster_config()?)?);
-    let variables: Vec<String> =
-        store.environment().iter().map(|(name, value)| format!("{name}={value}")).collect();
-    let export = format!("export {}", variables.join(" "));
-    ALL.into_iter().try_for_each(|machine| site.shell(machine, &export).map(drop))?;
-    let recipient = site.shell(NODE1, "age-keygen -o backup.key 2> /dev/null && age-keygen -y backup.key")?;
-    copy_to_other_machines(&site, "backup.key")?;
-    let access = variables.join("\n");
-    enable_archive(
-        &mut site,
-        &format!("{access}\nETCD_ARCHIVE_DIR={PREFIX}\nETCD_BACKUP_RECIPIENTS={recipient}"),
-    )?;
+    enable_encrypted_bucket(&mut site, &store)?;
     site.put("archived")?;
     wait_archived(&site)?;
     site.cluster.kill_members(&ALL)?;
@@ -107,22 +112,53 @@ fn cluster_is_restored_from_an_encrypted_bucket() -> anyhow::Result<()> {
     site.finish("Restore the cluster")?.mark_passed()
 }
 
-#[test]
-fn deletion_is_undone_from_the_history_and_from_the_archive() -> anyhow::Result<()> {
-    let (mut site, section) = (Site::start(&cluster_config()?)?, "Undo a mistaken deletion");
-    enable_archive_dir(&mut site)?;
+/// Deletes `app/` at revision 42, and writes another key. Returns a time before the deletion, which the archive has passed.
+fn delete_prefix(site: &mut Site) -> anyhow::Result<String> {
     let client = site.client(NODE1)?;
     while client.put("other", "1")? < 41 {}
-    site.shell(NODE1, "kvorumctl del --prefix app/")?;
-    site.run(NODE1, section, "kvorumctl export")?;
+    wait_archived(site)?;
+    let time = OffsetDateTime::now_utc().format(&Rfc3339)?;
+    site.shell(NODE1, "infra0=$node1 infra0_data=$node1_data; kvorumctl del --prefix app/")?;
+    site.put("late")?;
+    wait_archived(site)?;
+    Ok(time)
+}
+
+/// Runs the block that imports from `source`, at another time than the page's.
+fn import_at(site: &mut Site, source: &str, time: &str) -> anyhow::Result<()> {
+    for step in site.block(DELETED, source)? {
+        site.run_step(NODE1, &step.replace("2027-01-05T09:00:00Z", time))?;
+    }
+    Ok(())
+}
+
+#[test]
+fn deleted_keys_come_back_from_the_history_and_from_a_directory() -> anyhow::Result<()> {
+    let mut site = Site::start(&cluster_config()?)?;
+    let archive = site.cluster.dir().join("backups/1");
+    fs::create_dir_all(&archive)?;
+    enable_archive(&mut site, &format!("ETCD_ARCHIVE_DIR={}", archive.display()))?;
+    let time = delete_prefix(&mut site)?;
+    site.run(NODE1, DELETED, "kvorumctl history")?;
+    site.run(NODE1, DELETED, "--rev=41 --dry-run")?;
     site.check_cluster()?;
 
     site.shell(NODE1, "kvorumctl del --prefix app/")?;
-    client.compact(client.put("late", "1")?)?;
-    wait_archived(&site)?;
-    site.run(NODE1, section, "FROM=")?;
-    let source = site.command(section, "FROM=")?;
-    restore(&mut site, &source)?;
-    ensure!(site.client(NODE1)?.get("late")?.is_none(), "a later write was restored");
-    site.finish("Undo a mistaken deletion")?.mark_passed()
+    let revision = site.put("later")?;
+    site.client(NODE1)?.compact(revision)?;
+    import_at(&mut site, "--dry-run /backups/1", &time)?;
+    // The next test runs this one.
+    site.command(DELETED, PREFIX)?;
+    site.finish("Keys were deleted or overwritten")?.mark_passed()
+}
+
+#[test]
+#[ignore = "make test-interop: needs age and MinIO"]
+fn deleted_keys_come_back_from_an_encrypted_bucket() -> anyhow::Result<()> {
+    let (store, mut site) = (ObjectStore::start()?, Site::start(&cluster_config()?)?);
+    enable_encrypted_bucket(&mut site, &store)?;
+    let time = delete_prefix(&mut site)?;
+    import_at(&mut site, PREFIX, &time)?;
+    site.check_cluster()?;
+    site.cluster.mark_passed()
 }

@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::{Context as _, ensure};
 use tempfile::TempDir;
-use tests::{ServerBinary, repository_root, until};
+use tests::{Client, ServerBinary, repository_root, until};
 
 use super::engine::{Engine, IMAGE, run_command};
 use super::page::{Step, read_steps};
@@ -172,6 +172,7 @@ fn restore_from_each_source(operator: &mut Operator) -> anyhow::Result<()> {
     )?;
     until(TIMEOUT, || operator.shell("ls s3/backups/prod/snapshot-*").ok())
         .context("no snapshot is uploaded")?;
+    import_deleted_prefix_from_bucket(operator)?;
     operator.write("uploaded")?;
     operator.lose_data_volumes()?;
     let failure = operator.run(SCHEDULED, &[1]).err().context("encrypted backups need no key")?;
@@ -179,6 +180,49 @@ fn restore_from_each_source(operator: &mut Operator) -> anyhow::Result<()> {
     operator.run_replacing(SCHEDULED, &[2, 3], ("/backups/2", "/backups/3"))?;
     operator.shell("docker rm -fv $COMPOSE_PROJECT_NAME-s3")?;
     operator.expect_value("uploaded")
+}
+
+/// Runs the command of the page on failures, beside a client whose every write depends on its previous one.
+fn import_deleted_prefix_from_bucket(operator: &Operator) -> anyhow::Result<()> {
+    let client = Client::with_timeout(([127, 0, 0, 1], MEMBERS[1].1).into(), TIMEOUT)?;
+    operator.shell("curl -fsS 127.0.0.1:2379/v2/keys/app/v2 -X PUT -d value=saved")?;
+    let target = format!("--to-revision={}", client.put("app/v3", "saved")?);
+    operator.shell(
+        "etcdctl del --prefix app/; curl -fsS '127.0.0.1:2379/v2/keys/app?recursive=true' -X DELETE",
+    )?;
+    let is_import = |step: &Step| step.command.contains("kvorumctl import") && step.command.contains("s3://");
+    let step = read_steps("operations/failures.md")?
+        .into_iter()
+        .find(is_import)
+        .context("the page has no such command")?;
+    let import = step.command.replace("--to-time=2027-01-05T09:00:00Z", &target);
+    until(TIMEOUT, || operator.shell(&format!("{import} --dry-run")).ok())
+        .context("the revision is not uploaded")?;
+
+    let is_done = AtomicBool::new(false);
+    let (printed, writes) = std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            let mut last = None;
+            for count in 1_u64.. {
+                ensure!(client.get("counter")? == last, "a write of the other client is lost");
+                client.put("counter", last.insert(count.to_string()))?;
+                if is_done.load(Ordering::Relaxed) {
+                    break;
+                }
+            }
+            Ok(last)
+        });
+        let printed = operator.shell(&import);
+        is_done.store(true, Ordering::Relaxed);
+        (printed, writer.join().expect("the thread does not panic"))
+    });
+    let printed = printed?;
+    ensure!(
+        printed.contains("3 created, 0 updated, 0 deleted") && client.get("counter")? == writes?,
+        "{printed}"
+    );
+    ensure!(client.get("app/v3")?.as_deref() == Some("saved"), "{printed}");
+    operator.shell("curl -fsS 127.0.0.1:32379/v2/keys/app/v2 | grep saved").map(drop)
 }
 
 fn turn_on_tls_and_users(operator: &mut Operator) -> anyhow::Result<()> {

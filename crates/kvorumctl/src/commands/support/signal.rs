@@ -34,6 +34,18 @@ impl StopSignal {
             _ = self.terminate.recv() => TERMINATED,
         }
     }
+
+    /// Like [`run_until_signal`], for a command with several steps. A signal between two of them stops the second.
+    pub(crate) async fn run<T>(
+        &mut self,
+        work: impl Future<Output = Result<T, CliError>>,
+        on_signal: impl FnOnce() -> String,
+    ) -> Result<T, CliError> {
+        tokio::select! {
+            done = work => done,
+            status = self.recv_exit_code() => Err(CliError { status, text: None, details: vec![on_signal()] }),
+        }
+    }
 }
 
 /// Runs `work` until it completes or a signal arrives. In the latter case fails with the message `on_signal`.
@@ -41,9 +53,5 @@ pub(crate) async fn run_until_signal(
     work: impl Future<Output = CliResult>,
     on_signal: impl FnOnce() -> String,
 ) -> CliResult {
-    let mut stop = StopSignal::listen()?;
-    tokio::select! {
-        done = work => done,
-        status = stop.recv_exit_code() => Err(CliError { status, text: None, details: vec![on_signal()] }),
-    }
+    StopSignal::listen()?.run(work, on_signal).await
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use base64::Engine as _;
 use client::{Client, Credentials, HttpResponse};
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
+use percent_encoding::{NON_ALPHANUMERIC, percent_decode, utf8_percent_encode};
 use serde_json::Value;
 
 use crate::error::CliError;
@@ -25,13 +25,23 @@ pub(crate) enum V2Auth {
 impl V2Auth {
     /// Asks the endpoints, which needs no login.
     pub(crate) async fn fetch(client: &Client, timeout: Option<Duration>) -> Result<Self, CliError> {
+        Ok(Self::fetch_with_bridge_prefix(client, timeout).await?.0)
+    }
+
+    /// Like [`Self::fetch`], and also returns the member's `--v2-bridge-prefix`.
+    pub(crate) async fn fetch_with_bridge_prefix(
+        client: &Client,
+        timeout: Option<Duration>,
+    ) -> Result<(Self, Option<Vec<u8>>), CliError> {
         let response = client.http_get("/v2/auth/enable", None, timeout).await?;
-        Self::parse(response.status, &response.body).ok_or_else(|| {
+        let auth = Self::parse(response.status, &response.body).ok_or_else(|| {
             status_error(
                 &response,
                 "hint: when that is corrected, repeat the command. If v2 is not used, add --api=v3",
             )
-        })
+        })?;
+        let prefix = response.headers.get("x-kvorum-v2-bridge-prefix");
+        Ok((auth, prefix.map(|prefix| percent_decode(prefix.as_bytes()).collect())))
     }
 
     fn parse(status: u16, body: &[u8]) -> Option<Self> {

@@ -9,7 +9,7 @@
 
 mod copy;
 mod report;
-mod source;
+pub(crate) mod source;
 pub(crate) mod version;
 
 use std::path::PathBuf;

@@ -42,12 +42,15 @@ pub(crate) struct V2Tree {
 pub(crate) struct V2Node {
     pub(crate) path: String,
     /// `None` for a directory.
-    value: Option<String>,
+    pub(crate) value: Option<String>,
     /// The remaining TTL in seconds, if any.
     ttl: Option<i64>,
+    /// The end of the TTL, in nanoseconds since 1970-01-01 UTC.
+    pub(crate) expiration: Option<i64>,
+    pub(crate) modified_index: u64,
     /// Whether the answer has replaced bytes of its path or value.
     is_mangled: bool,
-    nodes: Vec<V2Node>,
+    pub(crate) nodes: Vec<V2Node>,
 }
 
 /// A key to write.
@@ -133,14 +136,18 @@ async fn read_in_pages(
     }
 }
 
+/// The URL of a node, without the endpoint.
+pub(crate) fn key_url(path: &str) -> String {
+    format!("/v2/keys/{}", utf8_percent_encode(path.trim_start_matches('/'), PATH_ESCAPES))
+}
+
 async fn get_v2_path(
     session: &Session,
     path: &str,
     query: &str,
     user: Option<&str>,
 ) -> Result<HttpResponse, CliError> {
-    let path = utf8_percent_encode(path.trim_start_matches('/'), PATH_ESCAPES);
-    let target = format!("/v2/keys/{path}?sorted=true&quorum=true&hidden=true&{query}");
+    let target = format!("{}?sorted=true&quorum=true&hidden=true&{query}", key_url(path));
     let timeout =
         if session.globals.command_timeout.is_some() { session.timeout() } else { Some(LISTING_TIMEOUT) };
     Ok(session.client.http_get(&target, user.map(basic_authorization).as_deref(), timeout).await?)
@@ -200,6 +207,8 @@ fn parse_node(json: &Value, has_replacements: bool) -> Option<V2Node> {
         value: if json["dir"].as_bool().unwrap_or(false) { None } else { Some(value?) },
         // v2 omits a TTL of 0, so use the presence of the expiration.
         ttl: json.get("expiration").map(|_| json["ttl"].as_i64().unwrap_or(0)),
+        expiration: json["expiration"].as_str().map(|time| restore::parse_time(time).unwrap_or_default()),
+        modified_index: json["modifiedIndex"].as_u64().unwrap_or_default(),
         nodes: nodes.iter().map(|node| parse_node(node, has_replacements)).collect::<Option<_>>()?,
     })
 }

@@ -1,4 +1,4 @@
-//! `export`: writes the keys with a prefix, at one revision, to a file.
+//! `export`: writes the keys with a prefix, of the cluster or of a backup, to a file.
 //!
 //! INVARIANT: a file gets its name only when it is complete and synced to disk.
 
@@ -6,39 +6,63 @@ use std::fs::File;
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
 
+use bytes::Bytes;
 use clap::Args;
-use serde_json::{Map, Value};
+use indicatif::ProgressBar;
+use serde_json::Value;
 use stdx::Sha256;
 use tempfile::NamedTempFile;
 
-use super::{header_line, insert_bytes_field, trailer_line};
-use crate::commands::support::common::key_range;
-use crate::commands::support::pages::RangePager;
+use super::cluster::Cluster;
+use super::content::{BackupInput, Content, read_backup};
+use super::format::{Header, header_line, key_line, node_line, trailer_line};
+use super::v2_tree::Tree;
+use super::{Api, SelectionArgs, v2_prefix};
+use crate::commands::maintenance::snapshot::source::is_backup;
 use crate::commands::support::progress;
-use crate::commands::support::signal::run_until_signal;
+use crate::commands::support::signal::StopSignal;
 use crate::commands::support::stream::OutputStream;
-use crate::commands::support::v2_stats::has_v2_keys;
 use crate::error::{CliError, CliResult};
 use crate::go;
-use crate::output::{eprint_line, print};
+use crate::output::{eprint_line, pluralize, print};
 use crate::session::Session;
+
+/// Lines are written when they have this many bytes.
+const BUFFER_BYTES: usize = 256 * 1024;
 
 #[derive(Debug, Args)]
 #[command(
     after_help = "Keys and values that are not text are written as base64. Leases are not exported; a line only names the lease of its key. \
                   Values are not encrypted: keep the file where only you can read it.\n\n\
-                  Examples:\n  kvorumctl export --prefix app/ app.jsonl\n  kvorumctl export --rev 4711 | jq -r .key"
+                  Examples:\n  kvorumctl export --prefix app/ app.jsonl\n  kvorumctl export --rev 4711 | jq -r .key\n  \
+                  kvorumctl export --from /backups --to-time=2027-01-05T09:00:00Z --prefix=/app/ app.jsonl"
 )]
 pub(crate) struct ExportArgs {
     /// File or pipe to write. Default, or -: stdout.
     #[arg(value_name = "FILE")]
     file: Option<PathBuf>,
-    /// Only export keys with this prefix.
-    #[arg(long, default_value = "", hide_default_value = true, value_name = "PREFIX")]
-    prefix: String,
-    /// Export the state at this revision; 0 means the latest.
-    #[arg(long, default_value = "0", value_parser = go::parse_int, value_name = "REVISION")]
-    rev: i64,
+    /// Read this backup instead of the cluster: a snapshot, a directory or s3://bucket/prefix with backups, or - for stdin.
+    #[arg(long, value_name = "BACKUP")]
+    from: Option<PathBuf>,
+    #[command(flatten)]
+    selection: SelectionArgs,
+}
+
+/// The selected v2 nodes.
+#[derive(Default)]
+struct ExportedNodes {
+    tree: Tree,
+    /// `None` if v2 was not read.
+    includes_hidden: Option<bool>,
+}
+
+/// Writes the lines of an export, and counts them for the last one.
+struct ExportWriter {
+    sink: ExportSink,
+    buffer: Vec<u8>,
+    sum: Sha256,
+    lines: u64,
+    bar: ProgressBar,
 }
 
 /// The destination of the lines.
@@ -51,63 +75,118 @@ enum ExportSink {
 }
 
 impl ExportArgs {
-    pub(crate) async fn run(self, session: &Session) -> CliResult {
+    pub(crate) async fn run(mut self, session: &Session) -> CliResult {
         let path = self.regular_file().map(|file| file.display().to_string());
-        let on_signal = || match &path {
-            Some(path) => {
-                format!("export stopped: {path} was not written")
-            }
+        let stopped = || match &path {
+            Some(path) => format!("export stopped: {path} was not written"),
             None => "export stopped: the output is incomplete and has no last line".to_owned(),
         };
-        run_until_signal(Box::pin(self.write_export(session)), on_signal).await
+        let is_from_backup = self.from.is_some() || self.selection.backup.names_backup();
+        if !is_from_backup {
+            self.selection.refuse_backup_flags("the cluster's history")?;
+        }
+        // `import` takes the backup at this place, so it is an easy slip.
+        if let Some(file) = self.regular_file().filter(|file| is_backup(file)) {
+            let text = format!(
+                "{} is a backup or a directory, and would be replaced: name a source with --from",
+                file.display()
+            );
+            return Err(CliError::bad_arguments(text));
+        }
+        let mut stop = StopSignal::listen()?;
+        let sink = stop.run(ExportSink::open(self.file.as_deref()), stopped).await?;
+        let bar = progress::counting_spinner("keys");
+        let writer = ExportWriter { sink, buffer: Vec::new(), sum: Sha256::new(), lines: 0, bar };
+        if !is_from_backup {
+            return stop.run(Box::pin(self.export_cluster(session, writer)), stopped).await;
+        }
+        // This has temporary files to remove, so it handles signals itself.
+        let reading = read_backup(
+            BackupInput::Path(self.from.as_deref()),
+            &mut self.selection,
+            None,
+            &session.environment,
+        );
+        let (content, facts) = Box::pin(reading).await?;
+        let (cluster, revision) = (facts.cluster.map_or(0, |id| id.0), facts.revision.0 as i64);
+        stop.run(Box::pin(self.export_backup(content, cluster, revision, writer)), stopped).await
     }
 
-    async fn write_export(&self, session: &Session) -> CliResult {
-        let mut sink = ExportSink::open(self.file.as_deref()).await?;
-        let range = key_range(self.prefix.clone().into_bytes().into(), true, false);
-        let mut pages = RangePager::new(&session.client, range, self.rev, session.timeout());
-        let (mut sum, mut keys, mut has_head) = (Sha256::new(), 0_u64, false);
-        let bar = progress::counting_spinner("keys");
-        while let Some(page) =
-            pages.next().await.map_err(|failure| self.note_incomplete_export(failure.into()))?
-        {
-            let mut lines = Vec::new();
-            if !has_head {
-                has_head = true;
-                lines.extend(json_line(&header_line(pages.cluster, pages.revision, self.prefix.as_bytes())));
+    async fn export_cluster(&self, session: &Session, mut writer: ExportWriter) -> CliResult {
+        let incomplete = |failure| self.note_incomplete_export(failure);
+        let (selection, revision) = (&self.selection, self.selection.revision()?);
+        let cluster = Cluster::connect(session, selection, selection.prefix()).await.map_err(incomplete)?;
+        let mut keys = cluster.read_keys(selection, revision).await.map_err(incomplete)?;
+        let mut page = keys.next().await.map_err(incomplete)?;
+        let has_own_tree = selection.includes(Api::V2) && cluster.bridge.is_none() && revision.is_none();
+        let nodes = if has_own_tree {
+            self.list_nodes(&cluster).await.map_err(incomplete)?
+        } else {
+            ExportedNodes::default()
+        };
+        writer.add(&self.header_line(keys.prefixes.clone(), keys.cluster, keys.revision, &nodes)).await?;
+        while let Some(pairs) = page {
+            for pair in &pairs {
+                writer.add(&key_line(pair)).await?;
             }
-            for pair in &page {
-                let mut object = Map::new();
-                insert_bytes_field(&mut object, "key", &pair.key);
-                insert_bytes_field(&mut object, "value", &pair.value);
-                for (name, number) in [
-                    ("createRevision", pair.create_revision),
-                    ("modRevision", pair.mod_revision),
-                    ("version", pair.version),
-                ] {
-                    object.insert(name.to_owned(), number.into());
-                }
-                if pair.lease != 0 {
-                    object.insert("lease".to_owned(), format!("{:x}", pair.lease).into());
-                }
-                lines.extend(json_line(&Value::Object(object)));
-            }
-            sum.update(&lines);
-            sink.write(&lines)?;
-            keys += page.len() as u64;
-            bar.inc(page.len() as u64);
+            page = keys.next().await.map_err(incomplete)?;
         }
-        bar.finish_and_clear();
-        if has_v2_keys(&session.client, session.timeout()).await {
+        writer.finish(&nodes, keys.revision, self.file.as_deref()).await
+    }
+
+    async fn list_nodes(&self, cluster: &Cluster<'_>) -> Result<ExportedNodes, CliError> {
+        let prefix = v2_prefix(self.selection.prefix());
+        let Some((_, listing)) = cluster.list_nodes(&prefix, self.selection.api == Some(Api::V2)).await?
+        else {
+            return Ok(ExportedNodes::default());
+        };
+        let tree = listing.tree.select(&prefix, &prefix).map_err(CliError::general)?;
+        if listing.lacks_hidden {
             eprint_line(
-                "note: v2 keys are left out of an export; `kvorumctl snapshot save` keeps those of Kvorum, and \
-                 `kvorumctl migrate` copies them to v3",
+                "note: this server does not list hidden v2 keys; --from reads them from the data directory of a stopped member",
             );
         }
-        sink.write(&json_line(&trailer_line(keys, &hex::encode(sum.finalize()))))?;
-        sink.finish(self.file.as_deref())?;
-        eprint_line(&format!("exported {keys} keys at revision {}", pages.revision));
-        Ok(())
+        let mangled: Vec<_> = listing.non_utf8.iter().filter(|path| path.starts_with(&prefix)).collect();
+        if let Some(first) = mangled.first() {
+            let (count, first) = (pluralize(mangled.len() as u64, "v2 node"), go::quote(first.as_bytes()));
+            let details = vec![
+                "hint: --from exports them unchanged from a snapshot, and --api=v3 leaves v2 out".to_owned(),
+            ];
+            let text =
+                format!("v2 cannot send bytes that are not UTF-8, which are in {count}, such as {first}");
+            return Err(CliError { details, ..CliError::general(text) });
+        }
+        Ok(ExportedNodes { tree, includes_hidden: Some(!listing.lacks_hidden) })
+    }
+
+    async fn export_backup(
+        &self,
+        mut content: Content,
+        cluster: u64,
+        revision: i64,
+        mut writer: ExportWriter,
+    ) -> CliResult {
+        let prefix = v2_prefix(self.selection.prefix());
+        let nodes = ExportedNodes {
+            tree: content.nodes.select(&prefix, &prefix).map_err(CliError::general)?,
+            includes_hidden: content.coverage.v2.map(|covered| covered.includes_hidden),
+        };
+        writer.add(&self.header_line(content.coverage.v3_prefixes, cluster, revision, &nodes)).await?;
+        for key in content.keys.read()? {
+            writer.add(&key_line(&key?.pair)).await?;
+        }
+        writer.finish(&nodes, revision, self.file.as_deref()).await
+    }
+
+    fn header_line(
+        &self,
+        v3_prefixes: Vec<Bytes>,
+        cluster: u64,
+        revision: i64,
+        nodes: &ExportedNodes,
+    ) -> Value {
+        let header = Header { prefix: self.selection.prefix().to_owned().into(), v3_prefixes };
+        header_line(&header, cluster, revision, !nodes.tree.nodes().is_empty())
     }
 
     /// The file that gets its name at the end; `None` for a stream.
@@ -124,8 +203,41 @@ impl ExportArgs {
     }
 }
 
-fn json_line(value: &Value) -> Vec<u8> {
-    format!("{value}\n").into_bytes()
+impl ExportWriter {
+    async fn add(&mut self, line: &Value) -> CliResult {
+        let line = format!("{line}\n");
+        self.sum.update(line.as_bytes());
+        self.buffer.extend(line.bytes());
+        self.lines += 1;
+        if self.buffer.len() >= BUFFER_BYTES {
+            self.sink.write(&std::mem::take(&mut self.buffer))?;
+            self.bar.set_position(self.lines);
+            // A backup is read without waiting, and a signal is noticed only between two steps of the task.
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    /// Follows the header and the v3 keys.
+    async fn finish(mut self, nodes: &ExportedNodes, revision: i64, path: Option<&Path>) -> CliResult {
+        let keys = self.lines - 1;
+        for (name, node) in nodes.tree.nodes() {
+            self.add(&node_line(name, node)).await?;
+        }
+        let trailer = trailer_line(self.lines - 1, &hex::encode(self.sum.finalize()), nodes.includes_hidden);
+        self.buffer.extend(format!("{trailer}\n").bytes());
+        self.sink.write(&self.buffer)?;
+        self.sink.finish(path)?;
+        self.bar.finish_and_clear();
+        let of_v2 = Some(nodes.tree.nodes().len())
+            .filter(|count| *count > 0)
+            .map(|count| format!(" and {count} v2 nodes"));
+        let at = Some(revision)
+            .filter(|revision| *revision > 0)
+            .map(|revision| format!(" at revision {revision}"));
+        eprint_line(&format!("exported {keys} keys{}{}", of_v2.unwrap_or_default(), at.unwrap_or_default()));
+        Ok(())
+    }
 }
 
 fn write_error(path: &Path, error: &std::io::Error) -> CliError {

@@ -1,380 +1,392 @@
-//! `import_batch`: changes the keys with a prefix to the content of a file, or shows what that would change.
+//! `import`: changes the keys with a prefix to those of a source while the cluster serves, or shows what that would change.
 //!
-//! The file is read twice: first completely, so that nothing is written if it is damaged or incomplete.
-//!
-//! INVARIANT: a key that another client changes between the comparison and the write is not changed.
+//! INVARIANT: nothing is written before the whole source was checked, and the cluster was read in each API that is needed.
 
-use std::collections::{BTreeSet, HashMap};
-use std::fs::File;
-use std::io::{BufReader, Read as _};
-use std::path::PathBuf;
+use std::collections::{BTreeSet, HashSet};
+use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use clap::Args;
-use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::response_op::Response;
-use proto::etcdserverpb::{Compare, DeleteRangeRequest, PutRequest, RangeRequest, RequestOp, TxnRequest};
-use serde_json::{Value, json};
-use stdx::Sha256;
 
-use super::{ExportLine, ExportedKeyValue, parse_line};
-use crate::commands::support::common::{key_range, unchanged_txn_compare};
+use super::cluster::{Cluster, warn_left_out};
+use super::content::{BackupInput, Content, Coverage, Keys, Spool, V2Coverage, read_backup};
+use super::dump::IS_PAGE;
+use super::report::Reporter;
+use super::scope::{Deletions, Scope};
+use super::text_file::{KEYS_MAX, Opened, TextFile, key_digest};
+use super::v2_api::Listing;
+use super::v2_plan::Comparison;
+use super::v2_tree::{Tree, queue_index};
+use super::v2_write::V2Writer;
+use super::v3_write::V3Writer;
+use super::{Api, SelectionArgs, common_directory, now, v2_prefix};
+use crate::commands::maintenance::snapshot::source::is_backup;
+use crate::commands::support::common::key_range;
 use crate::commands::support::pages::RangePager;
 use crate::commands::support::progress;
-use crate::commands::support::signal::run_until_signal;
+use crate::commands::support::signal::StopSignal;
 use crate::commands::support::stream::input_path;
-use crate::error::{CliError, CliResult, exit};
+use crate::error::{CliError, CliResult};
 use crate::go;
-use crate::output::{Fields, Output, Printable, print_line};
+use crate::output::eprint_line;
 use crate::session::Session;
 
-/// The limits of one transaction, in keys and bytes. Members reject more than 128 operations or 1.5 MiB.
-const TXN_KEYS_MAX: usize = 100;
-const TXN_BYTES_MAX: usize = 1024 * 1024;
-/// The maximum length of a line in bytes: two values of the maximum size in base64.
-const LINE_BYTES_MAX: u64 = 16 * 1024 * 1024;
-/// The maximum number of keys in a file that can be remembered for `--delete`, or to find duplicates.
-const KEYS_MAX: usize = 10_000_000;
-
 #[derive(Debug, Args)]
+#[expect(clippy::struct_excessive_bools, reason = "they are flags")]
 #[command(
-    after_help = "Keys that already have the same value are not written again. Imported keys have no lease.\n\nExamples:\n  kvorumctl import \
-                  --dry-run app.jsonl\n  kvorumctl import app.jsonl\n  kvorumctl import --delete --prefix app/ \
-                  --dest-prefix copy/ app.jsonl"
+    mut_arg("skip_hash_check", |flag| flag.help(
+        "Accept an export that was edited, a dump whose values are all empty, or an etcd file without a checksum"
+    )),
+    after_help = "Keys that already have the same value are not written again. A key that another client writes meanwhile is left alone. So is \
+                  one that has a lease or a TTL, in the source or now. You can interrupt an import, and run it again.\n\n\
+                  Examples:\n  kvorumctl import --prefix=/app/ --to-time=2027-01-05T09:00:00Z --dry-run /backups\n  \
+                  kvorumctl import --prefix=/app/ --rev=41\n  kvorumctl import app.jsonl\n  \
+                  kvorumctl import --delete --prefix app/ --dest-prefix copy/ app.jsonl"
 )]
 pub(crate) struct ImportArgs {
-    /// File that `export` wrote.
-    #[arg(value_name = "FILE")]
-    file: PathBuf,
-    /// Only import keys with this prefix.
-    #[arg(long, default_value = "", hide_default_value = true, value_name = "PREFIX")]
-    prefix: String,
-    /// Replace --prefix by this prefix.
-    #[arg(long, value_name = "PREFIX")]
-    dest_prefix: Option<String>,
-    /// Delete keys with the prefix that are not in the file.
-    #[arg(long)]
-    delete: bool,
+    /// A snapshot, a directory or s3://bucket/prefix with backups, a file of `export`, the output of `get --prefix -w json` or of a
+    /// recursive v2 GET, or - for stdin. Without it, --rev reads the cluster's history.
+    #[arg(value_name = "SOURCE")]
+    source: Option<PathBuf>,
     /// Show what would change, key by key, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// Accept a file that was edited: ignore the checksum and the number of keys in its last line.
+    /// Show the values too.
+    #[arg(long, requires = "dry_run")]
+    show_values: bool,
+    /// Delete the keys with the prefix that the source lacks.
     #[arg(long)]
-    skip_hash_check: bool,
+    delete: bool,
+    /// Bring back a missing key that had a lease or a TTL, if that still runs.
+    #[arg(long)]
+    with_leases: bool,
+    /// Replace --prefix by this prefix.
+    #[arg(long, value_name = "PREFIX")]
+    dest_prefix: Option<String>,
+    #[command(flatten)]
+    selection: SelectionArgs,
 }
 
-/// The number of changes, made or simulated.
-#[derive(Debug, Default)]
-struct ImportReport {
-    dry_run: bool,
-    created: u64,
-    updated: u64,
-    deleted: u64,
-    same: u64,
-    revision: i64,
-}
-
-/// The result of checking a file.
-struct FileSummary {
-    prefix: Vec<u8>,
-    keys: u64,
+/// What a first pass over the selected v3 keys has found.
+#[derive(Default)]
+struct KeySummary {
+    count: usize,
+    /// Only for `--delete`.
+    digests: HashSet<[u8; 16]>,
+    /// The highest index in the name of a bridged job.
+    last_job: Option<u64>,
 }
 
 impl ImportArgs {
     pub(crate) async fn run(mut self, session: &Session) -> CliResult {
-        self.file = input_path(&self.file)?;
-        let summary = self.check_file()?;
-        let (exported, wanted) = (&summary.prefix[..], self.prefix.as_bytes());
-        if self.delete && !exported.starts_with(wanted) && !wanted.starts_with(exported) {
-            return Err(self.file_error(format!(
-                "it contains no keys with the prefix {}, but those with {}, so --delete would delete everything there; \
-                 --dest-prefix imports keys under another prefix",
-                go::quote(wanted),
-                go::quote(exported)
-            )));
+        self.check_flags()?;
+        let reporter = Reporter::new(session.output, self.dry_run, self.show_values);
+        let stopped = || format!("import stopped: {}; run it again to continue", reporter.summary());
+        let add_progress = |mut failure: CliError| {
+            failure.details.push(format!("before that, {}; run it again to continue", reporter.summary()));
+            failure
+        };
+        let mut stop = StopSignal::listen()?;
+        let connecting =
+            async { Cluster::connect(session, &self.selection, self.dest()).await.map_err(add_progress) };
+        let cluster = stop.run(Box::pin(connecting), stopped).await?;
+
+        let source = self.source.clone();
+        let content = match source.as_deref() {
+            Some(path) if !is_backup(path) => match stop.run(self.open_file(path), stopped).await? {
+                Opened::Text(content) => *content,
+                Opened::Backup(stream) => {
+                    self.read_backup(BackupInput::Stream(path, stream), &cluster, session).await?
+                }
+            },
+            None if !self.selection.backup.names_backup() => {
+                stop.run(Box::pin(self.read_history(&cluster)), stopped).await?
+            }
+            path => self.read_backup(BackupInput::Path(path), &cluster, session).await?,
+        };
+        let import = Import { args: &self, session, cluster: &cluster, reporter: &reporter };
+        stop.run(Box::pin(import.run(content, add_progress)), stopped).await?;
+        reporter.finish()
+    }
+
+    fn dest(&self) -> &str {
+        self.dest_prefix.as_deref().unwrap_or(self.selection.prefix())
+    }
+
+    fn check_flags(&self) -> CliResult {
+        let revision = self.selection.revision()?;
+        if self.source.is_some() || self.selection.backup.names_backup() {
+            return Ok(());
         }
-        if self.delete
-            && self.target_prefix(exported).is_empty()
-            && !(exported.is_empty() && wanted.is_empty())
-        {
-            return Err(self.file_error(
-                "--delete with an empty --dest-prefix would delete all other keys of the cluster",
+        self.selection.refuse_backup_flags("the cluster's history")?;
+        revision.map(drop).ok_or_else(|| {
+            CliError::bad_arguments(
+                "name a backup or a file to import, or a revision of the cluster's history with --rev",
+            )
+        })
+    }
+
+    async fn open_file(&self, path: &Path) -> Result<Opened, CliError> {
+        let (path, may_be_edited) = (input_path(path)?, self.selection.backup.skip_hash_check);
+        let (sender, opened) = tokio::sync::oneshot::channel();
+        // A pipe can block for ever, and at its end the program waits for the threads of tokio's pool.
+        std::thread::Builder::new()
+            .spawn(move || drop(sender.send(TextFile { path: &path, may_be_edited }.open())))
+            .map_err(|error| CliError::general(format!("cannot start a thread: {error}")))?;
+        let opened = opened
+            .await
+            .map_err(|_| CliError::general("the file was not read: its thread has panicked"))??;
+        if matches!(opened, Opened::Text(_)) {
+            self.selection.refuse_backup_flags("an export or a dump")?;
+            if self.selection.revision()?.is_some() {
+                return Err(CliError::bad_arguments(
+                    "an export or a dump has only one revision: leave out the file, or the revision",
+                ));
+            }
+        }
+        Ok(opened)
+    }
+
+    /// This has temporary files to remove, so it handles signals itself.
+    async fn read_backup(
+        &mut self,
+        input: BackupInput<'_>,
+        cluster: &Cluster<'_>,
+        session: &Session,
+    ) -> Result<Content, CliError> {
+        let reading =
+            read_backup(input, &mut self.selection, cluster.bridge.as_deref(), &session.environment);
+        Ok(Box::pin(reading).await?.0)
+    }
+
+    /// Copies the keys first, because a compaction could remove their revision at any time.
+    async fn read_history(&self, cluster: &Cluster<'_>) -> Result<Content, CliError> {
+        let (mut keys, mut spool) =
+            (cluster.read_keys(&self.selection, self.selection.revision()?).await?, Spool::default());
+        while let Some(page) = keys.next().await? {
+            page.iter().try_for_each(|pair| spool.push(pair))?;
+        }
+        let coverage = Coverage { v3_prefixes: keys.prefixes, ..Coverage::default() };
+        Ok(Content { keys: Keys::Spool(spool), nodes: Tree::default(), coverage })
+    }
+}
+
+/// An import whose source was read.
+struct Import<'a> {
+    args: &'a ImportArgs,
+    session: &'a Session,
+    cluster: &'a Cluster<'a>,
+    reporter: &'a Reporter,
+}
+
+impl Import<'_> {
+    /// `add_progress` is for the errors after the first write.
+    async fn run(&self, mut content: Content, add_progress: impl Fn(CliError) -> CliError) -> CliResult {
+        let scope = self.choose_scope(&mut content)?;
+        let nodes = match &scope.v2 {
+            Some((prefix, dest)) => content.nodes.select(prefix, dest).map_err(CliError::bad_arguments)?,
+            None => Tree::default(),
+        };
+        content.nodes = Tree::default();
+        let keys = self.summarize_keys(&scope, &mut content.keys)?;
+        let mut deletions =
+            if self.args.delete { scope.deletions(&content.coverage)? } else { Deletions::default() };
+        if content.coverage.gap == Some(IS_PAGE) {
+            eprint_line(&format!("warning: the dump is incomplete: {IS_PAGE}"));
+        }
+        let is_empty = keys.count == 0 && nodes.nodes().is_empty();
+        if is_empty {
+            eprint_line(&format!(
+                "note: the source has no keys with the prefix {}",
+                go::quote(self.args.selection.prefix().as_bytes())
             ));
         }
-        let report = std::sync::Mutex::new(ImportReport { dry_run: self.dry_run, ..ImportReport::default() });
-        let locked = || report.lock().expect("not poisoned");
-        let on_signal = || format!("import stopped: {}; run it again to continue", locked().summary());
-        let work = async {
-            let result = self.import_all(session, &summary, &report).await;
-            result.map_err(|mut failure| {
-                failure
-                    .details
-                    .push(format!("before that, {}; run it again to continue", locked().summary()));
-                failure
-            })?;
-            session.show(&*locked())
-        };
-        run_until_signal(Box::pin(work), on_signal).await
-    }
-
-    fn file_error(&self, text: impl std::fmt::Display) -> CliError {
-        CliError::new(exit::INVALID_INPUT, format!("{}: {text}; nothing was imported", self.file.display()))
-    }
-
-    /// The lines of the file with their numbers, as `export` wrote them: without what editors and Git may have added.
-    fn numbered_lines(&self) -> Result<impl Iterator<Item = Result<(u64, String), CliError>>, CliError> {
-        if !self.file.metadata().map_err(|error| self.file_error(error))?.is_file() {
-            return Err(self.file_error("it is read twice, so it must be a regular file and not a pipe"));
+        let listing = self.list_nodes(&nodes, &mut deletions.v2).await?;
+        if let Err(error) = &self.cluster.v2
+            && !self.args.selection.prefix().is_empty()
+        {
+            warn_left_out("any keys of a v2 bridge", error);
         }
-        let file = File::open(&self.file).map_err(|error| self.file_error(error))?;
-        let (mut reader, mut decoder) = (BufReader::new(file), stdx::LineDecoder::default());
-        let lines = std::iter::from_fn(move || {
-            decoder.read_line(&mut (&mut reader).take(LINE_BYTES_MAX)).transpose()
-        });
-        let name = self.file.display().to_string();
-        Ok(lines.zip(1..).filter_map(move |(line, number)| {
-            let refused = |why: String| CliError::new(exit::INVALID_INPUT, format!("{name}:{number}: {why}"));
-            Some(match line {
-                Ok(line) if line.trim().is_empty() => return None,
-                Ok(line) if line.ends_with('\n') || parse_line(&line).is_ok() => {
-                    Ok((number, format!("{}\n", line.trim())))
-                }
-                Ok(_) => Err(refused("the line is truncated".to_owned())),
-                Err(error) => Err(refused(error.to_string())),
-            })
-        }))
-    }
+        deletions.v3_prefixes = self.readable_prefixes(deletions.v3_prefixes, is_empty).await?;
 
-    /// Reads the whole file, so that nothing is written if it is damaged or incomplete.
-    fn check_file(&self) -> Result<FileSummary, CliError> {
-        let edited = |what: &str| {
-            self.file_error(format!("{what}; if you have edited the file, add --skip-hash-check"))
-        };
-        let (mut sum, mut prefix, mut keys, mut is_complete) = (Sha256::new(), None, 0, false);
-        let mut seen = HashMap::new();
-        for line in self.numbered_lines()? {
-            let (number, text) = line?;
-            let parsed =
-                parse_line(&text).map_err(|reason| self.file_error(format!("line {number}: {reason}")))?;
-            match parsed {
-                ExportLine::Head { prefix: exported } if prefix.is_none() => prefix = Some(exported),
-                _ if prefix.is_none() => {
-                    return Err(self.file_error("the first line is not an export header"));
-                }
-                ExportLine::Head { .. } => {
-                    return Err(self.file_error(format!("line {number} is another header")));
-                }
-                _ if is_complete && !self.skip_hash_check => {
-                    return Err(edited(&format!("line {number} is after the end")));
-                }
-                ExportLine::Key(ExportedKeyValue { key, .. }) => {
-                    keys += 1;
-                    // `export` writes no key twice.
-                    if self.skip_hash_check
-                        && seen.len() < KEYS_MAX
-                        && let Some(first) = seen.insert(key, number)
-                    {
-                        return Err(self.file_error(format!("lines {first} and {number} have the same key")));
-                    }
-                }
-                ExportLine::End { keys: count, sha256 } => {
-                    if !self.skip_hash_check
-                        && (count != keys || sha256 != hex::encode(sum.clone().finalize()))
-                    {
-                        return Err(edited("the checksum does not match: a line was changed or is missing"));
-                    }
-                    is_complete = true;
-                }
-            }
-            sum.update(text.as_bytes());
-        }
-        // Also with --skip-hash-check: with a file that is cut off, --delete would delete the remaining keys.
-        let prefix = prefix.filter(|_| is_complete).ok_or_else(|| {
-            self.file_error(
-                "the file is incomplete: its last line is missing. If you have removed it, append {\"end\":true} and add \
-                 --skip-hash-check",
-            )
-        })?;
-        Ok(FileSummary { prefix, keys })
-    }
-
-    /// The key at the destination, or `None` if it does not have the prefix.
-    fn dest_key(&self, key: &[u8]) -> Option<Bytes> {
-        let rest = key.strip_prefix(self.prefix.as_bytes())?;
-        let begin = self.dest_prefix.as_ref().unwrap_or(&self.prefix);
-        Some([begin.as_bytes(), rest].concat().into())
-    }
-
-    /// The prefix at the destination of everything that is imported, from a file with the prefix `exported`.
-    fn target_prefix(&self, exported: &[u8]) -> Bytes {
-        let wanted = self.prefix.as_bytes();
-        self.dest_key(if exported.starts_with(wanted) { exported } else { wanted }).unwrap_or_default()
-    }
-
-    async fn import_all(
-        &self,
-        session: &Session,
-        summary: &FileSummary,
-        report: &std::sync::Mutex<ImportReport>,
-    ) -> CliResult {
         let bar = progress::counting_spinner("keys");
-        let (mut batch, mut bytes, mut known) = (Vec::new(), 0, BTreeSet::new());
-        let mut keys = 0;
-        for line in self.numbered_lines()? {
-            let Ok(ExportLine::Key(ExportedKeyValue { key, value })) = parse_line(&line?.1) else { continue };
-            keys += 1;
-            let Some(key) = self.dest_key(&key) else { continue };
-            if self.delete {
-                if known.len() >= KEYS_MAX {
-                    return Err(CliError::general(format!(
-                        "--delete supports at most {KEYS_MAX} keys: import one prefix at a time"
-                    )));
-                }
-                known.insert(key.clone());
+        if keys.count > 0 || !deletions.v3_prefixes.is_empty() {
+            let start_revision = self.cluster.revision()?;
+            warn_of_later_jobs(keys.last_job, start_revision as u64);
+            let writer = V3Writer {
+                session: self.session,
+                reporter: self.reporter,
+                bar: &bar,
+                start_revision,
+                with_leases: self.args.with_leases,
+                expiring_directories: self.expiring_directories(&scope).await?,
+            };
+            writer.put_all(scope.select_keys(content.keys.read()?)).await.map_err(&add_progress)?;
+            // If the source has v2's nodes in their own tree, they decide about the keys of the bridge.
+            let spared = self.cluster.bridge.as_deref().filter(|_| scope.v2.is_some());
+            for prefix in deletions.v3_prefixes {
+                writer.delete_others(prefix, &keys.digests, spared).await.map_err(&add_progress)?;
             }
-            let more = key.len() + value.len();
-            if batch.len() >= TXN_KEYS_MAX || bytes + more > TXN_BYTES_MAX && !batch.is_empty() {
-                bar.inc(batch.len() as u64);
-                self.import_batch(session, std::mem::take(&mut batch), report).await?;
-                bytes = 0;
-            }
-            bytes += more;
-            batch.push((key, Bytes::from(value)));
         }
-        if keys != summary.keys {
-            return Err(CliError::general(format!("{} was changed during the import", self.file.display())));
-        }
-        if !batch.is_empty() {
-            self.import_batch(session, batch, report).await?;
-        }
-        if self.delete {
-            self.delete_keys_not_in_file(session, summary, &known, report).await?;
+        if let (Some(listing), Ok(Some(api))) = (&listing, &self.cluster.v2) {
+            let comparison = Comparison {
+                source: &nodes,
+                cluster: &listing.tree,
+                deletion: deletions.v2.as_ref(),
+                start_index: api.start_index.unwrap_or(listing.index),
+                with_leases: self.args.with_leases,
+                now: now(),
+            };
+            let steps = comparison.plan();
+            let writes = steps.iter().filter(|step| step.outcome.is_write()).count();
+            warn_of_later_jobs(
+                nodes.nodes().keys().filter_map(|name| queue_index(name)).max(),
+                listing.index + writes as u64,
+            );
+            V2Writer::new(api, self.reporter, &bar, !listing.lacks_hidden)
+                .run(&steps)
+                .await
+                .map_err(&add_progress)?;
         }
         bar.finish_and_clear();
         Ok(())
     }
 
-    /// Compares some keys and writes those that differ.
-    async fn import_batch(
-        &self,
-        session: &Session,
-        batch: Vec<(Bytes, Bytes)>,
-        report: &std::sync::Mutex<ImportReport>,
-    ) -> CliResult {
-        let get =
-            |key: &Bytes| Request::RequestRange(RangeRequest { key: key.clone(), ..Default::default() });
-        let gets = batch.iter().map(|(key, _)| RequestOp { request: Some(get(key)) }).collect();
-        let seen = session.call(TxnRequest { success: gets, ..Default::default() }).await?;
-        let (mut compare, mut success) = (Vec::new(), Vec::new());
-        let (mut created, mut updated, mut same) = (0, 0, 0);
-        for ((key, value), seen) in batch.into_iter().zip(seen.responses) {
-            let Some(Response::ResponseRange(found)) = seen.response else { continue };
-            let known = found.kvs.first();
-            match known {
-                Some(known) if known.value == value => {
-                    same += 1;
-                    continue;
-                }
-                Some(_) => updated += 1,
-                None => created += 1,
+    /// A member with the bridge keeps its earlier v2 tree, and so do its backups. That tree counts only in a source from before the bridge.
+    fn choose_scope(&self, content: &mut Content) -> Result<Scope, CliError> {
+        let (selection, mut bridge) = (&self.args.selection, self.cluster.bridge.as_deref());
+        if let Some(prefix) = bridge.filter(|_| content.nodes.has_names_with(&v2_prefix(selection.prefix())))
+        {
+            let bridged = content
+                .keys
+                .read()?
+                .find(|key| key.as_ref().map_or(true, |key| key.pair.key.starts_with(prefix)));
+            if bridged.transpose()?.is_some() {
+                eprint_line(
+                    "note: the source has keys of the v2 bridge, so its own v2 tree is left out; `export --api=v2 --from` writes that to a file",
+                );
+            } else {
+                bridge = None;
             }
-            self.print_change(if known.is_some() { '~' } else { '+' }, &key)?;
-            compare.push(unchanged_txn_compare(key.clone(), known.map_or(0, |known| known.mod_revision)));
-            let put = PutRequest { key, value, ..Default::default() };
-            success.push(RequestOp { request: Some(Request::RequestPut(put)) });
+        } else if content.coverage.v3_prefixes.is_empty() {
+            bridge = None;
         }
-        let revision = self.write_txn(session, compare, success).await?;
-        let mut report = report.lock().expect("not poisoned");
-        report.created += created;
-        report.updated += updated;
-        report.same += same;
-        report.revision = report.revision.max(revision);
-        Ok(())
+        Ok(Scope::new(selection, self.args.dest(), bridge))
     }
 
-    async fn delete_keys_not_in_file(
-        &self,
-        session: &Session,
-        summary: &FileSummary,
-        known: &BTreeSet<Bytes>,
-        report: &std::sync::Mutex<ImportReport>,
-    ) -> CliResult {
-        let begin = self.target_prefix(&summary.prefix);
-        let mut pages =
-            RangePager::new(&session.client, key_range(begin, true, false), 0, session.timeout()).keys_only();
-        while let Some(page) = pages.next().await? {
-            let others: Vec<_> = page.into_iter().filter(|pair| !known.contains(&pair.key)).collect();
-            for batch in others.chunks(TXN_KEYS_MAX) {
-                let (mut compare, mut success) = (Vec::new(), Vec::new());
-                for pair in batch {
-                    self.print_change('-', &pair.key)?;
-                    compare.push(unchanged_txn_compare(pair.key.clone(), pair.mod_revision));
-                    let delete = DeleteRangeRequest { key: pair.key.clone(), ..Default::default() };
-                    success.push(RequestOp { request: Some(Request::RequestDeleteRange(delete)) });
+    fn summarize_keys(&self, scope: &Scope, keys: &mut Keys) -> Result<KeySummary, CliError> {
+        let mut summary = KeySummary::default();
+        for key in scope.select_keys(keys.read()?) {
+            let key = key?.pair.key;
+            summary.count += 1;
+            if key.is_empty() {
+                return Err(CliError::bad_arguments(
+                    "an empty --dest-prefix leaves nothing of the key that equals --prefix",
+                ));
+            }
+            if scope.is_bridged(&key) {
+                summary.last_job = summary.last_job.max(queue_index(&String::from_utf8_lossy(&key)));
+            }
+            if self.args.delete {
+                if summary.count > KEYS_MAX {
+                    return Err(CliError::general(format!(
+                        "--delete supports at most {KEYS_MAX} keys: import one prefix at a time"
+                    )));
                 }
-                let revision = self.write_txn(session, compare, success).await?;
-                let mut report = report.lock().expect("not poisoned");
-                report.deleted += batch.len() as u64;
-                report.revision = report.revision.max(revision);
+                summary.digests.insert(key_digest(&key));
             }
         }
-        Ok(())
+        Ok(summary)
     }
 
-    /// Prints a change in a dry run.
-    fn print_change(&self, sign: char, key: &[u8]) -> CliResult {
-        if self.dry_run { print_line(&format!("{sign} {}", go::quote(key))) } else { Ok(()) }
-    }
-
-    async fn write_txn(
+    /// The cluster's nodes that the import concerns. `None` if there are none, or if v2 is left out.
+    async fn list_nodes(
         &self,
-        session: &Session,
-        compare: Vec<Compare>,
-        success: Vec<RequestOp>,
-    ) -> Result<i64, CliError> {
-        if self.dry_run || success.is_empty() {
-            return Ok(0);
+        nodes: &Tree,
+        deletion: &mut Option<V2Coverage>,
+    ) -> Result<Option<Listing>, CliError> {
+        let (mut names, dest) = (nodes.nodes().keys(), v2_prefix(self.args.dest()));
+        let ends = [names.next(), names.next_back(), deletion.as_ref().map(|deletion| &deletion.prefix)];
+        let Some(first) = ends.iter().flatten().next() else { return Ok(None) };
+        let common =
+            ends.iter().flatten().map(|name| common_directory(first.as_bytes(), name.as_bytes()).len()).min();
+        let prefix = &first[..common.unwrap_or_default().max(dest.len())];
+        let is_needed = !nodes.nodes().is_empty() || self.args.selection.api == Some(Api::V2);
+        let Some((api, mut listing)) = self.cluster.list_nodes(prefix, is_needed).await? else {
+            return Ok(None);
+        };
+        if listing.lacks_hidden {
+            api.add_hidden_nodes(&mut listing, nodes).await?;
+            // Such a server does not tell either whether its v2 shows v3 keys, of which a backup has no v2 nodes.
+            if !is_needed && listing.tree.has_names_with(prefix) {
+                eprint_line(
+                    "warning: the source has no v2 nodes here, and this server may keep them as v3 keys, so only --api=v2 deletes them",
+                );
+                *deletion = None;
+            } else if deletion.is_some() {
+                eprint_line("note: this server does not list hidden v2 keys, so --delete leaves them alone");
+            }
         }
-        let reply = session.call(TxnRequest { compare, success, ..Default::default() }).await?;
-        if reply.succeeded {
-            return Ok(reply.header.map_or(0, |header| header.revision));
+        Ok(Some(listing))
+    }
+
+    /// Drops the prefixes that the user may not list, with a warning, unless nothing else is left to do.
+    async fn readable_prefixes(
+        &self,
+        prefixes: Vec<Bytes>,
+        is_source_empty: bool,
+    ) -> Result<Vec<Bytes>, CliError> {
+        let mut readable = Vec::new();
+        for prefix in prefixes {
+            match self.cluster.read_refusal(&prefix).await? {
+                None => readable.push(prefix),
+                Some(refusal) if is_source_empty => return Err(refusal),
+                Some(refusal) => warn_left_out(
+                    &format!("deletions of v3 keys with the prefix {}", go::quote(&prefix)),
+                    &refusal,
+                ),
+            }
         }
-        Err(CliError::general("some keys were changed by other clients at the same time and were skipped"))
+        Ok(readable)
+    }
+
+    /// The markers of the cluster's bridged directories that have a TTL.
+    async fn expiring_directories(&self, scope: &Scope) -> Result<BTreeSet<Bytes>, CliError> {
+        let mut markers = BTreeSet::new();
+        for prefix in scope.bridged_dest_prefixes() {
+            let above = (1..prefix.len())
+                .map(|length| prefix.slice(..length))
+                .filter(|key| scope.is_directory_marker(key));
+            for range in
+                above.map(|key| key_range(key, false, false)).chain([key_range(prefix.clone(), true, false)])
+            {
+                let mut pages = RangePager::new(&self.session.client, range, 0, self.session.timeout());
+                loop {
+                    let page = match pages.next().await {
+                        Ok(Some(page)) => page,
+                        Err(error) if error.code() != Some(client::Code::PermissionDenied) => {
+                            return Err(error.into());
+                        }
+                        // A write there would be refused too.
+                        Ok(None) | Err(_) => break,
+                    };
+                    let expiring = page
+                        .into_iter()
+                        .filter(|pair| pair.lease != 0 && scope.is_directory_marker(&pair.key));
+                    markers.extend(expiring.map(|pair| pair.key));
+                }
+            }
+        }
+        Ok(markers)
     }
 }
 
-impl ImportReport {
-    fn summary(&self) -> String {
-        let Self { created, updated, deleted, same, .. } = self;
-        let begin = if self.dry_run { "dry run: " } else { "" };
-        format!("{begin}{created} created, {updated} updated, {deleted} deleted, {same} unchanged")
-    }
-}
-
-impl Printable for ImportReport {
-    fn simple(&self, _output: Output) -> Vec<u8> {
-        format!("{}\n", self.summary()).into_bytes()
-    }
-
-    fn json(&self, _output: Output) -> Value {
-        json!({
-            "dryRun": self.dry_run,
-            "created": self.created,
-            "updated": self.updated,
-            "deleted": self.deleted,
-            "same": self.same,
-            "revision": self.revision,
-        })
-    }
-
-    fn fields(&self, _output: Output) -> Fields {
-        let mut fields = Fields::default();
-        fields.push_value("DryRun", self.dry_run);
-        fields.push_value("Created", self.created);
-        fields.push_value("Updated", self.updated);
-        fields.push_value("Deleted", self.deleted);
-        fields.push_value("Same", self.same);
-        fields.push_value("Revision", self.revision);
-        fields
+/// A POST names a job after the next index, which an import cannot raise.
+fn warn_of_later_jobs(last_job: Option<u64>, index: u64) {
+    if let Some(last_job) = last_job.filter(|last_job| *last_job > index) {
+        eprint_line(&format!(
+            "warning: the source has jobs of a queue with names up to {last_job}, but the index of v2 is only {index}. A new job sorts \
+             before them, and a POST fails if its name is taken, so let the consumers take these jobs before you start the producers"
+        ));
     }
 }

@@ -1,110 +1,134 @@
-//! `export` and `import`: keys and values as lines of JSON, for use by other programs or in version control.
+//! `export` and `import`: copy some keys of both APIs out of a cluster or a backup, and back into a cluster that serves.
 //!
-//! The first line describes the source. The last line contains the number of keys and a SHA-256, so that an incomplete
-//! file is detected. Each line in between is one key, with `key` and `value`, or `keyBase64` and `valueBase64` if they
-//! are not valid UTF-8. docs/FORMATS.md specifies the lines.
+//! Every source is first read and checked completely, which gives its [`content::Content`]. v3 keys wait in a temporary file. v2 nodes stay
+//! in memory, as they do in a member. With the v2 bridge, v2's nodes are v3 keys, and are copied as such.
 
+mod cluster;
+mod content;
+mod dump;
 pub(crate) mod export;
+mod format;
 pub(crate) mod import;
+mod report;
+mod scope;
+mod text_file;
+mod v2_api;
+mod v2_plan;
+mod v2_tree;
+mod v2_write;
+mod v3_write;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use serde_json::{Map, Value, json};
+use bytes::Bytes;
+use clap::{Args, ValueEnum};
+use stdx::{Clock as _, SystemClock};
 
-/// The version of the format.
-const VERSION: u64 = 1;
+use crate::commands::maintenance::snapshot::source::SourceArgs;
+use crate::error::{CliError, CliResult};
+use crate::go;
 
-/// A key in the file.
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct ExportedKeyValue {
-    key: Vec<u8>,
-    value: Vec<u8>,
+const NANOS_PER_SECOND: i64 = 1_000_000_000;
+
+/// One of the two keyspaces.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+enum Api {
+    V2,
+    V3,
 }
 
-/// A parsed line.
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum ExportLine {
-    Head { prefix: Vec<u8> },
-    Key(ExportedKeyValue),
-    End { keys: u64, sha256: String },
+// The flags that select keys, and the point in their history. A doc comment would become the help of the commands.
+#[derive(Debug, Args)]
+struct SelectionArgs {
+    /// Only the keys with this prefix. For v2, its first slash is optional.
+    #[arg(long, value_name = "PREFIX")]
+    prefix: Option<String>,
+    /// Only the keys of this API. Default: both.
+    #[arg(long, value_name = "API")]
+    api: Option<Api>,
+    /// The state at this revision, from the backup if one is named, and otherwise from the cluster's history; 0 means the latest.
+    #[arg(long, default_value = "0", value_parser = go::parse_int, value_name = "REVISION")]
+    rev: i64,
+    /// User for v2, if it has its own users. Default: that of --user.
+    #[arg(long, value_name = "NAME:PASSWORD")]
+    v2_user: Option<String>,
+    #[command(flatten)]
+    backup: SourceArgs,
 }
 
-/// Adds bytes as text, or as base64 under another name if they are not valid UTF-8.
-fn insert_bytes_field(object: &mut Map<String, Value>, name: &str, bytes: &[u8]) {
-    match std::str::from_utf8(bytes) {
-        Ok(text) => object.insert(name.to_owned(), text.into()),
-        Err(_) => object.insert(format!("{name}Base64"), STANDARD.encode(bytes).into()),
-    };
-}
-
-fn read_bytes_field(object: &Value, name: &str) -> Result<Vec<u8>, String> {
-    match (&object[name], &object[format!("{name}Base64")]) {
-        (Value::String(text), Value::Null) => Ok(text.as_bytes().to_vec()),
-        (Value::Null, Value::String(encoded)) => STANDARD
-            .decode(encoded.replace(['\r', '\n'], ""))
-            .map_err(|_| format!("{name}Base64 is not valid base64")),
-        (Value::Null, Value::Null) => Err(format!("the {name} is missing")),
-        (Value::Null, _) | (_, Value::Null) => Err(format!("the {name} must be a string in quotes")),
-        _ => Err(format!("it has both {name} and {name}Base64; remove one")),
+impl SelectionArgs {
+    fn prefix(&self) -> &str {
+        self.prefix.as_deref().unwrap_or_default()
     }
-}
 
-/// The first line.
-fn header_line(cluster: u64, revision: i64, prefix: &[u8]) -> Value {
-    let mut object = Map::new();
-    object.insert("kvorumExport".to_owned(), VERSION.into());
-    object.insert("cluster".to_owned(), format!("{cluster:x}").into());
-    object.insert("revision".to_owned(), revision.into());
-    insert_bytes_field(&mut object, "prefix", prefix);
-    Value::Object(object)
-}
-
-/// The last line.
-fn trailer_line(keys: u64, sha256: &str) -> Value {
-    json!({"end": true, "keys": keys, "sha256": sha256})
-}
-
-/// Parses a line. The error is a description for the user.
-fn parse_line(text: &str) -> Result<ExportLine, String> {
-    let value: Value = serde_json::from_str(text).map_err(|error| format!("not valid JSON: {error}"))?;
-    if let Some(version) = value.get("kvorumExport") {
-        if version.as_u64() != Some(VERSION) {
-            return Err(format!("unsupported format {version}; this version reads {VERSION}"));
-        }
-        return Ok(ExportLine::Head { prefix: read_bytes_field(&value, "prefix")? });
+    fn includes(&self, api: Api) -> bool {
+        self.api.is_none_or(|only| only == api)
     }
-    if value["end"].as_bool() == Some(true) {
-        let sha256 = value["sha256"].as_str().unwrap_or_default().to_owned();
-        return Ok(ExportLine::End { keys: value["keys"].as_u64().unwrap_or_default(), sha256 });
-    }
-    let key =
-        Some(read_bytes_field(&value, "key")?).filter(|key| !key.is_empty()).ok_or("the key is empty")?;
-    let value = read_bytes_field(&value, "value")?;
-    Ok(ExportLine::Key(ExportedKeyValue { key, value }))
-}
 
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn export_lines_round_trip() {
-        let mut object = Map::new();
-        insert_bytes_field(&mut object, "key", b"a\n\"");
-        insert_bytes_field(&mut object, "value", b"\xff\x00");
-        let line = Value::Object(object).to_string();
-        assert_eq!(line, r#"{"key":"a\n\"","valueBase64":"/wA="}"#);
-        let entry = ExportedKeyValue { key: b"a\n\"".to_vec(), value: b"\xff\x00".to_vec() };
-        assert_eq!(parse_line(&line), Ok(ExportLine::Key(entry)));
-        assert_eq!(
-            parse_line(&header_line(7, 3, b"p/").to_string()),
-            Ok(ExportLine::Head { prefix: b"p/".to_vec() })
-        );
-        let last = ExportLine::End { keys: 2, sha256: "ab".to_owned() };
-        assert_eq!(parse_line(&trailer_line(2, "ab").to_string()), Ok(last));
-        for wrong in ["{", "{}", "[]", r#"{"key":"","value":""}"#, r#"{"key":"a"}"#, r#"{"kvorumExport":2}"#]
-        {
-            assert!(parse_line(wrong).is_err(), "{wrong}");
+    /// The revision of `--rev` or `--to-revision`, which mean the same.
+    fn revision(&self) -> Result<Option<i64>, CliError> {
+        match (self.rev, self.backup.to_revision) {
+            (..=0, None) => Ok(None),
+            (revision, None) => Ok(Some(revision)),
+            (..=0, Some(revision @ 1..)) => Ok(Some(i64::try_from(revision).unwrap_or(i64::MAX))),
+            (..=0, Some(_)) => Err(CliError::bad_arguments("--to-revision must be at least 1")),
+            _ => Err(CliError::bad_arguments("--rev and --to-revision mean the same: give only one")),
         }
     }
+
+    /// Refuses the flags that `source`, which is no backup, cannot honour.
+    fn refuse_backup_flags(&self, source: &str) -> CliResult {
+        match self.backup.backup_only_flag() {
+            Some(flag) => Err(CliError::bad_arguments(format!(
+                "{flag} does not work with {source}: name a directory or a bucket with backups"
+            ))),
+            None => Ok(()),
+        }
+    }
+
+    /// The prefixes of the selected v3 keys, in order. None is inside another.
+    fn v3_prefixes(&self, bridge: Option<&[u8]>) -> Vec<Bytes> {
+        let own = self.includes(Api::V3).then(|| Bytes::copy_from_slice(self.prefix().as_bytes()));
+        let bridged =
+            bridge.filter(|_| self.includes(Api::V2)).map(|bridge| bridged_prefix(bridge, self.prefix()));
+        outermost_prefixes(own.into_iter().chain(bridged).collect())
+    }
+}
+
+/// What the paths begin with that a prefix selects in v2.
+fn v2_prefix(prefix: &str) -> String {
+    format!("/{}", prefix.strip_prefix('/').unwrap_or(prefix))
+}
+
+/// What the v3 keys begin with that the bridge shows with this prefix in v2.
+fn bridged_prefix(bridge: &[u8], prefix: &str) -> Bytes {
+    [bridge, prefix.strip_prefix('/').unwrap_or(prefix).as_bytes()].concat().into()
+}
+
+/// The prefix of the keys that have both prefixes; `None` if no key can.
+fn narrower_prefix<'a, T: AsRef<[u8]> + ?Sized>(one: &'a T, other: &'a T) -> Option<&'a T> {
+    let begins = |long: &T, short: &T| long.as_ref().starts_with(short.as_ref());
+    if begins(one, other) { Some(one) } else { begins(other, one).then_some(other) }
+}
+
+/// Sorts prefixes, and drops those that are inside another.
+fn outermost_prefixes(mut prefixes: Vec<Bytes>) -> Vec<Bytes> {
+    prefixes.sort();
+    prefixes.dedup_by(|later, earlier| later.starts_with(earlier));
+    prefixes
+}
+
+/// The longest prefix of both keys that is empty or ends in a slash.
+fn common_directory<'a>(one: &'a [u8], other: &[u8]) -> &'a [u8] {
+    let common = one.iter().zip(other).take_while(|(one, other)| one == other).count();
+    &one[..one[..common].iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)]
+}
+
+/// The seconds until `expiration`, rounded up. `None` in its last second, because a write could arrive after it.
+fn remaining_ttl(expiration: i64, now: i64) -> Option<i64> {
+    let left = expiration.saturating_sub(now);
+    (left > NANOS_PER_SECOND).then(|| (left - 1) / NANOS_PER_SECOND + 1)
+}
+
+/// Nanoseconds since 1970-01-01 UTC.
+fn now() -> i64 {
+    SystemClock.wall_ns()
 }

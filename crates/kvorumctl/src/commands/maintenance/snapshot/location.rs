@@ -8,12 +8,13 @@ use clap::Args;
 use restore::{Backups, LocateError};
 use stdx::error_chain;
 
+use crate::commands::support::stream::input_path;
 use crate::error::CliError;
 use crate::output::eprint_line;
 
 #[derive(Debug, Args)]
 pub(crate) struct IdentityArgs {
-    /// File with the secret key for encrypted backups, as age-keygen writes it. Can be repeated.
+    /// File with the secret key for encrypted backups, as age-keygen writes it, or - for stdin. Can be repeated.
     #[arg(long, value_name = "FILE")]
     pub(super) identity: Vec<PathBuf>,
 }
@@ -21,8 +22,11 @@ pub(crate) struct IdentityArgs {
 impl IdentityArgs {
     pub(crate) fn access(&self, environment: &BTreeMap<String, String>) -> Result<Access, CliError> {
         let access = Access::from_environment(environment);
-        let access = self.identity.iter().try_fold(access, |access, path| access.with_identity_file(path));
-        access.map_err(|error| CliError::general(error.to_string()))
+        self.identity.iter().try_fold(access, |access, path| {
+            access
+                .with_identity_file(&input_path(path)?)
+                .map_err(|error| CliError::general(error.to_string()))
+        })
     }
 }
 

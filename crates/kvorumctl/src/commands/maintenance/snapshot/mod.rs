@@ -5,7 +5,6 @@ mod list;
 pub(crate) mod location;
 pub(crate) mod restore;
 mod save;
-#[allow(dead_code)]
 pub(crate) mod source;
 pub(crate) mod status;
 

@@ -22,7 +22,7 @@ use crate::error::{CliError, exit};
 use crate::output::eprint_line;
 
 /// How many of its first bytes tell whether a file is a backup.
-pub(crate) const BACKUP_HEAD_BYTES: usize = 32;
+const BACKUP_HEAD_BYTES: usize = 32;
 
 const STOPPED: &str = "stopped while reading the backup: nothing was written";
 
@@ -30,7 +30,7 @@ const STOPPED: &str = "stopped while reading the backup: nothing was written";
 pub(crate) struct SourceArgs {
     /// Accept an etcd file without a checksum, such as a copy of member/snap/db.
     #[arg(long)]
-    pub(super) skip_hash_check: bool,
+    pub(crate) skip_hash_check: bool,
     /// After the snapshot, replay this archive, which members wrote with their --archive-dir. Without a snapshot, begin with
     /// the newest suitable one there. It can be s3://bucket/prefix.
     #[arg(long, value_name = "DIR", conflicts_with = "from_data_dir")]
@@ -76,7 +76,6 @@ impl SourceArgs {
             ("--to-time", self.to_time.is_some()),
             ("--to-index", self.to_index.is_some()),
             ("--from-data-dir", self.from_data_dir.is_some()),
-            ("--skip-hash-check", self.skip_hash_check),
         ];
         flags.into_iter().find_map(|(name, is_given)| is_given.then_some(name))
     }

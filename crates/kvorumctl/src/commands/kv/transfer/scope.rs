@@ -1,0 +1,148 @@
+//! Which keys of a source an import takes, which names they get, and where `--delete` may delete.
+//!
+//! INVARIANT: nothing is deleted outside the prefix that the user has given, or where the source is not known to be complete.
+
+use bytes::Bytes;
+
+use super::content::{Coverage, SourceKey, V2Coverage};
+use super::v2_tree::directory_of;
+use super::{Api, SelectionArgs, bridged_prefix, narrower_prefix, outermost_prefixes, v2_prefix};
+use crate::error::{CliError, exit};
+use crate::go;
+use crate::output::eprint_line;
+
+/// The selected prefixes of a source, each with the prefix that takes its place in the cluster.
+#[derive(Debug)]
+pub(super) struct Scope {
+    v3: Vec<(Bytes, Bytes)>,
+    /// `None` if v2 is not selected, or its nodes are taken from v3.
+    pub(super) v2: Option<(String, String)>,
+    /// The prefix of the v2 bridge, if the source has v2's nodes there.
+    bridge: Option<Bytes>,
+    has_prefix_flag: bool,
+    has_empty_dest: bool,
+}
+
+/// Where the keys that the source lacks are deleted, by their names in the cluster.
+#[derive(Debug, Default)]
+pub(super) struct Deletions {
+    pub(super) v3_prefixes: Vec<Bytes>,
+    pub(super) v2: Option<V2Coverage>,
+}
+
+impl Scope {
+    pub(super) fn new(args: &SelectionArgs, dest: &str, bridge: Option<&[u8]>) -> Self {
+        let (prefix, bytes) = (args.prefix(), |text: &str| Bytes::copy_from_slice(text.as_bytes()));
+        let own = args.includes(Api::V3).then(|| (bytes(prefix), bytes(dest)));
+        let bridged = bridge.map(|bridge| (bridged_prefix(bridge, prefix), bridged_prefix(bridge, dest)));
+        let bridged = bridged.filter(|(from, _)| own.as_ref().is_none_or(|(own, _)| !from.starts_with(own)));
+        Self {
+            v3: own.into_iter().chain(bridged).collect(),
+            v2: (args.includes(Api::V2) && bridge.is_none()).then(|| (v2_prefix(prefix), v2_prefix(dest))),
+            bridge: bridge.map(Bytes::copy_from_slice),
+            has_prefix_flag: args.prefix.is_some(),
+            has_empty_dest: dest.is_empty(),
+        }
+    }
+
+    /// The selected v3 keys with their new names. A key in a bridged directory with a TTL gets the lease of that directory.
+    pub(super) fn select_keys(
+        &self,
+        keys: impl Iterator<Item = Result<SourceKey, CliError>>,
+    ) -> impl Iterator<Item = Result<SourceKey, CliError>> {
+        let mut expiring: Option<SourceKey> = None;
+        let mut select = move |mut key: SourceKey| {
+            expiring.take_if(|marker| !key.pair.key.starts_with(&marker.pair.key));
+            match &expiring {
+                Some(marker) if key.pair.lease == 0 => {
+                    (key.pair.lease, key.expiration) = (marker.pair.lease, marker.expiration)
+                }
+                None if key.pair.lease != 0 && self.is_directory_marker(&key.pair.key) => {
+                    expiring = Some(key.clone())
+                }
+                _ => {}
+            }
+            let (rest, dest) =
+                self.v3.iter().find_map(|(from, to)| Some((key.pair.key.strip_prefix(&from[..])?, to)))?;
+            key.pair.key = [&dest[..], rest].concat().into();
+            Some(key)
+        };
+        keys.filter_map(move |key| key.map(&mut select).transpose())
+    }
+
+    /// Whether v2 shows this v3 key.
+    pub(super) fn is_bridged(&self, key: &[u8]) -> bool {
+        self.bridge.as_ref().is_some_and(|bridge| key.starts_with(bridge))
+    }
+
+    pub(super) fn is_directory_marker(&self, key: &[u8]) -> bool {
+        self.is_bridged(key) && key.ends_with(b"/")
+    }
+
+    /// The prefixes of the selected keys of the bridge in the cluster.
+    pub(super) fn bridged_dest_prefixes(&self) -> Vec<Bytes> {
+        let both = self.v3.iter().filter_map(|(_, to)| narrower_prefix(to, self.bridge.as_ref()?));
+        outermost_prefixes(both.cloned().collect())
+    }
+
+    pub(super) fn deletions(&self, coverage: &Coverage) -> Result<Deletions, CliError> {
+        let refuse =
+            |text: String| CliError::new(exit::INVALID_INPUT, format!("{text}; nothing was imported"));
+        if let Some(gap) = coverage.gap {
+            return Err(refuse(format!("--delete does not work with this dump, because {gap}")));
+        }
+        if coverage.is_inferred && !self.has_prefix_flag {
+            return Err(refuse(
+                "a dump does not tell which keys it was asked for, so --delete needs --prefix".to_owned(),
+            ));
+        }
+        let (mut deletions, mut deletes_all_others) = (Deletions::default(), false);
+        for (from, to) in &self.v3 {
+            for both in coverage.v3_prefixes.iter().filter_map(|covered| narrower_prefix(covered, from)) {
+                if coverage.is_inferred && both != from {
+                    eprint_line(&format!(
+                        "note: all keys of the dump begin with {}, so --delete leaves the others alone",
+                        go::quote(both)
+                    ));
+                }
+                deletes_all_others |= self.has_empty_dest
+                    && both == from
+                    && !from.is_empty()
+                    && Some(from) != self.bridge.as_ref();
+                deletions.v3_prefixes.push([&to[..], &both[from.len()..]].concat().into());
+            }
+        }
+        deletions.v3_prefixes = outermost_prefixes(deletions.v3_prefixes);
+        if let (Some((from, to)), Some(covered)) = (&self.v2, &coverage.v2)
+            && let Some(both) = narrower_prefix(from, &covered.prefix)
+        {
+            deletes_all_others |= self.has_empty_dest && both == from && from != "/";
+            let rename = |name: &str| Some([to.as_str(), name.strip_prefix(from.as_str())?].concat());
+            let is_unlisted = covered.unlisted.iter().any(|directory| both.starts_with(directory));
+            deletions.v2 = rename(both).filter(|_| !is_unlisted).map(|prefix| V2Coverage {
+                prefix,
+                includes_hidden: covered.includes_hidden,
+                unlisted: covered.unlisted.iter().filter_map(|name| rename(name)).collect(),
+            });
+            // A source without hidden nodes knows nothing about a prefix inside one.
+            let is_inside_hidden = both[directory_of(&covered.prefix).len() - 1..].contains("/_");
+            deletions.v2.take_if(|_| is_inside_hidden && !covered.includes_hidden);
+        }
+        if deletes_all_others {
+            return Err(refuse(
+                "--delete with an empty --dest-prefix would delete all other keys of the cluster".to_owned(),
+            ));
+        }
+        if deletions.v3_prefixes.is_empty() && deletions.v2.is_none() {
+            let v3 = coverage.v3_prefixes.iter().map(|prefix| format!("{} in v3", go::quote(prefix)));
+            let v2 =
+                coverage.v2.iter().map(|covered| format!("{} in v2", go::quote(covered.prefix.as_bytes())));
+            return Err(refuse(format!(
+                "--delete would delete all selected keys, because the source lists only those with the prefix {}; \
+                 --dest-prefix imports keys under another prefix",
+                v3.chain(v2).collect::<Vec<_>>().join(" and ")
+            )));
+        }
+        Ok(deletions)
+    }
+}

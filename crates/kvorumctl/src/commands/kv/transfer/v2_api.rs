@@ -1,0 +1,270 @@
+//! The requests of `export` and `import` to the cluster's v2 API.
+
+use client::{HttpRequest, KeptConnection, Method};
+use serde_json::Value;
+use types::v2::code;
+
+use super::dump::{children, parse_node};
+use super::v2_prefix;
+use super::v2_tree::{Node, Tree, ancestors, base_name, directory_of, is_valid_path, node_name};
+use crate::commands::cluster::migrate::source::{key_url, read_tree};
+use crate::commands::support::v2_auth::{V2Auth, basic_authorization};
+use crate::error::{CliError, CliResult};
+use crate::go;
+use crate::session::Session;
+
+const STATUS_UNAUTHORIZED: u16 = 401;
+const STATUS_NO_MEMORY: u16 = 507;
+/// A node that does not exist. The answer to a read of it is small, and tells the index.
+const PROBE_NAME: &str = "_kvorumctl-probe";
+
+const USER_HINT: &str = "hint: --v2-user names a user of v2, and --api=v3 leaves v2 out";
+
+/// The v2 API of a cluster that serves it.
+pub(super) struct V2Api<'a> {
+    session: &'a Session,
+    /// `NAME:PASSWORD`.
+    user: Option<String>,
+    /// The index when the command began, if the user may ask for it.
+    pub(super) start_index: Option<u64>,
+}
+
+/// The nodes with a prefix, and the directories above them.
+#[derive(Debug, Default)]
+pub(super) struct Listing {
+    pub(super) tree: Tree,
+    pub(super) index: u64,
+    /// Whether the member has left out hidden nodes, as etcd does.
+    pub(super) lacks_hidden: bool,
+    /// The paths of the nodes with bytes that v2's JSON cannot represent.
+    pub(super) non_utf8: Vec<String>,
+}
+
+/// A response.
+pub(super) struct Answer {
+    status: u16,
+    index: u64,
+    body: Value,
+    /// `None` after a success.
+    pub(super) error_code: Option<u16>,
+}
+
+impl<'a> V2Api<'a> {
+    /// v2's own users would refuse a user of v3 even where the guest may go on, so `--user` counts there only if it works for `prefix`.
+    pub(super) async fn log_in(
+        session: &'a Session,
+        auth: V2Auth,
+        v2_user: Option<&str>,
+        prefix: &str,
+    ) -> Result<Self, CliError> {
+        let v3_user = session.credentials.as_ref().filter(|_| auth != V2Auth::Off);
+        let user =
+            v2_user.map(str::to_owned).or(v3_user.map(|user| format!("{}:{}", user.name, user.password)));
+        let mut api = Self { session, user, start_index: None };
+        let (prefix, connection) = (v2_prefix(prefix), &mut KeptConnection::default());
+        let probe = format!(
+            "{}{PROBE_NAME}",
+            Some(directory_of(&prefix)).filter(|name| is_directory_name(name)).unwrap_or("/")
+        );
+        let mut answer = api.get(connection, &probe, "limit=1").await?;
+        if answer.is_denial() && auth == V2Auth::Own && v2_user.is_none() && api.user.is_some() {
+            let guest = Self { session, user: None, start_index: None };
+            let of_guest = guest.get(connection, &probe, "limit=1").await?;
+            if !of_guest.is_denial() {
+                (api, answer) = (guest, of_guest);
+            }
+        }
+        api.start_index = (answer.is_missing() || answer.error_code.is_none()).then_some(answer.index);
+        Ok(api)
+    }
+
+    /// Lists the nodes whose names begin with `prefix`. `None` if the user may not.
+    pub(super) async fn list(&self, prefix: &str) -> Result<Option<Listing>, CliError> {
+        let (directory, connection) = (directory_of(prefix), &mut KeptConnection::default());
+        let mut listing = Listing::default();
+        if !is_directory_name(directory) {
+            return Ok(Some(listing));
+        }
+        let answer = self.get(connection, directory, "limit=1&hidden=true").await?;
+        if answer.is_denial() {
+            return Ok(None);
+        }
+        listing.index = answer.index;
+        for above in ancestors(directory) {
+            if let Some((name, node)) = self.find_node(connection, above).await? {
+                listing.tree.replace(name, node).map_err(CliError::general)?;
+            }
+        }
+        if answer.is_missing() {
+            return Ok(Some(listing));
+        }
+        let body = answer.into_body(directory)?;
+        let mut subtrees = vec![directory.to_owned()];
+        if prefix != directory && body["node"]["dir"] == true {
+            // The prefix ends within a name, and most of the directory may not be needed.
+            let answer = self.get(connection, directory, "hidden=true").await?;
+            if answer.status != STATUS_NO_MEMORY {
+                subtrees = listing
+                    .add_directory(&answer.into_body(directory)?, prefix)
+                    .map_err(CliError::general)?;
+            }
+        }
+        for name in subtrees {
+            self.add_subtree(&mut listing, &name).await?;
+        }
+        Ok(Some(listing))
+    }
+
+    /// Reads the hidden nodes of `wanted` by their names, from a member that does not list them.
+    pub(super) async fn add_hidden_nodes(&self, listing: &mut Listing, wanted: &Tree) -> CliResult {
+        let (connection, mut last) = (&mut KeptConnection::default(), Vec::new());
+        for name in wanted.nodes().keys() {
+            let hidden: Vec<_> = ancestors(name)
+                .chain([name.as_str()])
+                .filter(|name| base_name(name).starts_with('_'))
+                .collect();
+            for name in hidden.iter().filter(|name| !last.contains(*name)) {
+                if self.find_node(connection, name).await?.is_some() {
+                    self.add_subtree(listing, name).await?;
+                }
+            }
+            last = hidden;
+        }
+        Ok(())
+    }
+
+    async fn add_subtree(&self, listing: &mut Listing, name: &str) -> CliResult {
+        let found =
+            read_tree(self.session, &[name.trim_end_matches('/').to_owned()], self.user.as_deref()).await?;
+        listing.lacks_hidden |= !found.includes_hidden;
+        listing.non_utf8.extend(found.non_utf8_paths());
+        let mut waiting = found.nodes;
+        while let Some(node) = waiting.pop() {
+            let name = node_name(&node.path, node.value.is_none());
+            let own = Node {
+                value: node.value.map(Into::into),
+                expiration: node.expiration,
+                modified_index: node.modified_index,
+            };
+            listing.tree.replace(name, own).map_err(CliError::general)?;
+            waiting.extend(node.nodes);
+        }
+        Ok(())
+    }
+
+    /// The file or directory at the path of `name`, if there is one that the user may read.
+    pub(super) async fn find_node(
+        &self,
+        connection: &mut KeptConnection,
+        name: &str,
+    ) -> Result<Option<(String, Node)>, CliError> {
+        let answer = self.get(connection, name, "limit=1").await?;
+        if answer.is_missing() || answer.is_denial() {
+            return Ok(None);
+        }
+        parse_node(&answer.into_body(name)?["node"]).map(Some).map_err(CliError::general)
+    }
+
+    async fn get(
+        &self,
+        connection: &mut KeptConnection,
+        name: &str,
+        query: &str,
+    ) -> Result<Answer, CliError> {
+        self.send(connection, Method::GET, name, &format!("quorum=true&{query}"), None).await
+    }
+
+    pub(super) async fn send(
+        &self,
+        connection: &mut KeptConnection,
+        method: Method,
+        name: &str,
+        query: &str,
+        value: Option<&[u8]>,
+    ) -> Result<Answer, CliError> {
+        let request = HttpRequest {
+            method,
+            path: format!("{}?{query}", key_url(name.trim_end_matches('/'))),
+            authorization: self.user.as_deref().map(basic_authorization),
+            content_type: value.map(|_| "application/x-www-form-urlencoded"),
+            body: value.map(value_form).unwrap_or_default().into(),
+        };
+        let response =
+            self.session.client.http_request_in_series(connection, &request, self.session.timeout()).await?;
+        let body: Value = serde_json::from_slice(&response.body).unwrap_or_else(
+            |_| serde_json::json!({"message": String::from_utf8_lossy(&response.body).trim()}),
+        );
+        let index = response.headers.get("x-etcd-index").and_then(|index| index.to_str().ok()?.parse().ok());
+        let error_code =
+            (response.status >= 300).then(|| body["errorCode"].as_u64().unwrap_or_default() as u16);
+        Ok(Answer { status: response.status, index: index.unwrap_or_default(), body, error_code })
+    }
+}
+
+impl Listing {
+    /// Adds a directory without its content. Returns the names of its children that begin with `prefix`.
+    fn add_directory(&mut self, answer: &Value, prefix: &str) -> Result<Vec<String>, String> {
+        self.lacks_hidden |= answer["includesHidden"] != true;
+        if directory_of(prefix) != "/" {
+            let (name, node) = parse_node(&answer["node"])?;
+            self.tree.replace(name, node)?;
+        }
+        let mut subtrees = Vec::new();
+        for child in children(&answer["node"]) {
+            let (name, node) = parse_node(child)?;
+            let is_text =
+                |value: &[u8]| !String::from_utf8_lossy(value).contains(char::REPLACEMENT_CHARACTER);
+            if name.starts_with(prefix) && node.value.as_deref().is_some_and(is_text) {
+                self.tree.replace(name, node)?;
+            } else if name.starts_with(prefix) {
+                subtrees.push(name);
+            }
+        }
+        Ok(subtrees)
+    }
+}
+
+impl Answer {
+    fn is_denial(&self) -> bool {
+        self.status == STATUS_UNAUTHORIZED
+    }
+
+    fn is_missing(&self) -> bool {
+        matches!(self.error_code, Some(code::KEY_NOT_FOUND | code::NOT_A_DIRECTORY))
+    }
+
+    fn into_body(self, name: &str) -> Result<Value, CliError> {
+        if self.error_code.is_some() { Err(self.into_error(name)) } else { Ok(self.body) }
+    }
+
+    pub(super) fn into_error(self, name: &str) -> CliError {
+        let words: Vec<_> =
+            ["message", "cause"].iter().filter_map(|field| self.body[*field].as_str()).collect();
+        let (name, words) = (go::quote(name.as_bytes()), go::quote(words.join(": ").as_bytes()));
+        let details = self.is_denial().then(|| USER_HINT.to_owned()).into_iter().collect();
+        CliError {
+            details,
+            ..CliError::general(format!("v2 answers for {name} with status {}: {words}", self.status))
+        }
+    }
+}
+
+/// The error for a listing that the user may not read.
+pub(super) fn denial(prefix: &str) -> CliError {
+    let text = format!("this user may not list {} in v2", go::quote(directory_of(prefix).as_bytes()));
+    CliError { details: vec![USER_HINT.to_owned()], ..CliError::general(text) }
+}
+
+/// Whether a directory can have this name. v2 would read `/a/../` as another one.
+fn is_directory_name(name: &str) -> bool {
+    name == "/" || name.strip_suffix('/').is_some_and(is_valid_path)
+}
+
+/// A form with a value. It escapes only what it must, so that a large value stays within the member's limit for requests.
+fn value_form(value: &[u8]) -> Vec<u8> {
+    let mut form = b"value=".to_vec();
+    for byte in value {
+        if b"&+%;".contains(byte) { form.extend(format!("%{byte:02X}").bytes()) } else { form.push(*byte) }
+    }
+    form
+}
