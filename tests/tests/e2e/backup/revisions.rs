@@ -247,13 +247,19 @@ fn majority_serves_while_a_machine_is_away_and_that_joins_in_the_same_term() -> 
     cluster.mark_passed()
 }
 
-/// The first member has served in a restore that never had the third one. The two meet after the next restore.
-fn check_member_of_an_earlier_restore_stays_out(is_frozen: bool) -> anyhow::Result<()> {
+/// The first two members serve since a restore from the returned snapshot, and the third has no data.
+fn restore_two_of_three() -> anyhow::Result<(Cluster, PathBuf)> {
     let mut cluster = start(&config(3, &[])?)?;
     let file = save_snapshot(&cluster, 0)?;
     lose_volumes(&mut cluster, &ALL)?;
     (0..2).try_for_each(|number| restore_snapshot(&cluster, number, &file, "restored"))?;
     cluster.start_members(&[0, 1])?;
+    Ok((cluster, file))
+}
+
+/// The first member has served in a restore that never had the third one. The two meet after the next restore.
+fn check_member_of_an_earlier_restore_stays_out(is_frozen: bool) -> anyhow::Result<()> {
+    let (mut cluster, file) = restore_two_of_three()?;
     make_leader(&mut cluster, 0)?;
     let (earlier, since) = (write_lost(&cluster, &[0, 1])?, revision_clock::now());
     if is_frozen { cluster.member(0).pause() } else { cluster.kill_members(&[0]) }?;
@@ -282,4 +288,35 @@ fn member_of_an_earlier_restore_neither_joins_nor_leads() -> anyhow::Result<()> 
 #[test]
 fn frozen_leader_of_an_earlier_restore_neither_joins_nor_leads() -> anyhow::Result<()> {
     check_member_of_an_earlier_restore_stays_out(true)
+}
+
+#[test]
+fn restored_cluster_without_a_quorum_is_recovered_while_its_late_member_waits() -> anyhow::Result<()> {
+    let (mut cluster, file) = restore_two_of_three()?;
+    write(&cluster, &[0, 1], "second")?;
+    let (seen, since) = (write_v2(cluster.member(0), "second")?, revision_clock::now());
+    lose_volumes(&mut cluster, &[1])?;
+    cluster.member(0).wait_no_leader()?;
+    restore_snapshot(&cluster, 2, &file, "restored")?;
+    cluster.spawn_member(2)?;
+    expect_log(cluster.member(2), &["has served since a restore"])?;
+    crate::recovery::recover(cluster.member(0), &["--lost=m2"])?;
+    expect_value(&cluster, &[0], "second")?;
+    expect_jump(cluster.member(0), since, &[seen])?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn copy_of_a_data_directory_keeps_its_held_level() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&config(1, &[HELD])?)?;
+    cluster.member(0).wait_history_id()?;
+    let member = cluster.member_mut(0);
+    member.terminate()?;
+    let mut command = kvorumctl_command()?;
+    command.args(["backup", "--data-dir=data", "--backup-dir=copy"]).current_dir(member.dir());
+    expect(&mut command, 0, "The level is held")?;
+    let format = fs::read_to_string(member.dir().join("copy/member/format"))?;
+    let format: u32 = format.trim().trim_start_matches("kvorum ").parse()?;
+    ensure!(format < types::REVISION_CLOCK_LEVEL, "the last release cannot open format {format}");
+    cluster.mark_passed()
 }
