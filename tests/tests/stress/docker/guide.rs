@@ -129,7 +129,6 @@ fn change_options_and_upgrade(operator: &mut Operator) -> anyhow::Result<()> {
     let failure = operator.shell("docker/rolling-restart").err().context("a wrong option is accepted")?;
     ensure!(failure.to_string().contains("infra0 does not serve"), "{failure}");
     operator.run("Change an option", &[1])?;
-    operator.shell("echo KVORUM_MAX_LEVEL=7 >> .env")?;
     for (block, version) in [(1, env!("CARGO_PKG_VERSION")), (2, "0.9.0"), (1, env!("CARGO_PKG_VERSION"))] {
         operator.run(UPGRADE, &[block])?;
         let versions =
