@@ -157,7 +157,8 @@ impl ReadJob<'_> {
     ) -> Result<Revision, RestoreError> {
         source.read_verified(self.skip_hash_check, |file| {
             let mut scan = || -> Result<Revision, ScanError> {
-                let last = self.scan_versions(file, collector, replay.as_mut())?;
+                let borrowed = replay.as_mut().map(|(store, dependencies)| (*store, &mut **dependencies));
+                let last = self.scan_versions(file, collector, borrowed)?;
                 if is_ours {
                     self.scan_rows(file, collector, replay.as_ref())?;
                 } else {
@@ -176,7 +177,7 @@ impl ReadJob<'_> {
         &self,
         file: &Reader<impl ReadAt>,
         collector: &mut Collector<'_>,
-        replay: Option<&mut (&Store, &mut Dependencies)>,
+        replay: Option<(&Store, &mut Dependencies)>,
     ) -> Result<Revision, ScanError> {
         let mut collect = |version: &Version<'_>| -> Result<(), ScanError> {
             if self.at.is_none_or(|at| version.main <= at.0) {

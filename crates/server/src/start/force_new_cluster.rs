@@ -70,7 +70,7 @@ pub(crate) fn plan_forced_start(
 ) -> Result<ForkPlan, ForceClusterError> {
     let HardState { term, commit, .. } = wal.hard_state();
     let (members, _) = members_at_log_end(machine.store(), &wal.reader(), Index(wal.last_index()))
-        .map_err(|error| ForceClusterError::Members(error.into()))?;
+        .map_err(ForceClusterError::Members)?;
     // An entry that has removed a voter may not be committed.
     let removes_voter =
         members.iter().chain(&machine.members().list()).any(|member| member.id != own.id && !member.learner);

@@ -141,7 +141,7 @@ async fn snapshot_beyond_the_per_connection_limit_waits() {
         share.push(begin().await.expect("begins"));
     }
     let mut next = Box::pin(begin());
-    tokio::time::timeout(std::time::Duration::ZERO, &mut next).await.err().expect("it waits");
+    tokio::time::timeout(std::time::Duration::ZERO, &mut next).await.expect_err("it waits");
     scheduler.update_metrics();
     assert!(registry.render().contains(r#"kvorum_queue_length{queue="snapshots"} 1"#));
     drop(share);

@@ -49,7 +49,7 @@ impl HistoryArgs {
         let request = KeyVersionsRequest { key: key.clone(), start_revision: 0 };
         match session.client.call(request, session.timeout()).await {
             Err(error) if error.code() == Some(Code::Unimplemented) => {
-                replay::replay_versions(&key, &mut list).await?
+                replay::replay_versions(&key, &mut list).await?;
             }
             first => list.add_pages(&key, first?).await?,
         }
