@@ -40,7 +40,7 @@ pub use join::{RejoinError, request_identity};
 pub use peer_urls::{align_own_urls, leads_to_this_machine};
 pub use poller::{StatusPoller, announce_status, fetch_status};
 pub use srv::SrvError;
-pub use status::{AdmitError, Handshake, MemberStatus, PeerRecords, Phase, Successor};
+pub use status::{AdmitError, BackupCheck, Handshake, MemberStatus, PeerRecords, Phase, Successor};
 
 /// Time limit for each step of a request to another member at a start. Members that are not running refuse the connection
 /// immediately, but busy ones may need some time.

@@ -34,6 +34,22 @@ pub enum Phase {
     Opening,
 }
 
+/// What a process without data has found where it would write its backups. Often only one member writes any.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub enum BackupCheck {
+    /// Its first listing has not ended.
+    Pending,
+    /// Its last listing has failed.
+    Failed,
+    /// There are backups of the cluster that it would bootstrap.
+    Found,
+    /// There are none, or it writes none.
+    #[default]
+    #[serde(other)]
+    Absent,
+}
+
 /// What a member knows about the others. It is stored in the data directory, outside of the replicated state.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "camelCase")]
@@ -99,6 +115,8 @@ pub struct MemberStatus {
     pub member: MemberId,
     /// Without data: whether it asks for a new identity. With data: whether it promotes itself.
     pub rejoins: bool,
+    /// Without data: whether there are backups.
+    pub backups: BackupCheck,
     /// Whether it is about to force a new cluster.
     pub forces: bool,
     /// The members that its data lists.

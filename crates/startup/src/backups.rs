@@ -30,18 +30,27 @@ pub(crate) fn unlisted(settings: &StartupSettings) -> BackupState {
 
 /// Lists the directories and buckets. `members` are the initial ones.
 pub(crate) async fn list(settings: &StartupSettings, members: &[MemberRecord]) -> BackupState {
+    let (mut first_location, mut writers) = (None, BTreeSet::new());
     for path in locations(settings) {
         let (location, path, access) =
             (path.display().to_string(), path.clone(), settings.backup_access.clone());
         let planned = PlannedCluster::new(members, &settings.params.token);
-        let search = move || planned.has_backups_in(&Location::open(&path, &access)?);
+        let search = move || planned.backup_writers_in(&Location::open(&path, &access)?);
         match tokio::task::spawn_blocking(search).await.map_err(io::Error::from).flatten() {
-            Ok(false) => {}
-            Ok(true) => return BackupState::Found { location, command: restore_command(settings, members) },
+            Ok(found) if found.is_empty() => {}
+            Ok(found) => {
+                first_location.get_or_insert(location);
+                writers.extend(found);
+            }
+            Err(_) if first_location.is_some() => {}
             Err(error) => return BackupState::Unreadable(format!("{location}: {error}")),
         }
     }
-    BackupState::None
+    first_location.map_or(BackupState::None, |location| BackupState::Found {
+        location,
+        command: restore_command(settings, members),
+        writers,
+    })
 }
 
 /// The cluster that the flags would bootstrap.
@@ -63,31 +72,35 @@ impl PlannedCluster {
         Self { id: membership::cluster_id(&ids), members: before_tls.chain(ids).collect(), peer_urls }
     }
 
-    fn has_backups_in(&self, location: &Location) -> io::Result<bool> {
+    /// The members whose files in `location` count as backups of this cluster.
+    fn backup_writers_in(&self, location: &Location) -> io::Result<BTreeSet<MemberId>> {
         let files = match location.list("") {
             Err(error) if error.kind() == io::ErrorKind::NotFound && !location.is_bucket() => Vec::new(),
             files => files?,
         };
-        // One readable file of another cluster speaks for all files of its writer.
-        let (mut writers, mut foreign) = (BTreeSet::new(), BTreeSet::new());
+        // One readable file of another cluster speaks for all files of its writer, unless one is of this cluster.
+        let (mut writers, mut foreign, mut own) = (BTreeSet::new(), BTreeSet::new(), self.members.clone());
         for path in files.iter().map(|file| &file.path) {
-            let is_local = !location.is_bucket();
+            let needs_reading = |writer| !location.is_bucket() && !own.contains(&writer);
             let (writer, is_own) = if let Some(file) = SnapshotFile::parse(path) {
-                let content = is_local.then(|| SnapshotCluster::read(path).ok()).flatten();
+                let content = needs_reading(file.member).then(|| SnapshotCluster::read(path).ok()).flatten();
                 (file.member, content.map(|cluster| self.is_same(&cluster)))
             } else if let Some(file) = LogFile::parse(path) {
-                let content = is_local.then(|| wal_archive::Reader::open(path).ok()).flatten();
+                let content =
+                    needs_reading(file.member).then(|| wal_archive::Reader::open(path).ok()).flatten();
                 (file.member, content.map(|log| log.header().cluster == self.id))
             } else {
                 continue;
             };
-            if self.members.contains(&writer) || is_own == Some(true) {
-                return Ok(true);
-            }
             writers.insert(writer);
-            foreign.extend(is_own.map(|_| writer));
+            match is_own {
+                Some(true) => own.insert(writer),
+                Some(false) => foreign.insert(writer),
+                None => continue,
+            };
         }
-        Ok(writers != foreign)
+        writers.retain(|writer| own.contains(writer) || !foreign.contains(writer));
+        Ok(writers)
     }
 
     /// Whether `found` is this cluster, or what has become of it.

@@ -23,7 +23,7 @@ pub use reason::{RefuseReason, Verdict, WaitReason};
 pub(crate) use with_data::{describe_member, is_outdated};
 pub use with_data::{forked_members, refused_forces};
 
-use crate::status::{MemberStatus, Successor};
+use crate::status::{BackupCheck, MemberStatus, Successor};
 use crate::{BootstrapConfig, BootstrapParams};
 
 /// The flags that matter, and what the process has learned about their URLs. The default is for a member that already runs.
@@ -50,6 +50,8 @@ pub struct StartFlags {
     pub aliases: BTreeMap<String, String>,
     /// The URLs whose last answer to this process had data of that cluster.
     pub seen_with_data: BTreeSet<String>,
+    /// The URLs that have reported backups of that cluster, and have not taken that back.
+    pub seen_with_backups: BTreeSet<String>,
     /// Whether a running member of that cluster has looked for a peer at this process.
     pub is_called_by_cluster: bool,
     /// `--initial-cluster-state=existing`.
@@ -131,7 +133,21 @@ pub enum BackupState {
         location: String,
         /// The command that restores this member from them.
         command: String,
+        /// The members that have written them.
+        writers: BTreeSet<MemberId>,
     },
+}
+
+impl BackupState {
+    /// What the other members are told.
+    pub(crate) fn check(&self) -> BackupCheck {
+        match self {
+            Self::None => BackupCheck::Absent,
+            Self::Unlisted => BackupCheck::Pending,
+            Self::Unreadable(_) => BackupCheck::Failed,
+            Self::Found { .. } => BackupCheck::Found,
+        }
+    }
 }
 
 /// What is known about one peer URL.
@@ -245,13 +261,18 @@ impl StartFlags {
         self.members.len() == 1 && !self.must_exist && self.successor.is_none()
     }
 
-    /// Updates [`Self::seen_with_data`]. A member that falls silent still has its data.
+    /// Updates [`Self::seen_with_data`] and [`Self::seen_with_backups`]. A member that falls silent still has both.
     pub fn remember(&mut self, answers: &[Answer]) {
         for (answer, peer) in (Peers { answers, process: self.process }).statuses() {
             if peer.has_data() && peer.cluster == self.cluster {
                 self.seen_with_data.insert(answer.url.clone());
             } else if peer.phase != crate::Phase::Opening {
                 self.seen_with_data.remove(&answer.url);
+            }
+            if peer.backups == BackupCheck::Found && peer.cluster == self.cluster {
+                self.seen_with_backups.insert(answer.url.clone());
+            } else if peer.backups == BackupCheck::Absent && peer.phase != crate::Phase::Opening {
+                self.seen_with_backups.remove(&answer.url);
             }
         }
     }

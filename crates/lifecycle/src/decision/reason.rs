@@ -172,6 +172,33 @@ pub enum WaitReason {
     /// The listing has failed.
     #[error("waiting to bootstrap a cluster until it is known whether there are backups: {0}")]
     BackupsUnreadable(String),
+    /// A URL without data, whose first listing has not ended.
+    #[error("{0} has no data, and is still listing its backups")]
+    PeerListsBackups(String),
+    /// A URL without data, whose listing has failed.
+    #[error("{0} has no data, and cannot list its backups, so it does not agree to a bootstrap; see its log")]
+    PeerBackupsUnreadable(String),
+    /// A URL without data that has reported backups.
+    #[error(
+        "{0} has no data, but has backups of this cluster, so no empty cluster is bootstrapped. If all members have lost their \
+         data, stop them, and restore each from those backups, as the log of that member says. To start an empty cluster on \
+         purpose, move those backups away while that member runs, or stop it and restart this member"
+    )]
+    PeerHasBackups(String),
+    /// The others have bootstrapped a cluster while this member, which has the backups, was down.
+    #[error(
+        "this member has no data, and has never run in the cluster at {url}, but {location} has backups of an earlier cluster, \
+         so the others have probably bootstrapped an empty one. To get the data back, stop all members, move their data \
+         directories aside, and run `{command}` for each member. To join the new cluster on purpose, move those backups away"
+    )]
+    BootstrappedBesideBackups {
+        /// A member of the new cluster.
+        url: String,
+        /// The directory, or the bucket and the prefix.
+        location: String,
+        /// The command that restores this member.
+        command: String,
+    },
     /// A refusal that other members can still make unnecessary.
     #[error(transparent)]
     Blocked(RefuseReason),

@@ -3,13 +3,14 @@
 //! INVARIANT: it never takes an id that an answering member has seen run.
 //! INVARIANT: it bootstraps a new cluster only if no answering member has data, and a majority says that it has none. A member
 //! that can rejoin needs that from all. One whose data a recovery has replaced never does.
+//! INVARIANT: it bootstraps no cluster beside backups that it has, or that another member has reported.
 
 use stdx::shell_quote;
 use types::{MemberId, MemberRecord};
 
 use super::{Answer, BackupState, Decision, Peers, RefuseReason, Reply, StartFlags, WaitReason, is_majority};
 use crate::join::check_member_list;
-use crate::status::{MemberStatus, Phase};
+use crate::status::{BackupCheck, MemberStatus, Phase};
 use crate::{BootstrapConfig, BootstrapError};
 
 type Peer<'a> = (&'a Answer, &'a MemberStatus);
@@ -41,6 +42,11 @@ pub(super) fn decide(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState
     }
     let has_run = |id| running.iter().any(|(_, peer)| peer.has_seen_run(id));
     let unused = flags.own_record(newest.1).map(|own| own.id).filter(|id| !has_run(*id));
+    if unused == Some(flags.member)
+        && let Some(reason) = check_earlier_backups(flags, newest, backups)
+    {
+        return Decision::Wait(reason);
+    }
     if flags.rejoins {
         peers.when_all_asked(decide_rejoin(flags, peers, newest, unused))
     } else {
@@ -70,6 +76,34 @@ fn running_members<'a>(flags: &StartFlags, peers: Peers<'a>) -> Vec<Peer<'a>> {
         running.retain(|(_, peer)| flags.own_record(peer).is_some() || peer.cluster == flags.cluster);
     }
     running
+}
+
+/// For an initial member that has never run in the cluster of `peer`: the reason to wait if that cluster has replaced the one in
+/// the backups by an empty one. Backups that cannot be listed keep no member out of a running cluster.
+fn check_earlier_backups(
+    flags: &StartFlags,
+    (answer, peer): Peer<'_>,
+    backups: &BackupState,
+) -> Option<WaitReason> {
+    let has_earlier_data =
+        peer.is_etcd() || peer.is_restored() || peer.parent.is_some() || !peer.awaited.is_empty();
+    if has_earlier_data || peer.cluster != flags.cluster {
+        return None;
+    }
+    match backups {
+        BackupState::None | BackupState::Unreadable(_) => None,
+        BackupState::Unlisted => Some(WaitReason::BackupListing),
+        BackupState::Found { location, command, writers } => {
+            // A late member finds the first backups of the others, if they share the place.
+            let are_of_peers = !writers.contains(&flags.member)
+                && peer.members.iter().any(|member| writers.contains(&member.id));
+            (!are_of_peers).then(|| WaitReason::BootstrappedBesideBackups {
+                url: answer.url.clone(),
+                location: location.clone(),
+                command: command.clone(),
+            })
+        }
+    }
 }
 
 /// With etcd's flags alone, the operator provides the identity.
@@ -164,7 +198,15 @@ fn take_identity(flags: &StartFlags, peer: &MemberStatus, member: MemberId) -> D
 /// No member of its cluster runs.
 fn decide_bootstrap(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState) -> Decision {
     let absent = absent_members(flags, peers);
+    let empty_peers =
+        || peers.statuses().filter(|(_, peer)| peer.phase == Phase::Empty && peer.cluster == flags.cluster);
+    let url_with =
+        |check| empty_peers().find(|(_, peer)| peer.backups == check).map(|(answer, _)| &answer.url);
     if flags.must_exist {
+        // The others may have other flags, and wait for the result.
+        if matches!(backups, BackupState::Unlisted) && empty_peers().next().is_some() {
+            return Decision::Wait(WaitReason::BackupListing);
+        }
         if flags.rejoins {
             return Decision::Wait(absent.into_iter().next().unwrap_or(WaitReason::NoCluster));
         }
@@ -183,11 +225,13 @@ fn decide_bootstrap(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState)
         BackupState::None => {}
         BackupState::Unlisted => return Decision::Wait(WaitReason::BackupListing),
         BackupState::Unreadable(why) => return Decision::Wait(WaitReason::BackupsUnreadable(why.clone())),
-        BackupState::Found { location, command } => {
+        BackupState::Found { location, command, .. } => {
             let reason = RefuseReason::BackupsExist { location: location.clone(), command: command.clone() };
-            // The others may only be slower to start. It exits only where it would have bootstrapped.
+            // The others may only be slower to start. It exits only where it would have bootstrapped, and no member
+            // needs to hear of the backups from it.
             let waits = !absent.is_empty() && (flags.rejoins || !has_majority)
                 || !flags.seen_with_data.is_empty()
+                || empty_peers().any(|(_, peer)| peer.backups != BackupCheck::Found)
                 || peers.statuses().any(|(_, peer)| peer.has_data());
             return if waits {
                 Decision::Wait(WaitReason::Blocked(reason))
@@ -201,6 +245,12 @@ fn decide_bootstrap(flags: &StartFlags, peers: Peers<'_>, backups: &BackupState)
     }
     if let Some(url) = flags.seen_with_data.first() {
         return Decision::Wait(WaitReason::HadData(url.clone()));
+    }
+    if let Some(url) = url_with(BackupCheck::Found).or(flags.seen_with_backups.first()) {
+        return Decision::Wait(WaitReason::PeerHasBackups(url.clone()));
+    }
+    if let Some(url) = url_with(BackupCheck::Pending) {
+        return Decision::Wait(WaitReason::PeerListsBackups(url.clone()));
     }
     match absent.into_iter().next() {
         // The member that should be there may run, at an address that its name does not resolve to yet.
@@ -225,7 +275,10 @@ fn absent_members(flags: &StartFlags, peers: Peers<'_>) -> Vec<WaitReason> {
         if peer.name.as_ref() != Some(&member.name) {
             return Some(WaitReason::OtherName(url, member.name.clone()));
         }
-        (peer.cluster != flags.cluster).then_some(WaitReason::OtherFlags(url, peer.cluster))
+        if peer.cluster != flags.cluster {
+            return Some(WaitReason::OtherFlags(url, peer.cluster));
+        }
+        (peer.backups == BackupCheck::Failed).then_some(WaitReason::PeerBackupsUnreadable(url))
     };
     let mut absent: Vec<_> =
         flags.members.iter().filter(|member| member.id != flags.member).filter_map(objection).collect();

@@ -47,7 +47,9 @@ impl RefuseReason {
 impl WaitReason {
     fn next_step(&self) -> NextStep {
         match self {
-            Self::FirstAnswers | Self::BackupListing | Self::NotRunning(_) => NextStep::None,
+            Self::FirstAnswers | Self::BackupListing | Self::PeerListsBackups(_) | Self::NotRunning(_) => {
+                NextStep::None
+            }
             Self::Silent(..)
             | Self::OldVersion(_)
             | Self::HadData(_)
@@ -55,15 +57,20 @@ impl WaitReason {
             | Self::Fenced(_)
             | Self::NoSuccessor => NextStep::StartMembers,
             Self::Blocked(refusal) => refusal.next_step(),
-            Self::BackupsUnreadable(_) | Self::OtherName(..) | Self::OtherFlags(..) | Self::NoActiveSite => {
-                NextStep::CorrectFlags
-            }
+            Self::BackupsUnreadable(_)
+            | Self::PeerBackupsUnreadable(_)
+            | Self::OtherName(..)
+            | Self::OtherFlags(..)
+            | Self::NoActiveSite => NextStep::CorrectFlags,
             Self::ClusterHasGrown | Self::CalledByOtherCluster(_) | Self::ListedByOtherCluster(_) => {
                 NextStep::ReplaceMember
             }
             Self::AlreadyAdded(_) => NextStep::SetStateExisting,
             Self::TwoHistories(..) | Self::SuccessorGivenUp => NextStep::ChooseHistory,
-            Self::NoCluster | Self::DataIsGone => NextStep::Restore,
+            Self::NoCluster
+            | Self::DataIsGone
+            | Self::PeerHasBackups(_)
+            | Self::BootstrappedBesideBackups { .. } => NextStep::Restore,
             Self::LeaderReported(_) => NextStep::RemoveForceFlag,
             Self::Superseded => NextStep::Rejoin,
             Self::NotAdded(..) | Self::SiteMemberNotAdded(..) => NextStep::AddMember,
@@ -73,6 +80,10 @@ impl WaitReason {
     pub(super) fn condition(&self, state: MemberState) -> MemberCondition {
         let reason = match self {
             Self::Blocked(refusal) => refusal.condition().reason,
+            // The command for the restore has the cluster's token.
+            Self::BootstrappedBesideBackups { .. } => {
+                "it has no data, and the others have bootstrapped a new cluster beside its backups; see its log".to_owned()
+            }
             // An error of a bucket may quote credentials.
             Self::BackupsUnreadable(_) => {
                 "it has no data, and cannot list the backups; see its log".to_owned()

@@ -9,6 +9,7 @@ use types::{ClusterId, MemberCondition, MemberState, NextStep};
 use crate::decision::{
     Answer, BackupState, Decision, DirectoryState, RefuseReason, StartFlags, WaitReason, decide,
 };
+use crate::status::BackupCheck;
 use crate::{BootstrapConfig, MemberStatus, Phase};
 
 /// The pause after the leader has not added this member.
@@ -71,6 +72,8 @@ pub struct Starting {
     /// What is known about the backups without a listing.
     unlisted: BackupState,
     listing: Option<(BackupState, Instant)>,
+    /// The result of the last listing, which the peers are told also after it has expired.
+    backup_check: BackupCheck,
     answers: Vec<Answer>,
     began: Instant,
     /// The time of the last [`StartEvent::Called`].
@@ -95,7 +98,10 @@ impl Starting {
     ) -> Self {
         let is_sole = flags.would_bootstrap_alone() && matches!(directory, DirectoryState::Empty);
         let began = if is_sole { now + sole_wait } else { now };
+        // A member with a successor never lists its backups.
+        let backup_check = if flags.successor.is_some() { BackupCheck::Absent } else { unlisted.check() };
         Self {
+            backup_check,
             flags,
             directory,
             unlisted,
@@ -115,7 +121,12 @@ impl Starting {
         let (flags, nothing) = (&self.flags, MemberStatus::default());
         let mut status = match &self.directory {
             DirectoryState::Intact(own) => MemberStatus::clone(own),
-            DirectoryState::Empty => MemberStatus { phase: Phase::Empty, cluster: flags.cluster, ..nothing },
+            DirectoryState::Empty => MemberStatus {
+                phase: Phase::Empty,
+                cluster: flags.cluster,
+                backups: self.backup_check,
+                ..nothing
+            },
             DirectoryState::Fenced(_, cluster) => {
                 MemberStatus { phase: Phase::Fenced, cluster: *cluster, ..nothing }
             }
@@ -146,7 +157,10 @@ impl Starting {
             StartEvent::Tick(..) => {}
             StartEvent::Called => (self.flags.is_called_by_cluster, self.called_at) = (true, now),
             StartEvent::CalledByOther(cluster) => self.other_call = Some((cluster, now)),
-            StartEvent::Listed(backups) => self.listing = Some((backups, now)),
+            StartEvent::Listed(backups) => {
+                self.backup_check = backups.check();
+                self.listing = Some((backups, now));
+            }
             StartEvent::IdentityRefused(reason) => {
                 self.paused_until = now + REJOIN_INTERVAL;
                 let condition =

@@ -116,3 +116,41 @@ fn members_that_have_all_lost_their_data_bootstrap_no_cluster() -> anyhow::Resul
     }
     cluster.mark_passed()
 }
+
+/// Three members that have lost their data. Only the first one has written backups.
+fn lose_cluster_with_one_archive(archive: &Path) -> anyhow::Result<Cluster> {
+    let mut cluster = Cluster::new_unstarted(&config()?)?;
+    cluster.member_mut(0).setup.flags.push(format!("--archive-dir={}", archive.display()));
+    cluster.start_all()?;
+    write(&cluster, &ALL, "first")?;
+    wait_snapshot(cluster.member(0))?;
+    lose_volumes(&mut cluster, &ALL)?;
+    Ok(cluster)
+}
+
+#[test]
+fn backups_of_one_member_keep_the_others_from_a_bootstrap_until_they_are_moved() -> anyhow::Result<()> {
+    let (archive, aside) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let mut cluster = lose_cluster_with_one_archive(archive.path())?;
+    for number in ALL {
+        cluster.spawn_member(number)?;
+        expect_waiting(cluster.member_mut(number), REFUSAL)?;
+    }
+    move_files(archive.path(), aside.path())?;
+    write(&cluster, &ALL, "second")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn member_joins_a_cluster_that_was_bootstrapped_beside_its_backups_only_when_they_are_moved()
+-> anyhow::Result<()> {
+    let (archive, aside) = (tempfile::tempdir()?, tempfile::tempdir()?);
+    let mut cluster = lose_cluster_with_one_archive(archive.path())?;
+    cluster.start_members(&[1, 2])?;
+    write(&cluster, &[1, 2], "second")?;
+    cluster.spawn_member(0)?;
+    expect_waiting(cluster.member_mut(0), "has backups of an earlier cluster")?;
+    move_files(archive.path(), aside.path())?;
+    expect_value(&cluster, &ALL, "second")?;
+    cluster.mark_passed()
+}

@@ -27,6 +27,7 @@ enum Disk {
 struct Process {
     flags: StartFlags,
     directory: DirectoryState,
+    backups: BackupState,
     is_supervised: bool,
     /// Whether the process exists, waiting or running.
     is_up: bool,
@@ -49,7 +50,13 @@ impl Process {
             Disk::Empty => DirectoryState::Empty,
             Disk::Damaged => DirectoryState::Damaged("a checksum".to_owned()),
         };
-        Self { flags: flags(number, rejoins), directory, is_supervised: false, is_up: false }
+        Self {
+            flags: flags(number, rejoins),
+            directory,
+            backups: BackupState::None,
+            is_supervised: false,
+            is_up: false,
+        }
     }
 
     fn number(&self) -> u64 {
@@ -66,7 +73,7 @@ impl Process {
     fn answer(&self) -> Answer {
         let status = match &self.directory {
             DirectoryState::Intact(status) => MemberStatus::clone(status),
-            DirectoryState::Empty => empty(self.number()),
+            DirectoryState::Empty => empty_with(self.number(), self.backups.check()),
             _ => MemberStatus { phase: Phase::Fenced, ..empty(self.number()) },
         };
         answer(self.number(), self.is_up.then_some(status))
@@ -93,6 +100,10 @@ fn joined(number: u64, id: MemberId) -> MemberStatus {
 impl Model {
     fn run(disks: [Disk; 3], order: [usize; 3], rejoins: bool) -> Self {
         let processes = (1..).zip(disks).map(|(number, disk)| Process::new(number, disk, rejoins)).collect();
+        Self::start(processes, order)
+    }
+
+    fn start(processes: Vec<Process>, order: [usize; 3]) -> Self {
         let mut model = Self { processes, served: Vec::new() };
         for started in order {
             model.processes[started].is_supervised = true;
@@ -115,7 +126,7 @@ impl Model {
         if let (DirectoryState::Intact(status), false) = (&mut seen, process.is_up) {
             (status.phase, status.history, status.restore_hash) = (Phase::Opening, None, None);
         }
-        let decision = decide(&process.flags, &seen, &answers, &BackupState::None);
+        let decision = decide(&process.flags, &seen, &answers, &process.backups);
         process.is_up = !matches!(decision, Decision::Refuse(_));
         process.directory = match decision {
             Decision::Bootstrap(_) => DirectoryState::Intact(Box::new(bootstrapped(number))),
@@ -219,5 +230,17 @@ fn good_directory_is_never_fenced() {
         for (process, disk) in Model::run(disks, order, rejoins).processes.iter().zip(disks) {
             assert!(is_bad(disk) || matches!(process.directory, DirectoryState::Intact(_)), "{case:?}");
         }
+    }
+}
+
+#[test]
+fn backups_of_one_member_prevent_an_empty_cluster_unless_a_majority_starts_before_it() {
+    for case @ (order, rejoins) in ORDERS.into_iter().flat_map(|order| [(order, false), (order, true)]) {
+        let mut processes: Vec<_> =
+            (1..=3).map(|number| Process::new(number, Disk::Empty, rejoins)).collect();
+        processes[0].backups = backups_of(&[1]);
+        let model = Model::start(processes, order);
+        assert_eq!(model.served.is_empty(), rejoins || order[2] != 0, "{case:?}");
+        assert!(matches!(model.processes[0].directory, DirectoryState::Empty), "{case:?}");
     }
 }

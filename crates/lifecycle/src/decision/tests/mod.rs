@@ -1,6 +1,7 @@
 //! Tests of the decision, for a cluster of the members 1, 2 and 3.
 
 mod attributes;
+mod backups;
 mod enumeration;
 mod lost_directory;
 mod recovery;
@@ -10,8 +11,8 @@ mod windows;
 
 use types::{ClusterId, HistoryId, HistoryState, Index, MemberId, MemberRecord, Term};
 
-use super::{Answer, Reply, StartFlags};
-use crate::status::{MemberStatus, Phase};
+use super::{Answer, BackupState, Reply, StartFlags};
+use crate::status::{BackupCheck, MemberStatus, Phase};
 
 const CLUSTER: ClusterId = ClusterId(0xc);
 const HISTORY: HistoryId = HistoryId(0xa);
@@ -53,6 +54,15 @@ fn empty(number: u64) -> MemberStatus {
         cluster: CLUSTER,
         ..MemberStatus::default()
     }
+}
+
+fn empty_with(number: u64, backups: BackupCheck) -> MemberStatus {
+    MemberStatus { backups, ..empty(number) }
+}
+
+fn backups_of(writers: &[u64]) -> BackupState {
+    let writers = writers.iter().copied().map(MemberId).collect();
+    BackupState::Found { location: String::new(), command: String::new(), writers }
 }
 
 /// On a new directory, before its first contact.

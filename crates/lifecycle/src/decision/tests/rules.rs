@@ -105,7 +105,7 @@ fn answer_counts_only_for_who_gave_it() {
 
 #[test]
 fn backups_prevent_a_bootstrap_but_no_join() {
-    let found = BackupState::Found { location: String::new(), command: String::new() };
+    let found = backups_of(&[1]);
     for (rejoins, third, backups, expected) in [
         (false, None, &BackupState::Unlisted, "Wait(BackupListing"),
         (false, None, &BackupState::Unreadable(String::new()), "Wait(BackupsUnreadable"),
@@ -113,13 +113,13 @@ fn backups_prevent_a_bootstrap_but_no_join() {
         (false, Some(foreign(restored(3))), &found, "Wait(Blocked(BackupsExist"),
         (false, Some(restored(3)), &found, "Join"),
         (true, None, &found, "Wait(Blocked(BackupsExist"),
-        (true, Some(empty(3)), &found, "Refuse(BackupsExist"),
+        (true, Some(empty_with(3, BackupCheck::Found)), &found, "Refuse(BackupsExist"),
         (true, Some(led(running(3, 30))), &found, "Rejoin"),
     ] {
         let decision = decide(
             &flags(1, rejoins),
             &DirectoryState::Empty,
-            &[answer(2, empty(2)), answer(3, third)],
+            &[answer(2, empty_with(2, BackupCheck::Found)), answer(3, third)],
             backups,
         );
         assert!(format!("{decision:?}").starts_with(expected), "{decision:?} in place of {expected}");
