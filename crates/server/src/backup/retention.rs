@@ -4,7 +4,7 @@
 //! removed members.
 //!
 //! INVARIANT: files of other histories are never deleted, not even to free space: see [`super::owner`].
-//! INVARIANT: a file of a removed member is deleted only if all snapshots that this member keeps have its entries.
+//! INVARIANT: a file of a removed member is deleted only if a snapshot that stays has its entries.
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -15,7 +15,7 @@ use std::sync::atomic::Ordering;
 use backup_store::Location;
 use space::{Reservation, Volume};
 use stdx::error_chain;
-use types::{ClusterHistory, FORCED_TERMS, Index};
+use types::{ClusterHistory, FORCED_TERMS, HistoryId, Index};
 use wal_archive::{LogFile, SnapshotFile, Target, expired_files};
 
 use crate::backup::error::BackupError;
@@ -31,6 +31,23 @@ fn excess_snapshots(sizes: &[u64], free: u64, needed: u64) -> Option<usize> {
     (0..=sizes.len().saturating_sub(KEPT_MIN)).find(|count| freed(*count) >= needed)
 }
 
+/// The snapshots that may be deleted for space, in that order. One of a removed member stays if it is newer than all own ones.
+fn deletion_order(mut removed: Vec<SnapshotFile>, own: Vec<SnapshotFile>) -> Vec<SnapshotFile> {
+    let newest = own.iter().map(|file| file.index).max();
+    removed.retain(|file| newest.is_none_or(|newest| file.index <= newest));
+    removed.sort_by_key(|file| (file.index, file.seconds));
+    removed.extend(own);
+    removed
+}
+
+/// What removed members have written in this history.
+#[derive(Default)]
+struct RemovedBackups {
+    /// The id of the history, and the provisional ids that came before it.
+    ids: BTreeSet<HistoryId>,
+    snapshots: Vec<SnapshotFile>,
+}
+
 impl SnapshotWriter {
     /// The number of old snapshots that have to go, so that the next one fits. Fails instead of filling the disk, which may
     /// also contain the WAL.
@@ -39,12 +56,21 @@ impl SnapshotWriter {
         reservation: &Reservation,
         bytes: u64,
     ) -> Result<usize, BackupError> {
-        let own = self.own_snapshots()?;
+        let removed = self.removed_backups(self.load_backup_identity()?.history)?;
+        self.count_excess(&deletion_order(removed.snapshots, self.own_snapshots()?), reservation, bytes)
+    }
+
+    fn count_excess(
+        &self,
+        snapshots: &[SnapshotFile],
+        reservation: &Reservation,
+        bytes: u64,
+    ) -> Result<usize, BackupError> {
         let spare = reservation
             .room(|| Volume::measure_beside(&self.backups.snapshot_dir, &self.node.state.load().store))
             .bytes;
         let size = |file: &SnapshotFile| fs::metadata(&file.path).map_or(0, |about| about.len());
-        let mut sizes: Vec<u64> = own.iter().map(size).collect();
+        let mut sizes: Vec<u64> = snapshots.iter().map(size).collect();
         if self.has_pruned_for_space.load(Ordering::Relaxed) {
             sizes.clear();
         }
@@ -54,13 +80,20 @@ impl SnapshotWriter {
     /// Deletes old snapshots, if the next one does not fit otherwise. Only once: some file systems give the space back later,
     /// or not at all.
     pub(super) fn prune_for_space(&self, reservation: &Reservation, bytes: u64) -> Result<(), BackupError> {
-        let excess = self.snapshots_to_prune_count(reservation, bytes)?;
-        if excess == 0 {
+        let history = self.load_backup_identity()?.history;
+        let removed = self.removed_backups(history)?;
+        let snapshots = deletion_order(removed.snapshots.clone(), self.own_snapshots()?);
+        let (old, kept) = snapshots.split_at(self.count_excess(&snapshots, reservation, bytes)?);
+        if old.is_empty() {
             return Ok(());
         }
         self.has_pruned_for_space.store(true, Ordering::Relaxed);
-        let own = self.own_snapshots()?;
-        self.prune(own.len() - excess).map_err(|error| BackupError::Prune(error.into()))?;
+        let prune = || {
+            let oldest = kept.iter().map(|file| file.index).min().unwrap_or(Index(0));
+            self.prune_removed_members(&removed, history, oldest, |file| old.contains(file))?;
+            if old.iter().any(|file| file.member == self.member) { self.prune(kept.len()) } else { Ok(()) }
+        };
+        prune().map_err(|error| BackupError::Prune(error.into()))?;
         self.snapshots_to_prune_count(reservation, bytes).map(drop)
     }
 
@@ -75,14 +108,15 @@ impl SnapshotWriter {
         let kept: Vec<_> =
             own.iter().filter(|file| !old_snapshots.contains(&file.path)).map(|file| file.index).collect();
         let oldest = kept.iter().min().filter(|_| kept.len() >= self.backups.snapshot_keep);
-        oldest.map_or(Ok(()), |oldest| self.prune_removed_members(owner.history, *oldest))
+        let Some(&oldest) = oldest else { return Ok(()) };
+        let removed = self.removed_backups(owner.history)?;
+        self.prune_removed_members(&removed, owner.history, oldest, |file| file.index <= oldest)
     }
 
-    /// Deletes the files of this history that removed members have written, and that end before the entry `kept`.
-    fn prune_removed_members(&self, history: ClusterHistory, kept: Index) -> Result<(), BackupError> {
+    fn removed_backups(&self, history: ClusterHistory) -> Result<RemovedBackups, BackupError> {
         let members = Arc::clone(&self.node.state.load().members);
         if members.removed_ids().is_empty() {
-            return Ok(());
+            return Ok(RemovedBackups::default());
         }
         let mut snapshots = SnapshotFile::list(&self.location, None)?;
         snapshots.retain(|file| members.is_removed(file.member));
@@ -95,6 +129,22 @@ impl SnapshotWriter {
             ids.remove(&id);
         }
         ids.insert(history.id);
+        snapshots.retain(|file| file.history_id().is_some_and(|id| ids.contains(&id)));
+        Ok(RemovedBackups { ids, snapshots })
+    }
+
+    /// Deletes the old snapshots of removed members, and their archive files that end before the entry `kept`.
+    fn prune_removed_members(
+        &self,
+        RemovedBackups { ids, snapshots }: &RemovedBackups,
+        history: ClusterHistory,
+        kept: Index,
+        is_old: impl Fn(&SnapshotFile) -> bool,
+    ) -> Result<(), BackupError> {
+        if ids.is_empty() {
+            return Ok(());
+        }
+        let members = Arc::clone(&self.node.state.load().members);
         let is_orphan =
             |member, id: Option<_>| members.is_removed(member) && id.is_some_and(|id| ids.contains(&id));
         // The archive goes first, because only the snapshots show which provisional ids are of this history.
@@ -108,10 +158,9 @@ impl SnapshotWriter {
             let old = LogFile::list(archive, None)?.into_iter().filter(is_old);
             remove_old_files(archive, &old.map(|file| file.path).collect::<Vec<_>>())?;
         }
-        let is_old = |file: &SnapshotFile| is_orphan(file.member, file.history_id()) && file.index <= kept;
-        self.remove_partial_files(is_old);
-        let old = snapshots.into_iter().filter(is_old);
-        remove_old_files(&self.location, &old.map(|file| file.path).collect::<Vec<_>>())
+        self.remove_partial_files(|file| is_orphan(file.member, file.history_id()) && file.index <= kept);
+        let old = snapshots.iter().filter(|file| is_old(file));
+        remove_old_files(&self.location, &old.map(|file| file.path.clone()).collect::<Vec<_>>())
     }
 
     /// Whether a member of this cluster took this snapshot under its provisional id, before the cluster named `history`. After a
@@ -162,6 +211,23 @@ fn remove_old_files(location: &Location, paths: &[PathBuf]) -> Result<(), Backup
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn snapshots_of_removed_members_go_first_unless_they_are_the_newest() {
+        let files = |member: u64, indexes: &[u64]| -> Vec<_> {
+            let name = |index| format!("snapshot-{member:016x}-{index:016x}-1700000000-{:016x}.db", 7);
+            indexes
+                .iter()
+                .map(|index| SnapshotFile::parse(name(*index).as_ref()).expect("a valid name"))
+                .collect()
+        };
+        let order = |removed, own| -> Vec<_> {
+            deletion_order(files(1, removed), files(2, own)).iter().map(|file| file.index.0).collect()
+        };
+        assert_eq!(order(&[3, 1, 2], &[4, 5]), [1, 2, 3, 4, 5]);
+        assert_eq!(order(&[3, 1, 2], &[]), [1, 2, 3]);
+        assert_eq!(order(&[3, 9], &[2, 5]), [3, 2, 5]);
+    }
 
     #[test]
     fn fewest_old_snapshots_go_and_never_the_two_newest() {

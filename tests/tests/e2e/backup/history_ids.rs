@@ -11,6 +11,7 @@ use ::tests::operator_actions::{member_id, replace_member, restore_snapshot, wai
 use ::tests::{Cluster, ServerBinary, until};
 use anyhow::{Context, ensure};
 use tempfile::TempDir;
+use testbed::disk::TmpfsDisk;
 
 use super::automatic::{ensure_restore_refused, files_with_extension};
 use crate::cluster::startup::start_restored;
@@ -277,5 +278,28 @@ fn retention_deletes_the_backups_of_replaced_members_but_not_those_from_before_a
     replace_member(&mut cluster, 2)?;
     until(TIMEOUT, || has_files().filter(|has| !has)).context("the removed member's backups stay")?;
     ensure_files_unchanged(&earlier)?;
+    cluster.mark_passed()
+}
+
+#[test]
+#[ignore = "make test-interop: needs root"]
+fn replaced_member_deletes_the_snapshots_of_its_old_id_for_space_needs_root() -> anyhow::Result<()> {
+    let mut cluster = Cluster::new_unstarted(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
+    let disk = TmpfsDisk::mount(&cluster.dir().join("snapshots"), 160 << 20)?;
+    let dir_flag = format!("--snapshot-dir={}", disk.dir().display());
+    let flags = [&dir_flag, "--snapshot-every=1s", "--snapshot-keep=1000"];
+    cluster.member_mut(0).setup.flags.extend(flags.map(String::from));
+    cluster.start_all()?;
+    let client = cluster.member(0).client()?;
+    (0..10).try_for_each(|number| client.put(&format!("/{number}"), &"x".repeat(1_000_000)).map(drop))?;
+    cluster.member(0).wait_log_text(&["removed files that are older than the snapshots to keep"])?;
+    let old_id = format!("-{:016x}-", member_id(&cluster, &[1], &cluster.member(0).setup.name)?);
+    cluster.kill_members(&[0])?;
+    replace_member(&mut cluster, 0)?;
+    let has_only_new_files = || {
+        let names = file_names(disk.dir()).ok()?;
+        (names.len() >= 2 && !names.iter().any(|name| name.contains(&old_id))).then_some(())
+    };
+    until(TIMEOUT, has_only_new_files).context("the snapshots of the old id keep the space")?;
     cluster.mark_passed()
 }
