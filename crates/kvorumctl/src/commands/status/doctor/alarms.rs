@@ -38,11 +38,11 @@ pub(super) fn check_alarms(facts: &ClusterFacts) -> Vec<Finding> {
         }
         "NOSPACE" => nospace_hint(facts),
         "CORRUPT" if has_corrupt_member => {
-            "`endpoint hashkv --cluster` shows which member differs; replacing it ends its alarm".to_owned()
+            "`endpoint hashkv --compare` shows which member differs; replacing it ends its alarm".to_owned()
         }
         _ => {
             "no present member has this id, so replacing one does not end the alarm: run `alarm disarm` once \
-              `endpoint hashkv --cluster` shows equal hashes"
+              `endpoint hashkv --compare` succeeds"
                 .to_owned()
         }
     };
@@ -143,5 +143,6 @@ mod tests {
         let (present, gone) = (hints(1), hints(2));
         assert!(!present[0].contains("disarm") && present[1].starts_with("resolve CORRUPT"), "{present:?}");
         assert!(gone[0].contains("run `alarm disarm`") && !gone[1].contains("CORRUPT"), "{gone:?}");
+        assert!([&present[0], &gone[0]].iter().all(|hint| hint.contains("`endpoint hashkv --compare`")));
     }
 }
