@@ -54,6 +54,14 @@ pub(crate) struct KeyDiff<'e> {
     pub(crate) extra: Vec<(Bytes, i64)>,
 }
 
+/// How a copy in which no key has a wrong value still differs from what was read.
+pub(crate) struct Verification {
+    /// Keys that the source lacks.
+    pub(crate) extra: Vec<Bytes>,
+    /// Keys whose lease has ended. The source may still have them, because a client can refresh a TTL.
+    pub(crate) expired: Vec<Bytes>,
+}
+
 /// A write or a deletion, if the key still has this revision.
 struct KeyChange<'e> {
     key: &'e Bytes,
@@ -130,15 +138,16 @@ impl V3Destination<'_> {
         Ok(revision)
     }
 
-    /// Checks that all keys have the copied values, unless they have expired since. Returns the keys that the source lacks.
-    pub(crate) async fn verify_keys(&self, entries: &[V3Entry]) -> Result<Vec<Bytes>, CliError> {
+    /// Checks that all keys have the copied values, unless they have expired since.
+    pub(crate) async fn verify_keys(&self, entries: &[V3Entry]) -> Result<Verification, CliError> {
         let diff = self.diff_with_existing(entries).await?;
         let has_expired = |entry: &V3Entry| entry.ttl.is_some_and(|ttl| self.remaining_ttl(ttl) <= 0);
         let lost = diff.missing.iter().filter(|entry| !has_expired(entry));
         let wrong: Vec<&Bytes> =
             lost.chain(diff.conflicting.iter().map(|(entry, _)| entry)).map(|entry| &entry.key).collect();
         if wrong.is_empty() {
-            return Ok(diff.extra.into_iter().map(|(key, _)| key).collect());
+            let expired = diff.missing.iter().map(|entry| entry.key.clone()).collect();
+            return Ok(Verification { extra: diff.extra.into_iter().map(|(key, _)| key).collect(), expired });
         }
         let text = format!("{} keys differ from the copied values: other clients write to them", wrong.len());
         Err(CliError { details: super::list_keys("differs", wrong.into_iter()), ..CliError::general(text) })

@@ -27,7 +27,7 @@ use crate::error::{CliError, CliResult, exit};
 use crate::output::{line_text, print_line};
 use crate::session::{self, Session};
 
-use copy::{KeyDiff, Scope, V3Destination};
+use copy::{KeyDiff, Scope, V3Destination, Verification};
 use report::MigrationReport;
 use source::V3Entry;
 
@@ -126,10 +126,11 @@ impl MigrateArgs {
             failure.details.push(interrupted_message(written));
             failure
         })?;
-        let extra = destination.verify_keys(&entries).await?;
-        (report.compared, report.extra) = (entries.len(), extra.len());
+        let Verification { extra, expired } = destination.verify_keys(&entries).await?;
+        (report.compared, report.extra) = (entries.len() - expired.len(), extra.len());
+        report.expired = expired;
         report.index_after = source::current_v2_index(session, &self.paths, user).await?;
-        // The index also counts changes of other paths, refreshed TTLs, and with the bridge the writes of this command.
+        // The index also counts changes of other paths, and with the bridge the writes of this command.
         report.source_changed =
             report.index_after != report.index && !self.source_still_has(session, user, &entries).await?;
         session.show(&report)?;
@@ -162,10 +163,7 @@ impl MigrateArgs {
     ) -> Result<bool, CliError> {
         let tree = source::read_tree(session, &self.paths, user).await?;
         let now = source::to_v3_entries(&tree, self.prefix.as_bytes());
-        let is_same = |(now, old): (&V3Entry, &V3Entry)| {
-            now.key == old.key && now.value == old.value && now.ttl.is_some() == old.ttl.is_some()
-        };
-        Ok(now.len() == copied.len() && now.iter().zip(copied).all(is_same))
+        Ok(now.len() == copied.len() && now.iter().zip(copied).all(|(now, old)| is_unchanged(now, old)))
     }
 
     fn print_dry_run(&self, diff: &KeyDiff<'_>, mut report: MigrationReport, session: &Session) -> CliResult {
@@ -191,6 +189,14 @@ impl MigrateArgs {
     }
 }
 
+/// A TTL that has grown was set again, so the copy of that key would expire too early.
+fn is_unchanged(now: &V3Entry, old: &V3Entry) -> bool {
+    now.key == old.key
+        && now.value == old.value
+        && now.ttl.is_some() == old.ttl.is_some()
+        && now.ttl <= old.ttl
+}
+
 /// The lines of an error that name its first keys.
 fn list_keys<'a>(word: &str, keys: impl ExactSizeIterator<Item = &'a Bytes>) -> Vec<String> {
     let rest = (keys.len() > LISTED_MAX).then(|| format!("and {} more", keys.len() - LISTED_MAX));
@@ -201,4 +207,17 @@ fn list_keys<'a>(word: &str, keys: impl ExactSizeIterator<Item = &'a Bytes>) -> 
 fn interrupted_message(written: &AtomicUsize) -> String {
     let written = written.load(Ordering::Relaxed);
     format!("migrate stopped: {written} keys were written, the copy is incomplete; run it again to continue")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn longer_ttl_is_a_change_of_the_source() {
+        let entry = |ttl| V3Entry { key: "lock".into(), value: "holder".into(), ttl };
+        let unchanged =
+            [Some(4), Some(10), Some(3600), None].map(|now| is_unchanged(&entry(now), &entry(Some(10))));
+        assert_eq!(unchanged, [true, true, false, false]);
+    }
 }

@@ -1,5 +1,6 @@
 //! The report of a migration.
 
+use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::copy::KeyDiff;
@@ -7,7 +8,7 @@ use super::source::V2Tree;
 use crate::output::{Fields, Output, Printable, line_text};
 
 /// The report.
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct MigrationReport {
     pub(crate) dry_run: bool,
     pub(crate) files: usize,
@@ -27,6 +28,8 @@ pub(crate) struct MigrationReport {
     pub(crate) compared: usize,
     /// The keys that stay in the copy, although the source lacks them.
     pub(crate) extra: usize,
+    /// The keys that have expired at the destination during the copy.
+    pub(crate) expired: Vec<Bytes>,
     pub(crate) includes_hidden: bool,
     /// Whether the source had other nodes or values after the copy.
     pub(crate) source_changed: bool,
@@ -53,6 +56,7 @@ impl MigrationReport {
             deleted,
             compared: 0,
             extra: diff.extra.len() - deleted,
+            expired: Vec::new(),
             includes_hidden: tree.includes_hidden,
             source_changed: false,
             non_utf8: tree.non_utf8_paths(),
@@ -61,8 +65,11 @@ impl MigrationReport {
 
     /// The number of keys, if the copy is known to equal the source.
     fn verified(&self) -> Option<usize> {
-        let is_equal =
-            self.includes_hidden && !self.source_changed && self.extra == 0 && self.non_utf8.is_empty();
+        let is_equal = self.includes_hidden
+            && !self.source_changed
+            && self.extra == 0
+            && self.expired.is_empty()
+            && self.non_utf8.is_empty();
         (is_equal && !self.dry_run).then_some(self.compared)
     }
 }
@@ -110,6 +117,14 @@ impl Printable for MigrationReport {
                 self.index_after
             ));
         }
+        if !self.expired.is_empty() {
+            lines.push(format!(
+                "{} keys have expired during the copy, and the source still has them if a client refreshes their TTL: stop such \
+                 clients, and run it again",
+                self.expired.len()
+            ));
+            lines.extend(super::list_keys("expired", self.expired.iter()));
+        }
         for path in &self.non_utf8 {
             lines.push(format!(
                 "not copied exactly, because its value is not text: {}",
@@ -134,6 +149,7 @@ impl Printable for MigrationReport {
             "revision": self.revision,
             "deleted": self.deleted,
             "extra": self.extra,
+            "expired": self.expired.len(),
             "compared": self.compared,
             "verified": self.verified().unwrap_or(0),
             "includes_hidden": self.includes_hidden,
@@ -157,11 +173,25 @@ impl Printable for MigrationReport {
         fields.push_value("Revision", self.revision);
         fields.push_value("Deleted", self.deleted);
         fields.push_value("Extra", self.extra);
+        fields.push_value("Expired", self.expired.len());
         fields.push_value("Compared", self.compared);
         fields.push_value("Verified", self.verified().unwrap_or(0));
         fields.push_value("IncludesHidden", self.includes_hidden);
         fields.push_value("SourceChanged", self.source_changed);
         fields.push_value("NotText", self.non_utf8.len());
         fields
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn copy_that_lacks_an_expired_key_is_not_verified() {
+        let mut report = MigrationReport { includes_hidden: true, compared: 2, ..MigrationReport::default() };
+        assert_eq!(report.verified(), Some(2));
+        report.expired.push("lock".into());
+        assert_eq!(report.verified(), None);
     }
 }
