@@ -264,6 +264,39 @@ fn restored_source_never_rolls_the_destination_back() -> anyhow::Result<()> {
 }
 
 #[test]
+fn source_that_was_restored_with_another_id_stops_a_mirror_with_any_flags() -> anyhow::Result<()> {
+    let (mut source, moved, target) = (Site::start("")?, Site::start("")?, Site::start("")?);
+    let from = format!("--rev={}", source.client.put("a/job", "1")?);
+    source.put("b/job=1 c/job=1")?;
+    let snapshot = save_snapshot(&source.cluster, 0)?;
+    let cases = [
+        ("a/job", format!("--prefix=a/ {from}")),
+        ("b/job", "--prefix=b/ --keep-other-keys".to_owned()),
+        ("c/job", format!("--prefix=c/ --keep-other-keys {from}")),
+    ];
+    for (key, flags) in &cases {
+        let mirror = source.mirror_to(&target, flags)?;
+        mirror.wait_pairs(&format!("{key}=1"))?;
+        source.client.delete(key)?;
+        mirror.wait_pairs("")?;
+    }
+    source.cluster.kill_members(&[0])?;
+    source.cluster.member(0).wipe()?;
+    restore_snapshot(&source.cluster, 0, &snapshot, "other")?;
+    source.cluster.restart(0)?;
+    let words = ["mirrored from another cluster", "--overwrite"];
+    for (_, flags) in &cases {
+        source.expect_refusal("kvorumctl", &target, flags, &words)?;
+    }
+    // At another address, and without a raised revision, a common key shows the relation.
+    moved.put("b/job=1 b/setting=1")?;
+    target.put("b/setting=1")?;
+    moved.expect_refusal("kvorumctl", &target, &cases[1].1, &words)?;
+    source.mirror_to(&target, &format!("{} --overwrite", cases[1].1))?.wait_pairs("b/job=1 b/setting=1")?;
+    mark_passed([source, moved, target])
+}
+
+#[test]
 fn mirror_from_a_revision_continues_instead_of_replaying() -> anyhow::Result<()> {
     let (source, target) = (Site::start("a=0 b=0 uncopied=0")?, Site::start("b=older mine=1")?);
     let flags = &format!("--rev={}", source.client.put("a", "1")?);
@@ -311,6 +344,9 @@ fn etcdctl_writes_no_position_and_stops_at_a_key_that_the_source_lacks() -> anyh
     source.expect_refusal("etcdctl", &target, "", &["\"b\"", "--overwrite"])?;
     source.mirror_as("etcdctl", &target, "--keep-other-keys")?.wait_pairs("a=3 b=1")?;
     source.mirror_as("etcdctl", &target, "--overwrite")?.wait_pairs("a=3")?;
+    let deleted = source.client.delete("a")?;
+    source.expect_refusal("etcdctl", &target, "", &["\"a\"", "the source lacks"])?;
+    source.mirror_as("etcdctl", &target, &format!("--rev={deleted}"))?.wait_pairs("")?;
     ensure!(target.position_count()? == 0);
     mark_passed([source, target])
 }

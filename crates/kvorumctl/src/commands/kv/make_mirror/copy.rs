@@ -25,7 +25,7 @@ use crate::go;
 const WRITES_MAX: usize = 4;
 
 /// A restore, a recovery or a forced start raises the revision by at least this much.
-const REVISION_BUMP_MIN: i64 = 1_000_000_000;
+pub(super) const REVISION_BUMP_MIN: i64 = 1_000_000_000;
 
 /// Collects the changes of a copy into transactions, and writes them.
 struct CopyWriter<'a> {

@@ -8,9 +8,12 @@
 use bytes::Bytes;
 use client::Code;
 use proto::etcdserverpb::RangeRequest;
+use proto::mvccpb::KeyValue;
 
 use super::Mirror;
 use super::change::Digest;
+use super::copy::REVISION_BUMP_MIN;
+use super::position::has_endpoint;
 use crate::commands::support::common::key_range;
 use crate::error::{CliError, CliResult};
 use crate::go;
@@ -47,6 +50,8 @@ struct ExistingKeys {
     revision: i64,
     /// That of the keys which the source has too.
     digest: Digest,
+    /// Whether there are such keys.
+    has_common: bool,
     /// Keys that the source does not have.
     surplus: KeyCount,
     /// Keys with another value, or with a lease, which a mirror never attaches.
@@ -57,7 +62,7 @@ impl Mirror {
     /// Fails unless a copy of this revision of the source only adds keys. Returns the destination's revision that was checked, and
     /// the digest of the keys that need no copy.
     pub(super) async fn check_copy_only_adds(&self, revision: i64) -> Result<(i64, Digest), CliError> {
-        self.refuse_copy_of_another_source().await?;
+        self.refuse_copy_of_another_source(revision).await?;
         let existing = self.read_existing_keys(revision).await?;
         self.refuse_surplus(&existing)?;
         let Some(keys) = existing.different.describe() else {
@@ -96,6 +101,7 @@ impl Mirror {
                 Some((None, Some(there))) => existing.surplus.add(&there.key),
                 Some((Some(here), Some(there))) => {
                     existing.digest.add(&there);
+                    existing.has_common = true;
                     if here.value != there.value || there.lease != 0 {
                         existing.different.add(&there.key);
                     }
@@ -117,20 +123,50 @@ impl Mirror {
     }
 
     /// A source that was restored with another cluster id has another default key. Its copy would bring deleted keys back.
-    async fn refuse_copy_of_another_source(&self) -> CliResult {
-        if self.flags.keep_other_keys {
-            return Ok(());
-        }
+    pub(super) async fn refuse_copy_of_another_source(&self, revision: i64) -> CliResult {
         let (key, range_end) = key_range(self.flags.default_position_prefix().into(), true, false);
-        let request = RangeRequest { key, range_end, limit: 1, keys_only: true, ..Default::default() };
-        let reply = self.call_with_retry(&self.target, request).await;
-        let reply = reply.map_err(|error| self.position_access_error(error))?;
-        let Some(other) = reply.kvs.first() else { return Ok(()) };
-        Err(self.first_copy_refusal(format!(
+        let reply =
+            self.call_with_retry(&self.target, RangeRequest { key, range_end, ..Default::default() }).await;
+        let positions = reply.map_err(|error| self.position_access_error(error))?.kvs;
+        let other = if self.flags.keep_other_keys {
+            self.find_predecessor(&positions, revision).await?
+        } else {
+            positions.first()
+        };
+        let Some(other) = other else { return Ok(()) };
+        let reason = format!(
             "these keys were mirrored from another cluster, as the position {} at the destination shows: the source may have \
              been replaced or restored",
             go::quote(&other.key)
-        )))
+        );
+        if !self.flags.keep_other_keys && self.flags.rev <= 0 {
+            return Err(self.first_copy_refusal(reason));
+        }
+        let mut failure = CliError::general(reason);
+        failure.details.push(
+            "hint: the mirror could bring deleted keys back, and replace newer values. --verify, without --rev, lists the keys that \
+             differ. If you want that, or if the position belongs to the mirror of an unrelated source, run this mirror once with \
+             --overwrite"
+                .to_owned(),
+        );
+        Err(failure)
+    }
+
+    /// Among the positions of other clusters at a shared destination, one whose cluster this source may have replaced. An unrelated
+    /// source has other endpoints and other keys. Any source whose revision was raised may be a restored one.
+    async fn find_predecessor<'a>(
+        &self,
+        positions: &'a [KeyValue],
+        revision: i64,
+    ) -> Result<Option<&'a KeyValue>, CliError> {
+        let endpoints = self.source_endpoints();
+        let at_same_endpoint = positions.iter().find(|saved| has_endpoint(&saved.value, &endpoints));
+        if positions.is_empty() || at_same_endpoint.is_some() {
+            return Ok(at_same_endpoint);
+        }
+        let may_be_restored =
+            revision >= REVISION_BUMP_MIN || self.read_existing_keys(revision).await?.has_common;
+        Ok(positions.first().filter(|_| may_be_restored))
     }
 
     fn first_copy_refusal(&self, reason: String) -> CliError {

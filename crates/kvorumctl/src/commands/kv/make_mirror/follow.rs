@@ -39,6 +39,9 @@ impl Mirror {
     pub(super) async fn follow_without_copy(&self, position: &mut MirrorPosition) -> CliResult {
         if position.state().is_none() {
             let source = self.identify_source().await?;
+            if !self.flags.overwrite && self.flags.position.is_none() {
+                self.refuse_copy_of_another_source(source.revision).await?;
+            }
             let target = self.call_with_retry(&self.target, position.read_request()).await?;
             let state = MirrorState {
                 revision: source.revision.min(self.flags.rev - 1),

@@ -246,7 +246,8 @@ impl Mirror {
             .clone()
             .unwrap_or_else(|| format!("{}{cluster:x}", flags.default_position_prefix()));
         let mut position = MirrorPosition::new(&key, cluster, &flags.prefix, flags.target_prefix())
-            .with_start_revision(flags.rev.max(0));
+            .with_start_revision(flags.rev.max(0))
+            .with_endpoints(self.source_endpoints());
         let reply = self.target.call(position.read_request(), self.timeout).await;
         let reply = reply.map_err(|error| self.position_access_error(error))?;
         position.load(&reply, self.flags.overwrite)?;
@@ -303,6 +304,10 @@ impl Mirror {
         let prefix = self.flags.prefix.as_bytes();
         let key = if prefix.is_empty() { &b"\0"[..] } else { prefix };
         RangeRequest { key: Bytes::copy_from_slice(key), keys_only: true, ..Default::default() }
+    }
+
+    fn source_endpoints(&self) -> Vec<String> {
+        self.source.endpoints().map(ToString::to_string).collect()
     }
 
     fn source_range(&self) -> (Bytes, Bytes) {

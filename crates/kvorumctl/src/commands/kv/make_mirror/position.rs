@@ -53,6 +53,8 @@ pub(super) struct MirrorPosition {
     dest_prefix: String,
     /// That of `--rev`, or 0.
     start_revision: i64,
+    /// The endpoints of the source.
+    endpoints: Vec<String>,
     /// The destination's revision of the key; 0 if it does not exist.
     mod_revision: i64,
     state: Option<MirrorState>,
@@ -68,6 +70,7 @@ impl MirrorPosition {
             prefix: prefix.to_owned(),
             dest_prefix: dest_prefix.to_owned(),
             start_revision: 0,
+            endpoints: Vec::new(),
             mod_revision: 0,
             state: None,
             was_written: false,
@@ -76,6 +79,10 @@ impl MirrorPosition {
 
     pub(super) fn with_start_revision(self, start_revision: i64) -> Self {
         Self { start_revision, ..self }
+    }
+
+    pub(super) fn with_endpoints(self, endpoints: Vec<String>) -> Self {
+        Self { endpoints, ..self }
     }
 
     pub(super) fn key(&self) -> &Bytes {
@@ -167,6 +174,7 @@ impl MirrorPosition {
         let stage = if state.is_complete { "revision" } else { "copying" };
         let cluster = format!("{:x}", self.cluster);
         let mut value = json!({"cluster": cluster, "prefix": self.prefix, "destPrefix": self.dest_prefix, stage: state.revision});
+        value["endpoints"] = self.endpoints.clone().into();
         if let Some(history) = &state.history {
             value["history"] = history.as_str().into();
         }
@@ -179,6 +187,14 @@ impl MirrorPosition {
         }
         value.to_string().into()
     }
+}
+
+/// Whether a saved position names one of these endpoints as its source.
+pub(super) fn has_endpoint(saved: &[u8], endpoints: &[String]) -> bool {
+    let value: Value = serde_json::from_slice(saved).unwrap_or_default();
+    value["endpoints"]
+        .as_array()
+        .is_some_and(|saved| endpoints.iter().any(|url| saved.iter().any(|old| old == url)))
 }
 
 /// The cluster, the prefix and the state.
