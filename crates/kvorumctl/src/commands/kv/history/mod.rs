@@ -30,7 +30,8 @@ use crate::session::Session;
 )]
 pub(crate) struct HistoryArgs {
     /// The key.
-    #[arg(value_name = "KEY")]
+    // The id `key` belongs to the global flag --key.
+    #[arg(id = "history_key", value_name = "KEY")]
     key: OsString,
 }
 
