@@ -67,6 +67,13 @@ impl BumpOptions {
                     .to_owned(),
             );
         }
+        if self.jumps() {
+            lines.push(
+                "A client finds out at its next keep-alive that its lock is lost. So start the members only when the longest TTL of a \
+                 lock has passed since the old cluster stopped."
+                    .to_owned(),
+            );
+        }
         if self.jumps() || !self.keeps_leases {
             lines.push(
                 "If no client has seen a later write, as in a planned move, --bump-revision=0 --keep-leases keeps revisions, \

@@ -437,7 +437,8 @@ fn snapshot_of_etcd_has_only_v3_and_needs_a_checksum_or_the_flag() {
 #[test]
 fn encrypted_snapshot_is_read_from_a_file_or_a_stream_only_with_its_identity() {
     let (member, snapshot) = Member::with_snapshot();
-    let key = Path::new(env!("CARGO_MANIFEST_DIR")).join("../../tests/fixtures/encrypted-archive/key.txt");
+    let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets it");
+    let key = Path::new(&package).join("../../tests/fixtures/encrypted-archive/key.txt");
     let text = fs::read_to_string(&key).expect("readable");
     let recipient =
         text.lines().find_map(|line| line.strip_prefix("# public key: ")).expect("age-keygen has written it");
@@ -468,6 +469,7 @@ fn data_directory_gives_its_state() {
     let (member, snapshot) = Member::with_snapshot();
     let (dir, url) = (member.dir.path().join("data"), "http://localhost:2380");
     let plan = RestorePlan::new(dir.clone(), "m", &format!("m={url}"), url, "token").expect("a member");
+    let plan = RestorePlan { bump: crate::BumpOptions::UNCHANGED, ..plan };
     let mut source = SnapshotSource::open(&snapshot, Progress::default()).expect("opens");
     crate::restore(&mut source, &plan).expect("restored");
     let content = read_data_dir(&dir, None, false, &everything(), member.dir.path(), &Progress::default());

@@ -210,7 +210,9 @@ impl RestoreCommand {
         };
         let kept = replacement.install()?;
         say(&format!("restored {name} as {}", describe(&staged)));
-        say("Start the members when each has printed this cluster and revision.");
+        say(
+            "Start the members when each has printed this cluster and revision. Then run `kvorumctl endpoint hashkv --compare`.",
+        );
         if old.last_served.is_none() && rustix::process::geteuid().is_root() {
             say(
                 "The new files belong to root. If the member runs as another user, give it both directories with `chown -R`.",
