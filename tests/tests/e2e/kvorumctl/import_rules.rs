@@ -3,8 +3,9 @@
 use std::fs;
 use std::io::Write as _;
 use std::process::Stdio;
+use std::time::Duration;
 
-use ::tests::cluster::ClusterConfig;
+use ::tests::cluster::{ClusterConfig, LinkState};
 use ::tests::etcdctl::kvorumctl_command;
 use ::tests::v2::V2Client;
 use ::tests::{Cluster, ServerBinary, repository_root};
@@ -19,17 +20,17 @@ is() { local printed; printed=$("${@:2}"); test "$printed" = "$1"; }
 refused() { if "${@:2}" 2> error; then return 1; fi; grep -F -- "$1" error || { cat error >&2; return 1; }; }
 "#;
 
-fn check_script(member: &TestMember, script: &str) -> anyhow::Result<()> {
+pub(super) fn check_script(member: &TestMember, script: &str) -> anyhow::Result<()> {
     let output = run_script(member, &format!("{CHECKS}{script}"))?;
     ensure!(output.status.success(), "{}", stderr_text(&output));
     Ok(())
 }
 
-fn start_with(flags: &[&str]) -> anyhow::Result<TestMember> {
+pub(super) fn start_with(flags: &[&str]) -> anyhow::Result<TestMember> {
     Ok(TestMember(Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_flags(flags))?))
 }
 
-fn v2_client(member: &TestMember) -> V2Client {
+pub(super) fn v2_client(member: &TestMember) -> V2Client {
     V2Client::new(&[member.member().address()], TIMEOUT)
 }
 
@@ -81,7 +82,7 @@ fn keys_with_a_lease_or_ttl_come_back_only_on_request() -> anyhow::Result<()> {
     let member = TestMember::start()?;
     check_script(
         &member,
-        r#"grant() { ctl lease grant 600 | cut -d ' ' -f 2; }; running=$(grant); ended=$(grant)
+        r"grant() { ctl lease grant 600 | cut -d ' ' -f 2; }; running=$(grant); ended=$(grant)
         ctl put --lease $running /running 1; ctl put --lease $ended /ended 1; ctl put /taken 1; ctl put --lease $running /freed 1
         v2 set /lock 1 --ttl 600; v2 mkdir /session --ttl 600; v2 set /session/a 1
         ctl export keys.jsonl
@@ -90,7 +91,7 @@ fn keys_with_a_lease_or_ttl_come_back_only_on_request() -> anyhow::Result<()> {
         is '0 created, 0 updated, 0 deleted, 0 unchanged, 9 skipped for a lease or TTL' ctl import --delete keys.jsonl
         is '4 created, 0 updated, 0 deleted, 0 unchanged, 5 skipped for a lease or TTL' ctl import --delete --with-leases keys.jsonl
         is '' ctl get /ended; is 1 v2 get /session/a; is 1 v2 get /dir/new
-        ctl lease revoke $running; is /freed ctl get --prefix / --keys-only"#,
+        ctl lease revoke $running; is /freed ctl get --prefix / --keys-only",
     )?;
     for path in ["/lock", "/session"] {
         let node = v2_client(&member).request("GET", path, &[])?;
@@ -101,6 +102,15 @@ fn keys_with_a_lease_or_ttl_come_back_only_on_request() -> anyhow::Result<()> {
 
 #[test]
 fn writes_of_other_clients_during_an_import_are_kept() -> anyhow::Result<()> {
+    check_writes_of_other_clients(false)
+}
+
+#[test]
+fn writes_of_other_clients_are_kept_after_a_compaction() -> anyhow::Result<()> {
+    check_writes_of_other_clients(true)
+}
+
+fn check_writes_of_other_clients(compacts: bool) -> anyhow::Result<()> {
     let member = TestMember::start()?;
     let (v3, mut v2) = (member.client()?, v2_client(&member));
     let mut write = |keys: &[&str], value: &str| {
@@ -118,14 +128,19 @@ fn writes_of_other_clients_during_an_import_are_kept() -> anyhow::Result<()> {
     // That is more than a pipe holds, so the import has begun when it is written.
     input.write_all(format!("{export}{}", "\n".repeat(1 << 20)).as_bytes())?;
     write(&["/new", "/written"], "meanwhile")?;
-    v3.delete("/deleted")?;
+    let revision = v3.delete("/deleted").and_then(|_| v3.put("/new", "meanwhile"))?;
+    v2.request("DELETE", "/deleted", &[])?;
+    if compacts {
+        v3.compact(revision)?;
+    }
     drop(input);
     let done = import.wait_with_output()?;
     ensure!(
-        stdout_text(&done) == "0 created, 3 updated, 0 deleted, 0 unchanged, 5 changed meanwhile\n",
+        stdout_text(&done) == "0 created, 2 updated, 0 deleted, 0 unchanged, 6 changed meanwhile\n",
         "{done:?}"
     );
     ensure!(done.status.success() && v3.get("/deleted")?.is_none());
+    ensure!(v2.request("GET", "/deleted", &[])?.body["errorCode"] == 100);
     for (key, value) in [("/new", "meanwhile"), ("/quiet", "saved"), ("/written", "meanwhile")] {
         ensure!(
             v3.get(key)?.as_deref() == Some(value) && v2.request("GET", key, &[])?.node("value") == value,
@@ -133,6 +148,41 @@ fn writes_of_other_clients_during_an_import_are_kept() -> anyhow::Result<()> {
         );
     }
     member.mark_passed()
+}
+
+#[test]
+fn delete_goes_on_after_a_compaction() -> anyhow::Result<()> {
+    let member = TestMember::start()?;
+    // The keys fill three pages. The loop ends with the script, which removes its directory.
+    check_script(
+        &member,
+        r#"ctl export --prefix /app/ empty.jsonl
+        { head -1 empty.jsonl; seq -f '{"key":"/app/%g","value":"1"}' 4500; echo '{"end":true}'; } | ctl import --skip-hash-check -
+        compact() { ctl compact "$(ctl put /other 1 -w json | grep -o '"revision":[0-9]*' | cut -d : -f 2)"; }
+        { while test -e empty.jsonl && ! test -e finished; do compact; done; } > /dev/null 2>&1 9>&1 &
+        is '0 created, 0 updated, 4500 deleted, 0 unchanged' ctl import --delete --prefix /app/ empty.jsonl
+        touch finished; wait"#,
+    )?;
+    member.mark_passed()
+}
+
+#[test]
+fn member_that_lags_does_not_report_deleted_keys_as_unchanged() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3).with_links())?;
+    let leader = cluster.wait_leader()?;
+    let (client, late) = (cluster.member(leader).client()?, cluster.other_members(leader)[0]);
+    let file = cluster.dir().join("keys.jsonl").display().to_string();
+    let endpoint = format!("--endpoints={}", cluster.member(late).setup.client_url());
+    let run = |words: &[&str]| -> anyhow::Result<_> {
+        Ok(kvorumctl_command()?.args([endpoint.as_str(), "--command-timeout=30s"]).args(words).output()?)
+    };
+    client.put("/a", "1")?;
+    ensure!(run(&["export", "--api=v3", &file])?.status.success());
+    cluster.links().set_link_state(leader, late, LinkState::Slow(Duration::from_millis(300)));
+    client.delete("/a")?;
+    let done = run(&["import", "--api=v3", &file])?;
+    ensure!(stdout_text(&done) == "1 created, 0 updated, 0 deleted, 0 unchanged\n", "{done:?}");
+    cluster.mark_passed()
 }
 
 #[test]
@@ -170,12 +220,12 @@ fn dump_of_v2_deletes_nothing_that_it_cannot_show() -> anyhow::Result<()> {
     {
         fs::write(dir.path().join(name), v2_client(&member).request("GET", path, &[])?.body.to_string())?;
     }
-    let script = r#"v2 rm /a/x; v2 set /a/new/z 1; v2 set /a/new/_kept 1; v2 set /a/sub/new 1; ctl put /a/v3 1
+    let script = r"v2 rm /a/x; v2 set /a/new/z 1; v2 set /a/new/_kept 1; v2 set /a/sub/new 1; ctl put /a/v3 1
         refused 'Key not found' ctl import $dumps/error
         refused 'only a part' ctl import --delete $dumps/page
         is '1 created, 0 updated, 1 deleted, 2 unchanged' ctl import --delete $dumps/level; is 1 v2 get /a/sub/y
         is '0 created, 0 updated, 1 deleted, 4 unchanged' ctl import --delete $dumps/all
-        for key in /a/x /a/_hidden /a/new/_kept /b; do is 1 v2 get $key; done; is 1 ctl get /a/v3 --print-value-only"#;
+        for key in /a/x /a/_hidden /a/new/_kept /b; do is 1 v2 get $key; done; is 1 ctl get /a/v3 --print-value-only";
     check_script(&member, &format!("dumps={}\n{script}", dir.path().display()))?;
     member.mark_passed()
 }
@@ -204,9 +254,9 @@ fn export_of_format_2_opens_and_needs_v2_only_for_its_nodes() -> anyhow::Result<
     let file = format!("file={}\n", fixture.display());
     let (plain, bridged) = (TestMember::start()?, start_with(&["--v2-bridge-prefix=/v2/"])?);
     for member in [plain, bridged] {
-        let script = r#"is '7 created, 0 updated, 0 deleted, 0 unchanged, 1 skipped for a lease or TTL' ctl import --delete $file 2> notes
+        let script = r"is '7 created, 0 updated, 0 deleted, 0 unchanged, 1 skipped for a lease or TTL' ctl import --delete $file 2> notes
             grep 'A new job sorts before them' notes; is hidden v2 get /app/_h; is job v2 get /app/jobs/00000000000000004711
-            ctl import --with-leases $file | grep '^1 created'; is v3 ctl get /app/a --print-value-only"#;
+            ctl import --with-leases $file | grep '^1 created'; is v3 ctl get /app/a --print-value-only";
         check_script(&member, &format!("{file}{script}"))?;
         member.mark_passed()?;
     }
@@ -235,14 +285,14 @@ fn import_logs_in_to_both_apis() -> anyhow::Result<()> {
     let member = TestMember::start()?;
     check_script(
         &member,
-        r#"ctl put app/a 1; v2 set /app/b 1; ctl export all.jsonl
+        r"ctl put app/a 1; v2 set /app/b 1; ctl export all.jsonl
         ctl user add root:pw; ctl user add app:pw; ctl role add app; ctl role grant-permission app readwrite app/ --prefix
         ctl user grant-role app app; ctl del app/a; v2 rm /app/b; ctl auth enable
         refused --v2-user ctl --user app:pw import all.jsonl; is '' ctl --user app:pw get app/a
         is '2 created, 0 updated, 0 deleted, 1 unchanged' ctl --user root:pw import all.jsonl
         ctl --user app:pw export --prefix app/ app.jsonl 2> notes; grep 'v2 keys are left out' notes
         is '0 created, 0 updated, 0 deleted, 1 unchanged' ctl --user app:pw import --delete app.jsonl
-        is '0 created, 0 updated, 0 deleted, 2 unchanged' ctl import --api v2 --v2-user root:pw all.jsonl"#,
+        is '0 created, 0 updated, 0 deleted, 2 unchanged' ctl import --api v2 --v2-user root:pw all.jsonl",
     )?;
     member.mark_passed()
 }

@@ -10,6 +10,7 @@ mod export_import;
 mod full_disk;
 mod help;
 mod history;
+mod import_bridge;
 mod import_rules;
 mod inspection;
 mod interruptions;

@@ -1,12 +1,15 @@
 //! The cluster that a command works on: what it offers this user in each API, and its v3 keys at a revision.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 use client::{ClientError, Code};
-use proto::etcdserverpb::{RangeRequest, TxnRequest};
+use proto::etcdserverpb::request_op::Request;
+use proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
 use proto::mvccpb::KeyValue;
 
 use super::v2_api::{Listing, V2Api, denial};
-use super::{Api, SelectionArgs};
+use super::{Api, SelectionArgs, markers_above};
 use crate::commands::support::common::key_range;
 use crate::commands::support::pages::RangePager;
 use crate::commands::support::v2_auth::V2Auth;
@@ -23,7 +26,7 @@ pub(super) struct Cluster<'a> {
     revision: Option<Result<i64, ClientError>>,
     /// `None` if the cluster does not serve v2, or v2 is not selected.
     pub(super) v2: Result<Option<V2Api<'a>>, CliError>,
-    /// The prefix of the v2 bridge.
+    /// The prefix of the v2 bridge, also if v2 is not selected.
     pub(super) bridge: Option<Vec<u8>>,
 }
 
@@ -36,24 +39,80 @@ impl<'a> Cluster<'a> {
     ) -> Result<Self, CliError> {
         let mut cluster = Self { session, revision: None, v2: Ok(None), bridge: None };
         if args.includes(Api::V3) {
-            cluster.fetch_revision().await?;
+            cluster.fetch_revision(prefix).await?;
         }
         if args.includes(Api::V2) {
             cluster.v2 = cluster.connect_v2(args, prefix).await;
+        } else {
+            // An endpoint that serves only gRPC does not answer.
+            let told = V2Auth::fetch_with_bridge_prefix(&session.client, session.timeout()).await;
+            cluster.bridge = told.ok().and_then(|(_, bridge)| bridge);
+        }
+        if let Some(named) = args.named_bridge() {
+            let own = cluster.bridge.get_or_insert_with(|| named.to_vec());
+            if own.as_slice() != named {
+                return Err(CliError::bad_arguments(format!(
+                    "--v2-bridge-prefix differs from that of the cluster, which is {}",
+                    go::quote(own)
+                )));
+            }
         }
         if cluster.bridge.is_some() && cluster.revision.is_none() {
-            cluster.fetch_revision().await?;
+            cluster.fetch_revision(prefix).await?;
         }
         Ok(cluster)
     }
 
-    async fn fetch_revision(&mut self) -> CliResult {
-        // An empty transaction is linearizable, and needs no permission.
-        match self.session.client.call(TxnRequest::default(), self.session.timeout()).await {
+    async fn fetch_revision(&mut self, prefix: &str) -> CliResult {
+        match self.read_revision(prefix).await {
             Err(error) if error.code().is_none() => return Err(error.into()),
-            reply => self.revision = Some(reply.map(|reply| reply.header.unwrap_or_default().revision)),
+            revision => self.revision = Some(revision),
         }
         Ok(())
+    }
+
+    /// The revision of the last acknowledged write, also from a member that lags.
+    async fn read_revision(&self, prefix: &str) -> Result<i64, ClientError> {
+        let (client, timeout) = (&self.session.client, self.session.timeout());
+        let (key, _) = key_range(Bytes::copy_from_slice(prefix.as_bytes()), true, false);
+        let read = RangeRequest { key, count_only: true, ..RangeRequest::default() };
+        let header = match client.call(read, timeout).await {
+            // An empty transaction needs no permission, but is serializable. A nested one goes through the log, also at etcd.
+            Err(error) if error.code() == Some(Code::PermissionDenied) => {
+                let nested = RequestOp { request: Some(Request::RequestTxn(TxnRequest::default())) };
+                client
+                    .call(TxnRequest { success: vec![nested], ..TxnRequest::default() }, timeout)
+                    .await?
+                    .header
+            }
+            reply => reply?.header,
+        };
+        Ok(header.unwrap_or_default().revision)
+    }
+
+    /// Whether v2 may show v3 keys although the member has not told so, as 0.9.0 does not. With the bridge, v2's index is the revision.
+    pub(super) async fn may_have_untold_bridge(&self, prefix: &str) -> Result<bool, CliError> {
+        let (Ok(Some(api)), None) = (&self.v2, &self.bridge) else { return Ok(false) };
+        if api.rules_out_untold_bridge(prefix).await? {
+            return Ok(false);
+        }
+        let before = self.read_revision(prefix).await;
+        let Some(index) = api.read_index(prefix).await? else { return Ok(false) };
+        Ok(match (before, self.read_revision(prefix).await) {
+            (Ok(before), Ok(after)) => (before..=after).contains(&(index as i64)),
+            _ => true,
+        })
+    }
+
+    /// The end of the v2 TTL that the lease of a bridged key stands for.
+    pub(super) async fn read_deadline(&self, pair: &KeyValue) -> Result<Option<i64>, CliError> {
+        let rest = self.bridge.as_deref().and_then(|bridge| pair.key.strip_prefix(bridge));
+        match (&self.v2, rest.and_then(|rest| std::str::from_utf8(rest).ok())) {
+            (Ok(Some(api)), Some(rest)) if pair.lease != 0 => {
+                api.read_deadline(&format!("/{rest}"), pair.mod_revision as u64).await
+            }
+            _ => Ok(None),
+        }
     }
 
     async fn connect_v2(
@@ -125,7 +184,9 @@ impl<'a> Cluster<'a> {
         Ok(listing.map(|listing| (api, listing)))
     }
 
-    /// The selected v3 keys at a revision, or now. Those of the bridge are left out, with a warning, for a user who may not read them.
+    /// The selected v3 keys at a revision, or now, each prefix after the markers of the bridged directories above it.
+    ///
+    /// Those of the bridge are left out, with a warning, for a user who may not read them.
     pub(super) async fn read_keys(
         &self,
         args: &SelectionArgs,
@@ -151,7 +212,12 @@ impl<'a> Cluster<'a> {
             }
         }
         let revision = revision.unwrap_or_default();
-        Ok(ClusterKeys { session: self.session, prefixes, started: 0, pages: None, revision, cluster: 0 })
+        let mut ranges = VecDeque::new();
+        for prefix in &prefixes {
+            ranges.extend(markers_above(prefix, self.bridge.as_deref()).into_iter().map(|key| (key, false)));
+            ranges.push_back((prefix.clone(), true));
+        }
+        Ok(ClusterKeys { session: self.session, prefixes, ranges, pages: None, revision, cluster: 0 })
     }
 }
 
@@ -165,8 +231,8 @@ pub(super) fn warn_left_out(keys: &str, cause: &CliError) {
 pub(super) struct ClusterKeys<'a> {
     session: &'a Session,
     pub(super) prefixes: Vec<Bytes>,
-    /// The number of prefixes that `pages` has got to.
-    started: usize,
+    /// What is still to be read, beginning with the range of `pages`: a key, and whether it is a prefix.
+    ranges: VecDeque<(Bytes, bool)>,
     pages: Option<RangePager>,
     /// Unless given, 0 before the first page.
     pub(super) revision: i64,
@@ -175,18 +241,37 @@ pub(super) struct ClusterKeys<'a> {
 
 impl ClusterKeys<'_> {
     pub(super) async fn next(&mut self) -> Result<Option<Vec<KeyValue>>, CliError> {
-        loop {
-            if let Some(pages) = &mut self.pages
-                && let Some(page) = pages.next().await.map_err(explain_compaction)?
-            {
-                (self.revision, self.cluster) = (pages.revision, pages.cluster);
-                return Ok(Some(page));
+        while let Some((key, is_prefix)) = self.ranges.front() {
+            let pages = self.pages.get_or_insert_with(|| {
+                let range = key_range(key.clone(), *is_prefix, false);
+                RangePager::new(&self.session.client, range, self.revision, self.session.timeout())
+            });
+            match pages.next().await {
+                Ok(Some(page)) => {
+                    (self.revision, self.cluster) = (pages.revision, pages.cluster);
+                    return Ok(Some(page));
+                }
+                // The rights for a prefix need not include the directories above it.
+                Err(error) if *is_prefix || error.code() != Some(Code::PermissionDenied) => {
+                    return Err(explain_compaction(error));
+                }
+                Ok(None) | Err(_) => {}
             }
-            let Some(prefix) = self.prefixes.get(self.started) else { return Ok(None) };
-            let range = key_range(prefix.clone(), true, false);
-            self.pages =
-                Some(RangePager::new(&self.session.client, range, self.revision, self.session.timeout()));
-            self.started += 1;
+            self.ranges.pop_front();
+            self.pages = None;
+        }
+        Ok(None)
+    }
+}
+
+/// The next page of a listing that need not be from one revision, so that it can go on after a compaction.
+pub(super) async fn next_page_across_compactions(
+    pages: &mut RangePager,
+) -> Result<Option<Vec<KeyValue>>, ClientError> {
+    loop {
+        match pages.next().await {
+            Err(error) if pages.revision != 0 && is_compacted(&error) => pages.revision = 0,
+            page => return page,
         }
     }
 }

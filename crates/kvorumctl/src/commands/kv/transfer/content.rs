@@ -12,12 +12,14 @@ use tempfile::SpooledTempFile;
 use types::KeyRange;
 
 use super::v2_tree::{Node, Tree, directory_of, node_name};
-use super::{Api, SelectionArgs, outermost_prefixes, v2_prefix};
+use super::{Api, SelectionArgs, narrower_prefix, outermost_prefixes, v2_prefix};
 use crate::error::CliError;
 use crate::output::eprint_line;
 
 /// Up to this size, keys need no temporary file.
 const SPOOL_MEMORY_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Stands for `None` in a record of the spool.
+const NO_EXPIRATION: i64 = i64::MIN;
 
 /// The keys and nodes of a source. It may have more than the selected ones.
 #[derive(Default)]
@@ -34,6 +36,8 @@ pub(super) struct Coverage {
     pub(super) v2: Option<V2Coverage>,
     /// Whether the source does not tell its prefix, so that `v3_prefixes` is only what its keys have in common.
     pub(super) is_inferred: bool,
+    /// Whether it comes from a backup, which does not tell whether the bridge had hidden its v2 tree.
+    pub(super) is_bridge_unknown: bool,
     /// Why the source is complete nowhere.
     pub(super) gap: Option<&'static str>,
 }
@@ -72,9 +76,8 @@ impl Keys {
     ) -> Result<Box<dyn Iterator<Item = Result<SourceKey, CliError>> + '_>, CliError> {
         Ok(match self {
             Self::Spool(spool) => {
-                Box::new(spool.read().map_err(temporary_file_error)?.map(|pair| {
-                    Ok(SourceKey { pair: pair.map_err(temporary_file_error)?, expiration: None })
-                }))
+                let keys = spool.read().map_err(temporary_file_error)?;
+                Box::new(keys.map(|key| key.map_err(temporary_file_error)))
             }
             Self::Backup(backup) => {
                 Box::new(backup.keys().map(|key| key.map(SourceKey::from).map_err(temporary_file_error)))
@@ -107,24 +110,30 @@ impl Default for Spool {
 }
 
 impl Spool {
-    pub(super) fn push(&mut self, pair: &KeyValue) -> Result<(), CliError> {
+    pub(super) fn push(&mut self, pair: &KeyValue, expiration: Option<i64>) -> Result<(), CliError> {
         let record = pair.encode_to_vec();
-        let length = (record.len() as u64).to_le_bytes();
-        self.0.write_all(&length).and_then(|()| self.0.write_all(&record)).map_err(temporary_file_error)
+        let head = [(record.len() as u64).to_le_bytes(), expiration.unwrap_or(NO_EXPIRATION).to_le_bytes()];
+        self.0
+            .write_all(head.as_flattened())
+            .and_then(|()| self.0.write_all(&record))
+            .map_err(temporary_file_error)
     }
 
-    fn read(&mut self) -> io::Result<impl Iterator<Item = io::Result<KeyValue>>> {
+    fn read(&mut self) -> io::Result<impl Iterator<Item = io::Result<SourceKey>>> {
         self.0.rewind()?;
         let mut file = BufReader::new(self.0.get_mut());
         let mut read_record = move || {
             if file.fill_buf()?.is_empty() {
                 return Ok(None);
             }
-            let mut length = [0; 8];
+            let (mut length, mut end) = ([0; 8], [0; 8]);
             file.read_exact(&mut length)?;
+            file.read_exact(&mut end)?;
             let mut record = vec![0; u64::from_le_bytes(length) as usize];
             file.read_exact(&mut record)?;
-            KeyValue::decode(Bytes::from(record)).map(Some).map_err(io::Error::other)
+            let expiration = Some(i64::from_le_bytes(end)).filter(|end| *end != NO_EXPIRATION);
+            let pair = KeyValue::decode(Bytes::from(record)).map_err(io::Error::other);
+            pair.map(|pair| Some(SourceKey { pair, expiration }))
         };
         Ok(std::iter::from_fn(move || read_record().transpose()))
     }
@@ -154,7 +163,11 @@ pub(super) async fn read_backup(
     environment: &BTreeMap<String, String>,
 ) -> Result<(Content, restore::BackupFacts), CliError> {
     args.backup.to_revision = args.revision()?.map(|revision| revision as u64);
-    let bridge = bridge.filter(|_| args.includes(Api::V2)).map(Bytes::copy_from_slice);
+    let is_selected = |bridge: &&[u8]| {
+        args.includes(Api::V2) || narrower_prefix(*bridge, args.prefix().as_bytes()).is_some()
+    };
+    let bridge = bridge.filter(is_selected).map(Bytes::copy_from_slice);
+    let reads_tree = args.includes(Api::V2) && args.named_bridge().is_none();
     let prefixes = outermost_prefixes(args.v3_prefixes(None).into_iter().chain(bridge).collect());
     let v2_prefix = v2_prefix(args.prefix());
     let selection = Selection {
@@ -162,7 +175,7 @@ pub(super) async fn read_backup(
             start: KeyRange::with_prefix(first.clone()).start,
             end: KeyRange::with_prefix(last.clone()).end,
         }),
-        v2: args.includes(Api::V2).then(|| types::v2::Path::clean(directory_of(&v2_prefix))),
+        v2: reads_tree.then(|| types::v2::Path::clean(directory_of(&v2_prefix))),
     };
     let backup = match input {
         BackupInput::Path(path) => args.backup.open(path, selection, environment).await?,
@@ -189,7 +202,9 @@ pub(super) async fn read_backup(
         }
     }
     let v2 = V2Coverage { prefix: v2_prefix, includes_hidden: true, ..V2Coverage::default() };
-    let v2 = (args.includes(Api::V2) && facts.v2_index.is_some()).then_some(v2);
-    let coverage = Coverage { v3_prefixes: prefixes, v2, ..Coverage::default() };
+    let v2 = (reads_tree && facts.v2_index.is_some()).then_some(v2);
+    let is_tree_of_etcd = v2.is_some() && facts.cluster.is_none();
+    let is_bridge_unknown = reads_tree && args.v2_bridge_prefix.is_none() && !is_tree_of_etcd;
+    let coverage = Coverage { v3_prefixes: prefixes, v2, is_bridge_unknown, ..Coverage::default() };
     Ok((Content { keys: Keys::Backup(Box::new(backup)), nodes, coverage }, facts))
 }

@@ -93,7 +93,7 @@ impl Dump {
         self.has_values |= !pair.value.is_empty();
         let directory = common_directory(&pair.key, self.directory.as_deref().unwrap_or(&pair.key));
         self.directory = Some(directory.to_vec());
-        self.spool.push(&pair).map_err(|error| {
+        self.spool.push(&pair, None).map_err(|error| {
             self.spool_error = Some(error);
             String::new()
         })
@@ -115,7 +115,7 @@ impl Dump {
             (self.keys == 0).then_some("it has no keys, so its prefix is not known")
         };
         let v3_prefixes = self.directory.into_iter().map(Bytes::from).collect();
-        let coverage = Coverage { v3_prefixes, v2: None, is_inferred: true, gap };
+        let coverage = Coverage { v3_prefixes, is_inferred: true, gap, ..Coverage::default() };
         Ok(Content { keys: Keys::Spool(self.spool), nodes: Tree::default(), coverage })
     }
 }

@@ -14,8 +14,9 @@ use stdx::Sha256;
 use tempfile::NamedTempFile;
 
 use super::cluster::Cluster;
-use super::content::{BackupInput, Content, read_backup};
+use super::content::{BackupInput, Content, SourceKey, read_backup};
 use super::format::{Header, header_line, key_line, node_line, trailer_line};
+use super::scope::Scope;
 use super::v2_tree::Tree;
 use super::{Api, SelectionArgs, v2_prefix};
 use crate::commands::maintenance::snapshot::source::is_backup;
@@ -100,11 +101,12 @@ impl ExportArgs {
         if !is_from_backup {
             return stop.run(Box::pin(self.export_cluster(session, writer)), stopped).await;
         }
+        let bridge = self.selection.named_bridge().map(<[u8]>::to_vec);
         // This has temporary files to remove, so it handles signals itself.
         let reading = read_backup(
             BackupInput::Path(self.from.as_deref()),
             &mut self.selection,
-            None,
+            bridge.as_deref(),
             &session.environment,
         );
         let (content, facts) = Box::pin(reading).await?;
@@ -124,10 +126,18 @@ impl ExportArgs {
         } else {
             ExportedNodes::default()
         };
-        writer.add(&self.header_line(keys.prefixes.clone(), keys.cluster, keys.revision, &nodes)).await?;
+        let header = self.header(keys.prefixes.clone(), false);
+        writer
+            .add(&header_line(&header, keys.cluster, keys.revision, !nodes.tree.nodes().is_empty()))
+            .await?;
+        let scope = Scope::new(selection, selection.prefix(), cluster.bridge.as_deref(), false);
+        let mut selector = scope.selector();
         while let Some(pairs) = page {
-            for pair in &pairs {
-                writer.add(&key_line(pair)).await?;
+            for pair in pairs {
+                let expiration = cluster.read_deadline(&pair).await.map_err(incomplete)?;
+                if let Some(key) = selector.select(SourceKey { pair, expiration }) {
+                    writer.add(&key_line(&key.pair, key.expiration)).await?;
+                }
             }
             page = keys.next().await.map_err(incomplete)?;
         }
@@ -171,22 +181,24 @@ impl ExportArgs {
             tree: content.nodes.select(&prefix, &prefix).map_err(CliError::general)?,
             includes_hidden: content.coverage.v2.map(|covered| covered.includes_hidden),
         };
-        writer.add(&self.header_line(content.coverage.v3_prefixes, cluster, revision, &nodes)).await?;
-        for key in content.keys.read()? {
-            writer.add(&key_line(&key?.pair)).await?;
+        let (selection, bridge) = (&self.selection, self.selection.named_bridge());
+        let header = self.header(selection.v3_prefixes(bridge), content.coverage.is_bridge_unknown);
+        if header.is_bridge_unknown && nodes.includes_hidden.is_some() {
+            eprint_line(
+                "note: if the members of this backup had --v2-bridge-prefix, pass it here too, or v2's keys are outdated or missing",
+            );
+        }
+        writer.add(&header_line(&header, cluster, revision, !nodes.tree.nodes().is_empty())).await?;
+        let scope = Scope::new(selection, selection.prefix(), bridge, false);
+        for key in scope.select_keys(content.keys.read()?) {
+            let key = key?;
+            writer.add(&key_line(&key.pair, key.expiration)).await?;
         }
         writer.finish(&nodes, revision, self.file.as_deref()).await
     }
 
-    fn header_line(
-        &self,
-        v3_prefixes: Vec<Bytes>,
-        cluster: u64,
-        revision: i64,
-        nodes: &ExportedNodes,
-    ) -> Value {
-        let header = Header { prefix: self.selection.prefix().to_owned().into(), v3_prefixes };
-        header_line(&header, cluster, revision, !nodes.tree.nodes().is_empty())
+    fn header(&self, v3_prefixes: Vec<Bytes>, is_bridge_unknown: bool) -> Header {
+        Header { prefix: self.selection.prefix().to_owned().into(), v3_prefixes, is_bridge_unknown }
     }
 
     /// The file that gets its name at the end; `None` for a stream.

@@ -26,13 +26,16 @@ pub(super) struct Header {
     pub(super) prefix: Bytes,
     /// The file has all v3 keys with these prefixes.
     pub(super) v3_prefixes: Vec<Bytes>,
+    /// Whether the file is from a backup whose v2 tree the bridge may have hidden.
+    pub(super) is_bridge_unknown: bool,
 }
 
 /// A parsed line.
 #[derive(Clone, Debug, PartialEq)]
 pub(super) enum ExportLine {
     Head(Header),
-    Key(KeyValue),
+    /// With the end of its TTL, if it is a key of the v2 bridge.
+    Key(KeyValue, Option<i64>),
     Node(String, Node),
     End {
         keys: u64,
@@ -77,10 +80,13 @@ pub(super) fn header_line(header: &Header, cluster: u64, revision: i64, has_node
         let prefixes = header.v3_prefixes.iter().map(|prefix| String::from_utf8_lossy(prefix));
         object.insert("v3Prefixes".to_owned(), prefixes.collect());
     }
+    if header.is_bridge_unknown {
+        object.insert("v2Bridge".to_owned(), "unknown".into());
+    }
     Value::Object(object)
 }
 
-pub(super) fn key_line(pair: &KeyValue) -> Value {
+pub(super) fn key_line(pair: &KeyValue, expiration: Option<i64>) -> Value {
     let mut object = Map::new();
     insert_bytes_field(&mut object, "key", &pair.key);
     insert_bytes_field(&mut object, "value", &pair.value);
@@ -94,6 +100,7 @@ pub(super) fn key_line(pair: &KeyValue) -> Value {
     if pair.lease != 0 {
         object.insert("lease".to_owned(), format!("{:x}", pair.lease).into());
     }
+    insert_expiration(&mut object, expiration);
     Value::Object(object)
 }
 
@@ -104,10 +111,14 @@ pub(super) fn node_line(name: &str, node: &Node) -> Value {
         Some(value) => insert_bytes_field(&mut object, "value", value),
         None => drop(object.insert("dir".to_owned(), true.into())),
     }
-    if let Some(expiration) = node.expiration {
+    insert_expiration(&mut object, node.expiration);
+    Value::Object(object)
+}
+
+fn insert_expiration(object: &mut Map<String, Value>, expiration: Option<i64>) {
+    if let Some(expiration) = expiration {
         object.insert("expiration".to_owned(), format_time_ns(expiration).into());
     }
-    Value::Object(object)
 }
 
 /// The last line.
@@ -153,12 +164,8 @@ pub(super) fn parse_line(text: &str) -> Result<ExportLine, String> {
             .and_then(|id| u64::from_str_radix(id, 16).ok())
             .map_or(UNKNOWN_LEASE, |id| id as i64),
     };
-    Ok(ExportLine::Key(KeyValue {
-        key,
-        value: read_bytes_field(&line, "value")?,
-        lease,
-        ..KeyValue::default()
-    }))
+    let pair = KeyValue { key, value: read_bytes_field(&line, "value")?, lease, ..KeyValue::default() };
+    Ok(ExportLine::Key(pair, read_expiration(&line)?))
 }
 
 fn parse_header(line: &Value) -> Result<Header, String> {
@@ -167,7 +174,7 @@ fn parse_header(line: &Value) -> Result<Header, String> {
         .map_err(|_| "v3Prefixes must be a list of strings")?;
     let v3_prefixes =
         listed.map_or_else(|| vec![prefix.clone()], |listed| listed.into_iter().map(Bytes::from).collect());
-    Ok(Header { prefix, v3_prefixes })
+    Ok(Header { prefix, v3_prefixes, is_bridge_unknown: line["v2Bridge"] == "unknown" })
 }
 
 /// The field `expiration` of a node, in an export or in an answer of v2.
@@ -196,8 +203,8 @@ mod tests {
             lease: -7,
             ..KeyValue::default()
         };
-        assert!(key_line(&pair).to_string().starts_with(r#"{"key":"a\n\"","valueBase64":"/wA=","#));
-        assert_eq!(parse(&key_line(&pair)), ExportLine::Key(pair));
+        assert!(key_line(&pair, None).to_string().starts_with(r#"{"key":"a\n\"","valueBase64":"/wA=","#));
+        assert_eq!(parse(&key_line(&pair, Some(9))), ExportLine::Key(pair, Some(9)));
         for (name, value, expiration) in
             [("/d/", None, Some(1_800_000_000_123_456_789)), ("/f", Some(Bytes::new()), None)]
         {
@@ -233,6 +240,7 @@ mod tests {
             let header = Header {
                 prefix: "p/".into(),
                 v3_prefixes: v3_prefixes.into_iter().map(Bytes::from).collect(),
+                is_bridge_unknown: has_nodes,
             };
             let line = header_line(&header, 7, 3, has_nodes);
             assert_eq!(

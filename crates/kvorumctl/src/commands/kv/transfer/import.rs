@@ -8,18 +8,19 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use clap::Args;
 
-use super::cluster::{Cluster, warn_left_out};
+use super::cluster::{Cluster, next_page_across_compactions, warn_left_out};
 use super::content::{BackupInput, Content, Coverage, Keys, Spool, V2Coverage, read_backup};
 use super::dump::IS_PAGE;
 use super::report::Reporter;
 use super::scope::{Deletions, Scope};
+use super::start_keys::StartKeys;
 use super::text_file::{KEYS_MAX, Opened, TextFile, key_digest};
 use super::v2_api::Listing;
 use super::v2_plan::Comparison;
 use super::v2_tree::{Tree, queue_index};
 use super::v2_write::V2Writer;
 use super::v3_write::V3Writer;
-use super::{Api, SelectionArgs, common_directory, now, v2_prefix};
+use super::{Api, SelectionArgs, common_directory, markers_above, narrower_prefix, now, v2_prefix};
 use crate::commands::maintenance::snapshot::source::is_backup;
 use crate::commands::support::common::key_range;
 use crate::commands::support::pages::RangePager;
@@ -30,6 +31,9 @@ use crate::error::{CliError, CliResult};
 use crate::go;
 use crate::output::eprint_line;
 use crate::session::Session;
+
+/// A text file up to this size is read in a moment.
+const SMALL_FILE_BYTES_MAX: u64 = 1024 * 1024;
 
 #[derive(Debug, Args)]
 #[expect(clippy::struct_excessive_bools, reason = "they are flags")]
@@ -75,6 +79,7 @@ struct KeySummary {
     digests: HashSet<[u8; 16]>,
     /// The highest index in the name of a bridged job.
     last_job: Option<u64>,
+    has_bridged: bool,
 }
 
 impl ImportArgs {
@@ -90,6 +95,8 @@ impl ImportArgs {
         let connecting =
             async { Cluster::connect(session, &self.selection, self.dest()).await.map_err(add_progress) };
         let cluster = stop.run(Box::pin(connecting), stopped).await?;
+        let listing = async { Ok::<_, CliError>(self.list_start_keys(session, &cluster).await) };
+        let start_keys = stop.run(Box::pin(listing), stopped).await?;
 
         let source = self.source.clone();
         let content = match source.as_deref() {
@@ -104,13 +111,38 @@ impl ImportArgs {
             }
             path => self.read_backup(BackupInput::Path(path), &cluster, session).await?,
         };
-        let import = Import { args: &self, session, cluster: &cluster, reporter: &reporter };
+        let import = Import { args: &self, session, cluster: &cluster, start_keys, reporter: &reporter };
         stop.run(Box::pin(import.run(content, add_progress)), stopped).await?;
         reporter.finish()
     }
 
     fn dest(&self) -> &str {
         self.dest_prefix.as_deref().unwrap_or(self.selection.prefix())
+    }
+
+    /// This comes before the source is read, which can take minutes.
+    async fn list_start_keys(&self, session: &Session, cluster: &Cluster<'_>) -> StartKeys {
+        let (selection, mut keys) = (&self.selection, StartKeys::default());
+        let text_file = self.source.as_deref().filter(|path| !is_backup(path));
+        let is_small = text_file
+            .and_then(|path| path.metadata().ok())
+            .is_some_and(|file| file.is_file() && file.len() <= SMALL_FILE_BYTES_MAX);
+        // A few keys do not justify a listing of the whole cluster.
+        if self.dry_run || is_small && self.dest().is_empty() {
+            return keys;
+        }
+        let bridge = cluster.bridge.as_deref();
+        let is_backup = text_file.is_none() && (self.source.is_some() || selection.backup.names_backup());
+        let has_own_tree = bridge.is_none() || selection.v2_bridge_prefix.as_deref() == Some("");
+        if text_file.is_some() || is_backup && has_own_tree {
+            keys.list_v2(cluster, &v2_prefix(self.dest())).await;
+        }
+        for prefix in Scope::new(selection, self.dest(), bridge, false).dest_prefixes() {
+            if let Ok(revision) = cluster.revision() {
+                keys.list_v3(session, prefix, revision).await;
+            }
+        }
+        keys
     }
 
     fn check_flags(&self) -> CliResult {
@@ -164,7 +196,7 @@ impl ImportArgs {
         let (mut keys, mut spool) =
             (cluster.read_keys(&self.selection, self.selection.revision()?).await?, Spool::default());
         while let Some(page) = keys.next().await? {
-            page.iter().try_for_each(|pair| spool.push(pair))?;
+            page.iter().try_for_each(|pair| spool.push(pair, None))?;
         }
         let coverage = Coverage { v3_prefixes: keys.prefixes, ..Coverage::default() };
         Ok(Content { keys: Keys::Spool(spool), nodes: Tree::default(), coverage })
@@ -176,6 +208,7 @@ struct Import<'a> {
     args: &'a ImportArgs,
     session: &'a Session,
     cluster: &'a Cluster<'a>,
+    start_keys: StartKeys,
     reporter: &'a Reporter,
 }
 
@@ -188,9 +221,13 @@ impl Import<'_> {
             None => Tree::default(),
         };
         content.nodes = Tree::default();
+        self.check_untold_bridge(&content.coverage, &nodes).await?;
         let keys = self.summarize_keys(&scope, &mut content.keys)?;
-        let mut deletions =
-            if self.args.delete { scope.deletions(&content.coverage)? } else { Deletions::default() };
+        let mut deletions = if self.args.delete {
+            scope.deletions(&content.coverage, keys.has_bridged)?
+        } else {
+            Deletions::default()
+        };
         if content.coverage.gap == Some(IS_PAGE) {
             eprint_line(&format!("warning: the dump is incomplete: {IS_PAGE}"));
         }
@@ -201,7 +238,7 @@ impl Import<'_> {
                 go::quote(self.args.selection.prefix().as_bytes())
             ));
         }
-        let listing = self.list_nodes(&nodes, &mut deletions.v2).await?;
+        let listing = self.list_nodes(&nodes, deletions.v2.as_ref()).await?;
         if let Err(error) = &self.cluster.v2
             && !self.args.selection.prefix().is_empty()
         {
@@ -217,13 +254,14 @@ impl Import<'_> {
                 session: self.session,
                 reporter: self.reporter,
                 bar: &bar,
+                scope: &scope,
                 start_revision,
+                start_keys: &self.start_keys,
                 with_leases: self.args.with_leases,
                 expiring_directories: self.expiring_directories(&scope).await?,
             };
             writer.put_all(scope.select_keys(content.keys.read()?)).await.map_err(&add_progress)?;
-            // If the source has v2's nodes in their own tree, they decide about the keys of the bridge.
-            let spared = self.cluster.bridge.as_deref().filter(|_| scope.v2.is_some());
+            let spared = deletions.spared.as_deref();
             for prefix in deletions.v3_prefixes {
                 writer.delete_others(prefix, &keys.digests, spared).await.map_err(&add_progress)?;
             }
@@ -234,6 +272,7 @@ impl Import<'_> {
                 cluster: &listing.tree,
                 deletion: deletions.v2.as_ref(),
                 start_index: api.start_index.unwrap_or(listing.index),
+                start_names: &self.start_keys.v2,
                 with_leases: self.args.with_leases,
                 now: now(),
             };
@@ -252,26 +291,64 @@ impl Import<'_> {
         Ok(())
     }
 
-    /// A member with the bridge keeps its earlier v2 tree, and so do its backups. That tree counts only in a source from before the bridge.
     fn choose_scope(&self, content: &mut Content) -> Result<Scope, CliError> {
-        let (selection, mut bridge) = (&self.args.selection, self.cluster.bridge.as_deref());
-        if let Some(prefix) = bridge.filter(|_| content.nodes.has_names_with(&v2_prefix(selection.prefix())))
-        {
-            let bridged = content
-                .keys
-                .read()?
-                .find(|key| key.as_ref().map_or(true, |key| key.pair.key.starts_with(prefix)));
-            if bridged.transpose()?.is_some() {
-                eprint_line(
-                    "note: the source has keys of the v2 bridge, so its own v2 tree is left out; `export --api=v2 --from` writes that to a file",
-                );
-            } else {
-                bridge = None;
-            }
-        } else if content.coverage.v3_prefixes.is_empty() {
-            bridge = None;
+        let (selection, bridge) = (&self.args.selection, self.cluster.bridge.as_deref());
+        let prefers_tree = match bridge {
+            Some(bridge) if selection.includes(Api::V2) => self.prefers_tree(bridge, content)?,
+            _ => false,
+        };
+        Ok(Scope::new(selection, self.args.dest(), bridge, prefers_tree))
+    }
+
+    /// Whether the own v2 tree of the source decides about the keys of the cluster's bridge.
+    ///
+    /// A member with the bridge keeps its earlier tree, and so do its backups. So the tree of a backup counts only on request.
+    fn prefers_tree(&self, bridge: &[u8], content: &mut Content) -> Result<bool, CliError> {
+        if self.args.selection.v2_bridge_prefix.as_deref() == Some("") {
+            return Ok(true);
         }
-        Ok(Scope::new(selection, self.args.dest(), bridge))
+        let has_nodes = content.nodes.has_names_with(&v2_prefix(self.args.selection.prefix()));
+        let bridged = content
+            .keys
+            .read()?
+            .find(|key| key.as_ref().map_or(true, |key| key.pair.key.starts_with(bridge)));
+        if bridged.transpose()?.is_some() {
+            if has_nodes {
+                eprint_line(
+                    "note: the source has keys of the v2 bridge, so its own v2 tree is left out; --v2-bridge-prefix='' imports that instead",
+                );
+            }
+            return Ok(false);
+        }
+        let Coverage { v3_prefixes, is_bridge_unknown, .. } = &content.coverage;
+        let has_only_tree = has_nodes || v3_prefixes.is_empty();
+        if !*is_bridge_unknown {
+            return Ok(has_only_tree);
+        }
+        if has_only_tree {
+            return Err(hidden_tree_error());
+        }
+        if !v3_prefixes.iter().any(|prefix| narrower_prefix(&prefix[..], bridge).is_some()) {
+            eprint_line(
+                "warning: the file lacks the keys of the v2 bridge: export it again with --v2-bridge-prefix",
+            );
+        }
+        Ok(false)
+    }
+
+    /// Keeps the tree of a backup away from a bridge whose prefix is not known.
+    async fn check_untold_bridge(&self, coverage: &Coverage, nodes: &Tree) -> CliResult {
+        let is_in_doubt = coverage.is_bridge_unknown
+            && coverage.v2.is_some()
+            && self.args.selection.v2_bridge_prefix.is_none();
+        if !is_in_doubt || !self.cluster.may_have_untold_bridge(self.args.dest()).await? {
+            return Ok(());
+        }
+        if self.args.delete || !nodes.nodes().is_empty() {
+            return Err(hidden_tree_error());
+        }
+        eprint_line("warning: this server seems to have the v2 bridge, whose keys need --v2-bridge-prefix");
+        Ok(())
     }
 
     fn summarize_keys(&self, scope: &Scope, keys: &mut Keys) -> Result<KeySummary, CliError> {
@@ -285,6 +362,7 @@ impl Import<'_> {
                 ));
             }
             if scope.is_bridged(&key) {
+                summary.has_bridged = true;
                 summary.last_job = summary.last_job.max(queue_index(&String::from_utf8_lossy(&key)));
             }
             if self.args.delete {
@@ -303,10 +381,10 @@ impl Import<'_> {
     async fn list_nodes(
         &self,
         nodes: &Tree,
-        deletion: &mut Option<V2Coverage>,
+        deletion: Option<&V2Coverage>,
     ) -> Result<Option<Listing>, CliError> {
         let (mut names, dest) = (nodes.nodes().keys(), v2_prefix(self.args.dest()));
-        let ends = [names.next(), names.next_back(), deletion.as_ref().map(|deletion| &deletion.prefix)];
+        let ends = [names.next(), names.next_back(), deletion.map(|deletion| &deletion.prefix)];
         let Some(first) = ends.iter().flatten().next() else { return Ok(None) };
         let common =
             ends.iter().flatten().map(|name| common_directory(first.as_bytes(), name.as_bytes()).len()).min();
@@ -317,13 +395,7 @@ impl Import<'_> {
         };
         if listing.lacks_hidden {
             api.add_hidden_nodes(&mut listing, nodes).await?;
-            // Such a server does not tell either whether its v2 shows v3 keys, of which a backup has no v2 nodes.
-            if !is_needed && listing.tree.has_names_with(prefix) {
-                eprint_line(
-                    "warning: the source has no v2 nodes here, and this server may keep them as v3 keys, so only --api=v2 deletes them",
-                );
-                *deletion = None;
-            } else if deletion.is_some() {
+            if deletion.is_some() {
                 eprint_line("note: this server does not list hidden v2 keys, so --delete leaves them alone");
             }
         }
@@ -354,15 +426,13 @@ impl Import<'_> {
     async fn expiring_directories(&self, scope: &Scope) -> Result<BTreeSet<Bytes>, CliError> {
         let mut markers = BTreeSet::new();
         for prefix in scope.bridged_dest_prefixes() {
-            let above = (1..prefix.len())
-                .map(|length| prefix.slice(..length))
-                .filter(|key| scope.is_directory_marker(key));
+            let above = markers_above(&prefix, self.cluster.bridge.as_deref()).into_iter();
             for range in
                 above.map(|key| key_range(key, false, false)).chain([key_range(prefix.clone(), true, false)])
             {
                 let mut pages = RangePager::new(&self.session.client, range, 0, self.session.timeout());
                 loop {
-                    let page = match pages.next().await {
+                    let page = match next_page_across_compactions(&mut pages).await {
                         Ok(Some(page)) => page,
                         Err(error) if error.code() != Some(client::Code::PermissionDenied) => {
                             return Err(error.into());
@@ -378,6 +448,17 @@ impl Import<'_> {
             }
         }
         Ok(markers)
+    }
+}
+
+fn hidden_tree_error() -> CliError {
+    let hint = "hint: if the backup is from a time with the bridge, pass its prefix with --v2-bridge-prefix to the command that reads the \
+                backup. If it is older, import with --v2-bridge-prefix=''. --api=v3 leaves v2 out";
+    CliError {
+        details: vec![hint.to_owned()],
+        ..CliError::general(
+            "the v2 tree of this backup may be one that the v2 bridge has replaced; nothing was imported",
+        )
     }
 }
 

@@ -11,6 +11,7 @@ mod format;
 pub(crate) mod import;
 mod report;
 mod scope;
+mod start_keys;
 mod text_file;
 mod v2_api;
 mod v2_plan;
@@ -50,6 +51,10 @@ struct SelectionArgs {
     /// User for v2, if it has its own users. Default: that of --user.
     #[arg(long, value_name = "NAME:PASSWORD")]
     v2_user: Option<String>,
+    /// The members' --v2-bridge-prefix at the time of the backup, which a backup does not tell; '' if they had none. Default: that of
+    /// the cluster.
+    #[arg(long, value_name = "PREFIX")]
+    v2_bridge_prefix: Option<String>,
     #[command(flatten)]
     backup: SourceArgs,
 }
@@ -57,6 +62,11 @@ struct SelectionArgs {
 impl SelectionArgs {
     fn prefix(&self) -> &str {
         self.prefix.as_deref().unwrap_or_default()
+    }
+
+    /// The prefix of the bridge that the user has named.
+    fn named_bridge(&self) -> Option<&[u8]> {
+        self.v2_bridge_prefix.as_deref().map(str::as_bytes).filter(|prefix| !prefix.is_empty())
     }
 
     fn includes(&self, api: Api) -> bool {
@@ -101,6 +111,13 @@ fn v2_prefix(prefix: &str) -> String {
 /// What the v3 keys begin with that the bridge shows with this prefix in v2.
 fn bridged_prefix(bridge: &[u8], prefix: &str) -> Bytes {
     [bridge, prefix.strip_prefix('/').unwrap_or(prefix).as_bytes()].concat().into()
+}
+
+/// The keys that would mark the bridged directories above the keys with a prefix, outermost first.
+fn markers_above(prefix: &Bytes, bridge: Option<&[u8]>) -> Vec<Bytes> {
+    let Some(bridge) = bridge.filter(|bridge| prefix.starts_with(bridge)) else { return Vec::new() };
+    let above = (bridge.len() + 1..prefix.len()).map(|length| prefix.slice(..length));
+    above.filter(|key| key.ends_with(b"/")).collect()
 }
 
 /// The prefix of the keys that have both prefixes; `None` if no key can.

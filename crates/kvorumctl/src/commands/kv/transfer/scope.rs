@@ -17,7 +17,7 @@ pub(super) struct Scope {
     v3: Vec<(Bytes, Bytes)>,
     /// `None` if v2 is not selected, or its nodes are taken from v3.
     pub(super) v2: Option<(String, String)>,
-    /// The prefix of the v2 bridge, if the source has v2's nodes there.
+    /// The prefix of the v2 bridge.
     bridge: Option<Bytes>,
     has_prefix_flag: bool,
     has_empty_dest: bool,
@@ -27,47 +27,77 @@ pub(super) struct Scope {
 #[derive(Debug, Default)]
 pub(super) struct Deletions {
     pub(super) v3_prefixes: Vec<Bytes>,
+    /// The prefix of the bridge, if the v3 keys of the source do not decide about its keys.
+    pub(super) spared: Option<Bytes>,
     pub(super) v2: Option<V2Coverage>,
 }
 
+/// Selects v3 keys, which it must get in their order, and gives them their new names.
+pub(super) struct KeySelector<'a> {
+    scope: &'a Scope,
+    /// The markers of the bridged directories with a TTL that are above the last key, outermost first.
+    expiring: Vec<SourceKey>,
+}
+
+impl KeySelector<'_> {
+    /// A key in a bridged directory with a TTL gets the lease of that directory, unless its own ends earlier.
+    pub(super) fn select(&mut self, mut key: SourceKey) -> Option<SourceKey> {
+        let scope = self.scope;
+        if scope.v2.is_some() && scope.is_bridged(&key.pair.key) {
+            return None;
+        }
+        self.expiring.retain(|marker| key.pair.key.starts_with(&marker.pair.key));
+        let has_own_lease = key.pair.lease != 0;
+        if let Some(marker) = self.expiring.last()
+            && (!has_own_lease || marker.expiration < key.expiration)
+        {
+            (key.pair.lease, key.expiration) = (marker.pair.lease, marker.expiration);
+        }
+        if has_own_lease && scope.is_directory_marker(&key.pair.key) {
+            self.expiring.push(key.clone());
+        }
+        let (rest, dest) =
+            scope.v3.iter().find_map(|(from, to)| Some((key.pair.key.strip_prefix(&from[..])?, to)))?;
+        key.pair.key = [&dest[..], rest].concat().into();
+        Some(key)
+    }
+}
+
 impl Scope {
-    pub(super) fn new(args: &SelectionArgs, dest: &str, bridge: Option<&[u8]>) -> Self {
+    /// With a bridge, v2's nodes are taken from v3, unless `prefers_tree` is set.
+    pub(super) fn new(args: &SelectionArgs, dest: &str, bridge: Option<&[u8]>, prefers_tree: bool) -> Self {
+        let uses_tree = prefers_tree || bridge.is_none();
         let (prefix, bytes) = (args.prefix(), |text: &str| Bytes::copy_from_slice(text.as_bytes()));
         let own = args.includes(Api::V3).then(|| (bytes(prefix), bytes(dest)));
-        let bridged = bridge.map(|bridge| (bridged_prefix(bridge, prefix), bridged_prefix(bridge, dest)));
+        let bridged = bridge
+            .filter(|_| args.includes(Api::V2) && !uses_tree)
+            .map(|bridge| (bridged_prefix(bridge, prefix), bridged_prefix(bridge, dest)));
         let bridged = bridged.filter(|(from, _)| own.as_ref().is_none_or(|(own, _)| !from.starts_with(own)));
         Self {
             v3: own.into_iter().chain(bridged).collect(),
-            v2: (args.includes(Api::V2) && bridge.is_none()).then(|| (v2_prefix(prefix), v2_prefix(dest))),
+            v2: (args.includes(Api::V2) && uses_tree).then(|| (v2_prefix(prefix), v2_prefix(dest))),
             bridge: bridge.map(Bytes::copy_from_slice),
             has_prefix_flag: args.prefix.is_some(),
             has_empty_dest: dest.is_empty(),
         }
     }
 
-    /// The selected v3 keys with their new names. A key in a bridged directory with a TTL gets the lease of that directory.
+    pub(super) fn selector(&self) -> KeySelector<'_> {
+        KeySelector { scope: self, expiring: Vec::new() }
+    }
+
+    /// The selected v3 keys with their new names.
     pub(super) fn select_keys(
         &self,
         keys: impl Iterator<Item = Result<SourceKey, CliError>>,
     ) -> impl Iterator<Item = Result<SourceKey, CliError>> {
-        let mut expiring: Option<SourceKey> = None;
-        let mut select = move |mut key: SourceKey| {
-            expiring.take_if(|marker| !key.pair.key.starts_with(&marker.pair.key));
-            match &expiring {
-                Some(marker) if key.pair.lease == 0 => {
-                    (key.pair.lease, key.expiration) = (marker.pair.lease, marker.expiration)
-                }
-                None if key.pair.lease != 0 && self.is_directory_marker(&key.pair.key) => {
-                    expiring = Some(key.clone())
-                }
-                _ => {}
-            }
-            let (rest, dest) =
-                self.v3.iter().find_map(|(from, to)| Some((key.pair.key.strip_prefix(&from[..])?, to)))?;
-            key.pair.key = [&dest[..], rest].concat().into();
-            Some(key)
-        };
-        keys.filter_map(move |key| key.map(&mut select).transpose())
+        let mut selector = self.selector();
+        keys.filter_map(move |key| key.map(|key| selector.select(key)).transpose())
+    }
+
+    /// The prefixes of the selected v3 keys in the cluster.
+    pub(super) fn dest_prefixes(&self) -> Vec<Bytes> {
+        outermost_prefixes(self.v3.iter().map(|(_, to)| to.clone()).collect())
     }
 
     /// Whether v2 shows this v3 key.
@@ -76,7 +106,7 @@ impl Scope {
     }
 
     pub(super) fn is_directory_marker(&self, key: &[u8]) -> bool {
-        self.is_bridged(key) && key.ends_with(b"/")
+        self.is_bridged(key) && key.ends_with(b"/") && self.bridge.as_deref() != Some(key)
     }
 
     /// The prefixes of the selected keys of the bridge in the cluster.
@@ -85,7 +115,12 @@ impl Scope {
         outermost_prefixes(both.cloned().collect())
     }
 
-    pub(super) fn deletions(&self, coverage: &Coverage) -> Result<Deletions, CliError> {
+    /// `has_bridged_keys` tells whether any selected key of the source belongs to the bridge.
+    pub(super) fn deletions(
+        &self,
+        coverage: &Coverage,
+        has_bridged_keys: bool,
+    ) -> Result<Deletions, CliError> {
         let refuse =
             |text: String| CliError::new(exit::INVALID_INPUT, format!("{text}; nothing was imported"));
         if let Some(gap) = coverage.gap {
@@ -97,7 +132,11 @@ impl Scope {
             ));
         }
         let (mut deletions, mut deletes_all_others) = (Deletions::default(), false);
-        for (from, to) in &self.v3 {
+        // A dump of v3 and a snapshot of etcd know nothing about v2, unless they show bridged keys.
+        let lacks_v2 = coverage.is_inferred || coverage.is_bridge_unknown && coverage.v2.is_none();
+        let spares_bridge = self.v2.is_some() || lacks_v2 && !has_bridged_keys;
+        deletions.spared = self.bridge.clone().filter(|_| spares_bridge);
+        for (from, to) in self.v3.iter().filter(|(_, to)| !(spares_bridge && self.is_bridged(to))) {
             for both in coverage.v3_prefixes.iter().filter_map(|covered| narrower_prefix(covered, from)) {
                 if coverage.is_inferred && both != from {
                     eprint_line(&format!(

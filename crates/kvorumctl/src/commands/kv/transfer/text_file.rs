@@ -10,7 +10,7 @@ use proto::mvccpb::KeyValue;
 use stdx::Sha256;
 
 use super::content::{Content, Coverage, Keys, Spool, V2Coverage};
-use super::format::{ExportLine, parse_line};
+use super::format::{ExportLine, Header, parse_line};
 use super::v2_tree::Tree;
 use super::{dump, v2_prefix};
 use crate::commands::maintenance::snapshot::source::begins_like_backup;
@@ -130,7 +130,7 @@ impl TextFile<'_> {
                 _ if end.is_some() && !self.may_be_edited => {
                     return Err(edited(&format!("line {number} is after the end")));
                 }
-                ExportLine::Key(pair) => {
+                ExportLine::Key(pair, expiration) => {
                     count += 1;
                     // `export` writes no key twice.
                     if self.may_be_edited
@@ -138,7 +138,7 @@ impl TextFile<'_> {
                     {
                         return Err(self.error(format!("lines {first} and {number} have the same key")));
                     }
-                    spool.push(&pair)?;
+                    spool.push(&pair, expiration)?;
                 }
                 ExportLine::Node(name, node) => {
                     count += 1;
@@ -167,7 +167,8 @@ impl TextFile<'_> {
             includes_hidden,
             ..V2Coverage::default()
         });
-        let coverage = Coverage { v3_prefixes: header.v3_prefixes, v2, ..Coverage::default() };
+        let Header { v3_prefixes, is_bridge_unknown, .. } = header;
+        let coverage = Coverage { v3_prefixes, v2, is_bridge_unknown, ..Coverage::default() };
         Ok(Content { keys: Keys::Spool(spool), nodes, coverage })
     }
 }

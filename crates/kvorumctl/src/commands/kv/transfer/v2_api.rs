@@ -1,5 +1,7 @@
 //! The requests of `export` and `import` to the cluster's v2 API.
 
+use std::cell::Cell;
+
 use client::{HttpRequest, KeptConnection, Method};
 use serde_json::Value;
 use types::v2::code;
@@ -27,6 +29,8 @@ pub(super) struct V2Api<'a> {
     user: Option<String>,
     /// The index when the command began, if the user may ask for it.
     pub(super) start_index: Option<u64>,
+    /// It is kept from one key of an export to the next.
+    deadline_connection: Cell<KeptConnection>,
 }
 
 /// The nodes with a prefix, and the directories above them.
@@ -60,22 +64,51 @@ impl<'a> V2Api<'a> {
         let v3_user = session.credentials.as_ref().filter(|_| auth != V2Auth::Off);
         let user =
             v2_user.map(str::to_owned).or(v3_user.map(|user| format!("{}:{}", user.name, user.password)));
-        let mut api = Self { session, user, start_index: None };
-        let (prefix, connection) = (v2_prefix(prefix), &mut KeptConnection::default());
-        let probe = format!(
-            "{}{PROBE_NAME}",
-            Some(directory_of(&prefix)).filter(|name| is_directory_name(name)).unwrap_or("/")
-        );
+        let mut api = Self { session, user, start_index: None, deadline_connection: Cell::default() };
+        let (probe, connection) = (probe_name(prefix), &mut KeptConnection::default());
         let mut answer = api.get(connection, &probe, "limit=1").await?;
         if answer.is_denial() && auth == V2Auth::Own && v2_user.is_none() && api.user.is_some() {
-            let guest = Self { session, user: None, start_index: None };
+            let guest = Self { session, user: None, start_index: None, deadline_connection: Cell::default() };
             let of_guest = guest.get(connection, &probe, "limit=1").await?;
             if !of_guest.is_denial() {
                 (api, answer) = (guest, of_guest);
             }
         }
-        api.start_index = (answer.is_missing() || answer.error_code.is_none()).then_some(answer.index);
+        api.start_index = answer.known_index();
         Ok(api)
+    }
+
+    /// The current index, if the user may ask for it at `prefix`.
+    pub(super) async fn read_index(&self, prefix: &str) -> Result<Option<u64>, CliError> {
+        Ok(self.get(&mut KeptConnection::default(), &probe_name(prefix), "limit=1").await?.known_index())
+    }
+
+    /// Whether a directory above `prefix` shows that the member would have told its bridge, or is etcd, whose listings have no pages.
+    pub(super) async fn rules_out_untold_bridge(&self, prefix: &str) -> Result<bool, CliError> {
+        let (probe, connection) = (probe_name(prefix), &mut KeptConnection::default());
+        for directory in std::iter::once("/").chain(ancestors(&probe)) {
+            let body = self.get(connection, directory, "limit=1&hidden=true").await?.body;
+            if body["node"]["dir"] == true {
+                return Ok(body["includesHidden"] == true || body["more"].is_null());
+            }
+        }
+        Ok(false)
+    }
+
+    /// The end of the TTL of a bridged node, if it still has this index.
+    ///
+    /// The lease of a v3 client has no fixed end. v2 shows it as if it had just been renewed, so its end differs in each answer.
+    pub(super) async fn read_deadline(&self, name: &str, index: u64) -> Result<Option<i64>, CliError> {
+        if !is_valid_path(name.strip_suffix('/').unwrap_or(name)) {
+            return Ok(None);
+        }
+        let mut connection = self.deadline_connection.take();
+        let first = self.find_node(&mut connection, name).await?;
+        let second = self.find_node(&mut connection, name).await?;
+        self.deadline_connection.set(connection);
+        let is_fixed = first == second;
+        let own = first.filter(|(found, node)| is_fixed && found == name && node.modified_index == index);
+        Ok(own.and_then(|(_, node)| node.expiration))
     }
 
     /// Lists the nodes whose names begin with `prefix`. `None` if the user may not.
@@ -233,6 +266,10 @@ impl Answer {
         matches!(self.error_code, Some(code::KEY_NOT_FOUND | code::NOT_A_DIRECTORY))
     }
 
+    fn known_index(&self) -> Option<u64> {
+        (self.is_missing() || self.error_code.is_none()).then_some(self.index)
+    }
+
     fn into_body(self, name: &str) -> Result<Value, CliError> {
         if self.error_code.is_some() { Err(self.into_error(name)) } else { Ok(self.body) }
     }
@@ -253,6 +290,13 @@ impl Answer {
 pub(super) fn denial(prefix: &str) -> CliError {
     let text = format!("this user may not list {} in v2", go::quote(directory_of(prefix).as_bytes()));
     CliError { details: vec![USER_HINT.to_owned()], ..CliError::general(text) }
+}
+
+/// A name that the user may read if the rights include `prefix`.
+fn probe_name(prefix: &str) -> String {
+    let prefix = v2_prefix(prefix);
+    let directory = Some(directory_of(&prefix)).filter(|name| is_directory_name(name));
+    format!("{}{PROBE_NAME}", directory.unwrap_or("/"))
 }
 
 /// Whether a directory can have this name. v2 would read `/a/../` as another one.

@@ -2,7 +2,7 @@
 //!
 //! INVARIANT: a directory is deleted only if all that it is known to hold is deleted too.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 
 use super::content::V2Coverage;
 use super::remaining_ttl;
@@ -18,6 +18,8 @@ pub(super) struct Comparison<'a> {
     pub(super) deletion: Option<&'a V2Coverage>,
     /// The index of v2 when the import began.
     pub(super) start_index: u64,
+    /// The names that the cluster had then, as far as they are known.
+    pub(super) start_names: &'a HashSet<String>,
     pub(super) with_leases: bool,
     pub(super) now: i64,
 }
@@ -61,6 +63,7 @@ impl<'a> Comparison<'a> {
             None if end.is_some_and(|end| !self.with_leases || remaining_ttl(end, self.now).is_none()) => {
                 Outcome::Leased
             }
+            None if self.was_deleted_meanwhile(name) => Outcome::ChangedMeanwhile,
             None => self.outcome_of_missing(name, surplus),
         };
         // A directory that has lost its TTL would keep the node for ever.
@@ -70,6 +73,13 @@ impl<'a> Comparison<'a> {
         let inherited = lost_ttls.filter_map(|above| self.source.nodes().get(above)?.expiration);
         let expiration = inherited.chain(wanted.expiration).min();
         Step { name, outcome, wanted: Some(wanted), current, expiration, end }
+    }
+
+    /// Whether another client has deleted this node, or a directory above it, since the import began.
+    fn was_deleted_meanwhile(&self, name: &str) -> bool {
+        let is_gone =
+            |name: &str| self.start_names.contains(name) && !self.cluster.nodes().contains_key(name);
+        ancestors(name).chain([name]).any(is_gone)
     }
 
     fn outcome_of_missing(&self, name: &str, surplus: &BTreeMap<&str, Step<'_>>) -> Outcome {
@@ -144,7 +154,9 @@ mod tests {
             includes_hidden: !flags.contains("visible"),
             unlisted: flags.contains("unlisted").then(|| "/a/d/".to_owned()).into_iter().collect(),
         };
+        let start_names = flags.contains("gone").then(|| "/a/d/".to_owned()).into_iter().collect();
         let comparison = Comparison {
+            start_names: &start_names,
             source: &source,
             cluster: &cluster,
             deletion: flags.contains("delete").then_some(&deletion),
@@ -173,6 +185,12 @@ mod tests {
             ),
             ("", "/a/ /a/d/ /a/d/x=1 /ab=1", "delete", "Delete /a/, Delete /a/d/, Delete /a/d/x"),
             ("/a/d/x=1", "/a/ /a/d/", "delete", "Create /a/d/x"),
+            (
+                "/a/d/ /a/d/x=1 /a/y=1",
+                "/a/",
+                "gone",
+                "ChangedMeanwhile /a/d/, ChangedMeanwhile /a/d/x, Create /a/y",
+            ),
             // Leases and TTLs.
             (
                 "/a/ /a/x=1@60 /a/y=1 /a/z=1@60",

@@ -3,6 +3,8 @@
 //! The cluster is read at the revision at which the import began. Each key is written by its own transaction within that of its batch.
 //!
 //! INVARIANT: a key that another client has written or deleted since that revision is left alone, and does not hold up the others.
+//! INVARIANT: each key of the v2 bridge gets its own revision, because a v2 client sees only one event for each index. The jobs of a queue
+//! are written in their order.
 
 use std::collections::{BTreeSet, HashSet};
 use std::ops::Range;
@@ -10,6 +12,7 @@ use std::ops::Range;
 use bytes::Bytes;
 use client::{ClientError, Code};
 use futures_util::StreamExt as _;
+use futures_util::future::join_all;
 use futures_util::stream::FuturesOrdered;
 use indicatif::ProgressBar;
 use proto::etcdserverpb::request_op::Request;
@@ -20,10 +23,13 @@ use proto::etcdserverpb::{
 };
 use proto::mvccpb::KeyValue;
 
-use super::cluster::is_compacted;
+use super::cluster::{is_compacted, next_page_across_compactions};
 use super::content::SourceKey;
 use super::report::{Change, Outcome, Reporter};
+use super::scope::Scope;
+use super::start_keys::StartKeys;
 use super::text_file::key_digest;
+use super::v2_tree::queue_index;
 use super::{Api, now, remaining_ttl};
 use crate::commands::support::common::{key_range, unchanged_txn_compare};
 use crate::commands::support::pages::RangePager;
@@ -35,13 +41,17 @@ const BATCH_KEYS_MAX: usize = 100;
 const BATCH_BYTES_MAX: usize = 512 * 1024;
 /// The maximum number of batches in flight.
 const BATCHES_MAX: usize = 4;
+/// The maximum number of concurrent writes to keys of the bridge.
+const BRIDGED_WRITES_MAX: usize = 16;
 
 /// Writes to the v3 keys of the cluster.
 pub(super) struct V3Writer<'a> {
     pub(super) session: &'a Session,
     pub(super) reporter: &'a Reporter,
     pub(super) bar: &'a ProgressBar,
+    pub(super) scope: &'a Scope,
     pub(super) start_revision: i64,
+    pub(super) start_keys: &'a StartKeys,
     pub(super) with_leases: bool,
     /// The markers of the cluster's bridged directories that have a TTL. The keys below them have no lease, but end with them.
     pub(super) expiring_directories: BTreeSet<Bytes>,
@@ -53,6 +63,8 @@ struct Item {
     /// `None` if the key is to be deleted.
     wanted: Option<SourceKey>,
     current: Option<KeyValue>,
+    /// Whether it existed at the start, but not when `current` was read at a later revision.
+    was_deleted: bool,
     outcome: Outcome,
 }
 
@@ -71,7 +83,7 @@ impl V3Writer<'_> {
     ) -> CliResult {
         let range = key_range(prefix, true, false);
         let mut pages = RangePager::new(&self.session.client, range, 0, self.session.timeout()).keys_only();
-        while let Some(page) = pages.next().await? {
+        while let Some(page) = next_page_across_compactions(&mut pages).await? {
             let others = page.into_iter().filter(|pair| {
                 !kept.contains(&key_digest(&pair.key))
                     && spared.is_none_or(|spared| !pair.key.starts_with(spared))
@@ -83,12 +95,19 @@ impl V3Writer<'_> {
 
     async fn run_batches(&self, items: impl Iterator<Item = Result<Item, CliError>>) -> CliResult {
         let (mut items, mut running, mut failure) = (items.peekable(), FuturesOrdered::new(), None);
+        let is_bridged =
+            |item: &Result<Item, CliError>| item.as_ref().is_ok_and(|item| self.scope.is_bridged(&item.key));
         loop {
-            while failure.is_none() && running.len() < BATCHES_MAX && items.peek().is_some() {
+            while failure.is_none() && running.len() < BATCHES_MAX {
+                let Some(has_bridged) = items.peek().map(is_bridged) else { break };
+                if has_bridged && !running.is_empty() {
+                    break;
+                }
                 let (mut batch, mut bytes) = (Vec::new(), 0);
                 while let Some(item) = items.next_if(|item| {
                     bytes += item.as_ref().map_or(0, Item::request_bytes);
-                    batch.is_empty() || batch.len() < BATCH_KEYS_MAX && bytes <= BATCH_BYTES_MAX
+                    let has_room = batch.len() < BATCH_KEYS_MAX && bytes <= BATCH_BYTES_MAX;
+                    batch.is_empty() || has_room && is_bridged(item) == has_bridged
                 }) {
                     batch.push(item?);
                 }
@@ -116,8 +135,26 @@ impl V3Writer<'_> {
             return Ok(batch);
         }
         let (writes, others): (Vec<_>, _) = batch.into_iter().partition(|item| item.outcome.is_write());
-        self.write(&writes).await?;
+        if writes.first().is_some_and(|item| self.scope.is_bridged(&item.key)) {
+            self.write_singly(writes).await?;
+        } else {
+            self.write(&writes).await?;
+        }
         Ok(others)
+    }
+
+    /// Writes keys of the bridge. The markers of directories and the jobs come first, one after the other.
+    async fn write_singly(&self, batch: Vec<Item>) -> CliResult {
+        let (ordered, others): (Vec<_>, Vec<_>) = batch.into_iter().partition(|item| {
+            let key = String::from_utf8_lossy(&item.key);
+            key.ends_with('/') || key.split('/').any(|part| queue_index(part).is_some())
+        });
+        for items in ordered.chunks(1).chain(others.chunks(BRIDGED_WRITES_MAX)) {
+            // All are awaited, so that the counts are right.
+            let results = join_all(items.chunks(1).map(|item| self.write(item))).await;
+            results.into_iter().collect::<CliResult>()?;
+        }
+        Ok(())
     }
 
     async fn read_current(&self, batch: &mut [Item]) -> CliResult {
@@ -138,6 +175,9 @@ impl V3Writer<'_> {
                         if let Some(Response::ResponseRange(found)) = found.response {
                             item.current = found.kvs.into_iter().next();
                         }
+                        if revision == 0 && item.current.is_none() && item.wanted.is_some() {
+                            item.was_deleted = self.existed_at_start(&item.key)?;
+                        }
                     }
                 }
                 // A later write still shows in the revision of its key.
@@ -152,6 +192,15 @@ impl V3Writer<'_> {
         Ok(())
     }
 
+    /// For a key that is missing now, after the start revision was compacted.
+    fn existed_at_start(&self, key: &[u8]) -> Result<bool, CliError> {
+        self.start_keys.had_key(key).or(self.reporter.is_dry_run().then_some(false)).ok_or_else(|| {
+            CliError::general(
+                "a compaction during the import hides which keys other clients have deleted meanwhile",
+            )
+        })
+    }
+
     fn decide(&self, item: &Item) -> Outcome {
         let slashes = item.key.iter().enumerate().filter(|(_, byte)| **byte == b'/');
         let mut directories = slashes.map(|(at, _)| &item.key[..=at]);
@@ -163,6 +212,7 @@ impl V3Writer<'_> {
             (Some(wanted), Some(current)) if wanted.value == current.value && wants_lease == has_lease => {
                 Outcome::Same
             }
+            (Some(_), None) if item.was_deleted => Outcome::ChangedMeanwhile,
             (Some(_), None) if self.with_leases => Outcome::Create,
             _ if wants_lease || has_lease => Outcome::Leased,
             (Some(_), None) => Outcome::Create,
@@ -210,7 +260,7 @@ impl V3Writer<'_> {
                     }
                 }
                 Err(error) if items.len() > 1 && (is_too_large(&error) || has_lease_ended(&error)) => {
-                    parts.split(part)
+                    parts.split(part);
                 }
                 Err(error) if has_lease_ended(&error) => self.record_as(&items[0], Outcome::Leased)?,
                 Err(error) => return Err(error.into()),
@@ -233,7 +283,7 @@ impl V3Writer<'_> {
 
 impl Item {
     fn new(key: Bytes, wanted: Option<SourceKey>) -> Self {
-        Self { key, wanted, current: None, outcome: Outcome::Same }
+        Self { key, wanted, current: None, was_deleted: false, outcome: Outcome::Same }
     }
 
     fn request_bytes(&self) -> usize {
