@@ -78,8 +78,6 @@ pub struct Handshake {
     pub last_entry: (Term, Index),
     /// For how long its cluster has had a quorum without interruption, if it has one now.
     pub quorum_age: Option<Duration>,
-    /// Whether it is not sure to be connected to a majority of the voters. Unlike a leader, connections do not outlast a pause.
-    pub lacks_majority: bool,
 }
 
 /// The cluster that a member has to join, because a recovery has replaced its history.
@@ -268,14 +266,14 @@ impl MemberStatus {
         self.check_same_restore(peer)
     }
 
-    /// A member that is restored late looks like one of the next restore. So it may join a cluster, but never revive one.
+    /// A member that is restored late looks like one of the next restore. So it may join a cluster, but never revive one: the
+    /// cluster records its directory only when it has had a quorum without it since they met.
     pub(crate) fn check_same_restore(&self, peer: &Self) -> Result<(), AdmitError> {
         for (served, restored) in [(self, peer), (peer, self)] {
             if self.is_restored()
                 && restored.handshake.last_entry.1 == RESTORED_INDEX
                 && served.handshake.last_entry.1 > RESTORED_INDEX
                 && served.directory_of(restored.member).is_none()
-                && served.handshake.lacks_majority
             {
                 return Err(AdmitError::EarlierRestore { served: served.member, restored: restored.member });
             }

@@ -66,9 +66,10 @@ impl QuorumTracker {
         self.majority = is_connected.then_some((first, now));
     }
 
-    pub(super) fn has_majority(&self, now: Instant) -> bool {
+    /// Whether a majority is connected, and was so for long enough after `time`. What this process has seen before may be outdated.
+    pub(super) fn has_majority_since(&self, time: Instant) -> bool {
         self.majority
-            .is_some_and(|(first, last)| last - first >= MAJORITY_SETTLE && now - last < MAJORITY_SETTLE)
+            .is_some_and(|(first, last)| last.saturating_duration_since(first.max(time)) >= MAJORITY_SETTLE)
     }
 
     /// Also forgets former members.

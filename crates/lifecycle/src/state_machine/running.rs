@@ -3,7 +3,7 @@
 //!
 //! INVARIANT: the recorded directory of a member is never replaced.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::slice;
 use std::time::{Duration, Instant};
 
@@ -50,6 +50,8 @@ pub struct Running {
     announcements: Vec<MemberStatus>,
     /// When a peer was last seen without a connection.
     incomplete_at: Option<Instant>,
+    /// The restored members that wait to be recorded: the id of each one's directory, and when it first asked.
+    late_members: BTreeMap<MemberId, (u64, Instant)>,
     split_brain: SplitBrain,
     no_leader_since: Option<Instant>,
     peer_failures: Vec<String>,
@@ -74,6 +76,7 @@ impl Running {
             asked: Default::default(),
             announcements: Vec::new(),
             incomplete_at: None,
+            late_members: BTreeMap::new(),
             split_brain: SplitBrain::default(),
             no_leader_since: None,
             peer_failures: Vec::new(),
@@ -90,7 +93,6 @@ impl Running {
     pub fn describe(&self, now: Instant, own: &mut MemberStatus) {
         own.handshake.records.clone_from(&self.records);
         own.handshake.quorum_age = self.quorum.age(now);
-        own.handshake.lacks_majority = !self.quorum.has_majority(now);
         own.is_recovering = Some(self.requests.is_recovering());
         own.peer_failures.clone_from(&self.peer_failures);
         own.fork_age = self.forked_at.map(|at| now - at);
@@ -114,7 +116,15 @@ impl Running {
         peer: &MemberStatus,
     ) -> Result<(), AdmitError> {
         self.describe(now, &mut own);
-        own.check_directories(peer)?;
+        let checked = own.check_directories(peer);
+        if checked == Err(AdmitError::EarlierRestore { served: own.member, restored: peer.member })
+            && let Some(directory) =
+                peer.directory_of(peer.member).filter(|_| own.member_with_id(peer.member).is_some())
+            && self.late_members.get(&peer.member).is_none_or(|(known, _)| *known != directory)
+        {
+            self.late_members.insert(peer.member, (directory, now));
+        }
+        checked?;
         self.records.merge(peer.records());
         if self.records.directories.len() > DIRECTORIES_MAX {
             let is_current = |id| id == peer.member || id == own.member || own.member_with_id(id).is_some();
@@ -229,6 +239,11 @@ impl Running {
         // An election is no loss of the quorum.
         self.quorum.observe(now, own.has_leader() || has_majority);
         self.quorum.observe_majority(now, has_majority);
+        let accepted =
+            self.late_members.extract_if(.., |_, (_, asked_at)| self.quorum.has_majority_since(*asked_at));
+        for (member, (directory, _)) in accepted {
+            self.records.directories.entry(member).or_insert(directory);
+        }
         self.quorum.connected_at.extend(connected.iter().map(|id| (*id, now)));
         self.no_leader_since = self.no_leader_since.or(Some(now)).filter(|_| !own.has_leader());
         self.records.retain_absent(|id| !connected.contains(id) && !removed.contains(id));
