@@ -75,7 +75,12 @@ impl PlannedCluster {
     /// The members whose files in `location` count as backups of this cluster.
     fn backup_writers_in(&self, location: &Location) -> io::Result<BTreeSet<MemberId>> {
         let files = match location.list("") {
-            Err(error) if error.kind() == io::ErrorKind::NotFound && !location.is_bucket() => Vec::new(),
+            Err(error)
+                if [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory].contains(&error.kind())
+                    && !location.is_bucket() =>
+            {
+                Vec::new()
+            }
             files => files?,
         };
         // One readable file of another cluster speaks for all files of its writer, unless one is of this cluster.
