@@ -77,7 +77,7 @@ pub(crate) enum CliCommand {
     MakeMirror(make_mirror::MakeMirrorArgs),
     /// Write keys and values as lines of JSON.
     Export(transfer::export::ExportArgs),
-    /// Bring keys back from a backup, an export or an earlier revision, or show what would change.
+    /// Bring keys back from a backup, an export or the history.
     Import(transfer::import::ImportArgs),
     /// Copy a v2 tree into v3 keys.
     Migrate(migrate::MigrateArgs),

@@ -185,7 +185,8 @@ fn restore_at_a_held_level_jumps_offline_says_so_and_keeps_the_level() -> anyhow
         assert_eq!((now.revision, now.v2_index), (saved.revision + BILLION, saved.v2_index + BILLION + 1));
         member.wait_history_id()?;
         assert_eq!(level(member)?, 7);
-        assert_eq!(fs::read_to_string(member.data_dir().join("member/format"))?, "kvorum 7\n");
+        let format = || fs::read_to_string(member.data_dir().join("member/format")).ok();
+        until(TIMEOUT, || format().filter(|format| format == "kvorum 7\n")).context("the format is not 7")?;
     }
     cluster.mark_passed()
 }

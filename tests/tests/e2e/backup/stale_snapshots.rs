@@ -73,8 +73,9 @@ fn cut_off_last_member(cluster: &Cluster, flags: &[&str]) -> anyhow::Result<()> 
     cluster.etcdctl(&[last], &[flags, &["put", EARLY, "1"]].concat())?;
     let others = cluster.other_members(last);
     cluster.links().partition(&[last], &others, LinkState::Silent);
-    cluster.wait_leader_among(&others)?;
-    cluster.etcdctl(&[0], &[flags, &["put", LATE, "1"]].concat()).map(drop)
+    // With users, only a login can tell whether the others have a leader.
+    let put = || cluster.etcdctl(&[0], &[flags, &["put", LATE, "1"]].concat()).ok();
+    until(TIMEOUT, put).map(drop).context("the others accept no write")
 }
 
 #[test]

@@ -20,7 +20,8 @@ fn cluster_with_missing_row(family: Family, prefix: &[u8], flags: &[&str]) -> an
     wait_metric(address, "kvorum_cluster_level", "", f64::from(types::LEVEL)..)?;
     client.put("key", "value")?;
     client.grant_lease(3600)?;
-    V2Client::new(&[address], TIMEOUT).request_with_retry("PUT", "/node", &[("value", "x")])?;
+    // The event of a file would refer to its row, and a start would find that missing.
+    V2Client::new(&[address], TIMEOUT).request_with_retry("PUT", "/node", &[("dir", "true")])?;
     cluster.etcdctl(&[0], &["role", "add", "reader"])?;
     cluster.member(2).client()?.get("key")?;
     cluster.member_mut(2).terminate()?;
@@ -97,6 +98,7 @@ fn comparison_names_the_member_that_lost_a_v2_node_a_lease_or_a_role() -> anyhow
 fn comparison_succeeds_beside_writes_and_fails_without_a_member() -> anyhow::Result<()> {
     let mut cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 3))?;
     let leader = cluster.wait_leader()?;
+    cluster.member(leader).wait_history_id()?;
     let (client, endpoints) = (cluster.member(leader).client()?, [cluster.member(leader).setup.client_url()]);
     let is_done = AtomicBool::new(false);
     let (is_equal, printed) = std::thread::scope(|scope| {
@@ -124,6 +126,7 @@ fn comparison_succeeds_beside_writes_and_fails_without_a_member() -> anyhow::Res
 fn comparison_fails_for_endpoints_of_separate_clusters() -> anyhow::Result<()> {
     let config = ClusterConfig::new(&ServerBinary::kvorum()?, 1);
     let clusters = [Cluster::start(&config)?, Cluster::start(&config)?];
+    clusters.iter().try_for_each(|cluster| cluster.member(0).wait_history_id())?;
     let (is_equal, printed) =
         compare(&clusters.each_ref().map(|cluster| cluster.member(0).setup.client_url()))?;
     ensure!(!is_equal && printed.contains("belongs to another cluster"), "{printed}");

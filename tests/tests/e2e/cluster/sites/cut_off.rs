@@ -60,6 +60,7 @@ fn cut_off_standby_sends_its_clients_elsewhere() -> anyhow::Result<()> {
             &member.setup.client_url(),
             "snapshot",
             "save",
+            "--allow-stale",
             &member.dir().join("s.db").to_string_lossy(),
         ])?;
     }
