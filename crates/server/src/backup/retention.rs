@@ -153,7 +153,8 @@ impl SnapshotWriter {
                 let last = if file.history_id() == Some(history.id) { kept } else { kept.min(history.since) };
                 is_orphan(file.member, file.history_id())
                     && file.first <= last
-                    && file.find_end().is_some_and(|end| end.index <= last)
+                    // A member that is killed can leave a file without an entry.
+                    && file.find_end().map_or_else(|| fs::read(&file.path).is_ok(), |end| end.index <= last)
             };
             let old = LogFile::list(archive, None)?.into_iter().filter(is_old);
             remove_old_files(archive, &old.map(|file| file.path).collect::<Vec<_>>())?;

@@ -275,8 +275,11 @@ fn retention_deletes_the_backups_of_replaced_members_but_not_those_from_before_a
     let has_files = || Some(files_of(third)?.iter().any(|name| name.contains(&format!("{history:016x}"))));
     until(TIMEOUT, || has_files().filter(|has| *has)).context("the restored member writes no backup")?;
     cluster.kill_members(&[2])?;
+    // As after a kill right after its creation.
+    std::fs::write(archive.path().join(format!("log-{third:016x}-{:016x}-{history:016x}.kvlog", 5)), "")?;
     replace_member(&mut cluster, 2)?;
-    until(TIMEOUT, || has_files().filter(|has| !has)).context("the removed member's backups stay")?;
+    until(TIMEOUT, || has_files().filter(|has| !has))
+        .with_context(|| format!("the removed member's backups stay: {:?}", files_of(third)))?;
     ensure_files_unchanged(&earlier)?;
     cluster.mark_passed()
 }
