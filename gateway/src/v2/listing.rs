@@ -24,7 +24,8 @@ const START: &str = r#"{"action":"get","node":"#;
 /// What the answer for a page says besides its nodes.
 #[derive(Clone, Copy)]
 pub(crate) struct PageEnd {
-    pub(super) has_more: bool,
+    /// `None` for a whole listing with hidden nodes, so that a saved answer cannot be taken for a last page, or the reverse.
+    pub(super) has_more: Option<bool>,
     /// etcd ignores the parameter `hidden`, so the answer confirms it.
     pub(super) includes_hidden: bool,
 }
@@ -38,11 +39,12 @@ pub(super) async fn listing_body(
     let node = Arc::unwrap_or_clone(event).node;
     let bytes = node.memory_bytes();
     let end = match page_end.map(|end| (end.has_more, end.includes_hidden)) {
-        None => "}\n",
-        Some((true, false)) => ",\"more\":true}\n",
-        Some((false, false)) => ",\"more\":false}\n",
-        Some((true, true)) => ",\"more\":true,\"includesHidden\":true}\n",
-        Some((false, true)) => ",\"more\":false,\"includesHidden\":true}\n",
+        None | Some((None, false)) => "}\n",
+        Some((None, true)) => ",\"includesHidden\":true}\n",
+        Some((Some(true), false)) => ",\"more\":true}\n",
+        Some((Some(false), false)) => ",\"more\":false}\n",
+        Some((Some(true), true)) => ",\"more\":true,\"includesHidden\":true}\n",
+        Some((Some(false), true)) => ",\"more\":false,\"includesHidden\":true}\n",
     };
     let body = if bytes < CHUNKED_BYTES_MIN {
         let encode = move || {
