@@ -212,20 +212,91 @@ fn dump_of_v3_deletes_only_where_it_is_complete() -> anyhow::Result<()> {
 }
 
 #[test]
+fn dump_of_a_narrower_prefix_spares_the_keys_beside_it() -> anyhow::Result<()> {
+    let member = TestMember::start()?;
+    check_script(
+        &member,
+        r"for key in db1 db2 web mail; do ctl put svc/$key 1; done
+        ctl get --prefix svc/db -w json > two.json; ctl get svc/db1 -w json > one.json; ctl put svc/db10 later
+        is '0 created, 0 updated, 0 deleted, 1 unchanged' ctl import --delete --prefix svc/ one.json 2> notes
+        grep 'spares 4 keys' notes
+        is '0 created, 0 updated, 0 deleted, 1 unchanged' ctl import --delete --prefix svc/db1 one.json
+        is '0 created, 0 updated, 1 deleted, 2 unchanged' ctl import --delete --prefix svc/ two.json 2> notes
+        grep 'spares 2 keys.*An export or a snapshot' notes
+        for key in web mail; do is 1 ctl get svc/$key --print-value-only; done; is '' ctl get svc/db10",
+    )?;
+    member.mark_passed()
+}
+
+#[test]
+fn empty_prefix_is_refused() -> anyhow::Result<()> {
+    let member = TestMember::start()?;
+    check_script(
+        &member,
+        r"ctl put a 1; ctl put b 1; refused '--prefix is empty' ctl import --rev=2 --delete --prefix=
+        is 1 ctl get b --print-value-only",
+    )?;
+    member.mark_passed()
+}
+
+#[test]
+fn indented_export_reads_like_a_clean_one_and_compressed_file_gets_advice() -> anyhow::Result<()> {
+    let (member, dir) = (TestMember::start()?, tempfile::tempdir()?);
+    check_script(&member, r#"ctl put a $'<ä>\n}\n"'; v2 set /dir/b 1"#)?;
+    let mut indented = Vec::new();
+    for line in stdout_text(&member.run_kvorumctl(&["export"])?).lines() {
+        writeln!(indented, "{:#}", serde_json::from_str::<serde_json::Value>(line)?)?;
+    }
+    fs::write(dir.path().join("indented"), indented)?;
+    let script = r#"ctl del a; is '1 created, 0 updated, 0 deleted, 2 unchanged' ctl import $file
+        refused --skip-hash-check ctl import <(sed 's/"1"/"2"/' $file); refused truncated ctl import <(sed '$d' $file)
+        ctl snapshot save - | gzip > backup.db.gz; refused 'Unpack a compressed file' ctl import backup.db.gz"#;
+    check_script(&member, &format!("file={}/indented\n{script}", dir.path().display()))?;
+    member.mark_passed()
+}
+
+#[test]
+fn v2_value_that_is_not_utf_8_is_compared_exactly() -> anyhow::Result<()> {
+    let (member, dir) = (TestMember::start()?, tempfile::tempdir()?);
+    let mut client = v2_client(&member);
+    let run = |script: &str| check_script(&member, &format!("files={}\n{script}", dir.path().display()));
+    client.request("PUT", "/c/bytes", &[("value", "caf%E9")])?;
+    fs::write(dir.path().join("dump"), client.request("GET", "/c?recursive=true", &[])?.body.to_string())?;
+    let unchanged = r#"is '0 created, 0 updated, 0 deleted, 2 unchanged' ctl import $files/dump 2> notes
+        grep -F 'U+FFFD in "/c/bytes"' notes
+        is '0 created, 0 updated, 0 deleted, 2 unchanged' ctl import $files/backup.db"#;
+    run(&format!("ctl snapshot save $files/backup.db\n{unchanged}"))?;
+    // A read shows no difference.
+    client.request("PUT", "/c/bytes", &[("value", "caf%E8")])?;
+    run(
+        r"is 'dry run: 0 created, 1 updated, 0 deleted, 1 unchanged' tail -1 <(ctl import --dry-run $files/backup.db)
+        is '0 created, 1 updated, 0 deleted, 1 unchanged' ctl import $files/backup.db",
+    )?;
+    run(unchanged)?;
+    member.mark_passed()
+}
+
+#[test]
 fn dump_of_v2_deletes_nothing_that_it_cannot_show() -> anyhow::Result<()> {
     let (member, dir) = (TestMember::start()?, tempfile::tempdir()?);
     check_script(&member, "for key in /a/x /a/_hidden /a/sub/y /b; do v2 set $key 1; done")?;
-    for (name, path) in
-        [("all", "/a?recursive=true"), ("level", "/a"), ("page", "/a?limit=1"), ("error", "/none")]
-    {
+    for (name, path) in [
+        ("all", "/a?recursive=true"),
+        ("level", "/a"),
+        ("page", "/a?limit=1"),
+        ("last", "/a?hidden=true&after=/a/sub"),
+        ("hidden", "/a?recursive=true&hidden=true"),
+        ("error", "/none"),
+    ] {
         fs::write(dir.path().join(name), v2_client(&member).request("GET", path, &[])?.body.to_string())?;
     }
     let script = r"v2 rm /a/x; v2 set /a/new/z 1; v2 set /a/new/_kept 1; v2 set /a/sub/new 1; ctl put /a/v3 1
         refused 'Key not found' ctl import $dumps/error
-        refused 'only a part' ctl import --delete $dumps/page
+        refused 'only a part' ctl import --delete $dumps/page; refused 'only a part' ctl import --delete $dumps/last
         is '1 created, 0 updated, 1 deleted, 2 unchanged' ctl import --delete $dumps/level; is 1 v2 get /a/sub/y
         is '0 created, 0 updated, 1 deleted, 4 unchanged' ctl import --delete $dumps/all
-        for key in /a/x /a/_hidden /a/new/_kept /b; do is 1 v2 get $key; done; is 1 ctl get /a/v3 --print-value-only";
+        for key in /a/x /a/_hidden /a/new/_kept /b; do is 1 v2 get $key; done; is 1 ctl get /a/v3 --print-value-only
+        is '0 created, 0 updated, 2 deleted, 5 unchanged' ctl import --delete $dumps/hidden";
     check_script(&member, &format!("dumps={}\n{script}", dir.path().display()))?;
     member.mark_passed()
 }

@@ -34,12 +34,22 @@ pub(super) struct Content {
 pub(super) struct Coverage {
     pub(super) v3_prefixes: Vec<Bytes>,
     pub(super) v2: Option<V2Coverage>,
-    /// Whether the source does not tell its prefix, so that `v3_prefixes` is only what its keys have in common.
-    pub(super) is_inferred: bool,
+    pub(super) dump: Option<DumpKind>,
     /// Whether it comes from a backup, which does not tell whether the bridge had hidden its v2 tree.
     pub(super) is_bridge_unknown: bool,
     /// Why the source is complete nowhere.
     pub(super) gap: Option<&'static str>,
+}
+
+/// What a dump has.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum DumpKind {
+    /// `v3_prefixes` is only what its keys have in common.
+    V3Keys,
+    /// `v3_prefixes` is its key. It may have been read without `--prefix`, so it tells nothing about longer keys.
+    SingleV3Key,
+    /// Bytes that are not UTF-8 were replaced by U+FFFD.
+    V2,
 }
 
 #[derive(Clone, Debug, Default)]

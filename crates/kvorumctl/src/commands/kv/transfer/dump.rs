@@ -13,8 +13,8 @@ use serde::Deserializer;
 use serde::de::{self, DeserializeSeed, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-use super::common_directory;
-use super::content::{Content, Coverage, Keys, Spool, V2Coverage};
+use super::common_prefix;
+use super::content::{Content, Coverage, DumpKind, Keys, Spool, V2Coverage};
 use super::format::{UNKNOWN_LEASE, read_expiration};
 use super::text_file::{KNOWN_KINDS, SeenKeys, TextFile};
 use super::v2_tree::{Node, Tree, node_name};
@@ -48,8 +48,8 @@ struct Dump {
     seen: SeenKeys,
     keys: u64,
     has_values: bool,
-    /// The longest prefix of all keys that ends in a slash.
-    directory: Option<Vec<u8>>,
+    /// The longest prefix of all keys.
+    prefix: Option<Vec<u8>>,
     spool_error: Option<CliError>,
 }
 
@@ -91,8 +91,8 @@ impl Dump {
             return Err(format!("the key {} occurs twice", go::quote(&pair.key)));
         }
         self.has_values |= !pair.value.is_empty();
-        let directory = common_directory(&pair.key, self.directory.as_deref().unwrap_or(&pair.key));
-        self.directory = Some(directory.to_vec());
+        let prefix = common_prefix(&pair.key, self.prefix.as_deref().unwrap_or(&pair.key));
+        self.prefix = Some(prefix.to_vec());
         self.spool.push(&pair, None).map_err(|error| {
             self.spool_error = Some(error);
             String::new()
@@ -114,8 +114,9 @@ impl Dump {
         } else {
             (self.keys == 0).then_some("it has no keys, so its prefix is not known")
         };
-        let v3_prefixes = self.directory.into_iter().map(Bytes::from).collect();
-        let coverage = Coverage { v3_prefixes, is_inferred: true, gap, ..Coverage::default() };
+        let v3_prefixes = self.prefix.into_iter().map(Bytes::from).collect();
+        let dump = Some(if self.keys == 1 { DumpKind::SingleV3Key } else { DumpKind::V3Keys });
+        let coverage = Coverage { v3_prefixes, dump, gap, ..Coverage::default() };
         Ok(Content { keys: Keys::Spool(self.spool), nodes: Tree::default(), coverage })
     }
 }
@@ -176,15 +177,14 @@ fn read_v2(answer: &Value) -> Result<Content, String> {
     let unlisted =
         nodes.nodes().keys().filter(|name| !is_recursive && name.ends_with('/') && **name != prefix);
     let (unlisted, includes_hidden) = (unlisted.cloned().collect(), answer["includesHidden"] == true);
-    // The last page has `more` too, and so has a whole listing with hidden nodes.
-    let is_page = answer["more"] == true || answer["more"] == false && !includes_hidden;
-    let gap = if is_page {
+    // The last page has `more` too.
+    let gap = if answer["more"].is_boolean() {
         Some(IS_PAGE)
     } else {
         (top["dir"] != true).then_some("it has a single key, and no directory")
     };
-    let coverage =
-        Coverage { v2: Some(V2Coverage { prefix, includes_hidden, unlisted }), gap, ..Coverage::default() };
+    let v2 = Some(V2Coverage { prefix, includes_hidden, unlisted });
+    let coverage = Coverage { v2, dump: Some(DumpKind::V2), gap, ..Coverage::default() };
     Ok(Content { keys: Keys::default(), nodes, coverage })
 }
 

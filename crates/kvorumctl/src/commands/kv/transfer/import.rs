@@ -9,15 +9,15 @@ use bytes::Bytes;
 use clap::Args;
 
 use super::cluster::{Cluster, next_page_across_compactions, warn_left_out};
-use super::content::{BackupInput, Content, Coverage, Keys, Spool, V2Coverage, read_backup};
+use super::content::{BackupInput, Content, Coverage, DumpKind, Keys, Spool, V2Coverage, read_backup};
 use super::dump::IS_PAGE;
-use super::report::Reporter;
+use super::report::{NAMED_MAX, Reporter};
 use super::scope::{Deletions, Scope};
 use super::start_keys::StartKeys;
 use super::text_file::{KEYS_MAX, Opened, TextFile, key_digest};
 use super::v2_api::Listing;
 use super::v2_plan::Comparison;
-use super::v2_tree::{Tree, queue_index};
+use super::v2_tree::{Tree, has_replacement, queue_index};
 use super::v2_write::V2Writer;
 use super::v3_write::V3Writer;
 use super::{Api, SelectionArgs, common_directory, markers_above, narrower_prefix, now, v2_prefix};
@@ -29,7 +29,7 @@ use crate::commands::support::signal::StopSignal;
 use crate::commands::support::stream::input_path;
 use crate::error::{CliError, CliResult};
 use crate::go;
-use crate::output::eprint_line;
+use crate::output::{eprint_line, pluralize};
 use crate::session::Session;
 
 /// A text file up to this size is read in a moment.
@@ -146,6 +146,11 @@ impl ImportArgs {
     }
 
     fn check_flags(&self) -> CliResult {
+        if self.selection.prefix.as_deref() == Some("") {
+            return Err(CliError::bad_arguments(
+                "--prefix is empty, which means all keys of the cluster: leave the flag out if you want to import them all",
+            ));
+        }
         let revision = self.selection.revision()?;
         if self.source.is_some() || self.selection.backup.names_backup() {
             return Ok(());
@@ -231,6 +236,9 @@ impl Import<'_> {
         if content.coverage.gap == Some(IS_PAGE) {
             eprint_line(&format!("warning: the dump is incomplete: {IS_PAGE}"));
         }
+        if content.coverage.dump == Some(DumpKind::V2) {
+            warn_of_replacements(&nodes);
+        }
         let is_empty = keys.count == 0 && nodes.nodes().is_empty();
         if is_empty {
             eprint_line(&format!(
@@ -245,6 +253,7 @@ impl Import<'_> {
             warn_left_out("any keys of a v2 bridge", error);
         }
         deletions.v3_prefixes = self.readable_prefixes(deletions.v3_prefixes, is_empty).await?;
+        self.note_uncovered_keys(&deletions, &keys.digests).await?;
 
         let bar = progress::counting_spinner("keys");
         if keys.count > 0 || !deletions.v3_prefixes.is_empty() {
@@ -399,7 +408,33 @@ impl Import<'_> {
                 eprint_line("note: this server does not list hidden v2 keys, so --delete leaves them alone");
             }
         }
+        api.resolve_binary_values(&mut listing, nodes).await?;
         Ok(Some(listing))
+    }
+
+    /// Tells how many selected keys `--delete` leaves alone, because the dump may not have been asked for them.
+    async fn note_uncovered_keys(&self, deletions: &Deletions, in_source: &HashSet<[u8; 16]>) -> CliResult {
+        let mut count = 0;
+        for prefix in self.readable_prefixes(deletions.uncovered.clone(), false).await? {
+            let range = key_range(prefix, true, false);
+            let mut pages =
+                RangePager::new(&self.session.client, range, 0, self.session.timeout()).keys_only();
+            while let Some(page) = next_page_across_compactions(&mut pages).await? {
+                let is_uncovered = |key: &[u8]| {
+                    !deletions.v3_prefixes.iter().chain(&deletions.spared).any(|other| key.starts_with(other))
+                        && !in_source.contains(&key_digest(key))
+                };
+                count += page.iter().filter(|pair| is_uncovered(&pair.key)).count() as u64;
+            }
+        }
+        if count > 0 {
+            eprint_line(&format!(
+                "note: --delete spares {} with the prefix, because a dump covers only the longest prefix that all its keys have, \
+                 and a dump of one key only that key. An export or a snapshot covers its whole prefix",
+                pluralize(count, "key")
+            ));
+        }
+        Ok(())
     }
 
     /// Drops the prefixes that the user may not list, with a warning, unless nothing else is left to do.
@@ -459,6 +494,22 @@ fn hidden_tree_error() -> CliError {
         ..CliError::general(
             "the v2 tree of this backup may be one that the v2 bridge has replaced; nothing was imported",
         )
+    }
+}
+
+/// Names the nodes of a v2 dump that may have lost bytes.
+fn warn_of_replacements(nodes: &Tree) {
+    let mut damaged = nodes.nodes().iter().filter(|(name, node)| {
+        has_replacement(name.as_bytes()) || node.value.as_deref().is_some_and(has_replacement)
+    });
+    for (name, _) in damaged.by_ref().take(NAMED_MAX as usize) {
+        eprint_line(&format!(
+            "warning: the dump has U+FFFD in {}, as v2 shows bytes that are not UTF-8; only a backup has those bytes",
+            go::quote(name.as_bytes())
+        ));
+    }
+    if let others @ 1.. = damaged.count() {
+        eprint_line(&format!("warning: the dump has U+FFFD in {}", pluralize(others as u64, "more key")));
     }
 }
 

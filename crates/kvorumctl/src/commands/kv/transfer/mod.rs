@@ -133,10 +133,14 @@ fn outermost_prefixes(mut prefixes: Vec<Bytes>) -> Vec<Bytes> {
     prefixes
 }
 
+/// The longest prefix of both keys.
+fn common_prefix<'a>(one: &'a [u8], other: &[u8]) -> &'a [u8] {
+    &one[..one.iter().zip(other).take_while(|(one, other)| one == other).count()]
+}
+
 /// The longest prefix of both keys that is empty or ends in a slash.
 fn common_directory<'a>(one: &'a [u8], other: &[u8]) -> &'a [u8] {
-    let common = one.iter().zip(other).take_while(|(one, other)| one == other).count();
-    &one[..one[..common].iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)]
+    &one[..common_prefix(one, other).iter().rposition(|byte| *byte == b'/').map_or(0, |slash| slash + 1)]
 }
 
 /// The seconds until `expiration`, rounded up. `None` in its last second, because a write could arrive after it.

@@ -10,8 +10,8 @@ use crate::error::{CliError, CliResult};
 use crate::go;
 use crate::output::{Fields, Format, Output, Printable, eprint_line, print, print_line, to_go_json_line};
 
-/// The maximum number of skipped keys that a real run names.
-const NAMED_MAX: u64 = 20;
+/// The maximum number of keys that a real run names for one reason.
+pub(super) const NAMED_MAX: u64 = 20;
 /// The limit for the keys and values of a dry run whose format needs them all at once.
 const CHANGES_BYTES_MAX: usize = 64 * 1024 * 1024;
 

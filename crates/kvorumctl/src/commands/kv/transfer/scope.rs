@@ -4,12 +4,11 @@
 
 use bytes::Bytes;
 
-use super::content::{Coverage, SourceKey, V2Coverage};
+use super::content::{Coverage, DumpKind, SourceKey, V2Coverage};
 use super::v2_tree::directory_of;
 use super::{Api, SelectionArgs, bridged_prefix, narrower_prefix, outermost_prefixes, v2_prefix};
 use crate::error::{CliError, exit};
 use crate::go;
-use crate::output::eprint_line;
 
 /// The selected prefixes of a source, each with the prefix that takes its place in the cluster.
 #[derive(Debug)]
@@ -27,6 +26,8 @@ pub(super) struct Scope {
 #[derive(Debug, Default)]
 pub(super) struct Deletions {
     pub(super) v3_prefixes: Vec<Bytes>,
+    /// The selected prefixes of which a dump covers at most a part.
+    pub(super) uncovered: Vec<Bytes>,
     /// The prefix of the bridge, if the v3 keys of the source do not decide about its keys.
     pub(super) spared: Option<Bytes>,
     pub(super) v2: Option<V2Coverage>,
@@ -126,24 +127,27 @@ impl Scope {
         if let Some(gap) = coverage.gap {
             return Err(refuse(format!("--delete does not work with this dump, because {gap}")));
         }
-        if coverage.is_inferred && !self.has_prefix_flag {
+        let is_single_key = coverage.dump == Some(DumpKind::SingleV3Key);
+        let is_inferred = is_single_key || coverage.dump == Some(DumpKind::V3Keys);
+        if is_inferred && !self.has_prefix_flag {
             return Err(refuse(
                 "a dump does not tell which keys it was asked for, so --delete needs --prefix".to_owned(),
             ));
         }
         let (mut deletions, mut deletes_all_others) = (Deletions::default(), false);
         // A dump of v3 and a snapshot of etcd know nothing about v2, unless they show bridged keys.
-        let lacks_v2 = coverage.is_inferred || coverage.is_bridge_unknown && coverage.v2.is_none();
+        let lacks_v2 = is_inferred || coverage.is_bridge_unknown && coverage.v2.is_none();
         let spares_bridge = self.v2.is_some() || lacks_v2 && !has_bridged_keys;
         deletions.spared = self.bridge.clone().filter(|_| spares_bridge);
+        let (complete, mut has_overlap) =
+            (if is_single_key { &[] } else { &coverage.v3_prefixes[..] }, false);
         for (from, to) in self.v3.iter().filter(|(_, to)| !(spares_bridge && self.is_bridged(to))) {
-            for both in coverage.v3_prefixes.iter().filter_map(|covered| narrower_prefix(covered, from)) {
-                if coverage.is_inferred && both != from {
-                    eprint_line(&format!(
-                        "note: all keys of the dump begin with {}, so --delete leaves the others alone",
-                        go::quote(both)
-                    ));
-                }
+            if is_inferred && !complete.iter().any(|covered| from.starts_with(covered)) {
+                deletions.uncovered.push(to.clone());
+            }
+            has_overlap |=
+                coverage.v3_prefixes.iter().any(|covered| narrower_prefix(covered, from).is_some());
+            for both in complete.iter().filter_map(|covered| narrower_prefix(covered, from)) {
                 deletes_all_others |= self.has_empty_dest
                     && both == from
                     && !from.is_empty()
@@ -152,6 +156,7 @@ impl Scope {
             }
         }
         deletions.v3_prefixes = outermost_prefixes(deletions.v3_prefixes);
+        deletions.uncovered = outermost_prefixes(deletions.uncovered);
         if let (Some((from, to)), Some(covered)) = (&self.v2, &coverage.v2)
             && let Some(both) = narrower_prefix(from, &covered.prefix)
         {
@@ -172,7 +177,7 @@ impl Scope {
                 "--delete with an empty --dest-prefix would delete all other keys of the cluster".to_owned(),
             ));
         }
-        if deletions.v3_prefixes.is_empty() && deletions.v2.is_none() {
+        if !has_overlap && deletions.v2.is_none() {
             let v3 = coverage.v3_prefixes.iter().map(|prefix| format!("{} in v3", go::quote(prefix)));
             let v2 =
                 coverage.v2.iter().map(|covered| format!("{} in v2", go::quote(covered.prefix.as_bytes())));

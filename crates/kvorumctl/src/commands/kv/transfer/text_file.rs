@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::fmt::Display;
 use std::fs::File;
-use std::io::{BufRead, BufReader, Cursor, Read};
+use std::io::{self, BufRead, BufReader, Cursor, Read};
 use std::path::Path;
 
 use proto::mvccpb::KeyValue;
@@ -26,7 +26,8 @@ const HEAD_BYTES: u64 = 64 * 1024;
 const UTF_16_BYTES_MAX: u64 = 1 << 30;
 
 /// The text of an error about a file of an unknown kind.
-pub(super) const KNOWN_KINDS: &str = "import reads backups, the files of `export`, and the output of `get --prefix -w json` or of a recursive v2 GET";
+pub(super) const KNOWN_KINDS: &str = "import reads a snapshot, a directory or a bucket with backups, a file of `export`, and the output of \
+                                      `get --prefix -w json` or of a recursive v2 GET";
 
 /// What a file has turned out to be.
 pub(super) enum Opened {
@@ -70,17 +71,22 @@ impl TextFile<'_> {
         }
         // The head can end within a character, which this decoder accepts.
         let text = stdx::decode_pem(&head).unwrap_or_default();
-        let first_line = text.trim_start().lines().next().unwrap_or_default();
+        let first_record =
+            read_record(&mut stdx::LineDecoder::default(), &mut text.trim_start().as_bytes(), &mut 0);
+        let is_export = first_record.ok().flatten().is_some_and(|record| record.contains("\"kvorumExport\""));
         let first_field = text.trim_start().strip_prefix('{').and_then(|rest| rest.split('"').nth(1));
         let input = BufReader::new(Cursor::new(head).chain(file));
         let content = if first_field.is_some_and(|field| dump::FIELDS.contains(&field)) {
             dump::read(self, self.to_utf_8(input)?)?
-        } else if first_line.contains("\"kvorumExport\"") {
+        } else if is_export {
             self.read_export(input)?
         } else if input.get_ref().get_ref().0.get_ref().is_empty() {
             return Err(self.error("it is empty"));
         } else {
-            return Err(self.error(format!("the first line is not an export header; {KNOWN_KINDS}")));
+            return Err(self.error(format!(
+                "it is not a snapshot or a dump, and the first line is not an export header; {KNOWN_KINDS}. Unpack a compressed file \
+                 first, as in `gunzip < FILE | kvorumctl import -`"
+            )));
         };
         Ok(Opened::Text(Box::new(content)))
     }
@@ -107,13 +113,17 @@ impl TextFile<'_> {
     }
 
     fn read_export(self, mut input: impl BufRead) -> Result<Content, CliError> {
-        let edited =
-            |what: &str| self.error(format!("{what}; if you have edited the file, add --skip-hash-check"));
+        let edited = |what: &str| {
+            self.error(format!(
+                "{what}; if you have edited the file, or a tool such as jq has, add --skip-hash-check"
+            ))
+        };
         let (mut spool, mut nodes, mut seen) = (Spool::default(), Tree::default(), SeenKeys::default());
         let (mut sum, mut count, mut header, mut end) = (Sha256::new(), 0, None, None);
-        let mut decoder = stdx::LineDecoder::default();
-        for number in 1_u64.. {
-            let line = decoder.read_line(&mut (&mut input).take(LINE_BYTES_MAX));
+        let (mut decoder, mut lines) = (stdx::LineDecoder::default(), 0);
+        loop {
+            let number = lines + 1;
+            let line = read_record(&mut decoder, &mut input, &mut lines);
             let Some(line) = line.map_err(|error| self.error(error))? else { break };
             // Editors and Git may have added white space.
             if line.trim().is_empty() {
@@ -171,4 +181,29 @@ impl TextFile<'_> {
         let coverage = Coverage { v3_prefixes, v2, is_bridge_unknown, ..Coverage::default() };
         Ok(Content { keys: Keys::Spool(spool), nodes, coverage })
     }
+}
+
+/// The next line of an export. An object that a tool such as `jq` has spread over several lines becomes one again, as `export` wrote it,
+/// so that the checksum still matches. `lines` counts the lines of the input.
+fn read_record(
+    decoder: &mut stdx::LineDecoder,
+    input: &mut impl BufRead,
+    lines: &mut u64,
+) -> io::Result<Option<String>> {
+    let mut input = input.take(LINE_BYTES_MAX);
+    let Some(mut record) = decoder.read_line(&mut input)? else { return Ok(None) };
+    *lines += 1;
+    if record.trim() != "{" {
+        return Ok(Some(record));
+    }
+    // No object of an export is inside another.
+    while let Some(line) = decoder.read_line(&mut input)? {
+        *lines += 1;
+        record.push_str(&line);
+        if line.trim() == "}" {
+            let object = serde_json::from_str::<serde_json::Value>(&record);
+            return Ok(Some(object.map_or(record, |object| format!("{object}\n"))));
+        }
+    }
+    Ok(Some(record.trim_end().to_owned()))
 }

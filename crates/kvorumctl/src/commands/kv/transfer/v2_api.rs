@@ -8,7 +8,9 @@ use types::v2::code;
 
 use super::dump::{children, parse_node};
 use super::v2_prefix;
-use super::v2_tree::{Node, Tree, ancestors, base_name, directory_of, is_valid_path, node_name};
+use super::v2_tree::{
+    Node, Tree, ancestors, base_name, directory_of, has_replacement, is_valid_path, node_name,
+};
 use crate::commands::cluster::migrate::source::{key_url, read_tree};
 use crate::commands::support::v2_auth::{V2Auth, basic_authorization};
 use crate::error::{CliError, CliResult};
@@ -19,6 +21,8 @@ const STATUS_UNAUTHORIZED: u16 = 401;
 const STATUS_NO_MEMORY: u16 = 507;
 /// A node that does not exist. The answer to a read of it is small, and tells the index.
 const PROBE_NAME: &str = "_kvorumctl-probe";
+/// No node ever has this index.
+const IMPOSSIBLE_INDEX: i64 = i64::MAX;
 
 const USER_HINT: &str = "hint: --v2-user names a user of v2, and --api=v3 leaves v2 out";
 
@@ -166,6 +170,29 @@ impl<'a> V2Api<'a> {
         Ok(())
     }
 
+    /// Gives a listed file the exact bytes of its value, if they are not UTF-8, and `wanted` has the same.
+    ///
+    /// A read cannot show such bytes. But a write whose `prevIndex` cannot hold changes nothing, and its error names `prevValue` only if
+    /// that differs too.
+    pub(super) async fn resolve_binary_values(&self, listing: &mut Listing, wanted: &Tree) -> CliResult {
+        let (connection, query) = (&mut KeptConnection::default(), format!("prevIndex={IMPOSSIBLE_INDEX}"));
+        for (name, node) in wanted.nodes() {
+            let binary = node.value.as_ref().filter(|value| std::str::from_utf8(value).is_err());
+            let Some((value, listed)) = binary.zip(listing.tree.nodes().get(name)) else { continue };
+            if !listed.value.as_deref().is_some_and(has_replacement) {
+                continue;
+            }
+            let answer =
+                self.send(connection, Method::PUT, name, &query, Some(("prevValue", &value[..]))).await?;
+            let only_index = format!("[{IMPOSSIBLE_INDEX} != {}]", listed.modified_index);
+            if answer.error_code == Some(code::COMPARE_FAILED) && answer.body["cause"] == only_index {
+                let exact = Node { value: Some(value.clone()), ..listed.clone() };
+                listing.tree.replace(name.clone(), exact).map_err(CliError::general)?;
+            }
+        }
+        Ok(())
+    }
+
     async fn add_subtree(&self, listing: &mut Listing, name: &str) -> CliResult {
         let found =
             read_tree(self.session, &[name.trim_end_matches('/').to_owned()], self.user.as_deref()).await?;
@@ -207,20 +234,21 @@ impl<'a> V2Api<'a> {
         self.send(connection, Method::GET, name, &format!("quorum=true&{query}"), None).await
     }
 
+    /// `field` is the name and the value of the one parameter in the body.
     pub(super) async fn send(
         &self,
         connection: &mut KeptConnection,
         method: Method,
         name: &str,
         query: &str,
-        value: Option<&[u8]>,
+        field: Option<(&str, &[u8])>,
     ) -> Result<Answer, CliError> {
         let request = HttpRequest {
             method,
             path: format!("{}?{query}", key_url(name.trim_end_matches('/'))),
             authorization: self.user.as_deref().map(basic_authorization),
-            content_type: value.map(|_| "application/x-www-form-urlencoded"),
-            body: value.map(value_form).unwrap_or_default().into(),
+            content_type: field.map(|_| "application/x-www-form-urlencoded"),
+            body: field.map(|(name, value)| encode_form(name, value)).unwrap_or_default().into(),
         };
         let response =
             self.session.client.http_request_in_series(connection, &request, self.session.timeout()).await?;
@@ -245,9 +273,8 @@ impl Listing {
         let mut subtrees = Vec::new();
         for child in children(&answer["node"]) {
             let (name, node) = parse_node(child)?;
-            let is_text =
-                |value: &[u8]| !String::from_utf8_lossy(value).contains(char::REPLACEMENT_CHARACTER);
-            if name.starts_with(prefix) && node.value.as_deref().is_some_and(is_text) {
+            if name.starts_with(prefix) && node.value.as_deref().is_some_and(|value| !has_replacement(value))
+            {
                 self.tree.replace(name, node)?;
             } else if name.starts_with(prefix) {
                 subtrees.push(name);
@@ -304,9 +331,9 @@ fn is_directory_name(name: &str) -> bool {
     name == "/" || name.strip_suffix('/').is_some_and(is_valid_path)
 }
 
-/// A form with a value. It escapes only what it must, so that a large value stays within the member's limit for requests.
-fn value_form(value: &[u8]) -> Vec<u8> {
-    let mut form = b"value=".to_vec();
+/// A form with one field. It escapes only what it must, so that a large value stays within the member's limit for requests.
+fn encode_form(name: &str, value: &[u8]) -> Vec<u8> {
+    let mut form = format!("{name}=").into_bytes();
     for byte in value {
         if b"&+%;".contains(byte) { form.extend(format!("%{byte:02X}").bytes()) } else { form.push(*byte) }
     }

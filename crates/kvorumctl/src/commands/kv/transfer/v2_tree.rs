@@ -123,6 +123,11 @@ pub(super) fn directory_of(prefix: &str) -> &str {
     prefix.rfind('/').map_or("/", |slash| &prefix[..=slash])
 }
 
+/// Whether text has U+FFFD, which v2's JSON has in place of each byte that is not UTF-8.
+pub(super) fn has_replacement(text: &[u8]) -> bool {
+    String::from_utf8_lossy(text).contains(char::REPLACEMENT_CHARACTER)
+}
+
 /// The last part of a path.
 pub(super) fn base_name(name: &str) -> &str {
     name.trim_end_matches('/').rsplit('/').next().unwrap_or_default()

@@ -133,7 +133,7 @@ impl<'a> V2Writer<'a> {
             query = format!("{query}&ttl={ttl}");
         }
         let (method, value) = match step.wanted {
-            Some(node) => (Method::PUT, node.value.as_deref()),
+            Some(node) => (Method::PUT, node.value.as_deref().map(|value| ("value", value))),
             None => (Method::DELETE, None),
         };
         let answer = self.api.send(connection, method, step.name, &query, value).await?;
