@@ -112,6 +112,22 @@ fn cut_off_member_gives_a_snapshot_only_with_the_flag() -> anyhow::Result<()> {
 }
 
 #[test]
+fn member_that_started_without_a_quorum_is_named_with_the_way_to_keep_its_data() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&config(3)?)?;
+    cluster.kill_members(&[0, 1, 2])?;
+    cluster.spawn_member(0)?;
+    cluster.member(0).wait_no_leader()?;
+    for flags in [&["--command-timeout=1s"][..], &["--command-timeout=1s", "--allow-stale"]] {
+        let saved = save(&cluster, &[0], flags)?;
+        saved.expect_refusal("the member runs, but serves no clients yet")?;
+        saved.expect_refusal("`kvorumctl backup")?;
+    }
+    let stopped = save(&cluster, &[1], &["--command-timeout=1s"])?;
+    ensure!(stopped.keys.is_none() && !stopped.stderr().contains("serves no clients"), "{stopped:?}");
+    cluster.mark_passed()
+}
+
+#[test]
 fn only_root_saves_a_stale_snapshot_and_needs_no_login() -> anyhow::Result<()> {
     const ROOT: &str = "--user=root:secret";
     let cluster = Cluster::start(&config(3)?)?;

@@ -6,7 +6,7 @@ use std::time::Duration;
 use tokio::task::JoinSet;
 
 /// `STATE: REASON (next step: STEP)`. `None` for a member that has nothing to say, and for etcd.
-pub(super) async fn fetch_condition(client: &client::Client, timeout: Option<Duration>) -> Option<String> {
+pub(crate) async fn fetch_condition(client: &client::Client, timeout: Option<Duration>) -> Option<String> {
     let health: serde_json::Value =
         serde_json::from_slice(&client.http_get("/health", None, timeout).await.ok()?.body).ok()?;
     let [state, detail, next] = ["state", "detail", "next_step"].map(|field| health[field].as_str());

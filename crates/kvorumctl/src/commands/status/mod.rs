@@ -2,7 +2,7 @@
 
 pub(crate) mod check;
 mod compare;
-mod condition;
+pub(crate) mod condition;
 pub(crate) mod doctor;
 mod duplicate_id;
 pub(crate) mod endpoint;

@@ -8,9 +8,11 @@
 use std::time::Duration;
 
 use client::{Client, ClientError, ResponseStream};
+use futures_util::future::join_all;
 use proto::etcdserverpb::{AlarmRequest, AlarmType, SnapshotRequest, SnapshotResponse, StatusRequest};
 use tokio::task::JoinSet;
 
+use crate::commands::status::condition::fetch_condition;
 use crate::error::CliError;
 use crate::session::Session;
 
@@ -25,6 +27,8 @@ const LAST_SNAPSHOT_ADVICE: &str = "`kvorumctl snapshot save`";
 /// The refusal of a member that takes no password in place of a token.
 const NO_USER: &str = "etcdserver: user name is empty";
 
+const BACKUP_HINT: &str = "hint: to keep the data of a member that serves no clients, run `kvorumctl backup --data-dir DIR --backup-dir \
+                           COPY` on its machine";
 const STALE_WARNING: &str = "the snapshot has only what this member had, and may lack acknowledged writes";
 const LAST_COPY_WARNING: &str = "this member has lost its data directory, and no quorum has confirmed its data: the snapshot may be \
                                  the last copy, but it may lack acknowledged writes";
@@ -69,6 +73,13 @@ impl From<BeginError> for CliError {
 
 impl Download {
     pub(super) async fn begin(session: &Session, allows_stale: bool) -> Result<Self, CliError> {
+        match Self::try_begin(session, allows_stale).await {
+            Ok(download) => Ok(download),
+            Err(error) => Err(explain_failure(&session.client, error).await),
+        }
+    }
+
+    async fn try_begin(session: &Session, allows_stale: bool) -> Result<Self, BeginError> {
         let client = match session.client.endpoints().count() {
             1 if allows_stale => session.client.allowing_stale_snapshots(),
             1 => session.client.clone(),
@@ -82,10 +93,10 @@ impl Download {
                 // An older member needs the login, which may only have been slow.
                 Err(BeginError::Call(error) | BeginError::Unconfirmed(error))
                     if error.to_string() == NO_USER => {}
-                outcome => return Ok(outcome?),
+                outcome => return outcome,
             }
         }
-        Ok(source(client).download().await?)
+        source(client).download().await
     }
 
     /// The next response, or `None` at the end.
@@ -152,6 +163,33 @@ impl Source {
             }
         }
     }
+}
+
+/// Names the members that run, but serve no clients, as after a start without a quorum. Not even `--allow-stale` helps there.
+async fn explain_failure(all: &Client, error: BeginError) -> CliError {
+    let (BeginError::Call(cause) | BeginError::Unconfirmed(cause)) = &error;
+    if cause.failures().is_empty() {
+        return error.into();
+    }
+    let probes = all.endpoints().map(|endpoint| async move {
+        let client = all.for_endpoint(endpoint);
+        let condition = fetch_condition(&client, Some(QUICK_TIMEOUT)).await?;
+        let client = client.without_login().unwrap_or(client);
+        let status = client.call(StatusRequest {}, Some(QUICK_TIMEOUT)).await;
+        matches!(status, Err(ClientError::Deadline { .. }))
+            .then(|| format!("endpoint {endpoint} serves no clients yet; its state is {condition}"))
+    });
+    let waiting: Vec<String> = join_all(probes).await.into_iter().flatten().collect();
+    if waiting.is_empty() {
+        return error.into();
+    }
+    let mut failure = if waiting.len() == all.endpoints().count() {
+        CliError::general("the member runs, but serves no clients yet, so it cannot send a snapshot")
+    } else {
+        error.into()
+    };
+    failure.details.extend(waiting.into_iter().chain([BACKUP_HINT.to_owned()]));
+    failure
 }
 
 /// Whether a login fails for a reason other than the password, as it does without a quorum, or with the CORRUPT alarm.
