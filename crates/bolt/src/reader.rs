@@ -130,6 +130,17 @@ impl<S: ReadAt> Reader<S> {
         Ok(names)
     }
 
+    /// The sequence number of a bucket; `None` if there is no such bucket.
+    pub fn bucket_sequence(&self, name: &[u8]) -> Result<Option<u64>, BoltError> {
+        let mut buckets = self.buckets()?;
+        while let Some(row) = buckets.next_row()? {
+            if row.is_bucket && row.key == name {
+                return Ok(row.value.get(8..).and_then(|mut rest| take_u64(&mut rest)));
+            }
+        }
+        Ok(None)
+    }
+
     /// The rows of a bucket; `None` if there is no such bucket.
     pub fn bucket(&self, name: &[u8]) -> Result<Option<Rows<'_, S>>, BoltError> {
         let mut buckets = self.buckets()?;

@@ -61,7 +61,7 @@ pub struct Writer<W> {
     next: u64,
     expected: Option<FileLayout>,
     /// The name of the current bucket, and its rows.
-    bucket: Option<(Vec<u8>, TreeBuilder)>,
+    bucket: Option<(Vec<u8>, u64, TreeBuilder)>,
     buckets: TreeBuilder,
 }
 
@@ -98,8 +98,13 @@ impl<W: Write> Writer<W> {
 
     /// Starts a bucket. Names must be in ascending order.
     pub fn bucket(&mut self, name: &[u8]) -> Result<(), WriteError> {
+        self.bucket_with_sequence(name, 0)
+    }
+
+    /// Like [`Self::bucket`], with a sequence number in its header.
+    pub fn bucket_with_sequence(&mut self, name: &[u8], sequence: u64) -> Result<(), WriteError> {
         self.end_bucket()?;
-        self.bucket = Some((name.to_vec(), TreeBuilder::default()));
+        self.bucket = Some((name.to_vec(), sequence, TreeBuilder::default()));
         Ok(())
     }
 
@@ -109,7 +114,7 @@ impl<W: Write> Writer<W> {
     }
 
     fn put_row(&mut self, key: &[u8], value: RowValue<'_>) -> Result<(), WriteError> {
-        let Some((_, tree)) = &mut self.bucket else { return Err(WriteError::Homeless) };
+        let Some((.., tree)) = &mut self.bucket else { return Err(WriteError::Homeless) };
         tree.add_row(key, value, 0, &mut PageWriter { sink: &mut self.sink, next: &mut self.next })
     }
 
@@ -128,11 +133,12 @@ impl<W: Write> Writer<W> {
     }
 
     fn end_bucket(&mut self) -> Result<(), WriteError> {
-        let Some((name, tree)) = self.bucket.take() else { return Ok(()) };
+        let Some((name, sequence, tree)) = self.bucket.take() else { return Ok(()) };
         let mut pages = PageWriter { sink: &mut self.sink, next: &mut self.next };
         let root = tree.finish(&mut pages)?;
         let mut value = [0; BUCKET_BYTES];
         value[..8].copy_from_slice(&root.to_le_bytes());
+        value[8..].copy_from_slice(&sequence.to_le_bytes());
         self.buckets.add_row(&name, value[..].into(), IS_BUCKET, &mut pages)
     }
 }

@@ -138,9 +138,9 @@ fn write_buckets<W: Write>(
     write_versions(&mut file)?;
     kvorum_bucket::write_bucket(store, head, &mut file)?;
     if let Some(Provenance { history, taken_ns }) = provenance {
-        file.bucket(buckets::KVORUM_HISTORY)?;
+        // Unlike a row, the sequence number is not in the hash of `snapshot status`, which is equal for equal data.
+        file.bucket_with_sequence(buckets::KVORUM_HISTORY, taken_ns.cast_unsigned())?;
         file.put(buckets::KVORUM_HISTORY, &history.encode())?;
-        file.put(kvorum_bucket::TIME_KEY, &taken_ns.to_be_bytes())?;
     }
     write_leases(store, &mut file)?;
     write_members(store, &mut file)?;

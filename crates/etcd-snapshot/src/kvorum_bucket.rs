@@ -12,8 +12,6 @@ use crate::{ExportError, buckets};
 
 /// The key of the header row. It sorts after the rows of families with a smaller letter.
 const HEADER_KEY: &[u8] = b"h";
-/// The key of the row with the time, which follows that of the history in its bucket.
-pub(crate) const TIME_KEY: &[u8] = b"time";
 /// The version of the format.
 const FORMAT: u64 = 1;
 /// The families in this bucket, each with the first letter of its rows, in order. The family of keys is restored from
@@ -78,13 +76,7 @@ pub fn read_history(file: &Reader<impl ReadAt>) -> Result<Option<ClusterHistory>
 
 /// When a member has written the file, in nanoseconds since 1970. etcd and versions before 0.10 do not record that.
 pub fn read_time(file: &Reader<impl ReadAt>) -> Result<Option<i64>, BoltError> {
-    let Some(mut rows) = file.bucket(buckets::KVORUM_HISTORY)? else { return Ok(None) };
-    while let Some(Row { key, value, .. }) = rows.next_row()? {
-        if key == TIME_KEY {
-            return Ok(value.first_chunk().copied().map(i64::from_be_bytes));
-        }
-    }
-    Ok(None)
+    Ok(file.bucket_sequence(buckets::KVORUM_HISTORY)?.filter(|time| *time > 0).map(u64::cast_signed))
 }
 
 /// Restores a file with a [header](read_header) into an empty store, durably. The restored rows are identical to the original ones.
