@@ -69,8 +69,8 @@ fn dump_of_v3_spares_the_bridge_unless_it_shows_its_keys() -> anyhow::Result<()>
           is '0 created, 0 updated, 0 deleted, 2 unchanged' ctl import --delete $flags dump.json
         done
         refused 'lists only' ctl import --delete --api v2 --prefix /app dump.json; is 1 v2 get /app/x
-        ctl get --prefix /v2/app/ -w json > dump.json; v2 set /app/y 1
-        is '0 created, 0 updated, 1 deleted, 1 unchanged' ctl import --delete --prefix /app/ dump.json",
+        v2 set /app/z 1; ctl get --prefix /v2/app/ -w json > dump.json; v2 set /app/y 1
+        is '0 created, 0 updated, 1 deleted, 2 unchanged' ctl import --delete --prefix /app/ dump.json",
     )?;
     member.mark_passed()
 }
