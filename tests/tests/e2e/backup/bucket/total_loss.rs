@@ -108,10 +108,8 @@ fn check_total_loss(is_encrypted: bool) -> anyhow::Result<()> {
     for number in 0..3 {
         let line = cluster.member(number).wait_log_line(&["so no empty cluster is bootstrapped"])?;
         ensure!(!cluster.member(number).is_healthy(), "an empty member has started");
-        // One that has found no majority still waits.
-        if cluster.member_mut(number).is_running() {
-            cluster.member_mut(number).kill()?;
-        }
+        // One that has found no majority still waits. For one that has exited, this only collects the process.
+        cluster.member_mut(number).kill()?;
         let command = line.split('`').nth(1).context("a command")?.replace("KEY-FILE", &key);
         let mut shell = Command::new("/bin/sh");
         shell
