@@ -1,7 +1,6 @@
 //! `kvorumctl cluster`: the folders that it writes, and members that run with their settings. The script in these folders
 //! is tested under Docker and systemd.
 
-mod adopt;
 mod folders;
 mod members;
 

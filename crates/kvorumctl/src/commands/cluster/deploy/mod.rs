@@ -3,7 +3,6 @@
 //! The description and the administrator's secrets are the only state, and everything else is derived from them. So every
 //! command can be repeated. The scripts that the folders get are in `docker/cluster`.
 
-mod adopt;
 mod credentials;
 mod description;
 mod directory;
@@ -36,8 +35,6 @@ pub(crate) enum ClusterCommand {
     Renew(DirArg),
     /// Register a new machine for a lost member, and write the folders again.
     Replace(replace::ReplaceArgs),
-    /// Write folders for a Compose cluster that was set up with .env files.
-    Adopt(adopt::AdoptArgs),
 }
 
 #[derive(Debug, Args)]
@@ -70,7 +67,6 @@ impl ClusterCommand {
             Self::Update(args) => args.write_again(Renewal::IfNeeded),
             Self::Renew(args) => args.write_again(Renewal::Always),
             Self::Replace(args) => Box::pin(args.run(session)).await,
-            Self::Adopt(args) => args.run(),
         }
     }
 }
