@@ -1,6 +1,6 @@
 //! Small additions to the standard library: a replaceable clock, errors with their causes, messages of panics, Go's
 //! duration format, durable and paced file writes, text in UTF-8 or UTF-16, batched wakeups of tasks, the proposals
-//! of timed jobs, free disk space, SHA-256, and quoted paths.
+//! of timed jobs, free disk space, SHA-256, systemd's environment files, and quoted paths.
 //!
 //! Code that reads the time gets an `Arc<dyn Clock>`, so that tests can control it.
 
@@ -8,6 +8,7 @@ mod appender;
 mod clock;
 mod disk_space;
 mod duration;
+mod environment_file;
 mod error_chain;
 mod fs;
 mod future;
@@ -25,6 +26,7 @@ pub use appender::Appender;
 pub use clock::{Clock, ManualClock, SystemClock};
 pub use disk_space::DiskSpace;
 pub use duration::{format_duration, parse_duration};
+pub use environment_file::parse_environment_file;
 pub use error_chain::error_chain;
 pub use fs::{sync_path, write_atomic};
 pub use future::{BoxFuture, SyncBoxFuture};
