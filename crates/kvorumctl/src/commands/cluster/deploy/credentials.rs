@@ -14,7 +14,7 @@ use types::{PasswordFileError, PasswordLine};
 use super::description::Description;
 use super::directory::{
     ClusterDir, PASSWORD_FILE, PRIVATE, PRIVATE_EXECUTABLE, create_dir, failed, invalid, partial_path,
-    read_text, sync_parent, write_file,
+    read_text, remove_file, sync_parent, write_file,
 };
 use super::settings::PASSWORD_HASH_FILE;
 use crate::error::{CliError, CliResult};
@@ -27,6 +27,10 @@ const MEMBER_CERTS: &str = "member-certs";
 const MEMBER_FILES: [&str; 4] = ["server.pem", "server-key.pem", "peer.pem", "peer-key.pem"];
 /// The administrator needs this certificate if the members have `--client-cert-auth`.
 pub(super) const CLIENT_FILES: [&str; 2] = ["client.pem", "client-key.pem"];
+/// Prometheus needs this certificate if the members have `--client-cert-auth`.
+const MONITORING_FILES: [&str; 2] = ["monitoring.pem", "monitoring-key.pem"];
+/// A member takes a common name for a user's name. Users have no colon in theirs, because `--user` ends the name there.
+const MONITORING_NAME: &str = "kvorum:monitoring";
 /// The hosts for which these certificates were made, one per line.
 const HOSTS_FILE: &str = "hosts";
 
@@ -50,6 +54,8 @@ pub(super) struct Credentials {
     pub(super) password: String,
     /// The files of each machine's folder `certs`, by name.
     pub(super) member_files: Vec<(&'static str, Vec<u8>)>,
+    /// The client certificate of Prometheus and its key, by name.
+    pub(super) monitoring_files: Vec<(&'static str, Vec<u8>)>,
 }
 
 pub(super) fn random_password() -> String {
@@ -57,6 +63,22 @@ pub(super) fn random_password() -> String {
 }
 
 impl Credentials {
+    /// Creates the administrator's folder with a new CA and password. An interrupted command may have done so already.
+    pub(super) fn create_new(dir: &ClusterDir) -> CliResult {
+        let admin = dir.admin();
+        if admin.exists() {
+            return Ok(());
+        }
+        let staged = partial_path(&admin);
+        create_empty_dir(&staged)?;
+        let signed = staged.join(MEMBER_CERTS);
+        sign(None, &signed, &[])?;
+        copy(&CA_FILES, &signed, &staged)?;
+        fs::remove_dir_all(&signed).map_err(failed("remove", &signed))?;
+        write_password(&staged, &random_password())?;
+        rename(&staged, &admin)
+    }
+
     /// Creates the administrator's folder with the CA in `ca_dir`, or a new one. An interrupted command may have done so already.
     pub(super) fn create(dir: &ClusterDir, ca_dir: Option<&Path>, password: &str) -> CliResult {
         let admin = dir.admin();
@@ -67,7 +89,7 @@ impl Credentials {
         create_empty_dir(&staged)?;
         let signed = staged.join(MEMBER_CERTS);
         // This also shows that an existing CA can sign.
-        sign(ca_dir, &signed, Vec::new())?;
+        sign(ca_dir, &signed, &[])?;
         copy(&CA_FILES, &signed, &staged)?;
         fs::remove_dir_all(&signed).map_err(failed("remove", &signed))?;
         write_password(&staged, password)?;
@@ -77,7 +99,7 @@ impl Credentials {
     /// Fails if the CA could not sign a certificate.
     pub(super) fn check_ca(dir: &ClusterDir) -> CliResult {
         let signed = partial_path(&dir.admin().join(MEMBER_CERTS));
-        sign(Some(&dir.admin()), &signed, Vec::new())?;
+        sign(Some(&dir.admin()), &signed, &[])?;
         fs::remove_dir_all(&signed).map_err(failed("remove", &signed))
     }
 
@@ -100,14 +122,20 @@ impl Credentials {
             && MEMBER_FILES.iter().all(|name| certs.join(name).exists())
             && CLIENT_FILES.iter().all(|name| admin.join(name).exists());
         if renewal == Renewal::Always || !is_current {
-            renew(&admin, hosts)?;
+            renew(&admin, &hosts)?;
+        } else if !MONITORING_FILES.iter().all(|name| admin.join(name).exists()) {
+            add_monitoring_cert(&admin)?;
+        }
+        let mut monitoring_files = Vec::new();
+        for name in MONITORING_FILES {
+            monitoring_files.push((name, read(&admin.join(name))?));
         }
         for name in MEMBER_FILES {
             member_files.push((name, read(&certs.join(name))?));
         }
         warn_of_expiry(&admin.join(CA_CERT), "Replace the CA: see docs/operations/tls.md");
         warn_of_expiry(&certs.join(MEMBER_FILES[0]), "Run `kvorumctl cluster renew`");
-        Ok(Self { password, member_files })
+        Ok(Self { password, member_files, monitoring_files })
     }
 }
 
@@ -161,7 +189,7 @@ fn password_hash(admin: &Path, password: &str) -> Result<Vec<u8>, CliError> {
     Ok(line)
 }
 
-fn renew(admin: &Path, hosts: Vec<String>) -> CliResult {
+fn renew(admin: &Path, hosts: &[String]) -> CliResult {
     let certs = admin.join(MEMBER_CERTS);
     let (signed, listed) = (partial_path(&certs), hosts.join("\n") + "\n");
     sign(Some(admin), &signed, hosts)?;
@@ -169,12 +197,23 @@ fn renew(admin: &Path, hosts: Vec<String>) -> CliResult {
     create_empty_dir(&certs)?;
     copy(&MEMBER_FILES, &signed, &certs)?;
     copy(&CLIENT_FILES, &signed, admin)?;
+    copy(&MONITORING_FILES, &signed, admin)?;
     write_file(&certs.join(HOSTS_FILE), listed.as_bytes(), PRIVATE)?;
     fs::remove_dir_all(&signed).map_err(failed("remove", &signed))
 }
 
+/// Leaves the members' certificates as they are. A directory of 0.9.0 lacks only this one.
+fn add_monitoring_cert(admin: &Path) -> CliResult {
+    let signed = partial_path(&admin.join(MEMBER_CERTS));
+    sign(Some(admin), &signed, &[])?;
+    // After an interruption, one file is missing, so the next command signs again.
+    MONITORING_FILES.iter().try_for_each(|name| remove_file(&admin.join(name)))?;
+    copy(&MONITORING_FILES, &signed, admin)?;
+    fs::remove_dir_all(&signed).map_err(failed("remove", &signed))
+}
+
 /// Fills `target` with the CA of `ca_dir`, or a new one, and with new certificates.
-fn sign(ca_dir: Option<&Path>, target: &Path, hosts: Vec<String>) -> CliResult {
+fn sign(ca_dir: Option<&Path>, target: &Path, hosts: &[String]) -> CliResult {
     create_empty_dir(target)?;
     let signed = sign_in_empty_dir(ca_dir, target, hosts);
     if signed.is_err() {
@@ -184,21 +223,29 @@ fn sign(ca_dir: Option<&Path>, target: &Path, hosts: Vec<String>) -> CliResult {
     signed
 }
 
-fn sign_in_empty_dir(ca_dir: Option<&Path>, target: &Path, hosts: Vec<String>) -> CliResult {
+fn sign_in_empty_dir(ca_dir: Option<&Path>, target: &Path, hosts: &[String]) -> CliResult {
     if let Some(ca_dir) = ca_dir {
         copy(&CA_FILES, ca_dir, target)?;
     }
-    let request = CertRequest {
+    let request = |client: &str| CertRequest {
         folder: target.to_owned(),
-        hosts,
-        client: "client".to_owned(),
+        hosts: hosts.to_vec(),
+        client: client.to_owned(),
         validity: VALIDITY,
         authority_validity: CA_VALIDITY,
     };
-    generate_certs(&request).map(drop).map_err(|error| {
-        let original = ca_dir.unwrap_or(target).to_string_lossy();
-        CliError::io(error.to_string().replace(&*target.to_string_lossy(), &original))
-    })
+    let generate = |client: &str| {
+        generate_certs(&request(client)).map(drop).map_err(|error| {
+            let original = ca_dir.unwrap_or(target).to_string_lossy();
+            CliError::io(error.to_string().replace(&*target.to_string_lossy(), &original))
+        })
+    };
+    generate(MONITORING_NAME)?;
+    for (from, to) in CLIENT_FILES.into_iter().zip(MONITORING_FILES) {
+        rename(&target.join(from), &target.join(to))?;
+    }
+    // This adds only the pair that is now missing.
+    generate("client")
 }
 
 fn warn_of_expiry(certificate: &Path, advice: &str) {

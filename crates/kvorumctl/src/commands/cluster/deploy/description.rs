@@ -1,19 +1,24 @@
 //! `cluster.yaml`, the one file that the user edits: reads it, and writes its first version.
 //!
-//! INVARIANT: names, hosts and the image need no quoting in a shell or in `.env`. No value has a control character.
+//! INVARIANT: names, hosts, the login and the image need no quoting in a shell or in `.env`. No value has a control character.
 
 use std::fmt::Write as _;
 
 use clap::ValueEnum;
+use flags::values::parse_bool;
 use serde_norway::{Mapping, Value};
 
 use super::directory::{DESCRIPTION, PARTIAL};
 use super::host::Host;
 use super::settings;
 
-const KEYS: [&str; 11] = [
+const KEYS: [&str; 15] = [
     "for",
     "image",
+    "package",
+    "ssh-user",
+    "sudo",
+    "monitor",
     "token",
     "members",
     "peer-urls",
@@ -28,7 +33,7 @@ const KEYS: [&str; 11] = [
 pub(super) const DEFAULT_IMAGE: &str = "kvorum";
 /// The name of the administrator's folder, which lies beside those of the members.
 pub(super) const ADMIN: &str = "admin";
-/// Prometheus's configuration in the Compose file has a target for this many.
+/// More voters make each write slower, and add little safety.
 const MEMBERS_MAX: usize = 7;
 
 const NEW_CLUSTER_SETTINGS: [(&str, &str); 6] = [
@@ -66,6 +71,13 @@ pub(super) enum BindAddress {
 pub(super) struct Description {
     pub(super) platform: Platform,
     pub(super) image: String,
+    /// The path of a Debian package, from the cluster's directory.
+    pub(super) package: Option<String>,
+    /// The login on the machines.
+    pub(super) ssh_user: Option<String>,
+    pub(super) uses_sudo: bool,
+    /// The name of the member whose machine runs Prometheus and Grafana.
+    pub(super) monitor: Option<String>,
     pub(super) token: String,
     pub(super) members: Vec<Member>,
     /// The peer URLs that an adopted cluster has registered in another spelling than [`Host::peer_url`].
@@ -86,6 +98,10 @@ impl Description {
         Self {
             platform,
             image: image.unwrap_or_else(|| DEFAULT_IMAGE.to_owned()),
+            package: None,
+            ssh_user: None,
+            uses_sudo: false,
+            monitor: None,
             token: format!("kvorum-{:032x}", rand::random::<u128>()),
             members: (1..).zip(hosts).map(|(at, host)| Member { name: format!("node{at}"), host }).collect(),
             peer_urls: Vec::new(),
@@ -122,6 +138,12 @@ impl Description {
                     .map_err(|_| format!("\"for\" is {text:?}, and must be compose or systemd"))
             })?,
             image: text_of("image")?.unwrap_or_else(|| DEFAULT_IMAGE.to_owned()),
+            package: text_of("package")?,
+            ssh_user: text_of("ssh-user")?,
+            uses_sudo: text_of("sudo")?
+                .map_or(Some(false), |text| parse_bool(&text))
+                .ok_or("sudo must be true or false")?,
+            monitor: text_of("monitor")?,
             token: text_of("token")?
                 .ok_or("\"token\" is missing. A machine's folder has it as ETCD_INITIAL_CLUSTER_TOKEN")?,
             members: parse_members(&file["members"])?,
@@ -133,16 +155,11 @@ impl Description {
                     BindAddress::Fixed(Host::parse(text).map_err(|reason| format!("bind-address: {reason}"))?)
                 }
             },
-            has_initial_root_password: match text_of("initial-root-password")?.as_deref() {
-                None | Some("true") => true,
-                Some("false") => false,
-                Some(_) => {
-                    return Err(
-                        "initial-root-password must be true or false. The password is in admin/root-password"
-                            .to_owned(),
-                    );
-                }
-            },
+            has_initial_root_password: text_of("initial-root-password")?
+                .map_or(Some(true), |text| parse_bool(&text))
+                .ok_or(
+                    "initial-root-password must be true or false. The password is in admin/root-password",
+                )?,
             environment: pairs(&file["environment"], "environment")?,
             compose: entries(&file["compose"], "compose")?
                 .map(|(key, value)| (key.into(), value.clone()))
@@ -164,6 +181,24 @@ impl Description {
                 "\"image\" and \"compose\" have no effect under systemd, which runs the installed package"
                     .to_owned(),
             );
+        }
+        if self.platform == Platform::Compose && self.package.is_some() {
+            return Err("\"package\" has no effect under Compose, which runs \"image\"".to_owned());
+        }
+        if let Some(user) = self.ssh_user.as_ref().filter(|user| !is_login_name(user)) {
+            return Err(format!(
+                "ssh-user: {user:?} is not a login name. Put other options of ssh into ~/.ssh/config"
+            ));
+        }
+        if let Some(monitor) = &self.monitor {
+            if self.platform == Platform::Systemd {
+                return Err(
+                    "\"monitor\" has no effect under systemd. Use a Prometheus of your own".to_owned()
+                );
+            }
+            if !self.members.iter().any(|member| member.name == *monitor) {
+                return Err(format!("monitor: {monitor:?} is not a name below \"members\""));
+            }
         }
         if self.compose.get("services").is_some_and(|services| !services["member"]["image"].is_null()) {
             return Err(
@@ -207,21 +242,51 @@ impl Description {
         entries.collect::<Vec<_>>().join(",")
     }
 
+    /// The lines that say what runs on the machines, and how to log in there.
+    fn platform_text(&self) -> String {
+        let is_compose = self.platform == Platform::Compose;
+        let mut text = format!("for: {}\n", if is_compose { "compose" } else { "systemd" });
+        if is_compose || self.image != DEFAULT_IMAGE {
+            let _ = writeln!(text, "image: {}", yaml(&self.image));
+        }
+        let mut add = |comment: &str, key: &str, value: Option<String>, example: &str| {
+            let _ = match value {
+                Some(value) => writeln!(text, "# {comment}\n{key}: {value}"),
+                None => writeln!(text, "# {comment}\n# {key}: {example}"),
+            };
+        };
+        // A key of the other platform is written too, so that `parse` refuses it.
+        if !is_compose || self.package.is_some() {
+            let comment = "The package to install, as a path from this directory. Without it, the installed one is used.";
+            add(comment, "package", self.package.as_deref().map(yaml), "kvorum.deb");
+        }
+        let comment = if is_compose {
+            "The login on the machines. Without it, ssh chooses."
+        } else {
+            "The login on the machines. Without it, the login is root, or with sudo the one that ssh chooses."
+        };
+        add(comment, "ssh-user", self.ssh_user.as_deref().map(yaml), "deploy");
+        let comment = "Whether that login needs sudo, which must not ask for a password.";
+        add(comment, "sudo", self.uses_sudo.then(|| "true".to_owned()), "true");
+        if is_compose || self.monitor.is_some() {
+            let comment = "The member whose machine also runs Prometheus and Grafana.";
+            add(comment, "monitor", self.monitor.as_deref().map(yaml), "node1");
+        }
+        text
+    }
+
     /// The file, with comments for its reader.
     pub(super) fn to_text(&self) -> String {
-        let mut text =
-            "# After an edit, run `kvorumctl cluster update`, which prints the next steps.\n".to_owned();
-        let _ = match self.platform {
-            Platform::Compose => writeln!(text, "for: compose\nimage: {}", yaml(&self.image)),
-            Platform::Systemd if self.image == DEFAULT_IMAGE => writeln!(text, "for: systemd"),
-            Platform::Systemd => writeln!(text, "for: systemd\nimage: {}", yaml(&self.image)),
-        };
+        let mut text = "# After an edit, run `admin/apply` in this directory.\n".to_owned();
+        text.push_str(&self.platform_text());
         let _ = writeln!(
             text,
             "# It tells this cluster from others. Do not change it.\ntoken: {}",
             yaml(&self.token)
         );
-        text.push_str("# To move a member to another machine, run `kvorumctl cluster replace`.\nmembers:\n");
+        text.push_str(
+            "# Edit this list to add or remove a member, or to move one to another machine.\nmembers:\n",
+        );
         for member in &self.members {
             let _ = writeln!(text, "  {}: {}", yaml(&member.name), yaml(&member.host.to_string()));
         }
@@ -290,6 +355,11 @@ pub(super) fn unknown_key<'a>(key: &str, known: impl Iterator<Item = &'a str>) -
     format!("unknown key {key:?}: did you mean {:?}?", nearest.unwrap_or_default())
 }
 
+/// Whether ssh takes it for a user's name, and not for an option or a host.
+fn is_login_name(name: &str) -> bool {
+    !name.starts_with('-') && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-".contains(&byte))
+}
+
 /// The parser's message does not name characters that look like spaces.
 fn syntax_error(text: &str, error: &serde_norway::Error) -> String {
     let is_false_space = |char: char| char.is_whitespace() && char != ' ';
@@ -308,7 +378,7 @@ fn yaml(text: &str) -> String {
 }
 
 /// A value as it would stand on the command line. A key without a value gives an empty text.
-pub(super) fn scalar(value: &Value, key: &str) -> Result<String, String> {
+fn scalar(value: &Value, key: &str) -> Result<String, String> {
     let text = match value {
         Value::Null => String::new(),
         Value::Bool(value) => value.to_string(),

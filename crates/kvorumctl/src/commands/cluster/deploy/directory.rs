@@ -6,6 +6,8 @@ use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
+use std::thread;
+use std::time::{Duration, Instant};
 
 use stdx::shell_quote;
 
@@ -17,6 +19,10 @@ pub(super) const DESCRIPTION: &str = "cluster.yaml";
 pub(super) const PASSWORD_FILE: &str = "root-password";
 /// Files and folders have this ending until they are complete.
 pub(super) const PARTIAL: &str = ".partial";
+/// The file in the administrator's folder that exists until the cluster has been started.
+const NOT_STARTED: &str = "not-started";
+const GIT_IGNORE: &str = ".gitignore";
+const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const TEXT_BYTES_MAX: u64 = 1 << 20;
 
 pub(super) const PRIVATE: u32 = 0o600;
@@ -36,7 +42,7 @@ impl ClusterDir {
             for entry in fs::read_dir(path).map_err(failed("read", path))? {
                 let name = entry.map_err(failed("read", path))?.file_name();
                 let is_admin = name == ADMIN && path.join(ADMIN).join(PASSWORD_FILE).exists();
-                if !is_admin && !name.to_string_lossy().ends_with(PARTIAL) {
+                if !is_admin && name != GIT_IGNORE && !name.to_string_lossy().ends_with(PARTIAL) {
                     return Err(CliError::general(format!(
                         "{} has other files, and no {DESCRIPTION}. Choose a new or empty directory",
                         path.display()
@@ -45,26 +51,63 @@ impl ClusterDir {
             }
         }
         create_dir(path, PRIVATE_EXECUTABLE)?;
-        Self::lock(path)
+        Self::lock(path, Duration::ZERO)
     }
 
     pub(super) fn open(path: &Path) -> Result<Self, CliError> {
+        Self::open_waiting(path, Duration::ZERO)
+    }
+
+    /// Blocks for at most `timeout` while another command has the directory.
+    pub(super) fn open_waiting(path: &Path, timeout: Duration) -> Result<Self, CliError> {
         let description = path.join(DESCRIPTION);
         fs::metadata(&description).map_err(|error| CliError {
             details: vec!["hint: --dir names the directory that `cluster init` has written".to_owned()],
             ..failed("read", &description)(error)
         })?;
         create_dir(path, PRIVATE_EXECUTABLE)?;
-        Self::lock(path)
+        Self::lock(path, timeout)
     }
 
-    fn lock(path: &Path) -> Result<Self, CliError> {
+    fn lock(path: &Path, timeout: Duration) -> Result<Self, CliError> {
         let lock = File::open(path).map_err(failed("read", path))?;
+        let start = Instant::now();
         // Some shared file systems have no locks.
-        if matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
-            return Err(CliError::general(format!("another command is writing {}", path.display())));
+        while matches!(lock.try_lock(), Err(TryLockError::WouldBlock)) {
+            if start.elapsed() >= timeout {
+                return Err(CliError::general(format!("another command is writing {}", path.display())));
+            }
+            thread::sleep(LOCK_POLL_INTERVAL);
         }
-        Ok(Self { path: path.to_owned(), _lock: lock })
+        let dir = Self { path: path.to_owned(), _lock: lock };
+        dir.hide_from_git()?;
+        Ok(dir)
+    }
+
+    /// The guides create the directory in a clone, where `git add --all` would take its secrets.
+    fn hide_from_git(&self) -> CliResult {
+        let path = self.path.join(GIT_IGNORE);
+        if fs::symlink_metadata(&path).is_ok() {
+            return Ok(());
+        }
+        write_file(&path, b"# This directory has the CA's key and root's password.\n*\n", PRIVATE)
+    }
+
+    /// Whether no member has been started from this directory.
+    pub(super) fn is_new(&self) -> bool {
+        self.admin().join(NOT_STARTED).exists()
+    }
+
+    /// The administrator's folder must exist.
+    pub(super) fn mark_new(&self) -> CliResult {
+        let text = "This cluster has not been started yet. `admin/apply` starts it, and removes this file.\n";
+        write_file(&self.admin().join(NOT_STARTED), text.as_bytes(), PRIVATE)
+    }
+
+    pub(super) fn mark_started(&self) -> CliResult {
+        let path = self.admin().join(NOT_STARTED);
+        remove_file(&path)?;
+        sync_parent(&path).map_err(failed("remove", &path))
     }
 
     pub(super) fn path(&self) -> &Path {
@@ -100,9 +143,9 @@ impl ClusterDir {
     pub(super) fn already_used(&self) -> CliError {
         CliError::general(format!(
             "{} describes a cluster that differs from these arguments, and was left as it is. To change that cluster, edit the \
-             file, and run `kvorumctl cluster update --dir={}`. For another cluster, choose another directory",
+             file, and run `{}`. For another cluster, choose another directory",
             self.path.join(DESCRIPTION).display(),
-            shell_quote(&self.path)
+            shell_quote(self.admin().join("apply"))
         ))
     }
 }
@@ -146,6 +189,14 @@ pub(super) fn write_file(path: &Path, content: &[u8], mode: u32) -> CliResult {
     })
     .and_then(|()| sync_parent(path))
     .map_err(failed("write", path))
+}
+
+/// Succeeds if the file is missing.
+pub(super) fn remove_file(path: &Path) -> CliResult {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(failed("remove", path)(error)),
+        _ => Ok(()),
+    }
 }
 
 pub(super) fn sync_parent(path: &Path) -> io::Result<()> {

@@ -33,6 +33,10 @@ const RESERVED: [&str; 21] = [
 ];
 
 const DIR_SETTINGS: [&str; 4] = ["data-dir", "wal-dir", "snapshot-dir", "archive-dir"];
+/// The settings that may name files which the member writes.
+const LOG_SETTINGS: [&str; 2] = ["audit-log-path", "log-outputs"];
+/// The unit lets the member write here too.
+const UNIT_DIRS: [&str; 2] = ["/var/log/kvorum", "/run/kvorum"];
 /// The member can write here under both platforms.
 const STATE_DIR: &str = "/var/lib/kvorum";
 const DEFAULT_DATA_DIR: &str = "/var/lib/kvorum/data";
@@ -115,7 +119,9 @@ pub(super) fn backup_dir(description: &Description) -> Option<&str> {
 /// The directories of the machine that the member must be given access to.
 pub(super) fn other_dirs(description: &Description) -> Vec<&str> {
     let mut provided = vec![STATE_DIR];
-    if description.platform == Platform::Compose {
+    if description.platform == Platform::Systemd {
+        provided.extend(UNIT_DIRS);
+    } else {
         provided.push(BACKUP_VOLUME);
         let volumes = description
             .compose
@@ -126,11 +132,27 @@ pub(super) fn other_dirs(description: &Description) -> Vec<&str> {
         }));
     }
     let mut dirs: Vec<&str> = DIR_SETTINGS.iter().filter_map(|name| given(description, name)).collect();
-    dirs.retain(|dir| {
-        dir.starts_with('/') && !provided.iter().any(|parent| Path::new(dir).starts_with(parent))
+    // Devices need no access, and the container has a volume at /tmp.
+    let log_files = log_files(description).filter(|(_, file)| {
+        !["/dev", "/proc", "/tmp"].iter().any(|parent| Path::new(file).starts_with(parent))
     });
-    dirs.dedup();
+    let is_provided = |path: &str| provided.iter().any(|parent| Path::new(path).starts_with(parent));
+    let log_files = log_files.filter(|(_, file)| !is_provided(file));
+    dirs.extend(log_files.filter_map(|(_, file)| Path::new(file).parent()?.to_str()));
+    let mut seen = BTreeSet::new();
+    dirs.retain(|dir| dir.starts_with('/') && !is_provided(dir) && seen.insert(Path::new(*dir)));
     dirs
+}
+
+/// The files to which the member logs, each with the name of its setting.
+fn log_files(description: &Description) -> impl Iterator<Item = (&'static str, &str)> {
+    let [audit_log, log] = LOG_SETTINGS;
+    let outputs = given(description, log).into_iter().flat_map(|list| list.split(','));
+    let targets = given(description, audit_log).map(|file| (audit_log, file));
+    targets
+        .into_iter()
+        .chain(outputs.map(move |file| (log, file.trim())))
+        .filter(|(_, file)| !["", "default", "stdout", "stderr", "systemd/journal"].contains(file))
 }
 
 /// All variables of a member whose folder `certs` is installed as `certs_dir`.
@@ -177,12 +199,6 @@ pub(super) fn variables(
         .map(|(name, value)| (variable(name), value))
         .chain(description.environment.clone())
         .collect()
-}
-
-/// The flag that a variable of a member sets, unless the folders decide that flag.
-pub(super) fn flag_of_variable(variable: &str) -> Option<String> {
-    let flag = variable.strip_prefix("ETCD_")?.to_ascii_lowercase().replace('_', "-");
-    (is_known(&flag) && !RESERVED.contains(&flag.as_str())).then_some(flag)
 }
 
 #[cfg(test)]
