@@ -47,6 +47,8 @@ spec:
   replicas: 3
   # All founders have to start before one of them is ready.
   podManagementPolicy: Parallel
+  # Client libraries avoid a failed member for a while. Where Kubernetes ignores this pause beside `Parallel`, `preStop` makes it.
+  minReadySeconds: 3
   selector:
     matchLabels: {app: kvorum}
   template:

@@ -45,6 +45,8 @@ spec:
   {{- end }}
   # All founders have to start before one of them is ready.
   podManagementPolicy: Parallel
+  # Client libraries avoid a failed member for a while. Where Kubernetes ignores this pause beside `Parallel`, `preStop` makes it.
+  minReadySeconds: 3
   selector:
     matchLabels: {{- include "kvorum.selector" . | nindent 6 }}
   template:
