@@ -63,7 +63,7 @@ pub(crate) const RECOVER_OPTIONS: [(&str, &str, &str); 8] = [
 ];
 
 /// The options of `kvorum restore`, in the same form.
-pub(crate) const RESTORE_OPTIONS: [(&str, &str, &str); 15] = [
+pub(crate) const RESTORE_OPTIONS: [(&str, &str, &str); 16] = [
     ("yes", "", "Do not ask for confirmation."),
     (
         "dry-run",
@@ -102,6 +102,11 @@ pub(crate) const RESTORE_OPTIONS: [(&str, &str, &str); 15] = [
     ("allow-no-auth", "", "Restore a backup without authentication, although the old data has it enabled."),
     ("skip-hash-check", "", "Accept a file of etcd without a checksum, such as a copy of member/snap/db."),
     (
+        "move-aside",
+        "",
+        "Only move the data aside, and restore nothing, so that the machine of a removed member can join again.",
+    ),
+    (
         "put-back",
         "NAME",
         "Go back to the old data that a restore has moved to this directory. The current data is moved aside in turn.",
@@ -109,8 +114,8 @@ pub(crate) const RESTORE_OPTIONS: [(&str, &str, &str); 15] = [
     ("remove-old", "", "Delete all old data that restores have moved aside. The member may run."),
 ];
 
-/// The output of `--version`: four lines, of which tools read the first. If the program is called as `etcd`, the format
-/// is exactly etcd's.
+/// The output of `--version`: five lines, of which tools read the first. The last has the highest level that this program
+/// supports. If the program is called as `etcd`, the format is exactly etcd's.
 pub(crate) fn version(name: &str) -> String {
     let commit = option_env!("KVORUM_GIT_SHA").unwrap_or("unknown");
     let arch = match std::env::consts::ARCH {
@@ -125,7 +130,8 @@ pub(crate) fn version(name: &str) -> String {
         );
     }
     format!(
-        "etcd Version: {server}\nKvorum Version: {VERSION}\nGit SHA: {commit}\nOS/Arch: {system}/{arch}\n"
+        "etcd Version: {server}\nKvorum Version: {VERSION}\nGit SHA: {commit}\nOS/Arch: {system}/{arch}\nLevel: {}\n",
+        types::LEVEL
     )
 }
 

@@ -29,10 +29,12 @@ impl AuthState {
     pub fn warning(self) -> Option<&'static str> {
         match self {
             Self::Off => Some(
-                "Authentication is off in this backup. Without --initial-root-password-file, the cluster serves everybody.",
+                "Authentication is off in this backup. Without --initial-root-password-file, the restored cluster will serve v3 clients \
+                 without a password, and v2 clients too.",
             ),
             Self::OnlyV2 => Some(
-                "Authentication of v3 is off in this backup. Without --initial-root-password-file, v3 serves everybody.",
+                "Authentication of v3 is off in this backup. Without --initial-root-password-file, the restored cluster will serve v3 \
+                 clients without a password.",
             ),
             Self::On => None,
         }

@@ -1,7 +1,8 @@
 //! The renames that exchange a member's data. They span two file systems, so a file records how far they have got.
 //!
 //! The file is `restore-move-out` while the old data leaves, and is then renamed to `restore-move-in`. Its three lines are the
-//! directory of the incoming data, that for the old data, and the path of a separate log.
+//! directory of the incoming data, that for the old data, and the path of a separate log. The first is [`NO_INCOMING`] if the
+//! old data is only moved aside.
 //!
 //! INVARIANT: no member starts while the file exists, and each of the two phases can be repeated after a crash.
 
@@ -10,12 +11,14 @@ use std::fs;
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use super::{RESTORE_STAGING, entries, remove_if_unused};
+use super::{RESTORE_STAGING, entries, remove_if_unused, remove_staging};
 use crate::wal_dir::{find_wal_dir, relink_wal_dir};
 use crate::{DataDirError, create_dir_synced, io_error, is_same_file, replace_file, sync};
 
 const MOVE_OUT: &str = "restore-move-out";
 const MOVE_IN: &str = "restore-move-in";
+/// Stands for the directory of the incoming data, if the member is to be left without data.
+pub(super) const NO_INCOMING: &str = "no-data";
 
 #[derive(Debug)]
 pub(super) struct Journal {
@@ -83,16 +86,21 @@ impl Journal {
             self.move_out()?;
             rename(&first, &second)?;
         }
-        self.move_in()?;
-        let has_data = self.root.join("member").exists();
-        if !has_data {
+        let leaves_empty = self.incoming == Path::new(NO_INCOMING);
+        if leaves_empty {
+            remove_staging(&self.root, self.log.as_deref())?;
+        } else {
+            self.move_in()?;
+        }
+        let is_done = leaves_empty || self.root.join("member").exists();
+        if !is_done {
             // Somebody has deleted the incoming data, so the member has to go on waiting.
             create_dir_synced(&self.root.join(RESTORE_STAGING))?;
         }
         fail::fail_point!("during-replace");
         fs::remove_file(&second).map_err(io_error("remove", &second))?;
         sync(&self.root)?;
-        for parent in self.log.iter().chain([&self.root]).filter(|_| has_data) {
+        for parent in self.log.iter().chain([&self.root]).filter(|_| is_done) {
             for name in [&self.incoming, &self.aside, Path::new(RESTORE_STAGING)] {
                 // This fails for those that have content, which stay.
                 drop(fs::remove_dir(parent.join(name)));

@@ -1,4 +1,4 @@
-//! Replaces the data of a stopped member by restored data, and keeps the old data beside it.
+//! Replaces the data of a stopped member by restored data or by nothing, and keeps the old data beside it.
 //!
 //! ```text
 //! DATA-DIR/                         WAL-DIR/, if the log has a directory of its own
@@ -17,12 +17,12 @@ use std::path::{Path, PathBuf};
 
 use types::ClusterId;
 
-use self::journal::Journal;
+use self::journal::{Journal, NO_INCOMING};
 use crate::nested_data_dir::{default_wal_dir, prepare_inner_data_dir};
 use crate::wal_dir::{converted_wal_dir, is_newly_restored, lock_dir, refuse_copied_data_dir};
 use crate::{
-    DataDirError, LOCK_FILE, create_dir_synced, has_etcd_data, has_wal, io_error, is_link_or_mount,
-    is_same_file, member_dir, sync, take_lock,
+    DataDirError, FORMAT_FILE, LOCK_FILE, create_dir_synced, has_etcd_data, has_wal, io_error, is_empty_dir,
+    is_link_or_mount, is_same_file, member_dir, sync, take_lock,
 };
 
 /// The directory in which a restore prepares its files. A member without data waits while it exists.
@@ -43,6 +43,10 @@ pub enum ReplaceError {
     #[error("{} cannot be moved aside, because it is a link, a mount point or a part of the other directory: give the member a new, \
         empty --data-dir and --wal-dir, and restore into those", .0.display())]
     Immovable(PathBuf),
+    /// A new member could not use the directory, because of what a conversion has left in it.
+    #[error("{} also has the files of a swap from etcd, so a new member could not use it: move the data directory and that \
+        directory aside by hand", .0.display())]
+    SharedLog(PathBuf),
     /// There is no replaced data of that name.
     #[error(
         "this member has no old data with the name {0:?}; it has [{1}]. If you have already put that data back, nothing is left to do"
@@ -75,6 +79,8 @@ pub struct Replacement {
     /// The parent of `member`.
     root: PathBuf,
     log: Option<PathBuf>,
+    /// Where a new member would create its log. After a conversion, `log` is a directory within that.
+    wanted_log: Option<PathBuf>,
     /// Whether an earlier restore is unfinished.
     was_staging: bool,
     /// The exchange of a killed command, which this one has completed.
@@ -116,7 +122,8 @@ impl Replacement {
                 Err(error) => return Err(error.into()),
             }
         }
-        Ok(Self { root, log, was_staging: staging.exists(), completed, locks })
+        let wanted_log = wal_dir.map(Path::to_owned).or_else(|| default_wal_dir(path));
+        Ok(Self { root, log, wanted_log, was_staging: staging.exists(), completed, locks })
     }
 
     /// Creates the empty data directory and WAL directory for the new data.
@@ -154,9 +161,47 @@ impl Replacement {
 
     /// If [`Self::lock`] has completed a killed [`Self::put_back`] of `name`, what that would have returned.
     pub fn completed_put_back(&self, name: &str) -> Option<Vec<PathBuf>> {
-        let journal = self.completed.as_ref().filter(|journal| journal.incoming == Path::new(name))?;
-        let kept = self.dirs_named(journal.aside.to_str()?).filter(|dir| dir.exists());
-        self.root.join("member").exists().then(|| kept.collect())
+        self.completed_exchange(name).filter(|_| self.root.join("member").exists())
+    }
+
+    fn completed_exchange(&self, incoming: &str) -> Option<Vec<PathBuf>> {
+        let journal = self.completed.as_ref().filter(|journal| journal.incoming == Path::new(incoming))?;
+        Some(self.dirs_named(journal.aside.to_str()?).filter(|dir| dir.exists()).collect())
+    }
+
+    /// Leaves the member without data and without an unfinished restore, so that it can join a cluster. Returns the directories
+    /// that have the old data, if there was any. Before any change, `confirm` is called with whether there is data.
+    pub fn move_aside<E: From<ReplaceError>>(
+        self,
+        confirm: impl FnOnce(bool) -> Result<(), E>,
+    ) -> Result<Vec<PathBuf>, E> {
+        if let Some((log, wanted)) = self.log.as_ref().zip(self.wanted_log.as_ref())
+            && !is_same_file(log, wanted)
+            && log.parent().is_some_and(|parent| is_same_file(parent, wanted))
+        {
+            return Err(ReplaceError::SharedLog(wanted.clone()).into());
+        }
+        if self.has_data().map_err(ReplaceError::from)? {
+            confirm(true)?;
+            return Ok(self.run_journal(NO_INCOMING, "empty")?);
+        }
+        if self.was_staging {
+            confirm(false)?;
+        }
+        remove_staging(&self.root, self.log.as_deref()).map_err(ReplaceError::from)?;
+        Ok(self.completed_exchange(NO_INCOMING).unwrap_or_default())
+    }
+
+    /// Whether there is more than what a start leaves before it has joined a cluster. Damaged data counts too.
+    fn has_data(&self) -> Result<bool, DataDirError> {
+        let member = self.root.join("member");
+        let files = if member.exists() { entries(&member)? } else { Vec::new() };
+        let log_files = self.log.as_deref().map(entries).transpose()?.unwrap_or_default();
+        let is_data = |entry: &fs::DirEntry| {
+            let name = entry.file_name();
+            name != LOCK_FILE && name != FORMAT_FILE && !is_empty_dir(&entry.path()).unwrap_or(false)
+        };
+        Ok(files.iter().any(is_data) || log_files.iter().any(|entry| !entry.path().is_dir()))
     }
 
     /// Like [`Self::install`], for the replaced data in the directory `name`.
@@ -173,9 +218,14 @@ impl Replacement {
         let source = self.root.join(incoming);
         self.locks.extend(lock_member(&source, &source.join("member"))?);
         let cluster = ClusterId(wal::read_identity(&source.join("member/wal")).unwrap_or_default().cluster);
+        self.run_journal(incoming, &cluster.to_string())
+    }
+
+    /// Moves the current data to a directory that is named after its `successor`, and the data in `incoming` to its place.
+    fn run_journal(self, incoming: &str, successor: &str) -> Result<Vec<PathBuf>, ReplaceError> {
         // Operators put the same name back on every member, which must not be an earlier attempt on some of them.
         let suffix = if is_newly_restored(&self.root.join("member")) { "-unused" } else { "" };
-        let name = format!("{REPLACED_PREFIX}{cluster}{suffix}");
+        let name = format!("{REPLACED_PREFIX}{successor}{suffix}");
         let (mut aside, mut number) = (name.clone(), 1);
         while self
             .dirs_named(&aside)
@@ -255,6 +305,18 @@ pub(crate) fn remove_stale_staging(member: &Path) {
         // The member works without that.
         drop([member.join("wal").join(RESTORE_STAGING), staging].map(fs::remove_dir_all));
     }
+}
+
+/// Removes the directories of an unfinished restore durably, so that a member without data no longer waits for it.
+fn remove_staging(root: &Path, log: Option<&Path>) -> Result<(), DataDirError> {
+    for parent in log.into_iter().chain([root]) {
+        let staging = parent.join(RESTORE_STAGING);
+        if staging.exists() {
+            fs::remove_dir_all(&staging).map_err(io_error("remove the directory", &staging))?;
+            sync(parent)?;
+        }
+    }
+    Ok(())
 }
 
 fn root_dir(path: &Path) -> PathBuf {

@@ -93,8 +93,9 @@ fn help_and_version_print_to_stdout() {
     let (code, stdout, stderr) = run_to_exit(&["--version"]);
     assert_eq!((code, stderr.as_str()), (Some(0), ""));
     let lines: Vec<&str> = stdout.lines().collect();
-    assert_eq!((lines.len(), lines[0]), (4, "etcd Version: 3.7.1"));
+    assert_eq!((lines.len(), lines[0]), (5, "etcd Version: 3.7.1"));
     assert_eq!(lines[1], concat!("Kvorum Version: ", env!("CARGO_PKG_VERSION")));
+    assert_eq!(lines[4], format!("Level: {}", types::LEVEL));
 
     let (code, stdout, stderr) = run_to_exit(&["-h"]);
     assert_eq!(code, Some(0));

@@ -22,6 +22,8 @@ const PASSWORD: &str = "new-secret";
 const HASH: &str = "$2a$04$abcdefghijklmnopqrstuu3Pu20TXel8FhhEnNrY5yjlYxuoMtNsa";
 /// gRPC's code for a request that a client may repeat at another member.
 const UNAVAILABLE: u16 = 14;
+const AUTH_LINE: &str = "\nThe backup has authentication.\n";
+const OPEN_LINE: &str = "the restored cluster will serve v3 clients without a password";
 const GUEST_LINE: &str = "\nv2's guest may ";
 const ANONYMOUS_LINE: &str = "\nThe role v2-anonymous has permissions ";
 const ROOT_LINE: &str = "\nThe backup's password of root replaces ";
@@ -446,7 +448,7 @@ fn restore_turns_authentication_off_only_on_request() -> anyhow::Result<()> {
     fs::rename(save_snapshot(&cluster, 0)?, cluster.dir().join("v2.db"))?;
     cluster.kill_members(&[0])?;
     expect_refusal(cluster.member(0), "../open.db", "would be open to everybody")?;
-    run(cluster.member(0), &["../v2.db", "--dry-run"], 0, "dry run")?;
+    run(cluster.member(0), &["../v2.db", "--dry-run"], 0, OPEN_LINE)?;
 
     cluster.restart(0)?;
     ::tests::etcdctl::create_users(|words| cluster.etcdctl(&[0], words).map(drop))?;
@@ -454,13 +456,13 @@ fn restore_turns_authentication_off_only_on_request() -> anyhow::Result<()> {
     let member = cluster.member_mut(0);
     expect_refusal(member, "../open.db", "but v2 and v3 would be open to everybody")?;
     expect_refusal(member, "../v2.db", "but v3 would be open to everybody")?;
-    run(member, &["../open.db", "--allow-no-auth"], 0, "the cluster serves everybody")?;
+    run(member, &["../open.db", "--allow-no-auth"], 0, OPEN_LINE)?;
     // Only the data that was moved aside has the users now.
     expect_refusal(member, "../open.db", "--allow-no-auth")?;
 
     member.setup.flags.push(SETTING.to_owned());
     let report = restore(member, "open.db")?;
-    ensure!(!report.contains("serves everybody"), "{report}");
+    ensure!(!report.contains(OPEN_LINE) && !report.contains(AUTH_LINE), "{report}");
     ensure_nobody_is_served(&mut cluster, Cluster::start_all)?;
     ensure_root_has_password(&cluster, PASSWORD)?;
     cluster.mark_passed()
@@ -480,6 +482,8 @@ fn restore_reports_anonymous_rights_and_another_password_of_root() -> anyhow::Re
     save_snapshot_as_root(&cluster, "changed", "changed.db")?;
     cluster.kill_members(&[0])?;
 
+    let dry_run = cluster.member(0).restore_command(&["../new.db", "--dry-run"]).output()?;
+    ensure!(String::from_utf8_lossy(&dry_run.stdout).contains(AUTH_LINE), "{dry_run:?}");
     for (snapshot, file, replaced) in [
         ("new.db", HASH, None),
         ("anonymous.db", PASSWORD, None),
@@ -490,6 +494,7 @@ fn restore_reports_anonymous_rights_and_another_password_of_root() -> anyhow::Re
     ] {
         write_password_file(&cluster, file)?;
         let report = restore(cluster.member(0), snapshot)?;
+        ensure!(report.contains(AUTH_LINE) && !report.contains(OPEN_LINE), "{report}");
         let line = |start: &str| report.split_once(start).and_then(|(_, rest)| rest.lines().next());
         let guest = line(GUEST_LINE).map(|line| line.starts_with("read /public/* in the restored data"));
         ensure!(guest == (snapshot == "changed.db").then_some(true), "{report}");

@@ -13,6 +13,7 @@ mod interrupted_save;
 mod live_backup;
 mod member_restore;
 mod mixed_sources;
+mod move_aside;
 mod repeated;
 mod restore_advice;
 mod restore_errors;

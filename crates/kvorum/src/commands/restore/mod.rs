@@ -1,4 +1,4 @@
-//! `kvorum restore`: replaces the data of a stopped member by a backup.
+//! `kvorum restore`: replaces the data of a stopped member by a backup, or only moves it aside.
 //!
 //! The crate `restore` stages and checks the new data, and `datadir::Replacement` exchanges it for the old. This module finds the
 //! member's settings, and talks to the operator.
@@ -18,7 +18,7 @@ use std::process::ExitCode;
 
 use datadir::{DataDirError, ReplaceError, Replacement};
 use flags::settings::Origin;
-use restore::{LocateError, OldData, StageError, StagedRestore};
+use restore::{AuthState, LocateError, OldData, StageError, StagedRestore};
 use stdx::{error_chain, shell_quote};
 
 use self::interrupt::Interrupt;
@@ -142,6 +142,11 @@ impl RestoreCommand {
         }
         let old = datadir::member_dir(data_dir);
         let existing = [old.as_path(), data_dir].into_iter().chain(wal_dir).find(|dir| dir.exists());
+        if self.options.moves_aside && existing.is_none() {
+            // Directories that root creates here could lock the member's user out.
+            self.report_moved_aside(&[]);
+            return Ok(());
+        }
         datadir::create_data_dir_as_owner(existing.unwrap_or(data_dir)).map_err(CommandError::Owner)?;
         if self.options.removes_old {
             return self.remove_old();
@@ -163,6 +168,7 @@ impl RestoreCommand {
         }
         match &self.options.put_back {
             Some(name) => self.put_back(replacement, name),
+            None if self.options.moves_aside => self.move_aside(replacement),
             None => self.restore(replacement),
         }
     }
@@ -266,6 +272,32 @@ impl RestoreCommand {
         Ok(staged)
     }
 
+    fn move_aside(&self, replacement: Replacement) -> Result<(), CommandError> {
+        let name = &self.member.spec.name;
+        let kept = replacement.move_aside(|has_data| {
+            self.confirm(if has_data {
+                format!("Move the data of {name} aside, and leave the member without data?")
+            } else {
+                format!("Give up the unfinished restore of {name}, and leave the member without data?")
+            })
+        })?;
+        self.report_moved_aside(&kept);
+        Ok(())
+    }
+
+    fn report_moved_aside(&self, kept: &[PathBuf]) {
+        let name = &self.member.spec.name;
+        if kept.is_empty() {
+            say(&format!("{name} has no data, so nothing was moved."));
+        } else {
+            say(&format!("moved the data of {name} aside"));
+            say(
+                "To let it join, run `kvorumctl member add`, and start it with --initial-cluster-state=existing.",
+            );
+            self.report_old_data(kept, None);
+        }
+    }
+
     fn put_back(&self, replacement: Replacement, name: &str) -> Result<(), CommandError> {
         let kept = if let Some(kept) = replacement.completed_put_back(name) {
             kept
@@ -299,6 +331,10 @@ impl RestoreCommand {
     }
 
     fn report_auth(&self, staged: &StagedRestore) {
+        if staged.report.auth == AuthState::On {
+            // `kvorumctl cluster` looks for exactly this line.
+            say("The backup has authentication.");
+        }
         if let Some(warning) = staged.report.auth.warning().filter(|_| self.member.root_password.is_none()) {
             say(warning);
         }

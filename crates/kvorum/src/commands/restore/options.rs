@@ -31,6 +31,7 @@ pub(super) struct RestoreOptions {
     pub(super) skips_hash_check: bool,
     pub(super) is_dry_run: bool,
     pub(super) is_confirmed: bool,
+    pub(super) moves_aside: bool,
     pub(super) put_back: Option<String>,
     pub(super) removes_old: bool,
     /// The flags of a member.
@@ -43,7 +44,7 @@ pub(super) struct RestoreOptions {
 
 pub(super) fn usage() -> String {
     let mut text = "usage: kvorum restore [SOURCE] [options] [flags of the member]\n       \
-        kvorum restore --put-back=NAME|--remove-old [--yes] [flags of the member]\n\n\
+        kvorum restore --move-aside|--put-back=NAME|--remove-old [--yes] [flags of the member]\n\n\
         Replaces the data of a stopped member by a backup, and keeps the old data. Run the same command for every member.\n\
         SOURCE is a snapshot, - for standard input, an archive directory or s3://bucket/prefix. Default: the member's own backups.\n\
         The member's settings come from its flags, variables and --config-file, or from the systemd unit kvorum.service.\n\
@@ -95,14 +96,14 @@ impl RestoreOptions {
             }
         }
         let restores = options.source.is_some() || options.target.is_some() || options.is_dry_run;
-        if [restores, options.put_back.is_some(), options.removes_old]
+        if [restores, options.moves_aside, options.put_back.is_some(), options.removes_old]
             .into_iter()
             .filter(|is_set| *is_set)
             .count()
             > 1
         {
             return Err(
-                "--put-back and --remove-old exclude each other, SOURCE, a target and --dry-run".to_owned()
+                "--move-aside, --put-back and --remove-old exclude each other, SOURCE, a target and --dry-run".to_owned()
             );
         }
         let reads_input =
@@ -130,6 +131,7 @@ impl RestoreOptions {
             "yes" | "y" => self.is_confirmed = is_on()?,
             "dry-run" => self.is_dry_run = is_on()?,
             "skip-hash-check" => self.skips_hash_check = is_on()?,
+            "move-aside" => self.moves_aside = is_on()?,
             "remove-old" => self.removes_old = is_on()?,
             // etcdutl needs it beside a bump, so operators are used to it.
             "mark-compacted" if is_on()? => {}
@@ -213,6 +215,8 @@ mod tests {
             ("a b", "a second SOURCE"),
             ("a --remove-old", "exclude each other"),
             ("--remove-old --dry-run", "exclude each other"),
+            ("a --move-aside", "exclude each other"),
+            ("--move-aside --dry-run", "exclude each other"),
             ("--to-index=1 --to-revision=1", "exclude each other"),
             ("--to-time=noon", "expected a time"),
             ("--bump-revision=1e9", "must be a number"),
