@@ -2,6 +2,7 @@
 
 mod deleted_directory;
 mod ownership;
+mod rolling_restart;
 mod xfs;
 
 use std::fs;
