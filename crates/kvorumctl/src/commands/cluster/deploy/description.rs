@@ -5,6 +5,7 @@
 use std::fmt::Write as _;
 
 use clap::ValueEnum;
+use flags::Flag;
 use flags::values::parse_bool;
 use serde_norway::{Mapping, Value};
 
@@ -29,6 +30,8 @@ const KEYS: [&str; 15] = [
     "compose",
     "settings",
 ];
+/// These keys have a list or lines below them, and so may be empty.
+const COLLECTIONS: [&str; 6] = ["members", "peer-urls", "extra-hosts", "environment", "compose", "settings"];
 
 pub(super) const DEFAULT_IMAGE: &str = "kvorum";
 /// The name of the administrator's folder, which lies beside those of the members.
@@ -89,7 +92,7 @@ pub(super) struct Description {
     pub(super) environment: Vec<(String, String)>,
     /// A Compose file that is merged last.
     pub(super) compose: Mapping,
-    /// Flags of the members, without their dashes.
+    /// Flags of the members, without their dashes, and under their current names. An empty value means the default.
     pub(super) settings: Vec<(String, String)>,
 }
 
@@ -119,7 +122,7 @@ impl Description {
         if file.is_null() {
             return Err("the file is empty".to_owned());
         }
-        for (key, _) in entries(&file, "the file")? {
+        for (key, value) in entries(&file, "the file")? {
             if !KEYS.contains(&key.as_str()) {
                 return Err(if settings::is_known(&key) {
                     format!(
@@ -128,6 +131,9 @@ impl Description {
                 } else {
                     unknown_key(&key, KEYS.into_iter().chain(settings::names()))
                 });
+            }
+            if value.is_null() && !COLLECTIONS.contains(&key.as_str()) {
+                return Err(no_value(&key));
             }
         }
         let text_of =
@@ -164,7 +170,7 @@ impl Description {
             compose: entries(&file["compose"], "compose")?
                 .map(|(key, value)| (key.into(), value.clone()))
                 .collect(),
-            settings: pairs(&file["settings"], "settings")?,
+            settings: settings::parse(&pairs(&file["settings"], "settings")?)?,
         };
         description.check()?;
         settings::check(&description)?;
@@ -199,12 +205,6 @@ impl Description {
             if !self.members.iter().any(|member| member.name == *monitor) {
                 return Err(format!("monitor: {monitor:?} is not a name below \"members\""));
             }
-        }
-        if self.compose.get("services").is_some_and(|services| !services["member"]["image"].is_null()) {
-            return Err(
-                "the member's image below \"compose\" would override \"image\", so name it only there"
-                    .to_owned(),
-            );
         }
         for member in &self.members {
             if let host @ Host::Name(_) = self.bind_host(member)
@@ -411,7 +411,17 @@ fn entries<'a>(value: &'a Value, what: &str) -> Result<impl Iterator<Item = (Str
 }
 
 fn pairs(value: &Value, what: &str) -> Result<Vec<(String, String)>, String> {
-    entries(value, what)?.map(|(key, value)| scalar(value, &key).map(|value| (key, value))).collect()
+    let pair = |(key, value): (String, &Value)| {
+        if value.is_null() { Err(no_value(&key)) } else { scalar(value, &key).map(|value| (key, value)) }
+    };
+    entries(value, what)?.map(pair).collect()
+}
+
+fn no_value(key: &str) -> String {
+    let is_switch = ["sudo", "initial-root-password"].contains(&key)
+        || Flag::named(key).is_some_and(|flag| !flag.takes_value());
+    let wanted = if is_switch { "true or false" } else { "one" };
+    format!("{key:?} has no value. Write {wanted} after the colon, or remove the line")
 }
 
 fn parse_members(value: &Value) -> Result<Vec<Member>, String> {
@@ -485,6 +495,9 @@ mod tests {
         description.environment.push(("AWS_SECRET_ACCESS_KEY".to_owned(), "a: #'\"$b".to_owned()));
         description.extra_hosts.push("*.example.com".to_owned());
         description.compose = serde_norway::from_str("services: {member: {mem_limit: 1g}}").expect("YAML");
+        description.ssh_user = Some("deploy".to_owned());
+        description.uses_sudo = true;
+        description.monitor = Some("node2".to_owned());
         let text = description.to_text();
         for text in [
             text.replace('\n', "\r\n"),
@@ -493,6 +506,13 @@ mod tests {
         ] {
             assert_eq!(Description::parse(&text).as_ref(), Ok(&description), "{text}");
         }
+    }
+
+    #[test]
+    fn package_reads_back_under_systemd() {
+        let package = Some("../my packages/kvorum #1.deb".to_owned());
+        let description = Description { platform: Platform::Systemd, package, ..example() };
+        assert_eq!(Description::parse(&description.to_text()), Ok(description));
     }
 
     #[test]
@@ -515,6 +535,15 @@ mod tests {
             ("10.0.0.2", "localhost", "cannot reach"),
             ("node2", "../node2", "name of a member's folder"),
             ("node2", "admin", "name of a member's folder"),
+            ("image: kvorum", "image:", "\"image\" has no value"),
+            ("environment:", "environment: {AWS_REGION: }", "\"AWS_REGION\" has no value"),
+            ("# sudo: true", "sudo:", "Write true or false"),
+            ("# sudo: true", "sudo: yes", "sudo must be true or false"),
+            ("# ssh-user: deploy", "ssh-user: -v", "not a login name"),
+            ("# ssh-user: deploy", "ssh-user: a b", "not a login name"),
+            ("# monitor: node1", "monitor: node4", "not a name below"),
+            ("# monitor: node1", "package: a.deb", "no effect under Compose"),
+            ("for: compose", "for: systemd\nmonitor: node1", "no effect under systemd"),
             ("token:", "# token:", "\"token\" is missing"),
             ("bind-address: 0.0.0.0", "bind-address: host", "only at an IP address"),
         ] {

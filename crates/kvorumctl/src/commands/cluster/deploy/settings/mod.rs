@@ -1,40 +1,18 @@
 //! The variables with which a member of a description starts.
 
+mod check;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use flags::Flag;
+use flags::values::parse_bool;
+use serde_norway::Value;
 
-use super::description::{Description, Member, Platform, unknown_key};
-
-/// The flags that follow from the rest of the description, or that would damage a cluster at every start.
-const RESERVED: [&str; 21] = [
-    "name",
-    "advertise-client-urls",
-    "initial-advertise-peer-urls",
-    "listen-client-urls",
-    "listen-peer-urls",
-    "listen-metrics-urls",
-    "initial-cluster",
-    "initial-cluster-state",
-    "initial-cluster-token",
-    "initial-root-password-file",
-    "cert-file",
-    "key-file",
-    "peer-cert-file",
-    "peer-key-file",
-    "peer-trusted-ca-file",
-    "peer-client-cert-auth",
-    "peer-cert-allowed-cn",
-    "config-file",
-    "force-new-cluster",
-    "discovery",
-    "discovery-srv",
-];
+pub(super) use self::check::{check, parse};
+use super::description::{Description, Member, Platform};
 
 const DIR_SETTINGS: [&str; 4] = ["data-dir", "wal-dir", "snapshot-dir", "archive-dir"];
-/// The settings that may name files which the member writes.
-const LOG_SETTINGS: [&str; 2] = ["audit-log-path", "log-outputs"];
 /// The unit lets the member write here too.
 const UNIT_DIRS: [&str; 2] = ["/var/log/kvorum", "/run/kvorum"];
 /// The member can write here under both platforms.
@@ -55,45 +33,12 @@ pub(super) fn is_known(name: &str) -> bool {
     Flag::named(name).is_some()
 }
 
-/// Checks the names. The values are left to `config check`, which the script runs before it stops a member.
-pub(super) fn check(description: &Description) -> Result<(), String> {
-    for (name, value) in &description.settings {
-        if !is_known(name) {
-            return Err(unknown_key(name, names()));
-        }
-        if RESERVED.contains(&name.as_str()) {
-            return Err(format!("{name:?} cannot be set, because the folders and their script decide it"));
-        }
-        let is_path = value.starts_with('/') && !value.contains(['"', '\\', '%']);
-        if DIR_SETTINGS.contains(&name.as_str())
-            && !(value.is_empty() || is_path || value.starts_with("s3://"))
-        {
-            return Err(format!(
-                "{name} must be an absolute path without \", \\ and %, or a bucket for backups"
-            ));
-        }
-    }
-    for (name, _) in &description.environment {
-        let is_name = name.starts_with(|first: char| first.is_ascii_alphabetic())
-            && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
-        if name.starts_with("ETCD_") {
-            return Err(format!(
-                "{name} is a setting of the members, so write it as a flag below \"settings\""
-            ));
-        } else if !is_name {
-            return Err(format!("environment: {name:?} is not the name of a variable"));
-        }
-    }
-    Ok(())
-}
-
 fn given<'a>(description: &'a Description, name: &str) -> Option<&'a str> {
     description.setting(name).filter(|value| !value.is_empty())
 }
 
 pub(super) fn is_on(description: &Description, name: &str) -> bool {
-    given(description, name)
-        .is_some_and(|value| ["1", "t", "true"].contains(&value.to_ascii_lowercase().as_str()))
+    description.setting(name).and_then(parse_bool) == Some(true)
 }
 
 pub(super) fn data_dir(description: &Description) -> &str {
@@ -123,13 +68,7 @@ pub(super) fn other_dirs(description: &Description) -> Vec<&str> {
         provided.extend(UNIT_DIRS);
     } else {
         provided.push(BACKUP_VOLUME);
-        let volumes = description
-            .compose
-            .get("services")
-            .and_then(|services| services["member"]["volumes"].as_sequence());
-        provided.extend(volumes.into_iter().flatten().filter_map(|volume| {
-            volume.as_str().map_or_else(|| volume["target"].as_str(), |short| short.split(':').nth(1))
-        }));
+        provided.extend(added_mounts(description));
     }
     let mut dirs: Vec<&str> = DIR_SETTINGS.iter().filter_map(|name| given(description, name)).collect();
     // Devices need no access, and the container has a volume at /tmp.
@@ -144,15 +83,26 @@ pub(super) fn other_dirs(description: &Description) -> Vec<&str> {
     dirs
 }
 
+/// The paths at which the additions to the Compose file mount something in the member's container.
+fn added_mounts(description: &Description) -> Vec<&str> {
+    let Some(member) = description.compose.get("services").map(|services| &services["member"]) else {
+        return Vec::new();
+    };
+    let volumes = member["volumes"].as_sequence().into_iter().flatten().filter_map(|volume| {
+        volume.as_str().map_or_else(|| volume["target"].as_str(), |short| short.split(':').take(2).last())
+    });
+    let tmpfs = member["tmpfs"].as_sequence().into_iter().flatten().chain([&member["tmpfs"]]);
+    volumes.chain(tmpfs.filter_map(Value::as_str).filter_map(|mount| mount.split(':').next())).collect()
+}
+
 /// The files to which the member logs, each with the name of its setting.
 fn log_files(description: &Description) -> impl Iterator<Item = (&'static str, &str)> {
-    let [audit_log, log] = LOG_SETTINGS;
-    let outputs = given(description, log).into_iter().flat_map(|list| list.split(','));
-    let targets = given(description, audit_log).map(|file| (audit_log, file));
-    targets
-        .into_iter()
-        .chain(outputs.map(move |file| (log, file.trim())))
-        .filter(|(_, file)| !["", "default", "stdout", "stderr", "systemd/journal"].contains(file))
+    let audit_log = given(description, "audit-log-path").filter(|file| *file != "-");
+    let outputs = given(description, "log-outputs").into_iter().flat_map(|list| list.split(','));
+    let outputs = outputs.map(str::trim).filter(|file| *file != "default");
+    (audit_log.into_iter().map(|file| ("audit-log-path", file)))
+        .chain(outputs.map(|file| ("log-outputs", file)))
+        .filter(|(_, file)| !["stdout", "stderr", "systemd/journal"].contains(file))
 }
 
 /// All variables of a member whose folder `certs` is installed as `certs_dir`.
@@ -210,11 +160,6 @@ mod tests {
     }
 
     #[test]
-    fn reserved_settings_are_flags() {
-        assert_eq!(RESERVED.iter().chain(&DIR_SETTINGS).find(|name| !is_known(name)), None);
-    }
-
-    #[test]
     fn snapshots_follow_the_archive() {
         let snapshot_dir = |description: &Description| {
             variables(description, &description.members[0], "/certs").get("ETCD_SNAPSHOT_DIR").cloned()
@@ -225,6 +170,16 @@ mod tests {
         );
         assert_eq!(snapshot_dir(&parse("settings: {snapshot-every: 6h, archive-dir: 's3://a/b'}")), None);
         assert_eq!(snapshot_dir(&parse("")), None);
+    }
+
+    #[test]
+    fn log_files_get_their_directories() {
+        let settings = "settings: {wal-dir: /srv/a/, audit-log-path: /srv/a/audit.log, \
+                        log-outputs: 'stderr, /dev/stdout, /srv/b/log, /var/log/kvorum/log, /var/lib/kvorum/log'}\n";
+        assert_eq!(other_dirs(&parse(&format!("{settings}for: systemd"))), ["/srv/a/", "/srv/b"]);
+        assert_eq!(other_dirs(&parse(settings)), ["/srv/a/", "/srv/b", "/var/log/kvorum"]);
+        let compose = "compose: {services: {member: {volumes: [/var/log], tmpfs: '/srv/b:size=1m'}}}";
+        assert_eq!(other_dirs(&parse(&format!("{settings}{compose}"))), ["/srv/a/"]);
     }
 
     #[test]
