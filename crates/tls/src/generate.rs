@@ -80,7 +80,7 @@ pub fn generate_certs(request: &CertRequest) -> Result<CertFiles, TlsError> {
     let (authority, server, peer, client) =
         (locate("ca")?, locate("server")?, locate("peer")?, locate("client")?);
     let issuer = if authority.is_old {
-        load_ca(&authority.pair, request)?
+        Issuer::new(ca_params(request.authority_validity), load_ca_key(&authority.pair)?)
     } else {
         create_ca(&authority.pair, request)?
     };
@@ -93,6 +93,19 @@ pub fn generate_certs(request: &CertRequest) -> Result<CertFiles, TlsError> {
         write_cert_and_key(&made.pair, &key, &signed.pem())?;
     }
     Ok(CertFiles { authority, server, peer, client })
+}
+
+/// The text of `pair.cert`, with a new certificate in place of the CA's. Further CAs in the file stay. The key and the
+/// subject are the same, so the old and the new certificate both verify all that the CA has signed or will sign.
+pub fn reissue_ca(pair: &CertPair, validity: Duration) -> Result<String, TlsError> {
+    let key = load_ca_key(pair)?;
+    let mut params = ca_params(validity);
+    // The default follows from the key, and browsers refuse two certificates with one issuer and serial number.
+    params.serial_number = Some(params.not_after.unix_timestamp().unsigned_abs().into());
+    let certificate = params.self_signed(&key).map_err(key_error(pair))?;
+    let old = files::read_pem(&pair.cert)?;
+    let others = old.split_once("-----END CERTIFICATE-----").map_or("", |(_, rest)| rest.trim_start());
+    Ok(certificate.pem() + others)
 }
 
 /// The paths of a pair, and whether it exists. It is an error if only one of the files exists.
@@ -114,14 +127,14 @@ fn find_cert_pair_files(folder: &Path, name: &str) -> Result<GeneratedCertPair, 
 fn create_ca(pair: &CertPair, request: &CertRequest) -> Result<Issuer<'static, KeyPair>, TlsError> {
     let refused = key_error(pair);
     let key = KeyPair::generate_for(&rcgen::PKCS_ECDSA_P256_SHA256).map_err(refused)?;
-    let params = ca_params(request);
+    let params = ca_params(request.authority_validity);
     let certificate = params.self_signed(&key).map_err(refused)?;
     write_cert_and_key(pair, &key, &certificate.pem())?;
     Ok(Issuer::new(params, key))
 }
 
-/// Loads the CA of an earlier run.
-fn load_ca(pair: &CertPair, request: &CertRequest) -> Result<Issuer<'static, KeyPair>, TlsError> {
+/// Loads the key of an earlier run's CA.
+fn load_ca_key(pair: &CertPair) -> Result<KeyPair, TlsError> {
     let refused = key_error(pair);
     let unfit = |reason: String| TlsError::Certificate { path: pair.cert.clone(), reason };
     let der = files::read_certificates(&pair.cert)?.into_iter().next();
@@ -142,11 +155,11 @@ fn load_ca(pair: &CertPair, request: &CertRequest) -> Result<Issuer<'static, Key
     if !fits {
         return Err(TlsError::Mismatch { cert: pair.cert.clone(), key: pair.key.clone() });
     }
-    Ok(Issuer::new(ca_params(request), key))
+    Ok(key)
 }
 
-fn ca_params(request: &CertRequest) -> CertificateParams {
-    let mut params = params_with_validity(request.authority_validity);
+fn ca_params(validity: Duration) -> CertificateParams {
+    let mut params = params_with_validity(validity);
     params.distinguished_name.push(DnType::CommonName, CA_COMMON_NAME);
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];

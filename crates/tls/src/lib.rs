@@ -42,7 +42,7 @@ mod tests;
 pub use client::{Client, ClientStream, ConnectError};
 pub use error::{RejectionKind, TlsError, is_rejection};
 pub use expiry::not_after;
-pub use generate::{CertFiles, CertRequest, GeneratedCertPair, generate_certs};
+pub use generate::{CertFiles, CertRequest, GeneratedCertPair, generate_certs, reissue_ca};
 pub use inspect::{excludes_certificates_of, lacks_host};
 pub use listener::{AcceptedSocket, CertRevokedFuture, Listener, ListenerRef, OpenSocket, accept_any};
 pub use monitor::CertMonitor;

@@ -1,6 +1,7 @@
 //! `kvorumctl cluster`: the folders that it writes, and members that run with their settings. The script in these folders
 //! is tested under Docker and systemd.
 
+mod admin;
 mod folders;
 mod members;
 

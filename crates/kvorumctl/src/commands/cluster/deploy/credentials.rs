@@ -1,14 +1,14 @@
 //! The secrets in the administrator's folder: the CA, root's password, and what the members get of them.
 //!
 //! INVARIANT: the CA and the password are created once, with the folder. If one is missing later, that is an error, because
-//! members with a new one could not work with the others.
+//! members with a new one could not work with the others. Only the CA's certificate is issued again, with the same key.
 
 use std::fs;
 use std::path::Path;
 use std::time::{Duration, UNIX_EPOCH};
 
 use rand::distr::{Alphanumeric, SampleString as _};
-use tls::{CertRequest, generate_certs};
+use tls::{CertPair, CertRequest, generate_certs};
 use types::{PasswordFileError, PasswordLine};
 
 use super::description::Description;
@@ -40,12 +40,14 @@ const PASSWORD_LENGTH: usize = 32;
 const BCRYPT_COST: u32 = 10;
 const VALIDITY: Duration = Duration::from_hours(24 * 1825);
 const CA_VALIDITY: Duration = Duration::from_hours(24 * 3650);
-const EXPIRY_WARNING: Duration = Duration::from_hours(24 * 90);
+/// Every command renews what expires within this time.
+const RENEWAL_PERIOD: Duration = Duration::from_hours(24 * 90);
+const DAY_SECONDS: u64 = 24 * 3600;
 
 /// When the members get new certificates.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Renewal {
-    /// If the hosts have changed.
+    /// If the hosts have changed, or a certificate expires within [`RENEWAL_PERIOD`].
     IfNeeded,
     Always,
 }
@@ -110,6 +112,8 @@ impl Credentials {
     ) -> Result<Self, CliError> {
         let admin = dir.admin();
         let password = read_password(&admin)?;
+        // New certificates are of no use beyond the end of the CA's.
+        renew_ca_before(&admin, if renewal == Renewal::Always { VALIDITY } else { RENEWAL_PERIOD })?;
         let mut member_files = vec![
             (CA_CERT, read(&admin.join(CA_CERT))?),
             (PASSWORD_HASH_FILE, password_hash(&admin, &password)?),
@@ -119,12 +123,12 @@ impl Credentials {
         let hosts: Vec<String> = hosts.chain(description.extra_hosts.clone()).collect();
         let is_current = fs::read_to_string(certs.join(HOSTS_FILE))
             .is_ok_and(|listed| listed.lines().eq(&hosts))
-            && MEMBER_FILES.iter().all(|name| certs.join(name).exists())
-            && CLIENT_FILES.iter().all(|name| admin.join(name).exists());
+            && MEMBER_FILES.chunks(2).all(|pair| is_usable(&certs, pair))
+            && is_usable(&admin, &CLIENT_FILES);
         if renewal == Renewal::Always || !is_current {
             renew(&admin, &hosts)?;
-        } else if !MONITORING_FILES.iter().all(|name| admin.join(name).exists()) {
-            add_monitoring_cert(&admin)?;
+        } else if !is_usable(&admin, &MONITORING_FILES) {
+            renew_monitoring_cert(&admin)?;
         }
         let mut monitoring_files = Vec::new();
         for name in MONITORING_FILES {
@@ -133,8 +137,6 @@ impl Credentials {
         for name in MEMBER_FILES {
             member_files.push((name, read(&certs.join(name))?));
         }
-        warn_of_expiry(&admin.join(CA_CERT), "Replace the CA: see docs/operations/tls.md");
-        warn_of_expiry(&certs.join(MEMBER_FILES[0]), "Run `kvorumctl cluster renew`");
         Ok(Self { password, member_files, monitoring_files })
     }
 }
@@ -203,7 +205,7 @@ fn renew(admin: &Path, hosts: &[String]) -> CliResult {
 }
 
 /// Leaves the members' certificates as they are. A directory of 0.9.0 lacks only this one.
-fn add_monitoring_cert(admin: &Path) -> CliResult {
+fn renew_monitoring_cert(admin: &Path) -> CliResult {
     let signed = partial_path(&admin.join(MEMBER_CERTS));
     sign(Some(admin), &signed, &[])?;
     // After an interruption, one file is missing, so the next command signs again.
@@ -248,14 +250,38 @@ fn sign_in_empty_dir(ca_dir: Option<&Path>, target: &Path, hosts: &[String]) -> 
     generate("client")
 }
 
-fn warn_of_expiry(certificate: &Path, advice: &str) {
-    let soon = (UNIX_EPOCH.elapsed().unwrap_or_default() + EXPIRY_WARNING).as_secs().cast_signed();
-    if tls::not_after(certificate).unwrap_or_default().first().is_some_and(|(_, end)| *end < soon) {
-        eprint_line(&format!(
-            "warning: {} expires within 90 days, or has expired. {advice}",
-            certificate.display()
-        ));
+/// Issues the CA's certificate again if it expires within `period`.
+fn renew_ca_before(admin: &Path, period: Duration) -> CliResult {
+    let [cert, key] = CA_FILES.map(|name| admin.join(name));
+    let left = time_left(&cert);
+    if left >= period {
+        return Ok(());
     }
+    let pair = CertPair { cert, key };
+    let text = tls::reissue_ca(&pair, CA_VALIDITY).map_err(|error| CliError::io(error.to_string()))?;
+    write_file(&pair.cert, text.as_bytes(), PRIVATE)?;
+    let deadline = match left.as_secs() / DAY_SECONDS {
+        _ if left.is_zero() => "now, because the old one has expired".to_owned(),
+        0 | 1 => "now, because the old one is about to expire".to_owned(),
+        days => format!("within {days} days, when the old one expires"),
+    };
+    eprint_line(&format!(
+        "warning: the CA has a new certificate with the same key. Give all clients the new {} {deadline}",
+        pair.cert.display()
+    ));
+    Ok(())
+}
+
+/// Whether a certificate and its key exist, and need no renewal yet.
+fn is_usable(dir: &Path, pair: &[&str]) -> bool {
+    matches!(pair, [cert, key] if time_left(&dir.join(cert)) >= RENEWAL_PERIOD && dir.join(key).exists())
+}
+
+/// The time until the first certificate of a file expires. It is zero if the file cannot be read.
+fn time_left(certificate: &Path) -> Duration {
+    let ends = tls::not_after(certificate).unwrap_or_default();
+    let end = ends.first().and_then(|(_, end)| u64::try_from(*end).ok()).unwrap_or_default();
+    Duration::from_secs(end).saturating_sub(UNIX_EPOCH.elapsed().unwrap_or_default())
 }
 
 fn read(path: &Path) -> Result<Vec<u8>, CliError> {

@@ -202,3 +202,34 @@ pub(super) fn remove_file(path: &Path) -> CliResult {
 pub(super) fn sync_parent(path: &Path) -> io::Result<()> {
     path.parent().map_or(Ok(()), stdx::sync_path)
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn second_command_waits_for_the_lock_until_its_timeout() {
+        let temporary = tempfile::tempdir().expect("a directory");
+        let first = ClusterDir::create(temporary.path()).expect("created");
+        first.write_description("").expect("written");
+        assert!(ClusterDir::open_waiting(temporary.path(), LOCK_POLL_INTERVAL).is_err());
+        thread::scope(|scope| {
+            let second =
+                scope.spawn(|| ClusterDir::open_waiting(temporary.path(), Duration::from_mins(1)).is_ok());
+            drop(first);
+            assert!(second.join().expect("no panic"));
+        });
+    }
+
+    #[test]
+    fn cluster_is_new_from_its_mark_until_its_start() {
+        let temporary = tempfile::tempdir().expect("a directory");
+        let dir = ClusterDir::create(temporary.path()).expect("created");
+        create_dir(&dir.admin(), PRIVATE_EXECUTABLE).expect("created");
+        assert!(!dir.is_new());
+        dir.mark_new().expect("marked");
+        assert!(dir.is_new());
+        dir.mark_started().and_then(|()| dir.mark_started()).expect("marked twice");
+        assert!(!dir.is_new());
+    }
+}
