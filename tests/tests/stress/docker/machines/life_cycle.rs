@@ -1,26 +1,32 @@
-//! A cluster with IPv4 addresses goes from empty machines through maintenance and failures, and is restored onto new machines with IPv6.
+//! A cluster with IPv4 addresses goes from empty machines through every block of the page, is restored onto new machines with
+//! IPv6, and loses all its data in the end.
 
 use anyhow::{Context as _, ensure};
+use tests::until;
 
-use super::clients::{Application, Progress, probe_without_password, repeat_during};
-use super::network::{Network, WORKSTATION};
-use super::operator::{Operator, ensure_no_finding, expect_refusal, wait_for};
-use super::{
-    CHANGE, MACHINES, PAGE, REPLACE, RESTORE, START, copy_image, edit_description, member_logs,
-    member_variables, monitor, write_folders,
+use super::apply::{
+    APPLY, AS_DESCRIBED, apply, edit_description, ensure_members, ensure_nothing_to_do, ensure_steps,
+    expect_apply_refusal, expect_failure, restarted, set_key, set_members, set_setting, steps,
+    without_restarts,
 };
+use super::clients::{Application, probe_without_password, repeat_during};
+use super::network::{Network, WORKSTATION, url_host};
+use super::operator::{Operator, ensure_no_finding};
+use super::{
+    ADD_USER, CHANGE, MACHINES, PAGE, RESTORE, START, UPGRADE, check_monitoring, ensure_image,
+    ensure_variable, inspect_member, member_logs, member_variables, write_folders,
+};
+use crate::docker::TIMEOUT;
 
-const AFTER_REPLACEMENT: [u8; 3] = [1, 2, 4];
-const AFTER_RESTORE: [u8; 3] = [5, 6, 7];
-const NEW_IMAGE: &str = "kvorum:upgraded";
-const IS_READY: &str = "curl -fsS --max-time 5 127.0.0.1:2381/readyz";
+const NAMES: [&str; 3] = ["node1", "node2", "node3"];
+const IPV6_MACHINES: [u8; 3] = [6, 7, 8];
 
 #[test]
 #[ignore = "make test-full PART=compose-machines: needs Docker"]
 fn three_machines_keep_writes_and_locks_through_every_procedure_needs_root() -> anyhow::Result<()> {
     let network = &Network::start(&MACHINES)?;
+    network.shell(WORKSTATION, "! type kvorumctl").context("the workstation must have only Docker")?;
     let operator = &mut Operator::new(network, PAGE)?;
-    copy_image(operator, &MACHINES, "kvorum")?;
     write_folders(operator)?;
     repeat_during(|| probe_without_password(network).map(drop), || operate(operator))
         .with_context(|| member_logs(network))?;
@@ -30,123 +36,107 @@ fn three_machines_keep_writes_and_locks_through_every_procedure_needs_root() -> 
 fn operate(operator: &mut Operator) -> anyhow::Result<()> {
     let network = operator.network;
     start(operator)?;
-    refuse_wrong_commands(network)?;
-    operator.run(&[WORKSTATION], "Add a user", &[1])?;
-    let (mut application, progress) = (Application::acquire(network)?, Progress::default());
+    operator.run(&[WORKSTATION], ADD_USER, &[1])?;
+    let mut application = Application::acquire(network, &MACHINES)?;
     application.check_flannel_requests()?;
     application.check_limits_of_user()?;
-    let round = || {
-        application.run_round(&progress);
-        Ok(())
-    };
-    repeat_during(round, || {
-        change_setting_and_upgrade(operator)?;
+    application.run_during(|_| {
+        change_setting(operator)?;
+        refuse_settings(network)?;
         renew_certificates(operator)?;
-        cut_off_and_reboot(network, &progress)?;
-        replace_machines(operator, &progress)?;
-        progress.wait()
+        put_back_working_settings(network)?;
+        apply_new_build_twice_at_once(network)?;
+        refuse_wrong_folders(network)?;
+        change_one_member_by_hand(network)?;
+        // A new cluster has the highest level already.
+        operator.run(&[WORKSTATION], UPGRADE, &[1]).map(drop)
     })?;
-    application.check_writes(&AFTER_REPLACEMENT)?;
+    application.ensure_undisturbed()?;
+    application.check_writes(&MACHINES)?;
+
     operator.run(&[WORKSTATION], "Back up", &[1, 2])?;
+    restore_on_old_machines(operator)?;
+    application.check_writes(&MACHINES)?;
     restore_onto_new_machines(operator)?;
-    application.check_writes(&AFTER_RESTORE)?;
-    repeat_restore(network)?;
-    application.check_writes(&AFTER_RESTORE)?;
-    network.control("monitoring", 5, &[NEW_IMAGE])?;
-    monitor(operator, 5, ["[fd00::5]", "[fd00::6]", "[fd00::7]"])?;
-    require_client_certificates(network)
+    application.check_writes(&IPV6_MACHINES)?;
+    monitor_with_client_certificates(network)?;
+    bootstrap_again(network)
 }
 
-/// The script must still see that the member asks for a password.
-fn require_client_certificates(network: &Network) -> anyhow::Result<()> {
-    edit_description(network, "'$a\\  client-cert-auth: true'")?;
-    let apply = "prod/admin/kvorumctl cluster update --dir=prod; scp -rp prod/node2 '[fd00::6]:'; ssh fd00::6 node2/member";
-    let printed = network.shell(WORKSTATION, apply)?;
-    ensure!(printed.contains("node2 serves") && !printed.contains("need no password"), "{printed}");
-    Ok(())
-}
-
-/// `cluster init` and the first bootstrap run twice.
+/// `cluster init` runs a second time.
 fn start(operator: &mut Operator) -> anyhow::Result<()> {
     let network = operator.network;
-    network.shell(WORKSTATION, "scp -rp prod/node1 prod/node2 10.0.0.1:")?;
-    expect_refusal(network, 1, "node2/member bootstrap", "not an address of this machine")?;
-    expect_refusal(network, 1, "node1/member", "node1 has no data")?;
-    let printed = operator.run_matching(WORKSTATION, START, "node1/member")?;
-    ensure!(printed.contains("node1 waits for the other members"), "{printed}");
+    let printed = change_nothing(network, &format!("{APPLY} --dry-run"))?;
+    ensure!(printed.contains("bootstrap node1"), "the plan lacks the bootstrap");
 
     let printed = operator.run(&[WORKSTATION], START, &[1])?;
-    ensure!(printed.contains("node3 serves"), "{printed}");
+    for name in NAMES {
+        let expected =
+            ["copy the image to", "install the files of", "bootstrap"].map(|step| format!("{step} {name}"));
+        ensure_steps(&printed, &expected.each_ref().map(String::as_str))?;
+    }
     ensure_no_finding(&printed, "warning")?;
     ensure!(probe_without_password(network)? > 0, "the client without a password reaches no member");
+    ensure_nothing_to_do(network)?;
 
     let password = network.shell(WORKSTATION, "cat prod/admin/root-password")?;
     let find = format!(
-        "find node? -maxdepth 0 -perm /077; find node? -name ca-key.pem -o -name '*-key.pem' -perm /077; ! grep -rl {} node?",
+        "find node? -maxdepth 0 -perm /077; find . -name ca-key.pem -o -name '*-key.pem' -perm /077; ! grep -rlF -e {} .",
         password.trim()
     );
     for machine in MACHINES {
         let exposed = network.shell(machine, &find)?;
         ensure!(exposed.is_empty(), "machine {machine} has {exposed}");
     }
-    network
-        .shell(
-            WORKSTATION,
-            "curl -fsS -K prod/admin/curlrc --cacert prod/admin/ca.pem https://10.0.0.2:2379/v2/keys/",
-        )
-        .map(drop)
+    let read = "curl -fsS -K prod/admin/curlrc --cacert prod/admin/ca.pem https://10.0.0.2:2379/v2/keys/";
+    network.shell(WORKSTATION, read).map(drop)
 }
 
-fn refuse_wrong_commands(network: &Network) -> anyhow::Result<()> {
-    expect_refusal(network, 1, "node1/member bootstrap", "this machine has data")?;
-    expect_refusal(network, 1, "node2/member", "this machine has the data of node1")?;
-    network.shell(
-        WORKSTATION,
-        "prod/admin/kvorumctl cluster init --dir=other --hosts=10.0.0.1; scp -rp other 10.0.0.1:",
-    )?;
-    expect_refusal(network, 1, "other/node1/member", "the data of another cluster")?;
-    expect_refusal(
-        network,
-        1,
-        "truncate -s 100 node1/certs/peer.pem; node1/member",
-        "this folder is incomplete",
-    )?;
-
-    let with_setting = |setting: &str, script: &str, text: &str| {
-        let write = format!(
-            "rm -rf edited; cp -rp prod edited; echo '  {setting}' >> edited/cluster.yaml
-            prod/admin/kvorumctl cluster update --dir=edited; scp -rp edited 10.0.0.1:"
-        );
-        network.shell(WORKSTATION, &write)?;
-        expect_refusal(network, 1, &format!("edited/node1/member {script}"), text)
-    };
-    with_setting("data-dir: /var/lib/kvorum/empty", "bootstrap", "with another data directory")?;
-    with_setting("archive-dir: s3://backups/prod", "restore s3://backups/prod/ --yes", "Name a new prefix")?;
-
-    edit_description(network, "'s/retention: 8h/retention: wrong/'")?;
-    network
-        .shell(WORKSTATION, "prod/admin/kvorumctl cluster update --dir=prod; scp -rp prod/node1 10.0.0.1:")?;
-    expect_refusal(network, 1, "node1/member", "could not start with these settings")
+/// The script must print a plan, and leave the machines' folders, images, volumes and members as they are.
+fn change_nothing(network: &Network, script: &str) -> anyhow::Result<String> {
+    let list = "{ find . -path './node*' -type f -exec sha256sum {} +; docker images --quiet; docker volume ls --quiet; } | sort";
+    let contents =
+        || MACHINES.iter().map(|machine| network.shell(*machine, list)).collect::<Result<String, _>>();
+    let before = contents()?;
+    let printed = without_restarts(network, || network.show(WORKSTATION, script))?;
+    ensure!(printed.contains("Plan:") && steps(&printed).next().is_none(), "`{script}` does not only plan");
+    let after = contents()?;
+    ensure!(after == before, "`{script}` has changed the machines from\n{before}\nto\n{after}");
+    Ok(printed)
 }
 
-fn change_setting_and_upgrade(operator: &mut Operator) -> anyhow::Result<()> {
+fn change_setting(operator: &mut Operator) -> anyhow::Result<()> {
     let network = operator.network;
-    network.shell(
-        WORKSTATION,
-        &format!(r"printf 'FROM kvorum\nLABEL build=upgraded\n' | docker build -t {NEW_IMAGE} -"),
-    )?;
-    copy_image(operator, &MACHINES, NEW_IMAGE)?;
-    let edits = format!(
-        "-e 's/^image: .*/image: {NEW_IMAGE}/; s/: wrong/: 8h/' -e '$a\\  quota-backend-bytes: 4GiB'"
-    );
-    edit_description(network, &edits)?;
+    set_setting(network, "quota-backend-bytes", "4GiB")?;
     // As an editor on Windows saves it.
-    edit_description(network, r"'1s/^/\xef\xbb\xbf/; s/$/\r/'")?;
-    operator.run(&[WORKSTATION], CHANGE, &[1, 2])?;
-    for machine in MACHINES {
-        network.shell(machine, "docker ps --filter label=build=upgraded | grep member")?;
-        let variables = member_variables(network, machine)?;
-        ensure!(variables.contains("ETCD_QUOTA_BACKEND_BYTES=4GiB\n"), "{variables}");
+    edit_description(network, r"1s/^/\xef\xbb\xbf/; s/$/\r/")?;
+    let printed = change_nothing(network, &format!("{APPLY} --dry-run"))?;
+    ensure!(printed.contains("restart node3"), "the plan lacks a restart");
+    let printed = change_nothing(network, &format!("! {APPLY} <<< n"))?;
+    ensure!(printed.contains("Carry out this plan? [y/N]"), "the run does not ask");
+
+    let printed = operator.run(&[WORKSTATION], CHANGE, &[1])?;
+    ensure!(restarted(&printed) == NAMES, "the run does not restart each member once");
+    ensure_variable(network, &MACHINES, "ETCD_QUOTA_BACKEND_BYTES=4GiB")
+}
+
+/// Runs `work`, and then undoes its edits of the description.
+fn with_temporary_edits(network: &Network, work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    network.shell(WORKSTATION, "cp prod/cluster.yaml working.yaml")?;
+    work()?;
+    network.show(WORKSTATION, "cp working.yaml prod/cluster.yaml").map(drop)
+}
+
+fn refuse_settings(network: &Network) -> anyhow::Result<()> {
+    for (flag, value, text) in [
+        ("auto-compaction-retention", "wrong", "wrong"),
+        ("quota-backend-bytes", "1", "quota"),
+        ("data-dir", "/var/lib/kvorum/empty", "/var/lib/kvorum/empty"),
+    ] {
+        with_temporary_edits(network, || {
+            set_setting(network, flag, value)?;
+            expect_apply_refusal(network, "", text)
+        })?;
     }
     Ok(())
 }
@@ -158,109 +148,137 @@ fn renew_certificates(operator: &mut Operator) -> anyhow::Result<()> {
         network.shell(WORKSTATION, &format!("{request} -w '%{{certs}}' | sed -n '/BEGIN/,/END/p'"))
     };
     let old = served(1)?;
-    operator.run(&[WORKSTATION], "Renew the certificates", &[1])?;
-    operator.run(&[WORKSTATION], CHANGE, &[2])?;
-    for machine in MACHINES {
-        let new = served(machine)?;
-        ensure!(new.contains("CERTIFICATE") && new != old, "machine {machine} serves {new}");
+    without_restarts(network, || {
+        operator.run(&[WORKSTATION], "Renew the certificates", &[1])?;
+        for machine in MACHINES {
+            let is_new = |found: &String| found.contains("CERTIFICATE") && *found != old;
+            until(TIMEOUT, || served(machine).ok().filter(is_new))
+                .with_context(|| format!("machine {machine} serves {:?}", served(machine)))?;
+        }
+        Ok(())
+    })
+}
+
+/// The limit passes the check of the settings, but no member can start with it.
+fn put_back_working_settings(network: &Network) -> anyhow::Result<()> {
+    with_temporary_edits(network, || {
+        set_key(network, "compose", "{services: {member: {mem_limit: 6m}}}")?;
+        let command = format!("env KVORUM_START_TIMEOUT=20 {APPLY} --yes");
+        let printed = expect_failure(network, &command, "==> put back the last working settings of")?;
+        ensure!(restarted(&printed).len() == 1, "the run does not stop at the first member");
+        for machine in MACHINES {
+            let limit = inspect_member(network, machine, "{{.HostConfig.Memory}}")?;
+            ensure!(limit.trim() == "0", "machine {machine} keeps the limit {limit}");
+            network.shell(machine, "curl -fsS --max-time 10 127.0.0.1:2381/readyz")?;
+        }
+        Ok(())
+    })
+}
+
+/// The new build has the old name. The run that gets the locks later finds nothing to do, or gives up.
+fn apply_new_build_twice_at_once(network: &Network) -> anyhow::Result<()> {
+    network.show(WORKSTATION, r"printf 'FROM kvorum\nLABEL build=second\n' | docker build --tag kvorum -")?;
+    let script =
+        format!("for run in 1 2; do {APPLY} --yes > run-$run 2>&1 & done; wait; tail -n +1 run-1 run-2");
+    let printed = network.show(WORKSTATION, &script)?;
+    ensure!(printed.contains(AS_DESCRIBED), "neither run has succeeded");
+    ensure!(restarted(&printed) == NAMES, "the runs do not restart each member once");
+    let working = network.shell(WORKSTATION, "grep -l '==> ' run-1 run-2")?;
+    ensure!(working.lines().count() == 1, "both runs have taken steps");
+    ensure_image(network, &MACHINES, "kvorum")
+}
+
+fn refuse_wrong_folders(network: &Network) -> anyhow::Result<()> {
+    network.show(
+        WORKSTATION,
+        "prod/admin/kvorumctl cluster init --dir=other --hosts=10.0.0.1 > /dev/null
+        mkdir wrong; cp -rp prod/node1 prod/node2 wrong; cp -rp other/node1 wrong/other
+        truncate -s 100 wrong/node1/certs/peer.pem; scp -rp wrong 10.0.0.1:",
+    )?;
+    for (command, text) in [
+        ("node1/member bootstrap", "has data"),
+        ("wrong/node1/member", "incomplete"),
+        ("wrong/node2/member", "node1"),
+        ("wrong/other/member", "another cluster"),
+    ] {
+        without_restarts(network, || expect_failure(network, &format!("ssh 10.0.0.1 {command}"), text))?;
     }
     Ok(())
 }
 
-fn cut_off_and_reboot(network: &Network, progress: &Progress) -> anyhow::Result<()> {
-    let container = || network.shell(1, "docker ps --quiet --filter name=member");
-    let before = container()?;
-    // Ctrl-C reaches the whole process group, as soon as Compose has begun to replace the container.
-    network.shell(
-        1,
-        "set -m; node1/member &
-        until docker ps --all | grep -q _kvorum-machine-member; do kill -0 $!; done
-        kill -INT -- -$!; ! wait $!",
-    )?;
-    ensure!(container()? != before, "node1 was not restarted");
-    wait_for(network, 1, IS_READY)?;
+/// Machine 2 has BusyBox's tools. The variables of the caller are meant for something else.
+fn change_one_member_by_hand(network: &Network) -> anyhow::Result<()> {
+    set_setting(network, "snapshot-keep", "5")?;
+    let member = "ssh 10.0.0.2 AWS_SESSION_TOKEN=of-the-caller AWS_REGION=of-the-caller node2/member";
+    let script =
+        format!("prod/admin/kvorumctl cluster update --dir=prod; scp -rp prod/node2 10.0.0.2:; {member}");
+    ensure!(
+        network.show(WORKSTATION, &script)?.contains("node2 serves"),
+        "the script does not wait for node2"
+    );
+    ensure_variable(network, &[2], "ETCD_SNAPSHOT_KEEP=5")?;
+    let variables = member_variables(network, 2)?;
+    ensure!(!variables.contains("of-the-caller"), "{variables}");
+    without_restarts(network, || network.show(WORKSTATION, member))?;
 
-    network.control("link", 1, &["down"])?;
-    progress.wait()?;
-    // The member that is cut off may restart, although it reaches no other.
-    let before = container()?;
-    let printed = network.shell(1, "! KVORUM_START_TIMEOUT=1 node1/member")?;
-    ensure!(container()? != before, "node1 was not restarted: {printed}");
-    network.control("link", 1, &["up"])?;
-    wait_for(network, 1, IS_READY)?;
-
-    network.control("kill", 2, &[])?;
-    progress.wait()?;
-    network.control("start", 2, &[])?;
-    wait_for(network, 2, IS_READY)
+    ensure!(
+        restarted(&apply(network, "")?) == ["node1", "node3"],
+        "the run does not restart only the others"
+    );
+    ensure_variable(network, &MACHINES, "ETCD_SNAPSHOT_KEEP=5")
 }
 
-fn replace_machines(operator: &mut Operator, progress: &Progress) -> anyhow::Result<()> {
+/// Neither an impossible restore nor a repeated one stops a member.
+fn restore_on_old_machines(operator: &mut Operator) -> anyhow::Result<()> {
     let network = operator.network;
-    network.control("destroy", 2, &[])?;
-    network.control("start", 2, &[])?;
-    copy_image(operator, &[2], NEW_IMAGE)?;
-    operator.run(&[WORKSTATION], REPLACE, &[1])?;
+    let (write, read) = ("prod/admin/kvorumctl put after backup", "prod/admin/kvorumctl get after");
+    network.show(WORKSTATION, &format!("{write}; head -c 999 backup.db > cut.db"))?;
+    expect_apply_refusal(network, "--restore=cut.db", "cut.db")?;
 
-    let refusal = operator
-        .run_matching(WORKSTATION, REPLACE, "cluster replace")
-        .err()
-        .context("a live member is replaced")?;
-    ensure!(refusal.to_string().contains("node3 still answers"), "{refusal}");
-    network.control("kill", 3, &[])?;
-    progress.wait()?;
-    expect_refusal(network, 1, "node1/member", "node3 does not serve")?;
-    network.control("start", 4, &[])?;
-    copy_image(operator, &[4], NEW_IMAGE)?;
-    operator.run_matching(WORKSTATION, REPLACE, "cluster replace")?;
-    network.shell(WORKSTATION, "scp -rp prod/node3 10.0.0.1:")?;
-    expect_refusal(network, 1, "node3/member", "this machine has the data of node1")?;
-    operator.run(&[WORKSTATION], REPLACE, &[2])?;
-    let members = network.shell(WORKSTATION, "prod/admin/kvorumctl member list")?;
-    ensure!(members.lines().count() == 3 && members.matches(", started, ").count() == 3, "{members}");
+    operator.run(&[WORKSTATION], RESTORE, &[1])?;
+    ensure!(network.show(WORKSTATION, read)?.is_empty(), "a write from after the backup is left");
 
-    network.control("start", 3, &[])?;
-    wait_for(network, 3, "docker logs kvorum-machine-member-1 2>&1 | grep 'this member is fenced'")?;
-    let printed = network.shell(3, "! node3/member")?;
-    ensure!(printed.contains("docker volume rm kvorum-machine_data"), "{printed}");
-    ensure!(
-        network.shell(3, "docker ps --quiet")?.is_empty(),
-        "the replaced member is still being restarted"
-    );
-    network.control("destroy", 3, &[]).map(drop)
+    network.show(WORKSTATION, write)?;
+    without_restarts(network, || operator.run(&[WORKSTATION], RESTORE, &[1]))?;
+    ensure!(network.show(WORKSTATION, read)?.contains("backup"), "the repeated restore has dropped a write");
+    Ok(())
 }
 
 /// The image and the token are those of the description, so the operator has to remember neither.
 fn restore_onto_new_machines(operator: &mut Operator) -> anyhow::Result<()> {
     let network = operator.network;
-    for (old, new) in AFTER_REPLACEMENT.into_iter().zip(AFTER_RESTORE) {
+    for (old, new) in MACHINES.into_iter().zip(IPV6_MACHINES) {
         network.control("destroy", old, &[])?;
         network.control("start", new, &[])?;
-        edit_description(network, &format!("'s/: 10.0.0.{old}/: FD00::{new}/'"))?;
     }
-    copy_image(operator, &AFTER_RESTORE, NEW_IMAGE)?;
-    let ipv6 = [("ssh 10.0.0.", "ssh fd00::"), (": &&", "]:' &&"), ("10.0.0.", "'[fd00::")];
-    let printed = operator.run_replacing(&[WORKSTATION], RESTORE, &[1], &ipv6)?;
+    set_members(network, &IPV6_MACHINES)?;
+    edit_description(network, "s/fd00::/FD00::/")?;
+    let printed = operator.run(&[WORKSTATION], RESTORE, &[1])?;
     ensure!(
         !printed.contains("v2's guest may") && !printed.contains("password of root replaces"),
-        "{printed}"
+        "the restore warns about the users"
     );
-    Ok(())
+    ensure_members(network, &IPV6_MACHINES)
 }
 
-/// Neither the same restore nor an unconfirmed or impossible one stops a member.
-fn repeat_restore(network: &Network) -> anyhow::Result<()> {
-    network.shell(WORKSTATION, "prod/admin/kvorumctl put after restore; scp -rp backups '[fd00::5]:'")?;
-    let printed = network.shell(WORKSTATION, "ssh fd00::5 node1/member restore backup.db --yes")?;
-    ensure!(printed.contains("has restored this backup before"), "{printed}");
-    expect_refusal(
-        network,
-        5,
-        "head -c 999 backup.db > cut.db; node1/member restore cut.db --yes",
-        "node1 was not stopped",
-    )?;
-    expect_refusal(network, 5, "node1/member restore backups", "not confirmed")?;
-    network
-        .shell(WORKSTATION, "prod/admin/kvorumctl --endpoints='[fd00::5]:2379' get after | grep restore")
-        .map(drop)
+fn monitor_with_client_certificates(network: &Network) -> anyhow::Result<()> {
+    let machine = IPV6_MACHINES[0];
+    network.control("monitoring", machine, &["kvorum"])?;
+    with_temporary_edits(network, || {
+        set_key(network, "monitor", "node1")?;
+        set_setting(network, "client-cert-auth", "true")?;
+        apply(network, "")?;
+        ensure_variable(network, &IPV6_MACHINES, "ETCD_CLIENT_CERT_AUTH=true")?;
+        check_monitoring(network, machine, &IPV6_MACHINES.map(url_host))
+    })
+}
+
+fn bootstrap_again(network: &Network) -> anyhow::Result<()> {
+    for machine in IPV6_MACHINES {
+        network.control("destroy", machine, &[])?;
+        network.control("start", machine, &[])?;
+    }
+    expect_apply_refusal(network, "", "--allow-bootstrap")?;
+    apply(network, "--allow-bootstrap")?;
+    ensure_members(network, &IPV6_MACHINES)
 }

@@ -1,15 +1,18 @@
-//! Runs every command of the page "Compose on three machines" and of its reference, with a Docker engine for each machine.
+//! Runs every command of the page "Compose on three machines", with a Docker engine and an sshd for each machine.
 //!
 //! This file has the page's procedures that several tests follow.
 
-mod adoption;
+mod apply;
 mod clients;
+mod interruption;
 mod life_cycle;
 mod lockout;
+mod membership;
 mod network;
 mod one_machine;
 mod operator;
 mod secure_cluster;
+mod upgrade;
 
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
@@ -21,20 +24,26 @@ use super::TIMEOUT;
 use super::page::read_steps;
 
 const PAGE: &str = "operations/compose-machines.md";
+const REFERENCE: &str = "reference/cluster-folders.md";
 const START: &str = "Start the cluster";
-const CHANGE: &str = "Change a setting";
-const REPLACE: &str = "Replace a dead machine";
+const ADD_USER: &str = "Add a user";
+const CHANGE: &str = "Change the cluster";
+const UPGRADE: &str = "Upgrade and roll back";
 const RESTORE: &str = "Restore";
 
 const MACHINES: [u8; 3] = [1, 2, 3];
+const CONTAINER: &str = "kvorum-machine-member-1";
 
 #[test]
-fn page_for_three_machines_stays_short() -> anyhow::Result<()> {
-    let words =
-        std::fs::read_to_string(repository_root().join("docs").join(PAGE))?.split_whitespace().count();
-    ensure!(words <= 1000, "the page has {words} words");
+fn guide_for_three_machines_and_its_reference_stay_short() -> anyhow::Result<()> {
+    let mut words = 0;
+    for page in [PAGE, REFERENCE] {
+        words +=
+            std::fs::read_to_string(repository_root().join("docs").join(page))?.split_whitespace().count();
+    }
+    ensure!(words <= 1800, "the two pages have {words} words");
     let steps = read_steps(PAGE)?;
-    for (heading, commands_max) in [(START, 8), (REPLACE, 10), (RESTORE, 10)] {
+    for (heading, commands_max) in [(START, 3), (CHANGE, 1), (UPGRADE, 1), (RESTORE, 1)] {
         let section = steps.iter().filter(|step| step.heading == heading);
         let commands: usize = section.map(|step| step.command.split("&&").count()).sum();
         ensure!((1..=commands_max).contains(&commands), "{heading:?} has {commands} commands");
@@ -42,12 +51,11 @@ fn page_for_three_machines_stays_short() -> anyhow::Result<()> {
     Ok(())
 }
 
-fn copy_image(operator: &mut Operator, machines: &[u8], image: &str) -> anyhow::Result<()> {
-    for machine in machines {
-        let changes = [("kvorum", image), ("1 docker", &format!("{machine} docker"))];
-        operator.run_replacing(&[WORKSTATION], "Copy the image", &[1], &changes)?;
-    }
-    Ok(())
+/// Starts the page's cluster, and adds the user of the application.
+fn start_cluster(network: &Network) -> anyhow::Result<()> {
+    let mut operator = Operator::new(network, PAGE)?;
+    operator.run(&[WORKSTATION], START, &[1])?;
+    operator.run(&[WORKSTATION], ADD_USER, &[1]).map(drop)
 }
 
 /// Runs only `cluster init`, and gives the client without a password a certificate from the new CA.
@@ -57,48 +65,60 @@ fn write_folders(operator: &mut Operator) -> anyhow::Result<()> {
     operator.network.shell(WORKSTATION, script).map(drop)
 }
 
-/// Edits the description with these arguments of sed.
-fn edit_description(network: &Network, arguments: &str) -> anyhow::Result<()> {
-    network.shell(WORKSTATION, &format!("sed -i {arguments} prod/cluster.yaml")).map(drop)
+/// What Docker knows about the machine's member, in the form of this template.
+fn inspect_member(network: &Network, machine: u8, template: &str) -> anyhow::Result<String> {
+    network.shell(machine, &format!("docker inspect --format '{template}' {CONTAINER}"))
 }
 
 /// The variables with which the machine's member runs.
 fn member_variables(network: &Network, machine: u8) -> anyhow::Result<String> {
-    network.shell(
-        machine,
-        "docker inspect --format '{{range .Config.Env}}{{println .}}{{end}}' kvorum-machine-member-1",
-    )
+    inspect_member(network, machine, "{{range .Config.Env}}{{println .}}{{end}}")
 }
 
-/// Starts or updates the monitoring of node1. Prometheus must have the alerts, and exactly these healthy targets.
-fn monitor(operator: &mut Operator, machine: u8, hosts: [&str; 3]) -> anyhow::Result<()> {
-    let changes = [("1 node1", &*format!("{machine} node1"))];
-    operator.run_replacing(&[WORKSTATION], "Monitor the cluster", &[1], &changes)?;
-    let get =
-        |path: &str| operator.network.shell(machine, &format!("curl -fsS 127.0.0.1:9090/api/v1/{path}"));
+fn ensure_variable(network: &Network, machines: &[u8], variable: &str) -> anyhow::Result<()> {
+    for machine in machines {
+        let variables = member_variables(network, *machine)?;
+        ensure!(variables.lines().any(|line| line == variable), "machine {machine} has {variables}");
+    }
+    Ok(())
+}
+
+/// The members on these machines must run the build that has this name on the workstation.
+fn ensure_image(network: &Network, machines: &[u8], image: &str) -> anyhow::Result<()> {
+    let id = network.shell(WORKSTATION, &format!("docker image inspect --format '{{{{.Id}}}}' {image}"))?;
+    for machine in machines {
+        ensure!(
+            inspect_member(network, *machine, "{{.Image}}")? == id,
+            "machine {machine} does not run {image}"
+        );
+    }
+    Ok(())
+}
+
+/// The machine's Prometheus must have the alerts, and exactly the members on these hosts as healthy targets.
+fn check_monitoring(network: &Network, machine: u8, hosts: &[impl AsRef<str>]) -> anyhow::Result<()> {
+    let get = |path: &str| network.shell(machine, &format!("curl -fsS 127.0.0.1:9090/api/v1/{path}"));
     let are_up = || {
         let reply: Value = serde_json::from_str(&get("targets").ok()?).ok()?;
         let targets = reply["data"]["activeTargets"].as_array()?;
-        let is_up = |host: &&str| {
+        let is_up = |host: &str| {
             targets.iter().any(|target| {
                 target["labels"]["instance"] == format!("{host}:2382") && target["health"] == "up"
             })
         };
-        (targets.len() == hosts.len() && hosts.iter().all(is_up)).then_some(())
+        (targets.len() == hosts.len() && hosts.iter().all(|host| is_up(host.as_ref()))).then_some(())
     };
     until(TIMEOUT, are_up).with_context(|| format!("the targets are {:?}", get("targets")))?;
     ensure!(get("rules")?.contains("etcdNoLeader"), "Prometheus has no alerts");
     // Prometheus has no /health, so its 404 shows that Grafana's container reaches the data source.
     let reach = "docker exec kvorum-machine-grafana-1 kvorum health --endpoint http://prometheus:9090";
-    expect_refusal(operator.network, machine, reach, "404 page not found")
+    expect_refusal(network, machine, reach, "404 page not found")
 }
 
 fn member_logs(network: &Network) -> String {
-    let logs = (1..WORKSTATION).map(|machine| {
-        network.shell(
-            machine,
-            "docker logs kvorum-machine-member-1 2>&1 | grep -v 'rejected connection' | tail -n 15",
-        )
+    let script = format!("docker logs {CONTAINER} 2>&1 | grep -v 'rejected connection' | tail -n 15");
+    let logs = network.running_machines().filter_map(|machine| {
+        Some(format!("the log of machine {machine}:\n{}", network.shell(machine, &script).ok()?))
     });
-    logs.flatten().collect::<Vec<_>>().join("\n")
+    logs.collect::<Vec<_>>().join("\n")
 }

@@ -2,8 +2,9 @@
 //!
 //! INVARIANT: dropping [`Network`] ends all their processes and deletes their disks, also if the test fails.
 
+use std::fs::File;
 use std::path::PathBuf;
-use std::process::Command;
+use std::process::{Child, Command, Stdio};
 
 use tempfile::TempDir;
 use tests::etcdctl::kvorumctl_path;
@@ -13,6 +14,14 @@ use crate::docker::engine::{print_uncaptured, run_command};
 
 /// The machine that has the CA, and runs the clients.
 pub(super) const WORKSTATION: u8 = 9;
+/// The members on later machines are described by their IPv6 addresses.
+const LAST_IPV4_MACHINE: u8 = 5;
+const SCRIPT_PROLOGUE: &str = "exec 2>&1; [[ ! -d kvorum ]] || cd kvorum";
+
+/// The host in the URLs of a member on this machine.
+pub(super) fn url_host(machine: u8) -> String {
+    if machine > LAST_IPV4_MACHINE { format!("[fd00::{machine}]") } else { format!("10.0.0.{machine}") }
+}
 
 pub(super) struct Network {
     dir: TempDir,
@@ -57,7 +66,24 @@ impl Network {
 
     /// Runs a script in the machine's home, or in its folder `kvorum` if it has one. Returns all that it has printed.
     pub(super) fn shell(&self, machine: u8, script: &str) -> anyhow::Result<String> {
-        self.control("run", machine, &[&format!("exec 2>&1; [[ ! -d kvorum ]] || cd kvorum\n{script}")])
+        self.control("run", machine, &[&format!("{SCRIPT_PROLOGUE}\n{script}")])
+    }
+
+    /// The same, and prints the script and its output.
+    pub(super) fn show(&self, machine: u8, script: &str) -> anyhow::Result<String> {
+        eprintln!("machine{machine}$ {script}");
+        self.shell(machine, script).inspect(|printed| eprint!("{printed}"))
+    }
+
+    /// Starts a script like [`Self::shell`], and does not wait for it.
+    pub(super) fn spawn(&self, machine: u8, script: &str, output: File) -> std::io::Result<Child> {
+        let arguments = ["run", &machine.to_string(), &format!("{SCRIPT_PROLOGUE}\n{script}")];
+        self.script().args(arguments).stdin(Stdio::null()).stdout(output).spawn()
+    }
+
+    /// All that run, except the workstation.
+    pub(super) fn running_machines(&self) -> impl Iterator<Item = u8> {
+        (1..WORKSTATION).filter(|machine| self.dir.path().join(format!("{machine}/pid")).exists())
     }
 
     pub(super) fn checkout(&self) -> PathBuf {

@@ -3,10 +3,11 @@
 
 use anyhow::{Context as _, ensure};
 
+use super::apply::{apply, set_key};
 use super::clients::{probe_without_password, repeat_during};
 use super::network::{Network, WORKSTATION};
 use super::operator::Operator;
-use super::{MACHINES, PAGE, RESTORE, START, copy_image, member_logs, monitor, write_folders};
+use super::{MACHINES, PAGE, RESTORE, START, check_monitoring, member_logs, write_folders};
 
 pub(super) const ONE_MACHINE_PAGE: &str = "operations/compose.md";
 pub(super) const TLS: &str = "Turn on TLS";
@@ -32,7 +33,6 @@ fn released_tls_cluster_keeps_its_settings_and_moves_to_three_machines_needs_roo
     Operator::new(network, ONE_MACHINE_PAGE)?.run(&[WORKSTATION], "Save a snapshot", &[1])?;
     network.shell(WORKSTATION, "docker compose --profile monitoring down")?;
     let operator = &mut Operator::new(network, PAGE)?.with_host_names();
-    copy_image(operator, &MACHINES, "kvorum")?;
     write_folders(operator)?;
     repeat_during(|| probe_without_password(network).map(drop), || move_to_machines(operator))
         .with_context(|| member_logs(network))
@@ -58,11 +58,9 @@ pub(super) fn container_settings(network: &Network) -> anyhow::Result<String> {
 /// The snapshot has no users. It is restored onto empty machines, and then over the running cluster.
 fn move_to_machines(operator: &mut Operator) -> anyhow::Result<()> {
     let network = operator.network;
-    let mut changes = vec![("machine5", "machine1"), ("machine6", "machine2"), ("machine7", "machine3")];
-    operator.run_replacing(&[WORKSTATION], RESTORE, &[1], &changes)?;
+    operator.run(&[WORKSTATION], RESTORE, &[1])?;
     network.shell(WORKSTATION, "prod/admin/kvorumctl put key overwritten")?;
-    changes.push(("restore backup.db", "restore backup.db --yes --initial-cluster-token=again-1"));
-    operator.run_replacing(&[WORKSTATION], RESTORE, &[1], &changes)?;
+    apply(network, "--restore=backup.db -- --initial-cluster-token=again-1")?;
     for machine in MACHINES {
         let read = format!(
             "prod/admin/kvorumctl --endpoints=machine{machine}:2379 get key | grep kept
@@ -72,5 +70,7 @@ fn move_to_machines(operator: &mut Operator) -> anyhow::Result<()> {
     }
     ensure!(probe_without_password(network)? > 0, "the client without a password reaches no member");
     network.control("monitoring", 1, &["kvorum"])?;
-    monitor(operator, 1, ["machine1", "machine2", "machine3"])
+    set_key(network, "monitor", "node1")?;
+    apply(network, "")?;
+    check_monitoring(network, 1, &["machine1", "machine2", "machine3"])
 }

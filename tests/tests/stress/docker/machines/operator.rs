@@ -5,12 +5,15 @@ use std::collections::BTreeSet;
 use anyhow::{Context as _, bail, ensure};
 use tests::until;
 
+use super::apply::{APPLY, AS_DESCRIBED};
 use super::network::Network;
 use crate::docker::TIMEOUT;
 use crate::docker::page::{Step, read_steps};
 
 /// What the operator types when a command asks for a password.
 pub(super) const PASSWORD: &str = "typed-password";
+/// How often the operator answers one command, with the password or with `y`.
+const QUESTIONS_MAX: usize = 4;
 
 pub(super) struct Operator<'a> {
     pub(super) network: &'a Network,
@@ -63,14 +66,16 @@ impl<'a> Operator<'a> {
     }
 
     fn run_block(&mut self, machine: u8, block: &[Step], changes: &[(&str, &str)]) -> anyhow::Result<String> {
-        let (mut functions, mut all_printed) = (String::new(), String::new());
+        let mut all_printed = String::new();
         for step in block {
             let step = changes.iter().fold(step.clone(), |step, (from, to)| step.replace(from, to));
             eprintln!("machine{machine}$ {}", step.command);
             // Its exit status also depends on the speed of the machine.
             let is_doctor = step.command.ends_with(" doctor");
             let ending = if is_doctor { " || true" } else { "" };
-            let script = format!("exec <<< '{PASSWORD}\n{PASSWORD}'\n{functions}{}{ending}", step.command);
+            let is_apply = step.command.starts_with(APPLY);
+            let answers = format!("{}\n", if is_apply { "y" } else { PASSWORD }).repeat(QUESTIONS_MAX);
+            let script = format!("exec <<< '{answers}'\n{}{ending}", step.command);
             let run = || self.network.shell(machine, &script);
             let printed =
                 step.is_repeated.then(|| until(TIMEOUT, || run().ok())).flatten().map_or_else(run, Ok)?;
@@ -80,9 +85,7 @@ impl<'a> Operator<'a> {
             if is_doctor {
                 ensure_no_finding(&printed, "bad")?;
             }
-            if step.command.contains("() {") {
-                functions.extend([step.command.as_str(), "\n"]);
-            }
+            ensure!(!is_apply || printed.trim_end().ends_with(AS_DESCRIBED), "the run has another last line");
             self.done.insert(step.position);
             all_printed += &printed;
         }
