@@ -8,6 +8,7 @@ use flags::precedence::find_ignored_etcd_data_dir;
 use flags::settings::Settings;
 use lifecycle::InitialClusterSource;
 
+use crate::config::shared::SharedSettings;
 use crate::config::urls::WildcardClientUrl;
 use crate::config::{Config, audit, bitnami, discovery, memory, root_password, traces};
 
@@ -59,6 +60,7 @@ impl Config {
         memory.limit = memory::memory_limit(settings);
         (memory.database_bytes, config.gateway_limits) = config.budgets.fit(memory.limit);
         config.traces = traces::read_settings(settings, environment)?;
+        config.shared_settings = SharedSettings::read(settings, &config);
         Ok(config)
     }
 

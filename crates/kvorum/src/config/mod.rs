@@ -10,6 +10,7 @@ mod load;
 mod member;
 pub(crate) mod memory;
 pub(crate) mod root_password;
+mod shared;
 pub(crate) mod storage;
 pub mod tls;
 pub mod tokens;
@@ -32,6 +33,7 @@ use types::{MemberUrl, UrlError};
 
 pub(crate) use crate::config::member::max_level;
 use crate::config::memory::MemoryBudgets;
+use crate::config::shared::SharedSettings;
 use crate::config::tls::{Security, TlsFlagError};
 use crate::config::urls::advertised_urls;
 
@@ -59,6 +61,8 @@ pub struct Config {
     pub feature_gates: Gates,
     /// The budgets of memory before they were fitted to the memory limit.
     pub(crate) budgets: MemoryBudgets,
+    /// What should be equal on all members, for the metric that reports it.
+    pub(crate) shared_settings: SharedSettings,
 
     /// URLs to listen on for clients.
     pub listen_client_urls: Vec<MemberUrl>,
@@ -280,6 +284,7 @@ impl Config {
             has_force_flag: server.cluster.force_new_cluster,
             feature_gates,
             budgets: MemoryBudgets::new(settings, &server, &gateway_limits),
+            shared_settings: SharedSettings::default(),
             server,
             startup,
             listen_client_urls,

@@ -133,6 +133,7 @@ impl RunningMember {
         let peer_worker = Workers::start(["peers".to_owned()])?;
         let [peer_runtime] = peer_worker.handles() else { unreachable!("one name, one thread") };
         report_feature_gates(&registry, &config.feature_gates);
+        config.shared_settings.report(&registry);
         super::etcd_package::report_risk_of_purge(config, &registry);
         let memory = &config.server.memory;
         if let Some(limit) = memory.limit.bytes() {
