@@ -5,6 +5,7 @@ mod checklist;
 mod cluster;
 mod contexts;
 mod diagnostics;
+mod differences;
 mod endpoints;
 mod export_import;
 mod full_disk;

@@ -9,8 +9,10 @@ use proto::etcdserverpb::{
     StatusResponse,
 };
 use serde_json::{Map, Value};
+use tokio::task::JoinHandle;
 
 use super::compare::compare_members;
+use super::public_status::{NO_LOGIN, is_public, wait_for_public_status};
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
 use crate::output::{Fields, Output, Printable, Table, eprint_line, etcdctl_compat, message_to_json};
@@ -63,12 +65,7 @@ impl EndpointArgs {
         let endpoints = select_endpoints(session, self.cluster).await?;
         match self.action {
             EndpointCommand::Health => check_all_endpoints_health(session, &endpoints).await,
-            EndpointCommand::Status => {
-                let (replies, failed) =
-                    call_all_endpoints(session, &endpoints, StatusRequest {}, "status").await;
-                session.show(&EndpointStatuses(replies))?;
-                failed.map_or(Ok(()), |_| Err(CliError::silent(exit::ERROR)))
-            }
+            EndpointCommand::Status => show_statuses(session, &endpoints).await,
             EndpointCommand::Hashkv { compare: true, .. } => {
                 Box::pin(compare_members(session, &endpoints)).await
             }
@@ -94,6 +91,28 @@ pub(crate) async fn select_endpoints(session: &Session, cluster: bool) -> Result
     urls.map(|url| Endpoint::parse(url).map_err(|error| CliError::general(error.to_string()))).collect()
 }
 
+/// Unlike etcdctl, it shows the public status of a member at which the login waits for a leader. It still fails then.
+async fn show_statuses(session: &Session, endpoints: &[Endpoint]) -> CliResult {
+    let (may_be_public, timeout) =
+        (session.credentials.is_some() && !etcdctl_compat::is_active(), session.timeout());
+    let fetch = |endpoint: &Endpoint| {
+        let (client, endpoint) = (session.client.for_endpoint(endpoint), endpoint.clone());
+        tokio::spawn(async move {
+            tokio::select! {
+                status = client.call(StatusRequest {}, timeout) => status,
+                status = wait_for_public_status(&client, &endpoint, timeout), if may_be_public => Ok(status),
+            }
+        })
+    };
+    let (replies, failed) = collect_replies(endpoints, endpoints.iter().map(fetch).collect(), "status").await;
+    let is_partial = may_be_public && replies.iter().any(|(_, status)| is_public(status));
+    session.show(&EndpointStatuses(replies))?;
+    if is_partial {
+        eprint_line(&format!("warning: {NO_LOGIN}; the Raft term and the cluster ID are shown as 0"));
+    }
+    if is_partial || failed.is_some() { Err(CliError::silent(exit::ERROR)) } else { Ok(()) }
+}
+
 /// Sends a request to all endpoints in parallel and returns the responses in order. Prints errors on stderr.
 pub(super) async fn call_all_endpoints<C: Call>(
     session: &Session,
@@ -112,6 +131,15 @@ where
             tokio::spawn(async move { client.call(request, timeout).await })
         })
         .collect();
+    collect_replies(endpoints, tasks, about).await
+}
+
+/// Waits for the task of each endpoint. Prints errors on stderr.
+async fn collect_replies<R>(
+    endpoints: &[Endpoint],
+    tasks: Vec<JoinHandle<Result<R, ClientError>>>,
+    about: &str,
+) -> (Vec<(String, R)>, Option<ClientError>) {
     let (mut replies, mut failed) = (Vec::new(), None);
     for (endpoint, tasks) in endpoints.iter().zip(tasks) {
         match tasks.await.expect("requests do not panic") {

@@ -8,6 +8,7 @@ use proto::kvorumpb::SiteListResponse;
 use crate::commands::cluster::site::{describe_failover_loss, failover_sites, format_lag, site_role};
 use crate::commands::status::condition::{fetch_condition, fetch_peer_failures, split_condition};
 use crate::commands::status::limits::near_limits;
+use crate::commands::status::public_status::NO_LOGIN;
 use crate::commands::status::topology::{self, MemberEndpoint, PeerState};
 use crate::commands::support::metrics;
 use crate::error::{CliError, CliResult, exit};
@@ -72,6 +73,9 @@ impl StatusArgs {
         match topology::fetch_sites(session, &targets).await {
             list if list.sites.is_empty() => session.show(&Rows::new(TITLES, rows))?,
             list => show_with_sites(session, &list, rows)?,
+        }
+        if members.is_empty() && targets.iter().any(|target| target.status.is_ok()) {
+            eprint_line(&format!("warning: {NO_LOGIN}"));
         }
         let clients = targets.iter().map(|target| session.client.for_endpoint(&target.endpoint)).collect();
         for failure in fetch_peer_failures(clients, Some(topology::GRACE_MIN)).await {

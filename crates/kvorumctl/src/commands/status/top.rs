@@ -19,6 +19,7 @@ use tokio::time::{MissedTickBehavior, interval};
 
 use crate::commands::status::limits::{describe_refusals, near_limits};
 use crate::commands::status::load::{self, ClusterLoad};
+use crate::commands::status::public_status::is_public;
 use crate::commands::status::topology::{self, MemberEndpoint, PeerState};
 use crate::commands::support::keyboard;
 use crate::commands::support::metrics::{self, Metrics, format_seconds};
@@ -137,7 +138,7 @@ impl TopArgs {
     }
 
     async fn refresh_loop(&self, session: &Session) -> CliResult {
-        let (_, targets) = topology::locate_members(session).await?;
+        let (mut members, mut targets) = topology::locate_members(session).await?;
         let mut v2 = V2Changes {
             stats: V2Stats::new(session, self.v2_user.as_deref()),
             depth: self.depth,
@@ -184,6 +185,15 @@ impl TopArgs {
             session.show(&screen)?;
             if self.once {
                 return Ok(());
+            }
+            // The member list is available again when the quorum has returned.
+            let has_leader = before.iter().flat_map(|sample| &sample.status).any(|status| status.leader != 0);
+            if members.is_empty()
+                && has_leader
+                && let Ok(located) = topology::locate_members(session).await
+            {
+                (members, targets) = located;
+                (before, since) = (sample_members(session, &targets).await, Instant::now());
             }
         }
     }
@@ -263,6 +273,13 @@ async fn sample_members(session: &Session, targets: &[MemberEndpoint]) -> Vec<Me
             let round_trip = started.elapsed();
             if status.is_none() {
                 return (at, MemberSample::default());
+            }
+            if status.as_ref().is_some_and(is_public) {
+                // The status has waited for the login, and so would the usage.
+                let started = Instant::now();
+                let metrics =
+                    metrics::fetch_metrics(&client, &endpoint, timeout).await.map(|(metrics, _)| metrics);
+                return (at, MemberSample { status, round_trip: started.elapsed(), metrics, usage: None });
             }
             let (page, usage) = tokio::join!(metrics::fetch_metrics(&client, &endpoint, timeout), usage);
             let metrics = page

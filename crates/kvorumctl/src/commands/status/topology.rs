@@ -14,6 +14,8 @@ use tokio::time::{Instant, timeout_at};
 
 use crate::commands::status::condition::{fetch_condition, split_condition};
 use crate::commands::status::duplicate_id::describe_duplicate;
+use crate::commands::status::labels::label_values;
+use crate::commands::status::public_status::{fetch_public_status, is_public, wait_for_public_status};
 use crate::commands::support::metrics::{self, Metrics};
 use crate::error::CliError;
 use crate::session::Session;
@@ -36,7 +38,8 @@ pub(super) struct MemberEndpoint {
 
 /// What the given endpoints lead to.
 pub(super) enum Topology {
-    /// All members, and the endpoints of those that have started.
+    /// All members, and the endpoints of those that have started. If no member gives the list, because none serves or accepts
+    /// a login, there are no members, and the endpoints are the given ones.
     Members(Vec<Member>, Vec<MemberEndpoint>),
     /// Only a gRPC proxy, whose member list names proxies. The status is that of any member behind it.
     Proxy(Endpoint, Box<StatusResponse>),
@@ -55,6 +58,9 @@ pub(super) enum PeerState {
 
 impl PeerState {
     pub(super) fn from_metrics<'a>(member: u64, metrics: impl Iterator<Item = &'a Metrics>) -> Self {
+        if member == 0 {
+            return Self::of_unidentified(&metrics.collect::<Vec<_>>());
+        }
         let remote = format!("Remote=\"{member:x}\"");
         let is_connected = |metrics: &Metrics| {
             let peers = metrics.values_with_labels("etcd_network_active_peers");
@@ -64,6 +70,20 @@ impl PeerState {
             Some(true) => Self::Unreachable,
             Some(false) => Self::Down,
             None => Self::Unknown,
+        }
+    }
+
+    /// For an endpoint whose member is not known. It is down if those that answer are connected only to each other.
+    fn of_unidentified(pages: &[&Metrics]) -> Self {
+        let ids = |metric: &str, name: &str| -> Vec<String> {
+            pages.iter().flat_map(|page| label_values(page, metric, name)).collect()
+        };
+        let (answering, connected) =
+            (ids("etcd_server_id", "server_id"), ids("etcd_network_active_peers", "Remote"));
+        if !pages.is_empty() && connected.iter().all(|id| answering.contains(id)) {
+            Self::Down
+        } else {
+            Self::Unknown
         }
     }
 
@@ -88,6 +108,7 @@ pub(super) async fn fetch_sites(session: &Session, targets: &[MemberEndpoint]) -
         targets.iter().filter_map(|target| Some((target.status.as_ref().ok()?, &target.endpoint)));
     // A plain learner refuses the call.
     let best = answering
+        .filter(|(status, _)| !is_public(status))
         .max_by_key(|(status, _)| (!status.is_learner, status.leader != 0, status.raft_applied_index));
     let Some((_, endpoint)) = best else { return SiteListResponse::default() };
     session
@@ -113,13 +134,14 @@ async fn check_connectable(endpoint: &Endpoint, dial_timeout: Duration) -> Resul
     client::open_socket(endpoint, &Config { dial_timeout, ..Config::default() }).await.map(drop)
 }
 
-/// Asks one endpoint for its status.
+/// Asks one endpoint for its status. If the login waits because the member has no leader, the result is its public status.
 pub(super) fn fetch_endpoint_status(
     session: &Session,
     endpoint: &Endpoint,
 ) -> impl Future<Output = Result<StatusResponse, ClientError>> + use<> {
     let (client, endpoint) = (session.client.for_endpoint(endpoint), endpoint.clone());
     let (dial_timeout, timeout) = (session.globals.dial_timeout, session.timeout());
+    let logs_in = session.credentials.is_some();
     async move {
         check_connectable(&endpoint, dial_timeout)
             .await
@@ -130,22 +152,30 @@ pub(super) fn fetch_endpoint_status(
         };
         tokio::select! {
             status = client.call(StatusRequest {}, timeout) => status,
-            Some(condition) = is_held => Err(endpoint_error(&endpoint, Failure::other(condition))),
+            status = Box::pin(wait_for_public_status(&client, &endpoint, timeout)), if logs_in => Ok(status),
+            Some(condition) = is_held => {
+                let public = Box::pin(fetch_public_status(&client, &endpoint, timeout));
+                let public = if logs_in { public.await } else { None };
+                public.ok_or_else(|| endpoint_error(&endpoint, Failure::other(condition)))
+            }
         }
     }
 }
 
-/// The endpoints without a member list, if a member at one of them says why it does not serve.
+/// The endpoints without a member list, if a member at one of them says why it does not serve, or gives its public status.
 fn without_member_list(replies: EndpointStatusResults) -> Result<Topology, CliError> {
-    let to_target = |(endpoint, status): (Endpoint, Result<_, _>)| MemberEndpoint {
-        member: Member::default(),
-        endpoint,
-        status: status.map_err(|error| endpoint_failure_reason(&error)),
+    let to_target = |(endpoint, status): (Endpoint, Result<StatusResponse, ClientError>)| {
+        let header = status.as_ref().ok().and_then(|status| status.header).unwrap_or_default();
+        MemberEndpoint {
+            member: Member { id: header.member_id, ..Member::default() },
+            endpoint,
+            status: status.map_err(|error| endpoint_failure_reason(&error)),
+        }
     };
     let targets: Vec<_> = replies.iter().cloned().map(to_target).collect();
     if targets
         .iter()
-        .any(|target| target.status.as_ref().is_err_and(|reason| split_condition(reason).is_some()))
+        .any(|target| target.status.as_ref().err().is_none_or(|reason| split_condition(reason).is_some()))
     {
         Ok(Topology::Members(Vec::new(), targets))
     } else {
@@ -187,8 +217,12 @@ async fn fetch_statuses(
         };
         let Some(joined) = next else { return replies };
         let (at, status) = joined.expect("a call does not panic");
-        if status.is_ok() && deadline.is_none() {
-            *deadline = grace.map(|grace| Instant::now() + grace);
+        if let Ok(status) = &status
+            && deadline.is_none()
+        {
+            // A public status does not show how long a login takes at the others.
+            let factor = if is_public(status) { 2 } else { 1 };
+            *deadline = grace.map(|grace| Instant::now() + grace * factor);
         }
         replies[at].1 = status;
     }
@@ -245,12 +279,20 @@ pub(super) async fn discover_topology(
 ) -> Result<Topology, CliError> {
     let (given, mut deadline) = (session.client.endpoints().cloned().collect(), None);
     let mut replies = fetch_statuses(session, given, grace, &mut deadline).await;
-    let (mut list, mut proxy) = (None, None);
+    let (mut list, mut proxy, mut refusal) = (None, None, None);
     for (endpoint, status) in &replies {
-        let Ok(status) = status else { continue };
+        let Some(status) = status.as_ref().ok().filter(|status| !is_public(status)) else { continue };
         // The list that a member has needs no leader.
         let request = MemberListRequest { linearizable: false };
-        let listed = session.client.for_endpoint(endpoint).call(request, session.timeout()).await?;
+        let listed = match session.client.for_endpoint(endpoint).call(request, session.timeout()).await {
+            Ok(listed) => listed,
+            // A learner refuses the call, but another endpoint may be a voter.
+            Err(error) if status.is_learner => {
+                refusal = Some(error);
+                continue;
+            }
+            Err(error) => return Err(error.into()),
+        };
         // Proxies have no ID.
         if listed.members.iter().any(|member| member.id != 0) {
             list = Some(listed);
@@ -258,7 +300,12 @@ pub(super) async fn discover_topology(
         }
         proxy.get_or_insert_with(|| Topology::Proxy(endpoint.clone(), Box::new(status.clone())));
     }
-    let Some(list) = list else { return proxy.map_or_else(|| without_member_list(replies), Ok) };
+    let list = match (list, proxy, refusal) {
+        (Some(list), ..) => list,
+        (None, Some(proxy), _) => return Ok(proxy),
+        (None, None, Some(error)) => return Err(error.into()),
+        (None, None, None) => return without_member_list(replies),
+    };
     let urls = |member: &Member| {
         member.client_ur_ls.iter().filter_map(|url| Endpoint::parse(url).ok()).collect::<Vec<_>>()
     };

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use super::facts::{ClusterFacts, MemberFacts, NO_USER};
-use super::{Finding, Severity, alarms, checklist, memory, sites};
+use super::{Finding, Severity, alarms, checklist, differences, memory, sites};
 use crate::commands::status::condition::split_condition;
 use crate::commands::status::limits;
+use crate::commands::status::public_status::{NO_LOGIN, is_public};
 use crate::commands::status::topology::PeerState;
 use crate::commands::support::metrics::{Metrics, format_seconds};
 use crate::go;
@@ -62,8 +63,9 @@ pub(super) fn run_checks(facts: &ClusterFacts, session: &Session) -> Vec<Finding
     let mut findings = Findings { facts, all: checklist::run_checks(facts, unix_now_seconds() as f64) };
     findings.check_members();
     // Through a gRPC proxy, there are no members to compare.
-    if !facts.members.is_empty() {
-        findings.check_versions();
+    if !facts.members.is_empty() || facts.lacks_login() {
+        findings.all.extend(differences::check_versions(&facts.probed));
+        findings.all.extend(differences::check_settings(&facts.probed));
         findings.check_cluster_level();
         findings.check_leader();
     }
@@ -136,13 +138,18 @@ impl Findings<'_> {
         hint: &'static str,
     ) {
         let member = member.name.clone();
-        self.all.push(Finding { member, measure, ..Finding::of_cluster(level, area, text, Some(hint)) });
+        let hint = Some(hint).filter(|hint| !hint.is_empty());
+        self.all.push(Finding { member, measure, ..Finding::of_cluster(level, area, text, hint) });
     }
 
     fn check_members(&mut self) {
         let (all, learners) =
             (self.facts.members.len(), self.facts.members.iter().filter(|member| member.is_learner).count());
         let voters = all - learners;
+        if self.facts.lacks_login() {
+            let hint = "start the missing members; if they are lost, see A majority fails in docs/operations/failures.md";
+            self.add(Severity::Bad, "members", None, NO_LOGIN.to_owned(), hint);
+        }
         if all == 0 {
             return;
         }
@@ -208,31 +215,6 @@ impl Findings<'_> {
         }
     }
 
-    fn check_versions(&mut self) {
-        let versions: BTreeSet<&str> = self
-            .facts
-            .probed
-            .iter()
-            .filter_map(|member| member.status.as_ref())
-            .map(|status| status.version.as_str())
-            .collect();
-        let list = versions.iter().copied().collect::<Vec<_>>().join(", ");
-        match versions.len() {
-            0 => {}
-            1 => self.add(Severity::Fine, "version", None, format!("all members that answer run {list}"), ""),
-            _ => {
-                let text = format!("members run different versions: {list}");
-                self.add(
-                    Severity::Warning,
-                    "version",
-                    None,
-                    text,
-                    "finish the upgrade: new features are off until all members have the same version",
-                );
-            }
-        }
-    }
-
     fn check_leader(&mut self) {
         let statuses = || {
             self.facts
@@ -242,7 +224,8 @@ impl Findings<'_> {
                 .filter_map(|probed| probed.status.as_ref())
         };
         let leaders: BTreeSet<u64> = statuses().map(|status| status.leader).collect();
-        let terms: BTreeSet<u64> = statuses().map(|status| status.raft_term).collect();
+        let terms: BTreeSet<u64> =
+            statuses().filter(|status| !is_public(status)).map(|status| status.raft_term).collect();
         match (leaders.len(), leaders.first()) {
             (0, _) => {}
             (1, Some(0)) => {
@@ -351,8 +334,7 @@ impl Findings<'_> {
             else {
                 continue;
             };
-            let labels = metrics.values_with_labels("kvorum_version").pop().unwrap_or_default().0;
-            let version = labels.split('"').nth(1).unwrap_or_default();
+            let version = differences::kvorum_version(member).unwrap_or_default();
             let mut text =
                 format!("Kvorum {version} supports level {supported}; the cluster is at level {cluster}");
             let lacked = (2..)
@@ -382,7 +364,10 @@ impl Findings<'_> {
             } else {
                 (Severity::Fine, "")
             };
-            self.add(level, "version", Some(member), text, hint);
+            // The oldest version is the worst.
+            let parts = version.split('.').map(|part| part.parse::<f64>().unwrap_or(0.0));
+            let measure = -parts.take(3).fold(0.0, |number, part| number * 1000.0 + part);
+            self.add_measured(level, "version", (member, measure), text, hint);
         }
     }
 

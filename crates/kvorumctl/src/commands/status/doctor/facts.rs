@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::commands::status::condition::{fetch_condition, fetch_peer_failures, split_condition};
+use crate::commands::status::public_status::is_public;
 use crate::commands::status::topology::{self, MemberEndpoint, PeerState};
 use crate::commands::support::metrics::{self, Metrics};
 use crate::commands::support::v2_auth::V2Auth;
@@ -120,6 +121,11 @@ impl ClusterFacts {
         facts
     }
 
+    /// Whether members answer, but none of them has accepted a login, so that the member list is unknown.
+    pub(super) fn lacks_login(&self) -> bool {
+        self.members.is_empty() && self.probed.iter().filter_map(|facts| facts.status.as_ref()).any(is_public)
+    }
+
     /// Whether some members are in a distant site, so that slow round trips are expected.
     pub(super) fn has_standby(&self) -> bool {
         !self.sites.active.is_empty() && self.sites.sites.len() > 1
@@ -165,7 +171,7 @@ impl ClusterFacts {
                 "endpoint": facts.endpoint,
                 "version": status.map(|status| status.version.clone()),
                 "leader": status.map(|status| format!("{:x}", status.leader)),
-                "raftTerm": status.map(|status| status.raft_term),
+                "raftTerm": status.filter(|status| !is_public(status)).map(|status| status.raft_term),
                 "raftIndex": status.map(|status| status.raft_index),
                 "raftAppliedIndex": status.map(|status| status.raft_applied_index),
                 "dbSize": status.map(|status| status.db_size),
@@ -214,33 +220,11 @@ async fn probe_member(
     if facts.status.as_ref().is_some_and(|status| status.leader == 0) {
         facts.condition = fetch_condition(&client, timeout).await;
     }
-    let mut round_trips = Vec::new();
-    for _ in 0..RTT_SAMPLES {
-        let started = Instant::now();
-        match client.call(StatusRequest {}, timeout).await {
-            // Through a proxy, another member may answer.
-            Ok(status) if status.header.is_some_and(|header| header.member_id != id) => {}
-            Ok(status) => facts.status = Some(status),
-            Err(error) => {
-                facts.error = Some(topology::endpoint_failure_reason(&error));
-                return facts;
-            }
+    if !facts.status.as_ref().is_some_and(is_public) {
+        measure_latencies(&client, &mut facts, timeout).await;
+        if facts.error.is_some() {
+            return facts;
         }
-        round_trips.push(started.elapsed());
-    }
-    round_trips.sort_unstable();
-    facts.round_trip = round_trips.get(RTT_SAMPLES / 2).copied();
-    let started = Instant::now();
-    let key = bytes::Bytes::from_static(b"health");
-    match client.call(RangeRequest { key, count_only: true, ..Default::default() }, timeout).await {
-        Ok(_) => facts.read_latency = Some(started.elapsed()),
-        // The request was rejected after the leader had confirmed it, so the duration counts.
-        Err(error) if error.to_string().contains("permission denied") => {
-            facts.read_latency = Some(started.elapsed());
-        }
-        // A learner serves no linearizable reads.
-        Err(_) if facts.status.as_ref().is_some_and(|status| status.is_learner) => {}
-        Err(error) => facts.read_error = Some(error.to_string()),
     }
     let (tasks, clock) = (Instant::now(), SystemTime::now());
     let fetched = metrics::fetch_metrics(&client, &target.endpoint, timeout).await;
@@ -260,6 +244,38 @@ async fn probe_member(
         facts.metrics = Some(metrics);
     }
     facts
+}
+
+/// These calls need a login.
+async fn measure_latencies(client: &Client, facts: &mut MemberFacts, timeout: Option<Duration>) {
+    let mut round_trips = Vec::new();
+    for _ in 0..RTT_SAMPLES {
+        let started = Instant::now();
+        match client.call(StatusRequest {}, timeout).await {
+            // Through a proxy, another member may answer.
+            Ok(status) if status.header.is_some_and(|header| header.member_id != facts.id) => {}
+            Ok(status) => facts.status = Some(status),
+            Err(error) => {
+                facts.error = Some(topology::endpoint_failure_reason(&error));
+                return;
+            }
+        }
+        round_trips.push(started.elapsed());
+    }
+    round_trips.sort_unstable();
+    facts.round_trip = round_trips.get(RTT_SAMPLES / 2).copied();
+    let started = Instant::now();
+    let key = bytes::Bytes::from_static(b"health");
+    match client.call(RangeRequest { key, count_only: true, ..Default::default() }, timeout).await {
+        Ok(_) => facts.read_latency = Some(started.elapsed()),
+        // The request was rejected after the leader had confirmed it, so the duration counts.
+        Err(error) if error.to_string().contains("permission denied") => {
+            facts.read_latency = Some(started.elapsed());
+        }
+        // A learner serves no linearizable reads.
+        Err(_) if facts.status.as_ref().is_some_and(|status| status.is_learner) => {}
+        Err(error) => facts.read_error = Some(error.to_string()),
+    }
 }
 
 /// Reads the certificate files given by flags.

@@ -6,6 +6,7 @@
 mod alarms;
 mod checklist;
 mod checks;
+mod differences;
 mod facts;
 mod memory;
 mod sites;
