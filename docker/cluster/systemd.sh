@@ -1,125 +1,101 @@
-# shellcheck shell=bash disable=SC2034,SC2154
-# How the script `member` reaches a member that the Debian package runs under systemd.
+# shellcheck shell=bash disable=SC2154
+# How the script `machine` reaches a member that the Debian package runs under systemd.
 #
 # The package's own files stay as they are. A drop-in makes the unit read the settings of the folder after them.
-
-PROGRAM='the installed package'
-STOP_COMMAND='systemctl stop kvorum'
-STOP_AND_START="$STOP_COMMAND && $LOCKOUT_AGREEMENT$(printf %q "$PWD/member")"
+@FACTS@
 UNIT=kvorum.service
-PACKAGE_SETTINGS=/etc/kvorum/kvorum.conf
 SETTINGS=/etc/kvorum/cluster.conf
-INSTALL_DIR=/etc/kvorum/cluster
 DROP_IN=/etc/systemd/system/$UNIT.d/cluster.conf
+INSTALL_DIR=/etc/kvorum/cluster
+PREVIOUS=$INSTALL_DIR/previous
 # systemd reads this file only when the process starts.
 BOOTSTRAP_FILE=/run/kvorum-bootstrap.conf
+# A new package is unpacked here, so that its program can check the settings while the old one runs.
+PACKAGES=/var/cache/kvorum
+installed="$(type -P kvorum || true)"
+program="${package:+$PACKAGES/$package/usr/bin/kvorum}"
+program="${program:-$installed}"
 
-unit_property() { systemctl show --value --property="$1" $UNIT; }
+run_kvorumctl() {
+  kvorumctl cluster apply --help > /dev/null 2>&1 || { echo "member: install the package kvorum, in version 0.10.0 or newer" >&2; return 1; }
+  kvorumctl "$@"
+}
+property() { systemctl show --value --property="$1" $UNIT; }
+is_running() { [[ $(property SubState) =~ ^(start|running)$ ]]; }
+has_ended() { [[ $(property SubState) =~ ^(auto-restart|failed) ]]; }
 
-require_platform() {
-  ((EUID == 0)) || fail "this folder is for systemd, so run the script as root"
-  if ! type -P kvorum > /dev/null || [[ $(unit_property LoadState) != loaded ]]; then
-    fail "the package kvorum is not installed, or systemd does not run. Install it with \`dpkg -i kvorum_*.deb\`."
-  fi
-  ! systemctl --quiet is-active etcd.service ||
-    fail "etcd runs on this machine, and starting Kvorum would stop it. To take over its data, see docs/operations/swap-debian.md."
+inspect_member() {
+  ((EUID == 0)) || fail "It needs root. Log in as root, or set sudo to true."
+  ! systemctl --quiet is-active etcd.service || fail "etcd runs there, and starting Kvorum would stop it. To take over its data, see docs/operations/swap-debian.md."
+  [[ ! -x $program || $(property LoadState) != loaded ]] || echo program
+  ! is_running || echo running
+  pid="$(property MainPID)"
+  cmp -s "$program" "$installed" && { [[ ! -e /proc/${pid:-0}/exe ]] || cmp -s "$program" "/proc/$pid/exe"; } || echo other-program
+  [[ ! -d $PREVIOUS ]] || echo previous
+  [[ ! -e $DATA_DIR/member/format ]] || echo data
+  for file in /etc/kvorum/{kvorum,cluster}.conf "$INSTALL_DIR"/{member,restored,installed}; do [[ ! -f $file ]] || { sed "s/^/${file##*/} /" "$file"; echo; }; done
 }
 
-open_machine() { rm -f $BOOTSTRAP_FILE; }
-close_machine() { rm -f $BOOTSTRAP_FILE; }
+# version [installed] prints that of the described program, or of the member's.
+version() { if [[ -z ${1:-} ]]; then "$program" version; else "$installed" version; fi; }
+check() { runuser="$(type -P runuser)"; cd /var/lib/kvorum; with_variables "$runuser" -u kvorum -- "$program" config check; }
+# If it finds systemctl, the restore takes the installed settings, which a dry run has not replaced by the folder's.
+run_restore() { (cd /var/lib/kvorum; with_variables /usr/bin/env PATH=/nonexistent "$program" restore "$@"); }
+export_dir() { cp -Rp "$1/." "$2"; }
+show_log() { journalctl --no-pager --lines 10 --unit $UNIT; }
+monitor() { fail "Under systemd, let your own Prometheus scrape port 2382 of each member over HTTPS: see docs/operations/monitoring.md."; }
 
-# kvorumctl quotes each value so that bash and systemd read the same.
-# shellcheck source=/dev/null
-setting() { (source ./cluster.conf; echo "${!1:-}"); }
-load_settings() { :; }
-previous_settings() { [[ ! -f $SETTINGS ]] || sed -n 's/^\([A-Z0-9_]*\)="\(.*\)"$/\1=\2/p' $SETTINGS; }
-
-is_running() { [[ $(unit_property SubState) == @(start|running) ]]; }
-
-# Runs a command with the variables that the unit will have.
-# shellcheck source=/dev/null
-with_settings() {
-  (
-    set -a
-    [[ ! -f $PACKAGE_SETTINGS ]] || source $PACKAGE_SETTINGS
-    source ./cluster.conf
-    cd /
-    exec "$@"
-  )
+install_package() { KVORUM_ACCEPT_LOCKOUT=true DEBIAN_FRONTEND=noninteractive dpkg --force-confold --install "$PACKAGES/$package/kvorum.deb"; }
+unpack_package() {
+  rm -rf "${PACKAGES:?}/$package"
+  mkdir -p "$PACKAGES/$package"
+  cp "$1" "$PACKAGES/$package/kvorum.deb"
+  [[ $(dpkg-deb --field "$1" Package) == kvorum ]] || fail "This is not the package kvorum."
+  [[ -n $installed && $(property LoadState) == loaded ]] || install_package
+  dpkg-deb --extract "$1" "$PACKAGES/$package/new"
+  mv "$PACKAGES/$package"/{new/usr,usr}
 }
 
-run_kvorum() { with_settings runuser -u kvorum -- kvorum "$@"; }
+# replace_file PATH OPTION... replaces a file by the input, durably and at once. The options are those of `install`.
+replace_file() { install -D "${@:2}" /dev/null "$1.new"; cat > "$1.new"; sync "$1.new"; mv "$1.new" "$1"; }
+record() { replace_file "$INSTALL_DIR/$1" -m 0600 <<< "$2"; }
 
-# replace_file PATH MODE replaces a file by the standard input, durably and at once.
-replace_file() {
-  install -D -m "$2" /dev/null "$1.new"
-  cat > "$1.new"
-  sync "$1.new"
-  mv "$1.new" "$1"
-}
-
-has_file() { [[ -e $1 ]]; }
-read_record() { [[ ! -f $INSTALL_DIR/$1 ]] || cat "$INSTALL_DIR/$1"; }
-write_record() { replace_file "$INSTALL_DIR/$1" 0600 <<< "$2"; }
-
-install_files() {
-  local dir
-  for dir in "${OTHER_DIRS[@]}"; do
-    [[ -d $dir || ! -d $(dirname "$dir") ]] || install -d -o kvorum -g kvorum -m 0700 "$dir"
-  done
-  install -d -m 0755 $INSTALL_DIR
-  [[ ! -d $INSTALL_DIR/$2 ]] || return 0
-  install -d -o kvorum -g kvorum -m 0700 $INSTALL_DIR/new
-  install -o kvorum -g kvorum -m 0600 "$1"/* $INSTALL_DIR/new
-  sync $INSTALL_DIR/new/*
-  mv $INSTALL_DIR/new "$INSTALL_DIR/$2"
+install_certificates() {
+  for other in "${OTHER_DIRS[@]}"; do [[ -d $other || ! -d $(dirname "$other") ]] || install -d -o kvorum -g kvorum -m 0700 "$other"; done
+  for file in certs/*; do replace_file "$INSTALL_DIR/$1/${file##*/}" -o kvorum -g kvorum -m 0600 < "$file"; done
 }
 
 allow_bootstrap() { echo ETCD_INITIAL_CLUSTER_STATE=new > $BOOTSTRAP_FILE; }
+forbid_bootstrap() { rm -f $BOOTSTRAP_FILE; }
 
-# A restore stops with these settings installed, so they must not open a client port that has no users.
-install_settings() {
-  if $waits_for_users; then write_settings ''; else write_settings "$LOOPBACK_CLIENT_URL"; fi
+keep_previous() {
+  [[ -f $SETTINGS && ! -d $PREVIOUS ]] || return 0
+  replace_file $PREVIOUS.new/settings -m 0600 < $SETTINGS
+  replace_file $PREVIOUS.new/drop-in -m 0600 < $DROP_IN
+  mv $PREVIOUS.new $PREVIOUS
 }
 
-# write_settings CLIENT-URL installs the settings, with another client URL unless that is empty.
-write_settings() {
-  local dir
-  { cat cluster.conf; [[ -z $1 ]] || echo "ETCD_LISTEN_CLIENT_URLS=\"$1\""; } | replace_file $SETTINGS 0600
-  {
-    echo "# The script \`member\` of \`kvorumctl cluster\` writes this file."
-    printf '%s\n' '[Unit]' "RequiresMountsFor=\"$DATA_DIR\"" '[Service]' EnvironmentFile= "EnvironmentFile=-$PACKAGE_SETTINGS" \
-      "EnvironmentFile=$SETTINGS" "EnvironmentFile=-$BOOTSTRAP_FILE"
-    for dir in "${OTHER_DIRS[@]}"; do echo "ReadWritePaths=\"-$dir\""; done
-  } | replace_file $DROP_IN 0644
-  systemctl daemon-reload
+# write_settings DROP-IN takes the settings from its input.
+write_settings() { replace_file $SETTINGS -m 0600; replace_file $DROP_IN -m 0644 < "$1"; systemctl daemon-reload; }
+restore_previous() { [[ -d $PREVIOUS ]] && systemctl stop $UNIT && write_settings $PREVIOUS/drop-in < $PREVIOUS/settings && rm -r $PREVIOUS; }
+
+install_settings() {
+  { cat cluster.conf; printf '%s\n' "${variables[@]}" | grep -E '^ETCD_(MAX_LEVEL|INITIAL_CLUSTER)=' || true; } | write_settings lib/drop-in.conf
+  systemctl stop $UNIT
+  ! cmp -s "$program" "$installed" || return 0
+  # The old package may exist nowhere else, so the previous settings name a copy of its program.
+  if [[ -d $PREVIOUS ]] && ! grep -q ^ExecStart $PREVIOUS/drop-in; then
+    replace_file $PACKAGES/previous-kvorum -m 0755 < "$installed"
+    printf '%s\n' ExecStart= "ExecStart=$PACKAGES/previous-kvorum \$DAEMON_ARGS" >> $PREVIOUS/drop-in
+  fi
+  install_package
+}
+
+drop_previous() {
+  rm -rf $PREVIOUS
+  [[ -z $package ]] || grep -q ^ExecStart $DROP_IN || find $PACKAGES -mindepth 1 -maxdepth 1 ! -name "$package" -exec rm -r {} +
 }
 
 # A blocking start would return only when the member has a quorum.
-restart_unit() {
-  local previous end=$((SECONDS + START_SECONDS))
-  systemctl --quiet is-enabled $UNIT || systemctl --quiet enable $UNIT
-  systemctl reset-failed $UNIT 2> /dev/null || true
-  previous="$(unit_property InvocationID)"
-  systemctl restart --no-block $UNIT
-  while [[ $(unit_property InvocationID) == @("$previous"|) ]]; do
-    ((SECONDS < end)) || fail "systemd has not started $UNIT. \`systemctl status kvorum\` shows why."
-    sleep 0.5
-  done
-}
-
-start_member() { write_settings ''; restart_unit; }
-start_member_on_loopback() { write_settings "$LOOPBACK_CLIENT_URL"; restart_unit; }
-stop_member() { systemctl stop $UNIT; }
-discard_command() { printf 'mv %q %q' "$DATA_DIR/member" "$DATA_DIR/removed-$(date +%s)"; }
-resume_member() { systemctl start --no-block $UNIT; }
-show_log() { journalctl --no-pager --lines 10 --unit $UNIT; }
-
-import_path() { echo "$1"; }
-# If it finds systemctl, the restore takes the installed settings, which a dry run has not replaced by the folder's.
-run_restore() { with_settings env PATH=/nonexistent "$(type -P kvorum)" restore "$@"; }
-export_dir() { cp -r --preserve=mode,timestamps "$1/." "$2"; }
-
-start_monitoring() {
-  fail "under systemd, let your own Prometheus scrape port $OTHERS_PROBE_PORT of each member over HTTPS: see docs/operations/monitoring.md"
-}
+start_process() { systemctl --quiet enable $UNIT; systemctl reset-failed $UNIT 2> /dev/null || true; systemctl start --no-block $UNIT; }
+stop() { systemctl stop $UNIT; systemctl --quiet disable $UNIT; }

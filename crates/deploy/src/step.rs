@@ -112,6 +112,25 @@ pub enum Step {
 }
 
 impl Step {
+    /// The machine on which the step runs, unless it calls the cluster or does nothing.
+    pub fn machine(&self) -> Option<usize> {
+        match self {
+            Self::CopyProgram(at)
+            | Self::InstallFiles(at)
+            | Self::Check(at, _)
+            | Self::Start(at, _)
+            | Self::Restart(at, _)
+            | Self::Confirm(at)
+            | Self::PutBack(at)
+            | Self::Discard(at)
+            | Self::TestBackup(at, _)
+            | Self::Stop(at)
+            | Self::Restore(at, _)
+            | Self::Monitor(at) => Some(*at),
+            _ => None,
+        }
+    }
+
     /// The step's line in a plan. `None` for a step that is not shown.
     pub fn describe(&self, target: &Target) -> Option<String> {
         let name = |at: &usize| &target.members[*at].name;

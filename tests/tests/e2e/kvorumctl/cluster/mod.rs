@@ -119,9 +119,15 @@ impl Workstation {
         }
         let file: serde_norway::Value =
             serde_norway::from_str(&self.read(&format!("{member}/compose.cluster.yaml"))?)?;
-        let variables: BTreeMap<String, Option<String>> =
+        let mut variables: BTreeMap<String, String> =
             serde_norway::from_value(file["services"]["member"]["environment"].clone())?;
-        Ok(variables.into_iter().filter_map(|(name, value)| Some((name, value?))).collect())
+        // Compose gives `${NAME-DEFAULT}` its default.
+        for value in variables.values_mut() {
+            if let Some((_, default)) = value.strip_prefix("${").and_then(|rest| rest.split_once('-')) {
+                *value = default.trim_end_matches('}').to_owned();
+            }
+        }
+        Ok(variables)
     }
 
     /// What no command after the first may change.

@@ -60,10 +60,6 @@ pub(super) struct Credentials {
     pub(super) monitoring_files: Vec<(&'static str, Vec<u8>)>,
 }
 
-pub(super) fn random_password() -> String {
-    Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_LENGTH)
-}
-
 impl Credentials {
     /// Creates the administrator's folder with a new CA and password. An interrupted command may have done so already.
     pub(super) fn create_new(dir: &ClusterDir) -> CliResult {
@@ -77,24 +73,7 @@ impl Credentials {
         sign(None, &signed, &[])?;
         copy(&CA_FILES, &signed, &staged)?;
         fs::remove_dir_all(&signed).map_err(failed("remove", &signed))?;
-        write_password(&staged, &random_password())?;
-        rename(&staged, &admin)
-    }
-
-    /// Creates the administrator's folder with the CA in `ca_dir`, or a new one. An interrupted command may have done so already.
-    pub(super) fn create(dir: &ClusterDir, ca_dir: Option<&Path>, password: &str) -> CliResult {
-        let admin = dir.admin();
-        if admin.exists() {
-            return ca_dir.map_or(Ok(()), |ca_dir| require_same_ca(&admin.join(CA_CERT), ca_dir));
-        }
-        let staged = partial_path(&admin);
-        create_empty_dir(&staged)?;
-        let signed = staged.join(MEMBER_CERTS);
-        // This also shows that an existing CA can sign.
-        sign(ca_dir, &signed, &[])?;
-        copy(&CA_FILES, &signed, &staged)?;
-        fs::remove_dir_all(&signed).map_err(failed("remove", &signed))?;
-        write_password(&staged, password)?;
+        write_password(&staged, &Alphanumeric.sample_string(&mut rand::rng(), PASSWORD_LENGTH))?;
         rename(&staged, &admin)
     }
 
@@ -141,15 +120,6 @@ impl Credentials {
     }
 }
 
-pub(super) fn require_same_ca(certificate: &Path, ca_dir: &Path) -> CliResult {
-    let other = ca_dir.join(CA_CERT);
-    if read_text(certificate)?.split_whitespace().eq(read_text(&other)?.split_whitespace()) {
-        Ok(())
-    } else {
-        Err(invalid(certificate, &format!("this is another CA than {}", other.display())))
-    }
-}
-
 pub(super) fn read_password(admin: &Path) -> Result<String, CliError> {
     let path = admin.join(PASSWORD_FILE);
     let text = read_text(&path)?;
@@ -168,7 +138,7 @@ pub(super) fn read_password(admin: &Path) -> Result<String, CliError> {
 }
 
 /// Also writes the hash, which tells [`read_password`] that the password is meant as it is.
-pub(super) fn write_password(admin: &Path, password: &str) -> CliResult {
+fn write_password(admin: &Path, password: &str) -> CliResult {
     password_hash(admin, password)?;
     write_file(&admin.join(PASSWORD_FILE), format!("{password}\n").as_bytes(), PRIVATE)
 }

@@ -1,19 +1,19 @@
-//! `cluster replace`: gives a lost member's place to a new machine, in the cluster and in the description.
+//! `cluster replace`: gives a lost member's place to a new machine, in the cluster and in the description. It is for those who
+//! copy the folders themselves, because `member` cannot change the member list.
 //!
 //! The cluster changes first, so a refusal leaves the description as it was. Each step looks at the member list, so the
 //! command completes one that was interrupted.
 
-use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
 use clap::Args;
 use proto::etcdserverpb::{self as pb, MemberAddRequest, MemberListRequest, MemberRemoveRequest};
 
-use super::credentials::{self, CA_CERT, CLIENT_FILES, Credentials, Renewal};
+use super::credentials::{Credentials, Renewal};
 use super::description::{self, Description, Member};
 use super::directory::ClusterDir;
 use super::host::Host;
-use super::{DirArg, restart_steps, settings, write_folders};
+use super::{DirArg, admin, machine_commands, settings, write_folders};
 use crate::commands::cluster::member::{is_reachable, repeat_while_unhealthy};
 use crate::error::{CliError, CliResult};
 use crate::output::print;
@@ -49,7 +49,7 @@ impl ReplaceArgs {
         };
         if before.members.len() == 1 {
             return Err(CliError::general(
-                "no other member has this cluster's data. Write the new host into cluster.yaml, run `kvorumctl cluster update`, and restore a backup",
+                "no other member has this cluster's data. Write the new host into cluster.yaml, and restore a backup with `admin/apply --restore`",
             ));
         }
         let host = self.host.as_deref().map_or_else(|| Ok(old.host.clone()), Host::parse);
@@ -58,7 +58,9 @@ impl ReplaceArgs {
         // The cluster must not change if the new machine could get no folder.
         Credentials::check_ca(&dir)?;
 
-        let session = connect(session, &dir, &before, old).await?;
+        let others = before.members.iter().filter(|member| *member != old);
+        let endpoints = others.map(|member| member.host.client_url()).collect();
+        let session = admin::connect(session, &dir, &before, endpoints).await?;
         let is_learner = register(&session, &before, old, &new).await?;
         if let Some(edited) = edited {
             dir.write_description(&edited)?;
@@ -67,15 +69,12 @@ impl ReplaceArgs {
         let mut text = write_folders(&dir, &after, Renewal::IfNeeded)?;
         // The others may restart only when the new member serves.
         let others = after.members.iter().filter(|member| member.name != new.name);
-        text.push_str(&restart_steps(&dir, &after, [&new].into_iter().chain(others)));
+        text.push_str(&super::apply_advice(&dir));
+        text.push_str(&machine_commands(&dir, &after, [&new].into_iter(), ""));
         if is_learner {
-            let _ = writeln!(
-                text,
-                "\n{0} is a learner. While its script waits, repeat this command until it is accepted:\n  {1} member promote {0}",
-                new.name,
-                dir.admin_command()
-            );
+            let _ = writeln!(text, "  {} member promote {}", dir.admin_command(), new.name);
         }
+        text.push_str(&machine_commands(&dir, &after, others, ""));
         let _ = writeln!(
             text,
             "\nWhen all members serve, compare their data:\n  {} endpoint hashkv --compare",
@@ -100,32 +99,6 @@ fn edit(dir: &ClusterDir, before: &Description, new: &Member) -> Result<String, 
             new.name
         ))
     })
-}
-
-/// A session with the other members, as root or as the user on the command line.
-async fn connect(
-    session: &Session,
-    dir: &ClusterDir,
-    description: &Description,
-    lost: &Member,
-) -> Result<Session, CliError> {
-    let mut globals = session.globals.clone();
-    let given = |flag: &str| session.explicit_flags.get(flag).cloned();
-    let others = description.members.iter().filter(|member| *member != lost);
-    globals.endpoints = given("endpoints").map_or_else(
-        || others.map(|member| member.host.client_url()).collect(),
-        |list| list.split(',').map(str::to_owned).collect(),
-    );
-    globals.cacert = Some(dir.admin().join(CA_CERT).display().to_string());
-    let needs_cert = settings::is_on(description, "client-cert-auth");
-    let [cert, key] =
-        CLIENT_FILES.map(|name| needs_cert.then(|| dir.admin().join(name).display().to_string()));
-    (globals.cert, globals.key) = (given("cert").or(cert), given("key").or(key));
-    (globals.user, globals.password) = match given("user") {
-        Some(user) => (Some(user), given("password")),
-        None => (Some("root".to_owned()), Some(credentials::read_password(&dir.admin())?)),
-    };
-    Session::open(session.name, globals, BTreeMap::new(), BTreeMap::new()).await
 }
 
 /// Makes the cluster list `new` in place of `old`. Returns whether it is a learner there.

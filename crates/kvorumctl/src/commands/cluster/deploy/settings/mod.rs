@@ -41,6 +41,11 @@ pub(super) fn is_on(description: &Description, name: &str) -> bool {
     description.setting(name).and_then(parse_bool) == Some(true)
 }
 
+/// Whether clients need a certificate. As in etcd, a trusted CA alone demands one too.
+pub(super) fn needs_client_cert(description: &Description) -> bool {
+    is_on(description, "client-cert-auth") || given(description, "trusted-ca-file").is_some()
+}
+
 pub(super) fn data_dir(description: &Description) -> &str {
     given(description, "data-dir").unwrap_or(DEFAULT_DATA_DIR)
 }

@@ -1,0 +1,63 @@
+# shellcheck shell=bash
+# Carries out the requests of kvorumctl, which may run in a container that has neither ssh nor Docker. It decides nothing.
+# The script that reads this file defines `remote LOGIN COMMAND`. This file must run in bash 3.2, and with the tools of BSD and BusyBox.
+#
+# A request is a line whose fields each begin with the character MARK. Its reply is the output, and then MARK with the exit status.
+MARK=$'\037'
+
+# A machine runs this while a run lasts. The lock is on /run, which every login can open. It is taken exclusively, and then shared
+# with the steps, so the next run also waits for a step that has outlived this one.
+# shellcheck disable=SC2016
+LOCK='{
+  type flock curl tar sha256sum > /dev/null && exec 9< /run || exit
+  flock -n 9 && flock -s 9 || { echo busy; exit 1; }
+  work="$(mktemp -d "${TMPDIR:-/var/tmp}/kvorum.XXXXXX")" || exit
+  trap "exec 9<&-; flock \"\$work\" rm -rf \"\$work\"" EXIT
+  printf "%s\n" "home $PWD" "work $work" "locked $$"
+  while read -r -t 30; do :; done
+  exit
+}'
+
+lock() {
+  while IFS= read -r line; do
+    echo "$line"
+    [[ $line != 'locked '* ]] || return 0
+  done < <(exec 3<&- 4>&- 2>&1; { echo "$LOCK"; while kill -0 $$ && echo; do sleep 0.5; done; } 2> /dev/null | remote "$@")
+  return 1
+}
+
+handle() {
+  case "$1" in
+    lock) lock "$2" "$3" ;;
+    run) printf '%s\n' "${@:4}" | remote "$2" "$3"; return "${PIPESTATUS[1]}" ;;
+    send) COPYFILE_DISABLE=1 tar -chf - -C "$4" "./$5" | remote "$2" "$3" ;;
+    save-image) docker save "$4" | remote "$2" "$3" ;;
+    inspect-image) docker image inspect --format "$2" "$3" ;;
+  esac
+}
+
+# relay COMMAND... serves the requests of that command, and exits with its status.
+relay() {
+  set +e -o pipefail
+  relay_dir="$(mktemp -d /tmp/kvorum.XXXXXX)" && mkfifo "$relay_dir/replies" || exit
+  trap 'rm -rf "$relay_dir"' EXIT
+  exec 3< <("$@" < "$relay_dir/replies"; echo "${MARK}exit$MARK$?") 4> "$relay_dir/replies"
+  while IFS= read -r -u 3 line; do
+    IFS="$MARK" read -r -a request <<< "$line"
+    case "$line" in
+      "${MARK}exit"*) exit "${request[2]}" ;;
+      "${MARK}ask"*) printf %s "${request[2]}"; read -r answer && [[ -t 0 ]] || echo "$answer"; printf '%s\n' "$answer" "${MARK}0" >&4 ;;
+      "$MARK"*) (handle "${request[@]:1}"; printf '\n%s\n' "$MARK$?") >&4 2>&1 < /dev/null ;;
+      *) printf '%s\n' "$line" ;;
+    esac
+  done
+  exit 1
+}
+
+# Prints IMAGE, or after a rollback the newest image whose kvorumctl can plan.
+planner_image() {
+  for image in "$1" $(docker images --quiet --filter label=kvorum.planner); do
+    ! docker run --rm --pull never --network none "$image" kvorumctl cluster apply --help > /dev/null 2>&1 < /dev/null || { echo "$image"; return; }
+  done
+  echo "$1"
+}
