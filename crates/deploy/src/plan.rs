@@ -79,6 +79,10 @@ fn predict(target: &Target, state: &mut State, step: &Step) {
 
 fn predict_members(target: &Target, state: &mut State, step: &Step) {
     let Some(Cluster { members, .. }) = &mut state.cluster else { return };
+    let serves_restored = |machine: &Machine| {
+        machine.process == Process::Serving
+            && machine.restored.as_ref().map(|last| &last.identity) == target.restore.as_ref()
+    };
     match step {
         Step::UpdatePeerUrl(at, id) => {
             let moved = members.iter_mut().filter(|member| member.id == *id);
@@ -89,14 +93,21 @@ fn predict_members(target: &Target, state: &mut State, step: &Step) {
             members.iter_mut().filter(|member| member.id == *id).for_each(|member| member.is_learner = false);
         }
         Step::Remove { id, .. } => members.retain(|member| member.id != *id),
-        Step::Restore(..) => state.cluster = None,
+        // A machine that was away joins the restored cluster. Otherwise a new one begins.
+        Step::Restore(..) if !state.machines.iter().flatten().any(serves_restored) => state.cluster = None,
         _ => {}
     }
 }
 
 fn new_member(target: &Target, at: usize) -> Member {
     let described = &target.members[at];
-    Member { id: at as u64, name: described.name.clone(), host: described.host.clone(), ..Member::default() }
+    // A small id could be that of a listed member.
+    Member {
+        id: u64::MAX - at as u64,
+        name: described.name.clone(),
+        host: described.host.clone(),
+        ..Member::default()
+    }
 }
 
 /// All members that run come to serve. Those that are down stay so, and every timeout passes.

@@ -165,10 +165,10 @@ impl Step {
     /// Whether an operator who has agreed to `plan` has agreed to this step.
     pub fn is_covered_by(&self, plan: &[Self]) -> bool {
         let is_same = |planned: &Self| match (self, planned) {
-            (Self::Start(at, own) | Self::Restart(at, own), Self::Start(other, agreed))
-            | (Self::Start(at, own) | Self::Restart(at, own), Self::Restart(other, agreed)) => {
-                at == other && (agreed.bootstraps || !own.bootstraps)
-            }
+            (
+                Self::Start(at, own) | Self::Restart(at, own),
+                Self::Start(other, agreed) | Self::Restart(other, agreed),
+            ) => at == other && (agreed.bootstraps || !own.bootstraps),
             (Self::Remove { id, .. }, Self::Remove { id: other, .. }) => id == other,
             (Self::Restore(at, _), Self::Restore(other, _)) => at == other,
             _ => self == planned,

@@ -156,6 +156,14 @@ impl<'a> Planner<'a> {
     fn end_after_put_back(&self) -> Option<Step> {
         let (at, machine) = self.machines().find(|(_, machine)| machine.is_put_back)?;
         let problem = Problem::PutBack(self.name(at));
+        // While nobody served, the run may have given the new settings to further members.
+        let mut unconfirmed = self.machines().filter(|(_, other)| other.has_previous && !other.is_put_back);
+        if let Some((at, other)) = unconfirmed.find(|(_, other)| other.process != Process::Serving) {
+            let may_serve = other.process != Process::Stopped
+                && self.serving_cluster().is_some()
+                && self.state.waited < self.target.start_timeout;
+            return Some(if may_serve { Step::Wait(String::new()) } else { Step::PutBack(at) });
+        }
         Some(match machine.process {
             Process::Serving | Process::Stopped => Step::Fail(problem),
             Process::Starting | Process::Waiting(_) => self.wait_or_fail(self.target.start_timeout, problem),

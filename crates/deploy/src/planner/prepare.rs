@@ -116,15 +116,20 @@ impl Planner<'_> {
             let is_restored = self.target.restore.is_some() && machine.is_backup_tested;
             (self.is_outdated(machine) || machine.process == Process::Stopped) && !is_stale && !is_restored
         };
-        let failed = self.machines().filter(will_start).find_map(|(at, machine)| match &machine.check {
+        let failed =
+            self.machines().filter(will_start).find_map(|(at, machine)| self.check_machine(at, machine));
+        failed.or_else(|| self.ask_for_lockout())
+    }
+
+    pub(super) fn check_machine(&self, at: usize, machine: &Machine) -> Option<Step> {
+        match &machine.check {
             Check::Pending => Some(Step::Check(at, self.launch(at, machine))),
             // A stopped member may start with its own settings all the same, for example without its archive.
             Check::Failed(report) if self.is_outdated(machine) => {
                 Some(Step::Fail(Problem::InvalidSettings(self.name(at), report.clone())))
             }
             _ => None,
-        });
-        failed.or_else(|| self.ask_for_lockout())
+        }
     }
 
     pub(super) fn ask_for_lockout(&self) -> Option<Step> {

@@ -1,6 +1,6 @@
 //! A restore: the backup is tried on all machines, then all members stop, then all are restored. The later phases start them.
 
-use super::Planner;
+use super::{ELECTION_TIMEOUT, Planner, quorum};
 use crate::problem::Problem;
 use crate::state::{Check, Data, Machine, Process};
 use crate::step::Step;
@@ -19,26 +19,45 @@ impl Planner<'_> {
             self.machines().filter(|(at, machine)| {
                 let has_joined =
                     machine.data == Data::Empty || machine.is_started || self.serving_for(*at).is_some();
-                !is_restored(machine) && !(is_serving && has_joined)
+                !(is_restored(machine) || is_serving && has_joined)
             })
         };
         let (first, first_machine) = pending().next()?;
-        let has_run = |machine: &Machine| machine.restored.as_ref().is_some_and(|last| last.is_started);
+
         if let Some((at, _)) = self.machines().find(|(_, machine)| is_restored(machine) && has_run(machine))
             && !is_serving
         {
-            return Some(self.wait_or_fail(super::ELECTION_TIMEOUT, Problem::RestoredBefore(self.name(at))));
+            let restored: Vec<_> = self.machines().filter(|(_, machine)| is_restored(machine)).collect();
+            return Some(self.start_restored(&restored).unwrap_or_else(|| {
+                let is_starting = restored.iter().any(|(_, machine)| machine.is_started);
+                let timeout = if is_starting { self.target.start_timeout } else { ELECTION_TIMEOUT };
+                self.wait_or_fail(timeout, Problem::RestoredBefore(self.name(at)))
+            }));
         }
         let untested = || pending().find(|(_, machine)| !machine.is_backup_tested);
         // On one machine, the restore stops the member itself, and starts it again if it fails.
         let running =
             || pending().find(|(_, machine)| machine.process != Process::Stopped && self.changes_cluster());
+        // The machines that need no restore can still get other settings.
+        let mut outdated = self
+            .machines()
+            .filter(|(at, machine)| self.is_outdated(machine) && pending().all(|(other, _)| other != *at));
         pending()
             .find_map(|(at, machine)| self.check_before_restore(at, machine))
+            .or_else(|| outdated.find_map(|(at, machine)| self.check_machine(at, machine)))
             .or_else(|| self.ask_for_lockout())
             .or_else(|| untested().map(|(at, machine)| Step::TestBackup(at, self.launch(at, machine))))
             .or_else(|| running().map(|(at, _)| Step::Stop(at)))
             .or(Some(Step::Restore(first, self.launch(first, first_machine))))
+    }
+
+    /// A run that was killed between its starts leaves a restored majority that cannot serve until the rest of it runs.
+    fn start_restored(&self, restored: &[(usize, &Machine)]) -> Option<Step> {
+        let is_majority = restored.len() >= quorum(self.target.members.len());
+        let &(at, machine) = restored.iter().find(|(_, machine)| is_majority && !has_run(machine))?;
+        self.check_machine(at, machine)
+            .or_else(|| self.ask_for_lockout())
+            .or(Some(Step::Start(at, self.launch(at, machine))))
     }
 
     /// The check also reads the old data, which may be damaged or too new. So it counts only if that data is in use.
@@ -65,4 +84,8 @@ impl Planner<'_> {
         let is_unfinished = !has_served && self.machines().any(|(_, machine)| !has_same(machine));
         is_unfinished.then(|| Step::Fail(Problem::UnfinishedRestore(self.name(at))))
     }
+}
+
+fn has_run(machine: &Machine) -> bool {
+    machine.restored.as_ref().is_some_and(|last| last.is_started)
 }
