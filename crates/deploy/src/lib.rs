@@ -13,6 +13,8 @@ mod planner;
 mod problem;
 mod state;
 mod step;
+#[cfg(test)]
+mod tests;
 
 pub use self::plan::plan;
 pub use self::planner::{ELECTION_TIMEOUT, PAUSE, next_step};

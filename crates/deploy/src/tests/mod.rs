@@ -1,0 +1,3 @@
+//! Tests of the planner: a model that drives it through failures, and an example of each problem and consent.
+
+mod model;
