@@ -72,7 +72,7 @@ fn start(operator: &mut Operator) -> anyhow::Result<()> {
     let printed = operator.run(&[WORKSTATION], START, &[1])?;
     for name in NAMES {
         let expected =
-            ["copy the image to", "install the files of", "bootstrap"].map(|step| format!("{step} {name}"));
+            ["copy the program to", "install the files of", "bootstrap"].map(|step| format!("{step} {name}"));
         ensure_steps(&printed, &expected.each_ref().map(String::as_str))?;
     }
     ensure_no_finding(&printed, "warning")?;

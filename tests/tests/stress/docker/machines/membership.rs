@@ -44,8 +44,8 @@ fn grow(network: &Network) -> anyhow::Result<()> {
 
     set_members(network, &FIVE_MACHINES)?;
     let printed = apply(network, "")?;
-    ensure_steps(&printed, &["copy the image to node4", "add node4 as a learner", "promote node4"])?;
-    ensure_steps(&printed, &["copy the image to node5", "add node5 as a learner", "promote node5"])?;
+    ensure_steps(&printed, &["copy the program to node4", "add node4 as a learner", "promote node4"])?;
+    ensure_steps(&printed, &["copy the program to node5", "add node5 as a learner", "promote node5"])?;
     ensure_cluster(network, &FIVE_MACHINES)
 }
 
@@ -57,8 +57,8 @@ fn shrink(network: &Network) -> anyhow::Result<()> {
     expect_apply_refusal(network, "", "--allow-remove")?;
     expect_apply_refusal(network, "--allow-remove=node4", "node5")?;
     let printed = Operator::new(network, PAGE)?.run(&[WORKSTATION], CHANGE, &[1])?;
-    ensure_steps(&printed, &["stop node4", "remove node4 from the cluster"])?;
-    ensure_steps(&printed, &["stop node5", "remove node5 from the cluster"])?;
+    ensure_steps(&printed, &["remove node4 from the cluster", "stop node4 at 10.0.0.4"])?;
+    ensure_steps(&printed, &["remove node5 from the cluster", "stop node5 at 10.0.0.5"])?;
     for machine in [4, 5] {
         ensure!(
             network.shell(machine, "docker ps --quiet")?.is_empty(),
@@ -89,7 +89,7 @@ fn reboot_and_replace_at_old_address(network: &Network, progress: &Progress) -> 
     network.control("destroy", 2, &[])?;
     network.control("start", 2, &[])?;
     let printed = apply(network, "")?;
-    ensure_steps(&printed, &["copy the image to node2", "start node2"])?;
+    ensure_steps(&printed, &["copy the program to node2", "start node2"])?;
     ensure_members(network, &FOUR_MACHINES)
 }
 
