@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154
+# shellcheck shell=bash disable=SC2153,SC2154,SC2164
 # How the script `machine` reaches a member under Compose.
 #
 # The image has no shell, and the user need not be root. So files are read and written with `docker cp`. A change creates a second
@@ -37,7 +37,8 @@ has_file() {
 
 read_files() {
   ! has_file "$DATA_DIR/member/format" || echo data
-  for name in member restored installed; do ! has_file /certs/$name || echo "$name $(docker cp "$view:/certs/$name" - | tar -xOf -)"; done
+  ! has_file "$DATA_DIR/member/fenced" || echo fenced
+  for name in member restored installed served; do ! has_file /certs/$name || echo "$name $(docker cp "$view:/certs/$name" - | tar -xOf -)"; done
 }
 
 inspect_member() {
@@ -77,7 +78,8 @@ forbid_bootstrap() { record bootstrap.yaml 'initial-cluster-state: existing'; }
 
 # shellcheck disable=SC2046
 keep_previous() { previous="$(containers member | sed -n '$p')"; remove $(containers member | sed '$d'); }
-restore_previous() { keep_previous; [[ -n $previous ]]; }
+has_previous() { [[ -n $(containers member) ]]; }
+restore_previous() { keep_previous; }
 install_settings() { compose --progress quiet up --no-start --no-deps --no-recreate --scale member=$((${#previous} ? 2 : 1)) member; stop; }
 start_process() { docker start "$(containers member | sed -n 1p)" > /dev/null; }
 stop() { for id in $(containers member); do docker stop "$id" > /dev/null; done; }

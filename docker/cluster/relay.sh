@@ -6,12 +6,13 @@
 MARK=$'\037'
 
 # A machine runs this while a run lasts. The lock is on /run, which every login can open. It is taken exclusively, and then shared
-# with the steps, so the next run also waits for a step that has outlived this one.
+# with the steps, so the next run also waits for a step that has outlived this one. A reboot can leave a work directory behind.
 # shellcheck disable=SC2016
 LOCK='{
   type flock curl tar sha256sum > /dev/null && exec 9< /run || exit
   flock -n 9 && flock -s 9 || { echo busy; exit 1; }
-  work="$(mktemp -d "${TMPDIR:-/var/tmp}/kvorum.XXXXXX")" || exit
+  find "${TMPDIR:-/var/tmp}" -maxdepth 1 -name "kvorum-apply-run.*" -mtime +0 -exec rm -rf {} + 2> /dev/null
+  work="$(mktemp -d "${TMPDIR:-/var/tmp}/kvorum-apply-run.XXXXXX")" || exit
   trap "exec 9<&-; flock \"\$work\" rm -rf \"\$work\"" EXIT
   printf "%s\n" "home $PWD" "work $work" "locked $$"
   while read -r -t 30; do :; done
@@ -31,6 +32,7 @@ handle() {
     lock) lock "$2" "$3" ;;
     run) printf '%s\n' "${@:4}" | remote "$2" "$3"; return "${PIPESTATUS[1]}" ;;
     send) COPYFILE_DISABLE=1 tar -chf - -C "$4" "./$5" | remote "$2" "$3" ;;
+    measure) du -skL -- "$2" ;;
     save-image) docker save "$4" | remote "$2" "$3" ;;
     inspect-image) docker image inspect --format "$2" "$3" ;;
   esac
@@ -41,9 +43,10 @@ relay() {
   set +e -o pipefail
   relay_dir="$(mktemp -d /tmp/kvorum.XXXXXX)" && mkfifo "$relay_dir/replies" || exit
   trap 'rm -rf "$relay_dir"' EXIT
+  # shellcheck disable=SC2094 # It is a pipe.
   exec 3< <("$@" < "$relay_dir/replies"; echo "${MARK}exit$MARK$?") 4> "$relay_dir/replies"
   while IFS= read -r -u 3 line; do
-    IFS="$MARK" read -r -a request <<< "$line"
+    IFS="$MARK" read -r -a request <<< "$line" || exit
     case "$line" in
       "${MARK}exit"*) exit "${request[2]}" ;;
       "${MARK}ask"*) printf %s "${request[2]}"; read -r answer && [[ -t 0 ]] || echo "$answer"; printf '%s\n' "$answer" "${MARK}0" >&4 ;;

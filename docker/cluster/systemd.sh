@@ -1,4 +1,4 @@
-# shellcheck shell=bash disable=SC2154
+# shellcheck shell=bash disable=SC2154,SC2164
 # How the script `machine` reaches a member that the Debian package runs under systemd.
 #
 # The package's own files stay as they are. A drop-in makes the unit read the settings of the folder after them.
@@ -31,9 +31,10 @@ inspect_member() {
   ! is_running || echo running
   pid="$(property MainPID)"
   cmp -s "$program" "$installed" && { [[ ! -e /proc/${pid:-0}/exe ]] || cmp -s "$program" "/proc/$pid/exe"; } || echo other-program
-  [[ ! -d $PREVIOUS ]] || echo previous
+  ! has_previous || echo previous
   [[ ! -e $DATA_DIR/member/format ]] || echo data
-  for file in /etc/kvorum/{kvorum,cluster}.conf "$INSTALL_DIR"/{member,restored,installed}; do [[ ! -f $file ]] || { sed "s/^/${file##*/} /" "$file"; echo; }; done
+  [[ ! -e $DATA_DIR/member/fenced ]] || echo fenced
+  for file in /etc/kvorum/{kvorum,cluster}.conf "$INSTALL_DIR"/{member,restored,installed,served}; do [[ ! -f $file ]] || { sed "s/^/${file##*/} /" "$file"; echo; }; done
 }
 
 # version [installed] prints that of the described program, or of the member's.
@@ -57,7 +58,7 @@ unpack_package() {
 }
 
 # replace_file PATH OPTION... replaces a file by the input, durably and at once. The options are those of `install`.
-replace_file() { install -D "${@:2}" /dev/null "$1.new"; cat > "$1.new"; sync "$1.new"; mv "$1.new" "$1"; }
+replace_file() { install -D "${@:2}" /dev/null "$1.new"; cat > "$1.new" || { rm "$1.new"; return 1; }; sync "$1.new"; mv "$1.new" "$1"; }
 record() { replace_file "$INSTALL_DIR/$1" -m 0600 <<< "$2"; }
 
 install_certificates() {
@@ -68,27 +69,30 @@ install_certificates() {
 allow_bootstrap() { echo ETCD_INITIAL_CLUSTER_STATE=new > $BOOTSTRAP_FILE; }
 forbid_bootstrap() { rm -f $BOOTSTRAP_FILE; }
 
+has_previous() { [[ -d $PREVIOUS ]]; }
+
 keep_previous() {
   [[ -f $SETTINGS && ! -d $PREVIOUS ]] || return 0
   replace_file $PREVIOUS.new/settings -m 0600 < $SETTINGS
-  replace_file $PREVIOUS.new/drop-in -m 0600 < $DROP_IN
+  replace_file $PREVIOUS.new/drop-in -m 0644 < $DROP_IN
   mv $PREVIOUS.new $PREVIOUS
 }
 
-# write_settings DROP-IN takes the settings from its input.
-write_settings() { replace_file $SETTINGS -m 0600; replace_file $DROP_IN -m 0644 < "$1"; systemctl daemon-reload; }
-restore_previous() { [[ -d $PREVIOUS ]] && systemctl stop $UNIT && write_settings $PREVIOUS/drop-in < $PREVIOUS/settings && rm -r $PREVIOUS; }
+# Links need no space on a full disk.
+restore_previous() { systemctl stop $UNIT; ln -f $PREVIOUS/settings $SETTINGS; ln -f $PREVIOUS/drop-in $DROP_IN; systemctl daemon-reload; rm -r $PREVIOUS; }
 
 install_settings() {
-  { cat cluster.conf; printf '%s\n' "${variables[@]}" | grep -E '^ETCD_(MAX_LEVEL|INITIAL_CLUSTER)=' || true; } | write_settings lib/drop-in.conf
-  systemctl stop $UNIT
-  ! cmp -s "$program" "$installed" || return 0
   # The old package may exist nowhere else, so the previous settings name a copy of its program.
-  if [[ -d $PREVIOUS ]] && ! grep -q ^ExecStart $PREVIOUS/drop-in; then
+  if has_previous && ! cmp -s "$program" "$installed" && ! grep -q ^ExecStart $PREVIOUS/drop-in; then
     replace_file $PACKAGES/previous-kvorum -m 0755 < "$installed"
     printf '%s\n' ExecStart= "ExecStart=$PACKAGES/previous-kvorum \$DAEMON_ARGS" >> $PREVIOUS/drop-in
   fi
-  install_package
+  changes="$(printf '%s\n' "${variables[@]}" | grep -E '^ETCD_(MAX_LEVEL|INITIAL_CLUSTER)=')"
+  replace_file $SETTINGS -m 0600 < <(cat cluster.conf; echo "$changes")
+  replace_file $DROP_IN -m 0644 < lib/drop-in.conf
+  systemctl daemon-reload
+  systemctl stop $UNIT
+  cmp -s "$program" "$installed" || install_package
 }
 
 drop_previous() {

@@ -69,7 +69,11 @@ fn grow_and_shrink(
         ];
         change(&FOUR_MACHINES, "", &growth)?;
         network.show(WORKSTATION, "prod/admin/kvorumctl move-leader node4")?;
-        change(&MACHINES, "--allow-remove=node4", &["remove node4 from the cluster", "stop node4 at 10.0.0.4"])?;
+        change(
+            &MACHINES,
+            "--allow-remove=node4",
+            &["remove node4 from the cluster", "stop node4 at 10.0.0.4"],
+        )?;
         ensure!(network.shell(4, "docker ps --quiet")?.is_empty(), "machine 4 still runs a container");
         Ok(())
     };

@@ -69,6 +69,10 @@ fn start(operator: &mut Operator) -> anyhow::Result<()> {
     let printed = change_nothing(network, &format!("{APPLY} --dry-run"))?;
     ensure!(printed.contains("bootstrap node1"), "the plan lacks the bootstrap");
 
+    // A copy cannot know whether the cluster has been started from the original.
+    let printed = change_nothing(network, "cp -rp prod copy; copy/admin/apply --dry-run; rm -r copy")?;
+    ensure!(printed.contains("--allow-bootstrap"), "a copy needs no consent to a bootstrap");
+
     let printed = operator.run(&[WORKSTATION], START, &[1])?;
     for name in NAMES {
         let expected =
@@ -80,8 +84,10 @@ fn start(operator: &mut Operator) -> anyhow::Result<()> {
     ensure_nothing_to_do(network)?;
 
     let password = network.shell(WORKSTATION, "cat prod/admin/root-password")?;
+    // Prometheus has a user of its own, and only the folder around its key is private.
     let find = format!(
-        "find node? -maxdepth 0 -perm /077; find . -name ca-key.pem -o -name '*-key.pem' -perm /077; ! grep -rlF -e {} .",
+        "find node? -maxdepth 0 -perm /077; find . -name ca-key.pem -o -name '*-key.pem' ! -path '*/prometheus/*' -perm /077
+        ! grep -rlF -e {} .",
         password.trim()
     );
     for machine in MACHINES {

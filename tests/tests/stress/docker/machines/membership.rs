@@ -8,7 +8,7 @@ use super::apply::{
 use super::clients::{Application, Progress};
 use super::network::{Network, WORKSTATION, url_host};
 use super::operator::{Operator, wait_for};
-use super::{CHANGE, CONTAINER, MACHINES, PAGE, check_monitoring, member_logs, start_cluster};
+use super::{ADD_USER, CHANGE, CONTAINER, MACHINES, PAGE, START, check_monitoring, member_logs};
 
 const FIVE_MACHINES: [u8; 5] = [1, 2, 3, 4, 5];
 const FOUR_MACHINES: [u8; 4] = [1, 2, 3, 4];
@@ -18,7 +18,7 @@ const AFTER_REPLACEMENT: [u8; 3] = [1, 2, 5];
 #[ignore = "make test-full PART=compose-machines: needs Docker"]
 fn cluster_grows_shrinks_and_gets_new_machines_needs_root() -> anyhow::Result<()> {
     let network = &Network::start(&FIVE_MACHINES)?;
-    start_cluster(network)?;
+    start_by_hand(network)?;
     let mut application = Application::acquire(network, &FIVE_MACHINES)?;
     let operate = |progress: &Progress| {
         grow(network)?;
@@ -29,6 +29,20 @@ fn cluster_grows_shrinks_and_gets_new_machines_needs_root() -> anyhow::Result<()
     };
     application.run_during(operate).with_context(|| member_logs(network))?;
     application.check_writes(&AFTER_REPLACEMENT)
+}
+
+/// With the commands that `cluster init` prints for those who do not use `apply`.
+fn start_by_hand(network: &Network) -> anyhow::Result<()> {
+    let mut operator = Operator::new(network, PAGE)?;
+    let advice = operator.run_matching(WORKSTATION, START, "cluster init")?;
+    let commands: Vec<&str> = advice.lines().filter(|line| line.ends_with("member bootstrap")).collect();
+    ensure!(commands.len() == MACHINES.len(), "{advice}");
+    for (machine, command) in MACHINES.into_iter().zip(commands) {
+        network.show(WORKSTATION, &format!("docker save kvorum | ssh 10.0.0.{machine} docker load"))?;
+        let ending = if machine == 3 { "node3 serves" } else { "waits for the other members" };
+        ensure!(network.show(WORKSTATION, command)?.contains(ending), "the script does not print {ending:?}");
+    }
+    operator.run(&[WORKSTATION], ADD_USER, &[1]).map(drop)
 }
 
 /// The targets of Prometheus follow the members.

@@ -8,7 +8,7 @@ use super::apply::{apply, ensure_nothing_to_do, expect_apply_refusal, restarted,
 use super::clients::Application;
 use super::network::{Network, WORKSTATION};
 use super::operator::{Operator, PASSWORD};
-use super::{ADD_USER, MACHINES, PAGE, START, UPGRADE, ensure_image, member_logs};
+use super::{ADD_USER, MACHINES, PAGE, START, UPGRADE, ensure_image, ensure_variable, member_logs};
 use crate::docker::TIMEOUT;
 use crate::upgrade::{LAST_RELEASE, build_release};
 
@@ -31,10 +31,16 @@ fn released_cluster_is_upgraded_rolled_back_and_raised_needs_root() -> anyhow::R
     let mut application = Application::acquire(network, &MACHINES)?;
     application.run_during(|_| upgrade_and_roll_back(network)).with_context(|| member_logs(network))?;
     application.ensure_undisturbed()?;
-    application.check_writes(&MACHINES)
+    application.check_writes(&MACHINES)?;
+
+    // After the level has risen, only a restore leads back to the old image.
+    apply(network, "--restore=backup.db")?;
+    ensure_image(network, &MACHINES, OLD_IMAGE)?;
+    wait_for_level(network, OLD_LEVEL)
 }
 
 fn upgrade_and_roll_back(network: &Network) -> anyhow::Result<()> {
+    network.show(WORKSTATION, "prod/admin/kvorumctl --endpoints=10.0.0.1:2379 snapshot save backup.db")?;
     update_folders(network)?;
     for image in [NEW_IMAGE, OLD_IMAGE, NEW_IMAGE] {
         set_key(network, "image", image)?;
@@ -49,6 +55,15 @@ fn upgrade_and_roll_back(network: &Network) -> anyhow::Result<()> {
 
     set_key(network, "image", OLD_IMAGE)?;
     expect_apply_refusal(network, "", "level")
+}
+
+/// The hold outlasts the containers.
+fn start_without_containers(network: &Network) -> anyhow::Result<()> {
+    for machine in MACHINES {
+        network.show(machine, &format!("cd node{machine}; docker compose down"))?;
+    }
+    apply(network, "")?;
+    ensure_variable(network, &MACHINES, &format!("ETCD_MAX_LEVEL={OLD_LEVEL}"))
 }
 
 /// The cluster has users only in v3, so the upgrade closes v2.
@@ -81,6 +96,7 @@ fn adopted_cluster_is_upgraded_only_after_consent_to_the_lockout_needs_root() ->
         wait_for_level(network, OLD_LEVEL)
     };
     application.run_during(upgrade).with_context(|| member_logs(network))?;
+    start_without_containers(network)?;
     let members = network.show(WORKSTATION, "prod/admin/kvorumctl member list")?;
     ensure!(members.contains("node1, https://Machine1:2380"), "the peer URL of node1 has changed");
     application.check_writes(&MACHINES)

@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::credentials::{self, CA_CERT, CLIENT_FILES};
-use super::description::Description;
 use super::directory::ClusterDir;
-use super::settings;
 use crate::error::CliError;
 use crate::session::Session;
 
@@ -13,7 +11,6 @@ use crate::session::Session;
 pub(super) async fn connect(
     session: &Session,
     dir: &ClusterDir,
-    description: &Description,
     endpoints: Vec<String>,
 ) -> Result<Session, CliError> {
     let mut globals = session.globals.clone();
@@ -21,9 +18,9 @@ pub(super) async fn connect(
     globals.endpoints =
         given("endpoints").map_or(endpoints, |list| list.split(',').map(str::to_owned).collect());
     globals.cacert = Some(dir.admin().join(CA_CERT).display().to_string());
-    let needs_cert = settings::needs_client_cert(description);
-    let [cert, key] =
-        CLIENT_FILES.map(|name| needs_cert.then(|| dir.admin().join(name).display().to_string()));
+    // The members may still ask for it, although the description no longer does.
+    let [cert, key] = CLIENT_FILES.map(|name| Some(dir.admin().join(name)).filter(|file| file.exists()));
+    let [cert, key] = [cert, key].map(|file| file.map(|file| file.display().to_string()));
     (globals.cert, globals.key) = (given("cert").or(cert), given("key").or(key));
     (globals.user, globals.password) = match given("user") {
         Some(user) => (Some(user), given("password")),

@@ -4,7 +4,7 @@
 
 use std::fs::{self, DirBuilder, File, Permissions, TryLockError};
 use std::io::{self, Write as _};
-use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -21,6 +21,7 @@ pub(super) const PASSWORD_FILE: &str = "root-password";
 pub(super) const PARTIAL: &str = ".partial";
 /// The file in the administrator's folder that exists until the cluster has been started.
 const NOT_STARTED: &str = "not-started";
+const NEW_AGE_MAX: Duration = Duration::from_hours(24);
 const GIT_IGNORE: &str = ".gitignore";
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(100);
 const TEXT_BYTES_MAX: u64 = 1 << 20;
@@ -93,15 +94,27 @@ impl ClusterDir {
         write_file(&path, b"# This directory has the CA's key and root's password.\n*\n", PRIVATE)
     }
 
-    /// Whether no member has been started from this directory.
+    /// Whether this is the directory that `cluster init` has just written, and no run has seen a member of it. A copy or an older
+    /// directory cannot know that, because the cluster may have been started from the original, or by hand.
     pub(super) fn is_new(&self) -> bool {
-        self.admin().join(NOT_STARTED).exists()
+        let path = self.admin().join(NOT_STARTED);
+        let age = fs::metadata(&path)
+            .and_then(|about| about.modified())
+            .map(|time| time.elapsed().unwrap_or_default());
+        age.is_ok_and(|age| age < NEW_AGE_MAX) && fs::read_to_string(&path).ok() == self.mark_text().ok()
     }
 
     /// The administrator's folder must exist.
     pub(super) fn mark_new(&self) -> CliResult {
-        let text = "This cluster has not been started yet. `admin/apply` starts it, and removes this file.\n";
+        let text = self.mark_text().map_err(failed("read", &self.admin()))?;
         write_file(&self.admin().join(NOT_STARTED), text.as_bytes(), PRIVATE)
+    }
+
+    fn mark_text(&self) -> io::Result<String> {
+        let inode = fs::metadata(self.admin())?.ino();
+        Ok(format!(
+            "This cluster has not been started yet. `admin/apply` starts it, and removes this file.\ninode {inode}\n"
+        ))
     }
 
     pub(super) fn mark_started(&self) -> CliResult {

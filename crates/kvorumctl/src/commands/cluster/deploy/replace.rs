@@ -60,7 +60,7 @@ impl ReplaceArgs {
 
         let others = before.members.iter().filter(|member| *member != old);
         let endpoints = others.map(|member| member.host.client_url()).collect();
-        let session = admin::connect(session, &dir, &before, endpoints).await?;
+        let session = admin::connect(session, &dir, endpoints).await?;
         let is_learner = register(&session, &before, old, &new).await?;
         if let Some(edited) = edited {
             dir.write_description(&edited)?;

@@ -51,7 +51,8 @@ impl Spec {
 
     /// Whether data without users would stay closed to other machines.
     pub(super) fn is_protected(&self) -> bool {
-        !self.flag("initial-root-password-file").is_empty() || listens_on_loopback(&self.variables)
+        !self.flag("initial-root-password-file").is_empty()
+            || is_loopback_url(self.flag("listen-client-urls"))
     }
 }
 
@@ -60,8 +61,8 @@ pub(super) fn flag_in<'a>(variables: &'a Variables, name: &str) -> &'a str {
     value.map_or("", String::as_str)
 }
 
-pub(super) fn listens_on_loopback(variables: &Variables) -> bool {
-    match host_of_url(flag_in(variables, "listen-client-urls")) {
+pub(super) fn is_loopback_url(url: &str) -> bool {
+    match host_of_url(url) {
         Some(Host::Address(address)) => address.is_loopback(),
         Some(host) => host.is_local(),
         None => false,

@@ -3,7 +3,7 @@
 use deploy::Check;
 use flags::Flag;
 
-use super::super::spec::{flag_in, listens_on_loopback};
+use super::super::spec::{flag_in, is_loopback_url};
 use super::machine::Machine;
 use super::relay::say;
 use crate::error::CliError;
@@ -16,9 +16,9 @@ impl Machine {
         if reply.status != 0 && !reply.text.contains(LOCKOUT_WARNING) {
             return Ok(Check::Failed(reply.text));
         }
-        let warnings = || reply.text.lines().filter(|line| line.starts_with("warning: "));
+        let warnings = || reply.text.lines().filter(|line| line.starts_with("warning:"));
         if let Some(warning) = warnings().find(|warning| self.ignores_new_setting(warning)) {
-            return Ok(Check::Failed(warning.trim_start_matches("warning: ").to_owned()));
+            return Ok(Check::Failed(warning.trim_start_matches("warning:").trim_start().to_owned()));
         }
         warnings().try_for_each(say)?;
         Ok(match self.open_api()? {
@@ -54,10 +54,12 @@ impl Machine {
     /// An API that asks for no password, if the settings open a client port that is on loopback. No request changes a key.
     fn open_api(&self) -> Result<Option<&'static str>, CliError> {
         let opens_port =
-            |own: &_| listens_on_loopback(own) && !self.spec.is_protected() && self.inspection.has_data;
-        let Some(installed) = self.installed().filter(|own| opens_port(own)) else { return Ok(None) };
+            |url: &&str| is_loopback_url(url) && !self.spec.is_protected() && self.inspection.has_data;
+        let recorded = self.inspection.served.as_ref().map(|served| served.client_urls.as_str());
+        let client_url = self.installed().map(|own| flag_in(own, "listen-client-urls")).or(recorded);
+        let Some(client_url) = client_url.filter(opens_port) else { return Ok(None) };
         let fetch = |path: &str, options: &[&str]| {
-            let url = format!("{}{path}", flag_in(installed, "listen-client-urls"));
+            let url = format!("{client_url}{path}");
             let words =
                 [&["fetch", "--insecure", "--write-out", " status %{http_code}", &url], options].concat();
             self.connection.step(&words, &[]).map(|reply| reply.text)

@@ -6,13 +6,16 @@ use std::time::{Duration, Instant};
 use stdx::shell_quote;
 
 use super::relay::{self, Reply};
-use crate::error::CliError;
+use super::report::last_line;
+use crate::error::{CliError, CliResult};
 
 /// The lock outlasts a killed run by the step that was under way, or by 30 seconds if the network was lost.
 pub(super) const LOCK_TIMEOUT: Duration = Duration::from_mins(1);
 /// The run before this one holds its locks for a moment after its end, which is not worth a message.
 pub(super) const QUIET_LOCK_TIME: Duration = Duration::from_secs(3);
 const LOCK_POLL_INTERVAL: Duration = Duration::from_millis(300);
+/// The work directory often shares its disk with the member, which needs room for its next log segments.
+const FREE_KIB_MIN: u64 = 256 << 10;
 /// The exit status of ssh without a connection, and of a step without the lock.
 const DISCONNECTED: u8 = 255;
 
@@ -100,6 +103,23 @@ impl Connection {
         Ok(reply.into_result().map(|_| format!("{dir}/{name}")))
     }
 
+    /// Fails if a copy of this path would leave the machine less than [`FREE_KIB_MIN`]. If the path is missing, the copy says so.
+    pub(super) fn require_space(&self, path: &str) -> CliResult {
+        let number =
+            |text: &str, column| text.lines().last()?.split_whitespace().nth(column)?.parse::<u64>().ok();
+        let size = number(&relay::request(&["measure", path])?.text, 0);
+        match size.zip(number(&self.run(&["df", "-Pk", &self.work])?.text, 3)) {
+            Some((size, free)) if free < size + FREE_KIB_MIN => Err(CliError::io(format!(
+                "a copy of {path} could fill the disk of {}, which has {} MiB free in {}. It needs {} MiB",
+                self.login,
+                free >> 10,
+                self.work,
+                (size + FREE_KIB_MIN).div_ceil(1 << 10)
+            ))),
+            _ => Ok(()),
+        }
+    }
+
     pub(super) fn send_image(&self, image: &str) -> Result<Reply, CliError> {
         self.request("save-image", &["docker", "load"], &[image])
     }
@@ -109,7 +129,7 @@ impl Connection {
         let reply = relay::request(&[&[kind, &self.login, &command], more].concat())?;
         if reply.status == DISCONNECTED {
             return Err(CliError {
-                details: reply.text.lines().map(str::to_owned).collect(),
+                details: vec![last_line(&reply.text)],
                 ..CliError::general(format!(
                     "the connection to {} was lost. A step that has begun there completes. Repeat the command to continue",
                     self.login

@@ -2,6 +2,7 @@
 
 use deploy::{Check, Launch, Process, Step};
 
+use super::super::spec::flag_in;
 use super::machine::Machine;
 use super::relay::say;
 use super::report::NOT_STARTED;
@@ -46,11 +47,13 @@ impl Run<'_> {
                 }
                 // The machine allows a bootstrap only for one process, so the installed settings never do.
                 let variables = machine.variables(Launch { bootstraps: false, ..launch }, &self.listed);
-                machine.step(&["start", if launch.bootstraps { "bootstrap" } else { "" }], &variables)?;
+                machine.step(&[if launch.bootstraps { "bootstrap" } else { "start" }], &variables)?;
                 (machine.is_started, machine.must_restart, machine.installed_level) = (true, false, None);
             }
             Step::Confirm(_) => {
-                machine.step(&["confirm"], &[])?;
+                let level = state.announced_level.unwrap_or_default().to_string();
+                let client_urls = machine.installed().map_or("", |own| flag_in(own, "listen-client-urls"));
+                machine.step(&["confirm", &level, client_urls], &[])?;
                 if std::mem::take(&mut machine.is_started) && self.workstation.is_some() {
                     say(&format!("{} serves", machine.name()))?;
                 }

@@ -11,7 +11,7 @@ use super::super::spec::{
     host_of_url,
 };
 use super::connection::Connection;
-use super::report::{Image, Inspection, ListedMember, Probe, parse_level};
+use super::report::{Image, Inspection, ListedMember, Probe, last_line, parse_level};
 use crate::error::{CliError, CliResult};
 
 #[expect(clippy::struct_excessive_bools, reason = "independent facts of a run")]
@@ -124,6 +124,7 @@ impl Machine {
         let hold = self.installed().and_then(|own| own.get(MAX_LEVEL)?.parse().ok());
         let owner = inspection.owner.as_ref().filter(|owner| owner.cluster == self.spec.cluster);
         let installed_level = self.installed_level.into_iter().chain(hold).min();
+        let recorded_level = inspection.served.as_ref().and_then(|served| served.announced_level);
         deploy::Machine {
             conflict: self.conflict(),
             program_level: self.program_level,
@@ -142,7 +143,10 @@ impl Machine {
                 && !self.must_restart,
             changes_program,
             hold,
-            announced_level: probe.and_then(|probe| probe.announced_level).or(installed_level),
+            announced_level: probe
+                .and_then(|probe| probe.announced_level)
+                .or(installed_level)
+                .or(recorded_level),
             has_previous: inspection.has_previous,
             needs_monitoring: inspection
                 .monitoring
@@ -201,8 +205,9 @@ impl Machine {
         let moved = ["data-dir", "wal-dir"].into_iter().find(is_moved);
         moved.filter(|_| has_served && (inspection.is_running || !inspection.has_data)).map(|flag| {
             format!(
-                "its member has another {flag}, and would lose its data. Stop the member, and move the data first. In Compose, stop it \
-                 with `docker compose down`"
+                "its member would lose its data, because that is not in the {flag} {:?}. Move it on one machine at a time: stop the \
+                 member, in Compose with `docker compose down`, move the data, copy the member's folder there, and run `member`",
+                self.spec.flag(flag)
             )
         })
     }
@@ -257,14 +262,4 @@ impl Machine {
         });
         entries.collect::<Vec<_>>().join(",")
     }
-}
-
-/// The lines before the cause of a failed inspection can have the member's secrets.
-fn last_line(text: &str) -> String {
-    let is_fact =
-        |line: &&str| ["container ", "cluster.conf ", "kvorum.conf "].iter().any(|tag| line.starts_with(tag));
-    text.lines()
-        .rfind(|line| !line.is_empty() && !is_fact(line))
-        .unwrap_or("the inspection has failed")
-        .to_owned()
 }

@@ -30,7 +30,7 @@ impl Run<'_> {
         if endpoints.is_empty() {
             endpoints = self.hosts.iter().map(Host::client_url).collect();
         }
-        admin::connect(workstation.session, workstation.dir, workstation.description, endpoints).await
+        admin::connect(workstation.session, workstation.dir, endpoints).await
     }
 
     /// Learns the sites if the cluster has a member that is not described. That also tries the password before a member stops.

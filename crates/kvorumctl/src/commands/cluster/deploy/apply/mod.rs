@@ -36,7 +36,6 @@ use crate::session::Session;
 
 #[derive(Debug, Args)]
 #[command(
-    override_usage = "prod/admin/apply [FLAGS] [--restore=SOURCE [-- RESTORE-OPTIONS]]",
     after_help = "It reaches the machines with your ssh, shows a plan, and asks before it carries that out. If it is interrupted, run it \
                   again. It waits 300 seconds for a member, or as many as KVORUM_START_TIMEOUT says."
 )]

@@ -50,6 +50,13 @@ pub(super) struct Owner {
     pub(super) host: String,
 }
 
+/// What the member had when it last began to serve. It outlasts the member's container.
+#[derive(Clone, Debug)]
+pub(super) struct Served {
+    pub(super) announced_level: Option<u32>,
+    pub(super) client_urls: String,
+}
+
 /// What a machine has.
 #[derive(Clone, Debug, Default)]
 #[expect(clippy::struct_excessive_bools, reason = "independent observations")]
@@ -70,7 +77,9 @@ pub(super) struct Inspection {
     pub(super) is_running: bool,
     pub(super) has_previous: bool,
     pub(super) has_data: bool,
+    pub(super) is_fenced: bool,
     pub(super) owner: Option<Owner>,
+    pub(super) served: Option<Served>,
     pub(super) restored: Option<Restored>,
     /// The digest of the files with which Prometheus runs.
     pub(super) monitoring: Option<String>,
@@ -101,6 +110,13 @@ impl Inspection {
             let identity = record.split_whitespace().next()?.to_owned();
             Some(Restored { identity, is_started: !record.ends_with(NOT_STARTED) })
         });
+        let served = first("served").and_then(|record| {
+            let (level, urls) = record.split_once(' ')?;
+            Some(Served {
+                announced_level: level.parse().ok().filter(|level| *level > 0),
+                client_urls: urls.to_owned(),
+            })
+        });
         Self {
             addresses: all("address"),
             resolved: all("resolved"),
@@ -115,6 +131,7 @@ impl Inspection {
             is_running: first("running").is_some() || containers.iter().any(|(is_running, ..)| *is_running),
             has_previous: first("previous").is_some() || containers.len() > 1,
             has_data: first("data").is_some(),
+            is_fenced: first("fenced").is_some(),
             monitoring: first("monitoring").map(str::to_owned),
             settings: unit
                 .into_iter()
@@ -123,10 +140,18 @@ impl Inspection {
             image,
             member_image,
             owner,
+            served,
             restored,
             package_settings,
         }
     }
+}
+
+/// The cause of a failure. The lines of an inspection before it can have the member's secrets.
+pub(super) fn last_line(text: &str) -> String {
+    let is_fact =
+        |line: &&str| ["container ", "cluster.conf ", "kvorum.conf "].iter().any(|tag| line.starts_with(tag));
+    text.lines().rfind(|line| !line.is_empty() && !is_fact(line)).unwrap_or("it gives no reason").to_owned()
 }
 
 /// Whether it runs, its image, and its variables.

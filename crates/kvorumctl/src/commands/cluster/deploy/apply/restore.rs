@@ -72,6 +72,7 @@ impl RestoreWords {
                 identity.push(word.trim_end_matches('/').to_owned());
                 continue;
             };
+            machine.connection.require_space(path)?;
             let copy =
                 machine.connection.send(Path::new(path), &format!("input/{at}"))?.map_err(|reason| {
                     CliError::io(format!("cannot copy {path} to the machine of {}: {reason}", machine.name()))
