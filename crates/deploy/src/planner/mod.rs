@@ -158,7 +158,9 @@ impl<'a> Planner<'a> {
         let problem = Problem::PutBack(self.name(at));
         // While nobody served, the run may have given the new settings to further members.
         let mut unconfirmed = self.machines().filter(|(_, other)| other.has_previous && !other.is_put_back);
-        if let Some((at, other)) = unconfirmed.find(|(_, other)| other.process != Process::Serving) {
+        if let Some((at, other)) =
+            unconfirmed.find(|(at, _)| self.serving_for(*at).is_none_or(|time| time < PAUSE))
+        {
             let may_serve = other.process != Process::Stopped
                 && self.serving_cluster().is_some()
                 && self.state.waited < self.target.start_timeout;

@@ -78,7 +78,8 @@ impl Planner<'_> {
                 return (is_alone && !is_waiting).then(|| Step::Fail(Problem::NoData(self.name(at))));
             }
             Scope::Bootstrap(at) => match with_data {
-                Some((_, machine)) if !machine.is_started => {
+                // Only an empty machine is checked, so data after the check is that of the new cluster.
+                Some((_, machine)) if machine.check == Check::Pending => {
                     return Some(Step::Fail(Problem::HasData(self.name(at))));
                 }
                 Some(_) => return None,
@@ -93,7 +94,13 @@ impl Planner<'_> {
             return Some(ask);
         }
         // A member that waits since an earlier run may have been restarted, and so have lost its permission to bootstrap.
-        let pending = || self.machines().filter(|(_, machine)| !machine.is_started);
+        let is_waiting = |machine: &Machine| {
+            // On one machine, the run confirms a member that still waits for the others.
+            let is_confirmed =
+                machine.is_current && machine.served_as.is_some() && machine.process != Process::Stopped;
+            machine.is_started || is_confirmed && !self.changes_cluster()
+        };
+        let pending = || self.machines().filter(|(_, machine)| !is_waiting(machine));
         let launch = Launch { hold: self.target.max_level, bootstraps: true, lists_cluster: false };
         pending()
             .find_map(|(at, machine)| match &machine.check {

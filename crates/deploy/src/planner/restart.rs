@@ -5,6 +5,8 @@ use crate::problem::Problem;
 use crate::state::{Data, Machine, Member, Process, Scope};
 use crate::step::{Consent, Step};
 
+const FAILS_REPEATEDLY: &str = "it fails again and again";
+
 impl Planner<'_> {
     /// Starts all members that are down, without waiting in between, because none may serve before the last one runs.
     pub(super) fn start_stopped(&self) -> Option<Step> {
@@ -16,6 +18,10 @@ impl Planner<'_> {
             match machine.process {
                 Process::Stopped => Some(Step::Start(at, launch)),
                 Process::Serving => None,
+                // With the description's list, it exits, and its supervisor starts it again.
+                _ if launch.lists_cluster && machine.is_current && !self.target.replaces_itself => {
+                    Some(Step::Restart(at, launch))
+                }
                 // A member that joins with the cluster's list is not current, and must not lose its download for that.
                 _ if !self.is_outdated(machine) || launch.lists_cluster && !machine.changes_program => None,
                 // It may still vote, for example while it catches up.
@@ -23,7 +29,10 @@ impl Planner<'_> {
                     let is_spare = self.listed(at).is_some_and(|member| {
                         member.is_learner || self.others_keep_quorum(member) && self.pause(member).is_none()
                     });
-                    let is_down = self.serving_cluster().is_none() && self.state.waited >= ELECTION_TIMEOUT;
+                    // The list is from a described host, so a member that the description lacks can serve all the same.
+                    let is_down = self.serving_cluster().is_none()
+                        && self.members().iter().all(|member| member.serving_for.is_none())
+                        && self.state.waited >= ELECTION_TIMEOUT;
                     (is_spare || is_down).then_some(Step::Restart(at, launch))
                 }
             }
@@ -76,9 +85,12 @@ impl Planner<'_> {
             let is_promoted_soon = !self.changes_cluster()
                 && self.listed(at).is_some_and(|member| member.is_learner)
                 && serving_for < ELECTION_TIMEOUT;
+            // A member that keeps failing can happen to serve at the timeout.
+            let is_failing = serving_for < PAUSE && self.state.waited >= self.target.start_timeout + PAUSE;
             return match is_confirmed {
                 true => None,
-                false if (serving_for < PAUSE || is_promoted_soon) && !is_overdue => {
+                false if is_failing => Some(self.give_up(at, machine, FAILS_REPEATEDLY)),
+                false if serving_for < PAUSE || is_promoted_soon && !is_overdue => {
                     Some(Step::Wait(String::new()))
                 }
                 false => Some(Step::Confirm(at)),
@@ -99,11 +111,17 @@ impl Planner<'_> {
         let has_ended = machine.process == Process::Stopped && machine.is_started;
         Some(if !has_ended && !is_overdue {
             Step::Wait(format!("{name} does not serve yet: {reason}"))
-        } else if machine.has_previous {
+        } else {
+            self.give_up(at, machine, reason)
+        })
+    }
+
+    fn give_up(&self, at: usize, machine: &Machine, reason: &str) -> Step {
+        if machine.has_previous {
             Step::PutBack(at)
         } else {
-            Step::Fail(Problem::DoesNotServe(name, reason.to_owned()))
-        })
+            Step::Fail(Problem::DoesNotServe(self.name(at), reason.to_owned()))
+        }
     }
 
     /// A bootstrap or a restore on one machine is done when its member can do nothing more without the other machines.
@@ -156,7 +174,7 @@ impl Planner<'_> {
     pub(super) fn pause(&self, member: &Member) -> Option<Step> {
         let mut others = self.voters().filter(|other| other.id != member.id);
         let recent = others.find(|other| other.serving_for.is_some_and(|time| time < PAUSE))?;
-        let problem = Problem::DoesNotServe(recent.name.clone(), "it fails again and again".to_owned());
+        let problem = Problem::DoesNotServe(recent.name.clone(), FAILS_REPEATEDLY.to_owned());
         Some(self.wait_or_fail(self.target.start_timeout + ELECTION_TIMEOUT, problem))
     }
 }
