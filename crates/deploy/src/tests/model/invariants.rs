@@ -2,7 +2,7 @@
 
 use super::observer::host_name;
 use super::runner::Run;
-use super::world::{Description, Flaw, Host, World};
+use super::world::{Description, Entry, Flaw, Host, World};
 use super::{Verdict, require};
 use crate::{Check, Consent, PAUSE, Scope, Step};
 
@@ -43,9 +43,13 @@ impl Run<'_> {
         self.state.consents.contains(consent)
     }
 
+    /// The data of a machine that has moved is recognized only if its member was confirmed at the old host.
     fn has_listed_data(&self, host: Host) -> bool {
         let (machine, clusters) = (&self.world.machines[&host], &self.world.clusters);
-        let has_entry = |entry: &super::world::Entry| machine.has_data_of(clusters.len() - 1, entry.id);
+        let is_known =
+            |listed: Host| listed == host || machine.owner.as_ref().is_some_and(|(_, own)| *own == listed);
+        let has_entry =
+            |entry: &Entry| machine.has_data_of(clusters.len() - 1, entry.id) && is_known(entry.host);
         clusters.last().is_some_and(|cluster| cluster.list.iter().any(has_entry))
     }
 

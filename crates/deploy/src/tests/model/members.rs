@@ -52,7 +52,11 @@ impl World {
         }
     }
 
+    /// The supervisor can be so quick that no observation sees the member stopped.
     fn exit(&mut self, host: Host) {
+        if self.restarts_at_once {
+            return self.start(host, false);
+        }
         let restarts = Some(self.now + RESTART_DELAY);
         let machine = self.machine(host);
         (machine.process, machine.restarts) = (None, restarts);
@@ -152,9 +156,11 @@ impl World {
         let needed = if self.auto_replace { hosts.len() } else { hosts.len() / 2 + 1 };
         if founders.contains(&host) && founders.len() >= needed {
             self.note("a cluster is bootstrapped");
-            let level =
-                founders.iter().filter_map(|peer| self.peer(*peer)).map(Settings::announced_level).min();
-            self.clusters.push(Cluster::new(hosts, level.expect("the member itself is a founder")));
+            let levels =
+                || founders.iter().filter_map(|peer| self.peer(*peer)).map(Settings::announced_level);
+            let (level, allowed_level) =
+                levels().min().zip(levels().max()).expect("the member itself is a founder");
+            self.clusters.push(Cluster { allowed_level, ..Cluster::new(hosts, level) });
             for founder in founders {
                 self.machine(founder).disk = Some(self.disk_for(self.clusters.len() - 1, founder));
             }

@@ -29,12 +29,12 @@ fn number_from_env(name: &str) -> Option<u64> {
     env::var(name).ok().map(|text| text.parse().expect("the variable is a number"))
 }
 
-fn search(has_faults: bool) {
+fn search(has_faults: bool, work: fn(&mut Operator) -> Verdict) {
     let first = number_from_env("DEPLOY_SEED").unwrap_or(0);
     let (mut failures, mut history) = (BTreeMap::<String, Vec<u64>>::new(), None);
     for seed in first..first + number_from_env("DEPLOY_SEEDS").unwrap_or(SEEDS) {
         let mut operator = Operator::new(seed, has_faults);
-        if let Err(violation) = operator.work() {
+        if let Err(violation) = work(&mut operator) {
             history.get_or_insert_with(|| {
                 format!("{}\nDEPLOY_SEED={seed} DEPLOY_SEEDS=1: {violation}", operator.world.log.join("\n"))
             });
@@ -48,10 +48,15 @@ fn search(has_faults: bool) {
 
 #[test]
 fn one_run_makes_each_change_as_its_plan_shows() {
-    search(false);
+    search(false, Operator::work);
 }
 
 #[test]
 fn runs_are_safe_under_faults_and_converge_afterwards() {
-    search(true);
+    search(true, Operator::work);
+}
+
+#[test]
+fn runs_are_safe_when_changes_and_losses_pile_up() {
+    search(true, Operator::work_in_haste);
 }

@@ -8,7 +8,7 @@ use rand::seq::IndexedRandom as _;
 use super::runner::{Ending, Options, Report, run};
 use super::world::{Cluster, Description, Entry, Flaw, Host, Machine, OLDEST_PROGRAM, Settings, World};
 use super::{Verdict, require};
-use crate::{Problem, Scope, Step};
+use crate::{Consent, Problem, Scope, Step};
 
 const CHANGES: usize = 5;
 /// After the faults, one run may still end by putting back a member that they have left half started.
@@ -72,12 +72,52 @@ impl Operator {
         Self { world: World::new(seed), description, has_faults, retired: Vec::new() }
     }
 
-    pub(super) fn work(&mut self) -> Verdict {
+    fn start_cluster(&mut self) -> Verdict {
         for _ in 0..self.pick(&[1, 2, 3, 3, 3, 5]) {
             self.add_member();
         }
         self.description.monitor = self.chance(0.3).then_some(self.description.members[0].1);
-        self.apply(&Options::default())?;
+        if self.chance(0.15) {
+            for at in 0..self.description.members.len() {
+                let ending = self.run(&Options { scope: Scope::Bootstrap(at), ..Options::default() })?.ending;
+                require(ending == Ending::Done, &format!("`member bootstrap` does not finish: {ending:?}"))?;
+            }
+        }
+        self.apply(&Options::default())
+    }
+
+    /// Makes each change without waiting for the last one, or for the end of a fault. That can take the quorum for good, so only
+    /// the invariants must hold.
+    pub(super) fn work_in_haste(&mut self) -> Verdict {
+        self.start_cluster()?;
+        for _ in 0..2 * CHANGES {
+            self.description.flaw = None;
+            let change = self.pick(&ALL_CHANGES);
+            // These need the operator to know which members still run.
+            if matches!(change, Change::Restore | Change::LoseAllData | Change::AddSite) {
+                continue;
+            }
+            let options = Options { has_faults: true, ..self.edit(change) };
+            if self.chance(0.3) {
+                self.world.disturb();
+            }
+            for _ in 0..self.pick(&[0, 1, 1, 2]) {
+                // The edits have left no machine with data, and the operator has agreed to another cluster beside the old one.
+                if self.run(&options)?.steps.contains(&Step::Ask(Consent::Bootstrap)) {
+                    return Ok(());
+                }
+            }
+
+            if self.chance(0.5) {
+                self.world.end_faults();
+            }
+        }
+        Ok(())
+    }
+
+    /// Applies each change to its end.
+    pub(super) fn work(&mut self) -> Verdict {
+        self.start_cluster()?;
         for _ in 0..CHANGES {
             let (change, before) = (self.pick(&ALL_CHANGES), self.description.clone());
             let mut options = self.edit(change);
@@ -151,7 +191,7 @@ impl Operator {
                     .clusters
                     .last_mut()
                     .into_iter()
-                    .for_each(|cluster| cluster.allowed_level = program);
+                    .for_each(|cluster| cluster.allowed_level = cluster.allowed_level.max(program));
             }
             Change::Grow => (count..5.min(count + self.pick(&[1, 2]))).for_each(|_| self.add_member()),
             Change::Shrink if can_lose_one && self.chance(0.3) => {

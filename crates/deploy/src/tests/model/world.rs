@@ -180,6 +180,7 @@ pub(super) struct World {
     pub(super) machines: BTreeMap<Host, Machine>,
     pub(super) clusters: Vec<Cluster>,
     pub(super) auto_replace: bool,
+    pub(super) restarts_at_once: bool,
     /// The workstation's record that a run has seen data.
     pub(super) is_marked_started: bool,
     last_number: u64,
@@ -189,16 +190,17 @@ pub(super) struct World {
 impl World {
     pub(super) fn new(seed: u64) -> Self {
         let mut rng = StdRng::seed_from_u64(seed);
-        let auto_replace = rng.random_bool(0.6);
+        let (auto_replace, restarts_at_once) = (rng.random_bool(0.6), rng.random_bool(0.3));
         Self {
             rng,
             now: Duration::ZERO,
             machines: BTreeMap::new(),
             clusters: Vec::new(),
             auto_replace,
+            restarts_at_once,
             is_marked_started: false,
             last_number: 0,
-            log: vec![format!("auto-replace: {auto_replace}")],
+            log: vec![format!("auto-replace: {auto_replace}, restarts at once: {restarts_at_once}")],
         }
     }
 
