@@ -38,7 +38,8 @@ has_file() {
 read_files() {
   ! has_file "$DATA_DIR/member/format" || echo data
   ! has_file "$DATA_DIR/member/fenced" || echo fenced
-  for name in member restored installed served; do ! has_file /certs/$name || echo "$name $(docker cp "$view:/certs/$name" - | tar -xOf -)"; done
+  docker cp "$view:/certs" "$work" > /dev/null
+  for name in member restored installed served; do [[ ! -f $work/certs/$name ]] || echo "$name $(< "$work/certs/$name")"; done
 }
 
 inspect_member() {
