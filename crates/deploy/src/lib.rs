@@ -4,7 +4,7 @@
 //! runs except on the machines, so a run that was interrupted needs no repair: the next one sees how far it got.
 //!
 //! INVARIANT: a voter is stopped only if the others have served for [`PAUSE`] and keep a quorum, by the cluster's own member
-//! list. The exceptions are a restore, a cluster in which nobody serves, and [`Consent::Pause`].
+//! list. The exceptions are a restore, a cluster in which the run has seen nobody serve for [`ELECTION_TIMEOUT`], and [`Consent::Pause`].
 //! INVARIANT: no member is stopped before the settings have passed their check on every machine.
 //! INVARIANT: a machine that does not answer is never taken for an empty one, and its member is never removed for that reason.
 

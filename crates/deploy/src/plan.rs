@@ -56,13 +56,13 @@ fn predict(target: &Target, state: &mut State, step: &Step) {
         Step::PutBack(at) => change(at, &|machine| machine.is_put_back = true),
         Step::Discard(at) => change(at, &|machine| {
             (machine.data, machine.process, machine.check) = (Data::Empty, Process::Stopped, Check::Pending);
-            machine.is_started = false;
+            (machine.is_started, machine.is_fenced) = (false, false);
         }),
         Step::TestBackup(at, _) => change(at, &|machine| machine.is_backup_tested = true),
         Step::Stop(at) => change(at, &|machine| machine.process = Process::Stopped),
         Step::Restore(at, launch) => change(at, &|machine| {
             install(machine, launch);
-            (machine.data, machine.process) = (Data::Own, Process::Stopped);
+            (machine.data, machine.process, machine.is_fenced) = (Data::Own, Process::Stopped, false);
             machine.restored =
                 target.restore.clone().map(|identity| Restored { identity, is_started: false });
         }),
@@ -112,7 +112,11 @@ fn new_member(target: &Target, at: usize) -> Member {
 
 /// All members that run come to serve. Those that are down stay so, and every timeout passes.
 fn pass_time(target: &Target, state: &mut State) {
-    let runs = |machine: &Machine| matches!(machine.process, Process::Starting | Process::Waiting(_));
+    let has_leader = state.cluster.as_ref().is_some_and(|cluster| cluster.has_leader);
+    let runs = |machine: &Machine| {
+        matches!(machine.process, Process::Starting | Process::Waiting(_))
+            && !(machine.is_fenced && has_leader)
+    };
     let mut has_changed = false;
     for (at, machine) in state.machines.iter_mut().enumerate() {
         let Some(machine) = machine.as_mut().ok().filter(|machine| runs(machine)) else { continue };
@@ -130,6 +134,6 @@ fn pass_time(target: &Target, state: &mut State) {
         has_changed |= std::mem::replace(time, LONG) != LONG;
     }
     if !has_changed {
-        state.waited = LONG;
+        (state.waited, state.down_for) = (LONG, LONG);
     }
 }

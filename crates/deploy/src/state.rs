@@ -65,6 +65,8 @@ pub struct State {
     pub consents: BTreeSet<Consent>,
     /// The time since the last step that changed something.
     pub waited: Duration,
+    /// For how long this run has seen no member serve.
+    pub down_for: Duration,
 }
 
 /// What lies in a machine's data directory.
@@ -130,6 +132,8 @@ pub struct Machine {
     pub has_files: bool,
     /// It can be a guess until the machine has the program.
     pub data: Data,
+    /// Whether its data must never take part in the cluster again.
+    pub is_fenced: bool,
     /// The host under which a member of this cluster has last served there.
     pub served_as: Option<String>,
     /// The last restore of its data.

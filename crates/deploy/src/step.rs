@@ -24,7 +24,7 @@ impl Consent {
         match self {
             Self::Remove(name) => format!("{name} will be removed from the cluster"),
             Self::Discard(name) => format!(
-                "the machine of {name} has data of a member that the cluster does not list, which will be moved aside"
+                "the machine of {name} has data that does not belong to this cluster, or no longer does. That data will be moved aside"
             ),
             Self::Bootstrap => "no machine has data, although this cluster may have run before, so a new and empty cluster will be \
                 started. To get the data back instead, mount the disks, correct the hosts, or restore a backup"

@@ -119,7 +119,8 @@ impl Planner<'_> {
             // Data that will be moved aside would fail the check, which follows that step.
             let is_stale = machine.data != Data::Empty
                 && self.needs_member_change(*at, machine)
-                && self.moved_member(*at, machine).is_none();
+                && self.moved_member(*at, machine).is_none()
+                || machine.is_fenced && self.changes_cluster() && self.serving_cluster().is_some();
             let is_restored = self.target.restore.is_some() && machine.is_backup_tested;
             (self.is_outdated(machine) || machine.process == Process::Stopped) && !is_stale && !is_restored
         };

@@ -32,7 +32,7 @@ impl Planner<'_> {
                     // The list is from a described host, so a member that the description lacks can serve all the same.
                     let is_down = self.serving_cluster().is_none()
                         && self.members().iter().all(|member| member.serving_for.is_none())
-                        && self.state.waited >= ELECTION_TIMEOUT;
+                        && self.state.waited.min(self.state.down_for) >= ELECTION_TIMEOUT;
                     (is_spare || is_down).then_some(Step::Restart(at, launch))
                 }
             }
@@ -58,7 +58,7 @@ impl Planner<'_> {
         steps.min_by_key(|step| match step {
             Step::PutBack(_) => 0,
             Step::Fail(_) => 1,
-            Step::Confirm(_) => 2,
+            Step::Confirm(_) | Step::Ask(_) | Step::Discard(_) => 2,
             _ => 3,
         })
     }
@@ -109,7 +109,11 @@ impl Planner<'_> {
             Process::Starting | Process::Serving => "it is starting, or does not answer",
         };
         let has_ended = machine.process == Process::Stopped && machine.is_started;
-        Some(if !has_ended && !is_overdue {
+        // After a recovery, a fenced member joins again by itself within moments.
+        let stays_fenced = machine.is_fenced && (has_ended || self.state.waited >= ELECTION_TIMEOUT);
+        Some(if stays_fenced && self.changes_cluster() && self.serving_cluster().is_some() {
+            self.ask(Consent::Discard(name)).unwrap_or(Step::Discard(at))
+        } else if !has_ended && !is_overdue {
             Step::Wait(format!("{name} does not serve yet: {reason}"))
         } else {
             self.give_up(at, machine, reason)

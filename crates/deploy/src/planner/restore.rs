@@ -3,7 +3,7 @@
 use super::{ELECTION_TIMEOUT, Planner, quorum};
 use crate::problem::Problem;
 use crate::state::{Check, Data, Machine, Process};
-use crate::step::Step;
+use crate::step::{Consent, Step};
 
 impl Planner<'_> {
     pub(super) fn restore(&self) -> Option<Step> {
@@ -42,8 +42,13 @@ impl Planner<'_> {
         let mut outdated = self
             .machines()
             .filter(|(at, machine)| self.is_outdated(machine) && pending().all(|(other, _)| other != *at));
-        pending()
-            .find_map(|(at, machine)| self.check_before_restore(at, machine))
+        // A mistyped host can be a machine of another cluster. `member` asks its own question.
+        let foreign =
+            pending().filter(|(_, machine)| machine.data == Data::OtherCluster && self.changes_cluster());
+        foreign
+            .filter_map(|(at, _)| self.ask(Consent::Discard(self.name(at))))
+            .chain(pending().filter_map(|(at, machine)| self.check_before_restore(at, machine)))
+            .next()
             .or_else(|| outdated.find_map(|(at, machine)| self.check_machine(at, machine)))
             .or_else(|| self.ask_for_lockout())
             .or_else(|| untested().map(|(at, machine)| Step::TestBackup(at, self.launch(at, machine))))

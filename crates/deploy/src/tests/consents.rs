@@ -1,7 +1,7 @@
 //! For each consent, a state in which the planner asks for it, and the step that it then takes.
 
 use super::example::Example;
-use crate::{Check, Consent, Launch, Process, Step};
+use crate::{Check, Consent, Data, ELECTION_TIMEOUT, Launch, Process, Step};
 
 /// Returns the step that follows the consent.
 fn after_consent(mut example: Example, consent: Consent) -> Step {
@@ -25,6 +25,24 @@ fn discarding_data_of_removed_member_needs_consent() {
     example.set_down(2, Process::Stopped);
     example.cluster().members.pop();
     assert_eq!(after_consent(example, Consent::Discard("node2".to_owned())), Step::Discard(2));
+}
+
+#[test]
+fn discarding_fenced_data_at_a_listed_host_needs_consent() {
+    let mut example = Example::serving(3);
+    example.set_down(2, Process::Waiting("it is fenced".to_owned()));
+    example.machine(2).is_fenced = true;
+    assert!(matches!(example.next(), Step::Wait(_)));
+    example.state.waited = ELECTION_TIMEOUT;
+    assert_eq!(after_consent(example, Consent::Discard("node2".to_owned())), Step::Discard(2));
+}
+
+#[test]
+fn restore_over_data_of_another_cluster_needs_consent() {
+    let mut example = Example::empty(3);
+    (example.target.restore, example.machine(1).data) = (Some("backup".to_owned()), Data::OtherCluster);
+    let step = after_consent(example, Consent::Discard("node1".to_owned()));
+    assert_eq!(step, Step::TestBackup(0, Launch::default()));
 }
 
 #[test]

@@ -56,12 +56,10 @@ fn data_of_other_member_is_refused() {
 }
 
 #[test]
-fn data_of_other_cluster_is_refused_except_by_restore() {
+fn data_of_other_cluster_is_refused() {
     let mut example = Example::serving(1);
     example.machine(0).data = Data::OtherCluster;
     assert_fails(&example, Problem::OtherCluster(node(0)));
-    example.target.restore = Some("backup".to_owned());
-    assert!(matches!(example.next(), Step::TestBackup(0, _)));
 }
 
 #[test]

@@ -94,8 +94,10 @@ impl Run<'_> {
         let Some(entry) = entry.filter(|entry| self.world.is_connected(disk.cluster, entry)) else {
             return Ok(());
         };
-        let is_serving = cluster.list.iter().any(|entry| self.world.machines[&entry.host].serves());
-        if !is_serving {
+        // A leader that the run cannot probe can be elected at any moment. Its followers show that only a moment later.
+        let is_seen_serving =
+            |entry: &Entry| self.world.machines[&entry.host].serves() && self.can_probe(entry.host);
+        if !cluster.list.iter().any(is_seen_serving) {
             return Ok(());
         }
         self.check_settings_passed()?;

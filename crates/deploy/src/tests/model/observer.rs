@@ -66,15 +66,21 @@ impl Run<'_> {
                 level: listed.filter_map(|probe| Some(probe.identity?.1)).max(),
             }
         });
+        if !self.serving_since.is_empty() {
+            self.last_served = now;
+        }
+        self.state.down_for = now.saturating_sub(self.last_served);
         self.state.waited = now.saturating_sub(self.last_step);
     }
 
     /// A host that the run has not reached is asked from the first machine that it has.
+    pub(super) fn can_probe(&self, host: Host) -> bool {
+        let has_peers = |host: &Host| !self.world.machines[host].is_isolated;
+        self.is_reached(host) || has_peers(&host) && self.reached.first().is_some_and(has_peers)
+    }
+
     fn probe(&self, host: Host) -> Option<Probe> {
-        let (machine, first) = (&self.world.machines[&host], &self.world.machines[self.reached.first()?]);
-        if !self.is_reached(host) && (machine.is_isolated || first.is_isolated) {
-            return None;
-        }
+        let machine = self.can_probe(host).then(|| &self.world.machines[&host])?;
         let (process, settings) = (machine.process.as_ref()?, machine.settings.as_ref()?);
         let is_open = process.opens <= self.world.now;
         let disk = machine.disk.as_ref().filter(|_| is_open && settings.flaw != Some(Flaw::Hangs));
@@ -108,6 +114,7 @@ impl Run<'_> {
                 Some(name) if *name != described.name => Data::OtherMember(name.clone()),
                 _ => Data::Own,
             },
+            is_fenced: false,
             served_as: machine.owner.as_ref().map(|(_, host)| host_name(*host)),
             restored: machine.restored.clone(),
             process: probe.map_or(Process::Stopped, |probe| probe.process.clone()),

@@ -71,6 +71,7 @@ pub(super) struct Run<'a> {
     /// By a member's id and the start of its process.
     pub(super) serving_since: BTreeMap<(u64, Duration), Duration>,
     pub(super) last_step: Duration,
+    pub(super) last_served: Duration,
     steps: Vec<Step>,
     plans: usize,
 }
@@ -99,6 +100,7 @@ pub(super) fn run(world: &mut World, description: &Description, options: &Option
     let mut run = Run {
         reached: reached.into_iter().filter(|host| world.machines[host].has_ssh()).collect(),
         last_step: world.now,
+        last_served: world.now,
         world,
         description,
         options,

@@ -130,6 +130,7 @@ impl Machine {
             program_level: self.program_level,
             has_files: inspection.has_folder && inspection.installed == self.spec.files,
             data: self.data(),
+            is_fenced: inspection.is_fenced,
             served_as: owner.map(|owner| owner.host.clone()),
             restored: inspection.restored.clone(),
             process: match probe {

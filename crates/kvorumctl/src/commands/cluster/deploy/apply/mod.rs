@@ -63,7 +63,7 @@ pub(crate) struct ApplyArgs {
     /// Consent to removing these members from the cluster.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     allow_remove: Vec<String>,
-    /// Consent to moving aside the data of a removed member on the machines of these members.
+    /// Consent to moving aside the data of a removed member, or of another cluster, on the machines of these members.
     #[arg(long, value_delimiter = ',', value_name = "NAMES")]
     allow_discard: Vec<String>,
     /// Consent to a new, empty cluster on machines that have lost their data.
@@ -216,7 +216,7 @@ impl MemberArgs {
             });
         }
         let mut machine = open_own_machine(self.folder).await?;
-        machine.must_restart = command == "restart";
+        machine.must_restart = ["restart", "bootstrap"].contains(&command.as_str());
         let (spec, name, has_data) =
             (machine.spec.clone(), machine.name().to_owned(), machine.inspection.has_data);
         let mut machines: Vec<_> =

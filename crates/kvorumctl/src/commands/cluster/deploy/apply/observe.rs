@@ -61,6 +61,10 @@ impl Run<'_> {
             let levels = self.listed.iter().filter_map(|member| self.probe_of(member.id)?.cluster_level);
             Cluster { members, has_leader, level: levels.max() }
         });
+        if !self.serving_since.is_empty() {
+            self.last_served = begin;
+        }
+        self.state.down_for = begin.saturating_duration_since(self.last_served);
         self.state.waited = begin.saturating_duration_since(self.last_step);
         Ok(())
     }

@@ -54,6 +54,8 @@ pub(super) struct Run<'a> {
     /// By a member's id and the start time of its process.
     pub(super) serving_since: BTreeMap<(u64, u64), Instant>,
     pub(super) last_step: Instant,
+    /// When the run has begun, or has last seen a member serve.
+    pub(super) last_served: Instant,
     /// The machines whose member the run has tried to stop for good.
     pub(super) retired: Vec<Host>,
     /// The steps that were carried out.
@@ -105,6 +107,7 @@ impl Run<'_> {
             sites: BTreeMap::new(),
             serving_since: BTreeMap::new(),
             last_step: Instant::now(),
+            last_served: Instant::now(),
             retired: Vec::new(),
             done: Vec::new(),
         })
