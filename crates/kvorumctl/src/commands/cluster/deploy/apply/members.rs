@@ -11,7 +11,7 @@ use super::super::spec::{flag_in, host_of_url};
 use super::super::{admin, login};
 use super::connection::{Connection, LockError};
 use super::observe::host_of;
-use super::relay::say;
+use super::relay::{flush, say};
 use super::report::Inspection;
 use super::run::{Run, Workstation};
 use crate::error::{CliError, CliResult};
@@ -69,6 +69,7 @@ impl Run<'_> {
     pub(super) async fn change_members(&mut self, step: &Step) -> Result<CliResult, CliError> {
         let workstation = self.workstation.expect("only a run with a workstation changes the members");
         let session = self.connect(workstation).await?;
+        flush()?;
         let peer_urls = |at: &usize| vec![workstation.description.peer_url(&self.hosts[*at])];
         Ok(match step {
             Step::AddLearner(at) => {
@@ -126,7 +127,10 @@ impl Run<'_> {
             say(&format!("==> stop {name} at {host}"))?;
             Ok::<_, CliError>(connection.step(&["stop"], &[])?.into_result())
         };
-        match stop().await.map_err(|error| error.text.unwrap_or_default()).and_then(|stopped| stopped) {
+        let stopped = stop().await;
+        // In a container, this program outlives a killed script, and must not go on to the removal.
+        flush()?;
+        match stopped.map_err(|error| error.text.unwrap_or_default()).and_then(|stopped| stopped) {
             Ok(_) => Ok(()),
             Err(reason) => say(&format!(
                 "{name} was not stopped at {host}: {reason}\nIf that machine runs or returns, stop its member, which cannot serve again."

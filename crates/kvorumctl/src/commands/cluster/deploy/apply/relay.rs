@@ -60,7 +60,7 @@ pub(super) fn confirm(question: &str) -> Result<bool, CliError> {
     Ok(["y", "yes"].contains(&answer.to_ascii_lowercase().as_str()))
 }
 
-/// Returns when the script has shown all lines, so that an error on standard error comes after them.
+/// Returns when the script has shown all lines, so that an error on standard error comes after them. Fails if the script has ended.
 pub(super) fn flush() -> CliResult {
     request(&["flush"]).map(drop)
 }
