@@ -9,7 +9,8 @@ pub enum Problem {
     #[error("the description does not fit the machine of {0}: {1}")]
     Conflict(String, String),
     #[error(
-        "the machine of {0} has the data of {1}. Correct the hosts in cluster.yaml, or use the folder {1} there"
+        "the machine of {0} has the data of {1}. Correct the names and hosts in cluster.yaml, or use the folder {1} there. A \
+         member cannot be renamed"
     )]
     OtherMember(String, String),
     #[error(
@@ -50,6 +51,16 @@ pub enum Problem {
          that has data, or restore a backup: see docs/operations/failures.md"
     )]
     QuorumLost(String),
+    #[error(
+        "too few voters answer for a quorum, and the machines of these were not reached: {0}. Bring them back. If they are lost for \
+         good, run `kvorum recover` first: see docs/operations/failures.md"
+    )]
+    QuorumUnreachable(String),
+    #[error(
+        "{0} has another history than the members that serve. If it has missed a restore, repeat that `apply --restore`. Otherwise \
+         see Two histories in docs/reference/recovery.md"
+    )]
+    OtherHistory(String),
     #[error("{0} does not serve: {1}. Correct that, and repeat the command")]
     DoesNotServe(String, String),
     #[error(

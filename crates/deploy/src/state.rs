@@ -134,6 +134,8 @@ pub struct Machine {
     pub data: Data,
     /// Whether its data must never take part in the cluster again.
     pub is_fenced: bool,
+    /// Whether its member has found that the cluster which serves has another history.
+    pub has_other_history: bool,
     /// The host under which a member of this cluster has last served there.
     pub served_as: Option<String>,
     /// The last restore of its data.

@@ -14,11 +14,23 @@ impl Planner<'_> {
     fn misfit(&self, at: usize, machine: &Machine) -> Option<Problem> {
         let name = self.name(at);
         match (&machine.data, &machine.conflict) {
-            (Data::OtherMember(other), _) => Some(Problem::OtherMember(name, other.clone())),
+            (Data::OtherMember(other), _) if !self.is_left_over(at, machine, other) => {
+                Some(Problem::OtherMember(name, other.clone()))
+            }
             (Data::OtherCluster, _) if self.target.restore.is_none() => Some(Problem::OtherCluster(name)),
             (_, Some(conflict)) => Some(Problem::Conflict(name, conflict.clone())),
             _ => None,
         }
+    }
+
+    /// Whether the data is that of a member which has left the cluster, on a machine that is to join under another name.
+    fn is_left_over(&self, at: usize, machine: &Machine, owner: &str) -> bool {
+        self.changes_cluster()
+            && self.target.restore.is_none()
+            && self.serving_cluster().is_some()
+            && self.listed(at).is_none()
+            && machine.process != Process::Serving
+            && self.members().iter().all(|member| member.name != owner)
     }
 
     /// A run goes on without a machine only if its member is listed and down. A member that serves would be left with other

@@ -49,7 +49,7 @@ impl Planner<'_> {
 
     /// Returns `None` only if every member that can serve does so, with settings that are confirmed.
     pub(super) fn await_members(&self) -> Option<Step> {
-        if let Some(problem) = self.lost_quorum() {
+        if let Some(problem) = self.lost_quorum().or_else(|| self.unreachable_quorum()) {
             return Some(self.wait_or_fail(ELECTION_TIMEOUT, problem));
         }
         let expected = self.machines().filter(|(at, machine)| !self.needs_member_change(*at, machine));
@@ -72,6 +72,18 @@ impl Planner<'_> {
         let (voters, lost) = (self.voters().count(), self.voters().filter(is_lost).count());
         (self.serving_cluster().is_none() && lost > 0 && voters - lost < quorum(voters))
             .then(|| Problem::QuorumLost(names(self.voters().filter(is_lost))))
+    }
+
+    /// A member with unconfirmed settings gets its usual time, and then its previous ones.
+    fn unreachable_quorum(&self) -> Option<Problem> {
+        let is_away = |member: &&Member| {
+            member.announced_level.is_none()
+                && self.unreachable().any(|(at, _)| self.target.members[at].host == member.host)
+        };
+        let (voters, away) = (self.voters().count(), self.voters().filter(is_away).count());
+        let is_confirmed = self.machines().all(|(_, machine)| !machine.has_previous);
+        (self.serving_cluster().is_none() && is_confirmed && away > 0 && voters - away < quorum(voters))
+            .then(|| Problem::QuorumUnreachable(names(self.voters().filter(is_away))))
     }
 
     fn await_member(&self, at: usize, machine: &Machine) -> Option<Step> {
@@ -99,6 +111,9 @@ impl Planner<'_> {
         let reason = match &machine.process {
             Process::Serving if !machine.is_started => {
                 return Some(self.wait_or_fail(ELECTION_TIMEOUT, Problem::SplitCluster(name)));
+            }
+            Process::Waiting(_) if machine.has_other_history && !machine.is_started && !machine.is_fenced => {
+                return Some(self.wait_or_fail(ELECTION_TIMEOUT, Problem::OtherHistory(name)));
             }
             Process::Waiting(_) if self.waits_for_other_runs() => {
                 return machine.is_started.then_some(Step::Confirm(at));

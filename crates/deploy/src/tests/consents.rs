@@ -38,6 +38,15 @@ fn discarding_fenced_data_at_a_listed_host_needs_consent() {
 }
 
 #[test]
+fn machine_of_removed_member_joins_under_another_name_after_consent() {
+    let mut example = Example::serving(3);
+    example.set_down(2, Process::Stopped);
+    example.cluster().members.pop();
+    example.machine(2).data = Data::OtherMember("removed".to_owned());
+    assert_eq!(after_consent(example, Consent::Discard("node2".to_owned())), Step::Discard(2));
+}
+
+#[test]
 fn restore_over_data_of_another_cluster_needs_consent() {
     let mut example = Example::empty(3);
     (example.target.restore, example.machine(1).data) = (Some("backup".to_owned()), Data::OtherCluster);

@@ -63,6 +63,26 @@ fn data_of_other_cluster_is_refused() {
 }
 
 #[test]
+fn member_that_has_missed_a_restore_is_named_without_the_start_timeout() {
+    let mut example = Example::serving(3);
+    example.set_down(2, Process::Waiting("another history".to_owned()));
+    (example.machine(2).has_other_history, example.state.waited) = (true, crate::ELECTION_TIMEOUT);
+    assert_eq!(example.next(), Step::Fail(Problem::OtherHistory(node(2))));
+}
+
+#[test]
+fn unreachable_majority_is_named_without_the_start_timeout() {
+    let mut example = Example::serving(3);
+    example.lose_leader();
+    for at in [1, 2] {
+        example.cut_off(at);
+        example.member(at).announced_level = None;
+    }
+    example.state.waited = crate::ELECTION_TIMEOUT;
+    assert_eq!(example.next(), Step::Fail(Problem::QuorumUnreachable("node1, node2".to_owned())));
+}
+
+#[test]
 fn unlisted_member_that_serves_is_not_discarded() {
     let mut example = Example::serving(3);
     example.state.consents.insert(Consent::Discard(node(2)));

@@ -115,6 +115,7 @@ impl Run<'_> {
                 _ => Data::Own,
             },
             is_fenced: false,
+            has_other_history: false,
             served_as: machine.owner.as_ref().map(|(_, host)| host_name(*host)),
             restored: machine.restored.clone(),
             process: probe.map_or(Process::Stopped, |probe| probe.process.clone()),

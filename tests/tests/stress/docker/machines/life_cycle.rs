@@ -144,7 +144,10 @@ fn refuse_settings(network: &Network) -> anyhow::Result<()> {
             expect_apply_refusal(network, "", text)
         })?;
     }
-    Ok(())
+    with_temporary_edits(network, || {
+        edit_description(network, "s/node3: 10.0.0.3/node3: fd00::3/")?;
+        expect_apply_refusal(network, "", "extra-hosts")
+    })
 }
 
 fn renew_certificates(operator: &mut Operator) -> anyhow::Result<()> {

@@ -107,15 +107,13 @@ fn reboot_and_replace_at_old_address(network: &Network, progress: &Progress) -> 
     ensure_members(network, &FOUR_MACHINES)
 }
 
-/// The same run removes node4. When the old machine returns, its member disturbs nobody.
+/// The same run removes node4. The new machine still has the data of node5. When the old machine returns, its member disturbs nobody.
 fn replace_at_new_address(network: &Network, progress: &Progress) -> anyhow::Result<()> {
     network.control("kill", 3, &[])?;
-    network.control("destroy", 5, &[])?;
-    network.control("start", 5, &[])?;
     progress.wait()?;
     set_members(network, &AFTER_REPLACEMENT)?;
-    expect_apply_refusal(network, "--allow-remove=node4", "node3")?;
-    let printed = apply(network, "--allow-remove=node3,node4")?;
+    expect_apply_refusal(network, "--allow-remove=node4 --allow-discard=node3", "--allow-remove=node3")?;
+    let printed = apply(network, "--allow-remove=node3,node4 --allow-discard=node3")?;
     ensure_steps(&printed, &["remove node3 from the cluster", "add node3 as a learner", "promote node3"])?;
     ensure_cluster(network, &AFTER_REPLACEMENT)?;
 

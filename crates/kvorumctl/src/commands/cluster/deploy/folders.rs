@@ -170,6 +170,7 @@ fn machine_folder(
         image: is_compose.then(|| description.image.clone()),
         cluster,
         variables,
+        extra_hosts: description.extra_hosts.clone(),
         files: digest(folder.checksums()),
         monitoring,
         is_monitor: description.monitor.as_ref() == Some(&member.name),

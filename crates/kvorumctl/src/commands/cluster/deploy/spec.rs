@@ -25,6 +25,8 @@ pub(super) struct Spec {
     /// A digest of the token, which tells clusters apart.
     pub(super) cluster: String,
     pub(super) variables: Variables,
+    /// The further names and addresses in the certificates.
+    pub(super) extra_hosts: Vec<String>,
     /// A digest of the folder's other files.
     pub(super) files: String,
     /// A digest of the files of Prometheus and Grafana.

@@ -129,9 +129,9 @@ impl Connection {
         let reply = relay::request(&[&[kind, &self.login, &command], more].concat())?;
         if reply.status == DISCONNECTED {
             return Err(CliError {
-                details: vec![last_line(&reply.text)],
+                details: (!reply.text.is_empty()).then(|| last_line(&reply.text)).into_iter().collect(),
                 ..CliError::general(format!(
-                    "the connection to {} was lost. A step that has begun there completes. Repeat the command to continue",
+                    "the connection to {} has ended. A step that has begun there completes. Repeat the command to continue",
                     self.login
                 ))
             });

@@ -1,6 +1,6 @@
 //! Carries out the steps that run on one machine.
 
-use deploy::{Check, Launch, Process, Step};
+use deploy::{Check, Data, Launch, Process, Step};
 
 use super::super::spec::flag_in;
 use super::machine::Machine;
@@ -45,6 +45,9 @@ impl Run<'_> {
                 if let Some(last) = state.restored.as_ref().filter(|last| !last.is_started) {
                     machine.step(&["record", "restored", &last.identity], &[])?;
                 }
+                if state.data == Data::Empty && machine.has_foreign_record() {
+                    machine.step(&["record", "member", ""], &[])?;
+                }
                 // The machine allows a bootstrap only for one process, so the installed settings never do.
                 let variables = machine.variables(Launch { bootstraps: false, ..launch }, &self.listed);
                 machine.step(&[if launch.bootstraps { "bootstrap" } else { "start" }], &variables)?;
@@ -64,7 +67,7 @@ impl Run<'_> {
                 machine.is_put_back = true;
             }
             Step::Discard(_) => {
-                say(&machine.step(&["discard"], &variables)?)?;
+                report_restore(machine, &machine.step(&["discard"], &variables)?)?;
                 (machine.check, machine.is_started) = (Check::Pending, false);
             }
             Step::TestBackup(..) => {
@@ -76,7 +79,7 @@ impl Run<'_> {
                 let record = format!("{}{NOT_STARTED}", self.target.restore.as_deref().unwrap_or_default());
                 let words = ["restore", &record].into_iter().chain(restore.iter().map(String::as_str));
                 let report = machine.step(&words.collect::<Vec<_>>(), &variables)?;
-                say(&report.replace("kvorum restore", &format!("{}/member restore", machine.name())))?;
+                report_restore(machine, &report)?;
                 machine.installed_level = None;
             }
             Step::Monitor(_) => say(&machine.step(&["monitor"], &[])?)?,
@@ -84,6 +87,17 @@ impl Run<'_> {
         }
         Ok(())
     }
+}
+
+/// Shows what `kvorum restore` has printed, without its advice on how to start the member, which the run does itself.
+fn report_restore(machine: &Machine, report: &str) -> CliResult {
+    let is_kept = |line: &&str| {
+        !["Start the members", "So start the members", "To let it join"]
+            .iter()
+            .any(|advice| line.contains(advice))
+    };
+    let report = report.lines().filter(is_kept).collect::<Vec<_>>().join("\n");
+    say(&report.replace("kvorum restore", &format!("{}/member restore", machine.name())))
 }
 
 pub(super) fn show_failure(machine: &Machine, process: &Process) -> CliResult {

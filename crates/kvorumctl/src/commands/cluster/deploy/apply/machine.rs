@@ -1,5 +1,6 @@
 //! One described machine during a run: what it was last seen to have, what the run has done there, and the planner's view of both.
 
+use std::net::IpAddr;
 use std::path::Path;
 
 use deploy::{Check, Data, Launch, Process};
@@ -131,6 +132,7 @@ impl Machine {
             has_files: inspection.has_folder && inspection.installed == self.spec.files,
             data: self.data(),
             is_fenced: inspection.is_fenced,
+            has_other_history: probe.is_some_and(|probe| probe.has_other_history),
             served_as: owner.map(|owner| owner.host.clone()),
             restored: inspection.restored.clone(),
             process: match probe {
@@ -191,6 +193,12 @@ impl Machine {
                  peer-skip-client-san-verification to true"
             ));
         }
+        if let Some(family) = self.uncertified_family() {
+            return Some(format!(
+                "it reaches some of the others over {family}, and they would refuse it, because none of its {family} addresses is in \
+                 the certificates. List that address as extra-hosts in cluster.yaml"
+            ));
+        }
         let Some(installed) = self.installed() else {
             return inspection.is_running.then(|| {
                 "a member runs there that was not started from a folder. If its cluster no longer needs it, stop it".to_owned()
@@ -211,6 +219,36 @@ impl Machine {
                 self.spec.flag(flag)
             )
         })
+    }
+
+    /// A member compares the address from which a peer connects with that peer's certificate. A name there could stand for any.
+    fn uncertified_family(&self) -> Option<&'static str> {
+        let parse =
+            |texts: &[String]| texts.iter().map(|text| text.parse().ok()).collect::<Vec<Option<IpAddr>>>();
+        let hosts: Vec<String> = self.spec.members().iter().map(|(_, host, _)| host.to_string()).collect();
+        let (hosts, own) = (parse(&hosts), parse(&self.inspection.addresses));
+        let certified = [&hosts[..], &parse(&self.spec.extra_hosts)].concat();
+        if certified.contains(&None) || own.is_empty() || self.spec.is_on("peer-skip-client-san-verification")
+        {
+            return None;
+        }
+        let is_covered = |peer: &IpAddr| {
+            own.iter()
+                .any(|own| certified.contains(own) && own.is_some_and(|own| own.is_ipv4() == peer.is_ipv4()))
+        };
+        hosts
+            .iter()
+            .flatten()
+            .find(|peer| !is_covered(peer))
+            .map(|peer| if peer.is_ipv4() { "IPv4" } else { "IPv6" })
+    }
+
+    /// Whether the machine's record names another member or cluster, whose data may be gone.
+    pub(super) fn has_foreign_record(&self) -> bool {
+        self.inspection
+            .owner
+            .as_ref()
+            .is_some_and(|owner| owner.name != self.name() || owner.cluster != self.spec.cluster)
     }
 
     /// The directories in which the member and its previous settings look for the certificates.

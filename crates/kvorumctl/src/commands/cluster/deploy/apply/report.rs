@@ -175,6 +175,7 @@ pub(super) struct Probe {
     pub(super) process: Process,
     /// It tells one process from the next.
     pub(super) start_time: u64,
+    pub(super) has_other_history: bool,
     pub(super) is_leader: bool,
     pub(super) is_learner: bool,
     pub(super) cluster_level: Option<u32>,
@@ -212,6 +213,7 @@ impl Probe {
             id: ids.iter().find_map(|(labels, _)| u64::from_str_radix(labels.split('"').nth(1)?, 16).ok()),
             process,
             start_time: number("process_start_time_seconds") as u64,
+            has_other_history: health["next_step"] == "choose-history",
             is_leader: number("etcd_server_is_leader") > 0.0,
             is_learner,
             cluster_level: level("kvorum_cluster_level"),

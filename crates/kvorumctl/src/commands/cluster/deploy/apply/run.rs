@@ -28,6 +28,10 @@ const REPEATS_MAX: usize = 3;
 /// The meaning of `--quota-backend-bytes=0`.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
+/// The TTLs of locks that were taken after the backup are unknown, so the run cannot wait for them.
+const LOCK_ADVICE: &str = "A restore ends all locks, and a holder finds that out only at its next keep-alive. If two holders would do \
+                           harm, stop those clients first.";
+
 /// What `apply` has, and `member` lacks.
 pub(super) struct Workstation<'a> {
     pub(super) session: &'a Session,
@@ -249,16 +253,29 @@ impl Run<'_> {
         if !lines.is_empty() {
             say(&format!("Plan:\n  {}", lines.join("\n  ")))?;
         }
+        if plan.iter().any(|step| matches!(step, Step::Restore(..))) {
+            say(LOCK_ADVICE)?;
+        }
         Ok(!lines.is_empty())
     }
 
     /// A restart names what it changes, but no value, which could be a secret.
     fn plan_line(&self, step: &Step) -> Option<String> {
         let line = step.describe(&self.target)?;
+        if matches!(step, Step::Remove { .. }) {
+            return Some(format!("{line}, and stop it. Its data and certificates stay on its machine"));
+        }
         let (Step::Start(at, _) | Step::Restart(at, _)) = step else { return Some(line) };
         let (machine, state) =
             self.machines[*at].as_ref().ok().zip(self.state.machines[*at].as_ref().ok())?;
-        let Some(installed) = machine.installed() else { return Some(line) };
+        let Some(installed) = machine.installed() else {
+            // A new member joins with the cluster's list of that moment.
+            return Some(if matches!(step, Step::Restart(..)) {
+                line + " (changes initial-cluster)"
+            } else {
+                line
+            });
+        };
         let is_changed = |name: &&str| {
             let is_in_package_file = !flag_in(&machine.inspection.package_settings, name).is_empty();
             let (old, new) = (flag_in(installed, name), machine.spec.flag(name));
@@ -310,6 +327,13 @@ impl Run<'_> {
             && machine.installed().is_some()
         {
             show_failure(machine, &deploy::Process::Stopped)?;
+        }
+        if let Problem::Unreachable(name, _) = problem
+            && self.done.iter().any(|step| matches!(step, Step::Restore(..)))
+        {
+            say(&format!(
+                "The other members serve the restored data. When {name} is back, repeat this command with the same backup."
+            ))?;
         }
         Err(CliError::general(problem.to_string()))
     }
