@@ -228,11 +228,11 @@ impl MemberArgs {
         run.target.scope = if command == "bootstrap" { Scope::Bootstrap(at) } else { Scope::Machine(at) };
         run.target.raises_level = raises_level;
         run.state.consents.extend(consents.into_iter().flatten());
-        let confirm = |question: &str| match is_confirmed || relay::confirm(question)? {
-            true => Ok(()),
-            false => {
-                Err(CliError::general("not confirmed, so nothing was changed. Answer yes, or add --yes"))
+        let confirm = |question: &str| {
+            if is_confirmed || relay::confirm(question)? {
+                return Ok(());
             }
+            Err(CliError::general("not confirmed, so nothing was changed. Answer yes, or add --yes"))
         };
         if is_restore {
             let (is_dry_run, removes_old) = (words.take("--dry-run"), words.has("--remove-old"));

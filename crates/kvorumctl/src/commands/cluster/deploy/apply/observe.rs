@@ -20,6 +20,9 @@ const LIST_ATTEMPTS_MAX: usize = 3;
 /// Each host that was asked, and its answer.
 pub(super) type Probes = Vec<(Host, Option<Probe>)>;
 
+/// Whether the member that has given it serves, and the list.
+type MemberList = (bool, Vec<ListedMember>);
+
 impl Run<'_> {
     /// The order matters: a member that the list shows as started must be seen to have data.
     pub(super) async fn observe(&mut self) -> CliResult {
@@ -69,8 +72,8 @@ impl Run<'_> {
         Ok(())
     }
 
-    /// Probes the described hosts, and gets the best member list among them, with whether its member serves.
-    fn probe_described(&self) -> Result<(Probes, Option<(bool, Vec<ListedMember>)>), CliError> {
+    /// Probes the described hosts, and gets the best member list among them.
+    fn probe_described(&self) -> Result<(Probes, Option<MemberList>), CliError> {
         let mut failure = String::new();
         for _ in 0..LIST_ATTEMPTS_MAX {
             let probe = |host: &Host| Ok((host.clone(), self.probe(host)?));

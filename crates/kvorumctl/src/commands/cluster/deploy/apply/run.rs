@@ -156,7 +156,7 @@ impl Run<'_> {
         for step in &plan {
             match step {
                 Step::Ask(consent) => {
-                    say(&format!("This needs {}, because {}.", consent.flag(), consent.risk()))?
+                    say(&format!("This needs {}, because {}.", consent.flag(), consent.risk()))?;
                 }
                 Step::Fail(problem) => return Err(CliError::general(problem.to_string())),
                 _ => {}
