@@ -143,12 +143,14 @@ pub struct Get {
 /// Which children of a directory are listed. With `recursive`, each comes with its whole subtree.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Page {
-    /// Only children with a greater name. It need not exist, and is empty for the first page.
+    /// Only children that follow this name. It need not exist, and is empty for the first page.
     pub after: String,
     /// The maximum number of children.
     pub limit: usize,
     /// Whether hidden nodes, whose names begin with an underscore, are listed too.
     pub includes_hidden: bool,
+    /// Whether the greatest name comes first.
+    pub is_descending: bool,
 }
 
 impl Page {
@@ -157,13 +159,13 @@ impl Page {
 
     /// At most `limit` children, which follow the name `after`.
     pub const fn new(after: String, limit: usize) -> Self {
-        Self { after, limit, includes_hidden: false }
+        Self { after, limit, includes_hidden: false, is_descending: false }
     }
 
     /// The page for the directories below this one: all children, and the hidden ones if this page has them.
     #[must_use]
     pub fn for_subtree(&self) -> Self {
-        Self { after: String::new(), limit: usize::MAX, includes_hidden: self.includes_hidden }
+        Self { includes_hidden: self.includes_hidden, ..Self::ALL }
     }
 }
 

@@ -19,7 +19,11 @@ const AFTER_HIDDEN_NAMES: &str = "`";
 impl V2TreeView<'_, PublishedKeySource<'_>> {
     /// A page of the visible children of a directory, and whether more follow.
     pub(crate) fn list_page(&self, get: &Get, page: &Page) -> Result<(Vec<V2Node>, bool), ReadError> {
-        let names = self.first_names(&get.path, page)?;
+        let names: Vec<String> = if page.is_descending {
+            self.last_names(&get.path, page)?.into_iter().rev().collect()
+        } else {
+            self.first_names(&get.path, page)?.into_iter().collect()
+        };
         let has_more = names.len() > page.limit;
         let mut nodes = Vec::with_capacity(names.len());
         for name in names.into_iter().take(page.limit) {
@@ -32,6 +36,31 @@ impl V2TreeView<'_, PublishedKeySource<'_>> {
             nodes.push(response);
         }
         Ok((nodes, has_more))
+    }
+
+    /// Like [`Self::first_names`], for a descending page. Nodes can be visited only forwards, so this passes all keys of the directory in the index.
+    fn last_names(&self, path: &Path, page: &Page) -> Result<BTreeSet<String>, ReadError> {
+        let (mut names, depth) = (BTreeSet::new(), path_depth(path));
+        let is_listed = |name: &&str| {
+            (page.includes_hidden || !name.starts_with('_'))
+                && (page.after.is_empty() || *name < page.after.as_str())
+        };
+        let mut charged = Ok(());
+        self.visit_nodes(&self.layout.directory_range(path), true, &mut |place, kv| {
+            if let Some(name) = place.path.components().nth(depth).filter(is_listed)
+                && !names.contains(name)
+            {
+                if names.len() <= page.limit {
+                    charged = self.source.charge(size_of::<V2Node>() + kv.key.len());
+                }
+                names.insert(name.to_owned());
+                if names.len() - 1 > page.limit {
+                    names.pop_first();
+                }
+            }
+            if charged.is_ok() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+        })?;
+        charged.map(|()| names)
     }
 
     /// The names of the page, and at least one more if there is any.

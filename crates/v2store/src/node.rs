@@ -65,11 +65,22 @@ impl Node {
         let skipped_end = if page.includes_hidden { HIDDEN_NAMES.start } else { HIDDEN_NAMES.end };
         let range =
             |bounds| self.children().map(|children| children.range::<str, _>(bounds)).unwrap_or_default();
-        let before_hidden = range((Included(after.min(HIDDEN_NAMES.start)), Excluded(HIDDEN_NAMES.start)));
-        let after_hidden = range((Included(after.max(skipped_end)), Unbounded));
-        let mut children = before_hidden.chain(after_hidden).map(|(name, child)| (&**name, child)).peekable();
+        let (before_hidden, after_hidden) = match (page.is_descending, after) {
+            (true, "") => ((Unbounded, Excluded(HIDDEN_NAMES.start)), (Included(skipped_end), Unbounded)),
+            (true, _) => (
+                (Unbounded, Excluded(after.min(HIDDEN_NAMES.start))),
+                (Included(skipped_end), Excluded(after.max(skipped_end))),
+            ),
+            (false, _) => (
+                (Included(after.min(HIDDEN_NAMES.start)), Excluded(HIDDEN_NAMES.start)),
+                (Included(after.max(skipped_end)), Unbounded),
+            ),
+        };
+        let mut children =
+            range(before_hidden).chain(range(after_hidden)).map(|(name, child)| (&**name, child)).peekable();
         children.next_if(|(name, _)| *name == after);
-        children
+        let is_descending = page.is_descending;
+        std::iter::from_fn(move || if is_descending { children.next_back() } else { children.next() })
     }
 
     pub(crate) fn children_mut(&mut self) -> Option<&mut Children> {

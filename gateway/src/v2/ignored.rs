@@ -18,7 +18,7 @@ use crate::v2::form::Form;
 use crate::v2::params::{KeyOperation, parse_go_bool};
 
 /// The parameters of `/v2/keys`.
-const PARAMETERS: [&str; 17] = [
+const PARAMETERS: [&str; 18] = [
     "value",
     "ttl",
     "prevExist",
@@ -35,6 +35,7 @@ const PARAMETERS: [&str; 17] = [
     "stream",
     "limit",
     "after",
+    "descending",
     "hidden",
 ];
 
@@ -135,7 +136,7 @@ fn why_ignored(method: &str, name: &str, value: &Bytes, form: &Form) -> Option<&
     let flag = |name| form.get_first(name).and_then(|text| parse_go_bool(text));
     let is_zero = || value.iter().all(|digit| *digit == b'0');
     Some(match (method, name) {
-        (_, "limit" | "after" | "hidden" | "waitIndex") => {
+        (_, "limit" | "after" | "descending" | "hidden" | "waitIndex") => {
             "only a read takes it; if it is a part of the value, encode that, with curl as --data-urlencode value=TEXT"
         }
         ("POST", "prevExist" | "prevValue" | "prevIndex") => {

@@ -280,9 +280,7 @@ async fn read(
     consistency: Consistency,
 ) -> Result<(V2Reply, Option<PageEnd>), ApiError> {
     let includes_hidden = page.as_ref().map(|page| page.includes_hidden);
-    let is_page = page
-        .as_ref()
-        .is_some_and(|page| !page.includes_hidden || !page.after.is_empty() || page.limit != usize::MAX);
+    let is_page = page.as_ref().is_some_and(|page| !page.includes_hidden || *page != page.for_subtree());
     let (reply, has_more) = shared.member.v2_get(get, page.unwrap_or(Page::ALL), consistency).await?;
     let has_more = is_page.then_some(has_more);
     Ok((reply, includes_hidden.map(|includes_hidden| PageEnd { has_more, includes_hidden })))

@@ -153,12 +153,12 @@ fn validate(method: &Method, form: &Form) -> Result<Params, RequestError> {
     })
 }
 
-/// `limit`, `after` and `hidden`, which etcd does not have. An empty `after` asks for the first page.
+/// `limit`, `after`, `descending` and `hidden`, which etcd does not have. An empty `after` asks for the first page.
 fn parse_page(directory: &Path, form: &Form) -> Result<Option<Page>, RequestError> {
     let (limit, after) = (parse_number(form, "limit", 209)?, form.get_first("after"));
-    let includes_hidden = parse_flag(form, "hidden")?;
+    let (includes_hidden, is_descending) = (parse_flag(form, "hidden")?, parse_flag(form, "descending")?);
     let limit = match limit {
-        None if after.is_none() && !includes_hidden => return Ok(None),
+        None if after.is_none() && !includes_hidden && !is_descending => return Ok(None),
         Some(0) => return Err(RequestError::new(209, "invalid value for \"limit\"")),
         limit => limit.and_then(|limit| usize::try_from(limit).ok()).unwrap_or(usize::MAX),
     };
@@ -166,7 +166,7 @@ fn parse_page(directory: &Path, form: &Form) -> Result<Option<Page>, RequestErro
     let name = name.ok_or_else(|| {
         RequestError::new(209, "\"after\" must be the full key of a child of this directory")
     })?;
-    Ok(Some(Page { after: name.to_owned(), limit, includes_hidden }))
+    Ok(Some(Page { after: name.to_owned(), limit, includes_hidden, is_descending }))
 }
 
 fn child_name<'a>(directory: &Path, key: &'a [u8]) -> Option<&'a str> {

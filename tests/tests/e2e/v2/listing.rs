@@ -50,16 +50,21 @@ fn each_page_is_a_slice_of_the_whole_listing() -> anyhow::Result<()> {
                 let whole = client.request("GET", &format!("{directory}/?{options}"), &[])?.body;
                 ensure!(whole.get("more").is_none() && children(&whole["node"]).len() == 11, "{whole}");
                 for name in ["", "0", "5", "Z", "_", "_h", "a", "a-1", "a-1-2", "a.b", "b", "empty", "z"] {
-                    let (after, mut rest) = (format!("{directory}/{name}"), children(&whole["node"]));
-                    rest.retain(|node| node["key"].as_str() > Some(&after));
-                    for limit in [1, 2, 3, 11, usize::MAX] {
-                        let path = format!("{directory}/?{options}&limit={limit}&after={after}");
-                        let page = client.request("GET", &path, &[])?.body;
-                        ensure!(
-                            children(&page["node"]) == rest[..limit.min(rest.len())],
-                            "{flags:?} {path}: {page}"
-                        );
-                        ensure!(page["more"] == (rest.len() > limit), "{flags:?} {path}: {page}");
+                    let after = format!("{directory}/{name}");
+                    let (mut later, mut earlier) = (children(&whole["node"]), children(&whole["node"]));
+                    later.retain(|node| node["key"].as_str() > Some(&after));
+                    earlier.retain(|node| name.is_empty() || node["key"].as_str() < Some(&after));
+                    earlier.reverse();
+                    for (order, rest) in [("", later), ("&descending=true", earlier)] {
+                        for limit in [1, 2, 3, 11, usize::MAX] {
+                            let path = format!("{directory}/?{options}&limit={limit}&after={after}{order}");
+                            let page = client.request("GET", &path, &[])?.body;
+                            ensure!(
+                                children(&page["node"]) == rest[..limit.min(rest.len())],
+                                "{flags:?} {path}: {page}"
+                            );
+                            ensure!(page["more"] == (rest.len() > limit), "{flags:?} {path}: {page}");
+                        }
                     }
                 }
             }
