@@ -3,6 +3,7 @@
 //! The gateway depends on this crate only, so its tests can use a fake member.
 
 mod auth;
+mod console;
 mod error;
 mod events;
 mod lease;
@@ -15,6 +16,9 @@ pub mod version;
 mod watch;
 
 pub use auth::{AuthReply, AuthRequest, Caller};
+pub use console::{
+    AccessTarget, ConsoleApi, LeaseOverview, LeaseSelection, LeaseSummary, Logout, UserAccess, UserOverview,
+};
 pub use error::{ApiError, Code, HealthError};
 pub use events::{ClusterEvent, ClusterEventKind};
 pub use lease::{GrantedLease, LeaseStatus};

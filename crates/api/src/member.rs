@@ -16,9 +16,9 @@ use types::{
 
 use crate::{
     AddedMember, AlarmAction, ApiError, AppendRates, AuthReply, AuthRequest, Caller, ClusterEvent, Compact,
-    Consistency, Downgrade, GrantedLease, Header, HealthError, KvHash, LeaseStatus, MemberComparison,
-    MemberVersionReport, RaftStats, RangeStream, Reply, Snapshot, SnapshotOptions, StageLatencies, Stats,
-    Status, V2Auth, V2Caller, V2Reply, V2Ttl, V2Watcher, WatchStream,
+    Consistency, ConsoleApi, Downgrade, GrantedLease, Header, HealthError, KvHash, LeaseStatus,
+    MemberComparison, MemberVersionReport, RaftStats, RangeStream, Reply, Snapshot, SnapshotOptions,
+    StageLatencies, Stats, Status, V2Auth, V2Caller, V2Reply, V2Ttl, V2Watcher, WatchStream,
 };
 
 /// A member as the gateway sees it.
@@ -32,6 +32,7 @@ pub trait Member:
     + MaintenanceApi
     + V2Api
     + StatusApi
+    + ConsoleApi
     + Send
     + Sync
     + 'static

@@ -53,4 +53,7 @@ pub struct V2Watcher {
 pub trait V2Events: Send {
     /// The next event; `None` when the watch has ended. Cancel safe: no event is lost if the future is dropped.
     async fn next(&mut self) -> Option<Arc<V2SharedEvent>>;
+
+    /// An index up to which [`Self::next`] has returned all events, unless it has some that wait.
+    fn progress(&self) -> Option<u64>;
 }

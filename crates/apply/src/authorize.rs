@@ -21,7 +21,7 @@ pub fn authorize(
         Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_) => {
             authorize_keys(&auth.authorize(author)?, leases, command)
         }
-        Command::GrantLease { .. } => auth.require_user(author),
+        Command::GrantLease { .. } | Command::Auth(AuthChange::Logout { .. }) => auth.require_user(author),
         Command::RevokeLeases(revoked) => {
             auth.require_user(author)?;
             revoked.iter().try_for_each(|lease| authorize_revoke(auth, leases, author, lease.id))

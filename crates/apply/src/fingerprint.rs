@@ -240,6 +240,10 @@ impl FingerprintHasher {
                 self.add_bytes(user.as_bytes());
             }
             AuthOutcome::Disabled => self.add_number(3),
+            AuthOutcome::LoggedOut { token } => {
+                self.add_number(5);
+                self.add_bytes(token.as_bytes());
+            }
             AuthOutcome::Token { user, token, .. } => {
                 self.add_number(4);
                 self.add_bytes(user.as_bytes());

@@ -316,6 +316,7 @@ impl Auth {
                     issued_s,
                 });
             }
+            AuthChange::Logout { token, .. } => done = AuthOutcome::LoggedOut { token },
             AuthChange::Disable if !accounts.enabled => return Ok(AuthOutcome::Changed),
             AuthChange::Disable => {
                 accounts.enabled = false;

@@ -30,6 +30,7 @@ pub(crate) fn to_record(change: &AuthChange) -> AuthRecord {
         AuthChange::Authenticate { user, token, revision, issued_s } => {
             AuthRecord { revision: *revision, issued_s: *issued_s, ..with(12, user, token) }
         }
+        AuthChange::Logout { user, token } => with(13, user, token),
     }
 }
 
@@ -52,6 +53,7 @@ pub(crate) fn from_record(record: AuthRecord) -> Result<AuthChange, DecodeError>
         }
         11 => AuthChange::RevokePermission { role: name, key, range_end },
         12 => AuthChange::Authenticate { user: name, token: some?, revision, issued_s },
+        13 => AuthChange::Logout { user: name, token: some? },
         _ => return Err(DecodeError::Unknown("auth change")),
     })
 }

@@ -58,5 +58,6 @@ fn auth_change_label(change: &AuthChange) -> &'static str {
         AuthChange::GrantPermission { .. } => "AuthRoleGrantPermission",
         AuthChange::RevokePermission { .. } => "AuthRoleRevokePermission",
         AuthChange::Authenticate { .. } => "Authenticate",
+        AuthChange::Logout { .. } => "Logout",
     }
 }

@@ -216,6 +216,7 @@ fn auth_changes() -> Vec<AuthChange> {
         AuthChange::GrantPermission { role: role(), permission },
         AuthChange::RevokePermission { role: role(), key: "a".into(), range_end: Bytes::new() },
         AuthChange::Authenticate { user: name(), token: "abc".into(), revision: 7, issued_s: 1 },
+        AuthChange::Logout { user: name(), token: "abc.7".into() },
     ]
 }
 

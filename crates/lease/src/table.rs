@@ -204,6 +204,17 @@ impl Leases {
         keys.map(|key| Bytes::copy_from_slice(key)).collect()
     }
 
+    /// Visits the first `max` keys of a lease, in order.
+    pub fn visit_keys(&self, id: LeaseId, max: usize, mut visit: impl FnMut(&[u8])) {
+        self.table
+            .read()
+            .get(&id)
+            .into_iter()
+            .flat_map(|lease| &lease.keys)
+            .take(max)
+            .for_each(|key| visit(key));
+    }
+
     /// The first key of a lease at or after `from`.
     pub fn seek_key(&self, id: LeaseId, from: &[u8]) -> Option<Bytes> {
         let table = self.table.read();

@@ -107,6 +107,13 @@ pub enum AuthChange {
         /// When the password was verified, in seconds since 1970. 0 if that is unknown, in logs of older versions.
         issued_s: i64,
     },
+    /// Ends a simple token. It raises the auth revision, so that no member gets the token back from one that lags.
+    Logout {
+        /// The user's name.
+        user: String,
+        /// The whole token.
+        token: String,
+    },
 }
 
 /// Why a change or an operation was rejected.
@@ -179,6 +186,11 @@ pub enum AuthOutcome {
     },
     /// Authentication was disabled, and all tokens are now invalid.
     Disabled,
+    /// This token is now invalid.
+    LoggedOut {
+        /// The token.
+        token: String,
+    },
     /// A token was issued.
     Token {
         /// The user's name.

@@ -9,11 +9,14 @@ pub const FIRST_LEVEL: u32 = 1;
 /// The highest level that this version supports. Level 2 adds the log entries for levels and for hash checks, level 3
 /// the one that gives the history an id. Level 4 keeps out the versions that ignore the files `peers` and `fenced`,
 /// and level 5 those that ignore the record of a recovery. Level 6 adds the log entries for sites, level 7 rows that are
-/// written before their entry is complete, and level 8 the jump that the first entry after a restore makes.
+/// written before their entry is complete, and level 8 the jump that the first entry after a restore makes, and the logout.
 pub const LEVEL: u32 = 8;
 
 /// The level of a restored cluster that takes its revision from the clock.
 pub const REVISION_CLOCK_LEVEL: u32 = 8;
+
+/// The level from which a simple token can be ended.
+pub const LOGOUT_LEVEL: u32 = 8;
 
 /// The level from which a member writes the rows of a large entry early.
 pub const SPILL_LEVEL: u32 = 7;

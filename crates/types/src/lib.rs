@@ -40,7 +40,9 @@ pub use kv::{
     TxnResponse,
 };
 pub use lease::LeaseChange;
-pub use level::{FIRST_LEVEL, LEVEL, LEVEL_ROW, REVISION_CLOCK_LEVEL, SNAPSHOT_STORAGE_VERSION, SPILL_LEVEL};
+pub use level::{
+    FIRST_LEVEL, LEVEL, LEVEL_ROW, LOGOUT_LEVEL, REVISION_CLOCK_LEVEL, SNAPSHOT_STORAGE_VERSION, SPILL_LEVEL,
+};
 pub use limits::{Limits, QUOTA_FULL_PERCENT, QUOTA_ROOM_PERCENT};
 pub use member::{Alarm, AlarmKind, DEFAULT_MEMBER_NAME, MemberRecord, MembershipError};
 pub use password_file::{PasswordFileError, PasswordLine};

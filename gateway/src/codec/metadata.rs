@@ -75,6 +75,11 @@ impl Metadata {
         self.0.get("hasleader").is_some_and(|value| value == "true")
     }
 
+    /// Whether a watch stream should regularly report its progress, for a browser, which cannot send further requests.
+    pub(crate) fn wants_progress(&self) -> bool {
+        self.0.get("kvorum-progress").is_some_and(|value| value == "true")
+    }
+
     /// What a client asks of a snapshot, beyond etcd's request.
     pub(crate) fn snapshot_options(&self) -> SnapshotOptions {
         SnapshotOptions {

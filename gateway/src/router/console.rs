@@ -7,7 +7,7 @@
 
 use std::sync::Arc;
 
-use api::{Caller, ClusterEventKind, Code, Consistency};
+use api::Code;
 use cors::{BrowserError, is_console_call};
 use http::header::{
     ACCEPT, CACHE_CONTROL, CONTENT_SECURITY_POLICY, HeaderName, HeaderValue, LOCATION, REFERRER_POLICY,
@@ -16,6 +16,7 @@ use http::header::{
 use http::{Method, Request, Response, StatusCode, Version};
 use serde_json::{Value, json};
 
+use super::console_api::ConsoleCall;
 use crate::body::request::RequestBody;
 use crate::body::{Body, text};
 use crate::codec::metadata::Metadata;
@@ -23,7 +24,6 @@ use crate::context::{Connection, GatewayState};
 use crate::json;
 use crate::shutdown::Shutdown;
 use crate::status::RpcError;
-use crate::v2::basic_auth;
 
 macro_rules! files {
     ($($name:literal)*) => { &[$(($name, include_str!(concat!("../../console/src/", $name)))),*] };
@@ -109,13 +109,15 @@ pub(super) async fn handle(
             Code::PermissionDenied,
             "kvorum: this route is only for the console's own pages",
         )),
-        Some("/v2-login") => json_response(check_v2_login(shared, &request, connection).await),
         Some(path) if unlisted.is_some() && lacks_token(shared, path, &request) => {
             json::error_response(&RpcError::new(Code::Unauthenticated, CERTIFICATE_NOT_LISTED))
         }
-        Some("/v3/cluster/reports") => json_response(member_reports(shared, &request, connection).await),
-        Some("/v3/cluster/events") => json_response(recent_events(shared, &request, connection).await),
         Some(path) => {
+            let call = ConsoleCall { shared, request: &request, connection };
+            // Boxed, so that other requests need no memory for it.
+            if let Some(answer) = Box::pin(call.answer(path)).await {
+                return with_headers(json_response(answer));
+            }
             let (method, headers, peer_name) =
                 (request.method(), request.headers(), connection.peer_name.as_ref());
             let path = path.strip_prefix("/v3").unwrap_or_default();
@@ -153,6 +155,7 @@ pub(super) fn with_headers(mut response: Response<Body>) -> Response<Body> {
 fn lacks_token(shared: &GatewayState, path: &str, request: &Request<()>) -> bool {
     let is_anonymous = |metadata: Metadata| metadata.caller(None, None).token.is_none();
     shared.member.auth_enabled()
+        && path.starts_with("/v3/")
         && path != "/v3/auth/authenticate"
         && Metadata::from_json(request.headers()).is_ok_and(is_anonymous)
 }
@@ -187,9 +190,12 @@ fn session_info(shared: &GatewayState, connection: &Connection, unlisted: Option
         "v2": shared.member.v2_enabled(),
         "auth": shared.member.auth_enabled(),
         "v2FollowsV3": shared.member.v2_auth().is_some_and(api::V2Auth::follows_v3),
+        "v2BridgePrefix": shared.member.v2_bridge_prefix(),
         "hasCertificate": connection.has_certificate,
         "certificate": connection.peer_name.as_deref(),
         "unlistedCertificate": unlisted,
+        "requestBytesMax": shared.member.limits().request_bytes_max,
+        "v2BodyBytesMax": shared.limits.body_bytes_max,
     });
     text::ok_response(text::JSON, session.to_string())
 }
@@ -202,60 +208,4 @@ fn json_response(result: Result<Value, RpcError>) -> Response<Body> {
             json::error_response(&error)
         }
     }
-}
-
-/// Whether the v2 credentials are right. The v2 API has one answer for a wrong password and for a missing permission.
-async fn check_v2_login(
-    shared: &GatewayState,
-    request: &Request<()>,
-    connection: &Connection,
-) -> Result<Value, RpcError> {
-    // Without the v2 API, this must not become a way to try its passwords.
-    let auth = shared.member.v2_auth().filter(|auth| auth.is_enabled() && shared.member.v2_enabled());
-    let Some(auth) = auth else { return Ok(json!({ "valid": false })) };
-    audit::with_current(|entry| {
-        entry.origin_mut().api = "v2";
-        entry.set_operation("Login");
-        entry.require_line();
-    });
-    let is_valid = auth.is_user(basic_auth::identify_caller(request.headers(), connection)).await;
-    let status = match is_valid {
-        Ok(true) => StatusCode::OK,
-        Ok(false) => StatusCode::UNAUTHORIZED,
-        Err(_) => StatusCode::SERVICE_UNAVAILABLE,
-    };
-    crate::v2::audit::record_answer(status, status.canonical_reason().unwrap_or_default());
-    Ok(json!({ "valid": is_valid? }))
-}
-
-fn v3_caller(request: &Request<()>, connection: &Connection) -> Result<Caller, RpcError> {
-    Ok(Metadata::from_json(request.headers())?.caller(connection.peer_name.as_ref(), connection.address))
-}
-
-/// For everybody who may list the members.
-async fn member_reports(
-    shared: &GatewayState,
-    request: &Request<()>,
-    connection: &Connection,
-) -> Result<Value, RpcError> {
-    shared.member.members(&v3_caller(request, connection)?, Consistency::Serializable).await?;
-    let one = |report: api::MemberVersionReport| json!({ "id": report.id.0.to_string(), "version": report.version, "applied": report.applied.map(|index| index.0) });
-    Ok(shared.member.reports().await.into_iter().map(one).collect())
-}
-
-async fn recent_events(
-    shared: &GatewayState,
-    request: &Request<()>,
-    connection: &Connection,
-) -> Result<Value, RpcError> {
-    let one = |event: api::ClusterEvent| {
-        let kind = match event.kind {
-            ClusterEventKind::Election => "election",
-            ClusterEventKind::Alarm => "alarm",
-            ClusterEventKind::Compaction => "compaction",
-            ClusterEventKind::Member => "member",
-        };
-        json!({ "time": event.wall_ns / 1_000_000, "kind": kind, "problem": event.is_problem, "text": event.text })
-    };
-    Ok(shared.member.recent_events(&v3_caller(request, connection)?).await?.into_iter().map(one).collect())
 }

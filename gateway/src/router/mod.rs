@@ -1,6 +1,7 @@
 //! Routes plain HTTP requests by their paths, like Go's mux, after the checks against web pages.
 
 mod console;
+mod console_api;
 pub(crate) mod expvar;
 pub(crate) mod probes;
 pub(crate) mod readiness;

@@ -119,6 +119,7 @@ pub(crate) async fn handle_keys(
         access: access.expect("every wait has one"),
         record: ::audit::current(),
         request: admission::Request::current(),
+        wants_progress: head.headers.contains_key(watch::PROGRESS_HEADER),
     };
     let mut response =
         execute_key_operation(shared, (method, connection), operation, grant, reader, shutdown).await;

@@ -9,14 +9,17 @@ use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
+use std::time::Duration;
 
 use admission::{QueueKind, Request, UnsentEvents};
 use api::{V2Events, V2SharedEvent, V2Watcher};
+use async_trait::async_trait;
 use bytes::Bytes;
 use http::Response;
 use hyper::body::Frame;
-
+use tokio::time::timeout;
 use types::ClusterId;
+use types::v2::{Action, Event, Node};
 
 use crate::body::{Body, BodyStream, TruncatedError};
 use crate::conn::activity;
@@ -35,6 +38,41 @@ pub(crate) struct Watcher {
     pub(crate) access: KeyAccess,
     pub(crate) record: Option<Arc<audit::Record>>,
     pub(crate) request: Option<Arc<Request>>,
+    /// Whether a stream also reports how far it has got.
+    pub(crate) wants_progress: bool,
+}
+
+/// The header with which the console asks for that.
+pub(crate) const PROGRESS_HEADER: &str = "x-kvorum-progress";
+/// The history can be shorter than a second, so this must be too.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Adds the line `{"progress":INDEX}` whenever the index has grown without an event for this watch.
+struct WithProgress {
+    events: Box<dyn V2Events>,
+    reported: u64,
+}
+
+#[async_trait]
+impl V2Events for WithProgress {
+    async fn next(&mut self) -> Option<Arc<V2SharedEvent>> {
+        loop {
+            if let Ok(event) = timeout(PROGRESS_INTERVAL, self.events.next()).await {
+                return event;
+            }
+            if let Some(index) = self.progress().filter(|index| *index > self.reported) {
+                self.reported = index;
+                let node = Node { dir: true, ..Node::default() };
+                let event = Event { action: Action::Get, node, prev_node: None, index, refresh: false };
+                let wire = Bytes::from(format!("{{\"progress\":{index}}}\n")).into();
+                return Some(Arc::new(V2SharedEvent { event: Arc::new(event), wire }));
+            }
+        }
+    }
+
+    fn progress(&self) -> Option<u64> {
+        self.events.progress()
+    }
 }
 
 /// The body of a watch's response. Dropping it ends the watch.
@@ -64,7 +102,10 @@ pub(crate) fn watch_response(
     watcher: Watcher,
     shutdown: &Shutdown,
 ) -> Response<Body> {
-    let V2Watcher { index, raft_index, raft_term, events } = watching;
+    let V2Watcher { index, raft_index, raft_term, mut events } = watching;
+    if is_stream && watcher.wants_progress {
+        events = Box::new(WithProgress { events, reported: 0 });
+    }
     let (shutdown, watcher) = (shutdown.signal(), Arc::new(watcher));
     let waiting = WatchBody {
         next: Some(next_permitted_event(events, Arc::clone(&watcher))),
@@ -96,7 +137,7 @@ fn next_permitted_event(mut events: Box<dyn V2Events>, reader: Arc<Watcher>) -> 
         {
             // One that is encoded already is not copied.
             let shared = event.wire.get().map(|json| json.len().min(QueueKind::UNQUEUED_RESPONSE_BYTES_MAX));
-            let bytes = shared.unwrap_or_else(|| size_of::<types::v2::Event>() + event.event.value_bytes());
+            let bytes = shared.unwrap_or_else(|| size_of::<Event>() + event.event.value_bytes());
             unsent = Some(Box::pin(request.admit_events(bytes, false)).await);
         }
         if let Some(shared) = &event {

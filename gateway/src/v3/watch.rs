@@ -11,6 +11,7 @@ use std::future::{Future, poll_fn};
 use std::pin::pin;
 use std::sync::Arc;
 use std::task::Poll;
+use std::time::Duration;
 
 use admission::MemoryAccount;
 use api::{ApiError, WatchBody, WatchReply, WatchStream};
@@ -48,10 +49,14 @@ const ADMITTED_BYTES: usize = 64 * WATCH_BYTES;
 const BATCH_BYTES_MAX: usize = 2 << 20;
 /// What a part of a large revision counts for before it is read.
 const UNREAD_EVENTS_BYTES: usize = BATCH_BYTES_MAX / 4;
+/// The time between two reports for a stream that wants them.
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Serves the watches of one stream until the client disconnects, the member stops or the leader is lost.
 pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
     let requires_leader = call.metadata.requires_leader();
+    let mut progress_timer =
+        call.metadata.wants_progress().then(|| Box::pin(tokio::time::sleep(PROGRESS_INTERVAL)));
     call.admit().await?;
     let mut watches = call.shared.member.watch(&call.caller, requires_leader)?;
     watches.allow_stored_events();
@@ -86,6 +91,12 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
                 && !watches.finish(allows_unrequested_progress)
             {
                 return Poll::Ready(Err(ApiError::Stopped.into()));
+            }
+            if let Some(timer) = &mut progress_timer {
+                while timer.as_mut().poll(cx).is_ready() {
+                    timer.as_mut().reset(Instant::now() + PROGRESS_INTERVAL);
+                    watches.progress();
+                }
             }
             if counts.accepts_requests()
                 && let Some(Poll::Ready(request)) =

@@ -397,6 +397,41 @@ impl AuthApi for FakeMember {
 }
 
 #[async_trait]
+impl api::ConsoleApi for FakeMember {
+    async fn log_out(&self, _: &Caller) -> Result<api::Logout, ApiError> {
+        Err(ApiError::Unserved)
+    }
+
+    async fn lease_overview(
+        &self,
+        _: &Caller,
+        _: api::LeaseSelection,
+    ) -> Result<api::LeaseOverview, ApiError> {
+        Err(ApiError::Unserved)
+    }
+
+    async fn user_overview(&self, _: &Caller) -> Result<api::UserOverview, ApiError> {
+        Err(ApiError::Unserved)
+    }
+
+    async fn access_of_v3_users(
+        &self,
+        _: &Caller,
+        _: api::AccessTarget,
+    ) -> Result<Vec<api::UserAccess>, ApiError> {
+        Err(ApiError::Unserved)
+    }
+
+    async fn access_of_v2_users(
+        &self,
+        _: V2Caller,
+        _: api::AccessTarget,
+    ) -> Result<Vec<api::UserAccess>, ApiError> {
+        Err(ApiError::Unserved)
+    }
+}
+
+#[async_trait]
 impl ClusterApi for FakeMember {
     async fn members(
         &self,
@@ -749,6 +784,10 @@ impl V2Events for FakeV2Events {
             std::future::pending::<()>().await;
         }
         self.events.next()
+    }
+
+    fn progress(&self) -> Option<u64> {
+        None
     }
 }
 

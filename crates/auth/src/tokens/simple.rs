@@ -136,6 +136,13 @@ impl SimpleTokens {
         self.table.lock().tokens.retain(|_, token| token.kept_until > now);
     }
 
+    /// Removes one token. Nothing is listed or merged until [`Self::set_auth_revision`].
+    pub fn remove(&self, token: &str) {
+        let (hash, mut table) = (hash(token), self.table.lock());
+        table.auth_revision = None;
+        table.tokens.remove(&hash);
+    }
+
     /// Removes all tokens of these users. Nothing is listed or merged until [`Self::set_auth_revision`].
     pub fn remove_users(&self, users: &BTreeSet<&str>) {
         let mut table = self.table.lock();

@@ -3,13 +3,15 @@
 //!
 //! INVARIANT: while authentication is disabled, it costs a request no more than checking one flag.
 
-use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::collections::{BTreeSet, HashMap};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use api::ApiError;
 use auth::Auth;
 use auth::tokens::Tokens;
+use parking_lot::Mutex;
 use stdx::Clock;
 use types::{AuthOpError, AuthOutcome, Identity, Secret};
 
@@ -25,12 +27,20 @@ pub(crate) struct Authenticator {
     pub(crate) token_sync: Arc<TokenSync>,
     /// Counts the changes of the users and roles of both APIs, for the waits of v2.
     pub(crate) user_changes: tokio::sync::watch::Sender<u64>,
+    /// See [`Self::logout_flag`]. The key is the index of the login.
+    logout_flags: Mutex<HashMap<u64, Weak<AtomicBool>>>,
 }
 
 impl Authenticator {
     pub(crate) fn new(tokens: Arc<Tokens>, clock: Arc<dyn Clock>) -> Self {
         let token_sync = Arc::new(TokenSync::new(Arc::clone(&tokens), Arc::clone(&clock)));
-        Self { tokens, clock, token_sync, user_changes: tokio::sync::watch::Sender::new(0) }
+        Self {
+            tokens,
+            clock,
+            token_sync,
+            user_changes: tokio::sync::watch::Sender::new(0),
+            logout_flags: Mutex::default(),
+        }
     }
 
     /// The token provider.
@@ -72,10 +82,21 @@ impl Authenticator {
 
     /// Whether an unknown simple token was issued by an entry that is not applied here yet.
     pub(crate) fn is_token_issue_unapplied(&self, token: &Secret, applied: u64) -> bool {
-        let Tokens::Simple(_) = self.tokens() else { return false };
-        let text = std::str::from_utf8(token.expose()).ok();
-        let index = text.and_then(|text| text.rsplit_once('.')?.1.parse::<u64>().ok());
-        index.is_some_and(|index| index > applied)
+        self.login_index(token.expose()).is_some_and(|index| index > applied)
+    }
+
+    /// The index of the entry that has issued a simple token, as the token claims.
+    fn login_index(&self, token: &[u8]) -> Option<u64> {
+        let Tokens::Simple(_) = self.tokens() else { return None };
+        std::str::from_utf8(token).ok()?.rsplit_once('.')?.1.parse().ok()
+    }
+
+    /// A flag that a logout with this token sets. A watch needs it, because it goes on if its token has only expired.
+    pub(crate) fn logout_flag(&self, token: &Secret) -> Option<Arc<AtomicBool>> {
+        let (index, mut flags) = (self.login_index(token.expose())?, self.logout_flags.lock());
+        let flag = flags.get(&index).and_then(Weak::upgrade).unwrap_or_default();
+        flags.insert(index, Arc::downgrade(&flag));
+        Some(flag)
     }
 
     /// Updates the tokens after auth commands were applied. `is_starting` is whether the member replays its log, or catches up
@@ -92,6 +113,15 @@ impl Authenticator {
                 AuthOutcome::Changed => {}
                 AuthOutcome::Ended { user } => {
                     ended.insert(user.as_str());
+                }
+                AuthOutcome::LoggedOut { token } => {
+                    simple.remove(token);
+                    let flag = self
+                        .login_index(token.as_bytes())
+                        .and_then(|index| self.logout_flags.lock().remove(&index));
+                    if let Some(flag) = flag.as_ref().and_then(Weak::upgrade) {
+                        flag.store(true, Ordering::Release);
+                    }
                 }
                 AuthOutcome::Disabled => simple.clear(),
                 // If an old login is still in use, or only looks old by this clock, a start fetches its token from the peers.
@@ -114,6 +144,7 @@ impl Authenticator {
     pub(crate) fn remove_expired_tokens(&self) {
         if let Tokens::Simple(simple) = self.tokens() {
             simple.remove_expired(self.clock.now());
+            self.logout_flags.lock().retain(|_, flag| flag.strong_count() > 0);
         }
     }
 

@@ -10,7 +10,7 @@ use command::{CommandError, Effect, Outcome};
 use telemetry::{Buckets, Histogram, Registry};
 
 /// The labels of requests and commands, the frequent ones first.
-const LABELS: [&str; 32] = [
+const LABELS: [&str; 33] = [
     "Range",
     "Put",
     "Txn",
@@ -24,6 +24,7 @@ const LABELS: [&str; 32] = [
     "SYNC",
     "LeaseCheckpoint",
     "Authenticate",
+    "Logout",
     "Compaction",
     "Alarm",
     "ClusterMemberAttrSet",
@@ -69,9 +70,9 @@ impl DurationMetrics {
     pub(crate) fn new(registry: Registry) -> Self {
         Self {
             registry,
-            requests: Default::default(),
+            requests: std::array::from_fn(|_| HistogramsByOutcome::default()),
             ranges: Default::default(),
-            applies: Default::default(),
+            applies: std::array::from_fn(|_| HistogramsByOutcome::default()),
         }
     }
 

@@ -377,6 +377,7 @@ impl Applier {
         self.context.leader_leases.on_applied(&outcomes);
         self.context.shared.set_applied_index(machine.position().index, bytes);
         self.notify_v2_watches(&changed);
+        self.context.v2_watches.record_delivery(&self.context.state);
         self.context.watch_queue.queue_changes(changed);
         let compacted = machine.mvcc().compacted_revision();
         if compacted > compacted_before {

@@ -289,7 +289,7 @@ impl Member {
 }
 
 /// What the role root permits, whatever was granted to it.
-fn root_permission() -> Permission {
+pub(super) fn root_permission() -> Permission {
     Permission { access: Access::ReadWrite, key: Bytes::new(), range_end: Bytes::from_static(b"\0") }
 }
 

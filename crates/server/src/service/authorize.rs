@@ -1,7 +1,7 @@
 //! The three checks with which a v3 call can begin. They first wait until this member must know the caller's token.
 //!
 //! INVARIANT: each method of [`api::KvApi`], [`api::LeaseApi`], [`api::ClusterApi`] and [`api::MaintenanceApi`] that takes a
-//! [`Caller`] begins with one of them, and so does [`api::AuthApi::auth`]. A watch stream checks each watch ([`super::watch_auth`]).
+//! [`Caller`] begins with one of them, and so do [`api::AuthApi::auth`] and [`api::ConsoleApi`]. A watch stream checks each watch ([`super::watch_auth`]).
 
 use api::{ApiError, Caller, Consistency};
 

@@ -205,7 +205,7 @@ impl Member {
     }
 
     /// Asks the current leader until there is an answer.
-    async fn query_leader_with_retry(
+    pub(super) async fn query_leader_with_retry(
         &self,
         query: LeaseQuery,
         ids: &[LeaseId],

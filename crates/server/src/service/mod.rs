@@ -6,6 +6,7 @@ pub(crate) mod admission_control;
 pub(crate) mod auth;
 mod authorize;
 pub(crate) mod cluster;
+mod console;
 pub(crate) mod downgrade;
 pub(crate) mod error;
 pub(crate) mod join;

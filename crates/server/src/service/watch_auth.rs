@@ -6,6 +6,8 @@
 //! INVARIANT: after a change of permissions is applied, nothing that it forbids leaves the stream.
 
 use std::collections::{HashMap, HashSet, VecDeque};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use api::{ApiError, Caller};
 use auth::Permissions;
@@ -30,8 +32,10 @@ pub(crate) struct WatchAuthorizer {
 
 #[derive(Default)]
 struct TrackedWatches {
-    /// The user that created the last watch; `None` before the first.
+    /// The user that created the last watch; `None` before the first, and after a logout.
     user: Option<Identity>,
+    /// Whether the stream's token was ended by a logout.
+    is_logged_out: Option<Arc<AtomicBool>>,
     /// Creations that are not answered yet, in order.
     pending: VecDeque<PendingCreateVerdict>,
     ranges: HashMap<WatchId, KeyRange>,
@@ -70,12 +74,16 @@ impl WatchAuthorizer {
             }
             return true;
         }
+        let tracked = self.tracked.get_or_insert_default();
+        // This comes before the check of the token, so that no logout falls between the two.
+        if let (None, Some(token)) = (&tracked.is_logged_out, &self.caller.token) {
+            tracked.is_logged_out = node.authenticator.logout_flag(token);
+        }
         let authorization = node.authorize(&self.caller);
         let authorized = authorization.and_then(|authorization| {
             authorization.permissions.check_read(range).map_err(auth_error).map(|()| authorization)
         });
         record_watch(range, authorized.as_ref().err());
-        let tracked = self.tracked.get_or_insert_default();
         match authorized {
             Ok(authorization) => {
                 if let Author::User(identity) = authorization.author {
@@ -102,7 +110,12 @@ impl WatchAuthorizer {
     /// Checks for changes, and returns the watches that are no longer permitted. An error ends the stream.
     pub(crate) fn recheck_permissions(&mut self, node: &Node) -> Result<Vec<WatchId>, ApiError> {
         let stamp = node.auth_stamp();
-        if std::mem::replace(&mut self.stamp, stamp) == stamp {
+        // The flag is set a moment after the stamp has changed.
+        let has_logged_out = self.tracked.as_mut().is_some_and(|tracked| {
+            let is_set = tracked.is_logged_out.as_ref().is_some_and(|flag| flag.load(Ordering::Acquire));
+            is_set && tracked.user.take().is_some()
+        });
+        if std::mem::replace(&mut self.stamp, stamp) == stamp && !has_logged_out {
             return Ok(Vec::new());
         }
         let permissions = if matches!(stamp, AuthStamp::V3(_)) {

@@ -9,7 +9,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 use std::future::poll_fn;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::task::{Context, Poll, Waker};
 use std::time::Instant;
@@ -40,6 +40,8 @@ pub(crate) struct V2Watches {
     bridge: Arc<V2Bridge>,
     // The number of watches, which the applying thread reads without the lock.
     count: AtomicUsize,
+    /// All events up to this index have been delivered to the watches.
+    delivered_index: AtomicU64,
     registry: Mutex<WatchesByPath>,
 }
 
@@ -93,7 +95,12 @@ type StartedWatch = (u64, Box<dyn V2Events>);
 impl V2Watches {
     /// Creates the registry for the keyspace that v2 shows.
     pub(crate) fn new(bridge: Arc<V2Bridge>) -> Self {
-        Self { bridge, count: AtomicUsize::new(0), registry: Mutex::default() }
+        Self {
+            bridge,
+            count: AtomicUsize::new(0),
+            delivered_index: AtomicU64::new(0),
+            registry: Mutex::default(),
+        }
     }
 
     /// Starts a watch on the current keyspace, and returns the index of the keyspace.
@@ -144,6 +151,13 @@ impl V2Watches {
         }
         drop(registry);
         wake_batch.flush();
+    }
+
+    /// To be called when all events that have led to this state are delivered.
+    pub(crate) fn record_delivery(&self, current_state: &ReplicatedStateCell) {
+        if self.count() > 0 {
+            self.delivered_index.store(self.current_v2_index(&current_state.load()), Ordering::Release);
+        }
     }
 
     /// Whether an event concerns any watch, except those that will find it in the history.
@@ -466,6 +480,14 @@ impl V2Events for V2WatchStream {
                 }
             }
         }
+    }
+
+    fn progress(&self) -> Option<u64> {
+        // Read first, because a later index may include an event that is queued after the check.
+        let delivered = self.guard.0.delivered_index.load(Ordering::Acquire);
+        let state = self.watcher.state.lock();
+        (state.queue.is_empty() && !state.behind && !state.ended)
+            .then(|| delivered.max(state.next.saturating_sub(1)))
     }
 }
 

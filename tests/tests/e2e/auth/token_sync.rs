@@ -6,7 +6,7 @@ use ::tests::{Cluster, http1, until};
 use anyhow::{Context, ensure};
 use serde_json::json;
 
-use crate::auth::user_client::{TIMEOUT, UserClient, enable_auth};
+use crate::auth::user_client::{TIMEOUT, UserClient, enable_auth, header_pair};
 use crate::support::{make_leader, write_until_wal_truncated};
 
 const PASSWORD: &str = "long-Password-3141";
@@ -85,6 +85,48 @@ fn snapshot_ends_the_logins_whose_end_a_running_member_has_missed() -> anyhow::R
     for number in 0..3 {
         ensure!(final_code(&cluster, number, &ended)? == UNAUTHENTICATED);
     }
+    cluster.mark_passed()
+}
+
+/// Returns what the console's route says about the token.
+fn log_out(user: &UserClient) -> anyhow::Result<String> {
+    let token = user.token.as_deref().context("no token")?;
+    let headers = [header_pair("X-Kvorum-Console", "1"), header_pair("Authorization", token)];
+    let request = http1::encode_request("POST", "/ui/api/v3/auth/logout", &headers, Some(b""));
+    Ok(http1::send_on_new_connection(user.address, &request, TIMEOUT)?.body_text())
+}
+
+#[test]
+fn logout_ends_only_its_token_also_at_a_member_that_was_away() -> anyhow::Result<()> {
+    let mut cluster = start_cluster_with_links()?;
+    until(TIMEOUT, || {
+        log_out(&log_in(&cluster, "root").ok()?).ok().filter(|answer| answer.contains("ended"))
+    })
+    .context("the level does not rise")?;
+    let (ended, kept) = (log_in(&cluster, "root")?, log_in(&cluster, "root")?);
+    ensure!(read_code(&cluster, 2, &ended)? == 0);
+    cluster.links().partition(&[2], &[0, 1], LinkState::Cut);
+    ensure!(log_out(&ended)? == r#"{"token":"ended"}"#);
+    cluster.links().heal();
+    until(TIMEOUT, || read_code(&cluster, 2, &kept).ok().filter(|code| *code == 0))
+        .context("a login has ended")?;
+    cluster.member_mut(1).terminate()?;
+    cluster.restart(1)?;
+    for number in 0..3 {
+        ensure!(final_code(&cluster, number, &kept)? == 0);
+        ensure!(final_code(&cluster, number, &ended)? == UNAUTHENTICATED);
+    }
+    cluster.mark_passed()
+}
+
+#[test]
+fn logout_is_not_proposed_while_the_level_is_held() -> anyhow::Result<()> {
+    let config =
+        ClusterConfig::new(&program_under_test()?, 1).with_flags(&["--bcrypt-cost=4", "--max-level=7"]);
+    let cluster = Cluster::start(&config)?;
+    enable_auth(cluster.member(0).address(), PASSWORD, PASSWORD)?;
+    let root = log_in(&cluster, "root")?;
+    ensure!(log_out(&root)? == r#"{"token":"level-too-low"}"# && read_code(&cluster, 0, &root)? == 0);
     cluster.mark_passed()
 }
 

@@ -52,7 +52,7 @@ const RECOVERY_FIXTURES: [&str; 6] =
     ["format-5", "format-6", "format-6-40c203f", "format-7", "format-7-334a548", "format-8"];
 /// Those that also have a cluster with sites.
 const SITE_FIXTURES: [&str; 5] = ["format-6", "format-6-40c203f", "format-7", "format-7-334a548", "format-8"];
-/// Those that also have histories whose revision is from the clock.
+/// Those that also have histories whose revision is from the clock, and a logout.
 const CLOCK_FIXTURES: [&str; 1] = ["format-8"];
 /// The clock had this value before the first of them was written.
 const CLOCK_FIXTURES_SINCE: u64 = 6_300_000_000_000;
@@ -464,6 +464,20 @@ fn backups_with_sites_of_every_format_restore_without_them() -> anyhow::Result<(
             ensure!(list.sites.is_empty(), "{source}: {list:?}");
             cluster.member_mut(0).terminate()?;
         }
+        cluster.mark_passed()?;
+    }
+    Ok(())
+}
+
+#[test]
+fn logout_in_the_log_of_every_format_is_replayed() -> anyhow::Result<()> {
+    for fixture in CLOCK_FIXTURES {
+        let mut cluster = prepare_fixture(fixture)?;
+        cluster.member_mut(0).setup.flags = vec!["--data-dir=logged-out".to_owned()];
+        cluster.spawn_member(0)?;
+        let read = || cluster.etcdctl(&[0], &["--user=root:secret", "auth", "status"]).ok();
+        let status = until(TIMEOUT, read).context("it does not serve")?;
+        ensure!(status.contains("AuthRevision: 4"), "{status}");
         cluster.mark_passed()?;
     }
     Ok(())

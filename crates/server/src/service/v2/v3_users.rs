@@ -119,10 +119,14 @@ impl Member {
 
     /// See [`api::V2Auth::path_rights`].
     pub(super) async fn v3_path_rights(&self, caller: V2Caller, path: &Path) -> Result<PathRights, ApiError> {
-        Ok(match self.v3_permissions(caller).await? {
-            None => PathRights::default(),
-            Some(Permissions::All) => PathRights { read: NodeKinds::BOTH, write: NodeKinds::BOTH },
-            Some(Permissions::Some(own)) => {
+        let permissions = self.v3_permissions(caller).await?;
+        Ok(permissions.map(|permissions| self.path_rights_of(&permissions, path)).unwrap_or_default())
+    }
+
+    pub(in crate::service) fn path_rights_of(&self, permissions: &Permissions, path: &Path) -> PathRights {
+        match permissions {
+            Permissions::All => PathRights { read: NodeKinds::BOTH, write: NodeKinds::BOTH },
+            Permissions::Some(own) => {
                 let (layout, anonymous) = (self.v2_layout(), self.anonymous_rights());
                 let (file, directory) = (layout.file_key(path), layout.directory_range(path));
                 let kinds = |keys: [&Ranges; 2]| NodeKinds {
@@ -134,6 +138,6 @@ impl Member {
                     write: kinds([&own.write, &anonymous.write]),
                 }
             }
-        })
+        }
     }
 }

@@ -186,8 +186,8 @@ fn check_routes(setup: Setup) -> anyhow::Result<()> {
     for (caller, authorization) in callers {
         for route in &routes {
             // These would change the setup, so only their refusals are checked.
-            let is_switch =
-                route.ends_in(&["disable", "/v2/auth/enable"]) && route.protocol != Protocol::Http("GET");
+            let is_switch = route.ends_in(&["disable", "/v2/auth/enable", "logout"])
+                && route.protocol != Protocol::Http("GET");
             if is_switch && setup.serves(caller, route.need) {
                 continue;
             }

@@ -169,6 +169,16 @@ const PAGES: &[(Need, &str)] = &[
          POST     /v3beta/maintenance/status  {}",
     ),
     (
+        V3User(
+            "it shows what the caller may see with the calls for leases and users, or ends the caller's own token",
+        ),
+        "POST     /ui/api/v3/lease/overview
+         POST     /ui/api/v3/auth/overview
+         POST     /ui/api/v3/auth/access?key=/k
+         POST     /ui/api/v3/auth/logout",
+    ),
+    (V2Root, "POST /ui/api/v2-access?path=/old"),
+    (
         V2Root,
         r#"GET,HEAD        /v2/keys/old
            GET,HEAD        /v2/keys/?recursive=true
