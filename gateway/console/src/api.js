@@ -1,15 +1,15 @@
 // Requests to the member that has served this page, with the caller's credentials.
 
 import { fromText, prefixEnd, toUrl } from "./bytes.js";
-import { ApiError, errorOf, noAnswer, proxyError } from "./errors.js";
+import { ApiError, errorOf, noAnswer, proxyError, tooLarge } from "./errors.js";
 
-export { ApiError };
+export { ApiError, tooLarge };
 
 /** @typedef {import("./bytes.js").Bytes} Bytes */
 /** @typedef {import("./errors.js").Api} Api */
 /** @typedef {{key: Bytes, value: Bytes, created: string, modified: string, version: number, lease: string}} Pair */
-/** @typedef {{v2: boolean, auth: boolean, v2FollowsV3: boolean, hasCertificate: boolean, certificate: string | null, unlistedCertificate: string | null}} Session */
-/** @typedef {{method?: string, body?: BodyInit, signal?: AbortSignal}} Options */
+/** @typedef {{v2: boolean, auth: boolean, v2FollowsV3: boolean, v2BridgePrefix: string | null, hasCertificate: boolean, certificate: string | null, unlistedCertificate: string | null, requestBytesMax: number, v2BodyBytesMax: number}} Session */
+/** @typedef {{method?: string, body?: BodyInit, signal?: AbortSignal, headers?: Record<string, string>}} Options */
 /** An existing lease, or the seconds of a new one. @typedef {{lease?: string, ttl?: string}} Expiry */
 
 /** Tells the member that a call is from these pages. The page of another site cannot set it. */
@@ -18,18 +18,46 @@ export const CONSOLE_HEADER = "X-Kvorum-Console";
 /** As of the last view. @type {{session?: Session, isProxied: boolean}} */
 export const environment = { isProxied: false };
 
+/** The name of the mark in the browser's storage that each logout changes. */
+export const LOGOUT_MARK = "logout";
+
 /** The token lasts as long as the browser's tab. A v2 password is kept only until the page is left. */
 export const account = {
   name: sessionStorage.getItem("name") ?? "",
   token: sessionStorage.getItem("token") ?? "",
+  v2Name: "",
   basic: "",
+  /** The mark at the time of the login. */
+  mark: sessionStorage.getItem(LOGOUT_MARK) ?? "",
+  /** Has the events "change" and "logout". */
+  events: new EventTarget(),
 };
 
-/** @param {string} name @param {string} token */
-export function remember(name, token) {
-  Object.assign(account, { name, token });
-  sessionStorage.setItem("name", name);
-  sessionStorage.setItem("token", token);
+export const isLoggedIn = () => Boolean(account.token || account.basic);
+
+/** @param {{name?: string, token?: string, v2Name?: string, basic?: string}} login */
+export function remember(login) {
+  Object.assign(account, login, { mark: localStorage.getItem(LOGOUT_MARK) ?? "" });
+  sessionStorage.setItem("name", account.name);
+  sessionStorage.setItem("token", account.token);
+  sessionStorage.setItem(LOGOUT_MARK, account.mark);
+  account.events.dispatchEvent(new Event("change"));
+}
+
+export function forgetLogin() {
+  remember({ name: "", token: "", v2Name: "", basic: "" });
+  account.events.dispatchEvent(new Event("logout"));
+}
+
+/** Makes the members refuse a token, if they can. @param {string} token @returns {Promise<"ended" | "signed" | "level-too-low">} */
+export async function endToken(token) {
+  try {
+    const response = await request("v3/auth/logout", { "grpc-metadata-token": token }, { method: "POST" });
+    return (await jsonOf(response)).token;
+  } catch (error) {
+    if (error instanceof ApiError && error.needsLogin) return "ended";
+    throw error;
+  }
 }
 
 /** The token has its own header, because a proxy may want Authorization for its login. @returns {Record<string, string>} */
@@ -41,7 +69,7 @@ function tokenHeader() {
 
 /** @param {string} path @param {Record<string, string>} credentials @param {Options} options */
 async function request(path, credentials, options) {
-  const headers = { [CONSOLE_HEADER]: "1", ...credentials };
+  const headers = { [CONSOLE_HEADER]: "1", ...credentials, ...options.headers };
   const response = await fetch(`api/${path}`, { ...options, headers, cache: "no-store", redirect: "manual" }).catch(
     () => {
       throw noAnswer();
@@ -49,8 +77,11 @@ async function request(path, credentials, options) {
   );
   // A proxy's own pages are HTML, also when it is told to add or to hide headers.
   const isPage = /html/.test(response.headers.get("content-type") ?? "");
-  if (!response.ok)
-    throw await errorOf(response, !isPage && /no-store/.test(response.headers.get("cache-control") ?? ""));
+  if (!response.ok) {
+    const error = await errorOf(response, !isPage && /no-store/.test(response.headers.get("cache-control") ?? ""));
+    const isTooLarge = /(message|body) larger than max|request is too large/.test(error.message) && options.body;
+    throw isTooLarge && /kv\/txn|^v2/.test(path) ? tooLarge(environment.session?.requestBytesMax ?? 0) : error;
+  }
   if (isPage) throw proxyError(response);
   return response;
 }
@@ -107,6 +138,10 @@ async function requestV2(path, options) {
   }
 }
 
+/** What each of v2's own users may do. @param {Bytes} path @param {AbortSignal} signal */
+export const v2Access = async (path, signal) =>
+  jsonOf(await request(`v2-access?path=${toUrl(path)}`, basicHeader(account.basic), { method: "POST", signal }));
+
 /** @param {string} path With its query. @param {Options} [options] */
 export const v2 = async (path, options = {}) => jsonOf(await requestV2(path, options));
 
@@ -122,16 +157,19 @@ export const v2Sizes = (prefix, limit, signal) =>
     error.status === 404 ? undefined : Promise.reject(error),
   );
 
-/** The path is cleaned here, because the member would redirect, and `..` would lead the browser to another route. @param {Bytes} key */
-export function v2Path(key) {
+/** A path as the member understands it. It keeps a slash at its end. @param {Bytes} key */
+export function v2Clean(key) {
   /** @type {string[]} */
   const parts = [];
   for (const part of key.split("/")) {
     if (part === "..") parts.pop();
     else if (part && part !== ".") parts.push(part);
   }
-  return `keys/${toUrl(parts.join("/"))}${parts.length && key.endsWith("/") ? "/" : ""}`;
+  return `/${parts.join("/")}${parts.length && key.endsWith("/") ? "/" : ""}`;
 }
+
+/** The path is cleaned here, because the member would redirect, and `..` would lead the browser to another route. @param {Bytes} key */
+export const v2Path = (key) => `keys${toUrl(v2Clean(key))}`;
 
 /** @param {Response} response @returns {AsyncGenerator<any>} */
 async function* lines(response) {
@@ -162,9 +200,9 @@ export async function* v3Stream(path, requests, signal, metadata) {
   }
 }
 
-/** Opens a v2 wait, and tells the index at which it begins. @param {string} path @param {AbortSignal} signal */
+/** Opens a v2 wait, and tells the current index. A stream has lines with the progress between its events. @param {string} path @param {AbortSignal} signal */
 export async function v2Stream(path, signal) {
-  const response = await requestV2(path, { signal });
+  const response = await requestV2(path, { signal, headers: { "X-Kvorum-Progress": "true" } });
   return { index: response.headers.get("x-etcd-index") ?? "0", events: lines(response) };
 }
 
@@ -174,11 +212,13 @@ export async function logIn(api, name, password) {
     const basic = `Basic ${btoa(fromText(`${name}:${password}`))}`;
     if (!(await isV2User(basicHeader(basic))))
       throw new Error("No v2 user has this name and password. The users of v3 are others.");
-    account.basic = basic;
-    return;
+    return remember({ v2Name: name, basic });
   }
   const body = JSON.stringify({ name, password });
-  remember(name, (await jsonOf(await request("v3/auth/authenticate", {}, { method: "POST", body }))).token);
+  const { token } = await jsonOf(await request("v3/auth/authenticate", {}, { method: "POST", body }));
+  // No later logout would know the token that is replaced. If it cannot be ended, it expires unused.
+  if (account.token) endToken(account.token).catch(() => {});
+  remember({ name, token });
 }
 
 /** The range of all keys that begin with `prefix`. @param {Bytes} prefix */
@@ -220,6 +260,8 @@ export async function compareAndSwap(key, modified, operation) {
  * @param {Bytes} key @param {Bytes} value @param {string} modified @param {Expiry} [expiry]
  */
 export async function put(key, value, modified, { lease, ttl } = {}) {
+  const bytesMax = environment.session?.requestBytesMax ?? Infinity;
+  if (value.length > bytesMax) throw tooLarge(bytesMax);
   if (ttl) lease = (await v3("lease/grant", { TTL: ttl })).ID;
   const request_put = { key: btoa(key), value: btoa(value), lease, ignore_lease: !lease && modified !== "0" };
   const outcome = await compareAndSwap(key, modified, { request_put });

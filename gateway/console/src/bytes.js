@@ -3,8 +3,8 @@
 /** @typedef {string} Bytes One character from 0 to 255 for each byte. */
 
 const decoder = new TextDecoder("utf-8", { fatal: true, ignoreBOM: true });
-/** Control characters, and those that are invisible or reorder the text around them. */
-const INVISIBLE = /[\p{Cc}\p{Cf}\p{Zl}\p{Zp}]/gu;
+/** Control characters, and those that are invisible, look like a space, or reorder the text around them. */
+const INVISIBLE = /[\p{Cc}\p{Cf}\p{Z}\u115f\u1160\u2800\u3164\uffa0]/gu;
 
 const HEX = Array.from({ length: 256 }, (_, byte) => byte.toString(16).padStart(2, "0"));
 
@@ -50,6 +50,10 @@ export function escape(bytes) {
     (part) => (part === "\\" ? "\\\\" : (toText(part)?.replace(INVISIBLE, () => hex(part)) ?? hex(part))),
   );
 }
+
+/** Like {@link escape}, for a key or a name, in which a space at either end of a level could not be seen. @param {Bytes} bytes */
+export const escapeName = (bytes) =>
+  escape(bytes).replace(/(?<=^|\/) +| +(?=\/|$)/g, (run) => "\\x20".repeat(run.length));
 
 /** @param {string} text @returns {Bytes} */
 export const unescape = (text) =>

@@ -69,12 +69,8 @@ export function curlButton(command) {
       // The clipboard API exists only with https, or on localhost.
       return navigator.clipboard ? navigator.clipboard.writeText(text.value) : document.execCommand("copy");
     };
-    dialog(
-      "This view as a command",
-      [text, choices, variables && muted(`Set ${variables} first.`)],
-      "Copy",
-      copy,
-      "primary",
-    );
+    dialog("This view as a command", [text, choices, variables && muted(`Set ${variables} first.`)], "Copy", copy, {
+      isDangerous: false,
+    });
   });
 }

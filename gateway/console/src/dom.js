@@ -1,6 +1,6 @@
 // The parts that all views are made of. Strings always become text nodes, never markup.
 
-import { escape, toUrl } from "./bytes.js";
+import { escapeName, toUrl } from "./bytes.js";
 
 /** @typedef {Node | string | false | undefined | null} Child */
 /** @typedef {Record<string, string>} Params Their values are bytes. */
@@ -36,7 +36,7 @@ export function href(view, params = {}) {
 export const link = (text, view, params, className = "") => h("a", { href: href(view, params), className }, text);
 
 /** A key or a name. It is isolated, so that its script cannot reorder what is around it. @param {string} bytes */
-export const code = (bytes) => h("bdi", { className: "code", dir: "ltr" }, escape(bytes));
+export const code = (bytes) => h("bdi", { className: "code", dir: "ltr" }, escapeName(bytes));
 
 /** @param {string} text @param {"good" | "warn" | "bad" | "accent" | ""} [tone] */
 export const badge = (text, tone = "") => h("span", { className: `badge ${tone}` }, text);
@@ -96,8 +96,25 @@ export function tableOf(titles, rows) {
 /** @param {unknown} error */
 export const messageOf = (error) => (error instanceof Error ? error.message : String(error));
 
-/** `recover` tells whether it has removed the cause of an error, as a new login does. */
-export const hooks = { recover: /** @type {(error: unknown) => Promise<boolean>} */ (async () => false) };
+/** `recover` tells whether it has removed the cause of an error, as a new login does. `reload` shows the view again. */
+export const hooks = {
+  recover: /** @type {(error: unknown) => Promise<boolean>} */ (async () => false),
+  reload: () => {},
+};
+
+/** Shows a view with current data, also if it is the one that is open. @param {string} hash */
+export function navigate(hash) {
+  if (location.hash === hash) hooks.reload();
+  else location.hash = hash;
+}
+
+/**
+ * Reports the result of an action above the view. It outlasts a reload of the view, but not a move to another one.
+ * @param {"good" | "warn" | "bad"} [tone] Without one, the last result is removed. @param {Child[]} children
+ */
+export function announce(tone, ...children) {
+  fill(/** @type {Element} */ (document.querySelector("#outcome")), tone && notice(tone, ...children));
+}
 
 /**
  * Runs `work` unless `control` is busy, and shows its error in the nearest card or dialog.
@@ -116,7 +133,8 @@ async function run(control, work) {
       await work();
     }
   } catch (error) {
-    place?.append(box("failure", notice("bad", messageOf(error))));
+    if (place?.isConnected) place.append(box("failure", notice("bad", messageOf(error))));
+    else announce("bad", messageOf(error));
   } finally {
     control.ariaBusy = "false";
   }
@@ -143,18 +161,30 @@ export function form(className, work, ...children) {
 export const submit = (text, className = "primary") => h("button", { className }, text);
 
 /**
- * A modal dialog. It stays open, with the error, if `work` fails.
+ * A modal dialog. It stays open, with the error, if `work` fails. It cannot be canceled during work that would go on.
  * @param {string} title @param {Child[]} content @param {string} action @param {() => unknown} [work]
+ * @param {{isDangerous?: boolean, canStop?: boolean}} [options]
  * @returns {Promise<boolean>} When it closes, whether that was by its action.
  */
-export function dialog(title, content, action, work, className = "danger") {
+export function dialog(title, content, action, work, { isDangerous = true, canStop = false } = {}) {
   const element = h("dialog", { ariaLabel: title });
   const cancel = button("Cancel", () => element.close());
+  const setWorking = (/** @type {boolean} */ isWorking) => {
+    cancel.disabled = isWorking;
+    element.setAttribute("closedby", isWorking ? "none" : "closerequest");
+  };
+  element.oncancel = () => !cancel.disabled;
   const done = async () => {
-    await work?.();
+    setWorking(!canStop);
+    try {
+      await work?.();
+    } finally {
+      setWorking(false);
+    }
     element.close("done");
   };
-  element.append(form("stack", done, h("h2", {}, title), content, box("actions", cancel, submit(action, className))));
+  const actions = box("actions", cancel, submit(action, isDangerous ? "danger" : "primary"));
+  element.append(form("stack", done, h("h2", {}, title), content, actions));
   document.body.append(element);
   element.showModal();
   return new Promise((resolve) => {
@@ -182,13 +212,6 @@ export function download(parts, name) {
   const href = URL.createObjectURL(new Blob(parts, { type: "application/octet-stream" }));
   setTimeout(() => URL.revokeObjectURL(href), KEEP_MS);
   h("a", { href, download: name }).click();
-}
-
-/** A button that loads pages, and hides after the last. @param {string} text @param {() => Promise<boolean>} next */
-export async function pager(text, next) {
-  const more = button(text, async () => (more.hidden = !(await next())), "more");
-  more.hidden = !(await next());
-  return more;
 }
 
 /** @param {number} milliseconds */

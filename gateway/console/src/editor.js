@@ -9,7 +9,9 @@ import { saveAsFile } from "./value.js";
 
 /** @typedef {import("./bytes.js").Bytes} Bytes */
 /** What a change was based on, or what it has met instead. @typedef {{value: Bytes, modified: string}} Version */
-/** @typedef {(value: Bytes, modified: string) => Promise<{succeeded: boolean, current?: Version}>} Save */
+/** After a conflict, `expiry` says how saving would change that of the current version.
+ * @typedef {{succeeded: boolean, current?: Version, expiry?: import("./dom.js").Child}} Outcome */
+/** @typedef {(value: Bytes, modified: string) => Promise<Outcome>} Save */
 
 /** With more characters in a text area, each keystroke takes too long. */
 const CHARACTERS_MAX = 256 * 1024;
@@ -26,6 +28,10 @@ export async function mayDiscardDraft() {
   draft.isChanged = undefined;
   return true;
 }
+
+/** Whether the user has typed into a field of an editor or a dialog, even the value that it had. @param {HTMLElement} input */
+export const isEdited = (input) => Boolean(input.dataset.isEdited);
+addEventListener("input", ({ target }) => target instanceof HTMLElement && (target.dataset.isEdited = "true"), true);
 
 /** A text area turns every line end into a line feed, so other values are edited in hex. @param {Bytes} value */
 const editableText = (value) => (value.includes("\r") || value.includes("\0") ? undefined : toText(value));
@@ -121,19 +127,23 @@ async function mayBreakJson(before, after) {
  */
 export function editor(base, save, done, ...fields) {
   const { controls, read, load, isChanged } = valueInput(base.value);
-  const settings = () => JSON.stringify(fields.map((one) => one.querySelector("input")?.value));
-  const [first, outcome] = [settings(), box("stack")];
-  draft.isChanged = () => isChanged() || settings() !== first;
+  const hasSettings = () => fields.some((one) => [...one.querySelectorAll("input")].some(isEdited));
+  const outcome = box("stack");
+  draft.isChanged = () => isChanged() || hasSettings();
+  const isValueKept = () => base.modified !== "0" && read() === base.value;
+  /** A value that the user has not changed stays what the key has. */
+  const valueFor = (/** @type {Version | undefined} */ replaced) =>
+    isValueKept() && replaced && replaced.modified !== "0" ? replaced.value : read();
   const attempt = async (/** @type {Version} */ replaced) => {
-    const value = read();
+    const value = valueFor(replaced);
     fill(outcome);
-    if (replaced === base && base.modified !== "0" && value === base.value && settings() === first) {
+    if (replaced === base && isValueKept() && !hasSettings()) {
       return fill(outcome, notice("good", "The value is unchanged, so nothing was written."));
     }
     if (!(await mayBreakJson(replaced.value, value))) return;
-    const { succeeded, current } = await save(value, replaced.modified);
+    const { succeeded, current, expiry } = await save(value, replaced.modified);
     // After a save whose answer was lost, the key has this value already.
-    if (succeeded || (current?.value === value && settings() === first)) {
+    if (succeeded || (current?.value === value && !hasSettings())) {
       draft.isChanged = undefined;
       return done();
     }
@@ -147,19 +157,24 @@ export function editor(base, save, done, ...fields) {
     fill(
       outcome,
       notice("warn", `Nothing was saved: ${what}. This is what saving would change now:`),
-      diff(current?.value ?? "", value),
+      diff(current?.value ?? "", valueFor(current)),
+      expiry,
       box("actions", overwrite),
     );
   };
-  // The change that was shown belongs to the key that was named then.
-  for (const other of fields) other.oninput = () => fill(outcome);
+  // The change that was shown belongs to what was typed then.
+  for (const other of [...fields, controls]) other.oninput = () => fill(outcome);
+  const loadFile = (/** @type {Bytes} */ bytes) => {
+    fill(outcome);
+    load(bytes);
+  };
   const cancel = button("Cancel", async () => (await mayDiscardDraft()) && done());
   return form(
     "stack",
     () => attempt(base),
     fields,
     controls,
-    fileInput(load, isChanged),
+    fileInput(loadFile, isChanged),
     outcome,
     box("actions", submit("Save"), cancel),
   );

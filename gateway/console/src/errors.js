@@ -1,5 +1,7 @@
 // Why a request has failed. A proxy in front of the member answers with the same statuses, for other reasons.
 
+import { size } from "./format.js";
+
 /** @typedef {"v2" | "v3"} Api */
 
 const MAY_HAVE_HAPPENED = "If this was a change, it may have been made.";
@@ -20,6 +22,13 @@ export class ApiError extends Error {
 }
 
 export const noAnswer = () => new ApiError(`The member does not answer. ${MAY_HAVE_HAPPENED}`, 0);
+
+/** @param {number} bytesMax */
+export const tooLarge = (bytesMax) =>
+  new ApiError(
+    `Nothing was saved: the value is too large. With its key, it must fit into a request of ${size(bytesMax)}.`,
+    413,
+  );
 
 /** A response that is not the member's. @param {Response} response */
 export function proxyError({ status, statusText, type }) {

@@ -1,7 +1,7 @@
 // A key that had a lease must not come back as a permanent one unnoticed: a leader key or a lock would block others forever.
 
 import { hexId, v3 } from "./api.js";
-import { code, field, h, notice } from "./dom.js";
+import { code, field, h, muted, notice } from "./dom.js";
 import { duration } from "./format.js";
 
 const DEFAULT_TTL = 60;
@@ -9,6 +9,18 @@ const DEFAULT_TTL = 60;
 /** @param {number} [seconds] */
 export const ttlInput = (seconds) =>
   h("input", { type: "number", min: "1", placeholder: "none", value: `${seconds ?? ""}` });
+
+/** @param {number | string | undefined} seconds */
+export const ttlText = (seconds) => (seconds === undefined || seconds === "" ? "none" : duration(Number(seconds)));
+
+/** @param {string | undefined} lease */
+export const leaseText = (lease) => (lease ? hexId(lease) : "none");
+
+/** The line of a conflict that says how saving would change a key's expiry. @param {string} label @param {string} now @param {string} after */
+export const expiryChange = (label, now, after) =>
+  now === after
+    ? now !== "none" && muted(`${label}: ${now}, which stays.`)
+    : notice("warn", `${label}: from ${now} to ${after}.`);
 
 /**
  * What a dialog says about a deleted key with this lease, and the expiry that the key gets.

@@ -53,6 +53,6 @@ export async function exportPrefix(prefix, count) {
   const progress = muted("“kvorumctl import” reads the file. It has all values unencrypted, secrets too.");
   const report = (/** @type {number} */ keys) => fill(progress, `${counted(keys, "key")} read`);
   const work = async () => download(await exportFile(prefix, stop.signal, report), "kvorum-export.jsonl");
-  await dialog(`Export ${counted(count, "key")}?`, [progress], "Export", work, "primary");
+  await dialog(`Export ${counted(count, "key")}?`, [progress], "Export", work, { isDangerous: false, canStop: true });
   stop.abort();
 }

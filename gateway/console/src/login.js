@@ -1,7 +1,10 @@
 // The login: as a page when a view cannot be loaded, and as a dialog when a page has something to lose.
+//
+// A logout ends it at the members, and in every tab of this console. Tabs share only localStorage, so each logout changes a mark
+// there, and a login counts only while the mark is the one that it has seen.
 
-import { account, environment, logIn } from "./api.js";
-import { box, card, dialog, field, form, h, muted, submit } from "./dom.js";
+import { account, endToken, environment, forgetLogin, isLoggedIn, logIn, LOGOUT_MARK } from "./api.js";
+import { announce, box, button, card, dialog, field, form, h, messageOf, muted, submit } from "./dom.js";
 
 /** @typedef {import("./api.js").Api} Api */
 
@@ -18,7 +21,10 @@ function loginFields(api) {
     field("User", name),
     field("Password", password),
   ];
-  return { name, password, fields, send: () => logIn(api, name.value, password.value) };
+  // What the last logout has reported is over, unless its token is still valid.
+  const send = () =>
+    logIn(api, name.value, password.value).then(() => document.querySelector("#outcome .good") && announce());
+  return { name, password, fields, send };
 }
 
 /** @param {Api} api @param {() => unknown} done @param {string} [reason] */
@@ -38,7 +44,46 @@ export function loginPage(api, done, reason) {
 export function loginDialog(api) {
   const { name, password, fields, send } = loginFields(api);
   if (api === "v3") name.value = account.name;
-  const closed = dialog("Log in to go on", fields, "Log in", send, "primary");
+  const closed = dialog("Log in to go on", fields, "Log in", send, { isDangerous: false, canStop: true });
   if (name.value) password.focus();
   return closed;
+}
+
+const EXPIRY = "The console has forgotten it, but a copy works until it expires.";
+const OUTCOMES = {
+  signed: `You are logged out in all tabs of this console. Your token is a JWT, which cannot be ended. ${EXPIRY}`,
+  "level-too-low": `You are logged out in all tabs of this console. The cluster cannot end a token until its level is raised. ${EXPIRY}`,
+};
+
+/** Whether the token has ended. @param {string} token */
+async function endAndReport(token) {
+  try {
+    const outcome = await endToken(token);
+    if (outcome === "ended") announce("good", "You are logged out.");
+    else announce("warn", OUTCOMES[outcome]);
+    return outcome === "ended";
+  } catch (error) {
+    const cause = messageOf(error).replace(/\.?( If this was a change.*)?$/, ".");
+    const retry = button("End it now", () => endAndReport(token));
+    announce("bad", `Your token may not have been ended: ${cause} ${EXPIRY} `, retry);
+    return false;
+  }
+}
+
+/** Whether nothing is left that the user must read. */
+export async function logOut() {
+  const { token } = account;
+  localStorage.setItem(LOGOUT_MARK, `${Math.random()}`);
+  forgetLogin();
+  if (token) return endAndReport(token);
+  announce("good", "You are logged out.");
+  return true;
+}
+
+/** Follows a logout in another tab, also one that happened while this page was closed or frozen. */
+export function followLogout() {
+  if (!isLoggedIn() || account.mark === (localStorage.getItem(LOGOUT_MARK) ?? "")) return;
+  const { token } = account;
+  forgetLogin();
+  if (token) endAndReport(token);
 }

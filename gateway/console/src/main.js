@@ -1,11 +1,12 @@
 // The frame around the views: navigation, login, theme, and the states in which a view cannot be shown.
 
-import { account, ApiError, remember, session } from "./api.js";
+import { account, ApiError, environment, isLoggedIn, remember, session } from "./api.js";
 import { fromUrl } from "./bytes.js";
-import { button, fill, h, hooks, link, messageOf, muted, notice, state } from "./dom.js";
+import { announce, button, fill, h, hooks, link, messageOf, muted, notice, state } from "./dom.js";
 import { draft, mayDiscardDraft } from "./editor.js";
-import { loginDialog, loginPage } from "./login.js";
+import { followLogout, loginDialog, loginPage, logOut } from "./login.js";
 import { gauge, monitor, series, startMonitor } from "./monitor.js";
+import { rememberPlace } from "./paging.js";
 import { access } from "./views/access.js";
 import { cluster } from "./views/cluster.js";
 import { find } from "./views/find.js";
@@ -62,16 +63,21 @@ function frame(known, section) {
   const tab = (/** @type {[string, [View, string]]} */ [name, [, title]]) =>
     Object.assign(link(title, name), { ariaCurrent: title === section ? "page" : null });
   fill(element("header nav"), first.map(tab));
-  const logOut = async () => {
-    if (!(await mayDiscardDraft())) return;
-    remember("", "");
-    account.basic = "";
-    return render();
-  };
-  const name = known?.auth && (account.name || known.certificate);
-  const isLoggedIn = Boolean(account.token || account.basic);
-  fill(element("#account"), name && muted(name), isLoggedIn && button("Log out", logOut), button("Theme", switchTheme));
+  showAccount();
   document.title = section ? `${section} · Kvorum` : "Kvorum";
+}
+
+/** Names every login that is active. */
+function showAccount() {
+  const { certificate, auth, v2FollowsV3 } = environment.session ?? {};
+  const hasOwnV2 = !account.basic && !v2FollowsV3;
+  const names = [
+    account.token && (account.basic ? `${account.name} (v3)` : account.name),
+    account.basic && `${account.v2Name} (v2)`,
+    certificate && (!account.token || hasOwnV2) && (auth || hasOwnV2) && `${certificate} (certificate)`,
+  ];
+  const end = isLoggedIn() && button("Log out", async () => (await mayDiscardDraft()) && logOut());
+  fill(element("#account"), muted(names.filter(Boolean).join(", ")), end, button("Theme", switchTheme));
 }
 
 function switchTheme() {
@@ -86,16 +92,15 @@ async function render() {
   const [, name, query] = /^#?\/?([^?]*)\??(.*)$/s.exec(location.hash) ?? [];
   const params = Object.fromEntries([...query.matchAll(/(\w+)=([^&]*)/g)].map(([, one, text]) => [one, fromUrl(text)]));
   const [view, section] = VIEWS.get(name || "cluster") ?? [];
-  const main = element("main");
+  const [main, scroll] = [element("main"), window.history.state?.scroll ?? 0];
   fill(main, h("div", { className: "loading", role: "progressbar", ariaLabel: "Loading" }, h("i"), h("i"), h("i")));
   [hasFailed, draft.isChanged] = [false, undefined];
   let known, content;
   try {
     known = await session();
-    if (!known.auth && account.token) remember("", "");
+    if (!known.auth && account.token) remember({ name: "", token: "" });
     const missing = [state("No such page", "Choose a section above.")];
-    const reload = async () => (await mayDiscardDraft()) && render();
-    content = view ? await view({ params, signal, session: known, reload }) : missing;
+    content = view ? await view({ params, signal, session: known, reload: hooks.reload }) : missing;
   } catch (error) {
     if (!signal.aborted) content = failure(error);
   }
@@ -103,6 +108,7 @@ async function render() {
   frame(known, section);
   fill(main, content);
   main.focus({ preventScroll: true });
+  scrollTo(0, scroll);
 }
 
 /** The state of the member, if its operator has to do something. */
@@ -125,19 +131,38 @@ function showBanner() {
 }
 
 document.documentElement.dataset.theme = localStorage.getItem("theme") ?? "";
+const closeDialogs = () => document.querySelectorAll("dialog").forEach((open) => open.close());
 addEventListener("hashchange", async ({ oldURL, newURL }) => {
-  for (const open of document.querySelectorAll("dialog")) open.close();
+  closeDialogs();
   if (draft.isChanged?.()) {
-    window.history.replaceState(null, "", oldURL);
+    window.history.replaceState(window.history.state, "", oldURL);
     if (!(await mayDiscardDraft())) return;
-    window.history.replaceState(null, "", newURL);
+    window.history.replaceState(window.history.state, "", newURL);
   }
+  // A result with a button still needs the user.
+  if (!element("#outcome button")) announce();
   render();
 });
+addEventListener("click", ({ target, ctrlKey, metaKey, shiftKey }) => {
+  const anchor = target instanceof Element && target.closest("a");
+  if (!anchor || ctrlKey || metaKey || shiftKey) return;
+  if (anchor.href === location.href) hooks.reload();
+  else rememberPlace({ scroll: scrollY });
+});
+account.events.addEventListener("change", showAccount);
+account.events.addEventListener("logout", () => {
+  closeDialogs();
+  render();
+});
+for (const name of ["storage", "pageshow"]) addEventListener(name, followLogout);
 addEventListener("beforeunload", (event) => {
   if (draft.isChanged?.()) event.preventDefault();
 });
 hooks.recover = async (error) => error instanceof ApiError && error.needsLogin && loginDialog(error.api);
+hooks.reload = async () => (await mayDiscardDraft()) && render();
 monitor.events.addEventListener("update", showBanner);
+window.history.scrollRestoration = "manual";
+followLogout();
+showAccount();
 startMonitor();
 render();

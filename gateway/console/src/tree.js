@@ -1,8 +1,8 @@
 // The flat keys of v3 as a tree, with "/" between its levels. No request reads more than a page of keys.
 
 import { prefixRange, range } from "./api.js";
-import { escape, prefixEnd, unescape } from "./bytes.js";
-import { code, field, form, h, href, link, submit, textInput } from "./dom.js";
+import { escapeName, prefixEnd, unescape } from "./bytes.js";
+import { code, field, form, h, href, link, navigate, submit, textInput } from "./dom.js";
 
 /** @typedef {import("./bytes.js").Bytes} Bytes */
 /** A key, or with a count, all keys that begin with it. @typedef {import("./api.js").Pair & {count?: number}} Entry */
@@ -11,26 +11,29 @@ export const PAGE_ENTRIES = 50;
 
 /**
  * The next entries directly below `prefix`. It skips over the content of each folder.
- * @param {Bytes} prefix @param {Bytes} from @param {AbortSignal} signal
+ * @param {Bytes} prefix @param {boolean} isDescending @param {AbortSignal} signal
+ * @param {Bytes} [from] The `next` of the page before: the first key that is left, or in descending order, the end of those.
  * @returns {Promise<{entries: Entry[], next?: Bytes}>}
  */
-export async function children(prefix, from, signal) {
+export async function children(prefix, isDescending, signal, from) {
   /** @type {Entry[]} */
   const entries = [];
   /** @type {Promise<unknown>[]} */
   const counts = [];
   /** @type {Bytes | undefined} */
-  let next = from || "\0";
+  let next = from ?? "";
   while (next !== undefined && entries.length < PAGE_ENTRIES) {
-    const query = { ...prefixRange(prefix), key: btoa(next), keys_only: true, limit: PAGE_ENTRIES - entries.length };
+    const rest = next && (isDescending ? { range_end: btoa(next) } : { key: btoa(next) });
+    const order = isDescending && { sort_order: "DESCEND" };
+    const query = { ...prefixRange(prefix), ...rest, ...order, keys_only: true, limit: PAGE_ENTRIES - entries.length };
     const { pairs, more } = await range(query, signal);
     for (const pair of pairs) {
-      if (pair.key < next) continue;
+      if (next && (isDescending ? pair.key >= next : pair.key < next)) continue;
       const slash = pair.key.indexOf("/", prefix.length);
       /** @type {Entry} */
       const entry = slash < 0 ? pair : { ...pair, key: pair.key.slice(0, slash + 1), count: 0 };
       entries.push(entry);
-      next = slash < 0 ? `${pair.key}\0` : prefixEnd(entry.key);
+      next = isDescending ? entry.key : slash < 0 ? `${pair.key}\0` : prefixEnd(entry.key);
       if (slash < 0) continue;
       counts.push(
         range({ ...prefixRange(entry.key), count_only: true }, signal).then(({ count }) => (entry.count = count)),
@@ -73,7 +76,7 @@ export function breadcrumbs(key, view, root = "All keys", name = "prefix") {
 /** A field whose bytes become a parameter of a view. @param {string} label @param {string} view @param {string} name
  * @param {import("./dom.js").Params} params */
 export function search(label, view, name, params, action = "Search") {
-  const input = textInput(escape(params[name] ?? ""), "");
-  const go = () => (location.hash = href(view, { ...params, [name]: unescape(input.value) }));
+  const input = textInput(escapeName(params[name] ?? ""), "");
+  const go = () => navigate(href(view, { ...params, [name]: unescape(input.value) }));
   return form("search", go, field(label, input), submit(action, ""));
 }

@@ -38,6 +38,18 @@ export async function get(key) {
   return found && Buffer.from(found.value ?? "", "base64");
 }
 
+/** A request for a v2 key as another client. Returns its node, or nothing. */
+export async function v2(path, parameters, method = parameters ? "PUT" : "GET") {
+  const body = parameters && new URLSearchParams(parameters);
+  return (await (await fetch(`${follower.url}/v2/keys${path}`, { method, body })).json()).node;
+}
+
+/** Writes the v2 keys `${prefix}1000` and following, 50 at once. */
+export async function v2Many(prefix, count) {
+  const all = Array.from({ length: count }, (_, at) => `${prefix}${1000 + at}`);
+  while (all.length) await Promise.all(all.splice(0, 50).map((path) => v2(path, { value: "x" })));
+}
+
 export const kvorumctl = (...words) =>
   execFileSync(process.env.KVORUMCTL, [`--endpoints=${follower.url}`, ...words], { env: {}, stdio: "pipe" }).toString();
 
@@ -77,6 +89,7 @@ export async function inBrowser(steps, base = follower.url, options = {}) {
         await page.goto(`${base}/ui/#/${route}`);
       },
       see: (text) => page.getByText(text).first().waitFor(),
+      stat: (hasText) => page.locator(".stat", { hasText }).waitFor(),
       row: (hasText) => page.locator("tbody tr", { hasText }).first().waitFor(),
       type: (name, text) => input(name).fill(text),
       logIn: async (name, password) => {

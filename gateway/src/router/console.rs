@@ -32,9 +32,10 @@ macro_rules! files {
 const FILES: &[(&str, &str)] = files!(
     "index.html" "icon.svg" "style.css" "api.js" "bytes.js" "chart.js" "curl.js" "deletion.js" "diff.js" "dom.js"
     "editor.js" "errors.js" "expiry.js" "export.js" "format.js" "json.js" "kubernetes.js" "login.js" "main.js"
-    "monitor.js" "protobuf.js" "sha256.js" "tree.js" "value.js" "views/access.js" "views/cluster.js" "views/events.js"
-    "views/find.js" "views/history.js" "views/key.js" "views/keys.js" "views/leases.js" "views/live.js"
-    "views/load.js" "views/maintenance.js" "views/space.js" "views/v2.js"
+    "monitor.js" "paging.js" "protobuf.js" "sha256.js" "tree.js" "value.js" "views/access.js" "views/changes.js"
+    "views/cluster.js" "views/events.js" "views/find.js" "views/history.js" "views/key.js" "views/keys.js"
+    "views/leases.js" "views/live.js" "views/load.js" "views/locks.js" "views/maintenance.js" "views/snapshot.js"
+    "views/space.js" "views/v2.js" "views/v2tree.js"
 );
 
 const CSP: &str = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; \

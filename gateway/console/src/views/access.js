@@ -1,7 +1,7 @@
 // Users and roles, and who may read or write a key.
 
-import { account, ApiError, v2, v3 } from "../api.js";
-import { fromText, prefixEnd } from "../bytes.js";
+import { v2, v2Access, v3 } from "../api.js";
+import { fromText, prefixEnd, toUrl } from "../bytes.js";
 import { curlButton, v2Command, v3Command } from "../curl.js";
 import { badge, card, code, h, heading, link, muted, notice, state, tableOf } from "../dom.js";
 import { search } from "../tree.js";
@@ -9,32 +9,16 @@ import { search } from "../tree.js";
 /** @typedef {import("../dom.js").Context} Context */
 /** An empty end stands for the key alone, and a zero byte for no end. @typedef {{key: string, end: string, access: string[]}} Permission */
 /** @typedef {{name: string, roles: string[]}} User */
-/** @typedef {{users: User[], roles: Map<string, Permission[]>}} Directory */
+/** @typedef {{users: User[], roles: Map<string, Permission[]>, isPartial?: boolean}} Directory */
+/** What the member says that a user may do. Without a name, it is a client that has not logged in. @typedef {{user: string | null, read: boolean, write: boolean}} Verdict */
 
-/** @param {string} role @param {AbortSignal} signal @returns {Promise<[string, Permission[]]>} */
-async function readRole(role, signal) {
-  const everything = [{ permType: "READWRITE", range_end: btoa("\0") }];
-  const { perm = [] } = role === "root" ? { perm: everything } : await v3("auth/role/get", { role }, signal);
-  const permission = (/** @type {Record<string, string>} */ { permType = "READ", key = "", range_end = "" }) => ({
-    key: atob(key),
-    end: atob(range_end),
-    access: permType.toLowerCase().match(/read|write/g) ?? [],
-  });
-  return [role, perm.map(permission)];
+/** All users for root, and otherwise only the caller. @param {AbortSignal} signal @returns {Promise<Directory>} */
+async function readV3(signal) {
+  const { users, roles, isPartial } = await v3("auth/overview", {}, signal);
+  const decode = (/** @type {Permission} */ { key, end, access }) => ({ key: atob(key), end: atob(end), access });
+  const entry = (/** @type {any} */ { name, permissions }) => [name, permissions.map(decode)];
+  return { users, roles: new Map(roles.map(entry)), isPartial };
 }
-
-/** @param {string[]} names @param {string[] | undefined} roles By default, those of the users. @param {AbortSignal} signal */
-async function readV3(names, roles, signal) {
-  /** @type {User[]} */
-  const users = await Promise.all(
-    names.map(async (name) => ({ name, roles: (await v3("auth/user/get", { name }, signal)).roles ?? [] })),
-  );
-  const wanted = roles ?? users.flatMap((user) => user.roles);
-  return { users, roles: new Map(await Promise.all(wanted.map((role) => readRole(role, signal)))) };
-}
-
-/** @param {Context} context */
-const readOwn = ({ session, signal }) => readV3([account.name || (session.certificate ?? "")], undefined, signal);
 
 /** A v2 pattern is a key, or a prefix followed by a star. @param {AbortSignal} signal @returns {Promise<Directory>} */
 async function readV2(signal) {
@@ -52,9 +36,6 @@ async function readV2(signal) {
     roles: new Map((roles ?? []).map((/** @type {any} */ role) => [role.role, permissions(role.permissions.kv)])),
   };
 }
-
-/** @param {Permission} permission @param {string} key */
-const covers = ({ key: start, end }, key) => (end ? start <= key && (end === "\0" || key < end) : key === start);
 
 /** @param {Permission} permission @param {string} view Where a prefix leads. */
 function describe({ key, end }, view) {
@@ -79,28 +60,34 @@ function roleTable({ roles }, view = "keys") {
 
 /** @param {Context} context @param {string} view Where a prefix leads. */
 export const ownPermissions = (context, view) =>
-  readOwn(context).then(
+  readV3(context.signal).then(
     (own) => roleTable(own, view),
     (error) => muted(error.message),
   );
 
-/** @param {Directory} directory @param {string | undefined} key */
-function userTable({ users, roles }, key) {
-  const may = (/** @type {User} */ user, /** @type {string} */ access) => {
-    const permits = (/** @type {Permission} */ one) => one.access.includes(access) && covers(one, key ?? "");
-    return user.roles.some((role) => roles.get(role)?.some(permits)) ? badge("yes", "good") : badge("no");
-  };
-  const row = (/** @type {User} */ user) => [
-    name(user.name),
+/** @param {User[]} users @param {Verdict[] | undefined} verdicts @param {string | undefined} guestRole */
+function userTable(users, verdicts, guestRole) {
+  const byUser = new Map(verdicts?.map((one) => [one.user, one]));
+  const answer = (/** @type {boolean | undefined} */ may) => (may ? badge("yes", "good") : badge("no"));
+  /** @param {string | null} user @param {string[]} roles */
+  const row = (user, roles) => [
+    user === null ? "(not logged in)" : name(user),
     h(
       "span",
       {},
-      user.roles.flatMap((role) => [name(role), " "]),
+      roles.flatMap((role) => [name(role), " "]),
     ),
-    ...(key ? [may(user, "read"), may(user, "write")] : []),
+    ...(verdicts ? [answer(byUser.get(user)?.read), answer(byUser.get(user)?.write)] : []),
   ];
   if (!users.length) return state("No users", "Create them with “kvorumctl user add”.");
-  return tableOf(["User", "Roles", ...(key ? ["May read it", "May write it"] : [])], users.map(row));
+  const rows = [...users.map((user) => row(user.name, user.roles)), ...(guestRole ? [row(null, [guestRole])] : [])];
+  return tableOf(["User", "Roles", ...(verdicts ? ["May read it", "May write it"] : [])], rows);
+}
+
+/** @param {Context} context @param {boolean} isV2 @returns {Promise<Verdict[]> | undefined} */
+function askMember({ params: { key, path }, signal }, isV2) {
+  if (isV2) return key ? v2Access(key, signal) : undefined;
+  if (key || path) return v3(`auth/access?${path ? `path=${toUrl(path)}` : `key=${toUrl(key)}`}`, {}, signal);
 }
 
 /** @param {Context} context */
@@ -108,32 +95,30 @@ export async function access(context) {
   const { params, signal, session } = context;
   const isV2 = params.api === "v2" && !session.v2FollowsV3;
   const isOn = isV2 ? (await v2("auth/enable", { signal })).enabled : session.auth;
-  let directory, remark;
-  try {
-    const lists = () => Promise.all(["user", "role"].map((list) => v3(`auth/${list}/list`, {}, signal)));
-    directory = isV2
-      ? await readV2(signal)
-      : await lists().then(([{ users = [] }, { roles = [] }]) =>
-          readV3(users, [...new Set([...roles, ...(users.includes("root") ? ["root"] : [])])], signal),
-        );
-  } catch (error) {
-    if (isV2 || !(error instanceof ApiError && error.isDenied)) throw error;
-    [directory, remark] = [await readOwn(context), muted("Only the role root can see other users.")];
-  }
+  const directory = await (isV2 ? readV2 : readV3)(signal);
+  const verdicts = await askMember(context, isV2);
   const other =
     session.v2 &&
     !session.v2FollowsV3 &&
     link(isV2 ? "v3 users" : "v2 users", "access", { api: isV2 ? "" : "v2" }, "button");
-  const guest = isV2 && isOn && directory.roles.has("guest") ? [{ name: "(not logged in)", roles: ["guest"] }] : [];
+  const guestRole = isV2 ? directory.roles.has("guest") && "guest" : params.path && "v2-anonymous";
+  const open = `Authentication is off for ${isV2 ? "v2" : "v3"}: everybody who reaches this port may read and write its keys.`;
+  const hasPaths = session.v2 && session.v2FollowsV3;
   return [
     heading(
       isV2 ? "Access, v2" : "Access",
       other,
       curlButton(isV2 ? v2Command("auth/users") : v3Command("auth/user/list", {})),
     ),
-    !isOn && notice("warn", "Authentication is off: everybody who reaches this port may read and write every key."),
-    search("Who may read or write this key?", "access", "key", params, "Check"),
-    card("Users", userTable({ ...directory, users: [...directory.users, ...guest] }, params.key), remark),
+    !isOn && notice("warn", `${open} The users and roles below count only when it is on.`),
+    search("Who may read or write this key?", "access", "key", { ...params, path: "" }, "Check"),
+    hasPaths && search("Or this v2 path?", "access", "path", { ...params, key: "" }, "Check the path"),
+    (isV2 || hasPaths) && muted("A v2 path that ends with a slash stands for the directory with all its keys."),
+    card(
+      "Users",
+      userTable(directory.users, verdicts, guestRole || undefined),
+      directory.isPartial && muted("Only the role root can see other users."),
+    ),
     card("Roles", roleTable(directory, isV2 ? "v2" : "keys")),
   ];
 }

@@ -3,7 +3,7 @@
 import { ApiError, hexId, v3 } from "../api.js";
 import { chart } from "../chart.js";
 import { curlButton, v3Command } from "../curl.js";
-import { badge, box, card, fill, h, heading, link, muted, notice, stat, tableOf } from "../dom.js";
+import { badge, box, card, fill, h, heading, link, messageOf, muted, notice, stat, tableOf } from "../dom.js";
 import { counted, duration, rate, size } from "../format.js";
 import { gauge, monitor, series } from "../monitor.js";
 import { events } from "./events.js";
@@ -41,6 +41,8 @@ const LIMITS = [
 ];
 /** A refusal is shown for this many samples. */
 const REFUSAL_SAMPLES = 10;
+/** Facts that take longer count as unknown. */
+const FACTS_TIMEOUT_MS = 5000;
 
 function limitNotices() {
   /** @type {(isReached: boolean, text: string, refused: string) => HTMLElement} */
@@ -71,15 +73,19 @@ function sizeStat(label, used, quota) {
   return stat(label, size(used), quota ? box("stack tight", meter, muted(`of ${size(quota)}`)) : muted("no quota"));
 }
 
+/** The status is as old as the wait for the members that do not answer, so the metrics tell that sooner. */
+const hasLostLeader = () => monitor.metrics.get("etcd_server_has_leader") === 0;
+
 /** @param {Facts} facts */
 function summary({ status, members, reports }) {
-  const leader = members.find((member) => member.ID === status.leader);
+  const leader = members.find((member) => member.ID === status.leader && !hasLostLeader());
   const voters = members.filter((member) => !member.isLearner);
   const reached = voters.filter((member) => reports.some((report) => report.id === member.ID)).length;
   const spare = reached - (Math.floor(voters.length / 2) + 1);
   const v2Size = gauge("kvorum_v2_size_bytes");
   const alarms = alarmsOf(status);
-  const tolerance = spare < 0 ? "No majority" : spare ? `${spare} more may fail` : "None may fail";
+  const tolerance =
+    spare < 0 ? "No majority" : !leader ? "No leader" : spare ? `${spare} more may fail` : "None may fail";
   return [
     stat("Leader", leader ? nameOf(leader) : "None", muted(`term ${status.raftTerm}`)),
     stat(
@@ -87,7 +93,7 @@ function summary({ status, members, reports }) {
       tolerance,
       badge(
         `${reached} of ${voters.length} voters reached`,
-        spare < 0 ? "bad" : reached < voters.length ? "warn" : "good",
+        spare < 0 || !leader ? "bad" : reached < voters.length ? "warn" : "good",
       ),
     ),
     sizeStat("Database", Number(status.dbSize ?? 0), Number(status.dbSizeQuota ?? 0)),
@@ -149,6 +155,16 @@ function memberTable({ status, members, reports }, { active, sites = [] }) {
   return tableOf(titles, members.map(row));
 }
 
+/** A function that starts `work`, unless that is still running. @param {() => Promise<unknown>} work */
+function unlessBusy(work) {
+  let isBusy = false;
+  return () => {
+    if (isBusy) return;
+    isBusy = true;
+    work().finally(() => (isBusy = false));
+  };
+}
+
 /** @param {import("../dom.js").Context} context */
 export async function cluster({ signal, reload }) {
   const [stats, siteStats, members, charts] = [box("stats"), box("stats"), h("div"), box("charts")];
@@ -156,14 +172,8 @@ export async function cluster({ signal, reload }) {
   const [causes, recent] = [load(signal), events(signal)];
   /** @type {SiteList} */
   let sites = {};
-  let isListingSites = false;
   // The list waits for members that do not answer, and must not delay the rest of the page.
-  const listSites = async () => {
-    if (isListingSites) return;
-    isListingSites = true;
-    sites = await v3("site/list", {}, signal).catch(() => ({}));
-    isListingSites = false;
-  };
+  const listSites = unlessBusy(async () => (sites = await v3("site/list", {}, signal).catch(() => ({}))));
   const show = (/** @type {Facts} */ facts) => {
     // Replacing a link would take the keyboard's focus from it.
     if (!stats.contains(document.activeElement)) fill(stats, summary(facts));
@@ -183,18 +193,27 @@ export async function cluster({ signal, reload }) {
       chart("Disk sync, p99", values("sync"), duration),
     );
   };
-  let isBusy = false;
-  const update = async () => {
+  const showUnknown = (/** @type {string} */ cause) => {
+    fill(stats, stat("Leader", "Unknown"), stat("Fault tolerance", "Unknown", badge("not known", "warn")));
+    for (const part of [siteStats, notices, quorum]) fill(part);
+    fill(members, muted(`The state of the members is not known. ${cause}`));
+  };
+  const updateFacts = async () => {
+    try {
+      const facts = await clusterFacts(AbortSignal.any([signal, AbortSignal.timeout(FACTS_TIMEOUT_MS)]));
+      if (monitor.isConnected) show(facts);
+    } catch (error) {
+      if (error instanceof ApiError && error.needsLogin) reload();
+      else showUnknown(messageOf(error).replace(/ If this was a change.*/, ""));
+    }
+  };
+  // One part that waits for a leader must not hold up the others.
+  const parts = [updateFacts, causes.update, recent.update].map(unlessBusy);
+  const update = () => {
     plot();
-    if (isBusy || !monitor.isConnected) return;
-    isBusy = true;
+    if (!monitor.isConnected) return showUnknown("This member does not answer.");
     if (sites.sites?.length || series("kvorum_site_active").length) listSites();
-    await Promise.all([
-      clusterFacts(signal).then(show, (error) => error.needsLogin && reload()),
-      causes.update(),
-      recent.update(),
-    ]);
-    isBusy = false;
+    for (const part of parts) part();
   };
   try {
     listSites();

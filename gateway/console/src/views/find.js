@@ -3,7 +3,7 @@
 import { prefixRange, range } from "../api.js";
 import { escape, unescape } from "../bytes.js";
 import { box, button, card, checkbox, code, field, fill, form, h, heading, href, link, messageOf } from "../dom.js";
-import { muted, notice, submit, table, textInput } from "../dom.js";
+import { muted, navigate, notice, submit, table, textInput } from "../dom.js";
 import { counted } from "../format.js";
 import { PAGE_ENTRIES, pages } from "../tree.js";
 import { preview } from "../value.js";
@@ -57,7 +57,7 @@ function results(prefix, text, hasValues, total, signal) {
 }
 
 /** @param {import("../dom.js").Context} context */
-export async function find({ params, signal, reload }) {
+export async function find({ params, signal }) {
   const { prefix = "", text = "" } = params;
   const [where, what] = [textInput(escape(prefix), "all keys"), textInput(escape(text), "")];
   const values = checkbox("Also in values", !text || Boolean(params.values));
@@ -68,8 +68,7 @@ export async function find({ params, signal, reload }) {
       text: unescape(what.value),
       values: values.input.checked ? "1" : "",
     };
-    if (location.hash === href("find", chosen)) reload();
-    location.hash = href("find", chosen);
+    navigate(href("find", chosen));
   };
   const top = [
     heading("Find", link("Keys", "keys", { prefix }, "button")),

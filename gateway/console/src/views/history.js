@@ -3,8 +3,9 @@
 import { put, range, toPair, v3Stream } from "../api.js";
 import { curlButton, v3Command } from "../curl.js";
 import { diff } from "../diff.js";
-import { badge, box, button, card, dialog, h, heading, link, muted, notice, pager, state } from "../dom.js";
-import { expiryOfDeleted } from "../expiry.js";
+import { badge, box, button, card, dialog, h, heading, link, muted, notice, state } from "../dom.js";
+import { expiryChange, expiryOfDeleted, leaseText } from "../expiry.js";
+import { pager } from "../paging.js";
 import { breadcrumbs } from "../tree.js";
 
 /** A deletion has the version 0. @typedef {import("../api.js").Pair} Pair */
@@ -40,38 +41,40 @@ async function before({ key, modified }, signal) {
   }
 }
 
+/** After a conflict, it asks again. @param {Pair} old @param {Pair | undefined} current @param {() => void} reload */
+async function restore(old, current, reload, isRepeated = false) {
+  const expiry = !current && old.lease ? await expiryOfDeleted(old.lease) : undefined;
+  const conflict = "Nothing was restored: somebody else has changed this key. This is what restoring would change now:";
+  const lost =
+    current && old.lease && !current.lease && "This value had a lease. The key now has none, and will not expire.";
+  const content = [
+    isRepeated && notice("warn", conflict),
+    diff(current?.value ?? "", old.value),
+    lost ? notice("warn", lost) : expiryChange("Lease", leaseText(current?.lease), leaseText(current?.lease)),
+    ...(expiry?.content ?? []),
+  ];
+  const write = async () => {
+    const outcome = await put(old.key, old.value, current?.modified ?? "0", expiry?.chosen());
+    return outcome.succeeded ? reload() : restore(old, outcome.current, reload, true);
+  };
+  const action = isRepeated ? "Restore anyway" : "Restore";
+  dialog(`Restore the value of revision ${old.modified}?`, content, action, write, { isDangerous: isRepeated });
+}
+
 /** @param {import("../dom.js").Context} context */
 export async function history({ params, signal, reload }) {
   const key = params.key ?? "";
   const { pairs, revision } = await range({ key: btoa(key) }, signal);
   const current = pairs.at(0);
-  const restore = async (/** @type {Pair} */ old) => {
-    const expiry = !current && old.lease ? await expiryOfDeleted(old.lease) : undefined;
-    const lost =
-      current &&
-      old.lease &&
-      !current.lease &&
-      notice("warn", "This value had a lease. The key now has none, and will not expire.");
-    const write = async () => {
-      const { succeeded } = await put(key, old.value, current?.modified ?? "0", expiry?.chosen());
-      if (!succeeded) throw new Error("Nothing was restored: somebody else has changed this key. Reload the page.");
-      reload();
-    };
-    dialog(
-      `Restore the value of revision ${old.modified}?`,
-      [diff(current?.value ?? "", old.value), lost, ...(expiry?.content ?? [])],
-      "Restore",
-      write,
-      "primary",
-    );
-  };
   /** @param {Pair} change @param {Pair | undefined} older */
   const entry = (change, older) => {
     const kind = change.version
       ? badge(change.version === 1 ? "created" : `version ${change.version}`)
       : badge("deleted", "bad");
     const action =
-      change === current ? badge("current", "good") : change.version > 0 && button("Restore", () => restore(change));
+      change === current
+        ? badge("current", "good")
+        : change.version > 0 && button("Restore", () => restore(change, current, reload));
     const gone = !older && change.version !== 1 && muted("What was before is compacted.");
     const title = box("spread", h("h2", {}, `Revision ${change.modified} `, kind), action);
     return card(null, title, diff(older?.value ?? "", change.value), gone);

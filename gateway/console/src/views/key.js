@@ -1,12 +1,13 @@
 // One v3 key: its value, and the forms to create, change and delete it.
 
 import { compareAndSwap, hexId, put, range, v3 } from "../api.js";
-import { escape, unescape } from "../bytes.js";
+import { escapeName, unescape } from "../bytes.js";
 import { curlButton, v3Command } from "../curl.js";
-import { box, button, card, code, dialog, field, fill, h, heading, href, link, stat, state } from "../dom.js";
-import { textInput } from "../dom.js";
+import { confirmKeyDeletion } from "../deletion.js";
+import { box, button, card, code, dialog, field, fill, h, heading, href, link, muted, navigate } from "../dom.js";
+import { stat, state, textInput } from "../dom.js";
 import { draft, editor } from "../editor.js";
-import { expiryOfDeleted, ttlInput } from "../expiry.js";
+import { expiryChange, expiryOfDeleted, leaseText, ttlInput, ttlText } from "../expiry.js";
 import { duration, size } from "../format.js";
 import { encryptionOf, isSecret, parseObject } from "../kubernetes.js";
 import { breadcrumbs } from "../tree.js";
@@ -17,7 +18,7 @@ const folderOf = (key) => ({ prefix: key.slice(0, key.lastIndexOf("/") + 1) });
 
 /** @param {string} prefix */
 function create(prefix) {
-  const name = Object.assign(textInput(escape(prefix), "\\xNN stands for a byte"), { required: true });
+  const name = Object.assign(textInput(escapeName(prefix), "\\xNN stands for a byte"), { required: true });
   const ttl = ttlInput();
   let target = href("keys", folderOf(prefix));
   /** @type {import("../editor.js").Save} */
@@ -25,30 +26,42 @@ function create(prefix) {
     const key = unescape(name.value);
     const outcome = await put(key, value, modified, { ttl: ttl.value });
     if (outcome.succeeded) target = href("key", { key });
-    return outcome;
+    const now = leaseText(outcome.current?.lease);
+    return { ...outcome, expiry: expiryChange("Lease", now, ttl.value ? `a new one of ${ttlText(ttl.value)}` : now) };
   };
   const fields = [field("Key", name), field("Time to live in seconds", ttl)];
-  const content = editor({ value: "", modified: "0" }, save, () => (location.hash = target), ...fields);
+  const content = editor({ value: "", modified: "0" }, save, () => navigate(target), ...fields);
   return [heading("New key"), card(null, content)];
 }
 
-/** @param {import("../api.js").Pair} pair @returns {import("../editor.js").Save} */
-const update =
-  ({ key, lease }) =>
-  async (value, modified) => {
-    if (modified !== "0" || !lease) return put(key, value, modified);
-    const { content, chosen } = await expiryOfDeleted(lease);
-    if (!(await dialog("Create the key again?", content, "Create"))) throw new Error("Nothing was saved.");
-    return put(key, value, modified, chosen());
+/** A key that has lost its lease with a deletion gets one again. @param {import("../api.js").Pair} pair @returns {import("../editor.js").Save} */
+function update({ key, lease }) {
+  return async (value, modified) => {
+    const expiry = modified === "0" && lease ? await expiryOfDeleted(lease) : undefined;
+    if (expiry && !(await dialog("Create the key again?", expiry.content, "Create")))
+      throw new Error("Nothing was saved.");
+    const outcome = await put(key, value, modified, expiry?.chosen());
+    lease = outcome.current?.lease ?? lease;
+    const question = lease && muted("It had a lease. The next step says what it gets.");
+    return {
+      ...outcome,
+      expiry: outcome.current ? expiryChange("Lease", leaseText(lease), leaseText(lease)) : question,
+    };
   };
+}
 
 /** @param {import("../api.js").Pair} pair */
-function remove({ key, modified }) {
-  dialog("Delete this key?", [h("p", {}, code(key))], "Delete", async () => {
-    const { succeeded } = await compareAndSwap(key, modified, { request_delete_range: { key: btoa(key) } });
-    if (!succeeded) throw new Error("Nothing was deleted: somebody else has changed or deleted this key.");
-    location.hash = href("keys", folderOf(key));
+function remove(pair) {
+  const { key } = pair;
+  const describe = (/** @type {import("../api.js").Pair} */ one) => ({
+    ...one,
+    expiry: one.lease && muted(`It has the lease ${hexId(one.lease)}.`),
   });
+  const deleteAt = async (/** @type {string} */ modified) => {
+    const { succeeded, current } = await compareAndSwap(key, modified, { request_delete_range: { key: btoa(key) } });
+    return { succeeded, current: current && describe(current) };
+  };
+  confirmKeyDeletion("Delete this key?", key, describe(pair), deleteAt, href("keys", folderOf(key)));
 }
 
 /** @param {string} lease */

@@ -3,9 +3,11 @@
 import { ApiError, prefixRange, range, v3 } from "../api.js";
 import { curlButton, v3Command } from "../curl.js";
 import { confirmDeletion, MANY_KEYS } from "../deletion.js";
-import { badge, button, card, checkbox, code, fill, h, heading, link, muted, pager, state, table } from "../dom.js";
+import { badge, button, card, checkbox, code, fill, h, heading, link, muted, state, table } from "../dom.js";
+import { box } from "../dom.js";
 import { exportPrefix } from "../export.js";
 import { counted } from "../format.js";
+import { orderLink, pager } from "../paging.js";
 import { breadcrumbs, children, PAGE_ENTRIES, search } from "../tree.js";
 import { hasSecretName, hiddenPreview, preview } from "../value.js";
 import { ownPermissions } from "./access.js";
@@ -13,6 +15,19 @@ import { ownPermissions } from "./access.js";
 /** The previews of a page end after this many bytes, because a value can only be read whole. */
 const PREVIEWS_BYTES_MAX = 4 << 20;
 const PREVIEWS_AT_ONCE = 4;
+const WRITTEN_KEYS_SHOWN = 10;
+
+/** What a deletion would remove beyond what was counted. @param {string} prefix @param {string} revision */
+async function writtenSince(prefix, revision) {
+  const query = { ...prefixRange(prefix), min_mod_revision: revision, keys_only: true, serializable: false };
+  const { pairs, more, count } = await range({ ...query, limit: WRITTEN_KEYS_SHOWN });
+  const names = pairs.map(({ key }) => h("div", {}, code(key)));
+  return [
+    muted(`There are now ${counted(count, "key")}. These were written meanwhile:`),
+    ...names,
+    more && muted("and more"),
+  ];
+}
 
 /** By default, it deletes only if no key was written since they were counted. @param {string} prefix @param {() => void} reload */
 async function deletePrefix(prefix, reload) {
@@ -22,22 +37,29 @@ async function deletePrefix(prefix, reload) {
     ? h("p", {}, "These are all keys that begin with ", code(prefix), ".")
     : h("p", {}, "These are all keys.");
   const forced = checkbox("Also delete keys that are written meanwhile");
-  confirmDeletion(count, prefix || "all keys", [what, forced.label], `Delete ${counted(count, "key")}`, async () => {
-    const unchanged = {
-      ...prefixRange(prefix),
-      target: "MOD",
-      result: "LESS",
-      mod_revision: `${BigInt(revision) + 1n}`,
-    };
-    if (forced.input.checked && count < MANY_KEYS && (await countKeys()).count >= MANY_KEYS) {
-      throw new Error("Nothing was deleted: there are now many more keys. Cancel, and begin again.");
-    }
-    const compare = forced.input.checked ? [] : [unchanged];
-    const { succeeded } = await v3("kv/txn", { compare, success: [{ request_delete_range: prefixRange(prefix) }] });
-    if (!succeeded)
+  const written = h("div");
+  confirmDeletion(
+    count,
+    prefix || "all keys",
+    [what, written, forced.label],
+    `Delete ${counted(count, "key")}`,
+    async () => {
+      const unchanged = {
+        ...prefixRange(prefix),
+        target: "MOD",
+        result: "LESS",
+        mod_revision: `${BigInt(revision) + 1n}`,
+      };
+      if (forced.input.checked && count < MANY_KEYS && (await countKeys()).count >= MANY_KEYS) {
+        throw new Error("Nothing was deleted: there are now many more keys. Cancel, and begin again.");
+      }
+      const compare = forced.input.checked ? [] : [unchanged];
+      const { succeeded } = await v3("kv/txn", { compare, success: [{ request_delete_range: prefixRange(prefix) }] });
+      if (succeeded) return reload();
+      fill(written, await writtenSince(prefix, unchanged.mod_revision));
       throw new Error("Nothing was deleted: somebody writes to these keys. Tick the box to delete them anyway.");
-    reload();
-  });
+    },
+  );
 }
 
 /** @param {[string, HTMLElement][]} cells Each with its key. @param {AbortSignal} signal */
@@ -73,9 +95,10 @@ export async function keys(context) {
   const { element, body, row } = table(["Name", "Content", "Version", "Revision"]);
   element.className = "keys";
   const folder = prefix.lastIndexOf("/") + 1;
-  let from = prefix;
+  /** @type {string | undefined} */
+  let from;
   const more = await pager("Show more", async () => {
-    const { entries, next } = await children(prefix, from, signal);
+    const { entries, next } = await children(prefix, Boolean(params.last), signal, from);
     /** @type {[string, HTMLElement][]} */
     const previews = [];
     for (const { key, count, version, lease, modified } of entries) {
@@ -88,7 +111,7 @@ export async function keys(context) {
       );
     }
     fillPreviews(previews, signal);
-    from = next ?? "";
+    from = next;
     return next !== undefined;
   });
   const actions = [
@@ -100,9 +123,7 @@ export async function keys(context) {
     total > 0 && button("Delete prefix", () => deletePrefix(prefix, reload), "danger"),
   ];
   const empty = state("No keys", prefix ? "No key begins with this prefix." : "Create the first one with “New key”.");
-  return [
-    heading("Keys", ...actions),
-    ...top,
-    card(null, total ? [muted(counted(total, "key")), element, more] : empty),
-  ];
+  const isLong = !more.hidden || body.childElementCount > PAGE_ENTRIES || Boolean(params.last);
+  const length = box("spread", muted(counted(total, "key")), isLong && orderLink("keys", params));
+  return [heading("Keys", ...actions), ...top, card(null, total ? [length, element, more] : empty)];
 }

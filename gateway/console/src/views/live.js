@@ -1,134 +1,151 @@
-// The changes below a prefix, as they happen. After a pause or a lost connection, it goes on where it has stopped.
+// The changes below a prefix, as they happen. A pause holds back only the display, so it can be as long as the user likes.
 
-import { ApiError, prefixRange, range, toPair, v2Path, v2Stream, v3Stream } from "../api.js";
-import { fromText } from "../bytes.js";
+import { ApiError, prefixRange, range, v2Clean, v2Stream } from "../api.js";
+import { v2Changes, v2Wait, v3Changes } from "./changes.js";
 import { curlButton, v2Command, v3Command } from "../curl.js";
-import {
-  badge,
-  box,
-  button,
-  card,
-  code,
-  fill,
-  h,
-  heading,
-  link,
-  messageOf,
-  notice,
-  sleep,
-  state,
-  table,
-} from "../dom.js";
+import { badge, box, button, card, code, fill, h, heading, link, messageOf, muted, notice, sleep } from "../dom.js";
+import { state, table } from "../dom.js";
 import { loginDialog } from "../login.js";
 import { search } from "../tree.js";
 import { preview } from "../value.js";
 import { ownPermissions } from "./access.js";
 
-/** @typedef {{revision: string, action: string, key: string, value: string}} Change */
-/** The next revision that is needed. @typedef {{next: bigint}} Cursor */
+/** @typedef {import("./changes.js").Change | import("./changes.js").Gap} Row */
+/** @typedef {(signal: AbortSignal) => AsyncGenerator<Row[]>} Connect */
 
 const ROWS_MAX = 200;
 const RETRY_MS = 500;
 
-/** @param {string} prefix @param {Cursor} cursor @param {AbortSignal} signal @returns {AsyncGenerator<Change[]>} */
-async function* v3Changes(prefix, cursor, signal) {
-  const create_request = { ...prefixRange(prefix), start_revision: `${cursor.next}` };
-  for await (const response of v3Stream("watch", [{ create_request }], signal)) {
-    if (response.compact_revision) throw new ApiError("The changes since then are compacted.", 410);
-    if (response.canceled) throw new ApiError(response.cancel_reason, 403);
-    yield (response.events ?? []).map((/** @type {any} */ { type = "PUT", kv }) => {
-      const { key, value, modified } = toPair(kv);
-      return { revision: modified, action: type.toLowerCase(), key, value };
-    });
-  }
-}
-
-/** @param {string} prefix @param {Cursor} cursor @param {AbortSignal} signal @returns {AsyncGenerator<Change[]>} */
-async function* v2Changes(prefix, cursor, signal) {
-  const { events } = await v2Stream(
-    `${v2Path(prefix)}?wait=true&recursive=true&stream=true&waitIndex=${cursor.next}`,
-    signal,
-  );
-  yield [];
-  for await (const { action, node } of events) {
-    yield [{ revision: `${node.modifiedIndex}`, action, key: fromText(node.key), value: fromText(node.value ?? "") }];
-  }
-}
-
-/** The current revision or index. Fails if the caller may not watch. @param {string} prefix @param {boolean} isV2 @param {AbortSignal} signal */
-async function currentPosition(prefix, isV2, signal) {
-  if (!isV2) return (await range({ ...prefixRange(prefix), count_only: true }, signal)).revision;
+/** Fails if the caller may not watch the path. Other errors may pass, and show while watching. @param {string} path */
+async function requireV2Access(path) {
   const probe = new AbortController();
-  const { index } = await v2Stream(`${v2Path(prefix)}?wait=true&recursive=true`, probe.signal);
+  await v2Stream(v2Wait(path), probe.signal).catch(
+    (error) => (error.isDenied || error.needsLogin) && Promise.reject(error),
+  );
   probe.abort();
-  return index;
+}
+
+/** v2 watches whole names, so a part of a name needs its directory. That leaves out hidden names. @param {string} prefix */
+async function watchedV2Path(prefix) {
+  const directory = prefix.replace(/[^/]*$/, "");
+  if (directory !== prefix && prefix[directory.length] !== "_") {
+    try {
+      await requireV2Access(directory);
+      return directory;
+    } catch (error) {
+      if (!(error instanceof ApiError && (error.isDenied || error.needsLogin))) throw error;
+    }
+  }
+  await requireV2Access(prefix);
+  return prefix;
+}
+
+/** Fails if the caller may not watch. @param {string} typed @param {boolean} isV2 @param {AbortSignal} signal */
+async function openSource(typed, isV2, signal) {
+  const cursor = { next: 0n, seen: new Set() };
+  if (!isV2) {
+    cursor.next = BigInt((await range({ ...prefixRange(typed), count_only: true }, signal)).revision) + 1n;
+    const command = v3Command("watch", { create_request: prefixRange(typed) });
+    return { command, connect: /** @type {Connect} */ ((stop) => v3Changes(typed, cursor, stop)) };
+  }
+  const prefix = v2Clean(typed);
+  const path = await watchedV2Path(prefix);
+  const limit =
+    " and what is below it. Longer names are left out, because they are hidden or your roles do not permit them.";
+  return {
+    command: v2Command(v2Wait(path)),
+    connect: /** @type {Connect} */ ((stop) => v2Changes(path, prefix, cursor, stop)),
+    remark: !path.endsWith("/") && muted("This shows only ", code(path), limit),
+  };
+}
+
+/** @param {boolean} isV2 */
+function changeTable(isV2) {
+  const { element, body, row } = table([isV2 ? "Index" : "Revision", "Action", "Key", "Value"]);
+  const content = h("div", {}, state("No changes yet", "They appear here as they happen."));
+  const cells = (/** @type {Row} */ one) => {
+    if ("gap" in one) return ["", badge("gap", "warn"), one.gap, ""];
+    const { revision, action, key, value } = one;
+    const target = isV2 ? link(code(key), "v2", { prefix: key }) : link(code(key), "key", { key });
+    return [revision, badge(action, /delete|expire/i.test(action) ? "bad" : "good"), target, preview(key, value)];
+  };
+  const add = (/** @type {Row} */ one) => {
+    body.prepend(row(...cells(one)));
+    if (body.childElementCount > ROWS_MAX) body.lastChild?.remove();
+    if (!element.parentNode) fill(content, element);
+  };
+  return { content, add };
 }
 
 /** @param {import("../dom.js").Context} context */
 export async function live(context) {
   const { params, signal, session } = context;
-  const [prefix, isV2] = [params.prefix ?? "", params.api === "v2"];
+  const isV2 = params.api === "v2";
   const title = isV2 ? "Live, v2" : "Live";
   const other = session.v2 && link(isV2 ? "Watch v3" : "Watch v2", "live", { api: isV2 ? "" : "v2" }, "button");
-  const choice = search(isV2 ? "Directory" : "Prefix", "live", "prefix", params, "Watch");
-  const cursor = { next: 0n };
+  const choice = search(isV2 ? "Path or prefix" : "Prefix", "live", "prefix", params, "Watch");
+  let source;
   try {
-    cursor.next = BigInt(await currentPosition(prefix, isV2, signal)) + 1n;
+    source = await openSource(params.prefix ?? "", isV2, signal);
   } catch (error) {
     if (!(error instanceof ApiError && error.isDenied)) throw error;
     const denied = state("Not allowed", "You may not read all of these keys. Choose a prefix that your roles permit.");
     return [heading(title, other), choice, card(null, denied, !isV2 && (await ownPermissions(context, "live")))];
   }
-
-  const { element, body, row } = table([isV2 ? "Index" : "Revision", "Action", "Key", "Value"]);
+  const { connect, command, remark } = source;
+  const { content, add } = changeTable(isV2);
   const [status, trouble] = [h("span", { role: "status" }), h("div")];
-  const content = h("div", {}, state("No changes yet", "They appear here as they happen."));
-  const show = (/** @type {Change} */ { revision, action, key, value }) => {
-    const target = isV2 ? link(code(key), "v2", { prefix: key }) : link(code(key), "key", { key });
-    const tone = /delete|expire/i.test(action) ? "bad" : "good";
-    body.prepend(row(revision, badge(action, tone), target, preview(key, value)));
-    if (body.childElementCount > ROWS_MAX) body.lastChild?.remove();
-    if (!element.parentNode) fill(content, element);
-    cursor.next = BigInt(revision) + 1n;
-  };
-
-  /** @type {AbortController | undefined} */
-  let running;
-  const pause = () => {
-    running?.abort();
-    [running, toggle.textContent] = [undefined, "Resume"];
-    fill(status, badge("paused"));
+  /** @type {Row[]} */
+  let unshown = [];
+  let [isPaused, connection] = [false, "connecting"];
+  const show = (/** @type {Row[]} */ rows = []) => {
+    unshown = unshown.concat(rows).slice(-ROWS_MAX);
+    if (!isPaused) unshown.splice(0).forEach(add);
+    const text = isPaused ? "paused" : connection;
+    if (status.textContent !== text) fill(status, badge(text, text === "watching" ? "good" : isPaused ? "" : "warn"));
+    toggle.textContent = isPaused ? "Resume" : "Pause";
   };
   const follow = async () => {
-    const stop = AbortSignal.any([signal, (running = new AbortController()).signal]);
-    toggle.textContent = "Pause";
     fill(trouble);
-    for (; !stop.aborted; await sleep(RETRY_MS)) {
+    while (!signal.aborted) {
+      const stop = new AbortController();
       try {
-        for await (const changes of (isV2 ? v2Changes : v3Changes)(prefix, cursor, stop)) {
-          if (stop.aborted) return;
-          if (status.textContent !== "watching") fill(status, badge("watching", "good"));
-          changes.slice(-ROWS_MAX).forEach(show);
+        let hasGap = false;
+        for await (const rows of connect(AbortSignal.any([signal, stop.signal]))) {
+          [connection, hasGap] = ["watching", rows.some((one) => "gap" in one)];
+          show(rows);
         }
+        if (hasGap) continue;
       } catch (error) {
-        if (error instanceof ApiError && error.needsLogin && !stop.aborted && (await loginDialog(error.api))) continue;
-        if (error instanceof ApiError && error.status >= 400 && error.status < 500 && !stop.aborted) {
-          fill(trouble, notice("warn", `${messageOf(error)} Reload the page to watch from now on.`));
-          return pause();
+        const isRefused = error instanceof ApiError && error.status >= 400 && error.status < 429;
+        if (signal.aborted || (isRefused && error.needsLogin && (await loginDialog(error.api)))) continue;
+        if (isRefused) {
+          connection = "stopped";
+          fill(
+            trouble,
+            notice(
+              "warn",
+              `${messageOf(error)} `,
+              button("Try again", () => void follow()),
+            ),
+          );
+          return show();
         }
+      } finally {
+        stop.abort();
       }
-      if (!stop.aborted) fill(status, badge("reconnecting", "warn"));
+      connection = "reconnecting";
+      show();
+      await sleep(RETRY_MS);
     }
   };
-  const toggle = button("Pause", () => void (running ? pause() : follow()), "primary");
+  const switchPause = () => {
+    isPaused = !isPaused;
+    show();
+  };
+  const toggle = button("Pause", switchPause, "primary");
+  show();
   follow();
-
-  const command = isV2
-    ? v2Command(`${v2Path(prefix)}?wait=true&recursive=true&stream=true`)
-    : v3Command("watch", { create_request: prefixRange(prefix) });
-  return [
-    heading(title, toggle, other, curlButton(command)),
-    choice,
-    card(null, box("spread", h("h2", {}, `The last ${ROWS_MAX} changes`), status), trouble, content),
-  ];
+  const top = box("spread", h("h2", {}, `The last ${ROWS_MAX} changes`), status);
+  return [heading(title, toggle, other, curlButton(command)), choice, card(null, top, remark, trouble, content)];
 }

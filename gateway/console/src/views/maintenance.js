@@ -1,59 +1,48 @@
 // What uses the space, snapshots, moving the leader, and the way out of the NOSPACE alarm.
 
-import { v3, v3Stream } from "../api.js";
-import { toArray } from "../bytes.js";
+import { isLoggedIn, v3 } from "../api.js";
 import { curlButton, v3Command } from "../curl.js";
-import { box, button, card, dialog, download, field, fill, form, h, heading, link, muted, notice } from "../dom.js";
-import { submit } from "../dom.js";
+import { announce, box, button, card, dialog, field, form, h, heading, link, muted, notice, submit } from "../dom.js";
 import { counted, size } from "../format.js";
+import { logOut } from "../login.js";
 import { alarmsOf, clusterFacts, nameOf } from "./cluster.js";
+import { snapshot } from "./snapshot.js";
 import { space, v2Space } from "./space.js";
 
 /** @typedef {import("../dom.js").Context} Context */
 
-const CHECKSUM_BYTES = 32;
 const REVISIONS_KEPT = 1000;
 /** Below this part of its quota, a member has room again, as for `--auto-disarm` and `kvorumctl doctor`. */
 const ROOM_RATIO = 0.9;
 
-/** Offers the file only after its last byte has arrived. @param {AbortSignal} signal */
-function snapshot(signal) {
-  const progress = muted("A copy of all data, from which a cluster can be restored.");
-  const warning = h("div", {});
-  /** @param {Record<string, string>} [metadata] */
-  const save = async (metadata) => {
-    const parts = [];
-    let [received, isComplete, isConfirmed] = [0, false, false];
-    for await (const { header, blob = "", remaining_bytes } of v3Stream(
-      "maintenance/snapshot",
-      [{}],
-      signal,
-      metadata,
-    )) {
-      const part = new Blob([toArray(atob(blob))]);
-      parts.push(part);
-      // Only a snapshot that a quorum has confirmed begins with a header.
-      isConfirmed ||= Boolean(header);
-      isComplete = !remaining_bytes && part.size === CHECKSUM_BYTES;
-      fill(progress, `${size((received += part.size))} received`);
-    }
-    // A proxy that speaks HTTP/1.0 to the member, as nginx does, takes a broken transfer for its end.
-    if (!isComplete) throw new Error("The snapshot has ended too early, and was not saved.");
-    fill(
-      warning,
-      !isConfirmed && notice("warn", "This snapshot has only what this member had, and may lack recent writes."),
-    );
-    download(parts, `kvorum-${new Date().toISOString().replace(/:|\.\d+/g, "")}.db`);
+/** @param {any} before The status before an action. */
+async function sizeChange(before) {
+  const [old, now] = [before, await v3("maintenance/status")].map((status) => size(Number(status.dbSize ?? 0)));
+  return `The database of this member had ${old}, and now has ${now}.`;
+}
+
+/** @param {() => void} reload */
+async function defragment(reload) {
+  const before = await v3("maintenance/status");
+  await v3("maintenance/defragment");
+  announce("good", await sizeChange(before));
+  reload();
+}
+
+/**
+ * A login must not stay behind, where it would outlast a logout at the other member. So with a login, there is no link that could be
+ * opened in another tab.
+ * @param {string} url
+ */
+function leaderLink(url) {
+  const text = "Open the leader's console";
+  const open = h("a", { href: `${url}/ui/#/maintenance`, className: "button" }, text);
+  if (!isLoggedIn()) return [box("actions", open)];
+  const leave = async () => {
+    if (await logOut()) location.assign(open.href);
+    else document.querySelector("#outcome .notice")?.append(" ", open);
   };
-  const saveOrAsk = () =>
-    save().catch((error) => {
-      const cause = /^kvorum: this member may lack recent writes, because (.*?);/.exec(error.message)?.[1];
-      if (!cause) throw error;
-      const text = `This member may lack recent writes, because ${cause}. Another member may have a complete snapshot.`;
-      const saveStale = () => save({ "grpc-metadata-kvorum-allow-stale": "true" });
-      dialog("Download what this member has?", [h("p", {}, text)], "Download anyway", saveStale);
-    });
-  return card("Snapshot", progress, warning, box("actions", button("Download a snapshot", saveOrAsk)));
+  return [muted("Opening that console logs you out here."), box("actions", button(text, leave))];
 }
 
 /** @param {number} kept The number of recent revisions whose history stays. @param {() => void} reload */
@@ -61,12 +50,17 @@ function compact(kept, reload) {
   const which = kept ? `Revisions before the last ${counted(kept, "revision")}` : "Older revisions";
   const warning = h("p", {}, `${which} can then no longer be read, watched or restored. Current values stay.`);
   dialog("Discard the history?", [warning], "Compact", async () => {
-    const revision = BigInt((await v3("maintenance/status")).header.revision) - BigInt(kept);
+    const before = await v3("maintenance/status");
+    const revision = BigInt(before.header.revision) - BigInt(kept);
     const isDone = await (revision > 0n &&
       v3("kv/compaction", { revision: `${revision}`, physical: true }).catch((error) =>
         error.message.includes("has been compacted") ? false : Promise.reject(error),
       ));
     if (!isDone && kept) throw new Error("Nothing was discarded: the history is already shorter than that.");
+    const result = isDone
+      ? `The history before revision ${revision} is discarded.`
+      : "There was no history to discard.";
+    announce("good", `${result} ${await sizeChange(before)}`);
     reload();
   });
 }
@@ -83,20 +77,20 @@ function compaction(status, reload) {
 }
 
 /** @param {import("./cluster.js").Facts} facts @param {() => void} reload */
-function leadership({ status, members }, reload) {
+function leadership({ status, members, reports }, reload) {
   const leader = members.find((member) => member.ID === status.leader);
-  const targets = members.filter((member) => member !== leader && !member.isLearner);
+  const isReached = (/** @type {{ID: string}} */ { ID }) => reports.some((report) => report.id === ID);
+  const targets = members.filter((member) => member !== leader && !member.isLearner && isReached(member));
   if (!leader) return card("Leader", muted("There is no leader that could hand over."));
-  if (!targets.length) return card("Leader", muted("No other member can lead."));
+  if (!targets.length) return card("Leader", muted("No other member that answers can lead."));
   if (leader.ID !== status.header.member_id) {
     const url = leader.clientURLs?.find((one) => /^https?:/.test(one));
-    const open = url && h("a", { href: `${url}/ui/#/maintenance`, className: "button" }, "Open the leader's console");
     return card(
       "Leader",
       muted(
         `${nameOf(leader)} leads, and only the leader can hand over: in its console, or by “kvorumctl move-leader”.`,
       ),
-      box("actions", open),
+      url ? leaderLink(url) : [],
     );
   }
   const choice = h(
@@ -104,7 +98,11 @@ function leadership({ status, members }, reload) {
     {},
     targets.map((member) => h("option", { value: member.ID }, nameOf(member))),
   );
-  const move = () => v3("maintenance/transfer-leadership", { targetID: choice.value }).then(reload);
+  const move = async () => {
+    await v3("maintenance/transfer-leadership", { targetID: choice.value });
+    announce("good", `${choice.selectedOptions[0].text} has taken over.`);
+    reload();
+  };
   return card(
     "Leader",
     muted(`${nameOf(leader)} leads.`),
@@ -122,6 +120,7 @@ function recovery({ status, members }, reload) {
     for (const { memberID, alarm } of (await v3("maintenance/alarm", { action: "GET" })).alarms ?? []) {
       if (alarm === "NOSPACE") await v3("maintenance/alarm", { action: "DEACTIVATE", memberID, alarm });
     }
+    announce("good", "The alarm is disarmed.");
     reload();
   };
   const step = (/** @type {string} */ text, /** @type {HTMLElement} */ action) =>
@@ -134,7 +133,7 @@ function recovery({ status, members }, reload) {
     ),
     step(
       "Return the space now. The other members do that by themselves.",
-      button("Defragment", () => v3("maintenance/defragment").then(reload)),
+      button("Defragment", () => defragment(reload)),
     ),
     step("Accept writes again.", button("Disarm the alarm", disarm, "primary")),
   ];
@@ -156,7 +155,7 @@ export async function maintenance(context) {
     alarms.includes("CORRUPT") &&
       notice("bad", "CORRUPT: a member's data differs. “kvorumctl alarm list” names it; replace that member."),
     alarms.includes("NOSPACE") && recovery(facts, reload),
-    box("pair", compaction(facts.status, reload), snapshot(signal), leadership(facts, reload)),
+    box("pair", compaction(facts.status, reload), snapshot(), leadership(facts, reload)),
     context.session.v2 && v2Space(context),
     space(context),
   ];

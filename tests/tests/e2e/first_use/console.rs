@@ -60,6 +60,53 @@ fn events_are_listed_and_leases_and_history_removed() -> anyhow::Result<()> {
     run_browser_test("oncall.js", &[])
 }
 
+/// With `FLANNELD`, the path of a flanneld that speaks v2, that program owns the lease. Otherwise the script sends its requests.
+#[test]
+#[ignore = "make test-interop: needs Chromium"]
+fn edits_keep_the_ttl_of_a_flannel_lease_and_directories_have_one() -> anyhow::Result<()> {
+    run_browser_test("ttl.js", &[])
+}
+
+#[test]
+#[ignore = "make test-interop: needs Chromium"]
+fn live_view_continues_on_a_quiet_prefix_and_shows_gaps() -> anyhow::Result<()> {
+    run_browser_test("live.js", &[])?;
+    run_browser_test("live.js", &["--v2-bridge-prefix=/v2/"])
+}
+
+#[test]
+#[ignore = "make test-interop: needs Chromium"]
+fn edit_of_a_bridged_key_keeps_its_lease() -> anyhow::Result<()> {
+    run_browser_test("bridge.js", &["--v2-bridge-prefix=/v2/"])
+}
+
+#[test]
+#[ignore = "make test-interop: needs Chromium"]
+fn logout_ends_the_login_at_two_members_and_in_two_tabs() -> anyhow::Result<()> {
+    run_browser_test("logout.js", &["--bcrypt-cost=4"])
+}
+
+#[test]
+#[ignore = "make test-interop: needs Chromium"]
+fn logout_clears_a_jwt_in_all_tabs_and_says_that_it_stays_valid() -> anyhow::Result<()> {
+    let key = tempfile::NamedTempFile::new()?;
+    std::fs::write(&key, "a key for signing tokens, and for nothing else")?;
+    let tokens = format!("--auth-token=jwt,sign-method=HS256,ttl=1h,priv-key={}", key.path().display());
+    run_browser_test("logout.js", &["--bcrypt-cost=4", &tokens])
+}
+
+#[test]
+#[ignore = "make test-interop: needs Chromium"]
+fn pages_are_current_and_keep_their_place_also_without_a_quorum() -> anyhow::Result<()> {
+    run_browser_test("current.js", &[])
+}
+
+#[test]
+#[ignore = "make test-interop: needs Chromium"]
+fn locks_and_permissions_are_reported_as_the_member_has_them() -> anyhow::Result<()> {
+    run_browser_test("locks.js", &["--bcrypt-cost=4"])
+}
+
 #[test]
 #[ignore = "make test-interop: needs Chromium"]
 fn hidden_v2_queue_is_found_paged_and_deleted() -> anyhow::Result<()> {
