@@ -37,7 +37,11 @@ export function confirmKeyDeletion(title, key, version, remove, next, isRepeated
   const changes = isRepeated ? [notice("warn", conflict), diff(version.value, ""), version.expiry] : [];
   dialog(title, [h("p", {}, code(key)), ...changes], isRepeated ? "Delete anyway" : "Delete", async () => {
     const { succeeded, current } = await remove(version.modified);
-    if (current) return confirmKeyDeletion(title, key, current, remove, next, true);
+    if (current) {
+      // The page is outdated too, and stays if the user cancels.
+      if (!draft.isChanged?.()) hooks.reload();
+      return confirmKeyDeletion(title, key, current, remove, next, true);
+    }
     // An open editor would keep showing the key.
     draft.isChanged = undefined;
     if (succeeded) return navigate(next);

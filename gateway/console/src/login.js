@@ -57,6 +57,12 @@ const OUTCOMES = {
 
 /** Whether the token has ended. @param {string} token */
 async function endAndReport(token) {
+  const pending = new AbortController();
+  announce(
+    "warn",
+    "Your token is being ended, which needs a leader. It stays valid until then, so keep this tab open.",
+  );
+  addEventListener("beforeunload", (event) => event.preventDefault(), { signal: pending.signal });
   try {
     const outcome = await endToken(token);
     if (outcome === "ended") announce("good", "You are logged out.");
@@ -67,6 +73,8 @@ async function endAndReport(token) {
     const retry = button("End it now", () => endAndReport(token));
     announce("bad", `Your token may not have been ended: ${cause} ${EXPIRY} `, retry);
     return false;
+  } finally {
+    pending.abort();
   }
 }
 

@@ -14,6 +14,8 @@ await inBrowser(async ({ page, open, click, see, type }) => {
   await click("Save");
   await page.locator("pre", { hasText: "new" }).waitFor();
   assert.equal((await pair("/v2/service")).lease, "26");
+  await open("v2?prefix=/service/below");
+  await see("A part of this path is a file");
   await open("v2?prefix=/queue/");
   await see("v3 has 60 keys below this directory.");
 });

@@ -84,7 +84,25 @@ await inBrowser(async ({ page, open, click, confirm, see, stat, row, type }) => 
   await put("key", "fourth");
   await confirm("Delete");
   await see("- fourth");
+  await confirm("Cancel");
+  await saved("fourth");
   assert.equal(`${await get("key")}`, "fourth");
+
+  // v2 does not show bytes that are not UTF-8, so no edit may write back what it shows.
+  const binary = `${follower.url}/v2/keys/binary?value=a%FFb`;
+  await fetch(binary, { method: "PUT" });
+  await open("v2?prefix=/binary");
+  await click("Edit");
+  await type(TTL, "900");
+  await click("Save");
+  await stat("Time to live15 min");
+  await click("Edit");
+  await type("Value", "a\ufffdc");
+  await click("Save");
+  await see("the stored value has bytes that are not UTF-8");
+  assert.ok((await fetch(`${binary}&prevValue=a%FFb`, { method: "PUT" })).ok);
+  await click("Cancel");
+  await confirm("Discard");
 
   await open("v2");
   await click("New key");

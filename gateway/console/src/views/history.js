@@ -55,7 +55,8 @@ async function restore(old, current, reload, isRepeated = false) {
   ];
   const write = async () => {
     const outcome = await put(old.key, old.value, current?.modified ?? "0", expiry?.chosen());
-    return outcome.succeeded ? reload() : restore(old, outcome.current, reload, true);
+    reload();
+    if (!outcome.succeeded) await restore(old, outcome.current, reload, true);
   };
   const action = isRepeated ? "Restore anyway" : "Restore";
   dialog(`Restore the value of revision ${old.modified}?`, content, action, write, { isDangerous: isRepeated });

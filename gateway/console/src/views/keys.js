@@ -55,7 +55,8 @@ async function deletePrefix(prefix, reload) {
       }
       const compare = forced.input.checked ? [] : [unchanged];
       const { succeeded } = await v3("kv/txn", { compare, success: [{ request_delete_range: prefixRange(prefix) }] });
-      if (succeeded) return reload();
+      reload();
+      if (succeeded) return;
       fill(written, await writtenSince(prefix, unchanged.mod_revision));
       throw new Error("Nothing was deleted: somebody writes to these keys. Tick the box to delete them anyway.");
     },

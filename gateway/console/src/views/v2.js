@@ -18,6 +18,7 @@ import {
   NOT_A_DIRECTORY,
   NOT_A_FILE,
   read,
+  REPLACEMENT,
   setDirectoryTtl,
   versionOf,
   writeFile,
@@ -190,7 +191,9 @@ function editDirectoryTtl(path, node, reload) {
 
 /** @param {string} path @param {Item} node @param {Inherited} above @param {Context} context */
 function fileView(path, node, above, { reload }) {
-  const [version, content] = [versionOf(node), card("Value", viewer(versionOf(node).value))];
+  const remark = `v2 shows each byte that is not UTF-8 as ${REPLACEMENT}, so the stored bytes and their size may differ.`;
+  const doubt = node.value?.includes(REPLACEMENT) && muted(remark);
+  const [version, content] = [versionOf(node), card("Value", viewer(versionOf(node).value), doubt)];
   const edit = () => {
     if (draft.isChanged) return;
     const ttl = ttlInput(node.ttl);
@@ -210,13 +213,16 @@ function fileView(path, node, above, { reload }) {
   ];
 }
 
+const belowFile = () =>
+  state("No such directory", "A part of this path is a file, which has nothing below it. Type a shorter path.");
+
 /** What the page shows for a path that the user can correct. @param {unknown} error */
 function refusal(error) {
   if (!(error instanceof ApiError) || error.needsLogin || error.status < 400 || error.status >= 500) throw error;
   if (error.isDenied)
     return state("Not allowed", "Your login is valid, but your roles do not permit this path. Type one that they do.");
   if (error.code !== NOT_A_DIRECTORY) return state("No such path", error.message);
-  return state("No such directory", "A part of this path is a file, which has nothing below it. Type a shorter path.");
+  return belowFile();
 }
 
 /** @param {Context} context */
@@ -231,6 +237,7 @@ export async function v2Keys(context) {
     return [heading("v2 keys"), ...top, card(null, refusal(error))];
   }
   const { node } = page;
+  if (!node && above.isBelowFile) return [heading("v2 keys"), ...top, card(null, belowFile())];
   if (node && !node.dir) return fileView(path, node, above, context);
 
   const prefix = node ? path.replace(/\/?$/, "/") : path;

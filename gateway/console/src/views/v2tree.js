@@ -1,6 +1,6 @@
 // Reads and writes the nodes of v2. No request reads more than a page of a directory.
 
-import { ApiError, environment, put as putV3, tooLarge, v2, v2Path } from "../api.js";
+import { ApiError, environment, put as putV3, range, tooLarge, v2, v2Path } from "../api.js";
 import { escapeName, fromText, toText, toUrl } from "../bytes.js";
 import { PAGE_ENTRIES } from "../tree.js";
 
@@ -12,6 +12,14 @@ import { PAGE_ENTRIES } from "../tree.js";
 export const [MISSING, COMPARE_FAILED, NOT_A_FILE, NOT_A_DIRECTORY, EXISTS] = [100, 101, 102, 104, 105];
 /** No name comes after one that ends with this. */
 export const LAST_CHARACTER = fromText("\u{10ffff}");
+
+/** v2 shows this character for each byte that is not UTF-8, so a value that has it may not be the stored one. */
+export const REPLACEMENT = "\ufffd";
+
+const notText = () =>
+  new Error(
+    `Nothing was saved: the stored value has bytes that are not UTF-8, and saving would turn them into ${REPLACEMENT}. Replace those characters, or write the key with curl.`,
+  );
 
 /** @param {unknown} error @param {number[]} codes */
 export const hasCode = (error, ...codes) => error instanceof ApiError && codes.includes(error.code ?? 0);
@@ -40,7 +48,7 @@ export function bridgedKey(path) {
 /** @param {Item} node */
 export const versionOf = (node) => ({ value: fromText(node.value ?? ""), modified: `${node.modifiedIndex}` });
 
-/** @typedef {{ttl?: number, directory?: Bytes, isUncertain?: boolean}} Inherited */
+/** @typedef {{ttl?: number, directory?: Bytes, isUncertain?: boolean, isBelowFile?: boolean}} Inherited */
 
 /**
  * The directory above `path` that expires first, and takes the path with it. A directory that may not be read makes that uncertain.
@@ -52,7 +60,9 @@ export async function inheritedExpiry(path, signal) {
   const first = {};
   const visit = async (/** @type {Bytes} */ directory) => {
     const withoutChildren = `quorum=false&after=${toUrl(directory + LAST_CHARACTER)}`;
-    const ttl = (await read(directory, withoutChildren, signal)).node?.ttl;
+    const { node } = await read(directory, withoutChildren, signal);
+    const ttl = node?.ttl;
+    first.isBelowFile ||= node && !node.dir;
     if (ttl !== undefined && ttl < (first.ttl ?? Infinity)) Object.assign(first, { ttl, directory });
   };
   const directories = names.map((_, at) => `/${names.slice(0, at + 1).join("/")}/`);
@@ -85,16 +95,24 @@ export async function writeFile(path, bytes, modified, ttlFor, isTtlKept) {
   if (value === undefined) throw new Error("A v2 value must be UTF-8 text.");
   let node = modified === "0" ? undefined : await currentNode(path);
   const leasedKey = isTtlKept && node?.ttl !== undefined && !node.dir && bridgedKey(path);
+  const shown = value.includes(REPLACEMENT) && node?.value?.includes(REPLACEMENT) && node.value;
   if (leasedKey) {
+    const [stored] = shown ? (await range({ key: btoa(leasedKey), serializable: false })).pairs : [];
+    if (stored && toText(stored.value) === undefined) throw notText();
     if ((await putV3(leasedKey, bytes, modified)).succeeded) return { succeeded: true };
     node = await currentNode(path);
   } else if (`${node?.modifiedIndex ?? 0}` === modified) {
+    const ttl = ttlFor(node);
+    // A refresh leaves the stored bytes alone. Otherwise the member must confirm that they are those shown.
+    /** @type {Record<string, string>} */
+    const content = shown === value && ttl ? { refresh: "true" } : shown ? { value, prevValue: shown } : { value };
     try {
-      await put(path, { value, ttl: ttlFor(node), ...(node ? { prevIndex: modified } : { prevExist: "false" }) });
+      await put(path, { ...content, ttl, ...(node ? { prevIndex: modified } : { prevExist: "false" }) });
       return { succeeded: true };
     } catch (error) {
       if (!hasCode(error, MISSING, COMPARE_FAILED, NOT_A_FILE, EXISTS)) throw error;
       node = await currentNode(path);
+      if (shown && `${node?.modifiedIndex}` === modified) throw notText();
     }
   }
   if (node?.dir) throw new Error(`Nothing was saved: ${escapeName(path)} is a directory. Choose another name.`);
