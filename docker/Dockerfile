@@ -4,7 +4,7 @@
 #
 # BUILDER_IMAGE must be Debian 12 with a Rust toolchain, RUNTIME_IMAGE any image with glibc and libstdc++. Without
 # access to an image registry, docker/stand-ins builds images with these names from Debian packages.
-ARG BUILDER_IMAGE=docker.io/library/rust:1.95-bookworm
+ARG BUILDER_IMAGE=docker.io/library/rust:1.100-bookworm
 ARG RUNTIME_IMAGE=gcr.io/distroless/cc-debian13
 
 # The workspace with empty sources. It changes only with the manifests, or when a program, library or test is added.

@@ -25,7 +25,7 @@ jobs:
     timeout-minutes: 90
     container:
       # The tests compare with programs of Debian 12.
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # They mount file systems, and create network namespaces.
       options: --privileged --init
     env:
@@ -42,6 +42,9 @@ jobs:
       - run: rustup component add clippy rustfmt
       # MinIO comes from conda-forge.
       - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - run: .ci/run
       - run: make doc
 
@@ -51,7 +54,7 @@ jobs:
       fail-fast: false
       matrix:
         runner: [ubuntu-24.04, ubuntu-24.04-arm]
-        rust: ['1.95']
+        rust: ['1.100']
         include:
           # rustup gives a newcomer the newest Rust.
           - runner: ubuntu-24.04
@@ -77,7 +80,7 @@ jobs:
   dependencies:
     runs-on: ubuntu-24.04
     timeout-minutes: 30
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     steps:
       - uses: actions/checkout@v7
       - uses: mamba-org/setup-micromamba@v3

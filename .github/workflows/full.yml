@@ -40,7 +40,7 @@ jobs:
     env:
       PART: ${{ matrix.part }}
     container:
-      image: rust:1.95-bookworm
+      image: rust:1.100-bookworm
       # The tests start a Docker engine in /tmp, which cannot be on the container's overlay file system.
       # Only the host's root cgroup can give controllers to the tests' cgroups. Members keep their data in /dev/shm.
       options: --privileged --init --volume /tmp --cgroupns host --shm-size 8g
@@ -58,5 +58,8 @@ jobs:
           key: full-${{ endsWith(matrix.part, 'upgrades') && matrix.part }}-${{ hashFiles('Cargo.lock', '.ci/released', '.ci/rocksdb') }}
           restore-keys: full-
       - uses: mamba-org/setup-micromamba@v3
+      - uses: actions/setup-node@v7
+        with:
+          node-version: 26
       - run: echo '+memory +io' > /sys/fs/cgroup/cgroup.subtree_control
       - run: make test-full PART="$PART"

@@ -43,7 +43,7 @@ jobs:
     runs-on: ${{ matrix.runner }}
     timeout-minutes: 90
     # Debian 12 has the oldest glibc that the packages support.
-    container: rust:1.95-bookworm
+    container: rust:1.100-bookworm
     env:
       KVORUM_GIT_SHA: ${{ github.sha }}
     steps:
