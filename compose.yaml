@@ -71,7 +71,7 @@ services:
       context: .
       dockerfile: docker/Dockerfile
       args:
-        BUILDER_IMAGE: "${BUILDER_IMAGE:-docker.io/library/rust:1.95-bookworm}"
+        BUILDER_IMAGE: "${BUILDER_IMAGE:-docker.io/library/rust:1.100-bookworm}"
         RUNTIME_IMAGE: "${RUNTIME_IMAGE:-gcr.io/distroless/cc-debian13}"
     environment:
       <<: *cluster
@@ -122,7 +122,7 @@ services:
     volumes: ["./docker/prometheus:/etc/prometheus:ro,z", "prometheus:/prometheus"]
 
   grafana:
-    image: "${GRAFANA_IMAGE:-docker.io/grafana/grafana:12.1.0}"
+    image: "${GRAFANA_IMAGE:-docker.io/grafana/grafana:13.2.3}"
     profiles: ["monitoring"]
     restart: unless-stopped
     environment:

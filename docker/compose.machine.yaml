@@ -51,7 +51,7 @@ services:
 
   grafana:
     <<: *service
-    image: "${GRAFANA_IMAGE:-docker.io/grafana/grafana:12.1.0}"
+    image: "${GRAFANA_IMAGE:-docker.io/grafana/grafana:13.2.3}"
     profiles: ["monitoring"]
     # The data source has this name.
     extra_hosts: ["prometheus:127.0.0.1"]

@@ -59,59 +59,55 @@ export const kvorumctl = (...words) =>
  */
 export async function inBrowser(steps, base = follower.url, options = {}) {
   const args = ["--no-proxy-server", "--host-resolver-rules=MAP *.test 127.0.0.1"];
-  const browser = await chromium.launch({
+  await using browser = await chromium.launch({
     executablePath: "/usr/bin/chromium",
     args: args.slice(options.clientCertificates ? 1 : 0),
   });
-  try {
-    const page = await (await browser.newContext(options)).newPage();
-    page.setDefaultTimeout(60_000);
-    const problems = [];
-    page.on("pageerror", (error) => problems.push(error.message));
-    page.on("dialog", (dialog) => problems.push(dialog.message()) && dialog.dismiss());
-    page.on("console", (message) => /Security Policy|Trusted/.test(message.text()) && problems.push(message.text()));
-    page.on("request", (request) => request.url().includes(new URL(base).origin) || problems.push(request.url()));
-    await page.goto(`${base}/`);
-    const click = (name, place = page) => {
-      const named = (role) => place.getByRole(role, { name, exact: true });
-      return named("button").or(named("link")).first().click();
-    };
-    const input = (name) => page.getByLabel(name, { exact: true }).and(page.locator("input, textarea"));
-    await steps({
-      page,
-      click,
-      input,
-      confirm: (name) => click(name, page.getByRole("dialog").last()),
-      // The old view is gone before the next step looks for something.
-      open: async (route) => {
-        await page.goto(`${base}/ui/#/none`);
-        await page.getByText("No such page").waitFor();
-        await page.goto(`${base}/ui/#/${route}`);
-      },
-      see: (text) => page.getByText(text).first().waitFor(),
-      stat: (hasText) => page.locator(".stat", { hasText }).waitFor(),
-      row: (hasText) => page.locator("tbody tr", { hasText }).first().waitFor(),
-      type: (name, text) => input(name).fill(text),
-      logIn: async (name, password) => {
-        await input("User").fill(name);
-        await input("Password").fill(password);
-        await page.keyboard.press("Enter");
-      },
-      downloaded: async (start) =>
-        readFileSync(await (await Promise.all([page.waitForEvent("download"), start()]))[0].path()),
-      /** The command of "Copy as curl". */
-      command: async (option) => {
-        await click("Copy as curl");
-        if (option) await page.getByLabel(option).check();
-        const text = await input("Command").inputValue();
-        await page.keyboard.press("Escape");
-        return text;
-      },
-    }).catch(async (error) => {
-      throw new Error(`${error.stack}\n${problems}\nThe page shows:\n${(await page.innerText("body")).slice(0, 4000)}`);
-    });
-    assert.deepEqual(problems, []);
-  } finally {
-    await browser.close();
-  }
+  const page = await (await browser.newContext(options)).newPage();
+  page.setDefaultTimeout(60_000);
+  const problems = [];
+  page.on("pageerror", (error) => problems.push(error.message));
+  page.on("dialog", (dialog) => problems.push(dialog.message()) && dialog.dismiss());
+  page.on("console", (message) => /Security Policy|Trusted/.test(message.text()) && problems.push(message.text()));
+  page.on("request", (request) => request.url().includes(new URL(base).origin) || problems.push(request.url()));
+  await page.goto(`${base}/`);
+  const click = (name, place = page) => {
+    const named = (role) => place.getByRole(role, { name, exact: true });
+    return named("button").or(named("link")).first().click();
+  };
+  const input = (name) => page.getByLabel(name, { exact: true }).and(page.locator("input, textarea"));
+  await steps({
+    page,
+    click,
+    input,
+    confirm: (name) => click(name, page.getByRole("dialog").last()),
+    // The old view is gone before the next step looks for something.
+    open: async (route) => {
+      await page.goto(`${base}/ui/#/none`);
+      await page.getByText("No such page").waitFor();
+      await page.goto(`${base}/ui/#/${route}`);
+    },
+    see: (text) => page.getByText(text).first().waitFor(),
+    stat: (hasText) => page.locator(".stat", { hasText }).waitFor(),
+    row: (hasText) => page.locator("tbody tr", { hasText }).first().waitFor(),
+    type: (name, text) => input(name).fill(text),
+    logIn: async (name, password) => {
+      await input("User").fill(name);
+      await input("Password").fill(password);
+      await page.keyboard.press("Enter");
+    },
+    downloaded: async (start) =>
+      readFileSync(await (await Promise.all([page.waitForEvent("download"), start()]))[0].path()),
+    /** The command of "Copy as curl". */
+    command: async (option) => {
+      await click("Copy as curl");
+      if (option) await page.getByLabel(option).check();
+      const text = await input("Command").inputValue();
+      await page.keyboard.press("Escape");
+      return text;
+    },
+  }).catch(async (error) => {
+    throw new Error(`${error.stack}\n${problems}\nThe page shows:\n${(await page.innerText("body")).slice(0, 4000)}`);
+  });
+  assert.deepEqual(problems, []);
 }

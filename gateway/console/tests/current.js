@@ -71,8 +71,7 @@ await inBrowser(async ({ page, open, click, confirm, see, stat, row, type, input
 
   /** Holds back the requests for a path, until the function that it returns is called. */
   const hold = async (path) => {
-    let release;
-    const released = new Promise((resolve) => (release = resolve));
+    const { promise: released, resolve: release } = Promise.withResolvers();
     await page.route(`**/${path}`, (route) => released.then(() => route.continue()), { times: 1 });
     return release;
   };

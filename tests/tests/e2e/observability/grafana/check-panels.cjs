@@ -94,7 +94,7 @@ async function expectedDiskColor(prometheus) {
  * @param {string} expected
  */
 function matches(shown, expected) {
-  const pattern = expected.replace(/[[\]()]/g, "\\$&").replaceAll("#", "[0-9.:]+( ([KMGTP]iB|[nµm]?s))?");
+  const pattern = expected.split("#").map(RegExp.escape).join("[0-9.:]+( ([KMGTP]iB|[nµm]?s))?");
   return new RegExp(`^${pattern}$`).test(shown);
 }
 

@@ -4,18 +4,26 @@
 // also finds unknown fields.
 
 const assert = require("node:assert/strict");
-const { readFileSync } = require("node:fs");
+const { spawnSync } = require("node:child_process");
+const { mkdtempDisposableSync, readFileSync, writeFileSync } = require("node:fs");
+const { tmpdir } = require("node:os");
 const path = require("node:path");
-const ts = require("typescript");
+
+const modules = process.env.NODE_PATH;
+assert.ok(modules, "NODE_PATH must name the folder with Grafana's packages");
+const compiler = path.join(modules, "typescript/bin/tsc");
+// The compiler ignores NODE_PATH, but it also looks for packages in its type roots.
+const options = ["--ignoreConfig", "--noEmit", "--skipLibCheck", "--typeRoots", modules];
 
 /** @param {string} json */
 function findViolations(json) {
-  const file = path.join(__dirname, "dashboard.ts");
-  const source = `import type { Json, KvorumDashboard } from "./schema"; const _: Json<KvorumDashboard> = ${json}`;
-  const options = { strict: true, skipLibCheck: true, types: [], baseUrl: process.env.NODE_PATH };
-  const host = ts.createCompilerHost(options);
-  host.readFile = (name) => (name === file ? source : ts.sys.readFile(name));
-  return ts.formatDiagnostics(ts.getPreEmitDiagnostics(ts.createProgram([file], options, host)), host);
+  using folder = mkdtempDisposableSync(path.join(tmpdir(), "kvorum-dashboard-"));
+  const file = path.join(folder.path, "dashboard.ts");
+  const imports = `import type { Json, KvorumDashboard } from ${JSON.stringify(path.join(__dirname, "schema"))};`;
+  writeFileSync(file, `${imports} const _: Json<KvorumDashboard> = ${json}`);
+  const { status, stdout, stderr } = spawnSync(process.execPath, [compiler, ...options, file], { encoding: "utf8" });
+  assert.ok(status === 0 || stdout, `the compiler failed: ${stderr}`);
+  return stdout;
 }
 
 const dashboard = readFileSync(process.argv[2], "utf8");

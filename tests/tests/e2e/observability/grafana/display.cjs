@@ -6,10 +6,9 @@
 const assert = require("node:assert/strict");
 const { JSDOM } = require("jsdom");
 
-// @grafana/data uses a browser's globals. Newer versions of Node have their own navigator, which cannot be assigned.
+// @grafana/data uses a browser's globals.
 const { window } = new JSDOM("", { url: "http://localhost" });
 Object.assign(globalThis, { window, document: window.document });
-if (!globalThis.navigator) Object.assign(globalThis, { navigator: window.navigator });
 const grafana = require("@grafana/data");
 
 /** @import { GraphPanel, KvorumDashboard, StatPanel } from "./schema" */

@@ -1,8 +1,8 @@
 // The type of the dashboard's file. Grafana's schema leaves the options of panels and queries open, so they are added here.
 
 import type { Dashboard, DataQuery, Panel } from "@grafana/schema";
-import type { Options as StatOptions } from "@grafana/schema/dist/types/raw/composable/stat/panelcfg/x/StatPanelCfg_types.gen";
-import type { Options as GraphOptions } from "@grafana/schema/dist/types/raw/composable/timeseries/panelcfg/x/TimeSeriesPanelCfg_types.gen";
+import type { Options as StatOptions } from "@grafana/schema/dist/esm/raw/composable/stat/panelcfg/x/StatPanelCfg_types.gen";
+import type { Options as GraphOptions } from "@grafana/schema/dist/esm/raw/composable/timeseries/panelcfg/x/TimeSeriesPanelCfg_types.gen";
 
 /** The package has no schema for the queries of Prometheus. These are the fields that display.cjs evaluates. */
 export interface Query extends DataQuery {
