@@ -9,9 +9,9 @@
 #   SEEDS              number of seeds for `make sim`
 #   TARGET, SECONDS    decoder to test with `make fuzz`, and duration
 #   ROCKSDB_LIB_DIR    a folder with a compiled RocksDB, to use instead of compiling it
-#   KVORUM_PGO         `off` builds `make dist`, `make deb`, `make bench` and `make failover` without profile-guided optimization
+#   KVORUM_PGO         `off` builds `make dist`, `make deb`, the benchmarks and `make failover` without profile-guided optimization
 #   FLAGS              additional flags for `make run`, for the test runner in the test targets, or for
-#                      `bench compare` in `make bench`; the number of rounds for `make failover`
+#                      `bench` in `make bench` and `make bench-features`; the number of rounds for `make failover`
 
 ifneq ($(shell uname -s),Linux)
 $(error Kvorum builds only on Linux. On other systems, run it in containers: docker compose up -d --build)
@@ -22,7 +22,7 @@ SHELL := bash
 .ONESHELL:
 .SILENT:
 .DEFAULT_GOAL := help
-.PHONY: help build run cluster demo test-unit test test-e2e test-interop test-parts test-full release-candidate release-check lint book doc fuzz bench torture soak failover sim sim-faults dist deb
+.PHONY: help build run cluster demo test-unit test test-e2e test-interop test-parts test-full release-candidate release-check lint book doc fuzz bench bench-features torture soak failover sim sim-faults dist deb
 
 KVORUM_DATA ?= ./kvorum-data
 FLAGS ?=
@@ -54,6 +54,7 @@ help:
 	echo 'make soak          search for cycles of requests whose cost keeps growing, and for crowds that kill a member'
 	echo 'make fuzz          search for inputs that break a decoder: TARGET=$(TARGET) SECONDS=$(SECONDS)'
 	echo 'make bench         compare Kvorum with etcd under the same load'
+	echo 'make bench-features  run each feature beside etcd, compare the answers, and print the worst line first'
 	echo 'make failover      measure how long writes stop when the leader fails, compared with etcd'
 	echo
 	echo 'The first run installs what is missing, and compiles RocksDB. The variables are explained at the top of the Makefile.'
@@ -178,12 +179,12 @@ fuzz:
 	  -max_total_time='$(SECONDS)' -timeout=20 -rss_limit_mb=1024 -max_len=16384 -print_final_stats=1 \
 	  -artifact_prefix="$$found/" "$$found" 'tests/fuzz/corpus/$(TARGET)'
 
-bench:
+bench bench-features:
 	settings="$$(.ci/prepare bench)"; eval "$$settings"
 	.ci/dist
 	cargo build --locked --release --package kvorum --package kvorumctl --package bench --bin bench
 	install "$$CARGO_TARGET_DIR/release/bench" "$$CARGO_TARGET_DIR/dist/bench"
-	"$$CARGO_TARGET_DIR/dist/bench" compare $(FLAGS)
+	"$$CARGO_TARGET_DIR/dist/bench" $(if $(filter bench,$@),compare,features) $(FLAGS)
 
 # TORTURE_SEED repeats the random choices of a run. The other variables set its length.
 torture:

@@ -10,9 +10,9 @@ use clap::{Arg, ArgAction, ArgMatches, Command, value_parser};
 use testbed::small_machine::MachineLimits;
 
 use crate::compare::{
-    BenchSuite, Conditions, DowntimeSettings, FIRST_MIXED_SEED, MIXED_SEED_COUNT, ProxySettings, RowSizes,
-    SYSTEM_NAMES, Seed, SeedSettings, Settings, SitesSettings, feature_names, headline_line_names, row_names,
-    scenario_names, training_settings,
+    BenchSuite, Conditions, DowntimeSettings, FIRST_MIXED_SEED, FeatureSettings, MIXED_SEED_COUNT,
+    ProxySettings, RowSizes, SYSTEM_NAMES, Seed, SeedSettings, Settings, SitesSettings, feature_names,
+    headline_line_names, row_names, scenario_names, training_settings,
 };
 use crate::floor;
 use crate::load::{CONNECTIONS, EndCondition, LoadPlan};
@@ -43,6 +43,8 @@ pub(crate) enum BenchCommand {
     },
     /// A comparison of servers.
     Compare(Box<Settings>),
+    /// A comparison of each feature.
+    Features(FeatureSettings),
     /// A comparison of gRPC proxies.
     Proxy(ProxySettings),
     /// The lag of a standby site, and the delay of writes in a switchover.
@@ -60,6 +62,7 @@ pub(crate) fn parse() -> Result<BenchCommand> {
         Some(("load", matches)) => parse_load_args(matches),
         Some(("stream", matches)) => parse_stream_args(matches),
         Some(("compare", matches)) => parse_compare_args(matches).map(Box::new).map(BenchCommand::Compare),
+        Some(("features", matches)) => parse_features_args(matches).map(BenchCommand::Features),
         Some(("overload", matches)) => parse_overload_args(matches).map(Box::new).map(BenchCommand::Compare),
         Some(("size", matches)) => parse_size_args(matches).map(Box::new).map(BenchCommand::Compare),
         Some(("machines", matches)) => parse_machines_args(matches).map(Box::new).map(BenchCommand::Compare),
@@ -98,6 +101,7 @@ fn cli_definition() -> Command {
         .subcommand_required(true)
         .subcommand(load_command())
         .subcommand(stream_command())
+        .subcommand(features_command())
         .subcommand(compare_command())
         .subcommand(overload_command())
         .subcommand(size_command())
@@ -300,6 +304,48 @@ fn kvorum_flags(matches: &ArgMatches) -> Vec<String> {
     matches.get_many("kvorum-flag").map(|flags| flags.cloned().collect()).unwrap_or_default()
 }
 
+fn features_command() -> Command {
+    Command::new("features")
+        .about("Runs each feature beside etcd or another build, compares the answers, and prints the worst line first")
+        .arg(systems_arg())
+        .arg(text_arg("kvorum", "PATH", "The kvorum program, with kvorumctl next to it [default: next to this program]"))
+        .arg(
+            text_arg("only", "WORDS", "Only the lines whose names contain all of these words; can be repeated")
+                .action(ArgAction::Append)
+                .allow_hyphen_values(true),
+        )
+        .arg(flag_arg("list", "Only print the names of the lines"))
+        .arg(text_arg("lines", "FILE", "Read the lines from this file [default: those of bench/features.toml]"))
+        .arg(number_arg("seed", "1", "Varies the sizes, keys and values"))
+        .arg(number_arg("rounds", "3", "Turns of each system in a line; the median counts").value_parser(value_parser!(u64).range(1..=99)))
+        .arg(seconds_arg("duration", "Time of a turn of the slower system").default_value("0.05"))
+        .arg(text_arg("scale", "FACTOR", "Multiplies the counts of the large inputs").value_parser(value_parser!(f64)).default_value("1"))
+        .arg(flag_arg("growth", "Measure the large inputs also at a tenth of their size, and fail if a cost grows faster than they do"))
+        .arg(text_arg("dir", "FOLDER", "Folder for the data, on a real disk").default_value("/var/tmp"))
+}
+
+fn parse_features_args(matches: &ArgMatches) -> Result<FeatureSettings> {
+    let path = |name: &str| matches.get_one::<String>(name).map(PathBuf::from);
+    let number = |name: &str| matches.get_one::<u64>(name).copied().context("each number has a default");
+    let real = |name: &str| matches.get_one::<f64>(name).copied().context("each number has a default");
+    let (seconds, scale) = (real("duration")?, real("scale")?);
+    ensure!((0.01..=60.0).contains(&seconds), "--duration must be 0.01 to 60");
+    ensure!((0.01..=20.0).contains(&scale), "--scale must be 0.01 to 20");
+    Ok(FeatureSettings {
+        systems: comma_separated_values(matches, "systems"),
+        kvorum: path("kvorum"),
+        lines: path("lines"),
+        filters: matches.get_many("only").map(|filters| filters.cloned().collect()).unwrap_or_default(),
+        is_listing: matches.get_flag("list"),
+        seed: number("seed")?,
+        rounds: number("rounds")? as usize,
+        turn: Duration::from_secs_f64(seconds),
+        scale,
+        checks_growth: matches.get_flag("growth"),
+        dir: path("dir").unwrap_or_default(),
+    })
+}
+
 fn compare_command() -> Command {
     Command::new("compare")
         .about("Compares etcd and Kvorum, as single servers or clusters, with the same load")
@@ -311,7 +357,7 @@ fn compare_command() -> Command {
         )
         .arg(systems_arg())
         .arg(text_arg("media", "NAMES", "Any of tmpfs, disk [default: both, disk for a suite]"))
-        .arg(text_arg("only", "GROUPS", "Any of put, read, txn, json, v2, million, watch; for clusters: put, read, join; for headline and regression: their lines; for background: its seeds or their kinds [default: all]"))
+        .arg(text_arg("only", "GROUPS", "Any of put, read, txn, json, v2, million, watch; for clusters: put, read, join; for headline: its lines; for background: its seeds or their kinds [default: all]"))
         .arg(
             number_arg("cluster", "1", "Members per cluster; 1 compares single servers")
                 .value_parser(value_parser!(u64).range(1..=7)),
@@ -331,7 +377,7 @@ fn compare_command() -> Command {
                 .value_parser(value_parser!(u64).range(1..=99))
                 .help("Number of repetitions; the table shows medians [default: 3, quick 1]"),
         )
-        .arg(seconds_arg("duration", "Duration of each measurement [default: 5; quick and headline 2, regression 0.7, cold-reads 4, kubernetes 12]"))
+        .arg(seconds_arg("duration", "Duration of each measurement [default: 5; quick and headline 2, cold-reads 4, kubernetes 12]"))
         .arg(
             number_arg("megabytes", "200,2000", "Data sizes of the kubernetes suite, in MB")
                 .value_delimiter(',')
@@ -340,10 +386,6 @@ fn compare_command() -> Command {
         .arg(
             number_arg("rate", "300", "Requests per second in the kubernetes suite")
                 .value_parser(value_parser!(u64).range(10..=100_000)),
-        )
-        .arg(
-            number_arg("size", "2000", "The growth suite measures this number of keys, and ten times as many")
-                .value_parser(value_parser!(u64).range(100..=20_000)),
         )
         .args(seed_args())
         .arg(number_arg("million", "1000000", "Number of keys in the groups million and join"))
@@ -412,7 +454,6 @@ fn parse_compare_args(matches: &ArgMatches) -> Result<Settings> {
     let quick = matches.get_flag("quick");
     let suite = BenchSuite::ALL.into_iter().find(|suite| word("suite").as_deref() == Some(suite.name()));
     let seconds = match (quick, suite) {
-        (_, Some(BenchSuite::Regression)) => 0.7,
         (true, _) | (_, Some(BenchSuite::Headline)) => 2.0,
         (_, Some(BenchSuite::ColdReads)) => 4.0,
         (_, Some(BenchSuite::Kubernetes)) => 12.0,
@@ -439,8 +480,8 @@ fn parse_compare_args(matches: &ArgMatches) -> Result<Settings> {
     let (case_groups, loads) = if suite.is_some() { (Vec::new(), only) } else { (only, Vec::new()) };
     for name in &loads {
         ensure!(
-            matches!(suite, Some(BenchSuite::Headline | BenchSuite::Regression)),
-            "among the suites, only headline, regression and background have --only"
+            suite == Some(BenchSuite::Headline),
+            "among the suites, only headline and background have --only"
         );
         let names = headline_line_names();
         ensure!(names.contains(&name.as_str()), "unknown line {name}: use one of {}", names.join(", "));
@@ -451,7 +492,6 @@ fn parse_compare_args(matches: &ArgMatches) -> Result<Settings> {
         megabytes: matches.get_many("megabytes").map(|sizes| sizes.copied().collect()).unwrap_or_default(),
         rate: matches.get_one::<u64>("rate").copied().context("--rate has a default")?,
         loads,
-        size: matches.get_one::<u64>("size").copied().context("--size has a default")?,
         systems: comma_separated_values(matches, "systems"),
         media,
         case_groups,

@@ -68,6 +68,7 @@ async fn run_command(command: BenchCommand) -> Result<ExitCode> {
             Ok(ExitCode::SUCCESS)
         }
         BenchCommand::Compare(settings) => compare::run(&settings).await,
+        BenchCommand::Features(settings) => Box::pin(compare::run_features(&settings)).await,
         BenchCommand::Floor => floor::serve().await,
         BenchCommand::Proxy(settings) => compare::run_proxy(&settings).await,
         BenchCommand::Sites(settings) => Box::pin(compare::run_sites(&settings)).await,

@@ -75,11 +75,6 @@ pub(crate) fn io_bytes(pid: u32) -> Result<IoBytes> {
     Ok(IoBytes { read: count("rchar: ")?, written: count("wchar: ")? })
 }
 
-/// The bytes that `pid` has read with `read` and `pread`, including those from the page cache.
-pub(crate) fn bytes_read(pid: u32) -> Result<u64> {
-    Ok(io_bytes(pid)?.read)
-}
-
 /// Whether a thread of `pid` runs, or waits for a core.
 pub(crate) fn has_runnable_thread(pid: u32) -> Result<bool> {
     let tasks = fs::read_dir(format!("/proc/{pid}/task")).context("cannot list the server's threads")?;

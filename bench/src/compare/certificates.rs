@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use anyhow::Result;
 use rcgen::{BasicConstraints, CertificateParams, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair};
+use rustls::client::Resumption;
 use rustls::pki_types::PrivatePkcs8KeyDer;
 use rustls::{ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
@@ -45,6 +46,14 @@ impl Certificates {
                 .with_client_auth_cert(vec![certificate.der().clone()], key.into())?;
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Self { dir: dir.to_owned(), connector: Arc::new(config).into() })
+    }
+
+    /// Connects for the ALPN `protocol`, and never resumes a session, like curl and Go's clients.
+    pub(super) fn full_handshake_connector(&self, protocol: &str) -> TlsConnector {
+        let mut config = ClientConfig::clone(self.connector.config());
+        config.alpn_protocols = vec![protocol.into()];
+        config.resumption = Resumption::disabled();
+        Arc::new(config).into()
     }
 
     /// The flags with which a member requires certificates from clients and peers.

@@ -1,8 +1,8 @@
 //! The properties of the machine that affect results. Its name is never recorded.
 
-use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
+use std::{fmt, fs};
 
 use serde::{Deserialize, Serialize};
 
@@ -19,6 +19,13 @@ pub(super) struct MachineInfo {
     pub(super) kernel: String,
     /// File system and type of the disk.
     pub(super) disk: String,
+}
+
+impl fmt::Display for MachineInfo {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let Self { cores, processor, memory_mib, kernel, disk } = self;
+        write!(f, "{cores} cores ({processor}), {memory_mib} MiB, Linux {kernel}; disk: {disk}")
+    }
 }
 
 /// Reads the properties of this machine. `disk` is the directory on the real disk.

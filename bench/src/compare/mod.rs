@@ -33,6 +33,7 @@ pub(crate) use self::settings::{BenchSuite, Settings};
 pub(crate) use self::suite::background::{
     FIRST_MIXED_SEED, MIXED_SEED_COUNT, Seed, SeedSettings, feature_names,
 };
+pub(crate) use self::suite::features::{FeatureSettings, run_features};
 pub(crate) use self::suite::sites::{SitesSettings, run_sites};
 pub(crate) use self::suite::{RowSizes, headline_line_names, row_names, scenario_names, training_settings};
 pub(crate) use self::systems::SYSTEM_NAMES;
@@ -53,10 +54,6 @@ fn check_settings(settings: &Settings) -> Result<()> {
     for name in &settings.routings {
         ensure!(name == "leader" || name == "spread", "unknown place {name}: use leader or spread");
     }
-    ensure!(
-        settings.suite != Some(BenchSuite::Regression) || settings.systems.len() == 2,
-        "the regression suite compares two builds, as in --systems kvorum,old=PATH"
-    );
     ensure!(!settings.media.is_empty(), "--media is empty");
     ensure!(settings.suite.is_none() || settings.media.len() == 1, "a suite runs on one medium");
     for name in &settings.media {

@@ -29,10 +29,10 @@ const READY_TIMEOUT: Duration = Duration::from_mins(3);
 const STOP_TIMEOUT: Duration = Duration::from_mins(1);
 /// Background work after a load must have ended within this time.
 const IDLE_TIMEOUT: Duration = Duration::from_mins(5);
-/// A server is idle if it used at most `IDLE_CPU` in each of `IDLE_INTERVALS` consecutive intervals of `IDLE_INTERVAL`.
-const IDLE_INTERVAL: Duration = Duration::from_secs(1);
-const IDLE_INTERVALS: u32 = 3;
-const IDLE_CPU: Duration = Duration::from_millis(50);
+/// A server is idle while it uses at most this share of a core.
+const IDLE_CPU_SHARE: f64 = 0.05;
+/// Longer than the 100 ms after which etcd commits a write to its database.
+const BRIEF_IDLE_INTERVAL: Duration = Duration::from_millis(120);
 /// How often a starting or stopping server is checked.
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -311,18 +311,27 @@ impl ServerProcess {
 
 /// Waits until the background work of earlier requests has ended in all `servers`, such as the compaction of files.
 pub(super) async fn wait_until_idle(servers: &[ServerProcess]) -> Result<()> {
+    wait_for_idle_intervals(servers, Duration::from_secs(1), 3).await
+}
+
+/// The same, but it does not wait for work that starts after a pause.
+pub(super) async fn wait_until_briefly_idle(servers: &[ServerProcess]) -> Result<()> {
+    wait_for_idle_intervals(servers, BRIEF_IDLE_INTERVAL, 1).await
+}
+
+async fn wait_for_idle_intervals(servers: &[ServerProcess], interval: Duration, count: u32) -> Result<()> {
     let cpu_time = || servers.iter().map(|server| proc::cpu_time(server.pid())).sum::<Result<Duration>>();
-    let idle_cpu = IDLE_CPU * servers.len() as u32;
+    let idle_cpu = interval.mul_f64(IDLE_CPU_SHARE * servers.len() as f64);
     let begin = Instant::now();
     let mut idle_intervals = 0;
     let mut used = cpu_time()?;
-    while idle_intervals < IDLE_INTERVALS {
+    while idle_intervals < count {
         ensure!(
             begin.elapsed() < IDLE_TIMEOUT,
             "still busy after {} s without requests",
             IDLE_TIMEOUT.as_secs()
         );
-        sleep(IDLE_INTERVAL).await;
+        sleep(interval).await;
         let now = cpu_time()?;
         idle_intervals = if now.saturating_sub(used) <= idle_cpu { idle_intervals + 1 } else { 0 };
         used = now;

@@ -19,18 +19,12 @@ pub(super) const TMPFS: &str = "/dev/shm";
 pub(crate) enum BenchSuite {
     /// The most common requests, each on its own.
     Headline,
-    /// The same for two builds, in short turns.
-    Regression,
     /// The background work of two builds, under seeded workloads.
     Background,
-    /// A few requests per second.
-    Everyday,
     /// Reads of a large database, right after it was written and later.
     ColdReads,
     /// A mix of requests like that of Kubernetes.
     Kubernetes,
-    /// Large operations at two sizes.
-    Growth,
     /// Large queues of v2.
     Queue,
     /// Noisy clients beside a quiet one.
@@ -45,27 +39,16 @@ pub(crate) enum BenchSuite {
 
 impl BenchSuite {
     /// The suites of `compare --suite`.
-    pub(crate) const ALL: [Self; 8] = [
-        Self::Headline,
-        Self::Regression,
-        Self::Background,
-        Self::Everyday,
-        Self::ColdReads,
-        Self::Kubernetes,
-        Self::Growth,
-        Self::Queue,
-    ];
+    pub(crate) const ALL: [Self; 5] =
+        [Self::Headline, Self::Background, Self::ColdReads, Self::Kubernetes, Self::Queue];
 
     /// Its name on the command line, and that of its result files.
     pub(crate) fn name(self) -> &'static str {
         match self {
             Self::Headline => "headline",
-            Self::Regression => "regression",
             Self::Background => "background",
             Self::Kubernetes => "kubernetes",
-            Self::Everyday => "everyday",
             Self::ColdReads => "cold-reads",
-            Self::Growth => "growth",
             Self::Queue => "queue",
             Self::Overload => "overload",
             Self::Size => "size",
@@ -116,8 +99,6 @@ pub(crate) struct Settings {
     pub(crate) rate: u64,
     /// Names of the overload suite's loads, the headline suite's lines or the machines suite's rows; empty for the default.
     pub(crate) loads: Vec<String>,
-    /// The smaller size of the growth suite.
-    pub(crate) size: u64,
     /// Number of keys in a size run.
     pub(crate) keys: u64,
     /// Size of a value in a size run.

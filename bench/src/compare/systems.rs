@@ -37,12 +37,21 @@ impl ServerProgram {
         self.version.starts_with("Kvorum")
     }
 
+    /// Its command-line client, which is next to it. That of `kvorum-SUFFIX` is `kvorumctl-SUFFIX`.
+    pub(super) fn client_tool(&self) -> PathBuf {
+        if !self.is_kvorum() {
+            return self.program.with_file_name("etcdctl");
+        }
+        let suffix = self.program.file_name().and_then(|name| name.to_str()?.strip_prefix("kvorum"));
+        self.program.with_file_name(format!("kvorumctl{}", suffix.unwrap_or_default()))
+    }
+
     /// The program that restores its snapshots: the one next to it, unless `kvorumctl` is given for Kvorum.
     pub(super) fn restore_tool(&self, kvorumctl: Option<&Path>) -> Result<PathBuf> {
         let tool = match (self.is_kvorum(), kvorumctl) {
             (true, Some(given)) => given.to_owned(),
-            (true, None) => self.program.with_file_name("kvorumctl"),
-            (false, _) if self.version.starts_with("etcd 3.4.") => self.program.with_file_name("etcdctl"),
+            (true, None) => self.client_tool(),
+            (false, _) if self.version.starts_with("etcd 3.4.") => self.client_tool(),
             (false, _) => self.program.with_file_name("etcdutl"),
         };
         let hint = if self.is_kvorum() { ": build it, or give --kvorumctl PATH" } else { "" };
@@ -122,6 +131,8 @@ fn find_program(entry: &str, kvorum: Option<&Path>) -> Result<ServerProgram> {
         (_, "etcd35") => (entry, etcd_of_minor_version(5)?),
         _ => bail!("unknown system {entry}: use {SYSTEM_NAMES}"),
     };
+    // Some of its processes start in another directory.
+    let program = if program.components().count() > 1 { std::path::absolute(program)? } else { program };
     let found = ServerVersion::query_from_binary(&program)?;
     let flavour = if found.flavour == ServerKind::Kvorum { "Kvorum" } else { "etcd" };
     let version = format!("{flavour} {}", found.text);

@@ -232,13 +232,11 @@ impl ComparisonResults {
     /// The whole report as Markdown. `render_scenarios` appends the tables of the suite or of the streams.
     pub(super) fn to_markdown(&self, render_scenarios: fn(&Self, &mut String)) -> String {
         let mut out = String::new();
-        let MachineInfo { cores, processor, memory_mib, kernel, disk } = &self.machine;
         let _ = writeln!(
             out,
-            "# Comparison: {}\n\nMeasured on {}. {cores} cores ({processor}), {memory_mib} MiB, Linux {kernel}; disk: \
-             {disk}. The load generator and all servers share the cores. Medians of {} round(s), with the lowest \
-             and highest value in parentheses.\n",
-            self.profile, self.date, self.rounds
+            "# Comparison: {}\n\nMeasured on {}. {}. The load generator and all servers share the cores. Medians of {} \
+             round(s), with the lowest and highest value in parentheses.\n",
+            self.profile, self.date, self.machine, self.rounds
         );
         for (name, version) in &self.systems {
             let _ = writeln!(out, "- `{name}`: {version}");

@@ -44,6 +44,11 @@ impl Http1Codec {
         }
     }
 
+    /// The status of the response, once its head has arrived.
+    pub(crate) fn status(&self) -> Option<u16> {
+        (self.status != 0).then_some(self.status)
+    }
+
     fn on_response_head(&mut self, head: &[u8]) -> Result<(), WireError> {
         let head = str::from_utf8(head).map_err(|_| protocol_error("a response head is not text"))?;
         let mut lines = head.split("\r\n");
@@ -154,6 +159,7 @@ impl Http1Codec {
 
 impl UnaryCodec for Http1Codec {
     fn start_request(&mut self, _slot: ClientIndex, message: &[u8]) -> Result<(), WireError> {
+        self.status = 0;
         self.body.clear();
         self.body_bytes = 0;
         self.output.extend_from_slice(message);

@@ -27,6 +27,7 @@ use tokio_rustls::TlsConnector;
 use tokio_stream::StreamExt as _;
 use tonic::Streaming;
 use tonic::body::Body;
+use tonic::client::Grpc;
 use tonic::codegen::http;
 use tonic::transport::{Channel, Endpoint};
 use tower::ServiceExt as _;
@@ -91,6 +92,11 @@ impl Client {
 
     pub(super) fn maintenance_client(&self) -> MaintenanceClient<Channel> {
         MaintenanceClient::new(self.0.clone()).max_decoding_message_size(usize::MAX)
+    }
+
+    /// A client for any method.
+    pub(super) fn untyped_client(&self) -> Grpc<Channel> {
+        Grpc::new(self.0.clone()).max_decoding_message_size(usize::MAX)
     }
 
     pub(super) async fn range(&self, request: RangeRequest) -> Result<RangeResponse> {

@@ -46,34 +46,31 @@ const FLOOR: &str = "floor us/op";
 const THROUGHPUT: &str = "ops/s";
 const P99: &str = "p99 ms";
 const RSS: &str = "RSS MiB";
-pub(super) const ANON: &str = "anon MiB";
+const ANON: &str = "anon MiB";
 
 /// What a line measures.
-pub(super) enum WorkloadKind {
+enum WorkloadKind {
     Idle,
     Requests(LoadCase),
     Watches,
 }
 
 /// Lines that share their servers. The keys that the first one reads are written before, even if it is not selected.
-pub(super) struct WorkloadGroup {
+struct WorkloadGroup {
     members: usize,
     /// The name for `--only`, the title, and the load.
     lines: Vec<(&'static str, &'static str, WorkloadKind)>,
 }
 
 impl WorkloadGroup {
-    pub(super) fn selected_lines(
-        &self,
-        settings: &Settings,
-    ) -> Vec<&(&'static str, &'static str, WorkloadKind)> {
+    fn selected_lines(&self, settings: &Settings) -> Vec<&(&'static str, &'static str, WorkloadKind)> {
         let is_selected =
             |name: &str| settings.loads.is_empty() || settings.loads.iter().any(|wanted| wanted == name);
         self.lines.iter().filter(|(name, ..)| is_selected(name)).collect()
     }
 
     /// Starts its servers in `dir`, and writes its keys.
-    pub(super) async fn start(
+    async fn start(
         &self,
         settings: &Settings,
         system: &ServerProgram,
@@ -90,7 +87,7 @@ impl WorkloadGroup {
     }
 }
 
-pub(super) fn workload_groups(scale: u64) -> Vec<WorkloadGroup> {
+fn workload_groups(scale: u64) -> Vec<WorkloadGroup> {
     let requests = |case| WorkloadKind::Requests(LoadCase { compressible: true, ..case });
     let one = |kind, clients| requests(LoadCase::new(kind, clients));
     let large = |kind, clients| {
@@ -253,7 +250,7 @@ async fn prefill_keys(
     Ok(())
 }
 
-pub(super) async fn measure_workload(
+async fn measure_workload(
     settings: &Settings,
     cluster: &Cluster,
     load: &WorkloadKind,

@@ -7,14 +7,12 @@ pub(super) mod background;
 mod client;
 mod cold_reads;
 mod common_requests;
-mod everyday;
-mod growth;
+pub(super) mod features;
 mod kubernetes;
 mod machines;
 mod objects;
 mod overload;
 mod queue;
-mod regression;
 pub(super) mod sites;
 pub(super) mod size;
 mod train;
@@ -40,11 +38,8 @@ pub(super) async fn measure_suite(
         match suite {
             BenchSuite::Headline => common_requests::measure_suite(settings, systems, results).await,
             BenchSuite::Kubernetes => kubernetes::measure_suite(settings, systems, results).await,
-            BenchSuite::Regression => regression::measure_suite(settings, systems, results).await,
             BenchSuite::Background => unreachable!("it has a report of its own"),
-            BenchSuite::Everyday => everyday::measure_suite(settings, systems, results).await,
             BenchSuite::ColdReads => cold_reads::measure_suite(settings, systems, results).await,
-            BenchSuite::Growth => growth::measure_suite(settings, systems, results).await,
             BenchSuite::Queue => queue::measure_suite(settings, systems, results).await,
             BenchSuite::Overload => overload::measure_suite(settings, systems, results).await,
             BenchSuite::Size => {
@@ -66,10 +61,7 @@ pub(super) fn render_tables(results: &ComparisonResults, out: &mut String) {
         Some(BenchSuite::Kubernetes) => {
             streams::render_table(results, "Kubernetes-shaped load, three TLS members", out);
         }
-        Some(BenchSuite::Regression) => regression::render(results, out),
-        Some(BenchSuite::Everyday) => everyday::render(results, everyday::CPU, out),
-        Some(BenchSuite::ColdReads) => everyday::render(results, common_requests::CPU, out),
-        Some(BenchSuite::Growth) => growth::render(results, out),
+        Some(BenchSuite::ColdReads) => cold_reads::render(results, out),
         Some(BenchSuite::Queue) => streams::render_table(results, "Queues of v2, one member", out),
         Some(BenchSuite::Overload) => overload::render(results, out),
         Some(BenchSuite::Machines) => machines::render(results, out),

@@ -1,6 +1,4 @@
-//! The operations of the growth suite, each with its data and a check of its result.
-//!
-//! They run in a fixed order on one server. No check depends on exact revisions, because the probe writes meanwhile.
+//! The large operations of the training run, each with its data and a check of its result. They run in a fixed order on one server.
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
@@ -10,8 +8,8 @@ use proto::etcdserverpb::{
     RequestOp, SnapshotRequest, TxnRequest, WatchCreateRequest,
 };
 
-use super::meter::OperationCostMeter;
 use crate::compare::cases::LoadCase;
+use crate::compare::server::{self, ServerProcess};
 use crate::compare::suite::client::{
     Client, WatchStream, header_revision, prefix_range, prefix_range_request, prefix_watch_request, put_op,
 };
@@ -28,24 +26,25 @@ const BATCH_KEYS: u64 = 100;
 const PAGE_KEYS: i64 = 500;
 const LEASE_SECONDS: i64 = 3600;
 
-/// Measures all operations at the size of `keys`.
-pub(super) async fn measure_all_operations(meter: &mut OperationCostMeter<'_>, keys: u64) -> Result<()> {
-    let data = Dataset { client: Client::connect(&meter.authority, None).await?, keys };
+/// Runs all operations at the size of `keys`.
+pub(super) async fn run_all(server: &ServerProcess, keys: u64) -> Result<()> {
+    let data = Dataset { server, client: Client::connect(&server.client_address(), None).await?, keys };
     // First, so that its compaction has no other history to delete.
-    measure_range_after_deletes(meter, &data).await?;
+    run_range_after_deletes(&data).await?;
     let written = data.write_keys("/data", 0, 0).await?;
     data.write_keys("/data", 0, 0).await?;
-    meter.wait_until_idle().await?;
-    measure_ranges(meter, &data, written.1).await?;
-    measure_watches(meter, &data, written.0).await?;
-    measure_maintenance(meter, &data).await?;
-    measure_writes(meter, &data).await?;
-    measure_v2_requests(meter, keys).await?;
-    measure_long_keys(meter, &data).await
+    data.wait_until_idle().await?;
+    run_ranges(&data, written.1).await?;
+    run_watches(&data, written.0).await?;
+    run_maintenance(&data).await?;
+    run_writes(&data).await?;
+    run_v2_requests(&data).await?;
+    run_long_keys(&data).await
 }
 
-/// A connection, and the size of the operations.
-struct Dataset {
+/// A server with a connection, and the size of the operations.
+struct Dataset<'a> {
+    server: &'a ServerProcess,
     client: Client,
     keys: u64,
 }
@@ -63,7 +62,12 @@ fn random_value(number: u64, bytes: usize) -> Bytes {
     (0..bytes / size_of::<u64>()).flat_map(|_| random.next_below(u64::MAX).to_le_bytes()).collect()
 }
 
-impl Dataset {
+impl Dataset<'_> {
+    /// Lets the background work of a write end, so that it is part of the profile.
+    async fn wait_until_idle(&self) -> Result<()> {
+        server::wait_until_briefly_idle(std::slice::from_ref(self.server)).await
+    }
+
     /// Executes `success` in one transaction; returns its revision.
     async fn commit_txn(&self, success: Vec<RequestOp>) -> Result<i64> {
         let count = success.len();
@@ -133,7 +137,7 @@ async fn expect_events(watch: &mut WatchStream, count: u64, with_previous: u64) 
 }
 
 /// A queue through which all keys have passed, so that its head is behind that many deleted keys.
-async fn measure_range_after_deletes(meter: &mut OperationCostMeter<'_>, data: &Dataset) -> Result<()> {
+async fn run_range_after_deletes(data: &Dataset<'_>) -> Result<()> {
     let item = |number| padded_key("/queue", number, 0);
     let mut old = (0, 0);
     for batch in data.key_batches() {
@@ -152,7 +156,7 @@ async fn measure_range_after_deletes(meter: &mut OperationCostMeter<'_>, data: &
         }
     }
     let head = data.key_batches().last().context("there are no keys")?.start;
-    meter.wait_until_idle().await?;
+    data.wait_until_idle().await?;
     let cycles = async {
         for at in 0..data.keys / 100 {
             let put = PutRequest {
@@ -164,32 +168,26 @@ async fn measure_range_after_deletes(meter: &mut OperationCostMeter<'_>, data: &
             data.delete_range((item(head + at), Bytes::new()), 1).await?;
             data.expect_first_queue_key(0, head + at + 1).await?;
         }
-        Ok(())
+        anyhow::Ok(())
     };
-    meter.measure_write("queue: N/100 times put, delete, get first", cycles).await?;
-    meter
-        .measure_read("queue: get first at an old revision", data.expect_first_queue_key(old.0, old.1))
-        .await?;
+    cycles.await.context("queue: put, delete, get first")?;
+    data.wait_until_idle().await?;
+    data.expect_first_queue_key(old.0, old.1).await.context("queue: get first at an old revision")?;
     let revision = data.client.current_revision().await?;
-    meter.measure_write("queue: physical compaction", data.client.compact(revision, true)).await
+    data.client.compact(revision, true).await.context("queue: physical compaction")?;
+    data.wait_until_idle().await
 }
 
 /// `old` is a revision at which all keys had their first version.
-async fn measure_ranges(meter: &mut OperationCostMeter<'_>, data: &Dataset, old: i64) -> Result<()> {
+async fn run_ranges(data: &Dataset<'_>, old: i64) -> Result<()> {
     let all = || prefix_range_request("/data");
-    meter.measure_read("range", data.expect_range_count(all(), data.keys)).await?;
-    meter
-        .measure_read(
-            "range, keys only",
-            data.expect_range_count(RangeRequest { keys_only: true, ..all() }, data.keys),
-        )
-        .await?;
-    meter
-        .measure_read(
-            "range, count only",
-            data.expect_range_count(RangeRequest { count_only: true, ..all() }, 0),
-        )
-        .await?;
+    data.expect_range_count(all(), data.keys).await.context("range")?;
+    data.expect_range_count(RangeRequest { keys_only: true, ..all() }, data.keys)
+        .await
+        .context("range, keys only")?;
+    data.expect_range_count(RangeRequest { count_only: true, ..all() }, 0)
+        .await
+        .context("range, count only")?;
     let list = async {
         let mut listed = 0;
         let pages = data.client.range_in_pages(
@@ -202,17 +200,13 @@ async fn measure_ranges(meter: &mut OperationCostMeter<'_>, data: &Dataset, old:
         );
         pages.await?;
         ensure!(listed == data.keys, "{listed} keys were listed");
-        Ok(())
+        anyhow::Ok(())
     };
-    meter.measure_read("list in pages of 500 at an old revision", list).await
+    list.await.context("list in pages of 500 at an old revision")
 }
 
 /// Each key was written twice since `start_revision`.
-async fn measure_watches(
-    meter: &mut OperationCostMeter<'_>,
-    data: &Dataset,
-    start_revision: i64,
-) -> Result<()> {
+async fn run_watches(data: &Dataset<'_>, start_revision: i64) -> Result<()> {
     let catch_up = async |create, count, with_previous| {
         let mut watch = data.client.watch(WatchCreateRequest { start_revision, ..create }).await?;
         expect_events(&mut watch, count, with_previous).await
@@ -223,20 +217,14 @@ async fn measure_watches(
         prev_kv,
         ..WatchCreateRequest::default()
     };
-    meter.measure_read("watch of one key from an old revision", catch_up(narrow(false), 2, 0)).await?;
-    meter
-        .measure_read("watch of one key from an old revision, prev_kv", catch_up(narrow(true), 2, 1))
-        .await?;
+    catch_up(narrow(false), 2, 0).await.context("watch of one key from an old revision")?;
+    catch_up(narrow(true), 2, 1).await.context("watch of one key from an old revision, prev_kv")?;
     let wide = WatchCreateRequest { prev_kv: false, ..prefix_watch_request("/data") };
-    meter.measure_read("prefix watch catches up with 2 N events", catch_up(wide, 2 * data.keys, 0)).await
+    catch_up(wide, 2 * data.keys, 0).await.context("prefix watch from an old revision")
 }
 
-async fn measure_maintenance(meter: &mut OperationCostMeter<'_>, data: &Dataset) -> Result<()> {
-    let hash = async {
-        data.client.maintenance_client().hash_kv(HashKvRequest { revision: 0 }).await?;
-        Ok(())
-    };
-    meter.measure_read("hashkv", hash).await?;
+async fn run_maintenance(data: &Dataset<'_>) -> Result<()> {
+    data.client.maintenance_client().hash_kv(HashKvRequest { revision: 0 }).await.context("hashkv")?;
     let snapshot = async {
         let mut chunks = data.client.maintenance_client().snapshot(SnapshotRequest {}).await?.into_inner();
         let mut bytes = 0;
@@ -244,61 +232,62 @@ async fn measure_maintenance(meter: &mut OperationCostMeter<'_>, data: &Dataset)
             bytes += chunk.blob.len();
         }
         ensure!(bytes >= data.keys as usize * VALUE_BYTES, "the snapshot has only {bytes} bytes");
-        Ok(())
+        anyhow::Ok(())
     };
-    meter.measure_write("snapshot", snapshot).await?;
-    let defragment = async {
-        data.client.maintenance_client().defragment(DefragmentRequest {}).await?;
-        Ok(())
-    };
-    meter.measure_write("defragment", defragment).await
+    snapshot.await.context("snapshot")?;
+    data.wait_until_idle().await?;
+    data.client.maintenance_client().defragment(DefragmentRequest {}).await.context("defragment")?;
+    data.wait_until_idle().await
 }
 
-async fn measure_writes(meter: &mut OperationCostMeter<'_>, data: &Dataset) -> Result<()> {
+async fn run_writes(data: &Dataset<'_>) -> Result<()> {
     let lease = data.client.grant_lease(LEASE_SECONDS).await?;
     data.write_keys("/leased", 0, lease).await?;
     data.write_keys("/watched", 0, 0).await?;
-    meter.wait_until_idle().await?;
+    data.wait_until_idle().await?;
 
     let puts = (0..data.keys / 10)
         .map(|number| put_op(padded_key("/txn", number, 0), random_value(number, TXN_VALUE_BYTES), 0));
     let puts = puts.collect();
-    meter.measure_write("transaction of N/10 puts", async { data.commit_txn(puts).await.map(drop) }).await?;
-    meter.measure_write("prefix delete", data.delete_range(prefix_range("/data"), data.keys)).await?;
+    data.commit_txn(puts).await.context("large transaction")?;
+    data.wait_until_idle().await?;
+    data.delete_range(prefix_range("/data"), data.keys).await.context("prefix delete")?;
+    data.wait_until_idle().await?;
 
     let mut watch = data.client.watch(prefix_watch_request("/watched")).await?;
     let watched = async {
         let events = expect_events(&mut watch, data.keys, data.keys);
         tokio::try_join!(data.delete_range(prefix_range("/watched"), data.keys), events).map(drop)
     };
-    meter.measure_write("prefix delete under a prev_kv watch", watched).await?;
+    watched.await.context("prefix delete under a prev_kv watch")?;
+    data.wait_until_idle().await?;
     drop(watch);
 
-    let revoke = async {
-        data.client.lease_client().lease_revoke(LeaseRevokeRequest { id: lease }).await?;
-        Ok(())
-    };
-    meter.measure_write("lease revoke", revoke).await?;
+    data.client
+        .lease_client()
+        .lease_revoke(LeaseRevokeRequest { id: lease })
+        .await
+        .context("lease revoke")?;
+    data.wait_until_idle().await?;
     let left =
         data.client.range(RangeRequest { count_only: true, ..prefix_range_request("/leased") }).await?.count;
     ensure!(left == 0, "{left} keys have outlived their lease");
     Ok(())
 }
 
-/// Last, because it fills a server's write buffers, and the next operation would pay for flushing them.
-async fn measure_long_keys(meter: &mut OperationCostMeter<'_>, data: &Dataset) -> Result<()> {
+async fn run_long_keys(data: &Dataset<'_>) -> Result<()> {
     data.write_keys("/long", LONG_KEY_BYTES, 0).await?;
-    meter.wait_until_idle().await?;
-    meter
-        .measure_write("prefix delete, keys of 1 KB", data.delete_range(prefix_range("/long"), data.keys))
-        .await
+    data.wait_until_idle().await?;
+    data.delete_range(prefix_range("/long"), data.keys).await.context("prefix delete, keys of 1 KB")?;
+    data.wait_until_idle().await
 }
 
-async fn measure_v2_requests(meter: &mut OperationCostMeter<'_>, keys: u64) -> Result<()> {
+async fn run_v2_requests(data: &Dataset<'_>) -> Result<()> {
+    let (keys, authority) = (data.keys, data.server.client_address());
     let list = LoadCase { keys, value_bytes: VALUE_BYTES, ..LoadCase::new(LoadKind::V2List, 1) };
-    load::prefill_keys(&list.workload(1, vec![meter.authority.clone()]), false).await?;
-    meter.wait_until_idle().await?;
-    let mut http = HttpConnection::connect(&meter.authority).await?;
+    load::prefill_keys(&list.workload(1, vec![authority.clone()]), false).await?;
+    data.wait_until_idle().await?;
+    let mut http = HttpConnection::connect(&authority).await?;
     let target = "/v2/keys/bench?recursive=true";
     let get = async {
         let response = http.send("GET", target).await?;
@@ -307,14 +296,15 @@ async fn measure_v2_requests(meter: &mut OperationCostMeter<'_>, keys: u64) -> R
             "the list has only {} bytes",
             response.body_bytes
         );
-        Ok(())
+        anyhow::Ok(())
     };
-    meter.measure_read("v2 recursive get", get).await?;
+    get.await.context("v2 recursive get")?;
     let delete = async {
         let failure = http.send("DELETE", target).await?.failure;
         failure.map_or(Ok(()), |text| Err(anyhow::anyhow!(text)))
     };
-    meter.measure_write("v2 recursive delete", delete).await?;
+    delete.await.context("v2 recursive delete")?;
+    data.wait_until_idle().await?;
     let failure = http.send("GET", target).await?.failure;
     ensure!(failure.is_some_and(|text| text.starts_with("HTTP 404")), "the v2 directory still exists");
     Ok(())
