@@ -18,6 +18,7 @@ use std::process::ExitCode;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow, ensure};
+use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
 use self::catalog::{Case, Catalog};
 use self::measure::Effort;
@@ -79,6 +80,10 @@ pub(crate) async fn run_features(settings: &FeatureSettings) -> Result<ExitCode>
     let systems: [ServerProgram; 2] = find_server_programs(&settings.systems, settings.kvorum.as_deref())?
         .try_into()
         .map_err(|_| anyhow!("--systems needs two entries, as in kvorum,etcd or kvorum,old=PATH"))?;
+    // Each v2 wait needs a connection, and the usual limit is 1,024 files.
+    let maximum = getrlimit(Resource::Nofile).maximum;
+    setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
+        .context("cannot raise the limit of open files")?;
     let effort = Effort { rounds: settings.rounds, turn: settings.turn };
     let report = Run { settings, systems: &systems, scale: settings.scale, effort }.report(&cases).await;
     let [ours, theirs] = systems.map(|system| format!("`{}` is {}", system.name, system.version));
