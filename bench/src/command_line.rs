@@ -79,7 +79,7 @@ pub(crate) fn parse() -> Result<BenchCommand> {
             let number = |name| matches.get_one::<u64>(name).copied().unwrap_or(1);
             Ok(BenchCommand::Sites(SitesSettings {
                 kvorum: matches.get_one::<String>("kvorum").map(PathBuf::from),
-                dir: matches.get_one::<String>("dir").map(PathBuf::from).unwrap_or_default(),
+                dir: matches.get_one::<String>("dir").map_or_default(PathBuf::from),
                 rate: number("rate") as u32,
                 duration: Duration::from_secs(number("seconds")),
                 rounds: number("rounds"),
@@ -88,7 +88,7 @@ pub(crate) fn parse() -> Result<BenchCommand> {
         Some(("swap", matches)) => Ok(BenchCommand::Swap(DowntimeSettings {
             systems: comma_separated_values(matches, "systems"),
             kvorum: matches.get_one::<String>("kvorum").map(PathBuf::from),
-            disk: matches.get_one::<String>("dir").map(PathBuf::from).unwrap_or_default(),
+            disk: matches.get_one::<String>("dir").map_or_default(PathBuf::from),
             bytes: matches.get_one::<u64>("megabytes").copied().unwrap_or(1).saturating_mul(1_000_000),
         })),
         _ => bail!("a command is required, see --help"),
@@ -276,7 +276,7 @@ fn parse_load_args(matches: &ArgMatches) -> Result<BenchCommand> {
         rate,
         until,
         show_progress: !matches.get_flag("quiet"),
-        server_pids: matches.get_many("server-pid").map(|pids| pids.copied().collect()).unwrap_or_default(),
+        server_pids: matches.get_many("server-pid").map_or_default(|pids| pids.copied().collect()),
     };
     Ok(BenchCommand::Load { plan, prepare: !matches.get_flag("no-prepare"), out: word("out") })
 }
@@ -301,7 +301,7 @@ fn kvorum_flag_arg() -> Arg {
 }
 
 fn kvorum_flags(matches: &ArgMatches) -> Vec<String> {
-    matches.get_many("kvorum-flag").map(|flags| flags.cloned().collect()).unwrap_or_default()
+    matches.get_many("kvorum-flag").map_or_default(|flags| flags.cloned().collect())
 }
 
 fn features_command() -> Command {
@@ -335,7 +335,7 @@ fn parse_features_args(matches: &ArgMatches) -> Result<FeatureSettings> {
         systems: comma_separated_values(matches, "systems"),
         kvorum: path("kvorum"),
         lines: path("lines"),
-        filters: matches.get_many("only").map(|filters| filters.cloned().collect()).unwrap_or_default(),
+        filters: matches.get_many("only").map_or_default(|filters| filters.cloned().collect()),
         is_listing: matches.get_flag("list"),
         seed: number("seed")?,
         rounds: number("rounds")? as usize,
@@ -427,7 +427,7 @@ fn parse_seed_args(matches: &ArgMatches, listed: &[String]) -> Result<SeedSettin
     Ok(SeedSettings {
         seeds,
         parallel: matches.get_one::<u64>("parallel").map_or(2, |count| *count as usize),
-        without: matches.get_many("without").map(|names| names.cloned().collect()).unwrap_or_default(),
+        without: matches.get_many("without").map_or_default(|names| names.cloned().collect()),
         is_both_ways: matches.get_flag("both-ways"),
         is_dry_run: matches.get_flag("dry-run"),
     })
@@ -489,7 +489,7 @@ fn parse_compare_args(matches: &ArgMatches) -> Result<Settings> {
     Ok(Settings {
         profile: word("label").or_else(|| word("suite")).unwrap_or(profile),
         suite,
-        megabytes: matches.get_many("megabytes").map(|sizes| sizes.copied().collect()).unwrap_or_default(),
+        megabytes: matches.get_many("megabytes").map_or_default(|sizes| sizes.copied().collect()),
         rate: matches.get_one::<u64>("rate").copied().context("--rate has a default")?,
         loads,
         systems: comma_separated_values(matches, "systems"),
@@ -540,7 +540,7 @@ fn parse_overload_args(matches: &ArgMatches) -> Result<Settings> {
         profile: word("label").unwrap_or_default(),
         suite: Some(BenchSuite::Overload),
         systems: comma_separated_values(matches, "systems"),
-        loads: matches.get_many("only").map(|names| names.cloned().collect()).unwrap_or_default(),
+        loads: matches.get_many("only").map_or_default(|names| names.cloned().collect()),
         media: vec!["disk".to_owned()],
         members: 1,
         kvorum: word("kvorum").map(PathBuf::from),
@@ -647,8 +647,7 @@ fn parse_machines_args(matches: &ArgMatches) -> Result<Settings> {
     let number = |name: &str| matches.get_one::<u64>(name).copied();
     let seconds = matches.get_one::<f64>("duration").copied();
     ensure!(seconds.is_none_or(|seconds| (0.1..=600.0).contains(&seconds)), "--duration must be 0.1 to 600");
-    let rows: Vec<String> =
-        matches.get_many("only").map(|names| names.cloned().collect()).unwrap_or_default();
+    let rows: Vec<String> = matches.get_many("only").map_or_default(|names| names.cloned().collect());
     // Processes that measure different rows at the same time must not overwrite each other's files.
     let mut label = vec![BenchSuite::Machines.name()];
     label.extend(rows.iter().map(String::as_str));

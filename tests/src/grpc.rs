@@ -136,7 +136,7 @@ impl Connection {
             ..Reply::default()
         };
         let body = response.into_body().collect().await.context("read the answer")?;
-        reply.trailers = body.trailers().map(header_pairs).unwrap_or_default();
+        reply.trailers = body.trailers().map_or_default(header_pairs);
         reply.messages = split_message_frames(body.to_bytes())?;
         Ok(reply)
     }

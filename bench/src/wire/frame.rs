@@ -98,7 +98,9 @@ impl<'a> Frame<'a> {
     /// The settings in a SETTINGS frame.
     pub(super) fn settings(&self) -> impl Iterator<Item = (u16, u32)> + use<'a> {
         self.payload
-            .chunks_exact(6)
+            .as_chunks::<6>()
+            .0
+            .iter()
             .map(|setting| (u16::from_be_bytes([setting[0], setting[1]]), read_u32_be(&setting[2..])))
     }
 

@@ -180,7 +180,7 @@ impl Auth {
     /// The permissions of one role, which are none if it does not exist.
     pub fn role_rights(&self, role: &str) -> Rights {
         let role = self.accounts.read().roles.get(role).cloned();
-        let [read, write] = role.map(|role| role.ranges().clone()).unwrap_or_default();
+        let [read, write] = role.map_or_default(|role| role.ranges().clone());
         Rights { read, write, ..Rights::default() }
     }
 

@@ -157,7 +157,7 @@ impl Bucket {
 impl Drop for Bucket {
     fn drop(&mut self) {
         // Unlike a drop, this may happen within another runtime.
-        self.runtime.take().map(Runtime::shutdown_background).unwrap_or_default();
+        self.runtime.take().map_or_default(Runtime::shutdown_background);
     }
 }
 

@@ -81,7 +81,7 @@ impl<'a, S: ReadAt> Rows<'a, S> {
                 PageElement::Row { key, value, is_bucket } => {
                     let number = level.number;
                     self.check_key_order(number, &key)?;
-                    let bytes = self.levels.last().map(|level| level.bytes.as_slice()).unwrap_or_default();
+                    let bytes = self.levels.last().map_or_default(|level| level.bytes.as_slice());
                     let (key, value) = bytes.get(key).zip(bytes.get(value)).unwrap_or_default();
                     return Ok(Some(Row { key, value, is_bucket }));
                 }
@@ -98,7 +98,7 @@ impl<'a, S: ReadAt> Rows<'a, S> {
     }
 
     fn check_key_order(&mut self, number: u64, key: &Range<usize>) -> Result<(), BoltError> {
-        let bytes = self.levels.last().map(|level| level.bytes.as_slice()).unwrap_or_default();
+        let bytes = self.levels.last().map_or_default(|level| level.bytes.as_slice());
         let key = bytes.get(key.clone()).unwrap_or_default();
         if self.last.as_deref().is_some_and(|last| key <= last) {
             return Err(page_error(number, "its keys are out of order"));

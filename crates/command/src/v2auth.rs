@@ -42,9 +42,7 @@ pub(crate) fn from_record(record: V2AuthRecord) -> Result<Change, DecodeError> {
         2 => Change::CreateUser { name, hash, roles: grant_roles },
         3 => Change::UpdateUser { name, hash, grant: grant_roles, revoke: revoke_roles },
         4 => Change::DeleteUser(name),
-        5 => {
-            Change::CreateRole(Role { name, rights: grant.map(permissions_from_record).unwrap_or_default() })
-        }
+        5 => Change::CreateRole(Role { name, rights: grant.map_or_default(permissions_from_record) }),
         6 => Change::UpdateRole {
             name,
             grant: grant.map(permissions_from_record),

@@ -237,7 +237,7 @@ fn version_in_lock(lock: &Path) -> Option<String> {
 
 /// The content only improves messages, and a full disk may have no room for it. Overwriting it needs none.
 fn write_lock(lock: &File, member_version: Option<&str>) {
-    let version = member_version.map(|version| format!("{version}\n")).unwrap_or_default();
+    let version = member_version.map_or_default(|version| format!("{version}\n"));
     let text = format!("{}\n{version}", std::process::id());
     drop(lock.write_all_at(text.as_bytes(), 0).and_then(|()| lock.set_len(text.len() as u64)));
 }
@@ -420,7 +420,7 @@ fn take_lock(path: &Path, member: &Path) -> Result<File, DataDirError> {
 /// ` (pid N)` of the process that holds the lock, or empty if unknown.
 fn lock_holder(lock: &Path) -> String {
     let pid = fs::read_to_string(lock).ok().and_then(|text| text.lines().next()?.parse::<u32>().ok());
-    pid.map(|pid| format!(" (pid {pid})")).unwrap_or_default()
+    pid.map_or_default(|pid| format!(" (pid {pid})"))
 }
 
 /// The format of the data directory `path`, if it has one that this version supports. A member may be running on it.

@@ -335,7 +335,7 @@ fn scalar_text(value: &Value) -> Option<String> {
 }
 
 fn unknown_key_error(path: &str, key: &str, near: Option<&str>) -> FileError {
-    let hint = near.map(|near| format!(": did you mean {near:?}?")).unwrap_or_default();
+    let hint = near.map_or_default(|near| format!(": did you mean {near:?}?"));
     FileError::Unknown { path: path.to_owned(), key: key.to_owned(), hint }
 }
 

@@ -13,9 +13,9 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 fn main() -> ExitCode {
     let text = |word: OsString| word.to_string_lossy().into_owned();
     let mut words = std::env::args_os();
-    let path = words.next().map(PathBuf::from).unwrap_or_default();
+    let path = words.next().map_or_default(PathBuf::from);
     run(Invocation {
-        name: path.file_name().map(|name| text(name.to_owned())).unwrap_or_default(),
+        name: path.file_name().map_or_default(|name| text(name.to_owned())),
         arguments: words.map(text).collect(),
         environment: std::env::vars_os().map(|(name, value)| (text(name), text(value))).collect(),
     })

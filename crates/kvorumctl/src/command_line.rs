@@ -94,7 +94,7 @@ const EXAMPLES: &str = "  {name} put greeting hello
 fn main_help(root: &Command, name: &str) -> String {
     let about = |inner: &str| {
         let inner = root.get_subcommands().find(|command| command.get_name() == inner);
-        inner.and_then(Command::get_about).map(ToString::to_string).unwrap_or_default()
+        inner.and_then(Command::get_about).map_or_default(ToString::to_string)
     };
     let mut text = "{about}\n\n{usage-heading} {usage}\n".to_owned();
     let mut rest: Vec<&str> = root.get_subcommands().map(Command::get_name).collect();

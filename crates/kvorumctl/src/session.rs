@@ -170,8 +170,7 @@ fn tls_files(globals: &GlobalFlags) -> Result<TlsFiles, CliError> {
     };
     let (cert, key) = (file("cert", &globals.cert)?, file("key", &globals.key)?);
     let cacert = file("cacert", &globals.cacert)?;
-    let result =
-        |file: &Option<PathBuf>| file.as_ref().map(|file| file.display().to_string()).unwrap_or_default();
+    let result = |file: &Option<PathBuf>| file.as_ref().map_or_default(|file| file.display().to_string());
     let pair = match (cert, key) {
         (Some(cert), Some(key)) => Some((cert, key)),
         (None, None) => None,

@@ -38,7 +38,7 @@ pub(crate) fn usage_error(root: &Command, error: &clap::Error) -> CliError {
         }
         ErrorKind::ValueValidation | ErrorKind::InvalidValue => {
             let flag = argument.split([' ', '=', '[']).next().unwrap_or_default();
-            let reason = error.source().map(|reason| format!(": {reason}")).unwrap_or_default();
+            let reason = error.source().map_or_default(|reason| format!(": {reason}"));
             format!("invalid argument {:?} for {flag:?} flag{reason}", context(ContextKind::InvalidValue))
         }
         ErrorKind::MissingRequiredArgument => {

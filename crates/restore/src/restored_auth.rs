@@ -62,7 +62,7 @@ impl RestoredAuth {
         let guest = v2.role(GUEST).filter(|_| v2.is_enabled());
         Self {
             root_hash,
-            guest_rights: guest.map(|guest| guest.rights).unwrap_or_default(),
+            guest_rights: guest.map_or_default(|guest| guest.rights),
             has_anonymous_permissions: !v2.is_enabled()
                 && v3.permissions(V2_ANONYMOUS_ROLE).is_ok_and(|permissions| !permissions.is_empty()),
         }

@@ -324,8 +324,7 @@ impl MemberSpec {
         unchecked: &mut Vec<String>,
     ) -> Vec<Counters> {
         let access = source.access.clone().with_retry_timeout(LISTING_RETRY_TIMEOUT);
-        let mut histories =
-            source.backups.as_mut().map(|backups| backups.catalog().extents()).unwrap_or_default();
+        let mut histories = source.backups.as_mut().map_or_default(|backups| backups.catalog().extents());
         let listed = source.backups.as_ref().map(Backups::path);
         for path in self
             .backup_locations
@@ -341,8 +340,7 @@ impl MemberSpec {
             // Its estimate is too high for a restore that continues exactly at the end.
             unchecked.push("the revisions in the archive: they are only estimated".to_owned());
             for history in &mut histories {
-                history.revision =
-                    history.first_snapshot.map(|(_, first)| first.revision).unwrap_or_default();
+                history.revision = history.first_snapshot.map_or_default(|(_, first)| first.revision);
             }
         }
         jump.served_histories(&histories, plan)

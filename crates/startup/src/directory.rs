@@ -42,7 +42,7 @@ pub(crate) fn inspect(settings: &StartupSettings) -> Result<DirectoryState, Star
     };
     let mut status = MemberStatus::default();
     (status.cluster, status.member) = log.owner.unwrap_or_default();
-    status.members = found.database.map(|database| database.members).unwrap_or_default();
+    status.members = found.database.map_or_default(|database| database.members);
     // The member reports a file that cannot be read.
     let records = datadir::read_peers(&datadir::member_dir(path)).ok().flatten();
     status.handshake.records = records.and_then(|bytes| PeerRecords::decode(&bytes)).unwrap_or_default();
@@ -72,7 +72,7 @@ pub(crate) fn logged_members(settings: &StartupSettings, directory: &DirectorySt
     if own.members.iter().any(is_unchanged) || settings.would_continue_recovery() {
         return Vec::new();
     }
-    read_unlocked(settings).map(|status| status.members).unwrap_or_default()
+    read_unlocked(settings).map_or_default(|status| status.members)
 }
 
 /// Fails if the member could not open its intact data for writing. A running member shows that it can write, even if the caller

@@ -70,7 +70,7 @@ impl HistogramFn for StripedHistogram {
         }
         // Threads rarely share a stripe, so the update is rarely repeated.
         let more = |bits| Some((f64::from_bits(bits) + value).to_bits());
-        let _always_some = stripe.sum.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more);
+        let _always_some = stripe.sum.try_update(Ordering::Relaxed, Ordering::Relaxed, more);
     }
 }
 

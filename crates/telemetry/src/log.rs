@@ -288,7 +288,7 @@ mod tests {
     fn open_error_names_log_file() {
         let outputs = vec![LogOutput::File("/nowhere/at/all.log".into())];
         let settings = LogSettings { outputs, ..LogSettings::default() };
-        let message = init_log(&settings).err().map(|error| error.to_string()).unwrap_or_default();
+        let message = init_log(&settings).err().map_or_default(|error| error.to_string());
         assert!(message.starts_with("cannot write the log to /nowhere/at/all.log: "), "{message}");
     }
 

@@ -213,7 +213,7 @@ impl LogFile {
 /// Splits `a.log` into `a` and `.log`.
 fn split_extension(path: &Path) -> (String, String) {
     let text = |part: Option<&std::ffi::OsStr>| part.map(|part| part.to_string_lossy().into_owned());
-    let extension = text(path.extension()).map(|extension| format!(".{extension}")).unwrap_or_default();
+    let extension = text(path.extension()).map_or_default(|extension| format!(".{extension}"));
     (text(path.file_stem()).unwrap_or_default(), extension)
 }
 

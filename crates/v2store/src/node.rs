@@ -63,8 +63,7 @@ impl Node {
     ) -> impl Iterator<Item = (&'a str, &'a Node)> + Clone + use<'a> {
         let after = page.after.as_str();
         let skipped_end = if page.includes_hidden { HIDDEN_NAMES.start } else { HIDDEN_NAMES.end };
-        let range =
-            |bounds| self.children().map(|children| children.range::<str, _>(bounds)).unwrap_or_default();
+        let range = |bounds| self.children().map_or_default(|children| children.range::<str, _>(bounds));
         let (before_hidden, after_hidden) = match (page.is_descending, after) {
             (true, "") => ((Unbounded, Excluded(HIDDEN_NAMES.start)), (Included(skipped_end), Unbounded)),
             (true, _) => (

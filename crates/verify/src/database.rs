@@ -112,7 +112,7 @@ pub(crate) fn check_database(
             report.add_damage(Component::Log, PathBuf::from("member/wal/meta"), None, what);
         }
     }
-    let members = members.map(|members| members.list()).unwrap_or_default();
+    let members = members.map_or_default(|members| members.list());
     let snapshot = live.snapshot;
     report.database = Some(DatabaseReport { path, snapshot, applied, rows, revision, keys, members });
     Ok(())

@@ -177,7 +177,7 @@ impl Reader {
         self.source.read_exact(&mut body).map_err(failed)?;
         let found = crc32c::crc32c_append(self.crc, frame.get(8..).unwrap_or_default());
         let found = crc32c::crc32c_append(found, &body);
-        let entries = Some(body).filter(|_| found == crc).and_then(|body| decode_entries(body.into()));
+        let entries = (found == crc).then(|| decode_entries(body.into())).flatten();
         self.next_chunk_at = (self.offset + FRAME_BYTES as u64 + length, crc);
         let damaged = || ReadError::Damaged { path: self.path.clone(), offset: self.offset };
         let entries = entries.ok_or_else(damaged)?;

@@ -127,8 +127,7 @@ impl BodyReceiver {
     {
         if self.permit.is_none() && self.received > 0 {
             let charge = |request: Arc<Request>| request.new_memory_charge();
-            let backlog =
-                self.backlog.get_or_insert_with(|| Request::current().map(charge).unwrap_or_default());
+            let backlog = self.backlog.get_or_insert_with(|| Request::current().map_or_default(charge));
             if backlog.holds_half_of_limit() {
                 shared.metrics.limits.upload_bytes.increment(1);
                 return Err(BodyError::TooMany);

@@ -97,8 +97,7 @@ impl ResponseTransfer {
     /// Begins with the memory that the current request has reserved.
     pub(crate) fn for_current_request(shared: &GatewayState) -> Self {
         let (permit, backlog) = Request::current()
-            .map(|request| (request.take_reservation(), request.new_memory_charge()))
-            .unwrap_or_default();
+            .map_or_default(|request| (request.take_reservation(), request.new_memory_charge()));
         let state =
             TransferState { rest: None, taken_bytes: 0, permit, backlog, is_open: true, is_truncated: false };
         let state = Arc::new(Mutex::new(state));

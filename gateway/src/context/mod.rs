@@ -60,7 +60,7 @@ impl Connection {
 
     /// An empty charge on its account.
     pub(crate) fn new_memory_charge(&self) -> MemoryCharge {
-        self.activity.as_ref().map(|activity| activity.account.new_charge()).unwrap_or_default()
+        self.activity.as_ref().map_or_default(|activity| activity.account.new_charge())
     }
 }
 

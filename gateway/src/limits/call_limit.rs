@@ -70,14 +70,14 @@ impl CallLimit {
         let returned = spare.fetch_add(1, Ordering::Relaxed) >= 2 * self.batch;
         // Other threads may have used the slots in the meantime.
         let less = |places: i64| (places >= self.batch).then(|| places - self.batch);
-        if returned && spare.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok() {
+        if returned && spare.try_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok() {
             self.left.fetch_add(self.batch, Ordering::Relaxed);
         }
     }
 
     fn reserve(&self, calls: i64) -> bool {
         let less = |left: i64| (left >= calls).then(|| left - calls);
-        self.left.fetch_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
+        self.left.try_update(Ordering::Relaxed, Ordering::Relaxed, less).is_ok()
     }
 
     fn counter_for_thread(&self) -> &AtomicI64 {

@@ -97,7 +97,7 @@ impl ConnectionLimit {
     /// A slot, if another connection may be accepted now.
     pub(crate) fn try_acquire(self: &Arc<Self>) -> Option<ConnectionSlot> {
         let one_more = |taken| (taken < self.slots()).then_some(taken + 1);
-        self.taken.fetch_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
+        self.taken.try_update(Ordering::Relaxed, Ordering::Relaxed, one_more).ok()?;
         Some(ConnectionSlot { limit: Arc::clone(self), is_open: false })
     }
 

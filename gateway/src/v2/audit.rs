@@ -43,7 +43,7 @@ pub(crate) fn describe_change(entry: &mut Entry, change: &Change) {
         Change::UpdateUser { grant, revoke, .. } => (grant.clone(), revoke.clone()),
         Change::CreateRole(role) => (paths(&role.rights), Vec::new()),
         Change::UpdateRole { grant, revoke, .. } => {
-            (grant.as_ref().map(paths).unwrap_or_default(), revoke.as_ref().map(paths).unwrap_or_default())
+            (grant.as_ref().map_or_default(paths), revoke.as_ref().map_or_default(paths))
         }
         _ => return,
     };

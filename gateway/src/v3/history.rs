@@ -19,7 +19,7 @@ pub(crate) async fn history(
     let reply = member.history_id(caller).await?;
     Ok(pb::HistoryResponse {
         header: Some(convert::header_to_proto(reply.header)),
-        id: reply.body.map(|id| id.to_string()).unwrap_or_default(),
+        id: reply.body.map_or_default(|id| id.to_string()),
     })
 }
 

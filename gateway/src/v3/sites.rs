@@ -20,7 +20,7 @@ pub(crate) async fn site_list(
     require_voter(member)?;
     let reply = member.sites(caller, read_consistency(!request.linearizable)).await?;
     let (survey, sites) = (&reply.body, &reply.body.sites);
-    let text = |site: Option<&SiteName>| site.map(SiteName::to_string).unwrap_or_default();
+    let text = |site: Option<&SiteName>| site.map_or_default(SiteName::to_string);
     let micros = |lag: Option<Duration>| lag.and_then(|lag| lag.as_micros().try_into().ok()).unwrap_or(-1);
     let member_to_proto = |member: &MemberRecord| pb::SiteMember {
         id: member.id.0,

@@ -69,7 +69,7 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
     // A client that sends no more requests still gets events.
     let mut is_open = true;
     let account = responses.request.as_ref().map(|request| Arc::clone(request.account()));
-    let mut charge = account.as_ref().map(|account| account.hold(0)).unwrap_or_default();
+    let mut charge = account.as_ref().map_or_default(|account| account.hold(0));
     let mut counts = WatchCounts {
         pending: 0,
         active: 0,

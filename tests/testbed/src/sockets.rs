@@ -9,9 +9,10 @@ use netlink_packet_core::{NLM_F_REQUEST, NetlinkHeader, NetlinkMessage, NetlinkP
 use netlink_packet_sock_diag::SockDiagMessage;
 use netlink_packet_sock_diag::constants::{AF_INET, IPPROTO_TCP};
 use netlink_packet_sock_diag::inet::{ExtensionFlags, InetRequest, SocketId, StateFlags};
-use netlink_sys::protocols::NETLINK_SOCK_DIAG;
 use netlink_sys::{Socket, SocketAddr};
 
+/// The protocol of netlink that describes sockets.
+const NETLINK_SOCK_DIAG: i32 = 4;
 /// The response is one message of a few hundred bytes.
 const RESPONSE_BYTES_MAX: usize = 4096;
 /// Matches any socket cookie.

@@ -16,7 +16,7 @@ const JSON: Option<&str> = Some("application/json");
 fn replay(parts: &[(Option<&str>, &str)]) -> anyhow::Result<()> {
     let member = StandaloneServer::start(&ServerBinary::kvorum()?, &["--bcrypt-cost=4"])?;
     for (content_type, rows) in parts {
-        let header = content_type.map(|value| format!("Content-Type: {value}\r\n")).unwrap_or_default();
+        let header = content_type.map_or_default(|value| format!("Content-Type: {value}\r\n"));
         for row in rows.lines() {
             let (request, expected) = row.trim().split_once(" => ").context("an arrow")?;
             let (status, text) = expected.split_once(' ').context("a status and a text")?;

@@ -104,9 +104,11 @@ impl Signer {
         private: Option<&[u8]>,
     ) -> Result<Self, SetUpError> {
         if matches!(method, Method::Hs256 | Method::Hs384 | Method::Hs512) {
-            let secret = private.filter(|secret| !secret.is_empty()).ok_or(SetUpError::MissingKey)?;
-            let signing_key = Some(SigningKey::Library(EncodingKey::from_secret(secret)));
-            let verifying_key = VerifyingKey::Library(DecodingKey::from_secret(secret));
+            // The library refuses an empty secret.
+            let (secret, is_missing) = (private.unwrap_or_default(), |_| SetUpError::MissingKey);
+            let signing_key =
+                Some(SigningKey::Library(EncodingKey::from_secret(secret).map_err(is_missing)?));
+            let verifying_key = VerifyingKey::Library(DecodingKey::from_secret(secret).map_err(is_missing)?);
             return Ok(Self { method, ttl, signing_key, verifying_key });
         }
         let private = private.map(|text| {

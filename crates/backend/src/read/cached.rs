@@ -30,7 +30,8 @@ impl Drop for RestoreOnDrop {
 /// Runs `read`, in which all stores answer only from their memtables and caches. `None` if one of them needed a file.
 pub fn without_disk_reads<T>(read: impl FnOnce() -> T) -> Option<T> {
     let _restore = RestoreOnDrop(DISK_READS.replace(DiskReads::Forbidden));
-    Some(read()).filter(|_| DISK_READS.get() == DiskReads::Forbidden)
+    let result = read();
+    (DISK_READS.get() == DiskReads::Forbidden).then_some(result)
 }
 
 pub(crate) fn are_disk_reads_allowed() -> bool {

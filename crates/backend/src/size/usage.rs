@@ -194,7 +194,7 @@ impl Store {
 
     /// Reads the properties of each file of a family, or of one of its levels.
     pub(crate) fn table_properties(&self, family: Family, level: Option<i32>) -> Option<TableProperties> {
-        let suffix = level.map(|level| format!("-at-level{level}")).unwrap_or_default();
+        let suffix = level.map_or_default(|level| format!("-at-level{level}"));
         let name = format!("rocksdb.aggregated-table-properties{suffix}");
         let properties = self.database().property_value_cf(self.cf_handle(family), name.as_str()).ok()??;
         let number = |name: &str| {

@@ -71,7 +71,7 @@ pub fn run(words: &[String], environment: &[(String, String)]) -> CommandOutput 
     let text = lockout::notice_line(&settings).unwrap_or_default();
     match result {
         Ok((warning, config)) => {
-            let warning = warning.map(|warning| format!("warning: {warning}\n")).unwrap_or_default();
+            let warning = warning.map_or_default(|warning| format!("warning: {warning}\n"));
             let text = text + &warning + &valid_config_text(&config, &settings);
             CommandOutput { text, complaint: String::new(), status: 0 }
         }

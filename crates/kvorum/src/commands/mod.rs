@@ -124,7 +124,7 @@ pub fn run(mut invocation: Invocation) -> ExitCode {
         },
         Err(CommandLineError::Usage { text, advice }) => {
             // At the end, where it is most visible.
-            let advice = advice.map(|advice| format!("{advice}\n")).unwrap_or_default();
+            let advice = advice.map_or_default(|advice| format!("{advice}\n"));
             write_ignoring_errors(&mut std::io::stderr(), &format!("{text}\n{}{advice}", help::usage()));
             ExitCode::from(2)
         }

@@ -27,11 +27,9 @@ pub(super) fn ready_text(config: &Config, member: &server::Member) -> String {
     };
     let on = |is_on: bool| if is_on { "on" } else { "off" };
     let v2 = api::V2Api::v2_auth(member).filter(|_| config.server.api.enable_v2);
-    let v2 = v2
-        .map(|auth| {
-            format!(", v2 {}", if auth.follows_v3() { "with the users of v3" } else { on(auth.is_enabled()) })
-        })
-        .unwrap_or_default();
+    let v2 = v2.map_or_default(|auth| {
+        format!(", v2 {}", if auth.follows_v3() { "with the users of v3" } else { on(auth.is_enabled()) })
+    });
     let web = config.listen_client_urls.iter().find(|url| config.enable_ui && !url.scheme().is_file());
     let web =
         web.map(|url| url.to_string().replace("//0.0.0.0:", "//127.0.0.1:").replace("//[::]:", "//[::1]:"));
@@ -46,6 +44,6 @@ pub(super) fn ready_text(config: &Config, member: &server::Member) -> String {
         tls(&config.listen_peer_urls),
         std::path::absolute(&config.data_dir).as_ref().unwrap_or(&config.data_dir).display(),
         on(api::AuthApi::auth_enabled(member)),
-        web.map(|url| format!("  Console   {url}/ui/\n")).unwrap_or_default(),
+        web.map_or_default(|url| format!("  Console   {url}/ui/\n")),
     )
 }

@@ -80,8 +80,7 @@ fn text_report(found: &VerifyReport) -> String {
             }
             let entries = match log.last.checked_sub(log.first) {
                 Some(_) => {
-                    let term =
-                        log.last_term.map(|term| format!(", the last of term {term}")).unwrap_or_default();
+                    let term = log.last_term.map_or_default(|term| format!(", the last of term {term}"));
                     format!("entries {} to {}{term}", log.first, log.last)
                 }
                 None => "no entries".to_owned(),
@@ -126,7 +125,7 @@ fn text_report(found: &VerifyReport) -> String {
 
 fn to_sentence(text: &str) -> String {
     let mut letters = text.chars();
-    let first = letters.next().map(|first| first.to_uppercase().to_string()).unwrap_or_default();
+    let first = letters.next().map_or_default(|first| first.to_uppercase().to_string());
     format!("{first}{}.", letters.as_str())
 }
 

@@ -311,7 +311,7 @@ fn url_host_name(url: &MemberUrl) -> String {
 }
 
 fn path_text(path: Option<&PathBuf>) -> String {
-    path.map(|path| path.display().to_string()).unwrap_or_default()
+    path.map_or_default(|path| path.display().to_string())
 }
 
 fn require_cert_and_key(

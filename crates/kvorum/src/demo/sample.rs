@@ -54,7 +54,7 @@ pub(super) async fn write_sample_keys(client: &Client) -> Result<(), ClientError
 /// Never returns. Requests fail while there is no leader, and then the round is repeated.
 pub(super) async fn generate_traffic(client: Client) {
     let mut leases = [0; 3];
-    for round in 0.. {
+    for round in 0..=u64::MAX {
         for (number, lease) in (1..).zip(&mut leases) {
             drop(simulate_web_server(&client, number, lease, round).await);
         }

@@ -116,8 +116,7 @@ fn show_lag(list: &SiteListResponse) {
 async fn next_advice(cluster: &mut Cluster, client: &Client) -> String {
     sleep(ADVICE_INTERVAL).await;
     let down = ["east", "west"].into_iter().find(|site| cluster.find_up(site).len() < 3);
-    let start =
-        down.map(|site| format!(" Type `start {site}` to bring its members back.")).unwrap_or_default();
+    let start = down.map_or_default(|site| format!(" Type `start {site}` to bring its members back."));
     let Some(list) = list(cluster, client).await else {
         let Some(lost) = down
             .filter(|site| cluster.find_up(site).is_empty() && cluster.find_up(other_site(site)).len() == 3)

@@ -225,7 +225,7 @@ impl ProxyCommand {
             };
             let Some(flag) = named(name) else {
                 let near = most_similar_name(name, self.flags().map(|flag| flag.name));
-                let advice = near.map(|near| format!("; did you mean --{near}?")).unwrap_or_default();
+                let advice = near.map_or_default(|near| format!("; did you mean --{near}?"));
                 return Err(ArgumentError::Unknown(format!("--{name}"), advice));
             };
             let value = value.or((flag.kind == Bool).then_some("true"));

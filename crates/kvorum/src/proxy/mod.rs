@@ -140,7 +140,7 @@ impl Options {
 
 /// The common name of the first certificate in a file, unless it has none.
 fn cert_common_name(file: &Path) -> Result<Option<String>, tls::TlsError> {
-    let subject = tls::not_after(file)?.into_iter().next().map(|(subject, _)| subject).unwrap_or_default();
+    let subject = tls::not_after(file)?.into_iter().next().map_or_default(|(subject, _)| subject);
     let mut names = subject.split(", ").filter_map(|attribute| attribute.strip_prefix("CN="));
     Ok(names.find(|name| !name.is_empty()).map(str::to_owned))
 }

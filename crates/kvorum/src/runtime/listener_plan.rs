@@ -88,7 +88,7 @@ pub(crate) fn merge_twins(urls: &[MemberUrl]) -> Vec<MemberUrl> {
 }
 
 fn tcp_address(url: &MemberUrl) -> Option<SocketAddr> {
-    let address = Some(url.address()).filter(|_| !url.scheme().is_file())?;
+    let address = (!url.scheme().is_file()).then(|| url.address())?;
     choose_address(address, address.to_socket_addrs()).ok()
 }
 

@@ -72,7 +72,7 @@ fn check_peer_url(url: &str) -> CliResult {
 async fn list(session: &V2Session) -> CliResult {
     let members = fetch_members(session).await?;
     let leader = check_reply(session.send(Method::GET, "/v2/members/leader", RequestBody::Empty).await?);
-    let leader = leader.map(|reply| str_field(&reply.body, "id").to_owned()).unwrap_or_default();
+    let leader = leader.map_or_default(|reply| str_field(&reply.body, "id").to_owned());
     let mut lines = String::new();
     for member in &members {
         let (id, name) = (str_field(member, "id"), str_field(member, "name"));

@@ -220,7 +220,7 @@ fn print_help_or_fail(root: &Command, error: &clap::Error) -> CliResult {
     }
     if error.kind() == ErrorKind::InvalidSubcommand {
         let word = error.get(clap::error::ContextKind::InvalidSubcommand);
-        let word = word.map(ToString::to_string).unwrap_or_default();
+        let word = word.map_or_default(ToString::to_string);
         return Err(CliError {
             status: exit::INVALID_INPUT,
             text: None,

@@ -64,8 +64,7 @@ impl V2Session {
         let mut endpoints = globals.endpoints.clone();
         if endpoints.is_empty() {
             let listed = variable("ENDPOINTS").or_else(|| variable("ENDPOINT")).or_else(|| variable("PEERS"));
-            endpoints =
-                listed.map(|listed| listed.split(',').map(str::to_owned).collect()).unwrap_or_default();
+            endpoints = listed.map_or_default(|listed| listed.split(',').map(str::to_owned).collect());
         }
         if let Some(domain) =
             given(&globals.discovery_srv, "DISCOVERY_SRV").filter(|domain| !domain.is_empty())
@@ -165,7 +164,7 @@ impl V2Session {
     /// Prints the equivalent curl command. The body is omitted, since it may contain a password.
     fn print_curl(&self, method: &Method, path: &str) {
         if self.debug {
-            let at = self.client.endpoints().next().map(ToString::to_string).unwrap_or_default();
+            let at = self.client.endpoints().next().map_or_default(ToString::to_string);
             eprint_line(&format!("cURL Command: curl -X {method} {at}{path}"));
         }
     }
@@ -231,6 +230,6 @@ pub(super) fn resource_path(dir: &str, name: &str) -> String {
 
 /// The strings in a list.
 pub(super) fn string_list(list: &Value) -> Vec<String> {
-    let list = list.as_array().map(Vec::as_slice).unwrap_or_default();
+    let list = list.as_array().map_or_default(Vec::as_slice);
     list.iter().filter_map(Value::as_str).map(str::to_owned).collect()
 }

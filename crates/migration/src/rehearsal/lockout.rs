@@ -62,8 +62,7 @@ impl Restriction {
 
     fn of_v2(bridge: Option<&str>, anonymous: &[Permission]) -> Self {
         let open = join_permissions(anonymous.iter().map(describe_permission).collect());
-        let bridged =
-            bridge.map(|prefix| format!(", where PREFIX begins with {prefix:?}")).unwrap_or_default();
+        let bridged = bridge.map_or_default(|prefix| format!(", where PREFIX begins with {prefix:?}"));
         let add_role = if anonymous.is_empty() {
             format!("`kvorumctl role add {V2_ANONYMOUS_ROLE}` and ")
         } else {

@@ -66,7 +66,7 @@ impl CheckReport {
                 format!("NOT READY. These have failed: {failed}. These could not be checked: {unchecked}."),
             ),
         };
-        let details = details.map(|details| format!("\n{details}\n{NOT_CHECKED_TEXT}")).unwrap_or_default();
+        let details = details.map_or_default(|details| format!("\n{details}\n{NOT_CHECKED_TEXT}"));
         write_ignoring_errors(&mut io::stdout(), &format!("{details}\nVerdict: {verdict}\n"));
         ExitCode::from(status)
     }

@@ -120,7 +120,7 @@ fn parse_status(headers: &HeaderMap) -> Option<Result<(), RpcError>> {
         // The proxy does not tell the others apart. Callers get the member's own headers.
         _ => Code::Internal,
     };
-    let text = headers.get("grpc-message").map(HeaderValue::as_bytes).unwrap_or_default();
+    let text = headers.get("grpc-message").map_or_default(HeaderValue::as_bytes);
     Some(Err(RpcError::new(code, percent_encoding::percent_decode(text).decode_utf8_lossy().into_owned())))
 }
 

@@ -52,7 +52,7 @@ pub(super) async fn probe_member(upstream: &Upstream, member: &Arc<Member<IdleCo
             _ => Health::NoLeader,
         };
         let reason = serde_json::from_slice::<serde_json::Value>(&text).unwrap_or_default();
-        let reason = reason["reason"].as_str().map(|reason| format!(": {reason}")).unwrap_or_default();
+        let reason = reason["reason"].as_str().map_or_default(|reason| format!(": {reason}"));
         Err((health, format!("/health has the status {}{reason}", status.as_u16())))
     };
     let probed = tokio::select! {
@@ -94,5 +94,5 @@ async fn http_get(
     let status = response.status();
     // Only a connection whose response was read to its end can be used again.
     let text = Limited::new(response.into_body(), RESPONSE_BYTES_MAX).collect().await;
-    Ok((status, text.map(http_body_util::Collected::to_bytes).unwrap_or_default()))
+    Ok((status, text.map_or_default(http_body_util::Collected::to_bytes)))
 }

@@ -150,7 +150,7 @@ impl<'a> Collector<'a> {
         let mut kept_directories = HashSet::from(["/".to_owned()]);
         let mut add_earlier = |collector: &mut Self, kept: &HashSet<String>, before: Option<&[u8]>| {
             let is_due = |node: &io::Result<BackupNode>| match (node, before) {
-                (Ok(node), Some(row)) => node.path.as_str().bytes().chain([b'/']).lt(row.iter().copied()),
+                (Ok(node), Some(row)) => node.path.as_str().bytes().chain(*b"/").lt(row.iter().copied()),
                 _ => true,
             };
             while let Some(node) = earlier.next_if(is_due).transpose().map_err(failed)? {

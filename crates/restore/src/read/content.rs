@@ -98,8 +98,7 @@ impl BackupFacts {
 
     /// Says which revision and time were reached, and from which file.
     pub fn summary(&self) -> String {
-        let time =
-            self.time_ns.and_then(format_time_ns).map(|time| format!(" at {time}")).unwrap_or_default();
+        let time = self.time_ns.and_then(format_time_ns).map_or_default(|time| format!(" at {time}"));
         let end = if self.is_end_of_archive { " (the end of the archive)" } else { "" };
         format!("revision {}{time}{end} from {}", self.revision, self.path.display())
     }

@@ -211,7 +211,7 @@ impl Passwords {
     /// Starts another thread, up to the maximum.
     fn spawn_thread(&self) {
         let more = |count| (count < self.threads_max).then_some(count + 1);
-        if self.threads.fetch_update(Ordering::Relaxed, Ordering::Relaxed, more).is_err() {
+        if self.threads.try_update(Ordering::Relaxed, Ordering::Relaxed, more).is_err() {
             return;
         }
         let hash_queue = Arc::clone(&self.hash_queue);

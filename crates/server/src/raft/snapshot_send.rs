@@ -154,7 +154,7 @@ impl OutgoingSnapshots {
             learners: taken.learners,
             id: id.to_string().into(),
         };
-        let last_file = manifest.files().last().map(|file| file.name().to_owned()).unwrap_or_default();
+        let last_file = manifest.files().last().map_or_default(|file| file.name().to_owned());
         let created = Instant::now();
         Ok(OutgoingSnapshot {
             mark,

@@ -100,7 +100,7 @@ impl StatusApi for Member {
         peers.sort_unstable_by_key(|peer| peer.id);
         let me = self.node.state.load().members.get(self.id);
         Some(Stats {
-            name: me.map(|me| me.name).unwrap_or_default(),
+            name: me.map_or_default(|me| me.name),
             id: self.id,
             stand: match leader {
                 MemberId(0) => RaftRole::Candidate,

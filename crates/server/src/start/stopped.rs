@@ -31,7 +31,7 @@ pub fn stopped_member_status(dir: &ReadOnlyDataDir) -> Result<MemberStatus, Box<
     (status.phase, status.applied) = (Phase::Running, position.index);
     (status.members, status.sites) = members_at_log_end(&store, &wal, Index(log.found?.hard_state.commit))?;
     let own = status.members.iter().find(|member| member.id == status.member);
-    status.name = Some(own.map(|own| own.name.clone()).unwrap_or_default());
+    status.name = Some(own.map_or_default(|own| own.name.clone()));
     status.is_corrupt =
         Alarms::open(&store)?.contains(Alarm { member: status.member, kind: AlarmKind::Corrupt });
     describe_history(&store, &mut status);

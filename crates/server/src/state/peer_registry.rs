@@ -43,12 +43,12 @@ impl PeerRegistry {
         (status.members, status.sites) = (replicated.members.list(), replicated.members.sites());
         // A row that cannot be read claims nothing, and the next request reports the damage.
         let conversion = apply::EtcdConversionRecord::load(&replicated.store).ok().flatten();
-        status.awaited = conversion.map(|record| record.awaited).unwrap_or_default();
+        status.awaited = conversion.map_or_default(|record| record.awaited);
         describe_history(&replicated.store, &mut status);
         (status.restore_hash, status.is_corrupt) =
             (replicated.restored_data_hash(), self.shared.is_corrupt());
         status.leader_urls =
-            replicated.members.get(self.shared.leader()).map(|leader| leader.peer_urls).unwrap_or_default();
+            replicated.members.get(self.shared.leader()).map_or_default(|leader| leader.peer_urls);
         status.has_had_leader = self.shared.leader_changes() > 0;
         status
     }

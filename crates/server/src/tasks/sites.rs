@@ -36,7 +36,7 @@ pub(crate) async fn survey(node: &Node) -> SiteSurvey {
 
 /// Returns whether it has succeeded.
 pub(super) async fn publish_site(node: &Node) -> bool {
-    let site = node.config.cluster.site.as_ref().map(|site| site.name.to_string()).unwrap_or_default();
+    let site = node.config.cluster.site.as_ref().map_or_default(|site| site.name.to_string());
     tracing::info!(
         site,
         "publishing the site of this member, because its flags differ from what the cluster has recorded"

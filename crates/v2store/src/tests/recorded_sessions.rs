@@ -127,7 +127,7 @@ fn parse_curl_request(words: &str, now: Timestamp) -> Request {
     let path = Path::clean(&percent_decode_str(path).decode_utf8().expect("text"));
     let flag = |name: &str| form.get(name) == Some(&"true");
     let number = |name: &str| form.get(name).and_then(|text| text.parse::<u64>().ok());
-    let value = form.get("value").map(|value| (*value).to_owned()).unwrap_or_default().into();
+    let value = form.get("value").map_or_default(|value| (*value).to_owned()).into();
     let condition = Condition {
         prev_value: form.get("prevValue").map(|value| (*value).to_owned().into()),
         prev_index: number("prevIndex").filter(|index| *index > 0),

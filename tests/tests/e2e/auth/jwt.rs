@@ -163,7 +163,7 @@ fn forge_tokens(dir: &Path, revision: u64) -> anyhow::Result<BTreeMap<&'static s
         ("None", none(r#"{"alg":"None"}"#)),
         ("none with a signature", none(r#"{"alg":"none"}"#) + signature),
         ("no algorithm", none(r#"{"typ":"JWT"}"#)),
-        ("the public key as a secret", sign(Algorithm::HS256, &root, &EncodingKey::from_secret(&public))?),
+        ("the public key as a secret", sign(Algorithm::HS256, &root, &EncodingKey::from_secret(&public)?)?),
         ("no user", sign(Algorithm::ES256, &json!({"revision": revision, "exp": now + 600}), &own)?),
         ("no revision", sign(Algorithm::ES256, &json!({"username": "root", "exp": now + 600}), &own)?),
         (

@@ -50,7 +50,7 @@ fn reconnect(address: SocketAddr) -> anyhow::Result<[String; 3]> {
         AuthClient::new(channel.clone()).authenticate(request).await.map(drop)
     };
     let results = <[_; 3]>::from(runtime().block_on(async { tokio::join!(watch, renewal, login) }));
-    Ok(results.map(|result| result.err().map(|error| error.message().to_owned()).unwrap_or_default()))
+    Ok(results.map(|result| result.err().map_or_default(|error| error.message().to_owned())))
 }
 
 #[test]

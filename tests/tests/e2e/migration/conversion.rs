@@ -87,7 +87,7 @@ fn ensure_member_waits(member: &Member, words: &str, files: &BTreeMap<PathBuf, u
     member.wait_log_text(&[words])?;
     until(TIMEOUT, || (file_checksums(&member.data_dir()).ok()? == *files).then_some(()))
         .context("files have changed")?;
-    let line = member.log().lines().find(|line| line.contains(words)).map(str::to_owned).unwrap_or_default();
+    let line = member.log().lines().find(|line| line.contains(words)).map_or_default(str::to_owned);
     ensure!(line.contains("--force-new-cluster") && !member.is_healthy(), "{line}");
     Ok(())
 }

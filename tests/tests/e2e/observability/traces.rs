@@ -62,7 +62,7 @@ impl FakeOtlpCollector {
     /// The resource attributes of the exporter.
     fn resource_attributes(&self) -> String {
         let response = self.exports.lock().expect("nobody panics");
-        response.first().map(|request| format!("{:?}", request.resource_spans)).unwrap_or_default()
+        response.first().map_or_default(|request| format!("{:?}", request.resource_spans))
     }
 
     /// Waits for the span with this name.

@@ -184,7 +184,7 @@ impl Session {
                 headers.push((name.clone(), expand(value)?));
             }
             Step::Sleep(milliseconds) => {
-                sleep(Duration::from_millis(self.variables.number(milliseconds)?)).await
+                sleep(Duration::from_millis(self.variables.number(milliseconds)?)).await;
             }
             Step::Settle => self.processes.settle().await?,
             Step::Reconnect => self.reconnect(),
@@ -220,7 +220,7 @@ impl Session {
             }
             Request::Http { method, target, form } => {
                 let escape = |form: &mut String, value: &str| {
-                    form.extend(utf8_percent_encode(value, NON_ALPHANUMERIC))
+                    form.extend(utf8_percent_encode(value, NON_ALPHANUMERIC));
                 };
                 let form = self.variables.expand_with(form, repetition, escape)?;
                 Call::Http { method: method.clone(), target: expand(target)?, form }
@@ -252,7 +252,7 @@ impl Session {
                 let mut message = self.connections.receive(stream).await?;
                 match message.get_mut("events").map(Value::take) {
                     Some(Value::Array(events)) => {
-                        self.answers.extend(events.into_iter().map(Answer::Decoded))
+                        self.answers.extend(events.into_iter().map(Answer::Decoded));
                     }
                     _ => self.answers.push(Answer::Decoded(message)),
                 }

@@ -74,7 +74,7 @@ async fn run_load(load: Load, endpoints: &[String], count: usize) -> Result<()> 
                 ensure!(connection.get_accepting_gzip("/metrics").await?, "the metrics are not compressed");
             }
             Load::GetOnNewConnection => {
-                send(&mut HttpConnection::connect(&endpoints[member]).await?, "GET", &key).await?
+                send(&mut HttpConnection::connect(&endpoints[member]).await?, "GET", &key).await?;
             }
             Load::Waits => send(connection, "PUT", &put(number)).await?,
             Load::PutWithTtl => send(connection, "PUT", &(put(number) + "&ttl=30")).await?,

@@ -39,7 +39,7 @@ pub struct TokenCursor {
 impl TokenCursor {
     /// The query string that asks for the next page.
     pub fn query(&self) -> String {
-        let after = self.pass.map(|(_, after)| URL_SAFE_NO_PAD.encode(after)).unwrap_or_default();
+        let after = self.pass.map_or_default(|(_, after)| URL_SAFE_NO_PAD.encode(after));
         format!("process={}&uses={}&after={after}", self.since.process, self.since.uses)
     }
 

@@ -58,8 +58,7 @@ pub(super) fn consequences(
         .sites
         .site_of(survey.own.member)
         .filter(|_| survey.own.sites.active.is_some())
-        .map(|site| format!(" and {site} the active site"))
-        .unwrap_or_default();
+        .map_or_default(|site| format!(" and {site} the active site"));
     let _ = write!(
         text,
         "\nThe recovery makes {name} the only voter{site}, and deletes no file.\n\n  \
@@ -69,7 +68,7 @@ pub(super) fn consequences(
          Clients have to log in again.\n\n\
          If the lost members can be started with their data, do that instead, which loses nothing. Otherwise make sure that\n\
          they are stopped or unreachable for clients, and that the longest TTL of a lock has passed since then.\n",
-        options.revision_bump.map(|bump| format!(" by at least {bump}")).unwrap_or_default()
+        options.revision_bump.map_or_default(|bump| format!(" by at least {bump}"))
     );
     if survey.facts.and_then(|facts| facts.level) != Some(types::LEVEL) {
         let _ = writeln!(

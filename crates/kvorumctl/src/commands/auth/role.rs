@@ -151,7 +151,7 @@ async fn revoke_permission(session: &Session, range: &PermissionArgs) -> CliResu
         }
     };
     let (key, range_end) = range.key_range(keys)?;
-    let key_text = keys.first().map(|given| given.to_string_lossy()).unwrap_or_default();
+    let key_text = keys.first().map_or_default(|given| given.to_string_lossy());
     let what = match range_end.as_ref() {
         [] => format!("key {key_text}"),
         OPEN_END => format!("range [{key_text}, <open ended>"),

@@ -126,7 +126,7 @@ async fn keep_alive(session: &Session, flags: &KeepAliveArgs) -> CliResult {
 
 /// Like etcdctl, the protobuf format of lease commands only contains the header.
 fn encode_response_header(header: Option<&ResponseHeader>) -> Vec<u8> {
-    header.map(prost::Message::encode_to_vec).unwrap_or_default()
+    header.map_or_default(prost::Message::encode_to_vec)
 }
 
 fn header_json(header: Option<&ResponseHeader>) -> Map<String, Value> {

@@ -35,7 +35,7 @@ struct LsOutput(Vec<Bytes>);
 
 impl LsArgs {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
-        let mut prefix = self.prefix.map(common::arg_bytes).unwrap_or_default();
+        let mut prefix = self.prefix.map_or_default(common::arg_bytes);
         let pager = |prefix: &Bytes| {
             let range = common::key_range(prefix.clone(), true, false);
             RangePager::new(&session.client, range, self.rev.max(0), session.timeout()).keys_only()
@@ -62,7 +62,7 @@ impl LsArgs {
                     let group = group_of(key, &prefix);
                     // A copy does not keep the whole page in memory.
                     entries.0.push(Bytes::copy_from_slice(group.unwrap_or(key)));
-                    unlisted = group.map(prefix_end).unwrap_or_default();
+                    unlisted = group.map_or_default(prefix_end);
                 }
             }
             if session.output.prints_in_parts() {

@@ -117,8 +117,7 @@ impl DefragProgress {
         let current = self
             .current
             .as_ref()
-            .map(|name| format!("; {name} was started and may still be running"))
-            .unwrap_or_default();
+            .map_or_default(|name| format!("; {name} was started and may still be running"));
         format!(
             "defrag stopped: finished: {}{current}; not started: {}",
             list(&self.done),

@@ -354,7 +354,7 @@ async fn build_screen(
 }
 
 fn metrics_delta(before: &MemberSample, now: &Metrics) -> Metrics {
-    before.metrics.as_ref().map(|before| now.delta_since(before)).unwrap_or_default()
+    before.metrics.as_ref().map_or_default(|before| now.delta_since(before))
 }
 
 fn member_row(

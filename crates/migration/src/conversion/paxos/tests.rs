@@ -142,7 +142,7 @@ fn one_result_is_chosen_despite_faults_and_a_lost_member() {
                 }
                 _ => match one.step(number, random.random_bool(0.7)) {
                     PaxosAction::Convert => {
-                        (results, isolated) = (results + 1, Some(at).filter(|_| random.random()));
+                        (results, isolated) = (results + 1, random.random::<bool>().then_some(at));
                     }
                     PaxosAction::Activate => isolated = Some(at),
                     _ => {}

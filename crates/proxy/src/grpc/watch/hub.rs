@@ -128,7 +128,7 @@ impl Hub {
         watch: usize,
     ) -> Option<Subscription> {
         let mut feeds = self.feeds.lock();
-        let known = feeds.by_key.get(key).map(Vec::as_slice).unwrap_or_default();
+        let known = feeds.by_key.get(key).map_or_default(Vec::as_slice);
         let joined = known.iter().find_map(|feed| feed.subscribe(from, ready_queue, watch));
         if joined.is_some() || feeds.count >= FEEDS_MAX {
             return joined;

@@ -94,7 +94,7 @@ impl ProgressTracker {
         self.answers += 1;
         self.unanswered = self.unanswered.saturating_sub(1);
         let round = self.round.take_if(|round| round.revision.is_some_and(|lowest| lowest <= revision));
-        (self.answers, round.map(|round| round.tickets).unwrap_or_default())
+        (self.answers, round.map_or_default(|round| round.tickets))
     }
 
     /// The number of the last answer that the member may have given before the creation that it answers now.

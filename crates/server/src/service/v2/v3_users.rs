@@ -120,7 +120,7 @@ impl Member {
     /// See [`api::V2Auth::path_rights`].
     pub(super) async fn v3_path_rights(&self, caller: V2Caller, path: &Path) -> Result<PathRights, ApiError> {
         let permissions = self.v3_permissions(caller).await?;
-        Ok(permissions.map(|permissions| self.path_rights_of(&permissions, path)).unwrap_or_default())
+        Ok(permissions.map_or_default(|permissions| self.path_rights_of(&permissions, path)))
     }
 
     pub(in crate::service) fn path_rights_of(&self, permissions: &Permissions, path: &Path) -> PathRights {

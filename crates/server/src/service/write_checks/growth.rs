@@ -52,7 +52,7 @@ impl Member {
             let total = earlier_bytes + bytes;
             memory.has_room_for((bytes * LONG_KEY_FACTOR).min(total * LONG_KEYS_FACTOR)).then_some(total)
         };
-        if memory.long_keys_bytes.fetch_update(Ordering::Relaxed, Ordering::Relaxed, add_if_fits).is_ok() {
+        if memory.long_keys_bytes.try_update(Ordering::Relaxed, Ordering::Relaxed, add_if_fits).is_ok() {
             return Ok(());
         }
         self.metrics.growth_refused.increment(1);

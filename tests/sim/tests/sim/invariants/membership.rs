@@ -35,7 +35,7 @@ impl MembershipChecker {
 
     /// The member list after the entry at `index`.
     pub(crate) fn members_at(&self, index: u64) -> MemberSet {
-        self.history.range(..=index).next_back().map(|(_, set)| set.clone()).unwrap_or_default()
+        self.history.range(..=index).next_back().map_or_default(|(_, set)| set.clone())
     }
 
     /// The number of changes.

@@ -238,7 +238,7 @@ impl TortureRun {
     fn record_noisy_client_stats(&mut self, counts: &NoisyClientStats) -> anyhow::Result<()> {
         let NoisyClientStats { lists, writes, stalls, errors, first_error } = counts;
         (self.noisy_lists, self.noisy_writes) = (self.noisy_lists + lists, self.noisy_writes + writes);
-        let first = first_error.as_ref().map(|error| format!(" (first: {error})")).unwrap_or_default();
+        let first = first_error.as_ref().map_or_default(|error| format!(" (first: {error})"));
         let stalls: usize = stalls.iter().sum();
         Ok(write!(
             self.report,

@@ -131,7 +131,7 @@ impl Printable for MigrationReport {
                 line_text(path.as_bytes())
             ));
         }
-        lines.join("\n").into_bytes().into_iter().chain([b'\n']).collect()
+        lines.join("\n").into_bytes().into_iter().chain(*b"\n").collect()
     }
 
     fn json(&self, _output: Output) -> Value {

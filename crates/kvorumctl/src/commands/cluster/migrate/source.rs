@@ -198,7 +198,7 @@ fn not_a_node_error(path: &str) -> CliError {
 
 /// Recursive, as deep as the response.
 fn parse_node(json: &Value, has_replacements: bool) -> Option<V2Node> {
-    let nodes = json["nodes"].as_array().map(Vec::as_slice).unwrap_or_default();
+    let nodes = json["nodes"].as_array().map_or_default(Vec::as_slice);
     let value = json["value"].as_str().map(str::to_owned);
     let is_mangled = |field: &str| json[field].as_str().is_some_and(|text| text.contains(REPLACEMENT_CHAR));
     Some(V2Node {

@@ -158,11 +158,9 @@ impl Printable for KeyVersionsResponse {
             table.push_row(vec![
                 revision_of(event).to_string(),
                 event_type(event).to_owned(),
-                pair.map(|pair| pair.version.to_string()).unwrap_or_default(),
-                pair.map(|pair| output.format_text(&pair.value)).unwrap_or_default(),
-                pair.filter(|pair| pair.lease != 0)
-                    .map(|pair| format!("{:x}", pair.lease))
-                    .unwrap_or_default(),
+                pair.map_or_default(|pair| pair.version.to_string()),
+                pair.map_or_default(|pair| output.format_text(&pair.value)),
+                pair.filter(|pair| pair.lease != 0).map_or_default(|pair| format!("{:x}", pair.lease)),
             ]);
         }
         Some(table)

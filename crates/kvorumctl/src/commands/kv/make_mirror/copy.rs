@@ -207,7 +207,7 @@ impl<'a> CopyWriter<'a> {
     }
 
     async fn push(&mut self, (here, there): KeyPair) -> CliResult {
-        let key = here.as_ref().or(there.as_ref()).map(|pair| pair.key.clone()).unwrap_or_default();
+        let key = here.as_ref().or(there.as_ref()).map_or_default(|pair| pair.key.clone());
         let before = Digest::of(&key, there.as_ref().map(|pair| &pair.value));
         let change = Change { key, value: here.map(|pair| pair.value), before };
         self.room = self.room.and_then(|room| room.after([&change]));

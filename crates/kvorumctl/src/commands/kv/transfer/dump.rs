@@ -189,7 +189,7 @@ fn read_v2(answer: &Value) -> Result<Content, String> {
 }
 
 pub(super) fn children(node: &Value) -> &[Value] {
-    node["nodes"].as_array().map(Vec::as_slice).unwrap_or_default()
+    node["nodes"].as_array().map_or_default(Vec::as_slice)
 }
 
 /// The name and content of a node in an answer of v2, without its children.

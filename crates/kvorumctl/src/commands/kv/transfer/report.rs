@@ -155,9 +155,9 @@ impl Change<'_> {
 
     fn to_line(self) -> String {
         let api = if self.api == Api::V2 { "v2 " } else { "" };
-        let value = self.value.map(|value| format!(" = {}", go::quote(value))).unwrap_or_default();
-        let current = self.current.map(|value| format!(" (now {})", go::quote(value))).unwrap_or_default();
-        let reason = self.skip_reason().map(|reason| format!(": {reason}")).unwrap_or_default();
+        let value = self.value.map_or_default(|value| format!(" = {}", go::quote(value)));
+        let current = self.current.map_or_default(|value| format!(" (now {})", go::quote(value)));
+        let reason = self.skip_reason().map_or_default(|reason| format!(": {reason}"));
         format!("{} {api}{}{value}{current}{reason}", self.sign_and_action().0, go::quote(self.key))
     }
 

@@ -248,7 +248,7 @@ impl<'a> V2Api<'a> {
             path: format!("{}?{query}", key_url(name.trim_end_matches('/'))),
             authorization: self.user.as_deref().map(basic_authorization),
             content_type: field.map(|_| "application/x-www-form-urlencoded"),
-            body: field.map(|(name, value)| encode_form(name, value)).unwrap_or_default().into(),
+            body: field.map_or_default(|(name, value)| encode_form(name, value)).into(),
         };
         let response =
             self.session.client.http_request_in_series(connection, &request, self.session.timeout()).await?;

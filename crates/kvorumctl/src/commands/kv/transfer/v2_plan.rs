@@ -40,7 +40,7 @@ pub(super) struct Step<'a> {
 impl<'a> Comparison<'a> {
     /// The steps in the order of their names.
     pub(super) fn plan(&self) -> Vec<Step<'a>> {
-        let surplus = self.deletion.map(|deletion| self.plan_deletions(deletion)).unwrap_or_default();
+        let surplus = self.deletion.map_or_default(|deletion| self.plan_deletions(deletion));
         let wanted = self.source.nodes().iter().map(|(name, node)| self.plan_node(name, node, &surplus));
         let mut steps: Vec<_> = wanted.chain(surplus.values().copied()).collect();
         steps.sort_by_key(|step| step.name);
@@ -166,7 +166,7 @@ mod tests {
         };
         let describe = |step: Step<'_>| {
             let own_ttl = step.expiration.filter(|_| step.outcome == Outcome::Create);
-            let own_ttl = own_ttl.map(|end| format!("@{}", end / NANOS_PER_SECOND)).unwrap_or_default();
+            let own_ttl = own_ttl.map_or_default(|end| format!("@{}", end / NANOS_PER_SECOND));
             format!("{:?} {}{own_ttl}", step.outcome, step.name)
         };
         let steps = comparison.plan().into_iter().filter(|step| step.outcome != Outcome::Same);

@@ -77,12 +77,12 @@ fn is_database(path: &Path) -> bool {
 
 fn point_row(point: &RestorePoint) -> [String; 7] {
     [
-        point.history.map(|id| id.to_string()).unwrap_or_default(),
+        point.history.map_or_default(|id| id.to_string()),
         point.revision.to_string(),
         format_time(point.seconds),
         point.restorable_until(),
         go::format_size(point.bytes),
-        point.gap.map(|first| format!("the archive lacks entry {first}")).unwrap_or_default(),
+        point.gap.map_or_default(|first| format!("the archive lacks entry {first}")),
         point.path.display().to_string(),
     ]
 }

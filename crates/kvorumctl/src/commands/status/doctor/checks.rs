@@ -123,7 +123,7 @@ impl Findings<'_> {
         text: String,
         hint: &'static str,
     ) {
-        let member = probed.map(|probed| probed.name.clone()).unwrap_or_default();
+        let member = probed.map_or_default(|probed| probed.name.clone());
         let hint = Some(hint).filter(|hint| !hint.is_empty());
         self.all.push(Finding { member, ..Finding::of_cluster(level, area, text, hint) });
     }
@@ -614,8 +614,7 @@ impl Findings<'_> {
         }
         let Some(sync) = metrics.quantile("etcd_disk_wal_fsync_duration_seconds", 0.99) else { return };
         let commit = metrics.quantile("etcd_disk_backend_commit_duration_seconds", 0.99);
-        let commit =
-            commit.map(|commit| format!(", database commits {}", format_seconds(commit))).unwrap_or_default();
+        let commit = commit.map_or_default(|commit| format!(", database commits {}", format_seconds(commit)));
         let text = format!("99th percentile since start: log syncs {}{commit}", format_seconds(sync));
         let hint =
             "use a fast SSD, with no other programs writing to it; --wal-dir puts the log on its own disk";

@@ -269,7 +269,7 @@ impl Machine {
             self.spec.flag("initial-cluster").to_owned()
         };
         let changes = [
-            (MAX_LEVEL, launch.hold.map(|level| level.to_string()).unwrap_or_default()),
+            (MAX_LEVEL, launch.hold.map_or_default(|level| level.to_string())),
             (INITIAL_CLUSTER, list),
             (INITIAL_CLUSTER_STATE, if launch.bootstraps { "new" } else { "existing" }.to_owned()),
         ];

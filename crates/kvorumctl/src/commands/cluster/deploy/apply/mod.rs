@@ -113,7 +113,7 @@ impl ApplyArgs {
         let description = dir.read_description()?;
         let package = description.package.as_ref().map(|file| dir.path().join(file));
         let package_digest = package.as_ref().map(|file| fs::read(file).map_err(failed("read", file)));
-        let package_digest = package_digest.transpose()?.map(folders::digest).unwrap_or_default();
+        let package_digest = package_digest.transpose()?.map_or_default(folders::digest);
         let specs =
             folders::write(&dir, &description, &Credentials::load(&dir, &description, Renewal::IfNeeded)?)?;
         let local_image = match &specs[0].image {
