@@ -143,7 +143,7 @@ impl Checker {
     fn find_orphan_versions(&mut self, snapshot: &ReadSnapshot<'_>) -> Result<(), StoreError> {
         let mut cursor = snapshot.scan_bulk(Family::Keys, &Span::default());
         while let Some((row_key, _)) = cursor.row() {
-            let change = row::decode_position(row_key).map(ChangePosition::to_row_key).unwrap_or_default();
+            let change = row::decode_position(row_key).map_or_default(ChangePosition::to_row_key);
             if snapshot.get(Family::Revisions, &change)?.is_none() {
                 self.add_damage(Damage::new("a version whose change is missing", Family::Keys, row_key));
             }

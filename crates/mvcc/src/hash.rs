@@ -1,6 +1,8 @@
 //! Hashes for comparing the data of members.
 
-use backend::{Batch, Direction, Family, ReadSnapshot, Span, Store};
+pub(crate) mod all_rows;
+
+use backend::{Batch, Family, ReadSnapshot, Span, Store};
 use types::Revision;
 
 use crate::error::RowReadError;
@@ -61,25 +63,6 @@ impl Mvcc {
         }
         history.hash_next_keys::<ReadError>(&view.snapshot, usize::MAX)?;
         Ok(HashKv { hash: nonzero_hash(history.hash), compacted: history.compacted, revision })
-    }
-
-    /// Hashes every stored row of the keyspace, including the progress of the sweep.
-    pub fn hash(&self) -> Result<u32, ReadError> {
-        let view = self.view();
-        let mut hash = 0;
-        for (family, span) in [
-            (Family::Keys, Span::default()),
-            (Family::Revisions, Span::default()),
-            (Family::Meta, Span { lower: Some(b"mvcc/".to_vec()), upper: Some(b"mvcc0".to_vec()) }),
-        ] {
-            let mut cursor = view.snapshot.scan(family, &span, Direction::Forward);
-            while let Some((row_key, record)) = cursor.row() {
-                hash = crc32c::crc32c_append(crc32c::crc32c_append(hash, row_key), record);
-                cursor.step();
-            }
-            cursor.finish()?;
-        }
-        Ok(nonzero_hash(hash))
     }
 }
 

@@ -1,6 +1,6 @@
 //! Reads from the rows: the values of known versions, and the state at an old revision.
 //!
-//! No function here steps over more than [`STEPS_MAX`] unwanted rows before it seeks, so the cost of a read does not
+//! No function here steps over more than a few unwanted rows before it seeks, so the cost of a read does not
 //! depend on the length of a key's history.
 
 pub(crate) mod versions;
@@ -11,7 +11,7 @@ use backend::{Cursor, Direction, Family, ReadSnapshot, Span};
 use bytes::Bytes;
 use types::{KeyRange, RangeEnd, RangeQuery, RangeReply, Revision};
 
-use self::versions::STEPS_MAX;
+use self::versions::{STEPS_MAX, TOMBSTONES_MAX};
 use crate::read::budget::ResponseBudget;
 use crate::read::cache::{StoredVersion, ValueCache};
 use crate::read::range_query::{self, BytesArena, KeyVisitor, RangeEntry};
@@ -95,7 +95,7 @@ pub(crate) fn scan_at_revision(
 ) -> Result<(), ReadError> {
     match direction {
         Direction::Forward => scan_with_skip_limit(snapshot, range, at, u64::MAX, visit).map(drop),
-        Direction::Backward => scan_backward(snapshot, range, at, visit),
+        Direction::Backward => scan_backward(snapshot, range, at, u64::MAX, visit).map(drop),
     }
 }
 
@@ -137,6 +137,77 @@ pub(crate) fn skip_key(cursor: &mut Cursor<'_>, prefix: &[u8]) {
     let mut past = Vec::with_capacity(prefix.len());
     row::upper_bound(prefix, &mut past);
     cursor.seek(&past);
+}
+
+/// Finds the versions that keys had at a revision. The keys must come in the given direction.
+pub(crate) struct VersionFinder<'a> {
+    snapshot: &'a ReadSnapshot<'a>,
+    range: KeyRange,
+    at: Revision,
+    direction: Direction,
+    /// Opened for the first key.
+    cursor: Option<Cursor<'a>>,
+    /// Whether the cursor is at the key just before the next one, so that a few steps may reach that.
+    is_near: bool,
+    wanted: Vec<u8>,
+}
+
+impl<'a> VersionFinder<'a> {
+    pub(crate) fn new(
+        snapshot: &'a ReadSnapshot<'a>,
+        range: &KeyRange,
+        at: Revision,
+        direction: Direction,
+    ) -> Self {
+        Self {
+            snapshot,
+            range: range.clone(),
+            at,
+            direction,
+            cursor: None,
+            is_near: false,
+            wanted: Vec::new(),
+        }
+    }
+
+    /// Notes that the caller has passed a key whose row it does not need.
+    pub(crate) fn skip_key(&mut self) {
+        self.is_near = false;
+    }
+
+    /// Visits `key` with the version that it had, if any.
+    pub(crate) fn visit_version(
+        &mut self,
+        key: &[u8],
+        visit: &mut KeyVisitor<'_>,
+    ) -> Result<ControlFlow<()>, ReadError> {
+        let (wanted, is_forward) = (&mut self.wanted, self.direction == Direction::Forward);
+        row::row_key(key, ChangePosition::last_in_revision(self.at), wanted);
+        let is_near = std::mem::replace(&mut self.is_near, is_forward) || is_forward && self.cursor.is_none();
+        let cursor = self.cursor.get_or_insert_with(|| {
+            let span = row_span(&self.range);
+            let span = if is_forward { Span { lower: Some(wanted.clone()), ..span } } else { span };
+            self.snapshot.scan_with_tombstone_limit(Family::Keys, &span, Direction::Forward, TOMBSTONES_MAX)
+        });
+        // The cursor passes the older versions of one key, and the newer ones of the next.
+        let mut steps_left = if is_near { 2 * STEPS_MAX } else { 0 };
+        while steps_left > 0 && cursor.key().is_some_and(|row_key| row_key < wanted.as_slice()) {
+            cursor.step();
+            steps_left -= 1;
+        }
+        if steps_left == 0 || cursor.key().is_none() {
+            cursor.seek(wanted);
+        }
+        let prefix = row::user_key_prefix(wanted)?;
+        if let Some((row_key, record)) = cursor.row().filter(|(row_key, _)| row_key.starts_with(prefix)) {
+            let record = VersionRecord::decode(row_key, record)?;
+            if record.kind != ChangeKind::Deleted {
+                return Ok(visit(key, record.meta(row::decode_position(row_key)?), Some(record.value)));
+            }
+        }
+        cursor.finish()?;
+        Ok(ControlFlow::Continue(()))
+    }
 }
 
 /// Moves a forward cursor to the row `wanted`, or to the first one after it.
@@ -209,32 +280,46 @@ pub(crate) fn scan_forward(
     })
 }
 
+/// Like [`scan_at_revision`] backward. It returns the rest of the range instead after `absent_max` keys that do not exist at `at`.
+///
 /// Uses two cursors, since the newest row of a key comes first: one finds the keys, the other the versions.
-fn scan_backward(
+pub(crate) fn scan_backward(
     snapshot: &ReadSnapshot<'_>,
     range: &KeyRange,
     at: Revision,
+    absent_max: u64,
     visit: &mut KeyVisitor<'_>,
-) -> Result<(), ReadError> {
+) -> Result<Option<KeyRange>, ReadError> {
     let span = row_span(range);
     let mut keys = snapshot.scan(Family::Keys, &span, Direction::Backward);
     let mut versions = snapshot.scan(Family::Keys, &span, Direction::Forward);
-    let (mut prefix, mut key, mut wanted) = (Vec::new(), Vec::new(), Vec::new());
+    let (mut prefix, mut key, mut wanted, mut absent_left) = (Vec::new(), Vec::new(), Vec::new(), absent_max);
     while let Some(row_key) = keys.key() {
         prefix.clear();
         prefix.extend_from_slice(row::user_key_prefix(row_key)?);
+        if absent_left == 0 {
+            row::unescape_user_key(&prefix, &mut key)?;
+            key.push(0);
+            return Ok(Some(KeyRange { start: range.start.clone(), end: RangeEnd::Before(key.into()) }));
+        }
+        absent_left -= 1;
         row::row_key_from_prefix(&prefix, ChangePosition::last_in_revision(at), &mut wanted);
         versions.seek(&wanted);
+        let present = &mut |key: &[u8], meta, value: Option<&[u8]>| {
+            absent_left += 1;
+            visit(key, meta, value)
+        };
         if let Some((row_key, record)) = versions.row()
             && row_key.starts_with(&prefix)
-            && visit_row(&prefix, row_key, record, &mut key, visit)?.is_break()
+            && visit_row(&prefix, row_key, record, &mut key, present)?.is_break()
         {
-            return Ok(());
+            return Ok(None);
         }
         versions.finish()?;
         keys.seek(&prefix);
     }
-    Ok(keys.finish()?)
+    keys.finish()?;
+    Ok(None)
 }
 
 fn visit_row(

@@ -1,7 +1,7 @@
 //! Imports a history from a file that has it in the order of the changes, while the store needs it in the order of keys.
 //!
-//! Only keys and the offsets of values are collected and sorted. Each value is then read from its offset, and written once,
-//! into its final file. A history whose keys exceed the memory limit is imported in several runs, which RocksDB merges.
+//! Only keys and the offsets of values are collected and sorted. Each value is then read from its offset, unless the history
+//! is so small that it could stay in memory, and written once, into its final file. A history whose keys exceed the memory limit is imported in several runs, which RocksDB merges.
 //!
 //! INVARIANT: the rows are the same as those that [`crate::Importer`] writes.
 
@@ -16,14 +16,22 @@ use types::{LeaseId, Revision};
 use crate::row::{self, ChangeKind, ChangePosition, ChangeTag, EventRecord, VersionRecord};
 use crate::{OpenError, Version, history};
 
-/// The memory for the versions of one run, in bytes: enough for 800,000 of Kubernetes. Beside a store with little
+/// The memory for the versions of one run, in bytes: enough for 700,000 of Kubernetes. Beside a store with little
 /// memory, it is twice as much as that.
 const RUN_BYTES_MAX: usize = 128 << 20;
 /// A value up to this size is kept in memory, which costs less than reading it again.
 const INLINE_BYTES_MAX: usize = 128;
+/// A value up to this size is also kept, as long as the whole history fits into that memory. That saves a system call.
+const CACHED_BYTES_MAX: usize = 4 << 10;
+/// The memory of a version while its run is written, besides its key and value.
+const VERSION_BYTES: usize =
+    size_of::<PendingVersion>() + size_of::<SortedVersion<'_>>() + size_of::<ChangePosition>();
 
 /// Fills a buffer with the bytes at an offset in the imported file.
 type ReadAt<'a, E> = &'a dyn Fn(u64, &mut [u8]) -> Result<(), E>;
+
+/// The key of a version, and its place in [`BulkImporter::pending`], so that the newest one sorts first.
+type SortedVersion<'a> = (&'a [u8], Reverse<usize>);
 
 /// A version that is not written yet.
 struct PendingVersion {
@@ -36,8 +44,15 @@ struct PendingVersion {
     key_start: usize,
     key_bytes: usize,
     value_bytes: usize,
-    /// The offset of the value in the file. Without one, it follows the key.
-    value_offset: Option<u64>,
+    value: ValueSource,
+}
+
+#[derive(Clone, Copy)]
+enum ValueSource {
+    /// It follows the key.
+    Inline,
+    /// It has this offset in the file, and maybe a start in [`BulkImporter::cached_values`].
+    File(u64, Option<u32>),
 }
 
 /// Imports a history into an empty store. It is durable only after the store has been flushed.
@@ -51,6 +66,8 @@ pub struct BulkImporter<'a, E> {
     pending: Vec<PendingVersion>,
     /// The keys and the small values of `pending`.
     bytes: Vec<u8>,
+    /// Copies of values in the file. `None` once the history has turned out to be too large.
+    cached_values: Option<Vec<u8>>,
     /// The leases of the live keys in the first run.
     leases: BTreeSet<LeaseId>,
 }
@@ -66,6 +83,7 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
             runs: 0,
             pending: Vec::new(),
             bytes: Vec::new(),
+            cached_values: Some(Vec::new()),
             leases: BTreeSet::new(),
         }
     }
@@ -80,11 +98,23 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
     /// Adds a version, which must be later than the previous one. `value_offset` is the offset of its value in the file,
     /// if it can be read from there.
     pub fn add(&mut self, version: &Version<'_>, value_offset: Option<u64>) -> Result<(), E> {
-        if self.bytes.len() + self.pending.len() * size_of::<PendingVersion>() >= self.run_bytes_max {
+        let run_bytes = self.bytes.len() + self.pending.len() * VERSION_BYTES;
+        self.cached_values.take_if(|cached| run_bytes + cached.len() >= self.run_bytes_max);
+        if run_bytes >= self.run_bytes_max {
             self.write_sorted_run()?;
         }
         let VersionRecord { kind, create, version: number, lease, value } = version.to_record();
-        let value_offset = value_offset.filter(|_| value.len() > INLINE_BYTES_MAX);
+        let source =
+            value_offset.filter(|_| value.len() > INLINE_BYTES_MAX).map_or(ValueSource::Inline, |offset| {
+                let cached = self.cached_values.as_mut().filter(|_| value.len() <= CACHED_BYTES_MAX);
+                let start = cached.map(|cached| {
+                    // Only the pages that are used take memory, and nothing is copied as it grows.
+                    cached.reserve((self.run_bytes_max + CACHED_BYTES_MAX).saturating_sub(cached.len()));
+                    cached.extend_from_slice(value);
+                    (cached.len() - value.len()) as u32
+                });
+                ValueSource::File(offset, start)
+            });
         self.pending.push(PendingVersion {
             position: ChangePosition::new(version.main, version.sub),
             kind,
@@ -94,10 +124,10 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
             key_start: self.bytes.len(),
             key_bytes: version.key.len(),
             value_bytes: value.len(),
-            value_offset,
+            value: source,
         });
         self.bytes.extend_from_slice(version.key);
-        if value_offset.is_none() {
+        if let ValueSource::Inline = source {
             self.bytes.extend_from_slice(value);
         }
         Ok(())
@@ -117,15 +147,16 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
     }
 
     fn write_sorted_run(&mut self) -> Result<(), E> {
-        let mut sorted: Vec<&PendingVersion> = self.pending.iter().collect();
-        sorted.sort_unstable_by_key(|pending| (self.key(pending), Reverse(pending.position)));
+        let mut sorted: Vec<SortedVersion<'_>> =
+            self.pending.iter().enumerate().map(|(at, pending)| (self.key(pending), Reverse(at))).collect();
+        sorted.sort_unstable();
         if self.writes_changes {
             self.write_changes(&sorted)?;
         }
         self.write_versions(&sorted)?;
         if self.runs == 0 {
-            let keys = sorted.chunk_by(|one, other| self.key(one) == self.key(other));
-            let leases = keys.filter_map(|versions| versions.first()).map(|newest| LeaseId(newest.lease));
+            let newest = sorted.chunk_by(|one, other| one.0 == other.0).filter_map(<[_]>::first);
+            let leases = newest.map(|(_, Reverse(at))| LeaseId(self.pending[*at].lease));
             self.leases = leases.filter(|lease| lease.0 != 0).collect();
         }
         self.runs += 1;
@@ -134,20 +165,24 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
         Ok(())
     }
 
-    fn write_versions(&self, sorted: &[&PendingVersion]) -> Result<(), E> {
+    fn write_versions(&self, sorted: &[SortedVersion<'_>]) -> Result<(), E> {
         let (mut row_key, mut record, mut buffer) = (Vec::new(), Vec::new(), Vec::new());
         self.store.ingest(Family::Keys, |rows| {
-            for pending in sorted {
-                let PendingVersion { position, kind, create, version, lease, value_bytes, .. } = **pending;
-                let value = if let Some(offset) = pending.value_offset {
-                    buffer.resize(value_bytes, 0);
-                    (self.read_at)(offset, &mut buffer)?;
-                    &buffer
-                } else {
-                    let start = pending.key_start + pending.key_bytes;
-                    self.bytes.get(start..start + value_bytes).unwrap_or_default()
+            for &(key, Reverse(at)) in sorted {
+                let pending = &self.pending[at];
+                let PendingVersion { position, kind, create, version, lease, value_bytes, .. } = *pending;
+                let value = match (pending.value, &self.cached_values) {
+                    (ValueSource::Inline, _) => &self.bytes[pending.key_start + key.len()..][..value_bytes],
+                    (ValueSource::File(_, Some(start)), Some(cached)) => {
+                        &cached[start as usize..][..value_bytes]
+                    }
+                    (ValueSource::File(offset, _), _) => {
+                        buffer.resize(value_bytes, 0);
+                        (self.read_at)(offset, &mut buffer)?;
+                        &buffer
+                    }
                 };
-                row::row_key(self.key(pending), position, &mut row_key);
+                row::row_key(key, position, &mut row_key);
                 VersionRecord { kind, create, version, lease, value }.encode(&row_key, &mut record);
                 rows.put(&row_key, &record)?;
             }
@@ -156,50 +191,37 @@ impl<'a, E: From<OpenError> + From<StoreError>> BulkImporter<'a, E> {
     }
 
     /// Must be called while the store has only the versions of earlier runs.
-    fn write_changes(&self, sorted: &[&PendingVersion]) -> Result<(), E> {
-        let mut changes = self.with_predecessor_positions(sorted)?;
-        changes.sort_unstable_by_key(|(position, ..)| *position);
-        let mut record = Vec::new();
+    fn write_changes(&self, sorted: &[SortedVersion<'_>]) -> Result<(), E> {
+        let (replaced, mut record) = (self.replaced_positions(sorted)?, Vec::new());
         self.store.ingest(Family::Revisions, |rows| {
-            for (position, pending, replaced) in changes {
-                let row_key = position.to_row_key();
-                let event = EventRecord {
-                    kind: pending.kind,
-                    replaced,
-                    note: ChangeTag::default(),
-                    key: self.key(pending),
-                };
-                event.encode(&row_key, &mut record);
+            for (pending, replaced) in self.pending.iter().zip(replaced) {
+                let (row_key, key) = (pending.position.to_row_key(), self.key(pending));
+                EventRecord { kind: pending.kind, replaced, note: ChangeTag::default(), key }
+                    .encode(&row_key, &mut record);
                 rows.put(&row_key, &record)?;
             }
             Ok(())
         })
     }
 
-    /// Each version with its position before it, and that of the version that it replaced after it.
-    fn with_predecessor_positions<'p>(
-        &self,
-        sorted: &[&'p PendingVersion],
-    ) -> Result<Vec<(ChangePosition, &'p PendingVersion, ChangePosition)>, OpenError> {
+    /// For each pending version, the position of the version that it replaced.
+    fn replaced_positions(&self, sorted: &[SortedVersion<'_>]) -> Result<Vec<ChangePosition>, OpenError> {
         let mut earlier = self.store.scan(Family::Keys, &Span::default(), Direction::Forward);
-        let (mut changes, mut row_key) = (Vec::with_capacity(sorted.len()), Vec::new());
-        for (at, pending) in sorted.iter().enumerate() {
-            let key = self.key(pending);
-            let mut replaced = ChangePosition::default();
-            if let Some(older) = sorted.get(at + 1).filter(|older| self.key(older) == key) {
-                replaced = older.position;
-            } else if self.runs > 0 && pending.kind != ChangeKind::Created {
-                row::row_key(key, pending.position, &mut row_key);
+        let (mut replaced, mut row_key) = (vec![ChangePosition::default(); sorted.len()], Vec::new());
+        for (rank, &(key, Reverse(at))) in sorted.iter().enumerate() {
+            if let Some((_, Reverse(older))) = sorted.get(rank + 1).filter(|older| older.0 == key) {
+                replaced[at] = self.pending[*older].position;
+            } else if self.runs > 0 && self.pending[at].kind != ChangeKind::Created {
+                row::row_key(key, self.pending[at].position, &mut row_key);
                 earlier.seek(&row_key);
                 earlier.finish()?;
                 let prefix = row::user_key_prefix(&row_key)?;
                 if let Some(found) = earlier.key().filter(|found| found.starts_with(prefix)) {
-                    replaced = row::decode_position(found)?;
+                    replaced[at] = row::decode_position(found)?;
                 }
             }
-            changes.push((pending.position, *pending, replaced));
         }
-        Ok(changes)
+        Ok(replaced)
     }
 }
 
@@ -277,11 +299,16 @@ mod tests {
             into.copy_from_slice(&file[offset as usize..][..into.len()]);
             Ok(())
         };
-        for run_bytes_max in [RUN_BYTES_MAX, 60_000, 3000] {
+        for (run_bytes_max, has_runs) in
+            [(RUN_BYTES_MAX, false), (130_000, false), (60_000, true), (3000, true)]
+        {
             let store = Store::open_in_memory(&Options::in_memory()).expect("opens");
             let mut import = BulkImporter { run_bytes_max, ..BulkImporter::new(&store, &read_at) };
             versions.iter().try_for_each(|(version, offset)| import.add(version, *offset)).expect("added");
-            assert_eq!(import.runs > 0, run_bytes_max < RUN_BYTES_MAX);
+            assert_eq!(
+                (import.runs > 0, import.cached_values.is_some()),
+                (has_runs, run_bytes_max == RUN_BYTES_MAX)
+            );
             assert_eq!(import.finish(revision, compacted).expect("finished"), leases);
             assert!(all_rows(&store) == all_rows(&expected), "runs of {run_bytes_max} bytes");
         }

@@ -1,26 +1,29 @@
 //! The in-memory index of live keys: a counted B-tree.
 //!
 //! It finds the keys in a range and the positions of their newest rows without reading the history. It also counts keys
-//! without visiting them, because every inner node knows the number of keys below each child. Old versions and deleted
-//! keys are never in the index.
+//! without visiting them, because every inner node knows the number of keys below each child. It also knows between which
+//! revisions they were created, so a read at an old revision counts or skips whole subtrees. Old versions and deleted keys are
+//! never in the index.
 //!
 //! INVARIANT: the count of a child is the number of entries below it.
 //! INVARIANT: a separator is greater than every key to its left, and not greater than any key to its right.
 
 mod leaf;
 mod node;
+mod summary;
 
 #[cfg(test)]
 mod tests;
 
 use std::ops::ControlFlow;
 
-use types::{KeyRange, RangeEnd};
+use backend::Direction;
+use types::{KeyRange, RangeEnd, Revision};
 
 use crate::row::KeyMeta;
 use leaf::Leaf;
 pub(crate) use leaf::{put_entry, take_entry};
-use node::Node;
+use node::{Node, Tally};
 
 /// All live keys, with the metadata of their current versions.
 pub(crate) struct Index {
@@ -110,10 +113,23 @@ impl Index {
         }
     }
 
+    /// The number of keys in `range` that were created up to `at`. After examining `leaves_max` leaves, it stops, and also returns
+    /// the first key that is left.
+    pub(crate) fn count_created_by(
+        &self,
+        range: &KeyRange,
+        at: Revision,
+        leaves_max: usize,
+    ) -> (u64, Option<&[u8]>) {
+        let (first, mut tally) = (self.rank(&range.start), Tally { keys: 0, leaves_left: leaves_max });
+        let left = self.root.count_created_by(0, &(first..first + self.count(range)), at.0, &mut tally);
+        (tally.keys, left.break_value().and_then(|rank| self.select(rank)).map(|(key, _)| key))
+    }
+
     /// Visits the keys from `from` on in ascending order, until the visitor breaks.
     pub(crate) fn ascend(&self, from: &[u8], visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>) {
         // The visitor knows whether it stopped the iteration.
-        let _ = self.root.ascend(Some(from), visit);
+        let _ = self.root.ascend(Some(from), u64::MAX, visit);
     }
 
     /// Visits the keys less than `before` (or all) in descending order, until the visitor breaks.
@@ -122,7 +138,47 @@ impl Index {
         before: Option<&[u8]>,
         visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
     ) {
-        let _ = self.root.descend(before, visit);
+        let _ = self.root.descend(before, u64::MAX, visit);
+    }
+
+    /// Visits up to `keys_max` keys of a range that is not a single key. It may leave out those that were created after `at`.
+    /// Returns the rest of the range, unless nothing is left or the visitor has stopped.
+    pub(crate) fn visit_chunk(
+        &self,
+        range: &KeyRange,
+        direction: Direction,
+        at: Revision,
+        keys_max: usize,
+        visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
+    ) -> Option<KeyRange> {
+        let end = if let RangeEnd::Before(end) = &range.end { Some(end.as_ref()) } else { None };
+        let (mut keys_left, mut rest) = (keys_max, None);
+        let _ = match direction {
+            Direction::Forward => self.root.ascend(Some(&range.start), at.0, &mut |key, meta| {
+                if end.is_some_and(|end| key >= end) {
+                    return ControlFlow::Break(());
+                }
+                if keys_left == 0 {
+                    rest = Some(KeyRange { start: key.to_vec().into(), end: range.end.clone() });
+                    return ControlFlow::Break(());
+                }
+                keys_left -= 1;
+                visit(key, meta)
+            }),
+            Direction::Backward => self.root.descend(end, at.0, &mut |key, meta| {
+                if key < range.start.as_ref() {
+                    return ControlFlow::Break(());
+                }
+                if keys_left == 0 {
+                    let end = RangeEnd::Before([key, b"\0"].concat().into());
+                    rest = Some(KeyRange { start: range.start.clone(), end });
+                    return ControlFlow::Break(());
+                }
+                keys_left -= 1;
+                visit(key, meta)
+            }),
+        };
+        rest
     }
 }
 

@@ -34,6 +34,7 @@ pub struct Mvcc {
     pub(crate) spill_lock: RwLock<()>,
     /// Held by the sweep. It has the hash that is computed before the rows are removed.
     pub(crate) sweep_hash: Mutex<Option<crate::hash::HistoryHash>>,
+    pub(crate) row_hashes: Mutex<crate::hash::all_rows::RowHashes>,
     // Copies of values in `state` that can be read without waiting.
     revision: AtomicU64,
     compacted_revision: AtomicU64,
@@ -96,7 +97,7 @@ impl Mvcc {
     pub fn pin_history(&self) -> Self {
         let state = self.state.read();
         let store = Arc::new(self.store.read_only_view());
-        let pinned = PublishedState { index: Index::new(), compacted: Some(self.history_start()), ..*state };
+        let pinned = PublishedState::new(Index::new(), state.revision, Some(self.history_start()));
         Self::from_state(ValueCache::new(0), store, pinned)
     }
 
@@ -114,6 +115,7 @@ impl Mvcc {
             state: RwLock::new(state),
             writer_lock: Mutex::new(()),
             sweep_hash: Mutex::default(),
+            row_hashes: Mutex::default(),
         };
         mvcc.update_revision_atomics(&mvcc.state.read());
         mvcc
@@ -303,12 +305,12 @@ fn load_state(
     }
     if let Some(index_cache) = index_cache {
         let index = index_cache.into_index(&snapshot)?;
-        return Ok(PublishedState { index, revision, compacted });
+        return Ok(PublishedState::new(index, revision, compacted));
     }
     let part = |span| IndexPart { store, span, revision };
     let read = read(split_key_spans(store, parts_max)?.into_iter().map(part).collect());
     let parts = read.into_iter().map(|part| Ok(part?.index)).collect::<Result<_, OpenError>>()?;
-    Ok(PublishedState { index: Index::concat(parts), revision, compacted })
+    Ok(PublishedState::new(Index::concat(parts), revision, compacted))
 }
 
 /// Splits all keys into up to `parts_max` spans of similar size. The rows of a key are never split.

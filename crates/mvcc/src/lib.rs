@@ -2,8 +2,8 @@
 //!
 //! Every version of every key is a row in the store. The live keys are also in a counted in-memory index, which knows
 //! the position of each key's newest row. Reads at the current revision find the rows and the number of keys in the
-//! index, and fetch only these rows, or find their values in a cache. Reads at a recent revision correct the index by the
-//! changes since then, and those at an older one scan the rows.
+//! index, and fetch only these rows, or find their values in a cache. Reads at an old revision take their keys from the
+//! index and from the deletions since then, and read the rows of the versions that have been replaced.
 //!
 //! One [`Writer`] at a time collects the changes of many requests, invisible to readers. It stages them into one batch
 //! of the store, and publishes them together after the batch has been written. If they outgrow its budget, it writes their

@@ -3,9 +3,10 @@
 pub(crate) mod budget;
 pub(crate) mod cache;
 pub(crate) mod count_cache;
-pub(crate) mod delta;
+pub(crate) mod deletions;
 pub(crate) mod estimate;
 mod key_versions;
+mod old_revision;
 pub(crate) mod page;
 pub(crate) mod prefix_sample;
 mod prefix_stats;

@@ -114,6 +114,13 @@ pub(crate) struct KeyMeta {
     pub(crate) lease: i64,
 }
 
+impl KeyMeta {
+    /// The first revision at which the key can be read. `etcdctl migrate` has given keys an earlier create revision, from v2.
+    pub(crate) fn first_revision(&self) -> u64 {
+        if self.version == 1 { self.modified.main } else { self.create }
+    }
+}
+
 /// A decoded record of the `Keys` family.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct VersionRecord<'a> {

@@ -20,6 +20,7 @@ use self::overlay_view::OverlayView;
 use self::spill::Spill;
 use crate::events::{Change, Changes};
 use crate::read::budget::ResponseBudget;
+use crate::read::deletions::DeletionLog;
 use crate::read::range_query::{self, KeySource, RangeEntry};
 use crate::read::view::resolve_revision;
 use crate::row::{self, ChangeKind, ChangePosition, ChangeTag, EventRecord, KeyMeta, VersionRecord};
@@ -50,6 +51,8 @@ pub struct Writer<'a> {
     request_changes: u32,
     spill: Spill<'a>,
     moves: Vec<LeaseMove>,
+    /// For each deletion in the overlay, the revision at which the key had been created. Incomplete after a spill.
+    deleted_creates: Vec<u64>,
     /// For the rows in responses.
     budget: ResponseBudget,
     /// Whether the responses lack rows.
@@ -104,6 +107,7 @@ impl<'a> Writer<'a> {
             request_changes: 0,
             spill: Spill::default(),
             moves: Vec::new(),
+            deleted_creates: Vec::new(),
             budget: ResponseBudget::unlimited(),
             lacks_rows: false,
         }
@@ -287,6 +291,15 @@ impl<'a> Writer<'a> {
                 state.index.insert(&change.key, &change.meta);
             }
         }
+        if has_spilled {
+            state.deletions = DeletionLog::new(self.revision);
+        } else {
+            let deletions = self.overlay.changes().iter().filter(|change| change.kind == ChangeKind::Deleted);
+            for (create, change) in self.deleted_creates.iter().zip(deletions) {
+                state.deletions.push(&change.key, *create, change.revision());
+            }
+            state.deletions.trim(self.compacted_revision.unwrap_or_default(), self.mvcc.store.memory_bytes());
+        }
         state.revision = self.revision;
         state.compacted = self.compacted_revision;
         self.mvcc.update_revision_atomics(&state);
@@ -419,7 +432,7 @@ impl<'a> Writer<'a> {
             Some(meta) => (ChangeKind::Updated, meta.create, meta.version.saturating_add(1)),
             None => (ChangeKind::Created, modified.main, 1),
         };
-        let replaced = current.map(|meta| meta.modified).unwrap_or_default();
+        let replaced = current.map_or_default(|meta| meta.modified);
         self.record_lease_move(key, current.map_or(0, |meta| meta.lease), lease);
         let meta = KeyMeta { modified, create, version, lease };
         self.push(Change {
@@ -435,6 +448,9 @@ impl<'a> Writer<'a> {
 
     fn push_tombstone(&mut self, key: Bytes, current: &KeyMeta, note: ChangeTag) {
         self.record_lease_move(&key, current.lease, 0);
+        if !self.has_spilled() {
+            self.deleted_creates.push(current.first_revision());
+        }
         let meta = KeyMeta { modified: self.next_position(), ..KeyMeta::default() };
         let (kind, prev_revision) = (ChangeKind::Deleted, current.modified);
         self.push(Change { key, kind, meta, value: Bytes::new(), prev_revision, note, previous: None });

@@ -14,7 +14,7 @@ use crate::row::{self, ChangePosition, VersionRecord};
 pub(super) const STEPS_MAX: usize = 4;
 /// The number of consecutive removed rows, not yet dropped by RocksDB, that a cursor steps over before it stops. All
 /// removed rows of a key are older than its live ones, so seeking to the next key never skips a live row.
-const TOMBSTONES_MAX: u64 = 16;
+pub(super) const TOMBSTONES_MAX: u64 = 16;
 /// The minimum and maximum number of rows that are looked up one by one before a cursor is tried again.
 const LOOKUPS: (usize, usize) = (8, 256);
 /// The number of rows that are looked up at once, as in RocksDB. Together they may be large.

@@ -1,8 +1,9 @@
 //! A node of the index, with splitting and merging.
 
-use std::ops::ControlFlow;
+use std::ops::{ControlFlow, Range};
 
 use super::leaf::Leaf;
+use super::summary::Summary;
 use crate::row::KeyMeta;
 
 /// An inner node with more children than this is split.
@@ -19,10 +20,17 @@ pub(super) enum Node {
 #[derive(Default)]
 pub(super) struct InnerNode {
     children: Vec<Node>,
-    /// The number of keys below each child.
-    counts: Vec<u64>,
+    /// One for each child.
+    summaries: Vec<Summary>,
     /// The separators between adjacent children, one less than there are children.
     separators: Vec<Box<[u8]>>,
+}
+
+/// The state of [`Node::count_created_by`].
+pub(super) struct Tally {
+    pub(super) keys: u64,
+    /// The number of leaves whose entries may still be examined.
+    pub(super) leaves_left: usize,
 }
 
 /// The new right neighbour of a node that was split, for the parent.
@@ -118,9 +126,9 @@ impl Node {
     /// Adds a level above a root that was split.
     pub(super) fn grow_root(&mut self, split: NodeSplit) {
         let left = std::mem::replace(self, Self::Leaf(Leaf::default()));
-        let counts = vec![left.count(), split.right.count()];
+        let summaries = vec![left.summary(), split.right.summary()];
         let inner =
-            InnerNode { children: vec![left, split.right], counts, separators: vec![split.separator] };
+            InnerNode { children: vec![left, split.right], summaries, separators: vec![split.separator] };
         *self = Self::Inner(Box::new(inner));
     }
 
@@ -145,7 +153,7 @@ impl Node {
                 Self::Leaf(leaf) => return below + leaf.lower_bound(key) as u64,
                 Self::Inner(inner) => {
                     let at = inner.child_index(key);
-                    below += inner.counts[..at].iter().sum::<u64>();
+                    below += inner.summaries[..at].iter().map(|summary| summary.count).sum::<u64>();
                     node = &inner.children[at];
                 }
             }
@@ -156,8 +164,8 @@ impl Node {
         match self {
             Self::Leaf(leaf) => (rank < leaf.len() as u64).then(|| leaf.entry(rank as usize)),
             Self::Inner(inner) => {
-                for (child, count) in inner.children.iter().zip(&inner.counts) {
-                    let Some(later) = rank.checked_sub(*count) else { return child.select(rank) };
+                for (child, summary) in inner.children.iter().zip(&inner.summaries) {
+                    let Some(later) = rank.checked_sub(summary.count) else { return child.select(rank) };
                     rank = later;
                 }
                 None
@@ -165,9 +173,49 @@ impl Node {
         }
     }
 
+    /// Adds the keys with these `ranks` that were created up to `created_max` to `tally`. `first` is the rank of this node's first
+    /// key. Breaks with the first rank that is left when `tally` allows no further leaf.
+    pub(super) fn count_created_by(
+        &self,
+        first: u64,
+        ranks: &Range<u64>,
+        created_max: u64,
+        tally: &mut Tally,
+    ) -> ControlFlow<u64> {
+        let overlap = |first: u64, count: u64| ranks.start.max(first)..ranks.end.min(first + count);
+        match self {
+            Self::Leaf(leaf) => {
+                let wanted = overlap(first, leaf.len() as u64);
+                let Some(left) = tally.leaves_left.checked_sub(1) else {
+                    return ControlFlow::Break(wanted.start);
+                };
+                tally.leaves_left = left;
+                let created = wanted.map(|rank| leaf.entry((rank - first) as usize).1.first_revision());
+                tally.keys += created.filter(|create| *create <= created_max).count() as u64;
+            }
+            Self::Inner(inner) => {
+                let mut first = first;
+                for (child, summary) in inner.children.iter().zip(&inner.summaries) {
+                    let wanted = overlap(first, summary.count);
+                    if !wanted.is_empty() && summary.created_min <= created_max {
+                        if summary.created_max <= created_max {
+                            tally.keys += wanted.end - wanted.start;
+                        } else {
+                            child.count_created_by(first, ranks, created_max, tally)?;
+                        }
+                    }
+                    first += summary.count;
+                }
+            }
+        }
+        ControlFlow::Continue(())
+    }
+
+    /// Skips the children whose keys were all created after `created_max`.
     pub(super) fn ascend(
         &self,
         from: Option<&[u8]>,
+        created_max: u64,
         visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         match self {
@@ -180,17 +228,22 @@ impl Node {
             Self::Inner(inner) => {
                 let first = from.map_or(0, |from| inner.child_index(from));
                 let mut from = from;
-                for child in &inner.children[first..] {
-                    child.ascend(from.take(), visit)?;
+                for (child, summary) in inner.children.iter().zip(&inner.summaries).skip(first) {
+                    let from = from.take();
+                    if summary.created_min <= created_max {
+                        child.ascend(from, created_max, visit)?;
+                    }
                 }
             }
         }
         ControlFlow::Continue(())
     }
 
+    /// Skips the same children as [`Self::ascend`].
     pub(super) fn descend(
         &self,
         before: Option<&[u8]>,
+        created_max: u64,
         visit: &mut dyn FnMut(&[u8], KeyMeta) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         match self {
@@ -203,18 +256,23 @@ impl Node {
             Self::Inner(inner) => {
                 let last = before.map_or(inner.children.len() - 1, |before| inner.child_index(before));
                 let mut before = before;
-                for child in inner.children[..=last].iter().rev() {
-                    child.descend(before.take(), visit)?;
+                for (child, summary) in inner.children[..=last].iter().zip(&inner.summaries).rev() {
+                    let before = before.take();
+                    if summary.created_min <= created_max {
+                        child.descend(before, created_max, visit)?;
+                    }
                 }
             }
         }
         ControlFlow::Continue(())
     }
 
-    fn count(&self) -> u64 {
+    fn summary(&self) -> Summary {
         match self {
-            Self::Leaf(leaf) => leaf.len() as u64,
-            Self::Inner(inner) => inner.counts.iter().sum(),
+            Self::Leaf(leaf) => (0..leaf.len())
+                .map(|at| Summary::of_key(leaf.entry(at).1.first_revision()))
+                .fold(Summary::EMPTY, Summary::merge),
+            Self::Inner(inner) => inner.summaries.iter().copied().fold(Summary::EMPTY, Summary::merge),
         }
     }
 
@@ -243,7 +301,7 @@ impl Node {
             (Self::Inner(left), Self::Inner(right)) => {
                 left.separators.push(separator);
                 left.separators.extend(right.separators);
-                left.counts.extend(right.counts);
+                left.summaries.extend(right.summaries);
                 left.children.extend(right.children);
             }
             _ => debug_assert!(false, "all leaves have the same depth"),
@@ -252,15 +310,17 @@ impl Node {
 
     #[cfg(test)]
     pub(super) fn assert_invariants(&self) -> u64 {
-        let Self::Inner(inner) = self else { return self.count() };
-        assert_eq!(inner.children.len(), inner.counts.len());
+        let Self::Inner(inner) = self else { return self.summary().count };
+        assert_eq!(inner.children.len(), inner.summaries.len());
         assert_eq!(inner.children.len(), inner.separators.len() + 1);
         assert!(inner.children.len() <= CHILDREN_MAX);
-        for (child, count) in inner.children.iter().zip(&inner.counts) {
-            assert_eq!(child.assert_invariants(), *count);
-            assert!(*count > 0, "an empty child was not removed");
+        for (child, summary) in inner.children.iter().zip(&inner.summaries) {
+            assert_eq!(child.assert_invariants(), summary.count);
+            assert!(summary.count > 0, "an empty child was not removed");
+            let below = child.summary();
+            assert!(summary.created_min <= below.created_min && below.created_max <= summary.created_max);
         }
-        self.count()
+        self.summary().count
     }
 }
 
@@ -275,12 +335,18 @@ impl InnerNode {
         let at = if append { self.children.len() - 1 } else { self.child_index(key) };
         let last = last && at + 1 == self.children.len();
         let (new, split) = self.children[at].insert(key, meta, last);
-        self.counts[at] += u64::from(new);
+        let added = Summary { count: u64::from(new), ..Summary::of_key(meta.first_revision()) };
+        self.summaries[at] = self.summaries[at].merge(added);
         let Some(NodeSplit { separator, right }) = split else { return (new, None) };
-        let moved = right.count();
-        self.counts[at] -= moved;
+        let moved = right.summary();
+        // After an append, nearly all keys have stayed, and their bounds with them.
+        if moved.count == 1 {
+            self.summaries[at].count -= 1;
+        } else {
+            self.summaries[at] = self.children[at].summary();
+        }
         self.children.insert(at + 1, right);
-        self.counts.insert(at + 1, moved);
+        self.summaries.insert(at + 1, moved);
         self.separators.insert(at, separator);
         (new, (self.children.len() > CHILDREN_MAX).then(|| self.split(last)))
     }
@@ -289,7 +355,7 @@ impl InnerNode {
         let at = if append { CHILDREN_MAX - 1 } else { self.children.len() / 2 };
         let right = Self {
             children: self.children.split_off(at),
-            counts: self.counts.split_off(at),
+            summaries: self.summaries.split_off(at),
             separators: self.separators.split_off(at),
         };
         let separator = self.separators.pop().expect("a node that is split has at least two children");
@@ -301,8 +367,8 @@ impl InnerNode {
         if !self.children[at].remove(key) {
             return false;
         }
-        self.counts[at] -= 1;
-        if self.counts[at] == 0 {
+        self.summaries[at].count -= 1;
+        if self.summaries[at].count == 0 {
             self.drop_child(at);
         } else if self.children[at].is_underfull() && !self.merge_with_next(at) && at > 0 {
             self.merge_with_next(at - 1);
@@ -312,7 +378,7 @@ impl InnerNode {
 
     fn drop_child(&mut self, at: usize) {
         self.children.remove(at);
-        self.counts.remove(at);
+        self.summaries.remove(at);
         if !self.separators.is_empty() {
             self.separators.remove(at.saturating_sub(1));
         }
@@ -326,7 +392,7 @@ impl InnerNode {
         if fits {
             let right = self.children.remove(at + 1);
             let separator = self.separators.remove(at);
-            self.counts[at] += self.counts.remove(at + 1);
+            self.summaries[at] = self.summaries[at].merge(self.summaries.remove(at + 1));
             self.children[at].merge(separator, right);
         }
         fits
@@ -335,7 +401,7 @@ impl InnerNode {
     #[cfg(test)]
     fn memory_bytes(&self) -> usize {
         let own = self.children.capacity() * size_of::<Node>()
-            + self.counts.capacity() * size_of::<u64>()
+            + self.summaries.capacity() * size_of::<Summary>()
             + self.separators.capacity() * size_of::<Box<[u8]>>();
         let separators: usize = self.separators.iter().map(|separator| separator.len()).sum();
         let children: usize = self.children.iter().map(Node::memory_bytes).sum();
@@ -351,7 +417,7 @@ fn inner_node_from_children(children: impl Iterator<Item = (Box<[u8]>, Node)>) -
             None => divider = Some(separator),
             Some(_) => inner.separators.push(separator),
         }
-        inner.counts.push(child.count());
+        inner.summaries.push(child.summary());
         inner.children.push(child);
     }
     (divider.unwrap_or_default(), Node::Inner(Box::new(inner)))

@@ -1,12 +1,13 @@
-//! The counts for the next pages of paginated lists. Each page reports how many keys are left, and counting them again at
-//! an old revision would make the whole list quadratic.
+//! The counts of the latest pages of paginated lists. Each page reports how many keys are left, and counting them again at
+//! an old revision could make the whole list quadratic. With the count of the page before, only the keys that the client has
+//! passed are counted, wherever it begins the next page, and in either direction.
 //!
 //! INVARIANT: the count of a range at a revision never changes, so an entry is never stale.
 
 use std::collections::VecDeque;
 
 use parking_lot::Mutex;
-use types::{KeyRange, RangeEnd, RangeReply, Revision};
+use types::{KeyRange, RangeEnd, Revision};
 
 /// The number of pages that are remembered.
 const PAGES_MAX: usize = 64;
@@ -18,24 +19,39 @@ const RANGE_BYTES_MAX: usize = 8 << 10;
 pub(crate) struct RangeCountCache(Mutex<VecDeque<(Revision, KeyRange, u64)>>);
 
 impl RangeCountCache {
-    pub(crate) fn get(&self, at: Revision, range: &KeyRange) -> Option<u64> {
+    /// The count of the latest range that extends `range` at one end, and the part by which it does.
+    pub(crate) fn find_wider(&self, at: Revision, range: &KeyRange) -> Option<(u64, KeyRange)> {
         let pages = self.0.lock();
-        pages.iter().find(|(revision, rest, _)| *revision == at && rest == range).map(|(.., count)| *count)
+        let mut pages = pages.iter().filter(|(revision, ..)| *revision == at);
+        pages.find_map(|(_, wider, count)| Some((*count, extension(wider, range)?)))
     }
 
-    /// Remembers what is left of a range after `page`, which has its first keys in ascending order.
-    pub(crate) fn insert(&self, at: Revision, end: &RangeEnd, page: &RangeReply) {
-        let Some(last) = page.kvs.last() else { return };
-        let end_bytes = if let RangeEnd::Before(end) = end { end.len() } else { 0 };
-        if last.key.len() + end_bytes > RANGE_BYTES_MAX {
+    /// Remembers the count of a range with several keys.
+    pub(crate) fn insert(&self, at: Revision, range: &KeyRange, count: u64) {
+        let end = if let RangeEnd::Before(end) = &range.end { Some(end) } else { None };
+        if range.start.len() + end.map_or(0, bytes::Bytes::len) > RANGE_BYTES_MAX {
             return;
         }
-        // A copy, because the original keeps the whole request in memory.
-        let end =
-            if let RangeEnd::Before(end) = end { RangeEnd::Before(end.to_vec().into()) } else { end.clone() };
-        let rest = KeyRange { start: [&last.key[..], b"\0"].concat().into(), end };
+        // Copies, because the originals keep the whole request in memory.
+        let end = end.map_or(range.end.clone(), |end| RangeEnd::Before(end.to_vec().into()));
+        let range = KeyRange { start: range.start.to_vec().into(), end };
         let mut pages = self.0.lock();
         pages.truncate(PAGES_MAX - 1);
-        pages.push_front((at, rest, page.count - page.kvs.len() as u64));
+        pages.push_front((at, range, count));
     }
+}
+
+/// The keys of `wider` that are not in `range`, if both share one end and it is wider at the other.
+fn extension(wider: &KeyRange, range: &KeyRange) -> Option<KeyRange> {
+    let extension = match &range.end {
+        RangeEnd::Single => return None,
+        end if *end == wider.end => {
+            KeyRange { start: wider.start.clone(), end: RangeEnd::Before(range.start.clone()) }
+        }
+        RangeEnd::Before(end) if range.start == wider.start => {
+            KeyRange { start: end.clone(), end: wider.end.clone() }
+        }
+        _ => return None,
+    };
+    (!extension.is_empty() && extension.as_single().is_none()).then_some(extension)
 }

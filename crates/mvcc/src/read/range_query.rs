@@ -124,7 +124,7 @@ pub(crate) fn execute_range(
 }
 
 /// Whether the result is the first keys of the range, in ascending order and without gaps.
-pub(crate) fn is_in_key_order(query: &RangeQuery) -> bool {
+fn is_in_key_order(query: &RangeQuery) -> bool {
     query.target == SortTarget::Key && query.order != SortOrder::Descend && !has_revision_filter(query)
 }
 

@@ -424,6 +424,55 @@ fn list_at_an_old_revision_is_linear_when_all_keys_have_changed() {
 }
 
 #[test]
+fn count_and_last_keys_at_an_old_revision_read_only_the_returned_rows() {
+    let keyspace = Keyspace::new();
+    keyspace.put((0..3_000).map(key_name));
+    let query = RangeQuery { at: Some(keyspace.mvcc.revision()), ..RangeQuery::new(KeyRange::all()) };
+    keyspace.put((0..20_000).map(key_name));
+    keyspace.delete((1..3_000).step_by(2).map(key_name));
+    let (reply, cost) = keyspace.range(&RangeQuery { count_only: true, ..query.clone() });
+    assert_eq!((reply.count, cost), (3_000, 0));
+    for (order, first) in [(SortOrder::Descend, 2_999), (SortOrder::Ascend, 0)] {
+        let (reply, cost) = keyspace.range(&RangeQuery { order, limit: 2, ..query.clone() });
+        assert_eq!((reply.count, &reply.kvs[0].key[..]), (3_000, key_name(first).as_bytes()));
+        assert!(cost <= 20, "{order:?}: {cost}");
+    }
+}
+
+#[test]
+fn last_key_from_before_a_restart_is_found_without_reading_the_later_changes() {
+    let mut keyspace = Keyspace::new();
+    keyspace.put((0..10).map(key_name));
+    let at = Some(keyspace.mvcc.revision());
+    keyspace.put((0..20_000).map(|number| format!("other-{number}")));
+    keyspace.mvcc = Mvcc::open(Arc::clone(&keyspace.store)).expect("open");
+    let range = KeyRange::with_prefix("key-".into());
+    let (reply, cost) =
+        keyspace.range(&RangeQuery { at, order: SortOrder::Descend, limit: 1, ..RangeQuery::new(range) });
+    assert_eq!((reply.count, &reply.kvs[0].key[..]), (10, key_name(9).as_bytes()));
+    assert!(cost <= 100, "{cost}");
+}
+
+#[test]
+fn list_from_before_a_restart_is_linear_wherever_its_pages_begin() {
+    const KEYS: u64 = 20_000;
+    let mut keyspace = Keyspace::new();
+    keyspace.put((0..KEYS).map(key_name));
+    let mut query =
+        RangeQuery { at: Some(keyspace.mvcc.revision()), limit: 503, ..RangeQuery::new(KeyRange::all()) };
+    keyspace.put((0..KEYS).map(key_name));
+    keyspace.mvcc = Mvcc::open(Arc::clone(&keyspace.store)).expect("open");
+    let mut total = 0;
+    for first in (0..KEYS).step_by(500) {
+        query.range.start = key_name(first).into();
+        let (page, cost) = keyspace.range(&query);
+        assert_eq!((page.count, &page.kvs[0].key), (KEYS - first, &query.range.start));
+        total += cost;
+    }
+    assert!(total < 12 * KEYS, "{total}");
+}
+
+#[test]
 fn delete_reads_prev_kvs_in_one_pass() {
     const KEYS: u64 = 10_000;
     let keyspace = Keyspace::new();

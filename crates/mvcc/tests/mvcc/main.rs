@@ -4,3 +4,4 @@ mod concurrency;
 mod cost;
 mod golden;
 mod histories;
+mod old_revisions;

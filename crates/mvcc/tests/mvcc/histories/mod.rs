@@ -4,7 +4,7 @@
 //! Every failure reports its seed; `run_history(seed)` repeats it.
 
 mod generator;
-mod model;
+pub(crate) mod model;
 
 use std::sync::Arc;
 

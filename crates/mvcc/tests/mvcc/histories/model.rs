@@ -35,7 +35,7 @@ struct Change {
     after: Option<KeyValue>,
 }
 
-type KeyValueMap = BTreeMap<Bytes, KeyValue>;
+pub(crate) type KeyValueMap = BTreeMap<Bytes, KeyValue>;
 
 #[derive(Clone, Debug)]
 pub(crate) struct Model {
@@ -66,11 +66,15 @@ impl Model {
 
     pub(crate) fn range(&self, query: &RangeQuery) -> Result<RangeReply, RequestError> {
         self.check_revision(query.at)?;
-        let state = self.state_at_revision(query.at.map_or(u64::MAX, |at| at.0));
-        let all: Vec<KeyValue> = state.into_values().filter(|kv| query.range.contains(&kv.key)).collect();
+        Ok(Self::range_of_state(&self.state_at_revision(query.at.map_or(u64::MAX, |at| at.0)), query))
+    }
+
+    /// Answers a query from the keys that exist at its revision.
+    pub(crate) fn range_of_state(state: &KeyValueMap, query: &RangeQuery) -> RangeReply {
+        let all: Vec<KeyValue> = state.values().filter(|kv| query.range.contains(&kv.key)).cloned().collect();
         let count = all.len() as u64;
         if query.count_only {
-            return Ok(RangeReply { kvs: Vec::new(), more: false, count });
+            return RangeReply { kvs: Vec::new(), more: false, count };
         }
         let within = |bounds: &types::RevisionBounds, revision: Revision| {
             bounds.min.is_none_or(|min| min <= revision) && bounds.max.is_none_or(|max| revision <= max)
@@ -104,7 +108,7 @@ impl Model {
                 kv.value = Bytes::new();
             }
         }
-        Ok(RangeReply { kvs, more, count })
+        RangeReply { kvs, more, count }
     }
 
     /// Executes a read-only transaction.
