@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::io;
-use std::os::unix::fs::{FileExt, OpenOptionsExt as _};
+use std::os::unix::fs::{FileExt, MetadataExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
@@ -55,6 +55,11 @@ pub trait File: Send + Sync {
 
     /// Whether overwriting it needs free space, which a new file would not.
     fn is_copied_on_write(&self) -> bool {
+        false
+    }
+
+    /// Whether it occupies less than its length, as after a sparse copy.
+    fn has_holes(&self) -> bool {
         false
     }
 
@@ -189,6 +194,11 @@ impl File for OsFile {
         const BTRFS_MAGIC: u32 = 0x9123_683e;
         fstatfs(&self.0).is_ok_and(|disk| disk.f_type as u32 == BTRFS_MAGIC)
             && ioctl_getflags(&self.0).is_ok_and(|flags| !flags.contains(IFlags::NOCOW))
+    }
+
+    fn has_holes(&self) -> bool {
+        const STAT_BLOCK_BYTES: u64 = 512;
+        self.0.metadata().is_ok_and(|file| file.blocks() * STAT_BLOCK_BYTES < file.len())
     }
 
     fn pwrite(&self, offset: u64, bytes: &[u8]) -> io::Result<()> {

@@ -39,6 +39,10 @@ impl Config {
     pub fn new(identity: Identity) -> Self {
         Self { segment_bytes: 16 << 20, identity, background: true, observer: Arc::new(NoopObserver) }
     }
+
+    pub(crate) fn clamped_segment_bytes(&self) -> u64 {
+        self.segment_bytes.clamp(4096, u64::from(u32::MAX / 2))
+    }
 }
 
 /// A position in the files of a WAL. Unlike the last index, the end of a WAL never goes back.
@@ -116,9 +120,8 @@ impl Wal {
     /// Opens the WAL on `disk`, or creates it.
     pub fn open(disk: Arc<dyn Disk>, config: &Config) -> Result<(Self, RecoveredState), OpenError> {
         let found = recover(disk.as_ref(), config)?;
-        let next = found.segment.id.saturating_add(1);
-        let segment_bytes = config.segment_bytes.clamp(4096, u64::from(u32::MAX / 2));
-        let allocator = SegmentAllocator::new(disk, segment_bytes, next, &found.spares)?;
+        let next = found.prepared.last().unwrap_or(&found.segment).id.saturating_add(1);
+        let allocator = SegmentAllocator::new(disk, config.clamped_segment_bytes(), next, &found.spares)?;
         let preallocated = Arc::clone(&allocator.preallocated);
         preallocated.store(found.segment.bytes.saturating_sub(u64::from(found.tail)), Ordering::Relaxed);
         config.observer.synced_to(WalEnd::new(found.segment.id, found.tail));
@@ -131,7 +134,7 @@ impl Wal {
             synced: found.tail,
             hard: found.recovered.hard_state,
             seed: found.seed,
-            segments: SegmentSource::new(allocator, config.background)?,
+            segments: SegmentSource::new(allocator, found.prepared, config.background)?,
             preallocated,
             observer: Arc::clone(&config.observer),
             failed: false,

@@ -27,7 +27,7 @@ pub(crate) const SEGMENT_NEW: &str = "segment.new";
 const SEGMENT_SUFFIX: &str = ".seg";
 const SPARE_SUFFIX: &str = ".spare";
 /// The number of segments that the thread prepares in advance.
-const READY_SEGMENTS: usize = 2;
+pub(crate) const READY_SEGMENTS: usize = 2;
 /// The number of old files kept for reuse.
 const SPARES_MAX: usize = 2;
 /// If the disk was full, the thread tries again after this time, or earlier if the WAL needs the segment.
@@ -176,23 +176,31 @@ fn ids_exhausted_error(name: &str) -> DiskError {
 
 /// The source of new segments for the WAL.
 pub(crate) enum SegmentSource {
-    Inline(SegmentAllocator),
+    Inline(SegmentAllocator, VecDeque<Segment>),
     Thread(Preallocator),
 }
 
 impl SegmentSource {
-    pub(crate) fn new(allocator: SegmentAllocator, background: bool) -> Result<Self, DiskError> {
+    /// The `prepared` segments come before those of `allocator`.
+    pub(crate) fn new(
+        allocator: SegmentAllocator,
+        prepared: Vec<Segment>,
+        background: bool,
+    ) -> Result<Self, DiskError> {
+        allocator
+            .preallocated
+            .fetch_add(prepared.iter().map(|segment| segment.bytes).sum(), Ordering::Relaxed);
         if background {
-            Preallocator::start(allocator).map(Self::Thread)
+            Preallocator::start(allocator, prepared.into()).map(Self::Thread)
         } else {
-            Ok(Self::Inline(allocator))
+            Ok(Self::Inline(allocator, prepared.into()))
         }
     }
 
     /// A handle for [`PreallocatorState::remove_spare_segments`]. Without a thread, nothing is prepared in advance.
     pub(crate) fn preallocator_handle(&self) -> Weak<PreallocatorState> {
         match self {
-            Self::Inline(_) => Weak::new(),
+            Self::Inline(..) => Weak::new(),
             Self::Thread(preallocator) => Arc::downgrade(&preallocator.shared),
         }
     }
@@ -200,7 +208,9 @@ impl SegmentSource {
     /// Returns the next segment, and waits if it is not ready.
     pub(crate) fn take_segment(&mut self) -> Result<Segment, DiskError> {
         match self {
-            Self::Inline(allocator) => allocator.allocate(&|| false),
+            Self::Inline(allocator, ready) => {
+                ready.pop_front().map_or_else(|| allocator.allocate(&|| false), Ok)
+            }
             Self::Thread(preallocator) => preallocator.take_segment(),
         }
     }
@@ -208,7 +218,7 @@ impl SegmentSource {
     /// Returns a segment that is no longer needed. Segments must be returned from old to new.
     pub(crate) fn retire_segment(&mut self, segment: Segment) -> Result<(), DiskError> {
         match self {
-            Self::Inline(allocator) => allocator.recycle_or_remove_segment(&segment),
+            Self::Inline(allocator, _) => allocator.recycle_or_remove_segment(&segment),
             Self::Thread(preallocator) => {
                 preallocator.retire_segment(segment);
                 Ok(())
@@ -267,8 +277,9 @@ struct SegmentQueues {
 }
 
 impl Preallocator {
-    fn start(allocator: SegmentAllocator) -> Result<Self, DiskError> {
+    fn start(allocator: SegmentAllocator, ready: VecDeque<Segment>) -> Result<Self, DiskError> {
         let shared = Arc::new(PreallocatorState::default());
+        shared.segments.lock().ready = ready;
         let theirs = Arc::clone(&shared);
         let thread = std::thread::Builder::new()
             .name("wal-prealloc".to_owned())
@@ -431,7 +442,7 @@ mod tests {
     fn start_preallocator(fillable: &DiskFullInjector) -> Preallocator {
         let allocator = SegmentAllocator::new(Arc::new(fillable.clone()), 1 << 12, 1, &[])
             .expect("there is nothing to clean");
-        Preallocator::start(allocator).expect("a thread starts")
+        Preallocator::start(allocator, VecDeque::new()).expect("a thread starts")
     }
 
     #[test]

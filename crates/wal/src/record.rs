@@ -126,6 +126,15 @@ pub(crate) fn has_segment_id(bytes: &[u8], id: u32) -> bool {
     u32_at(bytes, 8) == Some(id)
 }
 
+/// The first aligned offset in `bytes` for which [`has_segment_id`] holds.
+pub(crate) fn find_segment_id(bytes: &[u8], id: u32) -> Option<usize> {
+    let id = id.to_le_bytes();
+    let found = memchr::memmem::find_iter(bytes, &id);
+    // Matches do not overlap, so one that is not aligned can cover the beginning of one that is.
+    let mut heads = found.filter_map(|at| at.next_multiple_of(ALIGN).checked_sub(ALIGN));
+    heads.find(|head| bytes.get(head + ALIGN..).is_some_and(|field| field.starts_with(&id)))
+}
+
 /// Bytes that look like a record, but whose checksum has not been verified.
 pub(crate) struct UnverifiedRecord {
     pub(crate) chain: u32,
@@ -378,6 +387,18 @@ mod tests {
             let record =
                 Record { chain: 0, previous: 0, synced: 0, kind: bytes.len() as u8 % 7, payload: &bytes, total: 0 };
             let _ = record.decode();
+        }
+    }
+
+    #[test]
+    fn segment_id_is_found_at_the_first_aligned_head() {
+        for id in [1_u32, 0x0101_0101, 0x0100_0000] {
+            for (start, length) in (0..40).flat_map(|start| (1..7).map(move |length| (start, length))) {
+                let mut bytes = [0; 64];
+                bytes[start..start + length].fill(1);
+                let first = (0..bytes.len()).step_by(ALIGN).find(|at| has_segment_id(&bytes[*at..], id));
+                assert_eq!(find_segment_id(&bytes, id), first, "{id:x} in {bytes:?}");
+            }
         }
     }
 }

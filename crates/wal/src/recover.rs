@@ -8,16 +8,20 @@
 //! INVARIANT: before recovery returns, it rewrites and syncs everything that it accepted, and zeroes everything after
 //! that. Rewriting is necessary because after a failed sync, the kernel may consider pages clean that never reached the
 //! disk. Zeroing is necessary because a record of the lost tail must not fit into the chain again later.
+//!
+//! INVARIANT: for the same reason, a segment that an earlier run has prepared is kept only if nothing in it looks like the head of
+//! a record with its id. Records from an earlier use of the file have other ids, and so other checksums.
 
 use crate::disk::{Disk, DiskContext, File};
 use crate::error::OpenError;
 use crate::identity::{Identity, META, META_NEW};
 use crate::index::{EntryIndex, Position, Segment};
 use crate::log::{Config, WalEnd};
-use crate::preallocate::{SEGMENT_NEW, is_spare_segment_name, segment_id, segment_name};
+use crate::preallocate::{READY_SEGMENTS, SEGMENT_NEW, is_spare_segment_name, segment_id, segment_name};
 use crate::record::{
     ALIGN, CrcSeed, EntryId, HEAD_BYTES, HardState, Kind, Payload, Record, START_BYTES, SegmentStart,
-    encode_segment_start, fill_record_headers, has_segment_id, parse, put_record, unverified_record_size,
+    encode_segment_start, fill_record_headers, find_segment_id, has_segment_id, parse, put_record,
+    unverified_record_size,
 };
 use crate::segment_reader::BufferedSegmentReader;
 use crate::synced_record_search::{has_synced_record, looks_like_synced_record};
@@ -66,7 +70,9 @@ pub(crate) struct RecoveredWal {
     pub(crate) segment: Segment,
     pub(crate) tail: u32,
     pub(crate) chain: u32,
-    /// Unused segment files of an earlier run.
+    /// The segments after the current one that an earlier run has prepared, in order.
+    pub(crate) prepared: Vec<Segment>,
+    /// Old segment files that an earlier run has kept for reuse.
     pub(crate) spares: Vec<String>,
 }
 
@@ -82,24 +88,35 @@ pub(crate) fn recover(disk: &dyn Disk, config: &Config) -> Result<RecoveredWal, 
     let mut ids: Vec<u32> = names.iter().filter_map(|name| segment_id(name)).collect();
     ids.sort_unstable();
     let mut scan = SegmentScan::new(disk, CrcSeed::new(&identity));
-    let used_count = scan.count_used_segments(&ids)?;
-    let (current, unused) = scan.replay_all_segments(&ids, used_count)?;
-    for name in unused.into_iter().map(segment_name).chain([SEGMENT_NEW, META_NEW].map(str::to_owned)) {
+    let (used, blank) = scan.find_used_segments(&ids)?;
+    let current = scan.replay_all_segments(used)?;
+    let prepared = reusable_segments(disk, config.clamped_segment_bytes(), current.segment.id, blank);
+    let unused = ids.iter().skip(used.len() + prepared.len()).copied();
+    for name in unused.map(segment_name).chain([SEGMENT_NEW, META_NEW].map(str::to_owned)) {
         if names.contains(&name) {
             disk.remove(&name).context("remove", &name)?;
         }
     }
     disk.sync_dir().context("sync", "the directory")?;
-    Ok(scan.finish(
-        current,
-        identity,
-        created,
-        names.into_iter().filter(|name| is_spare_segment_name(name)).collect(),
-    ))
+    let spares = names.into_iter().filter(|name| is_spare_segment_name(name)).collect();
+    Ok(RecoveredWal { prepared, spares, ..scan.finish(current, identity, created) })
+}
+
+/// Those of the `blank` segments that follow the segment `current` without a gap, and are as good as new ones. On a full disk,
+/// the database needs their space more than the WAL does.
+fn reusable_segments(disk: &dyn Disk, segment_bytes: u64, current: u32, blank: Vec<Segment>) -> Vec<Segment> {
+    let is_reusable = |(distance, segment): &(u32, Segment)| {
+        current.checked_add(*distance) == Some(segment.id)
+            && segment.bytes == segment_bytes
+            && !segment.file.is_copied_on_write()
+            && !segment.file.has_holes()
+            && disk.free_bytes().is_none_or(|free| free >= segment_bytes)
+    };
+    (1..).zip(blank).take(READY_SEGMENTS).take_while(is_reusable).map(|(_, segment)| segment).collect()
 }
 
 /// Removes one file that has no entries, if there is any. The WAL must not be open. It prefers a prepared segment, which
-/// opening the WAL would remove anyway.
+/// opening the WAL on a full disk would remove anyway.
 pub fn remove_unused_segment(disk: &dyn Disk) -> Result<(), OpenError> {
     let names = disk.list().context("list", "the files")?;
     if !names.iter().any(|name| name == META) {
@@ -107,9 +124,8 @@ pub fn remove_unused_segment(disk: &dyn Disk) -> Result<(), OpenError> {
     }
     let mut ids: Vec<u32> = names.iter().filter_map(|name| segment_id(name)).collect();
     ids.sort_unstable();
-    let used_count =
-        SegmentScan::new(disk, CrcSeed::new(&Identity::read(disk)?)).count_used_segments(&ids)?;
-    let prepared = ids.into_iter().skip(used_count).next_back().map(segment_name);
+    let (used, _) = SegmentScan::new(disk, CrcSeed::new(&Identity::read(disk)?)).find_used_segments(&ids)?;
+    let prepared = ids.iter().skip(used.len()).next_back().copied().map(segment_name);
     if let Some(name) =
         prepared.or_else(|| names.into_iter().find(|name| name == SEGMENT_NEW || is_spare_segment_name(name)))
     {
@@ -195,20 +211,19 @@ impl<'a> SegmentScan<'a> {
         identity: Identity,
         ids: &[u32],
     ) -> (EntryIndex, Result<(RecoveredState, WalEnd), OpenError>) {
-        let read =
-            self.count_used_segments(ids).and_then(|used_count| self.replay_all_segments(ids, used_count));
-        match read {
-            Ok((current, _)) => {
-                let found = self.finish(current, identity, false, Vec::new());
+        match self.find_used_segments(ids).and_then(|(used, _)| self.replay_all_segments(used)) {
+            Ok(current) => {
+                let found = self.finish(current, identity, false);
                 (found.index, Ok((found.recovered, WalEnd::new(found.segment.id, found.tail))))
             }
             Err(error) => (self.index, Err(error)),
         }
     }
 
-    /// The number of segments in use: those up to the last one with a valid start record.
-    fn count_used_segments(&self, ids: &[u32]) -> Result<usize, OpenError> {
-        let mut used_count = ids.len();
+    /// The segments in use, which are those up to the last one with a valid start record. Also returns the later ones that are
+    /// blank: nothing has been written under their ids.
+    fn find_used_segments<'i>(&self, ids: &'i [u32]) -> Result<(&'i [u32], Vec<Segment>), OpenError> {
+        let (mut used_count, mut blank) = (ids.len(), Vec::new());
         while let Some(id) = used_count.checked_sub(1).and_then(|at| ids.get(at)) {
             let segment = self.open_segment(*id)?;
             let mut window = BufferedSegmentReader::new(&segment);
@@ -216,7 +231,9 @@ impl<'a> SegmentScan<'a> {
             if parse(first, self.seed, *id).is_some() {
                 break;
             }
-            self.reject_damage_in_synced_data(*id, &mut window, 0)?;
+            if !self.reject_damage_in_synced_data(*id, &mut window, 0)? {
+                blank.insert(0, segment);
+            }
             used_count -= 1;
         }
         if used_count == 0 {
@@ -226,16 +243,11 @@ impl<'a> SegmentScan<'a> {
                 "no segment has a valid start record",
             ));
         }
-        Ok(used_count)
+        Ok((&ids[..used_count], blank))
     }
 
-    /// Reads the segments in use, repairs the last one, and returns it with the ids of the unused segments.
-    fn replay_all_segments(
-        &mut self,
-        ids: &[u32],
-        used_count: usize,
-    ) -> Result<(TailSegment, Vec<u32>), OpenError> {
-        let (used, unused) = ids.split_at(used_count.min(ids.len()));
+    /// Reads the segments in use, and repairs and returns the last one.
+    fn replay_all_segments(&mut self, used: &[u32]) -> Result<TailSegment, OpenError> {
         let mut last: Option<(Segment, ValidSegmentPrefix)> = None;
         for id in used {
             let segment = self.open_segment(*id)?;
@@ -248,7 +260,7 @@ impl<'a> SegmentScan<'a> {
             last = Some((segment, extent));
         }
         match last {
-            Some((segment, extent)) => Ok((self.repair_tail_segment(segment, &extent)?, unused.to_vec())),
+            Some((segment, extent)) => self.repair_tail_segment(segment, &extent),
             None => Err(damaged_error(1, 0, "no segment has a valid start record")),
         }
     }
@@ -371,24 +383,24 @@ impl<'a> SegmentScan<'a> {
         Ok(TailSegment { segment, tail: extent.tail as u32, chain: extent.chain })
     }
 
-    /// Searches after `tail` for a record that was written after the data at `tail` had been synced.
+    /// Searches after `tail` for a record that was written after the data at `tail` had been synced. Returns whether
+    /// anything there looks like the head of a record of this segment.
     fn reject_damage_in_synced_data(
         &self,
         id: u32,
         window: &mut BufferedSegmentReader<'_>,
         tail: usize,
-    ) -> Result<(), OpenError> {
+    ) -> Result<bool, OpenError> {
         let name = segment_name(id);
         let end = window.len();
-        let mut at = tail.next_multiple_of(ALIGN);
+        let (mut at, mut has_head) = (tail.next_multiple_of(ALIGN), false);
         while at < end {
-            // Most of a new segment is zeros. Only a head that reaches into the next page can be a record there.
-            if at.is_multiple_of(PAGE_BYTES)
-                && window.read_at(at, PAGE_BYTES).context("read", &name)?.starts_with(&ZERO_PAGE)
-            {
-                at += PAGE_BYTES - HEAD_BYTES.next_multiple_of(ALIGN);
-            }
+            // Most of a segment is zeros, or records of its earlier use. The last heads of a chunk reach into the next one.
+            let chunk = window.read_at(at, HEAD_BYTES).context("read", &name)?;
+            let whole_heads = chunk.len().saturating_sub(HEAD_BYTES) / ALIGN * ALIGN;
+            at += find_segment_id(chunk, id).map_or(whole_heads, |found| found.min(whole_heads));
             let head = window.read_at(at, HEAD_BYTES).context("read", &name)?;
+            has_head |= has_segment_id(head, id);
             if !looks_like_synced_record(head, (at, end - at), tail, id) {
                 at += ALIGN;
                 continue;
@@ -398,9 +410,9 @@ impl<'a> SegmentScan<'a> {
             if has_synced_record(behind, tail, self.seed, id) {
                 return Err(damaged_error(id, tail as u64, "a bad record before data that was synced later"));
             }
-            return Ok(());
+            return Ok(true);
         }
-        Ok(())
+        Ok(has_head)
     }
 
     fn open_segment(&self, id: u32) -> Result<Segment, OpenError> {
@@ -413,13 +425,7 @@ impl<'a> SegmentScan<'a> {
         Ok(Segment { id, file, bytes: length })
     }
 
-    fn finish(
-        self,
-        current: TailSegment,
-        identity: Identity,
-        created: bool,
-        spares: Vec<String>,
-    ) -> RecoveredWal {
+    fn finish(self, current: TailSegment, identity: Identity, created: bool) -> RecoveredWal {
         let recovered = RecoveredState {
             identity,
             created,
@@ -430,7 +436,8 @@ impl<'a> SegmentScan<'a> {
             cut: self.cut,
         };
         let TailSegment { segment, tail, chain } = current;
-        RecoveredWal { recovered, seed: self.seed, index: self.index, segment, tail, chain, spares }
+        let (prepared, spares) = (Vec::new(), Vec::new());
+        RecoveredWal { recovered, seed: self.seed, index: self.index, segment, tail, chain, prepared, spares }
     }
 }
 

@@ -30,9 +30,8 @@ impl<'a> BufferedSegmentReader<'a> {
         let least = least.min(left);
         let has = |begin: usize, bytes: &[u8]| offset >= begin && offset - begin + least <= bytes.len();
         if !has(self.begin, &self.bytes) {
-            self.bytes.clear();
-            self.bytes.shrink_to(WINDOW_BYTES);
             self.bytes.resize(least.max(WINDOW_BYTES).min(left), 0);
+            self.bytes.shrink_to(WINDOW_BYTES);
             self.begin = offset;
             if let Err(error) = self.segment.file.pread(offset as u64, &mut self.bytes) {
                 self.bytes.clear();

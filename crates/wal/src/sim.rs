@@ -189,7 +189,7 @@ impl SimDisk {
 
     /// The current content of a file.
     pub fn read(&self, name: &str) -> Vec<u8> {
-        self.state.lock().file_content_mut(name).map(|content| content.cached.clone()).unwrap_or_default()
+        self.state.lock().file_content_mut(name).map_or_default(|content| content.cached.clone())
     }
 
     fn from_parts(
@@ -373,7 +373,7 @@ impl File for SimFile {
     fn pread(&self, offset: u64, into: &mut [u8]) -> io::Result<()> {
         let state = self.disk.state.lock();
         state.fail_if_powered_off()?;
-        let bytes = state.files.get(&self.file).map(|content| content.cached.as_slice()).unwrap_or_default();
+        let bytes = state.files.get(&self.file).map_or_default(|content| content.cached.as_slice());
         let offset = offset as usize;
         let wanted = bytes.get(offset..offset + into.len()).ok_or(io::ErrorKind::UnexpectedEof)?;
         into.copy_from_slice(wanted);

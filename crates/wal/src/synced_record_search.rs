@@ -98,7 +98,7 @@ impl<'a> RangeCrcs<'a> {
     fn build_table(&self) -> CrcTable {
         let mut sum = 0;
         let mut prefixes = vec![0];
-        for block in self.bytes.chunks_exact(CRC_BLOCK_BYTES) {
+        for block in self.bytes.as_chunks::<CRC_BLOCK_BYTES>().0 {
             sum = self.extend_crc(sum, block);
             prefixes.push(sum);
         }

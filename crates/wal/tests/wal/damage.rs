@@ -235,6 +235,6 @@ fn index_above_maximum_is_refused() {
     assert_eq!(found.last_index, u64::MAX / 2);
     wal.reset_to_snapshot(u64::MAX / 2 + 1, 7, None).expect("the disk works");
     drop(wal);
-    let refused = open_wal(&disk).err().map(|error| error.to_string()).unwrap_or_default();
+    let refused = open_wal(&disk).err().map_or_default(|error| error.to_string());
     assert!(refused.contains("an index above the valid maximum in 00000001.seg at byte"), "{refused}");
 }

@@ -4,3 +4,4 @@ mod damage;
 mod histories;
 mod model;
 mod power_loss;
+mod prepared_segments;
