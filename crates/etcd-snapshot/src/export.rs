@@ -114,7 +114,7 @@ impl PreparedExport {
             let file = Writer::begin(pipe, self.layout)?;
             let written =
                 write_buckets(store, &self.head, self.provenance, file, |file| match &self.sorted {
-                    Some(sorted) => Ok(sorted.for_each(|key, row| file.put(key, row))?),
+                    Some(sorted) => Ok(key_bucket::write_sorted(sorted, file)?),
                     None => key_bucket::write(store, file, &|| true).map(drop),
                 });
             written.map(drop)

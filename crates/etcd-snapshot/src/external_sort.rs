@@ -184,9 +184,11 @@ fn split_row(mut rows: &[u8]) -> (&[u8], &[u8]) {
 }
 
 fn key_prefix(key: &[u8]) -> u128 {
+    if let Some(prefix) = key.first_chunk() {
+        return u128::from_be_bytes(*prefix);
+    }
     let mut prefix = [0; 16];
-    let length = key.len().min(prefix.len());
-    prefix[..length].copy_from_slice(&key[..length]);
+    prefix[..key.len()].copy_from_slice(key);
     u128::from_be_bytes(prefix)
 }
 

@@ -2,7 +2,7 @@
 //!
 //! The sink of a snapshot hashes every byte, and may encrypt it. That takes about as long as reading the rows.
 
-use std::io::{self, BufWriter, Write};
+use std::io::{self, Write};
 use std::sync::mpsc::{SyncSender, sync_channel};
 use std::thread;
 
@@ -22,7 +22,7 @@ pub(crate) fn write_concurrently(
 ) -> Result<(), ExportError> {
     let (sender, chunks) = sync_channel(CHUNKS_QUEUED_MAX);
     let build = move || {
-        let mut pipe = BufWriter::with_capacity(CHUNK_BYTES, ChunkSender(sender));
+        let mut pipe = ChunkSender { sender, chunk: Vec::with_capacity(CHUNK_BYTES) };
         build(&mut pipe)?;
         Ok::<_, ExportError>(pipe.flush().map_err(WriteError::Io)?)
     };
@@ -38,17 +38,24 @@ pub(crate) fn write_concurrently(
     })
 }
 
-struct ChunkSender(SyncSender<Vec<u8>>);
+struct ChunkSender {
+    sender: SyncSender<Vec<u8>>,
+    chunk: Vec<u8>,
+}
 
 impl Write for ChunkSender {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
-        let length = bytes.len().min(CHUNK_BYTES);
-        self.0.send(bytes[..length].to_vec()).map_err(|_| io::ErrorKind::BrokenPipe)?;
+        if self.chunk.len() == CHUNK_BYTES {
+            self.flush()?;
+        }
+        let length = bytes.len().min(CHUNK_BYTES - self.chunk.len());
+        self.chunk.extend_from_slice(&bytes[..length]);
         Ok(length)
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        Ok(())
+        let chunk = std::mem::replace(&mut self.chunk, Vec::with_capacity(CHUNK_BYTES));
+        Ok(self.sender.send(chunk).map_err(|_| io::ErrorKind::BrokenPipe)?)
     }
 }
 
@@ -74,7 +81,7 @@ mod tests {
                 pipe.write_all(&[0; 1000]).map_err(WriteError::Io)?;
             }
         };
-        let result = write_concurrently(&mut &mut [0; 10][..], endless);
+        let result = write_concurrently(&mut io::Cursor::new([0; 10]), endless);
         let Err(ExportError::File(WriteError::Io(error))) = result else { panic!("{result:?}") };
         assert_eq!(error.kind(), io::ErrorKind::WriteZero);
     }

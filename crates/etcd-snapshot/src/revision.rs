@@ -15,13 +15,19 @@ pub(crate) struct EtcdRevision {
 /// Encodes the key of a version.
 pub(crate) fn encode(stamp: EtcdRevision, is_tombstone: bool) -> Vec<u8> {
     let mut key = Vec::with_capacity(BYTES + 1);
+    encode_into(stamp, is_tombstone, &mut key);
+    key
+}
+
+/// Like [`encode`]. Replaces the content of `key`.
+pub(crate) fn encode_into(stamp: EtcdRevision, is_tombstone: bool, key: &mut Vec<u8>) {
+    key.clear();
     key.extend_from_slice(&stamp.main.to_be_bytes());
     key.push(SEPARATOR);
     key.extend_from_slice(&stamp.sub.to_be_bytes());
     if is_tombstone {
         key.push(TOMBSTONE);
     }
-    key
 }
 
 /// Decodes a key. Also returns whether the version is a deletion.
