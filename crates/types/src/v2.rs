@@ -14,18 +14,13 @@ pub struct Path(String);
 impl Path {
     /// Normalizes a path as etcd's v2 store does: Go's `path.Clean` of `/` + raw.
     pub fn clean(raw: &str) -> Self {
-        let mut parts: Vec<&str> = Vec::new();
+        let mut path = String::with_capacity(raw.len() + 1);
         for part in raw.split('/') {
             match part {
                 "" | "." => {}
-                ".." => drop(parts.pop()),
-                part => parts.push(part),
+                ".." => path.truncate(path.rfind('/').unwrap_or(0)),
+                part => path.extend(["/", part]),
             }
-        }
-        let mut path = String::with_capacity(raw.len() + 1);
-        for part in parts {
-            path.push('/');
-            path.push_str(part);
         }
         if path.is_empty() {
             path.push('/');
@@ -48,7 +43,7 @@ impl Path {
     pub fn child(&self, name: &str) -> Self {
         debug_assert!(!name.is_empty() && !name.contains('/'), "a name is one component");
         let parent = if self.is_root() { "" } else { self.as_str() };
-        Self(format!("{parent}/{name}"))
+        Self([parent, "/", name].concat())
     }
 
     /// The components, in order.

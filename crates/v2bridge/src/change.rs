@@ -342,7 +342,7 @@ impl<S: KeySource> WritePlanner<'_, S> {
             // Keep any value that a v3 client has stored in the marker.
             Node::Directory(directory) => {
                 let marker = directory.marker.as_ref();
-                let value = marker.map(|marker| marker.value.clone()).unwrap_or_default();
+                let value = marker.map_or_default(|marker| marker.value.clone());
                 (self.0.layout.dir_marker_key(path), value, marker.map(|marker| marker.lease))
             }
         };

@@ -108,39 +108,44 @@ impl EventBuilder<'_> {
         events_max: usize,
         wanted: &dyn Fn(&Event) -> bool,
     ) -> Result<Result<EventHistoryChunk, V2Error>, ReadError> {
-        Ok(self.read_history_chunk(since, 0, told, events_max, wanted, |_| false)?.map(|(past, _)| past))
+        Ok(self
+            .read_history_chunk((since, 0), told, events_max, (&Path::clean("/"), wanted), |_| false)?
+            .map(|(past, _)| past))
     }
 
     /// Returns up to `events_max` past events for which `wanted` is true, from one part of the history that starts at
     /// index `since`, without the first `told` events at that index. Fails with error 401 if `since` is compacted.
     ///
     /// The cost does not depend on the size of a revision. `told` counts from the change number `first` at `since`, and
-    /// [`EventHistoryChunk::told`] from the number that is returned.
+    /// [`EventHistoryChunk::told`] from the number that is returned. Apart from removals, `wanted` may accept only events at or
+    /// below `path`.
     pub fn read_history(
         &self,
+        path: &Path,
         since: u64,
         first: u32,
         told: usize,
         events_max: usize,
         wanted: &dyn Fn(&Event) -> bool,
     ) -> Result<Result<(EventHistoryChunk, u32), V2Error>, ReadError> {
-        self.read_history_chunk(since, first, told, events_max, wanted, is_deletion)
+        self.read_history_chunk((since, first), told, events_max, (path, wanted), is_deletion)
     }
 
     fn read_history_chunk(
         &self,
-        since: u64,
-        first: u32,
+        (since, first): (u64, u32),
         told: usize,
         events_max: usize,
-        wanted: &dyn Fn(&Event) -> bool,
+        (path, wanted): (&Path, &dyn Fn(&Event) -> bool),
         may_stop: fn(&Change) -> bool,
     ) -> Result<Result<(EventHistoryChunk, u32), V2Error>, ReadError> {
-        let index = self.mvcc.revision().0;
+        let (index, prefix) = (self.mvcc.revision().0, self.layout.key_of_text(path.as_str()));
+        let may_match = |change: &Change| is_deletion(change) || change.key().starts_with(&prefix);
         let read = || {
             let (chunk, next_first) = self.read_changes(Revision(since), first, may_stop)?;
             let (mut events, mut bytes, mut skipped) = (Vec::new(), 0, told);
-            for changes in chunk.list.chunk_by(same_revision) {
+            for changes in chunk.list.chunk_by(same_revision).filter(|changes| changes.iter().any(may_match))
+            {
                 let at = changes.first().map_or(since, |change| change.revision().0);
                 let first = if at == since { first } else { 0 };
                 let drafts = self.stored_events(changes, &chunk, first)?;
@@ -316,7 +321,7 @@ impl EventBuilder<'_> {
 
     fn response_node(&self, path: &Path, marker: bool, kv: KeyValue) -> V2Node {
         if !marker {
-            return file_node(path, &kv, self.leases, self.now);
+            return file_node(path.as_str().to_owned(), kv, self.leases, self.now);
         }
         let directory = Directory { marker: Some(kv), ..Directory::default() };
         directory_node(path, &directory, self.leases, self.now)

@@ -67,19 +67,24 @@ impl Layout {
 
     /// The node of a key, or `None` if the key is not visible in v2.
     pub(crate) fn parse_key(&self, key: &[u8]) -> Option<NodePath> {
+        self.split_key(key).map(|(parts, marker)| NodePath { path: Path::clean(parts), marker })
+    }
+
+    /// Like [`Self::parse_key`], without a copy: the path without its first slash, and whether the key marks a directory.
+    pub(crate) fn split_key<'k>(&self, key: &'k [u8]) -> Option<(&'k str, bool)> {
         let rest = std::str::from_utf8(key.strip_prefix(self.prefix.as_ref())?).ok()?;
         let (parts, marker) = match rest.strip_suffix('/') {
             Some(parts) => (parts, true),
             None => (rest, false),
         };
         let mut depth = 0;
-        for part in parts.split('/') {
+        for part in parts.as_bytes().split(|byte| *byte == b'/') {
             depth += 1;
-            if matches!(part, "" | "." | "..") || depth > PATH_DEPTH_MAX {
+            if matches!(part, b"" | b"." | b"..") || depth > PATH_DEPTH_MAX {
                 return None;
             }
         }
-        Some(NodePath { path: Path::clean(parts), marker })
+        Some((parts, marker))
     }
 
     fn key_with_suffix(&self, path: &Path, end: &[u8]) -> Bytes {

@@ -12,6 +12,7 @@ mod event_hint;
 mod events;
 mod expire;
 mod layout;
+mod listing;
 mod page;
 mod read;
 mod tree;

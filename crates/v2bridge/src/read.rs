@@ -71,7 +71,7 @@ pub fn get_file(
     let Some(file) = reply.kvs.first() else { return Ok(None) };
     let count = RangeQuery { count_only: true, ..RangeQuery::new(layout.directory_range(path)) };
     let (after, below) = mvcc.range(&count)?;
-    let node = file_node(path, file, leases, now);
+    let node = file_node(path.as_str().to_owned(), file.clone(), leases, now);
     // Checked afterwards, since the lease may be dropped at any time.
     let is_outdated = file.lease.is_some() && leases.get_published(file.lease).is_none();
     if below.count > 0 || after != index || is_outdated {

@@ -120,8 +120,14 @@ impl Fixture {
     fn events_since(&self, mut since: u64, events_max: usize) -> Vec<Arc<Event>> {
         let (mut all, mut first, mut told) = (Vec::new(), 0, 0);
         loop {
-            let missed =
-                self.event_builder(Timestamp(0)).read_history(since, first, told, events_max, &|_| true);
+            let missed = self.event_builder(Timestamp(0)).read_history(
+                &Path::clean("/"),
+                since,
+                first,
+                told,
+                events_max,
+                &|_| true,
+            );
             let (missed, next_first) = missed.expect("readable").expect("remembered");
             all.extend(missed.events);
             (since, first, told) = (missed.next, next_first, missed.told);

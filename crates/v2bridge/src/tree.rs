@@ -1,22 +1,21 @@
-//! The v2 tree as derived from v3 keys: finds nodes and lists directories.
+//! The v2 tree as derived from v3 keys: finds nodes, and converts them for responses.
 //!
 //! INVARIANT: a directory hides a value at its own path. Hidden values and keys without a node are neither shown nor
 //! counted.
 
 use std::cell::Cell;
-use std::collections::BTreeMap;
 use std::ops::ControlFlow;
 
 use bytes::Bytes;
 use lease::Leases;
 use types::v2::{Node as V2Node, Path, Timestamp, V2Error, code};
-use types::{KeyRange, KeyValue, LeaseId, RangeEnd, Revision};
+use types::{KeyRange, KeyValue, LeaseId, Revision};
 
 use crate::layout::{Layout, NodePath, ancestors};
 
 /// The number of keys per read while walking through a directory. The first read is smaller.
-const PAGE_KEYS_MAX: usize = 1024;
-const PAGE_KEYS_FIRST: usize = 4;
+pub(crate) const PAGE_KEYS_MAX: usize = 1024;
+pub(crate) const PAGE_KEYS_FIRST: usize = 4;
 /// The number of keys per read while a directory is removed.
 const REMOVAL_PAGE_KEYS: usize = if cfg!(test) { 2 } else { 128 };
 
@@ -120,18 +119,19 @@ impl<'a, S: KeySource> V2TreeView<'a, S> {
     /// A node without its children.
     pub(crate) fn response_node(&self, path: &Path, node: &Node) -> V2Node {
         match node {
-            Node::File(file) => self.file_node(path, file),
+            Node::File(file) => self.file_node(path.as_str().to_owned(), file.clone()),
             Node::Directory(directory) => self.directory_node(path, directory),
         }
     }
 
-    fn file_node(&self, path: &Path, file: &KeyValue) -> V2Node {
+    pub(crate) fn file_node(&self, path: String, file: KeyValue) -> V2Node {
+        let lease = file.lease;
         let response = file_node(path, file, self.leases, self.now);
-        self.mark_outdated_if_lease_gone(file.lease);
+        self.mark_outdated_if_lease_gone(lease);
         response
     }
 
-    fn directory_node(&self, path: &Path, directory: &Directory) -> V2Node {
+    pub(crate) fn directory_node(&self, path: &Path, directory: &Directory) -> V2Node {
         let response = directory_node(path, directory, self.leases, self.now);
         directory.marker.iter().for_each(|marker| self.mark_outdated_if_lease_gone(marker.lease));
         response
@@ -142,61 +142,6 @@ impl<'a, S: KeySource> V2TreeView<'a, S> {
         if lease.is_some() && self.leases.get_published(lease).is_none() {
             self.is_outdated.set(true);
         }
-    }
-
-    /// The visible children of a directory; with `recursive`, the whole visible subtree.
-    pub(crate) fn list_directory(
-        &self,
-        path: &Path,
-        recursive: bool,
-        includes_hidden: bool,
-    ) -> Result<Vec<V2Node>, S::Error> {
-        let mut root = ListingNode::default();
-        let mut range = self.layout.directory_range(path);
-        loop {
-            let mut skip_to = None;
-            let mut steps = 0;
-            let ended = self.visit_nodes(&range, false, &mut |place, kv| {
-                let names: Vec<&str> = relative_components(&place.path, path);
-                let Some((first, deeper)) = names.split_first() else { return ControlFlow::Continue(()) };
-                let child = root.children.entry((*first).to_owned()).or_default();
-                if recursive {
-                    let mut branch = child;
-                    branch.record_key(kv.create_revision, deeper.is_empty() && !place.marker);
-                    for (at, name) in deeper.iter().enumerate() {
-                        branch = branch.children.entry((*name).to_owned()).or_default();
-                        branch.record_key(kv.create_revision, at + 1 == deeper.len() && !place.marker);
-                    }
-                    branch.set_file_or_marker(place.marker, kv);
-                    return ControlFlow::Continue(());
-                }
-                let is_itself = deeper.is_empty();
-                child.record_key(kv.create_revision, is_itself && !place.marker);
-                if is_itself && !place.marker {
-                    child.set_file_or_marker(false, kv);
-                    return ControlFlow::Continue(());
-                }
-                if is_itself {
-                    child.set_file_or_marker(true, kv);
-                }
-                // Skip the rest of this subdirectory, unless it ends within a few keys.
-                steps += 1;
-                if steps < PAGE_KEYS_FIRST {
-                    return ControlFlow::Continue(());
-                }
-                skip_to = Some(path.child(first));
-                ControlFlow::Break(())
-            })?;
-            match skip_to {
-                Some(child) if !ended => {
-                    let RangeEnd::Before(past) = self.layout.directory_range(&child).end else { break };
-                    range.start = past;
-                }
-                _ => break,
-            }
-        }
-        let prefix = if path.is_root() { "" } else { path.as_str() };
-        Ok(self.child_nodes(prefix, root, includes_hidden))
     }
 
     /// The directory at a path, if there is one. Reads only its first keys.
@@ -250,11 +195,11 @@ impl<'a, S: KeySource> V2TreeView<'a, S> {
         let rest = last.map(|last| KeyRange { start: successor_key(&last.key), ..range });
         let (mut kvs, mut visible) = (kvs.into_iter().peekable(), Vec::new());
         while let Some(kv) = kvs.next() {
-            let Some(place) = self.layout.parse_key(&kv.key) else { continue };
+            let Some((path, marker)) = self.layout.split_key(&kv.key) else { continue };
             // A value at the path of a directory is hidden. All keys that begin with its key follow it directly.
-            let is_hidden = !place.marker
+            let is_hidden = !marker
                 && kvs.peek().is_none_or(|next| next.key.starts_with(&kv.key))
-                && self.has_matching_node(&self.layout.directory_range(&place.path), &mut |_| true)?;
+                && self.has_matching_node(&self.layout.directory_range(&Path::clean(path)), &mut |_| true)?;
             if !is_hidden {
                 visible.push(kv);
             }
@@ -289,60 +234,14 @@ impl<'a, S: KeySource> V2TreeView<'a, S> {
             limit = (limit * 16).min(PAGE_KEYS_MAX);
         }
     }
-
-    fn child_nodes(&self, prefix: &str, branch: ListingNode, includes_hidden: bool) -> Vec<V2Node> {
-        let seen = branch.children.into_iter().filter(|(name, _)| includes_hidden || !name.starts_with('_'));
-        seen.map(|(name, child)| {
-            let path = Path::clean(&format!("{prefix}/{name}"));
-            match child.file {
-                Some(file) if !child.is_directory => self.file_node(&path, &file),
-                _ => {
-                    let directory =
-                        Directory { marker: child.marker.clone(), since: child.since, has_children: true };
-                    let mut response = self.directory_node(&path, &directory);
-                    response.nodes = self.child_nodes(path.as_str(), child, includes_hidden);
-                    response
-                }
-            }
-        })
-        .collect()
-    }
-}
-
-/// A node of a listing that is being built.
-#[derive(Default)]
-struct ListingNode {
-    file: Option<KeyValue>,
-    marker: Option<KeyValue>,
-    is_directory: bool,
-    since: Revision,
-    children: BTreeMap<String, ListingNode>,
-}
-
-impl ListingNode {
-    /// Records a key at or below this node: either its own value, or a key that makes it a directory.
-    fn record_key(&mut self, created: Revision, is_value: bool) {
-        if !is_value && !self.is_directory {
-            self.is_directory = true;
-            self.since = created;
-        }
-    }
-
-    fn set_file_or_marker(&mut self, marker: bool, kv: KeyValue) {
-        if marker {
-            self.marker = Some(kv);
-        } else {
-            self.file = Some(kv);
-        }
-    }
 }
 
 /// Converts a file into a v2 node.
-pub(crate) fn file_node(path: &Path, file: &KeyValue, leases: &Leases, now: Timestamp) -> V2Node {
+pub(crate) fn file_node(path: String, file: KeyValue, leases: &Leases, now: Timestamp) -> V2Node {
     let (expiration, ttl) = expiration_and_ttl(file.lease, leases, now);
     V2Node {
-        key: path.as_str().to_owned(),
-        value: Some(file.value.clone()),
+        key: path,
+        value: Some(file.value),
         expiration,
         ttl,
         modified_index: file.mod_revision.0,
@@ -387,11 +286,6 @@ pub(crate) fn expiration_and_ttl(
         let at = now.0.saturating_add(info.ttl.saturating_mul(SECOND_NS));
         (Some(Timestamp(at)), info.ttl)
     }
-}
-
-/// The components of `path` after those of `above`.
-fn relative_components<'a>(path: &'a Path, above: &Path) -> Vec<&'a str> {
-    path.components().skip(above.components().count()).collect()
 }
 
 /// The first possible key after `key`.

@@ -18,7 +18,7 @@ const DIRECTORY: u8 = 0b01;
 const EXPIRES: u8 = 0b10;
 
 /// A subtree is removed row by row if that takes at most this many bytes, with [`REMOVED_ROW_BYTES`] for each row.
-const SUBTREE_ROWS_BYTES_MAX: usize = 256 << 10;
+const SUBTREE_ROWS_BYTES_MAX: usize = 32 << 10;
 const REMOVED_ROW_BYTES: usize = 32;
 /// A batch of this size gets range deletions for small subtrees too. Only a single entry can make it so large.
 const BATCH_BYTES_MAX: usize = 8 << 20;
@@ -51,21 +51,27 @@ impl<'a, 's> RowWriter<'a, 's> {
     /// Removes the rows of a directory and its whole subtree.
     ///
     /// RocksDB needs quadratic memory for range deletions that overlap. So only large subtrees get one: a memtable is full
-    /// before many of those can be written again.
+    /// before many of those can be written again. The largest memtable holds 2,000, whose overlaps take less than 10 MiB.
     pub(crate) fn remove_subtree(&mut self, path: &str, directory: &Node) {
         if self.batch.size_bytes() < BATCH_BYTES_MAX
             && bytes_left_after_removal(SUBTREE_ROWS_BYTES_MAX, path.len(), directory).is_some()
         {
-            return self.remove_each_row(path, directory);
+            self.key = node_row_key(path);
+            return self.remove_each_row(directory);
         }
         let after = format!("{path}0");
         self.batch.delete_range(Family::V2, &node_row_key(path), after.as_bytes());
     }
 
-    fn remove_each_row(&mut self, path: &str, node: &Node) {
-        self.remove(path);
+    /// Removes the row that [`Self::key`] names, and those of the node's subtree.
+    fn remove_each_row(&mut self, node: &Node) {
+        self.batch.delete(Family::V2, &self.key);
+        let length = self.key.len();
         for (name, child) in node.children().into_iter().flatten() {
-            self.remove_each_row(&format!("{path}/{name}"), child);
+            self.key.truncate(length);
+            self.key.extend_from_slice(name.as_bytes());
+            self.key.push(b'/');
+            self.remove_each_row(child);
         }
     }
 

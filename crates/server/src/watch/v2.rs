@@ -286,9 +286,14 @@ impl V2Watches {
     ) -> Result<Result<(EventHistoryChunk, u32), V2Error>, ReadError> {
         let free_slots = state.free_slots(watch);
         if let Some(shared) = self.bridge.event_builder(replicated) {
-            return shared.read_history(state.next, state.first, state.delivered, free_slots, &|event| {
-                matches_watch(watch, event)
-            });
+            return shared.read_history(
+                &watch.path,
+                state.next,
+                state.first,
+                state.delivered,
+                free_slots,
+                &|event| matches_watch(watch, event),
+            );
         }
         // In v2's own keyspace, each event has its own index.
         let since = if state.delivered > 0 { state.next + 1 } else { state.next };

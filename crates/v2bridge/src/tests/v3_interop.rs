@@ -155,7 +155,7 @@ fn compacted_index_is_refused_and_taken_lease_id_is_skipped() {
     fixture.with_write_context(|context| context.writer.compact(4).expect("compacted"));
     let refusal = fixture
         .event_builder(NOW)
-        .read_history(3, 0, 0, 10, &|_| true)
+        .read_history(&Path::clean("/"), 3, 0, 0, 10, &|_| true)
         .expect("readable")
         .expect_err("compacted");
     let expect =
