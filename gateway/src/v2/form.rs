@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 use http::Uri;
+use memchr::{memchr, memchr_iter, memchr2};
 
 /// The maximum number of names and values. Each needs much more memory than it has bytes.
 const PAIRS_MAX: usize = 1000;
@@ -20,19 +21,22 @@ impl Form {
     /// Parses a query or a urlencoded body. Also returns the first error.
     pub(crate) fn parse(text: &[u8]) -> (Self, Option<String>) {
         let (mut form, mut invalid) = (Self::default(), None);
-        for pair in text.split(|byte| *byte == b'&') {
+        let mut start = 0;
+        for end in memchr_iter(b'&', text).chain([text.len()]) {
+            let pair = &text[start..end];
+            start = end + 1;
             if form.0.len() >= PAIRS_MAX {
                 invalid.get_or_insert_with(|| "kvorum: too many parameters".to_owned());
                 break;
             }
-            if pair.contains(&b';') {
+            if memchr(b';', pair).is_some() {
                 invalid.get_or_insert_with(|| "invalid semicolon separator in query".to_owned());
                 continue;
             }
             if pair.is_empty() {
                 continue;
             }
-            let equals = pair.iter().position(|byte| *byte == b'=').unwrap_or(pair.len());
+            let equals = memchr(b'=', pair).unwrap_or(pair.len());
             let (name, value) = pair.split_at(equals);
             match (unescape(name), unescape(value.get(1..).unwrap_or_default())) {
                 (Ok(name), Ok(value)) => form.0.push((name, value)),
@@ -64,7 +68,7 @@ impl Form {
 }
 
 fn unescape(text: &[u8]) -> Result<Bytes, String> {
-    let plain = text.iter().position(|byte| matches!(byte, b'+' | b'%')).unwrap_or(text.len());
+    let plain = memchr2(b'+', b'%', text).unwrap_or(text.len());
     let (begin, mut rest) = text.split_at(plain);
     if rest.is_empty() {
         return Ok(Bytes::copy_from_slice(begin));

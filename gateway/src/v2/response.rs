@@ -210,13 +210,9 @@ impl<'a> JsonObjectWriter<'a> {
         self.out
     }
 
-    fn write_nonzero_number<N: Copy + Default + PartialEq + std::fmt::Display>(
-        &mut self,
-        name: &str,
-        number: N,
-    ) {
+    fn write_nonzero_number<N: Default + PartialEq + itoa::Integer>(&mut self, name: &str, number: N) {
         if number != N::default() {
-            let _ = write!(self.begin_field(name), "{number}");
+            self.begin_field(name).push_str(itoa::Buffer::new().format(number));
         }
     }
 }
@@ -275,33 +271,52 @@ pub(super) fn escaped_length(text: &[u8]) -> usize {
 
 /// Most text needs no escapes, and is copied as it is.
 fn escape_json(out: &mut String, text: &str) {
+    out.reserve(text.len() + 1);
     let mut plain = 0;
-    for (at, byte) in text.bytes().enumerate() {
-        if !NEEDS_ESCAPE[usize::from(byte)] {
-            continue;
-        }
-        let Some(char) = text.get(at..).and_then(|rest| rest.chars().next()) else { continue };
-        out.push_str(text.get(plain..at).unwrap_or_default());
+    while let Some(found) = find_escape(&text.as_bytes()[plain..]) {
+        let at = plain + found;
+        out.push_str(&text[plain..at]);
+        let char = text[at..].chars().next().unwrap_or_default();
         escape_char(out, char);
         plain = at + char.len_utf8();
     }
-    out.push_str(text.get(plain..).unwrap_or_default());
+    out.push_str(&text[plain..]);
 }
 
-/// The first bytes of all characters that may need an escape.
+/// The position of the first character that may need an escape.
+fn find_escape(text: &[u8]) -> Option<usize> {
+    const BLOCK_BYTES: usize = 32;
+    // Escapes come in groups, as in JSON and XML, or hardly at all. Without an early exit, a block is checked by vector instructions.
+    let first_in = |bytes: &[u8]| bytes.iter().position(|byte| NEEDS_ESCAPE[usize::from(*byte)]);
+    let (near, far) = text.split_at(text.len().min(BLOCK_BYTES));
+    first_in(near).or_else(|| {
+        let is_plain =
+            |block: &&[u8; BLOCK_BYTES]| !block.iter().fold(false, |found, byte| found | needs_escape(*byte));
+        let plain = BLOCK_BYTES * far.as_chunks().0.iter().take_while(is_plain).count();
+        first_in(&far[plain..]).map(|at| near.len() + plain + at)
+    })
+}
+
+/// Whether a character with this first byte may need an escape. U+2028 and U+2029 begin with 0xe2.
+#[expect(
+    clippy::needless_bitwise_bool,
+    reason = "branches would keep the compiler from using vector instructions"
+)]
+const fn needs_escape(byte: u8) -> bool {
+    (byte < 0x20)
+        | (byte == b'"')
+        | (byte == b'\\')
+        | (byte == b'<')
+        | (byte == b'>')
+        | (byte == b'&')
+        | (byte == 0xe2)
+}
+
 const NEEDS_ESCAPE: [bool; 256] = {
-    let mut escaped = [false; 256];
-    let mut byte = 0;
-    while byte < 0x20 {
-        escaped[byte] = true;
+    let (mut escaped, mut byte) = ([false; 256], 0);
+    while byte < escaped.len() {
+        escaped[byte] = needs_escape(byte as u8);
         byte += 1;
-    }
-    // The last one is the first byte of U+2028 and U+2029.
-    let others = [b'"', b'\\', b'<', b'>', b'&', 0xe2];
-    let mut at = 0;
-    while at < others.len() {
-        escaped[others[at] as usize] = true;
-        at += 1;
     }
     escaped
 };
@@ -313,8 +328,14 @@ fn escape_char(out: &mut String, char: char) {
         '\n' => out.push_str("\\n"),
         '\r' => out.push_str("\\r"),
         '\t' => out.push_str("\\t"),
-        '<' | '>' | '&' | '\u{2028}' | '\u{2029}' | '\0'..='\u{1f}' => {
-            let _ = write!(out, "\\u{:04x}", u32::from(char));
+        '<' => out.push_str("\\u003c"),
+        '>' => out.push_str("\\u003e"),
+        '&' => out.push_str("\\u0026"),
+        '\u{2028}' => out.push_str("\\u2028"),
+        '\u{2029}' => out.push_str("\\u2029"),
+        '\0'..='\u{1f}' => {
+            out.push_str(if char < '\u{10}' { "\\u000" } else { "\\u001" });
+            out.extend(char::from_digit(u32::from(char) % 16, 16));
         }
         char => out.push(char),
     }
@@ -373,6 +394,10 @@ mod tests {
         check("\u{2028}\u{1}\u{7f}\n\r\tä".as_bytes(), "\\u2028\\u0001\u{7f}\\n\\r\\tä");
         check(b"a\xff\xe2\x80z", r"a\ufffd\ufffd\ufffdz");
         check("€\u{2028}€&€".as_bytes(), r"€\u2028€\u0026€");
+        for before in 0..130 {
+            let (before, after) = ("a".repeat(before), "ä".repeat(40));
+            check(format!("{before}\u{1b}{after}<").as_bytes(), &format!("{before}\\u001b{after}\\u003c"));
+        }
     }
 
     #[test]

@@ -9,6 +9,7 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use prost::Message;
 use prost_reflect::{DescriptorPool, DynamicMessage, ReflectMessage as _, Value as Field};
+use proto::mvccpb::KeyValue;
 use serde_json::{Map, Value};
 
 static POOL: LazyLock<DescriptorPool> =
@@ -24,17 +25,44 @@ pub(crate) fn message_to_json(name: &str, message: &impl Message) -> Value {
 
 /// A value on a single line, with the HTML escapes of Go.
 pub(crate) fn to_go_json_line(value: &Value) -> String {
-    let mut line = String::new();
-    for char in value.to_string().chars() {
-        match char {
-            '<' | '>' | '&' | '\u{2028}' | '\u{2029}' => {
-                line.extend(format!("\\u{:04x}", u32::from(char)).chars());
-            }
-            char => line.push(char),
+    let mut line = value.to_string() + "\n";
+    for (char, escape) in [
+        ('<', "\\u003c"),
+        ('>', "\\u003e"),
+        ('&', "\\u0026"),
+        ('\u{2028}', "\\u2028"),
+        ('\u{2029}', "\\u2029"),
+    ] {
+        if line.contains(char) {
+            line = line.replace(char, escape);
         }
     }
-    line.push('\n');
     line
+}
+
+/// Appends the text of [`message_to_json`] for a pair. A range can have millions, for which reflection is ten times slower.
+pub(crate) fn push_key_value_json(pair: &KeyValue, text: &mut String) {
+    let push_bytes = |text: &mut String, name: &str, bytes: &[u8]| {
+        if !bytes.is_empty() {
+            text.extend(["\"", name, "\":\""]);
+            STANDARD.encode_string(bytes, text);
+            text.push_str("\",");
+        }
+    };
+    let push_number = |text: &mut String, name: &str, number: i64| {
+        if number != 0 {
+            text.extend(["\"", name, "\":", itoa::Buffer::new().format(number), ","]);
+        }
+    };
+    text.push('{');
+    push_bytes(text, "key", &pair.key);
+    push_number(text, "create_revision", pair.create_revision);
+    push_number(text, "mod_revision", pair.mod_revision);
+    push_number(text, "version", pair.version);
+    push_bytes(text, "value", &pair.value);
+    push_number(text, "lease", pair.lease);
+    text.truncate(text.trim_end_matches(',').len());
+    text.push('}');
 }
 
 fn dynamic_message_to_json(message: &DynamicMessage) -> Value {

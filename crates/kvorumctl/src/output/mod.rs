@@ -11,10 +11,11 @@ mod text;
 
 use std::io::{self, IsTerminal as _, Write as _};
 
+use bytes::Bytes;
 use serde_json::Value;
 
 pub(crate) use fields::Fields;
-pub(crate) use json::{base64, message_to_json, to_go_json_line};
+pub(crate) use json::{base64, message_to_json, push_key_value_json, to_go_json_line};
 pub(crate) use table::Table;
 pub(crate) use text::{pluralize, terminal_width, wrap_words};
 
@@ -47,6 +48,11 @@ pub(crate) trait Printable {
     /// The JSON, as in Go.
     fn json(&self, output: Output) -> Value;
 
+    /// The format `json`. A large result writes it without building [`Self::json`] first.
+    fn json_text(&self, output: Output) -> String {
+        to_go_json_line(&self.json(output))
+    }
+
     /// The format `fields`.
     fn fields(&self, output: Output) -> Fields;
 
@@ -63,6 +69,11 @@ pub(crate) trait Printable {
     /// The values for the format `jsonl`, one per line.
     fn json_lines(&self, output: Output) -> Vec<Value> {
         vec![self.json(output)]
+    }
+
+    /// The format `jsonl`, like [`Self::json_text`].
+    fn json_lines_text(&self, output: Output) -> String {
+        self.json_lines(output).iter().map(to_go_json_line).collect()
     }
 }
 
@@ -99,10 +110,8 @@ impl Output {
         let text = match self.format {
             Format::Simple => result.simple(self),
             Format::Fields => result.fields(self).into_text(self.hex).into_bytes(),
-            Format::Json => json::to_go_json_line(&result.json(self)).into_bytes(),
-            Format::JsonLines => {
-                result.json_lines(self).iter().map(json::to_go_json_line).collect::<String>().into_bytes()
-            }
+            Format::Json => result.json_text(self).into_bytes(),
+            Format::JsonLines => result.json_lines_text(self).into_bytes(),
             Format::Yaml => serde_norway::to_string(&result.json(self))
                 .map_err(|error| CliError::io(error.to_string()))?
                 .into_bytes(),
@@ -119,11 +128,28 @@ impl Output {
 
     /// A key or value, in hex if selected.
     pub(crate) fn format_bytes(self, bytes: &[u8]) -> Vec<u8> {
+        let mut text = Vec::new();
+        self.push_bytes(bytes, &mut text);
+        text
+    }
+
+    fn push_bytes(self, bytes: &[u8], text: &mut Vec<u8>) {
         if self.hex {
-            bytes.iter().flat_map(|byte| format!("\\x{byte:02x}").into_bytes()).collect()
+            let digit = |nibble: u8| b"0123456789abcdef"[usize::from(nibble)];
+            text.extend(bytes.iter().flat_map(|byte| [b'\\', b'x', digit(byte >> 4), digit(byte & 0xf)]));
         } else {
-            bytes.to_vec()
+            text.extend_from_slice(bytes);
         }
+    }
+
+    /// Keys or values, each on a line of its own.
+    pub(crate) fn format_lines<'a>(self, lines: impl IntoIterator<Item = &'a Bytes>) -> Vec<u8> {
+        let mut text = Vec::new();
+        for line in lines {
+            self.push_bytes(line, &mut text);
+            text.push(b'\n');
+        }
+        text
     }
 
     /// Like [`Self::format_bytes`], as one line of text.

@@ -6,12 +6,16 @@ use clap::Args;
 use prost::Message as _;
 use proto::etcdserverpb::range_request::{SortOrder, SortTarget};
 use proto::etcdserverpb::{RangeRequest, RangeResponse};
+use proto::mvccpb::KeyValue;
 use serde_json::Value;
 
 use crate::commands::support::common;
 use crate::error::{CliError, CliResult, exit};
 use crate::go;
-use crate::output::{Fields, Format, Output, Printable, Table, etcdctl_compat, message_to_json};
+use crate::output::{
+    Fields, Format, Output, Printable, Table, etcdctl_compat, message_to_json, push_key_value_json,
+    to_go_json_line,
+};
 use crate::session::Session;
 
 #[derive(Debug, Args)]
@@ -186,11 +190,24 @@ fn parse_sort(order: &str, target: &str) -> Result<(SortOrder, SortTarget), CliE
 
 impl Printable for RangeResponse {
     fn simple(&self, output: Output) -> Vec<u8> {
-        self.kvs.iter().flat_map(|pair| common::format_key_value(output, pair)).collect()
+        output.format_lines(self.kvs.iter().flat_map(|pair| [&pair.key, &pair.value]))
     }
 
     fn json(&self, _output: Output) -> Value {
         message_to_json("etcdserverpb.RangeResponse", self)
+    }
+
+    fn json_text(&self, output: Output) -> String {
+        // One empty pair marks the place of the others.
+        let kvs = self.kvs.iter().take(1).map(|_| KeyValue::default()).collect();
+        let frame = to_go_json_line(&Self { kvs, ..*self }.json(output));
+        let Some((before, after)) = frame.split_once("[{}]") else { return frame };
+        let mut text = before.to_owned();
+        for (at, pair) in self.kvs.iter().enumerate() {
+            text.push(if at == 0 { '[' } else { ',' });
+            push_key_value_json(pair, &mut text);
+        }
+        text + "]" + after
     }
 
     fn fields(&self, _output: Output) -> Fields {
@@ -219,17 +236,22 @@ impl Printable for RangeResponse {
                 lease,
             ]);
         }
-        Some(table).filter(|_| !etcdctl_compat::is_active())
+        (!etcdctl_compat::is_active()).then_some(table)
     }
 
-    fn json_lines(&self, _output: Output) -> Vec<Value> {
-        self.kvs.iter().map(|pair| message_to_json("mvccpb.KeyValue", pair)).collect()
+    fn json_lines_text(&self, _output: Output) -> String {
+        let mut text = String::new();
+        for pair in &self.kvs {
+            push_key_value_json(pair, &mut text);
+            text.push('\n');
+        }
+        text
     }
 }
 
 impl Printable for ValuesOnlyOutput {
     fn simple(&self, output: Output) -> Vec<u8> {
-        self.0.kvs.iter().flat_map(|pair| common::format_value(output, pair)).collect()
+        output.format_lines(self.0.kvs.iter().map(|pair| &pair.value))
     }
 
     fn json(&self, output: Output) -> Value {
@@ -238,5 +260,34 @@ impl Printable for ValuesOnlyOutput {
 
     fn fields(&self, output: Output) -> Fields {
         self.0.fields(output)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn json_text_of_a_range_equals_that_by_reflection() {
+        let output = Output { format: Format::Json, hex: false };
+        let full = KeyValue {
+            key: "<k>".into(),
+            create_revision: 2,
+            mod_revision: i64::MAX,
+            version: 1,
+            value: vec![0xfb, 0xff].into(),
+            lease: -7,
+        };
+        let pairs = [full.clone(), KeyValue::default(), KeyValue { value: "".into(), lease: 0, ..full }];
+        for header in [None, Some(proto::etcdserverpb::ResponseHeader::default())] {
+            for count in 0..=pairs.len() {
+                let reply =
+                    RangeResponse { header, kvs: pairs[..count].to_vec(), more: count == 1, count: 3 };
+                assert_eq!(reply.json_text(output), to_go_json_line(&reply.json(output)));
+                let lines =
+                    reply.kvs.iter().map(|pair| to_go_json_line(&message_to_json("mvccpb.KeyValue", pair)));
+                assert_eq!(reply.json_lines_text(output), lines.collect::<String>());
+            }
+        }
     }
 }

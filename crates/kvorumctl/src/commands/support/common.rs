@@ -25,17 +25,7 @@ pub(crate) struct NoArguments {
 
 /// A key and its value, each on its own line.
 pub(crate) fn format_key_value(output: Output, pair: &KeyValue) -> Vec<u8> {
-    let mut text = output.format_bytes(&pair.key);
-    text.push(b'\n');
-    text.extend(format_value(output, pair));
-    text
-}
-
-/// A value on its own line.
-pub(crate) fn format_value(output: Output, pair: &KeyValue) -> Vec<u8> {
-    let mut text = output.format_bytes(&pair.value);
-    text.push(b'\n');
-    text
+    output.format_lines([&pair.key, &pair.value])
 }
 
 /// A key or a value from the command line, which may be any bytes.
