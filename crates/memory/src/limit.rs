@@ -1,8 +1,8 @@
 //! The memory limit of this process, as set by a container or by systemd, and how much of it is in use.
 
 use std::cell::Cell;
-use std::fs;
-use std::io::ErrorKind;
+use std::fs::File;
+use std::io::{self, ErrorKind, Read as _};
 use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{PoisonError, RwLock};
@@ -178,16 +178,23 @@ impl LimitedCgroup {
 }
 
 fn read_file(path: &Path) -> Option<String> {
-    fs::read_to_string(path).ok()
+    read_kernel_file(path).ok()
+}
+
+/// The kernel reports no size for its files, so `fs::read` would begin with 32 bytes, and need many calls.
+fn read_kernel_file(path: &Path) -> io::Result<String> {
+    let mut bytes = Vec::with_capacity(8 << 10);
+    File::open(path)?.read_to_end(&mut bytes)?;
+    Ok(String::from_utf8_lossy_owned(bytes))
 }
 
 /// Sets `has_failed` after an error that can pass, such as a lack of file descriptors.
 fn read_or_note_failure(path: &Path, has_failed: &Cell<bool>) -> Option<String> {
-    let note = |error: &std::io::Error| {
+    let note = |error: &io::Error| {
         let is_lasting = matches!(error.kind(), ErrorKind::NotFound | ErrorKind::PermissionDenied);
         has_failed.set(has_failed.get() || !is_lasting);
     };
-    Some(String::from_utf8_lossy(&fs::read(path).inspect_err(note).ok()?).into_owned())
+    read_kernel_file(path).inspect_err(note).ok()
 }
 
 /// The number that follows `name` at the start of a line.
@@ -201,7 +208,7 @@ fn machine_bytes(read: ReadFile<'_>) -> Option<u64> {
 }
 
 fn detect_limit(read: ReadFile<'_>) -> MemoryLimit {
-    lowest_limit(&find_limited_cgroups(read), read).map(MemoryLimit::new).unwrap_or_default()
+    lowest_limit(&find_limited_cgroups(read), read).map_or_default(MemoryLimit::new)
 }
 
 fn lowest_limit(cgroups: &[LimitedCgroup], read: ReadFile<'_>) -> Option<u64> {

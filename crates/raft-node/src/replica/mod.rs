@@ -294,8 +294,8 @@ impl<W, R> Replica<W, R> {
         }
     }
 
-    /// How many of the next ticks only count time if no event arrives; less than a heartbeat interval. `None` while there
-    /// is unfinished work, or no leader.
+    /// How many of the next ticks only count time if no event arrives; less than a heartbeat interval, unless there is no
+    /// other member. `None` while there is unfinished work, or no leader.
     pub(crate) fn idle_ticks(&self) -> Option<usize> {
         let raft = &self.node.raft;
         let is_idle = raft.leader_id != raft::INVALID_ID
@@ -311,7 +311,9 @@ impl<W, R> Replica<W, R> {
         } else {
             (0, raft.election_timeout() / 2)
         };
-        let until_heartbeat = raft.heartbeat_timeout().saturating_sub(since_heartbeat);
+        let is_alone = self.is_leader() && self.voters.len() + self.learners.len() == 1;
+        let until_heartbeat =
+            if is_alone { timeout } else { raft.heartbeat_timeout().saturating_sub(since_heartbeat) };
         is_idle.then(|| until_heartbeat.min(timeout.saturating_sub(raft.election_elapsed)).saturating_sub(1))
     }
 

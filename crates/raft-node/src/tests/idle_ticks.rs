@@ -44,6 +44,25 @@ fn idle_ticks_have_no_effect_also_when_the_peers_are_silent() {
 }
 
 #[test]
+fn only_member_sleeps_through_its_heartbeats() {
+    let mut sim = SimCluster::new(1);
+    sim.elect(1);
+    sim.tick(10);
+    let mut longest = 0;
+    for _ in 0..50 {
+        let replica = sim.replica(1);
+        let (state, ticks) = (replica.raft_state(), replica.idle_ticks().expect("it is idle"));
+        for _ in 0..ticks {
+            replica.tick();
+            assert!(replica.next_output().is_none() && replica.raft_state() == state);
+        }
+        longest = longest.max(ticks);
+        sim.tick(1);
+    }
+    assert!(longest > sim.heartbeat_ticks, "{longest}");
+}
+
+#[test]
 fn requests_and_a_lost_leader_need_every_tick() {
     let events: [fn(&mut SimCluster); 3] = [
         |sim| sim.propose(2, "a"),

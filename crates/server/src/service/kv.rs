@@ -188,6 +188,8 @@ impl KvApi for Member {
             && let Some(revision) = Revision::from_wire(compact.revision)
         {
             let _demand = self.watch_queue.history_demands.register_compaction();
+            // The removal begins after the next reading.
+            self.node.disk.readings.request();
             tokio::select! {
                 () = self.node.shared.wait_physical_compaction(revision) => {}
                 _ = self.node.shared.wait_stop_reason() => return Err(ApiError::Stopped),

@@ -331,6 +331,7 @@ impl Member {
             Arc::clone(&v2_watches),
             config.raft.election_timeout,
             Arc::clone(&memory),
+            Arc::clone(&base.disk_state),
         ));
         let quota = Arc::new(QuotaState::new(config.storage.quota_backend_bytes));
         quota.measure_v3_size(machine.store());
@@ -655,7 +656,7 @@ impl Member {
         MemberRecord {
             id: self.id,
             name: config.cluster.name.clone(),
-            peer_urls: known.as_ref().map(|member| member.peer_urls.clone()).unwrap_or_default(),
+            peer_urls: known.as_ref().map_or_default(|member| member.peer_urls.clone()),
             client_urls: config.cluster.advertise_client_urls.clone(),
             learner: known.is_some_and(|member| member.learner),
         }
@@ -712,7 +713,7 @@ fn peer_config(
         cluster,
         member: id,
         version: api::version::SERVER.to_owned(),
-        peer_urls: machine.members().get(id).map(|member| member.peer_urls).unwrap_or_default(),
+        peer_urls: machine.members().get(id).map_or_default(|member| member.peer_urls),
         heartbeat: config.raft.heartbeat_interval,
         queue_bytes_max: config.memory.limit.plan().peer_queue,
         tls: handles.peer_tls.clone(),

@@ -9,6 +9,8 @@ use crate::node::Node;
 use crate::tasks::upgrade::query_peer_versions;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// The same in a cluster of one, whose capacity changes only with its limit.
+const ALONE_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// A voter counts for this long after its connection has ended, so that the data does not outgrow it while it restarts.
 const ABSENCE_MAX: Duration = Duration::from_secs(10);
 /// The percentage of the capacity from which the member warns.
@@ -50,7 +52,8 @@ pub(crate) async fn run(node: &Node) {
             *logged = Some(Instant::now());
             log_usage(is_full, bytes, capacity, voter);
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        let is_alone = node.transport.peers().is_empty();
+        tokio::time::sleep(if is_alone { ALONE_POLL_INTERVAL } else { POLL_INTERVAL }).await;
     }
 }
 

@@ -16,8 +16,12 @@ use crate::node::Node;
 use crate::state::peer_registry::wall_ms;
 use crate::tasks::{recovery, sites};
 
-/// The longest time between two ticks.
+/// The longest time between two ticks,
 const TICK_INTERVAL: Duration = Duration::from_millis(200);
+/// unless the member has been the ready leader of a cluster of one, with nothing to do, for so many ticks. It then has only the
+/// requests of `kvorum recover` and its own condition to look after.
+const QUIET_TICKS: u32 = 10;
+const QUIET_TICK_INTERVAL: Duration = Duration::from_secs(1);
 /// The time limit for confirming the quorum.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -70,7 +74,7 @@ pub(crate) fn run(node: &Arc<Node>, tls: Option<Arc<tls::Client>>, election: Dur
 
 impl PeerMonitor<'_> {
     async fn watch(&mut self) {
-        let (node, mut outcome) = (self.node, None);
+        let (node, mut outcome, mut quiet_ticks) = (self.node, None, 0_u32);
         let mut ticks = tokio::time::interval(TICK_INTERVAL);
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
         while !node.shared.has_failed_or_was_removed() {
@@ -78,7 +82,21 @@ impl PeerMonitor<'_> {
             if matches!(event, RunEvent::StepTaken(true)) {
                 ticks.reset_immediately();
             }
-            for action in node.peers.step(event) {
+            let is_alone = matches!(&event, RunEvent::Tick(seen)
+                if seen.is_ready && seen.is_leader && seen.own.members.len() == 1 && seen.request.is_none());
+            let actions = node.peers.step(event);
+            let is_quiet = is_alone
+                && actions.iter().all(|action| {
+                    matches!(
+                        action,
+                        RunAction::Report(_) | RunAction::SetCutOff(_) | RunAction::SetOutdated(_)
+                    )
+                });
+            quiet_ticks = if is_quiet { quiet_ticks.saturating_add(1) } else { 0 };
+            if quiet_ticks > QUIET_TICKS {
+                ticks.reset_after(QUIET_TICK_INTERVAL);
+            }
+            for action in actions {
                 self.execute(action);
             }
             self.save_records();

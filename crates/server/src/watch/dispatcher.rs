@@ -19,9 +19,12 @@ use parking_lot::Mutex;
 use raft_node::Mailbox;
 use stdx::error_chain;
 use types::{MemberId, Revision, WatchId, WatchSpec};
-use watch::{CloseReason, FetchedHistory, HistoryFetch, Hub, HubCounts, Limits, Outbox, StreamId};
+use watch::{
+    CloseReason, FetchedHistory, HistoryDemand, HistoryFetch, Hub, HubCounts, Limits, Outbox, StreamId,
+};
 
 use crate::memory::MemoryState;
+use crate::space::disk_state::DiskState;
 use crate::state::status::SharedStatus;
 use crate::watch::history_demand::HistoryDemands;
 use crate::watch::v2::V2Watches;
@@ -111,6 +114,7 @@ pub(crate) struct WatchDispatcher {
     // The last batch was short.
     was_fast: AtomicBool,
     shared: Arc<SharedStatus>,
+    disk: Arc<DiskState>,
     v2_watches: Arc<V2Watches>,
     election: Duration,
 }
@@ -133,6 +137,7 @@ impl WatchDispatcher {
         v2_watches: Arc<V2Watches>,
         election: Duration,
         memory: Arc<MemoryState>,
+        disk: Arc<DiskState>,
     ) -> Self {
         let now = Instant::now();
         mvcc.retain_history();
@@ -151,6 +156,7 @@ impl WatchDispatcher {
             hub_state: Mutex::new(hub_state),
             was_fast: AtomicBool::new(true),
             shared: Arc::clone(shared),
+            disk,
             v2_watches,
             election,
             history_demands: HistoryDemands::default(),
@@ -402,7 +408,7 @@ impl DispatcherState {
     fn release_history(&mut self, watch_queue: &WatchDispatcher, now: Instant) {
         let demand = watch_queue.history_demands.highest();
         self.hub.set_history_demand(demand);
-        self.unreleased.take_if(|compacted| {
+        let released = self.unreleased.take_if(|compacted| {
             // A stream that waits for memory must not be taken for one whose client has stalled.
             if watch_queue.memory.scheduler.are_events_waiting() {
                 self.hub.reset_stall_timers();
@@ -414,6 +420,10 @@ impl DispatcherState {
                 now,
             )
         });
+        // The removal begins after the next reading. A request that registers its demand later asks for that itself.
+        if released.is_some() && watch_queue.history_demands.highest() > HistoryDemand::None {
+            watch_queue.disk.readings.request();
+        }
     }
 
     /// The work after each batch, some of it only from time to time.
