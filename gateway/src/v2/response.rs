@@ -269,40 +269,31 @@ pub(super) fn escaped_length(text: &[u8]) -> usize {
     }
 }
 
-/// Most text needs no escapes, and is copied as it is.
-fn escape_json(out: &mut String, text: &str) {
+/// Text is checked, and then copied or escaped, in blocks of this size.
+const BLOCK_BYTES: usize = 256;
+/// The length of `\u003c`.
+const ESCAPE_BYTES_MAX: usize = 6;
+
+/// Neither loop over a block has a branch, because JSON and XML have an escape every few bytes.
+fn escape_json(out: &mut String, mut text: &str) {
     out.reserve(text.len() + 1);
-    let mut plain = 0;
-    while let Some(found) = find_escape(&text.as_bytes()[plain..]) {
-        let at = plain + found;
-        out.push_str(&text[plain..at]);
-        let char = text[at..].chars().next().unwrap_or_default();
-        escape_char(out, char);
-        plain = at + char.len_utf8();
+    while !text.is_empty() {
+        let block;
+        (block, text) = text.split_at(text.floor_char_boundary(BLOCK_BYTES));
+        if block.bytes().fold(false, |found, byte| found | may_need_escape(byte)) {
+            escape_block(out, block);
+        } else {
+            out.push_str(block);
+        }
     }
-    out.push_str(&text[plain..]);
 }
 
-/// The position of the first character that may need an escape.
-fn find_escape(text: &[u8]) -> Option<usize> {
-    const BLOCK_BYTES: usize = 32;
-    // Escapes come in groups, as in JSON and XML, or hardly at all. Without an early exit, a block is checked by vector instructions.
-    let first_in = |bytes: &[u8]| bytes.iter().position(|byte| NEEDS_ESCAPE[usize::from(*byte)]);
-    let (near, far) = text.split_at(text.len().min(BLOCK_BYTES));
-    first_in(near).or_else(|| {
-        let is_plain =
-            |block: &&[u8; BLOCK_BYTES]| !block.iter().fold(false, |found, byte| found | needs_escape(*byte));
-        let plain = BLOCK_BYTES * far.as_chunks().0.iter().take_while(is_plain).count();
-        first_in(&far[plain..]).map(|at| near.len() + plain + at)
-    })
-}
-
-/// Whether a character with this first byte may need an escape. U+2028 and U+2029 begin with 0xe2.
+/// U+2028 and U+2029 begin with 0xe2.
 #[expect(
     clippy::needless_bitwise_bool,
     reason = "branches would keep the compiler from using vector instructions"
 )]
-const fn needs_escape(byte: u8) -> bool {
+fn may_need_escape(byte: u8) -> bool {
     (byte < 0x20)
         | (byte == b'"')
         | (byte == b'\\')
@@ -312,32 +303,37 @@ const fn needs_escape(byte: u8) -> bool {
         | (byte == 0xe2)
 }
 
-const NEEDS_ESCAPE: [bool; 256] = {
-    let (mut escaped, mut byte) = ([false; 256], 0);
-    while byte < escaped.len() {
-        escaped[byte] = needs_escape(byte as u8);
-        byte += 1;
-    }
-    escaped
-};
+fn escape_block(out: &mut String, block: &str) {
+    static ESCAPES: LazyLock<[([u8; ESCAPE_BYTES_MAX], u8); 256]> = LazyLock::new(|| {
+        std::array::from_fn(|byte| {
+            let (escape, mut padded) = (escape_byte(byte as u8), [0; ESCAPE_BYTES_MAX]);
+            padded[..escape.len()].copy_from_slice(&escape);
+            (padded, escape.len() as u8)
+        })
+    });
 
-fn escape_char(out: &mut String, char: char) {
-    match char {
-        '"' => out.push_str("\\\""),
-        '\\' => out.push_str("\\\\"),
-        '\n' => out.push_str("\\n"),
-        '\r' => out.push_str("\\r"),
-        '\t' => out.push_str("\\t"),
-        '<' => out.push_str("\\u003c"),
-        '>' => out.push_str("\\u003e"),
-        '&' => out.push_str("\\u0026"),
-        '\u{2028}' => out.push_str("\\u2028"),
-        '\u{2029}' => out.push_str("\\u2029"),
-        '\0'..='\u{1f}' => {
-            out.push_str(if char < '\u{10}' { "\\u000" } else { "\\u001" });
-            out.extend(char::from_digit(u32::from(char) % 16, 16));
-        }
-        char => out.push(char),
+    let (escapes, mut buffer, mut length) = (&*ESCAPES, [0; BLOCK_BYTES * ESCAPE_BYTES_MAX], 0);
+    for byte in block.bytes() {
+        let (padded, used) = &escapes[usize::from(byte)];
+        buffer[length..length + ESCAPE_BYTES_MAX].copy_from_slice(padded);
+        length += usize::from(*used);
+    }
+    let escaped = str::from_utf8(&buffer[..length]).expect("only ASCII was replaced");
+    if memchr::memchr(0xe2, block.as_bytes()).is_some() {
+        out.push_str(&escaped.replace('\u{2028}', "\\u2028").replace('\u{2029}', "\\u2029"));
+    } else {
+        out.push_str(escaped);
+    }
+}
+
+fn escape_byte(byte: u8) -> Vec<u8> {
+    match byte {
+        b'"' | b'\\' => vec![b'\\', byte],
+        b'\n' => b"\\n".to_vec(),
+        b'\r' => b"\\r".to_vec(),
+        b'\t' => b"\\t".to_vec(),
+        b'<' | b'>' | b'&' | ..0x20 => format!("\\u{byte:04x}").into_bytes(),
+        _ => vec![byte],
     }
 }
 
@@ -394,9 +390,13 @@ mod tests {
         check("\u{2028}\u{1}\u{7f}\n\r\tä".as_bytes(), "\\u2028\\u0001\u{7f}\\n\\r\\tä");
         check(b"a\xff\xe2\x80z", r"a\ufffd\ufffd\ufffdz");
         check("€\u{2028}€&€".as_bytes(), r"€\u2028€\u0026€");
-        for before in 0..130 {
-            let (before, after) = ("a".repeat(before), "ä".repeat(40));
-            check(format!("{before}\u{1b}{after}<").as_bytes(), &format!("{before}\\u001b{after}\\u003c"));
+        check(&[b'<'; 3 * BLOCK_BYTES], &r"\u003c".repeat(3 * BLOCK_BYTES));
+        for before in 0..2 * BLOCK_BYTES {
+            let (before, after) = ("a".repeat(before), "ä\u{2029}".repeat(40));
+            check(
+                format!("{before}\u{1b}{after}<").as_bytes(),
+                &format!("{before}\\u001b{}\\u003c", r"ä\u2029".repeat(40)),
+            );
         }
     }
 
