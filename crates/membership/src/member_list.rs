@@ -81,6 +81,11 @@ impl Members {
         self.member_list.read().records.contains_key(&id)
     }
 
+    /// Whether there is no other member than this one, not even a learner.
+    pub fn is_only_member(&self, id: MemberId) -> bool {
+        self.member_list.read().records.keys().eq([&id])
+    }
+
     /// Whether there is a learner with this id.
     pub fn is_learner(&self, id: MemberId) -> bool {
         self.member_list.read().records.get(&id).is_some_and(|member| member.learner)

@@ -45,7 +45,20 @@ impl Member {
         if self.node.shared.has_failed_or_was_removed() {
             return Err(ApiError::Stopped);
         }
+        if self.is_alone_and_current() {
+            return Ok(());
+        }
         self.read_index().await.map(|_| ())
+    }
+
+    /// Whether a read needs no read index. No other member can have answered a client, because a new one gets entries only after
+    /// its addition was applied here. The indexes are read last, so that they cover the removal of the last other member.
+    fn is_alone_and_current(&self) -> bool {
+        let shared = &self.node.shared;
+        self.node.state.load().members.is_only_member(self.id)
+            && shared.is_confirmed_leader()
+            && !shared.is_unreadable()
+            && shared.commit_index() <= shared.applied_index()
     }
 
     /// Like a linearizable [`Self::wait_until_caught_up`], and returns the leader that was confirmed meanwhile.
