@@ -153,7 +153,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "auto-replace",
         Bool,
         "false",
-        "Like --auto-rejoin, but a member without data can only replace a voter with the same name and peer URLs.\n\
+        "Like --auto-rejoin, but a member without data can only replace a voter or a standby member with its name and peer URLs.\n\
          All members need this flag.",
     ),
     supported_flag(
@@ -309,7 +309,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "downgrade-check-time",
         Duration,
         "5s",
-        "there is no older version to downgrade to",
+        "--max-level keeps a rollback possible instead",
     ),
     renamed_flag(Clustering, "experimental-downgrade-check-time", Duration, "5s", "downgrade-check-time"),
     ignored_flag(
@@ -317,7 +317,7 @@ pub(super) static FLAGS: &[Flag] = &[
         "next-cluster-version-compatible",
         Bool,
         "false",
-        "there is no older data format to read",
+        "older data formats can always be read",
     ),
     ignored_flag(Clustering, "experimental-txn-mode-write-with-shared-buffer", Bool, "true", BBOLT),
     ignored_flag(

@@ -1,6 +1,6 @@
 //! A request that is rejected before its body was read: curl must receive the response over HTTP/2, regardless of how
-//! much it still had to send. A response before the end of the body used to be lost ("Stream error in the HTTP/2
-//! framing layer", status 92).
+//! much it still had to send. If the response is lost, curl reports "Stream error in the HTTP/2
+//! framing layer", and exits with 92.
 
 use std::fs;
 
