@@ -198,6 +198,11 @@ impl<'a> VersionFinder<'a> {
         if steps_left == 0 || cursor.key().is_none() {
             cursor.seek(wanted);
         }
+        // A seek can meet removed rows too. The rest of this visit then steps over any number of them.
+        if cursor.key().is_none() && cursor.hit_skip_limit() {
+            *cursor = self.snapshot.scan(Family::Keys, &row_span(&self.range), Direction::Forward);
+            cursor.seek(wanted);
+        }
         let prefix = row::user_key_prefix(wanted)?;
         if let Some((row_key, record)) = cursor.row().filter(|(row_key, _)| row_key.starts_with(prefix)) {
             let record = VersionRecord::decode(row_key, record)?;
