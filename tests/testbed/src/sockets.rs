@@ -13,8 +13,6 @@ use netlink_sys::{Socket, SocketAddr};
 
 /// The protocol of netlink that describes sockets.
 const NETLINK_SOCK_DIAG: i32 = 4;
-/// The response is one message of a few hundred bytes.
-const RESPONSE_BYTES_MAX: usize = 4096;
 /// Matches any socket cookie.
 const ANY_COOKIE: [u8; 8] = [0xff; 8];
 
@@ -42,8 +40,7 @@ pub fn socket_inode(local: u16, remote: u16) -> anyhow::Result<u32> {
     let socket = Socket::new(NETLINK_SOCK_DIAG).context("open a netlink socket")?;
     socket.connect(&SocketAddr::new(0, 0)).context("the kernel")?;
     socket.send(&bytes, 0).context("send a netlink request")?;
-    let mut answer = Vec::with_capacity(RESPONSE_BYTES_MAX);
-    socket.recv(&mut answer, 0).context("receive a netlink response")?;
+    let (answer, _) = socket.recv_from_full().context("receive a netlink response")?;
     match NetlinkMessage::<SockDiagMessage>::deserialize(&answer).context("the answer")?.payload {
         NetlinkPayload::InnerMessage(SockDiagMessage::InetResponse(found)) => Ok(found.header.inode),
         other => bail!("no connection from {local} to {remote}: {other:?}"),
