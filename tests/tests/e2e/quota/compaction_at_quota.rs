@@ -36,7 +36,11 @@ fn voters_that_restart_during_nospace_do_not_each_halve_the_history_and_recover(
     until(TIMEOUT, || as_root(&["put", "again", "1"]).ok())
         .with_context(|| format!("writes do not work again:\n{}", cluster.logs()))?;
 
-    let mut compactions = 0;
+    // The member that has proposed it counts it in its next round, which can come after the space is free.
+    let has_counted =
+        |number| metric_sum(cluster.member(number).address(), COMPACTIONS, "").is_ok_and(|count| count > 0.0);
+    until(TIMEOUT, || (0..3).any(has_counted).then_some(()))
+        .context("no member has counted the compaction")?;
     for member in (0..3).map(|number| cluster.member(number)) {
         let compacted = metric_sum(member.address(), COMPACTED, "")? as u64;
         // The first compaction may spare what was replayed last. If it leaves more than two thirds, the next one halves that.
@@ -50,9 +54,7 @@ fn voters_that_restart_during_nospace_do_not_each_halve_the_history_and_recover(
             metric_sum(member.address(), "kvorum_history_cut_short", "")? as u64 == count.min(1),
             "the alert's metric is wrong"
         );
-        compactions += count;
     }
-    ensure!(compactions > 0, "no member has counted the compaction");
     let endpoints: Vec<_> = (0..3).map(|number| cluster.member(number).setup.client_url()).collect();
     let doctor = ["--user=root:secret", "--endpoints", &endpoints.join(","), "doctor"];
     // Other findings, such as a slow disk, can make it fail.
