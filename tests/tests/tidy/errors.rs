@@ -6,7 +6,7 @@
 //! find usage errors, or texts that are put together elsewhere; the page may list those too.
 //!
 //! In the list, placeholders are written as `…` and backticks as `'`. Texts that consist only of placeholders are
-//! ignored.
+//! ignored. A message may be cut after any clause, and one entry stands for all messages that begin with it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -16,6 +16,12 @@ const DOCUMENT: &str = "docs/ERRORS.md";
 const UPDATE_ADVICE: &str = "run this test with UPDATE_DOCS=1";
 /// Stands for a placeholder.
 const PLACEHOLDER: char = '…';
+/// What ends a clause.
+const CLAUSE_ENDS: [&str; 4] = ["; ", ". ", ": ", ", "];
+/// Minimum number of words in a message that is cut, so that `kvorum` does not stand for all that begin with it.
+const CUT_WORDS_MIN: usize = 3;
+/// Minimum number of words in a message that an update cuts. A writer who sees the text may cut it earlier.
+const UPDATE_WORDS_MIN: usize = 5;
 /// Minimum number of texts, to detect that the search no longer works.
 pub(crate) const TEXTS_MIN: usize = 400;
 
@@ -49,15 +55,29 @@ impl Messages {
 
     fn contains(&self, message: &str) -> bool {
         let longest = message.split(PLACEHOLDER).max_by_key(|part| part.len()).unwrap_or_default();
-        self.found.contains_key(message) || self.code.contains(longest)
+        self.found.keys().any(|text| text.starts_with(message)) || self.code.contains(longest)
     }
 
     /// The messages that the document lacks, with their paths.
     fn missing_in(&self, document: &str) -> Vec<(&String, &String)> {
         let rows = document.lines().filter_map(parse_row);
         let listed: BTreeSet<&str> = rows.flat_map(|(cell, _)| messages_in_cell(cell)).collect();
-        self.found.iter().filter(|(text, _)| !listed.contains(text.as_str())).collect()
+        let is_listed = |text| listable_forms(text, CUT_WORDS_MIN).any(|form| listed.contains(form));
+        self.found.iter().filter(|(text, _)| !is_listed(text)).collect()
     }
+}
+
+/// The message up to the end of each clause, from the first that makes `words_min` words, and then the whole message.
+fn listable_forms(message: &str, words_min: usize) -> impl Iterator<Item = &str> {
+    let count_words =
+        |text: &str| text.split(' ').filter(|word| word.contains(|c: char| c.is_ascii_alphabetic())).count();
+    message
+        .char_indices()
+        .map(|(at, _)| message.split_at(at))
+        .filter(|(_, rest)| CLAUSE_ENDS.iter().any(|end| rest.starts_with(end)))
+        .map(|(start, _)| start)
+        .filter(move |start| count_words(start) >= words_min)
+        .chain([message])
 }
 
 /// Drops the messages that are no longer in the code, and appends a row without an explanation for each new one.
@@ -73,7 +93,9 @@ pub(crate) fn update_messages(document: &str, sources: &[SourceFile]) -> String 
     };
     let mut lines: Vec<String> = document.trim_end().lines().map(update_line).collect();
     let missing = messages.missing_in(&lines.join("\n"));
-    lines.extend(missing.into_iter().map(|(text, _)| format!("| `{text}` |  |")));
+    let starts: BTreeSet<&str> =
+        missing.into_iter().filter_map(|(text, _)| listable_forms(text, UPDATE_WORDS_MIN).next()).collect();
+    lines.extend(starts.into_iter().map(|start| format!("| `{start}` |  |")));
     lines.join("\n") + "\n"
 }
 
@@ -258,6 +280,23 @@ fn undocumented_and_obsolete_messages_are_reported() {
     assert_eq!(what(&all.replace("`gone`", "`away`")).len(), 2);
     assert!(what(&all.replace("| `gone` | y |\n", "")).iter().all(|what| what.contains("message \"gone\"")));
     assert_eq!(find_message_mismatches(all, &sources, 4).len(), 1);
+}
+
+#[test]
+fn message_may_be_cut_only_after_a_clause() {
+    let text = "warn!(\"kvorum: the disk is full, so it waits; free {bytes} bytes\");".to_owned();
+    let sources = [SourceFile { path: "crates/a/src/lib.rs".to_owned(), text }];
+    let count_findings =
+        |entry: &str| find_message_mismatches(&format!("| `{entry}` | x |\n"), &sources, 1).len();
+
+    assert_eq!(count_findings("kvorum: the disk is full"), 0);
+    assert_eq!(count_findings("kvorum: the disk is full, so it waits"), 0);
+    for too_short_or_not_a_start in ["kvorum", "kvorum: the disk is", "so it waits"] {
+        assert_eq!(count_findings(too_short_or_not_a_start), 1, "{too_short_or_not_a_start}");
+    }
+    // The message is missing, and the entry is gone.
+    assert_eq!(count_findings("kvorum: the disk is slow"), 2);
+    assert_eq!(update_messages("", &sources), "| `kvorum: the disk is full` |  |\n");
 }
 
 #[test]
