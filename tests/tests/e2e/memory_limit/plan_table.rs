@@ -4,11 +4,7 @@ use anyhow::Context as _;
 use memory::{MemoryFlags, MemoryPlan};
 
 fn size(bytes: usize) -> String {
-    if bytes < 1 << 20 {
-        format!("{} KiB", bytes >> 10)
-    } else {
-        format!("{:.0} MiB", bytes as f64 / f64::from(1 << 20))
-    }
+    format!("{:.0} MiB", bytes as f64 / f64::from(1 << 20))
 }
 
 fn column(limit: usize) -> Vec<(&'static str, String)> {
@@ -28,18 +24,12 @@ fn column(limit: usize) -> Vec<(&'static str, String)> {
         ("database at the capacity", size(shrunk)),
         ("**clients** without keys", size(rest - database)),
         ("clients at the capacity", size(rest - shrunk - keys)),
-        ("the smallest pool for clients", size(plan.clients_min)),
-        ("free memory below which new work is refused", size(plan.growth_reserve)),
         ("client connections", plan.connections.to_string()),
         ("watches", plan.watches.to_string()),
         ("one page of a range request with a `limit`", size(plan.page)),
         ("that page at the capacity", size(full.page)),
         ("the response to a write", size(plan.outcomes.min(256 << 20))),
         ("that response at the capacity", size(full.outcomes.min(256 << 20))),
-        ("the flow control window of a request", size(plan.stream_window)),
-        ("the queue `uploads`", size(plan.uploads)),
-        ("the queue `huge-responses`", size(plan.responses)),
-        ("events that wait for one watch stream", size(plan.watch_outbox)),
         ("previous values in the events of v2", size(plan.v2_history.min(64 << 20))),
     ]
 }
