@@ -64,7 +64,8 @@ tls:
 peerNetworkTrusted: false
 
 auth:
-  # A secret with the key `password`. Setting it creates the user root, and enables authentication. To change the password, follow the guide.
+  # A secret with the key `password`. With it, a new cluster serves nobody until it has the user root and authentication.
+  # To change the password, follow the guide.
   rootSecret: ""
   # Each gets a role of its name. The secret has the key `password`.
   # - {name: patroni, secret: patroni-etcd, prefix: /service/, access: readwrite}

@@ -68,6 +68,21 @@ spec:
 {{- if and $stored (ne $before "true") (eq (include "kvorum.v2FollowsV3" .) "true") }}true{{ end -}}
 {{- end }}
 
+{{/* Not empty if the members get root's password. Before 0.10.0, that would also give v2 its own users. */}}
+{{- define "kvorum.mountsRootSecret" -}}
+{{- if and .Values.auth.rootSecret (eq (include "kvorum.v2FollowsV3" .) "true") }}true{{ end -}}
+{{- end }}
+
+{{/*
+The members' --initial-root-password-file, with which they serve nobody until authentication is on. It stays empty during the upgrade
+that may add the first users: a restarted member would not be ready before the job has run, which `--wait` starts after the rollout.
+*/}}
+{{- define "kvorum.rootPasswordFile" -}}
+{{- $stored := lookup "v1" "ConfigMap" .Release.Namespace (include "kvorum.fullname" .) -}}
+{{- $hasUsers := dig "metadata" "annotations" "kvorum/has-users" "false" $stored | eq "true" -}}
+{{- if and (include "kvorum.mountsRootSecret" .) (or (not $stored) $hasUsers) }}/etc/kvorum/root/password{{ end -}}
+{{- end }}
+
 {{/* The members' --v2-bridge-prefix, as far as the values show it. An argument overrides the variable, and the last one counts. */}}
 {{- define "kvorum.bridgePrefix" -}}
 {{- $prefix := "" -}}

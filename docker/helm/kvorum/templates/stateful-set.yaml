@@ -10,11 +10,13 @@ metadata:
     kvorum/earlier-restore-target: {{ ternary "" (include "kvorum.restoreTarget" .) .Values.restore.enabled | quote }}
     kvorum/restore-began: {{ include "kvorum.restoreBegan" . | quote }}
     kvorum/v2-follows-v3: {{ include "kvorum.v2FollowsV3" . | quote }}
+    kvorum/has-users: {{ empty .Values.auth.rootSecret | not | quote }}
 # Each key is always present. Without server-side apply, Helm would never remove one that a failed upgrade has added.
 data:
   ETCD_INITIAL_CLUSTER: {{ include "kvorum.initialCluster" . | quote }}
   ETCD_INITIAL_CLUSTER_STATE: {{ .Values.initialClusterState }}
   ETCD_FORCE_NEW_CLUSTER: {{ empty .Values.forceNewClusterOn | not | quote }}
+  ETCD_INITIAL_ROOT_PASSWORD_FILE: {{ include "kvorum.rootPasswordFile" . | quote }}
   CURRENT_JOB: {{ include "kvorum.currentJob" . }}
 ---
 apiVersion: policy/v1
@@ -149,6 +151,11 @@ spec:
               valueFrom:
                 configMapKeyRef: {name: {{ quote $fullname }}, key: ETCD_FORCE_NEW_CLUSTER, optional: true}
             {{- end }}
+            {{- if include "kvorum.mountsRootSecret" . }}
+            - name: ETCD_INITIAL_ROOT_PASSWORD_FILE
+              valueFrom:
+                configMapKeyRef: {name: {{ quote $fullname }}, key: ETCD_INITIAL_ROOT_PASSWORD_FILE, optional: true}
+            {{- end }}
             {{- with .Values.maxLevel }}
             # Older versions ignore the variable, but would refuse the flag.
             - {name: ETCD_MAX_LEVEL, value: {{ quote . }}}
@@ -181,6 +188,9 @@ spec:
           volumeMounts:
             - {name: data, mountPath: /var/lib/kvorum}
             - {name: tmp, mountPath: /tmp}
+            {{- if include "kvorum.mountsRootSecret" . }}
+            - {name: root, mountPath: /etc/kvorum/root, readOnly: true}
+            {{- end }}
             {{- if .Values.backup.caSecret }}
             - {name: s3, mountPath: /etc/kvorum/s3, readOnly: true}
             {{- end }}
@@ -191,6 +201,11 @@ spec:
       volumes:
         # The tools unpack snapshots in /tmp, which may be larger than the memory.
         - {name: tmp, emptyDir: {}}
+        {{- if include "kvorum.mountsRootSecret" . }}
+        # A member whose data has users also starts without the secret.
+        - name: root
+          secret: {secretName: {{ quote .Values.auth.rootSecret }}, defaultMode: 288, optional: true}
+        {{- end }}
         {{- with .Values.backup.caSecret }}
         - name: s3
           secret: {secretName: {{ quote . }}}

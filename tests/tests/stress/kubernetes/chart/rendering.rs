@@ -140,6 +140,46 @@ fn chart_renders_valid_names_flags_and_monitoring() -> anyhow::Result<()> {
     })
 }
 
+/// The file with root's password that the stored release gives its members. It must be in the mount of root's secret.
+fn root_password_file(release: &Release, values: &str) -> anyhow::Result<String> {
+    const NAME: &str = "ETCD_INITIAL_ROOT_PASSWORD_FILE";
+    release.helm(&format!("upgrade --install prod chart --values=values.json --no-hooks --set={values}"))?;
+    let spec = release.member_spec()?;
+    let member = &spec["containers"][0];
+    if !items(&member["env"]).any(|one| one["valueFrom"]["configMapKeyRef"]["key"] == NAME) {
+        return Ok(String::new());
+    }
+    let volume = items(&spec["volumes"]).find(|one| one["secret"]["secretName"] == "admin");
+    let name = &volume.context("a volume")?["name"];
+    let mount = items(&member["volumeMounts"]).find(|one| one["name"] == *name).context("a mount")?;
+    let file = text(&release.object(&format!("{CORE}/configmaps/kv"))?["data"][NAME]).to_owned();
+    ensure!(file.is_empty() || file == format!("{}/password", text(&mount["mountPath"])), "{file}");
+    Ok(file)
+}
+
+#[test]
+#[ignore = "make test-interop: needs Helm and kube-apiserver"]
+fn new_cluster_with_root_secret_requires_authentication_from_its_start() -> anyhow::Result<()> {
+    const USERS: &str = "auth.rootSecret=admin";
+    with_release(|release| {
+        for (values, is_required) in [
+            (USERS, true),
+            (USERS, true),
+            ("auth.rootSecret=admin,image.tag=0.9.0", false),
+            ("replicas=3", false),
+            // The cluster may be open, and its rollout must not wait for the job.
+            (USERS, false),
+        ] {
+            let file = root_password_file(release, values)?;
+            ensure!(file.is_empty() != is_required, "{values}: {file:?}");
+        }
+        let before = release.member_spec()?;
+        ensure!(!root_password_file(release, USERS)?.is_empty());
+        ensure!(release.member_spec()? == before, "the members would restart");
+        Ok(())
+    })
+}
+
 /// Makes a parent with `helm create`, and with this chart as `kvorum` and as `app`.
 fn create_parent(release: &Release, values: &Value) -> anyhow::Result<()> {
     release.helm("create kvorum-app")?;
