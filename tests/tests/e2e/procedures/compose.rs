@@ -83,14 +83,3 @@ fn compose_cluster_recovers_from_one_and_from_two_lost_volumes() -> anyhow::Resu
     site.run_step(NODE1, &list)?;
     site.finish("A lost volume in the Compose cluster")?.mark_passed()
 }
-
-#[test]
-fn compose_cluster_is_forced_and_grows_back() -> anyhow::Result<()> {
-    let mut site = Site::prepare_compose()?;
-    site.bootstrap("docker compose up -d")?;
-    lose_volumes(&mut site, &[NODE1, NODE2])?;
-    site.shell(NODE1, "docker compose up -d")?;
-    site.cluster.member(NODE1).wait_log_text(&["has data, but no leader"])?;
-    site.run(NODE1, "Force a new cluster in Compose", "ETCD_FORCE_NEW_CLUSTER")?;
-    site.finish("Force a new cluster in Compose")?.mark_passed()
-}

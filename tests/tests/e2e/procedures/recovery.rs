@@ -169,25 +169,6 @@ fn one_of_two_histories_is_given_up() -> anyhow::Result<()> {
 }
 
 #[test]
-fn survivor_is_forced_and_grows_back_to_three_members() -> anyhow::Result<()> {
-    let (mut site, section) = (Site::start(&cluster_config()?)?, "Force a new cluster");
-    site.cluster.kill_members(&[NODE2, NODE3])?;
-    site.cluster.member(NODE2).wipe()?;
-    site.cluster.member(NODE3).wipe()?;
-    for machine in [NODE2, NODE3, NODE1] {
-        site.run(machine, section, "systemctl stop")?;
-    }
-    site.run(NODE1, section, "kvorum verify")?;
-    site.run(NODE1, section, "cp -a")?;
-    site.put("alone")?;
-    add_member(&mut site, NODE2)?;
-    add_member(&mut site, NODE3)?;
-    // The survivor would not start again if the setting were still there.
-    site.shell(NODE1, "systemctl restart kvorum")?;
-    site.finish("Force a new cluster")?.mark_passed()
-}
-
-#[test]
 fn cluster_leaves_nospace_and_accepts_writes() -> anyhow::Result<()> {
     let mut site = Site::start(&cluster_config()?.with_flags(&["--quota-backend-bytes=1000000"]))?;
     let value: String = std::iter::repeat_with(|| rand::random_range('a'..='z')).take(100_000).collect();

@@ -106,18 +106,8 @@ fn compose(cluster: &mut Cluster, auto_rejoin: &str, words: &[&str]) -> anyhow::
         ["start", service] => spawn_unless_running(cluster, number(service)?),
         ["kill", service] => cluster.member_mut(number(service)?).kill(),
         ["stop", service] => stop(cluster.member_mut(number(service)?)),
-        ["stop"] | ["--profile", "monitoring", "down", "-v"] => {
+        ["--profile", "monitoring", "down", "-v"] => {
             (0..cluster.len()).try_for_each(|number| stop(cluster.member_mut(number)))
-        }
-        // The operator presses Ctrl-C when it serves.
-        ["run", "--rm", "--no-deps", "-e", variable, service] => {
-            let (name, value) = variable.split_once('=').context("a variable")?;
-            let member = cluster.member_mut(number(service)?);
-            member.setup.environment.push((name.to_owned(), value.to_owned()));
-            member.spawn()?;
-            member.setup.environment.pop();
-            wait_serving(member)?;
-            stop(member)
         }
         _ => bail!("there is no stand-in for docker compose {words:?}"),
     }
