@@ -20,5 +20,6 @@ mod password;
 pub mod program;
 mod quoted_paths;
 mod session;
+mod terminal;
 mod usage;
 mod v2;

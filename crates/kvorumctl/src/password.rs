@@ -1,18 +1,52 @@
 //! Reads passwords, without echo on a terminal, otherwise as a line from stdin.
 
-use std::io::{self, IsTerminal as _};
+use std::fs::File;
+use std::io::{self, IsTerminal as _, Read as _, Write as _};
+
+use rustix::process::{Signal, getpid, kill_process};
+use rustix::termios::{InputModes, LocalModes, SpecialCodeIndex};
 
 use crate::error::CliError;
 use crate::output::eprint_text;
+use crate::terminal::TerminalGuard;
+
+const CTRL_C: u8 = 3;
+/// The longest line that a terminal of Linux passes on.
+const LINE_BYTES_MAX: usize = 4096;
 
 /// Asks for a password with this prompt.
 pub(crate) fn prompt(words: &str) -> Result<String, CliError> {
     let failed = |error: io::Error| CliError::bad_arguments(format!("failed to ask password: {error}"));
     if io::stdin().is_terminal() {
-        return rpassword::prompt_password(words).map_err(failed);
+        return read_without_echo(words).map_err(failed);
     }
     eprint_text(words);
     read_line().map_err(failed)
+}
+
+/// The terminal edits the line. `rpassword` is not used: it edits the line itself, and drops tabs.
+fn read_without_echo(words: &str) -> io::Result<String> {
+    let terminal = File::options().read(true).write(true).open("/dev/tty")?;
+    let guard = TerminalGuard::change(&terminal, |settings| {
+        // A signal would leave the echo off. So Ctrl-C ends the line, and the signal is sent afterwards.
+        settings.local_modes -= LocalModes::ECHO | LocalModes::ISIG;
+        settings.special_codes[SpecialCodeIndex::VEOL] = CTRL_C;
+        settings.local_modes |= LocalModes::ICANON;
+        settings.input_modes |= InputModes::ICRNL | InputModes::IUTF8;
+    })?;
+    (&terminal).write_all(words.as_bytes())?;
+    let mut line = [0; LINE_BYTES_MAX];
+    let length = (&terminal).read(&mut line)?;
+    drop(guard);
+    writeln!(&terminal)?;
+    match &line[..length] {
+        [password @ .., b'\n'] => String::from_utf8(password.to_vec()).map_err(io::Error::other),
+        [.., CTRL_C] => {
+            kill_process(getpid(), Signal::INT)?;
+            Err(io::ErrorKind::Interrupted.into())
+        }
+        _ => Err(io::ErrorKind::UnexpectedEof.into()),
+    }
 }
 
 /// Asks for a new password. On a terminal, where a typing error stays unseen, it must be typed twice.

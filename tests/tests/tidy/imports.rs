@@ -20,8 +20,8 @@ const ORDERS: [(&str, &str); 5] = [
     ("crates/kvorum/src/", "help config runtime proxy demo commands"),
     (
         "crates/kvorumctl/src/",
-        "go error quoted_paths output password help usage flags invocation contexts environment session commands \
-         command_line arg_order etcdutl v2 program",
+        "go error quoted_paths output terminal password help usage flags invocation contexts environment session \
+         commands command_line arg_order etcdutl v2 program",
     ),
 ];
 

@@ -85,3 +85,16 @@ fn v2_password_is_typed_twice_on_a_terminal_and_piped_once() -> anyhow::Result<(
     run(format!("{ctl} passwd ana"), "changed\nchanged\n", 0)?;
     run(format!("echo piped | {ctl} add bob"), "", 0).map(drop)
 }
+
+#[test]
+#[ignore = "make test-interop: needs script"]
+fn typed_password_keeps_its_tab() -> anyhow::Result<()> {
+    let node = StandaloneServer::start(&ServerBinary::kvorum()?, &[])?;
+    let endpoints = format!("--endpoints={}", node.url());
+    for words in ["user add root:a\tb", "user grant-role root root", "auth enable"] {
+        etcdctl::kvorumctl(&[endpoints.as_str()].into_iter().chain(words.split(' ')).collect::<Vec<_>>())?;
+    }
+    let command =
+        format!("sh -c 'echo ready; {} {endpoints} --user=root get a'", etcdctl::kvorumctl_path()?.display());
+    run_on_terminal(&command, "ready", "a\tb\n", 0).map(drop)
+}
