@@ -1,7 +1,7 @@
 //! Environment variables that replace flags.
 //!
-//! `KVORUMCTL_X` and `ETCDCTL_X` both set `--x`; the first one takes precedence. Like etcdctl, rejects a variable
-//! together with its flag.
+//! `KVORUMCTL_X` and `ETCDCTL_X` both set `--x`; the first one takes precedence. A flag overrides its variable, except
+//! under the name `etcdctl`, which rejects the two together as etcdctl does.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -13,6 +13,7 @@ use clap::{ArgMatches, Command};
 
 use crate::contexts::{self, Contexts};
 use crate::error::CliError;
+use crate::output::etcdctl_compat;
 
 /// The prefixes of variables, by precedence.
 pub(crate) const PREFIXES: [&str; 2] = ["KVORUMCTL_", "ETCDCTL_"];
@@ -20,7 +21,7 @@ pub(crate) const PREFIXES: [&str; 2] = ["KVORUMCTL_", "ETCDCTL_"];
 /// The arguments that the variables add to the command line, right after the program name.
 pub(crate) fn args_from_env_vars(
     command: &Command,
-    matches: &ArgMatches,
+    given: &BTreeMap<String, String>,
     environment: &BTreeMap<String, String>,
 ) -> Result<Vec<String>, CliError> {
     check_etcdctl_api_version(environment)?;
@@ -28,7 +29,10 @@ pub(crate) fn args_from_env_vars(
     for arg in command.get_arguments() {
         let Some(flag) = arg.get_long().filter(|_| arg.is_global_set()) else { continue };
         let Some((variable, value)) = env_var_for_flag(flag, environment) else { continue };
-        if global_flag_source(matches, arg.get_id().as_str()) == Some(ValueSource::CommandLine) {
+        if !etcdctl_compat::is_active() && is_overridden(flag, given, environment) {
+            continue;
+        }
+        if given.contains_key(flag) {
             return Err(CliError::general(format!(
                 "conflicting environment variable {variable:?} is shadowed by corresponding command-line flag (either \
                  unset environment variable or disable flag)"
@@ -41,6 +45,25 @@ pub(crate) fn args_from_env_vars(
         }
     }
     Ok(words)
+}
+
+/// Whether the `given` flags replace the variable of `flag`.
+fn is_overridden(
+    flag: &str,
+    given: &BTreeMap<String, String>,
+    environment: &BTreeMap<String, String>,
+) -> bool {
+    given.contains_key(flag)
+        || match flag {
+            // The endpoints of the domain would be used in place of the given ones.
+            "discovery-srv" => given.contains_key("endpoints"),
+            // This password belongs to the user of the variable.
+            "password" => given
+                .get("user")
+                .zip(env_var_for_flag("user", environment))
+                .is_some_and(|(user, (_, replaced))| !replaced.is_empty() && user != replaced),
+            _ => false,
+        }
 }
 
 /// The variable for a flag, with its value.
@@ -133,13 +156,4 @@ fn check_etcdctl_api_version(environment: &BTreeMap<String, String>) -> Result<(
         None | Some("" | "3") => Ok(()),
         Some(other) => Err(CliError::general(format!("unsupported API version: {other}"))),
     }
-}
-
-/// Where a global flag was set. clap passes it on to the subcommand.
-fn global_flag_source(matches: &ArgMatches, id: &str) -> Option<ValueSource> {
-    let mut matches = matches;
-    while let Some((_, inner)) = matches.subcommand() {
-        matches = inner;
-    }
-    matches.value_source(id)
 }

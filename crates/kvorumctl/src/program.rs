@@ -97,8 +97,8 @@ fn parse_command_line(
         Ok(matches) => matches,
         Err(error) => return print_help_or_fail(&root, &error),
     };
-    let mut more = environment::args_from_env_vars(&root, &matches, &invocation.environment)?;
     let given = environment::explicit_flags(&root, &matches);
+    let mut more = environment::args_from_env_vars(&root, &given, &invocation.environment)?;
     if name == NAMES[0] && !matches!(matches.subcommand_name(), Some("context" | "completion" | "man")) {
         more.extend(environment::context_args(&root, &given, &more, &invocation.environment)?);
     }

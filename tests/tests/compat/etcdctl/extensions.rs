@@ -119,12 +119,12 @@ fn kvorumctl_has_extra_formats_variables_and_program_names() -> anyhow::Result<(
         stdout_text(&run_with_env(&tool, &["get", "b"], &stronger)?) == "b\n2\n",
         "the wrong variable has precedence"
     );
-    let both = run_with_env(&tool, &["--endpoints", &url, "get", "a"], &endpoints)?;
-    ensure!(both.status.code() == Some(1) && stderr_text(&both).contains("is shadowed by"), "{both:?}");
 
     let dir = tempfile::tempdir()?;
     let etcdctl = dir.path().join("etcdctl");
     symlink(&tool, &etcdctl)?;
+    let both = run_with_env(&etcdctl, &["--endpoints", &url, "get", "a"], &endpoints)?;
+    ensure!(both.status.code() == Some(1) && stderr_text(&both).contains("is shadowed by"), "{both:?}");
     ensure!(
         stdout_text(&run_with_env(&etcdctl, &["version"], &[])?).starts_with("etcdctl version: 3."),
         "it does not behave like the program it is called as"

@@ -1,4 +1,4 @@
-//! `context`: saves flags under a name.
+//! Where flags come from: the command line, variables, and a `context` that saves them under a name.
 
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
@@ -6,6 +6,33 @@ use std::os::unix::fs::MetadataExt as _;
 use anyhow::ensure;
 
 use crate::kvorumctl::{DEAD_URL, TestMember, run_with_env, stderr_text, stdout_text};
+
+#[test]
+fn flag_overrides_its_variable() -> anyhow::Result<()> {
+    let member = TestMember::start()?;
+    let here = format!("--endpoints={}", member.url());
+    let succeeds = |words: &str, variables: &[(&str, &str)]| {
+        let words: Vec<_> =
+            [here.as_str(), "--command-timeout=1m"].into_iter().chain(words.split(' ')).collect();
+        let output = run_with_env(&words, variables)?;
+        ensure!(output.status.success(), "{words:?}: {output:?}");
+        Ok(())
+    };
+    succeeds("put a 1", &[("ETCDCTL_ENDPOINTS", DEAD_URL)])?;
+    succeeds("put a 1", &[("ETCDCTL_DISCOVERY_SRV", "invalid")])?;
+    for words in ["user add root:secret", "user add ana:hers", "user grant-role root root", "auth enable"] {
+        succeeds(words, &[])?;
+    }
+    let (root, ana) = (
+        [("ETCDCTL_USER", "root"), ("ETCDCTL_PASSWORD", "secret")],
+        [("ETCDCTL_USER", "ana"), ("ETCDCTL_PASSWORD", "hers")],
+    );
+    succeeds("--user=root:secret get a", &ana)?;
+    succeeds("--user=root get a", &root)?;
+    succeeds("--user=root get a", &root[1..])?;
+    ensure!(succeeds("--user=ana:hers get a", &root).is_err(), "the variables are used");
+    member.mark_passed()
+}
 
 #[test]
 fn context_supplies_flags_that_are_not_given() -> anyhow::Result<()> {
