@@ -338,7 +338,15 @@ fn etcdctl_writes_no_position_and_stops_at_a_key_that_the_source_lacks() -> anyh
     let (source, target) = (Site::start("a=1 b=1")?, Site::start("")?);
     source.mirror_as("etcdctl", &target, "")?.wait_pairs("a=1 b=1")?;
     source.put("a=2")?;
-    source.mirror_as("etcdctl", &target, "")?.wait_pairs("a=2 b=1")?;
+    let before = target.revision()?;
+    let restarted = source.mirror_as("etcdctl", &target, "")?;
+    restarted.wait_pairs("a=2 b=1")?;
+    ensure!(
+        restarted.log().contains(&format!("old values are at revision {before} ")),
+        "{}",
+        restarted.log()
+    );
+    drop(restarted);
     source.client.delete("b")?;
     source.put("a=3")?;
     source.expect_refusal("etcdctl", &target, "", &["\"b\"", "--overwrite"])?;

@@ -78,7 +78,10 @@ impl Mirror {
         let existing = self.read_existing_keys(revision).await?;
         self.refuse_surplus(&existing)?;
         if let Some(keys) = existing.different.describe() {
-            eprint_line(&format!("replacing {keys} with what the source has"));
+            eprint_line(&format!(
+                "replacing {keys} with what the source has; the old values are at revision {} of the destination",
+                existing.revision
+            ));
         }
         Ok(())
     }
