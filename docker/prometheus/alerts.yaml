@@ -221,7 +221,7 @@ groups:
         labels: {severity: critical}
         annotations:
           description: "{{ $labels.job }}: member {{ $labels.server_id }} has raised the alarm {{ $labels.alarm_type }}. It stays active until it is disarmed."
-          runbook: "NOSPACE rejects writes: docs/operations/failures.md, Leave NOSPACE. CORRUPT: docs/operations/failures.md, The CORRUPT alarm."
+          runbook: "NOSPACE rejects writes: run `kvorumctl alarm resolve`; docs/operations/failures.md, Leave NOSPACE. CORRUPT: docs/operations/failures.md, The CORRUPT alarm."
       - alert: kvorumHistoryCutShort
         # Only the member that has compacted knows why. The one that has run longest knows best how much history is left.
         expr: |-

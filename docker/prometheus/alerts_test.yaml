@@ -413,7 +413,7 @@ tests:
           - exp_labels: {job: etcd, server_id: 8e9e05c52164694d, alarm_type: NOSPACE, severity: critical}
             exp_annotations:
               description: "etcd: member 8e9e05c52164694d has raised the alarm NOSPACE. It stays active until it is disarmed."
-              runbook: "NOSPACE rejects writes: docs/operations/failures.md, Leave NOSPACE. CORRUPT: docs/operations/failures.md, The CORRUPT alarm."
+              runbook: "NOSPACE rejects writes: run `kvorumctl alarm resolve`; docs/operations/failures.md, Leave NOSPACE. CORRUPT: docs/operations/failures.md, The CORRUPT alarm."
       - {eval_time: 30m, alertname: kvorumAlarmRaised}
 
   - name: the disk of a is nearly full, that of b will be, that of c has enough space

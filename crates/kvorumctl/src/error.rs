@@ -156,10 +156,8 @@ fn hint_for_error(error: &ClientError, text: &str) -> Option<&'static str> {
         (NO_CLIENT_PORT, PEER_PORT_HINT),
         (
             "database space exceeded",
-            "the database is full, or was: `doctor` tells which. If the quota was raised or space was freed, only `alarm disarm` \
-             is needed. Otherwise compact old revisions (`compact REVISION`), then `defrag` and `alarm disarm`. To free the \
-             space of the last deletion too, put any key with an empty value after these steps, and repeat them. Without \
-             an alarm, only this member has a full disk or too small a quota",
+            "the database is full, or was: `kvorumctl alarm resolve` frees space and disarms the alarm. Without an alarm, only \
+             this member has a full disk or too small a quota",
         ),
         (
             "required revision has been compacted",

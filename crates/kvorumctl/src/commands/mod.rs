@@ -60,7 +60,7 @@ pub(crate) enum CliCommand {
     /// List the sites, and move the votes to the standby.
     #[command(subcommand)]
     Site(site::SiteCommand),
-    /// List and disarm alarms.
+    /// List and disarm alarms, and recover from NOSPACE.
     #[command(subcommand)]
     Alarm(alarm::AlarmCommand),
     /// Return free space of the database to the disk.

@@ -51,8 +51,8 @@ pub(crate) fn check_quota(monitor: &mut QuotaMonitor, node: &Node, replicated: &
     if monitor.check_leftover_alarm(node.shared.uptime(), status, &replicated.alarms.list(), is_member) {
         tracing::warn!(
             { "current-db-size-bytes" } = size,
-            "the NOSPACE alarm still rejects writes, although this member's database is below its quota: if \
-             `kvorumctl doctor` finds no other member full, only `kvorumctl alarm disarm` is needed"
+            "the NOSPACE alarm still rejects writes, although this member's database is below its quota: run \
+             `kvorumctl alarm resolve`, which deletes no history unless a voter needs the room"
         );
     }
     let Some(change) = monitor.alarm_change(node.shared.uptime(), status, is_learner) else { return };
@@ -129,6 +129,9 @@ fn largest_prefixes(survey: &PrefixSample) -> String {
 }
 
 fn operator_advice(mark: Threshold, history: u64, reclaimable: bool, replicated: &ReplicatedState) -> String {
+    if mark == Threshold::Full {
+        return "`kvorumctl alarm resolve`".to_owned();
+    }
     let revision = replicated.mvcc.revision().0;
     let mut steps = Vec::new();
     if history > HISTORY_PERCENT && replicated.mvcc.compacted_revision().0 < revision {
@@ -140,9 +143,6 @@ fn operator_advice(mark: Threshold, history: u64, reclaimable: bool, replicated:
         steps.push(
             "delete unused keys, or restart the members with a larger --quota-backend-bytes".to_owned(),
         );
-    }
-    if mark == Threshold::Full {
-        steps.push("`etcdctl alarm disarm`".to_owned());
     }
     steps.join(", then ")
 }

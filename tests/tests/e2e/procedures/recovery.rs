@@ -176,7 +176,8 @@ fn cluster_leaves_nospace_and_accepts_writes() -> anyhow::Result<()> {
     let refusal = until(TIMEOUT, || client.put("large", &value).err()).context("the quota is not reached")?;
     ensure!(format!("{refusal:#}").contains("database space exceeded"), "{refusal:#}");
     wait_alarm(&mut site, "NOSPACE")?;
-    site.run(NODE1, "Leave NOSPACE", "kvorumctl compact")?;
+    let step = site.command("Leave NOSPACE", "kvorumctl alarm resolve")?;
+    site.run_step(NODE1, &step.replace("kvorumctl", "echo yes | kvorumctl"))?;
     site.put("after")?;
     ensure!(client.get("large")? == Some(value), "the current value is lost");
     site.finish("Leave NOSPACE")?.mark_passed()

@@ -1,18 +1,17 @@
-//! A NOSPACE alarm stays after its cause is gone. The log and `doctor` then name `alarm disarm`, and advise no compaction.
+//! A NOSPACE alarm stays after its cause is gone. The log then says so, and `alarm resolve` deletes no history.
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::etcdctl::kvorumctl_command;
 use ::tests::{Cluster, ServerBinary, json, until};
 use anyhow::{Context as _, ensure};
-use serde_json::{Value, json};
+use serde_json::json;
 
 use super::TIMEOUT;
 use super::nospace::{QUOTA, current_revision, fill_quota};
+use super::resolve::{expect_refusal, resolve};
 
 const LEFTOVER: &str = "the NOSPACE alarm still rejects writes";
-const ONLY_DISARM: &str = "only `alarm disarm` is needed";
 
-fn start_full_cluster(size: usize) -> anyhow::Result<Cluster> {
+pub(super) fn start_full_cluster(size: usize) -> anyhow::Result<Cluster> {
     let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, size).with_flags(&[QUOTA]))?;
     raise_alarm(&cluster)?;
     Ok(cluster)
@@ -36,36 +35,29 @@ fn reports(cluster: &Cluster, number: usize) -> usize {
     cluster.member(number).log().matches(LEFTOVER).count()
 }
 
-/// Waits until the hint of `doctor` for the alarm has this text, and returns the hint.
-fn wait_hint(cluster: &Cluster, text: &str) -> anyhow::Result<String> {
-    let hint = || {
-        let words = ["--endpoints", &cluster.member(0).setup.client_url(), "doctor", "-w", "json"];
-        let output = kvorumctl_command().ok()?.args(words).output().ok()?;
-        let report: Value = serde_json::from_slice(&output.stdout).ok()?;
-        let alarms = report["findings"].as_array()?.iter().find(|finding| finding["area"] == "alarms")?;
-        alarms["hint"].as_str().map(str::to_owned)
-    };
-    until(TIMEOUT, || hint().filter(|hint| hint.contains(text)))
-        .with_context(|| format!("the hint lacks {text:?}: {:?}", hint()))
+/// The members are not healthy during the alarm.
+fn wait_all_serve(cluster: &Cluster, size: usize) -> anyhow::Result<()> {
+    let serves = |number| cluster.member(number).client().and_then(|client| client.get("a")).is_ok();
+    until(TIMEOUT, || (0..size).all(serves).then_some(())).context("a member does not serve")
 }
 
 /// The alarm has stayed, and nothing but disarming it is missing.
 fn disarm_and_write(cluster: &Cluster) -> anyhow::Result<()> {
-    ensure!(cluster.etcdctl(&[0], &["alarm", "disarm"])?.contains("NOSPACE"), "the alarm was not active");
+    let result = resolve(cluster, &["--yes"], "")?;
+    ensure!(result["disarmed"] == true && result["compactedRevision"].is_null(), "{result}");
     cluster.member(0).client()?.put("after", "v").map(drop)
 }
 
 #[test]
-fn disarming_alone_is_advised_once_all_members_have_a_larger_quota() -> anyhow::Result<()> {
+fn history_stays_until_and_after_all_members_have_a_larger_quota() -> anyhow::Result<()> {
     let mut cluster = start_full_cluster(3)?;
-    wait_hint(&cluster, "run `compaction`")?;
     restart_with(&mut cluster, 0, &["--quota-backend-bytes=1GiB"])?;
-    let hint = wait_hint(&cluster, "the quota is still too small")?;
-    ensure!(!hint.contains("compact"), "{hint}");
+    wait_all_serve(&cluster, 3)?;
+    expect_refusal(&cluster, &["--yes"], "", "the quota is still too small")?;
     ensure!(reports(&cluster, 1) + reports(&cluster, 2) == 0, "a full member calls its alarm left over");
     restart_with(&mut cluster, 1, &["--quota-backend-bytes=1GiB"])?;
     restart_with(&mut cluster, 2, &["--quota-backend-bytes=-1"])?;
-    wait_hint(&cluster, ONLY_DISARM)?;
+    wait_all_serve(&cluster, 3)?;
     // Any of them may have been the first to raise it.
     let most =
         until(TIMEOUT, || (0..3).map(|number| reports(&cluster, number)).max().filter(|most| *most > 0));
@@ -84,7 +76,6 @@ fn each_alarm_whose_space_was_freed_is_reported_without_a_restart() -> anyhow::R
         }
         cluster.etcdctl(&[0], &["compact", &current_revision(&cluster)?])?;
         until(TIMEOUT, || (reports(&cluster, 0) == count).then_some(())).context("the log is silent")?;
-        wait_hint(&cluster, ONLY_DISARM)?;
         disarm_and_write(&cluster)?;
     }
     cluster.mark_passed()
@@ -106,7 +97,6 @@ fn alarm_of_a_former_member_is_reported_and_not_ended() -> anyhow::Result<()> {
     let alarm = json!({"action": "ACTIVATE", "memberID": "7", "alarm": "NOSPACE"});
     json::call_v3(cluster.member(0).address(), "maintenance/alarm", &alarm)?;
     cluster.member(0).wait_log_text(&[LEFTOVER])?;
-    wait_hint(&cluster, ONLY_DISARM)?;
     disarm_and_write(&cluster)?;
     cluster.mark_passed()
 }
@@ -116,16 +106,17 @@ fn alarm_is_left_over_after_a_small_raise_of_the_quota() -> anyhow::Result<()> {
     let mut cluster = start_full_cluster(1)?;
     // A start can change the size, so it is measured after one.
     restart_with(&mut cluster, 0, &["--quota-backend-bytes=1GiB"])?;
-    wait_hint(&cluster, ONLY_DISARM)?;
+    wait_all_serve(&cluster, 1)?;
     let status = json::call_v3(cluster.member(0).address(), "maintenance/status", &json!({}))?;
     let size: u64 = status["dbSize"].as_str().context("no size")?.parse()?;
     cluster.member(0).wait_log_text(&[LEFTOVER])?;
     let exceeded = |cluster: &Cluster| cluster.member(0).log().matches("the database has exceeded").count();
     let before = exceeded(&cluster);
     restart_with(&mut cluster, 0, &[&format!("--quota-backend-bytes={}", size * 100 / 94)])?;
-    wait_hint(&cluster, "`alarm disarm` alone")?;
+    wait_all_serve(&cluster, 1)?;
     until(TIMEOUT, || (reports(&cluster, 0) == 2).then_some(())).context("the log is silent")?;
     ensure!(exceeded(&cluster) == before, "the log calls the database full");
-    disarm_and_write(&cluster)?;
+    cluster.etcdctl(&[0], &["alarm", "disarm"])?;
+    cluster.member(0).client()?.put("after", "v")?;
     cluster.mark_passed()
 }

@@ -11,6 +11,7 @@ mod full_disk;
 mod leftover_alarm;
 mod nospace;
 mod reclaim;
+mod resolve;
 mod shared_volume;
 mod slow_watchers;
 pub(crate) mod v2_budget;
@@ -112,5 +113,6 @@ fn doctor_reports_an_alarm_once() -> anyhow::Result<()> {
     let doctor = kvorumctl(&["--endpoints", &cluster.member(0).setup.client_url(), "doctor"]);
     let report = doctor.err().context("the doctor finds nothing")?.to_string();
     ensure!(report.contains("NOSPACE on member") && !report.contains("alarm:NOSPACE"), "{report}");
+    ensure!(report.contains("`alarm resolve`"), "{report}");
     cluster.mark_passed()
 }

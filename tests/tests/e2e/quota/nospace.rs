@@ -17,7 +17,7 @@ const KEYS: u32 = 40;
 const NO_SPACE: &str = "etcdserver: mvcc: database space exceeded";
 
 /// A value that is hard to compress.
-fn incompressible_value(number: u32) -> String {
+pub(super) fn incompressible_value(number: u32) -> String {
     let mut state = u64::from(number) + 1;
     let mut letter = || {
         state = state.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
@@ -91,8 +91,9 @@ fn check_nospace_recovery(size: usize) -> anyhow::Result<()> {
         let mut logs = all.iter().cycle().map(|at| cluster.member(*at).log());
         let exceeded =
             until(TIMEOUT, || logs.next().filter(|log| log.contains("has exceeded --quota-backend-bytes")));
-        let log = exceeded.context("no member logs that it has exceeded the quota")?;
-        for word in ["/load/ ", "`etcdctl compact ", "then `etcdctl alarm disarm`"] {
+        let log =
+            exceeded.context("no member logs that it has exceeded the quota")? + &cluster.member(0).log();
+        for word in ["/load/ ", "`etcdctl compact ", "`kvorumctl alarm resolve`"] {
             ensure!(log.contains(word), "{word} is not in the log");
         }
     }

@@ -145,7 +145,7 @@ impl StatCommand {
 }
 
 /// The revision and the groups, as the member computes them; `None` if it does not have that call.
-async fn ask_member(
+pub(crate) async fn ask_member(
     session: &Session,
     query: &PrefixStatsQuery,
     revision: i64,

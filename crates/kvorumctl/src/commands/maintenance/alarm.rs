@@ -1,4 +1,4 @@
-//! `alarm`: lists and disarms alarms.
+//! `alarm`: lists, disarms and resolves alarms.
 
 use clap::Subcommand;
 use prost::Message as _;
@@ -6,6 +6,7 @@ use proto::etcdserverpb::alarm_request::AlarmAction;
 use proto::etcdserverpb::{AlarmRequest, AlarmResponse, AlarmType};
 use serde_json::Value;
 
+use super::nospace::ResolveArgs;
 use crate::commands::support::common::NoArguments;
 use crate::error::{CliError, CliResult};
 use crate::output::{Fields, Output, Printable, message_to_json};
@@ -17,13 +18,16 @@ pub(crate) enum AlarmCommand {
     List(NoArguments),
     /// Disarm all alarms.
     Disarm(NoArguments),
+    /// Free space, and disarm NOSPACE.
+    Resolve(ResolveArgs),
 }
 
 impl AlarmCommand {
     pub(crate) async fn run(self, session: &Session) -> CliResult {
-        let (verb, args) = match &self {
+        let (verb, args) = match self {
             Self::List(NoArguments { args }) => ("list", args),
             Self::Disarm(NoArguments { args }) => ("disarm", args),
+            Self::Resolve(action) => return action.run(session).await,
         };
         if !args.is_empty() {
             return Err(CliError::bad_arguments(format!("alarm {verb} command accepts no arguments")));

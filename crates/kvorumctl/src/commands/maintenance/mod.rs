@@ -5,4 +5,5 @@ pub(crate) mod backup;
 mod bump;
 pub(crate) mod defrag;
 pub(crate) mod hashkv;
+mod nospace;
 pub(crate) mod snapshot;

@@ -1,5 +1,7 @@
 //! The limits that a member nears or has reached, for `status`, `top` and `doctor`. The thresholds are those of the alerts.
 
+use proto::etcdserverpb::StatusResponse;
+
 use crate::commands::support::metrics::Metrics;
 use crate::go;
 
@@ -25,6 +27,18 @@ pub(super) struct NearLimit {
     pub(super) text: String,
 }
 
+/// Infinite if the member has no quota. Before 3.6, etcd tells it only in its metrics.
+pub(crate) fn quota_bytes(status: Option<&StatusResponse>, metrics: Option<&Metrics>) -> Option<f64> {
+    let status = status.map(|status| status.db_size_quota as f64).filter(|quota| *quota > 0.0);
+    let quota = status.or_else(|| metrics?.sum("etcd_server_quota_backend_bytes"))?;
+    Some(if quota > 0.0 { quota } else { f64::INFINITY })
+}
+
+/// Whether the member refuses writes for lack of space on its disk.
+pub(crate) fn is_disk_low(metrics: &Metrics) -> bool {
+    metrics.sum("kvorum_disk_low") > Some(0.0)
+}
+
 pub(super) fn near_limits(metrics: &Metrics) -> Vec<NearLimit> {
     let mut near = Vec::new();
     let mut add = |label, is_reached, text, refused| {
@@ -39,8 +53,7 @@ pub(super) fn near_limits(metrics: &Metrics) -> Vec<NearLimit> {
     }
     let free = metrics.sum("kvorum_disk_free_bytes").map_or(u64::MAX, |bytes| bytes as u64);
     if free < DISK_FREE_BYTES_WARNING {
-        let is_low = metrics.sum("kvorum_disk_low") > Some(0.0);
-        add("disk", is_low, format!("the disk has {} free", go::format_size(free)), "writes");
+        add("disk", is_disk_low(metrics), format!("the disk has {} free", go::format_size(free)), "writes");
     }
     let of_clients = |name| metrics.sum(&format!("{name}{{listener=\"client\"}}")).unwrap_or(0.0);
     let (open, max) = (of_clients("kvorum_connections"), of_clients("kvorum_connections_max"));

@@ -29,11 +29,11 @@ const CONDITION_DELAY: Duration = Duration::from_millis(250);
 
 /// A member, and where it answers or was expected to.
 #[derive(Clone, Debug)]
-pub(super) struct MemberEndpoint {
-    pub(super) member: Member,
-    pub(super) endpoint: Endpoint,
+pub(crate) struct MemberEndpoint {
+    pub(crate) member: Member,
+    pub(crate) endpoint: Endpoint,
     /// Its status, or why there is none.
-    pub(super) status: Result<StatusResponse, String>,
+    pub(crate) status: Result<StatusResponse, String>,
 }
 
 /// What the given endpoints lead to.
@@ -97,7 +97,7 @@ impl PeerState {
 }
 
 impl MemberEndpoint {
-    pub(super) fn name(&self) -> String {
+    pub(crate) fn name(&self) -> String {
         if self.member.name.is_empty() { self.endpoint.to_string() } else { self.member.name.clone() }
     }
 }
@@ -239,7 +239,14 @@ pub(super) fn grpc_proxy_message(endpoint: &Endpoint) -> String {
 pub(super) async fn locate_members(
     session: &Session,
 ) -> Result<(Vec<Member>, Vec<MemberEndpoint>), CliError> {
-    let grace = session.globals.command_timeout.is_none().then_some(GRACE);
+    locate_members_with_grace(session, session.globals.command_timeout.is_none().then_some(GRACE)).await
+}
+
+/// Like [`locate_members`]. Without `grace`, it waits for each member until the timeout.
+pub(crate) async fn locate_members_with_grace(
+    session: &Session,
+    grace: Option<Duration>,
+) -> Result<(Vec<Member>, Vec<MemberEndpoint>), CliError> {
     match discover_topology(session, false, grace).await? {
         Topology::Members(members, targets) => Ok((members, targets)),
         Topology::Proxy(endpoint, _) => Err(CliError {

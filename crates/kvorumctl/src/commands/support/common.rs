@@ -5,7 +5,7 @@ use std::os::unix::ffi::OsStringExt as _;
 
 use bytes::Bytes;
 use clap::Args;
-use client::prefix_end;
+use client::{ClientError, Code, prefix_end};
 use prost::Message;
 use proto::etcdserverpb::compare::{CompareResult, CompareTarget, TargetUnion};
 use proto::etcdserverpb::{Compare, ResponseHeader};
@@ -95,6 +95,11 @@ pub(crate) fn unchanged_txn_compare(key: Bytes, mod_revision: i64) -> Compare {
         target_union: Some(union),
         ..Compare::default()
     }
+}
+
+/// Whether the revision of a request is compacted.
+pub(crate) fn is_compacted(error: &ClientError) -> bool {
+    error.code() == Some(Code::OutOfRange) && error.to_string().contains("has been compacted")
 }
 
 /// The only argument, or an error with the text `otherwise`.

@@ -3,6 +3,7 @@
 pub(crate) mod blocking;
 pub(crate) mod child;
 pub(crate) mod common;
+pub(crate) mod confirm;
 pub(crate) mod keyboard;
 pub(crate) mod metrics;
 pub(crate) mod pages;

@@ -36,7 +36,7 @@ use tokio::time::sleep;
 
 use self::position::{DEFAULT_KEYS_PREFIX, MirrorPosition};
 use self::progress::Progress;
-use crate::commands::support::common::key_range;
+use crate::commands::support::common::{is_compacted, key_range};
 use crate::commands::support::signal::run_until_signal;
 use crate::error::{CliError, CliResult};
 use crate::flags::parse_duration;
@@ -354,10 +354,6 @@ fn is_transient(error: &ClientError) -> bool {
         ClientError::Broken { .. } | ClientError::Deadline { .. } | ClientError::Cut { .. } => true,
         error => matches!(error.code(), Some(Code::Unavailable | Code::ResourceExhausted)),
     }
-}
-
-fn is_compacted(error: &ClientError) -> bool {
-    error.code() == Some(Code::OutOfRange) && error.to_string().contains("has been compacted")
 }
 
 /// The error of a mirror that stops to protect the destination.

@@ -10,7 +10,7 @@ use proto::mvccpb::KeyValue;
 
 use super::v2_api::{Listing, V2Api, denial};
 use super::{Api, SelectionArgs, markers_above};
-use crate::commands::support::common::key_range;
+use crate::commands::support::common::{is_compacted, key_range};
 use crate::commands::support::pages::RangePager;
 use crate::commands::support::v2_auth::V2Auth;
 use crate::commands::support::v2_stats::has_v2_keys;
@@ -274,10 +274,6 @@ pub(super) async fn next_page_across_compactions(
             page => return page,
         }
     }
-}
-
-pub(super) fn is_compacted(error: &ClientError) -> bool {
-    matches!(error, ClientError::Refused(status) if status.message().ends_with("has been compacted"))
 }
 
 fn explain_compaction(error: ClientError) -> CliError {

@@ -23,7 +23,7 @@ use proto::etcdserverpb::{
 };
 use proto::mvccpb::KeyValue;
 
-use super::cluster::{is_compacted, next_page_across_compactions};
+use super::cluster::next_page_across_compactions;
 use super::content::SourceKey;
 use super::report::{Change, Outcome, Reporter};
 use super::scope::Scope;
@@ -31,7 +31,7 @@ use super::start_keys::StartKeys;
 use super::text_file::key_digest;
 use super::v2_tree::queue_index;
 use super::{Api, now, remaining_ttl};
-use crate::commands::support::common::{key_range, unchanged_txn_compare};
+use crate::commands::support::common::{is_compacted, key_range, unchanged_txn_compare};
 use crate::commands::support::pages::RangePager;
 use crate::error::{CliError, CliResult};
 use crate::session::Session;

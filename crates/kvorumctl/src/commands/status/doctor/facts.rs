@@ -12,6 +12,7 @@ use serde_json::{Value, json};
 use tokio::task::JoinSet;
 
 use crate::commands::status::condition::{fetch_condition, fetch_peer_failures, split_condition};
+use crate::commands::status::limits::quota_bytes;
 use crate::commands::status::public_status::is_public;
 use crate::commands::status::topology::{self, MemberEndpoint, PeerState};
 use crate::commands::support::metrics::{self, Metrics};
@@ -50,12 +51,8 @@ pub(super) struct MemberFacts {
 }
 
 impl MemberFacts {
-    /// Infinite if it has no quota. Before 3.6, etcd tells it only in its metrics.
     pub(super) fn quota_bytes(&self) -> Option<f64> {
-        let status =
-            self.status.as_ref().map(|status| status.db_size_quota as f64).filter(|quota| *quota > 0.0);
-        let quota = status.or_else(|| self.metrics.as_ref()?.sum("etcd_server_quota_backend_bytes"))?;
-        Some(if quota > 0.0 { quota } else { f64::INFINITY })
+        quota_bytes(self.status.as_ref(), self.metrics.as_ref())
     }
 
     /// A fenced member may still answer, but takes no part in Raft.

@@ -3,6 +3,7 @@
 
 use std::io::{self, BufRead as _};
 
+use crate::commands::support::confirm::is_yes;
 use crate::error::{CliError, CliResult, exit};
 use crate::output::print;
 
@@ -57,7 +58,7 @@ pub(super) fn say(text: &str) -> CliResult {
 
 pub(super) fn confirm(question: &str) -> Result<bool, CliError> {
     let answer = request(&["ask", &format!("{} [y/N] ", question.replace(char::is_control, " "))])?.text;
-    Ok(["y", "yes"].contains(&answer.to_ascii_lowercase().as_str()))
+    Ok(is_yes(&answer))
 }
 
 /// Returns when the script has shown all lines, so that an error on standard error comes after them. Fails if the script has ended.
