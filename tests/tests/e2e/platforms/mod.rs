@@ -1,5 +1,6 @@
 //! What real machines do to a member: deleted directories, commands of root, other file systems, and preloaded libraries.
 
+mod compose_variables;
 mod deleted_directory;
 mod ownership;
 mod rolling_restart;

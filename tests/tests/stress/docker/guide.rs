@@ -125,7 +125,7 @@ fn with_quorum(work: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Result<()> 
 }
 
 fn change_options_and_upgrade(operator: &mut Operator) -> anyhow::Result<()> {
-    operator.shell("echo KVORUM_AUTO_COMPACTION_RETENTION=wrong >> .env")?;
+    operator.shell("echo ETCD_AUTO_COMPACTION_RETENTION=wrong >> .env")?;
     let failure = operator.shell("docker/rolling-restart").err().context("a wrong option is accepted")?;
     ensure!(failure.to_string().contains("infra0 does not serve"), "{failure}");
     operator.run("Change an option", &[1])?;
@@ -136,7 +136,7 @@ fn change_options_and_upgrade(operator: &mut Operator) -> anyhow::Result<()> {
         ensure!(versions.matches(version).count() == MEMBERS.len(), "{versions}");
         operator.expect_value("first")?;
     }
-    operator.shell("sed -i /KVORUM_MAX_LEVEL/d .env; docker/rolling-restart").map(drop)
+    operator.shell("sed -i /ETCD_MAX_LEVEL/d .env; docker/rolling-restart").map(drop)
 }
 
 fn restore_from_each_source(operator: &mut Operator) -> anyhow::Result<()> {
@@ -166,7 +166,7 @@ fn restore_from_each_source(operator: &mut Operator) -> anyhow::Result<()> {
         docker run -d --name $COMPOSE_PROJECT_NAME-s3 --network ${COMPOSE_PROJECT_NAME}_default --ip 172.30.79.20 --user 0 \
           -e MINIO_UPDATE=off -v "$MINIO:/minio:ro" -v "$PWD/s3:/s3" --entrypoint /minio $TEST_IMAGE server /s3
         printf '%s\n' AWS_{ACCESS_KEY_ID,SECRET_ACCESS_KEY}=minioadmin AWS_REGION=us-east-1 AWS_ENDPOINT_URL=http://172.30.79.20:9000 \
-          KVORUM_ARCHIVE_DIR=s3://backups/prod KVORUM_BACKUP_RECIPIENTS=$(age-keygen -y backup.key) >> .env
+          ETCD_ARCHIVE_DIR=s3://backups/prod ETCD_BACKUP_RECIPIENTS=$(age-keygen -y backup.key) >> .env
         docker/rolling-restart"#,
     )?;
     until(TIMEOUT, || operator.shell("ls s3/backups/prod/snapshot-*").ok())

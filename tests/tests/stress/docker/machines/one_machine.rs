@@ -46,12 +46,14 @@ pub(super) fn start_with_override(operator: &mut Operator) -> anyhow::Result<()>
     operator.network.shell(WORKSTATION, write).map(drop)
 }
 
-/// The variables and mounts of all members. An empty variable counts as unset.
+/// The variables and mounts of all members. A variable without a value counts as unset, and a default as its flag's variable.
 pub(super) fn container_settings(network: &Network) -> anyhow::Result<String> {
     let template = "{{range .Config.Env}}{{println $.Name .}}{{end}}{{range .Mounts}}{{println $.Name .Source .Destination}}{{end}}";
+    let normalize =
+        r"sed -E '/=$/d; /^\S+ \w+$/d; s/ KVORUM_DEFAULT_/ ETCD_/; / ETCD_INITIAL_CLUSTER_STATE=new$/d'";
     network.shell(
         WORKSTATION,
-        &format!("set -o pipefail; docker inspect --format '{template}' $(docker compose ps -q) | grep -v '=$' | sort"),
+        &format!("set -o pipefail; docker inspect --format '{template}' $(docker compose ps -q) | {normalize} | sort"),
     )
 }
 
