@@ -1,5 +1,5 @@
 # One member of a cluster that has a machine for each member. `kvorumctl cluster init` gives every machine this file as compose.yaml,
-# and writes its settings beside it, as compose.cluster.yaml. docs/operations/compose-machines.md has the steps. It needs Compose 2.23.1 or newer.
+# and writes its settings beside it, as compose.cluster.yaml. docs/operations/compose-machines.md has the steps. It needs Compose 2.24 or newer.
 #
 # Give the member its settings as variables, and never under `command:`, which `docker compose run member restore` replaces.
 
@@ -19,6 +19,8 @@ services:
   member:
     <<: *service
     image: "${KVORUM_IMAGE}"
+    # Both set ETCD_MAX_LEVEL. The machine writes the second, so a new copy of the folder keeps the hold.
+    env_file: [lib/level.env, {path: held-level.env, required: false}]
     read_only: true
     cap_drop: ["ALL"]
     # Time for a leader to hand over leadership.

@@ -43,7 +43,7 @@ read_files() {
 }
 
 inspect_member() {
-  docker compose version > /dev/null || fail "It needs Docker with Compose 2.23.1 or newer."
+  docker compose version > /dev/null || fail "It needs Docker with Compose 2.24 or newer."
   docker version --format 'architecture {{.Server.Arch}}' || fail "This login cannot reach Docker. Add it to the group docker, or set sudo to true."
   image="$(docker image inspect --format 'image {{.Id}} {{.Architecture}} {{.Created}}' "$IMAGE" 2> /dev/null)" && echo "$image"
   containers prometheus --filter status=running --format 'monitoring {{.Label "kvorum.files"}}'
@@ -77,12 +77,28 @@ install_certificates() { mkdir -p "$work/records/$1"; tar -cf - -C "$work/record
 allow_bootstrap() { record bootstrap.yaml 'initial-cluster-state: new'; variables+=(KVORUM_INITIAL_CLUSTER_STATE= KVORUM_CONFIG_FILE=/certs/bootstrap.yaml); }
 forbid_bootstrap() { record bootstrap.yaml 'initial-cluster-state: existing'; }
 
+# Saves the newest container's hold of the level, so that a plain `docker compose up -d` keeps it. A step can still override it.
+save_hold() {
+  # shellcheck disable=SC2016 # Compose expands it.
+  hold="$(docker inspect --format '{{range .Config.Env}}{{println .}}{{end}}' "$(containers member | sed -n 1p)" |
+    sed -n 's/^ETCD_MAX_LEVEL=\(..*\)/ETCD_MAX_LEVEL=${KVORUM_MAX_LEVEL-\1}/p')"
+  file="$home/held-level.env"
+  # Going back to the previous container must not need space on a full disk.
+  if [[ -z $hold ]]; then
+    rm -f "$file"
+  elif [[ ! -f $file || $(< "$file") != "$hold" ]]; then
+    echo "$hold" > "$file.new"
+    sync "$file.new"
+    mv "$file.new" "$file"
+  fi
+}
+
 # shellcheck disable=SC2046
 keep_previous() { previous="$(containers member | sed -n '$p')"; remove $(containers member | sed '$d'); }
 has_previous() { [[ -n $(containers member) ]]; }
 restore_previous() { keep_previous; }
 install_settings() { compose --progress quiet up --no-start --no-deps --no-recreate --scale member=$((${#previous} ? 2 : 1)) member; stop; }
-start_process() { docker start "$(containers member | sed -n 1p)" > /dev/null; }
+start_process() { save_hold; docker start "$(containers member | sed -n 1p)" > /dev/null; }
 stop() { for id in $(containers member); do docker stop "$id" > /dev/null; done; }
 
 drop_previous() {
@@ -90,6 +106,7 @@ drop_previous() {
   # shellcheck disable=SC2046
   remove $(containers member | sed "/$kept/d")
   docker rename "$kept" "$PROJECT-member-1" 2> /dev/null || true
+  save_hold
 }
 
 monitor() {

@@ -46,7 +46,8 @@ export_dir() { cp -Rp "$1/." "$2"; }
 show_log() { journalctl --no-pager --lines 10 --unit $UNIT; }
 monitor() { fail "Under systemd, let your own Prometheus scrape port 2382 of each member over HTTPS: see docs/operations/monitoring.md."; }
 
-install_package() { KVORUM_ACCEPT_LOCKOUT=true DEBIAN_FRONTEND=noninteractive dpkg --force-confold --install "$PACKAGES/$package/kvorum.deb"; }
+# The run has made the decisions that the package's scripts would make.
+install_package() { KVORUM_ACCEPT_LOCKOUT=true KVORUM_HOLD_LEVEL=false DEBIAN_FRONTEND=noninteractive dpkg --force-confold --install "$PACKAGES/$package/kvorum.deb"; }
 unpack_package() {
   rm -rf "${PACKAGES:?}/$package"
   mkdir -p "$PACKAGES/$package"

@@ -3,6 +3,7 @@
 
 mod admin;
 mod folders;
+mod held_level;
 mod members;
 
 use std::collections::BTreeMap;

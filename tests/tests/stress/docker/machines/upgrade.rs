@@ -63,7 +63,9 @@ fn start_without_containers(network: &Network) -> anyhow::Result<()> {
         network.show(machine, &format!("cd node{machine}; docker compose down"))?;
     }
     apply(network, "")?;
-    ensure_variable(network, &MACHINES, &format!("ETCD_MAX_LEVEL={OLD_LEVEL}"))
+    ensure_variable(network, &MACHINES, &format!("ETCD_MAX_LEVEL={OLD_LEVEL}"))?;
+    network.show(1, "cd node1; docker compose down; docker compose up -d --wait")?;
+    ensure_variable(network, &[1], &format!("ETCD_MAX_LEVEL={OLD_LEVEL}"))
 }
 
 /// The cluster has users only in v3, so the upgrade closes v2.

@@ -204,10 +204,15 @@ fn add_compose_files(
     let mut environment: serde_json::Map<_, _> =
         variables.iter().map(|(name, value)| (name.clone(), literal(value).into())).collect();
     // A step changes these for one container.
-    for name in [MAX_LEVEL, INITIAL_CLUSTER, INITIAL_CLUSTER_STATE, "ETCD_CONFIG_FILE"] {
-        let default = variables.get(name).map_or("", String::as_str);
-        environment.insert(name.to_owned(), format!("${{{}-{default}}}", compose_variable(name)).into());
+    let overridable = |name: &str| {
+        format!("${{{}-{}}}", compose_variable(name), variables.get(name).map_or("", String::as_str))
+    };
+    for name in [INITIAL_CLUSTER, INITIAL_CLUSTER_STATE, "ETCD_CONFIG_FILE"] {
+        environment.insert(name.to_owned(), overridable(name).into());
     }
+    // Below `environment`, it would override the file in which the machine saves its hold.
+    environment.remove(MAX_LEVEL);
+    folder.add("lib/level.env", format!("{HEADER}{MAX_LEVEL}={}\n", overridable(MAX_LEVEL)), PRIVATE);
     for name in ["ETCDCTL_CACERT", "ETCDCTL_CA_FILE"] {
         environment.insert(name.to_owned(), format!("/certs/{CERTS_DIR}/{CA_CERT}").into());
     }

@@ -28,7 +28,8 @@ const REPEATS_MAX: usize = 3;
 /// The meaning of `--quota-backend-bytes=0`.
 const DEFAULT_QUOTA_BYTES: u64 = 2 << 30;
 
-/// The TTLs of locks that were taken after the backup are unknown, so the run cannot wait for them.
+/// The run cannot wait for the locks. The TTLs of those that were taken after the backup are lost with the old cluster, and nothing
+/// tells a lock from a lease that lasts a day, such as Flannel's.
 const LOCK_ADVICE: &str = "A restore ends all locks, and a holder finds that out only at its next keep-alive. If two holders would do \
                            harm, stop those clients first.";
 
