@@ -1,5 +1,5 @@
 #!/usr/bin/env python3
-"""Writes v2 and v3 keys to the local member, and records each acknowledged write in a file on the host.
+"""Writes v2 and v3 keys to the local member, and records each acknowledged write in a file in the working directory.
 
   client.py write PREFIX COUNT BYTES   writes COUNT keys with each API, and ends at the first error. BYTES is for v3
   client.py verify                     fails unless the member has every recorded write
@@ -12,7 +12,7 @@ import sys
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
-RECORD = "/share/acknowledged"
+RECORD = "acknowledged"
 # Appends to the shared folder are not atomic.
 RECORD_LOCK = threading.Lock()
 CONNECTIONS = 8
