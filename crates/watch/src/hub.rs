@@ -245,7 +245,9 @@ impl Hub {
                 Body::Canceled { compacted: Some(compacted) },
             );
         }
-        let slot = self.watchers.insert(Watcher::new(id, at, from, spec)) as u32;
+        let mut watcher = Watcher::new(id, at, from, spec);
+        watcher.set_starts_compacted(from == compacted);
+        let slot = self.watchers.insert(watcher) as u32;
         let stream = &mut self.streams[at as usize];
         stream.watches.insert(slot, &self.watchers, &self.hasher);
         if from > current.next() {
@@ -402,7 +404,7 @@ impl Hub {
             self.move_watcher_between_indexes(slot, true);
         }
         let watcher = &mut self.watchers[slot as usize];
-        watcher.from = from;
+        watcher.advance_to(from);
         watcher.cohort = NO_SLOT;
         watcher.set_blocked(true);
         let blocked = &mut self.streams[watcher.stream as usize].blocked;

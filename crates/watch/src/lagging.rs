@@ -277,6 +277,9 @@ impl Hub {
     /// revision.
     fn deliver_history_chunk(&mut self, chunk: HistoryChunk) -> Result<Option<(u32, Revision)>, ReadError> {
         let HistoryChunk { from, until, mut batch } = chunk;
+        if from <= self.mvcc.history_start() && batch.keys().next().is_some() {
+            self.cancel_prev_kv_watches(from);
+        }
         let cohorts = &mut self.cohorts;
         let reached: Vec<u32> = cohorts.by_next.range(from..=until.max(from)).map(|(_, at)| *at).collect();
         for at in &reached {
@@ -359,10 +362,22 @@ impl Hub {
             let watcher = &mut self.watchers[slot as usize];
             watcher.cohort = NO_SLOT;
             // The cohort may be ahead of the synced watches.
-            watcher.from = until.next();
+            watcher.advance_to(until.next());
             // Progress must not be reported for less than it has received.
             self.streams[watcher.stream as usize].record_start_revision(until.next());
             self.move_watcher_between_indexes(slot, false);
+        }
+    }
+
+    /// Cancels the watches that need the previous values of `revision`, which a compaction at that revision has removed. A watch
+    /// that was created there goes on without them, as in etcd, or its client could never resume after a cancellation.
+    pub(crate) fn cancel_prev_kv_watches(&mut self, revision: Revision) {
+        for slot in self.cohorts.members_at(revision).to_vec() {
+            let watcher = &self.watchers[slot as usize];
+            let was_created_there = watcher.starts_compacted() && watcher.from == revision;
+            if watcher.event_filter().wants_prev_kv() && !was_created_there {
+                self.cancel_compacted(slot, self.mvcc.compacted_revision());
+            }
         }
     }
 

@@ -147,6 +147,9 @@ impl Hub {
         &mut self,
         LargeRevision { revision, history, changes }: LargeRevision,
     ) {
+        if revision <= history.history_start() {
+            self.cancel_prev_kv_watches(revision);
+        }
         for &slot in self.cohorts.members_at(revision) {
             let watcher = &mut self.watchers[slot as usize];
             let range = self.lagging.key_range_of_group(watcher.group);

@@ -33,6 +33,8 @@ const FRAGMENT: u8 = 8;
 const NOTIFY: u8 = 16;
 const HAD_EVENTS: u8 = 32;
 const LAGGING: u8 = 64;
+/// Its `from` was the compacted revision at its creation, and the events of that have no previous values.
+const STARTS_COMPACTED: u8 = 128;
 
 /// Which events of a batch a watch receives, and whether with previous values.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -96,6 +98,11 @@ impl Watcher {
         }
     }
 
+    pub(crate) fn advance_to(&mut self, from: Revision) {
+        self.set_starts_compacted(self.starts_compacted() && from == self.from);
+        self.from = from;
+    }
+
     /// It gets events, the last of which has this revision.
     pub(crate) fn record_events(&mut self, last: Revision) {
         self.set_had_events(true);
@@ -125,5 +132,6 @@ impl Watcher {
     flags! {
         had_events set_had_events HAD_EVENTS
         is_lagging set_lagging LAGGING
+        starts_compacted set_starts_compacted STARTS_COMPACTED
     }
 }

@@ -169,3 +169,27 @@ fn slow_client_retains_nothing_while_its_next_events_are_read() {
     watch.hub.set_history_demand(HistoryDemand::Removal);
     assert!(watch.release_after(0));
 }
+
+#[test]
+fn stalled_client_is_canceled_rather_than_left_without_previous_values() {
+    let mut watch = LaggingWatch::new();
+    // One event is in the outbox, and only the last one is not.
+    while watch.events < UPDATES - 2 {
+        watch.read();
+    }
+    assert_eq!([0, 3].map(|seconds| watch.release_after(seconds)), [false, true]);
+    while watch.read() {}
+    assert_eq!((watch.events, watch.cancellations), (UPDATES - 1, 1));
+}
+
+#[test]
+fn watch_from_the_compacted_revision_gets_its_event_without_the_previous_value() {
+    let mut watch = LaggingWatch::new();
+    watch.hub.close(STREAM);
+    assert!(watch.release_after(0));
+    watch.outbox = Arc::default();
+    watch.hub.open(STREAM, Arc::clone(&watch.outbox), false);
+    watch.hub.create(STREAM, &spec(Some(watch.mvcc.compacted_revision())), watch.now);
+    while watch.read() {}
+    assert_eq!((watch.events, watch.cancellations), (1, 0));
+}

@@ -150,7 +150,9 @@ impl StreamChecker {
                 let watch = self.watch_mut(*id);
                 let at = watch.next_expected_event(model).map_or(u64::MAX, |event| event.kv.mod_revision.0);
                 let position = watch.start.unwrap_or(0).min(at);
-                assert!(position < compacted.0, "compacted at {compacted}, wants {at}");
+                // The revision before has the previous values.
+                let needed = position.saturating_sub(watch.spec.prev_kv.into());
+                assert!(needed < compacted.0, "compacted at {compacted}, wants {at}");
                 watch.ended = true;
             }
             Body::Events { events, .. } => {
