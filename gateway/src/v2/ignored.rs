@@ -6,10 +6,11 @@
 use std::sync::LazyLock;
 
 use bytes::Bytes;
-use http::{Method, request};
-use types::v2::{Path, Write};
+use http::{HeaderMap, Method, request};
+use types::v2::{Node, Path, Write};
 
 use crate::body::request::RequestBody;
+use crate::body::text::is_from_curl;
 use crate::codec::json_ignored::{Field, ObjectType, Schema, ValueType};
 use crate::context::GatewayState;
 use crate::strict::clients::{self, Part};
@@ -171,25 +172,51 @@ fn why_ignored(method: &str, name: &str, value: &Bytes, form: &Form) -> Option<&
     })
 }
 
-/// The path of a write that means a directory, and would empty or replace a file at that path.
-pub(super) fn expected_directory<'a>(operation: &'a KeyOperation, form: &Form) -> Option<&'a Path> {
-    let KeyOperation::Write {
-        write: Write::Update { path, refresh: false, .. } | Write::Set { path, refresh: true, .. },
-        ..
-    } = operation
-    else {
-        return None;
-    };
-    parse_go_bool(form.get_first("dir")?)?.then_some(path)
+/// A PUT that is not meant to change a value. Whether it is a mistake depends on the node at its path.
+#[derive(Clone, Copy)]
+pub(super) struct ValuelessWrite<'a> {
+    pub(super) path: &'a Path,
+    means_directory: bool,
 }
 
-/// Refuses a write for which [`expected_directory`] has a path with a file.
-pub(super) fn refuse_file_as_directory(strictness: &Strictness) -> Result<(), IgnoredPartError> {
-    strictness.refuse("file as directory", || {
-        "kvorum: this PUT would ignore the parameter dir, and the key would lose its value; to change the TTL of a key, send \
-         refresh=true without dir=true"
-            .to_owned()
-    })
+impl<'a> ValuelessWrite<'a> {
+    /// A missing `value` counts only from curl, because go-etcd has no other way to write an empty value.
+    pub(super) fn of(operation: &'a KeyOperation, form: &Form, headers: &HeaderMap) -> Option<Self> {
+        let KeyOperation::Write { write, .. } = operation else { return None };
+        let means_directory = form.get_first("dir").and_then(|text| parse_go_bool(text)) == Some(true);
+        match write {
+            Write::Update { path, refresh: false, .. } | Write::Set { path, refresh: true, .. }
+                if means_directory =>
+            {
+                Some(Self { path, means_directory })
+            }
+            Write::Set { path, refresh: false, .. }
+            | Write::Update { path, refresh: false, .. }
+            | Write::CompareAndSwap { path, refresh: false, .. }
+                if form.get_first("value").is_none() && !means_directory && is_from_curl(headers) =>
+            {
+                Some(Self { path, means_directory })
+            }
+            _ => None,
+        }
+    }
+
+    /// Refuses the write if it would replace or empty the file `found`.
+    pub(super) fn check(self, found: &Node, strictness: &Strictness) -> Result<(), IgnoredPartError> {
+        match &found.value {
+            Some(_) if self.means_directory => strictness.refuse("file as directory", || {
+                "kvorum: this PUT would ignore the parameter dir, and the key would lose its value; to change the TTL of a key, \
+                 send refresh=true without dir=true"
+                    .to_owned()
+            }),
+            Some(value) if !value.is_empty() => strictness.refuse("no value", || {
+                "kvorum: this PUT has no value, so the key would lose its value; send the value too, or refresh=true with a ttl \
+                 to change only the TTL, or value= to empty the key"
+                    .to_owned()
+            }),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// Refuses a write to a key if it has a body that nobody has read.

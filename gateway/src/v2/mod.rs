@@ -34,6 +34,7 @@ use crate::context::{Connection, GatewayState};
 use crate::shutdown::Shutdown;
 
 use form::{Form, MediaType};
+use ignored::ValuelessWrite;
 use key_access::{Grant, KeyAccess};
 use listing::PageEnd;
 use params::{KeyOperation, RequestError};
@@ -102,16 +103,16 @@ pub(crate) async fn handle_keys(
             return refusal;
         }
     }
-    if let Some(path) = ignored::expected_directory(&operation, &form)
+    if let Some(write) = ValuelessWrite::of(&operation, &form, &head.headers)
         // Boxed, so that other requests need no memory for it.
-        && let Some(refusal) = Box::pin(check_directory(shared, path)).await
+        && let Some(refusal) = Box::pin(check_valueless_write(shared, write)).await
     {
         return refusal;
     }
     admission::Request::with_current(|request| {
         request.set_usage_prefix(admission::KeyPrefix::from_v2_path(key));
     });
-    if !params::is_wait(&form) {
+    if !matches!(operation, KeyOperation::Watch(_)) {
         shared.metrics.v2.count_received_request(operation.metric_label(method));
     }
     let reader = || Watcher {
@@ -163,11 +164,11 @@ async fn check_written_node(
     }
 }
 
-/// The answer to a write that must not be executed, because it means a directory, and finds a file.
-async fn check_directory(shared: &GatewayState, path: &Path) -> Option<Response<Body>> {
-    match key_access::look_up(shared, path).await {
-        Ok(V2Reply { result: Ok(found), .. }) if !found.node.dir => {
-            let refusal = ignored::refuse_file_as_directory(&shared.strictness).err()?;
+/// The answer to a write that must not be executed, because it would destroy a value by mistake.
+async fn check_valueless_write(shared: &GatewayState, write: ValuelessWrite<'_>) -> Option<Response<Body>> {
+    match key_access::look_up(shared, write.path).await {
+        Ok(V2Reply { result: Ok(found), .. }) => {
+            let refusal = write.check(&found.node, &shared.strictness).err()?;
             Some(error_response(shared, refusal.into()))
         }
         Ok(_) => None,

@@ -81,7 +81,7 @@ pub(crate) fn parse(method: &Method, key: &str, form: &Form) -> Result<KeyOperat
         "DELETE" => write_operation(&params, |params| write_for_delete(path, params)),
         _ => {
             let quorum = form.get_first("quorum").map(|_| params.quorum);
-            if params.wait && !params.quorum {
+            if params.wait {
                 if parse_flag(form, "hidden")? {
                     let cause =
                         "\"hidden\" cannot be used with \"wait\"; wait for a hidden key by its own path";
@@ -178,11 +178,6 @@ fn child_name<'a>(directory: &Path, key: &'a [u8]) -> Option<&'a str> {
 /// could read each of them by its path.
 pub(crate) fn reaches_subtree(form: &Form) -> bool {
     ["recursive", "hidden"].into_iter().any(|name| parse_flag(form, name).unwrap_or(false))
-}
-
-/// Whether a valid request asks to wait, even if `quorum` makes it a read.
-pub(crate) fn is_wait(form: &Form) -> bool {
-    parse_flag(form, "wait").unwrap_or(false)
 }
 
 pub(super) fn parse_number(form: &Form, name: &str, code: u16) -> Result<Option<u64>, RequestError> {

@@ -81,7 +81,7 @@ fn refresh_requires_ttl_and_no_value() {
 }
 
 #[test]
-fn wait_applies_only_to_get_without_quorum() {
+fn wait_applies_only_to_get() {
     let refused = Err(RequestError::new(209, "\"wait\" can only be used with GET requests"));
     assert_eq!(parse_request("HEAD", "wait=true"), refused);
     assert_eq!(parse_request("PUT", "wait=true"), refused);
@@ -90,10 +90,7 @@ fn wait_applies_only_to_get_without_quorum() {
     };
     assert_eq!(parse_request("GET", "wait=true&waitIndex=0"), watch(false, None));
     assert_eq!(parse_request("GET", "wait=true&recursive=1&stream=1&waitIndex=7"), watch(true, Some(7)));
-    assert!(matches!(
-        parse_request("GET", "wait=true&quorum=true"),
-        Ok(KeyOperation::Get { quorum: Some(true), .. })
-    ));
+    assert_eq!(parse_request("GET", "wait=true&quorum=true"), watch(false, None));
 }
 
 #[test]

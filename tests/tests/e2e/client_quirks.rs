@@ -92,6 +92,38 @@ fn python_etcd_is_served() -> anyhow::Result<()> {
     ])
 }
 
+/// python-etcd passes `quorum` on to a wait. etcd then answers at once with the current value.
+#[test]
+fn v2_wait_with_quorum_gets_the_event() -> anyhow::Result<()> {
+    replay(&[(
+        FORM,
+        r#"PUT /v2/keys/key value=a => 201 "value":"a"
+        PUT /v2/keys/key value=b => 200 "value":"b"
+        GET /v2/keys/key?wait=true&quorum=true&waitIndex=1 => 200 "action":"set","node":{"key":"/key","value":"a""#,
+    )])
+}
+
+/// Unlike go-etcd, a user of curl who sends no `value` means to keep the value.
+#[test]
+fn v2_put_of_curl_without_a_value_empties_no_key() -> anyhow::Result<()> {
+    replay(&[(
+        Some("application/x-www-form-urlencoded\r\nUser-Agent: curl/8.5.0"),
+        r#"PUT /v2/keys/key ttl=900 => 201 "value":""
+        PUT /v2/keys/key ttl=900&prevExist=true => 200 "value":""
+        PUT /v2/keys/key value=a => 200 "value":"a"
+        PUT /v2/keys/key ttl=900 => 400 would lose its value
+        PUT /v2/keys/key ttl=&prevExist=true => 400 would lose its value
+        PUT /v2/keys/key?prevValue=a ttl=900 => 400 would lose its value
+        PUT /v2/keys/key ttl=900&prevExist=false => 412 "errorCode":105
+        PUT /v2/keys/key ttl=900&refresh=true => 200 "value":"a"
+        PUT /v2/keys/key prevExist=true => 400 would lose its value
+        PUT /v2/keys/key => 400 would lose its value
+        PUT /v2/keys/key value= => 200 "key":"/key","value":"",
+        PUT /v2/keys/dir dir=true => 201 "dir":true
+        PUT /v2/keys/dir ttl=900&prevExist=true => 200 "ttl":"#,
+    )])
+}
+
 /// This is the library of flanneld, confd, Vault and etcdctl. It sends every field of a user or a role.
 #[test]
 fn go_client_for_v2_is_served() -> anyhow::Result<()> {

@@ -22,7 +22,7 @@ const PREFIXES: [&str; 7] = [
 ];
 const REQUESTS: &str = "PUT /a?value=1, PUT /a?prevExist=false, PUT /b?prevExist=true, PUT /a?prevValue=2, \
     PUT /a?prevValue=1&value=2, PUT /a?refresh=true&ttl=900, PUT /a?prevExist=true&refresh=true&ttl=900, PUT /a?ttl=x, POST /q, PUT /q, \
-    GET /a, GET /b, GET /q?recursive=true, GET /b?recursive=true, GET /a?quorum=true, GET /b?quorum=true, GET /a?wait=true&quorum=true, \
+    GET /a, GET /b, GET /q?recursive=true, GET /b?recursive=true, GET /a?quorum=true, GET /b?quorum=true, \
     GET /beat?wait=true&waitIndex=1, GET /beat?wait=true&waitIndex=900, DELETE /q, DELETE /q?recursive=true, DELETE /b, \
     DELETE /b?prevValue=1, DELETE /a?prevValue=2, PUT /e?ttl=1, GET /e?wait=true&waitIndex=NEXT";
 
