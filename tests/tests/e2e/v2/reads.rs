@@ -126,3 +126,23 @@ fn plain_read_at_a_lagging_member_sees_the_last_write_and_the_last_permission() 
     assert_eq!(read_while_lagging(&cluster, follower, &read, "GET")?.status, 401);
     cluster.mark_passed()
 }
+
+/// A member that is alone asks nobody before a read. That must end with the addition of a voter, which may answer other clients.
+#[test]
+fn single_member_needs_a_quorum_for_reads_once_a_voter_is_added() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1).with_timing(50, 500))?;
+    let (v3, mut v2) = (cluster.member(0).client()?, client(&cluster, 0));
+    v3.put("key", "v3")?;
+    v2.request("PUT", "/key", &[("value", "v2")])?;
+    assert_eq!(v3.get("key")?.as_deref(), Some("v3"));
+    assert_eq!(v2.request("GET", "/key", &[])?.node("value"), "v2");
+
+    let peer_url = format!("--peer-urls=http://127.0.0.1:{}", ::tests::free_port()?);
+    cluster.etcdctl(&[0], &["member", "add", "absent", &peer_url])?;
+    let read = v3.spawn_get("key");
+    assert_eq!(v2.request("GET", "/key", &[])?.error_code(), 300);
+    ensure!(::tests::client::runtime().block_on(read)?.is_err());
+    assert_eq!(v3.get_serializable("key")?.as_deref(), Some("v3"));
+    assert_eq!(v2.request("GET", "/key?quorum=false", &[])?.node("value"), "v2");
+    cluster.mark_passed()
+}
