@@ -5,7 +5,8 @@ use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
 /// Passes the bytes of each message on unchanged.
-pub(crate) struct BytesCodec;
+#[derive(Debug)]
+pub struct BytesCodec;
 
 impl Codec for BytesCodec {
     type Encode = Bytes;

@@ -32,6 +32,7 @@ mod watch;
 
 pub use call::Call;
 pub use client::Client;
+pub use codec::BytesCodec;
 pub use config::{Config, Credentials, Tls, TlsFiles};
 pub use connection::{Transport, is_listening, open_http1, open_http2, open_socket};
 pub use discovery::{DiscoveryError, SrvRecord, discover, srv_records};

@@ -6,13 +6,12 @@ use std::cell::RefCell;
 use std::fmt::Write as _;
 
 use anyhow::{Context as _, Result, bail, ensure};
-use bytes::{Buf as _, BufMut as _, Bytes};
+use bytes::Bytes;
 use prost_reflect::{MessageDescriptor, MethodDescriptor};
 use serde_json::{Value, json};
 use tokio::sync::{OnceCell, mpsc};
 use tokio_rustls::TlsConnector;
 use tokio_stream::wrappers::ReceiverStream;
-use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 use tonic::metadata::AsciiMetadataKey;
 use tonic::{Status, Streaming};
 
@@ -178,7 +177,7 @@ impl Connections {
         }
         let mut grpc = client.untyped_client();
         grpc.ready().await?;
-        Ok(grpc.streaming(request, v3::grpc_path(method).try_into()?, EncodedMessages).await?.into_inner())
+        Ok(grpc.streaming(request, v3::grpc_path(method).try_into()?, client::BytesCodec).await?.into_inner())
     }
 
     async fn start_http(&self, call: Call) -> Result<HttpConnection> {
@@ -254,42 +253,5 @@ impl Stream {
             bail!("only a two-way gRPC stream takes more requests")
         };
         Ok(requests.send(v3::encode(method.input(), message)?).await?)
-    }
-}
-
-/// Passes messages on as they are encoded.
-struct EncodedMessages;
-
-impl Codec for EncodedMessages {
-    type Encode = Bytes;
-    type Decode = Bytes;
-    type Encoder = Self;
-    type Decoder = Self;
-
-    fn encoder(&mut self) -> Self {
-        Self
-    }
-
-    fn decoder(&mut self) -> Self {
-        Self
-    }
-}
-
-impl Encoder for EncodedMessages {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn encode(&mut self, message: Bytes, buffer: &mut EncodeBuf<'_>) -> Result<(), Status> {
-        buffer.put_slice(&message);
-        Ok(())
-    }
-}
-
-impl Decoder for EncodedMessages {
-    type Item = Bytes;
-    type Error = Status;
-
-    fn decode(&mut self, buffer: &mut DecodeBuf<'_>) -> Result<Option<Bytes>, Status> {
-        Ok(Some(buffer.copy_to_bytes(buffer.remaining())))
     }
 }
