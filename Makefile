@@ -120,7 +120,7 @@ lint:
 	echo 'lint: scripts'
 	shellcheck .ci/{book,build,dist,full,jobs,kubernetes,package,packaging,prepare,released,rocksdb,run,test} tests/fixtures/{common.sh,write,write-conversions,write-range-deletions} tests/kubernetes/{node,volumes} \
 	  tests/systemd/{cluster-steps,common.sh,containers,guest,run,run-cluster,run-swap,steps,swap-steps} tests/docker/machines \
-	  docker/{deb/kvorum-swap,rolling-restart,secure-cluster} docker/cluster/*
+	  docker/{rolling-restart,secure-cluster} docker/{cluster,deb}/*
 	if type -P ruff > /dev/null; then
 	  ruff check --no-cache --quiet --target-version py311 tests/systemd tests/tests/stress/maintenance \
 	    tests/tests/compat/python/v3_user_over_v2.py
