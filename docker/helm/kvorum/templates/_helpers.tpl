@@ -74,13 +74,13 @@ spec:
 {{- end }}
 
 {{/*
-The members' --initial-root-password-file, with which they serve nobody until authentication is on. It stays empty during the upgrade
-that may add the first users: a restarted member would not be ready before the job has run, which `--wait` starts after the rollout.
+The members' --initial-root-password-file, with which they serve nobody until authentication is on. A release that runs without it never
+gets it: its cluster may be open, and a restarted member would not be ready before the job has run, which `--wait` starts after the rollout.
 */}}
 {{- define "kvorum.rootPasswordFile" -}}
 {{- $stored := lookup "v1" "ConfigMap" .Release.Namespace (include "kvorum.fullname" .) -}}
-{{- $hasUsers := dig "metadata" "annotations" "kvorum/has-users" "false" $stored | eq "true" -}}
-{{- if and (include "kvorum.mountsRootSecret" .) (or (not $stored) $hasUsers) }}/etc/kvorum/root/password{{ end -}}
+{{- $before := dig "data" "ETCD_INITIAL_ROOT_PASSWORD_FILE" "" $stored -}}
+{{- if and (include "kvorum.mountsRootSecret" .) (or (not $stored) $before) }}/etc/kvorum/root/password{{ end -}}
 {{- end }}
 
 {{/* The members' --v2-bridge-prefix, as far as the values show it. An argument overrides the variable, and the last one counts. */}}

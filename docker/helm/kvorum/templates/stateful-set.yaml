@@ -10,7 +10,6 @@ metadata:
     kvorum/earlier-restore-target: {{ ternary "" (include "kvorum.restoreTarget" .) .Values.restore.enabled | quote }}
     kvorum/restore-began: {{ include "kvorum.restoreBegan" . | quote }}
     kvorum/v2-follows-v3: {{ include "kvorum.v2FollowsV3" . | quote }}
-    kvorum/has-users: {{ empty .Values.auth.rootSecret | not | quote }}
 # Each key is always present. Without server-side apply, Helm would never remove one that a failed upgrade has added.
 data:
   ETCD_INITIAL_CLUSTER: {{ include "kvorum.initialCluster" . | quote }}

@@ -167,15 +167,13 @@ fn new_cluster_with_root_secret_requires_authentication_from_its_start() -> anyh
             (USERS, true),
             ("auth.rootSecret=admin,image.tag=0.9.0", false),
             ("replicas=3", false),
-            // The cluster may be open, and its rollout must not wait for the job.
+            // The cluster may be open, and its rollout must not wait for the job, even if it is repeated after a failure.
+            (USERS, false),
             (USERS, false),
         ] {
             let file = root_password_file(release, values)?;
             ensure!(file.is_empty() != is_required, "{values}: {file:?}");
         }
-        let before = release.member_spec()?;
-        ensure!(!root_password_file(release, USERS)?.is_empty());
-        ensure!(release.member_spec()? == before, "the members would restart");
         Ok(())
     })
 }
