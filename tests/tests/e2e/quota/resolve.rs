@@ -100,6 +100,17 @@ fn run_that_was_killed_after_its_compaction_is_completed_without_a_question() ->
 }
 
 #[test]
+fn temporary_key_of_an_interrupted_run_is_deleted() -> anyhow::Result<()> {
+    let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
+    let client = cluster.member(0).client()?;
+    client.put("__kvorumctl/nospace", "")?;
+    activate(&cluster, "NOSPACE")?;
+    resolve(&cluster, &[], "")?;
+    assert_eq!(client.get("__kvorumctl/nospace")?, None);
+    cluster.mark_passed()
+}
+
+#[test]
 fn corrupt_alarm_is_never_disarmed_and_keeps_the_history() -> anyhow::Result<()> {
     let cluster = start_full_cluster(1)?;
     activate(&cluster, "CORRUPT")?;

@@ -20,17 +20,21 @@ pub(crate) struct BumpArgs {
     max_level: Option<u32>,
 }
 
+/// The value that a member takes from these variables for the flag whose variable is `ETCD_` and `name`.
+pub(super) fn member_setting<'a>(environment: &'a BTreeMap<String, String>, name: &str) -> Option<&'a str> {
+    let values = ["ETCD", "KVORUM_DEFAULT"].map(|prefix| environment.get(&format!("{prefix}_{name}")));
+    values.into_iter().flatten().find(|value| !value.is_empty()).map(String::as_str)
+}
+
 impl BumpArgs {
     pub(crate) fn options(&self, environment: &BTreeMap<String, String>) -> Result<BumpOptions, CliError> {
-        let parse = |text: &String| {
+        let parse = |text: &str| {
             text.parse().map_err(|_| {
                 CliError::bad_arguments(format!("ETCD_MAX_LEVEL must be a number, and not {text:?}"))
             })
         };
         let max_level = match self.max_level {
-            None => {
-                environment.get("ETCD_MAX_LEVEL").filter(|text| !text.is_empty()).map(parse).transpose()?
-            }
+            None => member_setting(environment, "MAX_LEVEL").map(parse).transpose()?,
             given => given,
         };
         let max_level = max_level.filter(|level| *level > 0);
@@ -46,5 +50,22 @@ impl BumpArgs {
         ]
         .into_iter()
         .flatten()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn restore_holds_the_level_by_either_variable_of_a_member() {
+        let arguments = BumpArgs { bump_revision: None, keep_leases: false, max_level: None };
+        for (own, default, expected) in
+            [("7", "", Some(7)), ("", "7", Some(7)), ("0", "7", None), ("", "", None)]
+        {
+            let variables = [("ETCD_MAX_LEVEL", own), ("KVORUM_DEFAULT_MAX_LEVEL", default)];
+            let environment = variables.map(|(name, value)| (name.to_owned(), value.to_owned())).into();
+            assert_eq!(arguments.options(&environment).expect("valid").max_level, expected);
+        }
     }
 }

@@ -75,6 +75,8 @@ impl ResolveArgs {
             let alarmed = alarmed_members(session, AlarmType::Nospace).await?;
             set_nospace(session, &alarmed, AlarmAction::Deactivate).await?;
             resolution.is_disarmed = true;
+            // An interrupted run may have left the key. It is empty, so it does no harm if CORRUPT refuses this.
+            drop(session.call(DeleteRangeRequest { key: REVISION_KEY, ..Default::default() }).await);
             for name in &resolution.unchecked {
                 eprint_line(&format!(
                     "note: {name} was not checked. If it raises the alarm again, repeat this command"
@@ -110,6 +112,7 @@ impl ResolveArgs {
         let size = stats.map_or_default(|stats| format!(" ({})", go::format_size(stats.history_bytes)));
         eprint_line(&format!(
             "To make room, the history of all v3 keys up to the current revision {revision} must be deleted{size}.\n\
+             If that is not enough, later history is deleted too. If the live keys fill the quota, the alarm stays all the same.\n\
              Current values stay. Old values and deleted keys are lost, and watchers that lag must read their keys again.\n\
              To keep them, run `snapshot save` first, or raise --quota-backend-bytes instead."
         ));

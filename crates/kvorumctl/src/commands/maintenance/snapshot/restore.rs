@@ -15,7 +15,7 @@ use types::DEFAULT_MEMBER_NAME;
 
 use super::location::off_thread;
 use super::source::SourceArgs;
-use crate::commands::maintenance::bump::BumpArgs;
+use crate::commands::maintenance::bump::{BumpArgs, member_setting};
 use crate::commands::support::blocking::{run_with_progress_bar, warn_of_root_files};
 use crate::commands::support::stream::input_path;
 use crate::error::{CliError, CliResult, exit};
@@ -265,10 +265,7 @@ impl RestoreArgs {
 
 /// Whether a member that is started with these variables would use `data_dir`, and has peers.
 fn belongs_to_larger_cluster(data_dir: &Path, environment: &BTreeMap<String, String>) -> bool {
-    let setting = |name: &str| {
-        let values = ["ETCD", "KVORUM_DEFAULT"].map(|prefix| environment.get(&format!("{prefix}_{name}")));
-        values.into_iter().flatten().find(|value| !value.is_empty()).map(String::as_str)
-    };
+    let setting = |name| member_setting(environment, name);
     // The directory itself may not exist yet.
     let resolve = |path: &Path| {
         let path = std::path::absolute(path).ok()?;
