@@ -6,12 +6,14 @@ use flags::Flag;
 
 /// Whether the flag concerns one member's identity, addresses or files, or would take the members out of their cluster.
 fn is_reserved(name: &str) -> bool {
-    const NAMES: [&str; 16] = [
+    const NAMES: [&str; 17] = [
         "ca-file",
         "cert-file",
         "config-file",
         "data-dir",
         "force-new-cluster",
+        // It is passed by a line of its own.
+        "initial-cluster-state",
         "initial-cluster",
         "initial-cluster-token",
         "key-file",

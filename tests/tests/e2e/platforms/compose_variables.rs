@@ -100,7 +100,8 @@ fn members_get_their_flags_from_the_env_file_and_nothing_else() -> anyhow::Resul
 
         checkout.write_env(
             "COMPOSE_FILE=compose.yaml:docker/compose.tls.yaml\nKVORUM_MAX_LEVEL=7\nKVORUM_AUTO_REJOIN=false\n\
-             KVORUM_SNAPSHOT_KEEP=3\nETCD_SNAPSHOT_KEEP=5\nKVORUM_INITIAL_CLUSTER_STATE=existing\n",
+             KVORUM_SNAPSHOT_KEEP=3\nETCD_SNAPSHOT_KEEP=5\nKVORUM_INITIAL_CLUSTER_STATE=existing\n\
+             ETCD_INITIAL_CLUSTER_STATE=new\n",
         )?;
         checkout.expect_settings(&[
             ("max-level", "7"),

@@ -136,7 +136,7 @@ fn change_options_and_upgrade(operator: &mut Operator) -> anyhow::Result<()> {
         ensure!(versions.matches(version).count() == MEMBERS.len(), "{versions}");
         operator.expect_value("first")?;
     }
-    operator.shell("sed -i /ETCD_MAX_LEVEL/d .env; docker/rolling-restart").map(drop)
+    operator.shell("sed -i '/ETCD_MAX_LEVEL/d; /ETCD_LENIENT/d' .env; docker/rolling-restart").map(drop)
 }
 
 fn restore_from_each_source(operator: &mut Operator) -> anyhow::Result<()> {
