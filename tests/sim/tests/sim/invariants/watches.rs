@@ -48,10 +48,12 @@ pub(crate) fn check_watch_messages(
             WatchMessage::Progress(revision) => watch.check_no_gap(*revision + 1, "progress")?,
             WatchMessage::Compacted(compacted) => {
                 let next = watch.next.unwrap_or_default();
+                // The revision before has the previous values.
+                let needed = next.saturating_sub(prev_kv.into());
                 ensure_invariant(
                     NAME,
-                    next < *compacted && *compacted <= order.model().compacted_revision(),
-                    || format!("{compacted} is reported as compacted to a watch that needs {next}"),
+                    needed < *compacted && *compacted <= order.model().compacted_revision(),
+                    || format!("{compacted} is reported as compacted to a watch that needs {needed}"),
                 )?;
                 watch.next = Some(*compacted);
             }
