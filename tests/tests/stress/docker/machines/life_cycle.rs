@@ -278,6 +278,9 @@ fn monitor_with_client_certificates(network: &Network) -> anyhow::Result<()> {
         set_setting(network, "client-cert-auth", "true")?;
         apply(network, "")?;
         ensure_variable(network, &IPV6_MACHINES, "ETCD_CLIENT_CERT_AUTH=true")?;
+        set_key(network, "compose", "{services: {grafana: {environment: {GF_LOG_LEVEL: warn}}}}")?;
+        apply(network, "")?;
+        network.shell(machine, "docker inspect kvorum-machine-grafana-1 | grep GF_LOG_LEVEL=warn")?;
         check_monitoring(network, machine, &IPV6_MACHINES.map(url_host))
     })
 }

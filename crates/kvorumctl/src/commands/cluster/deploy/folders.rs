@@ -28,6 +28,7 @@ macro_rules! embedded {
     };
 }
 
+const COMPOSE_FILE: &str = embedded!("compose.machine.yaml");
 const MONITORING: [(&str, &str); 4] = [
     ("prometheus/alerts.yaml", embedded!("prometheus/alerts.yaml")),
     ("grafana/dashboards/kvorum.json", embedded!("grafana/dashboards/kvorum.json")),
@@ -132,10 +133,12 @@ fn machine_folder(
 ) -> io::Result<(Folder, Spec)> {
     let is_compose = description.platform == Platform::Compose;
     let mut folder = if is_compose { monitoring_files(description, credentials) } else { Folder::default() };
-    let monitoring = digest(folder.checksums());
+    let extra = serde_norway::to_string(&description.compose).map_err(io::Error::other)?;
+    // The Compose files also decide how Prometheus and Grafana run.
+    let monitoring = digest(json!([folder.checksums(), COMPOSE_FILE, extra]).to_string());
     let variables = if is_compose {
         folder.add("lib/certs.tar", certificates_tar(credentials)?, PRIVATE);
-        add_compose_files(&mut folder, description, member, &monitoring)?
+        add_compose_files(&mut folder, description, member, &extra, &monitoring)
     } else {
         add_systemd_files(&mut folder, description, member)
     };
@@ -193,13 +196,12 @@ fn add_compose_files(
     folder: &mut Folder,
     description: &Description,
     member: &Member,
+    extra: &str,
     monitoring: &str,
-) -> io::Result<Variables> {
-    let base = embedded!("compose.machine.yaml");
-    let extra = serde_norway::to_string(&description.compose).map_err(io::Error::other)?;
+) -> Variables {
     let other_dirs = settings::other_dirs(description);
     let variables =
-        member_variables(description, member, "/certs", &[&[base, &extra][..], &other_dirs].concat());
+        member_variables(description, member, "/certs", &[&[COMPOSE_FILE, extra][..], &other_dirs].concat());
     let literal = |text: &str| text.replace('$', "$$");
     let mut environment: serde_json::Map<_, _> =
         variables.iter().map(|(name, value)| (name.clone(), literal(value).into())).collect();
@@ -233,8 +235,8 @@ fn add_compose_files(
         format!("{HEADER}COMPOSE_FILE={files}\nKVORUM_IMAGE={}\n", description.image),
         PRIVATE,
     );
-    folder.add("compose.yaml", base, PRIVATE);
-    Ok(variables)
+    folder.add("compose.yaml", COMPOSE_FILE, PRIVATE);
+    variables
 }
 
 /// The variable of Compose that overrides this one of the member. With the same name, a user's shell could set it by accident.

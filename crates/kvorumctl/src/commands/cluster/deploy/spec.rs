@@ -29,7 +29,7 @@ pub(super) struct Spec {
     pub(super) extra_hosts: Vec<String>,
     /// A digest of the folder's other files.
     pub(super) files: String,
-    /// A digest of the files of Prometheus and Grafana.
+    /// A digest of the files of Prometheus and Grafana, including the Compose files.
     pub(super) monitoring: String,
     /// Whether those two should run on this machine.
     pub(super) is_monitor: bool,
