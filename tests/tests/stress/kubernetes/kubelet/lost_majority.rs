@@ -1,7 +1,8 @@
 //! One member continues after the others have lost their volumes, with `kvorum recover` and with `forceNewClusterOn`, and no
 //! member founds a cluster by accident.
 
-use anyhow::ensure;
+use ::tests::revision_clock::{self, ensure_jumped};
+use anyhow::{Context as _, ensure};
 use serde_json::json;
 
 use super::guide;
@@ -28,7 +29,7 @@ fn survivor_continues_alone_and_the_others_join_it_needs_root() -> anyhow::Resul
 /// Two pods lose their volumes twice. The third time, they cannot be scheduled, and return with their data afterwards.
 fn check_recoveries(release: &Release) -> anyhow::Result<()> {
     let [recover, rejoin] = guide::blocks("A majority of the volumes is lost")?;
-    for (round, returns) in (1..).zip([false, false, true]) {
+    for returns in [false, false, true] {
         if returns {
             release
                 .run("kubectl cordon $(kubectl get nodes -o name); kubectl delete pod kvorum-0 kvorum-1")?;
@@ -37,10 +38,11 @@ fn check_recoveries(release: &Release) -> anyhow::Result<()> {
             release.wait_for("kubectl logs kvorum-0", "has data, but no leader")?;
             release.wait_for("kubectl logs kvorum-2", "this member has no quorum")?;
         }
+        let since = revision_clock::now();
         let printed = release.run(&recover)?;
-        ensure!(
-            printed.contains(&format!("The cluster is recovered, and serves at revision {round}0000000"))
-        );
+        let (_, rest) =
+            printed.split_once("The cluster is recovered, and serves at revision ").context("no recovery")?;
+        ensure_jumped(rest.split('.').next().unwrap_or_default().parse::<u64>()?, since)?;
         if returns {
             release.run("kubectl uncordon $(kubectl get nodes -o name)")?;
             for pod in ["kvorum-0", "kvorum-1"] {
