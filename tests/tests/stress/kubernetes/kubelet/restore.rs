@@ -8,6 +8,7 @@ use std::process::{Command, Stdio};
 
 use ::tests::etcdctl::kvorumctl;
 use ::tests::object_store::CREDENTIALS;
+use ::tests::revision_clock::{self, ensure_jumped};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
@@ -30,7 +31,9 @@ fn chart_undoes_a_delete_restores_again_and_into_a_new_cluster_needs_root() -> a
             store.create_secrets(release)?;
             release.install(&store.values("s3://backups/prod"), "")?;
             release.wait_for_members(3)?;
+            let since = revision_clock::now();
             undo_delete(release)?;
+            ensure_jumped(put(release, "app/c")?, since)?;
             restore_again(release)
         })?;
         Release::with(node, |release| restore_into_new_cluster(release, &store))
@@ -159,7 +162,6 @@ fn undo_delete(release: &Release) -> anyhow::Result<()> {
 
 /// The guide's command does not go to the first restore's target. It finds two histories, and the test chooses the later.
 fn restore_again(release: &Release) -> anyhow::Result<()> {
-    ensure!(put(release, "app/c")? > 1_000_000_000, "the revision was not raised");
     release.lose_volumes(&[0, 1, 2])?;
     release.wait_for("kubectl logs kvorum-0", "snapshot restore")?;
 
