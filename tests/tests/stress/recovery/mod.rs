@@ -36,6 +36,8 @@ fn addresses(cluster: &Cluster) -> Vec<SocketAddr> {
 /// From now on, the survivor misses every write.
 fn cut_off_survivor(cluster: &Cluster) -> anyhow::Result<()> {
     cluster.links().partition(&[SURVIVOR], &LOST, LinkState::Cut);
+    // While it still leads, it would put a write into its log, and a recovery keeps the whole log.
+    wait_survivor_has_no_leader(cluster)?;
     wait("the majority serves", || LOST.iter().all(|number| cluster.member(*number).is_healthy()))
 }
 
@@ -49,12 +51,16 @@ fn recover_survivor(cluster: &mut Cluster) -> anyhow::Result<()> {
     if cluster.member(SURVIVOR).pid().is_none() {
         cluster.spawn_member(SURVIVOR)?;
     }
-    let survivor = cluster.member(SURVIVOR);
-    let has_no_leader = || survivor.peer_status().is_ok_and(|status| status["leaderUrls"][0].is_null());
-    wait("the survivor runs without a leader", || survivor.has_started_raft() && has_no_leader())?;
-    let output = survivor.recover(&["--lost=m2,m3", "--yes"])?;
+    wait_survivor_has_no_leader(cluster)?;
+    let output = cluster.member(SURVIVOR).recover(&["--lost=m2,m3", "--yes"])?;
     ensure!(output.status.success(), "the recovery fails: {output:?}");
     cluster.member_mut(SURVIVOR).wait_ready()
+}
+
+fn wait_survivor_has_no_leader(cluster: &Cluster) -> anyhow::Result<()> {
+    let survivor = cluster.member(SURVIVOR);
+    let has_no_leader = || survivor.peer_status().is_ok_and(|status| status["leaderUrls"][0].is_null());
+    wait("the survivor runs without a leader", || survivor.has_started_raft() && has_no_leader())
 }
 
 fn wait(what: &str, mut is_true: impl FnMut() -> bool) -> anyhow::Result<()> {
