@@ -18,7 +18,8 @@ let isWriting = true;
 process.stdin.on("data", () => (isWriting = false)).on("end", () => process.exit());
 
 const client = new Etcd3({
-  hosts: endpoints.split(","),
+  // grpc-js sends the host as the TLS server name, and Node.js refuses an IP address there.
+  hosts: endpoints.replaceAll("127.0.0.1", "localhost").split(","),
   credentials: { rootCertificate: readFileSync(caFile) },
   auth: { username: "app", password: "word" },
   defaultCallOptions: ({ method, isStream }) => {
