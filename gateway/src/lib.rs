@@ -52,7 +52,7 @@ pub use server::Gateway;
 /// gRPC's framing and statuses, the repair and the checks of requests, and the console's paths, for the proxies.
 pub mod wire {
     pub use crate::codec::grpc_frame::{Encoding, PREFIX_BYTES, Reader, decode, put_message, put_prefix};
-    pub use crate::codec::grpc_status::{STATUS, status_headers};
+    pub use crate::codec::grpc_status::{REASON, STATUS, status_headers};
     pub use crate::conn::authority::AuthorityFixer;
     pub use crate::conn::request_target::RequestLine;
     pub use crate::router::is_console_path;

@@ -13,7 +13,7 @@ pub const STATUS: HeaderName = HeaderName::from_static("grpc-status");
 const MESSAGE: HeaderName = HeaderName::from_static("grpc-message");
 
 /// Why a member has not executed a request, which its client may therefore repeat elsewhere.
-pub(crate) const REASON: HeaderName = HeaderName::from_static("kvorum-reason");
+pub const REASON: HeaderName = HeaderName::from_static("kvorum-reason");
 /// etcd's Go client repeats a write at another endpoint only if the error has exactly this text.
 pub(crate) const NOT_SENT: &str = "there is no connection available";
 /// The characters that must be escaped in `grpc-message`.

@@ -1,6 +1,6 @@
 //! Sends an HTTP/1 request to the member that the proxy stays with, over connections that are kept for later requests.
 //!
-//! INVARIANT: only `GET` and `HEAD` go to another member after they may have been received.
+//! INVARIANT: only `GET` and `HEAD` go to another member after they may have been executed.
 //! INVARIANT: a request marks its member as failed only if it cannot connect, or loops. Otherwise one client could make
 //! all fail over.
 
@@ -8,6 +8,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
+use gateway::wire;
 use http::header::HOST;
 use http::uri::PathAndQuery;
 use http::{HeaderMap, Method, Request, Response, StatusCode};
@@ -117,6 +118,7 @@ impl Upstream {
 
     pub(super) async fn send(&self, outgoing: &OutgoingRequest) -> Result<UpstreamResponse, ForwardError> {
         let (mut failed, mut failures, mut moves) = (Vec::new(), Vec::new(), 0);
+        let mut first_refusal = None;
         while let Some(member) = self
             .members
             .in_sticky_order()
@@ -125,6 +127,12 @@ impl Upstream {
         {
             let described = |reason| format!("{}: {reason}", member.endpoint());
             failures.push(match self.try_send(&member, outgoing, Some(&failed)).await {
+                // The member has not executed it, and the probes may not have noticed yet that it no longer serves.
+                Ok(response) if response.headers().contains_key(wire::REASON) => {
+                    first_refusal.get_or_insert(UpstreamResponse { response, member: Arc::clone(&member) });
+                    failed.push(member);
+                    continue;
+                }
                 Ok(response) => return Ok(UpstreamResponse { response, member }),
                 Err(AttemptError::Unsent(health, reason)) => {
                     self.failed.notify_one();
@@ -140,6 +148,9 @@ impl Upstream {
                 Err(AttemptError::Unanswered(reason) | AttemptError::Failover(reason)) => described(reason),
             });
             failed.push(member);
+        }
+        if let Some(refusal) = first_refusal {
+            return Ok(refusal);
         }
         // Only loops are not tried.
         if failures.is_empty() {

@@ -168,8 +168,12 @@ fn proxies_explain_an_outage_and_recover() -> anyhow::Result<()> {
     Ok(())
 }
 
+/// What a member answers after its removal.
+const REFUSAL: &[u8] =
+    b"HTTP/1.1 503 Service Unavailable\r\nkvorum-reason: removed\r\nconnection: close\r\ncontent-length: 7\r\n\r\nremoved";
+
 /// Forwards connections to `node`. While `is_armed`, it passes the next request that contains `cut-here` to the member,
-/// and disconnects its client before the response.
+/// and disconnects its client before the response. It refuses the next one with `refuse-once`, and all with `refuse-always`.
 fn spawn_relay(listener: TcpListener, node: &StandaloneServer, is_armed: &Arc<AtomicBool>) {
     let (address, is_armed) = (node.address(), Arc::clone(is_armed));
     let forward = move |mut client: TcpStream, is_armed: Arc<AtomicBool>| -> io::Result<()> {
@@ -180,8 +184,11 @@ fn spawn_relay(listener: TcpListener, node: &StandaloneServer, is_armed: &Arc<At
         let mut buffer = vec![0; 65_536];
         loop {
             let length = client.read(&mut buffer)?;
-            let is_marked = buffer[..length].windows(8).any(|word| word == b"cut-here");
-            let is_cut = is_marked && is_armed.swap(false, Ordering::SeqCst);
+            let has = |mark: &str| buffer[..length].windows(mark.len()).any(|word| word == mark.as_bytes());
+            if has("refuse-always") || has("refuse-once") && is_armed.swap(false, Ordering::SeqCst) {
+                return client.write_all(REFUSAL);
+            }
+            let is_cut = has("cut-here") && is_armed.swap(false, Ordering::SeqCst);
             if is_cut {
                 client.shutdown(Shutdown::Both)?;
             }
@@ -199,8 +206,8 @@ fn spawn_relay(listener: TcpListener, node: &StandaloneServer, is_armed: &Arc<At
     });
 }
 
-#[test]
-fn unanswered_read_is_retried_but_write_is_not() -> anyhow::Result<()> {
+/// A member with two client URLs, each of which is a relay.
+fn start_node_behind_relays() -> anyhow::Result<(StandaloneServer, Vec<String>, Arc<AtomicBool>)> {
     let listeners = [TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?];
     let urls = listeners.iter().map(|listener| Ok(format!("http://{}", listener.local_addr()?)));
     let urls = urls.collect::<io::Result<Vec<String>>>()?;
@@ -210,6 +217,28 @@ fn unanswered_read_is_retried_but_write_is_not() -> anyhow::Result<()> {
     for listener in listeners {
         spawn_relay(listener, &node, &is_armed);
     }
+    Ok((node, urls, is_armed))
+}
+
+#[test]
+fn v2_proxy_sends_a_refused_request_to_another_member() -> anyhow::Result<()> {
+    let (node, _, is_armed) = start_node_behind_relays()?;
+    let proxy = Proxy::start_for_node(ProxyKind::V2, &node, &[])?;
+    for (method, query, status) in [("POST", "?value=job", 201), ("GET", "", 200)] {
+        is_armed.store(true, Ordering::SeqCst);
+        let reply = proxy.http_request(method, &format!("/v2/keys/refuse-once{query}"))?;
+        let text = reply.body_text();
+        ensure!(reply.status == status && text.matches("job").count() == 1, "{method}: {text}");
+        ensure!(!is_armed.load(Ordering::SeqCst), "the {method} was not refused");
+    }
+    let reply = proxy.http_request("GET", "/v2/keys/refuse-always")?;
+    ensure!(reply.status == 503 && reply.body_text() == "removed", "{}", reply.body_text());
+    Ok(())
+}
+
+#[test]
+fn unanswered_read_is_retried_but_write_is_not() -> anyhow::Result<()> {
+    let (node, urls, is_armed) = start_node_behind_relays()?;
     let arm = || {
         ensure!(!is_armed.swap(true, Ordering::SeqCst), "the last request was not cut");
         Ok(())
