@@ -124,6 +124,8 @@ impl Upstream {
             .in_sticky_order()
             .into_iter()
             .find(|member| !failed.iter().any(|one| Arc::ptr_eq(one, member)))
+            // A frozen member accepts the request, and would keep the client from ever getting the refusal.
+            .filter(|member| first_refusal.is_none() || member.health() < Health::Unreachable)
         {
             let described = |reason| format!("{}: {reason}", member.endpoint());
             failures.push(match self.try_send(&member, outgoing, Some(&failed)).await {

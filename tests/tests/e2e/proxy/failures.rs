@@ -237,6 +237,25 @@ fn v2_proxy_sends_a_refused_request_to_another_member() -> anyhow::Result<()> {
 }
 
 #[test]
+fn v2_proxy_returns_a_refusal_if_the_other_member_is_frozen() -> anyhow::Result<()> {
+    // The kernel accepts connections to a listener that nobody serves.
+    let (relay, frozen) = (TcpListener::bind("127.0.0.1:0")?, TcpListener::bind("127.0.0.1:0")?);
+    let urls = format!("http://{},http://{}", relay.local_addr()?, frozen.local_addr()?);
+    let node = StandaloneServer::start(&ServerBinary::kvorum()?, &["--advertise-client-urls", &urls])?;
+    spawn_relay(relay, &node, &Arc::default());
+    let proxy = Proxy::start_for_node(ProxyKind::V2, &node, &[])?;
+    let address = frozen.local_addr()?.to_string();
+    let is_marked = |line: &str| line.contains("endpoint unavailable") && line.contains(&address);
+    until(TIMEOUT, || proxy.process.output().lines().any(is_marked).then_some(()))
+        .with_context(|| proxy.process.output())?;
+    for method in ["GET", "DELETE"] {
+        let reply = proxy.http_request(method, "/v2/keys/refuse-always")?;
+        ensure!(reply.status == 503 && reply.body_text() == "removed", "{method}: {}", reply.body_text());
+    }
+    Ok(())
+}
+
+#[test]
 fn unanswered_read_is_retried_but_write_is_not() -> anyhow::Result<()> {
     let (node, urls, is_armed) = start_node_behind_relays()?;
     let arm = || {
