@@ -281,6 +281,9 @@ fn monitor_with_client_certificates(network: &Network) -> anyhow::Result<()> {
         set_key(network, "compose", "{services: {grafana: {environment: {GF_LOG_LEVEL: warn}}}}")?;
         apply(network, "")?;
         network.shell(machine, "docker inspect kvorum-machine-grafana-1 | grep GF_LOG_LEVEL=warn")?;
+        // This is what a failed start of Grafana leaves.
+        network.shell(machine, "cd node1; docker compose create --force-recreate grafana")?;
+        apply(network, "")?;
         check_monitoring(network, machine, &IPV6_MACHINES.map(url_host))
     })
 }
