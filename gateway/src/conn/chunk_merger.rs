@@ -93,8 +93,8 @@ impl MergedChunk {
             }
             // An empty piece is the end of the body.
             (PiecePosition::Size(size), b'\n') if size == 0 || size > self.missing_bytes => {
-                // The last piece may tell the client why.
-                ready!(socket.poll_flush(cx))?;
+                // The last piece may tell the client why. Without a shutdown, the close could discard it.
+                ready!(socket.poll_shutdown(cx))?;
                 return Poll::Ready(Err(io::ErrorKind::UnexpectedEof.into()));
             }
             (PiecePosition::Size(size), b'\n') => PiecePosition::Data(size),

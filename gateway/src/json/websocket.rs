@@ -135,6 +135,8 @@ impl WebSocketUpgrade {
                 while !matches!(inbound.next().await, ControlEvent::Close(_) | ControlEvent::Disconnected) {}
             };
             let _is_late = tokio::time::timeout(shared.limits.discard_time_max, ended).await;
+            // Without a shutdown, the close could discard what a slow client has not received yet.
+            let _is_broken = outbound.writer.shutdown().await;
         }
     }
 }
@@ -273,8 +275,8 @@ impl MessageWriter {
         }
         let part = data.split_to(self.missing_bytes.min(data.len()));
         if part.contains(&b'\n') {
-            // An error has ended the line early, and the frame cannot be completed.
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            // An error has ended the line early.
+            return self.abandon_frame().await;
         }
         self.missing_bytes -= part.len();
         self.writer.write_all(&part).await?;
@@ -307,9 +309,15 @@ impl MessageWriter {
 
     async fn close(&mut self, reason: u16) -> io::Result<()> {
         if self.missing_bytes > 0 {
-            return Err(io::ErrorKind::UnexpectedEof.into());
+            return self.abandon_frame().await;
         }
         self.write_frame(FIN | opcode::CLOSE, &reason.to_be_bytes()).await?;
         self.writer.flush().await
+    }
+
+    /// Ends the connection within a frame that cannot be completed, and fails. The earlier frames still arrive.
+    async fn abandon_frame(&mut self) -> io::Result<()> {
+        self.writer.shutdown().await?;
+        Err(io::ErrorKind::UnexpectedEof.into())
     }
 }

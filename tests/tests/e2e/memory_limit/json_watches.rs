@@ -5,16 +5,19 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
 use ::tests::json::base64;
-use ::tests::metrics::metric_sum;
+use ::tests::metrics::{metric_sum, wait_metric};
 use ::tests::{ServerBinary, StandaloneServer, http1};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
+use socket2::SockRef;
 
 use super::{TIMEOUT, call, prefix, put_keys};
 
 /// Their deletion takes 12 MiB as JSON.
 const KEYS: usize = 930;
 const VALUE_BYTES: usize = 10_000;
+/// Fixed, so that what a paused client has not read waits in the member's socket.
+const RECEIVE_BUFFER_BYTES: usize = 32 << 10;
 
 #[derive(Clone, Copy, Debug)]
 enum Framing {
@@ -35,16 +38,26 @@ impl Watcher {
         let mut create = prefix("app");
         create["prev_kv"] = true.into();
         create["start_revision"] = start_revision.into();
-        let body = json!({ "create_request": create }).to_string().into_bytes();
+        let mut watcher = Self::send(address, framing, "/v3/watch", &json!({ "create_request": create }))?;
+        ensure!(serde_json::from_slice::<Value>(&watcher.read_unit()?)?["result"]["created"] == true);
+        Ok(watcher)
+    }
+
+    /// Sends a request, and reads the head of the response.
+    fn send(address: SocketAddr, framing: Framing, path: &str, body: &Value) -> anyhow::Result<Self> {
+        let body = body.to_string().into_bytes();
         let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(TIMEOUT))?;
-        let upgrade = "GET /v3/watch HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
-                       Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n";
+        SockRef::from(&stream).set_recv_buffer_size(RECEIVE_BUFFER_BYTES)?;
+        let upgrade = format!(
+            "GET {path} HTTP/1.1\r\nHost: a\r\nConnection: Upgrade\r\nUpgrade: websocket\r\n\
+             Sec-WebSocket-Version: 13\r\nSec-WebSocket-Key: dGhlIHNhbXBsZSBub25jZQ==\r\n\r\n"
+        );
         stream.write_all(&match framing {
-            Framing::Chunks => http1::encode_request("POST", "/v3/watch", &[], Some(&body)),
+            Framing::Chunks => http1::encode_request("POST", path, &[], Some(&body)),
             Framing::WebSocket => upgrade.into(),
             Framing::None => {
-                let head = format!("POST /v3/watch HTTP/1.0\r\nContent-Length: {}\r\n\r\n", body.len());
+                let head = format!("POST {path} HTTP/1.0\r\nContent-Length: {}\r\n\r\n", body.len());
                 [head.as_bytes(), &body].concat()
             }
         })?;
@@ -54,8 +67,19 @@ impl Watcher {
             let header = [0x81, 0x80 | u8::try_from(body.len())?, 0, 0, 0, 0];
             watcher.0.get_mut().write_all(&[&header[..], &body].concat())?;
         }
-        ensure!(serde_json::from_slice::<Value>(&watcher.read_unit()?)?["result"]["created"] == true);
         Ok(watcher)
+    }
+
+    /// Reads until the connection is closed, and more slowly than the member writes. So the member closes a full socket.
+    fn read_rest_slowly(&mut self) -> anyhow::Result<String> {
+        let mut rest = self.0.buffer().to_vec();
+        let mut piece = [0; 16];
+        loop {
+            match self.0.get_mut().read(&mut piece).context("the connection is not closed in order")? {
+                0 => return Ok(String::from_utf8(rest)?),
+                length => rest.extend_from_slice(&piece[..length]),
+            }
+        }
     }
 
     fn read_line(&mut self) -> anyhow::Result<String> {
@@ -190,8 +214,7 @@ fn defragmentation_breaks_the_chunk_or_frame_of_a_paused_watcher() -> anyhow::Re
     call(address, "kv/compaction", &json!({"revision": revision, "physical": true}))?;
     call(address, "maintenance/defragment", &json!({}))?;
     for (mut watcher, length) in paused.into_iter().zip(lengths) {
-        let mut rest = String::new();
-        watcher.0.read_to_string(&mut rest).context("the connection is not closed")?;
+        let rest = watcher.read_rest_slowly()?;
         ensure!(rest.len() < length, "{:?}: the response is complete", watcher.1);
         if matches!(watcher.1, Framing::Chunks) {
             let error: Value = serde_json::from_str(rest.lines().nth(1).context("there is no error")?)?;
@@ -199,5 +222,21 @@ fn defragmentation_breaks_the_chunk_or_frame_of_a_paused_watcher() -> anyhow::Re
         }
     }
     server.wait_log_text(&[r#"has been compacted","client":"127.0.0.1""#])?;
+    Ok(())
+}
+
+#[test]
+fn paused_websocket_gets_its_last_message_after_the_member_has_closed() -> anyhow::Result<()> {
+    // Their JSON takes 240 kB, which nearly fills the member's socket.
+    const FEW_KEYS: usize = 18;
+    let server = StandaloneServer::start(&ServerBinary::kvorum()?, &["--memory-limit=128MiB"])?;
+    let address = server.address();
+    put_keys(address, "app/", FEW_KEYS, VALUE_BYTES, 0)?;
+    let mut paused = Watcher::send(address, Framing::WebSocket, "/v3/kv/range", &prefix("app"))?;
+    let length = paused.read_length()?;
+    // The remaining connection is the one that reads the metric.
+    wait_metric(address, "kvorum_connections", "client", ..=1.0)?;
+    let response: Value = serde_json::from_slice(&paused.read_data(length)?)?;
+    ensure!(response["kvs"].as_array().map(Vec::len) == Some(FEW_KEYS));
     Ok(())
 }
