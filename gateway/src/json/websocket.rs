@@ -4,6 +4,7 @@
 //! A call that has only one request ends after its response, like in etcd 3.4. In 3.5 it never gets one.
 
 use std::io;
+use std::ops::ControlFlow;
 use std::pin::pin;
 use std::sync::Arc;
 
@@ -22,6 +23,7 @@ use hyper_util::rt::TokioIo;
 use sha1::{Digest as _, Sha1};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, BufWriter, ReadHalf, WriteHalf};
 use tokio::sync::mpsc;
+use tokio::time::timeout;
 
 use crate::body::request::RequestBody;
 use crate::body::{Body, text};
@@ -124,21 +126,29 @@ impl WebSocketUpgrade {
             connection,
             shutdown,
         };
-        // If the connection is broken, no close frame can be sent.
-        if let Ok(reason) =
-            audit::Record::scope_if_any(record, serve_call(request, &mut inbound, &mut outbound)).await
-            && outbound.close(reason).await.is_ok()
-        {
-            // The client may lose the last messages if the connection is closed before it has answered.
+        let served = audit::Record::scope_if_any(record, serve_call(request, &mut inbound, &mut outbound));
+        let Ok(reason) = served.await else { return };
+        // No close frame can follow a frame that is incomplete.
+        if outbound.missing_bytes == 0 {
+            let Ok(()) = outbound.close(reason).await else { return };
+            // The closing handshake ends with the client's answer.
             inbound.data = None;
             let ended = async {
                 while !matches!(inbound.next().await, ControlEvent::Close(_) | ControlEvent::Disconnected) {}
             };
-            let _is_late = tokio::time::timeout(shared.limits.discard_time_max, ended).await;
-            // Without a shutdown, the close could discard what a slow client has not received yet.
-            let _is_broken = outbound.writer.shutdown().await;
+            let _is_late = timeout(shared.limits.discard_time_max, ended).await;
         }
+        let _is_late = timeout(shared.limits.idle_time_max, linger(inbound, outbound, shutdown)).await;
     }
+}
+
+/// Ends the output, and keeps the socket until the client closes it too, or the member stops. A socket that is closed earlier
+/// is reset if much is unsent, or if the client sends a ping. A slow client would then lose the last messages.
+async fn linger(mut inbound: MessageReader, mut outbound: MessageWriter, shutdown: &Shutdown) {
+    let Ok(()) = outbound.writer.shutdown().await else { return };
+    let mut discarded = tokio::io::sink();
+    let discarding = tokio::io::copy(&mut inbound.reader, &mut discarded);
+    let _ended = shutdown.cancellation_token().run_until_cancelled(discarding).await;
 }
 
 /// Answers a request. Returns the reason for closing the connection.
@@ -178,8 +188,10 @@ async fn serve_call(
             }
             chunk = body.frame() => {
                 let Some(chunk) = chunk else { return Ok(NORMAL_CLOSURE) };
-                if let Ok(data) = chunk.map_err(io::Error::other)?.into_data() {
-                    outbound.send_lines(data).await?;
+                if let Ok(data) = chunk.map_err(io::Error::other)?.into_data()
+                    && outbound.send_lines(data).await?.is_break()
+                {
+                    return Ok(GOING_AWAY);
                 }
             }
         }
@@ -268,22 +280,22 @@ impl MessageWriter {
     }
 
     /// Sends each line as a frame. `data` ends with a line, unless the length of that line was announced.
-    async fn send_lines(&mut self, mut data: Bytes) -> io::Result<()> {
+    /// Breaks if an error has ended that line early, so that its frame cannot be completed.
+    async fn send_lines(&mut self, mut data: Bytes) -> io::Result<ControlFlow<()>> {
         if let Some(length) = self.next_frame_length.take() {
             self.write_frame_header(FIN | opcode::TEXT, length).await?;
             self.missing_bytes = length;
         }
         let part = data.split_to(self.missing_bytes.min(data.len()));
         if part.contains(&b'\n') {
-            // An error has ended the line early.
-            return self.abandon_frame().await;
+            return Ok(ControlFlow::Break(()));
         }
         self.missing_bytes -= part.len();
         self.writer.write_all(&part).await?;
         for line in data.split(|byte| *byte == b'\n').filter(|line| !line.is_empty()) {
             self.write_frame(FIN | opcode::TEXT, line).await?;
         }
-        self.writer.flush().await
+        self.writer.flush().await.map(ControlFlow::Continue)
     }
 
     async fn write_frame(&mut self, first: u8, data: &[u8]) -> io::Result<()> {
@@ -308,16 +320,7 @@ impl MessageWriter {
     }
 
     async fn close(&mut self, reason: u16) -> io::Result<()> {
-        if self.missing_bytes > 0 {
-            return self.abandon_frame().await;
-        }
         self.write_frame(FIN | opcode::CLOSE, &reason.to_be_bytes()).await?;
         self.writer.flush().await
-    }
-
-    /// Ends the connection within a frame that cannot be completed, and fails. The earlier frames still arrive.
-    async fn abandon_frame(&mut self) -> io::Result<()> {
-        self.writer.shutdown().await?;
-        Err(io::ErrorKind::UnexpectedEof.into())
     }
 }

@@ -53,6 +53,7 @@ pub struct Limits {
     /// get nothing for this time, they count as gone. Clients that have closed both sides do so at once.
     pub half_closed_time_max: Duration,
     /// Maximum time without traffic on an HTTP/1 connection without a request. After that, it is closed.
+    /// A WebSocket whose call has ended gets as long to read the rest.
     pub idle_time_max: Duration,
     /// Maximum number of concurrent streams on an HTTP/2 connection. The client waits before it opens more.
     pub streams_max: u32,

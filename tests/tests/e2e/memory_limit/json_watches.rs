@@ -5,8 +5,8 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::{SocketAddr, TcpStream};
 
 use ::tests::json::base64;
-use ::tests::metrics::{metric_sum, wait_metric};
-use ::tests::{ServerBinary, StandaloneServer, http1};
+use ::tests::metrics::metric_sum;
+use ::tests::{ServerBinary, StandaloneServer, http1, until};
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 use socket2::SockRef;
@@ -229,13 +229,18 @@ fn defragmentation_breaks_the_chunk_or_frame_of_a_paused_watcher() -> anyhow::Re
 fn paused_websocket_gets_its_last_message_after_the_member_has_closed() -> anyhow::Result<()> {
     // Their JSON takes 240 kB, which nearly fills the member's socket.
     const FEW_KEYS: usize = 18;
+    const PING: [u8; 6] = [0x89, 0x80, 0, 0, 0, 0];
     let server = StandaloneServer::start(&ServerBinary::kvorum()?, &["--memory-limit=128MiB"])?;
     let address = server.address();
     put_keys(address, "app/", FEW_KEYS, VALUE_BYTES, 0)?;
     let mut paused = Watcher::send(address, Framing::WebSocket, "/v3/kv/range", &prefix("app"))?;
     let length = paused.read_length()?;
-    // The remaining connection is the one that reads the metric.
-    wait_metric(address, "kvorum_connections", "client", ..=1.0)?;
+    // The member's side in the kernel's table of sockets, with the state FIN_WAIT1.
+    let closing =
+        format!(":{:04X} 0100007F:{:04X} 04 ", address.port(), paused.0.get_ref().local_addr()?.port());
+    until(TIMEOUT, || std::fs::read_to_string("/proc/net/tcp").ok().filter(|table| table.contains(&closing)))
+        .context("the member does not shut the connection down")?;
+    paused.0.get_mut().write_all(&PING)?;
     let response: Value = serde_json::from_slice(&paused.read_data(length)?)?;
     ensure!(response["kvs"].as_array().map(Vec::len) == Some(FEW_KEYS));
     Ok(())
