@@ -46,9 +46,9 @@ inspect_member() {
   docker compose version > /dev/null || fail "It needs Docker with Compose 2.24 or newer."
   docker version --format 'architecture {{.Server.Arch}}' || fail "This login cannot reach Docker. Add it to the group docker, or set sudo to true."
   image="$(docker image inspect --format 'image {{.Id}} {{.Architecture}} {{.Created}}' "$IMAGE" 2> /dev/null)" && echo "$image"
-  # The first of these lines counts. A container whose start has failed stays in the status `created`.
-  containers grafana --filter status=created --format 'monitoring unstarted'
-  containers prometheus --filter status=running --format 'monitoring {{.Label "kvorum.files"}}'
+  # A container whose start has failed stays in the status `created`.
+  [[ -n $(containers grafana --filter status=created) ]] ||
+    containers prometheus --filter status=running --format 'monitoring {{.Label "kvorum.files"}}'
   for id in $(containers member); do docker inspect --format 'container {{.State.Status}} {{.Image}} {{json .Config.Env}}' "$id"; done
   if [[ -z $(current) ]]; then
     docker volume inspect $CERTS_VOLUME > /dev/null 2>&1 || return 0

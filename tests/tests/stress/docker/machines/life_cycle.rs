@@ -283,6 +283,12 @@ fn monitor_with_client_certificates(network: &Network) -> anyhow::Result<()> {
         network.shell(machine, "docker inspect kvorum-machine-grafana-1 | grep GF_LOG_LEVEL=warn")?;
         // This is what a failed start of Grafana leaves.
         network.shell(machine, "cd node1; docker compose create --force-recreate grafana")?;
+        edit_description(network, "/^monitor:/d")?;
+        apply(network, "")?;
+        network
+            .shell(machine, "docker ps --all --filter status=created | grep kvorum-machine-grafana-1")
+            .context("Grafana is started on a machine that is not the monitor")?;
+        set_key(network, "monitor", "node1")?;
         apply(network, "")?;
         check_monitoring(network, machine, &IPV6_MACHINES.map(url_host))
     })
