@@ -600,6 +600,7 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
     }
 
     fn raft_state_changed(&self, raft_state: RaftState) {
+        test_delays_first_raft_step();
         let before = self.context.shared.set_raft_state(raft_state);
         if before != raft_state.leader {
             log_leader_change(self.context.member, before, raft_state);
@@ -623,6 +624,14 @@ fn to_apply_entry(committed: &CommittedEntry<WriteTicket>) -> Entry {
         data: committed.data.clone(),
         awaited: awaited.map(|(number, _)| *number).collect(),
     }
+}
+
+fn test_delays_first_raft_step() {
+    fail::fail_point!("slow-first-raft-step", |_| {
+        static FIRST: std::sync::Once = std::sync::Once::new();
+        // Reason to sleep: on a busy machine, this thread can wait for a core while the others run.
+        FIRST.call_once(|| std::thread::sleep(std::time::Duration::from_secs(1)));
+    });
 }
 
 /// Uses etcd's words, which people and programs search for.

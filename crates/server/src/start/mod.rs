@@ -309,7 +309,9 @@ impl Member {
     ) -> Result<Arc<Self>, StartError> {
         let BaseComponents { cluster, id, ref metrics, .. } = base;
         let member_dir = base.outgoing_snapshots.dir().and_then(|snap| snap.parent()).map(PathBuf::from);
-        let shared = Arc::new(SharedStatus::new(machine.position().index).with_member_dir(member_dir));
+        let shared = Arc::new(
+            SharedStatus::new(machine.position().index, replica.raft_state()).with_member_dir(member_dir),
+        );
         let state = Arc::new(ReplicatedStateCell::new(ReplicatedState::new(&machine)));
         let leader_leases = build_leader_leases(config, handles, Arc::clone(&shared));
         let wal_reader = wal.reader();

@@ -110,15 +110,17 @@ pub(crate) struct SharedStatus {
 }
 
 impl SharedStatus {
-    pub(crate) fn new(applied: Index) -> Self {
+    /// `stored` is what Raft has read from the WAL. Other threads look at the status before Raft has taken its first step, and
+    /// must not take the log for replayed.
+    pub(crate) fn new(applied: Index, stored: RaftState) -> Self {
         Self {
             member_dir: None,
             lost_directory: OnceLock::new(),
             audit: OnceLock::new(),
             applied_index: Arc::new(AtomicU64::new(applied.0)),
-            term: AtomicU64::new(0),
+            term: AtomicU64::new(stored.term.0),
             leader: AtomicU64::new(0),
-            commit_index: AtomicU64::new(applied.0),
+            commit_index: AtomicU64::new(stored.commit.0),
             is_leader: AtomicBool::new(false),
             is_confirmed_leader: AtomicBool::new(false),
             lease_thread: OnceLock::new(),

@@ -1,7 +1,7 @@
 //! Recoveries that do not count: they are given up, or are made by a member that was removed.
 
 use ::tests::cluster::ClusterConfig;
-use ::tests::{ServerBinary, revision_clock};
+use ::tests::{Cluster, ServerBinary, revision_clock};
 
 use super::{
     LOST, UNCHANGED, expect_output, expect_superseded, recover, recovered_cluster, rejoin, start_named,
@@ -14,10 +14,17 @@ fn config() -> anyhow::Result<ClusterConfig> {
     Ok(ClusterConfig::new(&ServerBinary::kvorum()?, 3))
 }
 
+/// Its peers will answer before it has applied anything from its log.
+fn delay_replay(cluster: &mut Cluster, number: usize) {
+    let fault = ("KVORUM_FAULT".to_owned(), "slow-first-raft-step".to_owned());
+    cluster.member_mut(number).setup.environment.push(fault);
+}
+
 #[test]
 fn fenced_side_is_kept_and_its_next_recovery_jumps_higher() -> anyhow::Result<()> {
     let mut cluster = recovered_cluster(&config()?)?;
     let (given_up, since) = (write_v2(cluster.member(0), "given up")?, revision_clock::now());
+    delay_replay(&mut cluster, 1);
     for number in [1, 2] {
         cluster.spawn_member(number)?;
         expect_superseded(cluster.member_mut(number))?;
@@ -49,10 +56,14 @@ fn recovery_of_a_removed_member_fences_nobody() -> anyhow::Result<()> {
     };
     anyhow::ensure!(::tests::until(TIMEOUT, is_removed).is_some(), "it is not removed");
     write(&cluster, &[1, 2], "kept")?;
-    [1, 2].into_iter().try_for_each(|number| cluster.member_mut(number).terminate().map(drop))?;
+    // The first has the removal in its database, and the second only in its log.
+    cluster.member_mut(1).terminate()?;
+    cluster.kill_members(&[2])?;
     start_without_quorum(&mut cluster, 0)?;
     recover(cluster.member(0), &[LOST])?;
-    cluster.start_members(&[1, 2])?;
+    delay_replay(&mut cluster, 2);
+    cluster.spawn_member(2)?;
+    cluster.start_members(&[1])?;
     (0..3).try_for_each(|number| wait_split_brain(cluster.member(number)))?;
     expect_value(&cluster, &[1, 2], "kept")?;
     cluster.mark_passed()
