@@ -212,6 +212,74 @@ fn superseded_member_joins_only_its_successor_and_never_bootstraps() {
     assert!(matches!(decision, Decision::Wait(WaitReason::NotAdded(..))), "{decision:?}");
 }
 
+/// The lost member `number`, with and without the id of its history.
+fn lost_members(number: u64) -> [MemberStatus; 2] {
+    [
+        running(number, 30),
+        MemberStatus { history: Some(HistoryState::Unnamed(Index(3))), ..running(number, 3) },
+    ]
+}
+
+fn decide_fenced(number: u64, verdict: Verdict, successor: &Successor, peer: MemberStatus) -> Decision {
+    let flags = StartFlags { successor: Some(successor.clone()), ..flags(number, false) };
+    decide(&flags, &DirectoryState::Fenced(verdict, CLUSTER), &[answer(1, peer)], &BackupState::None)
+}
+
+fn rejoining(number: u64, successor: &Successor) -> MemberStatus {
+    MemberStatus {
+        phase: Phase::Fenced,
+        is_rejoining: true,
+        successor: Some(successor.clone()),
+        ..empty(number)
+    }
+}
+
+#[test]
+fn sides_that_wait_for_each_other_say_so_even_without_the_first_history_id() {
+    // A member that is recovered without that id makes one up.
+    for parent in [HISTORY, HistoryId(0xf)] {
+        let mut new = recovered(1, NEW, &[parent], &[]);
+        new.recovery.as_mut().expect("recovered").lost_urls = vec![url(2), url(3)];
+        let giving_up = Successor::for_giving_up(&new).expect("members are lost");
+        for lost in lost_members(2) {
+            let joining = Successor::new(&lost, &new);
+            for decision in [
+                decide_fenced(2, Verdict::Superseded, &joining, rejoining(1, &giving_up)),
+                decide_fenced(1, Verdict::Rejoining, &giving_up, rejoining(2, &joining)),
+            ] {
+                assert!(matches!(decision, Decision::Wait(WaitReason::SuccessorGivenUp)), "{decision:?}");
+            }
+        }
+    }
+}
+
+#[test]
+fn members_that_wait_for_the_same_side_do_not_take_it_for_given_up() {
+    let new = recovered(1, NEW, &[HISTORY], &[]);
+    let after_recovery = lost_members(2).map(|lost| Successor::new(&lost, &new));
+    let after_forced_start = Successor::default();
+    for successor in after_recovery.iter().chain([&after_forced_start]) {
+        let decision = decide_fenced(2, Verdict::Rejoining, successor, rejoining(3, successor));
+        assert!(matches!(decision, Decision::Wait(WaitReason::NoSuccessor)), "{decision:?}");
+    }
+}
+
+#[test]
+fn kept_member_unfences_its_side_even_without_the_first_history_id() {
+    let new = recovered(1, NEW, &[HISTORY], &[]);
+    for lost in lost_members(3) {
+        let successor = Successor::new(&lost, &new);
+        for mut kept in lost_members(2) {
+            let before = decide_fenced(3, Verdict::Superseded, &successor, kept.clone());
+            assert!(matches!(before, Decision::Wait(WaitReason::Superseded)), "{before:?}");
+            let choice = Successor::new(&kept, &new).reversed();
+            kept.handshake.records.add_choice_of(&choice);
+            let after = decide_fenced(3, Verdict::Superseded, &successor, kept);
+            assert!(matches!(after, Decision::Resume(_)), "{after:?}");
+        }
+    }
+}
+
 #[test]
 fn emptied_member_joins_a_recovered_cluster_with_its_old_list() {
     let mut new = recovered(1, NEW, &[HISTORY], &[]);
