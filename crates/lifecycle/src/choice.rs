@@ -159,12 +159,10 @@ impl Successor {
 
     /// The same with the later choice of `peer`, if that runs the member's own history, and knows that it is the one to keep.
     pub(crate) fn reversed_by(&self, peer: &MemberStatus) -> Option<Self> {
-        // Either of the two may have stopped before it learned the id of the first history.
-        let is_own_history = match peer.history_id().zip(self.replaced) {
-            Some((theirs, own)) => theirs == own,
-            None => peer.history.is_some() && peer.parent.is_none(),
-        };
-        let old = self.choice.filter(|_| is_own_history)?;
+        // The peer may have stopped before it learned the id of the history that was recovered.
+        let is_own_history =
+            peer.history_id() == self.replaced || peer.history_id().is_none() && self.parent == self.replaced;
+        let old = self.choice.filter(|_| peer.history.is_some() && is_own_history)?;
         let new = old.merge(peer.records().choice_about(old.history));
         // The choice is about either the member's own history or the other one. Its own counts if the other is given up.
         let is_kept =
@@ -176,25 +174,9 @@ impl Successor {
     /// Whether nobody serves this cluster, because one of its members waits to join the history that this member leaves.
     pub fn is_given_up_too<'a>(&self, mut peers: impl Iterator<Item = &'a MemberStatus> + Clone) -> bool {
         let is_opposite = |theirs: &Self| {
-            self.leaves_for(theirs) && theirs.leaves_for(self)
-                || self.gives_up_recovery_of(theirs)
-                || theirs.gives_up_recovery_of(self)
+            self.history.is_some() && theirs.history == self.replaced && theirs.replaced == self.history
         };
         !peers.clone().any(|peer| peer.phase == crate::Phase::Running && self.includes(peer))
             && peers.any(|peer| peer.is_rejoining && peer.successor.as_ref().is_some_and(is_opposite))
-    }
-
-    /// Whether this member would join the history that `other` leaves.
-    fn leaves_for(&self, other: &Self) -> bool {
-        self.history.is_some() && self.history == other.replaced
-    }
-
-    /// Whether this member has given up the recovery that fences `other`. The two need not agree on the id of the history before
-    /// it, which either may not have known.
-    fn gives_up_recovery_of(&self, other: &Self) -> bool {
-        let is_same_recovery = |(own, theirs): (RecoveryChoice, RecoveryChoice)| {
-            own.is_given_up() && own.history == theirs.history && Some(own.history) == self.replaced
-        };
-        other.leaves_for(self) && self.choice.zip(other.choice).is_some_and(is_same_recovery)
     }
 }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use types::{ClusterId, HistoryId, HistoryState, Index, MemberId, MemberRecord, RecoveryRecord, Sites, Term};
 
 use crate::choice::RecoveryChoice;
+use crate::relation::Relation;
 
 /// The entry after which the log of a restored cluster begins.
 const RESTORED_INDEX: Index = Index(2);
@@ -220,10 +221,14 @@ impl Successor {
         };
         let choice =
             recovered.own_choice().map(|choice| choice.merge(own.records().choice_about(choice.history)));
+        // A member with entries has no id only if it stopped early in the first history.
+        let is_ancestor = own.applied > Index(0) && own.relation_of(peer) == Relation::Recovery;
+        let first =
+            peer.recovery.as_ref().filter(|_| is_ancestor).and_then(|record| record.ancestors.first());
         Self {
             history: peer.history_id(),
             parent: peer.parent,
-            replaced: own.history_id(),
+            replaced: own.history_id().or(first.copied()),
             peer_urls,
             choice,
         }

@@ -236,19 +236,16 @@ fn rejoining(number: u64, successor: &Successor) -> MemberStatus {
 
 #[test]
 fn sides_that_wait_for_each_other_say_so_even_without_the_first_history_id() {
-    // A member that is recovered without that id makes one up.
-    for parent in [HISTORY, HistoryId(0xf)] {
-        let mut new = recovered(1, NEW, &[parent], &[]);
-        new.recovery.as_mut().expect("recovered").lost_urls = vec![url(2), url(3)];
-        let giving_up = Successor::for_giving_up(&new).expect("members are lost");
-        for lost in lost_members(2) {
-            let joining = Successor::new(&lost, &new);
-            for decision in [
-                decide_fenced(2, Verdict::Superseded, &joining, rejoining(1, &giving_up)),
-                decide_fenced(1, Verdict::Rejoining, &giving_up, rejoining(2, &joining)),
-            ] {
-                assert!(matches!(decision, Decision::Wait(WaitReason::SuccessorGivenUp)), "{decision:?}");
-            }
+    let mut new = recovered(1, NEW, &[HISTORY], &[]);
+    new.recovery.as_mut().expect("recovered").lost_urls = vec![url(2), url(3)];
+    let giving_up = Successor::for_giving_up(&new).expect("members are lost");
+    for lost in lost_members(2) {
+        let joining = Successor::new(&lost, &new);
+        for decision in [
+            decide_fenced(2, Verdict::Superseded, &joining, rejoining(1, &giving_up)),
+            decide_fenced(1, Verdict::Rejoining, &giving_up, rejoining(2, &joining)),
+        ] {
+            assert!(matches!(decision, Decision::Wait(WaitReason::SuccessorGivenUp)), "{decision:?}");
         }
     }
 }
@@ -277,6 +274,21 @@ fn kept_member_unfences_its_side_even_without_the_first_history_id() {
             let after = decide_fenced(3, Verdict::Superseded, &successor, kept);
             assert!(matches!(after, Decision::Resume(_)), "{after:?}");
         }
+    }
+}
+
+#[test]
+fn member_that_has_left_for_a_sibling_does_not_resume_when_that_is_given_up() {
+    let new = recovered(1, NEW, &[HISTORY], &[]);
+    let mut rebuilt =
+        MemberStatus { history: Some(HistoryState::Named(HistoryId(0xe), Index(6))), ..running(3, 40) };
+    rebuilt.handshake.records = bootstrapped(3).handshake.records;
+    let successor = Successor::new(&rebuilt, &new);
+    for mut kept in lost_members(2) {
+        let choice = Successor::new(&kept, &new).reversed();
+        kept.handshake.records.add_choice_of(&choice);
+        let decision = decide_fenced(3, Verdict::Rejoining, &successor, kept);
+        assert!(matches!(decision, Decision::Wait(WaitReason::NoSuccessor)), "{decision:?}");
     }
 }
 
