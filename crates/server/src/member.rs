@@ -1,6 +1,7 @@
 //! A running member: its components, when it is ready to serve, and how it stops.
 
 use std::pin::pin;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, OnceLock};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
@@ -173,7 +174,7 @@ impl Member {
                 self.node.shared.set_initial_corrupt_check_done();
             }
             // Polling is cheap enough here: a start is not a hot path.
-            while !self.has_joined() {
+            while !self.has_joined() || self.node.shared.is_verdict_pending.load(Ordering::Relaxed) {
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
             token_sync.wait_for_fetch(None).await;
@@ -185,7 +186,7 @@ impl Member {
         while tokio::time::timeout(STARTUP_LOG_INTERVAL, &mut ready).await.is_err() {
             self.log_not_ready();
         }
-        self.node.shared.is_ready.store(true, std::sync::atomic::Ordering::Release);
+        self.node.shared.is_ready.store(true, Ordering::Release);
         let serving = types::MemberState::Serving.because("", types::NextStep::None);
         self.node.peers.condition.send_replace(self.node.with_auth_condition(serving));
     }

@@ -93,6 +93,8 @@ pub enum RunAction {
     SetCutOff(bool),
     /// Whether this member turns clients away, because its peers have other data.
     SetOutdated(bool),
+    /// Whether this member must not begin to serve, because it may be fenced when it has replayed its log.
+    SetVerdictPending(bool),
     /// Take no more entries or snapshots.
     StopReplication,
     /// Tell the operator.

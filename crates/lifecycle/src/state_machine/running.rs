@@ -185,15 +185,22 @@ impl Running {
         let (decision, forked) = self.check_answers(now, &mut seen);
         let may_rejoin = !seen.has_request_expired
             && seen.request.as_ref().is_some_and(|request| request.action == RecoveryAction::Rejoin);
+        // The rest of its log may remove the member that was recovered or forced, which then fences nobody.
+        let is_verdict_pending = !seen.is_ready
+            && !seen.is_replayed
+            && matches!(
+                decision,
+                Decision::Supersede(..) | Decision::Refuse(RefuseReason::Fenced(Verdict::Replaced))
+            );
         match decision {
+            _ if is_verdict_pending => {}
             Decision::Refuse(reason @ RefuseReason::Fenced(verdict)) => {
                 return vec![RunAction::Report(reason.condition()), RunAction::Fence(verdict)];
             }
             Decision::Refuse(reason) => {
                 return vec![RunAction::Report(reason.condition()), RunAction::Exit(reason)];
             }
-            // The rest of its log may remove the member that was recovered.
-            Decision::Supersede(verdict, successor) if seen.is_ready || seen.is_replayed => {
+            Decision::Supersede(verdict, successor) => {
                 return vec![RunAction::Supersede(
                     if may_rejoin { Verdict::Rejoining } else { verdict },
                     successor,
@@ -212,6 +219,7 @@ impl Running {
         let is_cut_off = leaderless_for.is_some_and(|time| time >= CUT_OFF_ELECTIONS * seen.election);
         actions.push(RunAction::SetCutOff(is_cut_off && seen.own.sites.is_standby(self.member)));
         actions.push(RunAction::SetOutdated(seen.is_ready && is_outdated(&seen.own, &seen.answers)));
+        actions.push(RunAction::SetVerdictPending(is_verdict_pending));
         actions.extend(self.records.is_ahead.then_some(RunAction::StopReplication));
         actions.extend(self.lag.tick(now, &seen.own));
         actions.extend(self.votes.tick(now, &seen));

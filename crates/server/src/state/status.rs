@@ -87,6 +87,8 @@ pub(crate) struct SharedStatus {
     pub(crate) cut_off: watch::Sender<bool>,
     /// Whether its peers go on with other data. It counts only without a leader.
     pub(crate) outdated: AtomicBool,
+    /// See [`lifecycle::state_machine::RunAction::SetVerdictPending`].
+    pub(crate) is_verdict_pending: AtomicBool,
     corrupt: AtomicBool,
     initial_check_done: AtomicBool,
     removed: AtomicBool,
@@ -127,6 +129,7 @@ impl SharedStatus {
             is_ready: AtomicBool::new(false),
             cut_off: watch::Sender::new(false),
             outdated: AtomicBool::new(false),
+            is_verdict_pending: AtomicBool::new(false),
             corrupt: AtomicBool::new(false),
             initial_check_done: AtomicBool::new(false),
             removed: AtomicBool::new(false),

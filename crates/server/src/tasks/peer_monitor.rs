@@ -89,7 +89,10 @@ impl PeerMonitor<'_> {
                 && actions.iter().all(|action| {
                     matches!(
                         action,
-                        RunAction::Report(_) | RunAction::SetCutOff(_) | RunAction::SetOutdated(_)
+                        RunAction::Report(_)
+                            | RunAction::SetCutOff(_)
+                            | RunAction::SetOutdated(_)
+                            | RunAction::SetVerdictPending(_)
                     )
                 });
             quiet_ticks = if is_quiet { quiet_ticks.saturating_add(1) } else { 0 };
@@ -176,6 +179,9 @@ impl PeerMonitor<'_> {
             }
             RunAction::SetOutdated(is_outdated) => {
                 node.shared.outdated.store(is_outdated, Ordering::Relaxed);
+            }
+            RunAction::SetVerdictPending(is_pending) => {
+                node.shared.is_verdict_pending.store(is_pending, Ordering::Relaxed);
             }
             RunAction::StopReplication => node.driver.stop_replication(),
             RunAction::Report(condition) => {

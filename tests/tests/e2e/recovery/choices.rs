@@ -1,4 +1,4 @@
-//! Recoveries that do not count: they are given up, or are made by a member that was removed.
+//! Recoveries and forced starts that do not count: they are given up, or are made by a member that was removed.
 
 use ::tests::cluster::ClusterConfig;
 use ::tests::{Cluster, ServerBinary, revision_clock};
@@ -7,7 +7,7 @@ use super::{
     LOST, UNCHANGED, expect_output, expect_superseded, recover, recovered_cluster, rejoin, start_named,
     start_without_quorum, wait_moved_aside, wait_split_brain,
 };
-use crate::cluster::startup::{TIMEOUT, expect_log, expect_value, write};
+use crate::cluster::startup::{FORCE, TIMEOUT, expect_log, expect_value, spawn_once_with, write};
 use crate::counters::{expect_jump, write_v2};
 
 fn config() -> anyhow::Result<ClusterConfig> {
@@ -45,8 +45,8 @@ fn fenced_side_is_kept_and_its_next_recovery_jumps_higher() -> anyhow::Result<()
     cluster.mark_passed()
 }
 
-#[test]
-fn recovery_of_a_removed_member_fences_nobody() -> anyhow::Result<()> {
+/// Three stopped members, of which the others have removed the first, and have the value `kept`.
+fn with_removed_member() -> anyhow::Result<Cluster> {
     let mut cluster = start_named(&config()?)?;
     cluster.member_mut(0).terminate()?;
     let remove = ["--endpoints", &cluster.member(1).setup.client_url(), "member", "remove", "m1"];
@@ -56,15 +56,30 @@ fn recovery_of_a_removed_member_fences_nobody() -> anyhow::Result<()> {
     };
     anyhow::ensure!(::tests::until(TIMEOUT, is_removed).is_some(), "it is not removed");
     write(&cluster, &[1, 2], "kept")?;
-    // The first has the removal in its database, and the second only in its log.
+    // m2 has the removal in its database, and m3 only in its log.
     cluster.member_mut(1).terminate()?;
     cluster.kill_members(&[2])?;
+    delay_replay(&mut cluster, 2);
+    Ok(cluster)
+}
+
+#[test]
+fn recovery_of_a_removed_member_fences_nobody() -> anyhow::Result<()> {
+    let mut cluster = with_removed_member()?;
     start_without_quorum(&mut cluster, 0)?;
     recover(cluster.member(0), &[LOST])?;
-    delay_replay(&mut cluster, 2);
-    cluster.spawn_member(2)?;
-    cluster.start_members(&[1])?;
+    cluster.start_members(&[1, 2])?;
     (0..3).try_for_each(|number| wait_split_brain(cluster.member(number)))?;
+    expect_value(&cluster, &[1, 2], "kept")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn forced_start_of_a_removed_member_fences_nobody() -> anyhow::Result<()> {
+    let mut cluster = with_removed_member()?;
+    spawn_once_with(&mut cluster, 0, &[FORCE])?;
+    expect_value(&cluster, &[0], "first")?;
+    cluster.start_members(&[1, 2])?;
     expect_value(&cluster, &[1, 2], "kept")?;
     cluster.mark_passed()
 }

@@ -110,6 +110,21 @@ fn refused_force_is_announced_before_the_exit() {
 }
 
 #[test]
+fn member_is_neither_fenced_nor_ready_until_its_log_is_replayed() {
+    for peer in [fork(Some(ms(1000))), super::recovery::recovered(3, HistoryId(0xb), &[HISTORY], &[])] {
+        let replayed = serving(Some(peer));
+        let replaying = Observation { is_replayed: false, ..replayed.clone() };
+        let is_verdict =
+            |action: &RunAction| matches!(action, RunAction::Fence(_) | RunAction::Supersede(..));
+        let before = [(0, replaying.clone()), (200, replaying)];
+        let actions = tick_at(before.clone());
+        assert!(!actions.iter().any(is_verdict), "{actions:?}");
+        assert!(actions.iter().any(|action| matches!(action, RunAction::SetVerdictPending(true))));
+        assert!(tick_at(before.into_iter().chain([(400, replayed)])).iter().any(is_verdict));
+    }
+}
+
+#[test]
 fn only_a_long_pause_counts_as_a_lost_quorum() {
     let fences_after = |pause| is_fenced([(0, serving(None)), (pause, serving(Some(fork(Some(ms(1000))))))]);
     assert_eq!([2999, 3000].map(fences_after), [false, true]);

@@ -185,7 +185,7 @@ impl World {
                 machine.parts().0.replica.stop_replication();
                 self.check_learner_ahead(host);
             }
-            RunAction::Reply(_) | RunAction::SetOutdated(_) => {}
+            RunAction::Reply(_) | RunAction::SetOutdated(_) | RunAction::SetVerdictPending(_) => {}
             RunAction::RemoveRequest => machine.parts().1.request = None,
             RunAction::Recover(request, roster, survey) => {
                 self.plan_recovery(host, request.revision_bump, &roster, &survey);
