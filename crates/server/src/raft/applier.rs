@@ -327,6 +327,8 @@ impl Applier {
         machine: &mut StateMachine,
         batch: &mut Vec<CommittedEntry<WriteTicket>>,
     ) -> Result<(), ApplyError> {
+        static FIRST_APPLY: std::sync::Once = std::sync::Once::new();
+        test_delays_replay(&FIRST_APPLY);
         let began = Instant::now();
         let entries: Vec<Entry> = batch.iter().map(to_apply_entry).collect();
         let counts_before = (machine.mvcc().key_count(), machine.mvcc().published_changes());
@@ -600,7 +602,8 @@ impl Sink<WriteTicket, ReadTicket> for Applier {
     }
 
     fn raft_state_changed(&self, raft_state: RaftState) {
-        test_delays_first_raft_step();
+        static FIRST_STEP: std::sync::Once = std::sync::Once::new();
+        test_delays_replay(&FIRST_STEP);
         let before = self.context.shared.set_raft_state(raft_state);
         if before != raft_state.leader {
             log_leader_change(self.context.member, before, raft_state);
@@ -626,11 +629,12 @@ fn to_apply_entry(committed: &CommittedEntry<WriteTicket>) -> Entry {
     }
 }
 
-fn test_delays_first_raft_step() {
-    fail::fail_point!("slow-first-raft-step", |_| {
-        static FIRST: std::sync::Once = std::sync::Once::new();
-        // Reason to sleep: on a busy machine, this thread can wait for a core while the others run.
-        FIRST.call_once(|| std::thread::sleep(std::time::Duration::from_secs(1)));
+/// For tests: lets the other threads run for a while before Raft's first step ends, or before the first entry is applied.
+#[allow(unused_variables, reason = "only programs that are built with the tests have failpoints")]
+fn test_delays_replay(first_call: &std::sync::Once) {
+    fail::fail_point!("slow-replay", |_| {
+        // Reason to sleep: on a busy machine, this thread can wait for a core or for the disk.
+        first_call.call_once(|| std::thread::sleep(std::time::Duration::from_secs(1)));
     });
 }
 

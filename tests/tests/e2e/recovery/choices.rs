@@ -16,7 +16,7 @@ fn config() -> anyhow::Result<ClusterConfig> {
 
 /// Its peers will answer before it has applied anything from its log.
 fn delay_replay(cluster: &mut Cluster, number: usize) {
-    let fault = ("KVORUM_FAULT".to_owned(), "slow-first-raft-step".to_owned());
+    let fault = ("KVORUM_FAULT".to_owned(), "slow-replay".to_owned());
     cluster.member_mut(number).setup.environment.push(fault);
 }
 
