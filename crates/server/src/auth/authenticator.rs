@@ -12,7 +12,7 @@ use api::ApiError;
 use auth::Auth;
 use auth::tokens::Tokens;
 use parking_lot::Mutex;
-use stdx::Clock;
+use stdx::{Clock, Sha256};
 use types::{AuthOpError, AuthOutcome, Identity, Secret};
 
 use crate::auth::token_sync::TokenSync;
@@ -27,8 +27,8 @@ pub(crate) struct Authenticator {
     pub(crate) token_sync: Arc<TokenSync>,
     /// Counts the changes of the users and roles of both APIs, for the waits of v2.
     pub(crate) user_changes: tokio::sync::watch::Sender<u64>,
-    /// See [`Self::logout_flag`]. The key is the index of the login.
-    logout_flags: Mutex<HashMap<u64, Weak<AtomicBool>>>,
+    /// See [`Self::logout_flag`]. The key is the SHA-256 of the token.
+    logout_flags: Mutex<HashMap<[u8; 32], Weak<AtomicBool>>>,
 }
 
 impl Authenticator {
@@ -85,7 +85,7 @@ impl Authenticator {
         self.login_index(token.expose()).is_some_and(|index| index > applied)
     }
 
-    /// The index of the entry that has issued a simple token, as the token claims.
+    /// The index of the entry that has issued a simple token, as the token claims. Concurrent logins share an entry.
     fn login_index(&self, token: &[u8]) -> Option<u64> {
         let Tokens::Simple(_) = self.tokens() else { return None };
         std::str::from_utf8(token).ok()?.rsplit_once('.')?.1.parse().ok()
@@ -93,9 +93,10 @@ impl Authenticator {
 
     /// A flag that a logout with this token sets. A watch needs it, because it goes on if its token has only expired.
     pub(crate) fn logout_flag(&self, token: &Secret) -> Option<Arc<AtomicBool>> {
-        let (index, mut flags) = (self.login_index(token.expose())?, self.logout_flags.lock());
-        let flag = flags.get(&index).and_then(Weak::upgrade).unwrap_or_default();
-        flags.insert(index, Arc::downgrade(&flag));
+        let Tokens::Simple(_) = self.tokens() else { return None };
+        let (hash, mut flags) = (Sha256::digest(token.expose()), self.logout_flags.lock());
+        let flag = flags.get(&hash).and_then(Weak::upgrade).unwrap_or_default();
+        flags.insert(hash, Arc::downgrade(&flag));
         Some(flag)
     }
 
@@ -116,9 +117,7 @@ impl Authenticator {
                 }
                 AuthOutcome::LoggedOut { token } => {
                     simple.remove(token);
-                    let flag = self
-                        .login_index(token.as_bytes())
-                        .and_then(|index| self.logout_flags.lock().remove(&index));
+                    let flag = self.logout_flags.lock().remove(&Sha256::digest(token.as_bytes()));
                     if let Some(flag) = flag.as_ref().and_then(Weak::upgrade) {
                         flag.store(true, Ordering::Release);
                     }
@@ -182,5 +181,23 @@ pub(crate) fn auth_error(why: AuthOpError) -> ApiError {
         AuthOpError::OldRevision => ApiError::AuthOldRevision,
         AuthOpError::Denied => ApiError::PermissionDenied,
         AuthOpError::TooMany => ApiError::TooManyUsers,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use auth::tokens::SimpleTokens;
+    use stdx::SystemClock;
+
+    use super::*;
+
+    #[test]
+    fn logout_sets_no_flag_of_another_login_in_the_same_entry() {
+        let tokens = Tokens::Simple(SimpleTokens::new(Duration::from_mins(5)));
+        let authenticator = Authenticator::new(Arc::new(tokens), Arc::new(SystemClock));
+        let flags = ["ended.7", "kept.7", "ended.7"]
+            .map(|token| authenticator.logout_flag(&Secret::new(token)).expect("a simple token"));
+        authenticator.apply_auth_outcomes(&[&AuthOutcome::LoggedOut { token: "ended.7".into() }], false);
+        assert_eq!(flags.map(|flag| flag.load(Ordering::Acquire)), [true, false, true]);
     }
 }
