@@ -195,6 +195,13 @@ pub enum V2AuthError {
     /// The maximum number of users or roles is reached. etcd has no such limit.
     #[error("auth: too many users or roles")]
     TooMany,
+    /// The users of v3 count in v2, and nobody has begun to give v2 its own. etcd has no such state. The change is not proposed.
+    #[error(
+        "auth: v2 follows the users of v3, so its own users and roles have no effect. Use `kvorumctl user setup`, with \
+         --anonymous for clients without a password, or v3's other user and role commands. To give v2 its own users, add its user \
+         root first, and run its `auth enable` last"
+    )]
+    FollowsV3,
 }
 
 /// An operation that requires permission.

@@ -299,3 +299,41 @@ fn change_of_v2_users_is_refused_if_its_body_arrives_after_auth_enable() -> anyh
     }
     Ok(())
 }
+
+#[test]
+fn v2_accounts_are_refused_while_v2_follows_v3_and_has_no_root() -> anyhow::Result<()> {
+    const REFUSED: u16 = 409;
+    let member = Member::start(&[])?;
+    let put = |path: &str, body: &str| member.send("root", &format!("PUT /v2/auth/{path}"), body);
+    ensure!(put("users/old", r#"{"user":"old","password":"secret"}"#)?.status == 201);
+    ensure!(put("roles/old", r#"{"role":"old"}"#)?.status == 201);
+    member.ctl("user add root:secret; auth enable")?;
+    let changes = [
+        ("roles/guest", r#"{"role":"guest","permissions":{"kv":{"read":["/open/*"]}}}"#),
+        ("roles/app", r#"{"role":"app"}"#),
+        ("roles/app", r#"{"role":"app","grant":{"kv":{"write":["/app/*"]}}}"#),
+        ("users/one", r#"{"user":"one","password":"secret","roles":["app"]}"#),
+        ("users/two", r#"{"user":"two","password":"secret"}"#),
+        ("users/two", r#"{"user":"two","grant":["app"]}"#),
+    ];
+    for (path, body) in changes.into_iter().chain([("users/old", r#"{"user":"old","password":"new"}"#)]) {
+        let reply = put(path, body)?;
+        ensure!(
+            reply.status == REFUSED && reply.body_text().contains("kvorumctl user setup"),
+            "{body}: {}",
+            reply.body_text()
+        );
+    }
+    for path in ["users/old", "roles/old"] {
+        ensure!(member.send("root", &format!("DELETE /v2/auth/{path}"), "")?.status == 200, "{path}");
+    }
+
+    let root = ("users/root", r#"{"user":"root","password":"secret"}"#);
+    for (path, body) in [root].into_iter().chain(changes).chain([("enable", "")]) {
+        let reply = put(path, body)?;
+        ensure!(reply.status < 300, "{body}: {}", reply.body_text());
+    }
+    member.expect("one", "201 PUT /app/one?value=1")?;
+    member.expect("two", "201 PUT /app/two?value=1")?;
+    member.expect("", "404 GET /open/a\n401 GET /app/one")
+}

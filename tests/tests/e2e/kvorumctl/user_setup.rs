@@ -138,7 +138,7 @@ fn flannel_over_v2_and_a_json_client_work_with_one_user() -> anyhow::Result<()> 
     check_flannel_and_json_client(&Server::protected()?)?;
     let server = Server::with_v3_users()?;
     check_flannel_and_json_client(&server)?;
-    server.run("user setup old:secret --prefix=/app/ --api=v2")?;
+    server.run("user setup old:secret --prefix=/app/")?;
     server.expect_v2(
         "old:secret",
         &[("PUT /app/a?value=1", 201), ("GET /app?recursive=true", 200), ("GET /apple", 401)],
@@ -359,13 +359,34 @@ fn commands_that_read_or_manage_v2_know_that_it_follows_v3() -> anyhow::Result<(
         let is_refused = ["left out", "not shown", "is open to"].iter().any(|text| printed.contains(text));
         ensure!(printed.contains(words) && !is_refused, "{line}: {printed}");
     }
-    let words = ["--endpoints", &server.0.url(), "-u", ROOT, "role", "add", "guest"];
-    let output = crate::kvorumctl::run_with_env(&words, &[("ETCDCTL_API", "2")])?;
-    ensure!(
-        output.status.success() && stderr_text(&output).contains("v2 follows the users of v3"),
-        "{output:?}"
-    );
+    let url = server.0.url();
+    for (line, succeeds) in
+        [("role add guest", false), ("user add root:other", true), ("role add guest", true)]
+    {
+        let words: Vec<&str> = ["--endpoints", &url, "-u", ROOT].into_iter().chain(line.split(' ')).collect();
+        let output = crate::kvorumctl::run_with_env(&words, &[("ETCDCTL_API", "2")])?;
+        let text = stderr_text(&output);
+        ensure!(
+            output.status.success() == succeeds && text.contains("v2 follows the users of v3"),
+            "{output:?}"
+        );
+        ensure!(text.contains("kvorumctl user setup") != succeeds, "{output:?}");
+    }
     Ok(())
+}
+
+#[test]
+fn setup_for_one_api_is_refused_if_its_user_would_get_keys_of_the_other() -> anyhow::Result<()> {
+    Server::start(&[])?.refuse("app:secret --prefix=/app/ --api=v2", "the keys of v3 too")?;
+    let server = Server::with_v3_users()?;
+    server.refuse("app:secret --prefix=/app/ --api=v2", "the keys of v3 too")?;
+    server.refuse("app:secret --prefix=/app/ --api=v3", "the keys of v2 too")?;
+    server.run("user setup app:secret --prefix=app/ --api=v3")?;
+    server.expect_v2("app:secret", &[("PUT /app/a?value=1", 401)])?;
+
+    let bridged = Server::start(&["--v2-bridge-prefix=/v2/"])?;
+    bridged.run(&format!("user add {ROOT}; auth enable; user setup app:secret --prefix=/app/ --api=v3"))?;
+    bridged.expect_v2("app:secret", &[("PUT /app/a?value=1", 401)])
 }
 
 #[test]

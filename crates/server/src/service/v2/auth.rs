@@ -88,6 +88,27 @@ impl Member {
         }
     }
 
+    /// Whether the change would succeed and have no effect, because v2 follows v3.
+    ///
+    /// v2's `auth enable` needs a root of v2, so whoever has added that user is preparing v2's own users. Without it, the caller
+    /// takes them to be in use.
+    async fn is_v2_change_without_effect(&self, change: &Change) -> Result<bool, ApiError> {
+        let is_unprepared =
+            || self.follows_v3() && self.node.state.load().v2_auth.password_hash(ROOT).is_none();
+        let needs_root = match change {
+            Change::PutUser { name, .. } | Change::CreateUser { name, .. } => name != ROOT,
+            Change::UpdateUser { .. } | Change::CreateRole(_) | Change::UpdateRole { .. } => true,
+            // What is left over can be deleted in any order.
+            Change::DeleteUser(_) | Change::DeleteRole(_) | Change::Enable | Change::Disable => false,
+        };
+        if !needs_root || !is_unprepared() {
+            return Ok(false);
+        }
+        // Another member may just have added root.
+        self.wait_for_consistency(Consistency::Linearizable).await?;
+        Ok(is_unprepared())
+    }
+
     /// The command gives a missing guest all rights, as old logs need. So the guest is created first, without any.
     async fn enable_v2_auth(&self) -> Result<Result<ChangeResult, V2AuthError>, ApiError> {
         self.wait_for_consistency(Consistency::Linearizable).await?;
@@ -215,6 +236,9 @@ impl V2Auth for Member {
         mut change: Change,
         password: Option<Secret>,
     ) -> Result<Result<ChangeResult, V2AuthError>, ApiError> {
+        if self.is_v2_change_without_effect(&change).await? {
+            return Ok(Err(V2AuthError::FollowsV3));
+        }
         match change {
             Change::Enable => return self.enable_v2_auth().await,
             // v2 then follows v3.

@@ -39,7 +39,7 @@ pub(crate) struct SetupUserArgs {
     /// Create no user, but open the prefix to v2 clients without a password.
     #[arg(long)]
     anonymous: bool,
-    /// The API that gets the user, if v2 has its own users. Otherwise one user serves both.
+    /// The API that gets the user, if v2 has its own users. Otherwise one user must serve both.
     #[arg(long, default_value = "both", value_name = "v2|v3|both", hide_possible_values = true)]
     api: Api,
     /// Allow reads and watches, but no writes.
@@ -111,9 +111,10 @@ struct Progress {
 impl SetupUserArgs {
     pub(super) async fn run(self, session: &Session) -> CliResult {
         self.check_arguments().map_err(CliError::bad_arguments)?;
-        let v2_auth = match V2Auth::fetch(&session.client, session.timeout()).await {
-            Err(_) if self.api == Api::V3 => V2Auth::Unserved,
-            Ok(V2Auth::Unserved) if self.anonymous || self.api == Api::V2 => {
+        let fetched = V2Auth::fetch_with_bridge_prefix(&session.client, session.timeout()).await;
+        let (v2_auth, bridge_prefix) = match fetched {
+            Err(_) if self.api == Api::V3 => (V2Auth::Unserved, None),
+            Ok((V2Auth::Unserved, _)) if self.anonymous || self.api == Api::V2 => {
                 return Err(CliError::general(
                     "the endpoint does not serve v2, so nothing was set up for its clients",
                 ));
@@ -123,8 +124,26 @@ impl SetupUserArgs {
         if self.anonymous {
             self.open_prefix(session, v2_auth).await
         } else {
+            self.check_api(v2_auth, bridge_prefix.is_some())?;
             self.set_up_user(session, v2_auth).await
         }
+    }
+
+    /// Fails if the user would get keys of the API that `--api` leaves out. A bridge has no keys apart from those of v3.
+    fn check_api(&self, v2_auth: V2Auth, has_bridge: bool) -> CliResult {
+        let (given, other) = match (self.api, v2_auth) {
+            (Api::V2, V2Auth::Off | V2Auth::FollowsV3) => ("v2", "v3"),
+            (Api::V3, V2Auth::FollowsV3) if !has_bridge && self.prefix.starts_with('/') => ("v3", "v2"),
+            _ => return Ok(()),
+        };
+        let hint = "hint: leave out --api to give the user this prefix in both APIs. To keep them apart, see \
+                    docs/operations/users.md#give-v2-its-own-users";
+        Err(CliError {
+            details: vec![hint.to_owned()],
+            ..CliError::general(format!(
+                "v2 does not use its own users, so a user for --api={given} would get the keys of {other} too. Nothing was set up"
+            ))
+        })
     }
 
     fn check_arguments(&self) -> Result<(), &'static str> {
