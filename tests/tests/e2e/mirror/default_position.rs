@@ -17,26 +17,28 @@ use crate::support::KillOnDrop;
 const POSITIONS: &str = "__kvorumctl/mirror/";
 
 /// A cluster of one member.
-struct Site {
-    cluster: Cluster,
-    client: Client,
+pub(super) struct Site {
+    pub(super) cluster: Cluster,
+    pub(super) client: Client,
+    /// Where kvorumctl connects, if not to the member.
+    pub(super) relay_url: Option<String>,
 }
 
 impl Site {
     /// `pairs` has words of the form `KEY=VALUE`.
-    fn start(pairs: &str) -> anyhow::Result<Self> {
+    pub(super) fn start(pairs: &str) -> anyhow::Result<Self> {
         let cluster = Cluster::start(&ClusterConfig::new(&ServerBinary::kvorum()?, 1))?;
         cluster.member(0).wait_history_id()?;
-        let site = Self { client: cluster.member(0).client()?, cluster };
+        let site = Self { client: cluster.member(0).client()?, cluster, relay_url: None };
         site.put(pairs)?;
         Ok(site)
     }
 
-    fn url(&self) -> String {
-        self.cluster.member(0).setup.client_url()
+    pub(super) fn url(&self) -> String {
+        self.relay_url.clone().unwrap_or_else(|| self.cluster.member(0).setup.client_url())
     }
 
-    fn put(&self, pairs: &str) -> anyhow::Result<()> {
+    pub(super) fn put(&self, pairs: &str) -> anyhow::Result<()> {
         let mut pairs = pairs.split(' ').filter_map(|pair| pair.split_once('='));
         pairs.try_for_each(|(key, value)| self.client.put(key, value).map(drop))
     }
@@ -57,15 +59,19 @@ impl Site {
     }
 
     fn compact(&self) -> anyhow::Result<()> {
-        self.client.put("Elsewhere", "1")?;
-        self.client.compact(self.client.delete("Elsewhere")?)
+        compact(&self.client)
     }
 
-    fn mirror_to<'a>(&self, target: &'a Self, flags: &str) -> anyhow::Result<Mirror<'a>> {
+    pub(super) fn mirror_to<'a>(&self, target: &'a Self, flags: &str) -> anyhow::Result<Mirror<'a>> {
         self.mirror_as("kvorumctl", target, flags)
     }
 
-    fn mirror_as<'a>(&self, name: &str, target: &'a Self, flags: &str) -> anyhow::Result<Mirror<'a>> {
+    pub(super) fn mirror_as<'a>(
+        &self,
+        name: &str,
+        target: &'a Self,
+        flags: &str,
+    ) -> anyhow::Result<Mirror<'a>> {
         let (log, mut command) = (NamedTempFile::new()?, kvorumctl_command()?);
         command.arg0(name).args([
             "--command-timeout=30s",
@@ -87,20 +93,26 @@ impl Site {
     }
 }
 
+/// Compacts every revision that has been current so far.
+pub(super) fn compact(client: &Client) -> anyhow::Result<()> {
+    client.put("Elsewhere", "1")?;
+    client.compact(client.delete("Elsewhere")?)
+}
+
 /// A running `make-mirror`.
-struct Mirror<'a> {
+pub(super) struct Mirror<'a> {
     process: KillOnDrop,
     log: NamedTempFile,
     target: &'a Site,
 }
 
 impl Mirror<'_> {
-    fn log(&self) -> String {
+    pub(super) fn log(&self) -> String {
         fs::read_to_string(self.log.path()).unwrap_or_default()
     }
 
     /// Waits until the destination has exactly these keys, and no mirror is in the middle of a copy.
-    fn wait_pairs(&self, expected: &str) -> anyhow::Result<()> {
+    pub(super) fn wait_pairs(&self, expected: &str) -> anyhow::Result<()> {
         let has_them = || {
             let is_equal = self.target.pairs().ok()? == expected;
             let positions = self.target.client.get_prefix(POSITIONS).ok()?.kvs;
@@ -112,12 +124,12 @@ impl Mirror<'_> {
             .with_context(|| format!("{:?}, not {expected}: {}", self.target.pairs(), self.log()))
     }
 
-    fn wait_exit(&mut self) -> anyhow::Result<Option<i32>> {
+    pub(super) fn wait_exit(&mut self) -> anyhow::Result<Option<i32>> {
         let status = until(TIMEOUT, || self.process.0.try_wait().ok()?);
         Ok(status.with_context(|| format!("the mirror does not stop: {}", self.log()))?.code())
     }
 
-    fn expect_stop(mut self, words: &[&str]) -> anyhow::Result<()> {
+    pub(super) fn expect_stop(mut self, words: &[&str]) -> anyhow::Result<()> {
         let (code, log) = (self.wait_exit()?, self.log());
         ensure!(
             code == Some(1) && words.iter().all(|word| log.contains(word)),
@@ -127,7 +139,7 @@ impl Mirror<'_> {
     }
 }
 
-fn mark_passed<const COUNT: usize>(sites: [Site; COUNT]) -> anyhow::Result<()> {
+pub(super) fn mark_passed<const COUNT: usize>(sites: [Site; COUNT]) -> anyhow::Result<()> {
     sites.into_iter().try_for_each(|site| site.cluster.mark_passed())
 }
 

@@ -1,6 +1,7 @@
 //! A mirror with a position never destroys its copy: not after a failover, and not when the source has another history.
 //! `default_position` has the same for a mirror without `--position`.
 
+mod compaction;
 mod default_position;
 
 use std::fs;

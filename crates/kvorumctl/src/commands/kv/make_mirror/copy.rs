@@ -5,10 +5,12 @@
 //! new digest, so that a repeated copy can tell its own keys from those of other clients.
 //!
 //! INVARIANT: a copy saves the position before it writes, so that delayed transactions of an earlier run fail.
+//! INVARIANT: a copy that has checked the destination replaces and deletes only keys that are as it has checked them.
 //! INVARIANT: a later copy that is refused by its checks has written nothing.
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use proto::mvccpb::KeyValue;
 use tokio::task::JoinSet;
 
@@ -17,9 +19,10 @@ use super::history::HistoryError;
 use super::keys::KeyPair;
 use super::position::{MirrorPosition, MirrorState};
 use super::write::ModRevisions;
-use super::{Mirror, foreign_write_error, refusal_to_overwrite};
+use super::{COMPACTED_TEXT, Mirror, foreign_write_error, refusal_to_overwrite};
 use crate::error::{CliError, CliResult};
 use crate::go;
+use crate::output::eprint_line;
 
 /// The maximum number of transactions in flight.
 const WRITES_MAX: usize = 4;
@@ -111,6 +114,17 @@ fn differ(here: Option<&KeyValue>, there: Option<&KeyValue>) -> bool {
     here.map(|pair| &pair.value) != there.map(|pair| &pair.value)
 }
 
+/// Whether a copy may write a key that differs, if it was read after the destination's revision `checked` was compacted. The error is
+/// a key that another client has changed since then. The check has found all keys that the source had at its revision `mirrored`.
+fn may_write_unchecked(pair: &KeyPair, checked: i64, mirrored: i64) -> Result<bool, &Bytes> {
+    match pair {
+        (None, Some(there)) if there.create_revision > checked => Ok(false),
+        (_, Some(there)) if there.mod_revision > checked => Err(&there.key),
+        (Some(here), None) if here.create_revision <= mirrored => Err(&here.key),
+        _ => Ok(true),
+    }
+}
+
 impl Mirror {
     /// Writes all keys of the source without a position, and returns their revision. Only `--overwrite` deletes keys.
     pub(super) async fn copy_all_keys(self: &Arc<Self>) -> Result<i64, CliError> {
@@ -138,7 +152,7 @@ impl Mirror {
     /// the copy may not know of the default key, and the mirror would report an incomplete copy as up to date.
     pub(super) async fn check_no_key_is_missing(&self, position: &mut MirrorPosition) -> CliResult {
         let mirrored = position.state().map_or(0, |state| state.revision);
-        let (mut source, mut target) = (self.source_keys(0), self.target_keys(0));
+        let (mut source, mut target) = (self.source_keys(0).skipping_compaction(), self.target_keys(0));
         while let Some(pair) = source.next_pair(&mut target).await? {
             if let (Some(here), None) = pair
                 && here.create_revision <= mirrored
@@ -156,6 +170,20 @@ impl Mirror {
 
     /// Makes the destination equal to the current revision of the source.
     pub(super) async fn copy_differences(self: &Arc<Self>, position: &mut MirrorPosition) -> CliResult {
+        loop {
+            match Box::pin(self.copy_current_revision(position)).await {
+                Err(failure) if failure.text.as_deref() == Some(COMPACTED_TEXT) => {
+                    eprint_line(
+                        "the source has compacted the revision of the copy: continuing with its current one",
+                    );
+                }
+                done => return done,
+            }
+        }
+    }
+
+    /// It can fail at any point, and be repeated.
+    async fn copy_current_revision(self: &Arc<Self>, position: &mut MirrorPosition) -> CliResult {
         self.progress.start_copy();
         let history = self.identify_source().await?.history;
         let (mut source, mut target) = (self.source_keys(0), self.target_keys(0));
@@ -179,6 +207,8 @@ impl Mirror {
             let (checked, digest) = self.check_copy_only_adds(state.revision).await?;
             (target, state.digest) = (self.target_keys(checked), Some(digest));
         }
+        let saved = position.state().filter(|saved| saved.is_complete && saved.digest.is_some());
+        let mirrored = saved.map_or(0, |saved| saved.revision);
         self.write_if_unchanged(&[], &ModRevisions::new(), position, state.clone()).await?;
 
         let is_first = state.digest.is_none();
@@ -190,9 +220,16 @@ impl Mirror {
                 continue;
             }
             let has_lease = there.as_ref().is_some_and(|pair| pair.lease != 0);
-            if differ(here.as_ref(), there.as_ref()) || is_first && has_lease {
-                writer.push((here, there)).await?;
+            if !(differ(here.as_ref(), there.as_ref()) || is_first && has_lease) {
+                continue;
             }
+            let pair = (here, there);
+            if let Some(checked) = target.compacted_revision().filter(|_| !is_first)
+                && !may_write_unchecked(&pair, checked, mirrored).map_err(|key| foreign_write_error(key))?
+            {
+                continue;
+            }
+            writer.push(pair).await?;
         }
         writer.finish().await?;
         let state = MirrorState { is_complete: true, digest: Some(digest), ..state };
@@ -290,6 +327,30 @@ mod tests {
         let state =
             MirrorState { revision: 10, is_complete: true, digest: Some(digest), ..Default::default() };
         survey.check(&state, is_same_history).err().map(|error| error.to_text())
+    }
+
+    #[test]
+    fn copy_after_a_compaction_undoes_no_change_since_its_check() {
+        let key = Bytes::from("k");
+        let pair = |(create_revision, mod_revision)| KeyValue {
+            key: key.clone(),
+            create_revision,
+            mod_revision,
+            ..Default::default()
+        };
+        // The destination was checked at revision 5, and had the source's revision 10.
+        for (here, there, verdict) in [
+            (Some((11, 11)), None, Ok(true)),
+            (Some((10, 11)), Some((4, 5)), Ok(true)),
+            (None, Some((4, 5)), Ok(true)),
+            (None, Some((6, 6)), Ok(false)),
+            (None, Some((4, 6)), Err(&key)),
+            (Some((11, 11)), Some((6, 6)), Err(&key)),
+            (Some((10, 11)), None, Err(&key)),
+        ] {
+            let pair = (here.map(pair), there.map(pair));
+            assert_eq!(may_write_unchecked(&pair, 5, 10), verdict, "{here:?} {there:?}");
+        }
     }
 
     #[test]

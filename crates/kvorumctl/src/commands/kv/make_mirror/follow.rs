@@ -14,7 +14,7 @@ use super::change::{Action, Batch};
 use super::feed::{Feed, FeedEnd};
 use super::position::{MirrorPosition, MirrorState};
 use super::write::ModRevisions;
-use super::{MISSING_CHANGES_HINT, Mirror, RETRY_DELAY, foreign_write_error};
+use super::{COMPACTED_TEXT, MISSING_CHANGES_HINT, Mirror, RETRY_DELAY, foreign_write_error};
 use crate::error::{CliError, CliResult, exit};
 
 impl Mirror {
@@ -145,7 +145,7 @@ impl Mirror {
 }
 
 fn compacted_error() -> CliError {
-    CliError::new(exit::INTERRUPTED, "etcdserver: mvcc: required revision has been compacted")
+    CliError::new(exit::INTERRUPTED, COMPACTED_TEXT)
 }
 
 /// The keys of a batch that are to be written, with the revisions that they must have then, or a key that another client has changed. `found` was

@@ -1,4 +1,7 @@
 //! Reads the mirrored keys of one side at one revision, and pairs them with those of the other side.
+//!
+//! Other clients can compact the destination at any time. Its reader then takes the remaining keys from the current revision. A copy
+//! needs one revision of the source, so that reader fails instead.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -8,7 +11,7 @@ use proto::mvccpb::KeyValue;
 use tokio::time::sleep;
 
 use super::change::Digest;
-use super::{Mirror, RETRY_DELAY};
+use super::{Mirror, RETRY_DELAY, is_compacted};
 use crate::commands::support::pages::RangePager;
 
 /// The keys of one side in order, with the names that they have at the destination, and without positions.
@@ -17,6 +20,9 @@ pub(super) struct KeyReader<'a> {
     is_source: bool,
     pages: RangePager,
     page: VecDeque<KeyValue>,
+    skips_compaction: bool,
+    /// The revision at which it has begun, if a compaction has made it leave that.
+    compacted_revision: Option<i64>,
 }
 
 /// A key as the source and the destination have it. At least one of them does.
@@ -26,21 +32,42 @@ impl Mirror {
     /// Revision 0 is the current one.
     pub(super) fn source_keys(&self, revision: i64) -> KeyReader<'_> {
         let pages = RangePager::new(&self.source, self.source_range(), revision, self.timeout);
-        KeyReader { mirror: self, is_source: true, pages, page: VecDeque::new() }
+        KeyReader::new(self, true, pages)
     }
 
     /// Revision 0 is the current one.
     pub(super) fn target_keys(&self, revision: i64) -> KeyReader<'_> {
         let pages = RangePager::new(&self.target, self.target_range(), revision, self.timeout);
-        KeyReader { mirror: self, is_source: false, pages, page: VecDeque::new() }
+        KeyReader::new(self, false, pages).skipping_compaction()
     }
 }
 
-impl KeyReader<'_> {
-    /// The revision at which it reads.
+impl<'a> KeyReader<'a> {
+    fn new(mirror: &'a Mirror, is_source: bool, pages: RangePager) -> Self {
+        Self {
+            mirror,
+            is_source,
+            pages,
+            page: VecDeque::new(),
+            skips_compaction: false,
+            compacted_revision: None,
+        }
+    }
+
+    /// Goes on at the current revision whenever its own is compacted.
+    pub(super) fn skipping_compaction(self) -> Self {
+        Self { skips_compaction: true, ..self }
+    }
+
+    /// The revision at which it has begun. No key is read at an older one.
     pub(super) async fn revision(&mut self) -> Result<i64, ClientError> {
         self.fill().await?;
-        Ok(self.pages.revision)
+        Ok(self.compacted_revision.unwrap_or(self.pages.revision))
+    }
+
+    /// The revision at which it has begun, if it has since gone on at a later one.
+    pub(super) fn compacted_revision(&self) -> Option<i64> {
+        self.compacted_revision
     }
 
     pub(super) async fn has_next(&mut self) -> Result<bool, ClientError> {
@@ -87,6 +114,10 @@ impl KeyReader<'_> {
                 Ok(Some(mut page)) => {
                     page.retain(|pair| !self.mirror.is_position_key(&pair.key));
                     self.page = page.into();
+                }
+                Err(error) if self.skips_compaction && is_compacted(&error) => {
+                    let left = std::mem::take(&mut self.pages.revision);
+                    self.compacted_revision = self.compacted_revision.or((left > 0).then_some(left));
                 }
                 Err(error) if self.mirror.is_retried(&error) => sleep(RETRY_DELAY).await,
                 Err(error) => return Err(error),

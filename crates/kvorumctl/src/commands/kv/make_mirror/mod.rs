@@ -47,6 +47,9 @@ use crate::session::{Session, client_config};
 /// The pause before a request without a response is repeated. Repeating a write of the mirror is harmless.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
+/// etcd's error for a revision that is gone.
+const COMPACTED_TEXT: &str = "etcdserver: mvcc: required revision has been compacted";
+
 const OVERWRITE_HINT: &str = "hint: the mirror has stopped to protect the destination. With --verify, and without --position, it \
                               lists the keys that differ. To discard them at the destination, run it once with --overwrite";
 

@@ -2,7 +2,7 @@
 //!
 //! With `--position`, the destination is read at one revision, and the source at the revision of the position at that
 //! time. So later changes are not included on either side. Otherwise both are read in their current state, so that
-//! "equal" also means that the mirror has no lag.
+//! "equal" also means that the mirror has no lag. A side whose revision is compacted is read on in its current state.
 
 use client::ClientError;
 use proto::mvccpb::KeyValue;
@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 use stdx::Sha256;
 use tokio::time::sleep;
 
-use super::{Mirror, RETRY_DELAY, is_compacted};
+use super::{Mirror, RETRY_DELAY};
 use crate::error::{CliError, CliResult};
 use crate::go;
 use crate::output::{Fields, Output, Printable};
@@ -38,6 +38,8 @@ struct KeyComparison {
     different: u64,
     /// The first differences, with a description.
     differences: Vec<String>,
+    /// Whether a compaction has made it read keys that the mirror may have written after the compared position.
+    is_outdated: bool,
 }
 
 impl Mirror {
@@ -52,6 +54,12 @@ impl Mirror {
             attempts += 1;
             sleep(RETRY_DELAY).await;
         };
+        if compared.different > 0 && compared.is_outdated {
+            return Err(CliError::general(
+                "the destination was compacted during each attempt to compare it, while the mirror wrote there: stop the \
+                 mirror, or keep more history at the destination",
+            ));
+        }
         session.show(&compared)?;
         if compared.different == 0 {
             return Ok(());
@@ -68,33 +76,31 @@ impl Mirror {
     }
 
     async fn compare_clusters(&self) -> Result<KeyComparison, CliError> {
-        let (mut source_at, mut target_at) = (0, 0);
-        if self.flags.position.is_some() {
-            let (position, read_at) = self.load_position().await?;
-            let state = position.state().filter(|state| state.is_complete).ok_or_else(|| {
-                CliError::general(format!(
-                    "the first copy is not complete yet, so there is nothing to compare (position {})",
-                    position.key().escape_ascii()
-                ))
-            })?;
-            (source_at, target_at) = (state.revision, read_at);
+        if self.flags.position.is_none() {
+            return Ok(self.compare_at_revisions(0, 0).await?.0);
         }
-        Ok(match self.compare_at_revisions(source_at, target_at).await {
-            // The revision is compacted. There may have been no later changes with this prefix, so compare with the
-            // current state.
-            Err(error) if is_compacted(&error) && source_at > 0 => {
-                self.compare_at_revisions(0, target_at).await?
-            }
-            compared => compared?,
-        })
+        let (position, read_at) = self.load_position().await?;
+        let state = position.state().filter(|state| state.is_complete).ok_or_else(|| {
+            CliError::general(format!(
+                "the first copy is not complete yet, so there is nothing to compare (position {})",
+                position.key().escape_ascii()
+            ))
+        })?;
+        let (mut compared, was_compacted) = self.compare_at_revisions(state.revision, read_at).await?;
+        compared.is_outdated =
+            was_compacted && self.load_position().await?.0.mod_revision() != position.mod_revision();
+        Ok(compared)
     }
 
+    /// Also returns whether `target_at` was compacted meanwhile.
     async fn compare_at_revisions(
         &self,
         source_at: i64,
         target_at: i64,
-    ) -> Result<KeyComparison, ClientError> {
-        let (mut source, mut target) = (self.source_keys(source_at), self.target_keys(target_at));
+    ) -> Result<(KeyComparison, bool), ClientError> {
+        // The prefix may have had no changes since a revision that is compacted.
+        let mut source = self.source_keys(source_at).skipping_compaction();
+        let mut target = self.target_keys(target_at);
         let mut compared = KeyComparison::default();
         (compared.source.revision, compared.target.revision) =
             (source.revision().await?, target.revision().await?);
@@ -119,7 +125,7 @@ impl Mirror {
                 compared.differences.push(format!("{how}: {}", go::quote(&name(&pair))));
             }
         }
-        Ok(compared)
+        Ok((compared, target.compacted_revision().is_some()))
     }
 }
 
