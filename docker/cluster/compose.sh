@@ -64,7 +64,7 @@ check() { compose --progress quiet run --rm --no-deps -T member config check; }
 run_restore() { mkdir -p "$work/input"; chmod -R a+rX "$work/input"; compose --progress quiet run --rm --no-deps -T -v "$work/input:/input:ro,z" member restore "$@"; }
 export_dir() { with_view copy_out "$@"; }
 copy_out() { docker cp "$view:$1/." "$2" > /dev/null; }
-show_log() { docker logs --tail 10 "$(current)"; docker inspect --format '{{if eq .State.Status "running"}}It still runs.{{else}}exit status {{.State.ExitCode}}, out of memory: {{.State.OOMKilled}}{{end}}' "$(current)"; }
+show_log() { docker logs --tail 10 "$(current)" 2>&1; docker inspect --format '{{if eq .State.Status "running"}}It still runs.{{else}}exit status {{.State.ExitCode}}, out of memory: {{.State.OOMKilled}}{{end}}' "$(current)"; }
 
 # unpack DIR extracts its input in that directory of the volume for the certificates.
 unpack() {

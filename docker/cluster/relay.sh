@@ -3,7 +3,9 @@
 # The script that reads this file defines `remote LOGIN COMMAND`. This file must run in bash 3.2, and with the tools of BSD and BusyBox.
 #
 # A request is a line whose fields each begin with the character MARK. Its reply is the output, and then MARK with the exit status.
+# Only standard output is data. Each line of standard error begins with ERROR_MARK, because ssh, sudo and bash can warn at any time.
 MARK=$'\037'
+ERROR_MARK=$'\036'
 
 # A machine runs this while a run lasts. The lock is on /run, which every login can open. It is taken exclusively, and then shared
 # with the steps, so the next run also waits for a step that has outlived this one. A reboot can leave a work directory behind.
@@ -19,11 +21,16 @@ LOCK='{
   exit
 }'
 
+mark_errors() { while IFS= read -r error || [[ -n $error ]]; do printf '%s\n' "$ERROR_MARK$error"; done; }
+
 lock() {
   while IFS= read -r line; do
     echo "$line"
     [[ $line != 'locked '* ]] || return 0
-  done < <(exec 3<&- 4>&- 2>&1; { echo "$LOCK"; while kill -0 $$ && echo; do sleep 0.5; done; } 2> /dev/null | remote "$@")
+  done < <(
+    exec 3<&- 4>&1 2> /dev/null
+    { echo "$LOCK"; while kill -0 $$ && echo; do sleep 0.5; done; } | remote "$@" 2>&1 >&4 | mark_errors
+  )
   return 1
 }
 
@@ -38,6 +45,14 @@ handle() {
   esac
 }
 
+reply() {
+  errors="$(exec 2>&1 >&4; handle "$@")"
+  status=$?
+  echo
+  printf %s "$errors" | mark_errors
+  echo "$MARK$status"
+}
+
 # relay COMMAND... serves the requests of that command, and exits with its status.
 relay() {
   set +e -o pipefail
@@ -50,7 +65,7 @@ relay() {
     case "$line" in
       "${MARK}exit"*) exit "${request[2]}" ;;
       "${MARK}ask"*) printf %s "${request[2]}"; read -r answer && [[ -t 0 ]] || echo "$answer"; printf '%s\n' "$answer" "${MARK}0" >&4 ;;
-      "$MARK"*) (handle "${request[@]:1}"; printf '\n%s\n' "$MARK$?") >&4 2>&1 < /dev/null ;;
+      "$MARK"*) (reply "${request[@]:1}") >&4 2> /dev/null < /dev/null ;;
       *) printf '%s\n' "$line" ;;
     esac
   done

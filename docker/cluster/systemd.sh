@@ -48,11 +48,22 @@ monitor() { fail "Under systemd, let your own Prometheus scrape port 2382 of eac
 
 # The run has made the decisions that the package's scripts would make.
 install_package() { KVORUM_ACCEPT_LOCKOUT=true KVORUM_HOLD_LEVEL=false DEBIAN_FRONTEND=noninteractive dpkg --force-confold --install "$PACKAGES/$package/kvorum.deb"; }
+
+# install_dependencies SECONDS waits so long for the lock of dpkg, even if nothing is missing. needrestart would restart other services.
+install_dependencies() {
+  # shellcheck disable=SC2016 # dpkg-deb expands them.
+  mapfile -t needed < <(dpkg-deb --show --showformat 'dpkg\n${Pre-Depends}\n${Depends}\n' "$PACKAGES/$package/kvorum.deb" | grep .)
+  DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get --quiet --yes --no-remove --no-install-recommends \
+    -o DPkg::Lock::Timeout="$1" -o DPkg::Options::=--force-confold satisfy "${needed[@]}"
+}
+
+# unpack_package FILE SECONDS
 unpack_package() {
   rm -rf "${PACKAGES:?}/$package"
   mkdir -p "$PACKAGES/$package"
   cp "$1" "$PACKAGES/$package/kvorum.deb"
   [[ $(dpkg-deb --field "$1" Package) == kvorum ]] || fail "This is not the package kvorum."
+  install_dependencies "$2"
   [[ -n $installed && $(property LoadState) == loaded ]] || install_package
   dpkg-deb --extract "$1" "$PACKAGES/$package/new"
   mv "$PACKAGES/$package"/{new/usr,usr}
@@ -60,6 +71,7 @@ unpack_package() {
 
 # replace_file PATH OPTION... replaces a file by the input, durably and at once. The options are those of `install`.
 replace_file() { install -D "${@:2}" /dev/null "$1.new"; cat > "$1.new" || { rm "$1.new"; return 1; }; sync "$1.new"; mv "$1.new" "$1"; }
+use_program() { printf '%s\n' ExecStart= "ExecStart=$1 \$DAEMON_ARGS" >> "$2"; sync "$2"; }
 record() { replace_file "$INSTALL_DIR/$1" -m 0600 <<< "$2"; }
 
 install_certificates() {
@@ -86,14 +98,20 @@ install_settings() {
   # The old package may exist nowhere else, so the previous settings name a copy of its program.
   if has_previous && ! cmp -s "$program" "$installed" && ! grep -q ^ExecStart $PREVIOUS/drop-in; then
     replace_file $PACKAGES/previous-kvorum -m 0755 < "$installed"
-    printf '%s\n' ExecStart= "ExecStart=$PACKAGES/previous-kvorum \$DAEMON_ARGS" >> $PREVIOUS/drop-in
+    use_program $PACKAGES/previous-kvorum $PREVIOUS/drop-in
   fi
   changes="$(printf '%s\n' "${variables[@]}" | grep -E '^ETCD_(MAX_LEVEL|INITIAL_CLUSTER)=')"
   replace_file $SETTINGS -m 0600 < <(cat cluster.conf; echo "$changes")
   replace_file $DROP_IN -m 0644 < lib/drop-in.conf
   systemctl daemon-reload
   systemctl stop $UNIT
-  cmp -s "$program" "$installed" || install_package
+  cmp -s "$program" "$installed" || install_package || {
+    # dpkg ends with status 2 if another program has its lock. A stopped member must not wait for that, so it gets the unpacked
+    # program. The inspection still finds another one installed, and the run restarts the member when the lock is free.
+    (($? == 2)) && ! cmp -s "$program" "$installed" || return 1
+    use_program "$program" $DROP_IN
+    systemctl daemon-reload
+  }
 }
 
 drop_previous() {

@@ -5,6 +5,7 @@ mod admin;
 mod folders;
 mod held_level;
 mod members;
+mod steps;
 
 use std::collections::BTreeMap;
 use std::fs;

@@ -13,21 +13,21 @@ const LOCKOUT_WARNING: &str = "warning: clients can be locked out";
 impl Machine {
     pub(super) fn check_settings(&self, variables: &[String]) -> Result<Check, CliError> {
         let reply = self.connection.step(&["check"], variables)?;
-        if reply.status != 0 && !reply.text.contains(LOCKOUT_WARNING) {
-            return Ok(Check::Failed(reply.text));
+        if reply.status != 0 && !reply.output.contains(LOCKOUT_WARNING) {
+            return Ok(Check::Failed(reply.report()));
         }
-        let warnings = || reply.text.lines().filter(|line| line.starts_with("warning:"));
+        let warnings = || reply.output.lines().filter(|line| line.starts_with("warning:"));
         if let Some(warning) = warnings().find(|warning| self.ignores_new_setting(warning)) {
             return Ok(Check::Failed(warning.trim_start_matches("warning:").trim_start().to_owned()));
         }
         warnings().try_for_each(say)?;
         Ok(match self.open_api()? {
-            _ if reply.status != 0 => Check::Failed(reply.text),
+            _ if reply.status != 0 => Check::Failed(reply.report()),
             Some(api) => Check::Failed(format!(
                 "bind-address would open the client port, but the member does not refuse {api} clients without a password. Start it \
                  on loopback, turn on users, and revoke the guest of v2. Or set initial-root-password to true"
             )),
-            None if reply.text.contains(LOCKOUT_WARNING) => Check::LocksOut,
+            None if reply.output.contains(LOCKOUT_WARNING) => Check::LocksOut,
             None => Check::Passed,
         })
     }
@@ -62,7 +62,7 @@ impl Machine {
             let url = format!("{client_url}{path}");
             let words =
                 [&["fetch", "--insecure", "--write-out", " status %{http_code}", &url], options].concat();
-            self.connection.step(&words, &[]).map(|reply| reply.text)
+            self.connection.step(&words, &[]).map(|reply| reply.output)
         };
         // With client-cert-auth, authentication refuses the certificate's name before it misses the user.
         let range = fetch("/v3/kv/range", &["--data", r#"{"key":"AA=="}"#])?;

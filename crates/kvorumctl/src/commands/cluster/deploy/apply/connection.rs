@@ -50,9 +50,11 @@ impl Connection {
     ) -> Result<Result<Self, LockError>, CliError> {
         let (begin, mut has_told) = (Instant::now(), false);
         let text = loop {
-            match relay::request(&["lock", login, &command_line(uses_sudo, &["bash"])])?.into_result() {
+            let reply = relay::request(&["lock", login, &command_line(uses_sudo, &["bash"])])?;
+            let is_busy = reply.output.lines().any(|line| line == "busy");
+            match reply.into_result() {
                 Ok(text) => break text,
-                Err(text) if !text.lines().any(|line| line == "busy") => {
+                Err(text) if !is_busy => {
                     return Ok(Err(LockError::Unreachable(text)));
                 }
                 Err(_) if begin.elapsed() >= timeout => return Ok(Err(LockError::Busy)),
@@ -107,8 +109,8 @@ impl Connection {
     pub(super) fn require_space(&self, path: &str) -> CliResult {
         let number =
             |text: &str, column| text.lines().last()?.split_whitespace().nth(column)?.parse::<u64>().ok();
-        let size = number(&relay::request(&["measure", path])?.text, 0);
-        match size.zip(number(&self.run(&["df", "-Pk", &self.work])?.text, 3)) {
+        let size = number(&relay::request(&["measure", path])?.output, 0);
+        match size.zip(number(&self.run(&["df", "-Pk", &self.work])?.output, 3)) {
             Some((size, free)) if free < size + FREE_KIB_MIN => Err(CliError::io(format!(
                 "a copy of {path} could fill the disk of {}, which has {} MiB free in {}. It needs {} MiB",
                 self.login,
@@ -128,8 +130,9 @@ impl Connection {
         let command = command_line(self.uses_sudo, command);
         let reply = relay::request(&[&[kind, &self.login, &command], more].concat())?;
         if reply.status == DISCONNECTED {
+            let report = reply.report();
             return Err(CliError {
-                details: (!reply.text.is_empty()).then(|| last_line(&reply.text)).into_iter().collect(),
+                details: (!report.is_empty()).then(|| last_line(&report)).into_iter().collect(),
                 ..CliError::general(format!(
                     "the connection to {} has ended. A step that has begun there completes. Repeat the command to continue",
                     self.login

@@ -1,5 +1,7 @@
 //! Carries out the steps that run on one machine.
 
+use std::path::Path;
+
 use deploy::{Check, Data, Launch, Process, Step};
 
 use super::super::spec::flag_in;
@@ -25,8 +27,17 @@ impl Run<'_> {
         let variables = machine.variables(launch, &self.listed);
         let restore = self.restore_words.get(&at).map_or(&[][..], Vec::as_slice);
         machine.is_stale |= !matches!(step, Step::Check(..) | Step::TestBackup(..));
+        let lock_seconds = self.target.start_timeout.as_secs().to_string();
+        // After a wait, the planner must look at the quorum again before the member stops.
+        if matches!(step, Step::Restart(..))
+            && state.changes_program
+            && self.package.is_some()
+            && wait_for_package_lock(machine, &lock_seconds)?
+        {
+            return Ok(());
+        }
         match step {
-            Step::CopyProgram(_) => copy_program(machine, self.package.as_deref())?,
+            Step::CopyProgram(_) => copy_program(machine, self.package.as_deref(), &lock_seconds)?,
             Step::InstallFiles(_) => {
                 machine.step(
                     &[vec!["install_files", &machine.spec.files], machine.certificate_dirs()].concat(),
@@ -67,7 +78,7 @@ impl Run<'_> {
                 machine.is_put_back = true;
             }
             Step::Discard(_) => {
-                report_restore(machine, &machine.step(&["discard"], &variables)?)?;
+                report_restore(machine, &machine.report_of_step(&["discard"], &variables)?)?;
                 (machine.check, machine.is_started) = (Check::Pending, false);
             }
             Step::TestBackup(..) => {
@@ -78,11 +89,11 @@ impl Run<'_> {
             Step::Restore(..) => {
                 let record = format!("{}{NOT_STARTED}", self.target.restore.as_deref().unwrap_or_default());
                 let words = ["restore", &record].into_iter().chain(restore.iter().map(String::as_str));
-                let report = machine.step(&words.collect::<Vec<_>>(), &variables)?;
+                let report = machine.report_of_step(&words.collect::<Vec<_>>(), &variables)?;
                 report_restore(machine, &report)?;
                 machine.installed_level = None;
             }
-            Step::Monitor(_) => say(&machine.step(&["monitor"], &[])?)?,
+            Step::Monitor(_) => say(&machine.report_of_step(&["monitor"], &[])?)?,
             _ => unreachable!("the caller passes only steps on a machine"),
         }
         Ok(())
@@ -107,11 +118,23 @@ pub(super) fn show_failure(machine: &Machine, process: &Process) -> CliResult {
     say(&format!(
         "The log of {} ends with:\n{}",
         machine.name(),
-        machine.connection.step(&["show_log"], &[])?.text
+        machine.connection.step(&["show_log"], &[])?.report()
     ))
 }
 
-fn copy_program(machine: &mut Machine, package: Option<&std::path::Path>) -> CliResult {
+/// Makes sure, while the member still runs, that its package can be installed. Returns whether it had to wait for that.
+fn wait_for_package_lock(machine: &Machine, seconds: &str) -> Result<bool, CliError> {
+    if machine.connection.step(&["install_dependencies", "0"], &[])?.status == 0 {
+        return Ok(false);
+    }
+    say(&format!(
+        "The package cannot be installed on the machine of {} yet. Waiting up to {seconds} seconds for the lock of dpkg.",
+        machine.name()
+    ))?;
+    machine.step(&["install_dependencies", seconds], &[]).map(|_| true)
+}
+
+fn copy_program(machine: &mut Machine, package: Option<&Path>, lock_seconds: &str) -> CliResult {
     let local = machine.local_image.take();
     let name = machine.name();
     match (&machine.spec.image, package) {
@@ -130,7 +153,8 @@ fn copy_program(machine: &mut Machine, package: Option<&std::path::Path>) -> Cli
         }),
         (None, Some(package)) => {
             let copy = machine.connection.send(package, "package")?.map_err(|text| machine.failure(&text))?;
-            machine.step(&["unpack_package", &format!("{}/{copy}", machine.connection.work)], &[]).map(drop)
+            let copy = format!("{}/{copy}", machine.connection.work);
+            machine.step(&["unpack_package", &copy, lock_seconds], &[]).map(drop)
         }
         (None, None) => Err(CliError::general(format!(
             "the package kvorum is not installed on the machine of {name}, or systemd does not run there. Install it, or name its \

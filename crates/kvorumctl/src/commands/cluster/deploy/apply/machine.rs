@@ -65,9 +65,14 @@ impl Machine {
         self.spec.flag("name")
     }
 
-    /// Runs a step that must succeed.
+    /// Runs a step that must succeed, and returns its standard output.
     pub(super) fn step(&self, words: &[&str], variables: &[String]) -> Result<String, CliError> {
         self.connection.step(words, variables)?.into_result().map_err(|text| self.failure(&text))
+    }
+
+    /// Runs a step that must succeed, and returns all that it has to tell the operator.
+    pub(super) fn report_of_step(&self, words: &[&str], variables: &[String]) -> Result<String, CliError> {
+        self.connection.step(words, variables)?.into_report().map_err(|text| self.failure(&text))
     }
 
     pub(super) fn failure(&self, text: &str) -> CliError {
@@ -97,7 +102,7 @@ impl Machine {
         let is_announced = probe.is_some_and(|probe| probe.announced_level.is_some());
         if !is_announced && self.installed_level.is_none() && self.installed().is_some() {
             let installed = self.inspection.member_image.as_deref().unwrap_or("installed");
-            self.installed_level = parse_level(&self.connection.step(&["version", installed], &[])?.text);
+            self.installed_level = parse_level(&self.connection.step(&["version", installed], &[])?.output);
         }
         Ok(())
     }

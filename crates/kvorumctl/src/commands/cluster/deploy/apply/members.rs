@@ -116,7 +116,7 @@ impl Run<'_> {
                     return Ok(Err(reason));
                 }
             }
-            let inspection = Inspection::parse(&connection.step(&["inspect"], &[])?.text);
+            let inspection = Inspection::parse(&connection.step(&["inspect"], &[])?.output);
             let is_ours = inspection.settings.first().is_some_and(|own| {
                 flag_in(own, "initial-cluster-token") == description.token
                     && host_of_url(flag_in(own, "initial-advertise-peer-urls")).as_ref() == Some(&host)

@@ -117,7 +117,7 @@ impl ApplyArgs {
         let specs =
             folders::write(&dir, &description, &Credentials::load(&dir, &description, Renewal::IfNeeded)?)?;
         let local_image = match &specs[0].image {
-            Some(image) => Image::parse(&relay::request(&["inspect-image", IMAGE_FORMAT, image])?.text),
+            Some(image) => Image::parse(&relay::request(&["inspect-image", IMAGE_FORMAT, image])?.output),
             None => None,
         };
 
@@ -255,7 +255,7 @@ impl MemberArgs {
                     );
                 }
                 confirm("Delete the data that restores have moved aside?")?;
-                return say(&machine.step(&["run_restore", "--remove-old", "--yes"], &variables)?);
+                return say(&machine.report_of_step(&["run_restore", "--remove-old", "--yes"], &variables)?);
             }
             run.machines[at]
                 .iter_mut()

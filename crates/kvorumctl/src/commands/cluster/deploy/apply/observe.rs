@@ -10,6 +10,7 @@ use deploy::{Cluster, Member, Process, Site};
 use super::super::host::Host;
 use super::super::spec::{flag_in, host_of_url};
 use super::machine::Machine;
+use super::relay::Reply;
 use super::report::{ListedMember, Probe, parse_members};
 use super::run::Run;
 use crate::error::{CliError, CliResult};
@@ -89,11 +90,11 @@ impl Run<'_> {
             let has_leader = sources.first().is_some_and(|(_, probe)| probe.process == Process::Serving);
             sources.retain(|(_, probe)| !has_leader || probe.process == Process::Serving);
             for (host, _) in sources {
-                let text = self.fetch_members(host)?;
-                if let Some(list) = parse_members(&text) {
+                let Some(reply) = self.fetch_members(host)? else { continue };
+                if let Some(list) = parse_members(&reply.output) {
                     return Ok((probes, Some((has_leader, list))));
                 }
-                failure = format!("{host}: {text}");
+                failure = format!("{host}: {}", reply.report());
             }
             if !has_leader {
                 return Ok((probes, None));
@@ -120,7 +121,8 @@ impl Run<'_> {
         Ok(machine.connection.step(&["probe", &url], &[])?.into_result().ok().map(|text| Probe::parse(&text)))
     }
 
-    fn fetch_members(&self, host: &Host) -> Result<String, CliError> {
+    /// `None` if the run has reached no machine.
+    fn fetch_members(&self, host: &Host) -> Result<Option<Reply>, CliError> {
         let (url, source) = (format!("{}/members", host.peer_url()), format!("host!{host}"));
         let is_behind_nat = |machine: &Machine| {
             let flag = machine.installed().map(|own| flag_in(own, "peer-skip-client-san-verification"));
@@ -134,9 +136,9 @@ impl Run<'_> {
             // The member compares the source address with the certificate. A name can resolve to 127.0.1.1 there.
             (Some(own), _) => (own, &["--insecure", "--interface", &source, &url][..]),
             (None, Some(other)) => (other, &[url.as_str()][..]),
-            (None, None) => return Ok(String::new()),
+            (None, None) => return Ok(None),
         };
-        Ok(machine.connection.step(&[&["fetch"], words].concat(), &[])?.text)
+        machine.connection.step(&[&["fetch"], words].concat(), &[]).map(Some)
     }
 
     fn probe_of(&self, id: u64) -> Option<&Probe> {

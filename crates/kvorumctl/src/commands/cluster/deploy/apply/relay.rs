@@ -9,23 +9,63 @@ use crate::output::print;
 
 /// It begins each field of a request, and the last line of a reply.
 const MARK: char = '\x1f';
-/// Far more than a step prints. The rest of a longer reply is dropped.
+/// What follows it in a line of a reply is from standard error.
+const ERROR_MARK: char = '\x1e';
+/// Far more than a step prints. The rest of a longer output is dropped.
 const REPLY_BYTES_MAX: usize = 1 << 20;
 
 pub(super) struct Reply {
     pub(super) status: u8,
-    /// Standard output and standard error.
-    pub(super) text: String,
+    /// Standard output.
+    pub(super) output: String,
+    /// Standard error. It is private, so that it can only be shown: ssh, sudo, bash and Docker write their warnings there.
+    errors: String,
 }
 
 impl Reply {
-    /// The text, which explains the failure if there was one.
-    pub(super) fn into_result(self) -> Result<String, String> {
-        match self.status {
-            0 => Ok(self.text),
-            status if self.text.is_empty() => Err(format!("exit status {status}")),
-            _ => Err(self.text),
+    /// `None` if the lines end before the reply.
+    fn read(lines: impl Iterator<Item = Vec<u8>>) -> Option<Self> {
+        let (mut output, mut errors) = (String::new(), String::new());
+        for line in lines {
+            let line = String::from_utf8_lossy(&line);
+            if let Some(status) = line.strip_prefix(MARK).and_then(|status| status.parse().ok()) {
+                return Some(Self { status, output: output.trim().into(), errors: errors.trim().into() });
+            }
+            match line.split_once(ERROR_MARK) {
+                None => push_line(&mut output, &line),
+                Some(("", error)) => push_line(&mut errors, error),
+                Some((unterminated, error)) => {
+                    push_line(&mut output, unterminated);
+                    push_line(&mut errors, error);
+                }
+            }
         }
+        None
+    }
+
+    /// Both outputs, for the operator.
+    pub(super) fn report(&self) -> String {
+        format!("{}\n{}", self.output, self.errors).trim().to_owned()
+    }
+
+    /// The standard output, or a text that explains the failure.
+    pub(super) fn into_result(self) -> Result<String, String> {
+        if self.status == 0 { Ok(self.output) } else { self.into_report() }
+    }
+
+    /// Like [`Self::into_result`], for a step whose output is only shown.
+    pub(super) fn into_report(self) -> Result<String, String> {
+        match (self.status, self.report()) {
+            (0, report) => Ok(report),
+            (status, report) if report.is_empty() => Err(format!("exit status {status}")),
+            (_, report) => Err(report),
+        }
+    }
+}
+
+fn push_line(text: &mut String, line: &str) {
+    if text.len() < REPLY_BYTES_MAX {
+        text.extend(line.chars().filter(|char| !char.is_control() || *char == '\t').chain(['\n']));
     }
 }
 
@@ -37,18 +77,9 @@ pub(super) fn request(fields: &[&str]) -> Result<Reply, CliError> {
     }
     let line: String = fields.iter().flat_map(|field| [MARK].into_iter().chain(field.chars())).collect();
     print((line + "\n").as_bytes())?;
-    let mut text = String::new();
-    for line in io::stdin().lock().split(b'\n').map_while(Result::ok) {
-        let line = String::from_utf8_lossy(&line);
-        if let Some(status) = line.strip_prefix(MARK).and_then(|status| status.parse().ok()) {
-            return Ok(Reply { status, text: text.trim().to_owned() });
-        }
-        if text.len() < REPLY_BYTES_MAX {
-            text.extend(line.chars().filter(|char| !char.is_control() || *char == '\t').chain(['\n']));
-        }
-    }
-    // The script was killed.
-    Err(CliError::silent(exit::INTERRUPTED))
+    let reply = Reply::read(io::stdin().lock().split(b'\n').map_while(Result::ok));
+    // Without a reply, the script was killed.
+    reply.ok_or_else(|| CliError::silent(exit::INTERRUPTED))
 }
 
 /// Shows lines to the operator.
@@ -57,11 +88,33 @@ pub(super) fn say(text: &str) -> CliResult {
 }
 
 pub(super) fn confirm(question: &str) -> Result<bool, CliError> {
-    let answer = request(&["ask", &format!("{} [y/N] ", question.replace(char::is_control, " "))])?.text;
+    let answer = request(&["ask", &format!("{} [y/N] ", question.replace(char::is_control, " "))])?.output;
     Ok(is_yes(&answer))
 }
 
 /// Returns when the script has shown all lines, so that an error on standard error comes after them. Fails if the script has ended.
 pub(super) fn flush() -> CliResult {
     request(&["flush"]).map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn read(text: &str) -> Option<Reply> {
+        Reply::read(text.lines().map(Vec::from))
+    }
+
+    #[test]
+    fn standard_error_is_shown_but_is_no_part_of_the_output() {
+        let reply = |status: u8| {
+            read(&format!("\x1ebusy\nfact 1\nfact 2\x1ewarning\n\n\x1f{status}\nnext reply"))
+                .expect("a reply")
+        };
+        let report = "fact 1\nfact 2\nbusy\nwarning".to_owned();
+        assert_eq!(reply(0).into_result(), Ok("fact 1\nfact 2".to_owned()));
+        assert_eq!(reply(0).into_report(), Ok(report.clone()));
+        assert_eq!(reply(1).into_result(), Err(report));
+        assert!(read("fact\n\x1e\x1f0").is_none());
+    }
 }

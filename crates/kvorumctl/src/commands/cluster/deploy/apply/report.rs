@@ -1,6 +1,6 @@
 //! Parses what the steps `inspect`, `probe` and `version` print, and a member's list of members.
 //!
-//! Each fact is a line that begins with its tag. Other lines, such as the warnings of ssh, are ignored.
+//! Each fact is a line that begins with its tag. Other lines, such as the greeting of a login's shell, are ignored.
 
 use deploy::{Process, Restored};
 use serde::Deserialize;
