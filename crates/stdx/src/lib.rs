@@ -1,6 +1,6 @@
 //! Small additions to the standard library: a replaceable clock, errors with their causes, messages of panics, Go's
 //! duration format, durable and paced file writes, text in UTF-8 or UTF-16, batched wakeups of tasks, the proposals
-//! of timed jobs, free disk space, SHA-256, systemd's environment files, and quoted paths.
+//! of timed jobs, free disk space, SHA-256, systemd's environment files, quoted paths, and deep trees in JSON.
 //!
 //! Code that reads the time gets an `Arc<dyn Clock>`, so that tests can control it.
 
@@ -12,6 +12,7 @@ mod environment_file;
 mod error_chain;
 mod fs;
 mod future;
+mod json_tree;
 mod local_waker;
 mod panic;
 mod proposal;
@@ -30,6 +31,7 @@ pub use environment_file::parse_environment_file;
 pub use error_chain::error_chain;
 pub use fs::{sync_path, write_atomic};
 pub use future::{BoxFuture, SyncBoxFuture};
+pub use json_tree::{FlatJsonTree, JsonNode, flatten_json_tree};
 pub use local_waker::LocalWaker;
 pub use panic::panic_text;
 pub use proposal::{ProposalStatus, ProposalTracker};
