@@ -19,6 +19,7 @@ use crate::member::Member;
 use crate::service::error::map_queue_error;
 use crate::service::write_checks::WriteOrigin;
 use crate::service::write_checks::growth::hidden_v2_bytes;
+use crate::service::write_checks::size::fits_without_condition;
 use crate::state::ticket::WriteTicket;
 
 /// Counts a proposal as failed if its client gives up before there is an outcome.
@@ -110,7 +111,10 @@ impl Member {
         record: Option<Arc<audit::Record>>,
         client_write: Option<&Command>,
     ) -> Result<Outcome, ApiError> {
-        if data.len() > self.node.config.api.limits.request_bytes_max {
+        let bytes_max = self.node.config.api.limits.request_bytes_max;
+        if data.len() > bytes_max
+            && !client_write.is_some_and(|write| fits_without_condition(write, bytes_max))
+        {
             return Err(ApiError::RequestTooLarge);
         }
         if self.node.shared.has_failed_or_was_removed() {

@@ -11,7 +11,7 @@
 //! 5. **The rows of a deletion** must fit on the disk or into memory ([`deletion`]).
 //! 6. **The response** waits for its memory. Previous values that can never fit are refused.
 //!
-//! [`super::propose`] then encodes the write, refuses it if it is too large or if the member has stopped, and waits for a place
+//! [`super::propose`] then encodes the write, refuses it if it is too large ([`size`]) or if the member has stopped, and waits for a place
 //! in Raft. The writes ahead of it use memory meanwhile, so [`Member::check_admitted_write`] runs the rest only after that wait:
 //!
 //! 7. **Growth** of the keys, leases, v2 nodes, users and roles must fit the smallest voter ([`growth`]).
@@ -24,6 +24,7 @@
 mod accounts;
 mod deletion;
 pub(super) mod growth;
+pub(super) mod size;
 
 use api::{ApiError, Caller, Consistency};
 use apply::is_refused_under_nospace;
