@@ -19,7 +19,7 @@ use tonic_prost::ProstCodec;
 
 use crate::call::Call;
 use crate::codec::BytesCodec;
-use crate::config::Config;
+use crate::config::{Config, Credentials};
 use crate::connection::Connection;
 use crate::endpoint::Endpoint;
 use crate::error::{AttemptError, ClientError, EndpointFailure, Failure, FailureKind};
@@ -123,6 +123,20 @@ impl Client {
         let known = self.targets.iter().find(|target| target.endpoint == *endpoint);
         let target = known.map_or_else(|| Arc::new(EndpointConnection::new(endpoint.clone())), Arc::clone);
         Self { targets: Arc::new([target]), ..self.clone() }
+    }
+
+    /// A client that leaves it to the members to refuse a large request. Shares existing connections.
+    #[must_use]
+    pub fn without_request_limit(&self) -> Self {
+        let config = Config { request_bytes_max: usize::MAX, ..Config::clone(&self.config) };
+        Self { config: Arc::new(config), ..self.clone() }
+    }
+
+    /// A client of another user. Shares existing connections.
+    #[must_use]
+    pub fn with_credentials(&self, credentials: Credentials) -> Self {
+        let config = Config { credentials: Some(credentials), token: None, ..Config::clone(&self.config) };
+        Self { config: Arc::new(config), token: Arc::default(), ..self.clone() }
     }
 
     /// A client whose snapshots may lack acknowledged writes, and so need no quorum.
@@ -333,8 +347,8 @@ impl Client {
                 return Err(ClientError::Credentials(Box::new(ClientError::Refused(status))));
             }
             AttemptError::Refused(status)
-                if self.config.credentials.is_some()
-                    && token::needs_v2_root(&status)
+                if status.code() == Code::PermissionDenied
+                    && matches!(self.token().state(), TokenState::AuthDisabled)
                     && !retries.has_sent_v2_password =>
             {
                 retries.has_sent_v2_password = true;

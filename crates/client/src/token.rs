@@ -21,9 +21,6 @@ const INVALID: &str = "etcdserver: invalid auth token";
 /// The response to a request without a token. Authentication was enabled after this client had started.
 const NO_USER: &str = "etcdserver: user name is empty";
 
-/// A part of the response to a call that needs a root of v2, while only v2 has users.
-const NEEDS_V2_ROOT: &str = "needs a root of v2";
-
 /// The state of the authentication.
 #[derive(Clone, Debug, Default)]
 pub(crate) enum TokenState {
@@ -40,7 +37,7 @@ pub(crate) enum TokenState {
 #[derive(Debug, Default)]
 pub(crate) struct SharedAuthToken {
     state: Mutex<TokenState>,
-    /// Whether a member has asked for a root of v2.
+    /// Whether a member without authentication in v3 has denied a call, which a root of v2 may make.
     pub(crate) sends_v2_password: AtomicBool,
 }
 
@@ -55,15 +52,10 @@ impl SharedAuthToken {
 }
 
 /// What takes the place of the token if only v2 has users. etcd 3.4 takes it for an invalid token, so a call has it only after
-/// a member has asked for it.
+/// a member has denied one.
 pub(crate) fn basic_authorization(user: &crate::config::Credentials) -> Option<MetadataValue<Ascii>> {
     use base64::prelude::{BASE64_STANDARD, Engine as _};
     format!("Basic {}", BASE64_STANDARD.encode(format!("{}:{}", user.name, user.password))).parse().ok()
-}
-
-/// Whether the call was refused because it lacks the password of a root of v2.
-pub(crate) fn needs_v2_root(status: &Status) -> bool {
-    status.code() == Code::PermissionDenied && status.message().contains(NEEDS_V2_ROOT)
 }
 
 /// Whether authentication is disabled.

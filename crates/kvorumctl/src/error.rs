@@ -175,7 +175,7 @@ fn hint_for_error(error: &ClientError, text: &str) -> Option<&'static str> {
         ("needs a root of v2", "use --user with a v2 user that has the role root"),
         (
             "permission denied",
-            "`user get NAME --detail` shows what the user may do; while only v2 has users, its role guest decides about bridged keys",
+            "`user get NAME --detail` shows what the user may do; while only v2 has users, bridged keys need its role guest, or --user with a root of v2",
         ),
         ("authentication failed", "check --user and --password"),
         ("no leader", QUORUM_HINT),

@@ -1,7 +1,7 @@
 //! While only v2 has users, the clients of v3 have the rights of v2's guest on the keys that the bridge shows.
 //!
-//! They cannot send a v2 password, and all other keys stay open to them. The check happens before the log, as all checks of v2 do,
-//! because the bridge is a setting of this member.
+//! Most of them cannot send a v2 password, so all other keys stay open to them. A root of v2 has all rights. The check happens before
+//! the log, as all checks of v2 do, because the bridge is a setting of this member.
 
 use std::sync::Arc;
 

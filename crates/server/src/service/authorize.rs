@@ -1,9 +1,11 @@
-//! The three checks with which a v3 call can begin. They first wait until this member must know the caller's token.
+//! The checks with which a v3 call can begin. They first wait until this member must know the caller's token.
 //!
 //! INVARIANT: each method of [`api::KvApi`], [`api::LeaseApi`], [`api::ClusterApi`] and [`api::MaintenanceApi`] that takes a
 //! [`Caller`] begins with one of them, and so do [`api::AuthApi::auth`] and [`api::ConsoleApi`]. A watch stream checks each watch ([`super::watch_auth`]).
 
-use api::{ApiError, Caller, Consistency};
+use std::borrow::Cow;
+
+use api::{ApiError, Caller, Consistency, V2Caller};
 
 use crate::member::Member;
 
@@ -12,6 +14,26 @@ impl Member {
     pub(super) async fn begin_call(&self, caller: &Caller) -> Result<(), ApiError> {
         self.wait_for_caller_token(caller).await;
         self.node.check_required_v3_auth()
+    }
+
+    /// Like [`Self::begin_call`], for a call about keys. While the bridged keys are guarded, a root of v2 sends its password in
+    /// the place of a token. The returned caller then has that name, as if a certificate had proved it.
+    pub(super) async fn begin_key_call<'a>(&self, caller: &'a Caller) -> Result<Cow<'a, Caller>, ApiError> {
+        self.begin_call(caller).await?;
+        if let Some(token) = &caller.token
+            && self.node.guarded_bridge().is_some()
+            && let V2Caller::Password { name, .. } =
+                V2Caller::from_authorization(token.expose(), caller.address)
+        {
+            // Boxed, so that other calls need no memory for it.
+            match Box::pin(self.require_v2_root(caller)).await {
+                // The token stays, so that the name cannot count as a user of v3.
+                Ok(()) => return Ok(Cow::Owned(Caller { peer_name: Some(name.into()), ..caller.clone() })),
+                Err(ApiError::V2RootRequired) => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(Cow::Borrowed(caller))
     }
 
     /// Begins a call that is open to every user, and to [`Caller::PUBLIC`].

@@ -62,7 +62,7 @@ impl KvApi for Member {
         query: RangeQuery,
         consistency: Consistency,
     ) -> Result<Reply<RangeReply>, ApiError> {
-        self.begin_call(caller).await?;
+        let caller = &*self.begin_key_call(caller).await?;
         self.handle_range(caller, query, consistency).await
     }
 
@@ -72,7 +72,7 @@ impl KvApi for Member {
         query: RangeQuery,
         consistency: Consistency,
     ) -> Result<Box<dyn RangeStream>, ApiError> {
-        self.begin_call(caller).await?;
+        let caller = &*self.begin_key_call(caller).await?;
         self.handle_range_stream(caller, query, consistency).await
     }
 
@@ -82,7 +82,7 @@ impl KvApi for Member {
         query: PrefixStatsQuery,
         consistency: Consistency,
     ) -> Result<Reply<PrefixStatsPage>, ApiError> {
-        self.begin_call(caller).await?;
+        let caller = &*self.begin_key_call(caller).await?;
         self.wait_for_consistency(consistency).await?;
         let range = KeyRange::with_prefix(query.prefix.clone());
         let may_read = || self.node.authorize(caller)?.permissions.check_read(&range).map_err(auth_error);
@@ -102,7 +102,7 @@ impl KvApi for Member {
         key: Key,
         start: Option<Revision>,
     ) -> Result<Reply<KeyVersions>, ApiError> {
-        self.begin_call(caller).await?;
+        let caller = &*self.begin_key_call(caller).await?;
         self.wait_for_consistency(Consistency::Linearizable).await?;
         let range = KeyRange::single(key.clone());
         let may_read = || self.node.authorize(caller)?.permissions.check_read(&range).map_err(auth_error);
@@ -120,7 +120,7 @@ impl KvApi for Member {
     }
 
     async fn put(&self, caller: &Caller, put: Put) -> Result<Reply<PutReply>, ApiError> {
-        self.begin_call(caller).await?;
+        let caller = &*self.begin_key_call(caller).await?;
         let outcome = self.write_as_caller(caller, Command::Put(put)).await?;
         match map_command_error(outcome.result)? {
             Effect::Put(reply) => Ok(self.build_reply(outcome.revision, reply)),
@@ -133,7 +133,7 @@ impl KvApi for Member {
         caller: &Caller,
         delete: DeleteRange,
     ) -> Result<Reply<DeleteReply>, ApiError> {
-        self.begin_call(caller).await?;
+        let caller = &*self.begin_key_call(caller).await?;
         let outcome = self.write_as_caller(caller, Command::DeleteRange(delete)).await?;
         match map_command_error(outcome.result)? {
             Effect::DeleteRange(reply) => Ok(self.build_reply(outcome.revision, reply)),
@@ -147,7 +147,7 @@ impl KvApi for Member {
         mut txn: Txn,
         serializable_reads: bool,
     ) -> Result<Reply<TxnReply>, ApiError> {
-        self.begin_call(caller).await?;
+        let caller = &*self.begin_key_call(caller).await?;
         complete_sort_orders(&mut txn);
         if txn.is_read_only() {
             let timer = self.metrics.work.durations.start_request("ReadonlyTxn");

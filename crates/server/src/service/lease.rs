@@ -42,7 +42,7 @@ impl LeaseApi for Member {
     }
 
     async fn lease_revoke(&self, caller: &Caller, id: LeaseId) -> Result<Reply<()>, ApiError> {
-        self.begin_call(caller).await?;
+        let caller = &*self.begin_key_call(caller).await?;
         let command = Command::RevokeLeases(vec![Revocation { id, born: None }]);
         let outcome = self.write_as_caller(caller, command).await?;
         match map_command_error(outcome.result)? {
@@ -56,7 +56,7 @@ impl LeaseApi for Member {
         caller: &Caller,
         ids: Vec<LeaseId>,
     ) -> Result<Reply<Vec<Option<i64>>>, ApiError> {
-        self.begin_call(caller).await?;
+        let caller = &*self.begin_key_call(caller).await?;
         self.node.require_user(caller)?;
         self.authorize_lease_keys(caller, |permissions, leases| {
             ids.iter().all(|id| permissions.can_write_all(|from| leases.seek_key(*id, from)))
@@ -84,7 +84,7 @@ impl LeaseApi for Member {
         id: LeaseId,
         keys: bool,
     ) -> Result<Reply<LeaseStatus>, ApiError> {
-        self.begin_call(caller).await?;
+        let caller = &*self.begin_key_call(caller).await?;
         self.node.require_user(caller)?;
         let leaderless = |error| {
             // Distinguishes the same cases as etcd.
