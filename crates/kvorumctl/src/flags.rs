@@ -118,7 +118,7 @@ pub(crate) fn with_go_bool_flags(command: Command) -> Command {
 }
 
 /// Parses a boolean like Go.
-fn parse_bool(text: &str) -> Result<bool, String> {
+pub(crate) fn parse_bool(text: &str) -> Result<bool, String> {
     match text {
         "1" | "t" | "T" | "true" | "TRUE" | "True" => Ok(true),
         "0" | "f" | "F" | "false" | "FALSE" | "False" => Ok(false),

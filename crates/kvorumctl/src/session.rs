@@ -16,7 +16,7 @@ use crate::output::{Output, Printable, eprint_line, terminal_width};
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The client, flags and output format of a command.
-#[derive(Debug)]
+#[derive(Clone, Debug)]
 pub(crate) struct Session {
     /// The name of the program as it was called.
     pub(crate) name: &'static str,
@@ -75,6 +75,12 @@ impl Session {
             }
             reply => Ok(Some(reply?)),
         }
+    }
+
+    /// `client`, for a copy of values that a member has accepted before. The default of `--max-request-bytes` could be too small.
+    pub(crate) fn copying_client(&self, client: &Client) -> Client {
+        let is_default = self.globals.max_request_bytes == Config::default().request_bytes_max;
+        if is_default { client.without_request_limit() } else { client.clone() }
     }
 
     /// The timeout of short commands; `None` means no limit.

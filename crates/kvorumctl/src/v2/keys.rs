@@ -5,12 +5,12 @@ use std::io::{self, Read as _};
 
 use clap::Args;
 use client::Method;
-use serde_json::Value;
 
 use super::error::{keys_api_error, refuse_extra_args, refuse_slip, usage_error};
-use super::output::{Format, str_field};
+use super::output::Format;
 use super::session::{RequestBody, V2Reply, V2Session, key_path};
 use crate::error::{CliError, CliResult, exit};
+use crate::flags::parse_bool;
 use crate::output::print;
 
 /// The maximum size of a value from stdin, in bytes.
@@ -26,13 +26,11 @@ pub(super) struct GetArgs {
     /// Sort by name.
     #[arg(long)]
     sort: bool,
-    /// Read through a majority of the members, which Kvorum also does without this flag.
-    #[arg(short, long)]
-    quorum: bool,
+    #[command(flatten)]
+    pub(super) consistency: QuorumArg,
 }
 
 #[derive(Debug, Args)]
-#[allow(clippy::struct_excessive_bools, reason = "each is a separate flag")]
 pub(super) struct LsArgs {
     #[arg(value_name = "KEY")]
     args: Vec<String>,
@@ -45,9 +43,17 @@ pub(super) struct LsArgs {
     /// Add a slash to directories.
     #[arg(short = 'p')]
     slash: bool,
-    /// Read through a majority of the members, which Kvorum also does without this flag.
-    #[arg(short, long)]
-    quorum: bool,
+    #[command(flatten)]
+    pub(super) consistency: QuorumArg,
+}
+
+// Whether a read needs a quorum. A doc comment would become the help of the commands.
+#[derive(Debug, Args)]
+pub(super) struct QuorumArg {
+    /// Read through a majority, as Kvorum does by default; --quorum=false reads the endpoint's own data.
+    #[arg(short, long, num_args = 0..=1, require_equals = true, default_missing_value = "true",
+          value_parser = parse_bool, value_name = "BOOL")]
+    quorum: Option<bool>,
 }
 
 /// A key and a value. Without a value, it is read from stdin.
@@ -141,13 +147,16 @@ impl V2Session {
     }
 
     async fn put(&self, key: &str, query: FormParams, body: FormParams) -> Result<V2Reply, CliError> {
-        self.send_key_request(Method::PUT, key, query, RequestBody::Form(body)).await
+        self.send_key_request(Method::PUT, key, query, form_body(body)).await
     }
 
     /// Prints the result for a key. For a directory, only in formats that show more than the value.
     fn show_unless_dir(&self, reply: &V2Reply) -> CliResult {
-        let is_dir = reply.body["node"]["dir"].as_bool().unwrap_or(false);
-        if is_dir && self.format == Format::Simple { Ok(()) } else { self.format.print_reply(reply) }
+        if reply.node().is_dir && self.format == Format::Simple {
+            Ok(())
+        } else {
+            self.format.print_reply(reply)
+        }
     }
 }
 
@@ -156,13 +165,17 @@ pub(super) fn check_reply(reply: V2Reply) -> Result<V2Reply, CliError> {
     if reply.body["errorCode"].is_number() {
         return Err(keys_api_error(&reply.body));
     }
-    if reply.status >= 300 || reply.body["node"].is_null() {
+    if reply.status >= 300 || reply.nodes.is_empty() {
         return Err(CliError::new(
             super::error::EXIT_SERVER,
             format!(" unexpected status code {}", reply.status),
         ));
     }
     Ok(reply)
+}
+
+fn form_body(fields: FormParams) -> RequestBody {
+    RequestBody::Form(fields.into_iter().map(|(name, value)| (name, value.into())).collect())
 }
 
 fn key_arg(args: &[String]) -> Result<&str, CliError> {
@@ -185,6 +198,17 @@ impl KeyValueArgs {
         }
         let value = String::from_utf8(bytes);
         value.map(|value| (key, value)).map_err(|_| usage_error("the value from stdin is not valid UTF-8"))
+    }
+}
+
+impl QuorumArg {
+    pub(super) fn is_local(&self) -> bool {
+        self.quorum == Some(false)
+    }
+
+    /// Without the flag, the member's default counts.
+    fn param(&self) -> Option<(&'static str, String)> {
+        self.quorum.map(|quorum| ("quorum", quorum.to_string()))
     }
 }
 
@@ -214,7 +238,7 @@ fn condition_params(flag: &str, value: Option<String>, index: Option<u64>) -> Re
     Ok(value.into_iter().chain(index.map(|index| ("prevIndex", index.to_string()))).collect())
 }
 
-/// Only the flags that are set, because `quorum=false` would ask for a local read, which can return old data.
+/// The parameters for the flags that are set.
 fn switch_params<const N: usize>(switches: [(&'static str, bool); N]) -> FormParams {
     switches.into_iter().filter(|(_, is_set)| *is_set).map(|(name, _)| (name, "true".to_owned())).collect()
 }
@@ -222,11 +246,11 @@ fn switch_params<const N: usize>(switches: [(&'static str, bool); N]) -> FormPar
 impl GetArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
         let key = key_arg(&self.args)?;
-        let query = switch_params([("quorum", self.quorum), ("sorted", self.sort)]);
+        let mut query = FormParams::from_iter(self.consistency.param());
+        query.extend(switch_params([("sorted", self.sort)]));
         let reply = session.send_key_request(Method::GET, key, query, RequestBody::Empty).await?;
-        let node = &reply.body["node"];
-        if node["dir"].as_bool().unwrap_or(false) {
-            let sentence = format!("{}: is a directory", str_field(node, "key"));
+        if reply.node().is_dir {
+            let sentence = format!("{}: is a directory", reply.node().key);
             return Err(CliError { status: exit::ERROR, text: None, details: vec![sentence] });
         }
         session.format.print_reply(&reply)
@@ -237,30 +261,18 @@ impl LsArgs {
     pub(super) async fn run(self, session: &V2Session) -> CliResult {
         refuse_extra_args(&self.args, 1)?;
         let key = self.args.first().map_or("/", String::as_str);
-        let query =
-            switch_params([("quorum", self.quorum), ("recursive", self.recursive), ("sorted", self.sort)]);
+        let mut query = FormParams::from_iter(self.consistency.param());
+        query.extend(switch_params([("recursive", self.recursive), ("sorted", self.sort)]));
         let reply = session.send_key_request(Method::GET, key, query, RequestBody::Empty).await?;
         if session.format != Format::Simple {
             return session.format.print_reply(&reply);
         }
         let mut lines = String::new();
-        let node = &reply.body["node"];
-        if !node["dir"].as_bool().unwrap_or(false) {
-            lines = format!("{}\n", str_field(node, "key"));
+        for node in reply.nodes.iter().filter(|node| node.depth > 0 || !node.is_dir) {
+            let slash = if self.slash && node.is_dir { "/" } else { "" };
+            let _ = writeln!(lines, "{}{slash}", node.key);
         }
-        self.format_nodes(node, &mut lines);
         print(lines.as_bytes())
-    }
-
-    /// Recursive, as deep as the response.
-    fn format_nodes(&self, node: &Value, lines: &mut String) {
-        for node in node["nodes"].as_array().into_iter().flatten() {
-            let slash = if self.slash && node["dir"].as_bool().unwrap_or(false) { "/" } else { "" };
-            let _ = writeln!(lines, "{}{slash}", str_field(node, "key"));
-            if self.recursive {
-                self.format_nodes(node, lines);
-            }
-        }
     }
 }
 
@@ -280,7 +292,7 @@ impl MkArgs {
         let mut body = vec![("value", value)];
         body.extend(self.expiry.param()?);
         let reply = if self.in_order {
-            session.send_key_request(Method::POST, &key, FormParams::new(), RequestBody::Form(body)).await?
+            session.send_key_request(Method::POST, &key, FormParams::new(), form_body(body)).await?
         } else {
             session.put(&key, vec![("prevExist", "false".to_owned())], body).await?
         };

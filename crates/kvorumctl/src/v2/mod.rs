@@ -167,13 +167,14 @@ pub(crate) fn run(name: &'static str, invocation: &Invocation) -> CliResult {
     }
     block_on(async {
         let is_health = matches!(command, V2Command::ClusterHealth(_));
-        let session = match V2Session::open(&parsed.globals, &invocation.environment).await {
-            Err(_) if is_health => {
-                eprint_line("cluster may be unhealthy: failed to list members");
-                return Err(CliError::silent(error::EXIT_SERVER));
-            }
-            session => session?,
-        };
+        let session =
+            match V2Session::open(&parsed.globals, &invocation.environment, command.reads_locally()).await {
+                Err(_) if is_health => {
+                    eprint_line("cluster may be unhealthy: failed to list members");
+                    return Err(CliError::silent(error::EXIT_SERVER));
+                }
+                session => session?,
+            };
         let manages_users = matches!(command, V2Command::User(_) | V2Command::Role(_) | V2Command::Auth(_));
         let result = command.run(&session).await;
         let has_answered = !result.as_ref().is_err_and(|failure| failure.status == error::EXIT_SERVER);
@@ -188,6 +189,15 @@ pub(crate) fn run(name: &'static str, invocation: &Invocation) -> CliResult {
 }
 
 impl V2Command {
+    fn reads_locally(&self) -> bool {
+        match self {
+            Self::Get(keys::GetArgs { consistency, .. }) | Self::Ls(keys::LsArgs { consistency, .. }) => {
+                consistency.is_local()
+            }
+            _ => false,
+        }
+    }
+
     async fn run(self, session: &V2Session) -> CliResult {
         match self {
             Self::Get(command) => command.run(session).await,

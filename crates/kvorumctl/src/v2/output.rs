@@ -2,9 +2,10 @@
 
 use std::fmt::Write as _;
 
-use serde_json::{Map, Value, json};
+use serde_json::Value;
 
 use super::session::V2Reply;
+use crate::commands::support::v2_client::V2Node;
 use crate::error::CliResult;
 use crate::output::{eprint_line, print, print_line, to_go_json_line};
 
@@ -30,34 +31,33 @@ impl Format {
 
     /// Prints the response to a request about a key.
     pub(super) fn print_reply(&self, reply: &V2Reply) -> CliResult {
-        let (action, node) = (reply.body["action"].as_str().unwrap_or_default(), &reply.body["node"]);
-        let previous = &reply.body["prevNode"];
+        let (action, node, previous) =
+            (str_field(&reply.body, "action"), reply.node(), reply.previous_node());
         match self {
             Self::Simple if action == "delete" => {
-                print_line(&format!("PrevNode.Value: {}", str_field(previous, "value")))
+                print_line(&format!("PrevNode.Value: {}", previous.as_ref().map_or("", value_of)))
             }
-            Self::Simple => print_line(str_field(node, "value")),
+            Self::Simple => print_line(value_of(node)),
             Self::Extended => {
-                let number = |field: &str| node[field].as_i64().unwrap_or_default();
                 let mut lines = format!(
                     "Key: {}\nCreated-Index: {}\nModified-Index: {}\n",
-                    str_field(node, "key"),
-                    number("createdIndex"),
-                    number("modifiedIndex")
+                    node.key, node.created_index, node.modified_index
                 );
-                if !previous.is_null() {
-                    let _ = writeln!(lines, "PrevNode.Value: {}", str_field(previous, "value"));
+                if let Some(previous) = &previous {
+                    let _ = writeln!(lines, "PrevNode.Value: {}", value_of(previous));
                 }
-                let _ = writeln!(lines, "TTL: {}\nIndex: {}", number("ttl"), reply.index);
+                let _ = writeln!(lines, "TTL: {}\nIndex: {}", node.ttl, reply.index.unwrap_or_default());
                 if action != "delete" {
-                    let _ = writeln!(lines, "\n{}", str_field(node, "value"));
+                    let _ = writeln!(lines, "\n{}", value_of(node));
                 }
                 print(lines.as_bytes())
             }
-            Self::Json => {
-                let event = json!({"action": action, "node": to_go_client_node(node), "prevNode": to_go_client_node(previous)});
-                print(to_go_json_line(&event).as_bytes())
-            }
+            Self::Json => print_line(&format!(
+                r#"{{"action":{},"node":{},"prevNode":{}}}"#,
+                go_json_string(action),
+                go_client_json(&reply.nodes),
+                go_client_json(previous.as_slice())
+            )),
             Self::Other(name) => {
                 eprint_line(&format!("Unsupported output format: {name}"));
                 Ok(())
@@ -66,30 +66,48 @@ impl Format {
     }
 }
 
-/// A string field of a node, or an empty string.
-pub(super) fn str_field<'a>(node: &'a Value, field: &str) -> &'a str {
-    node[field].as_str().unwrap_or_default()
+/// A string field of an object, or an empty string.
+pub(super) fn str_field<'a>(object: &'a Value, field: &str) -> &'a str {
+    object[field].as_str().unwrap_or_default()
 }
 
-/// A node in the JSON of Go's client.
-fn to_go_client_node(node: &Value) -> Value {
-    let Some(object) = node.as_object() else { return Value::Null };
-    let mut shown = Map::new();
-    let mut keep = |name: &str, value: Value| drop(shown.insert(name.to_owned(), value));
-    keep("key", str_field(node, "key").into());
-    if object.get("dir").and_then(Value::as_bool).unwrap_or(false) {
-        keep("dir", true.into());
+fn value_of(node: &V2Node) -> &str {
+    node.value.as_deref().unwrap_or_default()
+}
+
+fn go_json_string(text: &str) -> String {
+    to_go_json_line(&text.into()).trim_end().to_owned()
+}
+
+/// The tree of a response in the JSON of Go's client.
+fn go_client_json(nodes: &[V2Node]) -> String {
+    let (mut json, mut open) = (String::new(), Vec::<&V2Node>::new());
+    for node in nodes {
+        open.drain(node.depth..).rev().for_each(|ended| end_go_client_node(&mut json, ended));
+        let comma = if json.ends_with('}') { "," } else { "" };
+        let (key, value) = (go_json_string(&node.key), go_json_string(value_of(node)));
+        let dir = if node.is_dir { r#","dir":true"# } else { "" };
+        let children = if node.has_children { "[" } else { "null" };
+        let _ = write!(json, r#"{comma}{{"key":{key}{dir},"value":{value},"nodes":{children}"#);
+        open.push(node);
     }
-    keep("value", str_field(node, "value").into());
-    let nodes = object.get("nodes").and_then(Value::as_array);
-    keep("nodes", nodes.map_or(Value::Null, |nodes| nodes.iter().map(to_go_client_node).collect()));
-    for field in ["createdIndex", "modifiedIndex"] {
-        keep(field, object.get(field).cloned().unwrap_or_else(|| 0.into()));
+    open.into_iter().rev().for_each(|ended| end_go_client_node(&mut json, ended));
+    if nodes.is_empty() { "null".to_owned() } else { json }
+}
+
+/// Writes what comes after the children of a node.
+fn end_go_client_node(json: &mut String, node: &V2Node) {
+    let bracket = if node.has_children { "]" } else { "" };
+    let _ = write!(
+        json,
+        r#"{bracket},"createdIndex":{},"modifiedIndex":{}"#,
+        node.created_index, node.modified_index
+    );
+    if let Some(expiration) = &node.expiration {
+        let _ = write!(json, r#","expiration":{}"#, go_json_string(expiration));
     }
-    for field in ["expiration", "ttl"] {
-        if let Some(value) = object.get(field).filter(|value| **value != json!(0)) {
-            keep(field, value.clone());
-        }
+    if node.ttl != 0 {
+        let _ = write!(json, r#","ttl":{}"#, node.ttl);
     }
-    Value::Object(shown)
+    json.push('}');
 }

@@ -4,27 +4,20 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use base64::Engine as _;
-use base64::engine::general_purpose::STANDARD;
-use client::{Client, ClientError, Config, Endpoint, HttpRequest, HttpResponse, Method, Tls, TlsFiles};
-use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
+use client::{Client, ClientError, Config, Endpoint, HttpRequest, KeptConnection, Method, Tls, TlsFiles};
 use serde_json::Value;
 
 use super::error::{self, usage_error};
 use super::flags::GlobalFlags;
 use super::output::Format;
-use crate::commands::support::v2_auth::V2Auth;
+use crate::commands::support::v2_auth::{V2Auth, basic_authorization};
+pub(super) use crate::commands::support::v2_client::{RequestBody, V2Reply};
+use crate::commands::support::v2_client::{V2Client, encode_component, key_target};
 use crate::error::{CliError, exit};
 use crate::output::eprint_line;
 
 /// The default endpoints.
 const DEFAULT_ENDPOINTS: [&str; 2] = ["http://127.0.0.1:2379", "http://127.0.0.1:4001"];
-
-/// Characters that are not escaped in a path.
-const PATH_ESCAPES: &AsciiSet =
-    &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_').remove(b'.').remove(b'~');
-/// Characters that are not escaped in a form.
-const FORM_ESCAPES: &AsciiSet = &PATH_ESCAPES.add(b'/');
 
 /// The client and the output format of a v2 command.
 pub(super) struct V2Session {
@@ -35,26 +28,12 @@ pub(super) struct V2Session {
     debug: bool,
 }
 
-/// The body of a request.
-pub(super) enum RequestBody {
-    Empty,
-    Form(Vec<(&'static str, String)>),
-    Json(Value),
-}
-
-/// A response. The body is null if it is not JSON.
-pub(super) struct V2Reply {
-    pub(super) status: u16,
-    /// The current index of the keyspace.
-    pub(super) index: u64,
-    pub(super) body: Value,
-}
-
 impl V2Session {
-    /// Determines the endpoints.
+    /// Determines the endpoints. A command that `reads_locally` wants the data of a given endpoint, so it asks for no others.
     pub(super) async fn open(
         globals: &GlobalFlags,
         environment: &BTreeMap<String, String>,
+        reads_locally: bool,
     ) -> Result<Self, CliError> {
         let variable = |name: &str| {
             let named = |prefix: &str| environment.get(&format!("{prefix}{name}"));
@@ -91,7 +70,7 @@ impl V2Session {
             timeout: globals.timeout,
             debug: globals.debug,
         };
-        if !globals.no_sync {
+        if !globals.no_sync && !reads_locally {
             let members = session
                 .members()
                 .await
@@ -137,23 +116,10 @@ impl V2Session {
         body: RequestBody,
         timeout: Option<Duration>,
     ) -> Result<V2Reply, CliError> {
-        let (content_type, bytes) = match body {
-            RequestBody::Empty => (None, Vec::new()),
-            RequestBody::Form(fields) => {
-                (Some("application/x-www-form-urlencoded"), encode_form(&fields).into_bytes())
-            }
-            RequestBody::Json(value) => (Some("application/json"), value.to_string().into_bytes()),
-        };
         self.print_curl(&method, path);
-        let request = HttpRequest {
-            method,
-            path: path.to_owned(),
-            authorization: self.authorization.clone(),
-            content_type,
-            body: bytes.into(),
-        };
-        let result = self.client.http_request(&request, timeout).await;
-        Ok(parse_reply(&result.map_err(|error| error::unavailable_error(&error, error::EXIT_SERVER))?))
+        let client = V2Client { client: &self.client, authorization: self.authorization.clone(), timeout };
+        let result = client.send(&mut KeptConnection::default(), method, path, body).await;
+        result.map_err(|error| error::unavailable_error(&error, error::EXIT_SERVER))
     }
 
     /// Whether the endpoints say that the users of v3 count in v2.
@@ -167,15 +133,6 @@ impl V2Session {
             let at = self.client.endpoints().next().map_or_default(ToString::to_string);
             eprint_line(&format!("cURL Command: curl -X {method} {at}{path}"));
         }
-    }
-}
-
-fn parse_reply(page: &HttpResponse) -> V2Reply {
-    let index = page.headers.get("x-etcd-index").and_then(|index| index.to_str().ok()?.parse().ok());
-    V2Reply {
-        status: page.status,
-        index: index.unwrap_or_default(),
-        body: serde_json::from_slice(&page.body).unwrap_or_default(),
     }
 }
 
@@ -203,29 +160,18 @@ fn basic_auth(user: &str, password: Option<String>) -> Result<String, CliError> 
         (None, Some(password)) => format!("{user}:{password}"),
         (None, None) => format!("{user}:{}", crate::password::prompt("Password: ")?),
     };
-    Ok(format!("Basic {}", STANDARD.encode(credentials)))
-}
-
-fn encode_form(fields: &[(&'static str, String)]) -> String {
-    let field =
-        |(name, value): &(&str, String)| format!("{name}={}", utf8_percent_encode(value, FORM_ESCAPES));
-    fields.iter().map(field).collect::<Vec<_>>().join("&")
+    Ok(basic_authorization(&credentials))
 }
 
 /// The path of a key with a query.
 pub(super) fn key_path(key: &str, query: &[(&'static str, String)]) -> String {
-    // As in Go's client. A slash at the end stays, because permissions may depend on it.
-    let clean = types::v2::Path::clean(key);
-    let clean = clean.as_str().trim_start_matches('/');
-    let slash = if key.ends_with('/') && !clean.is_empty() { "/" } else { "" };
-    let path = format!("{}{slash}", utf8_percent_encode(clean, PATH_ESCAPES));
-    let query = encode_form(query);
-    if query.is_empty() { format!("/v2/keys/{path}") } else { format!("/v2/keys/{path}?{query}") }
+    let fields = query.iter().map(|(name, value)| format!("{name}={}", encode_component(value)));
+    key_target(key, &fields.collect::<Vec<_>>().join("&"))
 }
 
 /// The path of a named object.
 pub(super) fn resource_path(dir: &str, name: &str) -> String {
-    format!("{dir}/{}", utf8_percent_encode(name, FORM_ESCAPES))
+    format!("{dir}/{}", encode_component(name))
 }
 
 /// The strings in a list.

@@ -78,8 +78,8 @@ impl<'a> Watcher<'a> {
                 continue;
             }
             let reply = check_reply(reply)?;
-            self.next = reply.body["node"]["modifiedIndex"].as_u64().unwrap_or(self.next) + 1;
-            if !reply.body["node"]["dir"].as_bool().unwrap_or(false) {
+            self.next = reply.node().modified_index.max(self.next) + 1;
+            if !reply.node().is_dir {
                 return Ok(reply);
             }
         }
@@ -98,8 +98,7 @@ impl WatchArgs {
                 () = stop.recv() => return Ok(()),
             };
             if self.recursive {
-                let (action, node) = (str_field(&reply.body, "action"), &reply.body["node"]);
-                print_line(&format!("[{action}] {}", str_field(node, "key")))?;
+                print_line(&format!("[{}] {}", str_field(&reply.body, "action"), reply.node().key))?;
             }
             session.format.print_reply(&reply)?;
             if !self.forever {
@@ -134,12 +133,12 @@ impl ExecWatchArgs {
                     () = stop.recv() => return Ok(()),
                 }
             };
-            let node = &reply.body["node"];
+            let node = reply.node();
             let variables = [
                 ("ETCD_WATCH_ACTION", str_field(&reply.body, "action").to_owned()),
-                ("ETCD_WATCH_KEY", str_field(node, "key").to_owned()),
-                ("ETCD_WATCH_VALUE", str_field(node, "value").to_owned()),
-                ("ETCD_WATCH_MODIFIED_INDEX", node["modifiedIndex"].to_string()),
+                ("ETCD_WATCH_KEY", node.key.clone()),
+                ("ETCD_WATCH_VALUE", node.value.clone().unwrap_or_default()),
+                ("ETCD_WATCH_MODIFIED_INDEX", node.modified_index.to_string()),
             ];
             running.spawn(run_event_command(command.clone(), variables));
         }

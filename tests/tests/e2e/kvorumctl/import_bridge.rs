@@ -98,3 +98,37 @@ fn bridged_keys_keep_the_ttl_of_a_directory_above_the_prefix() -> anyhow::Result
     )?;
     member.mark_passed()
 }
+
+#[test]
+fn root_of_v2_exports_and_imports_all_keys_while_only_v2_has_users() -> anyhow::Result<()> {
+    let member = start_with(&[BRIDGE])?;
+    check_script(
+        &member,
+        r"ctl put plain 1; v2 set /app/a 1; v2 set /lock 1 --ttl 600
+        v2 user add app:secret; v2 user add root:secret; v2 auth enable
+        for flags in '' --user=root:wrong --user=app:secret --v2-user=app:secret; do
+          refused 'permission denied' ctl export $flags; refused 'permission denied' ctl export --api=v3 $flags
+        done
+        refused 'permission denied' ctl --user=app:secret put /v2/app/a 2
+        for flags in --user=root:secret --v2-user=root:secret '--user=other:pw --v2-user=root:secret'; do
+          ctl export $flags keys.jsonl; ctl del plain; ctl --user=root:secret del --prefix /v2/
+          is '3 created, 0 updated, 0 deleted, 0 unchanged' ctl import --with-leases --delete $flags keys.jsonl
+          is 1 v2 -u root:secret get /app/a
+        done",
+    )?;
+    member.mark_passed()
+}
+
+#[test]
+fn migrate_leaves_the_keys_of_its_own_bridge_alone() -> anyhow::Result<()> {
+    let member = start_with(&[BRIDGE])?;
+    check_script(
+        &member,
+        r"v2 set /app/a 1; ctl migrate --prefix=/v2/ --delete | grep 'verified 1 keys'
+        ctl put /v2/no//path 1
+        for prefix in /v2/ /; do refused 'its own source' ctl migrate --prefix=$prefix --delete; done
+        is 1 ctl get /v2/no//path --print-value-only; is 1 v2 get /app/a
+        ctl migrate --prefix=/copy/ --delete | grep 'verified 1 keys'",
+    )?;
+    member.mark_passed()
+}

@@ -88,8 +88,11 @@ fn keys_with_a_lease_or_ttl_come_back_only_on_request() -> anyhow::Result<()> {
         ctl export keys.jsonl
         ctl del /running; ctl lease revoke $ended; ctl put --lease $running /taken 2; ctl put /freed 2; ctl put --lease $running /new 1
         v2 rm /lock; v2 rm -r /session; v2 set /dir/new 1 --ttl 600
-        is '0 created, 0 updated, 0 deleted, 0 unchanged, 9 skipped for a lease or TTL' ctl import --delete keys.jsonl
-        is '4 created, 0 updated, 0 deleted, 0 unchanged, 5 skipped for a lease or TTL' ctl import --delete --with-leases keys.jsonl
+        refused 'still differ' ctl import --delete keys.jsonl > report
+        grep -x '0 created, 0 updated, 0 deleted, 0 unchanged, 9 skipped for a lease or TTL' report
+        is 3 grep -c 'had none in the source' error
+        refused 'still differ' ctl import --delete --with-leases keys.jsonl > report
+        grep -x '4 created, 0 updated, 0 deleted, 0 unchanged, 5 skipped for a lease or TTL' report
         is '' ctl get /ended; is 1 v2 get /session/a; is 1 v2 get /dir/new
         ctl lease revoke $running; is /freed ctl get --prefix / --keys-only",
     )?;
@@ -98,6 +101,31 @@ fn keys_with_a_lease_or_ttl_come_back_only_on_request() -> anyhow::Result<()> {
         ensure!(node.node("ttl").as_i64().is_some_and(|ttl| (400..=601).contains(&ttl)), "{node:?}");
     }
     member.mark_passed()
+}
+
+#[test]
+fn import_fails_only_for_a_lease_or_ttl_that_the_source_lacks() -> anyhow::Result<()> {
+    for flags in [&[][..], &["--v2-bridge-prefix=/v2/"]] {
+        let member = start_with(flags)?;
+        check_script(
+            &member,
+            r"lease=$(ctl lease grant 600 | cut -d ' ' -f 2)
+            plain() { ctl put $1 $2; }; leased() { ctl put --lease $lease $1 $2; }; remove() { ctl del $1; }
+            check() {
+              plain /config good; leased /lock one; ctl export keys.jsonl
+              leased /lock two; leased /extra 1; ctl import keys.jsonl
+              refused /extra ctl import --delete keys.jsonl; remove /extra
+              for value in bad good; do leased /config $value; refused /config ctl import keys.jsonl; done
+              ctl import --dry-run keys.jsonl | grep 'config.*had none in the source'
+              remove /config; ctl import --delete keys.jsonl
+            }
+            check
+            plain() { v2 set $1 $2; }; leased() { v2 set $1 $2 --ttl 600; }; remove() { v2 rm $1; }
+            check",
+        )?;
+        member.mark_passed()?;
+    }
+    Ok(())
 }
 
 #[test]

@@ -19,6 +19,7 @@ mod locks;
 mod slips;
 mod srv;
 mod streams;
+mod transfer_limits;
 mod user_setup;
 mod v2_keys;
 

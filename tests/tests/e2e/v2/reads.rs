@@ -4,6 +4,7 @@ use std::thread;
 use std::time::Duration;
 
 use ::tests::cluster::{ClusterConfig, LinkState};
+use ::tests::etcdctl::kvorumctl_command;
 use ::tests::http1::{self, LineStream};
 use ::tests::metrics::metric_sum;
 use ::tests::v2::{V2Client, basic_auth};
@@ -52,6 +53,23 @@ fn member_that_is_cut_off_ends_waits_and_answers_only_local_reads() -> anyhow::R
         ensure!(refused.status == 500 && refused.body["cause"] == "etcdserver: no leader", "{refused:?}");
         assert_eq!(stale.request("GET", "/primary?quorum=false", &[])?.node("value"), "old");
         assert_eq!(stale.request("GET", "/primary", &[])?.error_code(), 300);
+        for (words, expected) in [
+            ("get --quorum=false /primary", Some("old\n")),
+            ("ls --quorum=false /", Some("/primary\n")),
+            ("--no-sync get /primary", None),
+        ] {
+            let mut command = kvorumctl_command()?;
+            command.env("ETCDCTL_API", "2").args([
+                "--timeout=30s",
+                "--endpoints",
+                &cluster.member(lonely).setup.client_url(),
+            ]);
+            let done = command.args(words.split(' ')).output()?;
+            ensure!(
+                done.status.success().then_some(&done.stdout[..]) == expected.map(str::as_bytes),
+                "{words}: {done:?}"
+            );
+        }
 
         cluster.links().heal();
         cluster.wait_ready()?;

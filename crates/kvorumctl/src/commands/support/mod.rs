@@ -1,5 +1,6 @@
 //! What several commands share.
 
+pub(crate) mod batches;
 pub(crate) mod blocking;
 pub(crate) mod child;
 pub(crate) mod common;
@@ -12,4 +13,5 @@ pub(crate) mod signal;
 pub(crate) mod slips;
 pub(crate) mod stream;
 pub(crate) mod v2_auth;
+pub(crate) mod v2_client;
 pub(crate) mod v2_stats;

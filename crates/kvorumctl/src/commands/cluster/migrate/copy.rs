@@ -5,7 +5,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
-use client::Client;
+use client::{Client, ClientError};
 use proto::etcdserverpb::{
     DeleteRangeRequest, LeaseGrantRequest, LeaseRevokeRequest, PutRequest, RequestOp, TxnRequest, request_op,
 };
@@ -13,6 +13,7 @@ use proto::mvccpb::KeyValue;
 use types::v2::Path;
 
 use super::source::V3Entry;
+use crate::commands::support::batches::{Parts, is_too_large};
 use crate::commands::support::common::{key_range, unchanged_txn_compare};
 use crate::commands::support::pages::RangePager;
 use crate::error::CliError;
@@ -63,8 +64,8 @@ pub(crate) struct Verification {
 }
 
 /// A write or a deletion, if the key still has this revision.
-struct KeyChange<'e> {
-    key: &'e Bytes,
+pub(crate) struct KeyChange<'e> {
+    pub(crate) key: &'e Bytes,
     mod_revision: i64,
     /// `None` deletes the key.
     entry: Option<&'e V3Entry>,
@@ -81,6 +82,23 @@ impl Scope {
                 (below.is_empty() || below.starts_with(b"/")) && (self.includes_hidden || !is_hidden)
             })
         })
+    }
+}
+
+impl KeyDiff<'_> {
+    /// Writes for the missing keys, the different ones and those that expire, and with `deletes` deletions of the extra ones.
+    pub(crate) fn changes(&self, deletes: bool) -> Vec<KeyChange<'_>> {
+        let missing = self.missing.iter().map(|entry| (*entry, 0));
+        let existing = self.conflicting.iter().chain(&self.expiring).copied();
+        let puts = missing.chain(existing).map(|(entry, mod_revision)| KeyChange {
+            key: &entry.key,
+            mod_revision,
+            entry: Some(entry),
+        });
+        let extra = self.extra.iter().filter(|_| deletes);
+        let deletions =
+            extra.map(|(key, mod_revision)| KeyChange { key, mod_revision: *mod_revision, entry: None });
+        puts.chain(deletions).collect()
     }
 }
 
@@ -108,21 +126,10 @@ impl V3Destination<'_> {
         Ok(diff)
     }
 
-    /// Writes missing keys, replaces different ones and those that expire, and with `deletes` removes extra ones. Returns the
-    /// revision of the last transaction.
+    /// Makes [`KeyDiff::changes`]. Returns the revision of the last transaction. A key that is too large does not hold up the others.
     pub(crate) async fn write_keys(&self, diff: &KeyDiff<'_>, deletes: bool) -> Result<i64, CliError> {
-        let missing = diff.missing.iter().map(|entry| (*entry, 0));
-        let existing = diff.conflicting.iter().chain(&diff.expiring).copied();
-        let puts = missing.chain(existing).map(|(entry, mod_revision)| KeyChange {
-            key: &entry.key,
-            mod_revision,
-            entry: Some(entry),
-        });
-        let extra = diff.extra.iter().filter(|_| deletes);
-        let deletions =
-            extra.map(|(key, mod_revision)| KeyChange { key, mod_revision: *mod_revision, entry: None });
-        let all: Vec<KeyChange<'_>> = puts.chain(deletions).collect();
-        let (mut revision, mut rest) = (0, all.as_slice());
+        let all = diff.changes(deletes);
+        let (mut revision, mut rest, mut too_large) = (0, all.as_slice(), Vec::new());
         while !rest.is_empty() {
             let mut bytes = 0;
             let fits = |change: &&KeyChange<'_>| {
@@ -131,11 +138,29 @@ impl V3Destination<'_> {
             };
             let length = rest.iter().take(TXN_KEYS_MAX).take_while(fits).count().max(1);
             let (batch, later) = rest.split_at(length);
-            revision = self.write_txn(batch).await?;
-            self.written.fetch_add(length, Ordering::Relaxed);
+            let mut parts = Parts::of(batch);
+            while let Some(part) = parts.0.pop() {
+                match self.write_txn(&batch[part.clone()]).await {
+                    Ok(Some(written_at)) => {
+                        revision = written_at;
+                        self.written.fetch_add(part.len(), Ordering::Relaxed);
+                    }
+                    Ok(None) => return Err(conflict_error()),
+                    Err(error) if !is_too_large(&error) => return Err(error.into()),
+                    Err(_) if part.len() > 1 => parts.split(part),
+                    Err(_) => too_large.push(batch[part.start].key),
+                }
+            }
             rest = later;
         }
-        Ok(revision)
+        if too_large.is_empty() {
+            return Ok(revision);
+        }
+        let error = CliError::general(format!(
+            "{} keys were not copied, because they exceed --max-request-bytes of the destination",
+            too_large.len()
+        ));
+        Err(CliError { details: super::list_keys("too large", too_large.into_iter()), ..error })
     }
 
     /// Checks that all keys have the copied values, unless they have expired since.
@@ -153,7 +178,8 @@ impl V3Destination<'_> {
         Err(CliError { details: super::list_keys("differs", wrong.into_iter()), ..CliError::general(text) })
     }
 
-    async fn write_txn(&self, batch: &[KeyChange<'_>]) -> Result<i64, CliError> {
+    /// The revision of the transaction, or `None` if another client has changed one of the keys.
+    async fn write_txn(&self, batch: &[KeyChange<'_>]) -> Result<Option<i64>, ClientError> {
         let mut leases = Vec::new();
         let (mut compare, mut success) = (Vec::new(), Vec::new());
         for change in batch {
@@ -180,20 +206,22 @@ impl V3Destination<'_> {
             success.push(RequestOp { request: Some(request) });
         }
         let request = TxnRequest { compare, success, failure: Vec::new() };
-        let reply = self.client.call(request, self.timeout).await?;
-        if reply.succeeded {
-            return Ok(reply.header.map_or(0, |header| header.revision));
-        }
+        let failure = match self.client.call(request, self.timeout).await {
+            Ok(reply) if reply.succeeded => {
+                return Ok(Some(reply.header.map_or(0, |header| header.revision)));
+            }
+            Ok(_) => Ok(None),
+            Err(error) if is_too_large(&error) => Err(error),
+            // The keys may have been written, so their leases stay.
+            Err(error) => return Err(error),
+        };
         for id in leases.into_iter().filter(|id| *id != 0) {
             self.client.call(LeaseRevokeRequest { id }, self.timeout).await?;
         }
-        Err(CliError {
-            details: vec!["hint: run it again to continue".to_owned()],
-            ..CliError::general("other clients changed some of the keys during the copy")
-        })
+        failure
     }
 
-    async fn grant_lease(&self, ttl: i64) -> Result<i64, CliError> {
+    async fn grant_lease(&self, ttl: i64) -> Result<i64, ClientError> {
         let request = LeaseGrantRequest { ttl: self.remaining_ttl(ttl).max(1), id: 0 };
         Ok(self.client.call(request, self.timeout).await?.id)
     }
@@ -212,6 +240,13 @@ impl V3Destination<'_> {
             keys.extend(page.into_iter().map(|kv| (kv.key.clone(), kv)));
         }
         Ok(keys)
+    }
+}
+
+fn conflict_error() -> CliError {
+    CliError {
+        details: vec!["hint: run it again to continue".to_owned()],
+        ..CliError::general("other clients changed some of the keys during the copy")
     }
 }
 

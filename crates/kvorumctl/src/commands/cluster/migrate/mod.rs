@@ -5,11 +5,12 @@
 //!
 //! INVARIANT: an existing key with a different value is only replaced with `--overwrite`, and only if it has not
 //! changed since it was compared. The same holds for the deletion of a key that the source lacks, and `--delete`.
+//! INVARIANT: the keys that the source's own bridge shows are never changed, because they are the source.
 //! INVARIANT: the report says "verified" only if the copy equals the source.
 
 mod copy;
 mod report;
-pub(crate) mod source;
+mod source;
 pub(crate) mod version;
 
 use std::path::PathBuf;
@@ -23,6 +24,7 @@ use types::v2::Path;
 
 use crate::commands::support::signal::run_until_signal;
 use crate::commands::support::v2_auth::V2Auth;
+use crate::commands::support::v2_client::tree::TreeReader;
 use crate::error::{CliError, CliResult, exit};
 use crate::output::{line_text, print_line};
 use crate::session::{self, Session};
@@ -37,7 +39,7 @@ const LISTED_MAX: usize = 20;
 #[derive(Debug, Args)]
 #[command(
     after_help = "Examples:\n  kvorumctl migrate --prefix=/v2/ --dry-run\n  kvorumctl migrate --prefix=/v2/\n  \
-                  kvorumctl migrate --prefix=/v2/ --overwrite --delete\n  \
+                  kvorumctl migrate --prefix=/v2/ --overwrite --keep-other-keys\n  \
                   kvorumctl --endpoints=old:2379 migrate --prefix=/v2/ --dest-endpoints=new:2379"
 )]
 #[allow(clippy::struct_excessive_bools, reason = "each is a separate flag")]
@@ -60,9 +62,12 @@ pub(crate) struct MigrateArgs {
     /// Replace existing keys that have another value.
     #[arg(long)]
     overwrite: bool,
-    /// Delete the keys below the prefix that the source lacks.
+    /// Delete the keys below the prefix that the source lacks, also those that v3 clients have written.
     #[arg(long)]
     delete: bool,
+    /// Keep the keys below the prefix that the source lacks, and do not fail because of them.
+    #[arg(long, conflicts_with = "delete")]
+    keep_other_keys: bool,
     /// Show what would be copied, and change nothing.
     #[arg(long)]
     dry_run: bool,
@@ -104,11 +109,11 @@ impl MigrateArgs {
             let endpoints = self.dest_endpoints.iter().map(String::as_str);
             Client::new(session::client_config(&session.globals, endpoints)?)
         };
-        let user = self.v2_user(session).await;
-        let user = user.as_deref();
+        let target = session.copying_client(&target);
+        let reader = TreeReader::new(session, self.v2_user(session).await.as_deref());
         let read_at = Instant::now();
-        let tree = source::read_tree(session, &self.paths, user).await?;
-        let entries = source::to_v3_entries(&tree, self.prefix.as_bytes());
+        let tree = reader.read(&self.paths).await?;
+        let entries = source::to_v3_entries(&tree.nodes, self.prefix.as_bytes());
         let paths = self.paths.iter().map(|path| Path::clean(path)).collect();
         let scope = Scope { prefix: self.prefix.clone(), paths, includes_hidden: tree.includes_hidden };
         let destination =
@@ -116,6 +121,7 @@ impl MigrateArgs {
         let diff = destination.diff_with_existing(&entries).await?;
         let mut report = MigrationReport::new(&tree, &self.prefix, &diff, self.delete);
         drop(tree);
+        self.check_source_stays_unchanged(session, &diff).await?;
         if self.dry_run {
             return self.print_dry_run(&diff, report, session);
         }
@@ -129,15 +135,16 @@ impl MigrateArgs {
         let Verification { extra, expired } = destination.verify_keys(&entries).await?;
         (report.compared, report.extra) = (entries.len() - expired.len(), extra.len());
         report.expired = expired;
-        report.index_after = source::current_v2_index(session, &self.paths, user).await?;
+        report.index_after = reader.current_index(self.paths.first().map_or("/", String::as_str)).await?;
         // The index also counts changes of other paths, and with the bridge the writes of this command.
         report.source_changed =
-            report.index_after != report.index && !self.source_still_has(session, user, &entries).await?;
+            report.index_after != report.index && !self.source_still_has(&reader, &entries).await?;
         session.show(&report)?;
-        if !extra.is_empty() {
+        if !extra.is_empty() && !self.keep_other_keys {
             let mut details = list_keys("extra", extra.iter());
             details.push(
-                "hint: use --delete to remove them, unless v3 clients have written them; --dry-run lists all"
+                "hint: if v3 clients write below the prefix, add --keep-other-keys. Otherwise these keys are left from an earlier run, \
+                 and --delete removes them. --dry-run lists all"
                     .to_owned(),
             );
             let error = CliError::general(format!(
@@ -154,15 +161,31 @@ impl MigrateArgs {
         Ok(())
     }
 
+    /// With the bridge, the source consists of v3 keys. Writing those back would delete the keys that v2 cannot show, and take
+    /// keys away from their leases.
+    async fn check_source_stays_unchanged(&self, session: &Session, diff: &KeyDiff<'_>) -> CliResult {
+        if !self.dest_endpoints.is_empty() {
+            return Ok(());
+        }
+        let (_, bridge) = V2Auth::fetch_with_bridge_prefix(&session.client, session.timeout()).await?;
+        let Some(bridge) = bridge else { return Ok(()) };
+        if !diff.changes(self.delete).iter().any(|change| change.key.starts_with(&bridge)) {
+            return Ok(());
+        }
+        let hint = "hint: with the bridge, both APIs have the same keys, so you no longer need this command";
+        Err(CliError {
+            details: vec![hint.to_owned()],
+            ..CliError::general(format!(
+                "the copy would change its own source, because the v2 bridge shows the keys below {}; nothing was copied",
+                line_text(&bridge)
+            ))
+        })
+    }
+
     /// Whether a new listing of the source gives the same keys.
-    async fn source_still_has(
-        &self,
-        session: &Session,
-        user: Option<&str>,
-        copied: &[V3Entry],
-    ) -> Result<bool, CliError> {
-        let tree = source::read_tree(session, &self.paths, user).await?;
-        let now = source::to_v3_entries(&tree, self.prefix.as_bytes());
+    async fn source_still_has(&self, reader: &TreeReader<'_>, copied: &[V3Entry]) -> Result<bool, CliError> {
+        let tree = reader.read(&self.paths).await?;
+        let now = source::to_v3_entries(&tree.nodes, self.prefix.as_bytes());
         Ok(now.len() == copied.len() && now.iter().zip(copied).all(|(now, old)| is_unchanged(now, old)))
     }
 

@@ -4,7 +4,7 @@ use bytes::Bytes;
 use serde_json::{Value, json};
 
 use super::copy::KeyDiff;
-use super::source::V2Tree;
+use crate::commands::support::v2_client::tree::V2Tree;
 use crate::output::{Fields, Output, Printable, line_text};
 
 /// The report.
@@ -40,12 +40,12 @@ pub(crate) struct MigrationReport {
 impl MigrationReport {
     pub(crate) fn new(tree: &V2Tree, prefix: &str, diff: &KeyDiff<'_>, deletes: bool) -> Self {
         let deleted = if deletes { diff.extra.len() } else { 0 };
-        let (files, directories, with_ttl) = tree.count_nodes();
+        let directories = tree.nodes.iter().filter(|node| node.is_dir).count();
         Self {
             dry_run: false,
-            files,
+            files: tree.nodes.len() - directories,
             directories,
-            with_ttl,
+            with_ttl: tree.nodes.iter().filter(|node| node.expiration.is_some()).count(),
             index: tree.index,
             index_after: tree.index,
             prefix: prefix.to_owned(),
@@ -87,11 +87,7 @@ impl Printable for MigrationReport {
                  are already the same"
             ));
             lines.extend((deleted > 0).then(|| format!("would delete {deleted} keys that the source lacks")));
-            lines.extend(
-                (extra > 0).then(|| {
-                    format!("{extra} keys that the source lacks would stay, unless you add --delete")
-                }),
-            );
+            lines.extend((extra > 0).then(|| format!("{extra} keys that the source lacks would stay")));
         } else {
             lines.push(format!(
                 "created {created} keys below {prefix}, overwrote {overwritten}, {same} were already the same"

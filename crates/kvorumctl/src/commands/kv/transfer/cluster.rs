@@ -3,9 +3,9 @@
 use std::collections::VecDeque;
 
 use bytes::Bytes;
-use client::{ClientError, Code};
+use client::{ClientError, Code, Credentials};
 use proto::etcdserverpb::request_op::Request;
-use proto::etcdserverpb::{RangeRequest, RequestOp, TxnRequest};
+use proto::etcdserverpb::{AuthStatusRequest, RangeRequest, RequestOp, TxnRequest};
 use proto::mvccpb::KeyValue;
 
 use super::v2_api::{Listing, V2Api, denial};
@@ -219,6 +219,22 @@ impl<'a> Cluster<'a> {
         }
         Ok(ClusterKeys { session: self.session, prefixes, ranges, pages: None, revision, cluster: 0 })
     }
+}
+
+/// The session for the requests of `export` and `import`.
+///
+/// While only v2 has users, the keys of the bridge are guarded by those, although they are copied through v3. So `--v2-user` then
+/// counts in both APIs.
+pub(super) async fn transfer_session(session: &Session, args: &SelectionArgs) -> Session {
+    let mut client = session.copying_client(&session.client);
+    if let Some((name, password)) = args.v2_user.as_deref().and_then(|user| user.split_once(':'))
+        && let Ok((V2Auth::Own, Some(_))) = V2Auth::fetch_with_bridge_prefix(&client, session.timeout()).await
+        && client.call(AuthStatusRequest {}, session.timeout()).await.is_ok_and(|status| !status.enabled)
+    {
+        client =
+            client.with_credentials(Credentials { name: name.to_owned(), password: password.to_owned() });
+    }
+    Session { client, ..session.clone() }
 }
 
 /// Says that a command goes on without some keys.

@@ -3,7 +3,7 @@
 //! Neither says how it was asked for, so a dump counts as complete only where its content shows that.
 
 use std::fmt;
-use std::io::BufRead;
+use std::io::{BufRead, Read as _};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -15,31 +15,24 @@ use serde_json::{Map, Value};
 
 use super::common_prefix;
 use super::content::{Content, Coverage, DumpKind, Keys, Spool, V2Coverage};
-use super::format::{UNKNOWN_LEASE, read_expiration};
+use super::format::UNKNOWN_LEASE;
 use super::text_file::{KNOWN_KINDS, SeenKeys, TextFile};
 use super::v2_tree::{Node, Tree, node_name};
+use crate::commands::support::v2_client::{V2Node, parse_body};
 use crate::error::CliError;
 use crate::go;
 
-/// The fields at the top of a dump, or of an error that was saved in its place.
-pub(super) const FIELDS: [&str; 12] = [
-    "header",
-    "kvs",
-    "more",
-    "count",
-    "action",
-    "node",
-    "prevNode",
-    "includesHidden",
-    "errorCode",
-    "message",
-    "cause",
-    "index",
-];
+/// The fields at the top of a dump of v3. A page of v2 has `more` too, but not as its first field.
+pub(super) const V3_FIELDS: [&str; 4] = ["header", "kvs", "more", "count"];
+/// The fields at the top of a dump of v2, or of an error that was saved in its place.
+pub(super) const V2_FIELDS: [&str; 8] =
+    ["action", "node", "prevNode", "includesHidden", "errorCode", "message", "cause", "index"];
+/// The maximum size of a dump of v2, which is parsed in memory.
+const V2_BYTES_MAX: u64 = 4 << 30;
 
 pub(super) const IS_PAGE: &str = "it has only a part of the keys, because of a limit or a filter";
 
-/// What was found in a dump.
+/// What was found in a dump of v3.
 #[derive(Default)]
 struct Dump {
     /// All fields at its top but `kvs`, which can be larger than the memory.
@@ -53,26 +46,51 @@ struct Dump {
     spool_error: Option<CliError>,
 }
 
-pub(super) fn read(file: TextFile<'_>, input: impl BufRead) -> Result<Content, CliError> {
+pub(super) fn read_v3(file: TextFile<'_>, input: impl BufRead) -> Result<Content, CliError> {
     let (mut dump, mut json) = (Dump::default(), serde_json::Deserializer::from_reader(input));
     if let Err(error) = json.deserialize_map(&mut dump).and_then(|()| json.end()) {
-        let what = if error.is_eof() { "the dump is truncated" } else { "it is not a valid dump" };
-        return Err(dump.spool_error.unwrap_or_else(|| file.error(format!("{what}: {error}"))));
+        return Err(dump.spool_error.unwrap_or_else(|| json_error(file, &error)));
     }
     let fields = Value::Object(std::mem::take(&mut dump.fields));
-    let content = if fields["errorCode"].is_number() {
-        Err(format!(
-            "it is no dump, but the error {} of v2",
-            go::quote(fields["message"].to_string().trim_matches('"').as_bytes())
-        ))
-    } else if fields["action"] == "get" {
-        read_v2(&fields)
-    } else if fields["header"].is_object() || dump.keys > 0 {
-        dump.into_content(&fields, file.may_be_edited)
-    } else {
-        Err(format!("it is not the answer to a read; {KNOWN_KINDS}"))
-    };
-    content.map_err(|reason| file.error(reason))
+    if !fields["header"].is_object() && dump.keys == 0 {
+        return Err(not_a_read_error(file));
+    }
+    dump.into_content(&fields, file.may_be_edited).map_err(|reason| file.error(reason))
+}
+
+pub(super) fn read_v2(file: TextFile<'_>, input: impl BufRead) -> Result<Content, CliError> {
+    let mut text = Vec::new();
+    input.take(V2_BYTES_MAX).read_to_end(&mut text).map_err(|error| file.error(error))?;
+    if text.len() as u64 == V2_BYTES_MAX {
+        return Err(file.error("the dump is too large: make one for each directory"));
+    }
+    let (fields, nodes) = parse_body(&text).map_err(|error| json_error(file, &error))?;
+    drop(text);
+    let mut names = fields.as_object().into_iter().flat_map(Map::keys);
+    if let Some(name) = names.find(|name| *name != "more" && !V2_FIELDS.contains(&name.as_str())) {
+        return Err(json_error(file, &unknown_field_error(name)));
+    }
+    if fields["errorCode"].is_number() {
+        let message = go::quote(fields["message"].to_string().trim_matches('"').as_bytes());
+        return Err(file.error(format!("it is no dump, but the error {message} of v2")));
+    }
+    if fields["action"] != "get" {
+        return Err(not_a_read_error(file));
+    }
+    v2_content(&fields, nodes).map_err(|reason| file.error(reason))
+}
+
+fn json_error(file: TextFile<'_>, error: &serde_json::Error) -> CliError {
+    let what = if error.is_eof() { "the dump is truncated" } else { "it is not a valid dump" };
+    file.error(format!("{what}: {error}"))
+}
+
+fn not_a_read_error(file: TextFile<'_>) -> CliError {
+    file.error(format!("it is not the answer to a read; {KNOWN_KINDS}"))
+}
+
+fn unknown_field_error<E: de::Error>(name: &str) -> E {
+    E::custom(format!("the answer to a read has no field {}", go::quote(name.as_bytes())))
 }
 
 impl Dump {
@@ -137,11 +155,8 @@ impl<'de> Visitor<'de> for &mut Dump {
         while let Some(name) = map.next_key::<String>()? {
             match name.as_str() {
                 "kvs" => map.next_value_seed(&mut *self)?,
-                known if FIELDS.contains(&known) => drop(self.fields.insert(name, map.next_value()?)),
-                _ => {
-                    let field = go::quote(name.as_bytes());
-                    return Err(de::Error::custom(format!("the answer to a read has no field {field}")));
-                }
+                known if V3_FIELDS.contains(&known) => drop(self.fields.insert(name, map.next_value()?)),
+                _ => return Err(unknown_field_error(&name)),
             }
         }
         Ok(())
@@ -163,17 +178,16 @@ impl<'de> DeserializeSeed<'de> for &mut Dump {
     }
 }
 
-fn read_v2(answer: &Value) -> Result<Content, String> {
-    let (top, mut nodes) = (&answer["node"], Tree::default());
-    let path = top["key"].as_str().unwrap_or_default().trim_end_matches('/');
-    if path.is_empty() && top["dir"] == true {
-        children(top).iter().try_for_each(|child| add_node(child, &mut nodes))?;
-    } else {
-        add_node(top, &mut nodes)?;
-    }
+fn v2_content(answer: &Value, listed: Vec<V2Node>) -> Result<Content, String> {
+    let top = listed.first().ok_or("it has no v2 node")?;
+    let (prefix, is_directory) = (node_name(top.key.trim_end_matches('/'), true), top.is_dir);
     // Without `recursive=true`, all subdirectories look empty.
-    let is_recursive = children(top).iter().any(|child| !children(child).is_empty());
-    let prefix = node_name(path, true);
+    let is_recursive = listed.iter().any(|node| node.depth > 1);
+    let mut nodes = Tree::default();
+    for node in listed.into_iter().filter(|node| node.depth > 0 || !node.is_root()) {
+        let (name, node) = Node::of_reply(node)?;
+        nodes.insert(name, node)?;
+    }
     let unlisted =
         nodes.nodes().keys().filter(|name| !is_recursive && name.ends_with('/') && **name != prefix);
     let (unlisted, includes_hidden) = (unlisted.cloned().collect(), answer["includesHidden"] == true);
@@ -181,34 +195,9 @@ fn read_v2(answer: &Value) -> Result<Content, String> {
     let gap = if answer["more"].is_boolean() {
         Some(IS_PAGE)
     } else {
-        (top["dir"] != true).then_some("it has a single key, and no directory")
+        (!is_directory).then_some("it has a single key, and no directory")
     };
     let v2 = Some(V2Coverage { prefix, includes_hidden, unlisted });
     let coverage = Coverage { v2, dump: Some(DumpKind::V2), gap, ..Coverage::default() };
     Ok(Content { keys: Keys::default(), nodes, coverage })
-}
-
-pub(super) fn children(node: &Value) -> &[Value] {
-    node["nodes"].as_array().map_or_default(Vec::as_slice)
-}
-
-/// The name and content of a node in an answer of v2, without its children.
-pub(super) fn parse_node(json: &Value) -> Result<(String, Node), String> {
-    let path = json["key"].as_str().ok_or("a v2 node has no key")?;
-    let value = match (json["dir"] == true, json["value"].as_str()) {
-        (true, _) => None,
-        (false, Some(value)) => Some(Bytes::copy_from_slice(value.as_bytes())),
-        (false, None) => return Err(format!("the v2 node {} has no value", go::quote(path.as_bytes()))),
-    };
-    // A TTL without its end has run for an unknown time.
-    let expiration = read_expiration(json)?.or(json["ttl"].as_i64().filter(|ttl| *ttl != 0).map(|_| 0));
-    let modified_index = json["modifiedIndex"].as_u64().unwrap_or_default();
-    Ok((node_name(path, value.is_none()), Node { value, expiration, modified_index }))
-}
-
-/// Recursive, as deep as the JSON parser allows.
-fn add_node(json: &Value, tree: &mut Tree) -> Result<(), String> {
-    let (name, node) = parse_node(json)?;
-    tree.insert(name, node)?;
-    children(json).iter().try_for_each(|child| add_node(child, tree))
 }

@@ -13,7 +13,7 @@ use serde_json::Value;
 use stdx::Sha256;
 use tempfile::NamedTempFile;
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, transfer_session};
 use super::content::{BackupInput, Content, SourceKey, read_backup};
 use super::format::{Header, header_line, key_line, node_line, trailer_line};
 use super::scope::Scope;
@@ -117,6 +117,7 @@ impl ExportArgs {
     async fn export_cluster(&self, session: &Session, mut writer: ExportWriter) -> CliResult {
         let incomplete = |failure| self.note_incomplete_export(failure);
         let (selection, revision) = (&self.selection, self.selection.revision()?);
+        let session = &transfer_session(session, selection).await;
         let cluster = Cluster::connect(session, selection, selection.prefix()).await.map_err(incomplete)?;
         let mut keys = cluster.read_keys(selection, revision).await.map_err(incomplete)?;
         let mut page = keys.next().await.map_err(incomplete)?;

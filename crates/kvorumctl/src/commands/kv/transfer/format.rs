@@ -9,10 +9,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use proto::mvccpb::KeyValue;
-use restore::{format_time_ns, parse_time};
+use restore::format_time_ns;
 use serde_json::{Map, Value, json};
 
-use super::v2_tree::{Node, node_name};
+use super::v2_tree::{Node, node_name, parse_expiration};
 
 const FORMAT_WITHOUT_V2: u64 = 1;
 const FORMAT: u64 = 2;
@@ -177,13 +177,10 @@ fn parse_header(line: &Value) -> Result<Header, String> {
     Ok(Header { prefix, v3_prefixes, is_bridge_unknown: line["v2Bridge"] == "unknown" })
 }
 
-/// The field `expiration` of a node, in an export or in an answer of v2.
-pub(super) fn read_expiration(node: &Value) -> Result<Option<i64>, String> {
-    match &node["expiration"] {
+fn read_expiration(line: &Value) -> Result<Option<i64>, String> {
+    match &line["expiration"] {
         Value::Null => Ok(None),
-        time => parse_time(time.as_str().unwrap_or_default())
-            .map(Some)
-            .map_err(|reason| format!("the expiration is not valid: {reason}")),
+        time => parse_expiration(time.as_str().unwrap_or_default()).map(Some),
     }
 }
 

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use clap::Args;
 
-use super::cluster::{Cluster, next_page_across_compactions, warn_left_out};
+use super::cluster::{Cluster, next_page_across_compactions, transfer_session, warn_left_out};
 use super::content::{BackupInput, Content, Coverage, DumpKind, Keys, Spool, V2Coverage, read_backup};
 use super::dump::IS_PAGE;
 use super::report::{NAMED_MAX, Reporter};
@@ -42,7 +42,7 @@ const SMALL_FILE_BYTES_MAX: u64 = 1024 * 1024;
         "Accept an export that was edited, a dump whose values are all empty, or an etcd file without a checksum"
     )),
     after_help = "Keys that already have the same value are not written again. A key that another client writes meanwhile is left alone. So is \
-                  one that has a lease or a TTL, in the source or now. You can interrupt an import, and run it again.\n\n\
+                  one that has a lease or a TTL, and the command fails if the key had none in the source. You can interrupt an import, and run it again.\n\n\
                   Examples:\n  kvorumctl import --prefix=/app/ --to-time=2027-01-05T09:00:00Z --dry-run /backups\n  \
                   kvorumctl import --prefix=/app/ --rev=41\n  kvorumctl import app.jsonl\n  \
                   kvorumctl import --delete --prefix app/ --dest-prefix copy/ app.jsonl"
@@ -92,6 +92,8 @@ impl ImportArgs {
             failure
         };
         let mut stop = StopSignal::listen()?;
+        let opening = async { Ok::<_, CliError>(transfer_session(session, &self.selection).await) };
+        let session = &stop.run(Box::pin(opening), stopped).await?;
         let connecting =
             async { Cluster::connect(session, &self.selection, self.dest()).await.map_err(add_progress) };
         let cluster = stop.run(Box::pin(connecting), stopped).await?;

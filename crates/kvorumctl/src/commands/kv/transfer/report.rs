@@ -22,12 +22,16 @@ pub(super) enum Outcome {
     Update,
     Delete,
     Same,
-    /// It has a lease or a TTL, in the source or now.
+    /// It has a lease or a TTL in the source.
     Leased,
+    /// It has a lease or a TTL now, but none in the source, which may also lack the key.
+    LeasedNow,
     /// Another client has written it since the import began.
     ChangedMeanwhile,
     /// A v2 file is in the place of a directory, or the reverse.
     Blocked,
+    /// The cluster refuses its size, or the depth of its v2 path.
+    TooLarge,
 }
 
 impl Outcome {
@@ -62,9 +66,12 @@ struct ImportReport {
     updated: u64,
     deleted: u64,
     same: u64,
+    /// This includes `leased_now`.
     leased: u64,
+    leased_now: u64,
     changed_meanwhile: u64,
     blocked: u64,
+    too_large: u64,
     revision: i64,
     changes: Vec<Value>,
     changes_bytes: usize,
@@ -90,19 +97,24 @@ impl Reporter {
 
     pub(super) fn record(&self, change: Change<'_>) -> CliResult {
         let report = &mut *self.report.borrow_mut();
-        *match change.outcome {
+        report.leased += u64::from(change.outcome == Outcome::LeasedNow);
+        let count = match change.outcome {
             Outcome::Create => &mut report.created,
             Outcome::Update => &mut report.updated,
             Outcome::Delete => &mut report.deleted,
             Outcome::Same => &mut report.same,
             Outcome::Leased => &mut report.leased,
+            Outcome::LeasedNow => &mut report.leased_now,
             Outcome::ChangedMeanwhile => &mut report.changed_meanwhile,
             Outcome::Blocked => &mut report.blocked,
-        } += 1;
+            Outcome::TooLarge => &mut report.too_large,
+        };
+        *count += 1;
+        let count = *count;
         let change = if self.shows_values { change } else { Change { value: None, current: None, ..change } };
         if !report.dry_run {
-            let is_surprise = matches!(change.outcome, Outcome::ChangedMeanwhile | Outcome::Blocked);
-            if is_surprise && report.changed_meanwhile + report.blocked <= NAMED_MAX {
+            let is_surprise = change.skip_reason().is_some() && change.outcome != Outcome::Leased;
+            if is_surprise && count <= NAMED_MAX {
                 eprint_line(&change.to_line());
             }
             return Ok(());
@@ -120,17 +132,33 @@ impl Reporter {
         self.report.borrow().summary()
     }
 
-    /// Prints the report. Fails if the cluster has kept nodes that are in the way.
+    /// Prints the report. Fails if keys still differ for a reason that the user has to remove.
     pub(super) fn finish(&self) -> CliResult {
         let report = self.report.borrow();
         self.output.show(&*report)?;
-        if report.blocked == 0 || report.dry_run {
-            return Ok(());
+        let failures = [
+            (
+                report.blocked,
+                "some v2 nodes were not imported, because the cluster has a file where the source has a directory, or the reverse: \
+                 delete those nodes, or add --delete",
+            ),
+            (
+                report.leased_now,
+                "some keys still differ from the source, because they have a lease or TTL now and may be locks: if no client needs \
+                 them, delete them and import again",
+            ),
+            (
+                report.too_large,
+                "some keys were not imported, because they exceed --max-request-bytes or the limits of a v2 path",
+            ),
+        ];
+        let mut texts = failures.into_iter().filter(|(count, _)| *count > 0).map(|(_, text)| text.to_owned());
+        match texts.next() {
+            Some(first) if !report.dry_run => {
+                Err(CliError { details: texts.collect(), ..CliError::general(first) })
+            }
+            _ => Ok(()),
         }
-        Err(CliError::general(
-            "some v2 nodes were not imported, because the cluster has a file where the source has a directory, or the reverse: \
-             delete those nodes, or add --delete",
-        ))
     }
 }
 
@@ -138,6 +166,8 @@ impl Change<'_> {
     fn skip_reason(&self) -> Option<&'static str> {
         match self.outcome {
             Outcome::Leased => Some("it has a lease or TTL"),
+            Outcome::LeasedNow => Some("it has a lease or TTL now, but had none in the source"),
+            Outcome::TooLarge => Some("it is too large or too deep for the cluster"),
             Outcome::ChangedMeanwhile => Some("another client has changed it meanwhile"),
             Outcome::Blocked => Some("a file is in the place of a directory, or the reverse"),
             Outcome::Create | Outcome::Update | Outcome::Delete | Outcome::Same => None,
@@ -198,6 +228,7 @@ impl ImportReport {
             (self.leased, "skipped for a lease or TTL"),
             (self.changed_meanwhile, "changed meanwhile"),
             (self.blocked, "blocked"),
+            (self.too_large, "too large"),
         ];
         let counts = always.into_iter().chain(skipped.into_iter().filter(|(count, _)| *count > 0));
         format!(
@@ -220,8 +251,10 @@ impl Printable for ImportReport {
             "deleted": self.deleted,
             "same": self.same,
             "leased": self.leased,
+            "leasedNow": self.leased_now,
             "changedMeanwhile": self.changed_meanwhile,
             "blocked": self.blocked,
+            "tooLarge": self.too_large,
             "revision": self.revision,
         });
         if self.dry_run && output.format != Format::JsonLines {
@@ -238,8 +271,10 @@ impl Printable for ImportReport {
         fields.push_value("Deleted", self.deleted);
         fields.push_value("Same", self.same);
         fields.push_value("Leased", self.leased);
+        fields.push_value("LeasedNow", self.leased_now);
         fields.push_value("ChangedMeanwhile", self.changed_meanwhile);
         fields.push_value("Blocked", self.blocked);
+        fields.push_value("TooLarge", self.too_large);
         fields.push_value("Revision", self.revision);
         fields
     }

@@ -18,8 +18,9 @@ use crate::error::{CliError, exit};
 
 /// The maximum number of keys that can be remembered for `--delete`, or to find duplicates.
 pub(super) const KEYS_MAX: usize = 10_000_000;
-/// The maximum length of a line of an export in bytes: two values of the maximum size in base64.
-const LINE_BYTES_MAX: u64 = 16 * 1024 * 1024;
+/// The maximum length of a line of an export in bytes. JSON needs up to six for each byte of a value, and members can have a
+/// much larger `--max-request-bytes` than the default.
+const LINE_BYTES_MAX: u64 = 1 << 30;
 /// The kind of a file shows within this many bytes.
 const HEAD_BYTES: u64 = 64 * 1024;
 /// The maximum size of a dump in UTF-16, which is decoded in memory.
@@ -76,8 +77,10 @@ impl TextFile<'_> {
         let is_export = first_record.ok().flatten().is_some_and(|record| record.contains("\"kvorumExport\""));
         let first_field = text.trim_start().strip_prefix('{').and_then(|rest| rest.split('"').nth(1));
         let input = BufReader::new(Cursor::new(head).chain(file));
-        let content = if first_field.is_some_and(|field| dump::FIELDS.contains(&field)) {
-            dump::read(self, self.to_utf_8(input)?)?
+        let content = if first_field.is_some_and(|field| dump::V3_FIELDS.contains(&field)) {
+            dump::read_v3(self, self.to_utf_8(input)?)?
+        } else if first_field.is_some_and(|field| dump::V2_FIELDS.contains(&field)) {
+            dump::read_v2(self, self.to_utf_8(input)?)?
         } else if is_export {
             self.read_export(input)?
         } else if input.get_ref().get_ref().0.get_ref().is_empty() {

@@ -2,23 +2,25 @@
 
 use std::cell::Cell;
 
-use client::{HttpRequest, KeptConnection, Method};
-use serde_json::Value;
+use bytes::Bytes;
+use client::{KeptConnection, Method};
 use types::v2::code;
 
-use super::dump::{children, parse_node};
 use super::v2_prefix;
 use super::v2_tree::{
-    Node, Tree, ancestors, base_name, directory_of, has_replacement, is_valid_path, node_name,
+    Node, Tree, ancestors, base_name, directory_of, exceeds_path_limits, has_replacement, is_clean_path,
+    parse_expiration,
 };
-use crate::commands::cluster::migrate::source::{key_url, read_tree};
 use crate::commands::support::v2_auth::{V2Auth, basic_authorization};
+use crate::commands::support::v2_client::tree::TreeReader;
+use crate::commands::support::v2_client::{RequestBody, STATUS_NO_MEMORY, V2Client, V2Reply, key_target};
 use crate::error::{CliError, CliResult};
 use crate::go;
 use crate::session::Session;
 
 const STATUS_UNAUTHORIZED: u16 = 401;
-const STATUS_NO_MEMORY: u16 = 507;
+/// The error code for a body that was not accepted.
+const INVALID_FORM: u16 = 210;
 /// A node that does not exist. The answer to a read of it is small, and tells the index.
 const PROBE_NAME: &str = "_kvorumctl-probe";
 /// No node ever has this index.
@@ -46,15 +48,6 @@ pub(super) struct Listing {
     pub(super) lacks_hidden: bool,
     /// The paths of the nodes with bytes that v2's JSON cannot represent.
     pub(super) non_utf8: Vec<String>,
-}
-
-/// A response.
-pub(super) struct Answer {
-    status: u16,
-    index: u64,
-    body: Value,
-    /// `None` after a success.
-    pub(super) error_code: Option<u16>,
 }
 
 impl<'a> V2Api<'a> {
@@ -91,9 +84,9 @@ impl<'a> V2Api<'a> {
     pub(super) async fn rules_out_untold_bridge(&self, prefix: &str) -> Result<bool, CliError> {
         let (probe, connection) = (probe_name(prefix), &mut KeptConnection::default());
         for directory in std::iter::once("/").chain(ancestors(&probe)) {
-            let body = self.get(connection, directory, "limit=1&hidden=true").await?.body;
-            if body["node"]["dir"] == true {
-                return Ok(body["includesHidden"] == true || body["more"].is_null());
+            let answer = self.get(connection, directory, "limit=1&hidden=true").await?;
+            if answer.node().is_dir {
+                return Ok(answer.body["includesHidden"] == true || answer.body["more"].is_null());
             }
         }
         Ok(false)
@@ -103,7 +96,7 @@ impl<'a> V2Api<'a> {
     ///
     /// The lease of a v3 client has no fixed end. v2 shows it as if it had just been renewed, so its end differs in each answer.
     pub(super) async fn read_deadline(&self, name: &str, index: u64) -> Result<Option<i64>, CliError> {
-        if !is_valid_path(name.strip_suffix('/').unwrap_or(name)) {
+        if !is_clean_path(name.strip_suffix('/').unwrap_or(name)) || exceeds_path_limits(name) {
             return Ok(None);
         }
         let mut connection = self.deadline_connection.take();
@@ -126,7 +119,7 @@ impl<'a> V2Api<'a> {
         if answer.is_denial() {
             return Ok(None);
         }
-        listing.index = answer.index;
+        listing.index = answer.index.unwrap_or_default();
         for above in ancestors(directory) {
             if let Some((name, node)) = self.find_node(connection, above).await? {
                 listing.tree.replace(name, node).map_err(CliError::general)?;
@@ -135,15 +128,14 @@ impl<'a> V2Api<'a> {
         if answer.is_missing() {
             return Ok(Some(listing));
         }
-        let body = answer.into_body(directory)?;
+        let is_directory = answer.check(directory)?.node().is_dir;
         let mut subtrees = vec![directory.to_owned()];
-        if prefix != directory && body["node"]["dir"] == true {
+        if prefix != directory && is_directory {
             // The prefix ends within a name, and most of the directory may not be needed.
             let answer = self.get(connection, directory, "hidden=true").await?;
             if answer.status != STATUS_NO_MEMORY {
-                subtrees = listing
-                    .add_directory(&answer.into_body(directory)?, prefix)
-                    .map_err(CliError::general)?;
+                subtrees =
+                    listing.add_directory(answer.check(directory)?, prefix).map_err(CliError::general)?;
             }
         }
         for name in subtrees {
@@ -183,9 +175,9 @@ impl<'a> V2Api<'a> {
                 continue;
             }
             let answer =
-                self.send(connection, Method::PUT, name, &query, Some(("prevValue", &value[..]))).await?;
+                self.send(connection, Method::PUT, name, &query, Some(("prevValue", value.clone()))).await?;
             let only_index = format!("[{IMPOSSIBLE_INDEX} != {}]", listed.modified_index);
-            if answer.error_code == Some(code::COMPARE_FAILED) && answer.body["cause"] == only_index {
+            if answer.error_code() == Some(code::COMPARE_FAILED) && answer.body["cause"] == only_index {
                 let exact = Node { value: Some(value.clone()), ..listed.clone() };
                 listing.tree.replace(name.clone(), exact).map_err(CliError::general)?;
             }
@@ -194,20 +186,15 @@ impl<'a> V2Api<'a> {
     }
 
     async fn add_subtree(&self, listing: &mut Listing, name: &str) -> CliResult {
-        let found =
-            read_tree(self.session, &[name.trim_end_matches('/').to_owned()], self.user.as_deref()).await?;
+        let paths = [name.trim_end_matches('/').to_owned()];
+        let found = TreeReader::new(self.session, self.user.as_deref()).read(&paths).await?;
         listing.lacks_hidden |= !found.includes_hidden;
         listing.non_utf8.extend(found.non_utf8_paths());
-        let mut waiting = found.nodes;
-        while let Some(node) = waiting.pop() {
-            let name = node_name(&node.path, node.value.is_none());
-            let own = Node {
-                value: node.value.map(Into::into),
-                expiration: node.expiration,
-                modified_index: node.modified_index,
-            };
-            listing.tree.replace(name, own).map_err(CliError::general)?;
-            waiting.extend(node.nodes);
+        for mut node in found.nodes {
+            // A TTL can end too late for a timestamp, and must not stop the command.
+            node.expiration.take_if(|time| parse_expiration(time).is_err());
+            let (name, node) = Node::of_reply(node).map_err(CliError::general)?;
+            listing.tree.replace(name, node).map_err(CliError::general)?;
         }
         Ok(())
     }
@@ -222,7 +209,7 @@ impl<'a> V2Api<'a> {
         if answer.is_missing() || answer.is_denial() {
             return Ok(None);
         }
-        parse_node(&answer.into_body(name)?["node"]).map(Some).map_err(CliError::general)
+        Node::of_reply(answer.check(name)?.node().clone()).map(Some).map_err(CliError::general)
     }
 
     async fn get(
@@ -230,7 +217,7 @@ impl<'a> V2Api<'a> {
         connection: &mut KeptConnection,
         name: &str,
         query: &str,
-    ) -> Result<Answer, CliError> {
+    ) -> Result<V2Reply, CliError> {
         self.send(connection, Method::GET, name, &format!("quorum=true&{query}"), None).await
     }
 
@@ -241,38 +228,27 @@ impl<'a> V2Api<'a> {
         method: Method,
         name: &str,
         query: &str,
-        field: Option<(&str, &[u8])>,
-    ) -> Result<Answer, CliError> {
-        let request = HttpRequest {
-            method,
-            path: format!("{}?{query}", key_url(name.trim_end_matches('/'))),
-            authorization: self.user.as_deref().map(basic_authorization),
-            content_type: field.map(|_| "application/x-www-form-urlencoded"),
-            body: field.map_or_default(|(name, value)| encode_form(name, value)).into(),
-        };
-        let response =
-            self.session.client.http_request_in_series(connection, &request, self.session.timeout()).await?;
-        let body: Value = serde_json::from_slice(&response.body).unwrap_or_else(
-            |_| serde_json::json!({"message": String::from_utf8_lossy(&response.body).trim()}),
-        );
-        let index = response.headers.get("x-etcd-index").and_then(|index| index.to_str().ok()?.parse().ok());
-        let error_code =
-            (response.status >= 300).then(|| body["errorCode"].as_u64().unwrap_or_default() as u16);
-        Ok(Answer { status: response.status, index: index.unwrap_or_default(), body, error_code })
+        field: Option<(&'static str, Bytes)>,
+    ) -> Result<V2Reply, CliError> {
+        let authorization = self.user.as_deref().map(basic_authorization);
+        let client =
+            V2Client { client: &self.session.client, authorization, timeout: self.session.timeout() };
+        let body = field.map_or(RequestBody::Empty, |field| RequestBody::Form(vec![field]));
+        Ok(client.send(connection, method, &key_target(name.trim_end_matches('/'), query), body).await?)
     }
 }
 
 impl Listing {
     /// Adds a directory without its content. Returns the names of its children that begin with `prefix`.
-    fn add_directory(&mut self, answer: &Value, prefix: &str) -> Result<Vec<String>, String> {
-        self.lacks_hidden |= answer["includesHidden"] != true;
+    fn add_directory(&mut self, answer: V2Reply, prefix: &str) -> Result<Vec<String>, String> {
+        self.lacks_hidden |= answer.body["includesHidden"] != true;
         if directory_of(prefix) != "/" {
-            let (name, node) = parse_node(&answer["node"])?;
+            let (name, node) = Node::of_reply(answer.node().clone())?;
             self.tree.replace(name, node)?;
         }
         let mut subtrees = Vec::new();
-        for child in children(&answer["node"]) {
-            let (name, node) = parse_node(child)?;
+        for child in answer.nodes.into_iter().skip(1) {
+            let (name, node) = Node::of_reply(child)?;
             if name.starts_with(prefix) && node.value.as_deref().is_some_and(|value| !has_replacement(value))
             {
                 self.tree.replace(name, node)?;
@@ -284,26 +260,37 @@ impl Listing {
     }
 }
 
-impl Answer {
+impl V2Reply {
     fn is_denial(&self) -> bool {
         self.status == STATUS_UNAUTHORIZED
     }
 
     fn is_missing(&self) -> bool {
-        matches!(self.error_code, Some(code::KEY_NOT_FOUND | code::NOT_A_DIRECTORY))
+        matches!(self.error_code(), Some(code::KEY_NOT_FOUND | code::NOT_A_DIRECTORY))
+    }
+
+    /// Whether a member has refused a write to `name` for its size, or for that of its path.
+    pub(super) fn exceeds_limit(&self, name: &str) -> bool {
+        match self.error_code() {
+            Some(code::INVALID_FIELD) => exceeds_path_limits(name),
+            Some(INVALID_FORM) => {
+                self.body["cause"].as_str().is_some_and(|cause| cause.contains("too large"))
+            }
+            _ => false,
+        }
     }
 
     fn known_index(&self) -> Option<u64> {
-        (self.is_missing() || self.error_code.is_none()).then_some(self.index)
+        self.index.filter(|_| self.is_missing() || self.error_code().is_none())
     }
 
-    fn into_body(self, name: &str) -> Result<Value, CliError> {
-        if self.error_code.is_some() { Err(self.into_error(name)) } else { Ok(self.body) }
+    fn check(self, name: &str) -> Result<Self, CliError> {
+        if self.error_code().is_some() { Err(self.to_error(name)) } else { Ok(self) }
     }
 
-    pub(super) fn into_error(self, name: &str) -> CliError {
-        let words: Vec<_> =
-            ["message", "cause"].iter().filter_map(|field| self.body[*field].as_str()).collect();
+    pub(super) fn to_error(&self, name: &str) -> CliError {
+        let message = self.body["message"].as_str().unwrap_or(&self.plain_text);
+        let words: Vec<_> = std::iter::once(message).chain(self.body["cause"].as_str()).collect();
         let (name, words) = (go::quote(name.as_bytes()), go::quote(words.join(": ").as_bytes()));
         let details = self.is_denial().then(|| USER_HINT.to_owned()).into_iter().collect();
         CliError {
@@ -328,14 +315,5 @@ fn probe_name(prefix: &str) -> String {
 
 /// Whether a directory can have this name. v2 would read `/a/../` as another one.
 fn is_directory_name(name: &str) -> bool {
-    name == "/" || name.strip_suffix('/').is_some_and(is_valid_path)
-}
-
-/// A form with one field. It escapes only what it must, so that a large value stays within the member's limit for requests.
-fn encode_form(name: &str, value: &[u8]) -> Vec<u8> {
-    let mut form = format!("{name}=").into_bytes();
-    for byte in value {
-        if b"&+%;".contains(byte) { form.extend(format!("%{byte:02X}").bytes()) } else { form.push(*byte) }
-    }
-    form
+    name == "/" || name.strip_suffix('/').is_some_and(is_clean_path)
 }

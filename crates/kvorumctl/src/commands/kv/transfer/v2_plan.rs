@@ -51,20 +51,24 @@ impl<'a> Comparison<'a> {
         let current = self.cluster.nodes().get(name);
         let (source_end, cluster_end) = (self.source.end_of(name), self.cluster.end_of(name));
         let end = source_end.into_iter().chain(cluster_end).min();
+        let leased = if source_end.is_some() { Outcome::Leased } else { Outcome::LeasedNow };
         let outcome = match current {
             Some(current)
                 if current.value == wanted.value && source_end.is_some() == cluster_end.is_some() =>
             {
                 Outcome::Same
             }
-            Some(_) if end.is_some() => Outcome::Leased,
+            Some(_) if end.is_some() => leased,
             Some(current) if current.modified_index > self.start_index => Outcome::ChangedMeanwhile,
             Some(_) => Outcome::Update,
             None if end.is_some_and(|end| !self.with_leases || remaining_ttl(end, self.now).is_none()) => {
-                Outcome::Leased
+                leased
             }
             None if self.was_deleted_meanwhile(name) => Outcome::ChangedMeanwhile,
-            None => self.outcome_of_missing(name, surplus),
+            None => match self.outcome_of_missing(name, surplus) {
+                Outcome::Leased | Outcome::LeasedNow => leased,
+                outcome => outcome,
+            },
         };
         // A directory that has lost its TTL would keep the node for ever.
         let lost_ttls = ancestors(name).filter(|above| {
@@ -91,7 +95,7 @@ impl<'a> Comparison<'a> {
         match surplus.get(obstacle).map(|step| step.outcome) {
             Some(Outcome::Delete) => Outcome::Create,
             Some(kept) => kept,
-            None if self.cluster.end_of(obstacle).is_some() => Outcome::Leased,
+            None if self.cluster.end_of(obstacle).is_some() => Outcome::LeasedNow,
             None => Outcome::Blocked,
         }
     }
@@ -103,7 +107,9 @@ impl<'a> Comparison<'a> {
         for (name, current) in self.cluster.nodes().iter().rev() {
             let outcome = if needed.contains(name.as_str()) || !self.is_surplus(name, deletion) {
                 None
-            } else if self.cluster.end_of(name).or(self.source.end_of(&twin_name(name))).is_some() {
+            } else if self.cluster.end_of(name).is_some() {
+                Some(Outcome::LeasedNow)
+            } else if self.source.end_of(&twin_name(name)).is_some() {
                 Some(Outcome::Leased)
             } else if current.modified_index > self.start_index {
                 Some(Outcome::ChangedMeanwhile)
@@ -196,7 +202,7 @@ mod tests {
                 "/a/ /a/x=1@60 /a/y=1 /a/z=1@60",
                 "/a/ /a/x=2 /a/y=2@60",
                 "",
-                "Leased /a/x, Leased /a/y, Leased /a/z",
+                "Leased /a/x, LeasedNow /a/y, Leased /a/z",
             ),
             (
                 "/a/ /a/x=1@60 /a/y=1@9 /a/z=1@60",
@@ -204,15 +210,17 @@ mod tests {
                 "leases",
                 "Create /a/x@60, Leased /a/y, Leased /a/z",
             ),
-            ("", "/a/ /a/d/ /a/d/lock=1@60 /a/x=1", "delete", "Leased /a/d/lock, Delete /a/x"),
-            ("/a/ /a/x=1", "/a/@60 /a/y=1", "delete", "Leased /a/, Leased /a/x, Leased /a/y"),
+            ("", "/a/ /a/d/ /a/d/lock=1@60 /a/x=1", "delete", "LeasedNow /a/d/lock, Delete /a/x"),
+            ("/a/ /a/x=1", "/a/@60 /a/y=1", "delete", "LeasedNow /a/, LeasedNow /a/x, LeasedNow /a/y"),
+            ("/a/@60", "/a/@60 /a/y=1", "delete", "LeasedNow /a/y"),
+            ("/a/ /a/x=1", "/a/ /a/x=1@60", "", "LeasedNow /a/x"),
             ("/a/@60 /a/x=1", "", "leases", "Create /a/@60, Create /a/x"),
             ("/a/@60 /a/x=1", "/a/", "leases", "Leased /a/, Create /a/x@60"),
             // A file and a directory at one path.
             ("/a/ /a/x=1", "/a=1", "", "Blocked /a/, Blocked /a/x"),
             ("/a/ /a/x=1", "/a=1", "delete", "Delete /a, Create /a/, Create /a/x"),
             ("/a/ /a/d=1", "/a/ /a/d/ /a/d/x=1", "delete", "Create /a/d, Delete /a/d/, Delete /a/d/x"),
-            ("/a/ /a/d=1", "/a/ /a/d/ /a/d/x=1@60", "delete", "Blocked /a/d, Leased /a/d/x"),
+            ("/a/ /a/d=1", "/a/ /a/d/ /a/d/x=1@60", "delete", "Blocked /a/d, LeasedNow /a/d/x"),
             ("/a/ /a/d/@60", "/a/ /a/d=1", "delete", "Leased /a/d, Leased /a/d/"),
             // What the source cannot show.
             ("/a/", "/a/ /a/_h=1 /a/d/ /a/d/_h/ /a/d/_h/x=1 /a/d/x=1", "delete visible", "Delete /a/d/x"),

@@ -9,6 +9,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 use types::v2::{PATH_BYTES_MAX, PATH_DEPTH_MAX, Path};
 
+use crate::commands::support::v2_client::V2Node;
 use crate::go;
 
 /// The limit for the names and values of one tree.
@@ -32,12 +33,32 @@ pub(super) struct Tree {
     bytes: usize,
 }
 
+impl Node {
+    /// The name and the content of a node in a response.
+    pub(super) fn of_reply(node: V2Node) -> Result<(String, Self), String> {
+        if node.key.is_empty() {
+            return Err("a v2 node has no key".to_owned());
+        }
+        if !node.is_dir && node.value.is_none() {
+            return Err(format!("the v2 node {} has no value", go::quote(node.key.as_bytes())));
+        }
+        // A TTL without its end has run for an unknown time.
+        let expiration =
+            node.expiration.as_deref().map(parse_expiration).transpose()?.or((node.ttl != 0).then_some(0));
+        let value = node.value.filter(|_| !node.is_dir).map(Bytes::from);
+        Ok((
+            node_name(&node.key, node.is_dir),
+            Self { value, expiration, modified_index: node.modified_index },
+        ))
+    }
+}
+
 impl Tree {
     /// Adds a node of a source. The error is a description for the user.
     pub(super) fn insert(&mut self, name: String, node: Node) -> Result<(), String> {
         let (path, quoted) =
             (name.strip_suffix('/').filter(|_| node.value.is_none()), || go::quote(name.as_bytes()));
-        if !path.or(Some(&name)).is_some_and(is_valid_path) {
+        if !path.or(Some(&name)).is_some_and(is_clean_path) {
             return Err(format!("{} is not a valid path of v2", quoted()));
         }
         if self.nodes.contains_key(&name) {
@@ -104,6 +125,10 @@ impl Tree {
     }
 }
 
+pub(super) fn parse_expiration(time: &str) -> Result<i64, String> {
+    restore::parse_time(time).map_err(|reason| format!("the expiration is not valid: {reason}"))
+}
+
 pub(super) fn node_name(path: &str, is_directory: bool) -> String {
     if is_directory { format!("{path}/") } else { path.to_owned() }
 }
@@ -133,13 +158,16 @@ pub(super) fn base_name(name: &str) -> &str {
     name.trim_end_matches('/').rsplit('/').next().unwrap_or_default()
 }
 
-/// Whether a node other than the root can have this path.
-pub(super) fn is_valid_path(path: &str) -> bool {
+/// Whether a node other than the root can have this path in etcd, which has no limits.
+pub(super) fn is_clean_path(path: &str) -> bool {
     let clean = Path::clean(path);
-    clean.as_str() == path
-        && !clean.is_root()
-        && path.len() <= PATH_BYTES_MAX
-        && clean.components().count() <= PATH_DEPTH_MAX
+    clean.as_str() == path && !clean.is_root()
+}
+
+/// Whether the path of this name is longer or deeper than a member allows.
+pub(super) fn exceeds_path_limits(name: &str) -> bool {
+    let path = name.strip_suffix('/').unwrap_or(name);
+    path.len() > PATH_BYTES_MAX || path.matches('/').count() > PATH_DEPTH_MAX
 }
 
 /// The index after which a POST has named this node, if it looks like one of a queue.

@@ -4,7 +4,7 @@
 //! INVARIANT: the jobs of a queue are created in their order, because its consumers take them as they appear.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use client::{KeptConnection, Method};
 use futures_util::future::try_join_all;
@@ -38,8 +38,8 @@ pub(super) struct V2Writer<'a> {
     bar: &'a ProgressBar,
     /// Whether the plan knows the cluster's hidden nodes.
     knows_hidden: bool,
-    /// The directories that could not be created. A write below one would create it, without its TTL.
-    missing: RefCell<BTreeSet<String>>,
+    /// The directories that could not be created, with the outcome for their content. A write below one would create it, without its TTL.
+    missing: RefCell<BTreeMap<String, Outcome>>,
 }
 
 /// The steps of one stage do not depend on each other.
@@ -100,17 +100,19 @@ impl<'a> V2Writer<'a> {
     }
 
     async fn run_step(&self, step: &Step<'_>, connection: &mut KeptConnection) -> CliResult {
-        let is_orphan = ancestors(step.name).any(|above| self.missing.borrow().contains(above));
+        let of_orphan = ancestors(step.name).find_map(|above| self.missing.borrow().get(above).copied());
         let outcome = if step.end.is_some_and(|end| remaining_ttl(end, now()).is_none()) {
             Some(Outcome::Leased)
-        } else if is_orphan {
-            Some(Outcome::ChangedMeanwhile)
+        } else if of_orphan.is_some() {
+            of_orphan
         } else {
             self.write(step, connection).await?
         };
         let is_there = matches!(outcome, Some(Outcome::Create | Outcome::Same));
         if step.outcome == Outcome::Create && step.name.ends_with('/') && !is_there {
-            self.missing.borrow_mut().insert(step.name.to_owned());
+            let of_content =
+                outcome.filter(|outcome| *outcome == Outcome::TooLarge).unwrap_or(Outcome::ChangedMeanwhile);
+            self.missing.borrow_mut().insert(step.name.to_owned(), of_content);
         }
         outcome.map_or(Ok(()), |outcome| self.record(step, outcome))
     }
@@ -133,11 +135,11 @@ impl<'a> V2Writer<'a> {
             query = format!("{query}&ttl={ttl}");
         }
         let (method, value) = match step.wanted {
-            Some(node) => (Method::PUT, node.value.as_deref().map(|value| ("value", value))),
+            Some(node) => (Method::PUT, node.value.clone().map(|value| ("value", value))),
             None => (Method::DELETE, None),
         };
         let answer = self.api.send(connection, method, step.name, &query, value).await?;
-        Ok(match answer.error_code {
+        Ok(match answer.error_code() {
             None => Some(step.outcome),
             Some(code::DIRECTORY_NOT_EMPTY) if !self.knows_hidden => None,
             // Another client has written below it, which creates it too.
@@ -148,7 +150,8 @@ impl<'a> V2Writer<'a> {
                 Some(if is_same { Outcome::Same } else { Outcome::ChangedMeanwhile })
             }
             Some(code) if CONFLICTS.contains(&code) => Some(Outcome::ChangedMeanwhile),
-            Some(_) => return Err(answer.into_error(step.name)),
+            Some(_) if answer.exceeds_limit(step.name) => Some(Outcome::TooLarge),
+            Some(_) => return Err(answer.to_error(step.name)),
         })
     }
 

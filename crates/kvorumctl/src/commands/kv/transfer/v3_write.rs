@@ -7,7 +7,6 @@
 //! are written in their order.
 
 use std::collections::{BTreeSet, HashSet};
-use std::ops::Range;
 
 use bytes::Bytes;
 use client::{ClientError, Code};
@@ -31,6 +30,7 @@ use super::start_keys::StartKeys;
 use super::text_file::key_digest;
 use super::v2_tree::queue_index;
 use super::{Api, now, remaining_ttl};
+use crate::commands::support::batches::{Parts, is_too_large};
 use crate::commands::support::common::{is_compacted, key_range, unchanged_txn_compare};
 use crate::commands::support::pages::RangePager;
 use crate::error::{CliError, CliResult};
@@ -214,9 +214,10 @@ impl V3Writer<'_> {
             }
             (Some(_), None) if item.was_deleted => Outcome::ChangedMeanwhile,
             (Some(_), None) if self.with_leases => Outcome::Create,
-            _ if wants_lease || has_lease => Outcome::Leased,
-            (Some(_), None) => Outcome::Create,
             (None, None) => Outcome::ChangedMeanwhile,
+            _ if wants_lease => Outcome::Leased,
+            _ if has_lease => Outcome::LeasedNow,
+            (Some(_), None) => Outcome::Create,
             (_, Some(current)) if current.mod_revision > self.start_revision => Outcome::ChangedMeanwhile,
             (Some(_), Some(_)) => Outcome::Update,
             (None, Some(_)) => Outcome::Delete,
@@ -243,14 +244,21 @@ impl V3Writer<'_> {
         let mut parts = Parts::of(batch);
         while let Some(part) = parts.0.pop() {
             let items = &batch[part.clone()];
-            let request = TxnRequest {
-                success: items.iter().map(Item::conditional_write).collect(),
-                ..Default::default()
+            let nested = |item: &Item| operation(Request::RequestTxn(item.conditional_write()));
+            let request = match items {
+                // In this form, a member accepts every value that a put can write.
+                [item] => item.conditional_write(),
+                _ => TxnRequest { success: items.iter().map(nested).collect(), ..Default::default() },
             };
             match self.session.client.call(request, self.session.timeout()).await {
                 Ok(reply) => {
-                    for (item, result) in items.iter().zip(reply.responses) {
-                        if matches!(result.response, Some(Response::ResponseTxn(own)) if own.succeeded) {
+                    for (at, item) in items.iter().enumerate() {
+                        let is_written =
+                            match reply.responses.get(at).and_then(|result| result.response.as_ref()) {
+                                Some(Response::ResponseTxn(own)) => own.succeeded,
+                                _ => items.len() == 1 && reply.succeeded,
+                            };
+                        if is_written {
                             self.reporter
                                 .record_revision(reply.header.as_ref().map_or(0, |header| header.revision));
                             self.record(item)?;
@@ -262,6 +270,7 @@ impl V3Writer<'_> {
                 Err(error) if items.len() > 1 && (is_too_large(&error) || has_lease_ended(&error)) => {
                     parts.split(part);
                 }
+                Err(error) if is_too_large(&error) => self.record_as(&items[0], Outcome::TooLarge)?,
                 Err(error) if has_lease_ended(&error) => self.record_as(&items[0], Outcome::Leased)?,
                 Err(error) => return Err(error.into()),
             }
@@ -290,7 +299,7 @@ impl Item {
         2 * self.key.len() + self.wanted.as_ref().map_or(0, |wanted| wanted.pair.value.len())
     }
 
-    fn conditional_write(&self) -> RequestOp {
+    fn conditional_write(&self) -> TxnRequest {
         let key = self.key.clone();
         let compare = unchanged_txn_compare(
             key.clone(),
@@ -305,35 +314,12 @@ impl Item {
             }),
             None => Request::RequestDeleteRange(DeleteRangeRequest { key, ..Default::default() }),
         };
-        let own = TxnRequest { compare: vec![compare], success: vec![operation(write)], failure: Vec::new() };
-        operation(Request::RequestTxn(own))
-    }
-}
-
-/// The parts of a batch that are still to be sent, the next one last. A member with lower limits gets smaller parts.
-struct Parts(Vec<Range<usize>>);
-
-impl Parts {
-    fn of(batch: &[Item]) -> Self {
-        Self(Some(0..batch.len()).into_iter().filter(|all| !all.is_empty()).collect())
-    }
-
-    fn split(&mut self, part: Range<usize>) {
-        let middle = part.start.midpoint(part.end);
-        self.0.extend([middle..part.end, part.start..middle]);
+        TxnRequest { compare: vec![compare], success: vec![operation(write)], failure: Vec::new() }
     }
 }
 
 fn operation(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
-}
-
-/// Whether a request or its response has exceeded a limit. Nothing was written then.
-fn is_too_large(error: &ClientError) -> bool {
-    let ClientError::Refused(status) = error else { return false };
-    ["too many operations", "too large", "larger than max"]
-        .iter()
-        .any(|words| status.message().contains(words))
 }
 
 fn has_lease_ended(error: &ClientError) -> bool {
