@@ -80,7 +80,10 @@ fn jwt_of_every_method_verifies_and_forgeries_fail() {
         let method = Method::named(name).expect("a known method");
         let (private, public) = key_pair(method);
         let signer = Signer::new(method, TTL, public.as_deref(), Some(&private)).expect(name);
-        let token = signer.sign("alice", 7, NOW).expect(name);
+        let token = signer.sign("alice", 7, None, NOW).expect(name);
+        let history = Some(types::HistoryId(u64::MAX));
+        let bound = signer.sign("alice", 7, history, NOW).expect(name);
+        assert_eq!([&token, &bound].map(|token| Signer::history_of(token.as_bytes())), [None, history]);
         let (head, claims) =
             token.rsplit_once('.').expect("three parts").0.split_once('.').expect("three parts");
         let text =
@@ -120,10 +123,10 @@ fn jwt_of_every_method_verifies_and_forgeries_fail() {
             Some(("alice".to_owned(), 7)),
             "{name}: with the public key"
         );
-        assert_eq!(reader.sign("alice", 7, NOW), Err(SignError::VerifyOnly));
+        assert_eq!(reader.sign("alice", 7, None, NOW), Err(SignError::VerifyOnly));
         // A token signed by HMAC with the public key as its secret must not be accepted.
         let secret = Signer::new(Method::Hs256, TTL, None, Some(&public)).expect("any secret is valid");
-        let confused = secret.sign("root", 7, NOW).expect("signed");
+        let confused = secret.sign("root", 7, None, NOW).expect("signed");
         assert_eq!(verified(&reader, &confused, NOW), None, "{name}: a public key is not a secret");
         let mismatch = Signer::new(method, TTL, Some(&public), Some(&key_pair(method).0)).map(drop);
         assert_eq!(mismatch, Err(SetUpError::Mismatch), "{name}");

@@ -57,7 +57,7 @@ pub(crate) fn fuzz_token(input: &[u8]) {
     let head = URL_SAFE_NO_PAD.encode(r#"{"alg":"HS256","typ":"JWT"}"#);
     let token = sign_jwt(&format!("{head}.{}", URL_SAFE_NO_PAD.encode(input)));
     let Some(identity) = HMAC_SIGNER.verify(&token, 0) else { return };
-    let again = HMAC_SIGNER.sign(&identity.user, identity.revision, 0).expect("there is a secret");
+    let again = HMAC_SIGNER.sign(&identity.user, identity.revision, None, 0).expect("there is a secret");
     assert_eq!(HMAC_SIGNER.verify(&again, 0), Some(identity), "a signed token has other claims");
 }
 

@@ -1,4 +1,4 @@
-//! Signed tokens: JSON Web Tokens with etcd's claims `username`, `revision` and `exp`.
+//! Signed tokens: JSON Web Tokens with etcd's claims `username`, `revision` and `exp`, and optionally `kvorum_history`.
 //!
 //! INVARIANT: a token is only verified with the configured method and key, regardless of the method that it names.
 
@@ -11,7 +11,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use jsonwebtoken::{Algorithm, DecodingKey, EncodingKey, Header, Validation};
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::Number;
-use types::Identity;
+use types::{HistoryId, Identity};
 
 use super::Method;
 use super::keys::{self, PrivateKey};
@@ -70,6 +70,13 @@ struct Claims<'a> {
     username: &'a str,
     revision: u64,
     exp: i64,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    kvorum_history: Option<HistoryId>,
+}
+
+#[derive(Deserialize)]
+struct HistoryClaim {
+    kvorum_history: HistoryId,
 }
 
 /// The claims that matter in a received token. Others are skipped, because a parsed value can need much more memory than
@@ -140,10 +147,17 @@ impl Signer {
         keys::rsa_bits(&keys::first_pem_block(text)?).filter(|bits| !(2048..=8192).contains(bits))
     }
 
-    /// Issues a token for a user, valid for an auth revision. `now_s` is the current time in seconds since 1970.
-    pub fn sign(&self, user: &str, revision: u64, now_s: i64) -> Result<String, SignError> {
+    /// Issues a token for a user, valid for an auth revision, and in `history`. `now_s` is the current time in seconds since 1970.
+    pub fn sign(
+        &self,
+        user: &str,
+        revision: u64,
+        history: Option<HistoryId>,
+        now_s: i64,
+    ) -> Result<String, SignError> {
         let ttl = i64::try_from(self.ttl.as_secs()).unwrap_or(i64::MAX);
-        let claims = Claims { username: user, revision, exp: now_s.saturating_add(ttl) };
+        let claims =
+            Claims { username: user, revision, exp: now_s.saturating_add(ttl), kvorum_history: history };
         match self.signing_key.as_ref().ok_or(SignError::VerifyOnly)? {
             SigningKey::Library(key) => {
                 let algorithm = jwt_algorithm(self.method).ok_or(SignError::Failed)?;
@@ -151,6 +165,12 @@ impl Signer {
             }
             SigningKey::P521(pair) => sign_p521(pair, &claims),
         }
+    }
+
+    /// The history that a token names. This does not verify the token.
+    pub fn history_of(token: &[u8]) -> Option<HistoryId> {
+        let claims = URL_SAFE_NO_PAD.decode(token.split(|byte| *byte == b'.').nth(1)?).ok()?;
+        Some(serde_json::from_slice::<HistoryClaim>(&claims).ok()?.kvorum_history)
     }
 
     /// The user and revision of a token; `None` if the token is invalid at `now_s`.

@@ -42,7 +42,11 @@ impl Node {
         }
         let revision = replicated.auth.revision();
         let identity = match (&caller.token, &caller.peer_name) {
-            (Some(token), _) => self.authenticator.verify_token(&replicated.auth, token, revision)?,
+            (Some(token), _) => {
+                let identity = self.authenticator.verify_token(&replicated.auth, token, revision)?;
+                self.check_token_history(&replicated, token)?;
+                identity
+            }
             (None, Some(name)) => Identity { user: name.to_string(), revision },
             (None, None) => return Ok(Author::Nobody),
         };

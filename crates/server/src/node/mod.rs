@@ -4,6 +4,7 @@ pub(crate) mod authorize;
 pub(crate) mod bridge_guard;
 pub(crate) mod lease;
 pub(crate) mod required_auth;
+mod token_history;
 
 use std::ops::Deref;
 use std::sync::Arc;

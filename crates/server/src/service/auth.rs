@@ -195,7 +195,8 @@ impl Member {
             let given = match self.node.authenticator.tokens() {
                 Tokens::Simple(_) => self.issue_simple_token(name, revision).await,
                 Tokens::Signed(signer) => {
-                    let token = signer.sign(name, revision, self.node.authenticator.now_s());
+                    let history = self.node.history_for_token().await;
+                    let token = signer.sign(name, revision, history, self.node.authenticator.now_s());
                     Ok(token.map(AuthReply::Token).map_err(|why| match why {
                         SignError::VerifyOnly => ApiError::VerifyOnly,
                         SignError::Failed => ApiError::Internal(why.to_string()),

@@ -2,8 +2,8 @@
 //!
 //! INVARIANT: a reader of one [`ReplicatedState`] sees one database, whatever is installed meanwhile.
 
-use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use apply::{EtcdConversionRecord, Fingerprints, StateMachine};
 use arc_swap::{ArcSwap, Guard};
@@ -33,6 +33,10 @@ pub(crate) struct ReplicatedState {
     pub(crate) imported_v2_bytes: u64,
     /// See [`types::RecoveryRecord::lease_cutoff`].
     pub(crate) lease_cutoff: Option<types::Index>,
+    /// Whether the data has been through a restore or a recovery.
+    pub(crate) has_replaced_history: bool,
+    /// See [`Self::named_history`]. Only a start or another database changes the id.
+    named_history: OnceLock<types::ClusterHistory>,
 }
 
 /// The current state.
@@ -44,13 +48,14 @@ impl ReplicatedState {
         // If the row cannot be read, the next read of another one reports the damage.
         let is_from_etcd =
             matches!(machine.store().get(Family::Meta, EtcdConversionRecord::INDEX_ROW), Ok(Some(_)));
+        let recovery = apply::load_recovery_record(machine.store()).ok().flatten();
+        let is_restored = apply::restored_data_hash(machine.store()).is_ok_and(|hash| hash != 0);
         Arc::new(Self {
             generation: GENERATIONS.fetch_add(1, Ordering::Relaxed),
             imported_v2_bytes: if is_from_etcd { machine.v2().node_bytes() as u64 } else { 0 },
-            lease_cutoff: apply::load_recovery_record(machine.store())
-                .ok()
-                .flatten()
-                .and_then(|record| record.lease_cutoff),
+            has_replaced_history: is_restored || recovery.is_some(),
+            named_history: OnceLock::new(),
+            lease_cutoff: recovery.and_then(|record| record.lease_cutoff),
             store: Arc::clone(machine.store()),
             mvcc: Arc::clone(machine.mvcc()),
             v2: Arc::clone(machine.v2()),
@@ -77,6 +82,14 @@ impl ReplicatedState {
     pub(crate) fn restored_data_hash(&self) -> Option<u64> {
         let (applied, _) = self.fingerprints.newest()?;
         apply::restored_data_hash(&self.store).ok().filter(|_| applied.0 > raft_node::BOOTSTRAP_INDEX)
+    }
+
+    /// The history, once it has an id. From then on, this does not read the database.
+    pub(crate) fn named_history(&self) -> Option<types::ClusterHistory> {
+        self.named_history.get().copied().or_else(|| {
+            let history = apply::load_cluster_history(&self.store).ok()??;
+            Some(*self.named_history.get_or_init(|| history))
+        })
     }
 
     /// `None` if the database cannot be read.

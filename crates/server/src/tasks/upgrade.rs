@@ -7,9 +7,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use command::Command;
-use raft_node::ProposalKind;
 use tokio::task::JoinSet;
-use types::{Author, FIRST_LEVEL, HISTORY_LEVEL, HistoryId, HistoryState, MemberId};
+use types::{FIRST_LEVEL, HISTORY_LEVEL, HistoryState, MemberId};
 
 use crate::config::{InitialRootPassword, VERSION};
 use crate::node::Node;
@@ -57,14 +56,10 @@ pub(crate) async fn negotiate_level(node: &Node, me: MemberId) {
             { "cluster-level" } = level,
             "all members support a higher level; raising the cluster's"
         );
-        if replicated.level() < HISTORY_LEVEL && level >= HISTORY_LEVEL {
-            let entry = Command::NameHistory(HistoryId(rand::random())).encode(&Author::Member);
-            // No later level may come before this entry.
-            if node.propose_within(PEER_TIMEOUT, entry, ProposalKind::Normal).await.is_none()
-                || level == HISTORY_LEVEL
-            {
-                return;
-            }
+        // No later level may come before the entry that gives the id.
+        let needs_id = replicated.level() < HISTORY_LEVEL && level >= HISTORY_LEVEL;
+        if needs_id && (!node.name_history().await || level == HISTORY_LEVEL) {
+            return;
         }
         node.propose_without_reply(&Command::RaiseLevel(level));
     }
