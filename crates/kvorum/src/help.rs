@@ -39,7 +39,7 @@ pub(crate) const REHEARSE_OPTIONS: [(&str, &str, &str); 7] = [
 ];
 
 /// The options of `kvorum recover`, in the same form.
-pub(crate) const RECOVER_OPTIONS: [(&str, &str, &str); 8] = [
+pub(crate) const RECOVER_OPTIONS: [(&str, &str, &str); 9] = [
     ("data-dir", "DIR", "Data directory of the member on this machine. Default: ETCD_DATA_DIR."),
     (
         "lost",
@@ -53,6 +53,11 @@ pub(crate) const RECOVER_OPTIONS: [(&str, &str, &str); 8] = [
         "NUMBER",
         "Make the v3 revision and the v2 index jump at least this far. Default: to a value from the clock.",
     ),
+    (
+        "no-clock",
+        "",
+        "Jump by exactly --bump-revision, for v2 clients that keep the index and the term in 32 bits.",
+    ),
     ("keep-leases", "", "Let clients renew their old leases. A lock can then have two holders."),
     (
         "rejoin",
@@ -63,7 +68,7 @@ pub(crate) const RECOVER_OPTIONS: [(&str, &str, &str); 8] = [
 ];
 
 /// The options of `kvorum restore`, in the same form.
-pub(crate) const RESTORE_OPTIONS: [(&str, &str, &str); 16] = [
+pub(crate) const RESTORE_OPTIONS: [(&str, &str, &str); 17] = [
     ("yes", "", "Do not ask for confirmation."),
     (
         "dry-run",
@@ -93,6 +98,11 @@ pub(crate) const RESTORE_OPTIONS: [(&str, &str, &str); 16] = [
         "bump-revision",
         "NUMBER",
         "Make the v3 revision and the v2 index jump at least this far. With 0, they stay, and so does the history. Default: to a value from the clock.",
+    ),
+    (
+        "no-clock",
+        "",
+        "Jump by exactly --bump-revision, for v2 clients that keep the index and the term in 32 bits.",
     ),
     (
         "keep-leases",

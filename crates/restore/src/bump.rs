@@ -15,6 +15,9 @@ use crate::{RecoveryError, RestoreError, RestorePlan};
 
 /// The largest `--bump-revision`. Clients that read JSON numbers as doubles would round revisions after a few larger jumps.
 pub const REVISION_BUMP_MAX: u64 = 1_000_000_000_000_000;
+/// The usage error of every command that has `--no-clock`.
+pub const NO_CLOCK_NEEDS_BUMP: &str =
+    "--no-clock needs --bump-revision with a number above that of the lost writes, such as 100000000";
 /// Where the log of a restored cluster begins, so that members whose snapshots end at different entries agree. It is beyond
 /// the index of a member that was bootstrapped empty, which therefore gets a snapshot.
 pub(crate) const RESTORED_INDEX: Index = Index(raft_node::BOOTSTRAP_INDEX + 1);
@@ -22,12 +25,16 @@ pub(crate) const RESTORED_INDEX: Index = Index(raft_node::BOOTSTRAP_INDEX + 1);
 const ENTRY_REVISIONS_MAX: u64 = 1024;
 /// A term of this size was taken from the clock.
 pub(crate) const CLOCK_TERM_MIN: u64 = 1_000_000_000_000;
+/// A jump that is suggested for `--no-clock` is a multiple of this, so that it fits 32 bits.
+const SMALL_BUMP_STEP: u64 = 1_000_000;
 
 /// What becomes of the backup's revisions and leases. The default is safe for every client.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct BumpOptions {
     /// `--bump-revision`: how far the v3 revision and the v2 index jump at least. With 0, they stay, and so does the history.
     pub revisions: Option<u64>,
+    /// `--no-clock`: whether they jump by exactly that number.
+    pub no_clock: bool,
     /// `--keep-leases`: whether the backup's leases can be renewed.
     pub keeps_leases: bool,
     /// `--max-level`, if it is set.
@@ -37,7 +44,7 @@ pub struct BumpOptions {
 impl BumpOptions {
     /// For a copy that is only read: it keeps everything, and needs no clock.
     pub const UNCHANGED: Self =
-        Self { revisions: Some(0), keeps_leases: true, max_level: Some(types::FIRST_LEVEL) };
+        Self { revisions: Some(0), no_clock: true, keeps_leases: true, max_level: Some(types::FIRST_LEVEL) };
 
     /// Whether the revision jumps.
     pub fn jumps(self) -> bool {
@@ -50,6 +57,11 @@ impl BumpOptions {
             _ if !self.jumps() => {
                 "The revision and the history are those of the backup. Restart the clients that have seen later writes.".to_owned()
             }
+            Some(bump) if self.no_clock => format!(
+                "The revision and the index of v2 have jumped by exactly {bump}. Restart the clients if more writes than that \
+                 are lost. A repeated restore needs a larger --bump-revision, and uses the same Raft terms again, so restart \
+                 Patroni after it."
+            ),
             Some(bump) => format!(
                 "The level is held, so the revision and the index of v2 have jumped by {bump}, without the clock. If the \
                  cluster was restored or recovered since this backup, restart its clients."
@@ -84,10 +96,23 @@ impl BumpOptions {
         lines
     }
 
-    /// How far the restore itself raises the revision. `None` if it leaves that to the new cluster, as it does unless the level is held.
+    fn is_held(self) -> bool {
+        self.max_level.is_some_and(|level| level < REVISION_CLOCK_LEVEL)
+    }
+
+    /// Whether the new cluster takes its revision, its v2 index and its term from the clock.
+    pub(crate) fn uses_clock(self) -> bool {
+        self.jumps() && !self.no_clock && !self.is_held()
+    }
+
+    /// How far the restore itself raises the revision. `None` if it leaves that to the new cluster.
     pub(crate) fn offline_bump(self) -> Option<u64> {
-        let is_held = self.max_level.is_some_and(|level| level < REVISION_CLOCK_LEVEL);
-        is_held.then(|| self.revisions.unwrap_or(REVISION_BUMP_DEFAULT))
+        (!self.uses_clock()).then(|| self.revisions.unwrap_or(REVISION_BUMP_DEFAULT))
+    }
+
+    /// How far the restore itself raises the auth revision. A larger jump also ends the tokens of a restore with a smaller one.
+    pub(crate) fn auth_bump(self) -> u64 {
+        self.offline_bump().map_or(0, |bump| bump.saturating_add(REVISION_BUMP_DEFAULT))
     }
 
     /// The position of the restored data. Its term makes a member that was bootstrapped empty lose elections. Without the clock,
@@ -113,8 +138,7 @@ impl BumpOptions {
         let taken = taken_ns.and_then(|wall_ns| RevisionClock::at(wall_ns).ok()).unwrap_or_default();
         let earliest = taken.less_skew().max(RevisionClock(term.0.saturating_add(1)));
         RevisionClock::at(SystemClock.wall_ns())?.not_before(earliest)?;
-        let minimum_bump = self.jumps().then(|| self.revisions.unwrap_or(0));
-        Ok(Some(PendingHistory { minimum_bump, earliest }))
+        Ok(Some(PendingHistory { minimum_bump: Some(self.revisions.unwrap_or(0)), earliest }))
     }
 }
 
@@ -157,11 +181,11 @@ impl Jump {
         wall_ns: i64,
         last: Option<RevisionClock>,
     ) -> Result<Self, ClockError> {
-        let clock = options.offline_bump().is_none().then(|| RevisionClock::at(wall_ns)).transpose()?;
+        let clock = options.uses_clock().then(|| RevisionClock::at(wall_ns)).transpose()?;
         let raise = |known: u64| {
             known.saturating_add(match clock {
-                Some(clock) if options.jumps() => clock.bump(known, options.revisions.unwrap_or(0), last),
-                _ => options.offline_bump().unwrap_or(0),
+                Some(clock) => clock.bump(known, options.revisions.unwrap_or(0), last),
+                None => options.offline_bump().unwrap_or(0),
             })
         };
         let term = clock.map_or(options.position(backup.term).term, |clock| Term(clock.0));
@@ -174,35 +198,36 @@ impl Jump {
     /// whose data ends at different entries suggest the same. No jump helps if the clock is behind the term of one of them.
     pub(crate) fn find_conflict(self, seen: &[Counters]) -> Result<Option<(Counters, u64)>, ClockError> {
         let Self { backup, begin, options } = self;
-        let is_offline = options.offline_bump().is_some();
-        if let Some(term) = seen.iter().map(|seen| seen.term.0).max().filter(|_| !is_offline) {
+        // An operator who asks for small numbers accepts terms that were used before: only a jump of billions could avoid those.
+        let must_exceed_terms = options.is_held() && !options.no_clock;
+        let step = if options.no_clock { SMALL_BUMP_STEP } else { REVISION_BUMP_DEFAULT };
+        if let Some(term) = seen.iter().map(|seen| seen.term.0).max().filter(|_| options.uses_clock()) {
             RevisionClock(begin.term.0).not_before(RevisionClock(term))?;
         }
         let reaches = |seen: u64, begin: u64| seen > begin || seen == begin && options.jumps();
         let conflict = seen.iter().find(|seen| {
             reaches(seen.revision.0, begin.revision.0)
                 || reaches(seen.v2_index, begin.v2_index)
-                || is_offline && seen.term >= begin.term
+                || must_exceed_terms && seen.term >= begin.term
         });
         let jumps = |seen: &Counters| {
             let lead = (seen.revision.0.saturating_sub(backup.revision.0))
                 .max(seen.v2_index.saturating_sub(backup.v2_index));
             let terms = match seen.term.0 {
-                term if !is_offline || term <= backup.term.0 => 0,
+                term if !must_exceed_terms || term <= backup.term.0 => 0,
                 term if term >= CLOCK_TERM_MIN => term / REVISION_BUMP_DEFAULT,
                 term => term / FORCED_TERMS - backup.term.0 / FORCED_TERMS,
             };
-            terms.max(lead.saturating_add(REVISION_BUMP_DEFAULT / 2) / REVISION_BUMP_DEFAULT) + 1
+            terms.max(lead.saturating_add(step / 2) / step) + 1
         };
-        let bump = seen.iter().map(jumps).max().unwrap_or(1).saturating_mul(REVISION_BUMP_DEFAULT);
+        let bump = seen.iter().map(jumps).max().unwrap_or(1).saturating_mul(step);
         Ok(conflict.map(|conflict| (*conflict, bump)))
     }
 
     /// How far each history of an archive has got, except the one that other hosts have begun with this very restore.
     pub(crate) fn served_histories(self, histories: &[HistoryExtent], plan: &RestorePlan) -> Vec<Counters> {
-        let is_offline = self.options.offline_bump().is_some();
-        // The others have taken their jump from the clock at an earlier time.
-        let is_estimate = !is_offline && self.options.jumps();
+        // With it, the others have taken their jump at an earlier time, so their first revision is not known.
+        let uses_clock = self.options.uses_clock();
         let is_this_restore = |history: &HistoryExtent| {
             let begins_alike = |(index, first): (Index, wal_archive::SnapshotSummary)| {
                 let written_max =
@@ -210,12 +235,12 @@ impl Jump {
                 let written = first.revision.0.checked_sub(self.begin.revision.0);
                 first.cluster == plan.cluster
                     && first.history.is_none_or(|about| about.parent.is_none())
-                    && (is_estimate || written.is_some_and(|written| written <= written_max))
+                    && (uses_clock || written.is_some_and(|written| written <= written_max))
             };
-            let has_first_term = if is_offline {
-                history.term.0 / FORCED_TERMS == self.begin.term.0 / FORCED_TERMS
-            } else {
+            let has_first_term = if uses_clock {
                 history.term > self.backup.term
+            } else {
+                history.term.0 / FORCED_TERMS == self.begin.term.0 / FORCED_TERMS
             };
             has_first_term
                 && !history.members.contains(&plan.member)
@@ -254,7 +279,8 @@ mod tests {
 
     /// The clock is at 6 × 10^12.
     const WALL_NS: i64 = 1_795_689_600_000_000_000;
-    const HELD: BumpOptions = BumpOptions { revisions: None, keeps_leases: false, max_level: Some(7) };
+    const HELD: BumpOptions =
+        BumpOptions { revisions: None, no_clock: false, keeps_leases: false, max_level: Some(7) };
 
     fn counters((revision, v2_index, term): (u64, u64, u64)) -> Counters {
         Counters { revision: Revision(revision), v2_index, term: Term(term) }
@@ -294,6 +320,22 @@ mod tests {
             suggestion((50, 70, 6_001 * BILLION), BumpOptions::default()),
             Err(ClockError::Behind(10_000))
         );
+    }
+
+    #[test]
+    fn exact_jump_is_refused_only_for_a_revision_or_index_and_the_suggestion_is_small() {
+        let exact = |bump| BumpOptions { revisions: Some(bump), no_clock: true, ..BumpOptions::default() };
+        let jump = Jump::new(counters((50, 70, 3)), exact(1000), 0, None).expect("it needs no clock");
+        assert_eq!(jump.begin, counters((1050, 1070, FORCED_TERMS)));
+        for (seen, suggested) in [
+            ((1049, 1069, 1_000_004), None),
+            ((1050, 70, 3), Some(1_000_000)),
+            ((50, 1070, 3), Some(1_000_000)),
+            ((1_000_060, 70, 1_000_004), Some(2_000_000)),
+        ] {
+            assert_eq!(suggestion(seen, exact(1000)), Ok(suggested), "{seen:?}");
+            assert_eq!(suggestion(seen, exact(suggested.unwrap_or(1000))), Ok(None), "{seen:?}");
+        }
     }
 
     #[test]

@@ -11,10 +11,11 @@ use datadir::{DataDir, DataDirError, RESTORE_STAGING};
 use etcd_datadir::EtcdDataDir;
 use etcd_snapshot::ImportError;
 use snap::SnapshotHeader;
-use types::{ClockError, ClusterId, REVISION_BUMP_DEFAULT, REVISION_CLOCK_LEVEL, Revision};
+use types::{ClockError, ClusterId, REVISION_CLOCK_LEVEL, Revision};
 use wal::{HardState, Identity, Wal};
 
 use crate::bump::RESTORED_INDEX;
+use crate::v2_notes::V2Content;
 use crate::{ArchiveError, AuthState, ReplayReport, RestorePlan, SnapshotSource, SourceError, from_data_dir};
 
 /// The temporary directory of the imported database, inside the directory for snapshots.
@@ -33,6 +34,7 @@ pub struct RestoreReport {
     pub auth: AuthState,
     /// The number of active alarms.
     pub alarms: usize,
+    pub(crate) v2: V2Content,
 }
 
 /// The source of the restored data.
@@ -311,7 +313,7 @@ pub(crate) fn create_member(
     let rebase = Rebase {
         position: plan.bump.position(origin.position().term),
         keeps_leases: plan.bump.keeps_leases,
-        auth_bump: plan.bump.offline_bump().map_or(0, |bump| bump.max(REVISION_BUMP_DEFAULT)),
+        auth_bump: plan.bump.auth_bump(),
         pending: plan.bump.pending(origin.position().term, taken_ns.max(archived_ns))?,
     };
     if rebase.pending.is_some() {
@@ -364,6 +366,7 @@ fn reset_membership(
         revision: machine.mvcc().revision(),
         auth: AuthState::of(&machine),
         alarms: machine.alarms().list().len(),
+        v2: V2Content::of(&machine),
     };
     machine.restore_cluster(&plan.members, plan.bump.offline_bump().filter(|bump| *bump > 0))?;
     let failed = |error| RestoreError::Disk { path: plan.data_dir.clone(), source: io::Error::other(error) };

@@ -31,11 +31,12 @@ mod snapshot_cluster;
 mod source;
 mod stage;
 mod timestamp;
+mod v2_notes;
 
 pub use backup_source::BackupSource;
 pub use backups::{Backups, RecoveryError, RestorePoint};
 pub use bolt_file::Digest;
-pub use bump::{BumpOptions, REVISION_BUMP_MAX};
+pub use bump::{BumpOptions, NO_CLOCK_NEEDS_BUMP, REVISION_BUMP_MAX};
 pub use convert::{
     Conversion, ConvertError, DirLayout, MemberIdentity, StagingDir, repair_wal_link, space_needed,
 };

@@ -210,7 +210,8 @@ impl MemberSpec {
             self.bump.position(target.term).term,
             self.bump.revisions.unwrap_or(types::REVISION_BUMP_DEFAULT),
         );
-        let derived = format!("{}-restored-{hash:08x}-{}-{term}-{bump}", self.token, target.revision);
+        let exact = if self.bump.no_clock && self.bump.jumps() { "-exact" } else { "" };
+        let derived = format!("{}-restored-{hash:08x}-{}-{term}-{bump}{exact}", self.token, target.revision);
         let plan =
             self.plan(data_dir, &self.members, if self.is_token_final { &self.token } else { &derived })?;
 
@@ -223,7 +224,7 @@ impl MemberSpec {
                 revision: conflict.revision,
                 term: conflict.term,
                 // A number would put the new history further ahead than the clock does.
-                advice: if self.bump.jumps() {
+                advice: if self.bump.jumps() || self.bump.no_clock {
                     format!("with --bump-revision={bump}")
                 } else {
                     "without --bump-revision=0".to_owned()

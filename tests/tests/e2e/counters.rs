@@ -12,6 +12,8 @@ use crate::support::{next_change, open_watch};
 
 /// A `--bump-revision` that is beyond the clock.
 pub(crate) const LARGE_BUMP: u64 = 99_000_000_000_000;
+/// With it, a `--bump-revision` is exact.
+pub(crate) const NO_CLOCK: &str = "--no-clock";
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Counters {

@@ -30,6 +30,9 @@ pub struct RecoveryRequest {
     /// Whether the operator has chosen that number. It is then a minimum, and a wrong clock does not prevent the recovery.
     #[serde(default)]
     pub is_bump_chosen: bool,
+    /// Whether revisions jump by exactly that number. Version 0.10.0 ignores this.
+    #[serde(default)]
+    pub no_clock: bool,
     /// Whether the old leases can still be renewed.
     pub keeps_leases: bool,
     /// The request is void after this time, in milliseconds since 1970.
@@ -74,6 +77,8 @@ pub struct Survey {
 pub struct MemberFacts {
     /// The revision of v3.
     pub revision: u64,
+    /// The index of v2. `None` up to version 0.10.0.
+    pub v2_index: Option<u64>,
     /// The number of keys that are attached to leases.
     pub leased_keys: usize,
     /// Whether it adds the former members when they ask.
@@ -177,6 +182,16 @@ impl Survey {
             Some(_) if let Some(rival) = rival => Err(RecoveryRefusal::Concurrent(name(rival))),
             Some(_) if self.facts.is_some_and(|facts| facts.is_disk_low) => Err(RecoveryRefusal::DiskLow),
             Some(_) => Ok(roster),
+        }
+    }
+
+    /// Decides whether a jump by exactly `bump` is possible. A stopped member decides that when it starts.
+    pub fn check_exact_bump(&self, bump: u64) -> Result<(), RecoveryRefusal> {
+        let Some(facts) = self.facts else { return Ok(()) };
+        let known = facts.v2_index.ok_or(RecoveryRefusal::NeedsClock)?.min(facts.revision);
+        match self.own.recovery_base(known, self.own.handshake.last_entry.0) {
+            (used, _) if bump <= used => Err(RecoveryRefusal::BumpTooSmall(used)),
+            _ => Ok(()),
         }
     }
 

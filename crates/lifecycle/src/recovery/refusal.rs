@@ -59,6 +59,14 @@ pub enum RecoveryRefusal {
     /// The database has to be flushed.
     #[error("the disk of this member is almost full; free some space first")]
     DiskLow,
+    /// The jump with which a recovery that this member does not continue has begun.
+    #[error(
+        "the revision would go back, because an earlier recovery has jumped by {0}; add the writes since then to that number, and give --bump-revision more than the sum"
+    )]
+    BumpTooSmall(u64),
+    /// It would ignore `--no-clock`.
+    #[error("the running member is too old for --no-clock; restart it with this version")]
+    NeedsClock,
 }
 
 impl RecoveryRefusal {

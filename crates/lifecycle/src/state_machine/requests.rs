@@ -68,7 +68,11 @@ impl RecoveryRequests {
         let Some(request) = self.surveyed.take() else { return Vec::new() };
         debug_assert_eq!(request.id, survey.request, "one survey runs at a time");
         self.current = Some((request.id, None));
-        match (request.action, survey.check(&request.lost)) {
+        let checked = survey.check(&request.lost).and_then(|roster| {
+            request.no_clock.then(|| survey.check_exact_bump(request.revision_bump)).transpose()?;
+            Ok(roster)
+        });
+        match (request.action, checked) {
             (RecoveryAction::Recover, Ok(roster)) => vec![RunAction::Recover(request, roster, survey)],
             // The other one gives up.
             (RecoveryAction::Recover, Err(refusal @ RecoveryRefusal::Concurrent(_))) => {

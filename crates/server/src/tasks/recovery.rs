@@ -71,6 +71,7 @@ pub(super) async fn survey(
     (survey.own.members, survey.own.sites) = (members, sites);
     let facts = MemberFacts {
         revision: replicated.mvcc.revision().0,
+        v2_index: Some(replicated.v2.index()),
         leased_keys: replicated.leases.ids().into_iter().map(|id| replicated.leases.key_count(id)).sum(),
         grows_back: config.cluster.rejoins(),
         is_disk_low: node.disk.is_low(),
@@ -89,6 +90,7 @@ fn write_plan(
     survey: &Survey,
 ) -> Result<(), RequestError> {
     let clock = match RevisionClock::for_fork(node.handles.clock.wall_ns(), node.shared.term()) {
+        _ if request.no_clock => None,
         Err(error) if !request.is_bump_chosen => return Err(error.into()),
         clock => clock.ok(),
     };
@@ -106,8 +108,8 @@ fn write_plan(
         survey.own.members.iter().filter(|member| survey.moved.contains(&member.id)).cloned().collect();
     let known = options.committed_revision.min(options.committed_v2_index);
     let (extra, term) = survey.own.recovery_base(known, node.shared.term());
-    // A recovery that was given up counts only if it began ahead of the clock.
-    if extra > 0 && clock.is_none_or(|clock| known.saturating_add(extra) >= clock.0) {
+    // A recovery that was given up counts only if it began ahead of the clock. An exact jump was checked against it.
+    if extra > 0 && !request.no_clock && clock.is_none_or(|clock| known.saturating_add(extra) >= clock.0) {
         options.revision_bump = options.revision_bump.max(REVISION_BUMP_DEFAULT).saturating_add(extra);
     }
     let plan = ForkPlan::new(HistoryId(rand::random()), own, term, Some(options), clock);

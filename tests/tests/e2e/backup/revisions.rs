@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use ::tests::cluster::{LagInjector, Member};
-use ::tests::etcdctl::kvorumctl_command;
+use ::tests::etcdctl::{kvorumctl, kvorumctl_command};
 use ::tests::metrics::metric_sum;
 use ::tests::operator_actions::{KEEP_HISTORY, restore_flags, restore_snapshot, save_snapshot};
 use ::tests::v2::V2Client;
@@ -18,9 +18,10 @@ use super::member_restore::{HELD, config, expect};
 use crate::cluster::startup::{
     ALL, TIMEOUT, expect_exit, expect_log, expect_value, lose_volumes, start, wait_raft_started, write,
 };
-use crate::counters::{Counters, LARGE_BUMP, expect_jump, expect_new_history, write_v2};
+use crate::counters::{Counters, LARGE_BUMP, NO_CLOCK, expect_jump, expect_new_history, write_v2};
 use crate::support::{make_leader, renew};
 
+const MILLION: u64 = 1_000_000;
 const BILLION: u64 = 1_000_000_000;
 /// The names under which `restore_command` restores.
 const PROGRAMS: [&str; 4] = ["kvorum", "kvorumctl", "etcdutl", "etcdctl"];
@@ -142,13 +143,13 @@ fn leases_of_the_backup_are_not_renewed_and_their_keys_go() -> anyhow::Result<()
 fn planned_move_keeps_revisions_history_and_leases() -> anyhow::Result<()> {
     let (mut cluster, saved, _) = start_and_save()?;
     let lease = cluster.member(0).client()?.grant_lease(3600)?;
-    let (file, mut term) = (save_snapshot(&cluster, 0)?, saved.term);
+    let file = save_snapshot(&cluster, 0)?;
     for program in PROGRAMS {
         restore_and_start(&mut cluster, program, &file, &KEEP_HISTORY, "are those of the backup")?;
         let member = cluster.member(0);
         let now = write_v2(member, "moved")?;
         assert_eq!((now.revision, now.v2_index), (saved.revision, saved.v2_index + 1));
-        ensure!(now.term > std::mem::replace(&mut term, now.term), "the term has not risen: {now:?}");
+        assert_eq!(now.term / MILLION, 1);
         assert_eq!(cluster.etcdctl(&[0], &["get", "key", "--rev=1"])?, "");
         let path = format!("/node?wait=true&waitIndex={}", saved.v2_index);
         let event = V2Client::new(&[member.address()], TIMEOUT).request("GET", &path, &[])?;
@@ -171,6 +172,121 @@ fn positive_bump_is_a_minimum() -> anyhow::Result<()> {
         (saved.revision + LARGE_BUMP, saved.v2_index + LARGE_BUMP + 1)
     );
     cluster.mark_passed()
+}
+
+#[test]
+fn restore_without_the_clock_jumps_exactly_under_every_name_and_reaches_the_level() -> anyhow::Result<()> {
+    let (mut cluster, saved, file) = start_and_save()?;
+    let lost = write_lost(&cluster, &[0])?;
+    for program in PROGRAMS {
+        let mut command = restore_command(cluster.member(0), program, &file)?;
+        let output = command.arg(NO_CLOCK).output()?;
+        ensure!(
+            !output.status.success() && String::from_utf8(output.stderr)?.contains("needs --bump-revision")
+        );
+        let flags = [NO_CLOCK, "--bump-revision=1000"];
+        restore_and_start(&mut cluster, program, &file, &flags, "A repeated restore needs a larger")?;
+        let member = cluster.member(0);
+        let now = expect_new_history(member, &[saved, lost])?;
+        assert_eq!((now.revision, now.v2_index), (saved.revision + 1000, saved.v2_index + 1001));
+        assert_eq!(now.term / MILLION, 1);
+        let is_raised = || level(member).ok().filter(|level| *level == u64::from(types::LEVEL));
+        until(TIMEOUT, is_raised).context("the level stays low")?;
+    }
+    cluster.mark_passed()
+}
+
+#[test]
+fn repeated_restore_without_the_clock_needs_a_larger_bump() -> anyhow::Result<()> {
+    let (mut cluster, saved, file) = start_and_save()?;
+    restore_and_start(&mut cluster, "kvorum", &file, &[NO_CLOCK, "--bump-revision=1000"], "")?;
+    write_lost(&cluster, &[0])?;
+    cluster.kill_members(&[0])?;
+    for (bump, code, text) in [(1000, 1, "with --bump-revision=1000000 on"), (2000, 0, "by exactly 2000")] {
+        let mut command = restore_command(cluster.member(0), "kvorum", &file)?;
+        expect(command.args([NO_CLOCK, &format!("--bump-revision={bump}")]), code, text)?;
+    }
+    cluster.restart(0)?;
+    assert_eq!(write_v2(cluster.member(0), "again")?.revision, saved.revision + 2000);
+    cluster.mark_passed()
+}
+
+#[test]
+fn members_restored_without_the_clock_at_different_times_agree() -> anyhow::Result<()> {
+    let mut cluster = start(&config(3, &[])?)?;
+    let saved = write_v2(cluster.member(0), "first")?;
+    let file = save_snapshot(&cluster, 0)?;
+    lose_volumes(&mut cluster, &ALL)?;
+    for numbers in [&[0, 1][..], &[2]] {
+        for number in numbers {
+            let mut command = restore_command(cluster.member(*number), "kvorum", &file)?;
+            expect(command.args([NO_CLOCK, "--bump-revision=1000"]), 0, "by exactly 1000")?;
+        }
+        cluster.start_members(numbers)?;
+        let now = write_v2(cluster.member(numbers[0]), "restored")?;
+        assert_eq!((now.revision, now.term / MILLION), (saved.revision + 1000, 1));
+    }
+    cluster.wait_equal_hashes(&ALL)?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn only_a_jump_of_v2_keys_by_the_clock_names_the_flag_for_small_numbers() -> anyhow::Result<()> {
+    let mut cluster = Cluster::start(&config(1, &[])?)?;
+    let without_v2 = cluster.dir().join("v3.db");
+    fs::rename(save_snapshot(&cluster, 0)?, &without_v2)?;
+    write_v2(cluster.member(0), "first")?;
+    let with_v2 = save_snapshot(&cluster, 0)?;
+    cluster.kill_members(&[0])?;
+    for program in PROGRAMS {
+        for (file, flags, lines) in
+            [(&with_v2, &[][..], 1), (&with_v2, &KEEP_HISTORY, 0), (&without_v2, &[], 0)]
+        {
+            cluster.member(0).wipe()?;
+            let output = restore_command(cluster.member(0), program, file)?.args(flags).output()?;
+            let printed = String::from_utf8([output.stdout, output.stderr].concat())?;
+            ensure!(output.status.success() && printed.matches(NO_CLOCK).count() == lines, "{printed}");
+        }
+    }
+    cluster.mark_passed()
+}
+
+#[test]
+fn restore_prints_the_command_that_lets_anonymous_v2_clients_in_again() -> anyhow::Result<()> {
+    const KEY: &str = "/coreos.com/network/config";
+    for bridge in ["", "/bridged/"] {
+        let mut cluster = Cluster::new_unstarted(&config(1, &["--bcrypt-cost=4"])?)?;
+        let variable = ("ETCD_V2_BRIDGE_PREFIX".to_owned(), bridge.to_owned());
+        cluster.member_mut(0).setup.environment.push(variable);
+        cluster.start_all()?;
+        let address = cluster.member(0).address();
+        let v2 = || V2Client::new(&[address], TIMEOUT);
+        v2().request_with_retry("PUT", KEY, &[("value", "network")])?;
+        let file = cluster.dir().join("users.db");
+        let ctl = |cluster: &Cluster, line: &str| {
+            let url = cluster.member(0).setup.client_url();
+            kvorumctl(&["--endpoints", &url].into_iter().chain(line.split(' ')).collect::<Vec<_>>())
+        };
+        let save = format!("--user root:secret snapshot save {}", file.display());
+        for line in ["user add root:secret", "user grant-role root root", "auth enable", &save] {
+            ctl(&cluster, line)?;
+        }
+        let mut advice = String::new();
+        cluster.kill_members(&[0])?;
+        for program in PROGRAMS {
+            cluster.member(0).wipe()?;
+            advice =
+                expect(&mut restore_command(cluster.member(0), program, &file)?, 0, "will be locked out")?;
+            ensure!(advice.contains(bridge), "{advice}");
+        }
+        cluster.restart(0)?;
+        assert_eq!(v2().request("GET", KEY, &[])?.error_code(), 110);
+        let (_, command) = advice.split_once("kvorumctl ").context("no command")?;
+        ctl(&cluster, &command.replace("--user root", "--user root:secret"))?;
+        assert_eq!(v2().request("GET", KEY, &[])?.node("value"), "network");
+        cluster.mark_passed()?;
+    }
+    Ok(())
 }
 
 #[test]

@@ -8,7 +8,7 @@ use super::{
     start_without_quorum, wait_moved_aside, wait_split_brain,
 };
 use crate::cluster::startup::{FORCE, TIMEOUT, expect_log, expect_value, spawn_once_with, write};
-use crate::counters::{expect_jump, write_v2};
+use crate::counters::{NO_CLOCK, expect_jump, write_v2};
 
 fn config() -> anyhow::Result<ClusterConfig> {
     Ok(ClusterConfig::new(&ServerBinary::kvorum()?, 3))
@@ -40,6 +40,8 @@ fn fenced_side_is_kept_and_its_next_recovery_jumps_higher() -> anyhow::Result<()
     wait_moved_aside(cluster.member(0))?;
 
     cluster.kill_members(&[0, 1])?;
+    let small = ["--lost=m1,m2", NO_CLOCK, "--bump-revision=1000", "--yes"];
+    expect_output(&cluster.member(2).recover(&small)?, 1, &[UNCHANGED, "would go back"])?;
     recover(cluster.member(2), &["--lost=m1,m2"])?;
     expect_jump(cluster.member(2), since, &[given_up])?;
     cluster.mark_passed()

@@ -17,7 +17,7 @@ use super::{
     without_survivor,
 };
 use crate::cluster::startup::{ALL, AUTO_REJOIN, TIMEOUT, config, lose_volumes, write};
-use crate::counters::{LARGE_BUMP, expect_compacted, expect_jump, write_v2};
+use crate::counters::{LARGE_BUMP, NO_CLOCK, expect_compacted, expect_jump, expect_new_history, write_v2};
 use crate::support::{make_leader, next_change, open_watch, renew};
 
 /// A TTL that does not end during a test, in seconds.
@@ -192,6 +192,19 @@ fn options_keep_leases_and_set_the_jump_and_the_alarm_of_a_lost_member_ends() ->
         (before.revision + LARGE_BUMP, before.v2_index + LARGE_BUMP + 1)
     );
     write(&cluster, &[0], "recovered")?;
+    cluster.mark_passed()
+}
+
+#[test]
+fn recovery_without_the_clock_jumps_exactly_and_keeps_the_term_small() -> anyhow::Result<()> {
+    let mut cluster = start_named(&config()?)?;
+    let before = write_v2(cluster.member(0), "first")?;
+    cluster.kill_members(&[1, 2])?;
+    let printed = recover(cluster.member(0), &[LOST, NO_CLOCK, "--bump-revision=1000"])?;
+    ensure!(printed.contains("by exactly 1000") && printed.contains("needs a larger"), "{printed}");
+    let now = expect_new_history(cluster.member(0), &[before])?;
+    assert_eq!((now.revision, now.v2_index), (before.revision + 1000, before.v2_index + 1001));
+    assert_eq!(now.term / types::FORCED_TERMS, 1);
     cluster.mark_passed()
 }
 

@@ -89,6 +89,7 @@ impl<'a> LocalMember<'a> {
         request.revision_bump = options.revision_bump.unwrap_or(types::REVISION_BUMP_DEFAULT);
         (request.is_bump_chosen, request.keeps_leases) =
             (options.revision_bump.is_some(), options.keeps_leases);
+        request.no_clock = options.no_clock;
         let now = Duration::from_nanos(SystemClock.wall_ns().unsigned_abs());
         request.expires_at_ms = (now + REQUEST_LIFETIME).as_millis() as u64;
         RecoveryFile::Request.write(&self.dir, &serde_json::to_vec(&request).unwrap_or_default())?;

@@ -119,6 +119,9 @@ fn recover(member: &LocalMember<'_>, options: &RecoverOptions) -> Result<String,
         }
         (survey, roster) => (survey, roster?),
     };
+    let check_bump =
+        |survey: &Survey| options.exact_bump().map_or(Ok(()), |bump| survey.check_exact_bump(bump));
+    check_bump(&survey)?;
     if options.revision_bump.is_none() {
         let wall_ns = stdx::Clock::wall_ns(&stdx::SystemClock);
         types::RevisionClock::for_fork(wall_ns, survey.own.handshake.last_entry.0)
@@ -138,7 +141,9 @@ fn recover(member: &LocalMember<'_>, options: &RecoverOptions) -> Result<String,
             report::next_steps(others, &survey)
         ));
     }
-    member.request(RecoveryAction::Recover)?.check(&options.lost)?;
+    let confirmed = member.request(RecoveryAction::Recover)?;
+    confirmed.check(&options.lost)?;
+    check_bump(&confirmed)?;
     if !member.wait_for_plan(RESTART_TIMEOUT) {
         return Err(RecoverError::Unfinished);
     }

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use flags::arguments::{Argument, split_arguments};
 use flags::quotes::quotes_hint;
-use restore::REVISION_BUMP_MAX;
+use restore::{NO_CLOCK_NEEDS_BUMP, REVISION_BUMP_MAX};
 
 use crate::commands::verify::data_dir_variable;
 use crate::help::RECOVER_OPTIONS;
@@ -16,6 +16,7 @@ pub(super) struct RecoverOptions {
     pub(super) data_dir: PathBuf,
     pub(super) lost: Vec<String>,
     pub(super) revision_bump: Option<u64>,
+    pub(super) no_clock: bool,
     pub(super) keeps_leases: bool,
     pub(super) rejoins: bool,
     pub(super) keeps: bool,
@@ -36,6 +37,11 @@ pub(super) fn usage() -> String {
 }
 
 impl RecoverOptions {
+    /// The jump, if it is made without the clock.
+    pub(super) fn exact_bump(&self) -> Option<u64> {
+        self.revision_bump.filter(|_| self.no_clock)
+    }
+
     /// `None` if the help is wanted.
     pub(super) fn parse(words: &[String], environment: &[(String, String)]) -> Result<Option<Self>, String> {
         let takes_value =
@@ -63,6 +69,7 @@ impl RecoverOptions {
                         format!("--bump-revision must be a number from 1 to {REVISION_BUMP_MAX}{hint}")
                     })?);
                 }
+                (Some("no-clock"), _) => options.no_clock = is_on()?,
                 (Some("keep-leases"), _) => options.keeps_leases = is_on()?,
                 (Some("rejoin"), _) => options.rejoins = is_on()?,
                 (Some("keep"), _) => options.keeps = is_on()?,
@@ -79,7 +86,9 @@ impl RecoverOptions {
             .into();
         let has_recovery_flags =
             !options.lost.is_empty() || options.keeps_leases || options.revision_bump.is_some();
-        if options.rejoins && has_recovery_flags {
+        if options.no_clock && options.revision_bump.is_none() {
+            return Err(NO_CLOCK_NEEDS_BUMP.to_owned());
+        } else if options.rejoins && has_recovery_flags {
             return Err("--rejoin excludes --lost, --bump-revision and --keep-leases".to_owned());
         } else if options.keeps && (options.rejoins || has_recovery_flags) {
             return Err("--keep excludes --rejoin, --lost, --bump-revision and --keep-leases".to_owned());
@@ -114,6 +123,7 @@ mod tests {
             ("--lost=a|b", "\"b\" is not a flag"),
             ("--lost=a|--yes=no", "must be true or false"),
             ("--lost=a|--bump-revision=0", "from 1 to"),
+            ("--lost=a|--no-clock", "needs --bump-revision"),
             ("--lost=a|--data-dir=", "--data-dir must name"),
             ("--lost=a|--rejoin", "--rejoin excludes"),
         ] {

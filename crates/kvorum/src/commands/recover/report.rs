@@ -59,16 +59,28 @@ pub(super) fn consequences(
         .site_of(survey.own.member)
         .filter(|_| survey.own.sites.active.is_some())
         .map_or_default(|site| format!(" and {site} the active site"));
+    let (least, numbers) = if options.no_clock {
+        (
+            "exactly",
+            "Restart the clients if more writes than that are lost. A repeated recovery needs a larger --bump-revision.",
+        )
+    } else {
+        (
+            "at least",
+            "The jump breaks v2 clients that keep the index in 32 bits. For those, add --no-clock --bump-revision=100000000.",
+        )
+    };
     let _ = write!(
         text,
         "\nThe recovery makes {name} the only voter{site}, and deletes no file.\n\n  \
          Later writes are lost, also acknowledged ones. That includes changes of users and permissions.\n  \
          The revision and the v2 index jump ahead{}, and the history of keys is compacted, so watchers list again.\n  \
+         {numbers}\n  \
          {leases}\n  \
          Clients have to log in again.\n\n\
          If the lost members can be started with their data, do that instead, which loses nothing. Otherwise make sure that\n\
          they are stopped or unreachable for clients, and that the longest TTL of a lock has passed since then.\n",
-        options.revision_bump.map_or_default(|bump| format!(" by at least {bump}"))
+        options.revision_bump.map_or_default(|bump| format!(" by {least} {bump}"))
     );
     if survey.facts.and_then(|facts| facts.level) != Some(types::LEVEL) {
         let _ = writeln!(

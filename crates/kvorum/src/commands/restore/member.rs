@@ -30,6 +30,7 @@ pub(super) struct ConfiguredMember {
     pub(super) snapshot_dir: Option<PathBuf>,
     pub(super) archive_dir: Option<PathBuf>,
     pub(super) root_password: Option<InitialRootPassword>,
+    pub(super) v2_bridge_prefix: Option<String>,
     /// It has the credentials for buckets.
     pub(super) environment: BTreeMap<String, String>,
     pub(super) quoted: Vec<QuotedValue>,
@@ -150,6 +151,8 @@ impl ConfiguredMember {
             snapshot_dir,
             archive_dir,
             root_password,
+            v2_bridge_prefix: Some(settings.value("v2-bridge-prefix").to_owned())
+                .filter(|prefix| !prefix.is_empty()),
             environment,
             quoted,
             is_located: settings.is_set("data-dir") || settings.is_set("config-file"),

@@ -263,6 +263,10 @@ impl RestoreCommand {
         if let Some(warning) = backup.snapshot_warning() {
             warn(warning);
         }
+        let ConfiguredMember { v2_bridge_prefix, root_password, .. } = &self.member;
+        for note in backup.v2_notes(spec.bump, v2_bridge_prefix.as_deref(), root_password.is_some()) {
+            say(&note);
+        }
         for what in &staged.unchecked {
             say(&format!("Could not check {what}."));
         }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use flags::Flag;
 use flags::arguments::{Argument, split_arguments};
 use flags::quotes::quotes_hint;
-use restore::{BumpOptions, REVISION_BUMP_MAX};
+use restore::{BumpOptions, NO_CLOCK_NEEDS_BUMP, REVISION_BUMP_MAX};
 use types::{Index, Revision};
 use wal_archive::Target;
 
@@ -106,6 +106,9 @@ impl RestoreOptions {
                 "--move-aside, --put-back and --remove-old exclude each other, SOURCE, a target and --dry-run".to_owned()
             );
         }
+        if options.bump.no_clock && options.bump.revisions.is_none() {
+            return Err(NO_CLOCK_NEEDS_BUMP.to_owned());
+        }
         let reads_input =
             options.source.iter().chain(&options.identities).any(|path| is_standard_input(path));
         if reads_input && !options.is_confirmed && !options.is_dry_run {
@@ -150,6 +153,7 @@ impl RestoreOptions {
                 return Err(format!("--{name} must be at most {REVISION_BUMP_MAX}"));
             }
             "bump-revision" => self.bump.revisions = Some(number()?),
+            "no-clock" => self.bump.no_clock = is_on()?,
             "keep-leases" => self.bump.keeps_leases = is_on()?,
             "allow-no-auth" => self.allows_no_auth = is_on()?,
             "to-revision" | "to-index" | "to-time" if self.target.is_some() => {
@@ -220,6 +224,7 @@ mod tests {
             ("--to-index=1 --to-revision=1", "exclude each other"),
             ("--to-time=noon", "expected a time"),
             ("--bump-revision=1e9", "must be a number"),
+            ("--no-clock", "needs --bump-revision"),
             ("--initial-cluster=", "needs a value"),
             ("--force", "is not a flag"),
         ] {

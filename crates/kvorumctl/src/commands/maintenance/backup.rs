@@ -81,7 +81,8 @@ impl BackupArgs {
             target.display(),
             restored.revision,
         ));
-        bump.describe().iter().for_each(|line| eprint_line(line));
+        let notes = [bump.describe(), super::bump::v2_notes(&restored, bump, environment)].concat();
+        notes.iter().map(String::as_str).for_each(eprint_line);
         Ok(())
     }
 }

@@ -269,7 +269,8 @@ fn restore_ends_a_token_from_after_its_snapshot() -> anyhow::Result<()> {
     ctl(&cluster, "--user=root:three snapshot save DIR/s.db")?;
     ctl(&cluster, "--user=root:three role add lost")?;
     let address = cluster.member(0).address();
-    for bump in ["", "", " --bump-revision=0 --keep-leases"] {
+    let (kept, exact) = (" --bump-revision=0 --keep-leases", " --no-clock --bump-revision=1000");
+    for bump in [exact, exact, "", "", exact, kept, kept, ""] {
         let old = log_in(address, "root")?;
         cluster.kill_members(&[0])?;
         let (member, url) = (cluster.member(0), cluster.member(0).setup.peer_url());

@@ -15,7 +15,7 @@ use types::DEFAULT_MEMBER_NAME;
 
 use super::location::off_thread;
 use super::source::SourceArgs;
-use crate::commands::maintenance::bump::{BumpArgs, member_setting};
+use crate::commands::maintenance::bump::{BumpArgs, member_setting, v2_notes};
 use crate::commands::support::blocking::{run_with_progress_bar, warn_of_root_files};
 use crate::commands::support::stream::input_path;
 use crate::error::{CliError, CliResult, exit};
@@ -95,7 +95,9 @@ impl RestoreArgs {
             (None, names @ ([] | [_])) => self.restore_backups(names.first(), &plan, environment).await?,
             _ => return Err(CliError::bad_arguments("snapshot restore requires exactly one argument")),
         };
+        let v2_notes = v2_notes(&restored, plan.bump, environment);
         if self.dry_run {
+            v2_notes.iter().map(String::as_str).for_each(eprint_line);
             return print_line(&format!("dry run: {}", restored.summary(&source)));
         }
         let name = source.display();
@@ -127,7 +129,8 @@ impl RestoreArgs {
                 "warning: ETCD_FORCE_NEW_CLUSTER is set; remove it before you start the member, or it leaves the restored cluster",
             );
         }
-        plan.bump.describe().iter().map(String::as_str).chain(restored.auth.warning()).for_each(eprint_line);
+        let notes = [plan.bump.describe(), v2_notes].concat();
+        notes.iter().map(String::as_str).chain(restored.auth.warning()).for_each(eprint_line);
         if restored.alarms > 0 {
             eprint_line(
                 "hint: the snapshot contains active alarms: see `alarm list`, and use `alarm disarm` when all members run",
