@@ -46,8 +46,11 @@ impl Setup {
     fn serves(self, caller: Caller, need: Need) -> bool {
         match need {
             Need::V3User(_) if self.v3 => matches!(caller, Caller::Token(_)),
-            Need::V3Root(_) | Need::V3Keys | Need::EitherRoot if self.v3 => caller == Caller::Token("root"),
-            Need::V3Keys => !(self.v2 && self.is_bridged),
+            Need::V3Root(_) | Need::V3Keys | Need::V3Watch | Need::EitherRoot if self.v3 => {
+                caller == Caller::Token("root")
+            }
+            Need::V3Keys => !(self.v2 && self.is_bridged) || caller == Caller::V2Password("root"),
+            Need::V3Watch => !(self.v2 && self.is_bridged),
             Need::V2Members if self.v2 && self.v3 => false,
             Need::V2Root | Need::V2Members | Need::EitherRoot if self.v2 => {
                 caller == Caller::V2Password("root")

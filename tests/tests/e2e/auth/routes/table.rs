@@ -6,7 +6,7 @@
 use std::collections::BTreeSet;
 use std::fs;
 
-use self::Need::{EitherRoot, Nothing, V2Members, V2Root, V3Keys, V3Root, V3User};
+use self::Need::{EitherRoot, Nothing, V2Members, V2Root, V3Keys, V3Root, V3User, V3Watch};
 
 /// Whom a route serves. A text says why it needs no credentials: always for `Nothing`, and otherwise while only v2 has users.
 #[derive(Clone, Copy, Debug, PartialEq)]
@@ -15,8 +15,10 @@ pub(super) enum Need {
     V3User(&'static str),
     V3Root(&'static str),
     /// A permission of v3. Kubernetes, Patroni and etcdctl cannot send a v2 password, so while only v2 has users, the keys of
-    /// v3 are open, except for bridged ones.
+    /// v3 are open, except for bridged ones, which need the root of v2.
     V3Keys,
+    /// The same, but the password of v2's root does not count.
+    V3Watch,
     /// The root of v3, or that of v2 if only v2 has users.
     EitherRoot,
     /// The root of v2, or that of v3 if only v3 has users.
@@ -79,6 +81,7 @@ const CALLS: &[(Need, &str)] = &[
            Auth/RoleList              auth/role/list                  {}
            Auth/RoleGet               auth/role/get                   {"role":"other"}"#,
     ),
+    (V3Watch, r#"Watch/Watch watch {"create_request":{"key":"L2s=","start_revision":1}}"#),
     (
         V3Keys,
         r#"KV/Range                   kv/range                        {"key":"L2s="}
@@ -87,7 +90,6 @@ const CALLS: &[(Need, &str)] = &[
            KV/DeleteRange             kv/deleterange                  {"key":"L3g="}
            KV/Txn                     kv/txn                          {"success":[{"request_range":{"key":"L2s="}}]}
            KV/Txn                     kv/txn                          {"success":[{"request_delete_range":{"key":"L3g="}}]}
-           Watch/Watch                watch                           {"create_request":{"key":"L2s=","start_revision":1}}
            Keyspace/PrefixStats       keyspace/prefixstats            {}
            Keyspace/KeyVersions       keyspace/versions               {"key":"L2s="}
            Lock/Lock                  lock/lock                       {"name":"L3g=","lease":7}
