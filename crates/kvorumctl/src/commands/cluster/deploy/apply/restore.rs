@@ -116,7 +116,8 @@ impl Machine {
     pub(super) fn test_backup(&self, words: &[String], variables: &[String]) -> Result<String, CliError> {
         let words: Vec<&str> = words.iter().map(String::as_str).collect();
         let reply = self.connection.step(&[&["run_restore", "--dry-run"], &words[..]].concat(), variables)?;
-        let report = reply.into_result().or_else(|report| {
+        let has_authentication = reply.output.contains(HAS_AUTHENTICATION);
+        let report = reply.into_report().or_else(|report| {
             say(&report)?;
             Err(CliError::general(format!(
                 "{} cannot restore this backup, and was not stopped. If a line above suggests an option, add it; for admin/apply, \
@@ -124,7 +125,7 @@ impl Machine {
                 self.name()
             )))
         })?;
-        if !self.spec.is_protected() && !report.contains(HAS_AUTHENTICATION) {
+        if !self.spec.is_protected() && !has_authentication {
             return Err(CliError::general(
                 "the backup may have no users, so the restored cluster would serve other machines without a password. Set \
                  initial-root-password to true in cluster.yaml, or bind-address to 127.0.0.1",
