@@ -49,7 +49,7 @@ pub use context::Connection;
 pub use limits::Limits;
 pub use server::Gateway;
 
-/// gRPC's framing and statuses, the repair and the checks of requests, and the console's paths, for the proxies.
+/// gRPC's framing and statuses, the repair of requests, and the console's paths, for the proxies.
 pub mod wire {
     pub use crate::codec::grpc_frame::{Encoding, PREFIX_BYTES, Reader, decode, put_message, put_prefix};
     pub use crate::codec::grpc_status::{REASON, STATUS, status_headers};
@@ -57,6 +57,4 @@ pub mod wire {
     pub use crate::conn::request_target::RequestLine;
     pub use crate::router::is_console_path;
     pub use crate::status::RpcError;
-    pub use crate::strict::{IgnoredPartError, Strictness};
-    pub use crate::v3::ignored::check_watch;
 }

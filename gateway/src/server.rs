@@ -113,7 +113,7 @@ impl Gateway {
             cors: config.cors,
             monitored: config.monitored,
             slow_log: SlowLog::default(),
-            strictness: Arc::new(Strictness::new(limits.is_lenient)),
+            strictness: Arc::new(Strictness::new(limits.is_lenient, registry)),
             audit: config.audit,
             condition: config.condition,
             call_limit: Arc::new(CallLimit::new(limits.calls_max)),

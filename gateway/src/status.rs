@@ -12,6 +12,21 @@ const NO_MEMORY: &str = "kvorum: clients use all free memory of this member, so 
 const NO_MEMORY_BESIDE_NEIGHBOURS: &str = "kvorum: other processes in the cgroup of this member use its free memory, so the request \
      was not executed; use another member, limit those processes, or raise the memory limit";
 
+/// An error text is cut to so many bytes of its start and its end. Our own words fit, but a long quote of the request does not.
+const TEXT_START_BYTES: usize = 768;
+const TEXT_END_BYTES: usize = 256;
+
+/// The text of an error without its middle, if it is long.
+pub(crate) fn shorten<'a>(text: impl Into<Cow<'a, str>>) -> Cow<'a, str> {
+    let text = text.into();
+    if text.len() <= TEXT_START_BYTES + TEXT_END_BYTES {
+        return text;
+    }
+    let (start, end) =
+        (text.floor_char_boundary(TEXT_START_BYTES), text.ceil_char_boundary(text.len() - TEXT_END_BYTES));
+    format!("{}...{}", &text[..start], &text[end..]).into()
+}
+
 /// The code and text of an error, as sent over gRPC and JSON.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct RpcError {
@@ -26,7 +41,7 @@ pub struct RpcError {
 impl RpcError {
     /// An error of the gateway itself.
     pub fn new(code: Code, text: impl Into<Cow<'static, str>>) -> Self {
-        Self { code, text: text.into(), kind: None }
+        Self { code, text: shorten(text), kind: None }
     }
 
     /// The method is not implemented.
@@ -66,7 +81,7 @@ impl RpcError {
 
 impl From<ApiError> for RpcError {
     fn from(error: ApiError) -> Self {
-        let (code, text) = (error.code(), error.text().to_owned().into());
+        let (code, text) = (error.code(), shorten(error.text().to_owned()));
         let kind = match error {
             ApiError::WithoutCode(kind) => *kind,
             kind => kind,

@@ -111,6 +111,10 @@ impl ClientPool {
         self.room.load(Relaxed) >= self.room_kept_from(account.total_bytes())
     }
 
+    pub(crate) fn has_room_for_bytes(&self, bytes: usize) -> bool {
+        !self.is_limited() || self.room.load(Relaxed) >= bytes.cast_signed()
+    }
+
     /// A connection leaves as much free as it holds, so that one that leaks streams cannot take the last of the pool.
     fn room_kept_from(&self, held: usize) -> isize {
         held.min(self.step.load(Relaxed) / 2).cast_signed()

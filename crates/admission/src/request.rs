@@ -61,6 +61,14 @@ impl Request {
         CURRENT.scope(self, future)
     }
 
+    /// Runs `work` as a part of `request`, if there is one. This is for another thread, and for a stream that outlives its scope.
+    pub fn enter<T>(request: Option<&Arc<Self>>, work: impl FnOnce() -> T) -> T {
+        match request {
+            Some(request) => CURRENT.sync_scope(Arc::clone(request), work),
+            None => work(),
+        }
+    }
+
     /// The call that is running; `None` for a member's own work, which never waits.
     pub fn current() -> Option<Arc<Self>> {
         CURRENT.try_with(Arc::clone).ok()

@@ -230,6 +230,11 @@ impl Scheduler {
         &self.clients
     }
 
+    /// Whether the free memory would take so many further copies of the backlog, at the last measurement.
+    pub fn has_room_for_backlog(&self, copies: usize) -> bool {
+        self.clients.has_room_for_bytes(copies * self.backlog.used_bytes())
+    }
+
     /// Measures the free memory, acts on it, and returns it. It has to be called regularly, because nobody reports what is freed.
     pub fn check_memory(&self) -> Option<usize> {
         let free = self.clients.measure();

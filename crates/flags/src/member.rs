@@ -267,8 +267,8 @@ pub(super) static FLAGS: &[Flag] = &[
         "lenient-requests",
         Bool,
         "false",
-        "Ignore unknown fields and parameters, and unused conditions and bodies, as etcd does, instead of\n\
-         refusing the request. Each is logged once. A typo can then overwrite or delete a key.",
+        "Ignore misspelled fields and parameters, and unused conditions and bodies, as etcd does, instead of\n\
+         refusing the request. Each is logged with its client. A typo can then overwrite or delete a key.",
     ),
     supported_flag(Member, "enable-grpc-gateway", Bool, "true", "Serve the JSON API under /v3/."),
     supported_flag(Member, "enable-ui", Bool, "true", "Serve the web console under /ui/."),

@@ -1,5 +1,6 @@
 //! Response bodies (complete ones, with trailers for gRPC, and streams).
 
+pub(crate) mod messages;
 pub(crate) mod offload;
 pub(crate) mod receive;
 pub(crate) mod request;

@@ -28,6 +28,7 @@ async fn offload<T: Send + 'static>(
     let Ok(thread) = request.acquire_permit(QueueKind::for_blocking_work(bytes), 1).await else {
         return Ok(work());
     };
-    let done = request.run_blocking(thread, work).await;
+    let current = Arc::clone(&request);
+    let done = request.run_blocking(thread, move || Request::enter(Some(&current), work)).await;
     done.ok_or_else(|| RpcError::new(Code::Internal, "the message could not be converted"))
 }

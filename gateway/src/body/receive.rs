@@ -1,4 +1,4 @@
-//! Receives the body of a unary request, no faster than there is memory for it.
+//! Receives the body of a unary request, or a large message of a stream, no faster than there is memory for it.
 //!
 //! Its start counts as backlog. For the rest, the request waits in the queue for uploads and reads nothing meanwhile, so
 //! that flow control stops its client. A client that only announces a large body thus reserves nothing.
@@ -18,6 +18,7 @@ use tokio::time::{Instant, timeout_at};
 use crate::context::GatewayState;
 use crate::limits::STEP_BYTES;
 use crate::limits::memory::REQUEST_COPIES;
+use crate::status::RpcError;
 
 /// How often a stalled upload checks whether others wait.
 const STALL_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -37,6 +38,18 @@ pub(crate) enum BodyError {
     Broken,
 }
 
+impl BodyError {
+    /// The error for a client of v3.
+    pub(crate) fn to_rpc_error(self, shared: &GatewayState) -> RpcError {
+        match self {
+            Self::TooSlow => RpcError::deadline_exceeded(),
+            Self::TooLarge | Self::TooMany => RpcError::too_many_requests(),
+            Self::NoMemory => RpcError::no_memory(shared.scheduler.client_pool()),
+            Self::Broken => RpcError::canceled(),
+        }
+    }
+}
+
 /// Receives one body, and accounts for its memory. That is reserved until the request is answered, like the data.
 #[derive(Default)]
 pub(crate) struct BodyReceiver {
@@ -51,6 +64,11 @@ pub(crate) struct BodyReceiver {
 }
 
 impl BodyReceiver {
+    /// A receiver for the rest of a message, of which so many bytes have arrived.
+    pub(crate) fn after(received: usize) -> Self {
+        Self { received, ..Self::default() }
+    }
+
     /// Whether [`Self::reserve_memory`] must be called before more is read.
     pub(crate) fn needs_permit(&self) -> bool {
         (self.received > STEP_BYTES || self.is_memory_short) && self.permit.is_none()
@@ -111,10 +129,10 @@ impl BodyReceiver {
     }
 
     /// Turns its memory into backlog, for a call that may wait forever.
-    pub(crate) fn release_permit(&mut self) {
-        if let (Some(permit), Some(request)) = (self.permit.take(), Request::current()) {
-            self.backlog = Some(request.new_memory_charge().new_on_same_account(permit.amount()));
-        }
+    pub(crate) fn release_permit(&mut self, shared: &GatewayState) -> Result<(), BodyError> {
+        let (Some(permit), Some(request)) = (self.permit.take(), Request::current()) else { return Ok(()) };
+        self.backlog = Some(request.new_memory_charge().new_on_same_account(permit.amount()));
+        check_kept_message(shared, permit.amount())
     }
 
     async fn wait_for_data<B>(
@@ -153,6 +171,16 @@ impl BodyReceiver {
             check = Instant::now() + STALL_CHECK_INTERVAL;
         }
     }
+}
+
+/// Checks a message that has just become backlog, and that its call may keep for good. No queue limits such messages, and their
+/// calls copy them later. So a large one is refused unless there is room for the copies of them all.
+pub(crate) fn check_kept_message(shared: &GatewayState, bytes: usize) -> Result<(), BodyError> {
+    if bytes <= STEP_BYTES || shared.scheduler.has_room_for_backlog(REQUEST_COPIES) {
+        return Ok(());
+    }
+    shared.metrics.limits.client_memory.increment(1);
+    Err(BodyError::NoMemory)
 }
 
 fn poll_data<B>(body: &mut B, cx: &mut std::task::Context<'_>) -> Poll<Result<Option<Bytes>, BodyError>>

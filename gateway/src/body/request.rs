@@ -26,10 +26,17 @@ pub(crate) enum RequestStream {
 }
 
 impl RequestStream {
+    /// While it is paused, it takes nothing from the connection by itself, so that flow control stops the client.
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        if let Self::ReadAhead(body) = self {
+            body.set_paused(is_paused);
+        }
+    }
+
     /// Ends the body. Whatever still arrives is discarded: a connection that waits until it is read does not notice that
     /// the client has disconnected.
-    pub(crate) fn discard_rest(&mut self) {
-        if let Self::Http(body) = std::mem::replace(self, Self::Discarded) {
+    pub(crate) fn discard_rest(self) {
+        if let Self::Http(body) = self {
             tokio::spawn(discard(Self::Http(body), usize::MAX));
         }
     }
@@ -145,16 +152,19 @@ impl RequestBody {
         collected
     }
 
-    /// Whether there is a body that nobody has read, other than one of the texts `empty`. It waits only if the head does not tell,
-    /// and may consume some data.
-    pub(crate) async fn has_unread_data(&mut self, shared: &GatewayState, empty: &[&str]) -> bool {
+    /// Whether there may be a body that nobody has read.
+    pub(crate) fn is_unread(&self) -> bool {
+        self.incoming.as_ref().is_some_and(|body| !body.is_end_stream())
+    }
+
+    /// The body that nobody has read, which may be empty; `None` if it has more than `bytes_max`, or breaks off. It waits only if
+    /// the head does not tell, and may consume some data.
+    pub(crate) async fn read_unused(&mut self, shared: &GatewayState, bytes_max: usize) -> Option<Bytes> {
         let Some(incoming) = self.incoming.as_mut().filter(|body| !body.is_end_stream()) else {
-            return false;
+            return Some(Bytes::new());
         };
-        let bytes_max = empty.iter().map(|text| text.len()).max().unwrap_or(0);
         // Boxed, so that requests without a body need no memory for it.
-        let body = Box::pin(collect(incoming, bytes_max, shared, &mut BodyReceiver::default(), || ())).await;
-        !body.is_ok_and(|body| body.is_empty() || empty.iter().any(|text| body == text.as_bytes()))
+        Box::pin(collect(incoming, bytes_max, shared, &mut BodyReceiver::default(), || ())).await.ok()
     }
 
     /// Reads an unwanted body to its end and drops the data.

@@ -5,6 +5,7 @@ use http::header::{ALLOW, CONTENT_TYPE, HeaderMap, HeaderName, HeaderValue, USER
 use http::{Response, StatusCode};
 
 use crate::body::Body;
+use crate::status::shorten;
 
 /// `text/plain`, as Go writes it.
 pub(crate) const TEXT_PLAIN: &str = "text/plain; charset=utf-8";
@@ -19,7 +20,7 @@ pub(crate) fn ok_response(content_type: &'static str, body: impl Into<Bytes>) ->
 
 /// An error in the format of Go's `http.Error`.
 pub(crate) fn error_response(status: StatusCode, text: &str) -> Response<Body> {
-    let mut response = ok_response(TEXT_PLAIN, format!("{text}\n"));
+    let mut response = ok_response(TEXT_PLAIN, format!("{}\n", shorten(text)));
     *response.status_mut() = status;
     let nosniff = HeaderValue::from_static("nosniff");
     response.headers_mut().insert(HeaderName::from_static("x-content-type-options"), nosniff);

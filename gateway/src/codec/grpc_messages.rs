@@ -5,8 +5,11 @@ use std::task::{Context, Poll, ready};
 
 use admission::MemoryCharge;
 use api::Code;
+use bytes::Bytes;
 use prost::Message;
 
+use crate::body::messages::{Framing, MessageReceiver};
+use crate::body::request::RequestStream;
 use crate::codec::grpc_frame::{Encoding, Reader, decode};
 use crate::conn::read_ahead::ReadAheadBody;
 use crate::context::GatewayState;
@@ -15,13 +18,8 @@ use crate::status::RpcError;
 
 /// Reads messages from a request's body.
 pub(crate) struct MessageReader {
-    shared: Arc<GatewayState>,
     rpc: Rpc,
-    body: ReadAheadBody,
-    reader: Reader,
-    /// An incomplete message, and the last complete one, which the call may keep until it asks for another.
-    charge: MemoryCharge,
-    ended: bool,
+    messages: MessageReceiver<Reader>,
 }
 
 impl MessageReader {
@@ -33,7 +31,7 @@ impl MessageReader {
         charge: MemoryCharge,
     ) -> Self {
         let reader = Reader::new(shared.message_bytes_max, encoding);
-        Self { shared, rpc, body, reader, charge, ended: false }
+        Self { rpc, messages: MessageReceiver::new(shared, RequestStream::ReadAhead(body), reader, charge) }
     }
 
     /// The next message, `None` after the last.
@@ -41,28 +39,39 @@ impl MessageReader {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<Q>, RpcError>> {
-        loop {
-            if let Some(message) = self.reader.next()? {
-                self.shared
-                    .metrics
-                    .count_received_message(self.shared.metrics.for_rpc(self.rpc), message.len());
-                self.charge.resize(self.reader.buffered_bytes() + message.len());
-                return Poll::Ready(decode(message).map(Some));
-            }
-            if self.ended {
-                return Poll::Ready(Ok(None));
-            }
-            self.charge.resize(self.reader.buffered_bytes());
-            match ready!(self.body.poll_chunk(cx)) {
-                Some(Ok(chunk)) => self.reader.push(chunk),
-                Some(Err(_)) => return Poll::Ready(Err(RpcError::canceled())),
-                None => {
-                    self.ended = true;
-                    if self.reader.has_partial_message() {
-                        return Poll::Ready(Err(RpcError::new(Code::Internal, "unexpected EOF")));
-                    }
-                }
-            }
-        }
+        let Some(message) = ready!(self.messages.poll_next(cx))? else { return Poll::Ready(Ok(None)) };
+        let metrics = &self.messages.shared().metrics;
+        metrics.count_received_message(metrics.for_rpc(self.rpc), message.len());
+        Poll::Ready(decode(message).map(Some))
+    }
+}
+
+impl Framing for Reader {
+    fn push(&mut self, chunk: Bytes) {
+        Self::push(self, chunk);
+    }
+
+    fn next_frame(&mut self) -> Result<Option<Bytes>, RpcError> {
+        self.next_raw_frame()
+    }
+
+    fn decode(&self, frame: Bytes, _shared: &GatewayState) -> Result<Bytes, RpcError> {
+        self.decode_frame(frame)
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        Self::buffered_bytes(self)
+    }
+
+    fn expected_bytes(&self, _left: usize) -> usize {
+        Self::expected_bytes(self)
+    }
+
+    fn reserve(&mut self, _left: usize) {
+        Self::reserve(self);
+    }
+
+    fn check_end(&self) -> Result<(), RpcError> {
+        if self.has_partial_message() { Err(RpcError::new(Code::Internal, "unexpected EOF")) } else { Ok(()) }
     }
 }

@@ -24,6 +24,7 @@ pub(crate) fn bytes_field_names(message: &MessageDescriptor) -> BTreeSet<String>
 
 /// The JSON text without `\n` and `\r` in the values of `fields`; `None` if there are none.
 pub(crate) fn without_line_breaks(json: &[u8], fields: &BTreeSet<String>) -> Option<Vec<u8>> {
+    memchr::memchr(b'\\', json)?;
     let mut out = Vec::with_capacity(json.len());
     let mut bytes = json.iter().copied();
     // Where the current string starts in `out`.

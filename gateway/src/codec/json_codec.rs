@@ -11,9 +11,10 @@ use prost_reflect::{DynamicMessage, MessageDescriptor};
 use proto::mvccpb::KeyValue;
 use types::Limits;
 
-use crate::codec::{json_base64, json_diagnosis, json_ignored, json_numbers, json_transcode};
+use crate::codec::json_schema::{self, MESSAGES};
+use crate::codec::{json_base64, json_diagnosis, json_numbers, json_transcode};
 use crate::descriptors::POOL;
-use crate::limits::txn_size;
+use crate::limits::value_count::JsonCounter;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
 use crate::strict::{IgnoredPartError, Strictness};
@@ -23,7 +24,7 @@ use crate::strict::{IgnoredPartError, Strictness};
 pub(crate) struct JsonCodec {
     rpc: Rpc,
     request: MessageDescriptor,
-    /// The index of the request in [`json_ignored::MESSAGES`].
+    /// The index of the request in [`MESSAGES`].
     request_index: usize,
     /// The layout of the response, for [`json_transcode::put_json`].
     response: usize,
@@ -62,65 +63,66 @@ impl JsonCodec {
         Self {
             rpc,
             request: method.input(),
-            request_index: json_ignored::message_index(&method.input()),
+            request_index: json_schema::message_index(&method.input()),
             response: json_transcode::layout_index(&method.output()),
             bytes_fields: OnceLock::new(),
         }
     }
 
-    /// Converts a request body to protobuf. An empty body and `null` are the empty message.
+    /// Checks the query of a request, which has no parameters.
+    pub(crate) fn check_no_query(
+        &self,
+        query: Option<&str>,
+        strictness: &Strictness,
+    ) -> Result<(), IgnoredPartError> {
+        let request = &MESSAGES.objects[self.request_index];
+        strictness.check_no_query(query, request.subject, |name| request.has_field_like(name))
+    }
+
+    /// Converts a request to protobuf, unless it has more values than the limits allow. An empty body and `null` are the empty
+    /// message.
     pub(crate) fn transcode_request(
         &self,
         body: &[u8],
         limits: Limits,
         strictness: &Strictness,
-    ) -> Result<Bytes, RpcError> {
+    ) -> Result<Bytes, ParseError> {
         let body = body.trim_ascii();
+        let (mut counter, mut has_floats) = (JsonCounter::new(self.rpc, limits), false);
+        let findings = MESSAGES.check(self.request_index, body, strictness, |token| {
+            has_floats |= json_numbers::needs_rewrite(token);
+            counter.count(token)
+        });
         if body.is_empty() || body.starts_with(b"null") {
-            json_ignored::MESSAGES.check(self.request_index, body, strictness, |_| ())?;
-            return Ok(Bytes::new());
+            return findings.parts.map(|()| Bytes::new()).map_err(ParseError::IgnoredPart);
         }
-        Ok(self.parse(body, limits, strictness)?.encode_to_vec().into())
-    }
-
-    /// Parses a JSON object, unless it has more values than the limits allow.
-    pub(crate) fn parse(
-        &self,
-        object: &[u8],
-        limits: Limits,
-        strictness: &Strictness,
-    ) -> Result<DynamicMessage, ParseError> {
-        let (mut objects, mut commas, mut has_floats) = (0, 0, false);
-        let checked =
-            json_ignored::MESSAGES.check(self.request_index, object, strictness, |token| match token {
-                b"{" => objects += 1,
-                b"," => commas += 1,
-                _ => has_floats |= json_numbers::needs_rewrite(token),
-            });
-        txn_size::check_json_op_count(self.rpc, objects, commas, limits).map_err(ParseError::Malformed)?;
-        // A valid text has at most one number more than it has commas.
-        let rewritten = has_floats.then(|| json_numbers::with_plain_integers(object, commas + 1));
+        let values = counter.finish().map_err(ParseError::Malformed)?;
+        let rewritten = has_floats.then(|| json_numbers::with_plain_integers(body, values));
         // This error comes first, because leniency would not help with it.
-        let message =
-            self.deserialize(rewritten.as_deref().unwrap_or(object)).map_err(ParseError::Malformed)?;
-        checked.map(|()| message).map_err(ParseError::IgnoredPart)
+        let message = self
+            .deserialize(rewritten.as_deref().unwrap_or(body), findings.has_misplaced_string)
+            .map_err(ParseError::Malformed)?;
+        findings.parts.map_err(ParseError::IgnoredPart)?;
+        Ok(message.encode_to_vec().into())
     }
 
-    fn deserialize(&self, object: &[u8]) -> Result<DynamicMessage, RpcError> {
-        json_diagnosis::deserialize(&self.request, object).or_else(|error| {
-            let explain = |json: &[u8], error| {
-                invalid_argument(&json_diagnosis::explain(self.rpc, &self.request, json, &error))
+    fn deserialize(&self, object: &[u8], has_misplaced_string: bool) -> Result<DynamicMessage, RpcError> {
+        let parse = |json: &[u8]| {
+            if has_misplaced_string {
+                Err(None)
+            } else {
+                json_diagnosis::deserialize(&self.request, json).map_err(Some)
+            }
+        };
+        parse(object).or_else(|error| {
+            let explain = |json: &[u8], error: Option<serde_json::Error>| {
+                invalid_argument(&json_diagnosis::explain(self.rpc, &self.request, json, error.as_ref()))
             };
             let fields = self.bytes_fields.get_or_init(|| json_base64::bytes_field_names(&self.request));
             let joined =
                 json_base64::without_line_breaks(object, fields).ok_or_else(|| explain(object, error))?;
-            json_diagnosis::deserialize(&self.request, &joined).map_err(|error| explain(&joined, error))
+            parse(&joined).map_err(|error| explain(&joined, error))
         })
-    }
-
-    /// The empty message.
-    pub(crate) fn empty_request(&self) -> DynamicMessage {
-        DynamicMessage::new(self.request.clone())
     }
 
     /// Encodes a response.

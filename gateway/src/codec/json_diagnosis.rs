@@ -25,18 +25,18 @@ pub(crate) fn deserialize(message: &MessageDescriptor, json: &[u8]) -> serde_jso
     DynamicMessage::deserialize_with_options(message.clone(), &mut source, &options)
 }
 
-/// The text for a request that [`deserialize`] has refused with `error`.
+/// The text for a request that [`deserialize`] has refused with `error`, or that it would refuse for a misplaced string.
 pub(crate) fn explain(
     rpc: Rpc,
     message: &MessageDescriptor,
     json: &[u8],
-    error: &serde_json::Error,
+    error: Option<&serde_json::Error>,
 ) -> String {
-    if error.is_eof() {
+    if error.is_some_and(serde_json::Error::is_eof) {
         return explain_truncated(rpc, json);
     }
     // Only syntax errors are free of the request's values.
-    let syntax_error = error.is_syntax().then(|| error.to_string());
+    let syntax_error = error.filter(|error| error.is_syntax()).map(ToString::to_string);
     if let Some(text) = syntax_error.as_ref().filter(|text| text.starts_with("recursion limit exceeded")) {
         return format!("{text}; nest fewer transactions");
     }
@@ -167,6 +167,10 @@ impl<'a> FieldSearch<'a> {
     fn check_value(&mut self, field: &FieldDescriptor, first: &[u8], depth_left: usize) -> Result<(), Stop> {
         match field.kind() {
             Kind::Message(inner) if first == b"{" => self.check_message(&inner, depth_left),
+            // The parser would quote the whole string.
+            Kind::Message(_) | Kind::Bool if first.starts_with(b"\"") => {
+                Err(Stop::Field(field_rule(field, first)))
+            }
             _ if is_accepted(field, first) => Ok(()),
             _ => Err(Stop::Field(field_rule(field, first))),
         }

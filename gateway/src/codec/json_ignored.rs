@@ -1,116 +1,74 @@
 //! Finds what a JSON parser would ignore in a request: unknown fields, unknown names of enum values, fields that are given
 //! twice, and text after the object. It leaves all other mistakes to the parser, and stops at the first syntax error.
 //!
-//! INVARIANT: each token is read once, and nothing is allocated for a valid request whose names have no escapes.
+//! An unknown field is refused if its name resembles one that has an effect, or if its object lacks a main part that it could
+//! stand for. Any other is a library's own, and is ignored.
+//!
+//! INVARIANT: nothing is allocated for a valid request whose names have no escapes.
+//! INVARIANT: it gets at least as far as the parser, so it sees each string that the parser would refuse for its type.
 
 use std::borrow::Cow;
 use std::fmt;
-use std::sync::LazyLock;
+use std::hash::Hash;
+use std::ops::ControlFlow;
 
-use prost_reflect::{FieldDescriptor, Kind, MessageDescriptor};
-
-use crate::codec::json_tokens::Tokens;
-use crate::descriptors::POOL;
+use crate::codec::json_schema::{FIELDS_MAX, Field, ObjectType, Schema, ValueType};
+use crate::codec::json_tokens::{self, Tokens};
 use crate::strict::clients::{self, Part};
-use crate::strict::{IgnoredPartError, Strictness, cut, nearest, quoted};
+use crate::strict::{IgnoredPartError, PartKind, Strictness, cut, nearest, quoted};
 
 /// The parser refuses objects and lists that are nested deeper.
 const DEPTH_MAX: usize = 128;
 
-/// The types of all objects that a request can have. A field names a type by its index.
+/// What is wrong with a body.
 #[derive(Debug)]
-pub(crate) struct Schema {
-    pub(crate) objects: Vec<ObjectType>,
-    /// Go's own parser, which reads v2's bodies in etcd, ignores the case of names.
-    pub(crate) ignores_case: bool,
-}
-
-/// A type of object, with at most 64 fields.
-#[derive(Debug)]
-pub(crate) struct ObjectType {
-    pub(crate) name: String,
-    pub(crate) fields: Vec<Field>,
-}
-
-/// A field of an object.
-#[derive(Debug)]
-pub(crate) struct Field {
-    /// The name in the manual, and its other spelling.
-    pub(crate) names: [String; 2],
-    pub(crate) value: ValueType,
-}
-
-/// What a field holds, alone or in a list.
-#[derive(Debug)]
-pub(crate) enum ValueType {
-    /// An object of the type with this index.
-    Object(usize),
-    /// One of these names, or a number.
-    Enum(Vec<String>),
-    /// A value without names.
-    Plain,
-}
-
-/// The messages of v3.
-pub(crate) static MESSAGES: LazyLock<Schema> = LazyLock::new(|| {
-    let field = |field: FieldDescriptor| Field {
-        names: [field.name().to_owned(), field.json_name().to_owned()],
-        value: match field.kind() {
-            Kind::Message(inner) => ValueType::Object(message_index(&inner)),
-            Kind::Enum(values) => {
-                ValueType::Enum(values.values().map(|value| value.name().to_owned()).collect())
-            }
-            _ => ValueType::Plain,
-        },
-    };
-    let object = |message: MessageDescriptor| ObjectType {
-        name: message.name().to_owned(),
-        fields: message.fields().map(field).collect(),
-    };
-    Schema { objects: POOL.all_messages().map(object).collect(), ignores_case: false }
-});
-
-/// The index of a message in [`MESSAGES`].
-pub(crate) fn message_index(message: &MessageDescriptor) -> usize {
-    POOL.all_messages().position(|known| known == *message).expect("the messages are built in")
+pub(crate) struct Findings {
+    /// Fails with the first part that is refused.
+    pub(crate) parts: Result<(), IgnoredPartError>,
+    /// Whether a string stands in place of an object, a list or a boolean. The parser must not get such a body, because its
+    /// error would contain the whole string, escaped to up to six times its size.
+    pub(crate) has_misplaced_string: bool,
 }
 
 impl Schema {
-    /// Checks a body with the object type `root`. `on_token` sees every token of the body, also after a mistake.
+    /// Checks a body with the object type `root`. `on_token` sees every token of the body, also after a mistake, until it breaks.
     pub(crate) fn check(
         &self,
         root: usize,
         json: &[u8],
         strictness: &Strictness,
-        mut on_token: impl FnMut(&[u8]),
-    ) -> Result<(), IgnoredPartError> {
-        let tokens = Tokens::new(json).inspect(|token| on_token(token));
-        let mut walk = Walk { schema: self, strictness, tokens };
+        on_token: impl FnMut(&[u8]) -> ControlFlow<()>,
+    ) -> Findings {
+        let mut walk = Walk {
+            schema: self,
+            strictness,
+            tokens: Tokens::new(json),
+            on_token,
+            parts: Ok(()),
+            ignored: None,
+        };
         let outcome = walk.check_body(&self.objects[root]);
-        walk.tokens.for_each(drop);
-        match outcome {
-            Err(Stop::Ignored(error)) => Err(error),
-            Ok(()) | Err(Stop::Syntax) => Ok(()),
+        while walk.next_token().is_ok() {}
+        if let (Ok(()), Some((object, name))) = (&walk.parts, &walk.ignored) {
+            strictness.ignore(PartKind::Field, (object, cut(name)), || {
+                format!("the field {} in the {object}", quoted(name))
+            });
         }
+        Findings { parts: walk.parts, has_misplaced_string: matches!(outcome, Err(Stop::MisplacedString)) }
     }
 }
 
 /// Refuses the text after the only object of a request.
 pub(crate) fn refuse_trailing_text(strictness: &Strictness) -> Result<(), IgnoredPartError> {
-    strictness.refuse("trailing text", || {
+    strictness.refuse(PartKind::Body, "trailing text", || {
         "kvorum: the body goes on after its JSON object; check the braces, and send one object per request".to_owned()
     })
 }
 
+/// Why the parser will refuse the body.
 enum Stop {
-    Ignored(IgnoredPartError),
+    MisplacedString,
     Syntax,
-}
-
-impl From<IgnoredPartError> for Stop {
-    fn from(error: IgnoredPartError) -> Self {
-        Self::Ignored(error)
-    }
 }
 
 /// The way to a value, like `success[0].request_put`. It lives on the stack, and becomes text only for an error.
@@ -132,15 +90,27 @@ impl fmt::Display for Path<'_> {
     }
 }
 
-struct Walk<'a, T> {
-    schema: &'a Schema,
-    strictness: &'a Strictness,
-    tokens: T,
+/// The names of the first unknown fields of an object whose values could be meant for a known field.
+#[derive(Default)]
+struct Substitutes<'t> {
+    for_scalar: Option<Cow<'t, [u8]>>,
+    for_object: Option<Cow<'t, [u8]>>,
 }
 
-impl<'t, T: Iterator<Item = &'t [u8]>> Walk<'_, T> {
+struct Walk<'a, 't, F> {
+    schema: &'a Schema,
+    strictness: &'a Strictness,
+    tokens: Tokens<'t>,
+    on_token: F,
+    parts: Result<(), IgnoredPartError>,
+    /// The first field that is ignored, after the name of its object.
+    ignored: Option<(&'a str, Cow<'t, [u8]>)>,
+}
+
+impl<'a, 't, F: FnMut(&[u8]) -> ControlFlow<()>> Walk<'a, 't, F> {
+    #[inline]
     fn next_token(&mut self) -> Result<&'t [u8], Stop> {
-        self.tokens.next().ok_or(Stop::Syntax)
+        self.tokens.next().filter(|token| (self.on_token)(token).is_continue()).ok_or(Stop::Syntax)
     }
 
     /// The first token of the next entry of an object or a list; `None` at its `end`.
@@ -151,56 +121,132 @@ impl<'t, T: Iterator<Item = &'t [u8]>> Walk<'_, T> {
         }
     }
 
-    fn check_body(&mut self, object: &ObjectType) -> Result<(), Stop> {
-        match self.next_token()? {
-            b"{" => self.check_object(object, &Path::Root(&object.name), DEPTH_MAX)?,
-            b"null" => {}
-            word if word.starts_with(b"null") => return Ok(refuse_trailing_text(self.strictness)?),
-            _ => return Err(Stop::Syntax),
+    /// Refuses a field, unless the request is refused already.
+    fn refuse(&mut self, part: impl Hash, problem: impl FnOnce() -> String) {
+        if self.parts.is_ok() {
+            self.parts = self.strictness.refuse(PartKind::Field, part, problem);
         }
-        if self.tokens.next().is_some() {
-            refuse_trailing_text(self.strictness)?;
+    }
+
+    fn check_body(&mut self, object: &'a ObjectType) -> Result<(), Stop> {
+        let has_trailing_text = match self.next_token()? {
+            b"{" => self.check_object(object, &Path::Root(&object.name), DEPTH_MAX).map(|()| false)?,
+            [b'"', ..] => return Err(Stop::MisplacedString),
+            word if word.starts_with(b"null") => word != b"null",
+            _ => return Err(Stop::Syntax),
+        };
+        if (has_trailing_text || self.next_token().is_ok()) && self.parts.is_ok() {
+            self.parts = refuse_trailing_text(self.strictness);
         }
         Ok(())
     }
 
     /// Checks the fields after an opening brace.
-    fn check_object(&mut self, object: &ObjectType, path: &Path<'_>, depth_left: usize) -> Result<(), Stop> {
-        let mut given = 0_u64;
+    fn check_object(
+        &mut self,
+        object: &'a ObjectType,
+        path: &Path<'_>,
+        depth_left: usize,
+    ) -> Result<(), Stop> {
+        // The first token of the value of each field.
+        let mut given: [Option<&[u8]>; FIELDS_MAX] = [None; FIELDS_MAX];
+        let mut substitutes = Substitutes::default();
         while let Some(name) = self.next_entry(b"}")? {
             let name = string_content(name)?;
-            let (b":", first) = (self.next_token()?, self.next_token()?) else { return Err(Stop::Syntax) };
+            let b":" = self.next_token()? else { return Err(Stop::Syntax) };
             let is_name = |known: &String| {
                 known.as_bytes() == &*name
                     || (self.schema.ignores_case && known.as_bytes().eq_ignore_ascii_case(&name))
             };
             let Some(index) = object.fields.iter().position(|field| field.names.iter().any(is_name)) else {
-                self.refuse_unknown_field(object, path, &name)?;
-                self.skip_value(first)?;
+                self.check_unknown_field(object, path, name, &mut substitutes)?;
                 continue;
             };
-            let field = &object.fields[index];
+            let (field, first) = (&object.fields[index], self.next_token()?);
             let path = Path::Field(path, &field.names[0]);
-            if given & (1 << index) != 0 {
-                self.strictness.refuse((&object.name, index), || {
+            match given[index].replace(first) {
+                None => {}
+                Some(earlier) if earlier == first && !matches!(first, b"{" | b"[") => {
+                    self.ignored.get_or_insert((&object.name, name));
+                }
+                Some(_) => self.refuse((&object.name, index), || {
                     format!("kvorum: the field {path} is given twice; give it once, and in one spelling")
-                })?;
+                }),
             }
-            given |= 1 << index;
+            if field.is_list && first.starts_with(b"\"") {
+                return Err(Stop::MisplacedString);
+            }
             self.check_value(field, first, &path, depth_left)?;
+        }
+        if substitutes.for_scalar.is_some() {
+            self.check_main_parts(object, path, &given, &substitutes);
         }
         Ok(())
     }
 
-    fn refuse_unknown_field(&self, object: &ObjectType, path: &Path<'_>, name: &[u8]) -> Result<(), Stop> {
-        let is_this = |part: &Part| matches!(part, Part::Field(of, field) if *of == object.name && field.as_bytes() == name);
-        if !clients::is_sent(is_this) {
-            self.strictness.refuse((&object.name, cut(name)), || {
-                let advice = nearest::advice(name, object.fields.iter().map(|field| field.names[0].as_str()));
-                format!("kvorum: the field {} does not exist in {path}; {advice}", quoted(name))
-            })?;
+    /// Checks a field that `object` does not have, and skips its value.
+    #[cold]
+    fn check_unknown_field(
+        &mut self,
+        object: &'a ObjectType,
+        path: &Path<'_>,
+        name: Cow<'t, [u8]>,
+        substitutes: &mut Substitutes<'t>,
+    ) -> Result<(), Stop> {
+        let (rest, first) = (self.tokens.rest(), self.next_token()?);
+        self.skip_value(first)?;
+        let value = &rest[..rest.len() - self.tokens.rest().len()];
+        let is_this = |part: &Part| matches!(part, Part::Field(of, field) if *of == object.name && field.as_bytes() == &*name);
+        // A field with `null` counts as missing.
+        if self.parts.is_ok() && first != b"null" && !clients::is_sent(is_this) {
+            if object.has_field_like(&name) || object.subject.has_name_like(&name) {
+                self.refuse_unknown_field(object, path, &name, None);
+                return Ok(());
+            }
+            if !is_zero(value) {
+                substitutes.for_scalar.get_or_insert_with(|| name.clone());
+                if substitutes.for_object.is_none() && has_name_of_subject(value, object) {
+                    substitutes.for_object = Some(name.clone());
+                }
+            }
         }
+        self.ignored.get_or_insert((&object.name, name));
         Ok(())
+    }
+
+    /// Refuses an unknown field that may stand for a main part which is missing.
+    #[cold]
+    fn check_main_parts(
+        &mut self,
+        object: &ObjectType,
+        path: &Path<'_>,
+        given: &[Option<&[u8]>],
+        substitutes: &Substitutes<'_>,
+    ) {
+        let is_missing = |index: &usize| matches!(given[*index], None | Some(b"null" | b"false"));
+        for part in object.main_parts.iter().filter(|part| part.iter().all(is_missing)) {
+            let field = &object.fields[part[0]];
+            // If the object has no known field at all, any value may be meant for it.
+            let takes_object =
+                matches!(field.value, ValueType::Object(_)) && given.iter().any(Option::is_some);
+            if let Some(name) = if takes_object { &substitutes.for_object } else { &substitutes.for_scalar } {
+                return self.refuse_unknown_field(object, path, name, (part.len() <= 2).then_some(field));
+            }
+        }
+    }
+
+    fn refuse_unknown_field(
+        &mut self,
+        object: &ObjectType,
+        path: &Path<'_>,
+        name: &[u8],
+        missing: Option<&Field>,
+    ) {
+        self.refuse((&object.name, cut(name)), || {
+            let missing = missing.map_or_default(|field| format!(", and {} is missing", field.names[0]));
+            let advice = nearest::advice(name, object.field_names());
+            format!("kvorum: the field {} does not exist in {path}{missing}; {advice}", quoted(name))
+        });
     }
 
     /// Checks the value of `field` that starts with `first`, or one of its elements.
@@ -211,6 +257,9 @@ impl<'t, T: Iterator<Item = &'t [u8]>> Walk<'_, T> {
         path: &Path<'_>,
         depth_left: usize,
     ) -> Result<(), Stop> {
+        if let (ValueType::Object(_) | ValueType::Bool, [b'"', ..]) = (&field.value, first) {
+            return Err(Stop::MisplacedString);
+        }
         let depth_left = depth_left.checked_sub(1).ok_or(Stop::Syntax)?;
         match (&field.value, first) {
             (ValueType::Object(inner), b"{") => {
@@ -228,10 +277,10 @@ impl<'t, T: Iterator<Item = &'t [u8]>> Walk<'_, T> {
             (ValueType::Enum(names), [b'"', ..]) => {
                 let name = string_content(first)?;
                 if !names.iter().any(|known| known.as_bytes() == &*name) {
-                    self.strictness.refuse(names, || {
+                    self.refuse(names, || {
                         let advice = nearest::advice(&name, names.iter().map(String::as_str));
                         format!("kvorum: the field {path} has the unknown value {}; {advice}", quoted(&name))
-                    })?;
+                    });
                 }
                 Ok(())
             }
@@ -240,8 +289,22 @@ impl<'t, T: Iterator<Item = &'t [u8]>> Walk<'_, T> {
     }
 
     fn skip_value(&mut self, first: &'t [u8]) -> Result<(), Stop> {
-        crate::codec::json_tokens::skip_value(&mut self.tokens, first).ok_or(Stop::Syntax)
+        json_tokens::skip_value(&mut std::iter::from_fn(|| self.next_token().ok()), first).ok_or(Stop::Syntax)
     }
+}
+
+/// Whether a value is the one that a missing field has, so that it changes nothing whichever field it stands for.
+fn is_zero(value: &[u8]) -> bool {
+    Tokens::new(value).all(|token| matches!(token, b"0" | b"false" | b"\"\"" | b"[" | b"]" | b"{" | b"}"))
+}
+
+/// Whether a value has a field, at any depth, whose name belongs to the subject of `object`.
+fn has_name_of_subject(value: &[u8], object: &ObjectType) -> bool {
+    let mut previous: &[u8] = &[];
+    Tokens::new(value).any(|token| {
+        let name = std::mem::replace(&mut previous, token);
+        token == b":" && string_content(name).is_ok_and(|name| object.subject.has_name_like(&name))
+    })
 }
 
 /// The text of a string token.
@@ -258,21 +321,43 @@ fn string_content(token: &[u8]) -> Result<Cow<'_, [u8]>, Stop> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::json_schema::{MESSAGES, message_index};
+    use crate::descriptors::POOL;
 
-    #[test]
-    fn fields_of_every_message_fit_into_the_mask() {
-        assert!(MESSAGES.objects.iter().all(|object| object.fields.len() <= u64::BITS as usize));
+    fn check_txn(json: &str, on_token: impl FnMut(&[u8]) -> ControlFlow<()>) -> Findings {
+        let root =
+            message_index(&POOL.get_message_by_name("etcdserverpb.TxnRequest").expect("a known message"));
+        MESSAGES.check(root, json.as_bytes(), &Strictness::new(false, &telemetry::Registry::new()), on_token)
     }
 
     #[test]
     fn every_token_is_seen_whatever_the_mistake() {
-        let root =
-            message_index(&POOL.get_message_by_name("etcdserverpb.TxnRequest").expect("a known message"));
         let deep = format!(r#"{{"success":{}"#, "[".repeat(100_000));
         for json in [r#"{"x":1,"success":[{},{}]}"#, r#"{"success" [{},{}]}"#, "{} {}", "[{}]", &deep] {
             let mut seen = 0;
-            drop(MESSAGES.check(root, json.as_bytes(), &Strictness::default(), |_| seen += 1));
+            check_txn(json, |_| {
+                seen += 1;
+                ControlFlow::Continue(())
+            });
             assert_eq!(seen, Tokens::new(json.as_bytes()).count());
+        }
+    }
+
+    #[test]
+    fn string_that_the_parser_would_quote_is_found_also_after_a_refusal() {
+        for (json, expected) in [
+            (r#""x""#, true),
+            (r#"{"success":"x"}"#, true),
+            (r#"{"sucess":[],"failure":[{},"x"]}"#, true),
+            (r#"{"success":[{"request_put":"x"}]}"#, true),
+            (r#"{"success":[{"request_put":{"key":"a","key":"b","prev\u005fkv":"x"}}]}"#, true),
+            (r#"{"success":[{"request_range":{"key":"x","limit":"x","sort_order":"x","y":"x"}}]}"#, false),
+        ] {
+            assert_eq!(
+                check_txn(json, |_| ControlFlow::Continue(())).has_misplaced_string,
+                expected,
+                "{json}"
+            );
         }
     }
 }

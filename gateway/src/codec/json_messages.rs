@@ -2,36 +2,30 @@
 //!
 //! INVARIANT: at most one object of the maximum size and the latest chunk are buffered.
 
-use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use admission::MemoryCharge;
 use api::Code;
 use bytes::{Buf as _, Bytes, BytesMut};
-use hyper::body::Body as _;
 use prost::Message;
-use prost_reflect::DynamicMessage;
 
+use crate::body::messages::{Framing, MessageReceiver};
 use crate::body::request::RequestStream;
-use crate::codec::json_codec::{JsonCodec, ParseError};
+use crate::codec::json_codec::{JsonCodec, ParseError, invalid_argument};
 use crate::codec::{json_diagnosis, json_ignored};
 use crate::context::GatewayState;
 use crate::limits::REUSED_BYTES_MAX;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
+use crate::strict::PartKind;
 
 /// Reads messages from a request's body.
 pub(crate) struct JsonReader {
-    shared: Arc<GatewayState>,
     rpc: Rpc,
-    body: RequestStream,
-    codec: &'static JsonCodec,
-    objects: ObjectSplitter,
-    first: Option<DynamicMessage>,
-    /// An incomplete object, and the last complete one, which the call may keep until it asks for another.
-    charge: MemoryCharge,
-    ended: bool,
+    messages: MessageReceiver<ObjectSplitter>,
+    /// The first message, or the size of one that is too large.
+    first: Option<Result<Bytes, usize>>,
 }
 
 impl JsonReader {
@@ -42,31 +36,25 @@ impl JsonReader {
         bytes_max: usize,
         charge: MemoryCharge,
     ) -> Self {
-        let codec = JsonCodec::for_rpc(rpc);
-        Self {
-            shared,
-            rpc,
-            body,
-            codec,
-            objects: ObjectSplitter::new(rpc, bytes_max),
-            first: None,
-            charge,
-            ended: false,
-        }
+        let messages = MessageReceiver::new(shared, body, ObjectSplitter::new(rpc, bytes_max), charge);
+        Self { rpc, messages, first: None }
     }
 
     /// Waits for the first value. If it is invalid, the whole request is rejected.
     pub(crate) async fn read_first_value(&mut self) -> Result<(), RpcError> {
-        self.first = std::future::poll_fn(|cx| self.poll_value(cx)).await?;
-        if !self.rpc.has_request_stream() && self.objects.has_partial_value() {
-            json_ignored::refuse_trailing_text(&self.shared.strictness)?;
+        let first = std::future::poll_fn(|cx| self.messages.poll_next(cx)).await?;
+        self.first = first.map(|message| self.check_size(message));
+        if !self.rpc.has_request_stream()
+            && self.messages.framing().is_some_and(ObjectSplitter::has_partial_value)
+        {
+            json_ignored::refuse_trailing_text(&self.messages.shared().strictness)?;
         }
         Ok(())
     }
 
     /// The rest of the body.
-    pub(crate) fn into_body(self) -> RequestStream {
-        self.body
+    pub(crate) fn into_body(mut self) -> RequestStream {
+        self.messages.take_body()
     }
 
     /// The next message; `None` after the last. An invalid value ends the call. In etcd, it only ends the requests.
@@ -74,81 +62,51 @@ impl JsonReader {
         &mut self,
         cx: &mut Context<'_>,
     ) -> Poll<Result<Option<Q>, RpcError>> {
-        let mut value = self.first.take();
-        if value.is_none() {
-            let next = ready!(self.poll_value(cx));
-            if let Err(error) = &next {
-                if error.code == Code::Canceled {
-                    return Poll::Ready(Err(error.clone()));
-                }
-                self.ended = true;
-                self.body.discard_rest();
-                // An ignored part is refused already, and has this code.
-                if error.code == Code::InvalidArgument {
-                    return Poll::Ready(Err(error.clone()));
-                }
-                self.shared.strictness.refuse(("later request", self.rpc as usize), || {
-                    format!(
-                        "kvorum: a later request of this stream is invalid: {}",
-                        error.text.trim_start_matches("kvorum: ")
-                    )
-                })?;
-            }
-            value = next.unwrap_or_default();
-        }
-        Poll::Ready(value.map(|value| self.decode_request(&value)).transpose())
+        let next = match self.first.take() {
+            Some(first) => Some(first),
+            None => match ready!(self.messages.poll_next(cx)) {
+                Ok(message) => message.map(|message| self.check_size(message)),
+                Err(error) => return Poll::Ready(self.end_requests(error).map(|()| None)),
+            },
+        };
+        let Some(next) = next else { return Poll::Ready(Ok(None)) };
+        let shared = self.messages.shared();
+        let message = next.map_err(|bytes| RpcError::message_too_large(bytes, shared.message_bytes_max))?;
+        shared.metrics.count_received_message(shared.metrics.for_rpc(self.rpc), message.len());
+        Poll::Ready(Q::decode(message).map(Some).map_err(|error| invalid_argument(&error)))
     }
 
-    fn decode_request<Q: Message + Default>(&self, value: &DynamicMessage) -> Result<Q, RpcError> {
-        let (bytes, bytes_max) = (value.encoded_len(), self.shared.message_bytes_max);
-        if bytes > bytes_max {
-            return Err(RpcError::message_too_large(bytes, bytes_max));
+    fn check_size(&self, message: Bytes) -> Result<Bytes, usize> {
+        if message.len() > self.messages.shared().message_bytes_max {
+            Err(message.len())
+        } else {
+            Ok(message)
         }
-        self.shared.metrics.count_received_message(self.shared.metrics.for_rpc(self.rpc), bytes);
-        value.transcode_to().map_err(|error| RpcError::new(Code::InvalidArgument, error.to_string()))
     }
 
-    fn poll_value(&mut self, cx: &mut Context<'_>) -> Poll<Result<Option<DynamicMessage>, RpcError>> {
-        loop {
-            if self.ended {
-                return Poll::Ready(Ok(None));
-            }
-            match self.objects.next()? {
-                Some(object) if object.as_ref() == b"null" => {
-                    return Poll::Ready(Ok(Some(self.codec.empty_request())));
-                }
-                Some(object) => {
-                    self.charge.resize(self.objects.buffer.len() + object.len());
-                    let parsed =
-                        self.codec.parse(&object, self.shared.member.limits(), &self.shared.strictness);
-                    return Poll::Ready(parsed.map(Some).map_err(|error| match error {
-                        ParseError::Malformed(error) => invalid_value(&error.text),
-                        ParseError::IgnoredPart(error) => error.into(),
-                    }));
-                }
-                None => {}
-            }
-            self.charge.resize(self.objects.buffer.len());
-            match ready!(Pin::new(&mut self.body).poll_frame(cx)) {
-                Some(Ok(frame)) => {
-                    if let Ok(data) = frame.into_data() {
-                        self.objects.push(&data);
-                    }
-                }
-                Some(Err(_)) => return Poll::Ready(Err(RpcError::canceled())),
-                None if self.objects.has_partial_value() => {
-                    let text = json_diagnosis::explain_truncated(self.rpc, &self.objects.buffer);
-                    return Poll::Ready(Err(invalid_value(&text)));
-                }
-                None => self.ended = true,
-            }
+    /// Reads no more after `error`. Fails if the call must end too.
+    fn end_requests(&mut self, error: RpcError) -> Result<(), RpcError> {
+        self.messages.take_body().discard_rest();
+        if error.code != INVALID_VALUE {
+            return Err(error);
         }
+        let refuse = || {
+            self.messages.shared().strictness.refuse(PartKind::StreamRequest, self.rpc as usize, || {
+                format!(
+                    "kvorum: a later request of this stream is invalid: {}",
+                    error.text.trim_start_matches("kvorum: ")
+                )
+            })
+        };
+        Ok(self.messages.in_request(refuse)?)
     }
 }
 
 /// etcd has no specific code for an invalid value.
+const INVALID_VALUE: Code = Code::Unknown;
+
 fn invalid_value(text: &str) -> RpcError {
-    RpcError::new(Code::Unknown, text.to_owned())
+    RpcError::new(INVALID_VALUE, text.to_owned())
 }
 
 /// Finds the ends of objects. Each byte is checked only once, regardless of the chunks.
@@ -174,10 +132,6 @@ impl ObjectSplitter {
             escaped: false,
             bytes_max,
         }
-    }
-
-    fn push(&mut self, chunk: &[u8]) {
-        self.buffer.extend_from_slice(chunk);
     }
 
     /// Whether the last value is incomplete.
@@ -218,6 +172,7 @@ impl ObjectSplitter {
         }
         Ok(None)
     }
+
     /// Whether this byte ends the object.
     fn closes_object(&mut self, byte: u8) -> bool {
         if std::mem::take(&mut self.escaped) {
@@ -237,6 +192,50 @@ impl ObjectSplitter {
     }
 }
 
+impl Framing for ObjectSplitter {
+    fn push(&mut self, chunk: Bytes) {
+        self.buffer.extend_from_slice(&chunk);
+    }
+
+    fn next_frame(&mut self) -> Result<Option<Bytes>, RpcError> {
+        self.next()
+    }
+
+    fn decode(&self, object: Bytes, shared: &GatewayState) -> Result<Bytes, RpcError> {
+        let parsed = JsonCodec::for_rpc(self.rpc).transcode_request(
+            &object,
+            shared.member.limits(),
+            &shared.strictness,
+        );
+        parsed.map_err(|error| match error {
+            ParseError::Malformed(error) => invalid_value(&error.text),
+            ParseError::IgnoredPart(error) => error.into(),
+        })
+    }
+
+    fn buffered_bytes(&self) -> usize {
+        self.buffer.len()
+    }
+
+    fn expected_bytes(&self, left: usize) -> usize {
+        self.buffer.len().saturating_add(left).min(self.bytes_max)
+    }
+
+    fn reserve(&mut self, left: usize) {
+        // A body of unknown length usually ends long before the limit.
+        if left <= self.bytes_max {
+            self.buffer.reserve(left);
+        }
+    }
+
+    fn check_end(&self) -> Result<(), RpcError> {
+        if !self.has_partial_value() {
+            return Ok(());
+        }
+        Err(invalid_value(&json_diagnosis::explain_truncated(self.rpc, &self.buffer)))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -245,7 +244,7 @@ mod tests {
         let mut objects = ObjectSplitter::new(Rpc::Watch, 100);
         let mut found = Vec::new();
         for chunk in text.chunks(size) {
-            objects.push(chunk);
+            objects.push(Bytes::copy_from_slice(chunk));
             loop {
                 match objects.next() {
                     Ok(Some(object)) => found.push(String::from_utf8_lossy(&object).into_owned()),

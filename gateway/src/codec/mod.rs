@@ -13,6 +13,7 @@ pub(crate) mod json_hint;
 pub(crate) mod json_ignored;
 pub(crate) mod json_messages;
 pub(crate) mod json_numbers;
+pub(crate) mod json_schema;
 pub(crate) mod json_tokens;
 pub(crate) mod json_transcode;
 pub(crate) mod metadata;

@@ -2,16 +2,17 @@
 //!
 //! Left in the connection, they could fill its whole window without being counted, and each small frame would keep a
 //! read buffer alive. Here they are copied together, and count as backlog. This needs a task of its own, because a
-//! call is not polled while its client does not read.
+//! call is not polled while its client does not read. It pauses only while a large message waits in a queue that counts the window.
 
 use std::collections::VecDeque;
+use std::future::poll_fn;
+use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll, Waker};
+use std::task::{Context, Poll, Waker, ready};
 
 use admission::MemoryCharge;
 use bytes::{Bytes, BytesMut};
-use http_body_util::BodyExt as _;
-use hyper::body::Incoming;
+use hyper::body::{Body as _, Incoming};
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
 
@@ -31,6 +32,9 @@ struct ChunkQueue {
     has_ended: bool,
     error: Option<hyper::Error>,
     reader: Option<Waker>,
+    is_paused: bool,
+    /// The task that receives the body, while it is paused.
+    receiver: Option<Waker>,
 }
 
 impl ReadAheadBody {
@@ -39,6 +43,15 @@ impl ReadAheadBody {
         let queue = Arc::default();
         let receiving = tokio::spawn(read_body_into_queue(body, Arc::clone(&queue), charge));
         Self { queue, _receiving: AbortOnDropHandle::new(receiving) }
+    }
+
+    /// Stops or continues to receive the body.
+    pub(crate) fn set_paused(&self, is_paused: bool) {
+        let mut queue = self.queue.lock();
+        queue.is_paused = is_paused;
+        let receiver = queue.receiver.take();
+        drop(queue);
+        receiver.into_iter().for_each(Waker::wake);
     }
 
     /// The next chunk, which is never empty; `None` after the last one.
@@ -61,7 +74,11 @@ impl ReadAheadBody {
 async fn read_body_into_queue(mut body: Incoming, queue: Arc<Mutex<ChunkQueue>>, charge: MemoryCharge) {
     let mut has_ended = false;
     while !has_ended && !charge.is_closed() {
-        let frame = body.frame().await;
+        let frame = poll_fn(|cx| {
+            ready!(queue.lock().poll_resumed(cx));
+            Pin::new(&mut body).poll_frame(cx)
+        })
+        .await;
         let mut queue = queue.lock();
         match frame.transpose() {
             Ok(Some(frame)) => queue.push(&frame.into_data().unwrap_or_default(), &charge),
@@ -75,6 +92,14 @@ async fn read_body_into_queue(mut body: Incoming, queue: Arc<Mutex<ChunkQueue>>,
 }
 
 impl ChunkQueue {
+    fn poll_resumed(&mut self, cx: &mut Context<'_>) -> Poll<()> {
+        if !self.is_paused {
+            return Poll::Ready(());
+        }
+        self.receiver = Some(cx.waker().clone());
+        Poll::Pending
+    }
+
     fn push(&mut self, data: &[u8], charge: &MemoryCharge) {
         match self.chunks.back_mut() {
             _ if data.is_empty() => {}

@@ -9,7 +9,7 @@ use http::Response;
 use hyper::body::{Body as _, Incoming};
 use prost::Message;
 
-use crate::body::receive::{BodyError, BodyReceiver};
+use crate::body::receive::BodyReceiver;
 use crate::body::transfer::CHUNK_BYTES;
 use crate::body::{Body, offload};
 use crate::codec::chunked::{self, ChunkedResponse};
@@ -18,7 +18,7 @@ use crate::codec::metadata::Metadata;
 use crate::context::measured_call::MeasuredCall;
 use crate::context::{Connection, GatewayState};
 use crate::grpc::{error_response, ok_response};
-use crate::limits::{STEP_BYTES, txn_size};
+use crate::limits::{STEP_BYTES, value_count};
 use crate::metrics::CallMetrics;
 use crate::rpc::Rpc;
 use crate::status::RpcError;
@@ -104,7 +104,7 @@ impl<'a> UnaryCall<'a> {
         let mut receiver = BodyReceiver::default();
         let message = self.read_message(encoding, &mut receiver).await?;
         if self.rpc.is_blocking() {
-            receiver.release_permit();
+            receiver.release_permit(self.shared).map_err(|error| error.to_rpc_error(self.shared))?;
         }
         if self.rpc == Rpc::Authenticate && self.metadata.requires_leader() {
             // Go's client logs in before it opens a stream again, with that stream's metadata. A client keeps half of its
@@ -114,9 +114,7 @@ impl<'a> UnaryCall<'a> {
         }
         self.metadata.check_api_version_and_leader(self.shared.member.as_ref())?;
         self.shared.metrics.count_unary_request(self.metrics, message.len(), self.metadata.api_version());
-        if self.rpc == Rpc::Txn {
-            txn_size::check_protobuf_op_count(&message, self.shared.member.limits())?;
-        }
+        value_count::check_protobuf(self.rpc, &message, || self.shared.member.limits())?;
         let request: Q = decode(message)?;
         let connection = self.connection;
         let caller = || self.metadata.caller(connection.peer_name.as_ref(), connection.address);
@@ -126,7 +124,7 @@ impl<'a> UnaryCall<'a> {
         } else {
             request.record();
         }
-        ignored::check_unary(&request, &self.shared.strictness)?;
+        ignored::check_unary(&request, false, &self.shared.strictness)?;
         handler(&self.shared.member, self.shared.unary_caller(self.credentials, caller), request).await
     }
 
@@ -142,7 +140,7 @@ impl<'a> UnaryCall<'a> {
             let Some(chunk) = receiver
                 .next_chunk(shared, &mut self.body)
                 .await
-                .map_err(|error| body_error(shared, error))?
+                .map_err(|error| error.to_rpc_error(shared))?
             else {
                 let text = if reader.has_partial_message() { "unexpected EOF" } else { "EOF" };
                 return Err(RpcError::new(Code::Internal, text));
@@ -162,7 +160,7 @@ impl<'a> UnaryCall<'a> {
                 && receiver
                     .next_chunk(shared, &mut self.body)
                     .await
-                    .map_err(|error| body_error(shared, error))?
+                    .map_err(|error| error.to_rpc_error(shared))?
                     .is_some())
         {
             return Err(RpcError::new(Code::Internal, "a unary call must have exactly one message"));
@@ -185,15 +183,6 @@ impl<'a> UnaryCall<'a> {
         // Boxed, so that small requests do not need memory for it.
         Box::pin(receiver.reserve_memory(self.shared, bytes))
             .await
-            .map_err(|error| body_error(self.shared, error))
-    }
-}
-
-fn body_error(shared: &GatewayState, error: BodyError) -> RpcError {
-    match error {
-        BodyError::TooSlow => RpcError::deadline_exceeded(),
-        BodyError::TooLarge | BodyError::TooMany => RpcError::too_many_requests(),
-        BodyError::NoMemory => RpcError::no_memory(shared.scheduler.client_pool()),
-        BodyError::Broken => RpcError::canceled(),
+            .map_err(|error| error.to_rpc_error(self.shared))
     }
 }

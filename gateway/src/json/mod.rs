@@ -75,7 +75,7 @@ pub(crate) async fn handle(request: Request<'_>) -> Response<Body> {
         }
         error_response_with_hint(&error, json_hint::for_error(&error, Some(rpc)).as_deref())
     };
-    if let Err(error) = shared.strictness.check_no_query(request.query) {
+    if let Err(error) = JsonCodec::for_rpc(rpc).check_no_query(request.query, &shared.strictness) {
         return refuse(error.into());
     }
     if rpc.is_streaming() {
@@ -101,7 +101,7 @@ async fn handle_unary(rpc: Rpc, request: Request<'_>) -> Result<Body, RpcError> 
     };
     let body = read_body(shared, request.upload, identify).await?;
     if rpc.is_blocking() {
-        request.upload.receiver.release_permit();
+        request.upload.receiver.release_permit(shared).map_err(|error| error.to_rpc_error(shared))?;
     }
     let metadata = Metadata::from_json(request.headers)?;
     let call = UnaryCall {
@@ -120,6 +120,8 @@ async fn handle_stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>,
     let bytes_max = body_bytes_max(&shared);
     let metadata = Metadata::from_json(request.headers)?;
     let Some(body) = request.upload.take_stream(request.connection) else { return Err(RpcError::canceled()) };
+    let caller = metadata.caller(request.peer_name, request.connection.address);
+    shared.member.identify_caller(&caller);
     let mut values =
         JsonReader::new(Arc::clone(&shared), rpc, body, bytes_max, request.connection.new_memory_charge());
     if let Err(error) = values.read_first_value().await {
@@ -127,8 +129,6 @@ async fn handle_stream(rpc: Rpc, request: Request<'_>) -> Result<Response<Body>,
         return Err(error);
     }
     let lines = LineEncoder(JsonCodec::for_rpc(rpc));
-    let caller = metadata.caller(request.peer_name, request.connection.address);
-    shared.member.identify_caller(&caller);
     let call = stream::StreamCall {
         responses: ResponseWriter::new(
             Arc::clone(&shared),
@@ -173,10 +173,7 @@ async fn read_body(
         BodyError::TooLarge => {
             RpcError::new(Code::ResourceExhausted, format!("http: body larger than max ({bytes_max})"))
         }
-        BodyError::TooSlow => RpcError::deadline_exceeded(),
-        BodyError::TooMany => RpcError::too_many_requests(),
-        BodyError::NoMemory => RpcError::no_memory(shared.scheduler.client_pool()),
-        BodyError::Broken => RpcError::canceled(),
+        error => error.to_rpc_error(shared),
     })
 }
 

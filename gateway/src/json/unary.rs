@@ -61,7 +61,7 @@ impl UnaryCall<'_> {
         let limits = shared.member.limits();
         let length = body.len();
         let parse = move |body: Bytes, strictness: &Strictness| {
-            JsonCodec::for_rpc(rpc).transcode_request(&body, limits, strictness)
+            JsonCodec::for_rpc(rpc).transcode_request(&body, limits, strictness).map_err(RpcError::from)
         };
         let message = if length < LARGE_BYTES_MIN {
             // Without the clone, which all threads would contend for.
@@ -122,7 +122,7 @@ where
 {
     let request = Q::decode(message).map_err(|error| invalid_argument(&error))?;
     request.record();
-    ignored::check_unary(&request, strictness)?;
+    ignored::check_unary(&request, true, strictness)?;
     Ok(Box::new(move |member, caller| {
         Box::pin(async move { Ok(Box::new(handler(member, caller, request).await?) as _) })
     }))

@@ -4,7 +4,7 @@
 pub(crate) mod call_limit;
 pub(crate) mod connection_limit;
 pub(crate) mod memory;
-pub(crate) mod txn_size;
+pub(crate) mod value_count;
 
 use std::time::Duration;
 
@@ -77,7 +77,7 @@ pub struct Limits {
     pub slow_after: Duration,
     /// Whether gRPC calls are timed by method, like with etcd's `--metrics=extensive`.
     pub times_by_method: bool,
-    /// Whether the parts of a request that have no effect are ignored as in etcd, and not refused.
+    /// Whether no request is refused for a part that has no effect, as in etcd.
     pub is_lenient: bool,
     /// Maximum time for requests in progress to finish at shutdown. After that, their connections are closed.
     pub drain_time_max: Duration,

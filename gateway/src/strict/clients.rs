@@ -1,8 +1,5 @@
-//! What real clients send although etcd ignores it. Exactly this is accepted, from any client.
-//!
-//! These need no row, because they send nothing that is refused: python-etcd, etcd3gw, lua-resty-etcd, flanneld, confd, Vault,
-//! go-etcd, Kubernetes, and etcd's own clients for v2 and v3. Nor do the fields of etcd 3.7.1, its newest release, because the
-//! .proto files have them all.
+//! Parts that known clients send, and that are ignored whatever the rules say. The list is closed: it can never be complete, so a
+//! further client that is refused calls for a better rule.
 
 /// A part of a request that has no effect.
 #[derive(Debug)]

@@ -1,31 +1,33 @@
-//! Decides about the parts of a request that etcd would ignore, such as a misspelled field. They are refused, because the
-//! request would do something else than it says. With `--lenient-requests` they are ignored, and logged once.
+//! Decides about the parts of a request that etcd would ignore, such as a misspelled field.
 //!
-//! The protocols find such parts, and pass each to [`Strictness::refuse`], unless [`clients`] lists it.
+//! A part is refused only if the request might do something else without it than its sender meant. Any other part is ignored.
+//! The protocols find such parts, decide by rules such as those of [`vocabulary`], and pass each to [`Strictness::refuse`] or to
+//! [`Strictness::ignore`]. With `--lenient-requests`, nothing is refused. The operator sees all three cases in the [`report`].
 //!
 //! INVARIANT: a request without such a part never gets here, so it takes no lock and allocates nothing.
 //! INVARIANT: a text contains no key or value of the request. It has the name of a field or of an enum value only in the form of [`quoted`].
 
 pub(crate) mod clients;
 pub(crate) mod nearest;
+mod report;
+pub(crate) mod vocabulary;
 
-use std::collections::HashSet;
-use std::hash::{BuildHasher as _, Hash};
+use std::hash::Hash;
 
 use api::Code;
-use parking_lot::Mutex;
-use tracing::warn;
+use telemetry::Registry;
 
+pub(crate) use self::report::PartKind;
+use self::report::{Outcome, PartReport};
+use self::vocabulary::Subject;
 use crate::status::RpcError;
 
-/// The maximum number of different parts that are logged.
-const LOGGED_PARTS_MAX: usize = 1000;
 /// Longer names are cut in messages, and are near to no valid name.
 const NAME_BYTES_MAX: usize = 48;
 
 /// The error for a part of a request that would have no effect.
 #[derive(Debug, PartialEq, Eq)]
-pub struct IgnoredPartError(pub(crate) String);
+pub(crate) struct IgnoredPartError(pub(crate) String);
 
 impl From<IgnoredPartError> for RpcError {
     fn from(error: IgnoredPartError) -> Self {
@@ -33,67 +35,81 @@ impl From<IgnoredPartError> for RpcError {
     }
 }
 
-/// Refuses or logs the parts of requests that would have no effect.
-#[derive(Debug, Default)]
-pub struct Strictness {
+/// Refuses or ignores the parts of requests that would have no effect, and reports them with the client of the current request.
+pub(crate) struct Strictness {
     is_lenient: bool,
-    /// The hashes of the parts that were logged.
-    logged: Mutex<HashSet<u64>>,
+    report: PartReport,
 }
 
 impl Strictness {
     /// `is_lenient` is the value of `--lenient-requests`.
-    pub fn new(is_lenient: bool) -> Self {
-        Self { is_lenient, ..Self::default() }
+    pub(crate) fn new(is_lenient: bool, registry: &Registry) -> Self {
+        Self { is_lenient, report: PartReport::new(registry) }
     }
 
-    /// Fails, unless the member is lenient. `part` tells it from other parts, and `problem` says what to correct.
+    /// Fails, unless the member is lenient. `part` tells it from other parts of its kind, and `problem` says what to correct.
     #[cold]
     pub(crate) fn refuse(
         &self,
+        kind: PartKind,
         part: impl Hash,
         problem: impl FnOnce() -> String,
     ) -> Result<(), IgnoredPartError> {
-        if !self.is_lenient {
-            let advice = "if you cannot change the client, start the server with --lenient-requests";
-            return Err(IgnoredPartError(format!("{}; {advice}", problem())));
+        if self.is_lenient {
+            self.report.record(Outcome::Lenient, kind, part, problem);
+            return Ok(());
         }
-        if let Some(count) = self.remember(part) {
-            let client = admission::Request::current().map(|request| request.client().to_string());
-            warn!(client, problem = problem(), "without --lenient-requests, this request would be refused");
-            if count == LOGGED_PARTS_MAX {
-                warn!(
-                    "no further requests that need --lenient-requests are logged until the member restarts"
-                );
-            }
-        }
-        Ok(())
+        let problem = problem();
+        self.report.record(Outcome::Refused, kind, part, || problem.clone());
+        let advice = "if you cannot change the client, start the server with --lenient-requests";
+        Err(IgnoredPartError(format!("{problem}; {advice}")))
     }
 
-    /// The number of logged parts, if this one must be logged now.
-    fn remember(&self, part: impl Hash) -> Option<usize> {
-        let mut logged = self.logged.lock();
-        let hash = logged.hasher().hash_one(part);
-        (logged.len() < LOGGED_PARTS_MAX && logged.insert(hash)).then(|| logged.len())
+    /// Reports a part that is no reason to refuse its request. `description` names it for the operator.
+    #[cold]
+    pub(crate) fn ignore(&self, kind: PartKind, part: impl Hash, description: impl FnOnce() -> String) {
+        self.report.record(Outcome::Ignored, kind, part, description);
     }
 
-    /// Checks the query of a route that has no parameters.
-    pub(crate) fn check_no_query(&self, query: Option<&str>) -> Result<(), IgnoredPartError> {
+    /// Checks the query of a route that has no parameters. `is_field` tells whether a name resembles a field of its body.
+    pub(crate) fn check_no_query(
+        &self,
+        query: Option<&str>,
+        subject: Subject,
+        is_field: impl Fn(&[u8]) -> bool,
+    ) -> Result<(), IgnoredPartError> {
+        let mut is_first = true;
         for pair in query.unwrap_or_default().split_terminator('&').filter(|pair| !pair.is_empty()) {
-            // Text without a value may be a token.
-            let named = pair.split_once('=').filter(|(_, value)| value.bytes().any(|byte| byte != b'='));
-            let name = named.map_or("...", |(name, _)| name);
-            if !clients::is_sent(|part| matches!(part, clients::Part::Query(known) if *known == name)) {
-                self.refuse(("query", cut(name.as_bytes())), || {
+            let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
+            let is_sent =
+                clients::is_sent(|part| matches!(part, clients::Part::Query(known) if *known == name));
+            let name = name.as_bytes();
+            if !is_sent && (is_field(name) || subject.has_name_like(name)) {
+                self.refuse(PartKind::Parameter, cut(name), || {
                     format!(
                         "kvorum: this route would ignore the parameter {} in its URL; send fields in the JSON body",
-                        quoted(name.as_bytes())
+                        quoted(name)
                     )
                 })?;
+            } else if std::mem::take(&mut is_first) {
+                self.ignore_parameter(name, value.as_bytes());
             }
         }
         Ok(())
     }
+
+    /// Like [`Self::ignore`], for a parameter of a URL or a form.
+    pub(crate) fn ignore_parameter(&self, name: &[u8], value: &[u8]) {
+        let name = if is_named_parameter(name, value) { name } else { b"..." };
+        self.ignore(PartKind::Parameter, cut(name), || format!("the parameter {}", quoted(name)));
+    }
+}
+
+/// Whether a pair looks like a parameter. Other text may be a value or a token, which must stay out of the log.
+pub(crate) fn is_named_parameter(name: &[u8], value: &[u8]) -> bool {
+    let is_word = name.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.'));
+    // Base64 ends in `=`.
+    is_word && !name.is_empty() && value.iter().any(|byte| *byte != b'=')
 }
 
 /// As much of a name as a message shows.
@@ -109,18 +125,6 @@ pub(crate) fn quoted(name: &[u8]) -> String {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn lenient_member_describes_each_part_once_up_to_a_limit() {
-        let (strictness, mut described) = (Strictness::new(true), 0);
-        for part in (0..2 * LOGGED_PARTS_MAX).flat_map(|part| [part, part, 0]) {
-            let is_new = part < LOGGED_PARTS_MAX && part == described;
-            assert_eq!(strictness.remember(part).is_some(), is_new, "{part}");
-            described += usize::from(is_new);
-            assert_eq!(strictness.refuse(part, || unreachable!("it is not logged again")), Ok(()));
-        }
-        assert_eq!(strictness.logged.lock().len(), LOGGED_PARTS_MAX);
-    }
 
     #[test]
     fn quoted_name_is_short_and_printable() {

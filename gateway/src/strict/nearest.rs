@@ -32,7 +32,15 @@ pub(crate) fn advice<'a>(name: &[u8], valid: impl Iterator<Item = &'a str>) -> S
     }
 }
 
-fn letters(name: &[u8]) -> impl Iterator<Item = char> {
+/// Whether `name` is the beginning of the `valid` one, like `val` or `rev`.
+pub(crate) fn is_abbreviation(name: &[u8], valid: &str) -> bool {
+    const LETTERS_MIN: usize = 3;
+    name.len() >= LETTERS_MIN
+        && valid.as_bytes().get(..name.len()).is_some_and(|start| start.eq_ignore_ascii_case(name))
+}
+
+/// A name without case and separators.
+pub(super) fn letters(name: &[u8]) -> impl Iterator<Item = char> {
     let letters = name.iter().filter(|byte| !matches!(byte, b'_' | b'-' | b' '));
     letters.map(|byte| if byte.is_ascii() { char::from(byte.to_ascii_lowercase()) } else { '?' })
 }

@@ -119,7 +119,10 @@ fn parse_strings(value: Value) -> Option<Option<Vec<String>>> {
     match value {
         Value::Array(items) => {
             let texts = items.into_iter().map(|item| parse_string(item).map(Option::unwrap_or_default));
-            texts.collect::<Option<_>>().map(Some)
+            let mut texts: Vec<String> = texts.collect::<Option<_>>()?;
+            // It has taken over the memory of the parsed values, which are three times as large.
+            texts.shrink_to_fit();
+            Some(Some(texts))
         }
         Value::Null => Some(None),
         _ => None,

@@ -5,6 +5,7 @@ use http::{Response, StatusCode};
 
 use crate::body::Body;
 use crate::body::text::{JSON, ok_response};
+use crate::status::shorten;
 use crate::strict::IgnoredPartError;
 use crate::v2::hint;
 use crate::v2::response::write_string;
@@ -56,7 +57,7 @@ impl HttpError {
 
     pub(super) fn into_response(self) -> Response<Body> {
         let mut text = String::from("{\"message\":");
-        write_string(&mut text, self.message.as_bytes());
+        write_string(&mut text, shorten(&self.message).as_bytes());
         let mut response = json_response(self.status, text + "}");
         hint::attach(&mut response, self.hint);
         response

@@ -1,5 +1,5 @@
-//! Parses forms like Go: first the body of a PUT or POST, then the query. Only the first value of a name counts. The
-//! first error is reported with Go's text, and the rest is parsed anyway.
+//! Parses forms like Go. Only the first value of a name counts. The first error is reported with Go's text, and the
+//! rest is parsed anyway.
 
 use bytes::Bytes;
 use http::Uri;
@@ -10,7 +10,11 @@ const PAIRS_MAX: usize = 1000;
 
 /// Names and values in their original order.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(crate) struct Form(Vec<(Bytes, Bytes)>);
+pub(crate) struct Form {
+    pairs: Vec<(Bytes, Bytes)>,
+    /// The number of pairs that precede those of an appended form.
+    appended_at: usize,
+}
 
 impl Form {
     /// Parses the query of a URL, ignoring errors.
@@ -25,7 +29,7 @@ impl Form {
         for end in memchr_iter(b'&', text).chain([text.len()]) {
             let pair = &text[start..end];
             start = end + 1;
-            if form.0.len() >= PAIRS_MAX {
+            if form.pairs.len() >= PAIRS_MAX {
                 invalid.get_or_insert_with(|| "kvorum: too many parameters".to_owned());
                 break;
             }
@@ -39,7 +43,7 @@ impl Form {
             let equals = memchr(b'=', pair).unwrap_or(pair.len());
             let (name, value) = pair.split_at(equals);
             match (unescape(name), unescape(value.get(1..).unwrap_or_default())) {
-                (Ok(name), Ok(value)) => form.0.push((name, value)),
+                (Ok(name), Ok(value)) => form.pairs.push((name, value)),
                 (Err(error), _) | (_, Err(error)) => drop(invalid.get_or_insert(error)),
             }
         }
@@ -48,22 +52,29 @@ impl Form {
 
     /// Appends the names and values of another form.
     pub(crate) fn append(&mut self, mut other: Self) {
-        self.0.append(&mut other.0);
+        self.appended_at = self.pairs.len();
+        self.pairs.append(&mut other.pairs);
     }
 
     /// The first value of a name.
     pub(crate) fn get_first(&self, name: &str) -> Option<&Bytes> {
-        self.0.iter().find(|(known, _)| known == name).map(|(_, value)| value)
+        self.pairs.iter().find(|(known, _)| known == name).map(|(_, value)| value)
     }
 
     /// All names with their values.
     pub(crate) fn pairs(&self) -> impl Iterator<Item = (&[u8], &Bytes)> {
-        self.0.iter().map(|(name, value)| (&name[..], value))
+        self.pairs.iter().map(|(name, value)| (&name[..], value))
+    }
+
+    /// The names before the pair with this index, in the same query or body.
+    pub(crate) fn names_before(&self, index: usize) -> impl Iterator<Item = &[u8]> {
+        let start = if index < self.appended_at { 0 } else { self.appended_at };
+        self.pairs[start..index].iter().map(|(name, _)| &name[..])
     }
 
     /// All values of a name.
     pub(crate) fn get_all(&self, name: &str) -> impl Iterator<Item = &Bytes> {
-        self.0.iter().filter(move |(known, _)| known == name).map(|(_, value)| value)
+        self.pairs.iter().filter(move |(known, _)| known == name).map(|(_, value)| value)
     }
 }
 

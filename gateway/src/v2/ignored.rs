@@ -1,8 +1,9 @@
 //! Finds what etcd would ignore in a v2 request.
 //!
-//! A write must use all that it says. A read destroys nothing, and libraries and caches add their own parameters to it. So it
-//! is refused only for a name that is almost a known one.
+//! A write is refused for a parameter that was meant to change it. A read destroys nothing, so it is refused only for a name that
+//! is almost a known one.
 
+use std::ops::ControlFlow;
 use std::sync::LazyLock;
 
 use bytes::Bytes;
@@ -11,10 +12,11 @@ use types::v2::{Node, Path, Write};
 
 use crate::body::request::RequestBody;
 use crate::body::text::is_from_curl;
-use crate::codec::json_ignored::{Field, ObjectType, Schema, ValueType};
+use crate::codec::json_schema::{Field, ObjectType, Schema, ValueType};
 use crate::context::GatewayState;
 use crate::strict::clients::{self, Part};
-use crate::strict::{IgnoredPartError, Strictness, cut, nearest, quoted};
+use crate::strict::vocabulary::Subject;
+use crate::strict::{IgnoredPartError, PartKind, Strictness, cut, is_named_parameter, nearest, quoted};
 use crate::v2::form::Form;
 use crate::v2::params::{KeyOperation, parse_go_bool};
 
@@ -40,8 +42,8 @@ const PARAMETERS: [&str; 18] = [
     "hidden",
 ];
 
-/// What HTTP libraries send as a JSON body that says nothing.
-const EMPTY_JSON: &[&str] = &["{}", "null"];
+/// Where a request takes no body, a longer one is refused unread.
+const UNUSED_BODY_BYTES_MAX: usize = 1024;
 
 const URLENCODE: &str = "if it is a part of the value, encode that, with curl as --data-urlencode value=TEXT";
 
@@ -55,29 +57,40 @@ pub(super) fn check_parameters(
         return check_read(form, &PARAMETERS, strictness);
     }
     let mut first_values = [None; PARAMETERS.len()];
-    for (name, value) in form.pairs() {
+    // One is reported for a request.
+    let mut ignored = None;
+    for (index, (name, value)) in form.pairs().enumerate() {
         let is_sent = || is_sent_by_client(method.as_str(), name, value, form);
         let Some((known, first)) =
             PARAMETERS.iter().zip(&mut first_values).find(|(known, _)| known.as_bytes() == name)
         else {
-            if !is_sent() {
+            if !is_sent() && may_change_write(method, form, index, (name, value)) {
                 refuse_unknown(name, value, strictness)?;
+            } else {
+                ignored.get_or_insert((name, value));
             }
             continue;
         };
         if let Some(earlier) = first.replace(value) {
             if earlier != value {
-                strictness.refuse(("twice", known), || {
+                strictness.refuse(PartKind::Parameter, ("twice", known), || {
                     format!("kvorum: the parameter {known} is given twice, with different values; give it once; {URLENCODE}")
                 })?;
             }
-        } else if let Some(advice) = why_ignored(method.as_str(), known, value, form)
-            && !is_sent()
-        {
-            strictness.refuse((method, known, advice), || {
+        } else if is_overruled(method, known, form) {
+            ignored.get_or_insert((name, value));
+        } else if let Some(advice) = why_ignored(method.as_str(), known, value, form) {
+            if is_sent() {
+                ignored.get_or_insert((name, value));
+                continue;
+            }
+            strictness.refuse(PartKind::Parameter, (method, known, advice), || {
                 format!("kvorum: this {method} would ignore the parameter {known}; {advice}")
             })?;
         }
+    }
+    if let Some((name, value)) = ignored {
+        strictness.ignore_parameter(name, value);
     }
     Ok(())
 }
@@ -88,14 +101,43 @@ pub(super) fn check_read(
     valid: &[&str],
     strictness: &Strictness,
 ) -> Result<(), IgnoredPartError> {
-    for (name, _) in form.pairs() {
-        if !valid.iter().any(|known| known.as_bytes() == name)
-            && let Some(nearest) = nearest::find(name, valid.iter().copied())
-        {
-            refuse_misspelled(name, nearest, strictness)?;
+    let mut ignored = None;
+    for (name, value) in form.pairs().filter(|(name, _)| !valid.iter().any(|known| known.as_bytes() == *name))
+    {
+        match nearest::find(name, valid.iter().copied()) {
+            Some(nearest) => refuse_misspelled(name, nearest, strictness)?,
+            None => ignored = ignored.or(Some((name, value))),
         }
     }
+    if let Some((name, value)) = ignored {
+        strictness.ignore_parameter(name, value);
+    }
     Ok(())
+}
+
+/// Whether the unknown parameter with this index may have been meant to change a write. It may resemble a name that has an
+/// effect, be the rest of a value whose `&` was not encoded, or stand for a value that is missing.
+fn may_change_write(method: &Method, form: &Form, index: usize, (name, value): (&[u8], &[u8])) -> bool {
+    let lacks_value = method != Method::DELETE
+        && form.get_first("value").is_none()
+        && flag(form, "dir") != Some(true)
+        && flag(form, "refresh") != Some(true);
+    lacks_value
+        || !is_named_parameter(name, value)
+        || form.names_before(index).any(|earlier| matches!(earlier, b"value" | b"prevValue"))
+        || nearest::find(name, PARAMETERS).is_some()
+        || Subject::Keys.has_name_like(name)
+}
+
+/// Whether `prevExist=false` wins over this condition. Such a write overwrites nothing, so no other holder can lose its key.
+fn is_overruled(method: &Method, name: &str, form: &Form) -> bool {
+    matches!(name, "prevValue" | "prevIndex")
+        && method == Method::PUT
+        && flag(form, "prevExist") == Some(false)
+}
+
+fn flag(form: &Form, name: &str) -> Option<bool> {
+    form.get_first(name).and_then(|text| parse_go_bool(text))
 }
 
 fn is_sent_by_client(method: &str, name: &[u8], value: &[u8], form: &Form) -> bool {
@@ -107,7 +149,7 @@ fn is_sent_by_client(method: &str, name: &[u8], value: &[u8], form: &Form) -> bo
 }
 
 fn refuse_misspelled(name: &[u8], nearest: &str, strictness: &Strictness) -> Result<(), IgnoredPartError> {
-    strictness.refuse(("parameter", name), || {
+    strictness.refuse(PartKind::Parameter, name, || {
         format!("kvorum: v2 has no parameter {}; the nearest valid name is {nearest}", quoted(name))
     })
 }
@@ -116,15 +158,12 @@ fn refuse_unknown(name: &[u8], value: &[u8], strictness: &Strictness) -> Result<
     if let Some(nearest) = nearest::find(name, PARAMETERS) {
         return refuse_misspelled(name, nearest, strictness);
     }
-    let is_word = name.iter().all(|byte| byte.is_ascii_alphanumeric() || matches!(byte, b'_' | b'-' | b'.'));
-    // Base64 ends in `=`.
-    if is_word && !name.is_empty() && value.iter().any(|byte| *byte != b'=') {
-        return strictness.refuse(("parameter", cut(name)), || {
+    if is_named_parameter(name, value) {
+        return strictness.refuse(PartKind::Parameter, cut(name), || {
             format!("kvorum: v2 has no parameter {}; {URLENCODE}", quoted(name))
         });
     }
-    // This is probably a value, which must stay out of the log.
-    strictness.refuse("text", || {
+    strictness.refuse(PartKind::Parameter, "text", || {
         "kvorum: the request has text that is no parameter; send a value as a form and not as JSON, with curl as \
          --data-urlencode value=TEXT"
             .to_owned()
@@ -134,7 +173,7 @@ fn refuse_unknown(name: &[u8], value: &[u8], strictness: &Strictness) -> Result<
 /// What to write instead, if a write with this method and form would ignore the parameter. Flags that only shape the answer
 /// to a read, such as `quorum`, cannot make a write do anything else, and libraries send them with every request.
 fn why_ignored(method: &str, name: &str, value: &Bytes, form: &Form) -> Option<&'static str> {
-    let flag = |name| form.get_first(name).and_then(|text| parse_go_bool(text));
+    let flag = |name| flag(form, name);
     let is_zero = || value.iter().all(|digit| *digit == b'0');
     Some(match (method, name) {
         (_, "limit" | "after" | "descending" | "hidden" | "waitIndex") => {
@@ -145,9 +184,6 @@ fn why_ignored(method: &str, name: &str, value: &Bytes, form: &Form) -> Option<&
         }
         (_, "prevIndex") if is_zero() => {
             "no key has the index 0, so use prevExist=false to require a missing key"
-        }
-        ("PUT", "prevValue" | "prevIndex") if flag("prevExist") == Some(false) => {
-            "prevExist=false requires a missing key, so leave out one of the two"
         }
         ("DELETE", "prevExist") if flag(name) == Some(false) => {
             "a missing key cannot be deleted, so use prevValue or prevIndex as the condition"
@@ -163,6 +199,7 @@ fn why_ignored(method: &str, name: &str, value: &Bytes, form: &Form) -> Option<&
         }
         ("PUT", "dir")
             if flag(name) == Some(true)
+                && flag("prevExist") != Some(false)
                 && (form.get_first("prevValue").is_some()
                     || form.get_first("prevIndex").is_some_and(|index| index != "0")) =>
         {
@@ -183,7 +220,7 @@ impl<'a> ValuelessWrite<'a> {
     /// A missing `value` counts only from curl, because go-etcd has no other way to write an empty value.
     pub(super) fn of(operation: &'a KeyOperation, form: &Form, headers: &HeaderMap) -> Option<Self> {
         let KeyOperation::Write { write, .. } = operation else { return None };
-        let means_directory = form.get_first("dir").and_then(|text| parse_go_bool(text)) == Some(true);
+        let means_directory = flag(form, "dir") == Some(true);
         match write {
             Write::Update { path, refresh: false, .. } | Write::Set { path, refresh: true, .. }
                 if means_directory =>
@@ -204,12 +241,12 @@ impl<'a> ValuelessWrite<'a> {
     /// Refuses the write if it would replace or empty the file `found`.
     pub(super) fn check(self, found: &Node, strictness: &Strictness) -> Result<(), IgnoredPartError> {
         match &found.value {
-            Some(_) if self.means_directory => strictness.refuse("file as directory", || {
+            Some(_) if self.means_directory => strictness.refuse(PartKind::Parameter, "file as directory", || {
                 "kvorum: this PUT would ignore the parameter dir, and the key would lose its value; to change the TTL of a key, \
                  send refresh=true without dir=true"
                     .to_owned()
             }),
-            Some(value) if !value.is_empty() => strictness.refuse("no value", || {
+            Some(value) if !value.is_empty() => strictness.refuse(PartKind::Parameter, "no value", || {
                 "kvorum: this PUT has no value, so the key would lose its value; send the value too, or refresh=true with a ttl \
                  to change only the TTL, or value= to empty the key"
                     .to_owned()
@@ -219,43 +256,62 @@ impl<'a> ValuelessWrite<'a> {
     }
 }
 
+/// Whether a body is what HTTP libraries send as JSON that says nothing.
+pub(super) fn is_empty_json(body: &[u8]) -> bool {
+    matches!(body.trim_ascii(), b"" | b"{}" | b"[]" | b"null")
+}
+
 /// Refuses a write to a key if it has a body that nobody has read.
 pub(super) async fn check_no_key_body(
     shared: &GatewayState,
     method: &Method,
     upload: &mut RequestBody,
 ) -> Result<(), IgnoredPartError> {
-    // A PUT or POST with such a body was meant to store a value.
-    let empty = if method == Method::DELETE { EMPTY_JSON } else { &[] };
-    if method.is_safe() || !upload.has_unread_data(shared, empty).await {
+    if method.is_safe() || !upload.is_unread() {
         return Ok(());
     }
-    shared.strictness.refuse(("body", method), || {
-        if method == Method::DELETE {
-            "kvorum: the body of a DELETE is not read; put the parameters into the URL, as in ?prevValue=TEXT, or pass -G to curl"
+    // A PUT or POST with any body was meant to store a value.
+    let says_nothing = |body: Bytes| body.is_empty() || (method == Method::DELETE && is_empty_json(&body));
+    if upload.read_unused(shared, UNUSED_BODY_BYTES_MAX).await.is_some_and(says_nothing) {
+        return Ok(());
+    }
+    shared.strictness.refuse(PartKind::Body, method, || {
+        let advice = if method == Method::DELETE {
+            "put the parameters into the URL, as in ?prevValue=TEXT"
         } else {
-            "kvorum: the body is not read, because its Content-Type is not application/x-www-form-urlencoded; send a form, \
-             with curl as --data-urlencode value=TEXT, and without -F, -T, --json or another Content-Type"
-        }
-        .to_owned()
+            "send a form, with curl as --data-urlencode value=TEXT, and without -F, -T, --json or another Content-Type"
+        };
+        format!("kvorum: the body is not read, because its Content-Type is not application/x-www-form-urlencoded; {advice}")
     })
 }
 
-/// Refuses a change of members, users or roles if it has a query, or a body although it `takes_body` none.
+/// Checks the query of a change of members, users or roles, and its body unless it `takes_body`.
 pub(super) async fn check_admin_request(
     shared: &GatewayState,
     head: &request::Parts,
+    subject: Subject,
     takes_body: bool,
     upload: &mut RequestBody,
 ) -> Result<(), IgnoredPartError> {
     if head.method.is_safe() {
         return Ok(());
     }
-    shared.strictness.check_no_query(head.uri.query())?;
-    if takes_body || !upload.has_unread_data(shared, EMPTY_JSON).await {
+    let strictness = &shared.strictness;
+    strictness.check_no_query(head.uri.query(), subject, |_| false)?;
+    if takes_body {
         return Ok(());
     }
-    shared.strictness.refuse(("admin body", &head.method), || {
+    let body = upload.read_unused(shared, UNUSED_BODY_BYTES_MAX).await;
+    if body.as_deref().is_some_and(is_empty_json) {
+        return Ok(());
+    }
+    if let Some(serde_json::Value::Object(fields)) = body.and_then(|body| serde_json::from_slice(&body).ok())
+        && !fields.keys().any(|name| subject.has_name_like(name.as_bytes()))
+    {
+        strictness.ignore(PartKind::Body, &head.method, || format!("the body of a {}", head.method));
+        return Ok(());
+    }
+    strictness.refuse(PartKind::Body, ("admin", &head.method), || {
         format!(
             "kvorum: this {} would ignore its body; only its method and path count, so send none",
             head.method
@@ -271,7 +327,7 @@ pub(super) enum JsonBody {
     Role,
 }
 
-/// Checks the names in a JSON body.
+/// Checks the names in a JSON body that has been parsed.
 pub(super) fn check_json(
     kind: JsonBody,
     body: &[u8],
@@ -282,20 +338,24 @@ pub(super) fn check_json(
         const KV: Option<usize> = Some(4);
         let field = |&(name, inner): &(&str, Option<usize>)| Field {
             names: [name.to_owned(), name.to_owned()],
-            value: inner.map_or(ValueType::Plain, ValueType::Object),
+            value: inner.map_or(ValueType::Scalar, ValueType::Object),
+            is_list: false,
         };
-        let object = |name: &str, fields: &[(&str, Option<usize>)]| ObjectType {
-            name: name.to_owned(),
-            fields: fields.iter().map(field).collect(),
+        let object = |name, subject, main_parts, fields: &[(&str, Option<usize>)]| {
+            ObjectType::new(name, fields.iter().map(field).collect(), subject, main_parts)
         };
         let objects = vec![
-            object("member", &[("peerURLs", None)]),
+            object("member", Subject::Members, "peerURLs", &[("peerURLs", None)]),
             object(
                 "user",
+                Subject::Users,
+                "user password|roles|grant|revoke",
                 &[("user", None), ("password", None), ("roles", None), ("grant", None), ("revoke", None)],
             ),
             object(
                 "role",
+                Subject::Users,
+                "role permissions|grant|revoke",
                 &[
                     ("role", None),
                     ("permissions", PERMISSIONS),
@@ -303,12 +363,12 @@ pub(super) fn check_json(
                     ("revoke", PERMISSIONS),
                 ],
             ),
-            object("permissions", &[("kv", KV)]),
-            object("kv", &[("read", None), ("write", None)]),
+            object("permissions", Subject::Users, "kv", &[("kv", KV)]),
+            object("kv", Subject::Users, "read|write", &[("read", None), ("write", None)]),
         ];
         Schema { objects, ignores_case: true }
     });
-    SCHEMA.check(kind as usize, body, strictness, |_| ())
+    SCHEMA.check(kind as usize, body, strictness, |_| ControlFlow::Continue(())).parts
 }
 
 #[cfg(test)]
@@ -316,10 +376,12 @@ mod tests {
     use super::*;
 
     #[test]
-    fn users_and_roles_have_only_known_fields_in_any_case() {
+    fn users_and_roles_are_refused_only_for_fields_that_may_be_meant() {
         for (kind, body, expected) in [
             (JsonBody::User, r#"{"User":"a","password":null,"roles":null,"grant":["r"]}"#, None),
             (JsonBody::User, r#"{"user":"a","role":["r"]}"#, Some("nearest valid name is roles")),
+            (JsonBody::User, r#"{"user":"a","password":"b","comment":"c"}"#, None),
+            (JsonBody::User, r#"{"user":"a","secret":"b"}"#, Some("'secret' does not exist")),
             (JsonBody::User, r#"{"user":"a","USER":"b"}"#, Some("user is given twice")),
             (JsonBody::User, r#"{"user":"a"},"grant":["r"]}"#, Some("goes on after")),
             (
@@ -334,7 +396,10 @@ mod tests {
             ),
             (JsonBody::Role, r#"{"grant":{"read":["/a"]}}"#, Some("the valid names are kv")),
         ] {
-            match (check_json(kind, body.as_bytes(), &Strictness::default()), expected) {
+            match (
+                check_json(kind, body.as_bytes(), &Strictness::new(false, &telemetry::Registry::new())),
+                expected,
+            ) {
                 (Ok(()), None) => {}
                 (Err(error), Some(expected)) if error.0.contains(expected) => {}
                 (outcome, _) => panic!("{body}: {outcome:?}"),

@@ -11,6 +11,7 @@ use crate::body::request::RequestBody;
 use crate::body::text::TEXT_PLAIN;
 use crate::body::{Body, text};
 use crate::context::{Connection, GatewayState};
+use crate::strict::vocabulary::Subject;
 use crate::v2::error::{HttpError, json_response};
 use crate::v2::hint;
 use crate::v2::ignored::{self, JsonBody};
@@ -48,7 +49,9 @@ pub(crate) async fn handle(
     let (head, ()) = request.into_parts();
     // Without an id, methods that need one are not allowed.
     let lacks_id = rest.is_empty() && matches!(head.method, Method::PUT | Method::DELETE);
-    let checked = ignored::check_admin_request(shared, &head, head.method != Method::DELETE, upload).await;
+    let checked =
+        ignored::check_admin_request(shared, &head, Subject::Members, head.method != Method::DELETE, upload)
+            .await;
     if !lacks_id && let Err(error) = checked {
         return HttpError::from(error).into_response();
     }

@@ -9,6 +9,7 @@ pub(crate) mod hint;
 mod ignored;
 mod key_access;
 pub(crate) mod key_stats;
+mod large_event;
 mod listing;
 pub(crate) mod members;
 pub(crate) mod params;
@@ -190,20 +191,23 @@ pub(crate) fn handle_non_utf8_path(shared: &GatewayState, path: &[u8]) -> Respon
     }
 }
 
-/// The parameters: those in the body, if the method has one, before those in the query. `None` if there is no memory for them.
+/// The parameters of the body and the query. `None` if there is no memory for them.
+///
+/// As in etcd, the body of a PUT or POST comes first. etcd does not read that of a DELETE, and so drops a condition in it.
 async fn read_form(
     shared: &GatewayState,
     head: &request::Parts,
     upload: &mut RequestBody,
 ) -> Option<Result<Form, RequestError>> {
-    let (mut form, mut error) = (Form::default(), None);
-    if matches!(head.method, Method::PUT | Method::POST) {
+    let (mut of_body, mut error) = (Form::default(), None);
+    let is_deletion = head.method == Method::DELETE;
+    if matches!(head.method, Method::PUT | Method::POST) || (is_deletion && upload.is_unread()) {
         let header = head.headers.get(CONTENT_TYPE).map(http::HeaderValue::as_bytes);
         let (media_type, bad_type) = MediaType::parse(header);
-        error = bad_type.map(str::to_owned);
+        error = bad_type.filter(|_| !is_deletion).map(str::to_owned);
         if media_type == MediaType::Form {
-            let (of_body, bad_body) = read_body(shared, upload).await?;
-            form = of_body;
+            let (form, bad_body) = read_body(shared, upload, is_deletion).await?;
+            of_body = form;
             error = error.or(bad_body);
         }
     }
@@ -211,15 +215,20 @@ async fn read_form(
         error = ignored::check_no_key_body(shared, &head.method, upload).await.err().map(|unread| unread.0);
     }
     let (of_query, bad_query) = Form::parse(head.uri.query().unwrap_or_default().as_bytes());
-    form.append(of_query);
+    let (mut form, second) = if is_deletion { (of_query, of_body) } else { (of_body, of_query) };
+    form.append(second);
     Some(error.or(bad_query).map_or(Ok(form), |cause| Err(RequestError::new(210, cause))))
 }
 
-async fn read_body(shared: &GatewayState, upload: &mut RequestBody) -> Option<(Form, Option<String>)> {
+async fn read_body(
+    shared: &GatewayState,
+    upload: &mut RequestBody,
+    is_deletion: bool,
+) -> Option<(Form, Option<String>)> {
     let cause = match upload.collect(shared.limits.body_bytes_max, shared, || ()).await {
         Ok(body) => {
             shared.metrics.v2.received_bytes.increment(body.len() as u64);
-            return Some(Form::parse(&body));
+            return Some(Form::parse(if is_deletion && ignored::is_empty_json(&body) { b"" } else { &body }));
         }
         Err(BodyError::TooLarge) => "http: POST too large",
         Err(BodyError::TooSlow) => "the body did not arrive in time",

@@ -13,9 +13,10 @@ use types::v2::{Action, Event, Node, Timestamp, V2Error};
 use types::{ClusterId, Index, Term};
 
 use crate::body::Body;
+use crate::body::transfer::CHUNK_BYTES;
 use crate::context::GatewayState;
-use crate::v2::hint;
 use crate::v2::listing::{PageEnd, listing_body};
+use crate::v2::{hint, large_event};
 
 /// The capacity for the headers of a response, including those of CORS and HTTP.
 const HEADERS_CAPACITY: usize = 12;
@@ -39,11 +40,13 @@ pub(crate) async fn event_response(
         Err(refused) => return Ok(error_response(cluster, &refused)),
     };
     let (index, is_created) = (event.index, event_created_node(&event));
-    let mut response = Response::new(if event.node.nodes.is_empty() && page_end.is_none() {
-        Body::from_bytes(encode_event(&event, quiet))
-    } else {
+    let mut response = Response::new(if !event.node.nodes.is_empty() || page_end.is_some() {
         // Boxed, so that other requests need no memory for it.
         Box::pin(listing_body(shared, event, page_end)).await?
+    } else if event.value_bytes() > CHUNK_BYTES && shared.scheduler.client_pool().is_limited() {
+        large_event::event_body(shared, &event, quiet)
+    } else {
+        Body::from_bytes(encode_event(&event, quiet))
     });
     *response.headers_mut() = HeaderMap::with_capacity(HEADERS_CAPACITY);
     if is_created {
@@ -83,7 +86,7 @@ fn error_response_with_status(cluster: ClusterId, error: &V2Error, status: Statu
     let mut body = format!(r#"{{"errorCode":{},"message":"{}""#, error.code, error_message(error.code));
     if !error.cause.is_empty() {
         body.push_str(",\"cause\":");
-        write_string(&mut body, error.cause.as_bytes());
+        write_string(&mut body, crate::status::shorten(&error.cause).as_bytes());
     }
     let _ = writeln!(body, ",\"index\":{}}}", error.index);
     let mut response = Response::new(Body::from_bytes(body));
@@ -238,6 +241,12 @@ pub(super) fn write_list<T>(out: &mut String, items: &[T], write: impl Fn(&mut S
 /// Writes a string with the escapes of Go's encoder. Each byte that is not valid UTF-8 becomes U+FFFD.
 pub(crate) fn write_string(out: &mut String, text: &[u8]) {
     out.push('"');
+    write_escaped(out, text);
+    out.push('"');
+}
+
+/// What [`write_string`] writes between the quotes.
+pub(super) fn write_escaped(out: &mut String, text: &[u8]) {
     match std::str::from_utf8(text) {
         Ok(text) => escape_json(out, text),
         Err(_) => {
@@ -247,18 +256,17 @@ pub(crate) fn write_string(out: &mut String, text: &[u8]) {
             }
         }
     }
-    out.push('"');
 }
 
-/// The length of what [`write_string`] writes between the quotes.
+/// The length of what [`write_escaped`] writes.
 pub(super) fn escaped_length(text: &[u8]) -> usize {
     static ASCII_LENGTHS: LazyLock<[usize; 256]> =
         LazyLock::new(|| std::array::from_fn(|byte| written_length(&[byte as u8])));
 
     fn written_length(text: &[u8]) -> usize {
-        let mut out = String::with_capacity(text.len() + 2);
-        write_string(&mut out, text);
-        out.len() - 2
+        let mut out = String::with_capacity(text.len());
+        write_escaped(&mut out, text);
+        out.len()
     }
 
     let lengths = &*ASCII_LENGTHS;

@@ -12,6 +12,7 @@ use crate::body::request::RequestBody;
 use crate::body::{Body, text};
 use crate::context::{Connection, GatewayState};
 use crate::status::RpcError;
+use crate::strict::vocabulary::Subject;
 use crate::v2::auth_json::{RoleRequest, UserRequest, write_role, write_user};
 use crate::v2::error::{HttpError, json_response};
 use crate::v2::hint;
@@ -58,7 +59,7 @@ pub(crate) async fn handle(
     // The body comes first, because users can change while a slow one arrives.
     let has_body = method == Method::PUT && !matches!(subject, AuthResource::Enabled);
     let body = if has_body { read_body(shared, upload).await } else { Ok(Bytes::new()) };
-    let checked = ignored::check_admin_request(shared, &head, has_body, upload).await;
+    let checked = ignored::check_admin_request(shared, &head, Subject::Users, has_body, upload).await;
     if !is_open {
         match basic_auth::is_request_permitted(shared, &head.headers, connection, || Access::Root).await {
             Ok(true) => {}
@@ -268,7 +269,9 @@ fn http_status(error: &V2AuthError) -> StatusCode {
         | V2AuthError::NoRoleToUpdate(_)
         | V2AuthError::NoRoleToDelete(_) => StatusCode::NOT_FOUND,
         V2AuthError::NoPassword(_) | V2AuthError::SameUser | V2AuthError::SameRole => StatusCode::BAD_REQUEST,
-        V2AuthError::RootStays | V2AuthError::RootRole | V2AuthError::TooMany => StatusCode::FORBIDDEN,
+        V2AuthError::RootStays | V2AuthError::RootRole | V2AuthError::TooMany | V2AuthError::FollowsV3 => {
+            StatusCode::FORBIDDEN
+        }
         _ => StatusCode::CONFLICT,
     }
 }

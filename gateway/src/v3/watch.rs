@@ -13,7 +13,7 @@ use std::sync::Arc;
 use std::task::Poll;
 use std::time::Duration;
 
-use admission::MemoryAccount;
+use admission::Request;
 use api::{ApiError, WatchBody, WatchReply, WatchStream};
 use bytes::Bytes;
 use prost::Message as _;
@@ -68,15 +68,14 @@ pub(crate) async fn serve(mut call: StreamCall) -> Result<(), RpcError> {
     let (allows_unrequested_progress, mut is_finishing) = (!responses.is_json(), false);
     // A client that sends no more requests still gets events.
     let mut is_open = true;
-    let account = responses.request.as_ref().map(|request| Arc::clone(request.account()));
-    let mut charge = account.as_ref().map_or_default(|account| account.hold(0));
+    let mut charge = responses.request.as_ref().map_or_default(|call| call.account().hold(0));
     let mut counts = WatchCounts {
         pending: 0,
         active: 0,
         active_max: shared.limits.watches_max,
         rejected: None,
         bytes: 0,
-        account,
+        call: responses.request.clone(),
         delayed: None,
         opened: Instant::now(),
         is_json: responses.is_json(),
@@ -174,7 +173,7 @@ struct WatchCounts {
     active_max: usize,
     /// An estimate of their memory.
     bytes: usize,
-    account: Option<Arc<MemoryAccount>>,
+    call: Option<Arc<Request>>,
     /// Never empty. Boxed, so that other streams need no memory for it.
     delayed: Option<Box<DelayedRequests>>,
     opened: Instant,
@@ -240,7 +239,8 @@ fn handle_request(
 ) -> Result<bool, RpcError> {
     // gRPC clients open their stream in advance, and may close it unused.
     if request.is_some() || (counts.is_json && !counts.has_requested) {
-        ignored::check_watch(request.as_ref(), counts.is_json, &shared.strictness)?;
+        let check = || ignored::check_watch(request.as_ref(), counts.is_json, &shared.strictness);
+        Request::enter(counts.call.as_ref(), check)?;
     }
     counts.has_requested = true;
     let Some(request) = request else { return Ok(false) };
@@ -248,7 +248,8 @@ fn handle_request(
     if is_creation
         && counts.delayed.is_none()
         && counts.bytes > ADMITTED_BYTES
-        && let Some(account) = counts.account.as_ref().filter(|account| !account.has_room())
+        && let Some(account) =
+            counts.call.as_ref().map(|call| call.account()).filter(|account| !account.has_room())
     {
         shared.metrics.limits.client_memory.increment(1);
         counts.delayed = Some(Box::new(DelayedRequests::new(account, counts.opened)));

@@ -91,6 +91,25 @@ async fn every_route_explains_a_form_and_a_wrong_method() {
 }
 
 #[tokio::test]
+async fn error_quotes_only_a_short_piece_of_a_long_input() {
+    let gateway = TestGateway::start(Limits::default()).await;
+    let (long, json) = ("x".repeat(30_000), "content-type: application/json");
+    for request in [
+        format!("POST /v3/kv/put\n\n{{\"prev_kv\":\"{long}\"}}"),
+        format!("POST /v3/kv/put\n\n{{\"{long}\":1}}"),
+        format!("POST /v3/watch\n\n{{\"create_request\":\"{long}\"}}"),
+        format!("POST /v3/kv/range\ngrpc-timeout: {long}\n\n{{}}"),
+        format!("POST /v2/members\n{json}\n\n{{\"peerURLs\":[\"{long}\"]}}"),
+        format!("POST /v2/members\ncontent-type: {long}\n\n{{}}"),
+        format!("DELETE /v2/members/{long}"),
+    ] {
+        let answer = send_http1(&gateway, &request).await;
+        assert!(answer.starts_with(['4', '5']) && answer.len() < 3000, "{}: {answer}", &request[..30]);
+    }
+    gateway.stop().await;
+}
+
+#[tokio::test]
 async fn large_numbers_reach_the_member_exactly() {
     let gateway = TestGateway::start(Limits::default()).await;
     for (route, body, expected) in [

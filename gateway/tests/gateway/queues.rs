@@ -3,10 +3,14 @@
 use std::time::Duration;
 
 use gateway::Limits;
+use proto::etcdserverpb as pb;
+use proto::etcdserverpb::watch_client::WatchClient;
+use proto::etcdserverpb::watch_request::RequestUnion;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::TestGateway;
+use crate::grpc::connect_channel;
 
 const UPLOAD_BYTES: usize = 200_000;
 /// More than a body may have before it needs a permit.
@@ -117,6 +121,56 @@ async fn upload_is_refused_when_queue_is_full() {
     finish_upload(first).await;
     finish_upload(second).await;
     assert_eq!(gateway.fake.take_calls().len(), 2, "the refused one was not executed");
+    gateway.stop().await;
+}
+
+/// A keep-alive in JSON that is as large as an upload.
+fn large_keep_alive() -> String {
+    format!("{{\"ID\":5{}}}", " ".repeat(UPLOAD_BYTES - 8))
+}
+
+#[tokio::test]
+async fn large_message_of_a_stream_waits_like_an_upload() {
+    let gateway =
+        TestGateway::start(Limits { arriving_patience: Duration::from_mins(5), ..limits_for_one_upload() })
+            .await;
+    let upload = begin_upload(&gateway, BEGINNING_BYTES).await;
+    wait_for_metric(&gateway, r#"kvorum_queue_used{queue="uploads"}"#, UPLOAD_BYTES).await;
+    let body = format!("{{\"ID\":4}}{}{{\"ID\":6}}", large_keep_alive());
+    let request = format!(
+        "POST /v3/lease/keepalive HTTP/1.1\r\nConnection: close\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    let create = pb::WatchCreateRequest { key: vec![b'k'; 2_000_000].into(), ..Default::default() };
+    let create = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
+    let watch = async {
+        let mut client = WatchClient::new(connect_channel(&gateway).await);
+        let mut answers = client.watch(tokio_stream::once(create)).await.expect("a stream").into_inner();
+        answers.message().await.expect("no error").expect("an answer")
+    };
+    let make_room = async {
+        wait_for_metric(&gateway, r#"kvorum_queue_length{queue="uploads"}"#, 2).await;
+        finish_upload(upload).await;
+    };
+    let (renewals, created, ()) = tokio::join!(gateway.send_raw(request.as_bytes()), watch, make_room);
+    let ids: Vec<&str> = renewals.split(r#""ID":""#).skip(1).map(|rest| &rest[..1]).collect();
+    assert_eq!(ids, ["4", "5", "6"], "{renewals}");
+    assert!(created.created);
+    wait_for_metric(&gateway, r#"kvorum_queue_used{queue="uploads"}"#, 0).await;
+    gateway.stop().await;
+}
+
+#[tokio::test]
+async fn stalled_message_of_a_stream_is_aborted_when_another_waits() {
+    let gateway =
+        TestGateway::start(Limits { arriving_patience: Duration::ZERO, ..limits_for_one_upload() }).await;
+    let head = format!("POST /v3/lease/keepalive HTTP/1.1\r\nContent-Length: {UPLOAD_BYTES}\r\n\r\n");
+    let mut stalled = gateway.connect().await;
+    stalled.write_all((head + &large_keep_alive()[..BEGINNING_BYTES]).as_bytes()).await.expect("sent");
+    wait_for_metric(&gateway, r#"kvorum_queue_used{queue="uploads"}"#, UPLOAD_BYTES).await;
+    finish_upload(begin_upload(&gateway, BEGINNING_BYTES).await).await;
+    let answer = read_response(&mut stalled).await;
+    assert!(answer.starts_with("HTTP/1.1 429 ") && answer.contains("too many requests"), "{answer}");
     gateway.stop().await;
 }
 

@@ -1,4 +1,4 @@
-//! A request with one misspelled name is refused, or has the same effect as the valid request.
+//! A request with one misspelled name is refused, or has the same effect as the valid request. A library's own field changes nothing.
 //!
 //! Two separate members get the same valid requests. Before each of them, one member gets its misspellings. After a refusal,
 //! that member must still have the state of the other. If it accepts a misspelling, the other member gets the valid
@@ -284,7 +284,7 @@ struct Misspelling {
     may_be_understood: bool,
 }
 
-/// The slips of each name. Each JSON object also gets a surplus field, because some messages have no name to misspell.
+/// The slips of each name. Each JSON object also gets a flag of etcdctl, because some messages have no name to misspell.
 fn misspellings(request: &str, random: &mut StdRng) -> Vec<Misspelling> {
     let letters = |name: &str| name.to_lowercase().replace(['_', '-'], "");
     let mut all = Vec::new();
@@ -298,12 +298,17 @@ fn misspellings(request: &str, random: &mut StdRng) -> Vec<Misspelling> {
         }));
     }
     for (at, _) in request.match_indices('{') {
-        let (before, after) = request.split_at(at + 1);
-        let comma = if after.starts_with('}') { "" } else { "," };
-        let request = format!("{before}\"surplus\":1{comma}{after}");
-        all.push(Misspelling { request, name: "surplus".into(), may_be_understood: false });
+        let request = with_field(request, at, r#""cluster":true"#);
+        all.push(Misspelling { request, name: "cluster".into(), may_be_understood: false });
     }
     all
+}
+
+/// Adds a field to the object that begins at this byte.
+fn with_field(request: &str, at: usize, field: &str) -> String {
+    let (before, after) = request.split_at(at + 1);
+    let comma = if after.starts_with('}') { "" } else { "," };
+    format!("{before}{field}{comma}{after}")
 }
 
 /// Sends the misspellings of one row to `subject`, and then the valid request to both members.
@@ -333,8 +338,15 @@ fn check_row(subject: SocketAddr, control: SocketAddr, row: &str, random: &mut S
         statuses.push(expected.status);
     }
     ensure_equal_states("the refusals")?;
-    send(subject, valid, count)?;
-    statuses.push(send(control, valid, count)?.status);
+    // The states are compared after the next row's refusals.
+    let add_own_field = |request: String, (at, _)| with_field(&request, at, r#""retry_auth":0"#);
+    let with_own_fields = valid.rmatch_indices('{').fold(valid.to_owned(), add_own_field);
+    let (answer, expected) = (send(subject, &with_own_fields, count)?, send(control, valid, count)?);
+    ensure!(
+        (answer.status, answer.is_refusal()) == (expected.status, expected.is_refusal()),
+        "{with_own_fields} gets {answer:?}"
+    );
+    statuses.push(expected.status);
     // A repeated request may fail, so only the first one counts.
     ensure!(statuses[0] == status, "the valid request gets status {}", statuses[0]);
     Ok(())

@@ -73,11 +73,11 @@ const GRPC_PROXY_FLAGS: &[Flag] = &[
         "0s",
         "Interval at which the endpoints are updated from the member list.",
     ),
-    supported_flag(
+    flag_without_effect(
         "lenient-requests",
         Bool,
         "false",
-        "Ignore a watch request that asks for nothing, as etcd does.",
+        Effect::Ignored("no gRPC request is refused for an unused part"),
     ),
     supported_flag("namespace", Text, "", "Prefix of all keys."),
     supported_flag(

@@ -52,7 +52,6 @@ pub(crate) async fn start(options: &Options) -> Result<RunningProxy, StartError>
         streams_max: if streams_max == 0 { defaults.streams_max } else { streams_max },
         ping_after: options.duration_value("grpc-keepalive-interval").unwrap_or(YEAR),
         ping_time_max: options.duration_value("grpc-keepalive-timeout").unwrap_or(defaults.ping_time_max),
-        is_lenient: options.is_true("lenient-requests"),
         ..defaults
     };
     let running = RunningProxy::new(&registry, &limits)?;

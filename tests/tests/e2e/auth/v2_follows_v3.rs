@@ -302,7 +302,7 @@ fn change_of_v2_users_is_refused_if_its_body_arrives_after_auth_enable() -> anyh
 
 #[test]
 fn v2_accounts_are_refused_while_v2_follows_v3_and_has_no_root() -> anyhow::Result<()> {
-    const REFUSED: u16 = 409;
+    const REFUSED: u16 = 403;
     let member = Member::start(&[])?;
     let put = |path: &str, body: &str| member.send("root", &format!("PUT /v2/auth/{path}"), body);
     ensure!(put("users/old", r#"{"user":"old","password":"secret"}"#)?.status == 201);

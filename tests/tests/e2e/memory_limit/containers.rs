@@ -28,6 +28,35 @@ fn finish(mut cluster: Cluster) -> anyhow::Result<()> {
 
 #[test]
 #[ignore = "make test-full PART=memory: needs root and cgroups"]
+fn bursts_of_large_invalid_bodies_are_answered_needs_root() -> anyhow::Result<()> {
+    let mut cluster = prepare_cluster(1)?;
+    cluster.start_all()?;
+    // Rust's debug format has six bytes for this one.
+    let (address, long) = (cluster.member(0).address(), "\x7f".repeat(10_000_000));
+    for (path, body) in [
+        ("kv/put", format!(r#"{{"prev_kv":"{long}"}}"#)),
+        ("kv/txn", format!(r#"{{"sucess":[],"failure":["{long}"]}}"#)),
+        ("kv/range", format!(r#""{long}""#)),
+        ("lease/keepalive", format!(r#"{{"ID":"{long}"}}"#)),
+        ("watch", format!(r#"{{"create_request":{{"filters":"{long}"}}}}"#)),
+        ("election/observe", format!(r#"{{"name":"{long}\n"}}"#)),
+    ] {
+        let request = http1::encode_request("POST", &format!("/v3/{path}"), &[], Some(body.as_bytes()));
+        let replies = std::thread::scope(|scope| {
+            let clients =
+                [(); 16].map(|()| scope.spawn(|| http1::send_on_new_connection(address, &request, TIMEOUT)));
+            clients.map(|client| client.join().expect("no panic"))
+        });
+        for reply in replies {
+            let reply = reply.with_context(|| format!("no answer from {path}"))?;
+            ensure!(reply.status >= 400 && reply.body.len() < 1000, "{path}: {}", reply.status);
+        }
+    }
+    finish(cluster)
+}
+
+#[test]
+#[ignore = "make test-full PART=memory: needs root and cgroups"]
 fn lease_that_fills_the_container_ends_needs_root() -> anyhow::Result<()> {
     let mut cluster = prepare_cluster(1)?;
     cluster.start_all()?;

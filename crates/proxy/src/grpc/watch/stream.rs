@@ -147,7 +147,6 @@ impl ClientStream {
         while self.pending.len() < PENDING_MAX {
             if let Some(message) = self.reader.next()? {
                 let request = wire::decode::<WatchRequest>(message)?;
-                wire::check_watch(Some(&request), false, &self.hub.strictness)?;
                 let pending = match request.request_union {
                     Some(RequestUnion::CreateRequest(_)) if self.watches.len() >= self.hub.watches_max => {
                         PendingRequest::Refuse("kvorum: too many watches on this stream")

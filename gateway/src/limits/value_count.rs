@@ -1,5 +1,7 @@
-//! Limits the number of operations in a transaction, and of values in JSON, before they are decoded. Decoded, an operation
-//! needs a hundred times more memory than the two bytes of an empty one.
+//! Limits the number of operations in a transaction, and of values in other requests, before they are decoded. Decoded, an
+//! operation needs a hundred times more memory than the two bytes of an empty one.
+
+use std::ops::ControlFlow;
 
 use api::{ApiError, Code};
 use integer_encoding::VarInt as _;
@@ -10,38 +12,72 @@ use crate::status::RpcError;
 
 /// Compares and operations in a transaction, including those of nested ones, that are always allowed.
 const OPERATIONS_MIN: usize = 8_192;
+/// The maximum number of values in any other request.
+const VALUES_MAX: usize = 8_192;
 
 /// The numbers of the fields of a `TxnRequest`, and of the field of a `RequestOp` with a nested one.
 const COMPARE: u64 = 1;
 const FAILURE: u64 = 3;
 const NESTED: u64 = 4;
 
-/// Checks an encoded `TxnRequest`. If it is malformed, decoding it reports that.
-pub(crate) fn check_protobuf_op_count(txn: &[u8], limits: Limits) -> Result<(), RpcError> {
-    let mut left = operations_max(limits);
-    if count_operations(txn, TXN_DEPTH_MAX, &mut left).is_some() {
-        Ok(())
-    } else {
-        Err(ApiError::TooManyOps.into())
+/// Checks the encoded request of a unary call, if it has a list. If it is malformed, decoding it reports that.
+pub(crate) fn check_protobuf(
+    rpc: Rpc,
+    mut message: &[u8],
+    limits: impl FnOnce() -> Limits,
+) -> Result<(), RpcError> {
+    let is_within = match rpc {
+        Rpc::Txn => count_operations(message, TXN_DEPTH_MAX, &mut operations_max(limits())).is_some(),
+        Rpc::MemberAdd | Rpc::MemberUpdate => {
+            std::iter::from_fn(|| next_field(&mut message)).nth(VALUES_MAX).is_none()
+        }
+        _ => true,
+    };
+    if is_within { Ok(()) } else { Err(too_many(rpc)) }
+}
+
+/// Counts the objects and commas in the JSON form of a request.
+pub(crate) struct JsonCounter {
+    rpc: Rpc,
+    objects: usize,
+    objects_max: usize,
+    commas: usize,
+    commas_max: usize,
+}
+
+impl JsonCounter {
+    /// In a transaction, each operation has one or two objects, and each object a few fields.
+    pub(crate) fn new(rpc: Rpc, limits: Limits) -> Self {
+        const FIELDS_MAX: usize = 8;
+        let (objects_max, commas_max) = match rpc {
+            Rpc::Txn => (2 * operations_max(limits), 2 * operations_max(limits) * FIELDS_MAX),
+            _ => (VALUES_MAX, VALUES_MAX),
+        };
+        Self { rpc, objects: 0, objects_max, commas: 0, commas_max }
+    }
+
+    /// Counts a token, and breaks if there are too many.
+    #[inline]
+    pub(crate) fn count(&mut self, token: &[u8]) -> ControlFlow<()> {
+        self.objects += usize::from(token == b"{");
+        self.commas += usize::from(token == b",");
+        if self.is_within_limits() { ControlFlow::Continue(()) } else { ControlFlow::Break(()) }
+    }
+
+    /// The most values that a valid text with these tokens has. Fails if that is too many.
+    pub(crate) fn finish(&self) -> Result<usize, RpcError> {
+        if self.is_within_limits() { Ok(self.commas + 1) } else { Err(too_many(self.rpc)) }
+    }
+
+    fn is_within_limits(&self) -> bool {
+        self.objects <= self.objects_max && self.commas <= self.commas_max
     }
 }
 
-/// Checks the JSON form of any request by the numbers of its objects and commas. In a transaction, each operation has one
-/// or two objects, and each object a few fields. Other requests have fewer.
-pub(crate) fn check_json_op_count(
-    rpc: Rpc,
-    objects: usize,
-    commas: usize,
-    limits: Limits,
-) -> Result<(), RpcError> {
-    const FIELDS_MAX: usize = 8;
-    let objects_max = 2 * operations_max(limits);
-    if objects <= objects_max && commas <= objects_max * FIELDS_MAX {
-        Ok(())
-    } else if rpc == Rpc::Txn {
-        Err(ApiError::TooManyOps.into())
-    } else {
-        Err(RpcError::new(Code::InvalidArgument, "too many values in the request"))
+fn too_many(rpc: Rpc) -> RpcError {
+    match rpc {
+        Rpc::Txn => ApiError::TooManyOps.into(),
+        _ => RpcError::new(Code::InvalidArgument, "too many values in the request"),
     }
 }
 
@@ -133,20 +169,28 @@ mod tests {
 
     #[test]
     fn check_refuses_excess_operations_and_ignores_malformed() {
-        let limits = Limits::default();
+        let check = |rpc, message: &[u8]| check_protobuf(rpc, message, Limits::default);
         let empty = |count| [0x12, 0].repeat(count);
-        assert_eq!(check_protobuf_op_count(&empty(OPERATIONS_MIN), limits), Ok(()));
+        assert_eq!(check(Rpc::Txn, &empty(OPERATIONS_MIN)), Ok(()));
+        assert_eq!(check(Rpc::Txn, &empty(OPERATIONS_MIN + 1)), Err(ApiError::TooManyOps.into()));
+        assert_eq!(check(Rpc::MemberUpdate, &empty(VALUES_MAX)), Ok(()));
+        assert_eq!(check(Rpc::MemberUpdate, &empty(VALUES_MAX + 1)), Err(too_many(Rpc::MemberUpdate)));
+        for nonsense in [&[0x12][..], &[0x12, 9, 1], &[255; 20], &[7]] {
+            assert_eq!(check(Rpc::Txn, nonsense), Ok(()));
+        }
+        let check_json = |rpc, objects, commas| {
+            let mut counter = JsonCounter::new(rpc, Limits::default());
+            let mut tokens = std::iter::repeat_n(b"{", objects).chain(std::iter::repeat_n(b",", commas));
+            let has_stopped = tokens.any(|token| counter.count(token).is_break());
+            assert_eq!(has_stopped, counter.finish().is_err());
+            counter.finish()
+        };
+        assert_eq!(check_json(Rpc::Txn, OPERATIONS_MIN + 2, OPERATIONS_MIN), Ok(OPERATIONS_MIN + 1));
         assert_eq!(
-            check_protobuf_op_count(&empty(OPERATIONS_MIN + 1), limits),
+            check_json(Rpc::Txn, 2 * OPERATIONS_MIN + 2, 2 * OPERATIONS_MIN),
             Err(ApiError::TooManyOps.into())
         );
-        for nonsense in [&[0x12][..], &[0x12, 9, 1], &[255; 20], &[7]] {
-            assert_eq!(check_protobuf_op_count(nonsense, limits), Ok(()));
-        }
-        assert_eq!(check_json_op_count(Rpc::Txn, OPERATIONS_MIN + 2, OPERATIONS_MIN, limits), Ok(()));
-        let refused = check_json_op_count(Rpc::Txn, 2 * OPERATIONS_MIN + 2, 2 * OPERATIONS_MIN, limits);
-        assert_eq!(refused, Err(ApiError::TooManyOps.into()));
-        let refused = check_json_op_count(Rpc::Watch, 2, 200_000, limits).expect_err("too many values");
+        let refused = check_json(Rpc::Watch, 2, VALUES_MAX + 1).expect_err("too many values");
         assert_eq!(refused.text, "too many values in the request");
     }
 }
