@@ -191,6 +191,54 @@ fn apisix_and_lua_resty_etcd_are_served() -> anyhow::Result<()> {
     ])
 }
 
+/// A waiter for its lock repeats the attempt with the largest index.
+#[test]
+fn libkv_is_served() -> anyhow::Result<()> {
+    replay(&[(
+        FORM,
+        r#"PUT /v2/keys/lock?prevExist=false value=a => 201 "value":"a"
+        PUT /v2/keys/lock?prevExist=false&prevIndex=18446744073709551615 value=b => 412 "errorCode":105
+        DELETE /v2/keys/lock => 200 "value":"a"
+        PUT /v2/keys/lock?prevExist=false&prevIndex=18446744073709551615 value=b => 201 "value":"b""#,
+    )])
+}
+
+/// Before 3.0, Tarantool Cartridge sends the parameters of every write as a form.
+#[test]
+fn cartridge_releases_only_its_own_lock() -> anyhow::Result<()> {
+    replay(&[(
+        FORM,
+        r#"PUT /v2/keys/lock value=a&prevExist=false => 201 "modifiedIndex":4
+        DELETE /v2/keys/lock prevIndex=3 => 412 "errorCode":101
+        DELETE /v2/keys/lock prevIndex=4 => 200 "action":"compareAndDelete""#,
+    )])
+}
+
+/// It leaves its own settings in a permission, and its login in `auth/disable`.
+#[test]
+fn net_etcd_is_served() -> anyhow::Result<()> {
+    replay(&[(
+        JSON,
+        r#"POST /v3beta/auth/role/add {"name":"app"} => 200 header
+        POST /v3beta/auth/role/grant {"name":"app","perm":{"retry_auth":0,"key":"YQ==","permType":"WRITE"}} => 200 header
+        POST /v3beta/auth/role/get {"role":"app"} => 200 "permType":"WRITE"
+        POST /v3beta/auth/disable {"name":"root","password":"one"} => 200 header"#,
+    )])
+}
+
+/// The first such request turns the missing list into an empty one. An empty password is no such request.
+#[test]
+fn empty_roles_of_a_v2_user_can_be_set_once() -> anyhow::Result<()> {
+    replay(&[(
+        JSON,
+        r#"PUT /v2/auth/users/app {"user":"app","roles":[]} => 400 empty password
+        PUT /v2/auth/users/app {"user":"app","password":"one"} => 201 "roles":null
+        PUT /v2/auth/users/app {"user":"app","password":"","roles":[]} => 400 User not updated
+        PUT /v2/auth/users/app {"user":"app","roles":[]} => 200 "roles":[]
+        PUT /v2/auth/users/app {"user":"app","roles":[]} => 400 User not updated"#,
+    )])
+}
+
 #[test]
 fn etcd3gw_is_served() -> anyhow::Result<()> {
     replay(&[

@@ -246,7 +246,8 @@ impl V2Auth for Member {
             _ => {}
         }
         // In v2, an empty password means that none was sent. The logged command refuses a new user then, but can report
-        // success for an existing one.
+        // success for an existing one. That is right only for a request that sets an empty list of roles, and nothing else.
+        let has_password_field = password.is_some();
         if let Some(password) = password.filter(|password| !password.is_empty()) {
             check_new_password(&password)?;
             let was_open = !V2Auth::is_enabled(self);
@@ -256,7 +257,8 @@ impl V2Auth for Member {
             if was_open && V2Auth::is_enabled(self) {
                 return Err(ApiError::PermissionDenied);
             }
-        } else if let Change::PutUser { name, .. } = &change
+        } else if let Change::PutUser { name, listed, .. } = &change
+            && (has_password_field || !listed)
             && self.node.state.load().v2_auth.password_hash(name).is_some()
         {
             return Ok(Err(V2AuthError::SameUser));
