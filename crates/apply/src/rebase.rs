@@ -25,7 +25,9 @@ pub struct Rebase {
     pub keeps_leases: bool,
     /// How far the auth revision jumps now, which ends all tokens.
     pub auth_bump: u64,
-    /// What is left to the first entry. That needs [`REVISION_CLOCK_LEVEL`].
+    /// Whether the cluster begins at [`REVISION_CLOCK_LEVEL`], so that it need not wait for all members to get there.
+    pub sets_level: bool,
+    /// What is left to the first entry. That sets the level too.
     pub pending: Option<PendingHistory>,
 }
 
@@ -39,7 +41,7 @@ impl StateMachine {
     /// Durably moves the state to the new position, and removes all that refers to the old log. Follows [`Self::restore_cluster`].
     #[expect(clippy::missing_panics_doc, reason = "the row has only numbers")]
     pub fn reset_log_position(self, rebase: Rebase) -> Result<(), ReadError> {
-        let Rebase { position, keeps_leases, auth_bump, pending } = rebase;
+        let Rebase { position, keeps_leases, auth_bump, sets_level, pending } = rebase;
         let last = last_jump(&self.store)?.filter(|_| pending.is_some());
         let mut batch = self.store.batch();
         let own_rows = Span { lower: Some(b"apply/".to_vec()), upper: Some(b"apply0".to_vec()) };
@@ -54,8 +56,10 @@ impl StateMachine {
             let record = RecoveryRecord { lease_cutoff: Some(position.index), ..RecoveryRecord::default() };
             fork::stage_recovery_record(&record, &mut batch);
         }
-        if let Some(pending) = pending {
+        if sets_level || pending.is_some() {
             batch.put(Family::Meta, types::LEVEL_ROW, &REVISION_CLOCK_LEVEL.to_be_bytes());
+        }
+        if let Some(pending) = pending {
             batch.put(Family::Meta, PENDING_ROW, &serde_json::to_vec(&pending).expect("it has only numbers"));
         }
         if let Some(last) = last {
@@ -67,7 +71,8 @@ impl StateMachine {
         let content = hash_rows(&self.store.snapshot(), LeaseTtlHashing::Ignored, &mut || true)?;
         // It is never cancelled. The high bit keeps it apart from a cluster that was not restored.
         let bump = pending.map(|pending| pending.minimum_bump.map_or(0, |minimum| minimum.saturating_add(1)));
-        let options = [(!keeps_leases).then_some(0), bump, last.map(|last| last.0)];
+        let level = (sets_level && pending.is_none()).then_some(REVISION_CLOCK_LEVEL.into());
+        let options = [(!keeps_leases).then_some(0), bump, last.map(|last| last.0), level];
         let add = |hash, (place, number): (u8, Option<u64>)| {
             number.map_or(hash, |number| {
                 crc32c::crc32c_append(hash, &[&[place][..], &number.to_be_bytes()].concat())

@@ -96,7 +96,7 @@ impl BumpOptions {
         lines
     }
 
-    fn is_held(self) -> bool {
+    pub(crate) fn is_held(self) -> bool {
         self.max_level.is_some_and(|level| level < REVISION_CLOCK_LEVEL)
     }
 

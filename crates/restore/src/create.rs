@@ -314,9 +314,10 @@ pub(crate) fn create_member(
         position: plan.bump.position(origin.position().term),
         keeps_leases: plan.bump.keeps_leases,
         auth_bump: plan.bump.auth_bump(),
+        sets_level: !plan.bump.is_held(),
         pending: plan.bump.pending(origin.position().term, taken_ns.max(archived_ns))?,
     };
-    if rebase.pending.is_some() {
+    if rebase.sets_level {
         folder.set_format(REVISION_CLOCK_LEVEL)?;
     }
     let database = generations.move_in_snapshot_db(received, RESTORED_INDEX)?;

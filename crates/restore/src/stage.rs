@@ -224,7 +224,12 @@ impl MemberSpec {
                 revision: conflict.revision,
                 term: conflict.term,
                 // A number would put the new history further ahead than the clock does.
-                advice: if self.bump.jumps() || self.bump.no_clock {
+                advice: if self.bump.no_clock && bump > i32::MAX as u64 {
+                    format!(
+                        "with --bump-revision={bump}, which does not fit 32 bits. For small numbers, stop all clients, move the \
+                         data directory and the archive away, and restore from a snapshot file. Do the same"
+                    )
+                } else if self.bump.jumps() || self.bump.no_clock {
                     format!("with --bump-revision={bump}")
                 } else {
                     "without --bump-revision=0".to_owned()

@@ -59,9 +59,9 @@ pub enum RecoveryRefusal {
     /// The database has to be flushed.
     #[error("the disk of this member is almost full; free some space first")]
     DiskLow,
-    /// The jump with which a recovery that this member does not continue has begun.
+    /// How far ahead of its revision or its v2 index a recovery began that this member does not continue.
     #[error(
-        "the revision would go back, because an earlier recovery has jumped by {0}; add the writes since then to that number, and give --bump-revision more than the sum"
+        "the revision would go back, because an earlier recovery began up to {0} ahead of this data; add the writes since then to that number, and give --bump-revision more than the sum"
     )]
     BumpTooSmall(u64),
     /// It would ignore `--no-clock`.

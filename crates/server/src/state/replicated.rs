@@ -92,6 +92,11 @@ impl ReplicatedState {
         })
     }
 
+    /// Whether a restore without the clock has set the level, and left it to the leader to give the history its id.
+    pub(crate) fn lacks_history_id(&self) -> bool {
+        self.has_replaced_history && self.level() >= types::HISTORY_LEVEL && self.named_history().is_none()
+    }
+
     /// `None` if the database cannot be read.
     pub(crate) fn history(&self) -> Option<types::HistoryState> {
         history_state(&self.store)

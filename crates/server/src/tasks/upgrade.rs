@@ -42,7 +42,13 @@ pub(crate) fn version_json(
 }
 
 /// Asks all other members, and proposes the lowest level that they support if it is higher than the cluster's.
+/// The history gets its id first.
 pub(crate) async fn negotiate_level(node: &Node, me: MemberId) {
+    // Backups of a history without an id could be taken for those of an earlier attempt, so this waits for no peer.
+    if node.state.load().lacks_history_id() {
+        node.name_history().await;
+        return;
+    }
     let members = node.state.load().members.list();
     let mut level = node.announced_level();
     for peer in members.iter().filter(|member| member.id != me) {

@@ -225,6 +225,9 @@ fn members_restored_without_the_clock_at_different_times_agree() -> anyhow::Resu
         cluster.start_members(numbers)?;
         let now = write_v2(cluster.member(numbers[0]), "restored")?;
         assert_eq!((now.revision, now.term / MILLION), (saved.revision + 1000, 1));
+        // Neither waits for the third member.
+        assert_eq!(level(cluster.member(numbers[0]))?, u64::from(types::REVISION_CLOCK_LEVEL));
+        cluster.member(numbers[0]).wait_history_id()?;
     }
     cluster.wait_equal_hashes(&ALL)?;
     cluster.mark_passed()

@@ -173,8 +173,9 @@ impl PeriodicTasks<'_> {
             has_leader: node.shared.leader() != MemberId(0),
             is_leader: node.shared.is_confirmed_leader(),
             is_busy: !config.background_jobs.is_empty(),
-            may_raise_level: level < node.announced_level()
-                && node.transport.peers().iter().all(|peer| peer.connected_since.is_some()),
+            may_raise_level: replicated.lacks_history_id()
+                || level < node.announced_level()
+                    && node.transport.peers().iter().all(|peer| peer.connected_since.is_some()),
             is_hash_due: level >= HASH_LEVEL
                 && node.content_hashes.is_check_due(config.hash_every, replicated.mvcc.compacted_revision())
                 && replicated.members.list().len() > 1,
