@@ -44,7 +44,7 @@ impl Node {
         let identity = match (&caller.token, &caller.peer_name) {
             (Some(token), _) => {
                 let identity = self.authenticator.verify_token(&replicated.auth, token, revision)?;
-                self.check_token_history(&replicated, token)?;
+                self.check_token_history(&replicated, token, &identity)?;
                 identity
             }
             (None, Some(name)) => Identity { user: name.to_string(), revision },

@@ -263,7 +263,13 @@ fn backups_without_credentials_need_the_flag_or_the_members_schedule() -> anyhow
 #[test]
 fn restore_ends_a_token_from_after_its_snapshot() -> anyhow::Result<()> {
     let key = tempfile::NamedTempFile::new()?;
-    std::fs::write(&key, "a key for signing tokens, and for nothing else")?;
+    let secret = "a key for signing tokens, and for nothing else";
+    std::fs::write(&key, secret)?;
+    let without_history = |revision: u64| {
+        let claims = serde_json::json!({"username": "root", "revision": revision, "exp": u32::MAX});
+        let key = jsonwebtoken::EncodingKey::from_secret(secret.as_bytes())?;
+        jsonwebtoken::encode(&jsonwebtoken::Header::default(), &claims, &key)
+    };
     let mut cluster = start(
         false,
         true,
@@ -275,6 +281,8 @@ fn restore_ends_a_token_from_after_its_snapshot() -> anyhow::Result<()> {
     let (kept, exact) = (" --bump-revision=0 --keep-leases", " --no-clock --bump-revision=1000");
     for bump in [exact, exact, "", "", exact, kept, kept, ""] {
         let old = log_in(address, "root")?;
+        // Version 0.10.0 issues such a token after a restore.
+        let from_clock = without_history(::tests::revision_clock::now())?;
         cluster.kill_members(&[0])?;
         let (member, url) = (cluster.member(0), cluster.member(0).setup.peer_url());
         member.wipe()?;
@@ -287,6 +295,8 @@ fn restore_ends_a_token_from_after_its_snapshot() -> anyhow::Result<()> {
         let list = |token: &str| send(address, token, "POST", "/v3/auth/user/list", "{}");
         ensure!(
             list(&old)?.contains("revision of auth store is old")
+                && list(&from_clock)?.contains("revision of auth store is old")
+                && list(&without_history(1 << 53)?)?.contains("app")
                 && list(&log_in(address, "root")?)?.contains("app")
         );
     }
