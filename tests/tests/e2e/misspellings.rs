@@ -98,7 +98,8 @@ const V3_REQUESTS: &str = r#"
 "#;
 
 /// The same for v2. `$INDEX` is the index of the last write. The learner makes the `POST` of a member fail, which would
-/// otherwise cost the quorum.
+/// otherwise cost the quorum. With exactly the learner's URLs, the error would depend on whether a second has passed, because an
+/// id is derived from the URLs and the time.
 const V2_REQUESTS: &str = r#"
 201 PUT /v2/keys/lock?prevExist=false value=a&ttl=9000
 412 PUT /v2/keys/lock?prevExist=false value=b
@@ -131,7 +132,7 @@ const V2_REQUESTS: &str = r#"
 200 PUT /v2/auth/users/app {"user":"app","grant":["reader"]}
 404 PUT /v2/members/7 {"peerURLs":["$PEER"]}
 200 POST /v3/cluster/member/add {"peerURLs":["$PEER"],"isLearner":true}
-409 POST /v2/members {"peerURLs":["$PEER"]}
+409 POST /v2/members {"peerURLs":["$PEER","$PEER?second"]}
 "#;
 
 /// The reads that show a member's state. The revisions of the keys and of the users count every write.
