@@ -15,6 +15,7 @@ use std::ops::ControlFlow;
 use crate::codec::json_schema::{FIELDS_MAX, Field, ObjectType, Schema, ValueType};
 use crate::codec::json_tokens::{self, Tokens};
 use crate::strict::clients::{self, Part};
+use crate::strict::vocabulary::LOOKUPS_MAX;
 use crate::strict::{IgnoredPartError, PartKind, Strictness, cut, nearest, quoted};
 
 /// The parser refuses objects and lists that are nested deeper.
@@ -46,6 +47,7 @@ impl Schema {
             on_token,
             parts: Ok(()),
             ignored: None,
+            looked_up: Vec::new(),
         };
         let outcome = walk.check_body(&self.objects[root]);
         while walk.next_token().is_ok() {}
@@ -105,6 +107,8 @@ struct Walk<'a, 't, F> {
     parts: Result<(), IgnoredPartError>,
     /// The first field that is ignored, after the name of its object.
     ignored: Option<(&'a str, Cow<'t, [u8]>)>,
+    /// The unknown names so far, each with the name of its object, and whether it resembles a known one.
+    looked_up: Vec<(&'a str, Cow<'t, [u8]>, bool)>,
 }
 
 impl<'a, 't, F: FnMut(&[u8]) -> ControlFlow<()>> Walk<'a, 't, F> {
@@ -199,19 +203,46 @@ impl<'a, 't, F: FnMut(&[u8]) -> ControlFlow<()>> Walk<'a, 't, F> {
         let is_this = |part: &Part| matches!(part, Part::Field(of, field) if *of == object.name && field.as_bytes() == &*name);
         // A field with `null` counts as missing.
         if self.parts.is_ok() && first != b"null" && !clients::is_sent(is_this) {
-            if object.has_field_like(&name) || object.subject.has_name_like(&name) {
+            if self.resembles_known_name(object, name.clone()) {
                 self.refuse_unknown_field(object, path, &name, None);
                 return Ok(());
             }
             if !is_zero(value) {
                 substitutes.for_scalar.get_or_insert_with(|| name.clone());
-                if substitutes.for_object.is_none() && has_name_of_subject(value, object) {
+                if substitutes.for_object.is_none()
+                    && object.has_object_field()
+                    && self.has_known_name(object, value)
+                {
                     substitutes.for_object = Some(name.clone());
                 }
             }
         }
         self.ignored.get_or_insert((&object.name, name));
         Ok(())
+    }
+
+    /// Whether a name resembles one of `object` or of its subject. That takes long, so each name is looked up once.
+    fn resembles_known_name(&mut self, object: &'a ObjectType, name: Cow<'t, [u8]>) -> bool {
+        if let Some((.., resembles)) =
+            self.looked_up.iter().find(|(of, known, _)| *known == name && *of == object.name)
+        {
+            return *resembles;
+        }
+        if self.looked_up.len() == LOOKUPS_MAX {
+            return true;
+        }
+        let resembles = object.has_field_like(&name) || object.subject.has_name_like(&name);
+        self.looked_up.push((&object.name, name, resembles));
+        resembles
+    }
+
+    /// Whether a value has a field with such a name, at any depth.
+    fn has_known_name(&mut self, object: &'a ObjectType, value: &'t [u8]) -> bool {
+        let mut previous: &[u8] = &[];
+        Tokens::new(value).any(|token| {
+            let name = std::mem::replace(&mut previous, token);
+            token == b":" && string_content(name).is_ok_and(|name| self.resembles_known_name(object, name))
+        })
     }
 
     /// Refuses an unknown field that may stand for a main part which is missing.
@@ -298,15 +329,6 @@ fn is_zero(value: &[u8]) -> bool {
     Tokens::new(value).all(|token| matches!(token, b"0" | b"false" | b"\"\"" | b"[" | b"]" | b"{" | b"}"))
 }
 
-/// Whether a value has a field, at any depth, whose name belongs to the subject of `object`.
-fn has_name_of_subject(value: &[u8], object: &ObjectType) -> bool {
-    let mut previous: &[u8] = &[];
-    Tokens::new(value).any(|token| {
-        let name = std::mem::replace(&mut previous, token);
-        token == b":" && string_content(name).is_ok_and(|name| object.subject.has_name_like(&name))
-    })
-}
-
 /// The text of a string token.
 fn string_content(token: &[u8]) -> Result<Cow<'_, [u8]>, Stop> {
     match token {
@@ -341,6 +363,18 @@ mod tests {
             });
             assert_eq!(seen, Tokens::new(json.as_bytes()).count());
         }
+    }
+
+    #[test]
+    fn own_field_may_be_repeated_and_the_number_of_different_ones_is_limited() {
+        let check = |name: fn(usize) -> String| {
+            let operation = |number| format!(r#"{{"request_range":{{"key":"YQ==","{}":1}}}}"#, name(number));
+            let operations: Vec<String> = (0..=LOOKUPS_MAX).map(operation).collect();
+            check_txn(&format!(r#"{{"success":[{}]}}"#, operations.join(",")), |_| ControlFlow::Continue(()))
+                .parts
+        };
+        assert_eq!(check(|_| "own".to_owned()), Ok(()));
+        assert!(check(|number| format!("own{number}")).is_err_and(|error| error.0.contains("'own64'")));
     }
 
     #[test]

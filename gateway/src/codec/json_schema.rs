@@ -91,6 +91,10 @@ impl ObjectType {
         self.fields.iter().map(|field| field.names[0].as_str())
     }
 
+    pub(crate) fn has_object_field(&self) -> bool {
+        self.fields.iter().any(|field| matches!(field.value, ValueType::Object(_)))
+    }
+
     /// Whether `name` is one of its fields, a misspelling of one, or an abbreviation.
     pub(crate) fn has_field_like(&self, name: &[u8]) -> bool {
         nearest::find(name, self.field_names()).is_some()

@@ -19,7 +19,7 @@ use telemetry::Registry;
 
 pub(crate) use self::report::PartKind;
 use self::report::{Outcome, PartReport};
-use self::vocabulary::Subject;
+use self::vocabulary::{LOOKUPS_MAX, Subject};
 use crate::status::RpcError;
 
 /// Longer names are cut in messages, and are near to no valid name.
@@ -79,12 +79,13 @@ impl Strictness {
         is_field: impl Fn(&[u8]) -> bool,
     ) -> Result<(), IgnoredPartError> {
         let mut is_first = true;
-        for pair in query.unwrap_or_default().split_terminator('&').filter(|pair| !pair.is_empty()) {
+        for (index, pair) in query.unwrap_or_default().split('&').filter(|pair| !pair.is_empty()).enumerate()
+        {
             let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
             let is_sent =
                 clients::is_sent(|part| matches!(part, clients::Part::Query(known) if *known == name));
             let name = name.as_bytes();
-            if !is_sent && (is_field(name) || subject.has_name_like(name)) {
+            if !is_sent && (index >= LOOKUPS_MAX || is_field(name) || subject.has_name_like(name)) {
                 self.refuse(PartKind::Parameter, cut(name), || {
                     format!(
                         "kvorum: this route would ignore the parameter {} in its URL; send fields in the JSON body",

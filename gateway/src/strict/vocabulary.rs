@@ -30,6 +30,11 @@ pub(crate) enum Subject {
 /// A longer name also counts with one wrong letter.
 const SHORT_LETTERS_MAX: usize = 5;
 
+/// A name for keys that begins with one of these words is a condition or a lifetime, however it goes on.
+const LEADING_WORDS: [&str; 4] = ["if", "prev", "ttl", "lease"];
+/// So many names of one request are compared with a vocabulary. Any further one counts as meant.
+pub(crate) const LOOKUPS_MAX: usize = 64;
+
 /// The names of one subject.
 struct Vocabulary {
     /// Without case and separators.
@@ -59,13 +64,14 @@ impl Subject {
         }
     }
 
-    /// Its names in v2 and in etcd's client, and the flags of etcdctl that stand for no field of the same name.
+    /// Its names in v2, in responses and in etcd's client, and the flags of etcdctl that stand for no field of the same name.
     fn other_names(self) -> &'static str {
         match self {
             Self::Keys => {
                 "prevExist prevValue prevIndex dir refresh recursive noValueOnSuccess quorum sorted wait waitIndex stream after \
                  descending hidden prefix from-key rev consistency order sort-by print-value-only range once listen \
-                 swap-with-value swap-with-index with-value with-index in-order forever after-index if then else"
+                 swap-with-value swap-with-index with-value with-index in-order forever after-index if then else \
+                 modifiedIndex createdIndex expiration expire prevNode grantedTTL"
             }
             Self::Users => {
                 "enabled roles grant revoke permissions kv read write readwrite path prefix from-key new-user-password detail"
@@ -89,6 +95,8 @@ impl Subject {
                 && strsim::osa_distance(known, &asked) <= 1
         };
         names.contains(&asked)
+            || (self == Self::Keys
+                && asked_words.first().is_some_and(|word| LEADING_WORDS.contains(&word.as_str())))
             || (!asked_words.is_empty() && asked_words.iter().all(|word| words.contains(word)))
             || names.iter().any(is_near)
     }
@@ -102,16 +110,20 @@ impl Vocabulary {
             (message.name().ends_with("Request") || PARTS.contains(&message.name()))
                 && subject.files().contains(&message.parent_file().name())
         });
-        // Many commands of etcdctl have `--cluster`, with which they call every member.
-        let mut all: Vec<String> =
-            subject.other_names().split_whitespace().chain(["cluster"]).map(str::to_owned).collect();
+        // Commands of every subject have these flags.
+        let mut all: Vec<String> = subject
+            .other_names()
+            .split_whitespace()
+            .chain(["cluster", "dry-run"])
+            .map(str::to_owned)
+            .collect();
         for message in requests {
             all.extend(message.fields().map(|field| field.name().to_owned()));
         }
         // Every call is a request, so `request_id` says nothing about this one.
         let words = all.iter().flat_map(|name| split_words(name.as_bytes())).filter(|word| word != "request");
         Self {
-            words: words.collect(),
+            words: words.chain(["is".to_owned()]).collect(),
             names: all.iter().map(|name| letters(name.as_bytes()).collect()).collect(),
         }
     }
@@ -134,7 +146,8 @@ mod tests {
         for (subject, meant, own) in [
             (
                 Subject::Keys,
-                "ttl prefix prefx rev from_key fromkey lease_id leaseID withPrefix end prevExists recursive modRevision",
+                "ttl prefix prefx rev from_key fromkey lease_id leaseID withPrefix end prevExists recursive modRevision \
+                 modifiedIndex expires prevVal ttl_seconds if_not_exists isPrefix dry_run",
                 "retry_auth php-etcd-client filler request_id trace_id api_key session timeout comment consistent _ name",
             ),
             (

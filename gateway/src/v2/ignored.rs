@@ -77,7 +77,7 @@ pub(super) fn check_parameters(
                     format!("kvorum: the parameter {known} is given twice, with different values; give it once; {URLENCODE}")
                 })?;
             }
-        } else if is_overruled(method, known, form) {
+        } else if is_overruled(method, known, value, form) {
             ignored.get_or_insert((name, value));
         } else if let Some(advice) = why_ignored(method.as_str(), known, value, form) {
             if is_sent() {
@@ -129,11 +129,15 @@ fn may_change_write(method: &Method, form: &Form, index: usize, (name, value): (
         || Subject::Keys.has_name_like(name)
 }
 
-/// Whether `prevExist=false` wins over this condition. Such a write overwrites nothing, so no other holder can lose its key.
-fn is_overruled(method: &Method, name: &str, form: &Form) -> bool {
-    matches!(name, "prevValue" | "prevIndex")
-        && method == Method::PUT
-        && flag(form, "prevExist") == Some(false)
+/// Whether another parameter wins over this one, and nothing that was meant is lost.
+fn is_overruled(method: &Method, name: &str, value: &[u8], form: &Form) -> bool {
+    match name {
+        // Such a write overwrites nothing, so no other holder can lose its key.
+        "prevValue" | "prevIndex" => method == Method::PUT && flag(form, "prevExist") == Some(false),
+        // A library that encodes each value as JSON has been given none.
+        "value" => matches!(value, b"null" | b"\"\"") && flag(form, "dir") == Some(true),
+        _ => false,
+    }
 }
 
 fn flag(form: &Form, name: &str) -> Option<bool> {

@@ -111,6 +111,7 @@ const V2: &[(&str, &str, &str)] = &[
     ("PUT /v2/keys/a", r#"{"value":"hunter2=1"}"#, "not as JSON"),
     ("PUT /v2/keys/a?value=1", "value=2", "value is given twice"),
     ("PUT /v2/keys/a?swap-with-value=x", "value=1", "no parameter 'swap-with-value'"),
+    ("DELETE /v2/keys/a?modifiedIndex=3", "", "no parameter 'modifiedIndex'"),
     ("PUT /v2/keys/a", "data=hunter2", "no parameter 'data'"),
     ("DELETE /v2/keys/a?prevValue=a&b=c", "", "no parameter 'b'"),
     ("PUT /v2/keys/a?prevExist=false", "refresh=true&ttl=5", "ignore the parameter refresh"),
@@ -184,7 +185,8 @@ async fn lenient_gateway_passes_the_request_on() {
     let gateway = TestGateway::start(Limits { is_lenient: true, ..Limits::default() }).await;
     for (request, _) in finite_requests() {
         let before = count_parts(&gateway, "lenient");
-        let answer = send_http1(&gateway, &request).await;
+        // The fake member answers so to calls about users.
+        let answer = send_http1(&gateway, &request).await.replace("kvorum: not supported", "");
         assert!(
             !answer.contains("kvorum: ") && !answer.lines().any(|line| line == "400"),
             "{request}: {answer}"

@@ -178,6 +178,7 @@ fn apisix_and_lua_resty_etcd_are_served() -> anyhow::Result<()> {
             FORM,
             r#"PUT /v2/keys/apisix/routes?prev_exist=false dir=true => 201 "dir":true
             PUT /v2/keys/apisix/routes?prev_exist=false dir=true => 403 "errorCode":102
+            PUT /v2/keys/apisix/plugins dir=true&value=null => 201 "dir":true
             GET /v2/keys/apisix?recursive=true => 200 /apisix/routes"#,
         ),
         (
