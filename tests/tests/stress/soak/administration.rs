@@ -23,9 +23,9 @@ pub(super) fn enable_authentication() -> Vec<Request> {
     requests.extend([
         v3("auth/role/grant", &json!({"name": USER, "perm": {"permType": "READWRITE", "key": "</soak>", "range_end": "</soal>"}})),
         v3("auth/enable", &json!({})),
+        v2_put("user", "root", json!({"password": PASSWORD})),
         v2_put("role", USER, json!({"permissions": v2_permissions("/soak*")})),
         v2_put("user", USER, json!({"password": PASSWORD, "roles": [USER]})),
-        v2_put("user", "root", json!({"password": PASSWORD})),
         Request::v2("PUT", "auth/enable", "").by_root(),
     ]);
     requests

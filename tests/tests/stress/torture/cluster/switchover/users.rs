@@ -30,9 +30,9 @@ pub(super) fn enable(cluster: &Cluster) -> anyhow::Result<()> {
     etcdctl::create_users(ctl)?;
     let (address, root) = (cluster.member(0).address(), ::tests::v2::basic_auth("root:secret"));
     for (path, body) in [
+        ("users/root", r#"{"user":"root","password":"secret"}"#),
         ("roles/own", r#"{"role":"own","permissions":{"kv":{"read":["/torture*"],"write":["/torture*"]}}}"#),
         ("roles/guest", r#"{"role":"guest","permissions":{"kv":{"read":["/torture*"]}}}"#),
-        ("users/root", r#"{"user":"root","password":"secret"}"#),
         ("users/client", r#"{"user":"client","password":"word","roles":["own"]}"#),
         ("enable", ""),
     ] {
