@@ -10,7 +10,11 @@ pub const FIRST_LEVEL: u32 = 1;
 /// the one that gives the history an id. Level 4 keeps out the versions that ignore the files `peers` and `fenced`,
 /// and level 5 those that ignore the record of a recovery. Level 6 adds the log entries for sites, level 7 rows that are
 /// written before their entry is complete, and level 8 the jump that the first entry after a restore makes, and the logout.
-pub const LEVEL: u32 = 8;
+/// Level 9 adds the author of a v2 write, and requires members to prove who they are.
+pub const LEVEL: u32 = 9;
+
+/// The level from which a write that v2's users govern carries its author.
+pub const V2_AUTHOR_LEVEL: u32 = 9;
 
 /// The level of a restored cluster that takes its revision from the clock.
 pub const REVISION_CLOCK_LEVEL: u32 = 8;

@@ -42,6 +42,7 @@ pub use kv::{
 pub use lease::LeaseChange;
 pub use level::{
     FIRST_LEVEL, LEVEL, LEVEL_ROW, LOGOUT_LEVEL, REVISION_CLOCK_LEVEL, SNAPSHOT_STORAGE_VERSION, SPILL_LEVEL,
+    V2_AUTHOR_LEVEL,
 };
 pub use limits::{Limits, QUOTA_FULL_PERCENT, QUOTA_ROOM_PERCENT};
 pub use member::{Alarm, AlarmKind, DEFAULT_MEMBER_NAME, MemberRecord, MembershipError};

@@ -326,6 +326,7 @@ impl Findings<'_> {
             "sites",
             "bounded memory for large deletions",
             "the revision that a restore takes from the clock",
+            "required proofs between members and v2 writes in one round trip",
         ];
         for member in &self.facts.probed {
             let Some(metrics) = &member.metrics else { continue };
