@@ -31,7 +31,7 @@ pub use stats::{
     RaftRole, RaftStats, StageLatencies, Stats,
 };
 pub use v2::{V2Events, V2Reply, V2SharedEvent, V2Ttl, V2Watcher};
-pub use v2auth::{NodeKinds, PathRights, V2Auth, V2AuthRead, V2Caller};
+pub use v2auth::{V2Auth, V2AuthRead, V2Caller, V2Writer};
 pub use watch::{StoredEvents, WatchBody, WatchReply, WatchStream};
 
 use types::{Alarm, AlarmKind, ClusterId, Index, MemberId, MemberRecord, Revision, Term};

@@ -18,7 +18,7 @@ use crate::{
     AddedMember, AlarmAction, ApiError, AppendRates, AuthReply, AuthRequest, Caller, ClusterEvent, Compact,
     Consistency, ConsoleApi, Downgrade, GrantedLease, Header, HealthError, KvHash, LeaseStatus,
     MemberComparison, MemberVersionReport, RaftStats, RangeStream, Reply, Snapshot, SnapshotOptions,
-    StageLatencies, Stats, Status, V2Auth, V2Caller, V2Reply, V2Ttl, V2Watcher, WatchStream,
+    StageLatencies, Stats, Status, V2Auth, V2Caller, V2Reply, V2Ttl, V2Watcher, V2Writer, WatchStream,
 };
 
 /// A member as the gateway sees it.
@@ -277,7 +277,7 @@ pub trait MaintenanceApi {
     async fn downgrade(&self, caller: &Caller, action: Downgrade) -> Result<Reply<String>, ApiError>;
 }
 
-/// The v2 keyspace. These calls check no permission: the gateway asks [`V2Auth`] first.
+/// The v2 keyspace. The gateway asks [`V2Auth`] before each call. Only a write is checked again, when it is applied.
 #[async_trait]
 pub trait V2Api {
     /// Whether the v2 API is enabled.
@@ -298,7 +298,8 @@ pub trait V2Api {
     fn allows_large_v2_listings(&self) -> bool;
 
     /// Writes to the v2 keyspace. The expiry in `write` is replaced by `ttl`, which runs from when the write is ordered.
-    async fn v2_write(&self, write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError>;
+    /// It fails with [`ApiError::PermissionDenied`] if the users at that place in the log refuse it.
+    async fn v2_write(&self, writer: &V2Writer, write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError>;
 
     /// Waits for changes in the v2 keyspace, as applied by this member. The inner error is v2's own: the requested
     /// history is no longer available.

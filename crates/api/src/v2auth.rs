@@ -6,15 +6,16 @@ use async_trait::async_trait;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use types::Secret;
-use types::v2::Path;
+use types::v2_access::{Grant, KeyRequest, Principal, V2Author};
 use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
 
-use crate::ApiError;
+use crate::{ApiError, Caller};
 
 /// The credentials of a v2 request.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Default)]
 pub enum V2Caller {
     /// The request has no credentials.
+    #[default]
     Guest,
     /// A name and a password.
     Password {
@@ -33,27 +34,13 @@ pub enum V2Caller {
     Unreadable,
 }
 
-/// The kinds of node for which a permission holds.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct NodeKinds {
-    /// A file at the path.
-    pub file: bool,
-    /// A directory at the path, with all that it can contain.
-    pub directory: bool,
-}
-
-impl NodeKinds {
-    /// Whatever is at the path.
-    pub const BOTH: Self = Self { file: true, directory: true };
-}
-
-/// What the permissions of v3 allow at one path of v2.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct PathRights {
-    /// What may be read.
-    pub read: NodeKinds,
-    /// What may be written.
-    pub write: NodeKinds,
+/// The client of a v2 write.
+#[derive(Clone, Debug, Default)]
+pub struct V2Writer {
+    /// What the log gets.
+    pub author: V2Author,
+    /// The credentials. They are verified again if the users have changed before the write is applied.
+    pub caller: V2Caller,
 }
 
 /// What a response is going to copy.
@@ -69,7 +56,7 @@ pub enum V2AuthRead<'a> {
     Role(&'a str),
 }
 
-/// Users and roles of v2. Reads return what this member has applied.
+/// Users and roles of v2. Reads and checks use what this member has applied.
 #[async_trait]
 pub trait V2Auth: Send + Sync {
     /// Whether v2 has authentication, its own or that of v3.
@@ -78,8 +65,16 @@ pub trait V2Auth: Send + Sync {
     /// Whether the users of v3 count, because only v3 has authentication.
     fn follows_v3(&self) -> bool;
 
-    /// What `caller` may do at `path` while v2 follows v3. It costs as much as [`V2Auth::permits`].
-    async fn path_rights(&self, caller: V2Caller, path: &Path) -> Result<PathRights, ApiError>;
+    /// Waits until this member has applied every change of users that was acknowledged before the call.
+    async fn catch_up(&self) -> Result<(), ApiError>;
+
+    /// Who `caller` is, and what the request may do. `None` if it is not permitted, whatever is at its path. It costs as much as
+    /// [`V2Auth::permits`].
+    async fn authorize(
+        &self,
+        caller: V2Caller,
+        request: &KeyRequest,
+    ) -> Result<Option<(Principal, Grant)>, ApiError>;
 
     /// A number that changes after each change of the users or roles of either API.
     fn revision(&self) -> u64;
@@ -113,8 +108,10 @@ pub trait V2Auth: Send + Sync {
     fn role(&self, name: &str) -> Option<Role>;
 
     /// Executes a change. If it sets a password, `password` has it. It is hashed before the change is replicated.
+    /// It fails with [`ApiError::PermissionDenied`] if `caller` is no root when the change is applied.
     async fn change(
         &self,
+        caller: V2Caller,
         change: Change,
         password: Option<Secret>,
     ) -> Result<Result<ChangeResult, V2AuthError>, ApiError>;
@@ -124,6 +121,11 @@ impl V2Caller {
     /// The caller that has sent this header `Authorization`, as parsed by Go.
     pub fn from_authorization(header: &[u8], address: Option<IpAddr>) -> Self {
         parse_basic(header, address).unwrap_or(Self::Unreadable)
+    }
+
+    /// The name and the password of v2 that a v3 client has sent in the place of a token.
+    pub fn from_v3_password(caller: &Caller) -> Option<Self> {
+        parse_basic(caller.token.as_ref()?.expose(), caller.address)
     }
 }
 

@@ -5,9 +5,68 @@
 use auth::{Auth, Permissions};
 use command::Command;
 use lease::Leases;
+use types::v2::Path;
+use types::v2_access::{KeyRequest, NodeKinds};
+use types::v2auth::Access;
 use types::{AuthChange, AuthOpError, Author, DeleteRange, KeyRange, LeaseId, Put, Txn, TxnOp};
+use v2auth::V2Auth;
+use v2bridge::Layout;
 
-/// Checks whether `author` may execute this command now.
+use crate::{GuestRights, V2Users};
+
+/// The state that decides whether a command is permitted.
+pub struct Authorizer<'a> {
+    /// The users of v3.
+    pub auth: &'a Auth,
+    /// The users of v2.
+    pub v2_auth: &'a V2Auth,
+    /// The leases, whose end deletes their keys.
+    pub leases: &'a Leases,
+    /// A cache, which does not affect the result.
+    pub guest_rights: &'a GuestRights,
+}
+
+/// A v2 write is permitted only if no node of another kind is at its path.
+pub struct NodeCondition {
+    /// The path.
+    pub path: Path,
+    /// The permitted kinds.
+    pub kinds: NodeKinds,
+}
+
+impl Authorizer<'_> {
+    /// Checks whether `author` may execute this command now, by the users of both APIs.
+    pub fn check(&self, author: &Author, command: &Command) -> Result<Option<NodeCondition>, AuthOpError> {
+        authorize(self.auth, self.leases, author, command)?;
+        // A v2 command without such an author is internal, or was checked before it was proposed, at an earlier level.
+        let Author::V2(author) = author else { return Ok(None) };
+        let bridge = match command {
+            Command::BridgedV2 { prefix, .. } => Some(prefix),
+            _ => author.bridge_prefix.as_ref(),
+        };
+        let bridge = bridge.cloned().map(Layout::new);
+        let users = V2Users::new(self.auth, self.v2_auth, bridge.as_ref());
+        match command {
+            _ if users.is_open() => Ok(None),
+            Command::V2 { write, .. } | Command::BridgedV2 { write, .. } => {
+                let request = KeyRequest::for_write(write, author);
+                let grant = users.grant(&author.principal, &request).ok_or(AuthOpError::Denied)?;
+                Ok(grant
+                    .depends_on_node()
+                    .then_some(NodeCondition { path: request.path, kinds: grant.kinds }))
+            }
+            Command::V2Auth(_) if users.permits(&author.principal, &Access::Root) => Ok(None),
+            Command::V2Auth(_) => Err(AuthOpError::Denied),
+            // This is a write of a v3 client. It was refused above if v3 has users.
+            _ => {
+                let permissions = users.bridge_permissions(&author.principal, self.guest_rights);
+                authorize_keys(&permissions, self.leases, command).map(|()| None)
+            }
+        }
+    }
+}
+
+/// Checks whether the users of v3 let `author` execute this command now.
 pub fn authorize(
     auth: &Auth,
     leases: &Leases,
@@ -27,7 +86,7 @@ pub fn authorize(
             revoked.iter().try_for_each(|lease| authorize_revoke(auth, leases, author, lease.id))
         }
         // A request for a token follows a password check, and is not authenticated yet. The others are internal
-        // commands, which clients cannot send, and those of v2, which the gateway checks.
+        // commands, which clients cannot send, and those of v2, which have their own rules.
         Command::Auth(AuthChange::Authenticate { .. })
         | Command::SetMember(_)
         | Command::CheckpointLeases(_)
@@ -50,11 +109,7 @@ pub fn authorize(
 }
 
 /// Checks only whether `permissions` cover the v3 keys that a command reads or changes.
-pub fn authorize_keys(
-    permissions: &Permissions,
-    leases: &Leases,
-    command: &Command,
-) -> Result<(), AuthOpError> {
+fn authorize_keys(permissions: &Permissions, leases: &Leases, command: &Command) -> Result<(), AuthOpError> {
     match command {
         Command::Put(put) => authorize_put(permissions, leases, put),
         Command::DeleteRange(delete) => authorize_delete(permissions, delete),

@@ -16,12 +16,15 @@ use lease::{LeaseInfo, Leases};
 use membership::{Change, Members};
 use mvcc::{KeyEdit, LeaseMove, Writer};
 use quota::Alarms;
-use types::{Alarm, AlarmKind, Index, LeaseId, MemberId, Revision, Txn, TxnOp, v2};
+use types::{Alarm, AlarmKind, AuthOpError, Author, Index, LeaseId, MemberId, Revision, Txn, TxnOp, v2};
 use v2auth::V2Auth;
 use v2bridge::{Layout, WriteContext, WriteOutcome};
 use v2store::V2Store;
 
-use crate::{ApplyError, CommandFilter, apply_site_change, authorize, conversion, fork, history, level};
+use crate::{
+    ApplyError, Authorizer, CommandFilter, GuestRights, NodeCondition, apply_site_change, conversion, fork,
+    history, level,
+};
 
 /// The list is added later: see [`crate::Records`].
 const MEMBERS_CHANGED: Effect = Effect::Members(Vec::new());
@@ -38,6 +41,7 @@ pub(crate) struct CommandExecutor<'a, 'w> {
     pub(crate) alarms: &'a Alarms,
     pub(crate) leases: &'a Leases,
     pub(crate) auth: &'a Auth,
+    pub(crate) guest_rights: &'a GuestRights,
     pub(crate) changed: ChangedRecords,
     pub(crate) filter: Option<&'a CommandFilter>,
 }
@@ -57,7 +61,7 @@ impl<'w> CommandExecutor<'_, 'w> {
         batch: &mut Batch<'_>,
     ) -> Result<Outcome, ApplyError> {
         let CommandWithAuthor { author, command } = authored;
-        let result = match authorize::authorize(self.auth, self.leases, &author, &command) {
+        let result = match self.authorize(&author, &command)? {
             _ if is_refused_under_nospace(&command) && self.alarms.is_raised(AlarmKind::NoSpace) => {
                 Err(CommandError::NoSpace)
             }
@@ -80,6 +84,24 @@ impl<'w> CommandExecutor<'_, 'w> {
         for id in self.changed.members {
             self.members.stage(id, batch);
         }
+    }
+
+    fn authorize(&self, author: &Author, command: &Command) -> Result<Result<(), AuthOpError>, ApplyError> {
+        let Self { auth, v2_auth, leases, guest_rights, .. } = *self;
+        let NodeCondition { path, kinds } =
+            match (Authorizer { auth, v2_auth, leases, guest_rights }).check(author, command) {
+                Ok(Some(condition)) => condition,
+                decided => return Ok(decided.map(drop)),
+            };
+        let is_directory = match command {
+            Command::BridgedV2 { prefix, .. } => {
+                v2bridge::is_directory(&Layout::new(prefix.clone()), self.writer, leases, &path)
+                    .map_err(|source| ApplyError::Mvcc { index: self.index, source })?
+            }
+            _ => self.v2.is_directory(&path),
+        };
+        let is_permitted = is_directory.is_none_or(|is_directory| kinds.includes(is_directory));
+        Ok(if is_permitted { Ok(()) } else { Err(AuthOpError::Denied) })
     }
 
     fn execute(

@@ -15,12 +15,14 @@ mod executor;
 mod fingerprint;
 mod first_entry;
 mod fork;
+mod guest_rights;
 mod history;
 mod level;
 mod position;
 mod rebase;
 mod records;
 mod site;
+mod v2_users;
 
 use std::sync::Arc;
 
@@ -39,7 +41,7 @@ use v2store::V2Store;
 use budget::{ENTRY_ROWS_BYTES_MAX, limit_v2_rows, v2_history_bytes};
 use executor::{ChangedRecords, CommandExecutor, move_leased_keys};
 
-pub use authorize::{authorize, authorize_keys, authorize_txn};
+pub use authorize::{Authorizer, NodeCondition, authorize, authorize_txn};
 pub use budget::MemoryBudget;
 pub use content_hash::{HASH_STEP_BYTES, content_hash};
 pub use conversion::EtcdConversionRecord;
@@ -48,12 +50,14 @@ pub use executor::is_refused_under_nospace;
 pub use fingerprint::{FINGERPRINTS_MAX, Fingerprint, Fingerprints};
 pub use first_entry::{PendingHistory, last_jump};
 pub use fork::{ForkPlan, RecoveryOptions, load_recovery_record};
+pub use guest_rights::GuestRights;
 pub use history::load_cluster_history;
 pub use level::cluster_level;
 pub use position::{Position, PositionError};
 pub use rebase::{Rebase, restored_data_hash};
 pub use records::{RECORD_BYTES_MAX, Records};
 pub use site::apply_site_change;
+pub use v2_users::{PathRights, SAME_NAMES, V2Users, hash_checksum};
 
 /// A committed entry of the log.
 #[derive(Clone, Debug)]
@@ -101,6 +105,7 @@ pub struct StateMachine {
     alarms: Arc<Alarms>,
     leases: Arc<Leases>,
     auth: Arc<Auth>,
+    guest_rights: GuestRights,
     position: Position,
     fingerprint: Fingerprint,
     fingerprints: Arc<Fingerprints>,
@@ -139,6 +144,7 @@ impl StateMachine {
             command_labels: Vec::new(),
             budget: MemoryBudget::default(),
             filter: None,
+            guest_rights: GuestRights::default(),
             level: None,
             pending: first_entry::load_pending(&store)?,
             mvcc: Arc::new(mvcc),
@@ -365,6 +371,7 @@ impl StateMachine {
                 alarms: &self.alarms,
                 leases: &self.leases,
                 auth: &self.auth,
+                guest_rights: &self.guest_rights,
                 changed: ChangedRecords::default(),
                 filter: self.filter.as_ref(),
             };

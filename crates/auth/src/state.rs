@@ -93,7 +93,7 @@ impl Auth {
         }
         let identity = match author {
             Author::Member => return Ok(Permissions::All),
-            Author::Nobody => return Err(AuthOpError::UserEmpty),
+            Author::Nobody | Author::V2(_) => return Err(AuthOpError::UserEmpty),
             Author::User(identity) => identity,
         };
         if identity.user.is_empty() {
@@ -120,7 +120,7 @@ impl Auth {
                 }
                 if user.is_root() { Ok(()) } else { Err(AuthOpError::Denied) }
             }
-            Author::User(_) | Author::Nobody => Err(AuthOpError::UserEmpty),
+            Author::User(_) | Author::Nobody | Author::V2(_) => Err(AuthOpError::UserEmpty),
         }
     }
 
@@ -136,7 +136,7 @@ impl Auth {
                 let is_old = self.valid_since(&identity.user).is_some_and(|since| identity.revision < since);
                 if is_old { Err(AuthOpError::OldRevision) } else { Ok(()) }
             }
-            Author::User(_) | Author::Nobody => Err(AuthOpError::UserEmpty),
+            Author::User(_) | Author::Nobody | Author::V2(_) => Err(AuthOpError::UserEmpty),
         }
     }
 

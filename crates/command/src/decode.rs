@@ -15,7 +15,7 @@ use crate::record::{
     LeaseCheckpointRecord, LeaseRevokeRecord, MemberInfoRecord, Operation, PutRecord, RangeQueryRecord,
     TxnOpRecord, TxnOperation, TxnRecord, V2WriteRecord,
 };
-use crate::{Checkpoint, Command, CommandWithAuthor, Revocation, SiteChange, auth, v2auth};
+use crate::{Checkpoint, Command, CommandWithAuthor, Revocation, SiteChange, auth, v2_author, v2auth};
 
 /// Why the bytes of a log entry cannot be decoded.
 #[derive(Debug, thiserror::Error)]
@@ -52,11 +52,12 @@ pub fn decode_commands(mut data: Bytes) -> Result<Vec<CommandWithAuthor>, Decode
 
 fn decode_author(record: &mut CommandRecord) -> Result<Author, DecodeError> {
     let user = std::mem::take(&mut record.user);
-    match (record.internal, user.is_empty()) {
-        (false, true) => Ok(Author::Nobody),
-        (false, false) => Ok(Author::User(Identity { user, revision: record.auth_revision })),
-        (true, true) => Ok(Author::Member),
-        (true, false) => Err(DecodeError::Unknown("author")),
+    match (record.internal, user.is_empty(), record.v2_author.take()) {
+        (false, true, None) => Ok(Author::Nobody),
+        (false, false, None) => Ok(Author::User(Identity { user, revision: record.auth_revision })),
+        (true, true, None) => Ok(Author::Member),
+        (false, true, Some(author)) => Ok(Author::V2(Box::new(v2_author::from_record(author)?))),
+        _ => Err(DecodeError::Unknown("author")),
     }
 }
 

@@ -14,7 +14,7 @@ use crate::record::{
     LeaseRevokeRecord, MemberInfoRecord, Operation, PutRecord, RangeQueryRecord, TxnOpRecord, TxnOperation,
     TxnRecord, UpdateMemberRecord, V2WriteRecord,
 };
-use crate::{Checkpoint, Command, Revocation, auth, v2auth};
+use crate::{Checkpoint, Command, Revocation, auth, v2_author, v2auth};
 
 pub(crate) fn encode(command: &Command, author: &Author, more_copies: u32) -> Bytes {
     let operation = match command {
@@ -62,6 +62,7 @@ pub(crate) fn encode(command: &Command, author: &Author, more_copies: u32) -> By
             (record.user, record.auth_revision) = (identity.user.clone(), identity.revision);
         }
         Author::Member => record.internal = true,
+        Author::V2(author) => record.v2_author = Some(v2_author::to_record(author)),
     }
     record.encode_length_delimited_to_vec().into()
 }

@@ -16,6 +16,7 @@ mod outcome;
 mod record;
 mod restamp;
 mod site;
+mod v2_author;
 mod v2auth;
 
 use bytes::Bytes;
@@ -165,10 +166,10 @@ impl Command {
         encode::encode(self, author, 0)
     }
 
-    /// Like [`Self::encode`] without an author, for a command that will need `bytes` of memory which its size does not show. They count in its
+    /// Like [`Self::encode`], for a command that will need `bytes` of memory which its size does not show. They count in its
     /// [`weight`].
-    pub fn encode_with_weight(&self, bytes: usize) -> Bytes {
-        encode::encode(self, &Author::Nobody, u32::try_from(bytes / COPY_BYTES).unwrap_or(u32::MAX))
+    pub fn encode_with_weight(&self, author: &Author, bytes: usize) -> Bytes {
+        encode::encode(self, author, u32::try_from(bytes / COPY_BYTES).unwrap_or(u32::MAX))
     }
 }
 

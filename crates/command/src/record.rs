@@ -23,6 +23,27 @@ pub(crate) struct CommandRecord {
     /// The number of stored values that it writes again.
     #[prost(fixed32, tag = "19")]
     pub(crate) copies: u32,
+    #[prost(message, optional, tag = "26")]
+    pub(crate) v2_author: Option<V2AuthorRecord>,
+}
+
+/// `kind`: 0 unverified, 1 guest, 2 certificate, 3 password, 4 token.
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct V2AuthorRecord {
+    #[prost(uint32, tag = "1")]
+    pub(crate) kind: u32,
+    #[prost(string, tag = "2")]
+    pub(crate) name: String,
+    #[prost(fixed32, tag = "3")]
+    pub(crate) hash_checksum: u32,
+    #[prost(uint64, tag = "4")]
+    pub(crate) auth_revision: u64,
+    #[prost(string, optional, tag = "5")]
+    pub(crate) raw_path: Option<String>,
+    #[prost(bool, tag = "6")]
+    pub(crate) recursive: bool,
+    #[prost(bytes = "bytes", optional, tag = "7")]
+    pub(crate) bridge_prefix: Option<Bytes>,
 }
 
 /// The one field of a [`CommandRecord`] that [`crate::weight`] needs.

@@ -47,7 +47,8 @@ mod tests {
         let write = Write::Update { path: Path::clean("/lock"), value: Bytes::new(), expiry, refresh: true };
         let bridged =
             Command::BridgedV2 { prefix: "/v2/".into(), write: write.clone(), now, lease: LeaseId(7) };
-        [Command::V2 { write, now }, bridged].map(|command| command.encode_with_weight(1 << 20))
+        [Command::V2 { write, now }, bridged]
+            .map(|command| command.encode_with_weight(&Author::V2(Box::default()), 1 << 20))
     }
 
     #[test]

@@ -1,6 +1,7 @@
 //! Tests of the stable encoding: every command survives a round trip, and known encodings do not change.
 
 use types::v2::{Condition, Expiry, Path, Write};
+use types::v2_access::{Principal, V2Author};
 use types::v2auth::{Change, Rights, Role};
 use types::{
     Compare, CompareResult, CompareTarget, Key, KeyRange, LeaseId, MemberId, RangeQuery, Revision,
@@ -193,6 +194,35 @@ fn author_round_trips_with_its_command() {
         let authored = CommandWithAuthor { author: author.clone(), command };
         assert_eq!(decode_commands(authored.command.encode(&author)).expect("decodes"), [authored]);
     }
+}
+
+#[test]
+fn v2_author_has_a_stable_encoding() {
+    let identity = types::Identity { user: "a".into(), revision: 7 };
+    let of = |principal| V2Author { principal, ..V2Author::default() };
+    let (raw_path, bridge_prefix) = (Some("/".to_owned()), Some(Bytes::new()));
+    let cases: [(V2Author, &[u8]); 6] = [
+        (V2Author::default(), b""),
+        (of(Principal::Guest), b"\x08\x01"),
+        (of(Principal::Certificate("a".into())), b"\x08\x02\x12\x01a"),
+        (of(Principal::Password { name: "a".into(), hash_checksum: 7 }), b"\x08\x03\x12\x01a\x1d\x07\0\0\0"),
+        (of(Principal::Token(identity)), b"\x08\x04\x12\x01a\x20\x07"),
+        (
+            V2Author { raw_path, recursive: true, bridge_prefix, ..V2Author::default() },
+            b"\x2a\x01/\x30\x01\x3a\0",
+        ),
+    ];
+    let with_author = |record: &[u8]| {
+        let length = u8::try_from(record.len()).expect("short");
+        Bytes::from([&[length + 5, 0x20, 0x02, 0xd2, 0x01, length], record].concat())
+    };
+    for (author, record) in cases {
+        let authored =
+            CommandWithAuthor { author: Author::V2(Box::new(author)), command: Command::Compact(1) };
+        assert_eq!(authored.command.encode(&authored.author), with_author(record));
+        assert_eq!(decode_commands(with_author(record)).expect("decodes"), [authored]);
+    }
+    assert!(decode_commands(with_author(b"\x08\x05")).is_err());
 }
 
 fn auth_changes() -> Vec<AuthChange> {

@@ -17,7 +17,7 @@ use std::time::{Duration, Instant};
 use ::auth::tokens::{SimpleTokens, Tokens};
 use api::{
     ApiError, AuthApi as _, Caller, ClusterApi as _, Compact, Consistency, KvApi as _, LeaseApi as _,
-    MaintenanceApi as _, StatusApi as _, V2Api as _, V2Ttl, WatchApi as _,
+    MaintenanceApi as _, StatusApi as _, V2Api as _, V2Ttl, V2Writer, WatchApi as _,
 };
 use backend::{Options, Store};
 use bytes::Bytes;
@@ -164,7 +164,16 @@ async fn restart_keeps_both_keyspaces_and_revision() {
     member.compact(Caller::PUBLIC, compact).await.expect("compacted, and gone from disk");
     assert_eq!(member.compact(Caller::PUBLIC, compact).await.err(), Some(ApiError::Compacted));
     let write = v2_set("/v2", Expiry::Never);
-    assert_eq!(member.v2_write(write, V2Ttl::Never).await.expect("written").result.expect("done").index, 4);
+    assert_eq!(
+        member
+            .v2_write(&V2Writer::default(), write, V2Ttl::Never)
+            .await
+            .expect("written")
+            .result
+            .expect("done")
+            .index,
+        4
+    );
     let hash = member.hash_kv(Caller::PUBLIC, None).await.expect("hashed").body;
     member.stop();
     drop(member);
@@ -343,7 +352,10 @@ async fn v2_node_expires_after_its_ttl() {
     let clock = Arc::new(ManualClock::new(NEW_YEAR_NS));
     let handles = Handles { clock: Arc::clone(&clock) as _, ..test_handles() };
     let member = TestDisks::new().start_member_with(&single_member_config(), &handles).await;
-    let answer = member.v2_write(v2_set("/short", Expiry::Never), V2Ttl::Seconds(30)).await.expect("written");
+    let answer = member
+        .v2_write(&V2Writer::default(), v2_set("/short", Expiry::Never), V2Ttl::Seconds(30))
+        .await
+        .expect("written");
     assert_eq!(answer.result.expect("done").node.ttl, 30);
     clock.advance(Duration::from_secs(29));
     assert_eq!(v2_value(&member, "/short").await.as_deref(), Some("v"));

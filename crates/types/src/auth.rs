@@ -2,6 +2,8 @@
 
 use bytes::Bytes;
 
+use crate::v2_access::V2Author;
+
 /// What a permission allows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Access {
@@ -163,6 +165,8 @@ pub enum Author {
     User(Identity),
     /// A member itself, for its internal tasks.
     Member,
+    /// A client to which the rules of v2 apply. It is no user in v3. Needs [`crate::V2_AUTHOR_LEVEL`].
+    V2(Box<V2Author>),
 }
 
 /// An authenticated user.

@@ -22,6 +22,7 @@ mod secret;
 mod site;
 mod url;
 pub mod v2;
+pub mod v2_access;
 mod v2_sizes;
 pub mod v2auth;
 mod watch;

@@ -255,6 +255,21 @@ pub enum Write {
     },
 }
 
+impl Write {
+    /// The path that it names. An expiry has none.
+    pub fn path(&self) -> Option<&Path> {
+        match self {
+            Self::Set { path, .. }
+            | Self::Create { path, .. }
+            | Self::Update { path, .. }
+            | Self::CompareAndSwap { path, .. }
+            | Self::Delete { path, .. }
+            | Self::CompareAndDelete { path, .. } => Some(path),
+            Self::Expire { .. } => None,
+        }
+    }
+}
+
 /// The action of an event.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Action {

@@ -118,6 +118,21 @@ pub fn apply(
     Ok(WriteOutcome { result: Ok(event), granted, ended })
 }
 
+/// Whether the node that a write would find at `path` is a directory. `None` if there is no such node.
+pub fn is_directory(
+    layout: &Layout,
+    writer: &Writer<'_>,
+    leases: &Leases,
+    path: &Path,
+) -> Result<Option<bool>, WriteError> {
+    let source = UnpublishedKeySource(writer);
+    // The time only affects the TTLs in responses.
+    Ok(match V2TreeView::new(layout, &source, leases, Timestamp(0)).find_node(path)? {
+        LookupResult::Node(node) => Some(matches!(node, Node::Directory(_))),
+        LookupResult::Absent(_) | LookupResult::NotDirectory(_) => None,
+    })
+}
+
 /// Creates the marker that keeps an empty directory, since v2 directories do not vanish with their last node.
 pub(crate) fn empty_dir_marker(key: Bytes) -> KeyEdit {
     KeyEdit { key, content: Some((Bytes::new(), LeaseId::NONE)), note: EventHint::Silent.to_change_tag() }

@@ -20,7 +20,7 @@ mod tree;
 use types::v2::Timestamp;
 use types::{Index, LeaseId};
 
-pub use change::{ApplyError, WriteContext, WriteOutcome, apply};
+pub use change::{ApplyError, WriteContext, WriteOutcome, apply, is_directory};
 pub use events::{EventBuilder, EventHistoryChunk, SEEK_CHANGES_MAX};
 pub use expire::expire;
 pub use layout::Layout;

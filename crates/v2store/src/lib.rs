@@ -122,6 +122,11 @@ impl V2Store {
         })
     }
 
+    /// Whether the node at `path` is a directory. `None` if there is no such node.
+    pub fn is_directory(&self, path: &Path) -> Option<bool> {
+        Some(matches!(self.keyspace.read().find(path).ok()?.content, node::Content::Directory(_)))
+    }
+
     /// The index of the last change.
     pub fn index(&self) -> u64 {
         self.keyspace.read().index()

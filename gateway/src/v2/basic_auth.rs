@@ -1,6 +1,6 @@
 //! Authentication and authorization for v2: HTTP basic authentication, as parsed by Go.
 //!
-//! INVARIANT: while authentication is disabled and not required, only that state is checked.
+//! INVARIANT: while authentication is disabled and not required, no password is compared.
 
 use std::net::IpAddr;
 
@@ -40,17 +40,23 @@ pub(crate) async fn is_request_permitted(
     }
 }
 
-/// A root of v2 as the caller of a call that v3 checks again. `None` if the client is no root.
+/// A root of v2 as the caller of a change that v3 checks again, but only by its name. `None` if the client is no root.
 pub(crate) async fn root_caller(
     shared: &GatewayState,
     headers: &HeaderMap,
     connection: &Connection,
 ) -> Result<Option<Caller>, ApiError> {
-    let anonymous = Caller::PUBLIC.clone();
+    let (anonymous, caller) = (Caller::PUBLIC.clone(), identify_caller(headers, connection));
+    // A cluster without users reports some mistakes also without a quorum. The member refuses a guest once it has caught up.
+    if let Some(auth) =
+        shared.member.v2_auth().filter(|auth| auth.is_enabled() || !matches!(caller, V2Caller::Guest))
+    {
+        auth.catch_up().await?;
+    }
     let Some(auth) = active_auth(shared) else { return Ok(Some(anonymous)) };
     // If each API has its own users, a name of v2 proves nothing in v3.
     let has_two_sets = || shared.member.auth_enabled() && !auth.follows_v3();
-    let (had_two_sets, caller) = (has_two_sets(), identify_caller(headers, connection));
+    let had_two_sets = has_two_sets();
     if !auth.permits(caller.clone(), Access::Root).await? {
         return Ok(None);
     }

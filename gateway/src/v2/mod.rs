@@ -21,11 +21,10 @@ pub(crate) mod watch;
 
 use std::sync::Arc;
 
-use api::{ApiError, Consistency, V2Auth, V2Reply, V2Ttl};
+use api::{ApiError, Consistency, V2Reply, V2Ttl};
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, request};
 use types::v2::{Get, Page, Path, V2Error, Watch, Write};
-use types::v2auth::Access;
 
 use crate::body::receive::BodyError;
 use crate::body::request::RequestBody;
@@ -36,7 +35,7 @@ use crate::shutdown::Shutdown;
 
 use form::{Form, MediaType};
 use ignored::ValuelessWrite;
-use key_access::{Grant, KeyAccess};
+use key_access::KeyClient;
 use listing::PageEnd;
 use params::{KeyOperation, RequestError};
 use watch::Watcher;
@@ -79,34 +78,16 @@ pub(crate) async fn handle_keys(
     if let KeyOperation::Write { ttl: V2Ttl::Seconds(seconds), .. } = &operation {
         ::audit::with_current(|entry| entry.add_number("ttl", i64::try_from(*seconds).unwrap_or(i64::MAX)));
     }
-    // Authentication can be enabled while a wait runs.
-    let auth = basic_auth::active_auth(shared);
-    let users_revision = auth.map(V2Auth::revision);
-    let is_read = matches!(operation, KeyOperation::Get { .. });
-    let access = (auth.is_some() || matches!(operation, KeyOperation::Watch(_))).then(|| {
-        let (write, recursive) =
-            (!matches!(*method, Method::GET | Method::HEAD), params::reaches_subtree(&form));
-        let caller = basic_auth::identify_caller(&head.headers, connection);
-        KeyAccess::new(caller, Access::Key { path: key.to_owned(), write, recursive }, &operation)
-    });
-    let mut grant = Grant::ALL;
-    if let (Some(auth), Some(access)) = (auth, &access) {
-        match access.check(auth).await {
-            Ok(Some(granted)) => grant = granted,
-            Ok(None) => return insufficient_credentials(shared, connection),
-            Err(error) => return error_response(shared, RequestError::new(300, error.text())),
-        }
-        if let KeyOperation::Write { write, .. } = &operation
-            && grant.depends_on_node()
-            // Boxed, so that other requests need no memory for it.
-            && let Some(refusal) = Box::pin(check_written_node(shared, connection, access, grant, write)).await
-        {
-            return refusal;
-        }
+    let (recursive, consistency) = (params::reaches_subtree(&form), operation.consistency(&form));
+    let mut client = KeyClient::new(shared, (&head.headers, connection), key, recursive, consistency);
+    match client.authorize(operation.as_write()).await {
+        Ok(true) => {}
+        Ok(false) => return insufficient_credentials(shared, connection),
+        Err(error) => return error_response(shared, RequestError::new(300, error.text())),
     }
-    if let Some(write) = ValuelessWrite::of(&operation, &form, &head.headers)
+    if let Some(valueless) = ValuelessWrite::of(&operation, &form, &head.headers)
         // Boxed, so that other requests need no memory for it.
-        && let Some(refusal) = Box::pin(check_valueless_write(shared, write)).await
+        && let Some(refusal) = Box::pin(check_valueless_write(shared, &client, operation.as_write(), valueless)).await
     {
         return refusal;
     }
@@ -118,25 +99,12 @@ pub(crate) async fn handle_keys(
     }
     let reader = || Watcher {
         shared: Arc::clone(shared),
-        access: access.expect("every wait has one"),
+        access: client.wait_access(),
         record: ::audit::current(),
         request: admission::Request::current(),
         wants_progress: head.headers.contains_key(watch::PROGRESS_HEADER),
     };
-    let mut response =
-        execute_key_operation(shared, (method, connection), operation, grant, reader, shutdown).await;
-    // A member that lags learns of a withdrawn permission only while the read waits, together with the values written after that.
-    if is_read
-        && let Some(auth) =
-            basic_auth::active_auth(shared).filter(|auth| Some(auth.revision()) != users_revision)
-    {
-        let caller = basic_auth::identify_caller(&head.headers, connection);
-        let access = KeyAccess::for_read(caller, key, params::reaches_subtree(&form));
-        // Boxed, so that other requests need no memory for it.
-        if !Box::pin(access.still_has(auth, grant)).await {
-            return insufficient_credentials(shared, connection);
-        }
-    }
+    let mut response = execute_key_operation(shared, method, &client, operation, reader, shutdown).await;
     if response.status() == http::StatusCode::NOT_FOUND && text::is_from_curl(&head.headers) {
         let caller = basic_auth::identify_caller(&head.headers, connection);
         let is_in_v3 = shared.member.is_v2_path_in_v3(caller, Path::clean(key)).await;
@@ -145,34 +113,25 @@ pub(crate) async fn handle_keys(
     response
 }
 
-/// The answer to a write that must not be executed, because its caller may not change the kind of node that is at its path.
-async fn check_written_node(
-    shared: &GatewayState,
-    connection: &Connection,
-    access: &KeyAccess,
-    grant: Grant,
-    write: &Write,
-) -> Option<Response<Body>> {
-    let cluster = shared.member.header().cluster;
-    match key_access::look_up(shared, &access.path).await {
-        Ok(found) if !grant.permits_result(&found) => Some(insufficient_credentials(shared, connection)),
-        // The write would fail in the same way, unless a node of either kind appears meanwhile.
-        Ok(V2Reply { result: Err(error), .. }) if !matches!(write, Write::Set { .. }) => {
-            Some(response::error_response(cluster, &error))
-        }
-        Ok(_) => None,
-        Err(error) => Some(response::api_error_response(cluster, &error, false)),
-    }
-}
-
 /// The answer to a write that must not be executed, because it would destroy a value by mistake.
-async fn check_valueless_write(shared: &GatewayState, write: ValuelessWrite<'_>) -> Option<Response<Body>> {
-    match key_access::look_up(shared, write.path).await {
-        Ok(V2Reply { result: Ok(found), .. }) => {
-            let refusal = write.check(&found.node, &shared.strictness).err()?;
+async fn check_valueless_write(
+    shared: &GatewayState,
+    client: &KeyClient<'_>,
+    write: Option<&Write>,
+    valueless: ValuelessWrite<'_>,
+) -> Option<Response<Body>> {
+    let get = Get { path: valueless.path.clone(), recursive: false, sorted: false };
+    let look_up = async {
+        let (found, _) =
+            shared.member.v2_get(get, Page::new(String::new(), 1), Consistency::Linearizable).await?;
+        Ok::<_, ApiError>(client.permits_node(write, &found).await?.then_some(found))
+    };
+    match look_up.await {
+        Ok(Some(found)) => {
+            let refusal = valueless.check(&found.result.ok()?.node, &shared.strictness).err()?;
             Some(error_response(shared, refusal.into()))
         }
-        Ok(_) => None,
+        Ok(None) => Some(insufficient_credentials(shared, client.connection)),
         Err(error) => Some(response::api_error_response(shared.member.header().cluster, &error, false)),
     }
 }
@@ -242,36 +201,33 @@ async fn read_body(
 /// `reader` is only called for watches.
 async fn execute_key_operation(
     shared: &GatewayState,
-    (method, connection): (&Method, &Connection),
+    method: &Method,
+    client: &KeyClient<'_>,
     operation: KeyOperation,
-    grant: Grant,
     reader: impl FnOnce() -> Watcher,
     shutdown: &Shutdown,
 ) -> Response<Body> {
     let name = operation.metric_label(method);
     let measured;
     let response = match operation {
-        KeyOperation::Watch(watch) => return start_watch(shared, watch, reader(), shutdown).await,
-        KeyOperation::Get { get, page, quorum } => {
+        KeyOperation::Watch(watch) => return start_watch(shared, client, watch, reader(), shutdown).await,
+        KeyOperation::Get { get, page, .. } => {
             measured = MeasuredV2Call::start(shared, name);
-            let consistency =
-                if quorum == Some(false) { Consistency::Serializable } else { Consistency::Linearizable };
-            match read(shared, get, page, consistency).await {
-                Ok((reply, _)) if !grant.permits_result(&reply) => {
-                    Ok(insufficient_credentials(shared, connection))
-                }
-                Ok((reply, page_end)) => response::event_response(shared, reply, false, page_end).await,
+            match read(shared, client, get, page).await {
+                Ok(Some((reply, page_end))) => response::event_response(shared, reply, false, page_end).await,
+                Ok(None) => Ok(insufficient_credentials(shared, client.connection)),
                 Err(error) => Err(error),
             }
             .map_err(|error| listing::explain_refusal(shared, error))
         }
         KeyOperation::Write { write, ttl, quiet } => {
             measured = MeasuredV2Call::start(shared, name);
-            match shared.member.v2_write(write, ttl).await {
+            match shared.member.v2_write(&client.writer(&write), write, ttl).await {
                 Ok(mut reply) => {
-                    grant.hide_previous_value(&mut reply);
+                    client.hide_previous_value(&mut reply).await;
                     response::event_response(shared, reply, quiet, None).await
                 }
+                Err(ApiError::PermissionDenied) => Ok(insufficient_credentials(shared, client.connection)),
                 Err(error) => Err(error),
             }
         }
@@ -284,17 +240,21 @@ async fn execute_key_operation(
     response
 }
 
+/// `None` if the client may not see the result.
 async fn read(
     shared: &GatewayState,
+    client: &KeyClient<'_>,
     get: Get,
     page: Option<Page>,
-    consistency: Consistency,
-) -> Result<(V2Reply, Option<PageEnd>), ApiError> {
+) -> Result<Option<(V2Reply, Option<PageEnd>)>, ApiError> {
     let includes_hidden = page.as_ref().map(|page| page.includes_hidden);
     let is_page = page.as_ref().is_some_and(|page| !page.includes_hidden || *page != page.for_subtree());
-    let (reply, has_more) = shared.member.v2_get(get, page.unwrap_or(Page::ALL), consistency).await?;
+    let (reply, has_more) = shared.member.v2_get(get, page.unwrap_or(Page::ALL), client.consistency).await?;
+    if !client.permits_node(None, &reply).await? {
+        return Ok(None);
+    }
     let has_more = is_page.then_some(has_more);
-    Ok((reply, includes_hidden.map(|includes_hidden| PageEnd { has_more, includes_hidden })))
+    Ok(Some((reply, includes_hidden.map(|includes_hidden| PageEnd { has_more, includes_hidden }))))
 }
 
 fn error_response(shared: &GatewayState, RequestError { code, cause }: RequestError) -> Response<Body> {
@@ -303,18 +263,25 @@ fn error_response(shared: &GatewayState, RequestError { code, cause }: RequestEr
 
 async fn start_watch(
     shared: &GatewayState,
+    client: &KeyClient<'_>,
     watch: Watch,
     reader: Watcher,
     shutdown: &Shutdown,
 ) -> Response<Body> {
     let cluster = shared.member.header().cluster;
     let is_stream = watch.stream;
-    let failure = match shared.member.v2_watch(watch).await {
-        Ok(Ok(watching)) => {
+    // The start comes first, so that a member without a leader refuses at once.
+    let start = async {
+        let started = shared.member.v2_watch(watch).await?;
+        Ok::<_, ApiError>(client.permits_wait().await?.then_some(started))
+    };
+    let failure = match start.await {
+        Ok(Some(Ok(watching))) => {
             ::audit::with_current(::audit::Entry::report_start);
             return watch::watch_response(cluster, watching, is_stream, reader, shutdown);
         }
-        Ok(Err(error)) => response::error_response(cluster, &error),
+        Ok(Some(Err(error))) => response::error_response(cluster, &error),
+        Ok(None) => insufficient_credentials(shared, client.connection),
         Err(error) => response::api_error_response(cluster, &error, false),
     };
     shared.metrics.v2.count_failure("GET", failure.status());

@@ -1,6 +1,6 @@
 //! Converts the parameters of a v2 request to an operation, with etcd's checks in etcd's order.
 
-use api::V2Ttl;
+use api::{Consistency, V2Ttl};
 use bytes::Bytes;
 use http::Method;
 use types::v2::{Condition, Expiry, Get, Page, Path, Watch, Write};
@@ -39,6 +39,21 @@ pub(crate) enum KeyOperation {
 }
 
 impl KeyOperation {
+    /// The write, if it is one.
+    pub(crate) fn as_write(&self) -> Option<&Write> {
+        match self {
+            Self::Write { write, .. } => Some(write),
+            Self::Get { .. } | Self::Watch(_) => None,
+        }
+    }
+
+    /// How new the keys and the users must be for this operation, whose parameters are `form`.
+    pub(crate) fn consistency(&self, form: &Form) -> Consistency {
+        let is_local = self.as_write().is_none()
+            && form.get_first("quorum").and_then(|text| parse_go_bool(text)) == Some(false);
+        if is_local { Consistency::Serializable } else { Consistency::Linearizable }
+    }
+
     /// The method's name in metrics.
     pub(crate) fn metric_label(&self, method: &Method) -> &'static str {
         match (self, method.as_str()) {

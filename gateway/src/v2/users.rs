@@ -1,6 +1,6 @@
 //! `/v2/auth`: the state of authentication, users and roles, with etcd's error texts.
 
-use api::{ApiError, V2Auth, V2AuthRead};
+use api::{ApiError, V2Auth, V2AuthRead, V2Caller};
 use bytes::Bytes;
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
@@ -60,6 +60,12 @@ pub(crate) async fn handle(
     let has_body = method == Method::PUT && !matches!(subject, AuthResource::Enabled);
     let body = if has_body { read_body(shared, upload).await } else { Ok(Bytes::new()) };
     let checked = ignored::check_admin_request(shared, &head, Subject::Users, has_body, upload).await;
+    // A read shows this member's own users, so they decide about it too.
+    if method != Method::GET
+        && let Err(error) = auth.catch_up().await
+    {
+        return HttpError::internal(&error).into_response();
+    }
     if !is_open {
         match basic_auth::is_request_permitted(shared, &head.headers, connection, || Access::Root).await {
             Ok(true) => {}
@@ -70,10 +76,11 @@ pub(crate) async fn handle(
     if let Err(error) = checked {
         return HttpError::from(error).into_response();
     }
+    let caller = basic_auth::identify_caller(&head.headers, connection);
     let done = match *method {
         Method::GET => handle_get(shared, auth, &subject).await,
-        Method::PUT => handle_put(shared, auth, subject, body).await,
-        _ => handle_delete(auth, subject).await,
+        Method::PUT => handle_put(shared, auth, caller, subject, body).await,
+        _ => handle_delete(auth, caller, subject).await,
     };
     let mut response = done.unwrap_or_else(HttpError::into_response);
     response::add_cluster_id(response.headers_mut(), shared.member.header().cluster);
@@ -87,8 +94,11 @@ pub(crate) async fn handle(
 
 /// The caller is not authenticated, or does not have the permission.
 pub(crate) fn insufficient_credentials(shared: &GatewayState, connection: &Connection) -> Response<Body> {
-    let denial = HttpError::new(StatusCode::UNAUTHORIZED, "Insufficient credentials").into_response();
-    basic_auth::explain_denial(shared, connection, denial)
+    basic_auth::explain_denial(shared, connection, unauthorized().into_response())
+}
+
+fn unauthorized() -> HttpError {
+    HttpError::new(StatusCode::UNAUTHORIZED, "Insufficient credentials")
 }
 
 fn parse_resource(rest: &str) -> Option<AuthResource> {
@@ -164,6 +174,7 @@ async fn read_body(shared: &GatewayState, upload: &mut RequestBody) -> Result<By
 async fn handle_put(
     shared: &GatewayState,
     auth: &dyn V2Auth,
+    caller: V2Caller,
     subject: AuthResource,
     body: Result<Bytes, HttpError>,
 ) -> Result<Response<Body>, HttpError> {
@@ -187,7 +198,7 @@ async fn handle_put(
         }
         _ => (Change::Enable, None, StatusCode::OK),
     };
-    let changed = apply_change(auth, change, password).await?;
+    let changed = apply_change(auth, caller, change, password).await?;
     let mut text = String::new();
     Ok(match changed {
         ChangeResult::User { user, created } => {
@@ -235,23 +246,31 @@ fn change_from_role_request(name: &str, request: RoleRequest) -> Result<Change, 
     Ok(Change::UpdateRole { name: role, grant, revoke })
 }
 
-async fn handle_delete(auth: &dyn V2Auth, subject: AuthResource) -> Result<Response<Body>, HttpError> {
+async fn handle_delete(
+    auth: &dyn V2Auth,
+    caller: V2Caller,
+    subject: AuthResource,
+) -> Result<Response<Body>, HttpError> {
     let change = match subject {
         AuthResource::User(name) => Change::DeleteUser(name),
         AuthResource::Role(name) => Change::DeleteRole(name),
         _ => Change::Disable,
     };
-    apply_change(auth, change, None).await?;
+    apply_change(auth, caller, change, None).await?;
     Ok(json_response(StatusCode::OK, String::new()))
 }
 
 async fn apply_change(
     auth: &dyn V2Auth,
+    caller: V2Caller,
     change: Change,
     password: Option<Secret>,
 ) -> Result<ChangeResult, HttpError> {
     audit::with_current(|entry| crate::v2::audit::describe_change(entry, &change));
-    let done = auth.change(change, password).await.map_err(|api_error| HttpError::internal(&api_error))?;
+    let done = auth.change(caller, change, password).await.map_err(|error| match error {
+        ApiError::PermissionDenied => unauthorized(),
+        error => HttpError::internal(&error),
+    })?;
     done.map_err(|error| {
         let refusal = HttpError::new(http_status(&error), error.to_string());
         if error == V2AuthError::AlreadyDisabled && auth.follows_v3() {

@@ -26,7 +26,7 @@ use crate::conn::activity;
 use crate::context::GatewayState;
 use crate::shutdown::{Shutdown, ShutdownSignal};
 use crate::v2::basic_auth::active_auth;
-use crate::v2::key_access::KeyAccess;
+use crate::v2::key_access::WaitAccess;
 use crate::v2::response;
 
 type AdmittedEvent = (Arc<V2SharedEvent>, Option<UnsentEvents>);
@@ -35,7 +35,7 @@ type NextEventFuture = Pin<Box<dyn Future<Output = (Option<AdmittedEvent>, Box<d
 /// The client of a watch, whose permission is checked for each event.
 pub(crate) struct Watcher {
     pub(crate) shared: Arc<GatewayState>,
-    pub(crate) access: KeyAccess,
+    pub(crate) access: WaitAccess,
     pub(crate) record: Option<Arc<audit::Record>>,
     pub(crate) request: Option<Arc<Request>>,
     /// Whether a stream also reports how far it has got.

@@ -19,8 +19,8 @@ use api::{
     ClusterEvent, Compact, Consistency, Downgrade, GrantedLease, Header, HealthError, KvApi, KvHash,
     LeaseApi, LeaseStatus, LockApi, MaintenanceApi, Member, MemberComparison, MemberVersionReport, RaftStats,
     RangeStream, Reply, Snapshot, SnapshotChunk, SnapshotOptions, SnapshotStream, StageLatencies, Stats,
-    Status, StatusApi, V2Api, V2Auth, V2Caller, V2Events, V2Reply, V2SharedEvent, V2Ttl, V2Watcher, WatchApi,
-    WatchStream,
+    Status, StatusApi, V2Api, V2Auth, V2Caller, V2Events, V2Reply, V2SharedEvent, V2Ttl, V2Watcher, V2Writer,
+    WatchApi, WatchStream,
 };
 use async_trait::async_trait;
 use bytes::Bytes;
@@ -606,7 +606,7 @@ impl V2Api for FakeMember {
         false
     }
 
-    async fn v2_write(&self, write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError> {
+    async fn v2_write(&self, _: &V2Writer, write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError> {
         self.record_call(format_args!("{write:?} {ttl:?}"));
         let result = match &write {
             Write::Set { path, value, .. } => {

@@ -3,6 +3,7 @@
 use api::{ApiError, V2Auth, V2AuthRead, V2Caller};
 use async_trait::async_trait;
 use types::Secret;
+use types::v2_access::{Grant, KeyRequest, Principal};
 use types::v2auth::{Access, Change, ChangeResult, Role, User, V2AuthError};
 
 use crate::FakeMember;
@@ -17,12 +18,16 @@ impl V2Auth for FakeMember {
         false
     }
 
-    async fn path_rights(
+    async fn catch_up(&self) -> Result<(), ApiError> {
+        Ok(())
+    }
+
+    async fn authorize(
         &self,
-        _caller: V2Caller,
-        _path: &types::v2::Path,
-    ) -> Result<api::PathRights, ApiError> {
-        Err(ApiError::AuthNotEnabled)
+        caller: V2Caller,
+        request: &KeyRequest,
+    ) -> Result<Option<(Principal, Grant)>, ApiError> {
+        Ok(self.permits(caller, request.access.clone()).await?.then_some((Principal::Guest, Grant::ALL)))
     }
 
     fn revision(&self) -> u64 {
@@ -68,6 +73,7 @@ impl V2Auth for FakeMember {
 
     async fn change(
         &self,
+        _caller: V2Caller,
         _change: Change,
         _password: Option<Secret>,
     ) -> Result<Result<ChangeResult, V2AuthError>, ApiError> {

@@ -123,7 +123,9 @@ impl PermissionModel {
     fn permits(&self, author: &Author, command: &Command) -> bool {
         let identity = match author {
             Author::Member => return true,
-            Author::Nobody => return matches!(command, Command::Auth(AuthChange::Authenticate { .. })),
+            Author::Nobody | Author::V2(_) => {
+                return matches!(command, Command::Auth(AuthChange::Authenticate { .. }));
+            }
             Author::User(identity) => identity,
         };
         let known = self.users.iter().find(|(name, _)| *name == identity.user).map(|(_, known)| known);

@@ -2,6 +2,7 @@
 
 use admission::{ClientIdentity, Request};
 use api::{ApiError, Caller};
+use apply::{Authorizer, NodeCondition};
 use auth::Permissions;
 use command::Command;
 use types::{AuthOpError, Author, Identity};
@@ -82,18 +83,15 @@ impl Node {
         self.auth_stamp() == authorization.stamp
     }
 
-    /// Checks a command against the local state. The permissions of v3 are checked again when it is applied.
+    /// Checks a command against the local state, as applying it does.
     pub(crate) fn authorize_command(
         &self,
-        caller: &Caller,
         author: &Author,
         command: &Command,
-    ) -> Result<(), AuthOpError> {
-        let replicated = self.state.load();
-        match self.bridge_permissions(caller) {
-            Some(permissions) => apply::authorize_keys(&permissions, &replicated.leases, command),
-            None => apply::authorize(&replicated.auth, &replicated.leases, author, command),
-        }
+    ) -> Result<Option<NodeCondition>, AuthOpError> {
+        let (state, guest_rights) = (self.state.load(), &self.guest_rights.rights);
+        Authorizer { auth: &state.auth, v2_auth: &state.v2_auth, leases: &state.leases, guest_rights }
+            .check(author, command)
     }
 
     /// Admits only callers with all permissions.

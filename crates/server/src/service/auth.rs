@@ -78,11 +78,7 @@ impl AuthApi for Member {
                 return self.handle_auth_read(caller, request, "AuthRoleGet").await;
             }
             AuthRequest::RoleList => return self.handle_auth_read(caller, request, "AuthRoleList").await,
-            AuthRequest::Enable => {
-                // This member may not know of the users of v2 yet.
-                self.wait_for_consistency(Consistency::Linearizable).await?;
-                AuthChange::Enable
-            }
+            AuthRequest::Enable => AuthChange::Enable,
             AuthRequest::Disable => {
                 if let Err(refusal) = self.node.check_auth_may_be_disabled() {
                     // Others than root get their usual error.
@@ -149,7 +145,7 @@ impl Member {
         caller: &Caller,
         change: AuthChange,
     ) -> Result<Reply<AuthReply>, ApiError> {
-        self.require_v2_root(caller).await?;
+        self.require_current_v2_root(caller).await?;
         let outcome = self.write_as_caller(caller, Command::Auth(change)).await?;
         match map_command_error(outcome.result)? {
             Effect::Auth(_) => Ok(self.build_reply(outcome.revision, AuthReply::Done)),
@@ -276,7 +272,7 @@ impl Member {
         let auth = &self.node.state.load().auth;
         let user = match &author {
             Author::User(identity) => identity.user.as_str(),
-            Author::Nobody | Author::Member => "",
+            Author::Nobody | Author::Member | Author::V2(_) => "",
         };
         match request {
             // Everybody may ask whether a token is needed.

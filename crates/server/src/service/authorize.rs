@@ -5,7 +5,8 @@
 
 use std::borrow::Cow;
 
-use api::{ApiError, Caller, Consistency, V2Caller};
+use api::{ApiError, Caller, Consistency, V2Auth as _, V2Caller};
+use types::v2auth::Access;
 
 use crate::member::Member;
 
@@ -20,20 +21,28 @@ impl Member {
     /// the place of a token. The returned caller then has that name, as if a certificate had proved it.
     pub(super) async fn begin_key_call<'a>(&self, caller: &'a Caller) -> Result<Cow<'a, Caller>, ApiError> {
         self.begin_call(caller).await?;
-        if let Some(token) = &caller.token
-            && self.node.guarded_bridge().is_some()
-            && let V2Caller::Password { name, .. } =
-                V2Caller::from_authorization(token.expose(), caller.address)
+        if self.node.guarded_bridge().is_some()
+            && let Some(login) = V2Caller::from_v3_password(caller)
+            && let V2Caller::Password { name, .. } = &login
+            && self.permits(login.clone(), Access::Root).await?
         {
-            // Boxed, so that other calls need no memory for it.
-            match Box::pin(self.require_v2_root(caller)).await {
-                // The token stays, so that the name cannot count as a user of v3.
-                Ok(()) => return Ok(Cow::Owned(Caller { peer_name: Some(name.into()), ..caller.clone() })),
-                Err(ApiError::V2RootRequired) => {}
-                Err(error) => return Err(error),
-            }
+            // The token stays, so that the name cannot count as a user of v3.
+            return Ok(Cow::Owned(Caller { peer_name: Some(name.as_str().into()), ..caller.clone() }));
         }
         Ok(Cow::Borrowed(caller))
+    }
+
+    /// Like [`Self::begin_key_call`], for a read. A password of v2 is verified only once, so the users must be as new as the read.
+    pub(super) async fn begin_key_read<'a>(
+        &self,
+        caller: &'a Caller,
+        consistency: Consistency,
+    ) -> Result<Cow<'a, Caller>, ApiError> {
+        if self.node.guardable_bridge().is_some() && V2Caller::from_v3_password(caller).is_some() {
+            // Boxed, so that other reads need no memory for it.
+            Box::pin(self.wait_for_consistency(consistency)).await?;
+        }
+        self.begin_key_call(caller).await
     }
 
     /// Begins a call that is open to every user, and to [`Caller::PUBLIC`].

@@ -62,7 +62,7 @@ impl KvApi for Member {
         query: RangeQuery,
         consistency: Consistency,
     ) -> Result<Reply<RangeReply>, ApiError> {
-        let caller = &*self.begin_key_call(caller).await?;
+        let caller = &*self.begin_key_read(caller, consistency).await?;
         self.handle_range(caller, query, consistency).await
     }
 
@@ -72,7 +72,7 @@ impl KvApi for Member {
         query: RangeQuery,
         consistency: Consistency,
     ) -> Result<Box<dyn RangeStream>, ApiError> {
-        let caller = &*self.begin_key_call(caller).await?;
+        let caller = &*self.begin_key_read(caller, consistency).await?;
         self.handle_range_stream(caller, query, consistency).await
     }
 
@@ -82,7 +82,7 @@ impl KvApi for Member {
         query: PrefixStatsQuery,
         consistency: Consistency,
     ) -> Result<Reply<PrefixStatsPage>, ApiError> {
-        let caller = &*self.begin_key_call(caller).await?;
+        let caller = &*self.begin_key_read(caller, consistency).await?;
         self.wait_for_consistency(consistency).await?;
         let range = KeyRange::with_prefix(query.prefix.clone());
         let may_read = || self.node.authorize(caller)?.permissions.check_read(&range).map_err(auth_error);
@@ -102,7 +102,7 @@ impl KvApi for Member {
         key: Key,
         start: Option<Revision>,
     ) -> Result<Reply<KeyVersions>, ApiError> {
-        let caller = &*self.begin_key_call(caller).await?;
+        let caller = &*self.begin_key_read(caller, Consistency::Linearizable).await?;
         self.wait_for_consistency(Consistency::Linearizable).await?;
         let range = KeyRange::single(key.clone());
         let may_read = || self.node.authorize(caller)?.permissions.check_read(&range).map_err(auth_error);
@@ -147,12 +147,12 @@ impl KvApi for Member {
         mut txn: Txn,
         serializable_reads: bool,
     ) -> Result<Reply<TxnReply>, ApiError> {
-        let caller = &*self.begin_key_call(caller).await?;
         complete_sort_orders(&mut txn);
         if txn.is_read_only() {
-            let timer = self.metrics.work.durations.start_request("ReadonlyTxn");
             let consistency =
                 if serializable_reads { Consistency::Serializable } else { Consistency::Linearizable };
+            let caller = &*self.begin_key_read(caller, consistency).await?;
+            let timer = self.metrics.work.durations.start_request("ReadonlyTxn");
             self.wait_for_consistency(consistency).await?;
             for _ in 0..AUTH_ATTEMPTS_MAX {
                 let authorization = self.node.authorize(caller)?;
@@ -173,6 +173,7 @@ impl KvApi for Member {
             }
             return Err(ApiError::AuthOldRevision);
         }
+        let caller = &*self.begin_key_call(caller).await?;
         let outcome = self.write_as_caller(caller, Command::Txn(txn)).await?;
         match map_command_error(outcome.result)? {
             Effect::Txn(reply) => Ok(self.build_reply(outcome.revision, reply)),

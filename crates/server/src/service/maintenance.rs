@@ -79,7 +79,8 @@ impl MaintenanceApi for Member {
             AlarmAction::Lower(alarm) => (false, alarm),
         };
         let command = Command::Alarm { raise, member: alarm.member, kind: alarm.kind };
-        self.require_root_of_either_api(caller).await?;
+        self.require_current_v2_root(caller).await?;
+        self.node.require_root(caller)?;
         let outcome = self.write(WriteOrigin::Operator(caller), command, ProposalKind::Normal).await?;
         match map_command_error(outcome.result)? {
             Effect::Alarms(alarms) => Ok(self.build_reply(outcome.revision, alarms)),

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use admission::{Permit, QueueKind};
-use api::{ApiError, Caller};
+use api::{ApiError, Caller, V2Writer};
 use apply::Records;
 use bytes::Bytes;
 use command::{Command, CommandError, Outcome};
@@ -12,14 +12,14 @@ use raft_node::{ProposalKind, ProposeError};
 use telemetry::Counter;
 use tokio::sync::oneshot;
 use tokio::time::timeout_at;
-use types::{AuthOpError, MemberId};
+use types::{AuthOpError, Author, MemberId};
 
 use crate::auth::authenticator::AUTH_ATTEMPTS_MAX;
 use crate::member::Member;
 use crate::service::error::map_queue_error;
 use crate::service::write_checks::WriteOrigin;
 use crate::service::write_checks::growth::hidden_v2_bytes;
-use crate::service::write_checks::size::fits_without_condition;
+use crate::service::write_checks::size::fits_without_extras;
 use crate::state::ticket::WriteTicket;
 
 /// Counts a proposal as failed if its client gives up before there is an outcome.
@@ -34,9 +34,13 @@ impl Drop for FailedProposalGuard<'_> {
 }
 
 impl Member {
-    /// Executes a write of v2, whose users the gateway has checked.
-    pub(crate) fn write_v2(&self, command: Command) -> impl Future<Output = Result<Outcome, ApiError>> {
-        self.write(WriteOrigin::V2, command, ProposalKind::Normal)
+    /// Executes a write of v2, which the gateway has found to be permitted.
+    pub(crate) fn write_v2(
+        &self,
+        writer: &V2Writer,
+        command: Command,
+    ) -> impl Future<Output = Result<Outcome, ApiError>> {
+        self.write(WriteOrigin::V2(writer), command, ProposalKind::Normal)
     }
 
     /// Executes a write in the client's name.
@@ -58,19 +62,20 @@ impl Member {
         let mut checked = self.check_write(origin, &command).await?;
         let mut attempts = 1..AUTH_ATTEMPTS_MAX;
         let mut outcome = loop {
-            let data = match origin {
-                WriteOrigin::V2 => {
-                    command.encode_with_weight(hidden_v2_bytes(&self.node.state.load(), &command))
-                }
-                WriteOrigin::V3(_) | WriteOrigin::Operator(_) => command.encode(&checked.author),
-            };
+            let data = command
+                .encode_with_weight(&checked.author, hidden_v2_bytes(&self.node.state.load(), &command));
             let outcome = self.admit_and_propose(data, kind, audit::current(), Some(&command)).await?;
-            let is_outdated = matches!(outcome.result, Err(CommandError::Auth(AuthOpError::OldRevision)));
-            let Some(caller) = origin.caller().filter(|_| is_outdated && attempts.next().is_some()) else {
+            // Credentials of v2 may have been verified against another password, or not at all.
+            let may_be_outdated = matches!(
+                (&outcome.result, &checked.author),
+                (Err(CommandError::Auth(AuthOpError::OldRevision)), _)
+                    | (Err(CommandError::Auth(_)), Author::V2(_))
+            );
+            if !may_be_outdated || attempts.next().is_none() {
                 break outcome;
-            };
-            let again = self.node.identify_caller(caller)?;
-            if again == checked.author {
+            }
+            let again = self.identify_author(origin, &command).await?;
+            if again == checked.author || !self.fits_cluster_level(&again) {
                 break outcome;
             }
             checked.author = again;
@@ -112,8 +117,7 @@ impl Member {
         client_write: Option<&Command>,
     ) -> Result<Outcome, ApiError> {
         let bytes_max = self.node.config.api.limits.request_bytes_max;
-        if data.len() > bytes_max
-            && !client_write.is_some_and(|write| fits_without_condition(write, bytes_max))
+        if data.len() > bytes_max && !client_write.is_some_and(|write| fits_without_extras(write, bytes_max))
         {
             return Err(ApiError::RequestTooLarge);
         }

@@ -2,7 +2,7 @@
 //!
 //! INVARIANT: a reader of one [`ReplicatedState`] sees one database, whatever is installed meanwhile.
 
-use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, OnceLock};
 
 use apply::{EtcdConversionRecord, Fingerprints, StateMachine};
@@ -37,6 +37,8 @@ pub(crate) struct ReplicatedState {
     pub(crate) has_replaced_history: bool,
     /// See [`Self::named_history`]. Only a start or another database changes the id.
     named_history: OnceLock<types::ClusterHistory>,
+    /// See [`Self::logs_v2_authors`]. The level never goes back.
+    logs_v2_authors: AtomicBool,
 }
 
 /// The current state.
@@ -55,6 +57,7 @@ impl ReplicatedState {
             imported_v2_bytes: if is_from_etcd { machine.v2().node_bytes() as u64 } else { 0 },
             has_replaced_history: is_restored || recovery.is_some(),
             named_history: OnceLock::new(),
+            logs_v2_authors: AtomicBool::new(false),
             lease_cutoff: recovery.and_then(|record| record.lease_cutoff),
             store: Arc::clone(machine.store()),
             mvcc: Arc::clone(machine.mvcc()),
@@ -76,6 +79,14 @@ impl ReplicatedState {
     /// The level that all members support. If its row cannot be read, nothing new is used.
     pub(crate) fn level(&self) -> u32 {
         apply::cluster_level(&self.store).unwrap_or(types::FIRST_LEVEL)
+    }
+
+    /// Whether the cluster has reached [`types::V2_AUTHOR_LEVEL`]. From then on, this does not read the database.
+    pub(crate) fn logs_v2_authors(&self) -> bool {
+        if !self.logs_v2_authors.load(Ordering::Relaxed) && self.level() >= types::V2_AUTHOR_LEVEL {
+            self.logs_v2_authors.store(true, Ordering::Relaxed);
+        }
+        self.logs_v2_authors.load(Ordering::Relaxed)
     }
 
     /// See [`apply::restored_data_hash`]. `None` for a member that has applied nothing: it can get its data from anybody.

@@ -12,7 +12,7 @@ use backend::{Options, Store};
 use command::{Command, decode_commands};
 use datadir::Generations;
 use types::v2::Write;
-use types::v2auth::{GUEST, Rights};
+use types::v2auth::{Access, GUEST, Rights};
 use types::{Index, Permission, V2_ANONYMOUS_ROLE};
 use v2auth::V2Auth;
 
@@ -66,11 +66,19 @@ pub fn read_stored_auth(
             next += 1;
             let commands = decode_commands(raft_node::entry_commands(entry));
             for authored in commands.map_err(|source| ApplyError::Entry { index, source })? {
+                let is_v2_root = || match &authored.author {
+                    types::Author::V2(author) => {
+                        apply::V2Users::new(&v3, &v2, None).permits(&author.principal, &Access::Root)
+                    }
+                    _ => true,
+                };
                 match authored.command {
                     Command::Auth(change) if v3.require_root(&authored.author).is_ok() => {
                         let _refused = v3.apply(change, index, &mut auth::ChangedRows::default());
                     }
-                    Command::V2Auth(change) => drop(v2.apply(&change, &mut v2auth::ChangedRows::default())),
+                    Command::V2Auth(change) if is_v2_root() => {
+                        drop(v2.apply(&change, &mut v2auth::ChangedRows::default()));
+                    }
                     Command::V2 { write: Write::Set { .. } | Write::Create { .. }, .. } => has_v2_keys = true,
                     _ => {}
                 }

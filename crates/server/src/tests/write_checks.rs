@@ -63,7 +63,10 @@ async fn member_in(conditions: &[&str]) -> (Arc<Member>, Caller) {
     };
     let disks = TestDisks::new();
     let member = disks.start_member(&config(None)).await;
-    member.v2_write(v2_set("/old", Expiry::Never), V2Ttl::Never).await.expect("written");
+    member
+        .v2_write(&V2Writer::default(), v2_set("/old", Expiry::Never), V2Ttl::Never)
+        .await
+        .expect("written");
     member.put(Caller::PUBLIC, put_request("old", "v")).await.expect("written");
     member.stop();
     drop(member);
@@ -113,7 +116,10 @@ fn put_of_long_key(bytes: usize) -> Put {
 
 async fn run_write(member: &Arc<Member>, caller: &Caller, name: &str) -> &'static str {
     let v2_write = async |write, ttl| {
-        member.v2_write(write, ttl).await.map(|reply| drop(reply.result.expect("valid in this tree")))
+        member
+            .v2_write(&V2Writer::default(), write, ttl)
+            .await
+            .map(|reply| drop(reply.result.expect("valid in this tree")))
     };
     let set = |path: &str, value: Vec<u8>, refresh| Write::Set {
         path: v2::Path::clean(path),

@@ -4,7 +4,7 @@
 
 use std::collections::BTreeSet;
 
-use api::{AccessTarget, ApiError, Caller, NodeKinds, UserAccess, UserOverview, V2Auth as _, V2Caller};
+use api::{AccessTarget, ApiError, Caller, UserAccess, UserOverview, V2Auth as _, V2Caller};
 use auth::Permissions;
 use types::v2auth::Access;
 use types::{Author, ROOT};
@@ -63,10 +63,9 @@ impl Member {
             let (may_read, may_write) = match target {
                 AccessTarget::Key(key) => (permissions.can_read_key(key), permissions.can_write_key(key)),
                 AccessTarget::File(path) | AccessTarget::Directory(path) => {
-                    let is_file = matches!(target, AccessTarget::File(_));
-                    let holds = |kinds: NodeKinds| if is_file { kinds.file } else { kinds.directory };
-                    let rights = self.path_rights_of(&permissions, path);
-                    (holds(rights.read), holds(rights.write))
+                    let is_directory = matches!(target, AccessTarget::Directory(_));
+                    let rights = self.node.v2_users(&self.node.state.load()).path_rights(&permissions, path);
+                    (rights.read.includes(is_directory), rights.write.includes(is_directory))
                 }
             };
             UserAccess { user, may_read, may_write }

@@ -5,12 +5,13 @@
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use api::{ApiError, Consistency, PathRights, V2Auth, V2AuthRead, V2Caller};
+use api::{ApiError, Consistency, V2Auth, V2AuthRead, V2Caller, V2Writer};
+use apply::V2Users;
 use async_trait::async_trait;
 use auth::Permissions;
 use command::{Command, Effect};
 use types::Secret;
-use types::v2::Path;
+use types::v2_access::{Grant, KeyRequest, Principal, V2Author};
 use types::v2auth::{Access, Change, ChangeResult, GUEST, ROOT, Rights, Role, User, V2AuthError};
 
 use crate::auth::passwords::{COST, Login, check_new_password};
@@ -24,6 +25,14 @@ fn set_request_user(name: &str) {
     admission::Request::with_current(|request| {
         request.set_user(admission::ClientIdentity::V2User(name.into()));
     });
+}
+
+/// `hash` is the one that the password has matched.
+pub(super) fn password_principal(login: Login, hash: Option<&str>) -> Principal {
+    hash.map_or(Principal::Unverified, |hash| Principal::Password {
+        name: login.name,
+        hash_checksum: apply::hash_checksum(hash),
+    })
 }
 
 impl Member {
@@ -60,7 +69,58 @@ impl Member {
             (None, Some(name)) => V2Caller::Certificate(name.to_string()),
             (None, None) => V2Caller::Unreadable,
         };
-        if self.permits(caller, Access::Root).await? { Ok(()) } else { Err(ApiError::V2RootRequired) }
+        let seen = V2Auth::revision(self);
+        let mut is_root = self.permits(caller.clone(), Access::Root).await?;
+        // The password may be a new one. Without a quorum, this member's users decide, because a root may need its data then.
+        if !is_root
+            && matches!(caller, V2Caller::Password { .. })
+            && self.catch_up().await.is_ok()
+            && V2Auth::revision(self) != seen
+        {
+            is_root = self.permits(caller, Access::Root).await?;
+        }
+        if is_root { Ok(()) } else { Err(ApiError::V2RootRequired) }
+    }
+
+    /// Like [`Self::require_v2_root`], for a write of v3, which is applied without a check while v3 has no users.
+    pub(crate) async fn require_current_v2_root(&self, caller: &api::Caller) -> Result<(), ApiError> {
+        if self.node.config.auth.require_v2_root && !self.node.state.load().auth.is_enabled() {
+            self.catch_up().await?;
+        }
+        self.require_v2_root(caller).await
+    }
+
+    /// Verifies credentials against the users that count in v2 now.
+    pub(crate) async fn authenticate_v2(&self, caller: V2Caller) -> Result<Principal, ApiError> {
+        if self.follows_v3() {
+            return self.authenticate_as_v3_user(caller).await;
+        }
+        Ok(match caller {
+            _ if !V2Auth::is_enabled(self) => Principal::Unverified,
+            V2Caller::Unreadable | V2Caller::Token(_) => Principal::Unverified,
+            V2Caller::Guest => Principal::Guest,
+            V2Caller::Certificate(name) => {
+                if self.node.state.load().v2_auth.password_hash(&name).is_some() {
+                    set_request_user(&name);
+                }
+                Principal::Certificate(name)
+            }
+            V2Caller::Password { name, password, address } => {
+                let login = Login { name, password, address };
+                let hash = self.verify_v2_password(&login).await?;
+                password_principal(login, hash.as_deref())
+            }
+        })
+    }
+
+    /// Asks this member's users. Fails if there are none, and it requires authentication.
+    fn ask_v2_users<T>(&self, ask: impl FnOnce(&V2Users<'_>) -> T) -> Result<T, ApiError> {
+        let state = self.node.state.load();
+        let users = self.node.v2_users(&state);
+        if users.is_open() {
+            self.node.check_may_serve_without_auth()?;
+        }
+        Ok(ask(&users))
     }
 
     /// The hash of the user's password, if the login has that password.
@@ -79,9 +139,10 @@ impl Member {
 
     async fn propose_v2_auth_change(
         &self,
+        writer: &V2Writer,
         change: Change,
     ) -> Result<Result<ChangeResult, V2AuthError>, ApiError> {
-        let outcome = self.write_v2(Command::V2Auth(change)).await?;
+        let outcome = self.write_v2(writer, Command::V2Auth(change)).await?;
         match map_command_error(outcome.result)? {
             Effect::V2Auth(result) => Ok(result),
             _ => Err(unexpected_outcome()),
@@ -110,7 +171,7 @@ impl Member {
     }
 
     /// The command gives a missing guest all rights, as old logs need. So the guest is created first, without any.
-    async fn enable_v2_auth(&self) -> Result<Result<ChangeResult, V2AuthError>, ApiError> {
+    async fn enable_v2_auth(&self, writer: &V2Writer) -> Result<Result<ChangeResult, V2AuthError>, ApiError> {
         self.wait_for_consistency(Consistency::Linearizable).await?;
         let users = Arc::clone(&self.node.state.load().v2_auth);
         if users.is_enabled() {
@@ -122,12 +183,12 @@ impl Member {
         if users.role_bytes(GUEST) == 0 {
             let rights = Rights { read: Some(Vec::new()), write: Some(Vec::new()) };
             let guest = Change::CreateRole(Role { name: GUEST.to_owned(), rights });
-            match self.propose_v2_auth_change(guest).await? {
+            match self.propose_v2_auth_change(writer, guest).await? {
                 Ok(_) | Err(V2AuthError::RoleExists(_)) => {}
                 Err(refusal) => return Ok(Err(refusal)),
             }
         }
-        self.propose_v2_auth_change(Change::Enable).await
+        self.propose_v2_auth_change(writer, Change::Enable).await
     }
 }
 
@@ -151,8 +212,17 @@ impl V2Auth for Member {
         !replicated.v2_auth.is_enabled() && replicated.auth.is_enabled()
     }
 
-    async fn path_rights(&self, caller: V2Caller, path: &Path) -> Result<PathRights, ApiError> {
-        self.v3_path_rights(caller, path).await
+    async fn catch_up(&self) -> Result<(), ApiError> {
+        self.wait_until_caught_up(Consistency::Linearizable).await
+    }
+
+    async fn authorize(
+        &self,
+        caller: V2Caller,
+        request: &KeyRequest,
+    ) -> Result<Option<(Principal, Grant)>, ApiError> {
+        let principal = self.authenticate_v2(caller).await?;
+        Ok(self.ask_v2_users(|users| users.grant(&principal, request))?.map(|grant| (principal, grant)))
     }
 
     fn revision(&self) -> u64 {
@@ -170,26 +240,8 @@ impl V2Auth for Member {
     }
 
     async fn permits(&self, caller: V2Caller, access: Access) -> Result<bool, ApiError> {
-        let users = || self.node.state.load();
-        if !users().v2_auth.is_enabled() {
-            if users().auth.is_enabled() {
-                return self.v3_permits(caller, &access).await;
-            }
-            return self.node.check_may_serve_without_auth().map(|()| true);
-        }
-        Ok(match caller {
-            V2Caller::Unreadable | V2Caller::Token(_) => false,
-            V2Caller::Certificate(name) if users().v2_auth.password_hash(&name).is_some() => {
-                set_request_user(&name);
-                users().v2_auth.permits_authenticated(&name, &access)
-            }
-            V2Caller::Guest | V2Caller::Certificate(_) => users().v2_auth.permits_guest(&access),
-            V2Caller::Password { name, password, address } => {
-                let login = Login { name, password, address };
-                let hash = self.verify_v2_password(&login).await?;
-                hash.is_some_and(|hash| users().v2_auth.permits_user(&login.name, &hash, &access))
-            }
-        })
+        let principal = self.authenticate_v2(caller).await?;
+        self.ask_v2_users(|users| users.permits(&principal, &access))
     }
 
     async fn is_user(&self, caller: V2Caller) -> Result<bool, ApiError> {
@@ -233,14 +285,17 @@ impl V2Auth for Member {
 
     async fn change(
         &self,
+        caller: V2Caller,
         mut change: Change,
         password: Option<Secret>,
     ) -> Result<Result<ChangeResult, V2AuthError>, ApiError> {
         if self.is_v2_change_without_effect(&change).await? {
             return Ok(Err(V2AuthError::FollowsV3));
         }
+        let principal = self.authenticate_v2(caller.clone()).await?;
+        let writer = &V2Writer { author: V2Author { principal, ..V2Author::default() }, caller };
         match change {
-            Change::Enable => return self.enable_v2_auth().await,
+            Change::Enable => return self.enable_v2_auth(writer).await,
             // v2 then follows v3.
             Change::Disable => self.node.check_required_v3_auth()?,
             _ => {}
@@ -250,13 +305,8 @@ impl V2Auth for Member {
         let has_password_field = password.is_some();
         if let Some(password) = password.filter(|password| !password.is_empty()) {
             check_new_password(&password)?;
-            let was_open = !V2Auth::is_enabled(self);
             change =
                 change.with_password_hash(self.passwords.hash(password, COST).await.map_err(map_busy_error)?);
-            // The hash may have waited behind many others.
-            if was_open && V2Auth::is_enabled(self) {
-                return Err(ApiError::PermissionDenied);
-            }
         } else if let Change::PutUser { name, listed, .. } = &change
             && (has_password_field || !listed)
             && self.node.state.load().v2_auth.password_hash(name).is_some()
@@ -264,7 +314,7 @@ impl V2Auth for Member {
             return Ok(Err(V2AuthError::SameUser));
         }
         let may_change_nothing = closes_guest(&change);
-        Ok(match self.propose_v2_auth_change(change).await? {
+        Ok(match self.propose_v2_auth_change(writer, change).await? {
             Err(V2AuthError::SameRole) if may_change_nothing => {
                 self.role(GUEST).map(ChangeResult::Role).ok_or(V2AuthError::SameRole)
             }

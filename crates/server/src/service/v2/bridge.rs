@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use api::{ApiError, V2Reply};
+use api::{ApiError, V2Reply, V2Writer};
 use command::{Command, Effect, V2BridgeWriteResult};
 use types::v2::{Get, Page, Timestamp, Write};
 use v2bridge::{get_file, get_page};
@@ -44,11 +44,16 @@ impl Member {
     }
 
     /// Executes a v2 write on v3 keys; its expiry is absolute.
-    pub(crate) async fn bridged_write(&self, write: Write, now: Timestamp) -> Result<V2Reply, ApiError> {
+    pub(crate) async fn bridged_write(
+        &self,
+        writer: &V2Writer,
+        write: Write,
+        now: Timestamp,
+    ) -> Result<V2Reply, ApiError> {
         let layout = self.node.v2_bridge.key_layout().ok_or_else(unexpected_outcome)?;
         let command =
             Command::BridgedV2 { prefix: layout.prefix().clone(), write, now, lease: random_lease_id() };
-        let outcome = self.write_v2(command).await?;
+        let outcome = self.write_v2(writer, command).await?;
         let Effect::Bridged(V2BridgeWriteResult { result, .. }) = map_command_error(outcome.result)? else {
             return Err(unexpected_outcome());
         };

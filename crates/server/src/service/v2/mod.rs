@@ -9,7 +9,7 @@ mod v3_users;
 use std::sync::Arc;
 
 use admission::QueueKind;
-use api::{ApiError, Consistency, V2Api, V2Auth, V2Caller, V2Reply, V2Ttl, V2Watcher};
+use api::{ApiError, Consistency, V2Api, V2Auth, V2Caller, V2Reply, V2Ttl, V2Watcher, V2Writer};
 use async_trait::async_trait;
 use command::{Command, Effect};
 use types::v2::{Event, Expiry, Get, Page, Path, V2Error, Watch, Write};
@@ -64,7 +64,7 @@ impl V2Api for Member {
         self.node.memory.allows_large_v2_listings
     }
 
-    async fn v2_write(&self, mut write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError> {
+    async fn v2_write(&self, writer: &V2Writer, mut write: Write, ttl: V2Ttl) -> Result<V2Reply, ApiError> {
         // The leader later moves the times of the command to its own present (`command::restamp`).
         let now = self.wall_time();
         let expires = match ttl {
@@ -79,9 +79,9 @@ impl V2Api for Member {
             Write::Delete { .. } | Write::CompareAndDelete { .. } | Write::Expire { .. } => {}
         }
         if self.node.v2_bridge.key_layout().is_some() {
-            return self.bridged_write(write, now).await;
+            return self.bridged_write(writer, write, now).await;
         }
-        let outcome = self.write_v2(Command::V2 { write, now }).await?;
+        let outcome = self.write_v2(writer, Command::V2 { write, now }).await?;
         match map_command_error(outcome.result)? {
             Effect::V2(Ok(events)) => {
                 Ok(self.build_v2_reply(Ok(events.into_iter().next().ok_or_else(unexpected_outcome)?)))

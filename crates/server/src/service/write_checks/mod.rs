@@ -3,10 +3,10 @@
 //! The first check that fails gives the error. [`Member::check_write`] runs these, in this order:
 //!
 //! 1. **Corruption.** A corrupt member refuses every write, except those with which an operator repairs the cluster.
-//! 2. **Credentials** of v3. They come before space, so that an invalid token raises no alarm.
+//! 2. **Credentials** ([`author`]). They come before space, so that an invalid token raises no alarm.
 //! 3. **Space** on the disk, in the quota, and in the budget of v2. An exceeded quota raises NOSPACE. A write that lacks only
 //!    the space that a job has reserved waits for up to a second, and raises no alarm.
-//! 4. **Permissions** of v3. They come after space, as they do when the write is applied. A member that requires authentication
+//! 4. **Permissions.** They come after space, as they do when the write is applied. A member that requires authentication
 //!    then refuses the write if that is off.
 //! 5. **The rows of a deletion** must fit on the disk or into memory ([`deletion`]).
 //! 6. **The response** waits for its memory. Previous values that can never fit are refused.
@@ -18,22 +18,22 @@
 //! 8. **The row of a large user or role** must fit into memory when it is written again ([`accounts`]).
 //! 9. **Very long keys** must leave memory for merging the files. This check counts the keys that pass, so it is the last.
 //!
-//! The gateway has checked the users of v2. Applying checks the permissions of v3 again, and refuses writes under NOSPACE.
+//! The gateway has checked a client of v2 before all that. Applying checks the permissions again, and refuses writes under NOSPACE.
 //! While nothing is short, no check looks up a single key, so that an ordinary put only reads a few flags.
 
 mod accounts;
+mod author;
 mod deletion;
 pub(super) mod growth;
 pub(super) mod size;
 
-use api::{ApiError, Caller, Consistency};
+use api::{ApiError, Caller, V2Writer};
 use apply::is_refused_under_nospace;
 use command::Command;
 use raft_node::ProposalKind;
 use types::v2::Write;
-use types::{Alarm, AlarmKind, AuthOpError, Author, Txn, TxnOp};
+use types::{Alarm, AlarmKind, Author, Txn, TxnOp};
 
-use crate::auth::authenticator;
 use crate::member::Member;
 use crate::metrics::durations::RequestTimer;
 use crate::service::admission_control::{first_command_key, set_request_key_prefix};
@@ -42,7 +42,7 @@ use crate::service::admission_control::{first_command_key, set_request_key_prefi
 #[derive(Clone, Copy)]
 pub(crate) enum WriteOrigin<'a> {
     /// A client of v2, with or without the bridge.
-    V2,
+    V2(&'a V2Writer),
     /// A client of v3.
     V3(&'a Caller),
     /// A client of v3 that changes the alarms or the members, which a corrupt member must still allow.
@@ -51,9 +51,9 @@ pub(crate) enum WriteOrigin<'a> {
 
 impl<'a> WriteOrigin<'a> {
     /// The credentials of v3.
-    pub(super) fn caller(self) -> Option<&'a Caller> {
+    fn caller(self) -> Option<&'a Caller> {
         match self {
-            Self::V2 => None,
+            Self::V2(_) => None,
             Self::V3(caller) | Self::Operator(caller) => Some(caller),
         }
     }
@@ -78,19 +78,23 @@ impl Member {
         if self.node.shared.is_corrupt() && !matches!(origin, WriteOrigin::Operator(_)) {
             return Err(ApiError::Corrupt);
         }
-        let mut checked = CheckedWrite { author: Author::Nobody, timer: None, record_bytes: 0 };
-        if let Some(caller) = origin.caller() {
-            checked.author = self.node.identify_caller(caller)?;
-            checked.timer = command.label().map(|label| self.metrics.work.durations.start_request(label));
-        }
+        let (author, label) = match origin {
+            WriteOrigin::V2(writer) => (Author::V2(Box::new(writer.author.clone())), None),
+            WriteOrigin::V3(_) | WriteOrigin::Operator(_) => {
+                (self.identify_author(origin, command).await?, command.label())
+            }
+        };
+        let timer = label.map(|label| self.metrics.work.durations.start_request(label));
+        let mut checked = CheckedWrite { author, timer, record_bytes: 0 };
         self.check_space(command).await?;
         // Unauthorized clients must not fill the log.
-        if let Some(caller) = origin.caller()
-            && self.node.authorize_command(caller, &checked.author, command).is_err()
+        if !self.fits_cluster_level(&checked.author)
+            || origin.caller().is_some() && self.node.authorize_command(&checked.author, command).is_err()
         {
-            checked.author = self.authorize_after_catching_up(caller, command).await?;
+            // Boxed, so that other writes need no memory for it.
+            checked.author = Box::pin(self.authorize_after_catching_up(origin, command)).await?;
         }
-        if origin.caller().is_some() {
+        if origin.caller().is_some() || !api::V2Auth::is_enabled(self) {
             self.node.check_required_v3_auth()?;
         }
         set_request_key_prefix(first_command_key(command));
@@ -160,23 +164,6 @@ impl Member {
             let raise = Command::Alarm { raise: true, member: alarm.member, kind: alarm.kind }
                 .encode(&Author::Member);
             let _raised = self.propose_with_record(raise, ProposalKind::Normal, None).await;
-        }
-    }
-
-    /// Decides about a write that the local state refuses, because that state may be old. Returns the author for the command.
-    async fn authorize_after_catching_up(
-        &self,
-        caller: &Caller,
-        command: &Command,
-    ) -> Result<Author, ApiError> {
-        // Boxed, so that other writes need no memory for it.
-        Box::pin(self.wait_until_caught_up(Consistency::Linearizable)).await?;
-        let author = self.node.identify_caller(caller)?;
-        match self.node.authorize_command(caller, &author, command) {
-            Ok(()) => Ok(author),
-            // Users or roles have just changed. A signed token keeps its revision, and stays refused.
-            Err(AuthOpError::OldRevision) if self.node.identify_caller(caller)? != author => Ok(author),
-            Err(why) => Err(authenticator::auth_error(why)),
         }
     }
 }

@@ -1,7 +1,8 @@
 //! Checks a write against `--max-request-bytes`.
 //!
 //! A condition on the written key makes a request a little larger. If that counted, the largest values could only be copied or
-//! brought back by a write that overwrites whatever another client has written meanwhile.
+//! brought back by a write that overwrites whatever another client has written meanwhile. The author does not count either, so that
+//! every user can write the largest value.
 //!
 //! INVARIANT: a key and a value fit with a condition only if they fit without one, so nothing larger is ever stored.
 
@@ -12,7 +13,11 @@ use types::{Author, CompareTarget, Key, LeaseId, Put, Txn, TxnOp};
 use v2bridge::Layout;
 
 /// Whether a client's write fits although its own encoding does not.
-pub(in crate::service) fn fits_without_condition(command: &Command, bytes_max: usize) -> bool {
+pub(in crate::service) fn fits_without_extras(command: &Command, bytes_max: usize) -> bool {
+    command.encode(&Author::Nobody).len() <= bytes_max || fits_without_condition(command, bytes_max)
+}
+
+fn fits_without_condition(command: &Command, bytes_max: usize) -> bool {
     plain_write(command).is_some_and(|plain| plain.encode(&Author::Nobody).len() <= bytes_max)
 }
 
